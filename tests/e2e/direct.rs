@@ -46,7 +46,7 @@ fn receive(stream: &mut TcpStream) -> Duration {
 }
 
 /// Clients that begin with a `d` download; others upload, and hear of the longest pause.
-fn serve(lab: &Lab, port: u16) {
+pub fn serve(lab: &Lab, port: u16) {
     let any = (IpAddr::from(Ipv6Addr::UNSPECIFIED), port);
     let listener = lab.within("hf-backend", || TcpListener::bind(any).expect("a free port"));
     std::thread::spawn(move || {
@@ -64,7 +64,7 @@ fn serve(lab: &Lab, port: u16) {
     });
 }
 
-fn download(mut stream: TcpStream) -> Duration {
+pub fn download(mut stream: TcpStream) -> Duration {
     stream.write_all(b"d").expect("a server");
     receive(&mut stream)
 }

@@ -1,11 +1,13 @@
 //! A network that gets narrower behind a router, while downloads run through it. The router is the
 //! kernel's: it tells of packets that are too long, or a filter keeps it silent.
 
+use std::net::{IpAddr, TcpStream};
 use std::process::Command;
 
 use serde_json::Value;
 
 use crate::lab::{Client, Lab, RATE, VIP, VIP6, in_namespace, wait_for};
+use crate::{direct, relay::relay};
 
 /// Where the far clients are, and the router's interface towards them.
 const FAR: &str = "hf-far";
@@ -158,4 +160,26 @@ fn downloads_go_on_when_a_router_tells_of_a_narrower_network() {
 #[ignore = "long: scripts/test --all"]
 fn downloads_go_on_when_a_router_drops_what_is_too_long_and_says_nothing() {
     assert_eq!(survives(BLACK_HOLE, |far| far.says_nothing()), 0);
+}
+
+#[test]
+fn servers_of_forwarded_connections_hear_of_a_narrower_network() {
+    let tables =
+        relay(9004, "swmu", &["10.77.0.20:9000"]) + &relay(9006, "swmu", &["[fd77::20]:9000"]);
+    let tables = tables.replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");
+    let lab = Lab::up_with(&["--backend"]).set("LAB_EXTRA", tables);
+    let far = Far::behind(&lab);
+    direct::serve(&lab, 9000);
+    lab.start_with(&[("LAB_GATEWAY", "\"10.77.0.10\", \"fd77::10\"")]);
+    far.becomes_narrow();
+    let downloads = [(VIP, 9004), (VIP6, 9006)].map(|(vip, port)| {
+        let to = (vip.parse::<IpAddr>().expect("an address"), port);
+        let stream = lab.within(FAR, || TcpStream::connect(to).expect("a server"));
+        std::thread::spawn(|| direct::download(stream))
+    });
+    wait_for("both downloads", 30, || downloads.iter().all(|download| download.is_finished()));
+    for download in downloads {
+        download.join().expect("all bytes");
+    }
+    assert!(lab.counter("icmp_errors") >= 2 && lab.counter("tcp_path_mtu_told") == 0);
 }

@@ -16,6 +16,7 @@
 //! | has proved a SYN cookie, or comes while `backlog` handshakes wait | a flood must not reach the servers |
 //! | finds all servers full, or others waiting for one | it can wait here |
 //! | of a pool with a server of the other IP version | packets keep their version |
+//! | of a service with routes, or a proxy in front | its first bytes have to be read |
 //!
 //! Servers of a pool with `direct` answer their clients without us (`forwarding/direct.rs`).
 //!
@@ -69,6 +70,8 @@ pub struct Forwarded {
     tries: u8,
     /// The client has not answered a server yet.
     half_open: bool,
+    /// It is over and counts against no limit. Late packets are still forwarded.
+    closed: bool,
     /// Its server answers the client without us.
     direct: bool,
     /// What the server still has to be told before the client's first byte.
@@ -95,6 +98,12 @@ impl Forwarded {
     pub fn is_half_open(&self) -> bool {
         self.half_open
     }
+
+    /// Whether it is over, and only kept for late packets.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.closed
+    }
 }
 
 /// Which forwarded connection a packet is of, and from which end it comes.
@@ -110,7 +119,7 @@ pub struct Origin {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ForwardChange {
-    /// It is over, or its ends are gone.
+    /// It is removed: it was closed a while ago, or its ends are gone.
     Ended = 0,
     /// Its server has said nothing or refused it, and there is no other one.
     Unanswered = 1,
@@ -122,9 +131,19 @@ pub enum ForwardChange {
     HeaderTaken = 4,
     /// The client has answered its server: the handshake is done.
     Established = 5,
+    /// Both ends have closed it, or one has reset it. Like one in TIME-WAIT it counts against no limit.
+    Closed = 6,
+    /// All servers that were tried have refused it. One may just be restarting, so the choice begins anew.
+    NextRound = 7,
 }
 
 impl ForwardChange {
+    /// Whether the client's SYN has to be sent again after it, to another server or from another port.
+    #[must_use]
+    pub fn is_retry(self) -> bool {
+        matches!(self, Self::Refused | Self::PortInUse | Self::NextRound)
+    }
+
     /// Inverse of the cast to a number.
     #[must_use]
     pub fn from_number(number: u8) -> Option<ForwardChange> {
@@ -135,6 +154,8 @@ impl ForwardChange {
             Self::PortInUse,
             Self::HeaderTaken,
             Self::Established,
+            Self::Closed,
+            Self::NextRound,
         ];
         all.get(usize::from(number)).copied()
     }
@@ -164,6 +185,13 @@ impl Shard {
         let service = service.and_then(|service| self.config.services.get(service));
         let keepalive = service.and_then(|service| service.keepalive);
         (service.and_then(|service| service.idle_timeout_us), keepalive.unwrap_or(KEEPALIVE))
+    }
+
+    /// How many closed connections may be kept for late packets: they must leave room and ports for new ones.
+    #[must_use]
+    pub fn most_closed(&self) -> usize {
+        let ports = usize::from(u16::MAX / self.config.shards);
+        (self.forwarding.capacity() - self.forwarded_count()).min(ports / 8)
     }
 
     /// How long the connection's server may take to answer, and whether there is another one to be tried.
@@ -269,6 +297,7 @@ impl Shard {
             first: place,
             tries: 1,
             half_open: true,
+            closed: false,
             direct: config.pools[index].direct,
             header: config.pools[index].proxy_header,
             first_byte: syn.seq + 1,
@@ -332,7 +361,15 @@ impl Shard {
                     }
                 }
                 ForwardChange::Established => self.note_established(id),
-                _ => self.leave_server(id, change),
+                ForwardChange::Closed => self.close_forwarded(id, change),
+                ForwardChange::Ended | ForwardChange::Unanswered => {
+                    self.remove_forwarded(id, change)
+                }
+                ForwardChange::Refused | ForwardChange::PortInUse | ForwardChange::NextRound => {
+                    if self.move_forwarded(id, change).is_none() {
+                        self.remove_forwarded(id, change);
+                    }
+                }
             }
         }
     }
@@ -350,38 +387,67 @@ impl Shard {
         }
     }
 
-    /// A connection is over, or goes on with another server or port.
-    fn leave_server(&mut self, id: u32, change: ForwardChange) {
-        let Some(old) = self.forwarding.take(id) else { return };
-        let index = usize::from(old.pool);
-        if let Some(pool) = self.pools.get_mut(index) {
-            if let Some(counts) = pool.backend(old.place) {
-                counts.connections -= 1;
-            }
-            if matches!(change, ForwardChange::Refused | ForwardChange::Unanswered) {
-                pool.refused(old.place, self.now);
-            }
-            self.wake_first(index);
+    /// Counts a connection at its server no more.
+    fn leave_server(&mut self, old: &Forwarded, change: ForwardChange) {
+        use ForwardChange::{NextRound, Refused, Unanswered};
+        let Some(pool) = self.pools.get_mut(usize::from(old.pool)) else { return };
+        if let Some(counts) = pool.backend(old.place) {
+            counts.connections -= 1;
         }
-        let next = match change {
-            ForwardChange::Refused => self.next_server(&old),
-            ForwardChange::PortInUse => Some(old.place).filter(|&place| place != GONE),
-            _ => None,
+        if matches!(change, Refused | Unanswered | NextRound) {
+            pool.refused(old.place, self.now);
+        }
+        self.wake_first(old.pool.into());
+    }
+
+    /// Frees a connection's share of all limits, and notes its end for the log of connections.
+    fn close_forwarded(&mut self, id: u32, change: ForwardChange) {
+        let Some(connection) = self.forwarding.get_mut(id).filter(|one| !one.closed) else {
+            return;
         };
-        let tries = old.tries + u8::from(change == ForwardChange::Refused);
-        if next.and_then(|place| self.move_forwarded(id, &old, place, tries)).is_none() {
-            self.note_forwarded_end(id, &old, change);
+        let old = *connection;
+        (connection.closed, connection.half_open) = (true, false);
+        self.leave_server(&old, change);
+        self.note_forwarded_end(id, &old, change);
+        self.usage.leave_forwarded(
+            &self.config,
+            old.service,
+            old.client.remote.addr,
+            old.half_open,
+        );
+    }
+
+    fn remove_forwarded(&mut self, id: u32, change: ForwardChange) {
+        self.close_forwarded(id, change);
+        if self.forwarding.take(id).is_some() {
             self.forwarding.vacate(id);
-            let (config, client) = (Arc::clone(&self.config), old.client.remote.addr);
-            self.usage.leave_forwarded(&config, old.service, client, old.half_open);
         }
     }
 
-    /// Gives a client that has heard of no server yet to another one, or from another port.
-    fn move_forwarded(&mut self, id: u32, old: &Forwarded, place: u16, tries: u8) -> Option<()> {
-        let config = Arc::clone(&self.config);
-        let server = self.flow_to_server(&config, &old.client, old.pool.into(), place)?;
-        let connection = Forwarded { server, place, tries, ..*old };
+    /// Gives a client that has heard of no server yet another server, or another port. `None`: there is none.
+    fn move_forwarded(&mut self, id: u32, change: ForwardChange) -> Option<()> {
+        let old = *self.forwarded(id).filter(|one| !one.closed)?;
+        let (config, index) = (Arc::clone(&self.config), usize::from(old.pool));
+        let (place, first, tries) = match change {
+            ForwardChange::Refused => (self.next_server(&old)?, old.first, old.tries + 1),
+            ForwardChange::NextRound => {
+                let (pool, client) = (self.pools.get_mut(index)?, old.client.remote.addr);
+                let place =
+                    match pool.choose(&config.pools[index], &config.isn_key, client, self.now) {
+                        Choice::Server(place) => place,
+                        // The client still has its place there.
+                        Choice::Full => old.place,
+                        Choice::Nobody => return None,
+                    };
+                (place, place, 1)
+            }
+            _ => (old.place, old.first, old.tries),
+        };
+        self.pools.get(index)?;
+        let server = self.flow_to_server(&config, &old.client, index, place)?;
+        let connection = Forwarded { server, place, first, tries, ..old };
+        self.leave_server(&old, change);
+        self.forwarding.take(id);
         self.forwarding.put(id, connection);
         let counts = &mut self.pools[usize::from(old.pool)].counts;
         counts.opened += 1;
@@ -394,7 +460,7 @@ impl Shard {
     #[must_use]
     pub fn is_forwarded_to(&self, id: u32, order: &ServerOrder) -> bool {
         let connection = self.forwarded(id);
-        connection.is_some_and(|one| self.ends_at(order, one.pool.into(), one.place))
+        connection.is_some_and(|one| !one.closed && self.ends_at(order, one.pool.into(), one.place))
     }
 
     /// Ends the connections that an order ends.
@@ -403,7 +469,7 @@ impl Shard {
             if self.is_forwarded_to(id, order) {
                 self.shared.digest.fold(u64::from(id) << 8 | ForwardChange::Ended as u64);
                 self.note_order(id);
-                self.leave_server(id, ForwardChange::Ended);
+                self.remove_forwarded(id, ForwardChange::Ended);
             }
         }
     }
@@ -424,7 +490,9 @@ impl Shard {
                 .and_then(|old| now.services.iter().position(|service| service.name == old.name));
             connection.service = place_of(service);
             let client = connection.client.remote.addr;
-            self.usage.enter_forwarded(&now, connection.service, client, connection.half_open);
+            if !connection.closed {
+                self.usage.enter_forwarded(&now, connection.service, client, connection.half_open);
+            }
         }
     }
 
@@ -443,13 +511,15 @@ impl Shard {
             connection.place = place_of(find(connection.place));
             connection.pool = place_of(pool);
             let counts = pool.and_then(|pool| self.pools[pool].backend(connection.place));
-            counts.into_iter().for_each(|counts| counts.connections += 1);
+            counts
+                .into_iter()
+                .for_each(|counts| counts.connections += u32::from(!connection.closed));
         }
     }
 
     /// Adds the forwarded connections of each server.
     pub(super) fn count_forwarded(&self, connections: &mut [Vec<u32>]) {
-        for connection in self.forwarding.all() {
+        for connection in self.forwarding.open() {
             let pool = connections.get_mut(usize::from(connection.pool));
             let server = pool.and_then(|pool| pool.get_mut(usize::from(connection.place)));
             server.into_iter().for_each(|count| *count += 1);
@@ -458,7 +528,7 @@ impl Shard {
 
     /// How many connections of a service are forwarded, and how many of them are half-open.
     pub(super) fn forwarded_of_service(&self, service: usize) -> (usize, usize) {
-        let own = || self.forwarding.all().filter(|one| usize::from(one.service) == service);
+        let own = || self.forwarding.open().filter(|one| usize::from(one.service) == service);
         (own().count(), own().filter(|one| one.half_open).count())
     }
 }

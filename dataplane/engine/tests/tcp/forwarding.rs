@@ -417,3 +417,16 @@ fn a_snapshot_without_forwarded_connections_has_the_old_format() {
     drop(bench.syn(0));
     assert_ne!(before[..2], snapshot(&bench)[..2]);
 }
+
+#[test]
+fn a_long_row_of_ports_in_use_refuses_nobody() {
+    let mut bench = Bench::new(Config { max_connections: 300, ..config(1) });
+    for number in 1..=200 {
+        bench.syn(number).expect("a SYN");
+        bench.sight(u32::from(number) - 1, ForwardChange::Established);
+    }
+    for _ in 0..u16::MAX / SHARDS {
+        assert_eq!(bench.syn(0).expect("an answer").1, Flags::SYN);
+        bench.sight(200, ForwardChange::Ended);
+    }
+}

@@ -25,7 +25,11 @@ pub(super) fn piece<N: Nic>(
         info.age_us += late_us;
         info.reported.bytes_in += bytes_in;
         info.reported.bytes_out += bytes_out;
-        let known = if info.half_open { State::SynReceived } else { State::Established };
+        let known = match (info.closed, info.half_open) {
+            (true, _) => State::TimeWait,
+            (_, true) => State::SynReceived,
+            _ => State::Established,
+        };
         let state = seen.map_or(known, |seen| seen.state);
         let idle_us = seen.map(|seen| seen.idle_us);
         (slot.index, ListedForwarded { info, state, idle_us })

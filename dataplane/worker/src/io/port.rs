@@ -123,7 +123,7 @@ impl<N: Nic> Port<N> {
     }
 
     /// Queues a finished frame.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, frame: N::Frame, counters: &mut Counters) {
         if self.backlog() == self.capacity {
             counters.drop_tx_full += 1;
@@ -139,7 +139,7 @@ impl<N: Nic> Port<N> {
     }
 
     /// Queues a frame whose destination MAC is missing. It waits when the neighbour is unknown.
-    #[inline]
+    #[inline(always)]
     pub fn send_ip(
         &mut self,
         now_us: u64,
@@ -372,6 +372,7 @@ impl<N: Nic> Port<N> {
     }
 
     /// Tells who captures that a frame will not be sent.
+    #[cold]
     pub fn note_dropped(&mut self, frame: &[u8], why: Counter) {
         if let Some(tap) = &mut self.tap {
             tap.dropped(Direction::Sent, frame, why);

@@ -35,12 +35,10 @@ use direct::forward_unchanged;
 pub(super) use packets::forward_error;
 use packets::{forward, introduce, probe, reset};
 pub(crate) use tracker::Tracker;
-use tracker::{Fate, Telling, Word};
+use tracker::{Fate, TOLD_PER_LOOP, Telling, Word};
 
 /// Loops between two looks for silent connections.
 const LOOK_LOOPS: u64 = 64;
-/// Connections of a shard whose ends hear of this node in one loop.
-const TOLD_PER_LOOP: usize = 16;
 
 impl<N: Nic> Replica<N> {
     /// Whether any connection is forwarded here.
@@ -60,6 +58,7 @@ impl<N: Nic> Replica<N> {
             let packet = frame.bytes().get(ethernet::HEADER_LEN..).unwrap_or_default();
             if let Some(segment) = Plain::read(packet)
                 && let Some(slot) = self.shards.slot(self.shards.of_hash(segment.hash()))
+                && slot.shard.has_forwarded()
             {
                 places.push((slot, slot.shard.seek_forwarded(&segment, N::Frame::prefetch)));
             }
@@ -71,7 +70,7 @@ impl<N: Nic> Replica<N> {
         }
     }
 
-    /// Forwards a plain segment, whose checksums nobody has looked at. One of another connection comes back.
+    /// Forwards a plain segment whose checksums nobody has looked at. Any other frame comes back.
     #[inline(always)]
     pub fn forward_plain(
         &mut self,
@@ -79,31 +78,41 @@ impl<N: Nic> Replica<N> {
         frame: N::Frame,
         io: &mut Io<N>,
     ) -> Option<N::Frame> {
+        // Compiled once for each IP version, so that all offsets are constants.
+        match frame.bytes().get(ethernet::HEADER_LEN) {
+            Some(0x45) => self.forward_behind(ipv4::HEADER_LEN, now_us, frame, io),
+            _ => self.forward_behind(ipv6::HEADER_LEN, now_us, frame, io),
+        }
+    }
+
+    #[inline(always)]
+    fn forward_behind(
+        &mut self,
+        ip_len: usize,
+        now_us: u64,
+        frame: N::Frame,
+        io: &mut Io<N>,
+    ) -> Option<N::Frame> {
         let packet = &frame.bytes()[ethernet::HEADER_LEN..];
         let Some(segment) = Plain::read(packet) else { return Some(frame) };
-        let Some(slot) = self.shards.slot_mut(self.shards.of_hash(segment.hash())) else {
+        let slot = self.shards.slot_mut(self.shards.of_hash(segment.hash()));
+        let Some(Slot { shard, tracker, .. }) = slot else { return Some(frame) };
+        let Some((origin, connection)) = shard.forwarded_of_plain(&segment) else {
             return Some(frame);
         };
-        if !slot.shard.has_forwarded() {
-            return Some(frame);
-        }
-        let Some(origin) = slot.shard.forwarded_of_plain(&segment) else { return Some(frame) };
-        if slot.shard.forwarded(origin.id).is_some_and(Forwarded::is_direct) {
-            slot.forward_plain_direct(now_us, origin, frame, io);
-            return None;
-        }
-        let ip_len = if packet[0] >> 4 == 4 { ipv4::HEADER_LEN } else { ipv6::HEADER_LEN };
-        let fate = slot.tracker.note_plain(now_us, origin, &segment, &slot.shard);
+        let fate = match tracker.note_plain(now_us, origin, connection, &segment, shard) {
+            true => Fate::Passes,
+            false => tracker.note_unverified(now_us, origin, packet, frame.rx_checksum(), shard),
+        };
         if fate == Fate::Ends {
             io.counters.drop_forwarded_answer += 1;
-            return None;
-        }
-        let connection = slot.shard.forwarded(origin.id)?;
-        let ends = if origin.from_server { &connection.client } else { &connection.server };
-        if fate == Fate::Passes {
-            forward(now_us, frame, ip_len, ends, io);
-        } else {
+        } else if fate != Fate::Passes {
             introduce(now_us, frame, ip_len, connection, fate, io);
+        } else if connection.is_direct() {
+            forward_unchanged(now_us, frame, connection.server.remote.addr, io);
+        } else {
+            let ends = if origin.from_server { &connection.client } else { &connection.server };
+            forward(now_us, frame, ip_len, ends, io);
         }
         None
     }
@@ -134,10 +143,7 @@ impl<N: Nic> Replica<N> {
         }
         let Segment { seq, ack, flags, .. } = segment;
         let word = Word { origin, seq, end: seq + segment.len_seq(), ack, flags };
-        let fate = match is_direct {
-            true => tracker.note_direct(now_us, word),
-            false => tracker.note(now_us, word, shard),
-        };
+        let fate = tracker.note(now_us, word, shard);
         if fate == Fate::Ends {
             io.counters.drop_forwarded_answer += 1;
             return None;
@@ -165,9 +171,15 @@ impl<N: Nic> Replica<N> {
     }
 
     /// Tells the ends of some connections what they have to know: of a takeover, or that one is over.
-    pub(super) fn tell_ends_of_forwarded(&mut self, now_us: u64, io: &mut Io<N>) {
+    /// Says whether some are left.
+    pub(super) fn tell_ends_of_forwarded(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
+        let mut turns = 0..TOLD_PER_LOOP;
         for slot in &mut self.shards.slots {
-            for _ in 0..TOLD_PER_LOOP {
+            // Probes for many connections must not crowd the clients' packets out of the port.
+            while slot.tracker.has_telling() {
+                if turns.next().is_none() || io.ports.lan.backlog() >= 4 * BURST {
+                    return true;
+                }
                 let Some((id, what)) = slot.tracker.next_telling() else { break };
                 let Some(connection) = slot.shard.forwarded(id) else { continue };
                 if connection.is_direct() {
@@ -181,11 +193,12 @@ impl<N: Nic> Replica<N> {
                     slot.tracker.report(id, ForwardChange::Ended);
                     continue;
                 }
-                let [client, server] = slot.tracker.probe(now_us, id);
+                let [client, server] = slot.tracker.probe(now_us, id, &slot.shard);
                 probe(now_us, &connection.client, client, io);
                 probe(now_us, &connection.server, server, io);
             }
         }
+        false
     }
 
     /// This node serves from now on. What waits of forwarded connections goes on. `missed`: see [`Tracker::begin`].
@@ -222,6 +235,9 @@ impl<N: Nic> Replica<N> {
         let mut blocked = false;
         for place in 0..self.shards.slots.len() {
             let slot = &mut self.shards.slots[place];
+            if !slot.shard.has_forwarded() {
+                continue;
+            }
             slot.tracker.look(now_us, &slot.shard, all);
             let reported = self.log_reports(place, now, now_us, io);
             blocked |= !reported;
@@ -254,12 +270,16 @@ impl<N: Nic> Replica<N> {
         slot.shard.take_forward_changes(now, changes.iter().copied());
         slot.touched = true;
         for (id, change) in changes {
-            if !matches!(change, ForwardChange::Refused | ForwardChange::PortInUse) {
+            if !change.is_retry() {
+                continue;
+            }
+            if slot.shard.forwarded(id).is_none() {
+                slot.tracker.drop_connection(id);
                 continue;
             }
             let copy = slot.tracker.repeat(now_us, id);
             // Without a copy, or without room, the client's own next SYN does it.
-            let frame = copy.filter(|_| slot.shard.forwarded(id).is_some()).and_then(|packet| {
+            let frame = copy.and_then(|packet| {
                 let mut frame = lan.nic.allocate()?;
                 // Nobody learns from it where the client is.
                 let link = [0; ethernet::HEADER_LEN];

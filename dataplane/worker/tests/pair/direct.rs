@@ -55,7 +55,7 @@ fn gets(world: &mut World, node: usize, server: usize, packet: &[u8]) -> Vec<Vec
 }
 
 /// The same words with other flags.
-fn with_flags(mut packet: Vec<u8>, flags: Flags) -> Vec<u8> {
+pub fn with_flags(mut packet: Vec<u8>, flags: Flags) -> Vec<u8> {
     packet[FLAGS_AT] = [(Flags::FIN, 1), (Flags::RST, 4), (Flags::ACK, 16)]
         .into_iter()
         .filter(|(flag, _)| flags | *flag == flags)
@@ -120,7 +120,7 @@ fn a_connection_is_over_when_its_client_says_so() {
         if way == 1 {
             gets(&mut world, 0, 0, &says(3, SeqNumber(101), &[]));
         }
-        assert_eq!(usage(&mut world, 0), (1, 0), "its last words may come again");
+        assert_eq!(usage(&mut world, 0), (u32::from(way > 0), 0), "only a RST is certain");
         world.run_for(1_500_000);
         if way == 2 {
             let reset = with_flags(says(3, SeqNumber(0), &[]), Flags::RST);
@@ -157,4 +157,19 @@ fn clients_that_have_vanished_make_room() {
     world.run_for(5_000_000);
     assert_eq!((usage(&mut world, 0), usage(&mut world, 1)), ((0, 0), (0, 0)));
     assert_eq!(world.counters(0).forwarded_silent, 1);
+}
+
+#[test]
+fn bytes_are_read_off_the_clients_numbers() {
+    let mut world = world(6, [1, 1], 1);
+    connect(&mut world);
+    for _ in 0..2 {
+        gets(&mut world, 0, 0, &says(2, SeqNumber(1100), b"hello"));
+    }
+    world.run_for(2_000_000);
+    let summaries = world.summaries(1);
+    let shards = summaries.iter().flat_map(|summary| &summary.shards);
+    let servers = shards.flat_map(|shard| &shard.pools[0].1);
+    let bytes = servers.fold((0, 0), |sum, one| (sum.0 + one.bytes_to, sum.1 + one.bytes_from));
+    assert_eq!(bytes, (5, 1000));
 }

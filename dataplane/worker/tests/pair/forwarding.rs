@@ -10,6 +10,7 @@ use engine::wire::segment::{Segment, SegmentHeader};
 use engine::wire::tcp::{Flags, Options};
 use engine::wire::{Checksums, arp, checksum, ipv4};
 
+use crate::direct::with_flags;
 use crate::network::Place;
 use crate::world::{VIP, VMAC, World, shard_config};
 use crate::{STRANGER, STRANGER_MAC, frame, syn};
@@ -136,4 +137,49 @@ fn a_connection_goes_on_at_the_next_primary() {
         let answer = hears(&mut world, 1, &says(2, next, b"hello"));
         assert_eq!(answer.expect("the server's answer").1, SeqNumber(7));
     }
+}
+
+#[test]
+fn a_connection_that_is_over_counts_against_no_limit() {
+    let mut world = world(5, [1, 1]);
+    let next = connect(&mut world);
+    hears(&mut world, 0, &with_flags(says(2, next, &[]), Flags::RST));
+    assert_eq!((usage(&mut world, 0), usage(&mut world, 1)), ((0, 0), (0, 0)));
+    let before = world.counters(0).forwarded;
+    hears(&mut world, 0, &says(2, next, &[]));
+    assert!(world.counters(0).forwarded > before, "late packets still pass");
+}
+
+#[test]
+fn a_client_waits_for_a_server_that_restarts() {
+    for (port, answer) in [(Some(7), Flags::SYN), (None, Flags::RST)] {
+        let mut world = world(6, [1, 1]);
+        world.clients[0].serve(None);
+        assert_eq!(hears(&mut world, 0, &syn(7)), None);
+        world.network.watch(&STRANGER_MAC.0);
+        world.run_for(3_000_000);
+        world.clients[0].serve(port);
+        world.run_for(2_500_000);
+        let heard = world.network.watched();
+        let mut segments =
+            heard.iter().filter_map(|frame| Segment::parse(&frame[14..], Checksums::Verify).ok());
+        assert_eq!(segments.next().map(|segment| segment.flags), Some(answer | Flags::ACK));
+    }
+}
+
+/// A firewall on the way would drop others, and a silent connection would be taken for dead.
+#[test]
+fn the_next_primary_probes_with_the_connections_own_numbers() {
+    let mut world = world(7, [1, 1]);
+    let next = connect(&mut world);
+    world.run_for(500_000);
+    world.kill(0);
+    world.network.watch(&STRANGER_MAC.0);
+    world.run(1_000_000, |world| world.is_serving(1));
+    let answer = arp::Packet::request(STRANGER_MAC, STRANGER, VIP).to_bytes();
+    world.inject(Place::Lan(1), frame(Mac::BROADCAST, ETHERTYPE_ARP, &answer));
+    world.run_for(5_000);
+    let heard = world.network.watched();
+    let probe = heard.iter().find_map(|frame| Segment::parse(&frame[14..], Checksums::Verify).ok());
+    assert_eq!(probe.map(|probe| (probe.seq + 1, probe.ack)), Some((next, SeqNumber(2))));
 }

@@ -23,8 +23,6 @@ pub struct ForwardReport {
     pub acked: [SeqNumber; 2],
     /// Why it is over, if it is.
     pub why: Why,
-    /// Since when it is, in milliseconds.
-    pub over_ms: u32,
 }
 
 /// What a shard knows of a forwarded connection beside how to forward it.
@@ -52,6 +50,8 @@ pub struct ForwardedInfo {
     pub server_place: (u16, u16),
     /// Its client has not answered a server yet.
     pub half_open: bool,
+    /// It is over, and only kept for late packets.
+    pub closed: bool,
     /// What it has carried up to the last report.
     pub reported: ForwardReport,
     /// Since the SYN, in microseconds.
@@ -60,9 +60,9 @@ pub struct ForwardedInfo {
 
 impl Account {
     fn save(&self, out: &mut Writer<'_>) {
-        let ForwardReport { bytes_in, bytes_out, acked, why, over_ms } = self.sum;
+        let ForwardReport { bytes_in, bytes_out, acked, why } = self.sum;
         [self.opened_us, bytes_in, bytes_out].iter().for_each(|&value| out.u64(value));
-        [self.waited_ms, acked[0].0, acked[1].0, over_ms].iter().for_each(|&value| out.u32(value));
+        [self.waited_ms, acked[0].0, acked[1].0].iter().for_each(|&value| out.u32(value));
         out.u8(why as u8);
     }
 
@@ -73,11 +73,10 @@ impl Account {
         let waited_ms = input.u32("time that a client waited")?;
         let mut acked = || Ok(SeqNumber(input.u32("number of a forwarded connection")?));
         let acked = [acked()?, acked()?];
-        let over_ms = input.u32("end of a forwarded connection")?;
         let why = input.u8("end of a forwarded connection")?;
         let why = Why::from_number(why)
             .ok_or_else(|| input.invalid("end of a forwarded connection", why.into()))?;
-        let sum = ForwardReport { bytes_in, bytes_out, acked, why, over_ms };
+        let sum = ForwardReport { bytes_in, bytes_out, acked, why };
         Ok(Account { opened_us, waited_ms, sum })
     }
 }
@@ -92,10 +91,9 @@ impl Shard {
     ) {
         self.now = self.now.max(now);
         for (id, report) in reports {
-            let ForwardReport { bytes_in, bytes_out, acked, why, over_ms } = report;
+            let ForwardReport { bytes_in, bytes_out, acked, why } = report;
             let numbers = u64::from(acked[0].0) << 32 | u64::from(acked[1].0);
-            let end = u64::from(over_ms) << 8 | why as u64;
-            self.shared.digest.fold_all(&[id.into(), bytes_in, bytes_out, numbers, end]);
+            self.shared.digest.fold_all(&[id.into(), bytes_in, bytes_out, numbers, why as u64]);
             let Some(&Forwarded { pool, place, .. }) = self.forwarded(id) else { continue };
             let Some(Account { sum, .. }) = self.forwarding.accounts.get_mut(id as usize) else {
                 continue;
@@ -105,7 +103,6 @@ impl Shard {
                 bytes_out: sum.bytes_out.saturating_add(bytes_out),
                 acked,
                 why: sum.why.or(why),
-                over_ms,
             };
             let pool = self.pools.get_mut(usize::from(pool));
             if let Some(server) = pool.and_then(|pool| pool.backend(place)) {
@@ -136,6 +133,7 @@ impl Shard {
                 service_name: service.map(|service| service.name.clone()).unwrap_or_default(),
                 server_place: (connection.pool, connection.place),
                 half_open: connection.half_open,
+                closed: connection.closed,
                 reported: account.sum,
                 age_us: self.now.as_micros().saturating_sub(account.opened_us),
             })
@@ -174,10 +172,10 @@ impl Shard {
     /// Notes the end of a connection, if its service asks for that. Who has never answered a server has had none.
     pub(super) fn note_forwarded_end(&mut self, id: u32, old: &Forwarded, change: ForwardChange) {
         let Account { opened_us, waited_ms, sum } = self.account(id);
-        let ForwardReport { bytes_in, bytes_out, over_ms, .. } = sum;
+        let ForwardReport { bytes_in, bytes_out, .. } = sum;
         let why = match change {
-            ForwardChange::Ended if old.half_open => return,
-            ForwardChange::Ended => sum.why,
+            ForwardChange::Ended | ForwardChange::Closed if old.half_open => return,
+            ForwardChange::Ended | ForwardChange::Closed => sum.why,
             ForwardChange::PortInUse => Why::NoPort,
             _ => Why::NoBackend,
         };
@@ -191,7 +189,7 @@ impl Shard {
                 server: Some((old.pool, old.place)).filter(|_| old.place != GONE),
                 bytes_in,
                 bytes_out,
-                lasted_us: lasted_us.saturating_sub(u64::from(over_ms) * 1000),
+                lasted_us,
                 waited_ms,
                 why,
             },

@@ -22,6 +22,7 @@ impl Shard {
             [service, pool, place, first].iter().for_each(|&place| out.u16(place));
             out.u8(connection.tries);
             out.bool(connection.half_open);
+            out.bool(connection.closed);
             out.bool(connection.direct);
             out.u8(connection.header as u8);
             out.u32(connection.first_byte.0);
@@ -52,7 +53,9 @@ impl Shard {
                 self.forwarding.put(id, connection);
                 let Forwarded { service, client, half_open, .. } = connection;
                 let client = client.remote.addr;
-                self.usage.enter_forwarded(&self.config, service, client, half_open);
+                if !connection.closed {
+                    self.usage.enter_forwarded(&self.config, service, client, half_open);
+                }
             }
         }
         let mut vacant = vec![false; count as usize];
@@ -90,13 +93,17 @@ impl Shard {
         }
         let tries = input.u8("tries of a forwarded connection")?;
         let half_open = input.bool("handshake of a forwarded connection")?;
+        let closed = input.bool("end of a forwarded connection")?;
         let direct = input.bool("way of a forwarded connection")?;
         let headers = [ProxyHeader::None, ProxyHeader::V1, ProxyHeader::V2];
         let number = input.u8("header of a forwarded connection")?;
         let header = headers.get(usize::from(number)).copied();
         let header = header.ok_or(input.invalid("header", number.into()))?;
         let first_byte = SeqNumber(input.u32("number of a forwarded connection")?);
-        if self.is_forwarded(&client) || self.is_forwarded(&server) || client == server {
+        let is_new = !self.is_forwarded(&client) && !self.is_forwarded(&server) && client != server;
+        let ends = [client.remote, server.local, server.remote];
+        let one_version = ends.iter().all(|end| end.addr.is_same_version(&client.local.addr));
+        if !is_new || !one_version || tries == 0 || closed && half_open {
             return Err(input.invalid("forwarded connection", id.into()));
         }
         Ok(Forwarded {
@@ -108,6 +115,7 @@ impl Shard {
             first,
             tries,
             half_open,
+            closed,
             direct,
             header,
             first_byte,

@@ -73,8 +73,9 @@ impl ForwardTable {
         !self.vacant.is_empty() || self.connections.len() < self.most
     }
 
-    pub fn all(&self) -> impl Iterator<Item = &Forwarded> {
-        self.connections.iter().flatten()
+    /// Those that are not closed.
+    pub fn open(&self) -> impl Iterator<Item = &Forwarded> {
+        self.connections.iter().flatten().filter(|connection| !connection.closed)
     }
 
     /// For all but their flows.
@@ -170,12 +171,20 @@ impl Shard {
         self.forwarding.connections.get(id as usize)?.as_ref()
     }
 
-    /// The forwarded connection that a plain segment is of. There must be [some](Self::has_forwarded).
+    /// The forwarded connection that a plain segment is of.
     #[inline(always)]
     #[must_use]
-    pub fn forwarded_of_plain(&self, segment: &Plain<'_>) -> Option<Origin> {
-        let is_it = |half| self.forwarding.flow(half).is_some_and(|flow| segment.is_of(flow));
-        self.forwarding.flows.find_plain(segment, is_it).map(origin)
+    pub fn forwarded_of_plain(&self, segment: &Plain<'_>) -> Option<(Origin, &Forwarded)> {
+        if !self.has_forwarded() {
+            return None;
+        }
+        let found = self.forwarding.flows.find_plain(
+            segment,
+            #[inline(always)]
+            |half| matches!(self.forwarding.flow(half), Some(flow) if segment.is_of(flow)),
+        );
+        let origin = origin(found?);
+        Some((origin, self.forwarded(origin.id)?))
     }
 
     /// The same for any segment.
@@ -204,6 +213,7 @@ impl Shard {
         let id = self.forwarding.flows.likely(place)? / 2;
         let first = std::ptr::from_ref(self.forwarding.connections.get(id as usize)?).cast::<u8>();
         prefetch(first);
+        prefetch(first.wrapping_add(size_of::<Option<Forwarded>>() / 2));
         prefetch(first.wrapping_add(size_of::<Option<Forwarded>>() - 1));
         Some(id)
     }

@@ -2,13 +2,11 @@
 
 use engine::addr::Addr;
 use engine::seq::SeqNumber;
-use engine::shard::{ForwardChange, Forwarded, Origin};
-use engine::wire::ethernet;
-use engine::wire::plain::Plain;
+use engine::shard::{ForwardChange, Forwarded};
 use engine::wire::tcp::Flags;
 
 use super::packets::{probe, reset, send_bare};
-use super::tracker::{Fate, Telling, Word};
+use super::tracker::Telling;
 use crate::io::nic::{Frame, Nic};
 use crate::io::{Io, Ports};
 use crate::replica::shards::Slot;
@@ -72,27 +70,7 @@ fn send_to_server<N: Nic>(
 }
 
 impl<F: Frame> Slot<F> {
-    /// Forwards a plain segment of a client, whose checksums nobody has looked at.
-    #[inline(always)]
-    pub(super) fn forward_plain_direct<N: Nic<Frame = F>>(
-        &mut self,
-        now_us: u64,
-        origin: Origin,
-        frame: F,
-        io: &mut Io<N>,
-    ) {
-        let Some(segment) = Plain::read(&frame.bytes()[ethernet::HEADER_LEN..]) else { return };
-        let Some(connection) = self.shard.forwarded(origin.id) else { return };
-        let flags = if segment.fin() { Flags::ACK | Flags::FIN } else { Flags::ACK };
-        let (seq, len) = (segment.seq(), segment.payload.len() as u32 + u32::from(segment.fin()));
-        let word = Word { origin, seq, end: seq + len, ack: segment.ack(), flags };
-        let is_sound = !segment.fin() || segment.is_sound();
-        if !is_sound || self.tracker.note_direct(now_us, word) != Fate::Ends {
-            forward_unchanged(now_us, frame, connection.server.remote.addr, io);
-        }
-    }
-
-    /// The same as with other forwarded connections. What the server answers goes to the client: that it has
+    /// Probes or resets the ends of a connection. What the server answers goes to the client: that it has
     /// vanished, or what it has got.
     #[cold]
     pub(super) fn tell_ends_of_direct<N: Nic>(
@@ -108,7 +86,7 @@ impl<F: Frame> Slot<F> {
             Telling::Probe if connection.is_half_open() => {}
             Telling::Probe => {
                 let is_closing = self.tracker.is_closing(id);
-                let [client, server] = self.tracker.probe(now_us, id);
+                let [client, server] = self.tracker.probe(now_us, id, &self.shard);
                 probe(now_us, &connection.client, client, io);
                 if !is_closing {
                     send_to_server(now_us, connection, server, Flags::ACK, io);
@@ -117,6 +95,7 @@ impl<F: Frame> Slot<F> {
             Telling::Reset => {
                 io.counters.forwarded_silent += 1;
                 reset_ends(now_us, connection, self.tracker.expected(id), io);
+                self.tracker.blame_silence(now_us, id, &self.shard);
                 self.tracker.report(id, ForwardChange::Ended);
             }
             Telling::Nothing => self.tracker.report(id, ForwardChange::Ended),

@@ -62,7 +62,9 @@ impl<N: Nic> Replica<N> {
         let shards = self.shards.slots.len();
         let (slot, log) = (&mut self.shards.slots[place], &mut self.log);
         let Io { ports: Ports { lan, .. }, counters, .. } = io;
-        let news = ids.iter().filter_map(|&id| Some((id, slot.tracker.report_of(now_us, id)?)));
+        // A connection may be closed and removed in one record.
+        let once = ids.iter().enumerate().filter(|(at, id)| !ids[..*at].contains(id));
+        let news = once.filter_map(|(_, &id)| Some((id, slot.tracker.report_of(id)?)));
         let reports: ArrayVec<_, MAX_CHANGES> = news.take(MAX_CHANGES).collect();
         if reports.is_empty() {
             return true;

@@ -4,14 +4,16 @@
 //! | what it sees | what it logs |
 //! |---|---|
 //! | the client acknowledges its server's SYN | established |
-//! | each end has acknowledged the other's FIN, or one has sent a RST | ended, after [`LINGER_US`] |
+//! | each end has acknowledged the other's FIN, or one has sent a RST | closed; ended after [`LINGER_US`] |
 //! | no data for the service's `idle_timeout_s`, or no answer to several probes | ended |
 //! | no answer of the client to its server for [`HANDSHAKE_US`] | ended |
 //! | the server answers the SYN with a RST, or not in time | refused, if there is another one to be tried |
+//! | the last one answers with a RST, too, within `connect_timeout_ms` | next round, after a pause |
 //! | it answers with an ACK: it has an older connection from that port | port in use |
 //! | it has acknowledged the PROXY header that goes before the client's first byte | header taken |
 
 mod direct;
+mod opening;
 mod traffic;
 
 use std::collections::VecDeque;
@@ -22,11 +24,11 @@ use engine::config::Keepalive;
 use engine::seq::SeqNumber;
 use engine::shard::{ForwardChange, Forwarded, Origin, Shard};
 use engine::wire::plain::Plain;
-use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
-use engine::wire::{Checksums, ipv6};
 
 use super::super::input::MAX_CHANGES;
+use crate::io::nic::RxChecksum;
+use opening::{MOST_COPIES, SynCopy};
 use traffic::Traffic;
 
 /// For so long a connection stays when it is over: the last ACK may be lost, and the FIN come again.
@@ -41,16 +43,10 @@ const REACH: u32 = 1 << 24;
 /// Connections that one look is for.
 const LOOKED_AT: usize = 256;
 /// Connections whose ends hear of this node in one loop.
-const TOLD_PER_LOOP: usize = 16;
+pub(super) const TOLD_PER_LOOP: usize = 16;
 /// The number in a probe of a connection whose numbers are unknown. Next to none expects it, and who does ignores
 /// an ACK like this.
 const PROBE: SeqNumber = SeqNumber(0x8000_5a5a);
-/// SYNs of which there is a copy; others come again by themselves.
-const MOST_COPIES: usize = 1024;
-/// Longest of them: both headers with all options, and no data.
-const COPY_BYTES: usize = ipv6::HEADER_LEN + 60;
-/// Times that a copy is used.
-const MOST_REPEATS: u8 = 8;
 
 /// There is such a connection.
 const KNOWN: u16 = 1;
@@ -90,17 +86,6 @@ struct Track {
     traffic: Traffic,
 }
 
-/// A copy of a SYN whose server has not answered.
-#[derive(Debug)]
-struct SynCopy {
-    id: u32,
-    /// What the server has to acknowledge: a later connection may have the same number.
-    next: SeqNumber,
-    at_us: u64,
-    repeats: u8,
-    packet: ArrayVec<u8, COPY_BYTES>,
-}
-
 /// What a segment says, as far as it matters here.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Word {
@@ -110,6 +95,15 @@ pub(crate) struct Word {
     pub end: SeqNumber,
     pub ack: SeqNumber,
     pub flags: Flags,
+}
+
+impl Word {
+    #[inline(always)]
+    fn of_plain(origin: Origin, segment: &Plain<'_>) -> Word {
+        let flags = if segment.fin() { Flags::ACK | Flags::FIN } else { Flags::ACK };
+        let (seq, len) = (segment.seq(), segment.payload.len() as u32 + u32::from(segment.fin()));
+        Word { origin, seq, end: seq + len, ack: segment.ack(), flags }
+    }
 }
 
 /// What becomes of a packet.
@@ -142,7 +136,9 @@ pub(crate) struct Tracker {
     tracks: Vec<Track>,
     /// Over, and since when.
     leaving: VecDeque<(u32, u64)>,
+    /// SYNs that wait for their server's answer, and those that pause until the next round; the oldest first.
     copies: VecDeque<SynCopy>,
+    paused: VecDeque<SynCopy>,
     /// Waits to be logged.
     pub(super) changes: ArrayVec<(u32, ForwardChange), MAX_CHANGES>,
     /// The first connection that the next look is for.
@@ -157,7 +153,8 @@ pub(crate) struct Tracker {
 
 fn marks_of(connection: &Forwarded) -> u16 {
     let strange = if connection.introduced_at().is_some() { STRANGE } else { 0 };
-    KNOWN | strange | if connection.is_half_open() { HALF_OPEN } else { 0 }
+    let done = if connection.is_closed() { DONE } else { 0 };
+    KNOWN | strange | done | if connection.is_half_open() { HALF_OPEN } else { 0 }
 }
 
 fn clock(now_us: u64) -> u32 {
@@ -171,7 +168,8 @@ impl Track {
 
     /// After how long a silence its ends are probed.
     fn silence_us(&self, keepalive: &Keepalive) -> u64 {
-        let least = if self.marks & INHERITED == 0 { 0 } else { TIME_WAIT_US };
+        // Another node may have seen one FIN or both, and each probe would keep an end in TIME-WAIT.
+        let least = if self.marks & (INHERITED | FIN | FIN << 1) == 0 { 0 } else { TIME_WAIT_US };
         keepalive.idle_us.max(least)
     }
 
@@ -191,6 +189,9 @@ impl Tracker {
             let marks =
                 shard.forwarded(id).map_or(0, |connection| marks_of(connection) | INHERITED);
             self.tracks.push(Track::new(now_us, marks));
+            if marks & DONE != 0 {
+                self.leaving.push_back((id, now_us));
+            }
         }
     }
 
@@ -201,6 +202,7 @@ impl Tracker {
         self.leaving.reserve(most.saturating_sub(self.leaving.len()));
         let copies = if most > 0 { MOST_COPIES } else { 0 };
         self.copies.reserve(copies.saturating_sub(self.copies.len()));
+        self.paused.reserve(copies.saturating_sub(self.paused.len()));
     }
 
     /// Has the cache fetch what there is of a connection.
@@ -211,37 +213,58 @@ impl Tracker {
         }
     }
 
-    /// Notes a plain segment. Nearly all say nothing new.
+    /// Notes a plain segment that changes nothing about its connection, as nearly all do. False: it is another one.
     #[inline(always)]
     pub fn note_plain(
         &mut self,
         now_us: u64,
         origin: Origin,
+        connection: &Forwarded,
         segment: &Plain<'_>,
         shard: &Shard,
-    ) -> Fate {
-        let Some(track) = self.tracks.get_mut(origin.id as usize) else { return Fate::Passes };
-        if track.marks == KNOWN && !segment.fin() {
+    ) -> bool {
+        let Some(track) = self.tracks.get_mut(origin.id as usize) else { return false };
+        if track.marks != KNOWN || segment.fin() {
+            return false;
+        }
+        if connection.is_direct() {
+            track.hear(now_us, &Word::of_plain(origin, segment), shard);
+        } else {
             if !segment.payload.is_empty() {
                 track.used = clock(now_us);
             }
             track.acknowledge(origin, segment.ack(), shard);
-            return Fate::Passes;
         }
-        let flags = if segment.fin() { Flags::ACK | Flags::FIN } else { Flags::ACK };
-        // Its checksum was not looked at.
-        if segment.fin() && !segment.is_sound() {
-            return Fate::Passes;
+        true
+    }
+
+    /// Notes any other plain segment. A broken FIN must not close the connection.
+    #[inline(never)]
+    pub fn note_unverified(
+        &mut self,
+        now_us: u64,
+        origin: Origin,
+        packet: &[u8],
+        checksum: RxChecksum,
+        shard: &Shard,
+    ) -> Fate {
+        match Plain::read(packet) {
+            Some(segment)
+                if !segment.fin() || checksum == RxChecksum::Good || segment.is_sound() =>
+            {
+                self.note(now_us, Word::of_plain(origin, &segment), shard)
+            }
+            _ => Fate::Passes,
         }
-        let (seq, len) = (segment.seq(), segment.payload.len() as u32 + u32::from(segment.fin()));
-        let word = Word { origin, seq, end: seq + len, ack: segment.ack(), flags };
-        self.note(now_us, word, shard)
     }
 
     /// Notes any segment.
     #[inline(never)]
     pub fn note(&mut self, now_us: u64, word: Word, shard: &Shard) -> Fate {
         let Origin { id, from_server } = word.origin;
+        if shard.forwarded(id).is_some_and(Forwarded::is_direct) {
+            return self.note_direct(now_us, word, shard);
+        }
         if word.flags.rst() && word.seq == PROBE {
             // Who waits for a SYN-ACK answers a probe like this, and waits on. So does who knows of no
             // connection: that counts as no answer.
@@ -261,16 +284,15 @@ impl Tracker {
         }
         if track.marks & AWAITED != 0 && from_server {
             if word.flags.rst() {
-                let refused = shard.prospects(id).is_some_and(|(_, has_next)| has_next);
-                let what = if refused { ForwardChange::Refused } else { ForwardChange::Unanswered };
-                self.report(id, what);
-                return if refused { Fate::Ends } else { Fate::Passes };
+                return self.note_refusal(now_us, id, shard);
             }
             if !word.flags.syn() {
                 self.report(id, ForwardChange::PortInUse);
                 return Fate::Ends;
             }
             track.marks &= !AWAITED;
+            // The client hears of this server, so it gets no other one.
+            self.changes.retain(|(other, change)| *other != id || !change.is_retry());
             // What the client is about to acknowledge.
             track.acked[to] = word.end;
         }
@@ -303,15 +325,13 @@ impl Tracker {
             && track.acked[0].ge(track.fins[1])
             && track.acked[1].ge(track.fins[0]);
         let reset = word.flags.rst() && is_near(word.seq, track.acked[to]);
+        let first = introduced_at.filter(|_| track.marks & STRANGE != 0 && word.flags.ack());
         if (closed || reset) && track.marks & DONE == 0 {
-            track.marks |= DONE;
-            track.note_over(now_us);
             if reset {
                 track.blame(&word);
             }
-            self.leaving.push_back((id, now_us));
+            self.close(now_us, id);
         }
-        let first = introduced_at.filter(|_| track.marks & STRANGE != 0 && word.flags.ack());
         match first {
             None => Fate::Passes,
             // If the header is lost, the client sends its first byte again: it misses the acknowledgment.
@@ -320,11 +340,19 @@ impl Tracker {
             Some(first) if word.ack.lt(first) => Fate::Lacks,
             Some(_) => {
                 if self.changes.try_push((id, ForwardChange::HeaderTaken)).is_ok() {
-                    track.marks &= !STRANGE;
+                    self.tracks[id as usize].marks &= !STRANGE;
                 }
                 Fate::Passes
             }
         }
+    }
+
+    /// A connection is over. If that finds no room in the log now, its removal says so.
+    fn close(&mut self, now_us: u64, id: u32) {
+        let track = &mut self.tracks[id as usize];
+        track.marks = track.marks & !AWAITED | DONE;
+        self.leaving.push_back((id, now_us));
+        self.report(id, ForwardChange::Closed);
     }
 
     /// Whether a client's SYN is for the next step, as all are whose server has not answered. Where the old
@@ -350,6 +378,7 @@ impl Tracker {
         if let Some(track) = self.tracks.get_mut(id as usize) {
             track.marks = 0;
         }
+        self.telling.retain(|(other, _)| *other != id);
     }
 
     /// The shard has ended a connection by itself: what waits to be logged is not about the next one with its
@@ -359,52 +388,11 @@ impl Tracker {
         self.changes.retain(|(other, _)| *other != id);
     }
 
-    /// Notes the connections that a step has made of SYNs, and keeps copies of these.
-    pub fn note_step<'p>(
-        &mut self,
-        now_us: u64,
-        shard: &Shard,
-        packets: impl Iterator<Item = &'p [u8]>,
-    ) {
-        for packet in packets {
-            let Ok(segment) = Segment::parse(packet, Checksums::Trusted) else { continue };
-            if !segment.flags.syn() || segment.flags.ack() {
-                continue;
-            }
-            let Some(Origin { id, from_server: false }) = shard.forwarded_of(&segment) else {
-                continue;
-            };
-            if self.tracks.len() <= id as usize {
-                self.tracks.resize(id as usize + 1, Track::default());
-            }
-            let track = &mut self.tracks[id as usize];
-            if track.marks != 0 {
-                continue;
-            }
-            let connection = shard.forwarded(id);
-            if let Some(connection) = connection.filter(|connection| connection.is_direct()) {
-                // Nobody hears its server's answer.
-                *track = Track::new(now_us, marks_of(connection));
-                continue;
-            }
-            let next = segment.seq + 1;
-            *track = Track::new(now_us, AWAITED | connection.map_or(KNOWN, marks_of));
-            // What the server has to answer.
-            track.acked[1] = next;
-            if self.copies.len() == MOST_COPIES {
-                self.copies.pop_front();
-            }
-            let mut packet = ArrayVec::new();
-            if packet.try_extend_from_slice(segment.packet).is_ok() {
-                self.copies.push_back(SynCopy { id, next, at_us: now_us, repeats: 0, packet });
-            }
-        }
-    }
-
     /// Looks for what time brings. `all`: at those too that may be silent.
     pub fn look(&mut self, now_us: u64, shard: &Shard, all: bool) {
         while let Some(&(id, since_us)) = self.leaving.front() {
-            if now_us < since_us + LINGER_US || self.changes.is_full() {
+            let stays = now_us < since_us + LINGER_US && self.leaving.len() <= shard.most_closed();
+            if stays || self.changes.is_full() {
                 break;
             }
             self.leaving.pop_front();
@@ -413,7 +401,8 @@ impl Tracker {
             }
         }
         self.look_at_copies(now_us, shard);
-        if !all || self.tracks.is_empty() {
+        self.end_pauses(now_us);
+        if !all || !self.telling.is_empty() {
             return;
         }
         for _ in 0..LOOKED_AT.min(self.tracks.len()) {
@@ -426,28 +415,6 @@ impl Tracker {
             if let Some(what) = self.due(now_us, id, shard) {
                 self.telling.push((id, what));
             }
-        }
-    }
-
-    /// Finds servers that have not answered in time.
-    fn look_at_copies(&mut self, now_us: u64, shard: &Shard) {
-        while let Some(copy) = self.copies.front() {
-            let track = &self.tracks[copy.id as usize];
-            let awaited = track.marks & AWAITED != 0 && track.acked[1] == copy.next;
-            let prospects = shard.prospects(copy.id).filter(|_| awaited);
-            let Some((patience_us, has_next)) = prospects else {
-                self.copies.pop_front();
-                continue;
-            };
-            if now_us < copy.at_us + patience_us || self.changes.is_full() {
-                return;
-            }
-            let id = copy.id;
-            if has_next {
-                return self.report(id, ForwardChange::Refused);
-            }
-            self.report(id, ForwardChange::Unanswered);
-            self.copies.pop_front();
         }
     }
 
@@ -471,7 +438,8 @@ impl Tracker {
         if idle_us.is_some_and(|most| silent_us > most) {
             return Some(Telling::Reset);
         }
-        if track.marks & (PROBED | PROBED << 1) == 0 {
+        // The probe at a takeover may have outdated numbers, which some ends ignore.
+        if track.marks & (PROBED | PROBED << 1) == 0 || track.marks & INHERITED != 0 {
             return (silent_us.min(probed_us) >= track.silence_us(&keepalive))
                 .then_some(Telling::Probe);
         }
@@ -480,15 +448,22 @@ impl Tracker {
         (probed_us >= keepalive.interval_us).then_some(what)
     }
 
+    /// Whether the ends of any connection have to be told something.
+    #[inline]
+    pub fn has_telling(&self) -> bool {
+        !self.telling.is_empty() || !self.inherited.is_empty()
+    }
+
     /// The next connection whose ends have to be told something.
     pub fn next_telling(&mut self) -> Option<(u32, Telling)> {
         let due = self.telling.pop();
-        due.or_else(|| Some((self.inherited.next()? as u32, Telling::Probe)))
+        let is_open = |id: &usize| self.tracks[*id].marks & (KNOWN | AWAITED | DONE) == KNOWN;
+        due.or_else(|| Some((self.inherited.find(is_open)? as u32, Telling::Probe)))
     }
 
     /// The ends of a connection are being probed. Returns the number and the acknowledgment for each, the client
     /// first: one byte too old (RFC 9293 3.8.4), if that is known.
-    pub fn probe(&mut self, now_us: u64, id: u32) -> [(SeqNumber, SeqNumber); 2] {
+    pub fn probe(&mut self, now_us: u64, id: u32, shard: &Shard) -> [(SeqNumber, SeqNumber); 2] {
         let unknown = [(PROBE, PROBE); 2];
         let Some(track) = self.tracks.get_mut(id as usize) else { return unknown };
         if track.marks & (PROBED | PROBED << 1) == 0 {
@@ -500,10 +475,11 @@ impl Tracker {
         }
         track.marks |= PROBED | PROBED << 1;
         track.probed = clock(now_us);
-        match track.acked {
-            acked if acked.contains(&SeqNumber::default()) => unknown,
-            [client, server] => [(client - 1, server), (server - 1, client)],
-        }
+        // Firewalls drop made-up numbers, so those that the last primary has reported come before them.
+        let known = [track.acked, shard.forwarded_acked(id)]
+            .into_iter()
+            .find(|acked| !acked.contains(&SeqNumber::default()));
+        known.map_or(unknown, |[client, server]| [(client - 1, server), (server - 1, client)])
     }
 
     /// What each end expects next, the client first, if that is known. A client that has not answered its server
@@ -513,19 +489,6 @@ impl Tracker {
         let [client, server] =
             track.acked.map(|acked| Some(acked).filter(|&acked| acked != SeqNumber::default()));
         [client.filter(|_| track.marks & HALF_OPEN == 0), server]
-    }
-
-    /// The copy of a connection's SYN, to be used once more.
-    pub fn repeat(&mut self, now_us: u64, id: u32) -> Option<ArrayVec<u8, COPY_BYTES>> {
-        let place = self.copies.iter().rposition(|copy| copy.id == id)?;
-        let mut copy = self.copies.remove(place)?;
-        copy.repeats += 1;
-        copy.at_us = now_us;
-        let packet = copy.packet.clone();
-        if copy.repeats < MOST_REPEATS {
-            self.copies.push_back(copy);
-        }
-        Some(packet)
     }
 }
 
@@ -546,10 +509,11 @@ mod tests {
 
     /// After a takeover, of which both ends were told.
     fn inherited() -> (Tracker, Shard) {
+        let shard = Shard::new(0, Arc::new(Config::default()), Arc::new(Content::default()));
         let mut tracker = Tracker::default();
         tracker.tracks.push(Track::new(0, KNOWN));
-        assert_eq!(tracker.probe(0, 0), [(PROBE, PROBE); 2]);
-        (tracker, Shard::new(0, Arc::new(Config::default()), Arc::new(Content::default())))
+        assert_eq!(tracker.probe(0, 0, &shard), [(PROBE, PROBE); 2]);
+        (tracker, shard)
     }
 
     /// Some TCPs ignore an ACK of what they have not said yet, whatever its number is.
@@ -559,7 +523,7 @@ mod tests {
         tracker.note(0, says(false, 1000, 7000, Flags::ACK), &shard);
         let expected =
             [(6999, 1000), (999, 7000)].map(|(seq, ack)| (SeqNumber(seq), SeqNumber(ack)));
-        assert_eq!(tracker.probe(0, 0), expected);
+        assert_eq!(tracker.probe(0, 0, &shard), expected);
     }
 
     #[test]
@@ -577,12 +541,12 @@ mod tests {
     /// Each probe would keep both ends in TIME-WAIT, and the connection here.
     #[test]
     fn after_a_takeover_one_silence_outlasts_time_wait() {
-        let (mut tracker, _) = inherited();
+        let (mut tracker, shard) = inherited();
         let keepalive = Keepalive { idle_us: 3_000_000, interval_us: 1_000_000, probes: 6 };
         tracker.tracks[0].marks |= INHERITED;
-        tracker.probe(1_000_000, 0);
+        tracker.probe(1_000_000, 0, &shard);
         assert_eq!(tracker.tracks[0].silence_us(&keepalive), TIME_WAIT_US);
-        tracker.probe(67_000_000, 0);
+        tracker.probe(67_000_000, 0, &shard);
         assert_eq!(tracker.tracks[0].silence_us(&keepalive), 3_000_000);
     }
 }

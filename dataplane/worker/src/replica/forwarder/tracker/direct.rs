@@ -11,11 +11,11 @@
 
 use engine::config::Keepalive;
 use engine::seq::SeqNumber;
-use engine::shard::{ForwardChange, Shard};
+use engine::shard::{ForwardChange, Origin, Shard};
 
 use super::{
-    DONE, FIN, Fate, HALF_OPEN, INHERITED, KNOWN, PROBE, PROBED, REACH, Telling, Track, Tracker,
-    Word, clock,
+    DONE, FIN, Fate, HALF_OPEN, INHERITED, PROBE, PROBED, REACH, Telling, Track, Tracker, Word,
+    clock,
 };
 
 /// The last ACK may be lost, and the server's FIN come again.
@@ -28,14 +28,16 @@ const OPENING_US: u64 = 10_000_000;
 impl Track {
     /// Notes the numbers of a client's segment: what it expects next, and what its server does.
     #[inline(always)]
-    fn hear(&mut self, now_us: u64, word: &Word) {
+    pub(super) fn hear(&mut self, now_us: u64, word: &Word, shard: &Shard) {
         if word.ack != self.acked[0] || word.end != word.seq {
             self.used = clock(now_us);
         }
         if word.ack != self.acked[0] {
-            (self.fins[0], self.acked[0]) = (self.acked[0], word.ack);
+            self.fins[0] = self.acked[0];
+            self.acknowledge(word.origin, word.ack, shard);
         }
-        self.acked[1] = word.end;
+        // The server's acknowledgments do not come here, so what the client has sent counts.
+        self.acknowledge(Origin { from_server: true, ..word.origin }, word.end, shard);
     }
 
     /// Whether the client has acknowledged a single number last. That is a FIN, next to always.
@@ -76,20 +78,8 @@ impl Track {
 }
 
 impl Tracker {
-    /// Notes a client's segment. Nearly all say nothing new.
-    #[inline(always)]
-    pub fn note_direct(&mut self, now_us: u64, word: Word) -> Fate {
-        match self.tracks.get_mut(word.origin.id as usize) {
-            Some(track) if track.marks == KNOWN && !word.flags.fin() && !word.flags.rst() => {
-                track.hear(now_us, &word);
-                Fate::Passes
-            }
-            _ => self.note_news(now_us, word),
-        }
-    }
-
-    #[inline(never)]
-    fn note_news(&mut self, now_us: u64, word: Word) -> Fate {
+    /// Notes a client's segment.
+    pub(super) fn note_direct(&mut self, now_us: u64, word: Word, shard: &Shard) -> Fate {
         let (id, flags) = (word.origin.id, word.flags);
         let known = self.tracks.get_mut(id as usize).filter(|track| track.marks != 0);
         // Without marks its end waits to be logged.
@@ -108,22 +98,23 @@ impl Tracker {
                 return Fate::Ends;
             }
             if is_near && track.marks & DONE == 0 {
-                track.marks |= DONE;
-                self.leaving.push_back((id, now_us));
+                track.blame(&word);
+                self.close(now_us, id);
             }
             return Fate::Passes;
         }
         if flags.syn() {
-            track.acked[1] = word.end;
             return Fate::Passes;
         }
         if !flags.ack() {
             return Fate::Passes;
         }
-        track.hear(now_us, &word);
+        track.hear(now_us, &word, shard);
         track.marks &= !INHERITED;
-        if flags.fin() {
+        if flags.fin() && track.marks & FIN == 0 {
             track.marks |= FIN;
+            track.discount_fin();
+            track.blame(&word);
         }
         // Nobody else answers the server's SYN.
         let answers = track.marks & HALF_OPEN != 0;

@@ -9,7 +9,7 @@ use engine::shard::{ForwardChange, ForwardReport, Origin, Shard, Why};
 use engine::tcp::State;
 
 use super::{
-    AWAITED, DONE, FIN, GUESSED, HALF_OPEN, MAX_CHANGES, PROBED, Track, Tracker, Word, clock,
+    AWAITED, DONE, FIN, GUESSED, HALF_OPEN, KNOWN, MAX_CHANGES, PROBED, Track, Tracker, Word, clock,
 };
 
 /// A connection that goes on is reported so often at most.
@@ -20,10 +20,8 @@ const REPORT_US: u64 = 1_000_000;
 pub(super) struct Traffic {
     /// Bytes that each end has acknowledged, the client first. Fewer than none, if an older ACK came last.
     acked: [i64; 2],
-    /// When the last report was.
+    /// When the last report was; 0: there was none.
     reported: u32,
-    /// Since when it is over; 0: it is not.
-    over: u32,
     why: Why,
 }
 
@@ -63,6 +61,11 @@ impl Track {
         self.traffic.acked[from] -= i64::from(closes(self)) - i64::from(before);
     }
 
+    /// Notes the FIN of a client whose server answers it directly: it has a number, but is no byte.
+    pub fn discount_fin(&mut self) {
+        self.traffic.acked[1] -= 1;
+    }
+
     /// Notes which end closes the connection or resets it.
     pub fn blame(&mut self, word: &Word) {
         let why = match (word.flags.rst(), word.origin.from_server) {
@@ -74,9 +77,9 @@ impl Track {
         self.traffic.why = self.traffic.why.or(why);
     }
 
-    /// It is over.
-    pub fn note_over(&mut self, now_us: u64) {
-        self.traffic.over = clock(now_us).max(1);
+    /// Whether it has carried bytes since the last report, or has numbers that the next primary needs for its probes.
+    fn has_news(&self) -> bool {
+        self.bytes() != [0; 2] || self.traffic.reported == 0 && self.marks == KNOWN
     }
 
     /// Bytes from the client and to it since the last report.
@@ -98,7 +101,7 @@ impl Tracker {
     pub(super) fn note_carrier(&mut self, now_us: u64, id: u32) {
         let track = &self.tracks[id as usize];
         let is_due = Track::since_us(now_us, track.traffic.reported) >= REPORT_US;
-        if track.marks != 0 && is_due && track.bytes() != [0; 2] {
+        if track.marks != 0 && is_due && track.has_news() {
             // Who finds no room is seen again.
             let _full = self.carriers.try_push(id);
         }
@@ -112,19 +115,20 @@ impl Tracker {
 
     /// Connections to be reported before their end is logged, and others that carry something.
     pub fn take_reporters(&mut self) -> [ArrayVec<u32, MAX_CHANGES>; 2] {
-        let ends = self.changes.iter().filter(|(_, change)| *change == ForwardChange::Ended);
+        let ends = self
+            .changes
+            .iter()
+            .filter(|(_, change)| matches!(change, ForwardChange::Ended | ForwardChange::Closed));
         [ends.map(|(id, _)| *id).collect(), mem::take(&mut self.carriers)]
     }
 
     /// The news of a connection, if there are any.
-    pub fn report_of(&self, now_us: u64, id: u32) -> Option<ForwardReport> {
+    pub fn report_of(&self, id: u32) -> Option<ForwardReport> {
         let track = self.tracks.get(id as usize)?;
-        let Traffic { over, why, .. } = track.traffic;
+        let why = track.traffic.why;
         let [bytes_in, bytes_out] = track.bytes();
-        let over_us = if over == 0 { 0 } else { Track::since_us(now_us, over) };
-        let over_ms = u32::try_from(over_us / 1000).unwrap_or(u32::MAX);
-        let report = ForwardReport { bytes_in, bytes_out, acked: track.acked, why, over_ms };
-        (bytes_in > 0 || bytes_out > 0 || why != Why::Unknown).then_some(report)
+        let report = ForwardReport { bytes_in, bytes_out, acked: track.acked, why };
+        (track.has_news() || why != Why::Unknown).then_some(report)
     }
 
     /// The shard has heard of them.
@@ -134,7 +138,7 @@ impl Tracker {
                 let [client, server] = &mut track.traffic.acked;
                 *client -= report.bytes_out as i64;
                 *server -= report.bytes_in as i64;
-                track.traffic.reported = clock(now_us);
+                (track.traffic.reported, track.traffic.why) = (clock(now_us).max(1), Why::Unknown);
             }
         }
     }
