@@ -278,7 +278,9 @@ impl Connection {
             self.speaker = speaker;
         }
         if segment.has(flags::SYN) {
-            let another = self.offer.is_some_and(|offer| offer.iss != segment.seq);
+            // A cookie has the same number each time.
+            let is_over = current && self.state == State::Closed;
+            let another = is_over || self.offer.is_some_and(|offer| offer.iss != segment.seq);
             if let Some(again) = self.again.take_if(|_| another) {
                 coverage.count("service", "a late copy of a SYN began another connection");
                 *self = *again;

@@ -7,6 +7,8 @@
 //! The nodes add three things: bare ACKs that ask an end whether it is there, RSTs, and the PROXY header before the
 //! client's first byte. For that one the numbers of a SYN are lower, and some acknowledgments are raised.
 //!
+//! Until an end closes or resets it, a connection keeps its server, and nobody else gets its port.
+//!
 //! Some clients are relayed instead. For these the rules for all connections hold.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -138,6 +140,16 @@ struct Pair {
     header: String,
     /// The client has heard of the server.
     answered: bool,
+    /// The client has answered the server, too.
+    established: bool,
+    /// A FIN or a RST has come from an end, or left for one.
+    ending: bool,
+}
+
+impl Pair {
+    fn is_alive(&self) -> bool {
+        self.established && !self.ending
+    }
 }
 
 /// All forwarded connections that the wires have seen.
@@ -200,6 +212,7 @@ impl Forwarded {
             (packet.hops().wrapping_sub(1), packet.ack(), self.largest(&packet));
         let content = packet.content(hops, ack, largest);
         self.heard.insert((packet.ends, content));
+        self.note_end(&packet, (to, from));
         if packet.opens() && packet.sound {
             self.asked.insert((content, packet.seq()), packet.ends);
             let first = packet.seq().wrapping_add(1);
@@ -213,6 +226,14 @@ impl Forwarded {
             && (1..=pair.header.len() as u32).contains(&pair.first.wrapping_sub(ack))
         {
             self.heard.insert((packet.ends, packet.content(hops, pair.first, largest)));
+        }
+    }
+
+    /// Notes a FIN or a RST between our port and an end.
+    fn note_end(&mut self, packet: &Raw<'_>, (ours, theirs): Ends) {
+        let client = self.clients.get(&(ours, theirs)).copied().unwrap_or((theirs, ours));
+        if let Some(pair) = self.pairs.get_mut(&client) {
+            pair.ending |= packet.has(flags::FIN | flags::RST);
         }
     }
 
@@ -232,8 +253,9 @@ impl Forwarded {
         };
         let content = packet.content(packet.hops(), packet.ack(), u16::MAX);
         if packet.opens() {
-            return Ok(self.has_opened(&packet, content));
+            return self.has_opened(&packet, content);
         }
+        self.note_end(&packet, packet.ends);
         let (from, to) = packet.ends;
         if let Some(client) = self.clients.get(&packet.ends) {
             let introduces = self.pairs.get(client).is_some_and(|pair| {
@@ -242,6 +264,9 @@ impl Forwarded {
                 packet.sound && (packet.seq(), packet.payload()) == (seq, header)
             });
             let came = self.heard.contains(&(*client, content));
+            if let Some(pair) = self.pairs.get_mut(client) {
+                pair.established |= came && pair.answered;
+            }
             return if came || introduces || packet.is_own() {
                 Ok(true)
             } else {
@@ -267,7 +292,7 @@ impl Forwarded {
     }
 
     /// Whether a SYN for a server is one of a client: if not, it is a relay's.
-    fn has_opened(&mut self, packet: &Raw<'_>, content: u64) -> bool {
+    fn has_opened(&mut self, packet: &Raw<'_>, content: u64) -> Result<bool, String> {
         let asked = self.asked.range((content, 0)..=(content, u32::MAX));
         let found = asked.map(|((_, seq), client)| (*seq, *client)).find(|(seq, client)| {
             // A late copy comes when the server knows the header.
@@ -278,18 +303,31 @@ impl Forwarded {
         let known = self.clients.get(&packet.ends).copied();
         if let Some(client) = known {
             if self.pairs.get(&client).map(|pair| pair.first) == first {
-                return true;
+                return Ok(true);
+            }
+            if self.pairs.get(&client).is_some_and(Pair::is_alive) {
+                return Err("the port of a forwarded connection is given to another one".to_owned());
             }
             self.forget(&client);
         }
-        let Some((seq, client)) = found else { return false };
+        let Some((seq, client)) = found else { return Ok(false) };
+        if self.pairs.get(&client).is_some_and(Pair::is_alive) {
+            return Err("a forwarded connection reaches another server, or port".to_owned());
+        }
         self.forget(&client);
         let header = self.header(&client);
         let first = seq.wrapping_add(1);
-        let pair = Pair { server: packet.ends, first, header, answered: false };
+        let pair = Pair {
+            server: packet.ends,
+            first,
+            header,
+            answered: false,
+            established: false,
+            ending: false,
+        };
         self.clients.insert(packet.ends, client);
         self.pairs.insert(client, pair);
-        true
+        Ok(true)
     }
 }
 
@@ -372,6 +410,21 @@ mod tests {
         for packet in wrong {
             assert!(rule.sent(&packet).is_err(), "{packet:?}");
         }
+    }
+
+    #[test]
+    fn a_connection_keeps_its_server_and_its_port_until_it_ends() {
+        let (mut rule, _) = opened(false);
+        let said = (1001, 7001, flags::ACK);
+        rule.heard(&frame((CLIENT, vip(443)), 60, said, &[], b""));
+        assert_eq!(rule.sent(&frame((vip(50_000), SERVER), 59, said, &[], b"")), Ok(true));
+        let syn = |ends, seq| frame(ends, 64, (seq, 0, flags::SYN), &[], b"");
+        rule.heard(&syn((CLIENT, vip(443)), 1000));
+        rule.heard(&syn(((CLIENT.0, 1), vip(443)), 5));
+        let syns = [syn((vip(50_000), (SERVER.0, 1)), 1000), syn((vip(50_000), SERVER), 5)];
+        assert!(syns.iter().all(|syn| rule.sent(syn).is_err()));
+        rule.heard(&frame((CLIENT, vip(443)), 60, (1001, 0, flags::RST), &[], b""));
+        assert!(syns.iter().all(|syn| rule.sent(syn) == Ok(true)));
     }
 
     #[test]

@@ -11,8 +11,7 @@ use std::sync::Arc;
 
 use controlplane::{AnyRegister, Identity, Manifest, Member, MemberConfig, NodeName, Order};
 use crossbeam::channel::{Receiver, Sender, TryRecvError, bounded};
-use engine::addr::Flow;
-use engine::shard::{SNAPSHOT_VERSION, ServerOrder, ServiceUse, Shard, Standing};
+use engine::shard::{SNAPSHOT_VERSION, ServerOrder, ServiceUse, Shard};
 use engine::wire::ethernet::Mac;
 use replication::{Directive, Incarnation, KeyRing, Link, Protection, Role, frame};
 use worker::checks::Findings;
@@ -30,8 +29,6 @@ use card::{Card, CardEnd};
 use fuse::{Fuse, Point};
 use steward::{MemberSteward, MemberView};
 
-/// The most that an idle node sleeps.
-const LONGEST_SLEEP_NS: u64 = MS;
 /// How soon a node looks again that waits for its peer.
 const WAITING_LOOK_NS: u64 = 30 * US;
 /// Frames that wait, at any time, for a neighbour on each line that does not answer: those for one
@@ -70,6 +67,8 @@ pub struct Run {
     foreseen: OnceCell<Vec<Shard>>,
     /// What a loop costs.
     pub loop_ns: u64,
+    /// The most that it sleeps when it is idle.
+    pub longest_sleep_ns: u64,
 }
 
 /// What a loop did to the world.
@@ -159,6 +158,7 @@ impl Run {
             last_local_ns: 0,
             foreseen: OnceCell::new(),
             loop_ns: machine.loop_ns,
+            longest_sleep_ns: MS,
         }
     }
 
@@ -219,7 +219,7 @@ impl Run {
     pub fn turn(&mut self, now_ns: u64, index: usize) -> Outcome {
         self.foreseen.take();
         let mut outcome = Outcome::default();
-        let mut wake_ns = now_ns + LONGEST_SLEEP_NS;
+        let mut wake_ns = now_ns + self.longest_sleep_ns;
         self.fuse.awake();
         for worker in &mut self.workers {
             let mut clock = LoopClock {
@@ -285,17 +285,10 @@ impl Run {
         self.workers.iter().flat_map(Worker::shards)
     }
 
-    /// How far it has come with the connection of `flow`, if it holds one.
-    #[must_use]
-    pub fn standing(&self, flow: &Flow) -> Option<Standing> {
-        self.shards().find_map(|shard| shard.standing(flow))
-    }
-
-    /// How far it would be if it took over now: with all that it has received applied.
-    #[must_use]
-    pub fn foresee(&self, flow: &Flow) -> Option<Standing> {
+    /// Its shards as they would be if it took over now: with all that it has received applied.
+    pub fn foreseen(&self) -> impl Iterator<Item = &Shard> {
         let copies = || self.workers.iter().filter_map(Worker::foresee).flatten().collect();
-        self.foreseen.get_or_init(copies).iter().find_map(|shard| shard.standing(flow))
+        self.foreseen.get_or_init(copies).iter()
     }
 
     /// Whether its lists, timers and memory are what its connections account for.

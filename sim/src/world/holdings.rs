@@ -2,7 +2,6 @@
 
 use controlplane::NodeId;
 use engine::addr::Flow;
-use engine::shard::Standing;
 use replication::{GateMode, Role, majority_of};
 
 use super::{Verdict, World};
@@ -118,22 +117,24 @@ impl World {
 
     fn keep_safe_at(&mut self, other: usize, teller: usize, promise: &Promise) -> Verdict {
         let Some(other) = &self.nodes[other].run else { return Ok(()) };
-        if other.standing(&promise.flow).is_some_and(|standing| covers(&standing, promise)) {
+        let keeps = |shard| promise.is_kept_by(shard);
+        if other.shards().find_map(keeps) == Some(true) {
             self.coverage.count("promises", "applied on the other node");
             return Ok(());
         }
-        let foreseen = other.foresee(&promise.flow);
-        if foreseen.is_some_and(|standing| covers(&standing, promise)) {
+        let foreseen = other.foreseen().find_map(keeps);
+        if foreseen == Some(true) {
             self.coverage.count("promises", "received by the other node");
             return Ok(());
         }
         let teller = self.nodes[teller].run.as_ref();
-        let is_over = teller.is_none_or(|run| run.standing(&promise.flow).is_none());
+        let is_over = teller.is_none_or(|run| run.shards().find_map(keeps).is_none());
         let may_be_over = matches!(other.role(), Role::Primary(_));
         if foreseen.is_none() && (is_over || may_be_over) {
             self.coverage.count("promises", "to a connection that is over");
             return Ok(());
         }
+        let foreseen = other.foreseen().find_map(|shard| shard.standing(&promise.flow));
         Err(format!("if it died now, {promise:?} would be broken: the other has {foreseen:?}"))
     }
 
@@ -161,11 +162,6 @@ impl World {
         let states = run.shards().flat_map(|shard| shard.states());
         seen.states.look(kind, "LISTEN", states, &mut self.coverage);
     }
-}
-
-fn covers(standing: &Standing, promise: &Promise) -> bool {
-    promise.ack.is_none_or(|ack| standing.rcv_nxt.ge(ack))
-        && promise.end.is_none_or(|end| standing.snd_nxt.ge(end))
 }
 
 fn name_of(role: Role) -> &'static str {

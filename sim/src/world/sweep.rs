@@ -5,7 +5,10 @@ use worker::query::Summary;
 use super::{LOOK_NS, SWEPT_NS, Verdict, World};
 use crate::host::Host;
 use crate::node::Run;
+use crate::time::MS;
 
+/// The most that an idle node sleeps now; its heartbeats wake it sooner.
+const LONGEST_SLEEP_NS: u64 = 10 * MS;
 /// Confirmed segments of connections, at least, of which one tells of another configuration.
 const ENOUGH_TO_SEE: u32 = 100;
 
@@ -13,8 +16,9 @@ impl World {
     /// Everything is done: nothing of it may be left, and replicas must be equal.
     pub(super) fn sweep(&mut self) -> Verdict {
         let end_ns = self.now_ns + SWEPT_NS;
+        let mut pause_ns = LOOK_NS;
         loop {
-            self.run_until(self.now_ns + LOOK_NS)?;
+            self.run_until(self.now_ns + pause_ns)?;
             let looks = self.look()?;
             for (index, node) in self.nodes.iter().enumerate() {
                 let sound = node.run.as_ref().map_or(Ok(()), Run::check);
@@ -30,6 +34,10 @@ impl World {
                 Some(what) if self.now_ns > end_ns => return Err(what),
                 Some(_) => {}
             }
+            // Only timers are left, and idle loops would take most of a world's processor time.
+            pause_ns += pause_ns / 16;
+            let runs = self.nodes.iter_mut().filter_map(|node| node.run.as_mut());
+            runs.for_each(|run| run.longest_sleep_ns = LONGEST_SLEEP_NS);
         }
     }
 
