@@ -303,6 +303,7 @@ fn snapshots() -> io::Result<()> {
         let [low, high] = change.to_le_bytes();
         put("snapshot", &format!("scenario-{scenario}"), &[&[scenario, 1, low, high, 3], &after])?;
     }
+    put("snapshot", "forwarded", &[&[snapshot::FORWARDED, 1, 0, 3, 1], &after])?;
     put("snapshot", "unchanged", &[&[0, 0], &after])
 }
 
@@ -409,6 +410,14 @@ format = "json"
 
 fn configs() -> io::Result<()> {
     put("config", "node", &[&[0], NODE_TOML.as_bytes()])?;
+    for (name, way) in [("forwarded", "true"), ("direct", "'direct'")] {
+        let relay = format!(
+            "[[cluster.service]]\nname = 'db'\nkind = 'relay'\nport = 5432\npool = 'db'\n\
+             [[cluster.pool]]\nname = 'db'\nforward = {way}\n\
+             backend = [{{ name = 'one', address = '10.77.0.20:5432' }}]\n"
+        );
+        put("config", name, &[&[0], NODE_TOML.as_bytes(), relay.as_bytes()])?;
+    }
     let over_ipv6 = [("10.77.0.", "fd77::"), ("10.78.0.", "fd78::"), ("/24", "/64")]
         .iter()
         .fold(NODE_TOML.to_owned(), |text, (old, new)| text.replace(old, new));
@@ -479,6 +488,18 @@ fn nodes() -> io::Result<()> {
         say(8, 0, 0, 0),
     ];
     put("node", "serve", &[serve.as_flattened()])?;
+    for way in 0..4 {
+        // A refusal, the handshake, data both ways, a silence, and the close.
+        let open = [0x14, 0x12, 0x10].map(|flags| say(13, flags, 0, 0));
+        let data = [say(13, 0x18, 0x900, 0), say(13, 0x18, 0x900, 0), say(15, 0, 20_000, 0)];
+        let close = [0x11, 0x11, 0x10].map(|flags| say(13, flags, 0, 0));
+        let life = [open, data, close].concat();
+        put(
+            "node",
+            &format!("forwarded-{way}"),
+            &[serve.as_flattened(), &say(12, way, 0, 0), life.as_flattened()],
+        )?;
+    }
     let follow = [
         say(5, 1, 1, 0),
         say(8, 0, 0, 0),

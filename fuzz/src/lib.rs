@@ -10,6 +10,7 @@ pub mod config;
 pub mod control;
 pub mod engine;
 pub mod first_bytes;
+pub mod forwarding;
 pub mod frame;
 pub mod http;
 pub mod link;

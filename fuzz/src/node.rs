@@ -9,7 +9,9 @@ use engine::addr::{Addr, Endpoint};
 use engine::config::{Config, ServiceConfig, ServiceKind};
 use engine::content::Content;
 use engine::seq::SeqNumber;
+use engine::shard::Shard;
 use engine::wire::ethernet::{self, ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Header, Mac};
+use engine::wire::plain::Plain;
 use engine::wire::segment::Segment as Parsed;
 use engine::wire::tcp::{Flags, Options};
 use engine::wire::{Checksums, arp, checksum, icmpv6, ipv4, ipv6, ndp, udp};
@@ -24,21 +26,18 @@ use replication::{
 };
 use worker::{
     AddressConfig, At, ConfirmLimits, ControlPlane, Crew, Ingress, MemoryNic, NodeConfig,
-    PortConfig, Shares, Wire, crew,
+    PortConfig, Query, Shares, Wire, crew,
 };
 
+use crate::forwarding::{self, CLIENT, CLIENT_V6, VIP, VIP_V6};
 use crate::packets::{self, Segment};
 
 const VMAC: Mac = Mac([2, 0x48, 0x46, 0, 0, 0x64]);
 const LAN_MAC: Mac = Mac([2, 0, 0, 0, 1, 1]);
 const LINK_MAC: Mac = Mac([2, 0, 0, 0, 2, 1]);
 const CLIENT_MAC: Mac = Mac([2, 0, 0, 0, 0, 9]);
-const VIP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
-const VIP_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x64);
-const CLIENT_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 9);
 const LAN_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 1);
 const LAN: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
-const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 9);
 const ROUTER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
 const ROUTER_V6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0xfe);
 const LINK: Ipv4Addr = Ipv4Addr::new(10, 78, 0, 1);
@@ -121,8 +120,10 @@ struct World {
     sequences: [u64; 2],
     /// Of the batch that they carry.
     time_us: u64,
-    /// The last segment that left on the LAN, from the IP header on.
-    last_sent: Option<Vec<u8>>,
+    /// The segments that left on the LAN, from the IP header on.
+    sent: Vec<Vec<u8>>,
+    /// A raw frame has come. If that was broken, it is forwarded as it is.
+    had_raw: bool,
 }
 
 fn protection() -> Protection {
@@ -131,19 +132,11 @@ fn protection() -> Protection {
 
 impl World {
     fn new(link_over_ipv6: bool) -> World {
-        let config = Config {
-            vips: vec![VIP.into(), VIP_V6.into()],
-            shards: 2,
-            max_connections: 8,
-            pool_blocks: 64,
-            tx_segments: 64,
-            max_packets_per_step: 16,
-            services: vec![
-                ServiceConfig::new("echo", 7, ServiceKind::Echo),
-                ServiceConfig::new("discard", 9, ServiceKind::Discard),
-            ],
-            ..Config::default()
-        };
+        let mut config = Config { shards: 2, ..forwarding::config() };
+        config.services.extend([
+            ServiceConfig::new("echo", 7, ServiceKind::Echo),
+            ServiceConfig::new("discard", 9, ServiceKind::Discard),
+        ]);
         let port = |address: Ipv4Addr, peers: [Ipv4Addr; 2]| {
             PortConfig::new(
                 AddressConfig { address: address.into(), prefix_len: 24, gateway: None },
@@ -191,7 +184,6 @@ impl World {
         let shares = vec![Shares { lan: lan_nic, links: [link_nic].into_iter().collect() }];
         let crew = crew(node, shares, directive.clone()).expect("one worker with both queues");
         let (now_us, epoch, sequences, time_us) = (1_000, 1, [0; 2], 1);
-        let last_sent = None;
         World {
             crew,
             lan,
@@ -203,12 +195,13 @@ impl World {
             epoch,
             sequences,
             time_us,
-            last_sent,
+            sent: Vec::new(),
+            had_raw: false,
         }
     }
 
     fn act(&mut self, action: &Action, input: &mut Unstructured<'_>) {
-        match action.kind % 12 {
+        match action.kind % 16 {
             0 => self.raw(action, input),
             1 => self.arp(action),
             2 | 3 => self.lan.deliver(segment(action)),
@@ -219,9 +212,55 @@ impl World {
             8 => self.now_us += 10,
             9 => self.neighbour(action),
             10 => self.icmp_error(action),
-            _ => self.tell(action),
+            11 => self.tell(action),
+            12 => self.deliver(&forwarding::syn(action.a)),
+            13 | 14 => self.answer(action),
+            _ => self.idle(action),
         }
         self.turn();
+        self.crew.workers[0].shards().for_each(|shard| assert_eq!(shard.check(), Ok(())));
+    }
+
+    fn deliver(&self, segment: &Segment) {
+        let ethertype = if segment.to.addr.is_ipv4() { ETHERTYPE_IPV4 } else { ETHERTYPE_IPV6 };
+        self.lan.deliver(frame_to(VMAC, ethertype, &segment.to_bytes()));
+    }
+
+    /// A client or a server answers one of the last segments that left: flags in `a`, which segment and the
+    /// length in `b`, and in `c` how far the numbers are off.
+    fn answer(&mut self, action: &Action) {
+        let Some(sent) = self.sent.iter().nth_back(usize::from(action.b & 7)) else { return };
+        let Ok(sent) = Parsed::parse(sent, Checksums::Trusted) else { return };
+        let mut ends = [(sent.flow.local, sent.ack), (sent.flow.remote, sent.seq + sent.len_seq())];
+        // Of a direct connection only the client speaks here.
+        if sent.flow.local.addr == VIP.into() {
+            ends.reverse();
+        }
+        let [(from, seq), (to, ack)] = ends;
+        let off = action.c.to_le_bytes().map(|off| i32::from(off as i8).pow(3) as u32);
+        self.deliver(&Segment {
+            from,
+            to,
+            seq: seq + off[0],
+            ack: ack + (off[1] << 8),
+            flags: Flags(action.a),
+            window: 1000,
+            options: Options::default(),
+            payload: vec![1; usize::from(action.b >> 8)],
+        });
+    }
+
+    /// So many loops of `b` microseconds that the worker looks at silent connections, and at an order in `a`.
+    fn idle(&mut self, action: &Action) {
+        if action.a & 0x80 != 0 {
+            let (answer, _) = crossbeam::channel::bounded(1);
+            let _full =
+                self.crew.queries[0].try_send(Query::Server(forwarding::order(action.a), answer));
+        }
+        for _ in 0..64 {
+            self.now_us += u64::from(action.b);
+            self.turn();
+        }
     }
 
     /// A frame of the input's own bytes; lengths, checksums and addresses mended as `a` says.
@@ -230,6 +269,7 @@ impl World {
         let mut frame = input.bytes(len.min(input.len())).unwrap_or_default().to_vec();
         let bit = |n: u32| action.a >> n & 1 == 1;
         let on_link = bit(0);
+        self.had_raw |= !on_link;
         if frame.len() > ethernet::HEADER_LEN + ipv4::HEADER_LEN {
             if bit(1) {
                 let mac = if on_link { LINK_MAC } else { [LAN_MAC, VMAC][usize::from(bit(2))] };
@@ -299,7 +339,7 @@ impl World {
     /// A router's word about the last segment that left: type and code in `a`, the MTU in `c`, and
     /// in `b` how much is quoted and what of it is wrong.
     fn icmp_error(&mut self, action: &Action) {
-        let Some(sent) = &self.last_sent else { return };
+        let Some(sent) = self.sent.last() else { return };
         let is_ipv6 = sent[0] >> 4 == 6;
         let kinds = if is_ipv6 { [1, 2, 3, 4] } else { [3, 3, 11, 12] };
         let mut message = vec![kinds[usize::from(action.a & 3)], action.a >> 2 & 15, 0, 0, 0, 0];
@@ -401,9 +441,16 @@ impl World {
         let kind = match action.a >> 4 & 3 {
             0 => RecordKind::Kick,
             1 => RecordKind::Digest,
+            3 if action.b & 0x600 == 0x200 => RecordKind::Forwarded,
+            3 if action.b & 0x600 == 0x400 => RecordKind::ForwardReports,
             _ => RecordKind::Input,
         };
-        if kind == RecordKind::Input {
+        let [id, what] = action.c.to_le_bytes();
+        if kind == RecordKind::Forwarded {
+            body.extend([id & 7, 0, 0, 0, what & 15]);
+        } else if kind == RecordKind::ForwardReports {
+            body.extend([id & 7, 0, 0, 0].into_iter().chain([what; 25]));
+        } else if kind == RecordKind::Input {
             let packet = &segment(action)[ethernet::HEADER_LEN..];
             body.extend_from_slice(&(packet.len() as u16).to_le_bytes());
             body.extend_from_slice(packet);
@@ -470,10 +517,13 @@ impl World {
         self.crew.workers[0].run_once(&mut At(self.now_us));
         let directive = *self.directive.0.lock().expect("one thread");
         while let Some(frame) = self.lan.take() {
-            judge(&frame);
-            let (header, packet) = Header::parse(&frame).expect("judged");
+            let (header, packet) = Header::parse(&frame).expect("a whole frame");
+            let forwards = self.crew.workers[0].shards().any(Shard::has_forwarded);
+            if !(self.had_raw && forwards && Plain::read(packet).is_some()) {
+                judge(&frame);
+            }
             if Parsed::parse(packet, Checksums::Trusted).is_ok() {
-                self.last_sent = Some(packet.to_vec());
+                self.sent.push(packet.to_vec());
             }
             // A silent node still asks where its peers are.
             let speaks = matches!(directive.role, Role::Primary(_)) && !directive.silent;
@@ -518,9 +568,10 @@ fn segment(action: &Action) -> Vec<u8> {
         0 => (CLIENT.into(), VIP.into(), ETHERTYPE_IPV4),
         _ => (CLIENT_V6.into(), VIP_V6.into(), ETHERTYPE_IPV6),
     };
+    let ports = if action.b & 0x800 == 0 { [7, 9, 7, 8] } else { forwarding::PORTS };
     let segment = Segment {
         from: Endpoint::new(client, 40_000 + (action.b & 7)),
-        to: Endpoint::new(vip, [7, 9, 7, 8][usize::from(action.b >> 3 & 3)]),
+        to: Endpoint::new(vip, ports[usize::from(action.b >> 3 & 3)]),
         seq: SeqNumber(u32::from(action.b >> 5)),
         ack: SeqNumber(u32::from(low)),
         flags: Flags(flags),

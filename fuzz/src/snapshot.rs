@@ -6,9 +6,12 @@ use std::sync::LazyLock;
 
 use crate::engine::action::{Action, Kind};
 use crate::engine::{World, actions};
+use crate::forwarding;
 
 /// Says that the bytes behind the first two are the snapshot itself.
 const RAW: u8 = 0xff;
+/// Scenarios from this one on have forwarded connections.
+pub const FORWARDED: u8 = 0x80;
 /// Changes at most.
 const MAX_CHANGES: usize = 16;
 
@@ -18,8 +21,9 @@ pub fn run(input: &[u8]) {
     let (variant, bytes) = if *scenario == RAW {
         (*count, rest.to_vec())
     } else {
+        let forwards = *scenario >= FORWARDED;
         let scenario = &SCENARIOS[usize::from(*scenario) % SCENARIOS.len()];
-        let mut bytes = scenario.1.clone();
+        let mut bytes = if forwards { FORWARDING.clone() } else { scenario.1.clone() };
         let (changes, after) = rest
             .as_chunks::<3>()
             .0
@@ -29,12 +33,17 @@ pub fn run(input: &[u8]) {
             bytes[place] = *value;
         }
         happens = after.as_flattened();
+        if forwards {
+            return forwarding::go_on(&bytes, happens);
+        }
         (scenario.0, bytes)
     };
     let Some(mut world) = World::restored(variant, &bytes) else { return };
     actions(happens).for_each(|action| world.act(&action));
     world.settle();
 }
+
+static FORWARDING: LazyLock<Vec<u8>> = LazyLock::new(forwarding::snapshot);
 
 /// Variants of the configuration, and snapshots of shards under them.
 static SCENARIOS: LazyLock<Vec<(u8, Vec<u8>)>> = LazyLock::new(|| {

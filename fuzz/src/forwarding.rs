@@ -1,0 +1,129 @@
+//! Forwarded connections for the targets `node` and `snapshot`: a service for each way to forward, and a shard that
+//! has such connections in every state.
+
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::sync::{Arc, LazyLock};
+
+use engine::addr::{Addr, Endpoint};
+use engine::config::{Config, Keepalive, PoolConfig, ProxyHeader, ServiceConfig, ServiceKind};
+use engine::egress::CountingEgress;
+use engine::seq::SeqNumber;
+use engine::shard::{
+    Arrival, ForwardChange, ForwardReport, NO_SLOT, ServerChange, ServerOrder, Shard,
+};
+use engine::wire::tcp::{Flags, Options};
+
+use crate::packets::Segment;
+
+/// Ports of the services: forwarded, with a PROXY header, direct, and to servers over IPv6.
+pub const PORTS: [u16; 4] = [81, 82, 83, 84];
+pub const VIP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
+pub const VIP_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x64);
+/// The servers are on the client's host.
+pub const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 9);
+pub const CLIENT_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 9);
+
+/// These services, with limits and times that a short input reaches.
+#[must_use]
+pub fn config() -> Config {
+    let pool = |name, host: Addr| {
+        let mut pool = PoolConfig::new(name, &[8001, 8002].map(|port| Endpoint::new(host, port)));
+        pool.backends[0].max_connections = Some(2);
+        PoolConfig { forward: true, connect_timeout_us: 600_000, ..pool }
+    };
+    let service = |(pool, port)| ServiceConfig {
+        keepalive: Some(Keepalive { idle_us: 1_000_000, interval_us: 1_000_000, probes: 2 }),
+        ..ServiceConfig::new(&format!("forward-{port}"), port, ServiceKind::Relay { pool })
+    };
+    Config {
+        vips: vec![VIP.into(), VIP_V6.into()],
+        max_connections: 8,
+        pool_blocks: 64,
+        tx_segments: 64,
+        max_packets_per_step: 16,
+        services: (0..).zip(PORTS).map(service).collect(),
+        pools: vec![
+            pool("plain", CLIENT.into()),
+            PoolConfig { proxy_header: ProxyHeader::V2, ..pool("proxy", CLIENT.into()) },
+            PoolConfig { direct: true, ..pool("direct", CLIENT.into()) },
+            pool("ipv6", CLIENT_V6.into()),
+        ],
+        ..Config::default()
+    }
+}
+
+/// The SYN of a client. Its number chooses the service, too.
+#[must_use]
+pub fn syn(number: u8) -> Segment {
+    let (client, vip): (Addr, Addr) = match number & 3 {
+        3 => (CLIENT_V6.into(), VIP_V6.into()),
+        _ => (CLIENT.into(), VIP.into()),
+    };
+    Segment {
+        from: Endpoint::new(client, 40_000 + u16::from(number)),
+        to: Endpoint::new(vip, PORTS[usize::from(number & 3)]),
+        seq: SeqNumber(1000),
+        ack: SeqNumber(0),
+        flags: Flags::SYN,
+        window: 1000,
+        options: Options { mss: Some(9000), ..Options::default() },
+        payload: Vec::new(),
+    }
+}
+
+/// The order that these bits stand for.
+#[must_use]
+pub fn order(bits: u8) -> ServerOrder {
+    let changes =
+        [ServerChange::Down, ServerChange::Up, ServerChange::Weight(0), ServerChange::Weight(3)];
+    let (pool, server) = ((bits & 3).into(), (bits >> 2 & 1).into());
+    ServerOrder { pool, server, change: changes[usize::from(bits >> 3 & 3)], ends: bits & 32 != 0 }
+}
+
+static CONFIG: LazyLock<Arc<Config>> = LazyLock::new(|| Arc::new(config()));
+
+/// A snapshot with a connection behind each [`ForwardChange`].
+#[must_use]
+pub fn snapshot() -> Vec<u8> {
+    let mut shard = Shard::new(0, Arc::clone(&CONFIG), Arc::default());
+    (0..8).for_each(|number| act(&mut shard, [8, number]));
+    (0..8).for_each(|number| act(&mut shard, [number, number]));
+    save(&shard)
+}
+
+/// Restores a shard, unless the snapshot is refused. It stays sound, whatever `happens` then.
+pub fn go_on(snapshot: &[u8], happens: &[u8]) {
+    let restore = |bytes: &[u8]| Shard::restore(Arc::clone(&CONFIG), Arc::default(), bytes);
+    let Ok(mut shard) = restore(snapshot) else { return };
+    happens.as_chunks().0.iter().for_each(|action| act(&mut shard, *action));
+    let twin = restore(&save(&shard)).expect("it was saved just now");
+    assert_eq!(twin.full_digest(), shard.full_digest());
+}
+
+fn save(shard: &Shard) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    shard.save(&mut bytes);
+    bytes
+}
+
+/// Gives the shard one record of the log.
+fn act(shard: &mut Shard, [kind, who]: [u8; 2]) {
+    let (now, egress) = (shard.now().plus_us(1000), &mut CountingEgress::default());
+    let id = u32::from(who % 10);
+    match kind % 11 {
+        8 => {
+            let arrival = Arrival { packet: &syn(who).to_bytes(), slot: NO_SLOT };
+            shard.step_packets(now, [arrival].into_iter(), egress).expect("a sound SYN");
+        }
+        9 => shard.take_order(now, &order(who), egress),
+        10 => {
+            let report = ForwardReport { bytes_in: who.into(), ..ForwardReport::default() };
+            shard.take_forward_reports(now, [(id, report)].into_iter());
+        }
+        number => {
+            let change = ForwardChange::from_number(number).map(|change| (id, change));
+            shard.take_forward_changes(now, change.into_iter());
+        }
+    }
+    assert_eq!(shard.check(), Ok(()));
+}
