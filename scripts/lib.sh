@@ -80,14 +80,15 @@ hold_back() {
     done
 }
 
-# write_idle own|share|doze FILE: keys of a profile, for one with a core of its own, for one who shares it,
-# and for one who shares it and waits for a single packet.
+# write_idle own|share|doze|nap FILE: keys of a profile, for one with a core of its own, for one who shares it,
+# for one who shares it and waits for a single packet, and for one who has next to nothing to do.
 write_idle() {
     local sleep='[idle]\nstrategy = "sleep"\nyield_polls = 0\n'
     case $1 in
     own) printf '[idle]\nstrategy = "spin"\n' ;;
     share) printf '%bspin_polls = 16\nsleep_us = 30\n' "$sleep" ;;
     doze) printf '%bspin_polls = 0\nsleep_us = 5\n' "$sleep" ;;
+    nap) printf '%bspin_polls = 0\nsleep_us = 1000\n' "$sleep" ;;
     esac >"$2"
 }
 

@@ -3,6 +3,7 @@
 # shellcheck shell=bash
 
 REDIS_PORT=6379
+FORWARD=false # of the pools that `relay_to` writes
 
 serve() { # serve NAME COMMAND…: on the lab's host for servers, until `lab down`
     local name=$1
@@ -37,6 +38,7 @@ pool = "$1"
 
 [[cluster.pool]]
 name = "$1"
+forward = $FORWARD
 
 [[cluster.pool.backend]]
 name = "$1-1"

@@ -101,5 +101,13 @@ def goal($number; $part; $what; $unit; value; judgement; $names):
     goal(13; "crr"; "connections through a relay, to the better of the two"; "ratio"; to_best("crr");
         unjudged; ["relay_crr", "haproxy_crr", "stream_crr", "relay_pair_crr"]),
     goal(13; "memif"; "RPC through a relay over memif, to RPC over memif"; "ratio"; ratio("memif_relay"; "memif_rpc");
-        at_least(0.4); ["memif_relay", "memif_relay_busy", "memif_rpc", "memif_busy"])
+        at_least(0.4); ["memif_relay", "memif_relay_busy", "memif_rpc", "memif_busy"]),
+    goal(14; "few"; "forwarded packets of 64 connections, to csum packets"; "ratio";
+        ratio("forward_packets"; "csum_packets"); at_least(0.8); ["forward_packets", "csum_packets"]),
+    goal(14; "many"; "the same of 100,000 connections"; "ratio"; ratio("forward_packets_many"; "csum_packets");
+        at_least(0.5); ["forward_packets_many", "csum_packets"]),
+    goal(14; "pair"; "forwarded packets of a pair, to a node alone"; "ratio";
+        ratio("forward_packets_pair"; "forward_packets"); at_least(0.95); ["forward_packets_pair", "forward_packets"]),
+    goal(14; "crr"; "forwarded connections over memif, to relayed ones"; "ratio";
+        ratio("through_forward"; "through_relay"); at_least(2); ["through_forward", "through_relay"])
 ]

@@ -63,6 +63,6 @@ must_be_comparable() {
 warn_if_busy() {
     local load
     read -r load _ </proc/loadavg
-    awk -v load="$load" 'BEGIN { exit !(load > 0.5) }' || return 0
+    awk -v busy="$load" 'BEGIN { exit !(busy > 0.5) }' || return 0
     say "bench: the machine was not idle before the start (load $load): expect worse numbers and wide spreads"
 }

@@ -23,6 +23,7 @@ pool = "many-$group"
 
 [[cluster.pool]]
 name = "many-$group"
+forward = $FORWARD
 backend = [{ name = "echo", address = "$(group_address "$group"):7" }]
 
 TOML
@@ -31,11 +32,14 @@ TOML
 
 all_listen() { [ "$(ip netns exec hf-backend ss -Hltn "sport = :7" | wc -l)" -eq "$1" ]; }
 nodes_hold() { # nodes_hold COUNT: both, in sync
-    "$LAB" status --json | jq -e --argjson n "$1" '.in_sync and .a.connections >= $n and .b.connections >= $n' >/dev/null
+    "$LAB" status --json | jq -e --argjson n "$1" '.in_sync and .a.connections == $n and .b.connections == $n' >/dev/null
 }
 
+resident_kib() { awk '/^VmRSS:/ { print $2 }' "/proc/$("$LAB" status --json | jq '.[.primary].details.pid')/status"; }
+
 hold_many() { # hold_many COUNT
-    local count=$1 groups=$((($1 + GROUP - 1) / GROUP)) group killed
+    local count=$1 groups=$((($1 + GROUP - 1) / GROUP)) group killed legs=2 empty
+    ! $FORWARD || legs=1
     "$LAB" down
     "$LAB" up --backend
     eval "$("$LAB" env)"
@@ -45,20 +49,26 @@ hold_many() { # hold_many COUNT
         serve "echo-$group" "$ECHO_SERVER" --listen "$(group_address "$group")"
     done
     until_true 20 "$groups servers to listen" all_listen "$groups"
-    # Each has two ends in a node, and shards do not share evenly.
-    LAB_CONNECTIONS=$((count * 5 / 2 + 1000)) LAB_EXTRA=$(many_config "$groups") "$LAB" start
+    # Shards do not share evenly.
+    LAB_CONNECTIONS=$((count * legs * 5 / 4 + 1000)) LAB_EXTRA=$(many_config "$groups") "$LAB" start
+    empty=$(resident_kib)
     for group in $(seq "$groups"); do
         probe "many-$group" idle $((9000 + group)) -n "$(group_size "$group" "$count")" --seed "$group" \
-            --ready-file "$WORK/ready-$group" --until-file "$WORK/stop" --duration 3600 --grace 120
+            --ready-file "$WORK/ready-$group" --until-file "$WORK/stop-$group" --duration 3600 --grace 120
+        # All at once would be a SYN flood.
+        until_true 300 "group $group to be open" test -e "$WORK/ready-$group"
     done
-    for group in $(seq "$groups"); do until_true 300 "group $group to be open" test -e "$WORK/ready-$group"; done
-    until_true 60 "both nodes to hold $count relayed connections" nodes_hold $((count * 2))
+    until_true 60 "both nodes to hold $count connections" nodes_hold $((count * legs))
+    say "the primary has grown by $((($(resident_kib) - empty) * 1024 / count)) bytes for each connection"
     killed=$("$LAB" primary)
     "$LAB" kill "$killed"
     until_true 20 "the other node to serve" "$LAB" primary
     say "node $killed was killed, node $("$LAB" primary) serves"
     check "all clients were there after the kill" all_run
-    touch "$WORK/stop"
+    for group in $(seq "$groups"); do
+        touch "$WORK/stop-$group"
+        until_true 130 "group $group to be answered" test -s "$WORK/many-$group.json"
+    done
     check "each of $count connections answered again" collect_clients
     check "servers accepted $count connections, none anew" test "$(counted_by backend PassiveOpens)" -eq "$count"
     check "none was reset at either end" test "$(counted_by client EstabResets)$(counted_by backend EstabResets)" = 00

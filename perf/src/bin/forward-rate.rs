@@ -1,6 +1,7 @@
-//! `forward-rate`: how many packets a node forwards in a second. It is the clients and the server of a few
-//! forwarded connections, and sends 64-byte frames from the clients as fast as it can.
+//! `forward-rate`: how many packets or connections pass a node in a second. It is both the clients and their
+//! servers. It answers each segment from that segment alone, since two whole TCPs would be slower than the node.
 
+use std::collections::VecDeque;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -12,25 +13,33 @@ use dpdk::{Mbuf, free_burst};
 use engine::addr::{Endpoint, Flow};
 use engine::seq::SeqNumber;
 use engine::wire::ethernet::{self, ETHERTYPE_ARP, ETHERTYPE_IPV4, Header, Mac};
-use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader};
-use engine::wire::tcp::{Flags, Options};
-use engine::wire::{Checksums, arp, checksum, ipv4};
+use engine::wire::plain::{Fields, PlainHeader, header_words};
+use engine::wire::segment::Segment;
+use engine::wire::tcp::{Flags, Timestamps};
+use engine::wire::{Checksums, arp};
 use perf::card::{Card, Request};
 
 const BURST: usize = 32;
-const FIRST_PORT: u16 = 20_000;
+/// Each client address has so many ports, and there are so many clients in all.
+const PORTS: u32 = 50_000;
+const CLIENTS: u32 = 4 * PORTS;
+/// Handshakes that are under way at once.
+const OPENING: u32 = 64;
 /// Bytes of data that make a frame of 64 bytes.
 const DATA: [u8; 10] = [0x5a; 10];
+const WARM_UP: Duration = Duration::from_millis(300);
 
-/// Counts the packets that a node passes on in a second, from clients to a server, both of which this is.
+/// Counts what a node passes on in a second between clients and servers, both of which this is.
 #[derive(Debug, Parser)]
 #[command(name = "forward-rate", version)]
 struct Args {
     /// The device, such as role=client,socket=PATH
     #[arg(long)]
     device: String,
+    /// Keys that replace those of the profile memif
     #[arg(long)]
     profile_file: Option<PathBuf>,
+    /// The core to run on
     #[arg(long)]
     core: Option<u16>,
     /// The service's address
@@ -39,30 +48,40 @@ struct Args {
     /// Its port
     #[arg(long)]
     port: u16,
-    /// Address of the server behind it, which this program has
+    /// Address of the servers behind it, which this program has
     #[arg(long)]
     server: Ipv4Addr,
-    /// Address of the clients
+    /// The first of four addresses of the clients
     #[arg(long)]
     client: Ipv4Addr,
-    #[arg(long, default_value_t = 64)]
-    connections: u16,
+    /// Connections that are open at once
+    #[arg(long, default_value_t = 64, value_parser = 1..=i64::from(CLIENTS))]
+    connections: i64,
+    /// Count connections with one request and its answer each, instead of packets
+    #[arg(long)]
+    crr: bool,
+    /// How long to count
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
 }
 
-fn frame(link: Header, flow: Flow, (seq, ack): (u32, u32), flags: Flags, data: &[u8]) -> Vec<u8> {
-    let (seq, ack, options) = (SeqNumber(seq), SeqNumber(ack), Options::default());
-    let mut bytes = [0; MAX_HEADER_LEN];
-    let len = SegmentHeader { flow, seq, ack, flags, window: 500, options }
-        .emit(data.len() as u16, &mut bytes);
-    checksum::finish_tcp(&mut bytes[..len], ipv4::HEADER_LEN, &[data]);
-    [&link.to_bytes()[..], &bytes[..len], data].concat()
+/// Clients and servers.
+struct Hosts {
+    args: Args,
+    card: Card,
+    /// Of frames to the service; to all until the node has answered ARP.
+    link: Header,
+    waiting: VecDeque<Mbuf>,
+    sending: ArrayVec<Mbuf, BURST>,
+    /// Clients that have sent a SYN, that were answered, and that have closed.
+    begun: u32,
+    opened: u32,
+    closed: u32,
 }
 
 fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let mut card = Card::open(&Request {
+    let card = Card::open(&Request {
         device: &args.device,
         profile: "memif",
         profile_file: args.profile_file.as_deref(),
@@ -72,101 +91,169 @@ fn main() -> anyhow::Result<()> {
         memory_mib: None,
     })?;
     let source = Mac(card.port.mac().context("the device has no address")?);
-    let client = |number| Flow {
-        local: Endpoint::new(args.client, FIRST_PORT + number),
-        remote: Endpoint::new(args.vip, args.port),
-    };
-    let question = arp::Packet {
-        operation: arp::Operation::Request,
-        sender_mac: source,
-        sender_ip: args.client,
-        target_mac: Mac::default(),
-        target_ip: args.vip,
-    };
-    let header = |destination, ethertype| Header { destination, source, ethertype };
-    let mut out = vec![
-        [&header(Mac::BROADCAST, ETHERTYPE_ARP).to_bytes()[..], &question.to_bytes()].concat(),
-    ];
-    let (mut node, mut open, began) =
-        (Mac::BROADCAST, vec![false; args.connections.into()], Instant::now());
-    let mut burst: ArrayVec<Mbuf, BURST> = ArrayVec::new();
-    while !open.iter().all(|open| *open) {
-        anyhow::ensure!(began.elapsed() < Duration::from_secs(5), "the node opens no connections");
-        for bytes in out.drain(..) {
-            let mut frame = card.pool.allocate().context("no frame is free")?;
-            frame.extend_from_slice(&bytes);
-            burst.push(frame);
-            card.queues.tx.transmit(&mut burst);
+    let link = Header { destination: Mac::BROADCAST, source, ethertype: ETHERTYPE_IPV4 };
+    let (waiting, sending) = Default::default();
+    let mut hosts = Hosts { args, card, link, waiting, sending, begun: 0, opened: 0, closed: 0 };
+    hosts.send_arp(&arp::Packet::request(source, hosts.args.client, hosts.args.vip));
+    hosts.until("the node does not answer ARP", |hosts| hosts.link != link)?;
+    if hosts.args.crr { hosts.count_connections() } else { hosts.count_packets() }
+}
+
+impl Hosts {
+    fn count_connections(&mut self) -> anyhow::Result<()> {
+        self.measure("connections/s", |hosts| {
+            let before = hosts.closed;
+            hosts.begin_up_to(before + hosts.args.connections as u32);
+            hosts.answer();
+            (hosts.closed - before).into()
+        });
+        self.until("connections were lost", |hosts| hosts.closed == hosts.begun)
+    }
+
+    fn count_packets(&mut self) -> anyhow::Result<()> {
+        let count = self.args.connections as u32;
+        self.until("the node does not open all connections", |hosts| {
+            hosts.begin_up_to(count.min(hosts.opened + OPENING));
+            hosts.opened == count && hosts.waiting.is_empty()
+        })?;
+        let mut frames: Vec<[u8; 64]> = Vec::new();
+        for number in 0..count {
+            let numbers = (SeqNumber(1), SeqNumber(1));
+            let frame = self.frame(&self.client(number), numbers, Flags::ACK, &DATA);
+            frames.push(frame.context("no frame is free")?.data().try_into()?);
         }
-        card.queues.rx.receive(&mut burst);
-        for frame in burst.drain(..) {
-            let Ok((link, packet)) = Header::parse(frame.data()) else { continue };
-            if link.ethertype == ETHERTYPE_ARP {
-                let Ok(told) = arp::Packet::parse(packet) else { continue };
-                if told.operation == arp::Operation::Request && told.target_ip != args.vip {
-                    let link = header(told.sender_mac, ETHERTYPE_ARP).to_bytes();
-                    out.push([&link[..], &told.reply(source).to_bytes()].concat());
-                } else if told.sender_ip == args.vip && node == Mac::BROADCAST {
-                    node = told.sender_mac;
-                    let link = header(node, ETHERTYPE_IPV4);
-                    out.extend(
-                        (0..args.connections).map(|number| {
-                            self::frame(link, client(number), (1, 0), Flags::SYN, &[])
-                        }),
-                    );
-                }
-                continue;
-            }
-            let Ok(segment) = Segment::parse(packet, Checksums::Verify) else { continue };
-            if segment.flow.local.addr == args.server.into() {
-                let both = Flags::SYN | Flags::ACK;
-                out.push(self::frame(
-                    header(node, ETHERTYPE_IPV4),
-                    segment.flow,
-                    (1, 2),
-                    both,
-                    &[],
-                ));
-            } else if segment.flags.syn() {
-                let number = segment.flow.local.port - FIRST_PORT;
-                if let Some(open) = open.get_mut(usize::from(number)) {
-                    *open = true;
+        // In the order of their opening the node's cache would foresee them.
+        fastrand::Rng::with_seed(1).shuffle(&mut frames);
+        let mut next = frames.iter().cycle();
+        let mut burst: ArrayVec<Mbuf, BURST> = ArrayVec::new();
+        self.measure("packets/s", |Hosts { card, sending, .. }| {
+            if sending.is_empty() && card.pool.allocate_burst(sending) {
+                for (frame, bytes) in sending.iter_mut().zip(&mut next) {
+                    frame.extend_from_slice(bytes);
                 }
             }
+            card.queues.tx.transmit(sending);
+            let received = card.queues.rx.receive(&mut burst);
+            free_burst(&mut burst);
+            received as u64
+        });
+        Ok(())
+    }
+
+    /// Prints how much `poll` counts in a second, and how much it has counted in all.
+    fn measure(&mut self, unit: &str, mut poll: impl FnMut(&mut Hosts) -> u64) {
+        let seconds = self.args.seconds;
+        let [early, counted] = [WARM_UP.as_secs_f64(), seconds].map(|seconds| {
+            let (began, mut count) = (Instant::now(), 0);
+            while began.elapsed().as_secs_f64() < seconds {
+                count += (0..16).map(|_| poll(self)).sum::<u64>();
+            }
+            count
+        });
+        let (value, requests) = (counted as f64 / seconds, early + counted);
+        println!("{}", serde_json::json!({ "value": value, "unit": unit, "requests": requests }));
+    }
+
+    fn until(
+        &mut self,
+        failure: &str,
+        mut done: impl FnMut(&mut Hosts) -> bool,
+    ) -> anyhow::Result<()> {
+        let began = Instant::now();
+        while !done(self) {
+            anyhow::ensure!(began.elapsed() < Duration::from_secs(10), "{failure}");
+            self.answer();
+        }
+        Ok(())
+    }
+
+    fn client(&self, number: u32) -> Flow {
+        let address = Ipv4Addr::from_bits(self.args.client.to_bits() + number % CLIENTS / PORTS);
+        Flow {
+            local: Endpoint::new(address, (10_000 + number % PORTS) as u16),
+            remote: Endpoint::new(self.args.vip, self.args.port),
         }
     }
-    let link = header(node, ETHERTYPE_IPV4);
-    let flags = Flags::ACK | Flags::PSH;
-    let frames: Vec<_> = (0..args.connections)
-        .map(|number| frame(link, client(number), (2, 2), flags, &DATA))
-        .collect();
-    anyhow::ensure!(frames[0].len() == ethernet::HEADER_LEN + 50, "a frame of 64 bytes");
-    let mut next = frames.iter().cycle();
-    let mut received = 0_u64;
-    let mut since = Instant::now();
-    let mut warm = false;
-    let (mut sending, mut blank): (ArrayVec<Mbuf, BURST>, ArrayVec<Mbuf, BURST>) =
-        Default::default();
-    loop {
-        if sending.is_empty() {
-            if blank.is_empty() {
-                card.pool.allocate_burst(&mut blank);
-            }
-            for mut frame in blank.drain(..) {
-                frame.extend_from_slice(next.next().map_or(&[], Vec::as_slice));
-                sending.push(frame);
+
+    fn begin_up_to(&mut self, count: u32) {
+        while self.begun < count {
+            let syn = self.frame(&self.client(self.begun), Default::default(), Flags::SYN, &[]);
+            self.waiting.extend(syn);
+            self.begun += 1;
+        }
+    }
+
+    /// Answers a burst, and sends one.
+    fn answer(&mut self) {
+        let mut burst: ArrayVec<Mbuf, BURST> = ArrayVec::new();
+        self.card.queues.rx.receive(&mut burst);
+        for frame in &burst {
+            let packet = frame.data().get(ethernet::HEADER_LEN..).unwrap_or_default();
+            if let Ok(segment) = Segment::parse(packet, Checksums::Trusted) {
+                self.answer_segment(&segment);
+            } else if let Ok(arp) = arp::Packet::parse(packet) {
+                if arp.operation == arp::Operation::Request && arp.target_ip != self.args.vip {
+                    self.send_arp(&arp.reply(self.link.source));
+                } else if arp.sender_ip == self.args.vip {
+                    self.link.destination = arp.sender_mac;
+                }
             }
         }
-        card.queues.tx.transmit(&mut sending);
-        card.queues.rx.receive(&mut burst);
-        received += burst.len() as u64;
         free_burst(&mut burst);
-        let elapsed = since.elapsed().as_secs_f64();
-        if !warm && elapsed > 0.5 {
-            (warm, received, since) = (true, 0, Instant::now());
-        } else if warm && elapsed > args.seconds {
-            println!("{{\"value\": {}, \"unit\": \"packets/s\"}}", received as f64 / elapsed);
-            return Ok(());
+        let count = self.sending.remaining_capacity().min(self.waiting.len());
+        self.sending.extend(self.waiting.drain(..count));
+        self.card.queues.tx.transmit(&mut self.sending);
+    }
+
+    /// A client asks once, its server repeats that, and the client closes first.
+    fn answer_segment(&mut self, segment: &Segment<'_>) {
+        let (flags, data) = if segment.len_seq() == 0 {
+            return;
+        } else if segment.flow.local.addr == self.args.server.into() {
+            (segment.flags.without(Flags::ECE | Flags::CWR), segment.payload)
+        } else if segment.flags.syn() {
+            self.opened += 1;
+            (Flags::ACK, if self.args.crr { &DATA[..] } else { &[] })
+        } else if segment.flags.fin() {
+            self.closed += 1;
+            (Flags::ACK, &[][..])
+        } else {
+            (Flags::FIN, &[][..])
+        };
+        let numbers = (segment.ack, segment.seq + segment.len_seq());
+        self.waiting.extend(self.frame(&segment.flow, numbers, flags | Flags::ACK, data));
+    }
+
+    fn frame(
+        &self,
+        flow: &Flow,
+        (seq, ack): (SeqNumber, SeqNumber),
+        flags: Flags,
+        data: &[u8],
+    ) -> Option<Mbuf> {
+        type Headers = PlainHeader<{ header_words(true, false) }>;
+        let (timestamps, payload_len) = (Timestamps { value: 0, echo: 0 }, data.len() as u16);
+        let fields = Fields {
+            seq,
+            ack,
+            flags,
+            window: 5000,
+            timestamps,
+            payload_len,
+            ttl: 64,
+            traffic_class: 0,
+        };
+        let mut frame = self.card.pool.allocate()?;
+        frame.extend_from_slice(&self.link.to_bytes());
+        Headers::new(flow, &fields).with_checksums(&[data, &[]]).write(frame.append(Headers::LEN)?);
+        frame.extend_from_slice(data).then_some(frame)
+    }
+
+    fn send_arp(&mut self, packet: &arp::Packet) {
+        let link = Header { destination: Mac::BROADCAST, ethertype: ETHERTYPE_ARP, ..self.link };
+        if let Some(mut frame) = self.card.pool.allocate() {
+            frame.extend_from_slice(&[&link.to_bytes()[..], &packet.to_bytes()].concat());
+            self.waiting.push_back(frame);
         }
     }
 }
