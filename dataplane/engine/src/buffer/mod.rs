@@ -20,7 +20,7 @@ pub use send::{MAX_PARTS, Part, SendQueue, resolve};
 
 use assembler::Range;
 use send::Extent;
-pub(crate) use send::Span;
+pub(crate) use send::{Span, resolve_up_to};
 use slab::Slab;
 
 /// The memory that a shard's connections share for their bytes.

@@ -8,7 +8,7 @@ use crate::tcp::recovery::Forward;
 use crate::tcp::scoreboard::{Controls, Sent};
 use crate::tcp::tcb::{Marks, Tcb};
 use crate::tcp::timers::NEVER;
-use crate::tcp::{Context, State, ack, ecn, inherited, kick, path, receive, transmit};
+use crate::tcp::{Context, State, ack, ecn, inherited, kick, long, path, receive, transmit};
 use crate::wire::tcp::Flags;
 
 /// Lets this connection send up to `quota` packets, which is counted down. True: it has more.
@@ -192,6 +192,9 @@ fn new_data<E: Egress>(
         if *quota == 0 {
             return true;
         }
+        if tcb.unsent() > u64::from(tcb.mss) && long::send(tcb, cx, egress, quota) {
+            continue;
+        }
         if !first_transmission(tcb, cx, egress, len) {
             break;
         }
@@ -219,7 +222,7 @@ fn restart_after_idle(tcb: &mut Tcb, cx: &Context<'_>) {
 
 /// Numbers that the peer's window has room for: for payload, and for a FIN too (RFC 9293 3.4).
 #[inline]
-fn usable_window(tcb: &Tcb) -> u32 {
+pub(super) fn usable_window(tcb: &Tcb) -> u32 {
     let edge = tcb.snd_una + tcb.snd_wnd;
     edge.distance(tcb.snd_nxt).max(0).unsigned_abs()
 }
@@ -275,19 +278,25 @@ fn first_transmission<E: Egress>(
     let controls = Controls { syn: false, fin };
     let numbers = len + u16::from(fin);
     tcb.sent.push(&mut cx.shared.sent, cx.now, seq, numbers, controls);
-    tcb.snd_nxt = seq + u32::from(numbers);
-    tcb.sent_at = cx.now;
     cx.shared.counters.bytes_out += u64::from(len);
-    tcb.recovery.sent(numbers);
     if fin {
         tcb.set(Marks::FIN_SENT);
         tcb.state = tcb.state.fin_sent();
     }
+    advance(tcb, cx, numbers);
+    true
+}
+
+/// So many new sequence numbers have left, and are on the scoreboard.
+#[inline]
+pub(super) fn advance(tcb: &mut Tcb, cx: &mut Context<'_>, numbers: u16) {
+    tcb.snd_nxt += u32::from(numbers);
+    tcb.sent_at = cx.now;
+    tcb.recovery.sent(numbers);
     arm_retransmission(tcb, cx);
     if tcb.recovery.is_open() && tcb.sent.sacked == 0 {
         ack::schedule_probe(tcb, cx);
     }
-    true
 }
 
 /// Round trips below which the last segment is the better probe, even with new data at hand: a lone

@@ -2,9 +2,9 @@
 
 use arrayvec::ArrayVec;
 
-use crate::buffer::{MAX_PARTS, Part, resolve};
+use crate::buffer::{MAX_PARTS, Part, resolve_up_to};
 use crate::config::CommitRule;
-use crate::egress::{Egress, Outgoing, Place};
+use crate::egress::{Egress, MAX_LONG_PARTS, Outgoing, Place};
 use crate::seq::SeqNumber;
 use crate::tcp::rack::timestamp;
 use crate::tcp::tcb::{Marks, Tcb, largest_segment};
@@ -22,6 +22,30 @@ const SACK_BLOCK_LEN: usize = 8;
 /// Sends a segment with up to `len` bytes of the send queue from `offset` on. Returns how many:
 /// fewer, and no FIN, only where the queue's pieces are too small to fill one packet.
 pub(crate) fn segment<E: Egress>(
+    tcb: &mut Tcb,
+    cx: &mut Context<'_>,
+    egress: &mut E,
+    seq: SeqNumber,
+    flags: Flags,
+    offset: u64,
+    len: u16,
+) -> u16 {
+    emit::<E, MAX_PARTS>(tcb, cx, egress, seq, flags, offset, len)
+}
+
+/// The same for new data of several segments, which leave as one long one.
+pub(crate) fn long_segment<E: Egress>(
+    tcb: &mut Tcb,
+    cx: &mut Context<'_>,
+    egress: &mut E,
+    flags: Flags,
+    len: u16,
+) -> u16 {
+    emit::<E, MAX_LONG_PARTS>(tcb, cx, egress, tcb.snd_nxt, flags, tcb.queue_sent().into(), len)
+}
+
+#[inline(always)]
+fn emit<E: Egress, const PARTS: usize>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
     egress: &mut E,
@@ -49,10 +73,10 @@ pub(crate) fn segment<E: Egress>(
     let options = if flags.syn() { syn_options(tcb, cx) } else { options(tcb, cx, len) };
     let swfr = place(tcb, cx);
     let quorum = cx.service(tcb).commit == CommitRule::Majority;
-    let mut parts: ArrayVec<Part<'_>, MAX_PARTS> = ArrayVec::new();
+    let mut parts: ArrayVec<Part<'_>, PARTS> = ArrayVec::new();
     let shared = &mut *cx.shared;
     let wanted = len;
-    let len = tcb.send.gather(&shared.buffers, offset, wanted.into(), &mut parts) as u16;
+    let len = tcb.send.gather_up_to(&shared.buffers, offset, wanted.into(), &mut parts) as u16;
     // What is left out comes before our FIN.
     let flags = if len < wanted { flags.without(Flags::FIN | Flags::PSH) } else { flags };
     let ack = if flags.ack() { acknowledged } else { SeqNumber(0) };
@@ -66,7 +90,6 @@ pub(crate) fn segment<E: Egress>(
     set_ttl_and_dscp(&mut bytes, cx.config.tcp.ttl, dscp);
     let header = &bytes[..header_len];
     shared.digest.fold_bytes(header);
-    shared.counters.packets_out += 1;
     let mut outgoing = Outgoing {
         remote: tcb.flow.remote.addr,
         header,
@@ -76,12 +99,17 @@ pub(crate) fn segment<E: Egress>(
         swfr,
         quorum,
     };
+    let slices;
     if E::WANTS_PAYLOAD && len > 0 {
         let file = |file, offset, len| cx.files.bytes(tcb.service, file, offset, len);
-        let slices = resolve(&parts, file, &mut shared.scratch);
+        slices = resolve_up_to::<PARTS>(&parts, file, &mut shared.scratch);
         outgoing.payload = &slices;
-        egress.emit(&outgoing);
+    }
+    if PARTS == MAX_LONG_PARTS && len > tcb.mss {
+        shared.counters.packets_out += u64::from(len.div_ceil(tcb.mss));
+        egress.emit_long(&outgoing, tcb.mss);
     } else {
+        shared.counters.packets_out += 1;
         egress.emit(&outgoing);
     }
     if flags.ack() {

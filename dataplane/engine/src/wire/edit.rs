@@ -141,19 +141,34 @@ pub fn clear_checksums(header: &mut [u8], ip_len: usize) {
 /// follows it.
 #[inline]
 pub fn strip_payload(header: &mut [u8], ip_len: usize, payload_len: u16) {
-    let seq = seq(header, ip_len);
-    set_seq(header, ip_len, seq + u32::from(payload_len));
     let flags = flags(header, ip_len).without(Flags::PSH | Flags::CWR);
-    put(header, ip_len + FLAGS_AT, &[flags.0]);
-    let is_ipv6 = ip_len == ipv6::HEADER_LEN;
-    let bytes = header.len() - if is_ipv6 { ipv6::HEADER_LEN.min(header.len()) } else { 0 };
-    let len_at = if is_ipv6 { 4 } else { 2 };
-    put(header, len_at, &(bytes as u16).to_be_bytes());
+    set_extent(header, ip_len, seq(header, ip_len) + u32::from(payload_len), flags, 0);
     // RFC 3168 6.1.4: it must not be marked.
-    let (ecn_at, ecn) =
-        if is_ipv6 { (ipv6::ECN_AT, ipv6::ECT_0) } else { (ipv4::TOS_AT, ipv4::ECT_0) };
+    let (ecn_at, ecn) = if ip_len == ipv6::HEADER_LEN {
+        (ipv6::ECN_AT, ipv6::ECT_0)
+    } else {
+        (ipv4::TOS_AT, ipv4::ECT_0)
+    };
     let [byte] = field::<1>(header, ecn_at);
     put(header, ecn_at, &[byte & !ecn]);
+}
+
+/// Makes it the header of `payload_len` bytes from `seq` on.
+#[inline]
+pub fn set_extent(
+    header: &mut [u8],
+    ip_len: usize,
+    seq: SeqNumber,
+    flags: Flags,
+    payload_len: u16,
+) {
+    set_seq(header, ip_len, seq);
+    put(header, ip_len + FLAGS_AT, &[flags.0]);
+    let is_ipv6 = ip_len == ipv6::HEADER_LEN;
+    let bytes = header.len() + usize::from(payload_len)
+        - if is_ipv6 { ipv6::HEADER_LEN.min(header.len()) } else { 0 };
+    let len_at = if is_ipv6 { 4 } else { 2 };
+    put(header, len_at, &(bytes as u16).to_be_bytes());
 }
 
 #[cfg(test)]
