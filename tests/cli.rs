@@ -242,7 +242,7 @@ fn profiles_are_listed_and_shown() {
     }
     let shown = holdfast(&["profiles", "af_packet"]);
     let profile: toml::Value = toml::from_str(&stdout(&shown)).unwrap();
-    assert_eq!(profile["device"]["driver"].as_str(), Some("net_af_packet"));
+    assert_eq!(profile["device"]["driver"].as_str(), Some("packet_socket"));
     let all: serde_json::Value =
         serde_json::from_str(&stdout(&holdfast(&["profiles", "--json"]))).unwrap();
     assert!(all.as_array().unwrap().len() >= 10);

@@ -8,6 +8,7 @@ use crate::strict::{self, StrictError};
 
 const BUILTIN: &[(&str, &str)] = &[
     ("af_packet", include_str!("../profiles/af_packet.toml")),
+    ("af_packet_dpdk", include_str!("../profiles/af_packet_dpdk.toml")),
     ("tap", include_str!("../profiles/tap.toml")),
     ("memif", include_str!("../profiles/memif.toml")),
     ("ring", include_str!("../profiles/ring.toml")),
@@ -138,7 +139,7 @@ mod tests {
 
     #[test]
     fn af_packet_lets_nftables_see_what_a_link_sends() {
-        let device = load("af_packet", None).unwrap().device;
+        let device = load("af_packet_dpdk", None).unwrap().device;
         let argument = device.argument(1, "eth7", 2, 9000).unwrap();
         assert!(argument.starts_with("net_af_packet1,iface=eth7,qpairs=2"), "{argument}");
         assert!(argument.contains(",qdisc_bypass=0"), "{argument}");

@@ -16,5 +16,6 @@ pub mod strict;
 pub use builtin::{ProfileError, builtin, for_card, load, load_text, names};
 pub use pci::{NotAPciId, PciId};
 pub use profile::{
-    Attach, Device, Eal, Frames, Idle, IdleStrategy, Mempool, Offloads, Profile, Queues, Timers,
+    Attach, Device, Eal, Frames, Idle, IdleStrategy, LongSegments, Mempool, Offloads,
+    PACKET_SOCKET, Profile, Queues, Timers,
 };

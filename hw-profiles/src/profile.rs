@@ -23,6 +23,8 @@ pub struct Profile {
     pub device: Device,
     pub queues: Queues,
     pub offloads: Offloads,
+    #[serde(default)]
+    pub long_segments: LongSegments,
     pub mempool: Mempool,
     pub idle: Idle,
     pub timers: Timers,
@@ -114,6 +116,28 @@ pub struct Offloads {
     pub rss: bool,
 }
 
+/// Whether the device passes many TCP segments as one of up to 64 KiB. What it lacks is done without.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct LongSegments {
+    /// It cuts those that it sends (TSO; GSO in the kernel). Needs `offloads.tx_tcp_checksum`.
+    pub tso: bool,
+    /// It puts together those that it receives (LRO; GRO in the kernel). Needs `offloads.rx_checksum`.
+    pub lro: bool,
+}
+
+/// What a device argument begins with if the port is a packet socket of our own, and no device of DPDK's.
+pub const PACKET_SOCKET: &str = "packet_socket";
+
+impl Profile {
+    /// Whether its device is a kernel interface from which it takes long segments and partial checksums.
+    pub fn takes_kernel_offloads(&self) -> bool {
+        self.device.template.starts_with(PACKET_SOCKET)
+            && self.long_segments.lro
+            && self.offloads.rx_checksum
+    }
+}
+
 /// The mbufs of a port.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -165,6 +189,11 @@ pub struct Timers {
 }
 
 impl Device {
+    /// Whether it is an interface of the kernel, which keeps using it, too.
+    pub fn is_interface(&self) -> bool {
+        [PACKET_SOCKET, "net_af_packet"].contains(&self.driver.as_str())
+    }
+
     /// The settings for a port of this MTU (bytes), or `None` if it is too large for the device.
     pub fn frames(&self, mtu: u16) -> Option<&Frames> {
         std::iter::once(&self.standard).chain(&self.jumbo).find(|frames| mtu <= frames.mtu)

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use dpdk::{Eal, EalConfig, Mempool, Port, PortConfig, PortError, QueuePair};
+use dpdk::{Eal, EalConfig, LongFrames, Mempool, Port, PortConfig, PortError, QueuePair};
 use hw_profiles::{Attach, Profile};
 use rustix::thread::{CpuSet, sched_setaffinity};
 
@@ -61,7 +61,12 @@ impl Card {
         }
         let open = || -> anyhow::Result<_> {
             let pool = Mempool::new(&eal, "load", &mempool)?;
-            let port = open_port(&eal, &config, &pool, device.contains("role=client"))?;
+            // Else the kernel's long segments would be lost.
+            let long = match profile.device.is_interface() {
+                true => LongFrames::new(&eal, &profile, device, 1)?,
+                false => LongFrames::default(),
+            };
+            let port = open_port(&eal, &config, &pool, long, device.contains("role=client"))?;
             Ok((port, pool))
         };
         let (mut port, pool) = open().with_context(|| request.describe())?;
@@ -76,11 +81,12 @@ fn open_port(
     eal: &Eal,
     config: &PortConfig,
     pool: &Mempool,
+    long: LongFrames,
     is_memif_client: bool,
 ) -> Result<Port, PortError> {
     let began = Instant::now();
     loop {
-        let port = Port::open(eal, config, pool)?;
+        let port = Port::open_with(eal, config, pool, long)?;
         let asked = Instant::now();
         while is_memif_client && !port.link()?.up && asked.elapsed() < MEMIF_ANSWER {
             thread::sleep(Duration::from_millis(1));

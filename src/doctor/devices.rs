@@ -33,7 +33,9 @@ pub fn ports(config: &NodeConfig, system: &System, report: &mut Report) {
     for port in machine::ports(config) {
         match (port.profile.device.attach, port.profile.device.driver.as_str()) {
             (Attach::Pci, _) => pci(&port, config, system, report),
-            (Attach::Vdev, "net_af_packet") => interface(&port, config, system, report),
+            (Attach::Vdev, _) if port.profile.device.is_interface() => {
+                interface(&port, config, system, report)
+            }
             (Attach::Vdev, "net_tap") => tap(&port, system, report),
             (Attach::Vdev, "net_netvsc") => vmbus(&port, system, report),
             (Attach::Vdev, driver) => {

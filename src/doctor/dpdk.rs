@@ -35,6 +35,8 @@ pub fn libraries(config: Option<&NodeConfig>, report: &mut Report) {
 /// Ports call their driver `net_ixgbe` or `mlx5_pci`; the plugin's file says `net_…`, and may hold several drivers.
 fn library_of(driver: &str) -> String {
     match driver {
+        // Our own needs nothing of DPDK but frames.
+        hw_profiles::PACKET_SOCKET => "mempool_ring".to_owned(),
         "net_e1000_em" | "net_e1000_igb" | "net_e1000_igb_vf" => "net_e1000".to_owned(),
         "net_ixgbe_vf" => "net_ixgbe".to_owned(),
         "net_virtio_user" => "net_virtio".to_owned(),

@@ -24,7 +24,7 @@ pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
         );
     }
     let device = &config.node.lan.device;
-    let is_interface = config.profiles.lan.device.driver == "net_af_packet";
+    let is_interface = config.profiles.lan.device.is_interface();
     match other_end(device, system).filter(|_| is_interface) {
         Some(end) => bridge_port(&end, vmac, report),
         None => report.note(

@@ -39,7 +39,7 @@ pub fn addresses(config: &NodeConfig, system: &System, report: &mut Report) {
         report.ok(ADDRESSES, "none of the node's addresses belongs to the kernel");
     }
     let (profiles, node) = (&config.profiles, &config.node);
-    let is_shared = |profile: &Profile| profile.device.driver == "net_af_packet";
+    let is_shared = |profile: &Profile| profile.device.is_interface();
     let ipv6 = node.lan.addresses.iter().any(|address| address.address.is_ipv6());
     if is_shared(&profiles.lan) {
         forwarding(ipv6, system, report);

@@ -1,8 +1,8 @@
 //! Offloads of whoever sends to an AF_PACKET port.
 //!
 //! A kernel hands frames over a veth as it finds them: checksums not filled in, many segments
-//! glued into one frame larger than the ring takes. Both must be switched off at the *sending*
-//! end. On a real interface it is this end's receive offload that glues.
+//! glued into one frame larger than the ring takes. Our packet socket takes both. For DPDK's driver they
+//! must be switched off at the *sending* end. On a real interface it is this end's receive offload that glues.
 
 use super::{
     finding::Report,
@@ -23,7 +23,7 @@ const SENDER: [(&str, &str); 4] = [
 /// Looks at the LAN port, when it is a kernel interface.
 pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
     let device = &config.node.lan.device;
-    if config.profiles.lan.device.driver != "net_af_packet"
+    if !config.profiles.lan.device.is_interface()
         || !system.exists(&format!("/sys/class/net/{device}"))
     {
         return;
@@ -34,7 +34,9 @@ pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
         return;
     }
     own(config, report);
-    if system.exists(&format!("/sys/class/net/{device}/device")) {
+    if config.profiles.lan.takes_kernel_offloads()
+        || system.exists(&format!("/sys/class/net/{device}/device"))
+    {
         return;
     }
     match other_end(device, system) {
@@ -62,8 +64,8 @@ fn own(config: &NodeConfig, report: &mut Report) {
         report.note(AREA, format!("could not be read: ethtool -k {device}"));
         return;
     };
-    match &interface::glues(&features)[..] {
-        [] => report.ok(AREA, format!("{device} hands over frames as they came")),
+    match &interface::glues(&features, config.profiles.lan.takes_kernel_offloads())[..] {
+        [] => report.ok(AREA, format!("{device} hands over frames that its port takes")),
         on => {
             let on = on.join(", ");
             let found = format!("{device} has {on} on: frames arrive too large, and uploads stall");

@@ -10,13 +10,13 @@ const GLUES: [(&str, &str); 3] = [
     ("rx-gro-hw", "rx-gro-hw"),
 ];
 
-/// Brings an interface up, wide enough, and lets it hand over frames as they came.
-pub fn make_ready(name: &str, mtu: u16, system: &System, outcome: &mut Outcome) {
+/// Brings an interface up, wide enough, and switches off what the port cannot take. `gro` may stay on.
+pub fn make_ready(name: &str, mtu: u16, gro: bool, system: &System, outcome: &mut Outcome) {
     // Not /sys/class/net: that shows the namespace of whoever mounted /sys.
     match system.run("ip", &["-o", "-d", "link", "show", "dev", name]) {
         Ok(link) => {
             if let Some(trunk) = trunk_of(&link) {
-                make_ready(trunk, mtu, system, outcome);
+                make_ready(trunk, mtu, gro, system, outcome);
             }
             let mut set = |setting: &[&str], done: String| {
                 let result = system.run("ip", &[&["link", "set", "dev", name], setting].concat());
@@ -36,13 +36,13 @@ pub fn make_ready(name: &str, mtu: u16, system: &System, outcome: &mut Outcome) 
     }
     match system.run("ethtool", &["-k", name]) {
         Ok(features) => {
-            for switch in glues(&features) {
+            for switch in glues(&features, gro) {
                 let result = system.run("ethtool", &["-K", name, switch, "off"]);
                 note(result, format!("switched {switch} of {name} off"), outcome);
             }
         }
         Err(problem) => {
-            let harm = "uploads all but stand still if the interface glues frames together (GRO)";
+            let harm = "uploads all but stand still if the interface glues frames together";
             outcome.warnings.push(format!("{problem}: {harm}"));
         }
     }
@@ -73,9 +73,10 @@ fn mtu_of(link: &str) -> Option<u16> {
 }
 
 /// Switches of what glues frames together and can be turned off, by what `ethtool -k` prints.
-pub fn glues(features: &str) -> Vec<&'static str> {
+pub fn glues(features: &str, gro: bool) -> Vec<&'static str> {
     let on = GLUES.iter().filter(|(_, feature)| can_go_off(features, feature));
-    on.map(|(switch, _)| *switch).collect()
+    // With LRO some drivers do not say what they have glued, and a packet socket drops that.
+    on.map(|(switch, _)| *switch).filter(|switch| !gro || *switch == "lro").collect()
 }
 
 /// Whether `ethtool -k` lists a feature as on, and as one that can be changed.
@@ -117,8 +118,8 @@ mod tests {
     fn interface_is_changed_only_where_it_is_not_ready() {
         let system = System::with_tools(Path::new("/nowhere"), tools);
         let mut outcome = Outcome::default();
-        make_ready("eth1", 9000, &system, &mut outcome);
-        make_ready("eth2", 1500, &system, &mut outcome);
+        make_ready("eth1", 9000, false, &system, &mut outcome);
+        make_ready("eth2", 1500, false, &system, &mut outcome);
         let expected = [
             "set the MTU of interface eth1 to 9000",
             "brought interface eth1 up",
@@ -141,14 +142,14 @@ mod tests {
                 _ => tools(program, args),
             });
         let mut outcome = Outcome::default();
-        make_ready("eth1.120", 1500, &system, &mut outcome);
+        make_ready("eth1.120", 1500, false, &system, &mut outcome);
         assert_eq!(outcome.done, ["brought interface eth1 up", "switched gro of eth1 off"]);
     }
 
     #[test]
     fn missing_tool_is_a_warning() {
         let mut outcome = Outcome::default();
-        make_ready("eth1", 1500, &System::under(Path::new("/nowhere")), &mut outcome);
+        make_ready("eth1", 1500, false, &System::under(Path::new("/nowhere")), &mut outcome);
         assert_eq!(outcome.warnings.len(), 2, "{outcome:?}");
         assert!(outcome.warnings[1].starts_with("ethtool is not installed: uploads"));
     }

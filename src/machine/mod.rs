@@ -1,4 +1,4 @@
-//! What a node's ports and memory need of the machine: interfaces up and without GRO, cards with the driver that
+//! What a node's ports and memory need of the machine: interfaces that are up, cards with the driver that
 //! DPDK needs, hugepages. None of it outlasts a boot, so the node makes it at each start.
 
 pub mod card;
@@ -89,8 +89,14 @@ pub fn ports(config: &NodeConfig) -> impl Iterator<Item = Port<'_>> {
 /// Changes what is not as the node's ports need it, and nothing else.
 pub fn ports_ready(config: &NodeConfig, system: &System, outcome: &mut Outcome) {
     for port in ports(config) {
-        if port.profile.device.driver == "net_af_packet" {
-            interface::make_ready(port.device, port.mtu, system, outcome);
+        if port.profile.device.is_interface() {
+            interface::make_ready(
+                port.device,
+                port.mtu,
+                port.profile.takes_kernel_offloads(),
+                system,
+                outcome,
+            );
         } else if let Some(card) = Card::of(port.device, port.profile, system) {
             match card.give() {
                 Ok(done) => outcome.done.extend(done),

@@ -22,8 +22,8 @@ use super::{ports::Ports, steward::Question};
 use crate::config::NodeConfig;
 use kernel::{Interface, Reading};
 
-/// DPDK's driver for interfaces of the kernel.
-const OF_KERNEL: &str = "net_af_packet";
+/// Drivers for interfaces of the kernel.
+const OF_KERNEL: [&str; 2] = [hw_profiles::PACKET_SOCKET, "net_af_packet"];
 const NAMES: [&str; 3] = ["lan", "link", "link2"];
 /// Time between two readings of all ports, with their counters.
 const ALL_EVERY: Duration = Duration::from_secs(1);
@@ -173,7 +173,7 @@ impl Card {
             let at_start = interface.read()?;
             io::Result::Ok((interface, at_start))
         };
-        let asked = (port.driver() == OF_KERNEL).then(ask).transpose();
+        let asked = OF_KERNEL.contains(&port.driver()).then(ask).transpose();
         let interface = asked.unwrap_or_else(|error| {
             warn!(port = name, device, "a cable that is out will not be seen: {error}");
             None

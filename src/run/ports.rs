@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use dpdk::{
-    Eal, EalConfig, MacFilter, Mempool, MempoolConfig, Offloads, Port, PortConfig, PortError,
+    Eal, EalConfig, LongFrames, MacFilter, Mempool, MempoolConfig, Port, PortConfig, PortError,
 };
 use engine::hash::RSS_KEY;
 use hw_profiles::{Attach, Profile};
@@ -65,6 +65,9 @@ pub fn memory_mib(config: &NodeConfig) -> anyhow::Result<u32> {
     let mut bytes = 0;
     for wanted in wanted(config) {
         bytes += wanted.pool(&wanted.port()?)?.bytes();
+        if wanted.is_lan() {
+            bytes += LongFrames::bytes(wanted.profile, wanted.workers);
+        }
     }
     let asked = config.profiles.iter().map(|profile| profile.eal.memory_mib).max();
     let needed = u32::try_from(bytes >> 20).unwrap_or(u32::MAX).saturating_add(DRIVERS_MIB);
@@ -82,7 +85,7 @@ const LINK_NAMES: [&str; MAX_LINKS] = ["link", "link2"];
 /// A device can't be had, or not with this MTU; the error says what to do.
 pub fn open(eal: &Eal, config: &NodeConfig) -> anyhow::Result<Ports> {
     let mut ports = wanted(config).map(|wanted| {
-        let key = if wanted.index == 0 { "node.lan" } else { "node.link" };
+        let key = if wanted.is_lan() { "node.lan" } else { "node.link" };
         open_port(eal, &wanted).with_context(|| format!("{key}.device \"{}\"", wanted.device))
     });
     let mut lan = ports.next().context("a node has a port on the service LAN")??;
@@ -143,6 +146,10 @@ fn wanted(config: &NodeConfig) -> impl Iterator<Item = Wanted<'_>> {
 }
 
 impl Wanted<'_> {
+    fn is_lan(&self) -> bool {
+        self.index == 0
+    }
+
     fn port(&self) -> anyhow::Result<PortConfig> {
         let Wanted { profile, device, index, workers, mtu, .. } = *self;
         let port = PortConfig::from_profile(profile, index, device, workers, mtu);
@@ -167,7 +174,11 @@ impl Wanted<'_> {
 fn open_port(eal: &Eal, wanted: &Wanted<'_>) -> anyhow::Result<OpenPort> {
     let config = wanted.port()?;
     let pool = Mempool::near(eal, wanted.name, &wanted.pool(&config)?, &config.device)?;
-    let mut port = Port::open(eal, &config, &pool)?;
+    let long = match wanted.is_lan() {
+        true => LongFrames::new(eal, wanted.profile, &config.device, wanted.workers)?,
+        false => LongFrames::default(),
+    };
+    let mut port = Port::open_with(eal, &config, &pool, long)?;
     if let Some(vlan) = wanted.vlan {
         port.set_vlan(vlan);
     }
@@ -178,19 +189,22 @@ fn open_port(eal: &Eal, wanted: &Wanted<'_>) -> anyhow::Result<OpenPort> {
         driver = port.driver(),
         queues = port.queues(),
         mtu = port.mtu(),
-        offloads = offload_names(&port.offloads()),
+        offloads = offload_names(&port),
         "port is open"
     );
     Ok(OpenPort { port, pool })
 }
 
-fn offload_names(offloads: &Offloads) -> String {
+fn offload_names(port: &Port) -> String {
+    let (offloads, long) = (port.offloads(), port.long_frames());
     let all = [
         ("rx_checksum", offloads.rx_checksum),
         ("tx_ipv4_checksum", offloads.tx_ipv4_checksum),
         ("tx_tcp_checksum", offloads.tx_tcp_checksum),
         ("tx_udp_checksum", offloads.tx_udp_checksum),
         ("rss", offloads.rss),
+        ("tso", long.send.is_some()),
+        ("lro", long.receive.is_some()),
     ];
     let names: Vec<&str> = all.iter().filter(|(_, on)| *on).map(|(name, _)| *name).collect();
     if names.is_empty() { "none".into() } else { names.join(",") }

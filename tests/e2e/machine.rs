@@ -15,6 +15,10 @@ fn run(node: &str, command: &str) -> String {
 #[test]
 fn nodes_serve_after_a_boot_left_their_interfaces_down_and_glueing_frames() {
     let lab = Lab::up();
+    // Now the kernel cuts what it sends to the nodes, and their GRO puts it together again.
+    for port in ["lan-a", "lan-b"] {
+        run("client", &format!("ethtool -K {port} tso off"));
+    }
     for node in ["a", "b"] {
         run(node, "ethtool -K lan0 gro on");
         run(node, "ip link set lan0 down");
@@ -23,7 +27,7 @@ fn nodes_serve_after_a_boot_left_their_interfaces_down_and_glueing_frames() {
     // Until both are in sync.
     lab.run(&["start"]);
     for node in ["a", "b"] {
-        assert!(run(node, "ethtool -k lan0").contains("generic-receive-offload: off"));
+        assert!(run(node, "ethtool -k lan0").contains("generic-receive-offload: on"));
         assert!(run(node, "ip link show link0").contains("mtu 9000"));
     }
     let upload = ["upload-echo", "--target", ECHO, "--bytes", "8000000"];
@@ -32,7 +36,8 @@ fn nodes_serve_after_a_boot_left_their_interfaces_down_and_glueing_frames() {
 
 #[test]
 fn doctor_changes_an_interface_only_when_told_to() {
-    let lab = Lab::with_pair();
+    let lab = Lab::up_with(&["--vdev", "af_packet_dpdk"]);
+    lab.run(&["start"]);
     let file = lab.www().with_file_name("a.toml");
     let doctor = |more: &[&str]| -> Value {
         let mut doctor = in_namespace("hf-a", &holdfast_path());

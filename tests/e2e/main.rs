@@ -4,6 +4,7 @@
 //! ones with `--all` only. What a client must see (every byte right, no reset) is judged by
 //! `holdfast-probe`, `curl` and `socat`; here the trouble is made and the verdicts are collected.
 
+mod bulk;
 mod checks;
 mod choosing;
 mod direct;

@@ -167,10 +167,12 @@ fn servers_of_forwarded_connections_hear_of_a_narrower_network() {
     let tables =
         relay(9004, "swmu", &["10.77.0.20:9000"]) + &relay(9006, "swmu", &["[fd77::20]:9000"]);
     let tables = tables.replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");
-    let lab = Lab::up_with(&["--backend"]).set("LAB_EXTRA", tables);
+    let lab = Lab::up_with(&["--backend"])
+        .set("LAB_EXTRA", tables)
+        .set("LAB_GATEWAY", "\"10.77.0.10\", \"fd77::10\"");
     let far = Far::behind(&lab);
     direct::serve(&lab, 9000);
-    lab.start_with(&[("LAB_GATEWAY", "\"10.77.0.10\", \"fd77::10\"")]);
+    lab.run(&["start"]);
     far.becomes_narrow();
     let downloads = [(VIP, 9004), (VIP6, 9006)].map(|(vip, port)| {
         let to = (vip.parse::<IpAddr>().expect("an address"), port);

@@ -43,8 +43,10 @@ fn upgrade(lab: &Lab, environment: &[(&str, &str)]) {
 #[ignore = "long: scripts/test --all"]
 fn connections_survive_the_upgrade_of_the_last_release() {
     let last = build("last-release");
+    let lab = Lab::up().set("LAB_OFFLOADS", "off");
+    lab.run(&["up"]);
     survives_in(
-        Lab::up().running(&last),
+        lab.running(&last),
         &[],
         |lab| upgrade(lab, &[]),
         |lab| serving(lab, "b") && in_sync(lab),

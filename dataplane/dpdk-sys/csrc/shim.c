@@ -62,6 +62,47 @@ int shim_mbuf_linearize(struct rte_mbuf *frame)
 	return rte_pktmbuf_linearize(frame);
 }
 
+bool shim_mbuf_join(const struct rte_mbuf *chain, struct rte_mbuf *whole)
+{
+	if (chain->pkt_len > rte_pktmbuf_tailroom(whole))
+		return false;
+	whole->ol_flags = chain->ol_flags & ~(RTE_MBUF_F_INDIRECT | RTE_MBUF_F_EXTERNAL);
+	whole->tx_offload = chain->tx_offload;
+	whole->hash = chain->hash;
+	for (; chain != NULL; chain = chain->next) {
+		char *room = rte_pktmbuf_append(whole, chain->data_len);
+
+		if (room == NULL)
+			return false;
+		memcpy(room, rte_pktmbuf_mtod(chain, const void *), chain->data_len);
+	}
+	return true;
+}
+
+bool shim_mbuf_split(struct rte_mbuf *frame, uint16_t piece, struct rte_mempool *pool)
+{
+	struct rte_mbuf *first = NULL, **last = &first;
+	uint16_t count = 1;
+
+	for (uint32_t at = piece; at < frame->data_len; at += piece, count++) {
+		struct rte_mbuf *next = rte_pktmbuf_alloc(pool);
+
+		if (next == NULL) {
+			rte_pktmbuf_free(first);
+			return false;
+		}
+		rte_pktmbuf_attach(next, frame);
+		next->data_off += at;
+		next->pkt_len = next->data_len = RTE_MIN(frame->data_len - at, (uint32_t)piece);
+		*last = next;
+		last = &next->next;
+	}
+	frame->next = first;
+	frame->nb_segs = count;
+	frame->data_len = RTE_MIN(frame->data_len, piece);
+	return true;
+}
+
 bool shim_thread_is_registered(void)
 {
 	return rte_lcore_id() != LCORE_ID_ANY;
@@ -75,4 +116,8 @@ const uint64_t shim_rx_offload_vlan_filter = RTE_ETH_RX_OFFLOAD_VLAN_FILTER;
 const uint64_t shim_tx_offload_ipv4_cksum = RTE_ETH_TX_OFFLOAD_IPV4_CKSUM;
 const uint64_t shim_tx_offload_udp_cksum = RTE_ETH_TX_OFFLOAD_UDP_CKSUM;
 const uint64_t shim_tx_offload_tcp_cksum = RTE_ETH_TX_OFFLOAD_TCP_CKSUM;
+const uint64_t shim_rx_offload_tcp_lro = RTE_ETH_RX_OFFLOAD_TCP_LRO;
+const uint64_t shim_rx_offload_scatter = RTE_ETH_RX_OFFLOAD_SCATTER;
+const uint64_t shim_tx_offload_tcp_tso = RTE_ETH_TX_OFFLOAD_TCP_TSO;
+const uint64_t shim_tx_offload_multi_segs = RTE_ETH_TX_OFFLOAD_MULTI_SEGS;
 const uint64_t shim_rss_tcp = RTE_ETH_RSS_TCP;

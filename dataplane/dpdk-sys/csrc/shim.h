@@ -28,6 +28,10 @@ struct rte_mbuf *shim_mbuf_alloc(struct rte_mempool *pool);
 int shim_mbuf_alloc_bulk(struct rte_mempool *pool, struct rte_mbuf **frames, unsigned int count);
 void shim_mbuf_free(struct rte_mbuf *frame);
 int shim_mbuf_linearize(struct rte_mbuf *frame);
+/* Copies a chain, and what its device says of it, into an empty mbuf. False if that has no room. */
+bool shim_mbuf_join(const struct rte_mbuf *chain, struct rte_mbuf *whole);
+/* Makes a frame of one segment a chain of pieces of its own buffer. False, and nothing changed, if the pool is empty. */
+bool shim_mbuf_split(struct rte_mbuf *frame, uint16_t piece, struct rte_mempool *pool);
 
 /* Whether the calling thread has an lcore id, and so a mempool cache. */
 bool shim_thread_is_registered(void);
@@ -41,6 +45,10 @@ extern const uint64_t shim_rx_offload_vlan_filter;
 extern const uint64_t shim_tx_offload_ipv4_cksum;
 extern const uint64_t shim_tx_offload_udp_cksum;
 extern const uint64_t shim_tx_offload_tcp_cksum;
+extern const uint64_t shim_rx_offload_tcp_lro;
+extern const uint64_t shim_rx_offload_scatter;
+extern const uint64_t shim_tx_offload_tcp_tso;
+extern const uint64_t shim_tx_offload_multi_segs;
 extern const uint64_t shim_rss_tcp;
 
 #endif

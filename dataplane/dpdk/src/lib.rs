@@ -6,6 +6,8 @@
 //! a policy (which cores, which frames, which addresses), a heap allocation or a lock in a burst
 //! call, and knowledge of anything above Ethernet.
 //!
+//! A port on an interface of the kernel is a packet socket of our own (`port/socket`), used like any other.
+//!
 //! Start reading at [`Eal::init`], then [`Port::open`]; the hot path is [`RxQueue::receive`] and
 //! [`TxQueue::transmit`].
 //!
@@ -50,7 +52,8 @@ pub use error::{EalError, MempoolError, PortError, ThreadError};
 pub use mbuf::{ChecksumStatus, Mbuf, TxChecksum, free_burst};
 pub use mempool::{Mempool, MempoolConfig};
 pub use port::{
-    Link, MacFilter, Offloads, Port, PortConfig, QueueCounters, QueuePair, RxQueue, Stats, TxQueue,
+    Link, LongFrames, MacFilter, Offloads, Port, PortConfig, QueueCounters, QueuePair, RxQueue,
+    Stats, TxQueue,
 };
 pub use system::KERNEL_DRIVERS;
 pub use thread::ThreadRegistration;

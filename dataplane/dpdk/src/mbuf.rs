@@ -1,5 +1,7 @@
 //! Frames.
 
+mod long;
+
 use std::fmt;
 use std::ptr::NonNull;
 
@@ -175,8 +177,9 @@ impl Mbuf {
     /// `len` is at most the room from `data_off` on, which is itself a `u16`.
     fn set_len(&mut self, len: usize) {
         let raw = self.raw_mut();
+        // A long frame that a full queue has left may be a chain by now.
+        raw.pkt_len = raw.pkt_len - u32::from(raw.data_len) + len as u32;
         raw.data_len = len as u16;
-        raw.pkt_len = len as u32;
     }
 
     /// What the device says about the IPv4 header checksum of a received frame.

@@ -77,15 +77,15 @@ pub(crate) fn interface_is_down(name: &str) -> bool {
     request.is_some_and(|it| unsafe { it.ifr_ifru.ifru_flags } & libc::IFF_UP as i16 == 0)
 }
 
-/// The MTU of an interface of this network namespace, in bytes.
+/// The MTU of an interface of this network namespace, in bytes; 65,535 for the loopback's 65,536.
 pub(crate) fn interface_mtu(name: &str) -> Option<u16> {
     let request = ask_interface(name, libc::SIOCGIFMTU)?;
     // SAFETY: the kernel has written the MTU.
-    unsafe { request.ifr_ifru.ifru_mtu }.try_into().ok()
+    Some(unsafe { request.ifr_ifru.ifru_mtu }.try_into().unwrap_or(u16::MAX))
 }
 
 /// Asks the kernel (netdevice(7)). Not /sys/class/net: that shows the namespace of whoever mounted /sys.
-fn ask_interface(name: &str, question: libc::Ioctl) -> Option<libc::ifreq> {
+pub(crate) fn ask_interface(name: &str, question: libc::Ioctl) -> Option<libc::ifreq> {
     let socket = UnixDatagram::unbound().ok()?;
     // SAFETY: a request of zeros is valid.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };

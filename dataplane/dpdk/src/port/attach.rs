@@ -48,10 +48,10 @@ fn port_by_name(name: &CString) -> Option<u16> {
 }
 
 /// What is known to fail, said more clearly than the driver would.
-fn check(config: &PortConfig) -> Result<(), PortError> {
+pub(super) fn check(config: &PortConfig) -> Result<(), PortError> {
     let name = config.name();
     if let Some(interface) = config.option("iface")
-        && name.starts_with("net_af_packet")
+        && (name.starts_with("net_af_packet") || name.starts_with(hw_profiles::PACKET_SOCKET))
     {
         let interface = interface.to_owned();
         if !system::interface_exists(&interface) {

@@ -4,7 +4,7 @@ use std::ffi::CStr;
 
 use dpdk_sys as sys;
 
-use super::{ENOTSUP, OpenPort, try_step};
+use super::{ENOTSUP, LongFrames, OpenPort, try_step};
 use crate::error::PortError;
 use crate::mempool::{Mempool, MempoolConfig};
 use crate::system;
@@ -113,6 +113,7 @@ impl PortConfig {
 /// What a port was set up with.
 pub(super) struct Configured {
     pub offloads: Offloads,
+    pub long: LongFrames,
     pub mtu: u16,
     pub queues: u16,
     /// The device lets no tagged frame pass unless it is told which.
@@ -125,6 +126,7 @@ pub(super) fn configure(
     info: &sys::rte_eth_dev_info,
     config: &PortConfig,
     pool: &Mempool,
+    long: LongFrames,
 ) -> Result<Configured, PortError> {
     let device = config.name();
     let max_queues = info.max_rx_queues.min(info.max_tx_queues);
@@ -147,6 +149,7 @@ pub(super) fn configure(
     conf.rxmode.offloads = rx | vlan_filter;
     conf.txmode.offloads = tx;
     conf.rxmode.mtu = u32::from(config.mtu).min(max_mtu);
+    let long = ask_for_long_frames(info, offloads, long, &mut conf);
     if offloads.rss {
         conf.rxmode.mq_mode = sys::RTE_ETH_MQ_RX_RSS;
         conf.rx_adv_conf.rss_conf.rss_key = key.as_mut_ptr();
@@ -163,7 +166,7 @@ pub(super) fn configure(
     }
     set_up_queues(open, config, pool)?;
     let filters_vlans = vlan_filter != 0;
-    Ok(Configured { offloads, mtu: config.mtu, queues: config.queues, filters_vlans })
+    Ok(Configured { offloads, long, mtu: config.mtu, queues: config.queues, filters_vlans })
 }
 
 fn set_up_queues(open: &OpenPort, config: &PortConfig, pool: &Mempool) -> Result<(), PortError> {
@@ -243,6 +246,30 @@ fn mask(info: &sys::rte_eth_dev_info, config: &PortConfig) -> (Offloads, u64, u6
         | flag(offloads.tx_tcp_checksum, tx_tcp)
         | flag(offloads.tx_udp_checksum, tx_udp);
     (offloads, rx, tx)
+}
+
+/// Asks for TSO and LRO, as far as there are pools for them and the device has them. Gives the pools that are used.
+fn ask_for_long_frames(
+    info: &sys::rte_eth_dev_info,
+    offloads: Offloads,
+    long: LongFrames,
+    conf: &mut sys::rte_eth_conf,
+) -> LongFrames {
+    // SAFETY: constants of the shim, never written.
+    let (tso, lro, scatter) = unsafe {
+        let tso = sys::shim_tx_offload_tcp_tso | sys::shim_tx_offload_multi_segs;
+        (tso, sys::shim_rx_offload_tcp_lro, sys::shim_rx_offload_scatter)
+    };
+    let send = long.send.filter(|_| offloads.tx_tcp_checksum && info.tx_offload_capa & tso == tso);
+    let receive = long.receive.filter(|_| offloads.rx_checksum && info.rx_offload_capa & lro != 0);
+    if send.is_some() {
+        conf.txmode.offloads |= tso;
+    }
+    if receive.is_some() {
+        conf.rxmode.offloads |= lro | info.rx_offload_capa & scatter;
+        conf.rxmode.max_lro_pkt_size = info.max_lro_pkt_size;
+    }
+    LongFrames { send, receive }
 }
 
 /// The flag without which ethdev passes no VLAN on to the device's filter; only for virtio, whose filter is
@@ -351,7 +378,7 @@ mod tests {
     #[test]
     fn name_and_options_are_read_from_the_device_argument() {
         let config = config(Offloads::default());
-        assert_eq!((config.name(), config.option("iface")), ("net_af_packet0", Some("eth0")));
+        assert_eq!((config.name(), config.option("iface")), ("packet_socket0", Some("eth0")));
         assert_eq!(config.option("ifac"), None);
     }
 }

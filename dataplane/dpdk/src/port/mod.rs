@@ -2,7 +2,9 @@
 
 mod attach;
 mod config;
+mod long;
 mod queue;
+mod socket;
 mod stats;
 mod vlan;
 
@@ -17,19 +19,23 @@ use crate::eal::Eal;
 use crate::error::PortError;
 use crate::mempool::Mempool;
 use crate::{log, system};
+use config::Configured;
+use socket::Interface;
 
 pub use config::{Offloads, PortConfig};
+pub use long::LongFrames;
 pub use queue::{QueueCounters, QueuePair, RxQueue, TxQueue};
 pub use stats::Stats;
 
 /// A started port. Its queues are handed out once, by [`Port::take_queues`], and may outlive it.
 #[derive(Debug)]
 pub struct Port {
-    open: Arc<OpenPort>,
+    open: Open,
     device: String,
     driver: String,
     mtu: u16,
     offloads: Offloads,
+    long: LongFrames,
     queues: Vec<QueuePair>,
     /// It receives only what it is told to; virtual devices receive all there is.
     filters: bool,
@@ -58,6 +64,13 @@ pub struct Link {
     pub speed_mbps: u32,
 }
 
+/// What a port is made of.
+#[derive(Debug)]
+enum Open {
+    Ethdev(Arc<OpenPort>),
+    Kernel(Interface),
+}
+
 /// The device itself; the last holder closes it.
 #[derive(Debug)]
 struct OpenPort {
@@ -75,7 +88,58 @@ impl Port {
     ///
     /// # Errors
     /// The device cannot be had, or not so; it is then closed again.
-    pub fn open(_eal: &Eal, config: &PortConfig, pool: &Mempool) -> Result<Self, PortError> {
+    pub fn open(eal: &Eal, config: &PortConfig, pool: &Mempool) -> Result<Self, PortError> {
+        Self::open_with(eal, config, pool, LongFrames::default())
+    }
+
+    /// The same with long frames, as far as the device has TSO and LRO.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub fn open_with(
+        _eal: &Eal,
+        config: &PortConfig,
+        pool: &Mempool,
+        long: LongFrames,
+    ) -> Result<Self, PortError> {
+        let mut port = match config.name().starts_with(hw_profiles::PACKET_SOCKET) {
+            true => Self::of_interface(config, pool, long)?,
+            false => Self::of_ethdev(config, pool, long)?,
+        };
+        // A tag that gives a priority and names no VLAN (IEEE 802.1Q: VLAN 0).
+        if port.filters_vlans
+            && let Err(error) = port.add_vlan(0)
+        {
+            tracing::warn!(%error, "frames with a priority tag (VLAN 0) are not received");
+        }
+        if config.promiscuous {
+            port.set_promiscuous(true)?;
+        }
+        if config.all_multicast {
+            match port.set_all_multicast(true) {
+                // A cloud's network delivers by address, and asks for no group.
+                Err(error) if port.filters => tracing::warn!(%error, "groups are not received"),
+                outcome => outcome?,
+            }
+        }
+        Ok(port)
+    }
+
+    fn of_interface(
+        config: &PortConfig,
+        pool: &Mempool,
+        long: LongFrames,
+    ) -> Result<Self, PortError> {
+        attach::check(config)?;
+        let configured = socket::configure(config, long);
+        let (interface, ends) = Interface::open(config, pool, &configured)?;
+        let queues =
+            ends.into_iter().map(|ends| QueuePair::of_socket(ends, &configured, pool)).collect();
+        let driver = hw_profiles::PACKET_SOCKET.to_owned();
+        Ok(Self::new(Open::Kernel(interface), driver, config, &configured, queues))
+    }
+
+    fn of_ethdev(config: &PortConfig, pool: &Mempool, long: LongFrames) -> Result<Self, PortError> {
         let device = config.name();
         let attached = match port_of(device) {
             Some(id) => attach::Attached { id, by_us: false },
@@ -90,8 +154,7 @@ impl Port {
             detach: attached.by_us,
         });
         let info = dev_info(attached.id, device)?;
-        let config::Configured { offloads, mtu, queues, filters_vlans } =
-            config::configure(&open, &info, config, pool)?;
+        let configured = config::configure(&open, &info, config, pool, long)?;
 
         // SAFETY: the port is configured and not yet started.
         let start = || unsafe { sys::rte_eth_dev_start(open.id) };
@@ -100,38 +163,38 @@ impl Port {
 
         // SAFETY: the driver's name is a C string that lives as long as the driver.
         let driver = unsafe { CStr::from_ptr(info.driver_name) }.to_string_lossy().into_owned();
-        let max_len = u32::from(mtu) + MAX_L2_LEN;
-        let queues = (0..queues)
-            .map(|index| QueuePair::new(&open, index, max_len, offloads.any_tx()))
+        let queues = (0..configured.queues)
+            .map(|index| QueuePair::of_ethdev(&open, index, &configured, pool))
             .collect();
-        let device = device.to_owned();
-        let filters = config.device_limits_mtu;
-        let mut port = Self {
+        Ok(Self::new(Open::Ethdev(open), driver, config, &configured, queues))
+    }
+
+    fn new(
+        open: Open,
+        driver: String,
+        config: &PortConfig,
+        configured: &Configured,
+        queues: Vec<QueuePair>,
+    ) -> Self {
+        let Configured { offloads, long, mtu, filters_vlans, .. } = *configured;
+        let (device, filters) = (config.name().to_owned(), config.device_limits_mtu);
+        Self {
             open,
             device,
             driver,
             mtu,
             offloads,
+            long,
             queues,
             filters,
             filters_vlans,
             _not_sync: PhantomData,
-        };
-        // A tag that gives a priority and names no VLAN (IEEE 802.1Q: VLAN 0).
-        if filters_vlans && let Err(error) = port.add_vlan(0) {
-            tracing::warn!(%error, "frames with a priority tag (VLAN 0) are not received");
         }
-        if config.promiscuous {
-            port.set_promiscuous(true)?;
-        }
-        if config.all_multicast {
-            match port.set_all_multicast(true) {
-                // A cloud's network delivers by address, and asks for no group.
-                Err(error) if port.filters => tracing::warn!(%error, "groups are not received"),
-                outcome => outcome?,
-            }
-        }
-        Ok(port)
+    }
+
+    /// The pools of long frames that it uses: one to send from if it has TSO, one to receive into if it has LRO.
+    pub fn long_frames(&self) -> LongFrames {
+        self.long
     }
 
     /// Number of queue pairs that were not taken yet.
@@ -166,25 +229,33 @@ impl Port {
 
     /// The device's own address.
     pub fn mac(&self) -> Result<[u8; 6], PortError> {
+        let id = match &self.open {
+            Open::Ethdev(open) => open.id,
+            Open::Kernel(interface) => return Ok(interface.mac),
+        };
         let mut mac = sys::rte_ether_addr::default();
         // SAFETY: the port is open; the address is ours to write.
-        self.step("reading the address", || unsafe {
-            sys::rte_eth_macaddr_get(self.open.id, &mut mac)
-        })?;
+        self.step("reading the address", || unsafe { sys::rte_eth_macaddr_get(id, &mut mac) })?;
         Ok(mac.addr_bytes)
     }
 
     /// Receives frames to a further address, by a filter if the device has one; frames to a group's
     /// address together with those to all other groups'.
     pub fn add_mac(&mut self, mac: [u8; 6]) -> Result<MacFilter, PortError> {
+        let id = match &self.open {
+            Open::Ethdev(open) => open.id,
+            Open::Kernel(interface) => {
+                return interface.set_promiscuous(true).map(|()| MacFilter::Promiscuous);
+            }
+        };
         let is_group = mac[0] & 1 == 1;
         let mut address = sys::rte_ether_addr { addr_bytes: mac };
         // SAFETY: the port is open; the address is copied by the call.
         let result = unsafe {
             if is_group {
-                sys::rte_eth_allmulticast_enable(self.open.id)
+                sys::rte_eth_allmulticast_enable(id)
             } else {
-                sys::rte_eth_dev_mac_addr_add(self.open.id, &mut address, 0)
+                sys::rte_eth_dev_mac_addr_add(id, &mut address, 0)
             }
         };
         if result == 0 {
@@ -199,7 +270,10 @@ impl Port {
 
     /// Receives all frames, whatever their address, or no longer.
     pub fn set_promiscuous(&mut self, on: bool) -> Result<(), PortError> {
-        let id = self.open.id;
+        let id = match &self.open {
+            Open::Ethdev(open) => open.id,
+            Open::Kernel(interface) => return interface.set_promiscuous(on),
+        };
         // SAFETY: the port is open.
         self.step_if_supported("promiscuous mode", || unsafe {
             if on {
@@ -213,7 +287,10 @@ impl Port {
     /// Receives all multicast frames, or no longer. A device without a switch for these alone
     /// receives everything instead.
     pub fn set_all_multicast(&mut self, on: bool) -> Result<(), PortError> {
-        let id = self.open.id;
+        let id = match &self.open {
+            Open::Ethdev(open) => open.id,
+            Open::Kernel(interface) => return interface.set_all_multicast(on),
+        };
         // SAFETY: the port is open.
         let result = unsafe {
             if on {
@@ -233,7 +310,9 @@ impl Port {
     pub fn set_vlan(&mut self, vlan: u16) {
         let passes = match HOST_FILTERS_VLANS.contains(&self.driver.as_str()) {
             true => self.filter_vlans().and_then(|()| self.add_vlan(vlan)),
-            false if self.filters_vlans => self.add_vlan(vlan),
+            false if self.filters_vlans || matches!(self.open, Open::Kernel(_)) => {
+                self.add_vlan(vlan)
+            }
             false => Ok(()),
         };
         if let Err(error) = passes {
@@ -244,15 +323,20 @@ impl Port {
 
     /// Receives tagged frames of this VLAN, too.
     fn add_vlan(&mut self, vlan: u16) -> Result<(), PortError> {
+        let id = match &self.open {
+            Open::Ethdev(open) => open.id,
+            Open::Kernel(interface) => return interface.set_promiscuous(true),
+        };
         // SAFETY: the port is open.
-        self.step("adding a VLAN", || unsafe {
-            sys::rte_eth_dev_vlan_filter(self.open.id, vlan, 1)
-        })
+        self.step("adding a VLAN", || unsafe { sys::rte_eth_dev_vlan_filter(id, vlan, 1) })
     }
 
     /// Has ethdev pass VLANs on to the device.
     fn filter_vlans(&mut self) -> Result<(), PortError> {
-        let id = self.open.id;
+        let id = match &self.open {
+            Open::Ethdev(open) => open.id,
+            Open::Kernel(_) => return Ok(()),
+        };
         // SAFETY: the port is open.
         self.step("switching its VLAN filter on", || unsafe {
             match sys::rte_eth_dev_get_vlan_offload(id) {
@@ -264,23 +348,33 @@ impl Port {
 
     /// The link's state, without waiting for a negotiation.
     pub fn link(&self) -> Result<Link, PortError> {
+        let id = match &self.open {
+            Open::Ethdev(open) => open.id,
+            Open::Kernel(interface) => return Ok(interface.link()),
+        };
         let mut link = sys::rte_eth_link::default();
         // SAFETY: the port is open; the struct is ours to write.
-        self.step("reading the link", || unsafe {
-            sys::rte_eth_link_get_nowait(self.open.id, &mut link)
-        })?;
+        self.step("reading the link", || unsafe { sys::rte_eth_link_get_nowait(id, &mut link) })?;
         let speed_mbps = if link.link_speed == u32::MAX { 0 } else { link.link_speed };
         Ok(Link { up: link.link_status() == sys::RTE_ETH_LINK_UP as u16, speed_mbps })
     }
 
     /// What the device counted since it started.
     pub fn stats(&self) -> Result<Stats, PortError> {
-        stats::stats(self.open.id, &self.device)
+        let id = match &self.open {
+            Open::Ethdev(open) => open.id,
+            Open::Kernel(interface) => return Ok(interface.stats()),
+        };
+        stats::stats(id, &self.device)
     }
 
     /// The driver's own counters, by name.
     pub fn xstats(&self) -> Result<Vec<(String, u64)>, PortError> {
-        stats::xstats(self.open.id, &self.device)
+        let id = match &self.open {
+            Open::Ethdev(open) => open.id,
+            Open::Kernel(interface) => return Ok(interface.xstats()),
+        };
+        stats::xstats(id, &self.device)
     }
 
     fn step(&self, step: &'static str, call: impl FnOnce() -> i32) -> Result<(), PortError> {
@@ -365,6 +459,3 @@ const VLAN_FILTER: i32 = 2;
 
 /// Virtual functions: the host's driver passes them the VLANs that they ask for.
 const HOST_FILTERS_VLANS: [&str; 2] = ["net_iavf", "net_ixgbe_vf"];
-
-/// An Ethernet header with one VLAN tag, in bytes.
-const MAX_L2_LEN: u32 = 18;

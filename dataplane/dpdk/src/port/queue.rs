@@ -5,8 +5,31 @@ use std::sync::Arc;
 use arrayvec::ArrayVec;
 use dpdk_sys as sys;
 
+use super::config::Configured;
+use super::socket::{Receiver, Sender};
 use super::{OpenPort, vlan};
 use crate::mbuf::Mbuf;
+use crate::mempool::Mempool;
+
+/// An Ethernet header with one VLAN tag, in bytes.
+const MAX_L2_LEN: u32 = 18;
+/// Cards get a long frame in pieces of so many bytes: a descriptor of most holds less than 16 KiB.
+const PIECE_BYTES: u16 = 4096;
+
+/// Where a queue's frames come from, or go.
+#[derive(Debug)]
+enum End<S> {
+    Ethdev(Ethdev),
+    Socket(S),
+}
+
+/// A queue of a device of DPDK's.
+#[derive(Debug)]
+struct Ethdev {
+    port: u16,
+    queue: u16,
+    _open: Arc<OpenPort>,
+}
 
 /// One receive and one transmit queue of a port.
 #[derive(Debug)]
@@ -18,27 +41,27 @@ pub struct QueuePair {
 /// A receive queue. Not `Clone`, and used through `&mut`: it has one user at a time.
 #[derive(Debug)]
 pub struct RxQueue {
-    port: u16,
-    queue: u16,
+    end: End<Receiver>,
+    /// For chains that are too long for their first segment.
+    long: Option<Mempool>,
     vlan: Option<u16>,
     /// Frames that were not of that VLAN.
     foreign: u64,
     counters: QueueCounters,
-    _open: Arc<OpenPort>,
 }
 
 /// A transmit queue. Not `Clone`, and used through `&mut`: it has one user at a time.
 #[derive(Debug)]
 pub struct TxQueue {
-    port: u16,
-    queue: u16,
+    end: End<Sender>,
+    /// For the pieces of long frames, if the device takes such frames.
+    pieces: Option<Mempool>,
     /// Drivers with offloads want to see frames once before they are sent.
     prepare: bool,
     /// Bytes of the longest frame.
     max_len: u32,
     vlan: Option<u16>,
     counters: QueueCounters,
-    _open: Arc<OpenPort>,
 }
 
 /// What happened to frames here, apart from what the device counts.
@@ -56,19 +79,31 @@ pub struct QueueCounters {
 }
 
 impl QueuePair {
-    pub(super) fn new(open: &Arc<OpenPort>, queue: u16, max_len: u32, prepare: bool) -> Self {
-        let (port, counters) = (open.id, QueueCounters::default());
+    pub(super) fn of_ethdev(
+        open: &Arc<OpenPort>,
+        queue: u16,
+        configured: &Configured,
+        pool: &Mempool,
+    ) -> Self {
+        let end = || Ethdev { port: open.id, queue, _open: Arc::clone(open) };
+        Self::new(End::Ethdev(end()), End::Ethdev(end()), configured, pool)
+    }
+
+    pub(super) fn of_socket(
+        (rx, tx): (Receiver, Sender),
+        configured: &Configured,
+        pool: &Mempool,
+    ) -> Self {
+        Self::new(End::Socket(rx), End::Socket(tx), configured, pool)
+    }
+
+    fn new(rx: End<Receiver>, tx: End<Sender>, configured: &Configured, pool: &Mempool) -> Self {
+        let Configured { offloads, long, mtu, .. } = *configured;
+        let (counters, max_len) = (QueueCounters::default(), u32::from(mtu) + MAX_L2_LEN);
+        let (prepare, pieces) = (offloads.any_tx(), long.send.and(Some(*pool)));
         Self {
-            rx: RxQueue { port, queue, vlan: None, foreign: 0, counters, _open: Arc::clone(open) },
-            tx: TxQueue {
-                port,
-                queue,
-                prepare,
-                max_len,
-                vlan: None,
-                counters,
-                _open: Arc::clone(open),
-            },
+            rx: RxQueue { end: rx, long: long.receive, vlan: None, foreign: 0, counters },
+            tx: TxQueue { end: tx, pieces, prepare, max_len, vlan: None, counters },
         }
     }
 
@@ -83,14 +118,9 @@ impl RxQueue {
     #[inline]
     pub fn receive<const N: usize>(&mut self, into: &mut ArrayVec<Mbuf, N>) -> usize {
         let len = into.len();
-        let room = into.remaining_capacity().min(usize::from(u16::MAX)) as u16;
-        // SAFETY: the port is started and open (`_open`), this handle is the queue's only user;
-        // there is room for that many pointers behind the first `len`, `Mbuf` is a transparent
-        // pointer, and the received ones are live mbufs that are ours alone.
-        unsafe {
-            let frames = into.as_mut_ptr().add(len).cast();
-            let received = sys::shim_rx_burst(self.port, self.queue, frames, room);
-            into.set_len(len + usize::from(received));
+        match &mut self.end {
+            End::Ethdev(ethdev) => ethdev.receive(into),
+            End::Socket(socket) => socket.receive(into),
         }
         if into[len..].iter().any(|frame| frame.segments() != 1) {
             self.linearize(into, len);
@@ -110,7 +140,12 @@ impl RxQueue {
             if index <= from || frame.segments() == 1 {
                 return true;
             }
-            let fits = frame.linearize();
+            let fits = frame.linearize()
+                || self
+                    .long
+                    .and_then(|pool| frame.joined(&pool))
+                    .map(|whole| *frame = whole)
+                    .is_some();
             *(if fits { &mut counters.linearized } else { &mut counters.chains_dropped }) += 1;
             fits
         });
@@ -167,12 +202,57 @@ impl TxQueue {
     #[inline]
     fn send<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) -> usize {
         if frames.iter().any(|frame| frame.len() > self.max_len as usize) {
-            self.drop_too_long(frames);
+            self.sort_out_long(frames);
         }
         if frames.is_empty() {
             return 0;
         }
-        let count = if self.prepare { self.prepare(frames) } else { frames.len() };
+        match &mut self.end {
+            End::Socket(socket) => socket.send(frames),
+            End::Ethdev(ethdev) => {
+                if self.prepare {
+                    self.counters.refused += ethdev.prepare(frames);
+                }
+                ethdev.send(frames)
+            }
+        }
+    }
+
+    /// Leaves only those frames beyond the MTU that the device will cut.
+    #[inline(never)]
+    fn sort_out_long<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) {
+        let before = frames.len();
+        frames.retain(|frame| match &self.pieces {
+            Some(pool) if frame.wants_segmentation() => {
+                matches!(self.end, End::Socket(_)) || frame.split(PIECE_BYTES, pool)
+            }
+            _ => frame.len() <= self.max_len as usize,
+        });
+        self.counters.too_long += (before - frames.len()) as u64;
+    }
+
+    pub fn counters(&self) -> QueueCounters {
+        self.counters
+    }
+}
+
+impl Ethdev {
+    #[inline]
+    fn receive<const N: usize>(&mut self, into: &mut ArrayVec<Mbuf, N>) {
+        let len = into.len();
+        let room = into.remaining_capacity().min(usize::from(u16::MAX)) as u16;
+        // SAFETY: the port is started and open (`_open`), this handle is the queue's only user;
+        // there is room for that many pointers behind the first `len`, `Mbuf` is a transparent
+        // pointer, and the received ones are live mbufs that are ours alone.
+        unsafe {
+            let frames = into.as_mut_ptr().add(len).cast();
+            let received = sys::shim_rx_burst(self.port, self.queue, frames, room);
+            into.set_len(len + usize::from(received));
+        }
+    }
+
+    #[inline]
+    fn send<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) -> usize {
         let len = frames.len();
         // SAFETY: the port is started and open (`_open`), this handle is the queue's only user. The
         // first `sent` mbufs are the driver's from here on: the length is zero until they are
@@ -180,7 +260,7 @@ impl TxQueue {
         unsafe {
             let first = frames.as_mut_ptr();
             frames.set_len(0);
-            let sent = sys::shim_tx_burst(self.port, self.queue, first.cast(), count as u16);
+            let sent = sys::shim_tx_burst(self.port, self.queue, first.cast(), len as u16);
             let sent = usize::from(sent);
             if sent < len {
                 std::ptr::copy(first.add(sent), first, len - sent);
@@ -190,20 +270,13 @@ impl TxQueue {
         }
     }
 
-    #[cold]
-    fn drop_too_long<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) {
-        let before = frames.len();
-        frames.retain(|frame| frame.len() <= self.max_len as usize);
-        self.counters.too_long += (before - frames.len()) as u64;
-    }
-
     /// Has the driver look at the frames; one that it refuses would block the others for good, and
-    /// is dropped. Gives the number of frames that may be sent.
-    fn prepare<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) -> usize {
-        let mut ready = 0;
+    /// is dropped. Gives the number of those.
+    fn prepare<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) -> u64 {
+        let (mut ready, mut refused) = (0, 0);
         while ready < frames.len() {
             let count = (frames.len() - ready).min(usize::from(u16::MAX)) as u16;
-            // SAFETY: as in `transmit`; the frames stay ours, and stay in place.
+            // SAFETY: as in `send`; the frames stay ours, and stay in place.
             let good = unsafe {
                 let first = frames.as_mut_ptr().add(ready).cast();
                 sys::shim_tx_prepare(self.port, self.queue, first, count)
@@ -211,13 +284,9 @@ impl TxQueue {
             ready += usize::from(good);
             if good < count {
                 frames.remove(ready);
-                self.counters.refused += 1;
+                refused += 1;
             }
         }
-        ready
-    }
-
-    pub fn counters(&self) -> QueueCounters {
-        self.counters
+        refused
     }
 }

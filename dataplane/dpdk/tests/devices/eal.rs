@@ -161,6 +161,8 @@ fn a_port_that_cannot_be_had_is_explained() {
 
         let error = open(&af_packet("hf-absent"));
         assert_eq!(error, PortError::NoSuchInterface { interface: "hf-absent".into() });
+        let profile = hw_profiles::load("af_packet_dpdk", None).unwrap();
+        let af_packet = |name| PortConfig::from_profile(&profile, 0, name, 1, 1500).unwrap();
         let error = open(&PortConfig { device: "net_absent0".into(), ..af_packet("lo") });
         assert!(matches!(error, PortError::NoDriver { .. }), "{error:?}");
         let error = open(&PortConfig { device: "0000:ff:1f.7".into(), ..af_packet("lo") });

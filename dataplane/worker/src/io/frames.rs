@@ -1,10 +1,14 @@
-//! Builds frames of plain segments in one piece.
+//! Builds the frames of segments, and fills in the checksums that the card does not.
 
-use engine::egress::PlainOutgoing;
+use engine::egress::{Outgoing, PlainOutgoing};
+use engine::wire::ethernet::Mac;
 use engine::wire::plain::PlainHeader;
-use engine::wire::{ethernet, ipv6};
+use engine::wire::{checksum, edit, ethernet, ipv6};
 
 use super::nic::{Frame, Nic, Offloads, TxChecksum};
+
+/// Cards refuse to cut a long segment into much smaller ones than these.
+const SMALLEST_TSO_MSS: u16 = 500;
 
 /// Builds the frame of a plain segment; `address` writes the two MAC addresses of its Ethernet header. `None`: the card
 /// has no frame for it.
@@ -37,19 +41,103 @@ pub fn plain_frame<N: Nic, const WORDS: usize>(
         rest.copy_from_slice(second);
     }
     if offloads.tx_tcp_checksum {
-        frame.request_tx_checksum(card_work(offloads, PlainHeader::<WORDS>::IP_LEN));
+        let ip_len = PlainHeader::<WORDS>::IP_LEN;
+        frame.request_tx_checksum(card_work(offloads, ip_len, PlainHeader::<WORDS>::LEN, None));
     }
     Some(frame)
 }
 
+/// Builds the frame of any segment, from the first MAC address to the second. `None`: the card has no frame for it.
+#[inline]
+pub fn segment_frame<N: Nic>(
+    nic: &mut N,
+    packet: &Outgoing<'_>,
+    macs: (Mac, Mac),
+) -> Option<N::Frame> {
+    fill(nic.allocate()?, nic.offloads(), packet, macs, None)
+}
+
+/// The same for a long segment. `None`: the card will not cut it, so the caller has to.
+#[inline]
+pub fn long_frame<N: Nic>(
+    nic: &mut N,
+    packet: &Outgoing<'_>,
+    macs: (Mac, Mac),
+    mss: u16,
+) -> Option<N::Frame> {
+    if !cuts(nic.offloads(), mss) {
+        return None;
+    }
+    fill(nic.allocate_long()?, nic.offloads(), packet, macs, Some(mss))
+}
+
+/// Whether the card cuts long segments into those of this size.
+pub(super) fn cuts(offloads: Offloads, mss: u16) -> bool {
+    offloads.tso && mss >= SMALLEST_TSO_MSS
+}
+
+#[inline(always)]
+fn fill<F: Frame>(
+    mut frame: F,
+    offloads: Offloads,
+    packet: &Outgoing<'_>,
+    (source, destination): (Mac, Mac),
+    mss: Option<u16>,
+) -> Option<F> {
+    let ip_len = usize::from(packet.ip_header_len);
+    let ethertype = match ip_len {
+        ipv6::HEADER_LEN => ethernet::ETHERTYPE_IPV6,
+        _ => ethernet::ETHERTYPE_IPV4,
+    };
+    let room = frame.grow(ethernet::HEADER_LEN + packet.header.len())?;
+    let (link, header) = room.split_first_chunk_mut()?;
+    *link = ethernet::Header { destination, source, ethertype }.to_bytes();
+    header.copy_from_slice(packet.header);
+    edit::identify(header, ip_len);
+    if let Some(work) = fill_checksums(header, ip_len, packet.payload, offloads, mss) {
+        frame.request_tx_checksum(work);
+    }
+    packet.payload.iter().all(|part| frame.append(part)).then_some(frame)
+}
+
+/// Fills in the checksums of IP and TCP header, which are zero, as far as the card will not. Says what it shall do.
+#[inline(always)]
+pub(super) fn fill_checksums(
+    header: &mut [u8],
+    ip_len: usize,
+    payload: &[&[u8]],
+    offloads: Offloads,
+    mss: Option<u16>,
+) -> Option<TxChecksum> {
+    if !offloads.tx_tcp_checksum {
+        checksum::finish_tcp(header, ip_len, payload);
+        return None;
+    }
+    let payload_len: usize = payload.iter().map(|part| part.len()).sum();
+    let sum = checksum::pseudo_header_sum(header, ip_len, payload_len as u16);
+    checksum::put_tcp_checksum(header, ip_len, sum);
+    if ip_len != ipv6::HEADER_LEN && !offloads.tx_ipv4_checksum {
+        checksum::finish_ipv4(&mut header[..ip_len]);
+    }
+    Some(card_work(offloads, ip_len, header.len(), mss))
+}
+
 /// What a card that fills in TCP checksums has to do for a segment.
-pub fn card_work(offloads: Offloads, ip_header_len: usize) -> TxChecksum {
-    let is_ipv6 = ip_header_len == ipv6::HEADER_LEN;
+#[inline(always)]
+fn card_work(
+    offloads: Offloads,
+    ip_len: usize,
+    headers_len: usize,
+    mss: Option<u16>,
+) -> TxChecksum {
+    let is_ipv6 = ip_len == ipv6::HEADER_LEN;
     TxChecksum {
         l2_len: ethernet::HEADER_LEN as u8,
-        l3_len: ip_header_len as u8,
+        l3_len: ip_len as u8,
+        l4_len: (headers_len - ip_len) as u8,
         is_ipv6,
         ipv4: !is_ipv6 && offloads.tx_ipv4_checksum,
         tcp: true,
+        mss,
     }
 }

@@ -26,6 +26,8 @@ pub struct Offloads {
     pub tx_ipv4_checksum: bool,
     /// The TCP checksum, given the sum of the pseudo-header in its field.
     pub tx_tcp_checksum: bool,
+    /// Cutting a long segment into those of the wire. Only with `tx_tcp_checksum`.
+    pub tso: bool,
 }
 
 /// Which checksums the card shall fill in for one frame, and where they are.
@@ -41,6 +43,10 @@ pub struct TxChecksum {
     pub ipv4: bool,
     /// The TCP checksum holds the pseudo-header's sum and the rest is wanted.
     pub tcp: bool,
+    /// Bytes of the TCP header.
+    pub l4_len: u8,
+    /// It is a long segment, to be cut into those with so many bytes of payload.
+    pub mss: Option<u16>,
 }
 
 /// One frame in memory that the card can reach. Dropping it gives the memory back.
@@ -60,6 +66,14 @@ pub trait Frame: Send + Sized {
     fn prefetch(_address: *const u8) {}
     /// What the card says about a received frame's checksums.
     fn rx_checksum(&self) -> RxChecksum;
+    /// Whether a received frame cannot go onto a wire as it is: it is a long segment, or its checksum is partial.
+    fn is_unfinished(&self) -> bool {
+        self.rx_mss().is_some()
+    }
+    /// Payload bytes of the segments that a received long one stands for.
+    fn rx_mss(&self) -> Option<u16> {
+        None
+    }
     /// Makes a received frame one that can be sent: what its reception left behind is forgotten.
     fn reuse(&mut self);
     /// Asks the card to fill in checksums when it sends the frame. Only what
@@ -89,6 +103,10 @@ pub trait Nic {
     fn receive(&mut self, into: &mut ArrayVec<Self::Frame, BURST>);
     /// An empty frame; nothing when the pool is exhausted.
     fn allocate(&mut self) -> Option<Self::Frame>;
+    /// The same for a long segment; nothing without [`Offloads::tso`].
+    fn allocate_long(&mut self) -> Option<Self::Frame> {
+        None
+    }
     /// Sends frames from the front of `burst`. What the card has no room for stays in `burst`.
     fn transmit(&mut self, burst: &mut ArrayVec<Self::Frame, BURST>);
 }

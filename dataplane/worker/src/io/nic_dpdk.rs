@@ -12,6 +12,7 @@ use super::nic::{BURST, Frame, Nic, Offloads, RxChecksum, TxChecksum};
 pub struct DpdkNic {
     queues: Option<QueuePair>,
     pool: Mempool,
+    long: Option<Mempool>,
     mac: Mac,
     mtu: u16,
     offloads: Offloads,
@@ -21,12 +22,13 @@ impl DpdkNic {
     /// A share of `port`, whose address is `mac`.
     #[must_use]
     pub fn new(port: &dpdk::Port, mac: Mac, queues: Option<QueuePair>, pool: Mempool) -> DpdkNic {
-        let has = port.offloads();
+        let (has, long) = (port.offloads(), port.long_frames().send);
         let offloads = Offloads {
             tx_ipv4_checksum: has.tx_ipv4_checksum,
             tx_tcp_checksum: has.tx_tcp_checksum,
+            tso: long.is_some(),
         };
-        DpdkNic { queues, pool, mac, mtu: port.mtu(), offloads }
+        DpdkNic { queues, pool, long, mac, mtu: port.mtu(), offloads }
     }
 }
 
@@ -63,6 +65,11 @@ impl Nic for DpdkNic {
     #[inline]
     fn allocate(&mut self) -> Option<Mbuf> {
         self.pool.allocate()
+    }
+
+    #[inline]
+    fn allocate_long(&mut self) -> Option<Mbuf> {
+        self.long?.allocate()
     }
 
     #[inline]
@@ -114,16 +121,29 @@ impl Frame for Mbuf {
     }
 
     #[inline]
+    fn is_unfinished(&self) -> bool {
+        Mbuf::is_unfinished(self)
+    }
+
+    #[inline]
+    fn rx_mss(&self) -> Option<u16> {
+        self.rx_segment_size()
+    }
+
+    #[inline]
     fn reuse(&mut self) {
         self.clear_offloads();
     }
 
     #[inline]
     fn request_tx_checksum(&mut self, work: TxChecksum) {
-        let TxChecksum { l2_len, l3_len, is_ipv6, ipv4, tcp } = work;
+        let TxChecksum { l2_len, l3_len, is_ipv6, ipv4, tcp, l4_len, mss } = work;
         Mbuf::request_tx_checksum(
             self,
-            dpdk::TxChecksum { l2_len, l3_len, l4_len: 0, is_ipv6, ipv4, tcp, udp: false },
+            dpdk::TxChecksum { l2_len, l3_len, l4_len, is_ipv6, ipv4, tcp, udp: false },
         );
+        if let Some(mss) = mss {
+            self.request_segmentation(mss);
+        }
     }
 }

@@ -6,12 +6,14 @@
 //! inside of ARP and neighbour discovery, so the switch never learns it and floods.
 //! So frames of the service are recognised by IP address, never by their source MAC.
 
+mod received;
 mod ways;
 
 use std::collections::VecDeque;
 
 use arrayvec::ArrayVec;
 use engine::addr::Addr;
+use engine::egress::Outgoing;
 use engine::wire::ethernet::{self, Mac};
 use engine::wire::segment::ip_header_len;
 use engine::wire::{arp, ipv4, ipv6, udp};
@@ -22,6 +24,7 @@ use crate::config::PortConfig;
 use crate::counters::{Counter, Counters};
 
 use super::classify::Local;
+use super::frames::segment_frame;
 use super::neighbours::{Lookup, MOST_WAITING, Neighbours, Waiting};
 use super::nic::{BURST, Frame, Nic};
 use super::rings::{Handoff, Rings};
@@ -75,6 +78,8 @@ struct Recipient {
     mac: Mac,
 }
 
+/// Frames of the wire that make a port congested: about 3 ms at 1 Gbit/s.
+const BACKLOG_FRAMES: usize = 256;
 /// Neighbours that are remembered for having been heard last.
 const RECENT: usize = 4;
 /// Those that are worth asking at once: gateways, other nodes, and the above.
@@ -110,6 +115,18 @@ impl<N: Nic> Port<N> {
     /// Frames in the queue.
     pub fn backlog(&self) -> usize {
         self.waiting() - self.refused
+    }
+
+    /// Whether shards have to wait for the card: a longer queue would only be delay, for bulk and interactive
+    /// connections alike.
+    #[inline]
+    pub fn is_congested(&self) -> bool {
+        let bytes =
+            || self.burst.iter().chain(&self.queue).map(|frame| frame.bytes().len()).sum::<usize>();
+        self.backlog() >= BACKLOG_FRAMES
+            || self.refused > 0
+                && self.nic.offloads().tso
+                && bytes() >= BACKLOG_FRAMES * usize::from(self.nic.mtu())
     }
 
     /// Frames in the queue and in the burst that the card did not take as a whole.
@@ -193,6 +210,20 @@ impl<N: Nic> Port<N> {
         self.last = Some(Recipient { at_us: now_us, destination, hop, mac });
         set_destination(&mut frame, mac);
         self.push(frame, counters);
+    }
+
+    /// Sends a segment from the MAC address `source`.
+    pub fn send_segment(
+        &mut self,
+        now_us: u64,
+        segment: &Outgoing<'_>,
+        source: Mac,
+        counters: &mut Counters,
+    ) {
+        match segment_frame(&mut self.nic, segment, (source, Mac::default())) {
+            Some(frame) => self.send_ip(now_us, frame, segment.remote, counters),
+            None => counters.drop_no_frame += 1,
+        }
     }
 
     /// Sends an ARP packet; false when the pool is exhausted.

@@ -4,12 +4,12 @@ use engine::addr::Addr;
 use engine::egress::{Egress, Outgoing, PlainOutgoing};
 use engine::wire::edit::{self, Acknowledgment};
 use engine::wire::ethernet::{self, Mac};
-use engine::wire::{checksum, ipv6, segment};
+use engine::wire::{checksum, segment};
 use replication::{Gate, Lane, Lsn};
 
 use crate::counters::Counters;
-use crate::io::frames::{card_work, plain_frame};
-use crate::io::nic::{Frame, Nic, Offloads, TxChecksum};
+use crate::io::frames::{long_frame, plain_frame, segment_frame};
+use crate::io::nic::{Frame, Nic, Offloads};
 use crate::io::port::Port;
 
 use super::early::{Amendment, LastSent, Leave, PacketNote};
@@ -61,9 +61,6 @@ pub(crate) struct FrameEgress<'a, N: Nic> {
     pub counters: &'a mut Counters,
 }
 
-/// Ethernet, IP and TCP header, the longest we send.
-const MAX_HEADER_LEN: usize = ethernet::HEADER_LEN + segment::MAX_HEADER_LEN;
-
 impl<N: Nic> Egress for FrameEgress<'_, N> {
     const WANTS_PAYLOAD: bool = true;
 
@@ -97,10 +94,33 @@ impl<N: Nic> Egress for FrameEgress<'_, N> {
             self.counters.drop_no_frame += 1;
             return;
         };
-        let remote = packet.remote;
+        self.pass(frame, packet.remote, packet.quorum);
+    }
+
+    fn emit_long(&mut self, packet: &Outgoing<'_>, mss: u16) {
+        let macs = (self.lan.service_mac, Mac::default());
+        // Early payload is judged segment by segment.
+        let frame = if packet.swfr.is_none() {
+            long_frame(&mut self.lan.nic, packet, macs, mss)
+        } else {
+            None
+        };
+        let Some(frame) = frame else { return packet.cut(mss, |segment| self.emit(segment)) };
+        self.counters.packets += u64::from(packet.payload_len.div_ceil(mss));
+        self.counters.long_segments += 1;
+        self.pass(frame, packet.remote, packet.quorum);
+    }
+}
+
+impl<N: Nic> FrameEgress<'_, N> {
+    // What is lost in these is lost as on a wire: the shard is not told, so that both nodes go on
+    // alike, and TCP sends it again.
+
+    #[inline(always)]
+    fn pass(&mut self, frame: N::Frame, remote: Addr, quorum: bool) {
         match &mut self.way {
             Way::Gate(gate, lsn) => {
-                let lane = if packet.quorum { Lane::Majority } else { Lane::All };
+                let lane = if quorum { Lane::Majority } else { Lane::All };
                 if gate.hold(lane, *lsn, Held { frame, remote, word: None }).is_err() {
                     self.counters.drop_tx_full += 1;
                 }
@@ -108,11 +128,6 @@ impl<N: Nic> Egress for FrameEgress<'_, N> {
             Way::Port => self.lan.send_ip(self.now_us, frame, remote, self.counters),
         }
     }
-}
-
-impl<N: Nic> FrameEgress<'_, N> {
-    // What is lost in these is lost as on a wire: the shard is not told, so that both nodes go on
-    // alike, and TCP sends it again.
 
     fn hold(&mut self, packet: &Outgoing<'_>, word: Option<PacketNote>) {
         let Some(frame) = self.frame(packet) else { return };
@@ -151,56 +166,9 @@ impl<N: Nic> FrameEgress<'_, N> {
     }
 
     fn frame(&mut self, packet: &Outgoing<'_>) -> Option<N::Frame> {
-        let frame = self.build(packet);
+        let frame =
+            segment_frame(&mut self.lan.nic, packet, (self.lan.service_mac, Mac::default()));
         self.counters.drop_no_frame += u64::from(frame.is_none());
         frame
-    }
-
-    fn build(&mut self, packet: &Outgoing<'_>) -> Option<N::Frame> {
-        let mut frame = self.lan.nic.allocate()?;
-        let mut buffer = [0; MAX_HEADER_LEN];
-        let len = ethernet::HEADER_LEN + packet.header.len();
-        let (link, header) = buffer[..len].split_at_mut(ethernet::HEADER_LEN);
-        let unknown = Mac::default();
-        let ethertype = match usize::from(packet.ip_header_len) {
-            ipv6::HEADER_LEN => ethernet::ETHERTYPE_IPV6,
-            _ => ethernet::ETHERTYPE_IPV4,
-        };
-        let source = self.lan.service_mac;
-        link.copy_from_slice(
-            &ethernet::Header { destination: unknown, source, ethertype }.to_bytes(),
-        );
-        header.copy_from_slice(packet.header);
-        edit::identify(header, packet.ip_header_len.into());
-        let work = self.fill_checksums(packet, header);
-        if !frame.append(&buffer[..len]) {
-            return None;
-        }
-        for part in packet.payload {
-            if !frame.append(part) {
-                return None;
-            }
-        }
-        if let Some(work) = work {
-            frame.request_tx_checksum(work);
-        }
-        Some(frame)
-    }
-
-    /// Fills in what the card will not; says what it shall.
-    fn fill_checksums(&self, packet: &Outgoing<'_>, header: &mut [u8]) -> Option<TxChecksum> {
-        let offloads = self.lan.nic.offloads();
-        let ip_len = usize::from(packet.ip_header_len);
-        if !offloads.tx_tcp_checksum {
-            checksum::finish_tcp(header, ip_len, packet.payload);
-            return None;
-        }
-        let sum = checksum::pseudo_header_sum(header, ip_len, packet.payload_len);
-        checksum::put_tcp_checksum(header, ip_len, sum);
-        let is_ipv6 = ip_len == ipv6::HEADER_LEN;
-        if !is_ipv6 && !offloads.tx_ipv4_checksum {
-            checksum::finish_ipv4(&mut header[..ip_len]);
-        }
-        Some(card_work(offloads, ip_len))
     }
 }

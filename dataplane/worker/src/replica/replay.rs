@@ -48,6 +48,9 @@ impl<N: Nic> Replica<N> {
     /// Keeps a frame that came at `at_us`.
     pub fn keep(&mut self, at_us: u64, frame: N::Frame, io: &mut Io<N>) {
         io.counters.kept += 1;
+        if frame.rx_mss().is_some() {
+            io.counters.drop_kept_full += self.kept.make_room_for_long(at_us);
+        }
         io.counters.drop_kept_full += u64::from(self.kept.put(at_us, frame));
     }
 

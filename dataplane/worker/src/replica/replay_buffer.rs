@@ -28,10 +28,15 @@ pub(crate) const LONG_GAP_US: u64 = 2_000;
 /// The log had segments for so long while none of them was heard: the switch does not flood.
 const PATIENCE_US: u64 = 1_000_000;
 
+/// Long segments that are kept at most: half of what the port has frames for.
+const MOST_LONG: usize = 256;
+
 /// The frames, each with the time at which it came.
 #[derive(Debug)]
 pub(crate) struct ReplayBuffer<F> {
     frames: VecDeque<(u64, F)>,
+    /// When the last long segments came.
+    long_us: VecDeque<u64>,
     /// None: nothing is kept.
     keep: Option<Keep>,
     /// Since when, and with what result, what was kept is taken in.
@@ -52,7 +57,8 @@ pub(crate) struct Replay {
 impl<F> ReplayBuffer<F> {
     pub fn new(keep: Option<Keep>) -> ReplayBuffer<F> {
         let frames = VecDeque::with_capacity(keep.map_or(0, |keep| keep.frames));
-        ReplayBuffer { frames, keep, replay: Replay::default() }
+        let long_us = VecDeque::with_capacity(keep.map_or(0, |_| MOST_LONG));
+        ReplayBuffer { frames, long_us, keep, replay: Replay::default() }
     }
 
     /// Whether anything is ever kept.
@@ -82,6 +88,20 @@ impl<F> ReplayBuffer<F> {
         }
         self.frames.push_back((at_us, frame));
         full
+    }
+
+    /// Makes room for a long segment that came at `at_us`; says how many older frames had to go for it.
+    pub fn make_room_for_long(&mut self, at_us: u64) -> u64 {
+        let mut dropped = 0;
+        if self.long_us.len() == MOST_LONG
+            && let Some(oldest_us) = self.long_us.pop_front()
+        {
+            while self.frames.pop_front_if(|(at_us, _)| *at_us <= oldest_us).is_some() {
+                dropped += 1;
+            }
+        }
+        self.long_us.push_back(at_us);
+        dropped
     }
 
     /// The oldest frame.

@@ -12,7 +12,7 @@
 use replication::PeerIndex;
 
 use super::{Replica, State};
-use crate::io::nic::{Frame, Nic};
+use crate::io::nic::Nic;
 use crate::io::port::came_to;
 use crate::io::{Io, Ports};
 
@@ -97,15 +97,13 @@ impl<N: Nic> Replica<N> {
 
 /// Sends a segment on to the peer's own MAC address. One that came to ours was passed on
 /// already.
-fn pass_on<N: Nic>(now_us: u64, peer: PeerIndex, mut frame: N::Frame, io: &mut Io<N>) {
+fn pass_on<N: Nic>(now_us: u64, peer: PeerIndex, frame: N::Frame, io: &mut Io<N>) {
     let Io { ports: Ports { lan, .. }, counters, node, .. } = io;
     let to = lan.net.peers.get(peer.place()).copied();
     let Some(to) = to.filter(|_| came_to(&frame, node.vmac)) else {
         counters.drop_not_serving += 1;
         return;
     };
-    frame.reuse();
-    frame.bytes_mut()[6..12].copy_from_slice(&lan.local.mac.0);
-    lan.send_ip(now_us, frame, to, counters);
+    lan.send_on(now_us, frame, lan.local.mac, to, counters);
     counters.passed_on += 1;
 }

@@ -13,17 +13,10 @@ use crate::replica::shards::Slot;
 
 /// Sends a packet on to the host with the address `to`, which need not be the packet's.
 #[inline(always)]
-pub(super) fn forward_unchanged<N: Nic>(
-    now_us: u64,
-    mut frame: N::Frame,
-    to: Addr,
-    io: &mut Io<N>,
-) {
+pub(super) fn forward_unchanged<N: Nic>(now_us: u64, frame: N::Frame, to: Addr, io: &mut Io<N>) {
     let Io { ports: Ports { lan, .. }, counters, .. } = io;
-    frame.bytes_mut()[6..12].copy_from_slice(&lan.service_mac.0);
-    frame.reuse();
     counters.forwarded += 1;
-    lan.send_ip(now_us, frame, to, counters);
+    lan.send_on(now_us, frame, lan.service_mac, to, counters);
 }
 
 /// Gives a server a router's error about what it has sent to its client: the router has told the service's address.

@@ -4,17 +4,16 @@
 use std::ops::Range;
 
 use engine::addr::{Addr, Flow};
+use engine::egress::Outgoing;
 use engine::seq::SeqNumber;
 use engine::shard::Forwarded;
-use engine::wire::ethernet::Mac;
 use engine::wire::readdress::{acknowledge, readdress, readdress_error};
 use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader, ip_header_len};
 use engine::wire::tcp::{Flags, Options};
-use engine::wire::{Checksums, checksum, ethernet, ipv6};
+use engine::wire::{Checksums, ethernet};
 
 use super::tracker::Fate;
 use crate::io::nic::{Frame, Nic};
-use crate::io::port::Port;
 use crate::io::{Io, Ports};
 
 /// Asks the remote end of a flow whether it is there, with an ACK out of place: it has to answer that (RFC 9293
@@ -54,17 +53,16 @@ fn send_own<N: Nic>(now_us: u64, header: &SegmentHeader, data: &[u8], to: Addr, 
     let local = header.flow.local;
     let mut bytes = [0; MAX_HEADER_LEN];
     let len = header.emit(data.len() as u16, &mut bytes);
-    let ip_len = ip_header_len(local.addr);
-    checksum::finish_tcp(&mut bytes[..len], ip_len, &[data]);
-    let ethertype = match ip_len {
-        ipv6::HEADER_LEN => ethernet::ETHERTYPE_IPV6,
-        _ => ethernet::ETHERTYPE_IPV4,
+    let segment = Outgoing {
+        remote: to,
+        header: &bytes[..len],
+        ip_header_len: ip_header_len(local.addr) as u8,
+        payload: &[data],
+        payload_len: data.len() as u16,
+        swfr: None,
+        quorum: false,
     };
-    let link = ethernet::Header { destination: Mac::default(), source: lan.service_mac, ethertype };
-    let Some(mut frame) = lan.nic.allocate() else { return };
-    if [&link.to_bytes()[..], &bytes[..len], data].iter().all(|part| frame.append(part)) {
-        lan.send_ip(now_us, frame, to, counters);
-    }
+    lan.send_segment(now_us, &segment, lan.service_mac, counters);
 }
 
 /// Forwards a packet: it goes from `ends.local` to `ends.remote`.
@@ -77,20 +75,13 @@ pub(super) fn forward<N: Nic>(
     io: &mut Io<N>,
 ) {
     let Io { ports: Ports { lan, .. }, counters, .. } = io;
-    let Port { service_mac, .. } = *lan;
-    let Some((link, packet)) =
-        frame.bytes_mut().split_first_chunk_mut::<{ ethernet::HEADER_LEN }>()
-    else {
-        return;
-    };
-    link[6..12].copy_from_slice(&service_mac.0);
+    let packet = frame.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
     if !readdress(packet, ip_len, ends) {
         counters.drop_hops += 1;
         return;
     }
-    frame.reuse();
     counters.forwarded += 1;
-    lan.send_ip(now_us, frame, ends.remote.addr, counters);
+    lan.send_on(now_us, frame, lan.service_mac, ends.remote.addr, counters);
 }
 
 /// Forwards a packet while the server may lack the PROXY header. That goes before the client's first byte each time
@@ -142,8 +133,6 @@ pub(in crate::replica) fn forward_error<N: Nic>(
         counters.drop_icmp_error += 1;
         return;
     }
-    frame.bytes_mut()[6..12].copy_from_slice(&lan.service_mac.0);
-    frame.reuse();
     counters.icmp_errors += 1;
-    lan.send_ip(now_us, frame, ends.remote.addr, counters);
+    lan.send_on(now_us, frame, lan.service_mac, ends.remote.addr, counters);
 }

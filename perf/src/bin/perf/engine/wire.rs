@@ -6,15 +6,12 @@ use std::collections::VecDeque;
 use arrayvec::ArrayVec;
 use engine::egress::{Egress, Outgoing, PlainOutgoing};
 use engine::wire::ethernet::{self, Mac};
-use engine::wire::{checksum, edit, ipv6, segment};
-use worker::frames::{card_work, plain_frame};
+use worker::frames::{long_frame, plain_frame, segment_frame};
 use worker::nic::BURST;
-use worker::{Frame, Nic, TxChecksum};
+use worker::{Frame, Nic};
 
 use super::neighbour::Note;
 
-/// Ethernet, IP and TCP header, the longest we send.
-const MAX_HEADER_LEN: usize = ethernet::HEADER_LEN + segment::MAX_HEADER_LEN;
 /// Frames that wait for the card at most. The shard is not asked for more while any waits, so only
 /// answers to strays can come close.
 const MAX_BACKLOG: usize = 16_384;
@@ -104,41 +101,11 @@ impl<N: Nic> Wire<N> {
         }
     }
 
+    /// Source and destination of segments.
     #[inline]
-    fn build(&mut self, packet: &Outgoing<'_>) -> Option<N::Frame> {
-        let mut frame = self.nic.allocate()?;
-        let mut buffer = [0; MAX_HEADER_LEN];
-        let len = ethernet::HEADER_LEN + packet.header.len();
-        let (link, header) = buffer[..len].split_at_mut(ethernet::HEADER_LEN);
-        link.copy_from_slice(&self.link_header);
-        header.copy_from_slice(packet.header);
-        edit::identify(header, packet.ip_header_len.into());
-        let work = self.fill_checksums(packet, header);
-        if !frame.append(&buffer[..len]) || !packet.payload.iter().all(|part| frame.append(part)) {
-            return None;
-        }
-        if let Some(work) = work {
-            frame.request_tx_checksum(work);
-        }
-        Some(frame)
-    }
-
-    /// Fills in what the card will not; says what it shall.
-    #[inline]
-    fn fill_checksums(&self, packet: &Outgoing<'_>, header: &mut [u8]) -> Option<TxChecksum> {
-        let offloads = self.nic.offloads();
-        let ip_len = usize::from(packet.ip_header_len);
-        if !offloads.tx_tcp_checksum {
-            checksum::finish_tcp(header, ip_len, packet.payload);
-            return None;
-        }
-        let sum = checksum::pseudo_header_sum(header, ip_len, packet.payload_len);
-        checksum::put_tcp_checksum(header, ip_len, sum);
-        let is_ipv6 = ip_len == ipv6::HEADER_LEN;
-        if !is_ipv6 && !offloads.tx_ipv4_checksum {
-            checksum::finish_ipv4(&mut header[..ip_len]);
-        }
-        Some(card_work(offloads, ip_len))
+    fn macs(&self) -> (Mac, Mac) {
+        let mac = |at: usize| Mac(std::array::from_fn(|byte| self.link_header[at + byte]));
+        (mac(6), mac(0))
     }
 }
 
@@ -147,10 +114,19 @@ impl<N: Nic> Egress for Wire<N> {
 
     #[inline]
     fn emit(&mut self, packet: &Outgoing<'_>) {
-        match self.build(packet) {
+        let macs = self.macs();
+        match segment_frame(&mut self.nic, packet, macs) {
             Some(frame) => self.push(frame),
             // As lost as on a wire: TCP sends it again.
             None => self.lost += 1,
+        }
+    }
+
+    fn emit_long(&mut self, packet: &Outgoing<'_>, mss: u16) {
+        let macs = self.macs();
+        match long_frame(&mut self.nic, packet, macs, mss) {
+            Some(frame) => self.push(frame),
+            None => packet.cut(mss, |segment| self.emit(segment)),
         }
     }
 

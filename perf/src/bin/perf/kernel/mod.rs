@@ -296,6 +296,14 @@ impl Stream for KernelStream<'_> {
         took
     }
 
+    /// Each write leaves at once, so short ones would never fill a long segment.
+    fn write_pattern(&mut self, offset: u64, len: u64) -> u64 {
+        let mut buffer = std::mem::take(&mut self.kernel.buffer);
+        let written = self.write_pattern_through(&mut buffer, offset, len);
+        self.kernel.buffer = buffer;
+        written
+    }
+
     fn unacknowledged(&self) -> u64 {
         let depth = self.socket().and_then(|socket| {
             let (local, remote) = (socket.local()?, self.kernel.target);

@@ -103,7 +103,11 @@ pub trait Stream {
     /// Like `write`, of `len` bytes of the [`pattern`] from position `offset` on, for transports
     /// that can do so by reference. Returns how many it took.
     fn write_pattern(&mut self, offset: u64, len: u64) -> u64 {
-        let mut piece = [0; 4096];
+        self.write_pattern_through(&mut [0; 4096], offset, len)
+    }
+
+    /// The same by a write for each time that `piece` is filled.
+    fn write_pattern_through(&mut self, piece: &mut [u8], offset: u64, len: u64) -> u64 {
         let mut written = 0;
         while written < len {
             let want = usize::try_from(len - written).unwrap_or(usize::MAX).min(piece.len());

@@ -1,0 +1,122 @@
+//! Long frames, which stand for many TCP segments, and frames whose checksum is left to a device.
+
+use dpdk_sys as sys;
+
+use super::{L2_LEN, Mbuf};
+use crate::mempool::Mempool;
+
+/// Where `tx_offload` has the size of the segments (rte_mbuf_core.h).
+const SEGMENT_SIZE_AT: u32 = 24;
+const LONG: u64 = sys::RTE_MBUF_F_RX_LRO as u64;
+const GOOD: u64 = sys::RTE_MBUF_F_RX_L4_CKSUM_GOOD as u64;
+/// The data is right, the checksum field is not.
+const PARTIAL: u64 = sys::RTE_MBUF_F_RX_L4_CKSUM_NONE as u64;
+/// Enough for a VLAN's tag: a buffer has less than 64 KiB.
+const HEADROOM: u16 = 8;
+/// Taken for the size of the segments where a card does not tell it. They fit any path of 1280 bytes.
+const SAFE_SEGMENT_SIZE: u16 = 1180;
+
+/// What is left to do for a TCP segment that is sent.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TxWork {
+    /// Where the TCP header begins, and the payload.
+    pub tcp_at: u16,
+    pub payload_at: u16,
+    pub is_ipv6: bool,
+    /// To cut it into segments of this size.
+    pub segment_size: Option<u16>,
+}
+
+impl Mbuf {
+    /// Whether a received frame cannot go onto a wire as it is: it is long, or it comes from this machine and
+    /// nobody has finished its checksum.
+    #[inline]
+    pub fn is_unfinished(&self) -> bool {
+        let flags = self.raw().ol_flags;
+        flags & LONG != 0 || flags & PARTIAL == PARTIAL
+    }
+
+    /// Payload bytes of the segments that a received frame stands for, if it is a long one.
+    #[inline]
+    pub fn rx_segment_size(&self) -> Option<u16> {
+        let told = (self.tx_offload() >> SEGMENT_SIZE_AT) as u16;
+        (self.raw().ol_flags & LONG != 0).then_some(if told == 0 {
+            SAFE_SEGMENT_SIZE
+        } else {
+            told
+        })
+    }
+
+    /// Asks the device to cut the frame into segments of so many payload bytes. Call it after
+    /// [`request_tx_checksum`](Self::request_tx_checksum) with `tcp` and `l4_len`, and only if
+    /// [`Port::long_frames`](crate::Port::long_frames) has a pool to send from.
+    #[inline]
+    pub fn request_segmentation(&mut self, segment_size: u16) {
+        self.raw_mut().ol_flags |= sys::RTE_MBUF_F_TX_TCP_SEG;
+        self.set_segment_size(segment_size);
+    }
+
+    /// Notes what the kernel says of a received frame, as a driver would.
+    #[inline]
+    pub(crate) fn note_reception(&mut self, good: bool, partial: bool, segment_size: Option<u16>) {
+        let flag = |on: bool, flag: u64| if on { flag } else { 0 };
+        self.raw_mut().ol_flags =
+            flag(good, GOOD) | flag(partial, PARTIAL) | flag(segment_size.is_some(), LONG | GOOD);
+        self.set_segment_size(segment_size.unwrap_or(0));
+    }
+
+    /// What the sender has asked for.
+    #[inline]
+    pub(crate) fn tx_work(&self) -> Option<TxWork> {
+        let (flags, lens) = (self.raw().ol_flags, self.tx_offload());
+        let tcp_at = ((lens & L2_LEN) + (lens >> 7 & 0x1ff)) as u16;
+        (flags & sys::RTE_MBUF_F_TX_L4_MASK == sys::RTE_MBUF_F_TX_TCP_CKSUM).then(|| TxWork {
+            tcp_at,
+            payload_at: tcp_at + u16::from((lens >> 16) as u8),
+            is_ipv6: flags & sys::RTE_MBUF_F_TX_IPV6 != 0,
+            segment_size: self.wants_segmentation().then_some((lens >> SEGMENT_SIZE_AT) as u16),
+        })
+    }
+
+    #[inline]
+    pub(crate) fn wants_segmentation(&self) -> bool {
+        self.raw().ol_flags & sys::RTE_MBUF_F_TX_TCP_SEG != 0
+    }
+
+    /// An empty frame with nearly all of its buffer behind it.
+    pub(crate) fn allocate_long(pool: &Mempool) -> Option<Mbuf> {
+        let mut frame = pool.allocate()?;
+        frame.raw_mut().data_off = HEADROOM.min(frame.raw().data_off);
+        Some(frame)
+    }
+
+    /// A copy of a received chain in one piece.
+    pub(crate) fn joined(&self, pool: &Mempool) -> Option<Mbuf> {
+        let mut whole = Mbuf::allocate_long(pool)?;
+        // SAFETY: both mbufs are live and ours alone.
+        let fits = unsafe { sys::shim_mbuf_join(self.0.as_ptr(), whole.0.as_ptr()) };
+        whole.raw_mut().ol_flags |= LONG;
+        fits.then_some(whole)
+    }
+
+    /// Makes it a chain of pieces of so many bytes, without a copy; its data is the first piece from then on.
+    /// False: `pool` has no mbufs for that.
+    pub(crate) fn split(&mut self, piece: u16, pool: &Mempool) -> bool {
+        // SAFETY: the mbuf is live, ours alone and of one segment. The pieces belong to its chain, and are freed
+        // with it.
+        self.segments() > 1
+            || unsafe { sys::shim_mbuf_split(self.0.as_ptr(), piece, pool.as_ptr()) }
+    }
+
+    #[inline]
+    fn tx_offload(&self) -> u64 {
+        // SAFETY: any bits are a valid number.
+        unsafe { self.raw().__bindgen_anon_3.tx_offload }
+    }
+
+    #[inline]
+    fn set_segment_size(&mut self, size: u16) {
+        let others = self.tx_offload() & !(0xffff << SEGMENT_SIZE_AT);
+        self.raw_mut().__bindgen_anon_3.tx_offload = others | u64::from(size) << SEGMENT_SIZE_AT;
+    }
+}

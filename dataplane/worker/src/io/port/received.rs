@@ -1,0 +1,90 @@
+//! Sends frames on that this port has received. A long segment stays long if the card can cut it.
+
+use engine::addr::Addr;
+use engine::egress::Outgoing;
+use engine::wire::ethernet::{self, Mac};
+use engine::wire::segment::Segment;
+use engine::wire::tcp::Flags;
+use engine::wire::{Checksums, edit, ipv6};
+
+use super::Port;
+use crate::counters::Counters;
+use crate::io::frames::{cuts, fill_checksums};
+use crate::io::nic::{Frame, Nic};
+
+impl<N: Nic> Port<N> {
+    /// Sends a received frame from the MAC address `source` to the host `to`, which need not be its packet's.
+    #[inline(always)]
+    pub fn send_on(
+        &mut self,
+        now_us: u64,
+        mut frame: N::Frame,
+        source: Mac,
+        to: Addr,
+        counters: &mut Counters,
+    ) {
+        frame.bytes_mut()[6..12].copy_from_slice(&source.0);
+        if frame.is_unfinished() {
+            return self.finish(now_us, frame, source, to, counters);
+        }
+        frame.reuse();
+        self.send_ip(now_us, frame, to, counters);
+    }
+
+    /// Its data is known to be right, so its checksums are made anew.
+    #[inline(never)]
+    fn finish(
+        &mut self,
+        now_us: u64,
+        mut frame: N::Frame,
+        source: Mac,
+        to: Addr,
+        counters: &mut Counters,
+    ) {
+        let Some((ip_len, headers_len, len)) = layout(&frame.bytes()[ethernet::HEADER_LEN..])
+        else {
+            counters.drop_malformed += 1;
+            return;
+        };
+        let (offloads, payload_len) = (self.nic.offloads(), (len - headers_len) as u16);
+        let most = self.nic.mtu() - headers_len as u16;
+        let mss = frame.rx_mss().map(|mss| mss.clamp(1, most)).filter(|mss| payload_len > *mss);
+        frame.reuse();
+        frame.truncate(ethernet::HEADER_LEN + len);
+        let (header, payload) = frame.bytes_mut()[ethernet::HEADER_LEN..].split_at_mut(headers_len);
+        edit::clear_checksums(header, ip_len);
+        // Not every card leaves CWR to the first segment.
+        let has_cwr = edit::flags(header, ip_len).contains(Flags::CWR);
+        if let Some(mss) = mss.filter(|mss| has_cwr || !cuts(offloads, *mss)) {
+            let (ip_header_len, payload) = (ip_len as u8, &[&*payload]);
+            let packet = Outgoing {
+                remote: to,
+                header,
+                ip_header_len,
+                payload,
+                payload_len,
+                swfr: None,
+                quorum: false,
+            };
+            return packet.cut(mss, |segment| self.send_segment(now_us, segment, source, counters));
+        }
+        if let Some(work) = fill_checksums(header, ip_len, &[payload], offloads, mss) {
+            frame.request_tx_checksum(work);
+        }
+        counters.long_segments += u64::from(mss.is_some());
+        self.send_ip(now_us, frame, to, counters);
+    }
+}
+
+/// Bytes of a segment's IP header, of both headers, and of the whole packet. `None`: it is no segment, or has IP
+/// options or extension headers, which cards do not know of.
+fn layout(packet: &[u8]) -> Option<(usize, usize, usize)> {
+    let segment = Segment::parse(packet, Checksums::Trusted).ok()?;
+    let (ip_len, tcp_len) = edit::header_lens(packet);
+    let is_bare = if ip_len == ipv6::HEADER_LEN {
+        packet[6] == ipv6::PROTOCOL_TCP
+    } else {
+        packet[0] == 0x45
+    };
+    is_bare.then_some((ip_len, ip_len + tcp_len, segment.packet.len()))
+}
