@@ -93,6 +93,10 @@ pub struct Connection {
     /// The service's bytes: what left first is what must leave ever after.
     stream: Vec<u8>,
     known: Ranges,
+    /// Of these, the ones that routers were allowed to mark.
+    markable: Ranges,
+    /// Its payload does not wait for the log.
+    pub early: bool,
     fin_at: Option<u64>,
     /// Highest ACK of the client that a node has received, and right edge of its window.
     acked: u64,
@@ -152,6 +156,8 @@ impl Connection {
             offers: Vec::new(),
             stream: Vec::new(),
             known: Ranges::default(),
+            markable: Ranges::default(),
+            early: false,
             fin_at: None,
             acked: 0,
             edge: 0,
@@ -298,7 +304,12 @@ impl Connection {
         self.check_clock(segment, current)?;
         let near = self.known.reach(0);
         let start = offset(segment.seq, iss, near);
-        let known = self.known.has(start, start + segment.len_seq());
+        let end = start + segment.len_seq();
+        // An early retransmission may overtake the first transmission in the gate. Only that one may be marked.
+        let known = if self.early { &self.markable } else { &self.known }.has(start, end);
+        if segment.ecn != 0 {
+            self.markable.add(start, end);
+        }
         self.marks.service_spoke(segment, self.ack_top, current, known, coverage)?;
         self.path.service_spoke(now_ns, segment, speaker.run)?;
         self.check_data(segment, start, coverage)?;

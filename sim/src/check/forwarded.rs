@@ -98,6 +98,8 @@ impl<'a> Raw<'a> {
             ip.clear();
             tcp[4..8].fill(0);
         } else if ip.len() == 20 {
+            // Who cuts a long segment numbers the packets anew.
+            ip[4..6].fill(0);
             ip[8] = hops;
             ip[10..].fill(0);
         } else {

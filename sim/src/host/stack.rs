@@ -11,9 +11,10 @@ use smoltcp::wire::{EthernetAddress, HardwareAddress, IpCidr};
 
 use super::work::{Phase, Pipe};
 use super::{Address, Settings};
+use crate::check::segment::{Segment, flags};
 use crate::plan::{Congestion, Manner};
 use crate::time::{MS, US};
-use crate::wire::LINK_HEADER;
+use crate::wire::{LINK_HEADER, be16, be32, mend_tcp};
 
 thread_local! {
     /// smoltcp asks a function without arguments for the clock of timestamps.
@@ -107,16 +108,37 @@ pub(super) struct Queues {
     longest: usize,
     pub received: VecDeque<Vec<u8>>,
     pub sent: Vec<Vec<u8>>,
+    /// Numbers of the FINs that were sent, and the window that last came with an ACK of all before each.
+    fins: Vec<(u32, u16)>,
 }
 
 pub(super) struct Received(Vec<u8>);
-pub(super) struct Sent<'a>(&'a mut Vec<Vec<u8>>);
+pub(super) struct Sent<'a>(&'a mut Queues);
 
 impl Queues {
     pub fn new(mtu: u16) -> Queues {
         let longest = usize::from(mtu) + LINK_HEADER;
-        Queues { longest, received: VecDeque::new(), sent: Vec::new() }
+        Queues { longest, received: VecDeque::new(), sent: Vec::new(), fins: Vec::new() }
     }
+
+    /// After three duplicate ACKs `smoltcp` never repeats a FIN without data. So these become window updates.
+    fn hide_duplicate(&mut self, frame: &mut [u8]) -> Option<()> {
+        let tcp = tcp_at(frame)?;
+        let (_, window) = self.fins.iter_mut().find(|(fin, _)| *fin == be32(frame, tcp + 8))?;
+        Segment::parse(frame).ok()??;
+        if be16(frame, tcp + 14) == *window && *window > 1 {
+            frame[tcp + 14..][..2].copy_from_slice(&(*window - 1).to_be_bytes());
+            mend_tcp(frame);
+        }
+        *window = be16(frame, tcp + 14);
+        Some(())
+    }
+}
+
+/// Where a frame has its TCP header, if it is a segment.
+fn tcp_at(frame: &[u8]) -> Option<usize> {
+    let ip_len = if frame.get(LINK_HEADER)? >> 4 == 6 { 40 } else { 20 };
+    Some(LINK_HEADER + ip_len).filter(|at| at + 20 <= frame.len())
 }
 
 impl Device for Queues {
@@ -124,12 +146,13 @@ impl Device for Queues {
     type TxToken<'a> = Sent<'a>;
 
     fn receive(&mut self, _now: Instant) -> Option<(Received, Sent<'_>)> {
-        let frame = self.received.pop_front()?;
-        Some((Received(frame), Sent(&mut self.sent)))
+        let mut frame = self.received.pop_front()?;
+        self.hide_duplicate(&mut frame);
+        Some((Received(frame), Sent(self)))
     }
 
     fn transmit(&mut self, _now: Instant) -> Option<Sent<'_>> {
-        Some(Sent(&mut self.sent))
+        Some(Sent(self))
     }
 
     fn capabilities(&self) -> DeviceCapabilities {
@@ -150,7 +173,12 @@ impl TxToken for Sent<'_> {
     fn consume<R, F: FnOnce(&mut [u8]) -> R>(self, len: usize, f: F) -> R {
         let mut frame = vec![0; len];
         let result = f(&mut frame);
-        self.0.push(frame);
+        if tcp_at(&frame).is_some_and(|tcp| frame[tcp + 13] & flags::FIN != 0)
+            && let Ok(Some(fin)) = Segment::parse(&frame)
+        {
+            self.0.fins.push((fin.seq.wrapping_add(fin.payload.len() as u32), 0));
+        }
+        self.0.sent.push(frame);
         result
     }
 }

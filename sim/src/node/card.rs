@@ -12,6 +12,7 @@ use worker::nic::{BURST, Offloads, RxChecksum, TxChecksum};
 use worker::{Frame, Nic};
 
 use super::fuse::{Fuse, Point};
+use super::offloads::{self, Abilities};
 use crate::net;
 
 /// A frame of the card's pool. It goes back when it is dropped.
@@ -19,6 +20,10 @@ use crate::net;
 pub struct CardFrame {
     bytes: Vec<u8>,
     room: usize,
+    /// It came as several segments of this size.
+    mss: Option<u16>,
+    /// What the card is asked to do.
+    work: Option<TxChecksum>,
     in_use: Arc<AtomicUsize>,
 }
 
@@ -59,13 +64,19 @@ impl Frame for CardFrame {
     }
 
     fn rx_checksum(&self) -> RxChecksum {
-        RxChecksum::Unknown
+        if self.mss.is_some() { RxChecksum::Good } else { RxChecksum::Unknown }
     }
 
-    fn reuse(&mut self) {}
+    fn rx_mss(&self) -> Option<u16> {
+        self.mss
+    }
 
-    fn request_tx_checksum(&mut self, _work: TxChecksum) {
-        unreachable!("this card offers no offloads")
+    fn reuse(&mut self) {
+        self.mss = None;
+    }
+
+    fn request_tx_checksum(&mut self, work: TxChecksum) {
+        self.work = Some(work);
     }
 }
 
@@ -151,6 +162,7 @@ pub struct Card {
     mtu: u16,
     has_queues: bool,
     is_link: bool,
+    abilities: Abilities,
 }
 
 impl Card {
@@ -160,7 +172,24 @@ impl Card {
         let limits = Limits::USUAL;
         let state = State { received: VecDeque::new(), sent: Vec::new(), limits };
         let end = CardEnd { state: Rc::new(RefCell::new(state)), in_use: Arc::default() };
-        (Card { end: end.clone(), fuse, mac, mtu, has_queues: true, is_link }, end)
+        (
+            Card {
+                end: end.clone(),
+                fuse,
+                mac,
+                mtu,
+                has_queues: true,
+                is_link,
+                abilities: Abilities::default(),
+            },
+            end,
+        )
+    }
+
+    /// The same with offloads.
+    #[must_use]
+    pub fn with(self, abilities: Abilities) -> Card {
+        Card { abilities, ..self }
     }
 
     /// A share of the same card for a worker for which it has no queues.
@@ -174,9 +203,20 @@ impl Card {
         if self.is_link { link } else { lan }
     }
 
+    fn next_received(&self) -> Option<(Vec<u8>, Option<u16>)> {
+        let received = &mut self.end.state.borrow_mut().received;
+        let mut bytes = received.pop_front()?;
+        let joined =
+            if self.abilities.lro { offloads::join(&mut bytes, received.iter()) } else { None };
+        let (taken, mss) = joined.unzip();
+        received.drain(..taken.unwrap_or(0));
+        Some((bytes, mss))
+    }
+
     fn frame(&self, bytes: Vec<u8>, room: usize) -> Option<CardFrame> {
         let in_use = self.end.in_use.fetch_add(1, Ordering::Relaxed);
-        let frame = CardFrame { bytes, room, in_use: Arc::clone(&self.end.in_use) };
+        let frame =
+            CardFrame { bytes, room, mss: None, work: None, in_use: Arc::clone(&self.end.in_use) };
         (in_use < self.end.state.borrow().limits.pool).then_some(frame)
     }
 }
@@ -193,7 +233,8 @@ impl Nic for Card {
     }
 
     fn offloads(&self) -> Offloads {
-        Offloads::default()
+        let tso = self.abilities.tso;
+        Offloads { tso, tx_tcp_checksum: tso, ..Offloads::default() }
     }
 
     fn has_queues(&self) -> bool {
@@ -206,10 +247,13 @@ impl Nic for Card {
         }
         self.fuse.pass(self.point(Point::ReceiveLink, Point::ReceiveLan));
         while !into.is_full() && !self.fuse.dead() {
-            let Some(bytes) = self.end.state.borrow_mut().received.pop_front() else { break };
+            let Some((bytes, mss)) = self.next_received() else { break };
             let room = bytes.len();
             // A card without a buffer drops what comes.
-            into.extend(self.frame(bytes, room));
+            if let Some(mut frame) = self.frame(bytes, room) {
+                frame.mss = mss;
+                into.push(frame);
+            }
         }
     }
 
@@ -217,6 +261,12 @@ impl Nic for Card {
         self.fuse.pass(self.point(Point::AllocateLink, Point::AllocateLan));
         let room = ethernet::HEADER_LEN + usize::from(self.mtu);
         self.frame(Vec::with_capacity(room), room)
+    }
+
+    fn allocate_long(&mut self) -> Option<CardFrame> {
+        let mut frame = self.allocate()?;
+        frame.room = offloads::LONG_FRAME;
+        Some(frame)
     }
 
     fn transmit(&mut self, burst: &mut ArrayVec<CardFrame, BURST>) {
@@ -228,7 +278,9 @@ impl Nic for Card {
         let room = state.limits.transmit_ring.saturating_sub(state.sent.len());
         let taken = burst.len().min(room);
         // A freeze at this point comes after the card has taken the burst.
-        let frames = burst.drain(..taken).map(|mut frame| std::mem::take(&mut frame.bytes));
-        state.sent.extend(frames.take(counted).map(|bytes| (was_late_ns, bytes)));
+        for mut frame in burst.drain(..taken).take(counted) {
+            let finished = offloads::finish(std::mem::take(&mut frame.bytes), frame.work);
+            state.sent.extend(finished.into_iter().map(|bytes| (was_late_ns, bytes)));
+        }
     }
 }

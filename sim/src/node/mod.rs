@@ -3,6 +3,7 @@
 
 pub mod card;
 pub mod fuse;
+pub mod offloads;
 mod steward;
 
 use std::cell::{OnceCell, Ref};
@@ -29,6 +30,10 @@ use card::{Card, CardEnd};
 use fuse::{Fuse, Point};
 use steward::{MemberSteward, MemberView};
 
+/// The most that an idle node sleeps.
+const LONGEST_SLEEP_NS: u64 = MS;
+/// Between the ticks of a drowsy machine. Idle loops and heartbeats would else take most of a world's processor time.
+const TICK_NS: u64 = 16 * MS;
 /// How soon a node looks again that waits for its peer.
 const WAITING_LOOK_NS: u64 = 30 * US;
 /// Frames that wait, at any time, for a neighbour on each line that does not answer: those for one
@@ -67,8 +72,8 @@ pub struct Run {
     foreseen: OnceCell<Vec<Shard>>,
     /// What a loop costs.
     pub loop_ns: u64,
-    /// The most that it sleeps when it is idle.
-    pub longest_sleep_ns: u64,
+    /// Nothing has happened for a while, and its machine wakes it at the next tick at the earliest.
+    pub drowsy: bool,
 }
 
 /// What a loop did to the world.
@@ -122,6 +127,7 @@ impl Run {
         let index = machine.index;
         let incarnation = Incarnation(run);
         let (lan, lan_end) = Card::new(mac(index, 1), machine.mtu, false, Rc::clone(&fuse));
+        let lan = lan.with(machine.offloads);
         let links = Link::ALL.into_iter().take(machine.links());
         let (links, link_ends): (Vec<_>, Vec<_>) = links
             .map(|link| Card::new(link_mac(link, index), machine.link_mtu, true, Rc::clone(&fuse)))
@@ -158,7 +164,7 @@ impl Run {
             last_local_ns: 0,
             foreseen: OnceCell::new(),
             loop_ns: machine.loop_ns,
-            longest_sleep_ns: MS,
+            drowsy: false,
         }
     }
 
@@ -219,7 +225,7 @@ impl Run {
     pub fn turn(&mut self, now_ns: u64, index: usize) -> Outcome {
         self.foreseen.take();
         let mut outcome = Outcome::default();
-        let mut wake_ns = now_ns + self.longest_sleep_ns;
+        let mut wake_ns = now_ns + LONGEST_SLEEP_NS;
         self.fuse.awake();
         for worker in &mut self.workers {
             let mut clock = LoopClock {
@@ -253,7 +259,8 @@ impl Run {
             outcome.decisions.extend(self.member.events.take().into_iter().map(|(_, event)| event));
         }
         self.frozen_until_ns = self.frozen_until_ns.max(now_ns + self.fuse.late_ns());
-        self.wake_ns = wake_ns;
+        let oversleeps = self.drowsy && wake_ns > now_ns + WAITING_LOOK_NS;
+        self.wake_ns = if oversleeps { wake_ns.next_multiple_of(TICK_NS) } else { wake_ns };
         self.busy_until_ns = left_ns;
         outcome
     }

@@ -5,10 +5,7 @@ use worker::query::Summary;
 use super::{LOOK_NS, SWEPT_NS, Verdict, World};
 use crate::host::Host;
 use crate::node::Run;
-use crate::time::MS;
 
-/// The most that an idle node sleeps now; its heartbeats wake it sooner.
-const LONGEST_SLEEP_NS: u64 = 10 * MS;
 /// Confirmed segments of connections, at least, of which one tells of another configuration.
 const ENOUGH_TO_SEE: u32 = 100;
 
@@ -34,10 +31,8 @@ impl World {
                 Some(what) if self.now_ns > end_ns => return Err(what),
                 Some(_) => {}
             }
-            // Only timers are left, and idle loops would take most of a world's processor time.
+            // Only timers are left, and each look takes many loops.
             pause_ns += pause_ns / 16;
-            let runs = self.nodes.iter_mut().filter_map(|node| node.run.as_mut());
-            runs.for_each(|run| run.longest_sleep_ns = LONGEST_SLEEP_NS);
         }
     }
 
