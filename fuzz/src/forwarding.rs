@@ -96,8 +96,12 @@ pub fn go_on(snapshot: &[u8], happens: &[u8]) {
     let restore = |bytes: &[u8]| Shard::restore(Arc::clone(&CONFIG), Arc::default(), bytes);
     let Ok(mut shard) = restore(snapshot) else { return };
     happens.as_chunks().0.iter().for_each(|action| act(&mut shard, *action));
-    let twin = restore(&save(&shard)).expect("it was saved just now");
-    assert_eq!(twin.full_digest(), shard.full_digest());
+    match restore(&save(&shard)) {
+        Ok(twin) => assert_eq!(twin.full_digest(), shard.full_digest()),
+        Err(error) => {
+            assert!(crate::snapshot::has_outgrown(&error), "it was saved just now: {error}")
+        }
+    }
 }
 
 fn save(shard: &Shard) -> Vec<u8> {

@@ -610,7 +610,8 @@ fn judge_ipv6(packet: &[u8]) {
         ipv6::PROTOCOL_UDP => assert!(udp::Datagram::parse_ipv6(&ip, Checksums::Verify).is_ok()),
         _ => {
             let (kind, _, _) = icmpv6::message(&ip, Checksums::Verify).expect("a whole message");
-            assert!(!icmpv6::is_error(kind), "nobody here sends errors");
+            let is_ours = [VIP_V6, LAN_V6].contains(&ip.header.source);
+            assert!(!(icmpv6::is_error(kind) && is_ours), "a node only forwards errors");
             if [icmpv6::NEIGHBOUR_SOLICITATION, icmpv6::NEIGHBOUR_ADVERTISEMENT].contains(&kind) {
                 assert!(ndp::Message::parse(&ip, Checksums::Trusted).is_ok());
             }

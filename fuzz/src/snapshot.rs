@@ -4,6 +4,8 @@
 
 use std::sync::LazyLock;
 
+use engine::snapshot::SnapshotError;
+
 use crate::engine::action::{Action, Kind};
 use crate::engine::{World, actions};
 use crate::forwarding;
@@ -41,6 +43,11 @@ pub fn run(input: &[u8]) {
     let Some(mut world) = World::restored(variant, &bytes) else { return };
     actions(happens).for_each(|action| world.act(&action));
     world.settle();
+}
+
+/// Whether a total has passed the bound that snapshots have for it. Only a changed snapshot comes near that.
+pub(crate) fn has_outgrown(error: &SnapshotError) -> bool {
+    matches!(error, SnapshotError::Invalid { value, .. } if value >> 32 == 1 << 31)
 }
 
 static FORWARDING: LazyLock<Vec<u8>> = LazyLock::new(forwarding::snapshot);

@@ -257,6 +257,9 @@ impl World {
     fn replace_twin(&mut self) {
         let bytes = self.save();
         let restored = Shard::restore(Arc::clone(&self.config), setup::content(), &bytes);
+        if !self.judges && restored.as_ref().is_err_and(crate::snapshot::has_outgrown) {
+            return;
+        }
         self.twin = restored.expect("it was saved just now");
         assert_eq!(self.shard.full_digest(), self.twin.full_digest());
     }
