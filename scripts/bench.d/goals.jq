@@ -4,7 +4,7 @@
 def median($name): .[$name].median;
 def ratio($a; $b): median($a) as $a | median($b) as $b | if $a and $b and $b > 0 then $a / $b else null end;
 def lowest(values): [values] | if any(. == null) then null else min end;
-def to_best($what): median("relay_" + $what) as $own
+def to_best($who; $what): median($who + "_" + $what) as $own
     | [median("haproxy_" + $what), median("stream_" + $what)] | if $own and all then $own / max else null end;
 def us_each($name): median($name) | if . and . > 0 then 1e6 / . else null end;
 def at_least($target): {target: $target, relation: ">=", met: (if .value == null then null else .value >= $target end)};
@@ -96,12 +96,15 @@ def goal($number; $part; $what; $unit; value; judgement; $names):
         unjudged; ["memif_rpc_1000", "smoltcp_rpc_1000"]),
     goal(12; "ping"; "ping-pong over memif to smoltcp's, median"; "ratio"; ratio("memif_ping"; "smoltcp_ping");
         unjudged; ["memif_ping", "smoltcp_ping"]),
-    goal(13; "rpc"; "RPC through a relay, to the better of HAProxy and nginx"; "ratio"; to_best("rpc");
+    goal(13; "rpc"; "RPC through a relay, to the better of HAProxy and nginx"; "ratio"; to_best("relay"; "rpc");
         at_least(1.2); ["relay_rpc", "haproxy_rpc", "stream_rpc", "relay_pair_rpc"]),
-    goal(13; "crr"; "connections through a relay, to the better of the two"; "ratio"; to_best("crr");
+    goal(13; "crr"; "connections through a relay, to the better of the two"; "ratio"; to_best("relay"; "crr");
         unjudged; ["relay_crr", "haproxy_crr", "stream_crr", "relay_pair_crr"]),
     goal(13; "memif"; "RPC through a relay over memif, to RPC over memif"; "ratio"; ratio("memif_relay"; "memif_rpc");
         at_least(0.4); ["memif_relay", "memif_relay_busy", "memif_rpc", "memif_busy"]),
+    (("relay", "relay_pair", "forward", "forward_pair") as $who
+    | goal(13; $who + "_bulk"; "bulk through \($who) to the better proxy, the worse direction"; "ratio";
+        lowest(to_best($who; "down"), to_best($who; "up")); at_least(1); [$who + "_down", $who + "_up"])),
     goal(14; "few"; "forwarded packets of 64 connections, to csum packets"; "ratio";
         ratio("forward_packets"; "csum_packets"); at_least(0.8); ["forward_packets", "csum_packets"]),
     goal(14; "many"; "the same of 100,000 connections"; "ratio"; ratio("forward_packets_many"; "csum_packets");
@@ -109,5 +112,10 @@ def goal($number; $part; $what; $unit; value; judgement; $names):
     goal(14; "pair"; "forwarded packets of a pair, to a node alone"; "ratio";
         ratio("forward_packets_pair"; "forward_packets"); at_least(0.95); ["forward_packets_pair", "forward_packets"]),
     goal(14; "crr"; "forwarded connections over memif, to relayed ones"; "ratio";
-        ratio("through_forward"; "through_relay"); at_least(2); ["through_forward", "through_relay"])
+        ratio("through_forward"; "through_relay"); at_least(2); ["through_forward", "through_relay"]),
+    (("down", "up") as $way
+    | goal(15; $way; "one stream \($way) over af_packet to echo-server"; "ratio"; ratio("veth_" + $way; "echo_" + $way);
+        at_least(1); ["veth_" + $way, "echo_" + $way])),
+    goal(15; "rpc"; "RPC over af_packet to DPDK's driver for it"; "ratio"; ratio("veth_rpc"; "dpdk_rpc");
+        at_least(1); ["veth_rpc", "dpdk_rpc"])
 ]

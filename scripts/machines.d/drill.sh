@@ -4,7 +4,7 @@
 CASES='
 e1000e     cards by DPDK, behind an IOMMU; the node that serves loses power, and comes back
 e1000      the same with another card
-vmxnet3    the same
+vmxnet3    the same; one machine has TSO on, the other one off, and each loses power
 virtio     the same
 no-iommu   virtio cards by DPDK in a machine without an IOMMU, power as above
 kernel     cards by the kernel (af_packet); one machine after the other shuts down and boots
@@ -56,8 +56,17 @@ end_drill() {
 
 case_e1000e() { case_card e1000 e1000e; }
 case_e1000() { case_card e1000 e1000; }
-case_vmxnet3() { case_card vmxnet3 vmxnet3; }
-case_virtio() { case_card virtio virtio; }
+case_vmxnet3() { case_card vmxnet3 vmxnet3; case_tso; }
+case_virtio() { case_card virtio virtio; case_tso; }
+# The machine without TSO serves now. Then the one with it does again.
+case_tso() {
+    check_services
+    [ "$(long_segments right)" -eq 0 ] || die "right has used TSO"
+    lose_power
+    check_services
+    [ "$(long_segments left)" -gt 0 ] || die "left has not used TSO"
+}
+long_segments() { remote "$1" holdfast status --json | jq '.details.workers[0].counters.long_segments'; }
 case_card() { # case_card PROFILE MODEL
     machines_up
     install_pair "$1" "$(address_of lan "$2")" "$(address_of link "$2")"
@@ -175,7 +184,8 @@ install_pair() { # install_pair PROFILE LAN-DEVICE LINK-DEVICE
         node_toml "$node" "$@" >"$WORK/node.toml"
         chmod 600 "$WORK/node.toml"
         put "$node" "$WORK/www" /srv/
-        put "$node" "$WORK/node.toml" /etc/holdfast/
+        if [ "$node" = right ]; then echo 'long_segments.tso = false'; fi >"$WORK/profile.toml"
+        put "$node" "$WORK"/{node,profile}.toml /etc/holdfast/
     done
 }
 prepare() { both holdfast doctor -c /etc/holdfast/node.toml --fix; }
@@ -205,6 +215,7 @@ check_services() {
     http_download file file
     probe echo echo 7 --connections 20 --interval 50 --duration 4
     probe relay upload-echo "$SERVER_PORT" --bytes 2000000
+    probe forwarded upload-echo "$FORWARD_PORT" --bytes 10000000
     check_clients "the first load"
 }
 
@@ -218,6 +229,7 @@ check_clients() {
 start_clients() {
     rm -f "$WORK/stop"
     http_download file file --limit-rate 1M
+    probe forwarded upload-echo "$FORWARD_PORT" --bytes 10000000 --rate 8
     probe echo echo 7 --connections 20 --interval 50 --duration 600 --until-file "$WORK/stop"
     probe relay echo "$SERVER_PORT" --connections 5 --interval 50 --duration 600 --until-file "$WORK/stop"
 }

@@ -1,7 +1,7 @@
 # node.toml of a machine, as docs/install.md has it. Sourced by machines.
 # shellcheck shell=bash disable=SC2154
 
-SERVER_PORT=5432
+SERVER_PORT=5432 FORWARD_PORT=5433
 
 # node_toml NODE PROFILE LAN-DEVICE LINK-DEVICE
 node_toml() {
@@ -41,9 +41,21 @@ check = "connect"
 name = "pg1"
 address = "$CLIENT:$SERVER_PORT"
 
+[[cluster.service]]
+name = "forwarded"
+kind = "relay"
+port = $FORWARD_PORT
+pool = "forwarded"
+
+[[cluster.pool]]
+name = "forwarded"
+forward = true
+backend = [{ name = "pg1", address = "$CLIENT:$SERVER_PORT" }]
+
 [node]
 name = "$1"
 profile = "$2"
+profile_file = "profile.toml"
 cores = [1]
 
 [node.lan]
