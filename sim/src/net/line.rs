@@ -99,6 +99,8 @@ pub struct Line {
     in_burst: bool,
     /// When a frame last passed.
     pub passed_ns: u64,
+    /// When its queue last had no room.
+    pub full_ns: u64,
 }
 
 impl Line {
@@ -106,7 +108,7 @@ impl Line {
     #[must_use]
     pub fn new(base: Weather, random: Random) -> Line {
         let (free_ns, last_ns, in_burst) = (0, 0, false);
-        Line { base, weather: base, random, free_ns, last_ns, in_burst, passed_ns: 0 }
+        Line { base, weather: base, random, free_ns, last_ns, in_burst, passed_ns: 0, full_ns: 0 }
     }
 
     /// Another weather, from now on.
@@ -190,6 +192,7 @@ impl Line {
         }
         let ahead_ns = self.free_ns.saturating_sub(now_ns);
         if bytes_within(ahead_ns, bits_per_s) > u128::from(queue_bytes) {
+            self.full_ns = now_ns;
             coverage.count("frames", "no room in the queue");
             return None;
         }

@@ -276,7 +276,8 @@ impl Tracker {
         let Some(track) = known else { return Fate::Passes };
         let (from, to) = (usize::from(from_server), usize::from(!from_server));
         track.marks &= !(PROBED << from);
-        if word.end != word.seq {
+        // A FIN that is repeated for ever must not keep the probes away.
+        if word.end != word.seq && !(word.flags.fin() && track.marks & FIN << from != 0) {
             track.used = clock(now_us);
             if !word.flags.fin() {
                 track.marks &= !INHERITED;
