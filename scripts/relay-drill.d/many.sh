@@ -3,6 +3,8 @@
 
 # Each group has a client, a service and a server of its own: so ports and open files suffice on any machine.
 GROUP=10000
+# Groups that open or ask at the same time. All at once would be a SYN flood.
+AT_ONCE=4
 ECHO_SERVER=$BIN/echo-server
 
 group_address() { echo "10.77.0.$((100 + $1))"; }
@@ -20,10 +22,14 @@ name = "many-$group"
 kind = "relay"
 port = $((9000 + group))
 pool = "many-$group"
+# A burst of clients must not count as a flood: they would be relayed.
+backlog = 65536
+syn_cookies_above = 65536
 
 [[cluster.pool]]
 name = "many-$group"
 forward = $FORWARD
+connect_timeout_ms = 60000
 backend = [{ name = "echo", address = "$(group_address "$group"):7" }]
 
 TOML
@@ -37,8 +43,10 @@ nodes_hold() { # nodes_hold COUNT: both, in sync
 
 resident_kib() { awk '/^VmRSS:/ { print $2 }' "/proc/$("$LAB" status --json | jq '.[.primary].details.pid')/status"; }
 
+await_file() { until_true 300 "$1" test -e "$WORK/$1"; }
+
 hold_many() { # hold_many COUNT
-    local count=$1 groups=$((($1 + GROUP - 1) / GROUP)) group killed legs=2 empty
+    local count=$1 groups=$((($1 + GROUP - 1) / GROUP)) group node killed legs=2 empty
     ! $FORWARD || legs=1
     "$LAB" down
     "$LAB" up --backend
@@ -49,15 +57,17 @@ hold_many() { # hold_many COUNT
         serve "echo-$group" "$ECHO_SERVER" --listen "$(group_address "$group")"
     done
     until_true 20 "$groups servers to listen" all_listen "$groups"
+    # Nodes that wake for each packet would leave the clients and servers no core.
+    for node in a b; do write_idle nap "$LAB_DIR/$node.profile.toml"; done
     # Shards do not share evenly.
     LAB_CONNECTIONS=$((count * legs * 5 / 4 + 1000)) LAB_EXTRA=$(many_config "$groups") "$LAB" start
     empty=$(resident_kib)
     for group in $(seq "$groups"); do
         probe "many-$group" idle $((9000 + group)) -n "$(group_size "$group" "$count")" --seed "$group" \
             --ready-file "$WORK/ready-$group" --until-file "$WORK/stop-$group" --duration 3600 --grace 120
-        # All at once would be a SYN flood.
-        until_true 300 "group $group to be open" test -e "$WORK/ready-$group"
+        [ "$group" -le $AT_ONCE ] || await_file "ready-$((group - AT_ONCE))"
     done
+    for group in $(seq "$groups"); do await_file "ready-$group"; done
     until_true 60 "both nodes to hold $count connections" nodes_hold $((count * legs))
     say "the primary has grown by $((($(resident_kib) - empty) * 1024 / count)) bytes for each connection"
     killed=$("$LAB" primary)
@@ -67,7 +77,7 @@ hold_many() { # hold_many COUNT
     check "all clients were there after the kill" all_run
     for group in $(seq "$groups"); do
         touch "$WORK/stop-$group"
-        until_true 130 "group $group to be answered" test -s "$WORK/many-$group.json"
+        [ "$group" -le $AT_ONCE ] || until_true 130 "a group to be answered" test -s "$WORK/many-$((group - AT_ONCE)).json"
     done
     check "each of $count connections answered again" collect_clients
     check "servers accepted $count connections, none anew" test "$(counted_by backend PassiveOpens)" -eq "$count"
