@@ -166,7 +166,7 @@ impl Track {
         Track { marks, used: clock(now_us), probed: clock(now_us), ..Track::default() }
     }
 
-    /// After how long a silence its ends are probed.
+    /// How long after one probe the next may come, if both ends have answered.
     fn silence_us(&self, keepalive: &Keepalive) -> u64 {
         // Another node may have seen one FIN or both, and each probe would keep an end in TIME-WAIT.
         let least = if self.marks & (INHERITED | FIN | FIN << 1) == 0 { 0 } else { TIME_WAIT_US };
@@ -276,8 +276,7 @@ impl Tracker {
         let Some(track) = known else { return Fate::Passes };
         let (from, to) = (usize::from(from_server), usize::from(!from_server));
         track.marks &= !(PROBED << from);
-        // A FIN that is repeated for ever must not keep the probes away.
-        if word.end != word.seq && !(word.flags.fin() && track.marks & FIN << from != 0) {
+        if word.end != word.seq {
             track.used = clock(now_us);
             if !word.flags.fin() {
                 track.marks &= !INHERITED;
@@ -441,7 +440,7 @@ impl Tracker {
         }
         // The probe at a takeover may have outdated numbers, which some ends ignore.
         if track.marks & (PROBED | PROBED << 1) == 0 || track.marks & INHERITED != 0 {
-            return (silent_us.min(probed_us) >= track.silence_us(&keepalive))
+            return (silent_us >= keepalive.idle_us && probed_us >= track.silence_us(&keepalive))
                 .then_some(Telling::Probe);
         }
         let gone = track.probes >= keepalive.probes;
