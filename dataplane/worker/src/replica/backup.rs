@@ -84,7 +84,10 @@ impl<N: Nic> Replica<N> {
             return;
         }
         let (heard_us, logged_us) = io.board.clients_heard_and_logged();
-        if self.flooding.look(heard_us, logged_us) {
+        // A node without its LAN receives nothing, whatever the switch does.
+        if self.directive.probe_lan {
+            self.flooding.ignore_until(logged_us);
+        } else if self.flooding.look(heard_us, logged_us) {
             io.events.tell(now_us, Event::NotFlooded);
         }
     }

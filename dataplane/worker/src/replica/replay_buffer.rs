@@ -184,11 +184,17 @@ fn is_before(a: u64, b: u64) -> bool {
 pub(crate) struct Flooding {
     heard_us: Option<u64>,
     unheard_since_us: Option<u64>,
+    ignored_us: Option<u64>,
     /// It does not: it sends what is for the service to one port.
     pub missed: bool,
 }
 
 impl Flooding {
+    /// Segments that were logged up to this time prove nothing.
+    pub fn ignore_until(&mut self, logged_us: Option<u64>) {
+        (self.ignored_us, self.unheard_since_us) = (logged_us, None);
+    }
+
     /// Clients were last heard, and the log last had segments of theirs, at these times. Says
     /// whether it has just become clear that the switch does not flood.
     pub fn look(&mut self, heard_us: Option<u64>, logged_us: Option<u64>) -> bool {
@@ -196,7 +202,9 @@ impl Flooding {
             *self = Flooding { heard_us, ..Flooding::default() };
             return false;
         }
-        let Some(logged_us) = logged_us.filter(|logged_us| Some(*logged_us) > heard_us) else {
+        let Some(logged_us) =
+            logged_us.filter(|logged_us| Some(*logged_us) > heard_us.max(self.ignored_us))
+        else {
             return false;
         };
         let since_us = *self.unheard_since_us.get_or_insert(logged_us);
