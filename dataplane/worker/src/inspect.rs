@@ -122,7 +122,7 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
             return forwarded::piece(&self.replica, place, now_us, 0, false);
         };
         // A shard's clock stands while it has nothing to do.
-        let now = own_time.or_else(|| slot.lag.shard_time(now_us));
+        let now = own_time.or_else(|| slot.clock_offset.shard_time(now_us));
         let late_us = now.map_or(0, |now| now.since_us(slot.shard.now()));
         if place.forwarded {
             return forwarded::piece(&self.replica, place, now_us, late_us, own_time.is_some());

@@ -28,6 +28,7 @@ pub mod latency;
 mod lead;
 pub mod query;
 mod replica;
+mod settings;
 mod unserved;
 pub mod worker;
 
@@ -46,5 +47,5 @@ pub use io::{frames, nic};
 pub use nic::{Frame, Nic, Offloads, RxChecksum, TxChecksum};
 pub use query::Query;
 pub use replica::input::LOG_VERSION;
-pub use replica::settings::Settings;
+pub use settings::Settings;
 pub use worker::{Turn, Worker};

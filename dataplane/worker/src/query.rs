@@ -17,7 +17,7 @@ use crate::checks::Finding;
 use crate::counters::Counters;
 use crate::io::conflict::Rival;
 use crate::latency::Latency;
-use crate::replica::settings::Settings;
+use crate::settings::Settings;
 
 /// Questions that wait for one worker.
 const CAPACITY: usize = 16;

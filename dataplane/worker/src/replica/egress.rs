@@ -56,7 +56,7 @@ pub(crate) struct FrameEgress<'a, N: Nic> {
     pub way: Way<'a, N::Frame>,
     /// The place of the shard among the worker's, and what its clients were told.
     pub shard: usize,
-    pub told: &'a mut LastSent,
+    pub last_sent: &'a mut LastSent,
     pub now_us: u64,
     pub counters: &'a mut Counters,
 }
@@ -66,15 +66,15 @@ impl<N: Nic> Egress for FrameEgress<'_, N> {
 
     fn emit(&mut self, packet: &Outgoing<'_>) {
         self.counters.packets += 1;
-        let word = if self.told.is_on() { PacketNote::of(packet, self.shard) } else { None };
+        let word = if self.last_sent.is_on() { PacketNote::of(packet, self.shard) } else { None };
         match (&self.way, word) {
-            (Way::Gate(..), Some(word)) => match self.told.decide(packet, word) {
+            (Way::Gate(..), Some(word)) => match self.last_sent.decide(packet, word) {
                 Leave::Later(word) => self.hold(packet, Some(word)),
                 Leave::Now { said, news } => self.send_early(packet, said, news),
             },
             (Way::Gate(..), None) => self.hold(packet, None),
             (Way::Port, word) => {
-                word.map(|word| self.told.left(&word));
+                word.map(|word| self.last_sent.left(&word));
                 self.send(packet);
             }
         }

@@ -16,20 +16,18 @@ use std::ops::Range;
 
 use arrayvec::ArrayVec;
 use engine::shard::{ForwardChange, Forwarded, NO_SLOT, ServerOrder};
-use engine::time::Instant;
 use engine::wire::plain::Plain;
 use engine::wire::readdress::limit_segments;
 use engine::wire::segment::Segment;
 use engine::wire::{Checksums, ethernet, ipv4, ipv6};
-use replication::RecordKind;
 
+use crate::io::Io;
 use crate::io::nic::{BURST, Frame, Nic};
-use crate::io::{Io, Ports};
 
 use super::Replica;
-use super::input::{self, CHANGE_BYTES, TIME_BYTES};
-use super::primary::has_room;
+use super::input::Input;
 use super::shards::{Slot, Waiting};
+use super::step::Now;
 pub(super) use direct::forward_error_unchanged;
 use direct::forward_unchanged;
 pub(super) use packets::forward_error;
@@ -225,12 +223,7 @@ impl<N: Nic> Replica<N> {
     }
 
     /// Logs what has changed about forwarded connections. Says whether something has to wait on.
-    pub(super) fn log_forward_changes(
-        &mut self,
-        now: Instant,
-        now_us: u64,
-        io: &mut Io<N>,
-    ) -> bool {
+    pub(super) fn log_forward_changes(&mut self, now: Now, io: &mut Io<N>) -> bool {
         let all = io.counters.loops.is_multiple_of(LOOK_LOOPS);
         let mut blocked = false;
         for place in 0..self.shards.slots.len() {
@@ -238,37 +231,23 @@ impl<N: Nic> Replica<N> {
             if !slot.shard.has_forwarded() {
                 continue;
             }
-            slot.tracker.look(now_us, &slot.shard, all);
-            let reported = self.log_reports(place, now, now_us, io);
+            slot.tracker.look(now.local_us, &slot.shard, all);
+            let reported = self.log_reports(place, now, io);
             blocked |= !reported;
             if reported && !self.shards.slots[place].tracker.changes.is_empty() {
-                blocked |= !self.log_some_changes(place, now, now_us, io);
+                blocked |= !self.log_some_changes(place, now, io);
             }
         }
         blocked
     }
 
-    fn log_some_changes(
-        &mut self,
-        place: usize,
-        now: Instant,
-        now_us: u64,
-        io: &mut Io<N>,
-    ) -> bool {
-        let shards = self.shards.slots.len();
-        let (slot, log) = (&mut self.shards.slots[place], &mut self.log);
-        let Io { ports: Ports { lan, .. }, counters, .. } = io;
-        let need = log.need(TIME_BYTES + slot.tracker.changes.len() * CHANGE_BYTES, shards);
-        let body = input::encode_changes(now, &slot.tracker.changes);
-        if !has_room(log, lan, slot, need, 0)
-            || !log.record(place, slot.index, RecordKind::Forwarded, &[&body])
-        {
+    fn log_some_changes(&mut self, place: usize, now: Now, io: &mut Io<N>) -> bool {
+        let changes = self.shards.slots[place].tracker.changes.clone();
+        if !self.log_and_step(place, now, Input::ForwardChanges(&changes), io) {
             return false;
         }
-        counters.steps += 1;
-        let changes = std::mem::take(&mut slot.tracker.changes);
-        slot.shard.take_forward_changes(now, changes.iter().copied());
-        slot.touched = true;
+        let (slot, now_us) = (&mut self.shards.slots[place], now.local_us);
+        slot.tracker.changes.clear();
         for (id, change) in changes {
             if !change.is_retry() {
                 continue;
@@ -280,7 +259,7 @@ impl<N: Nic> Replica<N> {
             let copy = slot.tracker.repeat(now_us, id);
             // Without a copy, or without room, the client's own next SYN does it.
             let frame = copy.and_then(|packet| {
-                let mut frame = lan.nic.allocate()?;
+                let mut frame = io.ports.lan.nic.allocate()?;
                 // Nobody learns from it where the client is.
                 let link = [0; ethernet::HEADER_LEN];
                 (frame.append(&link) && frame.append(&packet)).then_some(frame)

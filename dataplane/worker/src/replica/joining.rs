@@ -100,7 +100,7 @@ impl Arrivals {
         let refuse = |reason| Fault::Refused { shard: record.shard, reason };
         let arrival = self.0.iter_mut().find(|arrival| arrival.shard == record.shard);
         match (record.kind, arrival) {
-            (RecordKind::SnapshotPiece, None) if !shards.holds(record.shard) => {
+            (RecordKind::SnapshotPiece, None) if shards.slot(record.shard).is_none() => {
                 let mut collected = Box::<Collected>::default();
                 collected
                     .piece(record.body, MOST_BYTES)
@@ -146,7 +146,7 @@ impl Arrivals {
                 let saved_at = restored.now();
                 shards.insert(restored, made.config);
                 if let Some(slot) = shards.slot_mut(shard) {
-                    slot.lag.note(arrival.begun_us, saved_at);
+                    slot.clock_offset.note(arrival.begun_us, saved_at);
                 }
                 counters.shards_taken += 1;
             }

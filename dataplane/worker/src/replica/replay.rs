@@ -64,7 +64,7 @@ impl<N: Nic> Replica<N> {
     /// So much time passed since the last loop.
     pub fn note_gap(&mut self, gap_us: u64) {
         if gap_us > LONG_GAP_US {
-            self.shards.slots.iter_mut().for_each(|slot| slot.lag.doubt(gap_us));
+            self.shards.slots.iter_mut().for_each(|slot| slot.clock_offset.doubt(gap_us));
         }
     }
 
@@ -76,7 +76,7 @@ impl<N: Nic> Replica<N> {
         self.kept.expire(now_us);
         self.kept.replay = Replay { since_us: Some(now_us), ..Replay::default() };
         for slot in &mut self.shards.slots {
-            slot.log_end_us = slot.lag.log_end_us(slot.shard.now());
+            slot.log_end_us = slot.clock_offset.log_end_us(slot.shard.now());
             let sure_us = slot.log_end_us.saturating_sub(SLACK_US);
             slot.logged_until_us = slot.logged_until_us.max(sure_us);
         }
@@ -147,7 +147,7 @@ impl<N: Nic> Replica<N> {
         let parsed = Segment::parse(&frame[ethernet::HEADER_LEN..], Checksums::Trusted);
         parsed.is_ok_and(|segment| {
             before_end && segment.flags.syn() && !segment.flags.ack()
-                || self.shards.seen.has(segment.packet)
+                || self.shards.logged_packets.has(segment.packet)
         })
     }
 }

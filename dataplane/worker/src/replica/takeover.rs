@@ -68,7 +68,7 @@ impl<N: Nic> Replica<N> {
                 self.shards.slots.iter_mut().for_each(|slot| slot.shard.take_over(now));
             }
         }
-        self.shards.slots.iter_mut().for_each(|slot| slot.told.begin());
+        self.shards.slots.iter_mut().for_each(|slot| slot.last_sent.begin());
         // Another node has logged these.
         self.shards.slots.iter_mut().for_each(|slot| _ = slot.shard.take_ended(|_| ()));
         self.begin_replay(now_us);

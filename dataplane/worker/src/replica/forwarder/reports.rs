@@ -2,32 +2,24 @@
 
 use arrayvec::ArrayVec;
 use engine::shard::ServerOrder;
-use engine::time::Instant;
-use replication::RecordKind;
 
+use crate::io::Io;
 use crate::io::nic::Nic;
-use crate::io::{Io, Ports};
 use crate::replica::Replica;
-use crate::replica::input::{self, MAX_CHANGES};
-use crate::replica::primary::has_room;
+use crate::replica::input::{Input, MAX_CHANGES};
+use crate::replica::step::Now;
 
 impl<N: Nic> Replica<N> {
     /// Logs what is news of a shard's connections. False: what is over has to wait for room.
-    pub(super) fn log_reports(
-        &mut self,
-        place: usize,
-        now: Instant,
-        now_us: u64,
-        io: &mut Io<N>,
-    ) -> bool {
+    pub(super) fn log_reports(&mut self, place: usize, now: Now, io: &mut Io<N>) -> bool {
         let tracker = &mut self.shards.slots[place].tracker;
         if !tracker.has_reports() {
             return true;
         }
         let [ends, others] = tracker.take_reporters();
-        let all = self.log_reports_of(place, &ends, now, now_us, io);
+        let all = self.log_reports_of(place, &ends, now, io);
         // Without room they are found again.
-        self.log_reports_of(place, &others, now, now_us, io);
+        self.log_reports_of(place, &others, now, io);
         all
     }
 
@@ -37,31 +29,21 @@ impl<N: Nic> Replica<N> {
         &mut self,
         order: &ServerOrder,
         place: usize,
-        now: Instant,
-        now_us: u64,
+        now: Now,
         io: &mut Io<N>,
     ) {
         let shard = &self.shards.slots[place].shard;
         let all = 0..shard.forwarded_places().0 as u32;
         let ids: Vec<u32> = all.filter(|&id| shard.is_forwarded_to(id, order)).collect();
         for ids in ids.chunks(MAX_CHANGES) {
-            if !self.log_reports_of(place, ids, now, now_us, io) {
+            if !self.log_reports_of(place, ids, now, io) {
                 return;
             }
         }
     }
 
-    fn log_reports_of(
-        &mut self,
-        place: usize,
-        ids: &[u32],
-        now: Instant,
-        now_us: u64,
-        io: &mut Io<N>,
-    ) -> bool {
-        let shards = self.shards.slots.len();
-        let (slot, log) = (&mut self.shards.slots[place], &mut self.log);
-        let Io { ports: Ports { lan, .. }, counters, .. } = io;
+    fn log_reports_of(&mut self, place: usize, ids: &[u32], now: Now, io: &mut Io<N>) -> bool {
+        let slot = &self.shards.slots[place];
         // A connection may be closed and removed in one record.
         let once = ids.iter().enumerate().filter(|(at, id)| !ids[..*at].contains(id));
         let news = once.filter_map(|(_, &id)| Some((id, slot.tracker.report_of(id)?)));
@@ -69,16 +51,10 @@ impl<N: Nic> Replica<N> {
         if reports.is_empty() {
             return true;
         }
-        let body = input::encode_reports(now, &reports);
-        if !has_room(log, lan, slot, log.need(body.len(), shards), 0)
-            || !log.record(place, slot.index, RecordKind::ForwardReports, &[&body])
-        {
-            return false;
+        let logged = self.log_and_step(place, now, Input::ForwardReports(&reports), io);
+        if logged {
+            self.shards.slots[place].tracker.note_reported(now.local_us, &reports);
         }
-        counters.steps += 1;
-        slot.tracker.note_reported(now_us, &reports);
-        slot.shard.take_forward_reports(now, reports.into_iter());
-        slot.touched = true;
-        true
+        logged
     }
 }
