@@ -22,13 +22,13 @@ use crate::control_plane::ControlPlane;
 use crate::counters::Counters;
 use crate::events::{self, Events, Stamped};
 use crate::io::classify::{Local, MAX_OWN, MAX_VIPS};
-use crate::io::nic::Nic;
 use crate::io::port::Port;
 use crate::io::rings::Rings;
 use crate::io::{Io, Limits, Neighbourhood, Ports, Voice};
 use crate::latency::Recorder;
+use crate::monitor::unserved::Unserved;
+use crate::nic::Nic;
 use crate::query::{self, Query};
-use crate::unserved::Unserved;
 use crate::worker::Worker;
 
 /// Frames that wait for a card beside those that the gate may release at once.

@@ -10,7 +10,7 @@ use crate::board::earliest;
 use crate::control_plane::ControlPlane;
 use crate::counters::Counters;
 use crate::io::Ports;
-use crate::io::nic::Nic;
+use crate::nic::Nic;
 use crate::query::{
     AfterReading, CONNECTIONS_PER_PIECE, ConnectionsPiece, LatencySummary, Listed, Place, Query,
     ServiceSummary, SessionSummary, ShardSummary, Summary,

@@ -6,9 +6,9 @@ use replication::{GateMode, Path, Report, Role, Transfer};
 use crate::board::WorkerReport;
 use crate::control_plane::ControlPlane;
 use crate::io::lan_probe::LanProbe;
-use crate::io::nic::Nic;
 use crate::io::port::Destination;
 use crate::io::{Claim, Io};
+use crate::nic::Nic;
 use crate::replica::Replica;
 
 pub(crate) struct Lead<S> {

@@ -26,10 +26,11 @@ mod inspect;
 pub mod io;
 pub mod latency;
 mod lead;
+mod monitor;
+pub mod nic;
 pub mod query;
 mod replica;
 mod settings;
-mod unserved;
 pub mod worker;
 
 pub use clock::{At, Clock, MonotonicClock};
@@ -40,10 +41,10 @@ pub use crew::{Crew, CrewError, Shares, crew, spawn};
 pub use events::Event;
 pub use io::classify::MAX_VIPS;
 pub use io::conflict::Rival;
+pub use io::frames;
 #[cfg(feature = "dpdk")]
-pub use io::nic_dpdk::DpdkNic;
-pub use io::nic_memory::{MemoryNic, Wire};
-pub use io::{frames, nic};
+pub use nic::dpdk::DpdkNic;
+pub use nic::memory::{MemoryNic, Wire};
 pub use nic::{Frame, Nic, Offloads, RxChecksum, TxChecksum};
 pub use query::Query;
 pub use replica::input::LOG_VERSION;

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rtrb::{Consumer, Producer, RingBuffer};
 
 use crate::counters::Counter;
-use crate::io::nic::{BURST, Frame};
+use crate::nic::{BURST, Frame};
 
 use condition::{Condition, Selection};
 

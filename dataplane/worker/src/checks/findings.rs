@@ -21,7 +21,7 @@ const DOWN: u8 = 2;
 /// Which servers are up, and which flows checks have. All workers of a node have the same one.
 #[derive(Debug, Default)]
 pub struct Findings {
-    pub(super) checks: Box<[PoolCheck]>,
+    pub(crate) checks: Box<[PoolCheck]>,
     /// For each of these the servers of its pool: [`UP`], [`DOWN`] or zero.
     servers: Box<[Box<[AtomicU8]>]>,
     /// Where checks go to, in the same order.
@@ -121,7 +121,7 @@ impl Findings {
     }
 
     /// Whether no server of a check's pool is up. Places for which a name has no address do not count.
-    pub(super) fn all_are_down(&self, check: usize) -> bool {
+    pub(crate) fn all_are_down(&self, check: usize) -> bool {
         let first = self.servers[..check].iter().map(|servers| servers.len()).sum::<usize>();
         let mut servers = self.servers[check].iter().zip(&self.remotes[first..]);
         let is_there = |remote: &Remote| remote.endpoint().addr.is_host();
@@ -159,7 +159,7 @@ impl Findings {
     }
 
     /// Whether a check has gone out on this flow, and none on a later one from the same port.
-    pub(super) fn has(&self, flow: &Flow) -> bool {
+    pub(crate) fn has(&self, flow: &Flow) -> bool {
         let place = flow.local.port.checked_sub(FIRST_PORT).map(usize::from);
         let target = place.and_then(|place| self.flows.get(place));
         let target = target.map_or(0, |target| target.load(Ordering::Relaxed)) as usize;
@@ -169,7 +169,7 @@ impl Findings {
 
     /// Follows servers that go by a name. `addresses` are those of all pools, as the log has them; one is
     /// unspecified while its name has none for it.
-    pub(super) fn follow(&self, mut addresses: impl FnMut(&PoolCheck, usize) -> Option<Addr>) {
+    pub(crate) fn follow(&self, mut addresses: impl FnMut(&PoolCheck, usize) -> Option<Addr>) {
         let mut remotes = self.remotes.iter();
         for (check, servers) in self.checks.iter().zip(&self.servers) {
             for (server, remote) in (0..servers.len()).zip(&mut remotes) {

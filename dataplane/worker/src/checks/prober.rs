@@ -12,8 +12,6 @@ use engine::shard::{ConnectError, ConnectionId, End, Ready, Shard};
 use engine::time::Instant;
 use engine::wire::segment::Segment;
 
-use crate::config::PortConfig;
-
 use super::config::{CheckKind, PoolCheck};
 use super::dialog::{self, MOST_READ, Turn};
 use super::fault::{Excerpt, Fault};
@@ -43,7 +41,7 @@ pub(crate) struct Prober {
     targets: Box<[Target]>,
     /// Of each connection its target, or [`NOBODY`].
     owners: Box<[u32]>,
-    net: PortConfig,
+    own: ArrayVec<Addr, 2>,
     /// Counts the local ports that were used.
     next_port: u16,
     started_us: Option<u64>,
@@ -107,8 +105,8 @@ pub struct Finding {
 }
 
 impl Prober {
-    /// `net` has the node's own addresses; `seed` makes it start with other ports than the run before.
-    pub fn new(findings: Arc<Findings>, net: &PortConfig, seed: u64) -> Prober {
+    /// `own` has the node's own addresses; `seed` makes it start with other ports than the run before.
+    pub fn new(findings: Arc<Findings>, own: impl IntoIterator<Item = Addr>, seed: u64) -> Prober {
         let targets = findings.pools().enumerate().flat_map(|(check, (_, servers))| {
             (0..servers.len()).map(move |server| (check, server))
         });
@@ -144,7 +142,7 @@ impl Prober {
             tls_jobs: TlsJobs::new(targets.len()),
             look_us: u64::MAX,
             targets,
-            net: net.clone(),
+            own: own.into_iter().collect(),
             next_port: (seed % u64::from(PORTS)) as u16,
             started_us: None,
             due_us: 0,
@@ -309,7 +307,9 @@ impl Prober {
             target.health = Health::default();
             self.findings.note(target.check, target.server, None);
         }
-        let Some(own) = self.net.address_beside(remote.addr).map(|own| own.address) else { return };
+        let Some(&own) = self.own.iter().find(|own| own.is_same_version(&remote.addr)) else {
+            return;
+        };
         for _ in 0..MOST_PORTS {
             self.next_port = (self.next_port + 1) % PORTS;
             let local = Endpoint { addr: own, port: FIRST_PORT + self.next_port };

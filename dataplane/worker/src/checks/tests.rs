@@ -1,6 +1,7 @@
 //! Checks against servers that follow a script.
 
 use std::io::{Read as _, Write as _};
+use std::sync::Arc;
 
 use engine::addr::{Addr, Endpoint};
 use engine::config::{Config, PoolConfig, ProxyHeader, ServiceConfig, ServiceKind};
@@ -10,6 +11,8 @@ use engine::service::ByteStream;
 use engine::service::external::Events;
 use engine::shard::{End, Shard};
 use engine::time::Instant;
+use engine::wire::Checksums;
+use engine::wire::segment::Segment;
 use engine::wire::{checksum, proxy};
 
 use rustls::pki_types::pem::PemObject as _;
@@ -17,7 +20,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection};
 
 use super::*;
-use crate::config::{AddressConfig, PortConfig};
 
 /// Of the first pool: a check each second, for half a second at most.
 pub(super) fn check(kind: CheckKind) -> PoolCheck {
@@ -39,14 +41,6 @@ const NODE: &str = "10.77.0.1";
 const SERVER: &str = "10.77.0.20";
 /// Where the scripted server listens. Nobody does at the next port.
 const PORT: u16 = 80;
-
-fn net() -> PortConfig {
-    let address = NODE.parse().unwrap();
-    PortConfig::new(
-        AddressConfig { address, prefix_len: 16, gateway: None },
-        std::iter::empty::<Addr>(),
-    )
-}
 
 /// Keeps packets, as a wire does.
 #[derive(Default)]
@@ -111,7 +105,7 @@ impl World {
         let config = Config { services: vec![service], max_connections: 64, ..Config::default() };
         World {
             now_us: 0,
-            prober: Prober::new(Arc::clone(&findings), &net(), 7),
+            prober: Prober::new(Arc::clone(&findings), [NODE.parse().unwrap()], 7),
             findings,
             server: Shard::new(0, Arc::new(config), Arc::new(Content::default())),
             script,
@@ -352,7 +346,7 @@ fn checks_are_spread_over_the_interval() {
     let servers: Vec<_> = (1..=200).map(server).collect();
     let slow = PoolCheck { every_us: 4_000_000, ..check(CheckKind::Connect) };
     let findings = Arc::new(Findings::new(&[slow], &[PoolConfig::new("pool", &servers)]));
-    let mut prober = Prober::new(findings, &net(), 1);
+    let mut prober = Prober::new(findings, [NODE.parse().unwrap()], 1);
     let mut syns = vec![0; 12];
     for now_us in (0..12_000_000).step_by(10_000) {
         let mut wire = Wire::default();
@@ -506,7 +500,7 @@ fn what_is_known_outlives_a_change_of_the_pool() {
     let server = |last| Endpoint { addr: Addr::from_ipv4_octets([10, 77, 0, last]), port: PORT };
     let pool = PoolConfig::new("pool", &[server(19), server(20)]);
     let findings = Arc::new(Findings::new(&[check(CheckKind::Connect)], &[pool]));
-    let mut prober = Prober::new(Arc::clone(&findings), &net(), 7);
+    let mut prober = Prober::new(Arc::clone(&findings), [NODE.parse().unwrap()], 7);
     prober.learn_from(&world.prober);
     let (_, known) = findings.pools().next().unwrap();
     assert_eq!(known.collect::<Vec<_>>(), [None, Some(true)]);
@@ -552,7 +546,7 @@ fn another_question_forgets_only_who_was_down() {
         let server = Endpoint { addr: SERVER.parse().unwrap(), port };
         let checks = [change(check(http()))];
         let findings = Arc::new(Findings::new(&checks, &[PoolConfig::new("pool", &[server])]));
-        Prober::new(Arc::clone(&findings), &net(), 7).learn_from(&world.prober);
+        Prober::new(Arc::clone(&findings), [NODE.parse().unwrap()], 7).learn_from(&world.prober);
         findings.pools().next().unwrap().1.next().unwrap()
     };
     let good = Script { answer: b"HTTP/1.1 200 OK\r\n", closes: true, ..Script::default() };

@@ -2,7 +2,7 @@
 
 use engine::tcp::State;
 
-use crate::io::nic::Nic;
+use crate::nic::Nic;
 use crate::query::{CONNECTIONS_PER_PIECE, ConnectionsPiece, ListedForwarded, Place};
 use crate::replica::Replica;
 

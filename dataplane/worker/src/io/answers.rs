@@ -16,10 +16,10 @@ use replication::Path;
 
 use crate::counters::Counters;
 
-use super::nic::{Frame, Nic};
 use super::port::{Port, came_to};
 use super::rings::Handoff;
 use super::{Io, Ports};
+use crate::nic::{Frame, Nic};
 
 /// How long after the claim a switch that learned the service's address is told where that is.
 const TEACHING_US: u64 = 1_000_000;

@@ -16,8 +16,8 @@ use engine::wire::{ipv6, mld};
 use replication::Path;
 
 use super::Io;
-use super::nic::Nic;
 use super::rings::Handoff;
+use crate::nic::Nic;
 
 impl<N: Nic> Io<N> {
     /// Learns from what a neighbour says, and answers it if it asks for an address that we own at

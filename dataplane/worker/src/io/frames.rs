@@ -5,7 +5,7 @@ use engine::wire::ethernet::Mac;
 use engine::wire::plain::PlainHeader;
 use engine::wire::{checksum, edit, ethernet, ipv6};
 
-use super::nic::{Frame, Nic, Offloads, TxChecksum};
+use crate::nic::{Frame, Nic, Offloads, TxChecksum};
 
 /// Cards refuse to cut a long segment into much smaller ones than these.
 const SMALLEST_TSO_MSS: u16 = 500;

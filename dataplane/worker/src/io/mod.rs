@@ -10,10 +10,6 @@ pub mod frames;
 pub(crate) mod lan_probe;
 pub(crate) mod limit;
 pub(crate) mod neighbours;
-pub mod nic;
-#[cfg(feature = "dpdk")]
-pub mod nic_dpdk;
-pub mod nic_memory;
 pub(crate) mod port;
 pub(crate) mod rings;
 
@@ -29,12 +25,12 @@ use crate::config::NodeConfig;
 use crate::counters::Counters;
 use crate::events::{Event, Events};
 use crate::latency::Recorder;
+use crate::nic::Nic;
 
 use self::announce::Announcer;
 use self::conflict::Conflict;
 use self::lan_probe::LanProbe;
 use self::limit::RateLimit;
-use self::nic::Nic;
 use self::port::Port;
 use self::rings::{Handoff, Rings};
 

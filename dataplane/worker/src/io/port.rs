@@ -26,8 +26,8 @@ use crate::counters::{Counter, Counters};
 use super::classify::Local;
 use super::frames::segment_frame;
 use super::neighbours::{Lookup, MOST_WAITING, Neighbours, Waiting};
-use super::nic::{BURST, Frame, Nic};
 use super::rings::{Handoff, Rings};
+use crate::nic::{BURST, Frame, Nic};
 
 /// Ethernet, IP and UDP header of a datagram, the longest we send.
 const MAX_DATAGRAM_HEADER_LEN: usize = ethernet::HEADER_LEN + ipv6::HEADER_LEN + udp::HEADER_LEN;

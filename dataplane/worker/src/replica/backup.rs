@@ -5,7 +5,7 @@ use super::joining::Made;
 use super::{RECORDS_PER_LOOP, Replica, State};
 use crate::events::Event;
 use crate::io::Io;
-use crate::io::nic::Nic;
+use crate::nic::Nic;
 
 impl<N: Nic> Replica<N> {
     /// One loop of a backup. Says whether there was anything to do.

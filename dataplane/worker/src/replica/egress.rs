@@ -9,8 +9,8 @@ use replication::{Gate, Lane, Lsn};
 
 use crate::counters::Counters;
 use crate::io::frames::{long_frame, plain_frame, segment_frame};
-use crate::io::nic::{Frame, Nic, Offloads};
 use crate::io::port::Port;
+use crate::nic::{Frame, Nic, Offloads};
 
 use super::early::{Amendment, LastSent, Leave, PacketNote};
 

@@ -22,7 +22,7 @@ use engine::wire::segment::Segment;
 use engine::wire::{Checksums, ethernet, ipv4, ipv6};
 
 use crate::io::Io;
-use crate::io::nic::{BURST, Frame, Nic};
+use crate::nic::{BURST, Frame, Nic};
 
 use super::Replica;
 use super::input::Input;

@@ -18,7 +18,7 @@ use replication::{BatchNumber, Record, RecordKind};
 use crate::board::Board;
 use crate::counters::Counters;
 use crate::events::RefusedRecord;
-use crate::io::nic::Frame;
+use crate::nic::Frame;
 
 use super::apply::{Fault, apply_record};
 use super::log::channel::Channel;

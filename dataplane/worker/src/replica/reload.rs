@@ -11,7 +11,7 @@ use engine::time::Instant;
 
 use crate::config::NodeConfig;
 use crate::io::Io;
-use crate::io::nic::Nic;
+use crate::nic::Nic;
 use crate::settings::Settings;
 
 use super::Replica;

@@ -17,8 +17,8 @@ use super::{Replica, State};
 use crate::events::Event;
 use crate::io::Io;
 use crate::io::classify::{Class, classify};
-use crate::io::nic::{Frame, Nic, RxChecksum};
 use crate::io::rings::Handoff;
+use crate::nic::{Frame, Nic, RxChecksum};
 
 /// ReplayBuffer frames that one loop takes in: more than come in meanwhile.
 pub(crate) const FRAMES_PER_LOOP: usize = MAX_SEGMENTS;

@@ -8,7 +8,7 @@ use super::transfer::StateTransfer;
 use super::{Replica, State};
 use crate::board::WorkerReport;
 use crate::io::Io;
-use crate::io::nic::Nic;
+use crate::nic::Nic;
 
 impl<N: Nic> Replica<N> {
     pub fn report(&self, io: &Io<N>) -> WorkerReport {

@@ -16,8 +16,8 @@ use crate::capture::Direction;
 use crate::counters::{Counter, Counters};
 use crate::io::answers;
 use crate::io::limit::RateLimit;
-use crate::io::nic::{Frame, Nic};
 use crate::io::port::Port;
+use crate::nic::{Frame, Nic};
 
 use super::input::MAX_SEGMENTS;
 use super::shards::Waiting;

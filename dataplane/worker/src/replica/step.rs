@@ -5,7 +5,7 @@ use engine::time::Instant;
 use replication::GateMode;
 
 use crate::io::Io;
-use crate::io::nic::Nic;
+use crate::nic::Nic;
 
 use super::Replica;
 use super::early::LastSent;

@@ -12,9 +12,9 @@
 use replication::PeerIndex;
 
 use super::{Replica, State};
-use crate::io::nic::Nic;
 use crate::io::port::came_to;
 use crate::io::{Io, Ports};
+use crate::nic::Nic;
 
 impl<N: Nic> Replica<N> {
     /// Makes no more steps. Kicks and settings come before: their shards' next ones have to be this node's.

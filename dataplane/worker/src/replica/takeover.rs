@@ -7,8 +7,8 @@ use super::{Kicks, Replica, State};
 use crate::clock::Clock;
 use crate::events::Event;
 use crate::io::announce::Announcer;
-use crate::io::nic::Nic;
 use crate::io::{Claim, Io, LEAD};
+use crate::nic::Nic;
 
 /// Records that one loop of a takeover applies. Larger than a backup's slice, since clients wait;
 /// bounded, since heartbeats still have to leave.

@@ -10,7 +10,7 @@ use engine::wire::{Checksums, edit, ipv6};
 use super::Port;
 use crate::counters::Counters;
 use crate::io::frames::{cuts, fill_checksums};
-use crate::io::nic::{Frame, Nic};
+use crate::nic::{Frame, Nic};
 
 impl<N: Nic> Port<N> {
     /// Sends a received frame from the MAC address `source` to the host `to`, which need not be its packet's.

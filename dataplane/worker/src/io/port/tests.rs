@@ -5,7 +5,7 @@ use replication::Path;
 
 use super::*;
 use crate::config::AddressConfig;
-use crate::io::nic_memory::{MemoryNic, Wire};
+use crate::nic::memory::{MemoryNic, Wire};
 
 const OWN: Mac = Mac([2, 0, 0, 0, 0, 1]);
 const CLIENT: Addr = Addr::from_ipv4_octets([10, 77, 0, 9]);

@@ -10,7 +10,7 @@ use super::{MOST_ASKED, Port, is_of, set_destination};
 use crate::capture::Direction;
 use crate::counters::{Counter, Counters};
 use crate::io::neighbours::{Lookup, Neighbours};
-use crate::io::nic::{BURST, Frame, Nic};
+use crate::nic::{BURST, Frame, Nic};
 
 impl<N: Nic> Port<N> {
     /// Notes where `address` is by ARP or neighbour discovery, and sends what waited for it.

@@ -7,8 +7,8 @@ use engine::wire::tcp::Flags;
 
 use super::packets::{probe, reset, send_bare};
 use super::tracker::Telling;
-use crate::io::nic::{Frame, Nic};
 use crate::io::{Io, Ports};
+use crate::nic::{Frame, Nic};
 use crate::replica::shards::Slot;
 
 /// Sends a packet on to the host with the address `to`, which need not be the packet's.

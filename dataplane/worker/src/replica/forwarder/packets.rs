@@ -13,8 +13,8 @@ use engine::wire::tcp::{Flags, Options};
 use engine::wire::{Checksums, ethernet};
 
 use super::tracker::Fate;
-use crate::io::nic::{Frame, Nic};
 use crate::io::{Io, Ports};
+use crate::nic::{Frame, Nic};
 
 /// Asks the remote end of a flow whether it is there, with an ACK out of place: it has to answer that (RFC 9293
 /// 3.10.7.4, first).

@@ -4,7 +4,7 @@ use arrayvec::ArrayVec;
 use engine::shard::ServerOrder;
 
 use crate::io::Io;
-use crate::io::nic::Nic;
+use crate::nic::Nic;
 use crate::replica::Replica;
 use crate::replica::input::{Input, MAX_CHANGES};
 use crate::replica::step::Now;

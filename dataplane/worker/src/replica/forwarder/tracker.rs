@@ -27,7 +27,7 @@ use engine::wire::plain::Plain;
 use engine::wire::tcp::Flags;
 
 use super::super::input::MAX_CHANGES;
-use crate::io::nic::RxChecksum;
+use crate::nic::RxChecksum;
 use opening::{MOST_COPIES, SynCopy};
 use traffic::Traffic;
 

@@ -16,10 +16,10 @@ use replication::{
 
 use crate::config::NodeConfig;
 use crate::counters::Counters;
-use crate::io::nic::Nic;
 use crate::io::port::Destination;
 use crate::io::{Io, Ports};
 use crate::latency::Recorder;
+use crate::nic::Nic;
 
 use self::channel::{Channel, Opening};
 use self::milestones::Milestones;

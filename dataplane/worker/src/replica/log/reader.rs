@@ -8,7 +8,7 @@
 use replication::{Epoch, MAX_PEERS, PeerIndex, Tail};
 
 use crate::io::Io;
-use crate::io::nic::Nic;
+use crate::nic::Nic;
 
 use super::channel::{Channel, exchange_at};
 use super::{PeerLogs, WorkerLog, is_same, only};

@@ -15,7 +15,7 @@ use replication::{
 };
 
 use crate::io::Io;
-use crate::io::nic::Nic;
+use crate::nic::Nic;
 use crate::replica::transfer::StateTransfer;
 
 use super::channel::Channel;

@@ -4,7 +4,7 @@ use arrayvec::ArrayVec;
 use dpdk::{ChecksumStatus, Mbuf, Mempool, QueuePair};
 use engine::wire::ethernet::Mac;
 
-use super::nic::{BURST, Frame, Nic, Offloads, RxChecksum, TxChecksum};
+use super::{BURST, Frame, Nic, Offloads, RxChecksum, TxChecksum};
 
 /// One queue pair of a port, or none of a port that has fewer than there are workers, and the
 /// pool that its frames come from.

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use arrayvec::ArrayVec;
 use engine::wire::ethernet::{self, Mac};
 
-use super::nic::{BURST, Frame, Nic, Offloads, RxChecksum, TxChecksum};
+use super::{BURST, Frame, Nic, Offloads, RxChecksum, TxChecksum};
 
 /// A frame in the heap.
 #[derive(Clone, Debug, PartialEq, Eq)]

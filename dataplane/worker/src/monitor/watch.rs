@@ -2,15 +2,11 @@
 
 use engine::shard::{ServerChange, ServerOrder};
 
+use crate::checks::{Fault, Findings, PoolCheck, Prober};
 use crate::events::Event;
 use crate::io::Io;
-use crate::io::nic::Nic;
+use crate::nic::Nic;
 use crate::replica::{Replica, State};
-
-use super::config::PoolCheck;
-use super::fault::Fault;
-use super::findings::Findings;
-use super::prober::Prober;
 
 /// Whom operators have been told of.
 pub(super) struct Watch {

@@ -1,5 +1,9 @@
-//! The interface of a network card. `nic_dpdk` implements it over a poll-mode driver, `nic_memory`
+//! The interface of a network card. `dpdk` implements it over a poll-mode driver, `memory`
 //! over two queues in memory; the worker is compiled for each, without `dyn`.
+
+#[cfg(feature = "dpdk")]
+pub mod dpdk;
+pub mod memory;
 
 use arrayvec::ArrayVec;
 use engine::wire::ethernet::Mac;

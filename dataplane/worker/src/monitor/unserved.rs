@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use engine::shard::Shard;
 
 use crate::events::Event;
-use crate::io::nic::Nic;
 use crate::io::{Io, LEAD};
+use crate::nic::Nic;
 
 /// Time between two looks at the shards' counters.
 const LOOK_EVERY_US: u64 = 200_000;

@@ -3,8 +3,8 @@
 use engine::egress::{Egress, Outgoing};
 
 use crate::counters::Counters;
-use crate::io::nic::Nic;
 use crate::io::port::Port;
+use crate::nic::Nic;
 
 pub(super) struct CheckEgress<'a, N: Nic> {
     pub now_us: u64,

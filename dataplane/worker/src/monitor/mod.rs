@@ -1,0 +1,155 @@
+//! Runs the health checks in the lead's loop. Each node checks from its own address, whatever its role, so a backup
+//! knows whether it could serve. Checks are neither logged nor gated. The primary logs their results as orders to its
+//! shards ([`Monitor::follow`]).
+
+mod egress;
+pub(crate) mod unserved;
+mod watch;
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrayvec::ArrayVec;
+use engine::addr::{Addr, Flow};
+use engine::wire::Checksums;
+use engine::wire::ethernet;
+use engine::wire::segment::Segment;
+use replication::Path;
+
+use crate::checks::{Finding, Findings, Prober};
+use crate::config::NodeConfig;
+use crate::io::{Io, LEAD};
+use crate::nic::{BURST, Frame, Nic};
+use crate::replica::Replica;
+use crate::replica::shards::Shards;
+
+use self::egress::CheckEgress;
+use self::watch::Watch;
+
+/// Time between two looks at what shards think of the servers.
+const LOOK_EVERY_US: u64 = 10_000;
+
+/// One worker's part in the checks.
+pub(crate) struct Monitor<F> {
+    findings: Arc<Findings>,
+    /// The lead's, if there is something to check.
+    lead: Option<Lead<F>>,
+    next_look_us: u64,
+}
+
+struct Lead<F> {
+    prober: Prober,
+    watch: Watch,
+    /// Frames with segments of checks that came in this loop.
+    received: ArrayVec<F, BURST>,
+}
+
+impl<F: Frame> Monitor<F> {
+    /// Those of a node's worker.
+    pub fn new(worker: u16, node: &NodeConfig) -> Monitor<F> {
+        let findings = Arc::clone(&node.checks);
+        let lead = || Lead {
+            prober: Prober::new(
+                Arc::clone(&findings),
+                node.lan.addresses.iter().map(|own| own.address),
+                node.incarnation.0,
+            ),
+            watch: Watch::new(findings.checks.len()),
+            received: ArrayVec::new(),
+        };
+        let lead = (worker == LEAD && !findings.checks.is_empty()).then(lead);
+        Monitor { findings, lead, next_look_us: 0 }
+    }
+
+    /// Goes on by the node's configuration of now, with what is known of servers that were there before.
+    fn renew<N: Nic<Frame = F>>(&mut self, now_us: u64, io: &mut Io<N>) {
+        let old = std::mem::replace(self, Monitor::new(io.index, &io.node));
+        let Some(mut old) = old.lead else { return };
+        if let Some(new) = &mut self.lead {
+            new.prober.learn_from(&old.prober);
+        }
+        if !io.voice.is_silent() {
+            let Io { ports, counters, .. } = io;
+            old.prober.stop(now_us, &mut CheckEgress { now_us, lan: &mut ports.lan, counters });
+        }
+    }
+
+    /// A segment for the node itself. Only checks have such connections, so any other is dropped without a word.
+    pub fn receive<N: Nic<Frame = F>>(
+        &mut self,
+        flow: &Flow,
+        packet: Range<usize>,
+        mut frame: F,
+        io: &mut Io<N>,
+    ) {
+        if !self.findings.has(flow) {
+            io.counters.drop_protocol += 1;
+            return;
+        }
+        let Some(lead) = &mut self.lead else { return io.hand_over(LEAD, Path::Lan, frame) };
+        frame.truncate(packet.end);
+        io.counters.drop_back_pressure += u64::from(lead.received.try_push(frame).is_err());
+    }
+
+    /// Has the lead check what is due.
+    pub fn run<N: Nic<Frame = F>>(&mut self, now_us: u64, io: &mut Io<N>) {
+        let Some(Lead { prober, received, .. }) = &mut self.lead else { return };
+        if io.voice.is_silent() {
+            received.clear();
+            return prober.pause(now_us);
+        }
+        let Io { ports, counters, .. } = io;
+        let mut egress = CheckEgress { now_us, lan: &mut ports.lan, counters };
+        let packets = received.iter().filter_map(|frame| frame.bytes().get(ethernet::HEADER_LEN..));
+        let segments = packets.filter_map(|packet| Segment::parse(packet, Checksums::Trusted).ok());
+        // Those of a connection that is over get a RST, if the one that it ended with is lost.
+        let segments: ArrayVec<Segment<'_>, BURST> = segments.collect();
+        prober.step(now_us, &segments, &mut egress);
+        drop(segments);
+        received.clear();
+    }
+
+    /// Has the shards of a node that serves think of the servers what the checks have found.
+    pub fn follow<N: Nic<Frame = F>>(
+        &mut self,
+        now_us: u64,
+        replica: &mut Replica<N>,
+        io: &mut Io<N>,
+    ) {
+        if !Arc::ptr_eq(&self.findings, &io.node.checks) {
+            self.renew(now_us, io);
+        }
+        if now_us < self.next_look_us {
+            return;
+        }
+        let Monitor { findings, lead, next_look_us } = self;
+        let Shards { slots, known, .. } = &replica.shards;
+        // Pools may have other places in settings that it does not go by yet.
+        let slot = slots.first().filter(|slot| slot.settings == known.current);
+        if let (Some(_), Some(shard)) = (&lead, slot.map(|slot| &slot.shard)) {
+            findings.follow(|check, server| {
+                let server = shard.backends().nth(check.pool.into())?.nth(server)?;
+                Some(server.addr.unwrap_or(Addr::UNSPECIFIED_IPV4))
+            });
+        }
+        let all = replica.heed_checks(findings, io, |order, io| {
+            if let Some(Lead { prober, .. }) = lead {
+                watch::tell(now_us, order, prober, io);
+            }
+        });
+        *next_look_us = if all { now_us + LOOK_EVERY_US } else { now_us };
+        if let Some(Lead { watch, .. }) = lead {
+            watch.look(now_us, findings, replica, io);
+        }
+    }
+
+    /// When the lead's next check is due.
+    pub fn next_deadline_us(&self) -> Option<u64> {
+        self.lead.as_ref().map(|lead| lead.prober.next_deadline_us())
+    }
+
+    /// What the lead knows of each server.
+    pub fn findings(&self, now_us: u64) -> impl Iterator<Item = Finding> {
+        self.lead.iter().flat_map(move |lead| lead.prober.findings(now_us))
+    }
+}
