@@ -154,7 +154,6 @@ impl World {
         };
         let node = NodeConfig {
             incarnation: US,
-            vmac: VMAC,
             ingress: Ingress::Switch,
             lan,
             links: [match link_over_ipv6 {
@@ -171,18 +170,21 @@ impl World {
             protection: protection(),
             detection_timeout_us: 50_000,
             idle,
-            shard: Arc::new(config),
-            content: Arc::new(Content::default()),
             pending_log_bytes: 0,
             handover_bytes_per_second: 1 << 20,
             gate_frames: 64,
-            checks: Arc::default(),
+            groups: vec![worker::GroupConfig {
+                vmac: VMAC,
+                shard: Arc::new(config),
+                content: Arc::new(Content::default()),
+                checks: Arc::default(),
+            }],
         };
         let (lan_nic, lan) = MemoryNic::new(LAN_MAC, MTU);
         let (link_nic, link) = MemoryNic::new(LINK_MAC, MTU);
         let directive = Scripted(Arc::new(Mutex::new(Directive::SPARE)));
         let shares = vec![Shares { lan: lan_nic, links: [link_nic].into_iter().collect() }];
-        let crew = crew(node, shares, directive.clone()).expect("one worker with both queues");
+        let crew = crew(node, shares, [directive.clone()]).expect("one worker with both queues");
         let (now_us, epoch, sequences, time_us) = (1_000, 1, [0; 2], 1);
         World {
             crew,
@@ -218,7 +220,9 @@ impl World {
             _ => self.idle(action),
         }
         self.turn();
-        self.crew.workers[0].shards().for_each(|shard| assert_eq!(shard.check(), Ok(())));
+        self.crew.workers[0].groups()[0]
+            .shards()
+            .for_each(|shard| assert_eq!(shard.check(), Ok(())));
     }
 
     fn deliver(&self, segment: &Segment) {
@@ -518,7 +522,7 @@ impl World {
         let directive = *self.directive.0.lock().expect("one thread");
         while let Some(frame) = self.lan.take() {
             let (header, packet) = Header::parse(&frame).expect("a whole frame");
-            let forwards = self.crew.workers[0].shards().any(Shard::has_forwarded);
+            let forwards = self.crew.workers[0].groups()[0].shards().any(Shard::has_forwarded);
             if !(self.had_raw && forwards && Plain::read(packet).is_some()) {
                 judge(&frame);
             }

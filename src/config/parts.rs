@@ -129,7 +129,6 @@ impl NodeConfig {
     pub fn worker(&self, incarnation: Incarnation, content: Arc<Content>) -> worker::NodeConfig {
         worker::NodeConfig {
             incarnation,
-            vmac: Mac(self.cluster.vmac.0),
             ingress: self.cluster.ingress.into(),
             lan: self.lan_port(),
             links: self.link_ports().collect(),
@@ -141,12 +140,15 @@ impl NodeConfig {
             },
             detection_timeout_us: self.member().self_doubt_us(),
             idle: self.profiles.lan.idle,
-            shard: Arc::new(self.cluster.engine()),
-            content,
             pending_log_bytes: worker::NodeConfig::DEFAULT_PENDING_LOG_BYTES,
             handover_bytes_per_second: self.handover_bytes_per_second(),
             gate_frames: worker::NodeConfig::DEFAULT_GATE_FRAMES,
-            checks: Arc::new(Findings::new(&self.cluster.checks, &self.cluster.pools)),
+            groups: vec![worker::GroupConfig {
+                vmac: Mac(self.cluster.vmac.0),
+                shard: Arc::new(self.cluster.engine()),
+                content,
+                checks: Arc::new(Findings::new(&self.cluster.checks, &self.cluster.pools)),
+            }],
         }
     }
 

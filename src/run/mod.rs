@@ -153,9 +153,9 @@ fn start(
     let of_links =
         |lan| Shares { lan, links: links.iter_mut().filter_map(Iterator::next).collect() };
     let shares = lan.into_iter().map(of_links).collect();
-    let vmac = Mac(ports.service_mac);
-    let of_workers = worker::NodeConfig { vmac, ..config.worker(incarnation, content) };
-    let crew = worker::crew(of_workers, shares, steward)?;
+    let mut of_workers = config.worker(incarnation, content);
+    of_workers.groups[0].vmac = Mac(ports.service_mac);
+    let crew = worker::crew(of_workers, shares, [steward])?;
 
     let kept = Arc::new(admin::EventLog::default());
     let claims = claim::start(config).context("cannot start the thread for node.claim")?;

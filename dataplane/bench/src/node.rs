@@ -191,7 +191,7 @@ impl Station {
         let crew = crew(
             config,
             vec![Shares { lan, links: [link].into_iter().collect() }],
-            steward.clone(),
+            [steward.clone()],
         );
         let mut crew = crew.expect("one worker with queues");
         let (worker, queries) = (crew.workers.remove(0), crew.queries.remove(0));
@@ -207,7 +207,6 @@ fn node_config(index: u8, size: (u32, u16), protection: Protection) -> NodeConfi
     };
     NodeConfig {
         incarnation: Incarnation(index.into()),
-        vmac: VMAC,
         ingress: Ingress::Switch,
         lan: port(77),
         links: [port(78)].into_iter().collect(),
@@ -222,12 +221,15 @@ fn node_config(index: u8, size: (u32, u16), protection: Protection) -> NodeConfi
             sleep_us: 0,
             coalesce_us: 0,
         },
-        shard: Arc::new(shard_config(size.0, size.1)),
-        content: content(),
         pending_log_bytes: NodeConfig::DEFAULT_PENDING_LOG_BYTES,
         handover_bytes_per_second: NodeConfig::DEFAULT_HANDOVER_BYTES_PER_SECOND,
         gate_frames: NodeConfig::DEFAULT_GATE_FRAMES,
-        checks: Arc::default(),
+        groups: vec![worker::GroupConfig {
+            vmac: VMAC,
+            shard: Arc::new(shard_config(size.0, size.1)),
+            content: content(),
+            checks: Arc::default(),
+        }],
     }
 }
 

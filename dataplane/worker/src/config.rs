@@ -103,8 +103,6 @@ const MAPPED_PREFIX_LEN: u32 = 96;
 pub struct NodeConfig {
     /// This run of the process.
     pub incarnation: Incarnation,
-    /// The service's MAC address. It moves with the service, unless it is that of this node's card.
-    pub vmac: Mac,
     /// How what clients send gets to the node that serves.
     pub ingress: Ingress,
     /// The service LAN.
@@ -122,10 +120,6 @@ pub struct NodeConfig {
     pub detection_timeout_us: u64,
     /// What a loop does when there is nothing to do.
     pub idle: Idle,
-    /// What the shards are made with.
-    pub shard: Arc<ShardConfig>,
-    /// The files that services send.
-    pub content: Arc<Content>,
     /// Bytes of received log that may wait to be applied, for each session channel.
     pub pending_log_bytes: usize,
     /// Bytes a second that each worker may hand over to a node that joins.
@@ -133,6 +127,19 @@ pub struct NodeConfig {
     /// Frames that may wait in the gate, for each worker; raised to what a step needs. Each is a
     /// frame of the LAN port's pool.
     pub gate_frames: usize,
+    /// What each group begins with.
+    pub groups: Vec<GroupConfig>,
+}
+
+/// The settings of a group: a part of the connections, with a primary and a log of its own.
+#[derive(Clone, Debug)]
+pub struct GroupConfig {
+    /// The service's MAC address. It moves with the service, unless it is that of this node's card.
+    pub vmac: Mac,
+    /// What the shards are made with.
+    pub shard: Arc<ShardConfig>,
+    /// The files that services send.
+    pub content: Arc<Content>,
     /// How servers of the shards' pools are checked, and what all workers know of them.
     pub checks: Arc<Findings>,
 }
@@ -193,7 +200,9 @@ impl NodeConfig {
     pub const DEFAULT_HANDOVER_BYTES_PER_SECOND: u64 = 100 << 20;
     /// Frames of a few milliseconds at 10 Gbit/s.
     pub const DEFAULT_GATE_FRAMES: usize = 4096;
+}
 
+impl GroupConfig {
     /// Whether packets of any service wait for a majority.
     pub(crate) fn waits_for_majority(&self) -> bool {
         let quorum = engine::config::CommitRule::Majority;
@@ -201,8 +210,8 @@ impl NodeConfig {
     }
 
     /// Frames that wait in the gate at most.
-    pub(crate) fn gate_packets(&self) -> usize {
-        self.gate_frames.max(2 * self.shard.max_packets_per_step as usize)
+    pub(crate) fn gate_packets(&self, node: &NodeConfig) -> usize {
+        node.gate_frames.max(2 * self.shard.max_packets_per_step as usize)
     }
 }
 

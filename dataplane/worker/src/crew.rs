@@ -12,23 +12,25 @@ use engine::addr::Addr;
 use engine::shard::Ended;
 use engine::wire::ethernet::Mac;
 use engine::wire::ipv6;
-use replication::{Directive, Link, MAX_LINKS, Path};
+use replication::{Link, MAX_LINKS, Path};
 use rustix::thread::set_current_timer_slack;
 
 use crate::board::Board;
 use crate::clock::Clock;
-use crate::config::{Ingress, NodeConfig, PortConfig};
+use crate::config::{NodeConfig, PortConfig};
 use crate::control_plane::ControlPlane;
 use crate::counters::Counters;
 use crate::events::{self, Events, Stamped};
+use crate::group::Group;
 use crate::io::classify::{Local, MAX_OWN, MAX_VIPS};
 use crate::io::port::Port;
 use crate::io::rings::Rings;
-use crate::io::{Io, Limits, Neighbourhood, Ports, Voice};
+use crate::io::{Io, Limits, Ports};
 use crate::latency::Recorder;
 use crate::monitor::unserved::Unserved;
 use crate::nic::Nic;
 use crate::query::{self, Query};
+use crate::replica::Replica;
 use crate::worker::Worker;
 
 /// Frames that wait for a card beside those that the gate may release at once.
@@ -51,7 +53,7 @@ pub struct Shares<N> {
 pub struct Crew<N: Nic, S: ControlPlane> {
     /// Worker 0 is the lead.
     pub workers: Vec<Worker<N, S>>,
-    /// Questions to each worker.
+    /// Queries to each worker: those of the first group, then those of the next.
     pub queries: Vec<Sender<Query>>,
     /// What happened.
     pub events: Receiver<Stamped>,
@@ -98,14 +100,15 @@ pub enum CrewError {
     },
 }
 
-/// Makes a worker for each element of `shares`. The first workers must be those with queues.
+/// Makes a worker for each element of `shares`. The first workers must be those with queues. Each group has a
+/// control plane.
 ///
 /// # Errors
 /// When the shares can't serve a node; see [`CrewError`].
 pub fn crew<N: Nic, S: ControlPlane>(
-    node: NodeConfig,
+    mut node: NodeConfig,
     shares: Vec<Shares<N>>,
-    control_plane: S,
+    control_planes: impl IntoIterator<Item = S>,
 ) -> Result<Crew<N, S>, CrewError> {
     let workers = u16::try_from(shares.len()).unwrap_or(u16::MAX);
     if !(1..=1024).contains(&workers) {
@@ -119,72 +122,76 @@ pub fn crew<N: Nic, S: ControlPlane>(
     let queues_of =
         |link: usize| shares.iter().take_while(|share| share.links[link].has_queues()).count();
     let link_queues: ArrayVec<usize, MAX_LINKS> = (0..links).map(queues_of).collect();
-    let vips: ArrayVec<_, MAX_VIPS> = node.shard.vips.iter().copied().take(MAX_VIPS).collect();
-    if vips.len() != node.shard.vips.len() || vips.is_empty() {
-        return Err(CrewError::Vips { vips: node.shard.vips.len() });
+    // Workers must not keep the files of the start for good.
+    let configs = std::mem::take(&mut node.groups);
+    let first = &configs[0];
+    let vips: ArrayVec<_, MAX_VIPS> = first.shard.vips.iter().copied().take(MAX_VIPS).collect();
+    if vips.len() != first.shard.vips.len() || vips.is_empty() {
+        return Err(CrewError::Vips { vips: first.shard.vips.len() });
     }
-    let on_lan = node.shard.vips.iter().chain(&node.lan.peers);
+    let on_lan = first.shard.vips.iter().chain(&node.lan.peers);
     check_versions(&node.lan, on_lan, "service LAN")?;
     for (net, name) in node.links.iter().zip(LINK_NAMES) {
         check_versions(net, &net.peers, name)?;
     }
+    let queues =
+        [(&lan_queues, "service LAN")].into_iter().chain(link_queues.iter().zip(LINK_NAMES));
+    if let Some((_, port)) = queues.into_iter().find(|(queues, _)| **queues == 0) {
+        return Err(CrewError::NoQueue { port });
+    }
     let node = Arc::new(node);
-    let board = Arc::new(Board::new(workers, node.shard.shards));
     let (event_sender, events) = events::channel();
-    let (end_sender, ended) = events::channel_of_ends(&node.shard);
-    let (query_senders, query_receivers): (Vec<_>, Vec<_>) =
-        (0..workers).map(|_| query::channel()).unzip();
-    let mut control_plane = Some(control_plane);
-    let capacity = node.gate_packets() + QUEUE_FRAMES;
-    let mut crew = Vec::with_capacity(shares.len());
-    let meshes = Rings::mesh(shares.len());
-    let unserved = Unserved::shared(shares.len());
-    let ends = meshes.into_iter().zip(query_receivers).zip(unserved);
-    for (index, (share, ((rings, queries), unserved))) in
-        (0..workers).zip(shares.into_iter().zip(ends))
-    {
-        let relay = |queues: usize| index % u16::try_from(queues.max(1)).unwrap_or(1);
-        if index == 0 && lan_queues == 0 {
-            return Err(CrewError::NoQueue { port: "service LAN" });
-        }
-        let without = link_queues.iter().zip(LINK_NAMES).find(|(queues, _)| **queues == 0);
-        if let Some((_, port)) = without {
-            return Err(CrewError::NoQueue { port });
-        }
-        let lan_local = local(Path::Lan, share.lan.mac(), &node.lan, &node, vips.clone());
-        let link_end = |((link, nic), net): ((Link, N), &PortConfig)| {
-            let path = Path::Link(link);
-            let local = local(path, nic.mac(), net, &node, ArrayVec::new());
-            let relay = relay(link_queues[link.place()]);
-            Port::new(nic, local, net.clone(), relay, QUEUE_FRAMES)
+    let (end_sender, ends) = events::channel_of_ends(&first.shard);
+    let capacity = configs.len() * first.gate_packets(&node) + QUEUE_FRAMES;
+    let mut parts = Vec::with_capacity(shares.len());
+    for ((index, share), rings) in (0..workers).zip(shares).zip(Rings::mesh(workers.into())) {
+        let port = |path, nic: N, net: &PortConfig, vips, queues: usize, capacity| {
+            let local = local(path, (nic.mac(), first.vmac), net, &node, vips);
+            Port::new(nic, local, net.clone(), index % queues as u16, capacity)
         };
-        let links = Link::ALL.into_iter().zip(share.links).zip(&node.links).map(link_end);
-        let (links, net) = (links.collect(), node.lan.clone());
-        let service_mac = match node.ingress {
-            Ingress::Switch => node.vmac,
-            Ingress::Flood(_) => share.lan.mac(),
-        };
-        let mut lan = Port::new(share.lan, lan_local, net, relay(lan_queues), capacity);
-        lan.service_mac = service_mac;
-        let control_plane = control_plane.take();
+        let links =
+            Link::ALL.into_iter().zip(share.links).zip(&node.links).map(|((link, nic), net)| {
+                port(
+                    Path::Link(link),
+                    nic,
+                    net,
+                    ArrayVec::new(),
+                    link_queues[link.place()],
+                    QUEUE_FRAMES,
+                )
+            });
+        let lan = port(Path::Lan, share.lan, &node.lan, vips.clone(), lan_queues, capacity);
         let io = Io {
             index,
+            workers,
             node: Arc::clone(&node),
-            board: Arc::clone(&board),
-            ports: Ports { lan, links, links_idle: true },
+            ports: Ports { lan, links: links.collect(), links_idle: true },
             rings,
             handoffs_left: false,
-            voice: Voice { muted: Directive::SPARE.silent, ..Voice::default() },
-            claim: None,
-            neighbourhood: control_plane.is_some().then(Neighbourhood::default),
+            silent: true,
+            probe: None,
             limits: Limits::default(),
             counters: Counters::default(),
             recorder: Recorder::new(),
             events: Events::new(index, event_sender.clone(), end_sender.clone()),
         };
-        crew.push(Worker::new(io, control_plane, queries, unserved));
+        parts.push((io, Vec::new()));
     }
-    Ok(Crew { workers: crew, queries: query_senders, events, ends: ended })
+    let mut queries = Vec::new();
+    for (config, control_plane) in configs.iter().zip(control_planes) {
+        let mut control_plane = Some(control_plane);
+        let shared = Board::all(workers, config.shard.shards)
+            .into_iter()
+            .zip(Unserved::shared(workers.into()));
+        for ((io, groups), (board, unserved)) in parts.iter_mut().zip(shared) {
+            let (sender, receiver) = query::channel();
+            let replica = Replica::new(config.clone(), board, io);
+            groups.push(Group::new(replica, control_plane.take(), receiver, unserved, io));
+            queries.push(sender);
+        }
+    }
+    let workers = parts.into_iter().map(|(io, groups)| Worker::new(io, groups.into())).collect();
+    Ok(Crew { workers, queries, events, ends })
 }
 
 fn check_versions<'a>(
@@ -198,7 +205,7 @@ fn check_versions<'a>(
 
 fn local(
     path: Path,
-    mac: Mac,
+    (mac, vmac): (Mac, Mac),
     net: &PortConfig,
     node: &NodeConfig,
     vips: ArrayVec<Addr, MAX_VIPS>,
@@ -207,7 +214,7 @@ fn local(
     let speaks_ipv6 = own.iter().any(|address| !address.is_ipv4());
     let link_local = speaks_ipv6.then(|| ipv6::link_local(mac));
     own.extend(link_local.map(Addr::from));
-    let (vmac, peers, control_port) = (node.vmac, net.peers.clone(), node.control_port);
+    let (peers, control_port) = (net.peers.clone(), node.control_port);
     Local { path, mac, vmac, own, link_local, peers, vips, control_port }
 }
 

@@ -21,11 +21,10 @@ pub mod control_plane;
 pub mod counters;
 pub mod crew;
 pub mod events;
+mod group;
 mod idle;
-mod inspect;
 pub mod io;
 pub mod latency;
-mod lead;
 mod monitor;
 pub mod nic;
 pub mod query;
@@ -34,11 +33,14 @@ mod settings;
 pub mod worker;
 
 pub use clock::{At, Clock, MonotonicClock};
-pub use config::{AddressConfig, ConfirmLimits, Ingress, Keep, NodeConfig, PortConfig};
+pub use config::{
+    AddressConfig, ConfirmLimits, GroupConfig, Ingress, Keep, NodeConfig, PortConfig,
+};
 pub use control_plane::ControlPlane;
 pub use counters::{Counter, Counters};
 pub use crew::{Crew, CrewError, Shares, crew, spawn};
 pub use events::Event;
+pub use group::Group;
 pub use io::classify::MAX_VIPS;
 pub use io::conflict::Rival;
 pub use io::frames;

@@ -18,8 +18,8 @@ use replication::{Directive, Incarnation, KeyRing, Link, Protection, Role, frame
 use worker::checks::Findings;
 use worker::query::{Place, Summary};
 use worker::{
-    AddressConfig, Clock, Event, Ingress, LOG_VERSION, NodeConfig, PortConfig, Query, Shares,
-    Worker, crew,
+    AddressConfig, Clock, Event, Group, Ingress, LOG_VERSION, NodeConfig, PortConfig, Query,
+    Shares, Worker, crew,
 };
 
 use crate::net;
@@ -146,7 +146,7 @@ impl Run {
         )
         .expect("a plan's timing can work");
         let (steward, view) = MemberSteward::new(member, Rc::clone(&fuse));
-        let crew = crew(config(machine, incarnation, mistake), shares, steward)
+        let crew = crew(config(machine, incarnation, mistake), shares, [steward])
             .expect("a plan's node can work");
         Run {
             workers: crew.workers,
@@ -287,14 +287,18 @@ impl Run {
         (found, outcomes)
     }
 
+    fn parts(&self) -> impl Iterator<Item = &Group<Card, MemberSteward>> {
+        self.workers.iter().flat_map(Worker::groups)
+    }
+
     /// The shards that it holds.
     pub fn shards(&self) -> impl Iterator<Item = &Shard> {
-        self.workers.iter().flat_map(Worker::shards)
+        self.parts().flat_map(Group::shards)
     }
 
     /// Its shards as they would be if it took over now: with all that it has received applied.
     pub fn foreseen(&self) -> impl Iterator<Item = &Shard> {
-        let copies = || self.workers.iter().filter_map(Worker::foresee).flatten().collect();
+        let copies = || self.parts().filter_map(Group::foresee).flatten().collect();
         self.foreseen.get_or_init(copies).iter()
     }
 
@@ -313,7 +317,7 @@ impl Run {
     /// # Errors
     /// What is not so.
     pub fn check_snapshots(&self) -> Result<(), String> {
-        for worker in self.workers.iter().filter(|worker| worker.pending_log_bytes() == 0) {
+        for worker in self.parts().filter(|worker| worker.pending_log_bytes() == 0) {
             let Some(copies) = worker.foresee() else {
                 return Err("a snapshot of its shards is refused".to_owned());
             };
@@ -335,7 +339,7 @@ impl Run {
                 return Some(format!("{} frames of the {name} card", card.in_use()));
             }
         }
-        let log: usize = self.workers.iter().map(Worker::pending_log_bytes).sum();
+        let log: usize = self.parts().map(Group::pending_log_bytes).sum();
         if log > 0 {
             return Some(format!("{log} bytes of log that it has not applied"));
         }
@@ -433,7 +437,6 @@ fn config(machine: &Machine, incarnation: Incarnation, mistake: Option<Mistake>)
     };
     NodeConfig {
         incarnation,
-        vmac: crate::plan::VMAC,
         ingress: machine.keep.map_or(Ingress::Switch, Ingress::Flood),
         lan: port(&machine.lan, LAN),
         links: LINKS.iter().take(machine.links()).map(|net| port(&[machine.link], *net)).collect(),
@@ -448,12 +451,15 @@ fn config(machine: &Machine, incarnation: Incarnation, mistake: Option<Mistake>)
             sleep_us: 0,
             coalesce_us: 0,
         },
-        shard: Arc::clone(&machine.shard),
-        content: Arc::clone(&machine.content),
         pending_log_bytes: machine.pending_log_bytes,
         handover_bytes_per_second: NodeConfig::DEFAULT_HANDOVER_BYTES_PER_SECOND,
         gate_frames: machine.gate_frames,
-        checks: Arc::new(Findings::new(&machine.checks, &machine.shard.pools)),
+        groups: vec![worker::GroupConfig {
+            vmac: crate::plan::VMAC,
+            shard: Arc::clone(&machine.shard),
+            content: Arc::clone(&machine.content),
+            checks: Arc::new(Findings::new(&machine.checks, &machine.shard.pools)),
+        }],
     }
 }
 

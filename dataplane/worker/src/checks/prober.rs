@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use arrayvec::ArrayVec;
 use engine::addr::{Addr, Endpoint};
 use engine::config::{Config, ServiceConfig, ServiceKind, TcpConfig};
 use engine::content::Content;

@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::sync::Arc;
 
-use engine::addr::{Addr, Endpoint};
+use engine::addr::{Addr, Endpoint, Flow};
 use engine::config::{Config, PoolConfig, ProxyHeader, ServiceConfig, ServiceKind};
 use engine::content::Content;
 use engine::egress::{Egress, Outgoing};

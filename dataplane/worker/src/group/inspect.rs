@@ -9,7 +9,7 @@ use replication::Tail;
 use crate::board::earliest;
 use crate::control_plane::ControlPlane;
 use crate::counters::Counters;
-use crate::io::Ports;
+use crate::io::{Io, Ports};
 use crate::nic::Nic;
 use crate::query::{
     AfterReading, CONNECTIONS_PER_PIECE, ConnectionsPiece, LatencySummary, Listed, Place, Query,
@@ -17,7 +17,8 @@ use crate::query::{
 };
 use crate::replica::shards::{Shards, Slot};
 use crate::replica::{Fault, apply_log};
-use crate::worker::Worker;
+
+use super::Group;
 
 fn services<F>(slot: &Slot<F>) -> Vec<ServiceSummary> {
     let services = slot.shard.services_of_today().enumerate();
@@ -30,18 +31,20 @@ fn services<F>(slot: &Slot<F>) -> Vec<ServiceSummary> {
     summary.collect()
 }
 
-impl<N: Nic, S: ControlPlane> Worker<N, S> {
+impl<N: Nic, S: ControlPlane> Group<N, S> {
     /// Answers what was asked. An answer that nobody waits for any more is dropped.
-    pub(crate) fn answer_queries(&mut self, now_us: u64) {
+    pub(crate) fn answer_queries(&mut self, now_us: u64, io: &mut Io<N>) {
         while let Ok(query) = self.queries.try_recv() {
             match query {
-                Query::Summary(to) => drop(to.try_send(self.summary(now_us))),
+                Query::Summary(to) => drop(to.try_send(self.summary(now_us, io))),
                 Query::Connections(place, to) => {
                     drop(to.try_send(self.connections(place, now_us)));
                 }
-                Query::Latency(after, to) => drop(to.try_send(self.read_latency(after, now_us))),
+                Query::Latency(after, to) => {
+                    drop(to.try_send(Self::read_latency(after, now_us, io)))
+                }
                 Query::Server(order, to) => {
-                    let taken = self.replica.take_order(order, &self.io);
+                    let taken = self.replica.take_order(order);
                     let _gone = to.try_send(taken);
                 }
                 Query::Settings(settings, to) => {
@@ -50,9 +53,9 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
                 }
                 Query::Capture(mut tap, to) => {
                     if let Some(tap) = &mut tap {
-                        tap.now_ns = self.io.recorder.began_ns();
+                        tap.now_ns = io.recorder.began_ns();
                     }
-                    let _gone = to.try_send(std::mem::replace(&mut self.io.ports.lan.tap, tap));
+                    let _gone = to.try_send(std::mem::replace(&mut io.ports.lan.tap, tap));
                 }
                 Query::Keys(keys, to) => {
                     self.replica.log.change_keys(keys);
@@ -62,15 +65,15 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
         }
     }
 
-    fn read_latency(&mut self, after: AfterReading, now_us: u64) -> LatencySummary {
-        let (latency, since_us) = (self.io.recorder.latency().clone(), self.io.recorder.since_us());
+    fn read_latency(after: AfterReading, now_us: u64, io: &mut Io<N>) -> LatencySummary {
+        let (latency, since_us) = (io.recorder.latency().clone(), io.recorder.since_us());
         if after == AfterReading::Reset {
-            self.io.recorder.reset(now_us);
+            io.recorder.reset(now_us);
         }
-        LatencySummary { worker: self.io.index, since_us, latency }
+        LatencySummary { worker: io.index, since_us, latency }
     }
 
-    fn summary(&self, now_us: u64) -> Summary {
+    fn summary(&self, now_us: u64, io: &Io<N>) -> Summary {
         let shards = self.replica.shards.slots.iter().map(|slot| ShardSummary {
             index: slot.index,
             digest: slot.shard.digest(),
@@ -90,17 +93,17 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
             self.replica.log.channels.iter().filter(|channel| channel.session.is_open()).count();
         let since =
             self.replica.log.channels.iter().map(|channel| channel.session.unconfirmed_since_us());
-        let neighbourhood = self.io.neighbourhood.as_ref();
-        let rival = neighbourhood.and_then(|seen| seen.conflict.rival(now_us));
-        let Ports { lan, links, .. } = &self.io.ports;
-        let mut counters = self.io.counters;
+        let rival =
+            self.replica.presence.conflict.as_ref().and_then(|conflict| conflict.rival(now_us));
+        let Ports { lan, links, .. } = &io.ports;
+        let mut counters = io.counters;
         counters.drop_vlan +=
             [lan].into_iter().chain(links).map(|port| port.nic.foreign_frames()).sum::<u64>();
         Summary {
-            worker: self.io.index,
+            worker: io.index,
             directive: self.replica.directive,
             settings: self.replica.shards.known.current,
-            serving: self.io.voice.serves(),
+            serving: self.replica.presence.serves(),
             counters,
             gate_len: self.replica.log.gate.len(),
             gate: *self.replica.log.gate.counters(),
@@ -108,16 +111,16 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
             sessions_open: open,
             unconfirmed_since_us: since.fold(None, earliest),
             shards: shards.collect(),
-            neighbours: self.io.ports.lan.neighbours.known(),
+            neighbours: io.ports.lan.neighbours.known(),
             handover_pause_ns: self.replica.transfer_pause_ns,
-            events_lost: self.io.events.lost(),
+            events_lost: io.events.lost(),
             rival,
-            findings: self.checks.findings(now_us).collect(),
+            findings: self.monitor.findings(now_us).collect(),
         }
     }
 
     fn connections(&mut self, place: Place, now_us: u64) -> ConnectionsPiece {
-        let own_time = self.io.voice.serves().then(|| self.replica.shards.time(now_us));
+        let own_time = self.replica.presence.serves().then(|| self.replica.shards.time(now_us));
         let Some(slot) = self.replica.shards.slots.get(place.shard) else {
             return forwarded::piece(&self.replica, place, now_us, 0, false);
         };
@@ -157,7 +160,7 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
     }
 }
 
-impl<N: Nic, S: ControlPlane> Worker<N, S> {
+impl<N: Nic, S: ControlPlane> Group<N, S> {
     /// Its shards.
     pub fn shards(&self) -> impl Iterator<Item = &Shard> {
         self.replica.shards.slots.iter().map(|slot| &slot.shard)
@@ -180,10 +183,10 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
     #[must_use]
     pub fn foresee(&self) -> Option<Vec<Shard>> {
         let known = &self.replica.shards.known;
-        let mut copies: Shards<N::Frame> = Shards::none(self.io.node.shard.shards);
+        let mut copies: Shards<N::Frame> = Shards::none(self.replica.config.shard.shards);
         copies.known = known.clone();
         for slot in &self.replica.shards.slots {
-            let now = (&self.io.node.shard, &self.io.node.content);
+            let now = (&self.replica.config.shard, &self.replica.config.content);
             let own = known.find(slot.settings).map(|own| (&own.config, &own.content));
             let (config, content) = own.unwrap_or(now);
             let mut bytes = Vec::new();

@@ -7,7 +7,7 @@ use crate::board::WorkerReport;
 use crate::control_plane::ControlPlane;
 use crate::io::lan_probe::LanProbe;
 use crate::io::port::Destination;
-use crate::io::{Claim, Io};
+use crate::io::{Io, Presence};
 use crate::nic::Nic;
 use crate::replica::Replica;
 
@@ -31,12 +31,11 @@ impl<S: ControlPlane> Lead<S> {
         io: &mut Io<N>,
     ) -> replication::Directive {
         replica.watch_flooding(now_us, io);
-        let (report, stalled_us) = io.board.survey(now_us);
+        let (report, stalled_us) = replica.board.survey(now_us);
         // Twice: what followers had handed to the lead to be sent has left since the first time.
         let quiet = report.quiet != 0 && report.quiet == replica.directive.quiesce;
         let was_quiet = std::mem::replace(&mut self.was_quiet, quiet);
-        let neighbourhood = io.neighbourhood.as_ref();
-        let probe = neighbourhood.and_then(|seen| seen.probe.as_ref());
+        let Presence { claim, conflict, .. } = &replica.presence;
         let report = Report {
             stalled_for_us: gap_us.max(stalled_us),
             unconfirmed_since_us: report.unconfirmed_since_us,
@@ -44,15 +43,17 @@ impl<S: ControlPlane> Lead<S> {
             digest_mismatch: report.mismatch,
             refused_log: report.refused_log,
             log_applied: report.log_applied,
-            transfer: transfer(replica.directive.role, &report, io.node.shard.shards),
+            transfer: transfer(replica.directive.role, &report, replica.config.shard.shards),
             quiet: quiet && was_quiet,
             removal_ready: report.removal_ready,
             exchanged: report.exchanged,
-            serving_since_us: io.claim.map(|Claim { since_us, .. }| since_us),
+            serving_since_us: claim.map(|claim| claim.since_us),
             first_packet_us: report.first_packet_us,
             last_kick_us: report.last_kick_us,
-            lan: probe.map(LanProbe::report),
-            served_elsewhere_us: neighbourhood.and_then(|seen| seen.conflict.served_elsewhere_us),
+            lan: io.probe.as_ref().map(LanProbe::report),
+            served_elsewhere_us: conflict
+                .as_ref()
+                .and_then(|conflict| conflict.served_elsewhere_us),
         };
         let Io { ports, counters, node, .. } = io;
         let directive =
@@ -60,7 +61,7 @@ impl<S: ControlPlane> Lead<S> {
                 let to = Destination { peer, port: node.control_port };
                 ports.at(path).send_datagram(now_us, to, datagram, counters);
             });
-        io.board.publish(now_us, &directive, directive != replica.directive);
+        replica.board.publish(now_us, &directive, &replica.directive);
         directive
     }
 }

@@ -8,6 +8,7 @@
 use std::ops::Range;
 
 use engine::addr::Addr;
+use engine::config::PoolConfig;
 use engine::wire::arp::{Operation, Packet};
 use engine::wire::ethernet::{self, Mac};
 use engine::wire::segment::{self, Segment};
@@ -18,25 +19,28 @@ use crate::counters::Counters;
 
 use super::port::{Port, came_to};
 use super::rings::Handoff;
-use super::{Io, Ports};
+use super::{Io, Ports, Presence};
 use crate::nic::{Frame, Nic};
-
-/// How long after the claim a switch that learned the service's address is told where that is.
-const TEACHING_US: u64 = 1_000_000;
 
 impl<N: Nic> Io<N> {
     /// Learns from an ARP packet and answers it if it asks for an address that we own at the
     /// moment.
-    pub(crate) fn answer_arp(&mut self, now_us: u64, path: Path, packet: &Packet) {
+    pub(crate) fn answer_arp(
+        &mut self,
+        presence: &mut Presence,
+        now_us: u64,
+        path: Path,
+        packet: &Packet,
+    ) {
         let (sender, target) = (packet.sender_ip.into(), packet.target_ip.into());
         let vips = &self.ports.lan.local.vips;
         let for_service = path == Path::Lan && vips.contains(&target);
         let ours = path == Path::Lan && vips.contains(&sender);
         if ours {
-            self.hear_claim(now_us, sender, packet.sender_mac);
+            self.hear_claim(presence, now_us, sender, packet.sender_mac);
         }
-        let serving = self.voice.serves();
-        let silent = path == Path::Lan && self.voice.is_silent();
+        let serving = presence.serves();
+        let silent = path == Path::Lan && self.silent;
         let port = self.ports.at(path);
         let for_node = port.local.own.contains(&target);
         // RFC 826 learns from what is for us, and renews what it knows from all others: a gateway's
@@ -56,7 +60,7 @@ impl<N: Nic> Io<N> {
             return;
         }
         let (from, mac) = if for_service && serving {
-            (port.service_mac, self.node.vmac)
+            (presence.source, presence.vmac)
         } else if for_node && (!silent || port.net.is_peer(sender)) {
             // Silence is for the service's sake; the peers must be able to tell us our epoch.
             (port.local.mac, port.local.mac)
@@ -70,12 +74,12 @@ impl<N: Nic> Io<N> {
     }
 
     /// Tells the LAN, and servers behind relays, where the service addresses are, when that is due.
-    pub(crate) fn announce(&mut self, now_us: u64) {
-        if !self.claim.as_mut().is_some_and(|claim| claim.announcer.due(now_us)) {
+    pub(crate) fn announce(&mut self, presence: &mut Presence, now_us: u64, pools: &[PoolConfig]) {
+        if !presence.claim.as_mut().is_some_and(|claim| claim.announcer.due(now_us)) {
             return;
         }
-        let vmac = self.node.vmac;
-        let from = self.announces_from(now_us);
+        let vmac = presence.vmac;
+        let from = presence.announces_from(now_us);
         for place in 0..self.ports.lan.local.vips.len() {
             let vip = self.ports.lan.local.vips[place];
             match vip.as_ipv4() {
@@ -85,39 +89,28 @@ impl<N: Nic> Io<N> {
                         self.counters.gratuitous_arps += 1;
                     }
                 }
-                None => self.advertise(vip, from),
+                None => self.advertise(presence, vip, from),
             }
         }
-        let Io { node, ports: Ports { lan, .. }, counters, .. } = self;
-        for backend in node.shard.pools.iter().flat_map(|pool| &pool.backends) {
+        let Io { ports: Ports { lan, .. }, counters, .. } = self;
+        for backend in pools.iter().flat_map(|pool| &pool.backends) {
             if backend.endpoint.addr.is_host() {
-                lan.introduce(backend.endpoint.addr, counters);
+                lan.introduce(presence.source, backend.endpoint.addr, counters);
             }
         }
-        self.report_groups(Path::Lan);
-    }
-
-    /// The source of an announcement. Where the switch is to flood it must not learn the service's
-    /// address, unless it did already: then it has to learn where that is now, and may forget it in
-    /// time.
-    fn announces_from(&self, now_us: u64) -> Mac {
-        let teaches = self.claim.is_some_and(|claim| {
-            claim.learned && now_us.saturating_sub(claim.since_us) <= TEACHING_US
-        });
-        let vmac = self.node.vmac;
-        if teaches && vmac.is_unicast() { vmac } else { self.ports.lan.service_mac }
+        self.report_groups(presence, Path::Lan);
     }
 
     /// Turns an echo request around in its own frame.
     pub(crate) fn answer_icmp(
         &mut self,
+        presence: &Presence,
         now_us: u64,
         path: Path,
         mut frame: N::Frame,
         service: bool,
     ) {
-        let voice = self.voice;
-        if service && !voice.serves() || path == Path::Lan && voice.is_silent() {
+        if service && !presence.serves() || path == Path::Lan && self.silent {
             self.counters.drop_not_serving += 1;
             return;
         }
@@ -136,7 +129,7 @@ impl<N: Nic> Io<N> {
             return;
         };
         let port = self.ports.at(path);
-        let source = if service { port.service_mac } else { port.local.mac };
+        let source = if service { presence.source } else { port.local.mac };
         if let Some(mac) = destination_of(&packet[..len]).and_then(|to| port.way_to(to)) {
             link[6..12].copy_from_slice(&mac.0);
         }
@@ -148,7 +141,13 @@ impl<N: Nic> Io<N> {
     }
 
     /// Answers a segment for a port on which nothing listens (RFC 9293 3.10.7.1).
-    pub(crate) fn refuse_segment(&mut self, now_us: u64, frame: &N::Frame, packet: Range<usize>) {
+    pub(crate) fn refuse_segment(
+        &mut self,
+        presence: &Presence,
+        now_us: u64,
+        frame: &N::Frame,
+        packet: Range<usize>,
+    ) {
         if !self.limits.resets.allows(now_us) {
             self.counters.drop_rate_limited += 1;
             return;
@@ -161,7 +160,7 @@ impl<N: Nic> Io<N> {
             return;
         }
         let Io { ports: Ports { lan, .. }, counters, .. } = self;
-        if return_to_sender(lan, frame, &reset[..len], counters) {
+        if return_to_sender(lan, presence, frame, &reset[..len], counters) {
             counters.resets += 1;
         }
     }
@@ -172,6 +171,7 @@ impl<N: Nic> Io<N> {
 /// passed on came from elsewhere.
 pub(crate) fn return_to_sender<N: Nic>(
     lan: &mut Port<N>,
+    presence: &Presence,
     frame: &N::Frame,
     packet: &[u8],
     counters: &mut Counters,
@@ -186,7 +186,7 @@ pub(crate) fn return_to_sender<N: Nic>(
         }
         None => {}
     }
-    answer_link(&mut link, lan.service_mac);
+    answer_link(&mut link, presence.source);
     send(lan, &[&link, packet], counters)
 }
 

@@ -15,8 +15,8 @@ use engine::wire::ndp::{Advertisement, Message, Solicitation};
 use engine::wire::{ipv6, mld};
 use replication::Path;
 
-use super::Io;
 use super::rings::Handoff;
+use super::{Io, Presence};
 use crate::nic::Nic;
 
 impl<N: Nic> Io<N> {
@@ -24,6 +24,7 @@ impl<N: Nic> Io<N> {
     /// the moment. `service`: it is about a service address.
     pub(crate) fn answer_neighbour(
         &mut self,
+        presence: &mut Presence,
         now_us: u64,
         path: Path,
         from: Mac,
@@ -32,11 +33,11 @@ impl<N: Nic> Io<N> {
     ) {
         match message {
             Message::Solicitation(asked) => {
-                self.answer_solicitation(now_us, path, from, service, asked);
+                self.answer_solicitation(presence, now_us, path, from, service, asked);
             }
             Message::Advertisement(told) if service => {
                 if let (Path::Lan, Some(mac)) = (path, told.target_mac) {
-                    self.hear_claim(now_us, told.target.into(), mac);
+                    self.hear_claim(presence, now_us, told.target.into(), mac);
                 }
             }
             Message::Advertisement(told) => {
@@ -50,14 +51,15 @@ impl<N: Nic> Io<N> {
 
     fn answer_solicitation(
         &mut self,
+        presence: &Presence,
         now_us: u64,
         path: Path,
         from: Mac,
         service: bool,
         asked: &Solicitation,
     ) {
-        let serving = self.voice.serves();
-        let silent = path == Path::Lan && self.voice.is_silent();
+        let serving = presence.serves();
+        let silent = path == Path::Lan && self.silent;
         let source = Addr::from(asked.source);
         let probe = asked.source.is_unspecified();
         let port = self.ports.at(path);
@@ -70,7 +72,7 @@ impl<N: Nic> Io<N> {
             self.rings.hand_to_all(|| Handoff::Learned(path, source, mac));
         }
         let (sender, mac) = if service && serving {
-            (port.service_mac, self.node.vmac)
+            (presence.source, presence.vmac)
         } else if !service && (!silent || port.net.is_peer(source)) {
             // Silence is for the service's sake; the peers must be able to tell us our epoch.
             (port.local.mac, port.local.mac)
@@ -109,8 +111,8 @@ impl<N: Nic> Io<N> {
     }
 
     /// Tells all nodes of the LAN that a service address is at our VMAC (RFC 4861 7.2.6).
-    pub(crate) fn advertise(&mut self, vip: Addr, from: Mac) {
-        let vmac = self.node.vmac;
+    pub(crate) fn advertise(&mut self, presence: &Presence, vip: Addr, from: Mac) {
+        let vmac = presence.vmac;
         let told = Advertisement {
             target: vip.octets().into(),
             target_mac: Some(vmac),
@@ -126,11 +128,11 @@ impl<N: Nic> Io<N> {
 
     /// Reports the groups in which solicitations for our addresses come, to switches that forward
     /// by listener: those of the service addresses while this node serves.
-    pub(crate) fn report_groups(&mut self, path: Path) {
-        if path == Path::Lan && self.voice.is_silent() {
+    pub(crate) fn report_groups(&mut self, presence: &Presence, path: Path) {
+        if path == Path::Lan && self.silent {
             return;
         }
-        let serving = self.voice.serves();
+        let serving = presence.serves();
         let port = self.ports.at(path);
         let local = &port.local;
         let Some(source) = local.link_local else { return };

@@ -1,5 +1,5 @@
 //! Frames in and out of one worker: its ports, the rings to the other workers, and what the node
-//! answers by itself. Knows no role, only whether this worker may send for the service.
+//! answers by itself. It belongs to the machine. A group shows it only its [`Presence`].
 
 pub(crate) mod announce;
 pub(crate) mod answers;
@@ -11,27 +11,25 @@ pub(crate) mod lan_probe;
 pub(crate) mod limit;
 pub(crate) mod neighbours;
 pub(crate) mod port;
+mod presence;
 pub(crate) mod rings;
 
 use std::sync::Arc;
 
 use arrayvec::ArrayVec;
 use engine::addr::Addr;
-use engine::wire::ethernet::Mac;
 use replication::{MAX_LINKS, Path, PeerIndex};
 
-use crate::board::Board;
 use crate::config::NodeConfig;
 use crate::counters::Counters;
-use crate::events::{Event, Events};
+use crate::events::Events;
 use crate::latency::Recorder;
 use crate::nic::Nic;
 
-use self::announce::Announcer;
-use self::conflict::Conflict;
 use self::lan_probe::LanProbe;
 use self::limit::RateLimit;
 use self::port::Port;
+pub(crate) use self::presence::{Claim, Presence};
 use self::rings::{Handoff, Rings};
 
 /// The worker that runs the control plane.
@@ -49,16 +47,16 @@ pub(crate) struct Io<N: Nic> {
     /// Which worker this is.
     pub index: u16,
     pub node: Arc<NodeConfig>,
-    pub board: Arc<Board>,
+    /// How many the node has.
+    pub workers: u16,
     pub ports: Ports<N>,
     pub rings: Rings<N::Frame>,
     /// Other workers have handed over more than this loop took.
     pub handoffs_left: bool,
-    pub voice: Voice,
-    /// The lead's, while its node has the service address.
-    pub claim: Option<Claim>,
-    /// The lead's.
-    pub neighbourhood: Option<Neighbourhood>,
+    /// All groups are silent, so the node sends nothing on the LAN but to its peers.
+    pub silent: bool,
+    /// At the lead, while the control plane doubts that the LAN port works.
+    pub probe: Option<LanProbe>,
     pub limits: Limits,
     pub counters: Counters,
     pub recorder: Recorder,
@@ -72,34 +70,6 @@ pub(crate) struct Ports<N: Nic> {
     pub links: ArrayVec<Port<N>, MAX_LINKS>,
     /// The last poll has emptied the links' cards.
     pub links_idle: bool,
-}
-
-/// What this worker may say on the service LAN.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Voice {
-    /// It holds its shards, and the node has the service address.
-    pub in_service: bool,
-    /// The control plane wants silence.
-    pub muted: bool,
-    /// The role is no older than this worker's last stall.
-    pub trusted: bool,
-}
-
-/// The service address is this node's.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Claim {
-    pub since_us: u64,
-    pub announcer: Announcer,
-    /// The switch was to flood the service's frames, and has learned a port instead.
-    pub learned: bool,
-}
-
-/// What the lead finds out about the service LAN.
-#[derive(Debug, Default)]
-pub(crate) struct Neighbourhood {
-    /// While the control plane doubts that this node's port works.
-    pub probe: Option<LanProbe>,
-    pub conflict: Conflict,
 }
 
 /// What strangers can make a worker do.
@@ -116,19 +86,6 @@ impl Default for Limits {
             resets: RateLimit::per_second(RESETS_PER_SECOND),
             icmp_errors: RateLimit::per_second(ICMP_ERRORS_PER_SECOND),
         }
-    }
-}
-
-impl Voice {
-    /// Whether this worker speaks for the service at this moment.
-    pub fn serves(self) -> bool {
-        self.in_service && !self.is_silent()
-    }
-
-    /// Whether this worker suspects that its node is not what it was: after a stall it says nothing
-    /// on the service LAN, but to its peers, which alone can tell.
-    pub fn is_silent(self) -> bool {
-        self.muted || !self.trusted
     }
 }
 
@@ -158,14 +115,9 @@ impl<N: Nic> Io<N> {
         }
     }
 
-    /// Whether a segment to `port` may concern a shard.
-    pub fn may_be_ours(&self, port: u16) -> bool {
-        self.node.shard.may_be_ours(port) || self.board.keeps_ports()
-    }
-
     /// Asks where the servers behind relays are, before a connection to one has to wait for that.
     pub fn learn_backends(&mut self, now_us: u64, backends: impl Iterator<Item = Addr>) {
-        if self.voice.is_silent() {
+        if self.silent {
             return;
         }
         let Io { ports: Ports { lan, .. }, counters, .. } = self;
@@ -175,13 +127,11 @@ impl<N: Nic> Io<N> {
     /// Asks neighbours on the service LAN whether they hear this node, if that is `wanted` and due. A
     /// silent node asks nobody.
     pub fn probe_lan(&mut self, now_us: u64, wanted: bool) {
-        let silent = self.voice.is_silent();
-        let Some(Neighbourhood { probe, .. }) = &mut self.neighbourhood else { return };
-        if !wanted || silent {
-            *probe = None;
+        if !wanted || self.silent || self.index != LEAD {
+            self.probe = None;
             return;
         }
-        let probe = probe.get_or_insert_default();
+        let probe = self.probe.get_or_insert_default();
         if now_us < probe.next_deadline_us() {
             return;
         }
@@ -194,40 +144,11 @@ impl<N: Nic> Io<N> {
 
     /// A neighbour on the service LAN has answered a question of this node.
     pub fn hear_answer(&mut self, by: Addr) {
-        match &mut self.neighbourhood {
+        if self.index != LEAD {
             // A full ring means a busy lead; the next answer will find room.
-            None => drop(self.rings.hand(LEAD, Handoff::Answered(by))),
-            Some(Neighbourhood { probe: Some(probe), .. }) => probe.answered(by),
-            Some(_) => {}
-        }
-    }
-
-    /// Asks in the node's own name who has the service addresses, now and then. Whoever serves answers
-    /// other nodes.
-    pub fn ask_for_rivals(&mut self, now_us: u64) {
-        let Io { neighbourhood, ports: Ports { lan, .. }, voice, counters, node, .. } = self;
-        // Where each node serves from its own address the network moves the service, and answers itself.
-        let moved = node.vmac == lan.local.mac;
-        let Some(Neighbourhood { conflict, .. }) = neighbourhood else { return };
-        if now_us < conflict.next_deadline_us(voice.serves()) || moved || voice.is_silent() {
-            return;
-        }
-        conflict.asked(now_us);
-        for place in 0..lan.local.vips.len() {
-            lan.solicit(lan.local.vips[place], false, counters);
-        }
-    }
-
-    /// Somebody on the service LAN says that `address`, one of the service's, is at `mac`.
-    pub fn hear_claim(&mut self, now_us: u64, address: Addr, mac: Mac) {
-        let Some(Neighbourhood { conflict, .. }) = &mut self.neighbourhood else {
-            // A full ring means a busy lead; it will be said again.
-            return drop(self.rings.hand(LEAD, Handoff::Claimed(address, mac)));
-        };
-        if mac == self.node.vmac {
-            conflict.served_elsewhere_us = Some(now_us);
-        } else if conflict.note(now_us, address, mac) {
-            self.events.tell(now_us, Event::AddressConflict { address, mac });
+            let _full = self.rings.hand(LEAD, Handoff::Answered(by));
+        } else if let Some(probe) = &mut self.probe {
+            probe.answered(by);
         }
     }
 }

@@ -1,10 +1,7 @@
 //! One worker's share of one port: its queue of finished frames, its neighbours, and the small
 //! packets that a node sends about itself.
 //!
-//! The source MAC of the service's frames depends on `ingress`. With `switch` it is the VMAC, so
-//! the switch learns where the service is. With `flood` it is the node's own MAC, and the VMAC is only
-//! inside of ARP and neighbour discovery, so the switch never learns it and floods.
-//! So frames of the service are recognised by IP address, never by their source MAC.
+//! A frame of the service is recognised by its IP address. Its source MAC may be the node's own.
 
 mod received;
 mod ways;
@@ -45,8 +42,6 @@ pub(crate) struct Port<N: Nic> {
     pub nic: N,
     /// What this node answers to here.
     pub local: Local,
-    /// What frames in the service's name have as their source.
-    pub service_mac: Mac,
     pub net: PortConfig,
     /// The worker that transmits for this one when the card has no queue for it.
     relay: u16,
@@ -89,7 +84,6 @@ impl<N: Nic> Port<N> {
     /// `capacity` frames wait for the card at most.
     pub fn new(nic: N, local: Local, net: PortConfig, relay: u16, capacity: usize) -> Port<N> {
         Port {
-            service_mac: nic.mac(),
             nic,
             local,
             net,

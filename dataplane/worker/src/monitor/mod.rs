@@ -32,6 +32,8 @@ const LOOK_EVERY_US: u64 = 10_000;
 /// One worker's part in the checks.
 pub(crate) struct Monitor<F> {
     findings: Arc<Findings>,
+    /// This one makes the checks for the node.
+    leads: bool,
     /// The lead's, if there is something to check.
     lead: Option<Lead<F>>,
     next_look_us: u64,
@@ -46,8 +48,8 @@ struct Lead<F> {
 
 impl<F: Frame> Monitor<F> {
     /// Those of a node's worker.
-    pub fn new(worker: u16, node: &NodeConfig) -> Monitor<F> {
-        let findings = Arc::clone(&node.checks);
+    pub fn new(leads: bool, node: &NodeConfig, findings: &Arc<Findings>) -> Monitor<F> {
+        let findings = Arc::clone(findings);
         let lead = || Lead {
             prober: Prober::new(
                 Arc::clone(&findings),
@@ -57,18 +59,18 @@ impl<F: Frame> Monitor<F> {
             watch: Watch::new(findings.checks.len()),
             received: ArrayVec::new(),
         };
-        let lead = (worker == LEAD && !findings.checks.is_empty()).then(lead);
-        Monitor { findings, lead, next_look_us: 0 }
+        let lead = (leads && !findings.checks.is_empty()).then(lead);
+        Monitor { findings, leads, lead, next_look_us: 0 }
     }
 
     /// Goes on by the node's configuration of now, with what is known of servers that were there before.
-    fn renew<N: Nic<Frame = F>>(&mut self, now_us: u64, io: &mut Io<N>) {
-        let old = std::mem::replace(self, Monitor::new(io.index, &io.node));
+    fn renew<N: Nic<Frame = F>>(&mut self, now_us: u64, findings: &Arc<Findings>, io: &mut Io<N>) {
+        let old = std::mem::replace(self, Monitor::new(self.leads, &io.node, findings));
         let Some(mut old) = old.lead else { return };
         if let Some(new) = &mut self.lead {
             new.prober.learn_from(&old.prober);
         }
-        if !io.voice.is_silent() {
+        if !io.silent {
             let Io { ports, counters, .. } = io;
             old.prober.stop(now_us, &mut CheckEgress { now_us, lan: &mut ports.lan, counters });
         }
@@ -94,7 +96,7 @@ impl<F: Frame> Monitor<F> {
     /// Has the lead check what is due.
     pub fn run<N: Nic<Frame = F>>(&mut self, now_us: u64, io: &mut Io<N>) {
         let Some(Lead { prober, received, .. }) = &mut self.lead else { return };
-        if io.voice.is_silent() {
+        if io.silent {
             received.clear();
             return prober.pause(now_us);
         }
@@ -116,13 +118,13 @@ impl<F: Frame> Monitor<F> {
         replica: &mut Replica<N>,
         io: &mut Io<N>,
     ) {
-        if !Arc::ptr_eq(&self.findings, &io.node.checks) {
-            self.renew(now_us, io);
+        if !Arc::ptr_eq(&self.findings, &replica.config.checks) {
+            self.renew(now_us, &replica.config.checks, io);
         }
         if now_us < self.next_look_us {
             return;
         }
-        let Monitor { findings, lead, next_look_us } = self;
+        let Monitor { findings, lead, next_look_us, .. } = self;
         let Shards { slots, known, .. } = &replica.shards;
         // Pools may have other places in settings that it does not go by yet.
         let slot = slots.first().filter(|slot| slot.settings == known.current);

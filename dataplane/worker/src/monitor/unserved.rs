@@ -4,11 +4,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use engine::shard::Shard;
-
 use crate::events::Event;
 use crate::io::{Io, LEAD};
 use crate::nic::Nic;
+use crate::replica::Replica;
 
 /// Time between two looks at the shards' counters.
 const LOOK_EVERY_US: u64 = 200_000;
@@ -52,13 +51,7 @@ impl Unserved {
 
     /// Looks for more of them, if that is due. A node that does not serve has refused nobody: its
     /// shards repeat what another one did.
-    pub fn look<'a, N: Nic>(
-        &mut self,
-        now_us: u64,
-        settings: u64,
-        shards: impl Iterator<Item = &'a Shard>,
-        io: &mut Io<N>,
-    ) {
+    pub fn look<N: Nic>(&mut self, now_us: u64, replica: &Replica<N>, io: &mut Io<N>) {
         if now_us < self.next_look_us {
             return;
         }
@@ -66,16 +59,17 @@ impl Unserved {
         for pool in &mut self.pools {
             pool.before = std::mem::take(&mut pool.counted);
         }
-        for shard in shards {
-            for (pool, counts) in self.pools.iter_mut().zip(shard.pools()) {
+        for slot in &replica.shards.slots {
+            for (pool, counts) in self.pools.iter_mut().zip(slot.shard.pools()) {
                 pool.counted += counts.no_backend;
             }
         }
+        let settings = replica.shards.known.current;
         if settings != self.settings {
             self.settings = settings;
             self.pools.iter_mut().for_each(|pool| pool.before = pool.counted);
         }
-        let (serves, leads) = (io.voice.serves(), io.index == LEAD);
+        let (serves, leads) = (replica.presence.serves(), io.index == LEAD);
         for ((index, pool), untold) in (0..).zip(&mut self.pools).zip(self.untold.iter()) {
             if serves {
                 // Shards that this worker gave up took their counts along.

@@ -57,7 +57,7 @@ impl Watch {
         replica: &Replica<N>,
         io: &mut Io<N>,
     ) {
-        let (serves, follows) = (io.voice.serves(), replica.state == State::Following);
+        let (serves, follows) = (replica.presence.serves(), replica.state == State::Following);
         for ((place, check), told) in findings.checks.iter().enumerate().zip(&mut self.pools) {
             let pool = check.pool;
             let none_is_up = findings.all_are_down(place);

@@ -27,7 +27,7 @@ impl<N: Nic> Replica<N> {
         }
         let mut applied = 0;
         // A backup may ask in its own name for those whom it would have to answer after a takeover.
-        let silent = io.voice.is_silent();
+        let silent = self.presence.is_silent();
         let segments_before = io.counters.segments_applied;
         let (channels, shards) = (&mut self.log.channels, &mut self.shards);
         shards.applied_us = now_us;
@@ -46,7 +46,7 @@ impl<N: Nic> Replica<N> {
             }
         }
         if self.kept.is_on() && io.counters.segments_applied > segments_before {
-            io.board.clients_logged(io.index, now_us);
+            self.board.clients_logged(now_us);
         }
         applied
     }
@@ -58,8 +58,8 @@ impl<N: Nic> Replica<N> {
             return false;
         }
         self.shards.applied_us = now_us;
-        let Io { node, board, index, counters, .. } = io;
-        let made = Made { config: &node.shard, content: &node.content, board, worker: *index };
+        let (config, counters) = (&self.config, &mut io.counters);
+        let made = Made { config: &config.shard, content: &config.content, board: &self.board };
         let admitted =
             self.arrivals.admit(&mut self.log.channels, &mut self.shards, &made, counters);
         admitted.unwrap_or_else(|fault| {
@@ -83,7 +83,7 @@ impl<N: Nic> Replica<N> {
         if !self.kept.is_on() || self.state != State::Following {
             return;
         }
-        let (heard_us, logged_us) = io.board.clients_heard_and_logged();
+        let (heard_us, logged_us) = self.board.clients_heard_and_logged();
         // A node without its LAN receives nothing, whatever the switch does.
         if self.directive.probe_lan {
             self.flooding.ignore_until(logged_us);

@@ -53,6 +53,7 @@ impl<F: Frame> Held<F> {
 /// Builds frames from what a step emits.
 pub(crate) struct FrameEgress<'a, N: Nic> {
     pub lan: &'a mut Port<N>,
+    pub source: Mac,
     pub way: Way<'a, N::Frame>,
     /// The place of the shard among the worker's, and what its clients were told.
     pub shard: usize,
@@ -86,10 +87,9 @@ impl<N: Nic> Egress for FrameEgress<'_, N> {
             return packet.in_full(|packet| self.emit(packet));
         }
         self.counters.packets += 1;
-        let Port { nic, service_mac, .. } = &mut *self.lan;
+        let (nic, source) = (&mut self.lan.nic, &self.source);
         // Its destination is filled in when it leaves.
-        let Some(frame) =
-            plain_frame(nic, packet, |link| link[6..12].copy_from_slice(&service_mac.0))
+        let Some(frame) = plain_frame(nic, packet, |link| link[6..12].copy_from_slice(&source.0))
         else {
             self.counters.drop_no_frame += 1;
             return;
@@ -98,7 +98,7 @@ impl<N: Nic> Egress for FrameEgress<'_, N> {
     }
 
     fn emit_long(&mut self, packet: &Outgoing<'_>, mss: u16) {
-        let macs = (self.lan.service_mac, Mac::default());
+        let macs = (self.source, Mac::default());
         // Early payload is judged segment by segment.
         let frame = if packet.swfr.is_none() {
             long_frame(&mut self.lan.nic, packet, macs, mss)
@@ -166,8 +166,7 @@ impl<N: Nic> FrameEgress<'_, N> {
     }
 
     fn frame(&mut self, packet: &Outgoing<'_>) -> Option<N::Frame> {
-        let frame =
-            segment_frame(&mut self.lan.nic, packet, (self.lan.service_mac, Mac::default()));
+        let frame = segment_frame(&mut self.lan.nic, packet, (self.source, Mac::default()));
         self.counters.drop_no_frame += u64::from(frame.is_none());
         frame
     }

@@ -16,6 +16,7 @@ use std::ops::Range;
 
 use arrayvec::ArrayVec;
 use engine::shard::{ForwardChange, Forwarded, NO_SLOT, ServerOrder};
+use engine::wire::ethernet::Mac;
 use engine::wire::plain::Plain;
 use engine::wire::readdress::limit_segments;
 use engine::wire::segment::Segment;
@@ -102,15 +103,16 @@ impl<N: Nic> Replica<N> {
             true => Fate::Passes,
             false => tracker.note_unverified(now_us, origin, packet, frame.rx_checksum(), shard),
         };
+        let from = self.presence.source;
         if fate == Fate::Ends {
             io.counters.drop_forwarded_answer += 1;
         } else if fate != Fate::Passes {
-            introduce(now_us, frame, ip_len, connection, fate, io);
+            introduce(now_us, from, frame, ip_len, connection, fate, io);
         } else if connection.is_direct() {
-            forward_unchanged(now_us, frame, connection.server.remote.addr, io);
+            forward_unchanged(now_us, from, frame, connection.server.remote.addr, io);
         } else {
             let ends = if origin.from_server { &connection.client } else { &connection.server };
-            forward(now_us, frame, ip_len, ends, io);
+            forward(now_us, from, frame, ip_len, ends, io);
         }
         None
     }
@@ -146,9 +148,9 @@ impl<N: Nic> Replica<N> {
             io.counters.drop_forwarded_answer += 1;
             return None;
         }
-        let connection = shard.forwarded(origin.id)?;
+        let (connection, from) = (shard.forwarded(origin.id)?, self.presence.source);
         if is_direct {
-            forward_unchanged(now_us, frame, connection.server.remote.addr, io);
+            forward_unchanged(now_us, from, frame, connection.server.remote.addr, io);
             return None;
         }
         let ends = if origin.from_server { connection.client } else { connection.server };
@@ -161,9 +163,9 @@ impl<N: Nic> Replica<N> {
             limit_segments(&mut frame.bytes_mut()[packet.start + ip_len..packet.end], most);
         }
         if fate == Fate::Passes {
-            forward(now_us, frame, ip_len, &ends, io);
+            forward(now_us, from, frame, ip_len, &ends, io);
         } else {
-            introduce(now_us, frame, ip_len, connection, fate, io);
+            introduce(now_us, from, frame, ip_len, connection, fate, io);
         }
         None
     }
@@ -171,7 +173,7 @@ impl<N: Nic> Replica<N> {
     /// Tells the ends of some connections what they have to know: of a takeover, or that one is over.
     /// Says whether some are left.
     pub(super) fn tell_ends_of_forwarded(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
-        let mut turns = 0..TOLD_PER_LOOP;
+        let (mut turns, from) = (0..TOLD_PER_LOOP, self.presence.source);
         for slot in &mut self.shards.slots {
             // Probes for many connections must not crowd the clients' packets out of the port.
             while slot.tracker.has_telling() {
@@ -181,19 +183,19 @@ impl<N: Nic> Replica<N> {
                 let Some((id, what)) = slot.tracker.next_telling() else { break };
                 let Some(connection) = slot.shard.forwarded(id) else { continue };
                 if connection.is_direct() {
-                    slot.tell_ends_of_direct(now_us, id, what, io);
+                    slot.tell_ends_of_direct(now_us, from, id, what, io);
                     continue;
                 }
                 if what == Telling::Reset {
                     io.counters.forwarded_silent += 1;
-                    slot.reset_ends(id, now_us, io);
+                    slot.reset_ends(id, now_us, from, io);
                     slot.tracker.blame_silence(now_us, id, &slot.shard);
                     slot.tracker.report(id, ForwardChange::Ended);
                     continue;
                 }
                 let [client, server] = slot.tracker.probe(now_us, id, &slot.shard);
-                probe(now_us, &connection.client, client, io);
-                probe(now_us, &connection.server, server, io);
+                probe(now_us, from, &connection.client, client, io);
+                probe(now_us, from, &connection.server, server, io);
             }
         }
         false
@@ -292,26 +294,27 @@ impl<F: Frame> Slot<F> {
         &mut self,
         order: &ServerOrder,
         now_us: u64,
+        from: Mac,
         io: &mut Io<N>,
     ) {
         for id in 0..self.shard.forwarded_places().0 as u32 {
             if self.shard.is_forwarded_to(id, order) {
-                self.reset_ends(id, now_us, io);
+                self.reset_ends(id, now_us, from, io);
                 self.tracker.drop_connection(id);
             }
         }
     }
 
     /// Resets both ends of a connection, as far as it is known what they expect.
-    fn reset_ends<N: Nic>(&self, id: u32, now_us: u64, io: &mut Io<N>) {
+    fn reset_ends<N: Nic>(&self, id: u32, now_us: u64, from: Mac, io: &mut Io<N>) {
         let Some(connection) = self.shard.forwarded(id) else { return };
         let expected = self.tracker.expected(id);
         if connection.is_direct() {
-            return direct::reset_ends(now_us, connection, expected, io);
+            return direct::reset_ends(now_us, from, connection, expected, io);
         }
         for (flow, number) in [&connection.client, &connection.server].into_iter().zip(expected) {
             if let Some(number) = number {
-                reset(now_us, flow, number, io);
+                reset(now_us, from, flow, number, io);
             }
         }
     }

@@ -139,7 +139,7 @@ impl Arrivals {
             let refuse =
                 |why: SnapshotError| Fault::Refused { shard, reason: RefusedRecord::State(why) };
             if let Some(restored) = restored.map_err(refuse)? {
-                made.board.own(made.worker, &restored);
+                made.board.own(&restored);
                 if restored.keeps_ports() {
                     made.board.keep_ports();
                 }
@@ -162,7 +162,6 @@ pub(crate) struct Made<'a> {
     pub config: &'a Arc<Config>,
     pub content: &'a Arc<Content>,
     pub board: &'a Board,
-    pub worker: u16,
 }
 
 impl Arrival {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use engine::time::Instant;
 
-use crate::config::NodeConfig;
+use crate::config::GroupConfig;
 use crate::io::Io;
 use crate::nic::Nic;
 use crate::settings::Settings;
@@ -50,13 +50,13 @@ impl<N: Nic> Replica<N> {
     }
 
     /// The node goes by other settings from now on; the shards that it has follow in the log.
-    pub(super) fn change_settings(&mut self, number: u64, io: &mut Io<N>) {
+    pub(super) fn change_settings(&mut self, number: u64) {
         let Some(settings) = self.shards.known.find(number) else { return };
         let (shard, content) = (Arc::clone(&settings.config), Arc::clone(&settings.content));
         let checks = Arc::clone(&settings.checks);
-        io.node = Arc::new(NodeConfig { shard, content, checks, ..NodeConfig::clone(&io.node) });
+        self.config = GroupConfig { shard, content, checks, ..self.config };
         // No new service may listen where connections are, of this worker or another.
-        io.board.keep_ports();
+        self.board.keep_ports();
         self.shards.known.current = number;
         self.shards.forget_settings();
         self.made_ahead = None;

@@ -14,9 +14,9 @@ use engine::wire::{Checksums, ethernet};
 
 use crate::capture::Direction;
 use crate::counters::{Counter, Counters};
-use crate::io::answers;
 use crate::io::limit::RateLimit;
 use crate::io::port::Port;
+use crate::io::{Presence, answers};
 use crate::nic::{Frame, Nic};
 
 use super::input::MAX_SEGMENTS;
@@ -27,6 +27,7 @@ const _: () = assert!(MAX_SEGMENTS <= u64::BITS as usize && segment::RESET_LEN <
 /// Looks at what waits for a shard, and answers strangers.
 pub(crate) struct Screen<'a, N: Nic> {
     pub lan: &'a mut Port<N>,
+    pub presence: &'a Presence,
     pub resets: &'a mut RateLimit,
     pub now_us: u64,
     pub counters: &'a mut Counters,
@@ -71,7 +72,13 @@ impl<N: Nic> Screen<'_, N> {
                 Verdict::Drop => 0,
             };
             if len > 0 {
-                answers::return_to_sender(self.lan, frame, &answer[..len], self.counters);
+                answers::return_to_sender(
+                    self.lan,
+                    self.presence,
+                    frame,
+                    &answer[..len],
+                    self.counters,
+                );
             }
             if !matches!(verdict, Verdict::Log) {
                 refused |= 1 << number;

@@ -2,6 +2,7 @@
 
 use engine::shard::{Arrival, Shard};
 use engine::time::Instant;
+use engine::wire::ethernet::Mac;
 use replication::GateMode;
 
 use crate::io::Io;
@@ -24,6 +25,7 @@ pub(crate) struct Now {
 /// All that a step of one shard changes.
 pub(super) struct Step<'a, N: Nic> {
     place: usize,
+    source: Mac,
     shard: &'a mut Shard,
     last_sent: &'a mut LastSent,
     touched: &'a mut bool,
@@ -39,7 +41,7 @@ impl<N: Nic> Step<'_, N> {
         input: Input<'i, impl Iterator<Item = Arrival<'i>> + Clone>,
         io: &mut Io<N>,
     ) -> bool {
-        let Step { place, shard, last_sent, touched, log } = self;
+        let Step { place, source, shard, last_sent, touched, log } = self;
         let index = shard.index();
         if log.wants(place)
             && !input.encode(now.shard, |kind, parts| log.record(place, index, kind, parts))
@@ -52,7 +54,8 @@ impl<N: Nic> Step<'_, N> {
         };
         let (lan, counters, now_us) = (&mut io.ports.lan, &mut io.counters, now.local_us);
         counters.steps += 1;
-        let mut egress = FrameEgress { lan, way, shard: place, last_sent, now_us, counters };
+        let mut egress =
+            FrameEgress { lan, source, way, shard: place, last_sent, now_us, counters };
         let parsed = input.step(now.shard, shard, &mut egress);
         debug_assert_eq!(parsed, Ok(()), "segments were parsed when they came in");
         *touched = true;
@@ -77,14 +80,24 @@ impl<N: Nic> Replica<N> {
     #[inline(always)]
     pub(super) fn step_of(&mut self, place: usize) -> (Step<'_, N>, &[Waiting<N::Frame>]) {
         let Slot { shard, last_sent, touched, waiting, .. } = &mut self.shards.slots[place];
-        (Step { place, shard, last_sent, touched, log: &mut self.log }, waiting)
+        (
+            Step {
+                place,
+                source: self.presence.source,
+                shard,
+                last_sent,
+                touched,
+                log: &mut self.log,
+            },
+            waiting,
+        )
     }
 
     /// Whether the log has room for a record, and gate and port for the packets of a step that `sends`.
     #[inline]
     pub(super) fn has_room(&self, place: usize, body_len: usize, sends: bool, io: &Io<N>) -> bool {
         let (log, slots, lan) = (&self.log, &self.shards.slots, &io.ports.lan);
-        let most = if sends { io.node.shard.max_packets_per_step as usize } else { 0 };
+        let most = if sends { self.config.shard.max_packets_per_step as usize } else { 0 };
         match log.gate.mode() {
             GateMode::Confirmed => {
                 log.room() >= log.need(body_len, slots.len())

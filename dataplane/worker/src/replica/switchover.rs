@@ -9,6 +9,7 @@
 //! A card without a cable takes no frames. So while the LAN is in doubt, quiescing does not wait
 //! for the card and drops what is queued.
 
+use engine::wire::ethernet::Mac;
 use replication::PeerIndex;
 
 use super::{Replica, State};
@@ -36,7 +37,7 @@ impl<N: Nic> Replica<N> {
 
     /// The order to quiesce that is carried out, 0 for none.
     pub fn quiet(&self, io: &Io<N>) -> u32 {
-        let quiet = io.voice.serves() && self.is_quiescing() && self.log.is_settled();
+        let quiet = self.presence.serves() && self.is_quiescing() && self.log.is_settled();
         let left = self.directive.probe_lan || !io.ports.lan.has_backlog();
         if quiet && left && !io.handoffs_left { self.directive.quiesce } else { 0 }
     }
@@ -69,13 +70,13 @@ impl<N: Nic> Replica<N> {
         frame: N::Frame,
         io: &mut Io<N>,
     ) {
-        let silent = io.voice.is_silent();
+        let silent = self.presence.is_silent();
         if let Some(peer) = self.directive.forward_to.filter(|_| !silent) {
-            return pass_on(now_us, peer, frame, io);
+            return pass_on(now_us, self.presence.vmac, peer, frame, io);
         }
         let claims = matches!(self.state, State::Applying { .. } | State::Ready);
         let awaited = self.detains || claims && !silent;
-        if !awaited || !io.may_be_ours(port) {
+        if !awaited || !self.may_be_ours(port) {
             io.counters.drop_not_serving += 1;
             return;
         }
@@ -89,7 +90,7 @@ impl<N: Nic> Replica<N> {
         for slot in &mut self.shards.slots {
             slot.screened = 0;
             for waiting in std::mem::take(&mut slot.waiting) {
-                pass_on(now_us, peer, waiting.frame, io);
+                pass_on(now_us, self.presence.vmac, peer, waiting.frame, io);
             }
         }
     }
@@ -97,10 +98,10 @@ impl<N: Nic> Replica<N> {
 
 /// Sends a segment on to the peer's own MAC address. One that came to ours was passed on
 /// already.
-fn pass_on<N: Nic>(now_us: u64, peer: PeerIndex, frame: N::Frame, io: &mut Io<N>) {
-    let Io { ports: Ports { lan, .. }, counters, node, .. } = io;
+fn pass_on<N: Nic>(now_us: u64, vmac: Mac, peer: PeerIndex, frame: N::Frame, io: &mut Io<N>) {
+    let Io { ports: Ports { lan, .. }, counters, .. } = io;
     let to = lan.net.peers.get(peer.place()).copied();
-    let Some(to) = to.filter(|_| came_to(&frame, node.vmac)) else {
+    let Some(to) = to.filter(|_| came_to(&frame, vmac)) else {
         counters.drop_not_serving += 1;
         return;
     };

@@ -26,27 +26,27 @@ impl<N: Nic> Replica<N> {
             }
             let epoch = self.directive.epoch;
             self.state = State::Ready;
-            io.board.applied(io.index, epoch);
+            self.board.applied(epoch);
             let took_us = now_us.saturating_sub(since_us);
             io.events.tell(now_us, Event::LogApplied { epoch, records, took_us });
         }
-        if self.state == State::Ready && !io.voice.is_silent() {
+        if self.state == State::Ready && !self.presence.is_silent() {
             self.claim(now_us, io);
-            if io.board.serves(self.directive.epoch) {
+            if self.board.serves(self.directive.epoch) {
                 self.begin_to_serve(now_us, io);
             }
         }
     }
 
     /// The lead claims the service address once every worker holds its state.
-    fn claim(&self, now_us: u64, io: &mut Io<N>) {
+    fn claim(&mut self, now_us: u64, io: &mut Io<N>) {
         let epoch = self.directive.epoch;
-        if io.index != LEAD || io.board.serves(epoch) || !io.board.all_applied(epoch) {
+        if io.index != LEAD || self.board.serves(epoch) || !self.board.all_applied(epoch) {
             return;
         }
-        io.board.serve(epoch);
+        self.board.serve(Some(epoch));
         let (announcer, learned) = (Announcer::claimed_at(now_us), self.flooding.missed);
-        io.claim = Some(Claim { since_us: now_us, announcer, learned });
+        self.presence.claim = Some(Claim { since_us: now_us, announcer, learned });
         io.events.tell(now_us, Event::Claimed { epoch });
     }
 
@@ -54,10 +54,10 @@ impl<N: Nic> Replica<N> {
         let Role::Primary(mode) = self.directive.role else { return };
         self.state = State::Serving;
         self.settings_due = true;
-        io.voice.in_service = true;
+        self.presence.in_service = true;
         self.serving_since_us = Some(now_us);
-        self.shards.set_owners(io.board.owners());
-        if self.log.begin(now_us, self.directive.logs, mode, io) && io.voice.serves() {
+        self.shards.set_owners(self.board.owners());
+        if self.log.begin(now_us, self.directive.logs, mode, io) && self.presence.serves() {
             self.release(now_us, io);
         }
         if self.follows_a_log {
@@ -73,7 +73,7 @@ impl<N: Nic> Replica<N> {
         self.shards.slots.iter_mut().for_each(|slot| _ = slot.shard.take_ended(|_| ()));
         self.begin_replay(now_us);
         // The announcement leads, so that the switch knows the way back when answers come.
-        io.announce(now_us);
+        self.announce(now_us, io);
         // Who is handed the service by a node that follows has missed nothing: nobody waits.
         let missed = mode == GateMode::Open || !self.follows_a_log;
         self.shards.slots.iter_mut().for_each(|slot| slot.kick_due = missed);

@@ -196,7 +196,7 @@ fn answer_counts_whichever_worker_hears_it() {
     let (second, other_queue) = MemoryNic::new(mac(0, 1), 1500);
     let config = config_of(0, Incarnation(100), shard_config());
     let shares = vec![shares(first), shares(second)];
-    let crew = crew(config, shares, AnySteward::Told(told.clone())).unwrap();
+    let crew = crew(config, shares, [AnySteward::Told(told.clone())]).unwrap();
     let mut node = Node { crew, lan, told, now_us: 0 };
     let peer: IpAddr = [10, 77, 0, 2].into();
     assert!(node.run_ms(50).iter().all(|(asked, _)| *asked == peer) && node.waits());

@@ -35,7 +35,7 @@ fn each_queue_brings_segments_of_its_own_worker() {
     let mut shares: Vec<_> = cards.into_iter().map(share).collect();
     shares[0].links = [link].into_iter().collect();
     let steward = AnySteward::Told(Told::new(directive(OPEN)));
-    let mut crew = crew(config, shares, steward).unwrap();
+    let mut crew = crew(config, shares, [steward]).unwrap();
     run(&mut crew, 1_000_000);
     for port in 4000..4200 {
         let packet = syn_from(port, 7);

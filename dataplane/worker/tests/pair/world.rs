@@ -134,7 +134,6 @@ fn config_among(
     };
     NodeConfig {
         incarnation,
-        vmac: VMAC,
         ingress: Ingress::Switch,
         lan,
         links: [first, port(79)].into_iter().take(links).collect(),
@@ -149,12 +148,15 @@ fn config_among(
             sleep_us: 0,
             coalesce_us: 0,
         },
-        checks: Arc::new(Findings::new(&crate::checks::of(&shard), &shard.pools)),
-        shard: Arc::new(shard),
-        content: Arc::new(Content::new([]).unwrap()),
         pending_log_bytes: 0,
         handover_bytes_per_second: 20 << 20,
         gate_frames: 1024,
+        groups: vec![worker::GroupConfig {
+            vmac: VMAC,
+            checks: Arc::new(Findings::new(&crate::checks::of(&shard), &shard.pools)),
+            shard: Arc::new(shard),
+            content: Arc::new(Content::new([]).unwrap()),
+        }],
     }
 }
 
@@ -188,7 +190,7 @@ pub fn crew_from<S: ControlPlane>(
     };
     let mut shares: Vec<_> = (1..workers).map(|_| without_queues()).collect();
     shares.insert(0, Shares { lan, links: links.into_iter().collect() });
-    (crew(config, shares, steward).unwrap(), lan_wire, link_wires)
+    (crew(config, shares, [steward]).unwrap(), lan_wire, link_wires)
 }
 
 fn run_of(
@@ -238,7 +240,7 @@ fn incarnation_of(index: usize) -> Incarnation {
 impl Node {
     /// Clients' frames that it keeps.
     pub fn kept(&self) -> usize {
-        self.workers.iter().map(Worker::kept_frames).sum()
+        self.workers.iter().flat_map(Worker::groups).map(worker::Group::kept_frames).sum()
     }
 }
 

@@ -56,8 +56,10 @@ impl<N: Nic> Port<N> {
 
     fn send_ready(&mut self, address: Addr, mac: Mac, counters: &mut Counters) {
         let Some(first) = self.ready.first() else { return };
-        if is_of(&self.local.vips, first.bytes()) {
-            self.introduce(address, counters);
+        if is_of(&self.local.vips, first.bytes())
+            && let Ok((link, _)) = ethernet::Header::parse(first.bytes())
+        {
+            self.introduce(link.source, address, counters);
         }
         let mut ready = std::mem::take(&mut self.ready);
         for mut frame in ready.drain(..) {
@@ -149,10 +151,10 @@ impl<N: Nic> Port<N> {
     /// Tells the neighbour on the way to `destination` where the service is, by asking in its name: hosts
     /// heed announcements only of addresses that they know. Until it knows, Linux keeps some 250
     /// packets for the service, and a thousand clients of a server may come at once.
-    pub fn introduce(&mut self, destination: Addr, counters: &mut Counters) {
+    pub fn introduce(&mut self, from: Mac, destination: Addr, counters: &mut Counters) {
         let hop = self.net.next_hop(destination);
         let Some(known) = self.neighbours.known_mac(hop) else { return };
-        let (from, mac) = (self.service_mac, self.local.vmac);
+        let mac = self.local.vmac;
         for place in 0..self.local.vips.len() {
             let vip = self.local.vips[place];
             if vip.is_same_version(&hop) {

@@ -3,6 +3,7 @@
 use engine::addr::Addr;
 use engine::seq::SeqNumber;
 use engine::shard::{ForwardChange, Forwarded};
+use engine::wire::ethernet::Mac;
 use engine::wire::tcp::Flags;
 
 use super::packets::{probe, reset, send_bare};
@@ -13,23 +14,30 @@ use crate::replica::shards::Slot;
 
 /// Sends a packet on to the host with the address `to`, which need not be the packet's.
 #[inline(always)]
-pub(super) fn forward_unchanged<N: Nic>(now_us: u64, frame: N::Frame, to: Addr, io: &mut Io<N>) {
+pub(super) fn forward_unchanged<N: Nic>(
+    now_us: u64,
+    from: Mac,
+    frame: N::Frame,
+    to: Addr,
+    io: &mut Io<N>,
+) {
     let Io { ports: Ports { lan, .. }, counters, .. } = io;
     counters.forwarded += 1;
-    lan.send_on(now_us, frame, lan.service_mac, to, counters);
+    lan.send_on(now_us, frame, from, to, counters);
 }
 
 /// Gives a server a router's error about what it has sent to its client: the router has told the service's address.
 #[cold]
 pub(in crate::replica) fn forward_error_unchanged<N: Nic>(
     now_us: u64,
+    from: Mac,
     frame: N::Frame,
     server: Addr,
     io: &mut Io<N>,
 ) {
     if io.limits.icmp_errors.allows(now_us) {
         io.counters.icmp_errors += 1;
-        forward_unchanged(now_us, frame, server, io);
+        forward_unchanged(now_us, from, frame, server, io);
     } else {
         io.counters.drop_icmp_error += 1;
     }
@@ -38,28 +46,30 @@ pub(in crate::replica) fn forward_error_unchanged<N: Nic>(
 /// Resets client and server, as far as it is known what they expect.
 pub(super) fn reset_ends<N: Nic>(
     now_us: u64,
+    from: Mac,
     connection: &Forwarded,
     [client, server]: [Option<SeqNumber>; 2],
     io: &mut Io<N>,
 ) {
     if let Some(number) = client {
-        reset(now_us, &connection.client, number, io);
+        reset(now_us, from, &connection.client, number, io);
     }
     if let Some(number) = server {
-        send_to_server(now_us, connection, (number, SeqNumber::default()), Flags::RST, io);
+        send_to_server(now_us, from, connection, (number, SeqNumber::default()), Flags::RST, io);
     }
 }
 
 /// Speaks to a server in its client's place.
 fn send_to_server<N: Nic>(
     now_us: u64,
+    from: Mac,
     connection: &Forwarded,
     numbers: (SeqNumber, SeqNumber),
     flags: Flags,
     io: &mut Io<N>,
 ) {
     let to = connection.server.remote.addr;
-    send_bare(now_us, &connection.ends_at_server(), to, numbers, flags, io);
+    send_bare(now_us, from, &connection.ends_at_server(), to, numbers, flags, io);
 }
 
 impl<F: Frame> Slot<F> {
@@ -69,6 +79,7 @@ impl<F: Frame> Slot<F> {
     pub(super) fn tell_ends_of_direct<N: Nic>(
         &mut self,
         now_us: u64,
+        from: Mac,
         id: u32,
         what: Telling,
         io: &mut Io<N>,
@@ -80,14 +91,14 @@ impl<F: Frame> Slot<F> {
             Telling::Probe => {
                 let is_closing = self.tracker.is_closing(id);
                 let [client, server] = self.tracker.probe(now_us, id, &self.shard);
-                probe(now_us, &connection.client, client, io);
+                probe(now_us, from, &connection.client, client, io);
                 if !is_closing {
-                    send_to_server(now_us, connection, server, Flags::ACK, io);
+                    send_to_server(now_us, from, connection, server, Flags::ACK, io);
                 }
             }
             Telling::Reset => {
                 io.counters.forwarded_silent += 1;
-                reset_ends(now_us, connection, self.tracker.expected(id), io);
+                reset_ends(now_us, from, connection, self.tracker.expected(id), io);
                 self.tracker.blame_silence(now_us, id, &self.shard);
                 self.tracker.report(id, ForwardChange::Ended);
             }

@@ -7,6 +7,7 @@ use engine::addr::{Addr, Flow};
 use engine::egress::Outgoing;
 use engine::seq::SeqNumber;
 use engine::shard::Forwarded;
+use engine::wire::ethernet::Mac;
 use engine::wire::readdress::{acknowledge, readdress, readdress_error};
 use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader, ip_header_len};
 use engine::wire::tcp::{Flags, Options};
@@ -20,22 +21,30 @@ use crate::nic::{Frame, Nic};
 /// 3.10.7.4, first).
 pub(super) fn probe<N: Nic>(
     now_us: u64,
+    from: Mac,
     flow: &Flow,
     numbers: (SeqNumber, SeqNumber),
     io: &mut Io<N>,
 ) {
-    send_bare(now_us, flow, flow.remote.addr, numbers, Flags::ACK, io);
+    send_bare(now_us, from, flow, flow.remote.addr, numbers, Flags::ACK, io);
 }
 
 /// Tells it that the connection is over; `number` is the one that it expects.
-pub(super) fn reset<N: Nic>(now_us: u64, flow: &Flow, number: SeqNumber, io: &mut Io<N>) {
+pub(super) fn reset<N: Nic>(
+    now_us: u64,
+    from: Mac,
+    flow: &Flow,
+    number: SeqNumber,
+    io: &mut Io<N>,
+) {
     let numbers = (number, SeqNumber::default());
-    send_bare(now_us, flow, flow.remote.addr, numbers, Flags::RST, io);
+    send_bare(now_us, from, flow, flow.remote.addr, numbers, Flags::RST, io);
 }
 
 /// Sends a segment without data to the host with the address `to`.
 pub(super) fn send_bare<N: Nic>(
     now_us: u64,
+    from: Mac,
     flow: &Flow,
     to: Addr,
     (seq, ack): (SeqNumber, SeqNumber),
@@ -44,11 +53,18 @@ pub(super) fn send_bare<N: Nic>(
 ) {
     let (window, options) = (u16::MAX, Options::default());
     let header = SegmentHeader { flow: *flow, seq, ack, flags, window, options };
-    send_own(now_us, &header, &[], to, io);
+    send_own(now_us, from, &header, &[], to, io);
 }
 
 /// Sends a segment of our own.
-fn send_own<N: Nic>(now_us: u64, header: &SegmentHeader, data: &[u8], to: Addr, io: &mut Io<N>) {
+fn send_own<N: Nic>(
+    now_us: u64,
+    from: Mac,
+    header: &SegmentHeader,
+    data: &[u8],
+    to: Addr,
+    io: &mut Io<N>,
+) {
     let Io { ports: Ports { lan, .. }, counters, .. } = io;
     let local = header.flow.local;
     let mut bytes = [0; MAX_HEADER_LEN];
@@ -62,13 +78,14 @@ fn send_own<N: Nic>(now_us: u64, header: &SegmentHeader, data: &[u8], to: Addr, 
         swfr: None,
         quorum: false,
     };
-    lan.send_segment(now_us, &segment, lan.service_mac, counters);
+    lan.send_segment(now_us, &segment, from, counters);
 }
 
 /// Forwards a packet: it goes from `ends.local` to `ends.remote`.
 #[inline(always)]
 pub(super) fn forward<N: Nic>(
     now_us: u64,
+    from: Mac,
     mut frame: N::Frame,
     ip_len: usize,
     ends: &Flow,
@@ -81,7 +98,7 @@ pub(super) fn forward<N: Nic>(
         return;
     }
     counters.forwarded += 1;
-    lan.send_on(now_us, frame, lan.service_mac, ends.remote.addr, counters);
+    lan.send_on(now_us, frame, from, ends.remote.addr, counters);
 }
 
 /// Forwards a packet while the server may lack the PROXY header. That goes before the client's first byte each time
@@ -89,6 +106,7 @@ pub(super) fn forward<N: Nic>(
 #[cold]
 pub(super) fn introduce<N: Nic>(
     now_us: u64,
+    from: Mac,
     mut frame: N::Frame,
     ip_len: usize,
     connection: &Forwarded,
@@ -99,7 +117,7 @@ pub(super) fn introduce<N: Nic>(
     if fate == Fate::Lacks {
         let tcp = frame.bytes_mut().get_mut(ethernet::HEADER_LEN + ip_len..);
         tcp.into_iter().for_each(|tcp| acknowledge(tcp, first_byte));
-        return forward(now_us, frame, ip_len, &connection.client, io);
+        return forward(now_us, from, frame, ip_len, &connection.client, io);
     }
     let packet = frame.bytes().get(ethernet::HEADER_LEN..).unwrap_or_default();
     if let Ok(segment) = Segment::parse(packet, Checksums::Trusted) {
@@ -113,15 +131,16 @@ pub(super) fn introduce<N: Nic>(
             window: segment.window,
             options: Options { timestamps, ..Options::default() },
         };
-        send_own(now_us, &first, &header, connection.server.remote.addr, io);
+        send_own(now_us, from, &first, &header, connection.server.remote.addr, io);
     }
-    forward(now_us, frame, ip_len, &connection.server, io);
+    forward(now_us, from, frame, ip_len, &connection.server, io);
 }
 
 /// Forwards a router's error to the end that it concerns.
 #[cold]
 pub(in crate::replica) fn forward_error<N: Nic>(
     now_us: u64,
+    from: Mac,
     mut frame: N::Frame,
     packet: Range<usize>,
     ends: &Flow,
@@ -134,5 +153,5 @@ pub(in crate::replica) fn forward_error<N: Nic>(
         return;
     }
     counters.icmp_errors += 1;
-    lan.send_on(now_us, frame, lan.service_mac, ends.remote.addr, counters);
+    lan.send_on(now_us, frame, from, ends.remote.addr, counters);
 }

@@ -14,7 +14,7 @@ use replication::{
     confirmed_by_all,
 };
 
-use crate::config::NodeConfig;
+use crate::config::{GroupConfig, NodeConfig};
 use crate::counters::Counters;
 use crate::io::port::Destination;
 use crate::io::{Io, Ports};
@@ -69,17 +69,17 @@ pub(crate) fn only(logs: &PeerLogs) -> Option<(PeerIndex, PeerLog)> {
 }
 
 impl<P> WorkerLog<P> {
-    pub fn new(node: &NodeConfig) -> WorkerLog<P> {
+    pub fn new(node: &NodeConfig, group: &GroupConfig) -> WorkerLog<P> {
         WorkerLog {
             channels: Vec::new(),
             idle: Vec::new(),
             protection: node.protection.clone(),
             numbers: Nonces::default(),
-            gate: Gate::new(node.gate_packets(), node.commit.waits),
+            gate: Gate::new(group.gate_packets(node), node.commit.waits),
             logs: PeerLogs::default(),
             tails: PeerLogs::default(),
             lsn: Lsn::START.next(),
-            milestones: Milestones::new(node.waits_for_majority()),
+            milestones: Milestones::new(group.waits_for_majority()),
             transfer: None,
         }
     }

@@ -26,7 +26,7 @@ impl<P> WorkerLog<P> {
         self.retire(&mut io.recorder);
         self.logs = logs;
         if let Some((peer, log)) = only(&logs) {
-            let workers = io.board.workers();
+            let workers = io.workers;
             self.channels = self.opening(io, peer, &log).incoming(io.index, workers);
         }
         if !self.milestones.on {

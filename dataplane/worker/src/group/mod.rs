@@ -1,0 +1,119 @@
+//! One worker's part of a group: its replica, and what gives that frames, directives and queries.
+
+mod inspect;
+mod lead;
+mod receive;
+
+use crossbeam::channel::Receiver;
+use replication::Directive;
+
+use crate::board::earliest;
+use crate::control_plane::ControlPlane;
+use crate::io::{Io, LEAD};
+use crate::monitor::Monitor;
+use crate::monitor::unserved::Unserved;
+use crate::nic::Nic;
+use crate::query::Query;
+use crate::replica::{Replica, State};
+
+use self::lead::Lead;
+
+/// One worker's part of a group.
+pub struct Group<N: Nic, S: ControlPlane> {
+    pub(crate) replica: Replica<N>,
+    pub(crate) monitor: Monitor<N::Frame>,
+    /// Worker 0 has it.
+    lead: Option<Lead<S>>,
+    queries: Receiver<Query>,
+    unserved: Unserved,
+    /// The end of the last stall. No directive from before counts.
+    stalled_until_us: u64,
+}
+
+impl<N: Nic, S: ControlPlane> Group<N, S> {
+    pub(crate) fn new(
+        replica: Replica<N>,
+        control_plane: Option<S>,
+        queries: Receiver<Query>,
+        unserved: Unserved,
+        io: &Io<N>,
+    ) -> Group<N, S> {
+        let monitor = Monitor::new(io.index == LEAD, &io.node, &replica.config.checks);
+        let lead = control_plane.map(Lead::new);
+        Group { replica, monitor, lead, queries, unserved, stalled_until_us: 0 }
+    }
+
+    /// The loop stood still for longer than the detection timeout.
+    pub(crate) fn note_stall(&mut self, now_us: u64, for_us: u64) {
+        self.replica.board.stalled(for_us);
+        self.replica.presence.trusted = false;
+        self.stalled_until_us = now_us;
+    }
+
+    /// Gets the directive and follows it: the lead from the control plane, the others from the lead.
+    pub(crate) fn consult(&mut self, now_us: u64, gap_us: u64, io: &mut Io<N>) {
+        let (trusted, directive): (bool, Directive) = match &mut self.lead {
+            Some(lead) => (true, lead.consult(now_us, gap_us, &mut self.replica, io)),
+            None => {
+                let Some((given_us, directive)) = self.replica.board.read() else { return };
+                // A lead that stands still cannot know whether this node is still the primary.
+                let fresh = now_us.saturating_sub(given_us) <= io.node.detection_timeout_us;
+                (fresh && given_us >= self.stalled_until_us, directive)
+            }
+        };
+        self.replica.presence.trusted = trusted;
+        self.replica.obey(now_us, directive, io);
+    }
+
+    /// Does one loop's work of the role, and sends the log. True: there was some.
+    pub(crate) fn work(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
+        let replica = &mut self.replica;
+        let busy = match replica.state {
+            State::Spare => false,
+            State::Joining => replica.join(now_us, io),
+            State::Following => replica.follow(now_us, io),
+            State::Applying { .. } | State::Ready => {
+                replica.take_over(now_us, io);
+                if replica.presence.serves() {
+                    replica.serve(now_us, io);
+                }
+                true
+            }
+            State::Serving => replica.presence.serves() && replica.serve(now_us, io),
+        };
+        replica.log.send(now_us, io);
+        busy
+    }
+
+    /// Does what need not be done in each loop.
+    pub(crate) fn housekeeping(&mut self, now_us: u64, io: &mut Io<N>) {
+        self.answer_queries(now_us, io);
+        self.replica.log.learn_ways(now_us, io);
+        // All shards know the same servers.
+        let backends = self.shards().take(1).flat_map(|shard| shard.backends().flatten());
+        io.learn_backends(now_us, backends.filter_map(|server| server.addr));
+        self.unserved.look(now_us, &self.replica, io);
+        self.monitor.follow(now_us, &mut self.replica, io);
+    }
+
+    pub(crate) fn next_deadline_us(&self, io: &Io<N>) -> Option<u64> {
+        let Replica { presence, log, shards, .. } = &self.replica;
+        let serves = presence.serves();
+        let sessions = log.channels.iter().map(|channel| channel.session.next_deadline_us());
+        let others = [
+            shards.next_deadline_us().filter(|_| serves),
+            self.lead.as_ref().and_then(|lead| lead.control_plane.next_deadline_us()),
+            presence.claim.map(|claim| claim.announcer.next_deadline_us()),
+            presence.conflict.as_ref().map(|conflict| conflict.next_deadline_us(serves)),
+            self.monitor.next_deadline_us().filter(|_| !io.silent),
+        ];
+        sessions.chain(others).fold(None, earliest)
+    }
+}
+
+impl<N: Nic, S: ControlPlane> std::fmt::Debug for Group<N, S> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Replica { state, directive, .. } = &self.replica;
+        f.debug_tuple("Group").field(state).field(directive).finish()
+    }
+}

@@ -1,0 +1,258 @@
+//! Gives each received frame to the part of the worker that it is for.
+
+use arrayvec::ArrayVec;
+use engine::addr::Addr;
+use engine::shard::{Place, Shard};
+use engine::wire::ethernet;
+use engine::wire::plain::Plain;
+use replication::Path;
+
+use crate::board::worker_of_channel;
+use crate::control_plane::ControlPlane;
+use crate::io::classify::{Class, classify, is_for_service, is_for_us, plain_segment};
+use crate::io::{Io, LEAD};
+use crate::nic::{BURST, Frame, Nic, RxChecksum};
+use crate::replica::replay::{FRAMES_PER_LOOP, Replayed};
+use crate::replica::shards::Waiting;
+
+use super::Group;
+
+/// Which ways there are for frames from the service LAN.
+#[derive(Clone, Copy, Debug)]
+struct Ways {
+    /// Clients' frames are kept while another node serves.
+    keeps: bool,
+    /// Plain segments have a quick way while this node serves.
+    quick: bool,
+}
+
+impl<N: Nic, S: ControlPlane> Group<N, S> {
+    /// Takes in a burst from the service LAN.
+    #[inline(never)]
+    pub(crate) fn take_burst(
+        &mut self,
+        now_us: u64,
+        frames: &mut ArrayVec<N::Frame, BURST>,
+        io: &mut Io<N>,
+    ) {
+        let keeps = self.replica.keeps();
+        let quick = !keeps && self.replica.presence.serves();
+        let ways = Ways { keeps, quick };
+        if quick && self.replica.shards.slots.first().is_some_and(|slot| slot.shard.is_large()) {
+            self.fetch_connections(frames);
+        }
+        let wanted = io.ports.lan.tap.as_ref().map_or(0, |tap| tap.select(frames));
+        if wanted != 0 {
+            self.capture(now_us, ways, wanted, frames, io);
+        } else if quick && self.replica.has_forwarded() {
+            self.forward_burst(now_us, frames, io);
+        } else {
+            frames.drain(..).for_each(|frame| self.take_from_lan(now_us, ways, frame, io));
+        }
+    }
+
+    /// Takes in a burst of which somebody captures the `wanted` frames.
+    #[cold]
+    fn capture(
+        &mut self,
+        now_us: u64,
+        ways: Ways,
+        wanted: u32,
+        frames: &mut ArrayVec<N::Frame, BURST>,
+        io: &mut Io<N>,
+    ) {
+        for (place, frame) in frames.drain(..).enumerate() {
+            let before = io.counters;
+            let is_wanted = wanted >> place & 1 != 0;
+            if let Some(tap) = io.ports.lan.tap.as_mut().filter(|_| is_wanted) {
+                tap.now_ns = io.recorder.began_ns();
+                tap.received(frame.bytes());
+            }
+            self.take_from_lan(now_us, ways, frame, io);
+            if let Some(tap) = io.ports.lan.tap.as_mut().filter(|_| is_wanted) {
+                tap.handled(io.counters.dropped_since(&before));
+            }
+        }
+    }
+
+    /// Takes in a frame from the service LAN.
+    #[inline(always)]
+    fn take_from_lan(&mut self, now_us: u64, ways: Ways, frame: N::Frame, io: &mut Io<N>) {
+        io.counters.lan_rx_bytes += frame.bytes().len() as u64;
+        if ways.keeps && is_for_service(frame.bytes(), self.replica.presence.vmac) {
+            self.replica.board.clients_heard(now_us);
+            return self.replica.keep(now_us, frame, io);
+        }
+        let checksum = frame.rx_checksum();
+        let left = if ways.quick { self.take_plain(frame, checksum, io) } else { Some(frame) };
+        if let Some(frame) = left {
+            self.take(now_us, Path::Lan, frame, checksum, io);
+        }
+    }
+
+    /// Takes in some of what was kept while another node served, or drops what is too old. Says whether
+    /// there was any to take in.
+    pub(crate) fn replay(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
+        if !self.replica.presence.serves() {
+            self.replica.expire_kept(now_us);
+            return false;
+        }
+        if self.replica.kept.is_empty() {
+            self.replica.end_replay(now_us, io);
+            return false;
+        }
+        for _ in 0..FRAMES_PER_LOOP {
+            match self.replica.next_kept(io) {
+                Replayed::None => break,
+                Replayed::Done => {}
+                Replayed::Frame(frame, checksum) => {
+                    self.take(now_us, Path::Lan, frame, checksum, io)
+                }
+            }
+        }
+        true
+    }
+
+    /// Has the cache fetch the connections of a burst side by side: each is needed, and far away.
+    fn fetch_connections(&self, frames: &[N::Frame]) {
+        let shards = &self.replica.shards;
+        let mut places: ArrayVec<(&Shard, Place), BURST> = ArrayVec::new();
+        for frame in frames {
+            let packet = frame.bytes().get(ethernet::HEADER_LEN..).unwrap_or_default();
+            if let Some(segment) = Plain::read(packet)
+                && let Some(slot) = shards.slot(shards.of_hash(segment.hash()))
+            {
+                places.push((&slot.shard, slot.shard.seek(&segment, N::Frame::prefetch)));
+            }
+        }
+        Shard::fetch_all(places.iter().copied(), N::Frame::prefetch);
+    }
+
+    /// Takes in a burst while this node serves forwarded connections. Their plain segments leave at once.
+    #[inline(never)]
+    fn forward_burst(
+        &mut self,
+        now_us: u64,
+        frames: &mut ArrayVec<N::Frame, BURST>,
+        io: &mut Io<N>,
+    ) {
+        self.replica.fetch_forwarded(frames);
+        for frame in frames.drain(..) {
+            let replica = &mut self.replica;
+            let len = frame.bytes().len() as u64;
+            let left = match is_for_us(frame.bytes(), &io.ports.lan.local) {
+                true => replica.forward_plain(now_us, frame, io),
+                false => Some(frame),
+            };
+            match left {
+                None => io.counters.lan_rx_bytes += len,
+                Some(frame) => self.take_unforwarded(now_us, frame, io),
+            }
+        }
+    }
+
+    /// Keeps the code for all other frames out of the loop above.
+    #[inline(never)]
+    fn take_unforwarded(&mut self, now_us: u64, frame: N::Frame, io: &mut Io<N>) {
+        self.take_from_lan(now_us, Ways { keeps: false, quick: true }, frame, io);
+    }
+
+    /// Takes in a plain segment of a connection that a shard here has. Anything else comes back.
+    #[inline(always)]
+    fn take_plain(
+        &mut self,
+        mut frame: N::Frame,
+        checksum: RxChecksum,
+        io: &mut Io<N>,
+    ) -> Option<N::Frame> {
+        let replica = &mut self.replica;
+        let Some(segment) = plain_segment(frame.bytes(), checksum, &io.ports.lan.local) else {
+            return Some(frame);
+        };
+        let shard = replica.shards.of_hash(segment.hash());
+        let found = replica.shards.slot_mut(shard);
+        let Some(found) = found.and_then(|slot| Some((slot.shard.find_plain(&segment)?, slot)))
+        else {
+            return Some(frame);
+        };
+        let (connection, slot) = found;
+        let end = ethernet::HEADER_LEN + segment.packet.len();
+        frame.truncate(end);
+        let taken = slot.wait(Waiting { frame, slot: connection }, io.recorder.began_ns());
+        io.counters.drop_back_pressure += u64::from(!taken);
+        None
+    }
+
+    /// Gives a frame to whom it is for.
+    pub(crate) fn take(
+        &mut self,
+        now_us: u64,
+        path: Path,
+        mut frame: N::Frame,
+        checksum: RxChecksum,
+        io: &mut Io<N>,
+    ) {
+        strip_priority(&mut frame);
+        let Group { replica, lead, .. } = self;
+        match classify(frame.bytes(), checksum, &io.ports.at(path).local) {
+            Class::Drop(reason) => reason.count(&mut io.counters),
+            Class::Arp(packet) => io.answer_arp(&mut replica.presence, now_us, path, &packet),
+            Class::Neighbour { from, service, message } => {
+                io.answer_neighbour(&mut replica.presence, now_us, path, from, service, &message);
+            }
+            Class::ListenerQuery => io.report_groups(&replica.presence, path),
+            Class::Icmp { service } => {
+                io.answer_icmp(&replica.presence, now_us, path, frame, service)
+            }
+            Class::IcmpError { packet } => replica.take_icmp_error(now_us, path, frame, packet, io),
+            Class::Control { source, payload } => {
+                learn_from(now_us, path, source, &frame, io);
+                match lead {
+                    Some(lead) => lead.control_plane.receive(now_us, path, &frame.bytes()[payload]),
+                    None => io.hand_over(LEAD, path, frame),
+                }
+            }
+            Class::Session { peer, channel, payload } => {
+                let owner = worker_of_channel(channel, io.workers);
+                if owner != io.index {
+                    return io.hand_over(owner, path, frame);
+                }
+                let datagram = &mut frame.bytes_mut()[payload];
+                let taken = replica.log.receive(now_us, peer, channel, datagram);
+                io.counters.drop_session_datagram += u64::from(!taken);
+            }
+            Class::ToNode { flow, packet } => {
+                self.monitor.receive(&flow, packet, frame, io);
+            }
+            Class::Segment { hash, port, packet } => {
+                frame.truncate(packet.end);
+                if !replica.presence.serves() {
+                    replica.take_early(now_us, hash, port, frame, io);
+                } else if !replica.may_be_ours(port) {
+                    io.refuse_segment(&replica.presence, now_us, &frame, packet);
+                } else if let Some(frame) = replica.forward_any(now_us, hash, frame, packet, io) {
+                    replica.route(hash, frame, io);
+                }
+            }
+        }
+    }
+}
+
+fn learn_from<N: Nic>(now_us: u64, path: Path, source: Addr, frame: &N::Frame, io: &mut Io<N>) {
+    let Ok((link, _)) = ethernet::Header::parse(frame.bytes()) else { return };
+    let port = io.ports.at(path);
+    if port.net.is_peer(source) {
+        port.see(now_us, source, link.source, &mut io.counters);
+    }
+}
+
+/// Takes off a tag that gives a priority and names no VLAN (IEEE 802.1Q: VLAN 0).
+fn strip_priority(frame: &mut impl Frame) {
+    let [.., 0x81, 0x00, control, 0] = frame.bytes().get(..16).unwrap_or_default() else { return };
+    if control & 0x0f == 0 {
+        let bytes = frame.bytes_mut();
+        bytes.copy_within(16.., 12);
+        let len = bytes.len() - 4;
+        frame.truncate(len);
+    }
+}

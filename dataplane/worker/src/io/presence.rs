@@ -1,0 +1,98 @@
+//! A group on the service LAN: its MAC addresses, and whether this worker may send for it.
+
+use engine::addr::Addr;
+use engine::wire::ethernet::Mac;
+
+use crate::events::Event;
+use crate::nic::Nic;
+
+use super::announce::Announcer;
+use super::conflict::Conflict;
+use super::rings::Handoff;
+use super::{Io, LEAD, Ports};
+
+/// How long after the claim a switch that learned the service's address is told where that is.
+const TEACHING_US: u64 = 1_000_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Presence {
+    /// Clients send to this address.
+    pub vmac: Mac,
+    /// The source of its frames. With `ingress = "flood"` that is the node's own address, so that the switch never
+    /// learns the VMAC.
+    pub source: Mac,
+    /// This worker holds its shards, and the node has claimed the service address.
+    pub in_service: bool,
+    /// The control plane wants silence.
+    pub muted: bool,
+    /// The role is no older than this worker's last stall.
+    pub trusted: bool,
+    /// At the lead, while its node has the service address.
+    pub claim: Option<Claim>,
+    /// At the lead.
+    pub conflict: Option<Conflict>,
+}
+
+/// The service address is this node's.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Claim {
+    pub since_us: u64,
+    pub announcer: Announcer,
+    /// The switch was to flood the service's frames, and has learned a port instead.
+    pub learned: bool,
+}
+
+impl Presence {
+    /// The source of an announcement. Where the switch is to flood it must not learn the service's
+    /// address, unless it did already: then it has to learn where that is now, and may forget it in
+    /// time.
+    pub fn announces_from(&self, now_us: u64) -> Mac {
+        let teaches = self.claim.is_some_and(|claim| {
+            claim.learned && now_us.saturating_sub(claim.since_us) <= TEACHING_US
+        });
+        let vmac = self.vmac;
+        if teaches && vmac.is_unicast() { vmac } else { self.source }
+    }
+
+    /// Whether this worker may send for the service now.
+    pub fn serves(&self) -> bool {
+        self.in_service && !self.is_silent()
+    }
+
+    /// Whether the role may be out of date. Only the peers can tell.
+    pub fn is_silent(&self) -> bool {
+        self.muted || !self.trusted
+    }
+}
+
+impl<N: Nic> Io<N> {
+    /// Asks in the node's own name who has the service addresses, now and then. Whoever serves answers
+    /// other nodes.
+    pub fn ask_for_rivals(&mut self, presence: &mut Presence, now_us: u64) {
+        let Io { ports: Ports { lan, .. }, counters, .. } = self;
+        let (serves, silent) = (presence.serves(), presence.is_silent());
+        // Where each node serves from its own address the network moves the service, and answers itself.
+        let moved = presence.vmac == lan.local.mac;
+        let Some(conflict) = &mut presence.conflict else { return };
+        if now_us < conflict.next_deadline_us(serves) || moved || silent {
+            return;
+        }
+        conflict.asked(now_us);
+        for place in 0..lan.local.vips.len() {
+            lan.solicit(lan.local.vips[place], false, counters);
+        }
+    }
+
+    /// Somebody on the service LAN says that `address`, one of the service's, is at `mac`.
+    pub fn hear_claim(&mut self, presence: &mut Presence, now_us: u64, address: Addr, mac: Mac) {
+        let Some(conflict) = &mut presence.conflict else {
+            // A full ring means a busy lead; it will be said again.
+            return drop(self.rings.hand(LEAD, Handoff::Claimed(address, mac)));
+        };
+        if mac == presence.vmac {
+            conflict.served_elsewhere_us = Some(now_us);
+        } else if conflict.note(now_us, address, mac) {
+            self.events.tell(now_us, Event::AddressConflict { address, mac });
+        }
+    }
+}
