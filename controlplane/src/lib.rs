@@ -8,21 +8,19 @@
 //! What this crate must never do: let two members of one cluster serve at once while any path
 //! between them works; let a node serve that does not hold the state; trust a datagram.
 //!
-//! Start reading at `member/mod.rs`, then `register/mod.rs` and `detector.rs`. `message.rs` has the
+//! Start reading at `member/mod.rs`, then `register/mod.rs` and `peers/mod.rs`. `message.rs` has the
 //! messages between nodes, `admin/types.rs` what operators read.
 
 pub mod admin;
 pub mod config;
-pub mod detector;
 pub mod events;
 pub mod identity;
-mod links;
 pub mod manifest;
 pub mod member;
 pub mod message;
 pub mod node_state;
 pub mod order;
-mod peer;
+mod peers;
 pub mod register;
 pub mod status;
 pub mod timeline;

@@ -15,7 +15,7 @@
 //! decide that. So the node holds the input of everything that ever left. If the attempt fails, its
 //! log ends, and with the last required log the gate opens.
 
-use contract::{Epoch, PeerIndex, Report, Transfer};
+use contract::{Epoch, MAX_PEERS, PeerIndex, Report, Transfer};
 
 use crate::events::{Abandonment, Event, SpareReason};
 use crate::message::Heartbeat;
@@ -33,24 +33,40 @@ const STEADY_US: u64 = 10_000_000;
 /// How long the peer may take to hear that it is admitted.
 const PATIENCE_US: u64 = 2_000_000;
 
+/// What a node remembers of joins, its own and those of its peers.
+#[derive(Debug, Default)]
+pub(super) struct Joins {
+    retries: [Retry; MAX_PEERS],
+    /// The last epoch in which this node began to join.
+    tried: Epoch,
+    restored: bool,
+}
+
+impl Joins {
+    /// Whether this node has restored all shards, or as a backup has applied all that it received.
+    pub fn is_restored(&self) -> bool {
+        self.restored
+    }
+
+    /// A backup was removed. One that leaves again and again must not cost a state transfer each time.
+    pub fn note_removal(&mut self, now_us: u64, backup: Partner) {
+        let retry = &mut self.retries[backup.at.place()];
+        if now_us.saturating_sub(backup.since_us) < STEADY_US {
+            retry.failed(now_us);
+        } else {
+            *retry = Retry::default();
+        }
+    }
+}
+
 /// When the next attempt may begin.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Retry {
+struct Retry {
     not_before_us: u64,
     failures: u32,
 }
 
 impl Retry {
-    /// The peer is in sync no more. One that leaves again and again must not cost the primary a
-    /// handover each time.
-    pub(super) fn removal_ready(&mut self, now_us: u64, in_sync_us: u64) {
-        if in_sync_us < STEADY_US {
-            self.failed(now_us);
-        } else {
-            *self = Retry::default();
-        }
-    }
-
     fn failed(&mut self, now_us: u64) {
         let pause_us = PAUSE_US << self.failures.min(16);
         self.not_before_us = now_us + pause_us.min(LONGEST_PAUSE_US);
@@ -61,27 +77,28 @@ impl Retry {
 impl<R: Register> Member<R> {
     /// The primary, with nothing else to do: admits a peer that can follow.
     pub(super) fn consider_admission(&mut self, now_us: u64, serving: Serving) {
-        let candidate = self.places().find_map(|at| self.candidate(now_us, at, serving.backups));
+        let candidate =
+            self.peers.places().find_map(|at| self.candidate(now_us, at, serving.backups));
         if let Some(partner) = candidate {
             self.ask(now_us, &serving.backups.ids(), Intent::Admit(partner));
         }
     }
 
     fn candidate(&self, now_us: u64, at: PeerIndex, backups: Partners) -> Option<Partner> {
-        let said = self.peer(at).heartbeat().filter(|_| self.is_well_heard(at, now_us))?;
+        let said = self.peers[at].heartbeat().filter(|_| self.peers.is_well_heard(at, now_us))?;
         let idle = matches!(said.condition, NodeState::Spare | NodeState::Withdrawn);
         let fit = idle
             && !said.drained
             && backups.at(at).is_none()
-            && now_us >= self.retries[at.place()].not_before_us
-            && self.differences(said).is_empty();
+            && now_us >= self.joins.retries[at.place()].not_before_us
+            && self.peers.differences(said).is_empty();
         let partner = self.partner_at(at, self.register.view().epoch.next(), now_us)?;
         fit.then_some(Partner { was_given: true, ..partner })
     }
 
     /// The present run of that peer, for the log that begins in epoch `log`.
     pub(super) fn partner_at(&self, at: PeerIndex, log: Epoch, since_us: u64) -> Option<Partner> {
-        let (id, workers) = (self.peer(at).id()?, self.peer(at).heartbeat()?.workers);
+        let (id, workers) = (self.peers[at].id()?, self.peers[at].heartbeat()?.workers);
         Some(Partner { id, at, workers, log, was_given: false, since_us })
     }
 
@@ -112,14 +129,14 @@ impl<R: Register> Member<R> {
     }
 
     pub(super) fn abandon_admission(&mut self, now_us: u64, partner: Partner, why: Abandonment) {
-        self.retries[partner.at.place()].failed(now_us);
+        self.joins.retries[partner.at.place()].failed(now_us);
         self.set_about(now_us, Act::Nothing);
         self.events.push(now_us, Event::AdmissionAbandoned { peer: partner.id.name, why });
     }
 
     /// The joining partner says that it holds all of the state.
     pub(super) fn has_restored(&self, partner: Partner) -> bool {
-        self.peer(partner.at)
+        self.peers[partner.at]
             .heartbeat()
             .is_some_and(|said| said.condition == NodeState::Joining && said.restored)
     }
@@ -138,11 +155,11 @@ impl<R: Register> Member<R> {
         partner: Partner,
         report: &Report,
     ) -> Option<Abandonment> {
-        let peer = self.peer(partner.at);
+        let peer = &self.peers[partner.at];
         if peer.has_ended(partner.id) {
             return Some(Abandonment::RunEnded);
         }
-        if peer.is_silent(now_us) || !self.is_well_heard(partner.at, now_us) {
+        if peer.is_silent(now_us) || !self.peers.is_well_heard(partner.at, now_us) {
             return Some(Abandonment::Silent);
         }
         if report.transfer == Transfer::Failed {
@@ -163,15 +180,17 @@ impl<R: Register> Member<R> {
         if self.drained {
             return;
         }
-        let primary = self.places().find_map(|at| {
-            let said = self.peer(at).heartbeat().filter(|said| admits_me(said))?;
-            let by_log = self.differences(said).is_empty();
-            let able = by_log || said.yields && self.can_take_snapshots(said);
+        let primary = self.peers.places().find_map(|at| {
+            let said = self.peers[at].heartbeat().filter(|said| admits_me(said))?;
+            let by_log = self.peers.differences(said).is_empty();
+            let able = by_log || said.yields && self.peers.can_take_snapshots(said);
             self.partner_at(at, said.log?, now_us).filter(|_| able)
         });
         // One attempt, one log: an epoch that this node has already tried is over.
-        let Some(primary) = primary.filter(|primary| self.tried < primary.log) else { return };
-        self.tried = primary.log;
+        let Some(primary) = primary.filter(|primary| self.joins.tried < primary.log) else {
+            return;
+        };
+        self.joins.tried = primary.log;
         self.enter(now_us, Phase::Joining(primary));
         let (epoch, primary) = (primary.log, primary.id.name);
         self.events.push(now_us, Event::Joining { epoch, primary });
@@ -185,10 +204,10 @@ impl<R: Register> Member<R> {
             Phase::Backup(_) => report.log_applied,
             _ => false,
         };
-        if restored != self.restored {
-            self.restored = restored;
+        if restored != self.joins.restored {
+            self.joins.restored = restored;
             if joining {
-                self.hasten(now_us);
+                self.peers.hasten(now_us);
             }
         }
     }
@@ -200,13 +219,15 @@ impl<R: Register> Member<R> {
             self.has_been_counted_in(now_us, primary);
             return;
         }
-        let peer = self.peer(primary.at);
+        let peer = &self.peers[primary.at];
         let admitted =
             peer.heartbeat().is_some_and(|said| admits_me(said) && said.log == Some(primary.log));
         let unheard = peer.has_ended(primary.id) || peer.is_silent(now_us);
         let over = match unheard {
             // It may be in sync without knowing it yet, and others may need what it holds.
-            true if self.config.by_majority && self.restored => view.primary != Some(primary.id),
+            true if self.config.by_majority && self.joins.restored => {
+                view.primary != Some(primary.id)
+            }
             true => true,
             false => !admitted,
         };

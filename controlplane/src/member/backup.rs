@@ -16,6 +16,26 @@ use crate::timeline::Timeline;
 use super::change::Intent;
 use super::{Member, Partner, Phase, Serving};
 
+/// A takeover without any packet to send counts as done after this time.
+const QUIET_TAKEOVER_US: u64 = 1_000_000;
+
+/// This node's last takeover.
+#[derive(Debug, Default)]
+pub(super) struct Takeover {
+    timeline: Option<Timeline>,
+    reported: bool,
+}
+
+impl Takeover {
+    pub fn new(timeline: Timeline) -> Takeover {
+        Takeover { timeline: Some(timeline), reported: false }
+    }
+
+    pub fn timeline(&self) -> Option<Timeline> {
+        self.timeline
+    }
+}
+
 impl<R: Register> Member<R> {
     pub(super) fn watch(&mut self, now_us: u64, primary: Partner, report: &Report) {
         // After an own stall the primary may have served without us: see `doubt.rs`.
@@ -34,7 +54,7 @@ impl<R: Register> Member<R> {
     /// The loss of one path alone is never a reason: the primary, which is heard on the other,
     /// removes this node from the in-sync set if it has to.
     fn suspicion(&self, now_us: u64, primary: Partner) -> Option<Suspicion> {
-        let peer = self.peer(primary.at);
+        let peer = &self.peers[primary.at];
         if peer.has_ended(primary.id) {
             return Some(Suspicion::RunEnded);
         }
@@ -61,8 +81,8 @@ impl<R: Register> Member<R> {
     /// What follows is a part of the takeover's time.
     pub(super) fn note_suspicion(&mut self, now_us: u64, primary: Partner) {
         let next = self.register.view().epoch.next().0;
-        let last_heard_us = self.peer(primary.at).last_heard_us();
-        let timeline = self.timeline.get_or_insert_default();
+        let last_heard_us = self.peers[primary.at].last_heard_us();
+        let timeline = self.takeover.timeline.get_or_insert_default();
         if timeline.epoch != next {
             *timeline = Timeline {
                 epoch: next,
@@ -81,15 +101,55 @@ impl<R: Register> Member<R> {
             return;
         }
         let epoch = self.register.view().epoch;
-        let timeline = self.timeline.get_or_insert_default();
+        let timeline = self.takeover.timeline.get_or_insert_default();
         timeline.epoch_won_us = now_us;
         let silent_us = now_us.saturating_sub(timeline.last_heartbeat_us);
-        self.timeline_reported = false;
+        self.takeover.reported = false;
         // There is nobody else to serve now.
         self.drained = false;
         self.doubt = None;
         self.enter(now_us, Phase::Primary(Serving::default()));
         self.events.push(now_us, Event::TookOver { epoch, suspicion, silent_us });
+    }
+
+    pub(super) fn note_report(&mut self, now_us: u64, report: &Report) {
+        if matches!(self.phase, Phase::Backup(_)) {
+            if report.digest_mismatch.is_some() || report.refused_log {
+                self.withdraw(now_us, report.digest_mismatch);
+            }
+            return;
+        }
+        // What was left of the log does not fit: the node that handed the service over holds it.
+        let unfit = report.digest_mismatch.is_some() || report.refused_log;
+        let claimed = report.serving_since_us.is_some();
+        let given = matches!(self.phase, Phase::Primary(serving) if !serving.backups.is_empty());
+        if unfit && !claimed && given {
+            self.withdraw(now_us, report.digest_mismatch);
+            return;
+        }
+        if self.takeover.reported || !matches!(self.phase, Phase::Primary(_)) {
+            return;
+        }
+        let Some(timeline) = &mut self.takeover.timeline else { return };
+        let won_us = timeline.epoch_won_us;
+        if report.log_applied && timeline.log_applied_us.is_none() {
+            timeline.log_applied_us = Some(now_us);
+        }
+        timeline.vip_claimed_us = report.serving_since_us.filter(|at_us| *at_us >= won_us);
+        if let Some(claimed_us) = timeline.vip_claimed_us {
+            // The report comes a loop later than what it tells, and the claim never before the log.
+            let seen_us = timeline.log_applied_us.unwrap_or(claimed_us);
+            timeline.log_applied_us = Some(seen_us.min(claimed_us));
+        }
+        timeline.first_packet_us = report.first_packet_us.filter(|at_us| *at_us >= won_us);
+        timeline.last_kick_us = report.last_kick_us.filter(|at_us| *at_us >= won_us);
+        let silent = timeline.vip_claimed_us.is_some() && timeline.first_packet_us.is_none();
+        let quiet = silent && now_us.saturating_sub(won_us) > QUIET_TAKEOVER_US;
+        if timeline.is_complete() || quiet {
+            self.takeover.reported = true;
+            let timeline = *timeline;
+            self.events.push(now_us, Event::TakeoverDone { timeline });
+        }
     }
 
     /// The state here is not the primary's: leave the in-sync set, never take over.

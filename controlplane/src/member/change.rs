@@ -98,7 +98,7 @@ impl<R: Register> Member<R> {
     pub(super) fn pursue(&mut self, now_us: u64) {
         let Some(mut asked) = self.asked.take() else { return };
         if !asked.assured {
-            if !self.all_are_silent(now_us) && self.register.call_off() {
+            if !self.peers.all_are_silent(now_us) && self.register.call_off() {
                 self.unsettled = true;
                 return;
             }
@@ -144,11 +144,11 @@ impl<R: Register> Member<R> {
 
     /// How soon this node may switch its peer off, beside one that is about to do the same.
     fn urgency(&self) -> Urgency {
-        let Some((at, peer)) = self.places().next().map(|at| (at, self.peer(at))) else {
+        let Some((at, peer)) = self.peers.places().next().map(|at| (at, &self.peers[at])) else {
             return Urgency { first: true, was_heard: true };
         };
         let first = match peer.heartbeat() {
-            Some(said) => self.outranks(at, said),
+            Some(said) => self.peers.outranks(at, said),
             None => self.me.name < peer.name,
         };
         Urgency { first, was_heard: peer.id().is_some() }
@@ -200,42 +200,10 @@ impl<R: Register> Member<R> {
         let replaceable = self.asked.as_ref().is_some_and(|asked| match asked.intent {
             Intent::Remove { lost } => lost.has_unheard(),
             // One that is heard says itself that it serves; until then clients' segments wait.
-            Intent::HandOver(partner) => self.peer(partner.at).is_silent(now_us),
+            Intent::HandOver(partner) => self.peers[partner.at].is_silent(now_us),
             _ => false,
         });
         self.register.is_binding() && replaceable
-    }
-
-    /// The register may have a view that was not there when this was called last.
-    pub(super) fn note_view(&mut self, now_us: u64) {
-        let epoch = self.register.view().epoch;
-        if epoch != self.view_epoch {
-            self.view_epoch = epoch;
-            self.view_since_us = now_us;
-            self.unsettled = true;
-        }
-    }
-
-    /// A run that may hold the connections, as far as anybody can know: the register names it,
-    /// and nothing proves that it has ended or dropped them.
-    ///
-    /// Only a sign of a peer that answers something that was sent after the view was known proves
-    /// anything: a run that was heard before may be older than the one in the view.
-    pub(super) fn possible_holder(&self) -> Option<NodeId> {
-        let own = |node: &NodeId| node.name == self.me.name;
-        self.register.view().in_sync.iter().copied().find(|node| !own(node) && !self.is_over(node))
-    }
-
-    /// What that run of another node held is proven to be gone.
-    pub(super) fn is_over(&self, node: &NodeId) -> bool {
-        let says_so = self.peer_of(*node).is_some_and(|peer| {
-            let gave_up = peer
-                .heartbeat()
-                .is_some_and(|said| said.condition.holds_nothing() && !said.pending);
-            let is_fresh = peer.echo_sent_us() >= self.view_since_us;
-            is_fresh && (peer.has_ended(*node) || gave_up)
-        });
-        self.assumed_ended.contains(&node.incarnation) || says_so
     }
 
     /// Whom the change leaves out, since it is not heard.
@@ -244,7 +212,7 @@ impl<R: Register> Member<R> {
         match intent {
             Intent::Remove { lost } => lost.first().unwrap_or(self.me.name),
             Intent::TakeOver(_) => primary.unwrap_or(self.me.name),
-            _ => self.peers.first().map_or(self.me.name, |peer| peer.name),
+            _ => self.peers.iter().next().map_or(self.me.name, |peer| peer.name),
         }
     }
 

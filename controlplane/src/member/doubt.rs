@@ -43,16 +43,13 @@ impl<R: Register> Member<R> {
         if gap_us <= self.config.self_doubt_us() {
             return;
         }
-        self.counters.own_stalls += 1;
-        self.counters.longest_stall_us = self.counters.longest_stall_us.max(gap_us);
-        self.stall_end_us = now_us;
         let began_us = now_us.saturating_sub(gap_us);
         let rivals = self.rivals();
         let heard_both = rivals
             .iter()
-            .filter_map(|node| self.peer_of(*node))
+            .filter_map(|node| self.peers.peer_of(*node))
             .all(|peer| peer.hears_link(began_us) && peer.hears(Path::Lan, began_us));
-        self.peers.iter_mut().for_each(|peer| peer.restart_windows(now_us));
+        self.peers.note_stall(now_us, gap_us);
         let doubtful = !rivals.is_empty();
         if doubtful {
             let earlier = self.doubt.map_or((0, true), |doubt| (doubt.stalled_us, doubt.can_lapse));
@@ -64,7 +61,7 @@ impl<R: Register> Member<R> {
                 can_lapse: short && heard_both && earlier.1,
                 stranded_reported: false,
             });
-            self.hasten(now_us);
+            self.peers.hasten(now_us);
         }
         self.events.push(now_us, Event::OwnStall { for_us: gap_us, doubtful });
     }
@@ -78,16 +75,18 @@ impl<R: Register> Member<R> {
         }
         let after_us = now_us.saturating_sub(doubt.since_us);
         let answered = |node: &NodeId| {
-            let peer = self.peer_of(*node).filter(|peer| !peer.has_ended(*node));
+            let peer = self.peers.peer_of(*node).filter(|peer| !peer.has_ended(*node));
             peer.is_some_and(|peer| peer.echo_sent_us() >= doubt.since_us)
         };
         let is_lost = |node: &NodeId| {
-            self.peer_of(*node).is_none_or(|peer| peer.has_ended(*node) || peer.is_silent(now_us))
+            self.peers
+                .peer_of(*node)
+                .is_none_or(|peer| peer.has_ended(*node) || peer.is_silent(now_us))
         };
         let settled = rivals.iter().all(|node| answered(node) || is_lost(node));
         if settled && rivals.iter().any(answered) {
             self.doubt = None;
-            self.hasten(now_us);
+            self.peers.hasten(now_us);
             self.events.push(now_us, Event::DoubtSettled { after_us });
             return;
         }

@@ -79,13 +79,13 @@ impl<R: Register> Member<R> {
         }
         self.lan.no_carrier_since_us = (!is_there).then_some(now_us);
         if !is_there {
-            let heard = |at| self.heard_both_ways(at, now_us).1;
+            let heard = |at| self.peers.heard_both_ways(at, now_us).1;
             let mut heard_before = [false; MAX_PEERS];
-            self.places().for_each(|at| heard_before[at.place()] = heard(at));
+            self.peers.places().for_each(|at| heard_before[at.place()] = heard(at));
             self.lan.heard_before = heard_before;
         }
         self.unsettled = true;
-        self.hasten(now_us);
+        self.peers.hasten(now_us);
     }
 
     /// When the loss of the carrier counts. `None`: it has one, or a card that is wrong: another
@@ -111,7 +111,7 @@ impl<R: Register> Member<R> {
 
     /// Whether neighbours on the LAN are to be asked.
     pub(super) fn doubts_lan(&self, now_us: u64) -> bool {
-        let silent = |at: PeerIndex| self.heard_both_ways(at, now_us) == (true, false);
+        let silent = |at: PeerIndex| self.peers.heard_both_ways(at, now_us) == (true, false);
         self.config.lan_watch
             && match self.phase {
                 Phase::Primary(serving) => serving.backups.iter().any(|backup| silent(backup.at)),
@@ -126,7 +126,7 @@ impl<R: Register> Member<R> {
         let no_carrier = self.carrier_lost_us().is_some_and(|at_us| now_us >= at_us);
         let had_no_carrier = std::mem::replace(&mut self.lan.no_carrier, no_carrier);
         let told = report.lan.map_or(LanState::Untested, |lan| self.judge(now_us, lan));
-        let heard = || self.places().any(|at| self.heard_both_ways(at, now_us).1);
+        let heard = || self.peers.places().any(|at| self.peers.heard_both_ways(at, now_us).1);
         let lost = self.lan.state == LanState::Silent;
         self.lan.state = match told {
             _ if no_carrier => LanState::Silent,
@@ -149,7 +149,8 @@ impl<R: Register> Member<R> {
     }
 
     fn judge(&self, now_us: u64, lan: LanAnswers) -> LanState {
-        let since_us = lan.unanswered_since_us.map(|since_us| since_us.max(self.stall_end_us));
+        let since_us =
+            lan.unanswered_since_us.map(|since_us| since_us.max(self.peers.stall_end_us()));
         let for_us = since_us.map_or(0, |since_us| now_us.saturating_sub(since_us));
         let timeout_us = self.config.detection_timeout_us;
         if for_us > LOST_TIMEOUTS * timeout_us {
@@ -163,7 +164,7 @@ impl<R: Register> Member<R> {
 
     /// What that peer said last of the LAN at its end.
     pub(super) fn lan_at(&self, at: PeerIndex) -> LanState {
-        self.peer(at).heartbeat().map_or(LanState::Untested, |said| said.lan)
+        self.peers[at].heartbeat().map_or(LanState::Untested, |said| said.lan)
     }
 
     /// Whether the LAN works at that peer, while it carries nothing between the two.
@@ -179,15 +180,15 @@ impl<R: Register> Member<R> {
     /// A primary whose LAN is lost gives the service to a backup whose LAN works, if there is one;
     /// says whether it does.
     pub(super) fn leave_lan(&mut self, now_us: u64, serving: Serving) -> bool {
-        let unanswered = self.lan.state == LanState::Silent && self.last_report.lan.is_some();
+        let unanswered = self.lan.state == LanState::Silent && self.last_poll.report.lan.is_some();
         let lost = self.config.lan_watch && (self.lan.no_carrier || unanswered);
         if !lost || self.doubt.is_some() || now_us < self.lan.not_before_us {
             return false;
         }
         let works = |backup: &Partner| {
-            let said = self.peer(backup.at).heartbeat();
+            let said = self.peers[backup.at].heartbeat();
             let able = said.is_some_and(|said| said.condition == NodeState::Backup && !said.silent);
-            let hears_link = self.heard_both_ways(backup.at, now_us).0;
+            let hears_link = self.peers.heard_both_ways(backup.at, now_us).0;
             able && hears_link && self.lan_works_at(backup.at)
         };
         let Some(partner) = serving.backups.iter().find(works) else { return false };
@@ -200,15 +201,15 @@ impl<R: Register> Member<R> {
     /// A backup whose LAN is lost lets another one be first to take over, where the register decides
     /// among several.
     pub(super) fn stands_back(&self, now_us: u64, primary: Partner) -> bool {
-        let peer = self.peer(primary.at);
+        let peer = &self.peers[primary.at];
         let silent_us = now_us.saturating_sub(peer.last_heard_us().unwrap_or(0));
-        let rivals = self.places().filter(|at| *at != primary.at);
+        let rivals = self.peers.places().filter(|at| *at != primary.at);
         let better = |at: PeerIndex| {
-            let said = self.peer(at).heartbeat();
+            let said = self.peers[at].heartbeat();
             let able = said.is_some_and(|said| said.condition == NodeState::Backup);
-            let in_sync = self.peer(at).id().is_some_and(|id| self.register.view().has(id));
+            let in_sync = self.peers[at].id().is_some_and(|id| self.register.view().has(id));
             able && in_sync
-                && self.peer(at).hears_link(now_us)
+                && self.peers[at].hears_link(now_us)
                 && self.lan_at(at) != LanState::Silent
         };
         self.register.is_binding()

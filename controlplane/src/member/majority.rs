@@ -91,7 +91,7 @@ impl FromIterator<(Partner, Removal)> for Lost {
 /// A primary's plan to leave backups out, for which the register is not asked yet, or has not
 /// answered.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct RemovalPlan {
+struct RemovalPlan {
     /// Tells this plan from every other one.
     number: u32,
     lost: Lost,
@@ -99,10 +99,26 @@ pub(super) struct RemovalPlan {
 
 /// A backup confirms nothing more.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Sealed {
+struct Sealed {
     since_us: u64,
     /// Somebody was told that others are waited for.
     reported: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct MajorityState {
+    sealed: Option<Sealed>,
+    removal: Option<RemovalPlan>,
+    /// Removals that were planned so far.
+    plans: u32,
+}
+
+impl MajorityState {
+    /// Drops what does not hold in the next phase.
+    pub fn enter(&mut self, phase: &Phase) {
+        self.sealed = None;
+        self.removal = self.removal.filter(|_| matches!(phase, Phase::Primary(_)));
+    }
 }
 
 impl<R: Register> Member<R> {
@@ -124,7 +140,7 @@ impl<R: Register> Member<R> {
         if needed == 0 {
             return true;
         }
-        let Some(sealed) = self.sealed else {
+        let Some(sealed) = self.majority.sealed else {
             self.seal(now_us, primary, suspicion);
             return false;
         };
@@ -138,16 +154,16 @@ impl<R: Register> Member<R> {
         }
         let for_us = now_us.saturating_sub(sealed.since_us);
         if for_us > self.config.detection_ceiling_us && !sealed.reported {
-            self.sealed = Some(Sealed { reported: true, ..sealed });
+            self.majority.sealed = Some(Sealed { reported: true, ..sealed });
             self.events.push(now_us, Event::AwaitsOthers { needed: needed - given });
         }
         false
     }
 
     fn seal(&mut self, now_us: u64, primary: Partner, suspicion: Suspicion) {
-        self.sealed = Some(Sealed { since_us: now_us, reported: false });
+        self.majority.sealed = Some(Sealed { since_us: now_us, reported: false });
         self.note_suspicion(now_us, primary);
-        self.hasten(now_us);
+        self.peers.hasten(now_us);
         self.unsettled = true;
         self.events.push(now_us, Event::Sealed { primary: primary.id.name, suspicion });
     }
@@ -161,8 +177,8 @@ impl<R: Register> Member<R> {
 
     /// That backup has given all that it holds, in the present view.
     fn has_given(&self, node: &NodeId, report: &Report) -> bool {
-        let place = self.place_of(node.name);
-        let run = place.and_then(|at| self.peer(at).id());
+        let place = self.peers.place_of(node.name);
+        let run = place.and_then(|at| self.peers[at].id());
         let epoch = place.and_then(|at| report.exchanged[at.place()]);
         run == Some(*node) && epoch == Some(self.register.view().epoch)
     }
@@ -175,14 +191,14 @@ impl<R: Register> Member<R> {
     }
 
     pub(super) fn is_sealed(&self) -> bool {
-        self.sealed.is_some()
+        self.majority.sealed.is_some()
     }
 
     /// What a sealed backup waits for, in words.
     pub(super) fn awaits_others(&self) -> Option<String> {
         let needed = self.others_needed();
         let what = "suspects the primary, and may not take over before it has what others hold";
-        self.sealed.map(|_| format!("{what}: {needed} of the other backups in sync"))
+        self.majority.sealed.map(|_| format!("{what}: {needed} of the other backups in sync"))
     }
 
     /// What a backup's workers are told.
@@ -193,8 +209,8 @@ impl<R: Register> Member<R> {
         }
         let view = self.register.view();
         for node in self.others(primary) {
-            let Some(at) = self.place_of(node.name) else { continue };
-            let peer = self.peer(at);
+            let Some(at) = self.peers.place_of(node.name) else { continue };
+            let peer = &self.peers[at];
             let agrees =
                 peer.heartbeat().is_some_and(|said| said.sealed && said.view.epoch == view.epoch);
             if peer.id() == Some(node) && agrees {
@@ -226,11 +242,11 @@ impl<R: Register> Member<R> {
             self.abandon_admission(now_us, partner, Abandonment::SetChanges);
             return;
         }
-        let removal = self.removal.filter(|removal| removal.lost.are_those_of(lost));
+        let removal = self.majority.removal.filter(|removal| removal.lost.are_those_of(lost));
         match removal {
             None => {
-                self.partings += 1;
-                self.removal = Some(RemovalPlan { number: self.partings, lost });
+                self.majority.plans += 1;
+                self.majority.removal = Some(RemovalPlan { number: self.majority.plans, lost });
                 self.unsettled = true;
             }
             Some(RemovalPlan { number, .. }) if report.removal_ready == number => {
@@ -244,12 +260,12 @@ impl<R: Register> Member<R> {
 
     /// Nobody is left out any more.
     pub(super) fn end_parting(&mut self) {
-        self.unsettled |= self.removal.take().is_some();
+        self.unsettled |= self.majority.removal.take().is_some();
     }
 
     /// The plan that a primary's workers are told, 0 for none.
     pub(super) fn removal_number(&self) -> u32 {
-        self.removal.map_or(0, |removal| removal.number)
+        self.majority.removal.map_or(0, |removal| removal.number)
     }
 
     /// In which sets that node's confirmation helps to make a majority.
@@ -258,7 +274,7 @@ impl<R: Register> Member<R> {
         let removing = matches!(serving.act, Act::Removing { .. });
         match (in_sync, counts) {
             (true, _) => {
-                let leaves = self.removal.is_some_and(|removal| removal.lost.has(partner));
+                let leaves = self.majority.removal.is_some_and(|removal| removal.lost.has(partner));
                 Votes { now: true, next: !leaves }
             }
             (false, true) => Votes { now: removing, next: true },

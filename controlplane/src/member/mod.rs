@@ -23,7 +23,7 @@
 //! the phases are in `startup.rs`, `primary.rs`, `backup.rs`, `admission.rs` and `switchover.rs`.
 //! `change.rs` asks the register, `doubt.rs` handles a stall of this node, `majority.rs` the commit
 //! rule `quorum`, `lan.rs` a lost service LAN, `partners.rs` the nodes that share a log, and
-//! `inquiry.rs` explains refusals.
+//! `holders.rs` the runs that may still hold connections.
 
 mod admission;
 mod backup;
@@ -31,47 +31,43 @@ mod change;
 mod doubt;
 #[cfg(test)]
 mod fence_tests;
-mod inquiry;
-mod intrusions;
+mod holders;
 mod lan;
 #[cfg(test)]
 mod link_tests;
 mod majority;
 mod partners;
-mod peers;
 mod primary;
 #[cfg(test)]
 mod quorum_tests;
 mod reload;
-mod report;
 mod startup;
+mod status;
 mod switchover;
 #[cfg(test)]
 mod tests;
 
-use arrayvec::ArrayVec;
 use contract::{
-    Directive, Epoch, GateMode, Incarnation, KeyRing, MAX_PEERS, Majority, Path, PeerIndex,
-    PeerLog, Report, Role, Votes,
+    Directive, Epoch, GateMode, KeyRing, MAX_PEERS, Majority, Path, PeerIndex, PeerLog, Report,
+    Role, Votes,
 };
 
 use crate::config::{ConfigError, MemberConfig};
 use crate::events::{Event, EventQueue, SpareReason};
 use crate::identity::{Identity, NodeId};
-use crate::message::{self, Body, Heartbeat, Message, MessageError, Which};
+use crate::message::{Body, Heartbeat, MessageError};
 use crate::node_state::NodeState;
-use crate::peer::{Heard, Peer};
-use crate::register::{MAX_IN_SYNC, PairRegister, Register};
-use crate::status::{MemberCounters, SwitchoverBy};
-use crate::timeline::Timeline;
+use crate::peers::Peers;
+use crate::register::{PairRegister, Register};
+use crate::status::SwitchoverBy;
 
-use admission::Retry;
+use admission::Joins;
+use backup::Takeover;
 use change::{Asked, Intent};
 use doubt::Doubt;
-use inquiry::Inquiry;
-use intrusions::Intrusions;
+use holders::Holders;
 use lan::Lan;
-use majority::{RemovalPlan, Sealed};
+use majority::MajorityState;
 use partners::{Partner, Partners};
 use reload::Reloads;
 pub use reload::{Differing, Offer, ReloadView};
@@ -79,70 +75,44 @@ use switchover::{Switchovers, Yielding};
 
 /// How often a node that has asked the register for a change looks for the answer.
 const REGISTER_US: u64 = 500;
-/// Manifest chunks that are answered in one poll.
-const ANSWERS: usize = 4;
 
-/// The state machine of one node. See the module's table.
+/// The state machine of one node in one group. See the module's table.
+///
+/// Each part has private fields, and stands in the file with its rules.
 #[derive(Debug)]
 pub struct Member<R = PairRegister> {
     config: MemberConfig,
-    identity: Identity,
     me: NodeId,
     register: R,
-    /// The other nodes, by their places.
-    peers: ArrayVec<Peer, MAX_PEERS>,
+    peers: Peers,
     phase: Phase,
     phase_since_us: u64,
-    /// When anything of a peer, known or not, was heard last; at first the start of this node.
-    last_sign_us: u64,
-    /// When somebody was heard on the link under a key that this node does not have.
-    foreign_us: Option<u64>,
-    doubt: Option<Doubt>,
-    /// End of this node's last own stall: waiting of others counts from there.
-    stall_end_us: u64,
-    /// With each peer.
-    inquiries: [Inquiry; MAX_PEERS],
-    answers: ArrayVec<(PeerIndex, Path, Which, u32), ANSWERS>,
-    events: EventQueue,
-    timeline: Option<Timeline>,
-    timeline_reported: bool,
-    counters: MemberCounters,
-    intrusions: Intrusions,
-
-    seq: u64,
-    last_heartbeat_us: u64,
-    next_heartbeat_us: u64,
-    last_poll_us: u64,
-    /// A poll before this time with nothing received and nothing new reported decides nothing.
-    wake_us: u64,
-    /// When the next admission of each peer may begin.
-    retries: [Retry; MAX_PEERS],
-    /// The last epoch in which this node began to join.
-    tried: Epoch,
-    switchovers: Switchovers,
-    lan: Lan,
     /// An operator took this node out.
     drained: bool,
-    /// The report says that all shards are restored.
-    restored: bool,
-    /// A backup that suspects its primary, where a majority decides who holds what.
-    sealed: Option<Sealed>,
-    /// A primary that leaves backups out, there; and how often one did.
-    removal: Option<RemovalPlan>,
-    partings: u32,
-    /// What the register was asked for; until it has answered nothing else is decided.
+    /// The register has not decided this change yet. Nothing else is decided until it has.
     asked: Option<Asked>,
-    /// The epoch of the newest view, and when this node learned of it.
-    view_epoch: Epoch,
-    view_since_us: u64,
-    /// Whom this node waits for, as far as it was told.
-    awaited: Option<NodeId>,
-    /// Runs that an operator vouches to have ended.
-    assumed_ended: ArrayVec<Incarnation, MAX_IN_SYNC>,
+    doubt: Option<Doubt>,
+    holders: Holders,
+    joins: Joins,
+    lan: Lan,
+    majority: MajorityState,
     reloads: Reloads,
+    switchovers: Switchovers,
+    takeover: Takeover,
+    events: EventQueue,
+    /// Something changed since the last poll, so the next one decides anew.
     unsettled: bool,
-    last_report: Report,
+    last_poll: Poll,
+}
+
+/// What went into a poll, and what came of it.
+#[derive(Debug)]
+struct Poll {
+    at_us: u64,
+    report: Report,
     directive: Directive,
+    /// Until then the same report gives the same directive.
+    wake_us: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -224,50 +194,31 @@ impl<R: Register> Member<R> {
         now_us: u64,
     ) -> Result<Member<R>, ConfigError> {
         config.validate()?;
-        let me = identity.id();
-        let peers = identity.peers.iter().map(|name| Peer::new(*name, &config)).collect();
         Ok(Member {
+            me: identity.id(),
+            peers: Peers::new(identity, &config, now_us),
             config,
-            identity,
-            me,
             register,
-            peers,
             phase: Phase::Starting { unpaired_since_us: None },
             phase_since_us: now_us,
-            last_sign_us: now_us,
-            foreign_us: None,
-            doubt: None,
-            stall_end_us: now_us,
-            inquiries: Default::default(),
-            answers: ArrayVec::new(),
-            events: EventQueue::default(),
-            timeline: None,
-            timeline_reported: false,
-            counters: MemberCounters::default(),
-            intrusions: Intrusions::default(),
-            seq: 0,
-            last_heartbeat_us: 0,
-            next_heartbeat_us: now_us,
-            last_poll_us: now_us,
-            wake_us: now_us,
-            retries: Default::default(),
-            tried: Epoch::default(),
-            switchovers: Switchovers::default(),
-            lan: Lan::default(),
             drained: false,
-            restored: false,
-            sealed: None,
-            removal: None,
-            partings: 0,
             asked: None,
-            view_epoch: Epoch::default(),
-            view_since_us: now_us,
-            awaited: None,
-            assumed_ended: ArrayVec::new(),
+            doubt: None,
+            holders: Holders::new(now_us),
+            joins: Joins::default(),
+            lan: Lan::default(),
+            majority: MajorityState::default(),
             reloads: Reloads::default(),
+            switchovers: Switchovers::default(),
+            takeover: Takeover::default(),
+            events: EventQueue::default(),
             unsettled: true,
-            last_report: Report::default(),
-            directive: Directive::SPARE,
+            last_poll: Poll {
+                at_us: now_us,
+                report: Report::default(),
+                directive: Directive::SPARE,
+                wake_us: now_us,
+            },
         })
     }
 
@@ -281,98 +232,16 @@ impl<R: Register> Member<R> {
         path: Path,
         datagram: &[u8],
     ) -> Result<(), MessageError> {
-        let result = self.admit(now_us, path, datagram);
-        self.counters.messages_received += 1;
-        if let Err(error) = result {
-            if let Some(event) = self.intrusions.note(now_us, path, error) {
-                self.events.push(now_us, event);
-            }
-            // Somebody on the link may be the peer with other keys, and may serve: no lone start.
-            // On the service LAN anybody could say so.
-            let on_link = matches!(path, Path::Link(_));
-            if on_link && matches!(error, MessageError::UnknownKey(_)) {
-                self.last_sign_us = now_us;
-                self.foreign_us = Some(now_us);
-            }
-            let counters = &mut self.counters;
-            *match error {
-                MessageError::Malformed => &mut counters.malformed,
-                MessageError::Version(_) => &mut counters.other_version,
-                MessageError::UnknownKey(_) => &mut counters.unknown_key,
-                MessageError::Unauthentic => &mut counters.unauthentic,
-                MessageError::Stranger(_) => &mut counters.strangers,
-                MessageError::Replayed => &mut counters.replayed,
-                MessageError::FormerRun => &mut counters.former_run,
-                MessageError::Own => &mut counters.own_reflected,
-            } += 1;
-        }
-        result
-    }
-
-    fn admit(&mut self, now_us: u64, path: Path, datagram: &[u8]) -> Result<(), MessageError> {
-        let mut opened = message::Datagram::new();
-        let message = Message::decode(datagram, &self.identity.keys, &mut opened)?;
-        if message.from == self.me {
-            return Err(MessageError::Own);
-        }
-        let place = self.place_of(message.from.name);
-        let place = place.ok_or(MessageError::Stranger(message.from.name))?;
-        let peer = &mut self.peers[place.place()];
-        let heard = peer.admit(now_us, path, &message, self.me.incarnation)?;
-        self.last_sign_us = now_us;
+        let from = self.peers.receive(now_us, path, datagram, &mut self.events)?;
         self.unsettled = true;
-        match heard {
-            Heard::Introduction => return Ok(()),
-            Heard::KnownRun => {}
-            Heard::NewRun { replaces } => {
-                self.inquiries[place.place()] = Inquiry::default();
-                self.note_new_run(now_us, message.from, replaces);
-            }
-        }
-        match message.body {
-            Body::Heartbeat(heartbeat) => self.note_heartbeat(place, message.seq, heartbeat),
-            Body::ManifestRequest { which, chunk } => {
-                // One that finds no room is asked for again.
-                let _ = self.answers.try_push((place, path, which, chunk));
-            }
-            Body::ManifestChunk { which, chunk, chunks, bytes } => {
-                let inquiry = match which {
-                    Which::Config | Which::Content => &mut self.inquiries[place.place()],
-                    Which::OfferedConfig | Which::OfferedContent => self.offer_inquiry(place),
-                };
-                inquiry.receive(now_us, which, chunk, chunks, bytes);
-            }
-        }
-        Ok(())
-    }
-
-    fn note_new_run(&mut self, now_us: u64, peer: NodeId, replaces: bool) {
-        self.hasten(now_us);
-        self.events.push(
-            now_us,
-            if replaces { Event::PeerRestarted { peer } } else { Event::PeerHeard { peer } },
-        );
-    }
-
-    fn note_heartbeat(&mut self, from: PeerIndex, seq: u64, heartbeat: Heartbeat) {
-        if heartbeat.answer {
-            // Soon, but a peer that keeps asking cannot make us flood it.
-            let soon_us = self.last_heartbeat_us + self.config.heartbeat_us / 8;
-            self.next_heartbeat_us = self.next_heartbeat_us.min(soon_us);
-        }
-        let [ours, _] = self.identity.manifests_for(Some(heartbeat.log_version));
-        let digests = [heartbeat.config_digest, heartbeat.content_digest];
-        let before = self.peers[from.place()].heartbeat();
-        // It goes by another configuration now: what it differed in is no news any more.
-        if before.is_some_and(|before| [before.config_digest, before.content_digest] != digests) {
-            self.inquiries[from.place()] = Inquiry::default();
-        }
-        if let Some(newest) = self.peers[from.place()].note(seq, heartbeat) {
+        if let Some(newest) = from.and_then(|at| self.peers[at].heartbeat()) {
+            let [ours, _] = self.peers.identity().manifests_for(Some(newest.log_version));
             // A peer that is configured otherwise may keep another register.
             if !self.register.is_binding() || newest.config_digest == *ours.digest() {
                 self.register.observe(&newest.view);
             }
         }
+        Ok(())
     }
 
     /// One turn of the poll loop: decides, sends what is due through `emit`, and says what the
@@ -385,11 +254,11 @@ impl<R: Register> Member<R> {
         report: &Report,
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) -> Directive {
-        let gap_us = report.stalled_for_us.max(now_us.saturating_sub(self.last_poll_us));
-        self.last_poll_us = now_us;
+        let gap_us = report.stalled_for_us.max(now_us.saturating_sub(self.last_poll.at_us));
+        self.last_poll.at_us = now_us;
         self.unsettled |= self.register.refresh();
         if self.is_calm(now_us, gap_us, report) {
-            return self.directive;
+            return self.last_poll.directive;
         }
         self.unsettled = false;
         self.note_stall(now_us, gap_us);
@@ -412,33 +281,31 @@ impl<R: Register> Member<R> {
             Phase::Spare(_) if self.may_start_afresh(now_us) => self.start_afresh(now_us),
             Phase::Spare(_) => {
                 self.tell_of_holder(now_us);
-                self.explain(now_us);
+                self.peers.explain(now_us, &mut self.events);
                 self.consider_joining(now_us);
             }
         }
         self.consider_reload(now_us);
-        self.note_paths(now_us);
-        self.choose_links(now_us, report);
+        self.peers.note_paths(now_us, &mut self.events);
+        self.peers.choose_links(now_us, report);
         self.send(now_us, emit);
-        self.directive = self.decide(now_us);
-        let silences = self.peers.iter().filter_map(|peer| peer.deadline_us(now_us));
-        let silence_us = silences.min().map_or(u64::MAX, |at_us| at_us + 1);
+        self.last_poll.directive = self.decide(now_us);
         let others_us = self.register_deadline_us().min(self.carrier_deadline_us());
-        self.wake_us = self.next_heartbeat_us.min(silence_us).min(others_us);
-        self.directive
+        self.last_poll.wake_us = self.peers.deadline_us(now_us).min(others_us);
+        self.last_poll.directive
     }
 
     fn is_calm(&mut self, now_us: u64, gap_us: u64, report: &Report) -> bool {
         let overdue = self.peers.iter().zip(report.unconfirmed_since_us).any(|(peer, since_us)| {
             let for_us = since_us.map_or(0, |since_us| now_us.saturating_sub(since_us));
-            for_us > confirm_timeout_us(peer)
+            for_us > peer.link_timeout_us()
         });
         let nothing = [None; MAX_PEERS];
         let news = Report { stalled_for_us: 0, unconfirmed_since_us: nothing, ..*report };
-        let same = news == self.last_report;
-        self.last_report = news;
+        let same = news == self.last_poll.report;
+        self.last_poll.report = news;
         let stalled = gap_us > self.config.self_doubt_us();
-        same && !overdue && !stalled && !self.unsettled && now_us < self.wake_us
+        same && !overdue && !stalled && !self.unsettled && now_us < self.last_poll.wake_us
     }
 
     /// Brings the phase in line with the register.
@@ -458,7 +325,7 @@ impl<R: Register> Member<R> {
             Phase::Backup(from) if to_me && self.has_rested(from) => {
                 self.receive_service(now_us, from);
             }
-            Phase::Joining(from) if to_me && self.restored => self.succeed(now_us, from),
+            Phase::Joining(from) if to_me && self.joins.is_restored() => self.succeed(now_us, from),
             Phase::Primary(_) | Phase::Forming(_) if view.primary != Some(self.me) => {
                 self.become_spare(now_us, SpareReason::Superseded);
             }
@@ -480,12 +347,9 @@ impl<R: Register> Member<R> {
     fn enter(&mut self, now_us: u64, phase: Phase) {
         self.phase = phase;
         self.phase_since_us = now_us;
-        self.sealed = None;
-        if !matches!(phase, Phase::Primary(_)) {
-            self.removal = None;
-        }
+        self.majority.enter(&phase);
         self.unsettled = true;
-        self.hasten(now_us);
+        self.peers.hasten(now_us);
     }
 
     fn become_spare(&mut self, now_us: u64, reason: SpareReason) {
@@ -493,38 +357,6 @@ impl<R: Register> Member<R> {
         self.enter(now_us, Phase::Spare(reason));
         let epoch = self.register.view().epoch;
         self.events.push(now_us, Event::BecameSpare { epoch, reason });
-    }
-
-    /// Tell the peers at once: something changed that one of them waits for.
-    fn hasten(&mut self, now_us: u64) {
-        self.next_heartbeat_us = now_us;
-    }
-
-    fn note_paths(&mut self, now_us: u64) {
-        for path in self.config.paths() {
-            for peer in &mut self.peers {
-                let name = peer.name;
-                let heard_us = peer.detector(path).last_heard_us().unwrap_or(now_us);
-                let for_us = now_us.saturating_sub(heard_us);
-                let event = match peer.path_change(path, now_us) {
-                    None => continue,
-                    Some(true) => Event::PathHeard { path, peer: name },
-                    Some(false) => {
-                        let spared = matches!(path, Path::Link(_)) && peer.hears_link(now_us);
-                        Event::PathSilent { path, peer: name, for_us, spared }
-                    }
-                };
-                self.events.push(now_us, event);
-            }
-        }
-    }
-
-    fn choose_links(&mut self, now_us: u64, report: &Report) {
-        for (peer, since_us) in self.peers.iter_mut().zip(report.unconfirmed_since_us) {
-            let since_us = since_us.map(|since_us| since_us.max(self.stall_end_us));
-            let changed = peer.choose_link(now_us, since_us);
-            self.counters.link_changes += u64::from(changed);
-        }
     }
 
     fn decide(&self, now_us: u64) -> Directive {
@@ -571,7 +403,7 @@ impl<R: Register> Member<R> {
     }
 
     fn log_with(&self, partner: Partner, counts: bool, votes: Votes) -> PeerLog {
-        partner.log(self.peer(partner.at).link(), counts, votes)
+        partner.log(self.peers[partner.at].link(), counts, votes)
     }
 
     /// The log that this node writes for `peer`, and whether the state comes in it and the service
@@ -619,60 +451,19 @@ impl<R: Register> Member<R> {
     }
 
     fn send(&mut self, now_us: u64, emit: &mut impl FnMut(Path, PeerIndex, &[u8])) {
-        if now_us >= self.next_heartbeat_us {
-            for to in self.places() {
+        if self.peers.take_heartbeat_due(now_us) {
+            for to in self.peers.places() {
                 let heartbeat = Body::Heartbeat(self.heartbeat(now_us, to));
-                self.transmit(now_us, to, self.config.paths(), heartbeat, emit);
-            }
-            self.counters.heartbeats_sent += 1;
-            self.last_heartbeat_us = now_us;
-            self.next_heartbeat_us = now_us + self.config.heartbeat_us;
-        }
-        for (to, path, which, chunk) in std::mem::take(&mut self.answers) {
-            let log_version = self.peer(to).log_version();
-            let [config, content] = self.identity.manifests_for(log_version);
-            let manifest = match which {
-                Which::Config => config.clone(),
-                Which::Content => content.clone(),
-                // Who is not told any more asks again about the next one.
-                Which::OfferedConfig | Which::OfferedContent => match self.offered(which) {
-                    Some(offered) => offered,
-                    None => continue,
-                },
-            };
-            if let Some(body) = inquiry::answer(which, &manifest, chunk) {
-                self.transmit(now_us, to, [path], body, emit);
+                self.peers.transmit(now_us, to, self.config.paths(), heartbeat, emit);
             }
         }
-        for to in self.places() {
-            if let Some(body) = self.inquiries[to.place()].request(now_us) {
-                self.transmit(now_us, to, self.config.paths(), body, emit);
-            }
-            if let Some(body) = self.offer_inquiry(to).request(now_us) {
-                self.transmit(now_us, to, self.config.paths(), body, emit);
-            }
-        }
-    }
-
-    fn transmit(
-        &mut self,
-        now_us: u64,
-        receiver: PeerIndex,
-        paths: impl IntoIterator<Item = Path>,
-        body: Body<'_>,
-        emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
-    ) {
-        self.seq += 1;
-        let to = self.peers[receiver.place()].introduced();
-        let message = Message { from: self.me, to, seq: self.seq, sent_us: now_us, body };
-        let datagram = message.encode(&self.identity.keys);
-        paths.into_iter().for_each(|path| emit(path, receiver, &datagram));
+        self.peers.send_manifests(now_us, |which| self.reloads.offered(which), emit);
     }
 
     fn heartbeat(&self, now_us: u64, to: PeerIndex) -> Heartbeat {
-        let peer = &self.peers[to.place()];
+        let (peer, identity) = (&self.peers[to], self.peers.identity());
         let (log, admits, yields) = self.log_for(to);
-        let [config, content] = self.identity.manifests_for(peer.log_version());
+        let [config, content] = identity.manifests_for(peer.log_version());
         Heartbeat {
             priority: self.config.priority,
             condition: self.condition(),
@@ -683,17 +474,17 @@ impl<R: Register> Member<R> {
             hears_lan: peer.hears(Path::Lan, now_us),
             links_behind: peer.links_behind(now_us),
             lan: self.lan_here(),
-            restored: self.restored,
+            restored: self.joins.is_restored(),
             drained: self.drained,
             sealed: self.is_sealed(),
             log,
             admits,
             yields,
-            keys: self.identity.keys.ids().collect(),
-            log_version: self.identity.log_version,
-            link_version: self.identity.link_version,
-            snapshot_version: self.identity.snapshot_version,
-            workers: self.identity.workers,
+            keys: identity.keys.ids().collect(),
+            log_version: identity.log_version,
+            link_version: identity.link_version,
+            snapshot_version: identity.snapshot_version,
+            workers: identity.workers,
             echo_sent_us: peer.last_sent_us(),
             config_digest: *config.digest(),
             content_digest: *content.digest(),
@@ -702,29 +493,22 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// Vouches that `run` has ended, which nothing proves: a machine that burned, say. A node that
-    /// waits for that run then begins afresh without it.
-    pub fn assume_ended(&mut self, run: Incarnation) {
-        // There are no more runs than fit that could be waited for.
-        let _full = self.assumed_ended.try_push(run);
-    }
-
     /// Until when nothing happens here by itself, in microseconds. A datagram or a report may
     /// need [`Self::poll`] earlier.
     #[must_use]
     pub fn next_deadline_us(&self) -> u64 {
-        if self.unsettled { self.last_poll_us } else { self.wake_us }
+        if self.unsettled { self.last_poll.at_us } else { self.last_poll.wake_us }
     }
 
     /// When to look whether the register has answered. It tells of an answer itself; this is for
     /// what is said when there is none.
     fn register_deadline_us(&self) -> u64 {
-        self.asked.as_ref().map_or(u64::MAX, |_| self.last_poll_us + REGISTER_US)
+        self.asked.as_ref().map_or(u64::MAX, |_| self.last_poll.at_us + REGISTER_US)
     }
 
     /// Goes on with other keys: says everything under the first of them, and hears any.
     pub fn change_keys(&mut self, keys: KeyRing) {
-        self.identity.keys = keys;
+        self.peers.change_keys(keys);
     }
 
     /// The oldest event that was not taken yet, with the time at which it happened.
@@ -735,11 +519,6 @@ impl<R: Register> Member<R> {
     /// The directive of the last poll.
     #[must_use]
     pub fn directive(&self) -> Directive {
-        self.directive
+        self.last_poll.directive
     }
-}
-
-/// How long a batch may wait for that peer's confirmation.
-fn confirm_timeout_us(peer: &Peer) -> u64 {
-    peer.link_timeout_us()
 }

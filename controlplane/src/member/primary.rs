@@ -12,7 +12,7 @@ use crate::status::SwitchoverBy;
 use super::change::Intent;
 use super::majority::Lost;
 use super::switchover::{Stage, Yielding};
-use super::{Act, Member, Partner, Partners, Phase, Serving, confirm_timeout_us};
+use super::{Act, Member, Partner, Partners, Phase, Serving};
 
 /// A peer that was heard within so many heartbeat intervals is alive.
 const LATELY_HEARTBEATS: u64 = 4;
@@ -91,7 +91,7 @@ impl<R: Register> Member<R> {
         partner: Partner,
         report: &Report,
     ) -> Option<Removal> {
-        let peer = self.peer(partner.at);
+        let peer = &self.peers[partner.at];
         if peer.has_ended(partner.id) {
             return Some(Removal::RunEnded);
         }
@@ -123,9 +123,9 @@ impl<R: Register> Member<R> {
             return Some(Removal::LinkSilent);
         }
         let waiting_since_us = report.unconfirmed_since_us[partner.at.place()]?;
-        let since_us = waiting_since_us.max(self.stall_end_us).max(self.phase_since_us);
+        let since_us = waiting_since_us.max(self.peers.stall_end_us()).max(self.phase_since_us);
         let for_us = now_us.saturating_sub(since_us.max(partner.since_us));
-        (for_us > confirm_timeout_us(peer)).then_some(Removal::LogUnconfirmed { for_us })
+        (for_us > peer.link_timeout_us()).then_some(Removal::LogUnconfirmed { for_us })
     }
 
     /// The register has the partner no more in its in-sync set.
@@ -134,8 +134,7 @@ impl<R: Register> Member<R> {
         if matches!(self.phase, Phase::Spare(_)) {
             return;
         }
-        let in_sync_us = now_us.saturating_sub(partner.since_us);
-        self.retries[partner.at.place()].removal_ready(now_us, in_sync_us);
+        self.joins.note_removal(now_us, partner);
         let (epoch, backup) = (self.register.view().epoch, partner.id.name);
         self.events.push(now_us, Event::BackupRemoved { epoch, backup, removal });
         self.doubt = None;
@@ -166,13 +165,13 @@ impl<R: Register> Member<R> {
 
     /// The partner can take over no more, or nothing can be known about it on any path.
     fn is_gone(&self, now_us: u64, partner: Partner) -> bool {
-        let peer = self.peer(partner.at);
+        let peer = &self.peers[partner.at];
         let holds_state = peer.heartbeat().is_some_and(|said| said.condition == NodeState::Backup);
         peer.has_ended(partner.id) || peer.is_silent(now_us) || !holds_state
     }
 
     fn acknowledged_removal(&self, partner: Partner) -> bool {
-        let peer = self.peer(partner.at);
+        let peer = &self.peers[partner.at];
         peer.id() == Some(partner.id)
             && peer.heartbeat().is_some_and(|said| said.view.epoch >= self.register.view().epoch)
     }
@@ -202,7 +201,7 @@ impl<R: Register> Member<R> {
             return;
         }
         let ours = self.register.view();
-        let rival = self.heard(now_us).find(|(_, said)| {
+        let rival = self.peers.heard(now_us).find(|(_, said)| {
             let serves = matches!(said.condition, NodeState::Primary | NodeState::Forming);
             serves && said.view.epoch == ours.epoch && said.view != *ours
         });
@@ -215,7 +214,7 @@ impl<R: Register> Member<R> {
         if self.doubt.is_some() {
             return;
         }
-        let (epoch, peer) = (ours.epoch, self.peer(at).name);
+        let (epoch, peer) = (ours.epoch, self.peers[at].name);
         let rank = |pending: bool, priority: u16, name| (!pending, priority, Reverse(name));
         let our_rank = rank(self.is_pending(), self.config.priority, self.me.name);
         let we_stay = our_rank > rank(pending, priority, peer);

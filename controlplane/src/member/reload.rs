@@ -15,10 +15,10 @@ use crate::identity::{Identity, NodeName, Older};
 use crate::manifest::Manifest;
 use crate::message::{Heartbeat, Which};
 use crate::node_state::NodeState;
+use crate::peers::Inquiry;
 use crate::register::Register;
 use crate::status::ReloadStatus;
 
-use super::inquiry::Inquiry;
 use super::{Act, Member, Phase, Serving};
 
 /// Offers that are remembered. The primary may go by one that was replaced since it heard of it.
@@ -66,11 +66,19 @@ pub(super) struct Reloads {
     others: [Other; MAX_PEERS],
 }
 
+impl Reloads {
+    /// The text of this node's offer.
+    pub(super) fn offered(&self, which: Which) -> Option<Manifest> {
+        let offer = self.offers.last()?;
+        Some(if which == Which::OfferedConfig { &offer.config } else { &offer.content }.clone())
+    }
+}
+
 /// Another node's offer, fetched to be compared.
 #[derive(Debug, Default)]
 struct Other {
     digests: [[u8; 32]; 2],
-    inquiry: Inquiry,
+    is_complete: bool,
     texts: Vec<(Difference, Option<Arc<str>>)>,
 }
 
@@ -106,33 +114,28 @@ impl<R: Register> Member<R> {
         }
         reloads.offers.push(offer);
         reloads.others = Default::default();
+        self.peers.places().for_each(|at| *self.peers.offer_inquiry(at) = Inquiry::default());
         self.unsettled = true;
-        self.hasten(now_us);
+        self.peers.hasten(now_us);
     }
 
     /// What this node has read last, if that is not what it goes by.
     fn pending(&self) -> Option<&Offer> {
-        self.reloads.offers.last().filter(|offer| !offer.is_of(&self.identity))
+        self.reloads.offers.last().filter(|offer| !offer.is_of(self.peers.identity()))
     }
 
     /// What a heartbeat says of the newest offer to that peer.
     pub(super) fn offered_to(&self, at: PeerIndex) -> Option<[[u8; 32]; 2]> {
-        let older = self.identity.older.as_ref().map_or(0, |older| older.log_version);
-        let understands = self.peer(at).log_version().is_some_and(|log| log > older);
+        let older = self.peers.identity().older.as_ref().map_or(0, |older| older.log_version);
+        let understands = self.peers[at].log_version().is_some_and(|log| log > older);
         self.pending().filter(|_| understands).map(Offer::digests)
-    }
-
-    /// The text of this node's offer.
-    pub(super) fn offered(&self, which: Which) -> Option<Manifest> {
-        let offer = self.reloads.offers.last()?;
-        Some(if which == Which::OfferedConfig { &offer.config } else { &offer.content }.clone())
     }
 
     /// The others in the in-sync set, with what they said last.
     fn others_in_sync(&self) -> impl Iterator<Item = (PeerIndex, Option<&Heartbeat>)> {
         let view = self.register.view();
-        self.places().filter_map(move |at| {
-            let peer = self.peer(at);
+        self.peers.places().filter_map(move |at| {
+            let peer = &self.peers[at];
             peer.id().filter(|id| view.has(*id)).map(|_| (at, peer.heartbeat()))
         })
     }
@@ -152,14 +155,15 @@ impl<R: Register> Member<R> {
             Phase::Primary(Serving { act: Act::Nothing, backups }) => {
                 let digests = newest.map(Offer::digests);
                 let offers =
-                    |at| self.peer(at).heartbeat().is_some_and(|said| said.offered == digests);
+                    |at| self.peers[at].heartbeat().is_some_and(|said| said.offered == digests);
                 newest.filter(|_| {
                     self.asked.is_none() && backups.iter().all(|backup| offers(backup.at))
                 })
             }
             Phase::Primary(_) | Phase::Forming(_) | Phase::Joining(_) => None,
             Phase::Backup(_) | Phase::Spare(_) | Phase::Starting { .. } => {
-                let holders = self.heard(now_us).filter(|(_, said)| said.condition.holds_service());
+                let holders =
+                    self.peers.heard(now_us).filter(|(_, said)| said.condition.holds_service());
                 let (mut held, mut theirs) = (matches!(self.phase, Phase::Backup(_)), None);
                 for (_, said) in holders {
                     held = true;
@@ -186,17 +190,17 @@ impl<R: Register> Member<R> {
         let digests = offer.digests();
         let place = self.reloads.offers.iter().position(|known| known.digests() == digests);
         self.reloads.offers.drain(..=place.unwrap_or(0));
-        if offer.is_of(&self.identity) {
+        if offer.is_of(self.peers.identity()) {
             return;
         }
-        self.identity.config = offer.config.clone();
-        self.identity.content = offer.content.clone();
-        self.identity.older.clone_from(&offer.older);
+        self.peers.change_manifests(
+            offer.config.clone(),
+            offer.content.clone(),
+            offer.older.clone(),
+        );
         self.reloads.current = offer.number();
-        // Who differed may fit now, and the other way round.
-        self.inquiries = Default::default();
         self.unsettled = true;
-        self.hasten(now_us);
+        self.peers.hasten(now_us);
         self.events.push(now_us, Event::Reloaded);
     }
 
@@ -209,7 +213,8 @@ impl<R: Register> Member<R> {
             .filter(|(_, theirs)| *theirs != ours)
             .collect();
         for (at, theirs) in theirs {
-            let other = &mut self.reloads.others[at.place()];
+            let (other, inquiry) =
+                (&mut self.reloads.others[at.place()], self.peers.offer_inquiry(at));
             if other.digests != theirs {
                 let whats = [
                     (Difference::Config, Which::OfferedConfig),
@@ -218,18 +223,14 @@ impl<R: Register> Member<R> {
                 let differing = whats.into_iter().zip(ours.into_iter().zip(theirs));
                 let wanted = differing.filter(|(_, (ours, theirs))| ours != theirs);
                 let wanted = wanted.map(|((what, which), (_, digest))| (what, which, digest));
-                *other =
-                    Other { digests: theirs, inquiry: Inquiry::about(wanted), texts: Vec::new() };
+                *other = Other { digests: theirs, ..Other::default() };
+                *inquiry = Inquiry::about(wanted);
             }
-            if let Some((what, text)) = other.inquiry.take() {
+            if let Some((what, text)) = inquiry.take() {
+                other.is_complete = inquiry.is_over();
                 other.texts.push((what, text.ok().map(Into::into)));
             }
         }
-    }
-
-    /// The inquiry about that peer's offer.
-    pub(super) fn offer_inquiry(&mut self, at: PeerIndex) -> &mut Inquiry {
-        &mut self.reloads.others[at.place()].inquiry
     }
 
     /// How a reload stands.
@@ -238,7 +239,7 @@ impl<R: Register> Member<R> {
         let mut view = ReloadView { current: self.reloads.current, ..ReloadView::default() };
         let Some(ours) = self.pending() else { return view };
         for (at, said) in self.others_in_sync() {
-            let node = self.peer(at).name;
+            let node = self.peers[at].name;
             match said {
                 Some(said) if self.agrees(said, ours) => {}
                 Some(Heartbeat { offered: Some(_), .. }) => {
@@ -249,8 +250,8 @@ impl<R: Register> Member<R> {
                         (*what, ours.clone(), theirs.clone())
                     };
                     let texts: Vec<_> = other.texts.iter().map(text).collect();
-                    let complete = !texts.is_empty() && other.inquiry.is_over();
-                    view.differs.push(Differing { node, texts, complete });
+
+                    view.differs.push(Differing { node, texts, complete: other.is_complete });
                 }
                 _ => view.waits_for.push(node),
             }

@@ -1,14 +1,8 @@
 //! From a fresh start to a role: form a pair with a fresh peer, serve alone, or stay spare.
-//!
-//! A view outlives the runs that it names. Where the register binds all nodes, a node starts afresh
-//! only when every run in the in-sync set is proven to have ended or to hold nothing. The proof is
-//! a peer's answer to a message that was sent after the view was known: the peer has another run
-//! now, or reports that it holds nothing and has not asked to serve alone. A run under this node's
-//! own name has ended.
 
 use contract::PeerIndex;
 
-use crate::events::{Difference, Event, Removal, SpareReason};
+use crate::events::{Event, Removal, SpareReason};
 use crate::message::Heartbeat;
 use crate::node_state::NodeState;
 use crate::register::Register;
@@ -19,8 +13,9 @@ use super::{Act, Member, Partner, Partners, Phase, Serving};
 
 impl<R: Register> Member<R> {
     pub(super) fn start(&mut self, now_us: u64, unpaired_since_us: Option<u64>) {
-        let mut serves = self.heard(now_us).filter(|(_, said)| said.condition.holds_service());
-        let differs = |said: &Heartbeat| !self.differences(said).is_empty();
+        let mut serves =
+            self.peers.heard(now_us).filter(|(_, said)| said.condition.holds_service());
+        let differs = |said: &Heartbeat| !self.peers.differences(said).is_empty();
         let server = serves.next().map(|(_, said)| differs(said));
         drop(serves);
         if let Some(differs) = server {
@@ -32,7 +27,7 @@ impl<R: Register> Member<R> {
             self.tell_of_holder(now_us);
             return;
         }
-        if self.heard(now_us).next().is_none() {
+        if self.peers.heard(now_us).next().is_none() {
             if self.is_left_alone(now_us) {
                 self.ask(now_us, &[], Intent::StartAlone { beside: None });
             }
@@ -46,10 +41,10 @@ impl<R: Register> Member<R> {
             return;
         }
         let forms = |said: &Heartbeat| {
-            said.condition == NodeState::Forming && self.differences(said).is_empty()
+            said.condition == NodeState::Forming && self.peers.differences(said).is_empty()
         };
         // Its proposal names us, or soon will.
-        if self.heard(now_us).any(|(_, said)| forms(said)) {
+        if self.peers.heard(now_us).any(|(_, said)| forms(said)) {
             return;
         }
         self.start_beside_others(now_us, unpaired_since_us);
@@ -59,12 +54,14 @@ impl<R: Register> Member<R> {
     fn ready(&self, now_us: u64) -> (Partners, bool) {
         let log = self.register.view().epoch.next();
         let (mut ready, mut first) = (Partners::default(), true);
-        for (at, said) in self.heard(now_us) {
-            let fits = said.condition == NodeState::Starting && self.differences(said).is_empty();
+        for (at, said) in self.peers.heard(now_us) {
+            let fits =
+                said.condition == NodeState::Starting && self.peers.differences(said).is_empty();
             let partner = self.partner_at(at, log, now_us);
-            if let Some(partner) = partner.filter(|_| fits && self.is_well_heard(at, now_us)) {
+            if let Some(partner) = partner.filter(|_| fits && self.peers.is_well_heard(at, now_us))
+            {
                 ready = ready.with(partner);
-                first &= self.outranks(at, said);
+                first &= self.peers.outranks(at, said);
             }
         }
         (ready, first)
@@ -76,18 +73,19 @@ impl<R: Register> Member<R> {
             self.phase = Phase::Starting { unpaired_since_us: Some(now_us) };
             return;
         };
-        self.explain(now_us);
+        self.peers.explain(now_us, &mut self.events);
         // A peer that is spare for good leaves the service to us, whatever our rank.
-        let next =
-            |at, said: &Heartbeat| said.condition != NodeState::Starting || self.outranks(at, said);
-        let next = self.heard(now_us).all(|(at, said)| next(at, said));
+        let next = |at, said: &Heartbeat| {
+            said.condition != NodeState::Starting || self.peers.outranks(at, said)
+        };
+        let next = self.peers.heard(now_us).all(|(at, said)| next(at, said));
         if !next || now_us.saturating_sub(since_us) <= self.config.lone_start_us {
             return;
         }
-        let Some((at, said)) = self.heard(now_us).next() else { return };
-        let beside = self.peer(at).name;
-        let (hears_link, hears_lan) = self.heard_both_ways(at, now_us);
-        if self.differences(said).is_empty() && !(hears_link && hears_lan) {
+        let Some((at, said)) = self.peers.heard(now_us).next() else { return };
+        let beside = self.peers[at].name;
+        let (hears_link, hears_lan) = self.peers.heard_both_ways(at, now_us);
+        if self.peers.differences(said).is_empty() && !(hears_link && hears_lan) {
             self.events.push(now_us, Event::CannotPair { peer: beside, hears_link, hears_lan });
         }
         self.ask(now_us, &[], Intent::StartAlone { beside: Some(beside) });
@@ -95,10 +93,10 @@ impl<R: Register> Member<R> {
 
     /// Nothing of any peer was heard for the lone-start time.
     pub(super) fn is_left_alone(&self, now_us: u64) -> bool {
-        let served_us = self.last_report.served_elsewhere_us.unwrap_or(0);
-        let since_us = self.last_sign_us.max(self.stall_end_us).max(served_us);
+        let served_us = self.last_poll.report.served_elsewhere_us.unwrap_or(0);
+        let since_us = self.peers.alone_since_us().max(served_us);
         let for_us = now_us.saturating_sub(since_us);
-        self.all_are_silent(now_us) && for_us > self.config.lone_start_us
+        self.peers.all_are_silent(now_us) && for_us > self.config.lone_start_us
     }
 
     /// Whether nobody holds the connections any more, so that a spare can serve new ones. A
@@ -116,36 +114,17 @@ impl<R: Register> Member<R> {
     /// nodes can form a pair at once.
     fn all_have_just_started(&self, now_us: u64) -> bool {
         let fresh = |said: &Heartbeat| said.condition == NodeState::Starting && !said.pending;
-        self.heard(now_us).filter(|(_, said)| fresh(said)).count() == self.peers.len()
+        self.peers.heard(now_us).filter(|(_, said)| fresh(said)).count()
+            == self.peers.iter().count()
     }
 
     /// A spare begins as if it had just been started.
     pub(super) fn start_afresh(&mut self, now_us: u64) {
         let epoch = self.register.view().epoch;
         self.register.begin_anew();
-        self.inquiries = Default::default();
+        self.peers.forget_refusals();
         self.enter(now_us, Phase::Starting { unpaired_since_us: None });
         self.events.push(now_us, Event::StartsAfresh { epoch });
-    }
-
-    /// Connections may live on in a run that is not heard: then nothing begins afresh. In pair
-    /// mode nobody could tell, and nobody waits.
-    pub(super) fn awaits_holder(&self) -> bool {
-        self.register.is_binding() && self.possible_holder().is_some()
-    }
-
-    /// Says once of each run that this node, left alone, waits for.
-    pub(super) fn tell_of_holder(&mut self, now_us: u64) {
-        if !self.register.is_binding() || !self.is_left_alone(now_us) {
-            return;
-        }
-        let holder = self.possible_holder();
-        if holder != self.awaited {
-            self.awaited = holder;
-            if let Some(holder) = holder {
-                self.events.push(now_us, Event::AwaitsHolder { holder });
-            }
-        }
     }
 
     /// The view has this run in it because that peer wants to form a pair, now, in which it writes
@@ -154,19 +133,19 @@ impl<R: Register> Member<R> {
     pub(super) fn invitation(&self) -> Option<PeerIndex> {
         let view = self.register.view();
         let primary = view.primary.filter(|primary| view.has(self.me) && *primary != self.me)?;
-        let at = self.place_of(primary.name)?;
+        let at = self.peers.place_of(primary.name)?;
         let forming = |said: &Heartbeat| said.condition == NodeState::Forming && said.view == *view;
-        let said = self.peer(at).heartbeat().filter(|said| said.log.is_some())?;
+        let said = self.peers[at].heartbeat().filter(|said| said.log.is_some())?;
         let invites =
-            self.peer(at).id() == Some(primary) && (!self.register.is_binding() || forming(said));
+            self.peers[at].id() == Some(primary) && (!self.register.is_binding() || forming(said));
         invites.then_some(at)
     }
 
     /// The peer proposed a view with this run in it. That both hold the same (empty) state is
     /// proven by their manifests and by this run having just started.
     pub(super) fn join(&mut self, now_us: u64, at: PeerIndex) {
-        let Some(said) = self.peer(at).heartbeat() else { return };
-        if !self.differences(said).is_empty() {
+        let Some(said) = self.peers[at].heartbeat() else { return };
+        if !self.peers.differences(said).is_empty() {
             self.become_spare(now_us, SpareReason::Refused);
             return;
         }
@@ -182,7 +161,7 @@ impl<R: Register> Member<R> {
     pub(super) fn form(&mut self, now_us: u64, partners: Partners) {
         let view = self.register.view();
         let acknowledged = |partner: &Partner| {
-            let peer = self.peer(partner.at);
+            let peer = &self.peers[partner.at];
             let agrees = peer
                 .heartbeat()
                 .is_some_and(|said| said.condition == NodeState::Backup && said.view == *view);
@@ -208,14 +187,14 @@ impl<R: Register> Member<R> {
         }
         // The peer may have joined before it fell silent, and then serves: listen afresh.
         if removal != Removal::Left {
-            self.last_sign_us = now_us;
+            self.peers.listen_afresh(now_us);
         }
         self.doubt = None;
         self.enter(now_us, Phase::Starting { unpaired_since_us: None });
     }
 
     fn forming_failed(&self, now_us: u64, partner: Partner) -> Option<Removal> {
-        let peer = self.peer(partner.at);
+        let peer = &self.peers[partner.at];
         let condition = peer.heartbeat().map(|said| said.condition);
         if peer.has_ended(partner.id) {
             Some(Removal::RunEnded)
@@ -226,17 +205,5 @@ impl<R: Register> Member<R> {
         } else {
             None
         }
-    }
-
-    /// What this node and its peer must have in common and have not.
-    pub(super) fn differences(&self, peer: &Heartbeat) -> Vec<Difference> {
-        let (ours, theirs) = (self.identity.log_version, peer.log_version);
-        let log = (ours != theirs).then_some(Difference::LogVersion { ours, theirs });
-        let (ours, theirs) = (self.identity.link_version, peer.link_version);
-        let link = (ours != theirs).then_some(Difference::LinkVersion { ours, theirs });
-        let [config, content] = self.identity.manifests_for(Some(peer.log_version));
-        let config = (config.digest() != &peer.config_digest).then_some(Difference::Config);
-        let content = (content.digest() != &peer.content_digest).then_some(Difference::Content);
-        [log, link, config, content].into_iter().flatten().collect()
     }
 }

@@ -25,7 +25,7 @@
 
 use contract::{Epoch, PeerIndex, Report, Transfer};
 
-use crate::events::{Difference, Event, SpareReason};
+use crate::events::{Event, SpareReason};
 use crate::identity::{NodeId, NodeName};
 use crate::message::Heartbeat;
 use crate::node_state::NodeState;
@@ -35,7 +35,7 @@ use crate::status::{SwitchoverBy, SwitchoverStatus};
 use crate::timeline::Timeline;
 
 use super::change::Intent;
-use super::{Act, Member, Partner, Phase, Serving};
+use super::{Act, Member, Partner, Phase, Serving, Takeover};
 
 /// How long a backup may be behind with the log: what is left of it adds to the pause.
 const CATCH_UP_US: u64 = 1_000_000;
@@ -95,7 +95,8 @@ impl<R: Register> Member<R> {
     pub fn order(&mut self, now_us: u64, order: &Order) -> Result<Accepted, OrderRefused> {
         let accepted = match order {
             Order::Switchover { to } => {
-                let known = to.is_none_or(|to| to == self.me.name || self.place_of(to).is_some());
+                let known =
+                    to.is_none_or(|to| to == self.me.name || self.peers.place_of(to).is_some());
                 if let Some(node) = to.filter(|_| !known) {
                     return Err(OrderRefused::UnknownNode { node });
                 }
@@ -156,9 +157,10 @@ impl<R: Register> Member<R> {
         serving: Serving,
         to: Option<NodeName>,
     ) -> Result<(Partner, SwitchoverBy), OrderRefused> {
-        let wanted = |at: &PeerIndex| to.is_none_or(|to| to == self.peer(*at).name);
+        let wanted = |at: &PeerIndex| to.is_none_or(|to| to == self.peers[*at].name);
         let in_sync = |at: &PeerIndex| serving.backups.at(*at).is_some();
-        let (backups, others): (Vec<_>, Vec<_>) = self.places().filter(wanted).partition(in_sync);
+        let (backups, others): (Vec<_>, Vec<_>) =
+            self.peers.places().filter(wanted).partition(in_sync);
         let mut refused = None;
         for at in backups.into_iter().chain(others) {
             match self.can_serve(now_us, serving, at) {
@@ -180,9 +182,9 @@ impl<R: Register> Member<R> {
         serving: Serving,
         at: PeerIndex,
     ) -> Result<(Partner, SwitchoverBy), OrderRefused> {
-        let peer = self.peer(at).name;
+        let peer = self.peers[at].name;
         let backup = serving.backups.at(at);
-        let (hears_link, hears_lan) = self.heard_both_ways(at, now_us);
+        let (hears_link, hears_lan) = self.peers.heard_both_ways(at, now_us);
         // Where the service LAN carries nothing between the two, it has to work there.
         let lan = hears_lan || backup.is_some() && self.lan_works_at(at);
         if self.doubt.is_some() || !hears_link || !lan {
@@ -208,31 +210,24 @@ impl<R: Register> Member<R> {
 
     /// A peer that cannot follow the log and can take snapshots.
     fn taker_of_snapshots(&self, now_us: u64, at: PeerIndex) -> Result<Partner, OrderRefused> {
-        let name = self.peer(at).name;
+        let name = self.peers[at].name;
         let partner = self.partner_at(at, self.register.view().epoch.next(), now_us);
-        let (Some(said), Some(partner)) = (self.peer(at).heartbeat(), partner) else {
+        let (Some(said), Some(partner)) = (self.peers[at].heartbeat(), partner) else {
             return Err(OrderRefused::PeerNotHeard { peer: name });
         };
         let idle = matches!(said.condition, NodeState::Spare | NodeState::Withdrawn);
-        let differences = self.differences(said);
+        let differences = self.peers.differences(said);
         if said.drained {
             return Err(OrderRefused::PeerDrained { peer: name });
         }
         if !idle || differences.is_empty() {
             return Err(OrderRefused::PeerNotInSync { peer: name });
         }
-        if !self.can_take_snapshots(said) {
+        if !self.peers.can_take_snapshots(said) {
             let differences = differences.iter().map(ToString::to_string).collect();
             return Err(OrderRefused::PeerUnfit { peer: name, differences });
         }
         Ok(Partner { was_given: true, ..partner })
-    }
-
-    /// The peer differs in nothing but the version of its log, and reads our snapshots.
-    pub(super) fn can_take_snapshots(&self, peer: &Heartbeat) -> bool {
-        let log = |what: &Difference| matches!(what, Difference::LogVersion { .. });
-        peer.snapshot_version == self.identity.snapshot_version
-            && self.differences(peer).iter().all(log)
     }
 
     /// The primary, while it gives the service away.
@@ -254,7 +249,7 @@ impl<R: Register> Member<R> {
         if self.is_set_back(now_us, serving, yielding, report) {
             return;
         }
-        let restored = self.peer(partner.at).heartbeat().is_some_and(|said| said.restored);
+        let restored = self.peers[partner.at].heartbeat().is_some_and(|said| said.restored);
         let there = match (stage, by) {
             (Stage::CatchesUp, _) => restored,
             (_, SwitchoverBy::Log) => report.quiet,
@@ -305,7 +300,7 @@ impl<R: Register> Member<R> {
     /// The partner's workers log what they hold, and what one of them holds must be with one worker
     /// here. If this node has more of them than the partner, it is not: it joins anew.
     fn can_follow(&self, partner: Partner) -> bool {
-        self.identity.workers <= partner.workers
+        self.peers.identity().workers <= partner.workers
     }
 
     /// Whether there will be no switchover after all; then this node serves on.
@@ -393,7 +388,7 @@ impl<R: Register> Member<R> {
     /// The primary that gives the service away says, in the view that has this node in its place,
     /// that it makes no more steps.
     pub(super) fn has_rested(&self, from: Partner) -> bool {
-        let peer = self.peer(from.at);
+        let peer = &self.peers[from.at];
         let rests = |said: &Heartbeat| {
             let gave = matches!(said.condition, NodeState::Backup | NodeState::Spare);
             gave && said.view == *self.register.view()
@@ -405,7 +400,7 @@ impl<R: Register> Member<R> {
     /// was given the state with the service, nobody has served since before the register was asked.
     /// Else it was counted in meanwhile, without hearing of that, and is a backup like any other.
     pub(super) fn succeed(&mut self, now_us: u64, from: Partner) {
-        let yields = self.peer(from.at).heartbeat().is_some_and(|said| said.yields);
+        let yields = self.peers[from.at].heartbeat().is_some_and(|said| said.yields);
         if yields || self.has_rested(from) {
             self.receive_service(now_us, from);
         } else {
@@ -421,14 +416,14 @@ impl<R: Register> Member<R> {
         // of, so it takes a change of the register to serve without it.
         let others = view.in_sync.iter().filter(|id| **id != self.me);
         let backups = others.filter_map(|id| {
-            let at = self.place_of(id.name)?;
-            let workers = self.peer(at).heartbeat().map_or(0, |said| said.workers);
+            let at = self.peers.place_of(id.name)?;
+            let workers = self.peers[at].heartbeat().map_or(0, |said| said.workers);
             let (was_given, since_us) = (false, now_us);
             Some(Partner { id: *id, at, workers, log: epoch, was_given, since_us })
         });
         let backups = backups.collect();
-        let last_heard_us = self.peer(from.at).last_heard_us();
-        self.timeline = Some(Timeline {
+        let last_heard_us = self.peers[from.at].last_heard_us();
+        self.takeover = Takeover::new(Timeline {
             epoch: epoch.0,
             planned: true,
             last_heartbeat_us: last_heard_us.unwrap_or(now_us),
@@ -436,7 +431,7 @@ impl<R: Register> Member<R> {
             epoch_won_us: now_us,
             ..Timeline::default()
         });
-        self.timeline_reported = false;
+
         self.lan.rest(now_us);
         self.enter(now_us, Phase::Primary(Serving { backups, act: Act::Nothing }));
         self.events.push(now_us, Event::SwitchedOver { epoch, from: from.id.name });
@@ -448,11 +443,11 @@ impl<R: Register> Member<R> {
         let lately = now_us.saturating_sub(handed_over_us) <= PASS_ON_US;
         let follows = matches!(self.phase, Phase::Backup(_) | Phase::Joining(_) | Phase::Spare(_));
         let serves = |at: &PeerIndex| {
-            self.peer(*at).heartbeat().is_some_and(|said| {
+            self.peers[*at].heartbeat().is_some_and(|said| {
                 said.condition == NodeState::Primary && said.view.epoch >= epoch
             })
         };
-        self.places().find(serves).filter(|_| lately && follows)
+        self.peers.places().find(serves).filter(|_| lately && follows)
     }
 
     /// Notes when the peer said that it serves what it was given.
@@ -494,7 +489,7 @@ impl<R: Register> Member<R> {
         let epoch = self.register.view().epoch;
         let serves =
             |said: &Heartbeat| said.condition == NodeState::Primary && said.view.epoch >= epoch;
-        let served = self.heard(now_us).any(|(_, said)| serves(said));
+        let served = self.peers.heard(now_us).any(|(_, said)| serves(said));
         let free = self.asked.is_none();
         if self.drained && free && follows && served && !self.stays_until_left_out() {
             self.become_spare(now_us, SpareReason::Drained);

@@ -100,6 +100,7 @@ fn nodes_of_the_release_before_hear_nothing_of_it() {
     // An unknown word would make the whole heartbeat worthless; `Pair` would fail at that.
     pair.run_ms(100);
     assert!(pair.members[1].as_ref().unwrap().status(pair.now_us).peers[0].link.heard);
-    let heard = pair.members[1].as_ref().unwrap().peers[0].heartbeat().unwrap();
+    let heard =
+        pair.members[1].as_ref().unwrap().peers[contract::PeerIndex(0)].heartbeat().unwrap();
     assert_eq!(heard.offered, None);
 }

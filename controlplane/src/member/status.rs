@@ -1,74 +1,27 @@
-//! Takes the poll loop's report, and makes the status for operators.
+//! Makes the status for operators.
 
-use contract::{Directive, GateMode, Link, Path, PeerIndex, Report, Role};
+use contract::{Directive, GateMode, Link, Path, PeerIndex, Role};
 
-use crate::events::{Event, awaits_holder};
+use crate::events::awaits_holder;
 use crate::identity::NodeId;
 use crate::message::{Heartbeat, VERSION as CONTROL_VERSION};
 use crate::node_state::NodeState;
-use crate::peer::Peer;
+use crate::peers::Peer;
 use crate::register::Register;
 use crate::status::{Gate, MemberCounters, MemberStatus, PathStatus, PeerStatus, Versions};
 
 use super::{Act, Member, Phase, Serving};
 
-/// A takeover without any packet to send counts as done after this time.
-const QUIET_TAKEOVER_US: u64 = 1_000_000;
-
 impl<R: Register> Member<R> {
-    pub(super) fn note_report(&mut self, now_us: u64, report: &Report) {
-        if matches!(self.phase, Phase::Backup(_)) {
-            if report.digest_mismatch.is_some() || report.refused_log {
-                self.withdraw(now_us, report.digest_mismatch);
-            }
-            return;
-        }
-        // What was left of the log does not fit: the node that handed the service over holds it.
-        let unfit = report.digest_mismatch.is_some() || report.refused_log;
-        let claimed = report.serving_since_us.is_some();
-        let given = matches!(self.phase, Phase::Primary(serving) if !serving.backups.is_empty());
-        if unfit && !claimed && given {
-            self.withdraw(now_us, report.digest_mismatch);
-            return;
-        }
-        if self.timeline_reported || !matches!(self.phase, Phase::Primary(_)) {
-            return;
-        }
-        let Some(timeline) = &mut self.timeline else { return };
-        let won_us = timeline.epoch_won_us;
-        if report.log_applied && timeline.log_applied_us.is_none() {
-            timeline.log_applied_us = Some(now_us);
-        }
-        timeline.vip_claimed_us = report.serving_since_us.filter(|at_us| *at_us >= won_us);
-        if let Some(claimed_us) = timeline.vip_claimed_us {
-            // The report comes a loop later than what it tells, and the claim never before the log.
-            let seen_us = timeline.log_applied_us.unwrap_or(claimed_us);
-            timeline.log_applied_us = Some(seen_us.min(claimed_us));
-        }
-        timeline.first_packet_us = report.first_packet_us.filter(|at_us| *at_us >= won_us);
-        timeline.last_kick_us = report.last_kick_us.filter(|at_us| *at_us >= won_us);
-        let silent = timeline.vip_claimed_us.is_some() && timeline.first_packet_us.is_none();
-        let quiet = silent && now_us.saturating_sub(won_us) > QUIET_TAKEOVER_US;
-        if timeline.is_complete() || quiet {
-            self.timeline_reported = true;
-            let timeline = *timeline;
-            self.events.push(now_us, Event::TakeoverDone { timeline });
-        }
-    }
-
     /// What this node and its peer are, for operators.
     #[must_use]
     pub fn status(&self, now_us: u64) -> MemberStatus {
         let view = self.register.view();
-        let standing = match self.phase {
-            Phase::Starting { .. } => NodeState::Starting,
-            Phase::Forming(_) => NodeState::Forming,
-            Phase::Primary(_) => NodeState::Primary,
-            Phase::Backup(_) => NodeState::Backup,
-            Phase::Joining(_) => NodeState::Joining,
-            Phase::Spare(_) => NodeState::Spare,
+        let standing = match self.condition() {
+            NodeState::Withdrawn => NodeState::Spare,
+            state => state,
         };
-        let Directive { role, silent, .. } = self.directive;
+        let Directive { role, silent, .. } = self.last_poll.directive;
         let gate = match role {
             Role::Primary(GateMode::Confirmed) => Some(Gate::Confirmed),
             Role::Primary(GateMode::Open) => Some(Gate::Open),
@@ -87,14 +40,17 @@ impl<R: Register> Member<R> {
             primary: view.primary.map(|node| node.to_string()),
             in_sync: view.in_sync.iter().map(ToString::to_string).collect(),
             pair_in_sync: self.pair_in_sync(now_us),
-            peers: self.places().map(|at| self.peer_status(now_us, at)).collect(),
-            keys: self.identity.keys.ids().map(|key| key.to_string()).collect(),
-            takeover: self.timeline.filter(|_| matches!(self.phase, Phase::Primary(_))),
+            peers: self.peers.places().map(|at| self.peer_status(now_us, at)).collect(),
+            keys: self.peers.identity().keys.ids().map(|key| key.to_string()).collect(),
+            takeover: self.takeover.timeline().filter(|_| matches!(self.phase, Phase::Primary(_))),
             switchover: self.switchovers.last.clone(),
             drained: self.drained,
             reload: self.reload_status(),
-            refusals: self.inquiries.iter().flat_map(|one| one.refusals.clone()).collect(),
-            counters: MemberCounters { events_dropped: self.events.dropped(), ..self.counters },
+            refusals: self.peers.refusals(),
+            counters: MemberCounters {
+                events_dropped: self.events.dropped(),
+                ..self.peers.counters()
+            },
         }
     }
 
@@ -108,7 +64,7 @@ impl<R: Register> Member<R> {
         };
         let view = self.register.view();
         let agrees = |node: &NodeId| {
-            let peer = self.peer_of(*node).filter(|peer| !peer.is_silent(now_us));
+            let peer = self.peers.peer_of(*node).filter(|peer| !peer.is_silent(now_us));
             let said = peer.and_then(Peer::heartbeat);
             *node == self.me || said.is_some_and(|said| said.view == *view)
         };
@@ -124,15 +80,14 @@ impl<R: Register> Member<R> {
         }
         if matches!(self.phase, Phase::Starting { .. } | Phase::Spare(_))
             && self.awaits_holder()
-            && self.all_are_silent(now_us)
+            && self.peers.all_are_silent(now_us)
         {
             return self.possible_holder().map(awaits_holder);
         }
         let text = match self.phase {
             _ if self.doubt.is_some() => "stood still itself and waits to hear its peer",
-            Phase::Starting { .. } if self.all_are_silent(now_us) => {
-                let heard_us = self.foreign_us.map(|at_us| now_us.saturating_sub(at_us));
-                match heard_us.is_some_and(|ago_us| ago_us < self.config.lone_start_us) {
+            Phase::Starting { .. } if self.peers.all_are_silent(now_us) => {
+                match self.peers.hears_foreign_key(now_us) {
                     true => "hears somebody on the link whose key it does not have",
                     false => "listens for its peer",
                 }
@@ -153,7 +108,7 @@ impl<R: Register> Member<R> {
     }
 
     fn peer_status(&self, now_us: u64, at: PeerIndex) -> PeerStatus {
-        let peer = self.peer(at);
+        let peer = &self.peers[at];
         let path = |path: Path| {
             let detector = peer.detector(path);
             PathStatus {

@@ -7,13 +7,12 @@ use std::collections::VecDeque;
 
 use contract::PeerIndex;
 
-use crate::events::{Difference, Event};
+use crate::events::{Difference, Event, EventQueue};
 use crate::manifest::{Manifest, difference};
 use crate::message::{Body, CHUNK_BYTES, Which};
-use crate::register::Register;
 use crate::status::Refusal;
 
-use super::Member;
+use super::Peers;
 
 /// A request without an answer is repeated after this time.
 const REPEAT_US: u64 = 20_000;
@@ -22,7 +21,7 @@ const MAX_REQUESTS: u32 = 100;
 
 /// The comparison with one run of the peer.
 #[derive(Debug, Default)]
-pub(super) struct Inquiry {
+pub struct Inquiry {
     begun: bool,
     /// What is still to be fetched, with the digest that the peer stated.
     wanted: VecDeque<(Difference, Which, [u8; 32])>,
@@ -31,7 +30,7 @@ pub(super) struct Inquiry {
     requests: u32,
     next_request_us: u64,
     outcome: Option<Outcome>,
-    pub(super) refusals: Vec<Refusal>,
+    refusals: Vec<Refusal>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,17 +81,17 @@ impl Inquiry {
     }
 
     /// One about these texts.
-    pub(super) fn about(wanted: impl Iterator<Item = (Difference, Which, [u8; 32])>) -> Inquiry {
+    pub fn about(wanted: impl Iterator<Item = (Difference, Which, [u8; 32])>) -> Inquiry {
         Inquiry { begun: true, wanted: wanted.collect(), ..Inquiry::default() }
     }
 
     /// Nothing is left to be fetched.
-    pub(super) fn is_over(&self) -> bool {
+    pub fn is_over(&self) -> bool {
         self.wanted.is_empty()
     }
 
     /// The text that was fetched just now, if one was, or why there is none.
-    pub(super) fn take(&mut self) -> Option<(Difference, Result<String, &'static str>)> {
+    pub fn take(&mut self) -> Option<(Difference, Result<String, &'static str>)> {
         let outcome = self.outcome.take()?;
         let (what, _, digest) = self.wanted.pop_front()?;
         let received = std::mem::take(&mut self.received);
@@ -137,21 +136,35 @@ pub(super) fn answer(which: Which, manifest: &Manifest, chunk: u32) -> Option<Bo
     Some(Body::ManifestChunk { which, chunk, chunks, bytes })
 }
 
-impl<R: Register> Member<R> {
-    /// Finds out what peers differ in, once for each run of them.
-    pub(super) fn explain(&mut self, now_us: u64) {
-        self.places().for_each(|at| self.explain_one(now_us, at));
+impl Peers {
+    /// The differences that were found.
+    pub fn refusals(&self) -> Vec<Refusal> {
+        self.inquiries.iter().flat_map(|one| one.refusals.clone()).collect()
     }
 
-    fn explain_one(&mut self, now_us: u64, at: PeerIndex) {
-        let ours = self.identity.manifests_for(self.peer(at).log_version());
+    pub fn forget_refusals(&mut self) {
+        self.inquiries = Default::default();
+    }
+
+    /// Fetches what that peer offers for a reload.
+    pub fn offer_inquiry(&mut self, at: PeerIndex) -> &mut Inquiry {
+        &mut self.offer_inquiries[at.place()]
+    }
+
+    /// Finds out what peers differ in, once for each run of them.
+    pub fn explain(&mut self, now_us: u64, events: &mut EventQueue) {
+        self.places().for_each(|at| self.explain_one(now_us, events, at));
+    }
+
+    fn explain_one(&mut self, now_us: u64, events: &mut EventQueue, at: PeerIndex) {
+        let ours = self.identity.manifests_for(self[at].log_version());
         if let Some((what, diff)) = self.inquiries[at.place()].conclude(ours) {
-            self.refuse(now_us, at, what, diff);
+            self.refuse(now_us, events, at, what, diff);
         }
         if self.inquiries[at.place()].begun {
             return;
         }
-        let Some(said) = self.peer(at).heartbeat() else { return };
+        let Some(said) = self[at].heartbeat() else { return };
         let digests = (said.config_digest, said.content_digest);
         let differences = self.differences(said);
         let inquiry = &mut self.inquiries[at.place()];
@@ -162,12 +175,12 @@ impl<R: Register> Member<R> {
                 Difference::Content => (Which::Content, digests.1),
                 Difference::LogVersion { ours, theirs } => {
                     let diff = format!("- log version {ours}\n+ log version {theirs}\n");
-                    self.refuse(now_us, at, what, diff);
+                    self.refuse(now_us, events, at, what, diff);
                     continue;
                 }
                 Difference::LinkVersion { ours, theirs } => {
                     let diff = format!("- link version {ours}\n+ link version {theirs}\n");
-                    self.refuse(now_us, at, what, diff);
+                    self.refuse(now_us, events, at, what, diff);
                     continue;
                 }
             };
@@ -175,9 +188,16 @@ impl<R: Register> Member<R> {
         }
     }
 
-    fn refuse(&mut self, now_us: u64, at: PeerIndex, what: Difference, diff: String) {
+    fn refuse(
+        &mut self,
+        now_us: u64,
+        events: &mut EventQueue,
+        at: PeerIndex,
+        what: Difference,
+        diff: String,
+    ) {
         let refusal = Refusal { what: what.to_string(), diff: diff.clone() };
         self.inquiries[at.place()].refusals.push(refusal);
-        self.events.push(now_us, Event::Refused { what, diff });
+        events.push(now_us, Event::Refused { what, diff });
     }
 }

@@ -4,10 +4,11 @@ use arrayvec::ArrayVec;
 use contract::{Incarnation, Link, MAX_LINKS, Path};
 
 use crate::config::MemberConfig;
-use crate::detector::Detector;
 use crate::identity::{NodeId, NodeName};
-use crate::links::{Choice, Lags, patience_us};
 use crate::message::{Body, Heartbeat, Message, MessageError};
+
+use super::detector::Detector;
+use super::links::{Choice, Lags, patience_us};
 
 /// Runs of the peer that have ended and may still have datagrams on the way.
 const FORMER_RUNS: usize = 16;

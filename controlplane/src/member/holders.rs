@@ -1,0 +1,94 @@
+//! The runs that may still hold connections.
+//!
+//! A view outlives the runs that it names. Where the register binds all nodes, a node starts afresh
+//! only when every run in the in-sync set is proven to have ended or to hold nothing. The proof is
+//! a peer's answer to a message that was sent after the view was known: the peer has another run
+//! now, or reports that it holds nothing and has not asked to serve alone. A run under this node's
+//! own name has ended.
+
+use arrayvec::ArrayVec;
+use contract::{Epoch, Incarnation};
+
+use crate::events::Event;
+use crate::identity::NodeId;
+use crate::register::{MAX_IN_SYNC, Register};
+
+use super::Member;
+
+#[derive(Debug, Default)]
+pub(super) struct Holders {
+    /// The epoch of the newest view, and when this node learned of it.
+    view_epoch: Epoch,
+    view_since_us: u64,
+    /// The log has reported that this node waits for that run.
+    awaited: Option<NodeId>,
+    /// An operator vouches that these runs have ended.
+    assumed_ended: ArrayVec<Incarnation, MAX_IN_SYNC>,
+}
+
+impl Holders {
+    pub fn new(now_us: u64) -> Holders {
+        Holders { view_since_us: now_us, ..Holders::default() }
+    }
+}
+
+impl<R: Register> Member<R> {
+    /// The register may have a view that was not there when this was called last.
+    pub(super) fn note_view(&mut self, now_us: u64) {
+        let epoch = self.register.view().epoch;
+        if epoch != self.holders.view_epoch {
+            self.holders.view_epoch = epoch;
+            self.holders.view_since_us = now_us;
+            self.unsettled = true;
+        }
+    }
+
+    /// A run that may hold the connections, as far as anybody can know: the register names it,
+    /// and nothing proves that it has ended or dropped them.
+    ///
+    /// Only a sign of a peer that answers something that was sent after the view was known proves
+    /// anything: a run that was heard before may be older than the one in the view.
+    pub(super) fn possible_holder(&self) -> Option<NodeId> {
+        let own = |node: &NodeId| node.name == self.me.name;
+        self.register.view().in_sync.iter().copied().find(|node| !own(node) && !self.is_over(node))
+    }
+
+    /// What that run of another node held is proven to be gone.
+    pub(super) fn is_over(&self, node: &NodeId) -> bool {
+        let says_so = self.peers.peer_of(*node).is_some_and(|peer| {
+            let gave_up = peer
+                .heartbeat()
+                .is_some_and(|said| said.condition.holds_nothing() && !said.pending);
+            let is_fresh = peer.echo_sent_us() >= self.holders.view_since_us;
+            is_fresh && (peer.has_ended(*node) || gave_up)
+        });
+        self.holders.assumed_ended.contains(&node.incarnation) || says_so
+    }
+
+    /// Connections may live on in a run that is not heard: then nothing begins afresh. In pair
+    /// mode nobody could tell, and nobody waits.
+    pub(super) fn awaits_holder(&self) -> bool {
+        self.register.is_binding() && self.possible_holder().is_some()
+    }
+
+    /// Says once of each run that this node, left alone, waits for.
+    pub(super) fn tell_of_holder(&mut self, now_us: u64) {
+        if !self.register.is_binding() || !self.is_left_alone(now_us) {
+            return;
+        }
+        let holder = self.possible_holder();
+        if holder != self.holders.awaited {
+            self.holders.awaited = holder;
+            if let Some(holder) = holder {
+                self.events.push(now_us, Event::AwaitsHolder { holder });
+            }
+        }
+    }
+
+    /// Vouches that `run` has ended, which nothing proves: a machine that burned, say. A node that
+    /// waits for that run then begins afresh without it.
+    pub fn assume_ended(&mut self, run: Incarnation) {
+        // There are no more runs than fit that could be waited for.
+        let _full = self.holders.assumed_ended.try_push(run);
+    }
+}

@@ -1,0 +1,173 @@
+//! Receives and sends control messages.
+
+use contract::{Path, PeerIndex};
+
+use crate::events::{Event, EventQueue};
+use crate::manifest::Manifest;
+use crate::message::{Body, Datagram, Heartbeat, Message, MessageError, Which};
+
+use super::peer::Heard;
+use super::{Inquiry, Peers, inquiry};
+
+impl Peers {
+    /// Takes a datagram, or refuses and counts it. Returns the sender, if it is that peer's newest heartbeat.
+    pub fn receive(
+        &mut self,
+        now_us: u64,
+        path: Path,
+        datagram: &[u8],
+        events: &mut EventQueue,
+    ) -> Result<Option<PeerIndex>, MessageError> {
+        let result = self.admit(now_us, path, datagram, events);
+        self.counters.messages_received += 1;
+        if let Err(error) = result {
+            if let Some(event) = self.intrusions.note(now_us, path, error) {
+                events.push(now_us, event);
+            }
+            // Somebody on the link may be the peer with other keys, and may serve: no lone start.
+            // On the service LAN anybody could say so.
+            let on_link = matches!(path, Path::Link(_));
+            if on_link && matches!(error, MessageError::UnknownKey(_)) {
+                self.last_sign_us = now_us;
+                self.foreign_us = Some(now_us);
+            }
+            let counters = &mut self.counters;
+            *match error {
+                MessageError::Malformed => &mut counters.malformed,
+                MessageError::Version(_) => &mut counters.other_version,
+                MessageError::UnknownKey(_) => &mut counters.unknown_key,
+                MessageError::Unauthentic => &mut counters.unauthentic,
+                MessageError::Stranger(_) => &mut counters.strangers,
+                MessageError::Replayed => &mut counters.replayed,
+                MessageError::FormerRun => &mut counters.former_run,
+                MessageError::Own => &mut counters.own_reflected,
+            } += 1;
+        }
+        result
+    }
+
+    fn admit(
+        &mut self,
+        now_us: u64,
+        path: Path,
+        datagram: &[u8],
+        events: &mut EventQueue,
+    ) -> Result<Option<PeerIndex>, MessageError> {
+        let mut opened = Datagram::new();
+        let message = Message::decode(datagram, &self.identity.keys, &mut opened)?;
+        let peer = message.from;
+        if peer == self.identity.id() {
+            return Err(MessageError::Own);
+        }
+        let at = self.place_of(peer.name).ok_or(MessageError::Stranger(peer.name))?;
+        let heard =
+            self.peers[at.place()].admit(now_us, path, &message, self.identity.incarnation)?;
+        self.last_sign_us = now_us;
+        match heard {
+            Heard::Introduction => return Ok(None),
+            Heard::KnownRun => {}
+            Heard::NewRun { replaces } => {
+                self.inquiries[at.place()] = Inquiry::default();
+                self.hasten(now_us);
+                let event = if replaces {
+                    Event::PeerRestarted { peer }
+                } else {
+                    Event::PeerHeard { peer }
+                };
+                events.push(now_us, event);
+            }
+        }
+        match message.body {
+            Body::Heartbeat(heartbeat) => {
+                return Ok(self.note_heartbeat(at, message.seq, heartbeat).then_some(at));
+            }
+            Body::ManifestRequest { which, chunk } => {
+                // The peer repeats a request that finds no room.
+                let _ = self.answers.try_push((at, path, which, chunk));
+            }
+            Body::ManifestChunk { which, chunk, chunks, bytes } => {
+                let inquiries = match which {
+                    Which::Config | Which::Content => &mut self.inquiries,
+                    Which::OfferedConfig | Which::OfferedContent => &mut self.offer_inquiries,
+                };
+                inquiries[at.place()].receive(now_us, which, chunk, chunks, bytes);
+            }
+        }
+        Ok(None)
+    }
+
+    fn note_heartbeat(&mut self, from: PeerIndex, seq: u64, heartbeat: Heartbeat) -> bool {
+        if heartbeat.answer {
+            // Soon, but a peer that keeps asking cannot make us flood it.
+            let soon_us = self.last_heartbeat_us + self.config.heartbeat_us / 8;
+            self.next_heartbeat_us = self.next_heartbeat_us.min(soon_us);
+        }
+        let digests = |of: &Heartbeat| [of.config_digest, of.content_digest];
+        // It has reloaded, so the differences that were found are out of date.
+        if self[from].heartbeat().is_some_and(|before| digests(before) != digests(&heartbeat)) {
+            self.inquiries[from.place()] = Inquiry::default();
+        }
+        self.peers[from.place()].note(seq, heartbeat).is_some()
+    }
+
+    /// Tell the peers at once: something changed that one of them waits for.
+    pub fn hasten(&mut self, now_us: u64) {
+        self.next_heartbeat_us = now_us;
+    }
+
+    /// True once for each round of heartbeats.
+    pub fn take_heartbeat_due(&mut self, now_us: u64) -> bool {
+        let due = now_us >= self.next_heartbeat_us;
+        if due {
+            self.counters.heartbeats_sent += 1;
+            self.last_heartbeat_us = now_us;
+            self.next_heartbeat_us = now_us + self.config.heartbeat_us;
+        }
+        due
+    }
+
+    /// Sends the chunks that peers asked for, and this node's own requests.
+    pub fn send_manifests(
+        &mut self,
+        now_us: u64,
+        offered: impl Fn(Which) -> Option<Manifest>,
+        emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
+    ) {
+        for (to, path, which, chunk) in std::mem::take(&mut self.answers) {
+            let [config, content] = self.identity.manifests_for(self[to].log_version());
+            let manifest = match which {
+                Which::Config => Some(config.clone()),
+                Which::Content => Some(content.clone()),
+                Which::OfferedConfig | Which::OfferedContent => offered(which),
+            };
+            if let Some(body) =
+                manifest.as_ref().and_then(|text| inquiry::answer(which, text, chunk))
+            {
+                self.transmit(now_us, to, [path], body, emit);
+            }
+        }
+        for to in self.places() {
+            let requests = [&mut self.inquiries, &mut self.offer_inquiries]
+                .map(|all| all[to.place()].request(now_us));
+            for body in requests.into_iter().flatten() {
+                self.transmit(now_us, to, self.config.paths(), body, emit);
+            }
+        }
+    }
+
+    pub fn transmit(
+        &mut self,
+        now_us: u64,
+        receiver: PeerIndex,
+        paths: impl IntoIterator<Item = Path>,
+        body: Body<'_>,
+        emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
+    ) {
+        self.seq += 1;
+        let to = self.peers[receiver.place()].introduced();
+        let message =
+            Message { from: self.identity.id(), to, seq: self.seq, sent_us: now_us, body };
+        let datagram = message.encode(&self.identity.keys);
+        paths.into_iter().for_each(|path| emit(path, receiver, &datagram));
+    }
+}

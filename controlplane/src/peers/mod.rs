@@ -1,0 +1,229 @@
+//! The other nodes: their runs, the paths on which they are heard, and the messages to and from them. Knows no role
+//! and no register.
+
+mod detector;
+mod inquiry;
+mod intrusions;
+mod links;
+mod messages;
+mod peer;
+
+use std::ops::Index;
+
+use arrayvec::ArrayVec;
+use contract::{KeyRing, MAX_PEERS, Path, PeerIndex, Report};
+
+use crate::config::MemberConfig;
+use crate::events::{Difference, Event, EventQueue};
+use crate::identity::{Identity, NodeId, NodeName, Older};
+use crate::manifest::Manifest;
+use crate::message::{Heartbeat, Which};
+use crate::status::MemberCounters;
+
+pub use inquiry::Inquiry;
+use intrusions::Intrusions;
+pub use peer::Peer;
+
+/// Manifest chunks that are answered in one poll.
+const ANSWERS: usize = 4;
+
+#[derive(Debug)]
+pub struct Peers {
+    config: MemberConfig,
+    identity: Identity,
+    peers: ArrayVec<Peer, MAX_PEERS>,
+    /// When any peer, known or not, was heard last; at first the start of this node.
+    last_sign_us: u64,
+    /// When a message with an unknown key came on a link.
+    foreign_us: Option<u64>,
+    stall_end_us: u64,
+    /// Fetch each peer's configuration, and the one that it offers for a reload.
+    inquiries: [Inquiry; MAX_PEERS],
+    offer_inquiries: [Inquiry; MAX_PEERS],
+    answers: ArrayVec<(PeerIndex, Path, Which, u32), ANSWERS>,
+    intrusions: Intrusions,
+    seq: u64,
+    last_heartbeat_us: u64,
+    next_heartbeat_us: u64,
+    counters: MemberCounters,
+}
+
+impl Index<PeerIndex> for Peers {
+    type Output = Peer;
+
+    fn index(&self, at: PeerIndex) -> &Peer {
+        &self.peers[at.place()]
+    }
+}
+
+impl Peers {
+    pub fn new(identity: Identity, config: &MemberConfig, now_us: u64) -> Peers {
+        Peers {
+            peers: identity.peers.iter().map(|name| Peer::new(*name, config)).collect(),
+            config: config.clone(),
+            identity,
+            last_sign_us: now_us,
+            foreign_us: None,
+            stall_end_us: now_us,
+            inquiries: Default::default(),
+            offer_inquiries: Default::default(),
+            answers: ArrayVec::new(),
+            intrusions: Intrusions::default(),
+            seq: 0,
+            last_heartbeat_us: 0,
+            next_heartbeat_us: now_us,
+            counters: MemberCounters::default(),
+        }
+    }
+
+    /// This node, as its peers know it.
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    pub fn change_keys(&mut self, keys: KeyRing) {
+        self.identity.keys = keys;
+    }
+
+    /// After a reload. A peer that differed may fit now, and the other way round.
+    pub fn change_manifests(&mut self, config: Manifest, content: Manifest, older: Option<Older>) {
+        (self.identity.config, self.identity.content, self.identity.older) =
+            (config, content, older);
+        self.forget_refusals();
+    }
+
+    pub fn counters(&self) -> MemberCounters {
+        self.counters
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Peer> {
+        self.peers.iter()
+    }
+
+    /// This node stood still until now, so the silence of others counts from here.
+    pub fn note_stall(&mut self, now_us: u64, gap_us: u64) {
+        self.counters.own_stalls += 1;
+        self.counters.longest_stall_us = self.counters.longest_stall_us.max(gap_us);
+        self.stall_end_us = now_us;
+        self.peers.iter_mut().for_each(|peer| peer.restart_windows(now_us));
+    }
+
+    /// The end of this node's last stall.
+    pub fn stall_end_us(&self) -> u64 {
+        self.stall_end_us
+    }
+
+    /// Since when this node has listened without any sign of a peer.
+    pub fn alone_since_us(&self) -> u64 {
+        self.last_sign_us.max(self.stall_end_us)
+    }
+
+    /// Starts that time again.
+    pub fn listen_afresh(&mut self, now_us: u64) {
+        self.last_sign_us = now_us;
+    }
+
+    /// Whether a message with an unknown key came on a link within the lone-start time.
+    pub fn hears_foreign_key(&self, now_us: u64) -> bool {
+        self.foreign_us
+            .is_some_and(|at_us| now_us.saturating_sub(at_us) < self.config.lone_start_us)
+    }
+
+    /// When the next heartbeat is due, or the next path falls silent.
+    pub fn deadline_us(&self, now_us: u64) -> u64 {
+        let silences = self.iter().filter_map(|peer| peer.deadline_us(now_us));
+        silences.map(|at_us| at_us + 1).fold(self.next_heartbeat_us, u64::min)
+    }
+
+    /// The places of all other nodes.
+    pub fn places(&self) -> impl Iterator<Item = PeerIndex> + use<> {
+        PeerIndex::all().take(self.peers.len())
+    }
+
+    pub fn place_of(&self, name: NodeName) -> Option<PeerIndex> {
+        self.places().find(|place| self.peers[place.place()].name == name)
+    }
+
+    /// The node whose run `node` is, over all its runs.
+    pub fn peer_of(&self, node: NodeId) -> Option<&Peer> {
+        self.peers.iter().find(|peer| peer.name == node.name)
+    }
+
+    /// The peers that are heard now, on any path, and what they said last.
+    pub fn heard(&self, now_us: u64) -> impl Iterator<Item = (PeerIndex, &Heartbeat)> {
+        self.places().filter_map(move |place| {
+            let peer = &self[place];
+            Some((place, peer.heartbeat().filter(|_| !peer.is_silent(now_us))?))
+        })
+    }
+
+    /// None of the peers is heard on any path.
+    pub fn all_are_silent(&self, now_us: u64) -> bool {
+        self.peers.iter().all(|peer| peer.is_silent(now_us))
+    }
+
+    /// Whether the peer is heard, and hears this node, on a link and on the LAN.
+    pub fn heard_both_ways(&self, at: PeerIndex, now_us: u64) -> (bool, bool) {
+        let peer = &self[at];
+        let Some(heartbeat) = peer.heartbeat() else { return (false, false) };
+        (
+            heartbeat.hears_link && peer.hears_link(now_us),
+            heartbeat.hears_lan && peer.hears(Path::Lan, now_us),
+        )
+    }
+
+    pub fn is_well_heard(&self, at: PeerIndex, now_us: u64) -> bool {
+        self.heard_both_ways(at, now_us) == (true, true)
+    }
+
+    /// This node wins ties against the peer: higher priority, then the smaller name.
+    pub fn outranks(&self, at: PeerIndex, said: &Heartbeat) -> bool {
+        (self.config.priority, self[at].name) > (said.priority, self.identity.name)
+    }
+
+    /// What this node and its peer must have in common and have not.
+    pub fn differences(&self, peer: &Heartbeat) -> Vec<Difference> {
+        let (ours, theirs) = (self.identity.log_version, peer.log_version);
+        let log = (ours != theirs).then_some(Difference::LogVersion { ours, theirs });
+        let (ours, theirs) = (self.identity.link_version, peer.link_version);
+        let link = (ours != theirs).then_some(Difference::LinkVersion { ours, theirs });
+        let [config, content] = self.identity.manifests_for(Some(peer.log_version));
+        let config = (config.digest() != &peer.config_digest).then_some(Difference::Config);
+        let content = (content.digest() != &peer.content_digest).then_some(Difference::Content);
+        [log, link, config, content].into_iter().flatten().collect()
+    }
+
+    /// The peer differs in nothing but the version of its log, and reads our snapshots.
+    pub fn can_take_snapshots(&self, peer: &Heartbeat) -> bool {
+        let log = |what: &Difference| matches!(what, Difference::LogVersion { .. });
+        peer.snapshot_version == self.identity.snapshot_version
+            && self.differences(peer).iter().all(log)
+    }
+
+    pub fn note_paths(&mut self, now_us: u64, events: &mut EventQueue) {
+        for path in self.config.paths() {
+            for peer in &mut self.peers {
+                let name = peer.name;
+                let heard_us = peer.detector(path).last_heard_us().unwrap_or(now_us);
+                let for_us = now_us.saturating_sub(heard_us);
+                let event = match peer.path_change(path, now_us) {
+                    None => continue,
+                    Some(true) => Event::PathHeard { path, peer: name },
+                    Some(false) => {
+                        let spared = matches!(path, Path::Link(_)) && peer.hears_link(now_us);
+                        Event::PathSilent { path, peer: name, for_us, spared }
+                    }
+                };
+                events.push(now_us, event);
+            }
+        }
+    }
+
+    pub fn choose_links(&mut self, now_us: u64, report: &Report) {
+        for (peer, since_us) in self.peers.iter_mut().zip(report.unconfirmed_since_us) {
+            let since_us = since_us.map(|since_us| since_us.max(self.stall_end_us));
+            let changed = peer.choose_link(now_us, since_us);
+            self.counters.link_changes += u64::from(changed);
+        }
+    }
+}
