@@ -5,8 +5,12 @@
 
 use std::sync::Arc;
 
-use crate::config::{Config, ServiceConfig};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::config::{Clients, Config, PoolConfig, ServiceConfig, ServiceKind};
 use crate::content::{Content, FileId};
+use crate::snapshot::{Reader, SnapshotError, Writer};
 
 /// More than a packet has.
 static NOTHING: [u8; 1 << 16] = [0; 1 << 16];
@@ -17,10 +21,10 @@ pub(crate) struct Former {
     /// That have its number, in any state.
     pub connections: u32,
     /// Digest of its files.
-    pub digest: [u8; 32],
+    digest: [u8; 32],
     /// Not where this node never had them: it joined since. It can follow what is sent of them, since
     /// only the numbers of bytes matter to that.
-    pub content: Option<Arc<Content>>,
+    content: Option<Arc<Content>>,
     /// The service that has its name now, if its `http` connections can go on by that one.
     pub successor: Option<u16>,
 }
@@ -28,12 +32,12 @@ pub(crate) struct Former {
 /// Which files the connections of each service are served from.
 #[derive(Debug)]
 pub(crate) struct Files {
-    pub current: Arc<Content>,
+    current: Arc<Content>,
     /// Services from this number on are former ones.
-    pub first: u16,
-    pub former: Vec<Former>,
+    first: u16,
+    former: Vec<Former>,
     /// Pools from this number on are known to former services alone.
-    pub first_pool: u16,
+    first_pool: u16,
 }
 
 impl Files {
@@ -112,11 +116,136 @@ impl Files {
             former.content = None;
         }
     }
+
+    pub fn current(&self) -> &Arc<Content> {
+        &self.current
+    }
+
+    /// The numbers of the services that the configuration file has.
+    pub fn configured(&self) -> std::ops::Range<u16> {
+        0..self.first
+    }
+
+    /// The former versions of a service.
+    pub fn predecessors(&self, service: u16) -> impl Iterator<Item = usize> {
+        let all = (self.first.into()..).zip(&self.former);
+        all.filter_map(move |(index, former)| (former.successor == Some(service)).then_some(index))
+    }
+
+    /// Former services that have connections, and whose files this node lacks.
+    pub fn missing(&self) -> impl Iterator<Item = u16> {
+        let all = (self.first..).zip(&self.former);
+        all.filter(|(_, it)| it.connections > 0 && it.content.is_none()).map(|(number, _)| number)
+    }
+
+    /// Plans a reload. `counts` has the number of connections of each old service.
+    pub fn plan(
+        &self,
+        old: &Config,
+        counts: &[u32],
+        config: &Config,
+        content: &Arc<Content>,
+    ) -> Plan {
+        let mut files = Files::new(Arc::clone(content), config);
+        let mut new = config.clone();
+        let mut numbers = Vec::with_capacity(old.services.len());
+        for ((number, service), &connections) in (0..).zip(&old.services).zip(counts) {
+            let now = Former {
+                connections,
+                digest: self.current.digest(),
+                content: Some(Arc::clone(&self.current)),
+                successor: None,
+            };
+            let was = self.former(number).cloned().unwrap_or(now);
+            let successor = config.service_named(&service.name);
+            let same_files =
+                !matches!(service.kind, ServiceKind::Http { .. }) || was.digest == content.digest();
+            let goes_on = successor.filter(|&successor| {
+                same_files && is_alike(service, &config.services[usize::from(successor)])
+            });
+            numbers.push(match goes_on {
+                _ if connections == 0 => None,
+                Some(successor) => Some(successor),
+                None => {
+                    let kind = match service.kind {
+                        ServiceKind::Relay { pool } => {
+                            let pool = keep_pool(&mut new.pools, &old.pools[usize::from(pool)]);
+                            ServiceKind::Relay { pool }
+                        }
+                        _ => service.kind.clone(),
+                    };
+                    // Nobody comes any more.
+                    let Clients { log, log_skips_empty, .. } = service.clients;
+                    let clients = Clients { log, log_skips_empty, ..Clients::default() };
+                    let (ports, vips) = (Vec::new(), Vec::new());
+                    let was_there = ServiceConfig { port: 0, ports, vips, ..service.clone() };
+                    new.services.push(ServiceConfig { kind, clients, ..was_there });
+                    files.former.push(Former { connections, successor, ..was });
+                    u16::try_from(new.services.len() - 1).ok()
+                }
+            });
+        }
+        Plan { config: new, files, numbers }
+    }
+
+    /// What of the configuration is known to this shard alone.
+    pub fn save(&self, config: &Config, out: &mut Writer<'_>) {
+        let (services, pools) = (usize::from(self.first), usize::from(self.first_pool));
+        out.u16(self.former.len() as u16);
+        for (service, former) in config.services[services..].iter().zip(&self.former) {
+            save_settings(service, out);
+            out.raw(&former.digest);
+            out.option_u64(former.successor.map(u64::from));
+        }
+        out.u16((config.pools.len() - pools) as u16);
+        for pool in &config.pools[pools..] {
+            save_settings(pool, out);
+        }
+    }
+
+    /// Reads former services and pools, and appends them to `config`.
+    pub fn restore(
+        &mut self,
+        config: &mut Config,
+        input: &mut Reader<'_>,
+    ) -> Result<(), SnapshotError> {
+        for _ in 0..input.u16("number of former services")? {
+            let service: ServiceConfig = restore_settings(input, "former service")?;
+            let digest = input.array("digest of former files")?;
+            let successor = input.option_u64("successor of a service")?;
+            let first = u64::from(self.first);
+            if successor.is_some_and(|successor| successor >= first) || service.port != 0 {
+                return Err(input.invalid("former service", successor.unwrap_or(0)));
+            }
+            let known = digest == self.current.digest();
+            self.former.push(Former {
+                connections: 0,
+                digest,
+                content: known.then(|| Arc::clone(&self.current)),
+                successor: successor.map(|successor| successor as u16),
+            });
+            config.services.push(service);
+        }
+        self.first_pool = config.pools.len() as u16;
+        for _ in 0..input.u16("number of former pools")? {
+            config.pools.push(restore_settings(input, "former pool")?);
+        }
+        // With a port each has to be as valid as any other.
+        let is_valid = |service: &ServiceConfig| {
+            let alone = vec![ServiceConfig { port: 1, ..service.clone() }];
+            Config { services: alone, ..config.clone() }.validate().is_ok()
+        };
+        let mut former = config.services[self.first.into()..].iter();
+        if u16::try_from(config.services.len()).is_err() || !former.all(is_valid) {
+            return Err(input.invalid("former service", config.services.len() as u64));
+        }
+        Ok(())
+    }
 }
 
 /// A service without what says only who may come in, and how many. With the same rest a connection
 /// notices no difference.
-pub(crate) fn lasting(service: &ServiceConfig) -> ServiceConfig {
+fn lasting(service: &ServiceConfig) -> ServiceConfig {
     ServiceConfig {
         port: 0,
         ports: Vec::new(),
@@ -124,7 +253,49 @@ pub(crate) fn lasting(service: &ServiceConfig) -> ServiceConfig {
         limits: crate::config::ServiceLimits::default(),
         backlog: 0,
         cookies_above: 0,
-        clients: crate::config::Clients::default(),
+        clients: Clients::default(),
         ..service.clone()
     }
+}
+
+/// Whether connections of the one notice no difference when they go on by the other. A relay's know
+/// their pool themselves.
+fn is_alike(a: &ServiceConfig, b: &ServiceConfig) -> bool {
+    let (mut a, b) = (lasting(a), lasting(b));
+    if let (ServiceKind::Relay { .. }, ServiceKind::Relay { .. }) = (&a.kind, &b.kind) {
+        a.kind = b.kind.clone();
+    }
+    a == b
+}
+
+/// What becomes of a shard's services.
+pub(crate) struct Plan {
+    pub config: Config,
+    pub files: Files,
+    /// The new number of each old service that has connections.
+    pub numbers: Vec<Option<u16>>,
+}
+
+/// The pool of this name among `pools`, where it stays as it was if it is not there any more.
+fn keep_pool(pools: &mut Vec<PoolConfig>, pool: &PoolConfig) -> u16 {
+    let place = pools.iter().position(|other| other.name == pool.name).unwrap_or_else(|| {
+        pools.push(pool.clone());
+        pools.len() - 1
+    });
+    u16::try_from(place).unwrap_or(u16::MAX)
+}
+
+fn save_settings(settings: &impl Serialize, out: &mut Writer<'_>) {
+    let mut bytes = Vec::new();
+    let saved = ciborium::into_writer(settings, &mut bytes);
+    debug_assert!(saved.is_ok(), "a replicated service has settings for a file");
+    out.bytes(&bytes);
+}
+
+fn restore_settings<T: DeserializeOwned>(
+    input: &mut Reader<'_>,
+    what: &'static str,
+) -> Result<T, SnapshotError> {
+    let bytes = input.bytes(what)?;
+    ciborium::from_reader(bytes).map_err(|_| input.invalid(what, bytes.len() as u64))
 }

@@ -5,6 +5,8 @@
 
 use thiserror::Error;
 
+use crate::addr::{Addr, Endpoint, Flow};
+
 /// More than anything can have happened that is counted one by one.
 const MAX_TOTAL: u64 = 1 << 63;
 
@@ -120,6 +122,22 @@ impl<'a> Writer<'a> {
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.u64(bytes.len() as u64);
         self.raw(bytes);
+    }
+
+    /// A count, then that many slot numbers.
+    pub(crate) fn ids<'i, I>(&mut self, ids: I)
+    where
+        I: IntoIterator<Item = &'i u32> + Copy,
+    {
+        self.u32(ids.into_iter().count() as u32);
+        ids.into_iter().for_each(|&id| self.u32(id));
+    }
+
+    pub(crate) fn flow(&mut self, flow: &Flow) {
+        for end in [flow.local, flow.remote] {
+            self.raw(&end.addr.octets());
+            self.u16(end.port);
+        }
     }
 }
 
@@ -237,6 +255,29 @@ impl<'a> Reader<'a> {
             extra => Err(SnapshotError::Trailing { extra }),
         }
     }
+
+    /// A list of distinct numbers below `slots`.
+    pub(crate) fn ids(&mut self, slots: usize) -> Result<Vec<u32>, SnapshotError> {
+        let (mut ids, mut unused) = (Vec::new(), vec![true; slots]);
+        for _ in 0..self.u32("number of slot numbers")? {
+            let id = self.u32("slot number")?;
+            if !unused.get_mut(id as usize).is_some_and(std::mem::take) {
+                return Err(self.invalid("slot number", id.into()));
+            }
+            ids.push(id);
+        }
+        Ok(ids)
+    }
+
+    pub(crate) fn flow(&mut self, what: &'static str) -> Result<Flow, SnapshotError> {
+        let mut end = || Ok(Endpoint::new(Addr::from_octets(self.array(what)?), self.u16(what)?));
+        Ok(Flow { local: end()?, remote: end()? })
+    }
+}
+
+/// Fails with the name of an invariant unless it holds.
+pub(crate) fn ensure(holds: bool, what: &'static str) -> Result<(), &'static str> {
+    if holds { Ok(()) } else { Err(what) }
 }
 
 #[cfg(test)]

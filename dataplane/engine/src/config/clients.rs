@@ -84,6 +84,11 @@ impl Clients {
             );
         best.map(|(_, pool)| pool)
     }
+
+    /// Whether a relay may have to read a client's first bytes before it chooses a server.
+    pub(crate) fn reads_first_bytes(&self) -> bool {
+        !(self.proxy_from.is_empty() && self.routes.is_empty())
+    }
 }
 
 #[cfg(test)]

@@ -1,10 +1,12 @@
 //! Connections that have ended, for a log: who, for how long, how much, and why.
 
-use super::external::end;
-use super::{End, Shard};
 use crate::addr::{Endpoint, Flow};
-use crate::service::relay::{Side, Why};
-use crate::tcp::tcb::Marks;
+use crate::config::Config;
+use crate::service::relay::Why;
+use crate::tcp::State;
+use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::timers::user_timeout_at;
+use crate::time::Instant;
 
 /// Ends that are kept until somebody asks for them. What comes beyond is counted.
 const CAPACITY: usize = 1024;
@@ -34,60 +36,25 @@ pub struct Ended {
 
 /// Those that nobody has asked for.
 #[derive(Debug, Default)]
-pub(super) struct Ends {
-    kept: Vec<Ended>,
+pub(super) struct EndLog {
+    entries: Vec<Ended>,
     lost: u64,
 }
 
-impl Shard {
-    /// Hands over the connections that have ended since the last call, of services whose
-    /// [`Clients::log`](crate::config::Clients::log) asks for it, and returns how many more there were.
-    pub fn take_ended(&mut self, mut tell: impl FnMut(Ended)) -> u64 {
-        if self.ends.kept.is_empty() {
+impl EndLog {
+    /// Reports each entry, and returns how many more were dropped.
+    #[inline]
+    pub fn drain(&mut self, report: impl FnMut(Ended)) -> u64 {
+        if self.entries.is_empty() {
             return 0;
         }
-        self.ends.kept.drain(..).for_each(&mut tell);
-        std::mem::take(&mut self.ends.lost)
-    }
-
-    /// Notes the end of a connection that a client has opened, if that is asked for.
-    pub(super) fn note_end(&mut self, id: u32) {
-        let Some(Some(slot)) = self.slots.get(id as usize) else { return };
-        let tcb = &slot.tcb;
-        let clients = &self.config.services[usize::from(tcb.service)].clients;
-        if !clients.log || !tcb.has(Marks::COUNTED) || !tcb.has(Marks::ACCEPTED) {
-            return;
-        }
-        let relay = self.relay_of(id);
-        let of_itself = match end(tcb, self.now, &self.config) {
-            Some(End::Reset | End::Refused) => Why::ClientReset,
-            Some(End::TimedOut) => Why::ClientSilent,
-            Some(End::Aborted) => Why::Limit,
-            Some(End::Closed) | None => Why::Closed,
-        };
-        let why = relay.map_or(Why::Unknown, |relay| relay.why).or(of_itself);
-        // A reload may have left it an older self of the service.
-        let successor = self.files.former(tcb.service).and_then(|former| former.successor);
-        let (service, ended) = (
-            tcb.service,
-            Ended {
-                flow: tcb.flow,
-                behind: self.client_behind(super::ConnectionId(id)),
-                service: successor.unwrap_or(tcb.service),
-                server: relay.and_then(|relay| Some((relay.pool()? as u16, relay.server?))),
-                bytes_in: tcb.bytes_in,
-                bytes_out: tcb.bytes_out,
-                lasted_us: self.now.since_us(tcb.opened_at),
-                waited_ms: relay.map_or(0, |relay| relay.waited_ms),
-                why,
-            },
-        );
-        self.keep_end(service, ended);
+        self.entries.drain(..).for_each(report);
+        std::mem::take(&mut self.lost)
     }
 
     /// Keeps an end for the log, if `service` asks for that.
-    pub(super) fn keep_end(&mut self, service: u16, ended: Ended) {
-        let service = self.config.services.get(usize::from(service));
+    pub fn record(&mut self, config: &Config, service: u16, ended: Ended) {
+        let service = config.services.get(usize::from(service));
         let Some(clients) = service.map(|service| &service.clients).filter(|one| one.log) else {
             return;
         };
@@ -96,19 +63,62 @@ impl Shard {
         if clients.log_skips_empty && by_client && ended.bytes_in == 0 && ended.bytes_out == 0 {
             return;
         }
-        if self.ends.kept.len() >= CAPACITY {
-            self.ends.lost += 1;
+        if self.entries.len() >= CAPACITY {
+            self.lost += 1;
             return;
         }
-        self.ends.kept.push(ended);
+        self.entries.push(ended);
     }
+}
 
-    /// Says why a relay's client loses its connection, or will.
-    pub(super) fn blame(&mut self, client: u32, why: Why) {
-        if let Some((_, relay)) = self.leg(client)
-            && relay.side != Side::Server
-        {
-            relay.why = relay.why.or(why);
-        }
+/// How a connection ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum End {
+    /// Both sides have closed.
+    Closed,
+    /// The peer answered our SYN with a RST.
+    Refused,
+    /// The peer sent a RST.
+    Reset,
+    /// The peer does not answer any more, or never did.
+    TimedOut,
+    /// We sent a RST: the program's own abort, or a limit of the configuration.
+    Aborted,
+}
+
+/// How the connection has ended, if it has.
+pub(super) fn end(tcb: &Tcb, now: Instant, config: &Config) -> Option<End> {
+    match tcb.state {
+        State::TimeWait => return Some(End::Closed),
+        State::Closed => {}
+        _ => return None,
     }
+    let opened = tcb.has(Marks::ACCEPTED);
+    let received = tcb.has(Marks::FIN_RECEIVED);
+    let waited = tcb.active_at.plus_us(config.tcp.fin_wait_2_us) <= now;
+    Some(match () {
+        () if received && tcb.fin_acknowledged() => End::Closed,
+        () if tcb.has(Marks::RESET) && gave_up(tcb, now, config) => End::TimedOut,
+        () if tcb.has(Marks::RESET) => End::Aborted,
+        () if !opened && opening_gave_up(tcb, now, config) => End::TimedOut,
+        () if !opened => End::Refused,
+        // FIN-WAIT-2 has its own limit.
+        () if !received && tcb.fin_acknowledged() && waited => End::TimedOut,
+        () => End::Reset,
+    })
+}
+
+/// Whether the peer had every chance to answer.
+fn gave_up(tcb: &Tcb, now: Instant, config: &Config) -> bool {
+    let keepalive = config.services[usize::from(tcb.service)].keepalive;
+    let unanswered = tcb.unanswered;
+    tcb.rtt.backoff() >= config.tcp.max_data_retries
+        || user_timeout_at(tcb, config).is_some_and(|end| end <= now)
+        || unanswered >= config.tcp.max_data_retries
+        || keepalive.is_some_and(|keepalive| unanswered >= keepalive.probes)
+}
+
+fn opening_gave_up(tcb: &Tcb, now: Instant, config: &Config) -> bool {
+    tcb.rtt.backoff() >= config.tcp.max_syn_retries
+        || user_timeout_at(tcb, config).is_some_and(|end| end <= now)
 }

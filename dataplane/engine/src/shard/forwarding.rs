@@ -18,20 +18,18 @@
 //! | of a pool with a server of the other IP version | packets keep their version |
 //! | of a service with routes, or a proxy in front | its first bytes have to be read |
 //!
-//! Servers of a pool with `direct` answer their clients without us (`forwarding/direct.rs`).
+//! Servers of a pool with `direct` answer their clients without us and have the VIP on a loopback.
 //!
 //! A PROXY header stands before the client's first byte, where the numbers have room for it: the server gets a SYN
 //! whose number is lower by the header's length. From the first byte on all numbers are the client's own.
 
 mod account;
-mod direct;
-mod save;
+mod connection;
+mod lookup;
 mod syn;
 mod table;
 
 use std::sync::Arc;
-
-use arrayvec::ArrayVec;
 
 use super::opening::MOST_TRIES;
 use super::{Refusal, ServerOrder, Shard};
@@ -39,81 +37,17 @@ use crate::addr::{Addr, Endpoint, Flow};
 use crate::config::{Config, Keepalive, ProxyHeader};
 use crate::egress::Egress;
 use crate::pool::Choice;
-use crate::seq::SeqNumber;
+use crate::service::relay::Why;
+use crate::tcp::judge::is_opening;
 use crate::time::Instant;
-use crate::wire::proxy;
 use crate::wire::segment::Segment;
-pub use account::{ForwardReport, ForwardedInfo};
+pub use account::ForwardedInfo;
+pub use connection::{ForwardReport, Forwarded, Origin};
 pub(super) use table::ForwardTable;
 
-/// A service, pool or server that there is no more.
-const GONE: u16 = u16::MAX;
 /// Without `keepalive` of the service: a silent connection's ends are asked whether they are there after five
 /// minutes, and five times in all.
 const KEEPALIVE: Keepalive = Keepalive { idle_us: 300_000_000, interval_us: 60_000_000, probes: 5 };
-
-/// A forwarded connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Forwarded {
-    /// As its client has it.
-    pub client: Flow,
-    /// As its server has it.
-    pub server: Flow,
-    /// Place of the service that the client has come to.
-    service: u16,
-    /// Place of the pool.
-    pool: u16,
-    /// Place of the server in it, and of the one that was tried first.
-    place: u16,
-    first: u16,
-    /// Servers that were tried.
-    tries: u8,
-    /// The client has not answered a server yet.
-    half_open: bool,
-    /// It is over and counts against no limit. Late packets are still forwarded.
-    closed: bool,
-    /// Its server answers the client without us.
-    direct: bool,
-    /// What the server still has to be told before the client's first byte.
-    header: ProxyHeader,
-    /// The number of that byte.
-    first_byte: SeqNumber,
-}
-
-impl Forwarded {
-    /// The number of the client's first byte if a PROXY header goes before it, which the server may not have yet.
-    #[must_use]
-    pub fn introduced_at(&self) -> Option<SeqNumber> {
-        (self.header != ProxyHeader::None).then_some(self.first_byte)
-    }
-
-    /// That header; empty if there is none.
-    #[must_use]
-    pub fn header(&self) -> ArrayVec<u8, { proxy::MAX_LEN }> {
-        proxy::header(self.header, &self.client)
-    }
-
-    /// Whether its client has not answered a server yet.
-    #[must_use]
-    pub fn is_half_open(&self) -> bool {
-        self.half_open
-    }
-
-    /// Whether it is over, and only kept for late packets.
-    #[must_use]
-    pub fn is_closed(&self) -> bool {
-        self.closed
-    }
-}
-
-/// Which forwarded connection a packet is of, and from which end it comes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Origin {
-    /// The number of the connection, for as long as there is one.
-    pub id: u32,
-    /// It comes from the server.
-    pub from_server: bool,
-}
 
 /// What the node that serves has seen of a forwarded connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,22 +81,11 @@ impl ForwardChange {
     /// Inverse of the cast to a number.
     #[must_use]
     pub fn from_number(number: u8) -> Option<ForwardChange> {
-        let all = [
-            Self::Ended,
-            Self::Unanswered,
-            Self::Refused,
-            Self::PortInUse,
-            Self::HeaderTaken,
-            Self::Established,
-            Self::Closed,
-            Self::NextRound,
-        ];
+        use ForwardChange::*;
+        let all =
+            [Ended, Unanswered, Refused, PortInUse, HeaderTaken, Established, Closed, NextRound];
         all.get(usize::from(number)).copied()
     }
-}
-
-fn place_of(index: Option<usize>) -> u16 {
-    index.and_then(|index| u16::try_from(index).ok()).unwrap_or(GONE)
 }
 
 /// Why a client's connection is not forwarded.
@@ -237,18 +160,13 @@ impl Shard {
         egress: &mut E,
         budget: &mut u32,
     ) {
-        let is_syn = super::is_opening(segment) && segment.flow == connection.client;
+        let is_syn = is_opening(segment) && segment.flow == connection.client;
         if is_syn && *budget > 0 {
             *budget -= 1;
             self.send_syn(segment, connection, egress);
         } else {
             self.shared.counters.strays_dropped += 1;
         }
-    }
-
-    /// The forwarded connection of a segment that came to the step all the same.
-    pub(super) fn forwarded_to_step(&self, segment: &Segment<'_>) -> Option<&Forwarded> {
-        self.forwarded(self.forwarded_of(segment)?.id)
     }
 
     fn open_forwarded(
@@ -260,12 +178,13 @@ impl Shard {
         let (config, client) = (Arc::clone(&self.config), syn.flow);
         let (index, from) = (usize::from(pool), client.remote.addr);
         if let Some(refusal) = self.refusal_to_forward(service, from) {
-            self.usage.services[usize::from(service)].refused.count(refusal);
+            self.usage.count_refusal(service, refusal);
             return Err(Obstacle::Limit);
         }
-        let many = self.usage.services[usize::from(service)].half_open
+        let many = self.usage.services()[usize::from(service)].half_open
             >= config.services[usize::from(service)].backlog;
-        let has_to_wait = many || self.has_queue(index) || !self.speaks_as(index, &from);
+        let has_to_wait =
+            many || self.clients.first(index).is_some() || !self.speaks_as(index, &from);
         if has_to_wait && config.pools[index].can_relay() {
             return Err(Obstacle::Relayed);
         }
@@ -302,9 +221,8 @@ impl Shard {
             header: config.pools[index].proxy_header,
             first_byte: syn.seq + 1,
         };
-        let id = self.forwarding.insert(connection).ok_or(Obstacle::Limit)?;
-        self.open_account(id);
-        self.usage.enter_forwarded(&config, service, from, true);
+        let id = self.forwarding.insert(connection, self.now).ok_or(Obstacle::Limit)?;
+        self.usage.enter(&config, service, from, true);
         self.note_server(id, &connection);
         Ok(connection)
     }
@@ -323,10 +241,12 @@ impl Shard {
         pool: usize,
         place: u16,
     ) -> Option<Flow> {
-        if config.pools[pool].direct {
-            return self.direct_flow(config, client, pool, place);
-        }
-        let (flow, _) = self.free_flow(config, client.local, pool, place)?;
+        let flow = if config.pools[pool].direct {
+            let server = self.pools[pool].endpoint(&config.pools[pool], place.into())?;
+            Flow { local: client.remote, remote: Endpoint::new(server.addr, client.local.port) }
+        } else {
+            self.free_flow(config, client.local, pool, place)?.0
+        };
         Some(flow).filter(|flow| flow.remote.addr.is_same_version(&client.remote.addr))
     }
 
@@ -381,7 +301,9 @@ impl Shard {
         connection.half_open = false;
         let Forwarded { service, pool, place, .. } = *connection;
         self.usage.establish_forwarded(service);
-        self.note_wait(id);
+        let account = self.forwarding.account_mut(id);
+        let waited_ms = self.now.as_micros().saturating_sub(account.opened_us) / 1000;
+        account.waited_ms = u32::try_from(waited_ms).unwrap_or(u32::MAX);
         if let Some(pool) = self.pools.get_mut(usize::from(pool)) {
             pool.taken(place);
         }
@@ -409,19 +331,12 @@ impl Shard {
         (connection.closed, connection.half_open) = (true, false);
         self.leave_server(&old, change);
         self.note_forwarded_end(id, &old, change);
-        self.usage.leave_forwarded(
-            &self.config,
-            old.service,
-            old.client.remote.addr,
-            old.half_open,
-        );
+        self.usage.leave(&self.config, old.service, old.client.remote.addr, old.half_open);
     }
 
     fn remove_forwarded(&mut self, id: u32, change: ForwardChange) {
         self.close_forwarded(id, change);
-        if self.forwarding.take(id).is_some() {
-            self.forwarding.vacate(id);
-        }
+        self.forwarding.remove(id);
     }
 
     /// Gives a client that has heard of no server yet another server, or another port. `None`: there is none.
@@ -447,8 +362,7 @@ impl Shard {
         let server = self.flow_to_server(&config, &old.client, index, place)?;
         let connection = Forwarded { server, place, first, tries, ..old };
         self.leave_server(&old, change);
-        self.forwarding.take(id);
-        self.forwarding.put(id, connection);
+        self.forwarding.replace(id, connection);
         let counts = &mut self.pools[usize::from(old.pool)].counts;
         counts.opened += 1;
         counts.retried += 1;
@@ -468,7 +382,8 @@ impl Shard {
         for id in 0..self.forwarded_places().0 as u32 {
             if self.is_forwarded_to(id, order) {
                 self.shared.digest.fold(u64::from(id) << 8 | ForwardChange::Ended as u64);
-                self.note_order(id);
+                let sum = &mut self.forwarding.account_mut(id).sum;
+                sum.why = sum.why.or(Why::Ordered);
                 self.remove_forwarded(id, ForwardChange::Ended);
             }
         }
@@ -476,60 +391,10 @@ impl Shard {
 
     /// What is in the way of forwarding a new connection of `client`, if anything is.
     pub(crate) fn refusal_to_forward(&self, service: u16, client: Addr) -> Option<Refusal> {
-        self.refusal_of_service(service)
-            .or_else(|| self.refusal_of_source(client))
+        self.usage
+            .service_refusal(&self.config, &self.files, service)
+            .or_else(|| self.usage.source_refusal(&self.config, client))
             .or_else(|| (!self.forwarding.has_room()).then_some(Refusal::Full))
-    }
-
-    /// After a reload: forwarded connections know their service by another place, and count anew.
-    pub(super) fn renumber_forwarded(&mut self, before: &Config) {
-        let now = Arc::clone(&self.config);
-        for connection in self.forwarding.all_mut() {
-            let earlier = before.services.get(usize::from(connection.service));
-            let service = earlier
-                .and_then(|old| now.services.iter().position(|service| service.name == old.name));
-            connection.service = place_of(service);
-            let client = connection.client.remote.addr;
-            if !connection.closed {
-                self.usage.enter_forwarded(&now, connection.service, client, connection.half_open);
-            }
-        }
-    }
-
-    /// With other pools: forwarded connections know their pool and server by other places.
-    pub(super) fn find_forwarded(&mut self, before: &Config) {
-        let now = Arc::clone(&self.config);
-        for connection in self.forwarding.all_mut() {
-            let earlier = before.pools.get(usize::from(connection.pool));
-            let pool = earlier
-                .and_then(|earlier| now.pools.iter().position(|pool| pool.name == earlier.name));
-            let find = |server: u16| {
-                let server = earlier?.backends.get(usize::from(server))?;
-                now.pools[pool?].backends.iter().position(|other| other.is_same(server))
-            };
-            connection.first = place_of(find(connection.first));
-            connection.place = place_of(find(connection.place));
-            connection.pool = place_of(pool);
-            let counts = pool.and_then(|pool| self.pools[pool].backend(connection.place));
-            counts
-                .into_iter()
-                .for_each(|counts| counts.connections += u32::from(!connection.closed));
-        }
-    }
-
-    /// Adds the forwarded connections of each server.
-    pub(super) fn count_forwarded(&self, connections: &mut [Vec<u32>]) {
-        for connection in self.forwarding.open() {
-            let pool = connections.get_mut(usize::from(connection.pool));
-            let server = pool.and_then(|pool| pool.get_mut(usize::from(connection.place)));
-            server.into_iter().for_each(|count| *count += 1);
-        }
-    }
-
-    /// How many connections of a service are forwarded, and how many of them are half-open.
-    pub(super) fn forwarded_of_service(&self, service: usize) -> (usize, usize) {
-        let own = || self.forwarding.open().filter(|one| usize::from(one.service) == service);
-        (own().count(), own().filter(|one| one.half_open).count())
     }
 }
 

@@ -1,10 +1,9 @@
 //! Figures about a shard and its connections, for operators.
 
-use super::{ConnectionId, Shard, Slot};
+use super::{ConnectionId, ServiceUse, Shard, Slot};
 use crate::addr::Flow;
 use crate::buffer::BLOCK_BYTES;
 use crate::seq::SeqNumber;
-use crate::sources::SourceCounts;
 use crate::tcp::State;
 use crate::tcp::recovery::Phase;
 use crate::tcp::tcb::{Marks, Tcb};
@@ -150,21 +149,24 @@ impl Shard {
     /// Connections with numbers from `from` on, in order of these: a listing can pause at any of
     /// them and go on later.
     pub fn connections(&self, from: u32) -> impl Iterator<Item = ConnectionInfo> {
-        self.live().skip_while(move |(id, _)| *id < from).map(|(id, tcb)| self.describe(id, tcb))
+        self.slots
+            .live()
+            .skip_while(move |(id, _)| *id < from)
+            .map(|(id, tcb)| self.describe(id, tcb))
     }
 
     /// One connection; `None` if there is none with this number.
     #[must_use]
     pub fn connection_info(&self, id: ConnectionId) -> Option<ConnectionInfo> {
-        let slot = self.slots.get(id.0 as usize)?.as_ref()?;
+        let slot = self.slots.get(id.0)?;
         Some(self.describe(id.0, &slot.tcb))
     }
 
     /// How far the connection of `flow` is; `None` if there is none.
     #[must_use]
     pub fn standing(&self, flow: &Flow) -> Option<Standing> {
-        let id = self.connection(flow)?;
-        let tcb = &self.slots[id as usize].as_ref()?.tcb;
+        let id = self.slots.find_flow(flow)?;
+        let tcb = &self.slots.get(id)?.tcb;
         Some(Standing { state: tcb.state, snd_nxt: tcb.snd_nxt, rcv_nxt: tcb.rcv_nxt })
     }
 
@@ -175,7 +177,7 @@ impl Shard {
 
     /// The state of each connection.
     pub fn states(&self) -> impl Iterator<Item = (Flow, State)> {
-        self.live().map(|(_, tcb)| (tcb.flow, tcb.state))
+        self.slots.live().map(|(_, tcb)| (tcb.flow, tcb.state))
     }
 
     fn describe(&self, id: u32, tcb: &Tcb) -> ConnectionInfo {
@@ -233,14 +235,14 @@ impl Shard {
         // The slot, its places in the queues and in a kick's order, its timer, and its share of
         // the flow table.
         let queues = 4 * size_of::<u32>();
-        let wheel = self.wheel.memory_bytes().div_ceil(connections);
-        let table = self.table.memory_bytes().div_ceil(connections);
+        let wheel = self.scheduler.wheel().memory_bytes().div_ceil(connections);
+        let table = self.slots.table().memory_bytes().div_ceil(connections);
         let bytes_per_connection = size_of::<Option<Slot>>() + queues + wheel + table;
         let shared = &self.shared;
         MemoryUse {
-            connections: u32::try_from(self.table.len() + self.forwarded_count())
+            connections: u32::try_from(self.slots.table().len() + self.forwarded_count())
                 .unwrap_or(u32::MAX),
-            half_open: self.usage.services.iter().map(|service| service.half_open).sum(),
+            half_open: self.usage.services().iter().map(|service| service.half_open).sum(),
             max_connections: self.config.max_connections,
             bytes_per_connection,
             pool_used: shared.buffers.blocks.used(),
@@ -252,8 +254,26 @@ impl Shard {
                 + shared.buffers.memory_bytes()
                 + shared.sent.memory_bytes()
                 + self.forwarding.memory_bytes()
-                + self.usage.sources.as_ref().map_or(0, SourceCounts::memory_bytes),
+                + self.usage.memory_bytes(),
         }
+    }
+
+    /// What each service takes, in the order of the configuration.
+    #[must_use]
+    pub fn services(&self) -> &[ServiceUse] {
+        self.usage.services()
+    }
+
+    /// How many buffer blocks a service's connections hold.
+    #[must_use]
+    pub fn blocks_of(&self, service: usize) -> u32 {
+        self.shared.buffers.blocks.used_by(service)
+    }
+
+    /// How many connections there are in `state`.
+    #[must_use]
+    pub fn count_in(&self, state: State) -> usize {
+        self.slots.live().filter(|(_, tcb)| tcb.state == state).count()
     }
 }
 #[cfg(test)]

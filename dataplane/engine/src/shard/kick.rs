@@ -3,8 +3,7 @@
 //! been idle, then put in order by that, then sent from. So it needs neither sorting nor further
 //! memory.
 
-use super::{Context, NONE, Shard, context};
-use crate::egress::Egress;
+use super::slots::{NONE, Slots};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::tcp::State;
 use crate::tcp::tcb::{Marks, Tcb};
@@ -42,6 +41,13 @@ pub(super) struct Kick {
     order: Vec<u32>,
 }
 
+/// The progress of one call that sends.
+pub(super) struct Round {
+    end: usize,
+    prefetched: usize,
+    octave: Option<u16>,
+}
+
 impl Kick {
     pub fn with_capacity(connections: usize) -> Kick {
         Kick {
@@ -54,19 +60,6 @@ impl Kick {
         }
     }
 
-    fn begin(&mut self, now: Instant, slots: usize) {
-        *self = Kick {
-            phase: Phase::Count,
-            at: now,
-            slots,
-            next: 0,
-            classes: std::mem::take(&mut self.classes),
-            order: std::mem::take(&mut self.order),
-        };
-        self.classes.fill(0);
-        self.order.clear();
-    }
-
     /// From counts to places.
     fn lay_out(&mut self) {
         let mut sum = 0;
@@ -76,7 +69,102 @@ impl Kick {
         self.order.resize(sum as usize, NONE);
     }
 
-    /// The next portion of slots, and whether it is the last one.
+    /// Begins a kick or sorts the next portion. Once all are sorted, starts a round of sending.
+    pub fn advance(&mut self, now: Instant, slots: &mut Slots) -> Option<Round> {
+        if self.phase == Phase::Send {
+            let end = self.order.len().min(self.next + LOOKS);
+            return Some(Round { end, prefetched: self.next, octave: None });
+        }
+        if self.phase == Phase::Rest {
+            (self.at, self.slots) = (now, slots.all().len());
+            self.classes.fill(0);
+            self.enter(Phase::Count);
+        }
+        let mut looks = LOOKS;
+        if self.phase == Phase::Count {
+            self.count(slots, &mut looks);
+        }
+        if self.phase == Phase::Place {
+            self.place(slots, &mut looks);
+        }
+        None
+    }
+
+    fn count(&mut self, slots: &mut Slots, looks: &mut usize) {
+        for id in self.portion(looks) {
+            let Some(tcb) = slots.tcb_mut(id as u32) else { continue };
+            if !matches!(tcb.state, State::Closed | State::TimeWait) {
+                tcb.set(Marks::KICK);
+                self.classes[self.class(tcb)] += u32::from(waits(tcb));
+            }
+        }
+        if self.next == self.slots {
+            self.lay_out();
+            self.enter(Phase::Place);
+        }
+    }
+
+    fn place(&mut self, slots: &Slots, looks: &mut usize) {
+        for id in self.portion(looks) {
+            let Some(tcb) = slots.tcb(id as u32).filter(|tcb| waits(tcb)) else { continue };
+            let place = &mut self.classes[self.class(tcb)];
+            // Counts from a snapshot may not match the connections.
+            if let Some(entry) = self.order.get_mut(*place as usize) {
+                *entry = id as u32;
+                *place += 1;
+            }
+        }
+        if self.next == self.slots {
+            self.enter(Phase::Send);
+        }
+    }
+
+    /// The next connection to kick. A round stays within one octave of idle times.
+    #[inline]
+    pub fn pop(&mut self, round: &mut Round, slots: &Slots) -> Option<u32> {
+        while self.next < round.end {
+            if self.next == round.prefetched {
+                round.prefetched = round.end.min(self.next + LOOKAHEAD);
+                let ids = self.order[self.next..round.prefetched].iter();
+                let tcbs = ids.filter_map(|&id| slots.tcb(id));
+                std::hint::black_box(tcbs.fold(0, |touched, tcb| touched ^ tcb.touch()));
+            }
+            let id = self.order[self.next];
+            if let Some(tcb) = slots.tcb(id).filter(|tcb| waits(tcb)) {
+                let octave = octave_of(self.class(tcb));
+                let fits = *round.octave.get_or_insert(octave) == octave;
+                self.next += usize::from(fits);
+                return fits.then_some(id);
+            }
+            self.next += 1;
+        }
+        None
+    }
+
+    pub fn end_if_done(&mut self) {
+        if self.phase == Phase::Send && self.next == self.order.len() {
+            self.enter(Phase::Rest);
+            self.order.clear();
+        }
+    }
+
+    #[inline]
+    pub fn next_rank(&self, slots: &Slots) -> Option<u16> {
+        match self.phase {
+            Phase::Rest => None,
+            Phase::Count | Phase::Place => Some(0),
+            Phase::Send => {
+                let tcb = self.order.get(self.next).and_then(|&id| slots.tcb(id));
+                Some(tcb.map_or(1, |tcb| 1 + octave_of(self.class(tcb))))
+            }
+        }
+    }
+
+    fn class(&self, tcb: &Tcb) -> usize {
+        class_of(self.at.since_us(tcb.active_at))
+    }
+
+    /// The next portion of slots.
     fn portion(&mut self, looks: &mut usize) -> std::ops::Range<usize> {
         let end = self.slots.min(self.next + *looks);
         let portion = self.next..end;
@@ -110,8 +198,7 @@ impl Kick {
         out.u32(self.slots as u32);
         out.u32(self.next as u32);
         self.classes.iter().for_each(|class| out.u32(*class));
-        out.u32(self.order.len() as u32);
-        self.order.iter().for_each(|id| out.u32(*id));
+        out.ids(&self.order);
     }
 
     /// `slots`: how many the shard has.
@@ -159,151 +246,6 @@ fn octave_of(class: usize) -> u16 {
 /// queue bring it. Nothing has touched such a connection since the kick began.
 fn waits(tcb: &Tcb) -> bool {
     tcb.has(Marks::KICK) && !tcb.has(Marks::QUEUED)
-}
-
-impl Shard {
-    /// Takeover: has every connection send at once what its peer may be waiting for, the most
-    /// recently active first: the first unacknowledged segment, or an ACK. One call does a portion,
-    /// and emits as much as one step may; it is to be repeated while there are
-    /// [more](Self::kicks_next). Steps may come between; connections that have something to do then
-    /// have their kick with it.
-    ///
-    /// Each call counts: a replica must be given all of them.
-    pub fn kick<E: Egress>(&mut self, now: Instant, egress: &mut E) {
-        self.now = self.now.max(now);
-        if self.kick.phase == Phase::Rest {
-            self.kick.begin(self.now, self.slots.len());
-        }
-        if self.kick.phase == Phase::Send {
-            self.send_kicks(egress);
-        } else {
-            self.put_in_order();
-        }
-        self.shared.digest.fold(self.now.as_micros());
-    }
-
-    /// Whom the next call of [`kick`](Self::kick) is for: the longer these have been idle, the
-    /// higher, a step for each octave; 0 as long as that is not known. `None`: no kick is under
-    /// way.
-    #[must_use]
-    pub fn kicks_next(&self) -> Option<u16> {
-        match self.kick.phase {
-            Phase::Rest => None,
-            Phase::Count | Phase::Place => Some(0),
-            Phase::Send => {
-                let next = self.kick.order.get(self.kick.next);
-                let slot = next.and_then(|&id| self.slots[id as usize].as_ref());
-                Some(slot.map_or(1, |slot| 1 + octave_of(self.idle_class(&slot.tcb))))
-            }
-        }
-    }
-
-    fn idle_class(&self, tcb: &Tcb) -> usize {
-        class_of(self.kick.at.since_us(tcb.active_at))
-    }
-
-    fn put_in_order(&mut self) {
-        let mut looks = LOOKS;
-        if self.kick.phase == Phase::Count {
-            self.count_for_kick(&mut looks);
-        }
-        if self.kick.phase == Phase::Place {
-            self.place_for_kick(&mut looks);
-        }
-        self.end_if_all_are_kicked();
-    }
-
-    fn count_for_kick(&mut self, looks: &mut usize) {
-        let Shard { kick, slots, .. } = self;
-        for slot in slots[kick.portion(looks)].iter_mut().flatten() {
-            let tcb = &mut slot.tcb;
-            if matches!(tcb.state, State::Closed | State::TimeWait) {
-                continue;
-            }
-            tcb.set(Marks::KICK);
-            if waits(tcb) {
-                kick.classes[class_of(kick.at.since_us(tcb.active_at))] += 1;
-            }
-        }
-        if kick.next == kick.slots {
-            kick.lay_out();
-            kick.enter(Phase::Place);
-        }
-    }
-
-    fn place_for_kick(&mut self, looks: &mut usize) {
-        let Shard { kick, slots, .. } = self;
-        for id in kick.portion(looks) {
-            let Some(slot) = &slots[id] else { continue };
-            if waits(&slot.tcb) {
-                let place = &mut kick.classes[class_of(kick.at.since_us(slot.tcb.active_at))];
-                // Counts that came in a snapshot may be those of other connections.
-                if let Some(noted) = kick.order.get_mut(*place as usize) {
-                    *noted = id as u32;
-                    *place += 1;
-                }
-            }
-        }
-        if kick.next == kick.slots {
-            kick.enter(Phase::Send);
-        }
-    }
-
-    /// Kicks some of the next ones, as long as they are of one octave.
-    fn send_kicks<E: Egress>(&mut self, egress: &mut E) {
-        let end = self.kick.order.len().min(self.kick.next + LOOKS);
-        let mut budget = self.config.max_packets_per_step;
-        let mut octave = None;
-        let mut asked_for = self.kick.next;
-        while self.kick.next < end && budget > 0 {
-            if self.kick.next == asked_for {
-                asked_for = end.min(asked_for + LOOKAHEAD);
-                self.ask_for_kicked(asked_for);
-            }
-            let id = self.kick.order[self.kick.next];
-            if let Some(Some(slot)) = self.slots.get(id as usize)
-                && waits(&slot.tcb)
-            {
-                let own = octave_of(self.idle_class(&slot.tcb));
-                if *octave.get_or_insert(own) != own {
-                    return;
-                }
-                self.send_kick(id, egress, &mut budget);
-            }
-            self.kick.next += 1;
-        }
-        self.end_if_all_are_kicked();
-    }
-
-    fn end_if_all_are_kicked(&mut self) {
-        if self.kick.phase == Phase::Send && self.kick.next == self.kick.order.len() {
-            self.kick.enter(Phase::Rest);
-            self.kick.order.clear();
-        }
-    }
-
-    /// One packet and no more: whatever else it has to send waits until all are kicked, or for its
-    /// turn in the next step.
-    fn send_kick<E: Egress>(&mut self, id: u32, egress: &mut E, budget: &mut u32) {
-        let mut context = context!(self);
-        let Some(slot) = &mut self.slots[id as usize] else { return };
-        context.bill(&slot.tcb);
-        let mut quota = 1;
-        let more = slot.send(id, &mut context, egress, &mut quota);
-        *budget -= 1 - quota;
-        self.settle(id, more);
-    }
-
-    /// Has the caches fetch the next ones side by side.
-    fn ask_for_kicked(&self, end: usize) {
-        let mut touched = 0;
-        for &id in &self.kick.order[self.kick.next..end] {
-            if let Some(Some(slot)) = self.slots.get(id as usize) {
-                touched ^= slot.tcb.touch();
-            }
-        }
-        std::hint::black_box(touched);
-    }
 }
 
 #[cfg(test)]

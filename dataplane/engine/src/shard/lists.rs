@@ -1,16 +1,14 @@
 //! Lists of connections, linked through the connections themselves: those in TIME-WAIT, and the
 //! half-open ones of each service. A connection is in one of them at most.
 
-use super::{NONE, Slot};
-use crate::tcp::tcb::Tcb;
+use super::slots::{NONE, Slots};
+use crate::snapshot::Writer;
 
 /// Both ends of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct List {
-    /// The one that came first.
     pub oldest: u32,
-    /// The one that came last.
-    pub newest: u32,
+    newest: u32,
 }
 
 impl Default for List {
@@ -21,12 +19,12 @@ impl Default for List {
 
 impl List {
     /// Puts a connection that is in no list behind all others.
-    pub fn append(&mut self, slots: &mut [Option<Slot>], id: u32) {
+    pub fn append(&mut self, slots: &mut Slots, id: u32) {
         let newest = self.newest;
-        if let Some(tcb) = tcb(slots, id) {
+        if let Some(tcb) = slots.tcb_mut(id) {
             (tcb.older, tcb.newer) = (newest, NONE);
         }
-        match tcb(slots, newest) {
+        match slots.tcb_mut(newest) {
             Some(tcb) => tcb.newer = id,
             None => self.oldest = id,
         }
@@ -34,41 +32,29 @@ impl List {
     }
 
     /// Takes a connection out of this list, which it must be in.
-    pub fn unlink(&mut self, slots: &mut [Option<Slot>], id: u32) {
-        let Some(this) = tcb(slots, id) else { return };
+    pub fn unlink(&mut self, slots: &mut Slots, id: u32) {
+        let Some(this) = slots.tcb_mut(id) else { return };
         let (older, newer) = (this.older, this.newer);
-        match tcb(slots, older) {
+        match slots.tcb_mut(older) {
             Some(tcb) => tcb.newer = newer,
             None => self.oldest = newer,
         }
-        match tcb(slots, newer) {
+        match slots.tcb_mut(newer) {
             Some(tcb) => tcb.older = older,
             None => self.newest = older,
         }
     }
 
-    /// Whether there are so many or more.
-    pub fn has(&self, slots: &[Option<Slot>], count: usize) -> bool {
-        let mut id = self.oldest;
-        for _ in 0..count {
-            let Some(Some(slot)) = slots.get(id as usize) else { return false };
-            id = slot.tcb.newer;
-        }
-        true
+    /// The connections, oldest first.
+    #[inline]
+    pub fn ids<'s>(&self, slots: &'s Slots) -> impl Iterator<Item = u32> + use<'s> {
+        let mut next = self.oldest;
+        std::iter::from_fn(move || {
+            slots.tcb(next).map(|tcb| std::mem::replace(&mut next, tcb.newer))
+        })
     }
 
-    /// All of them, the oldest first.
-    pub fn ids(&self, slots: &[Option<Slot>]) -> Vec<u32> {
-        let mut ids = Vec::new();
-        let mut id = self.oldest;
-        while id != NONE {
-            ids.push(id);
-            id = slots[id as usize].as_ref().map_or(NONE, |slot| slot.tcb.newer);
-        }
-        ids
+    pub fn save(&self, slots: &Slots, out: &mut Writer<'_>) {
+        out.ids(&self.ids(slots).collect::<Vec<_>>());
     }
-}
-
-fn tcb(slots: &mut [Option<Slot>], id: u32) -> Option<&mut Tcb> {
-    slots.get_mut(id as usize)?.as_mut().map(|slot| &mut slot.tcb)
 }

@@ -36,13 +36,7 @@ impl Shard {
     #[inline(always)]
     #[must_use]
     pub fn find_plain(&self, segment: &Plain<'_>) -> Option<u32> {
-        self.table.find_plain(segment, |id| self.is_of(id, segment))
-    }
-
-    #[inline(always)]
-    fn is_of(&self, id: u32, segment: &Plain<'_>) -> bool {
-        let slot = self.slots.get(id as usize).and_then(Option::as_ref);
-        slot.is_some_and(|slot| segment.is_of(&slot.tcb.flow))
+        self.slots.table().find_plain(segment, |id| self.slots.has_plain(id, segment))
     }
 
     /// Whether a core's cache is too small for its connections. Then what a burst of segments needs
@@ -50,7 +44,7 @@ impl Shard {
     #[inline]
     #[must_use]
     pub fn is_large(&self) -> bool {
-        self.table.len() > CACHED_CONNECTIONS
+        self.slots.table().len() > CACHED_CONNECTIONS
     }
 
     /// Where to look for a segment's connection. `prefetch` has the cache fetch an address without
@@ -58,7 +52,7 @@ impl Shard {
     #[inline(always)]
     #[must_use]
     pub fn seek(&self, segment: &Plain<'_>, prefetch: impl Fn(*const u8)) -> Place {
-        Place(self.table.seek(segment, prefetch))
+        Place(self.slots.table().seek(segment, prefetch))
     }
 
     /// Has the cache fetch the connections at some places, and then what they hold, all side by side.
@@ -68,8 +62,8 @@ impl Shard {
         prefetch: impl Fn(*const u8),
     ) {
         let slot_at = |(shard, place): (&'s Shard, Place)| {
-            let id = shard.table.likely(place.0)?;
-            Some((shard, shard.slots.get(id as usize)?))
+            let id = shard.slots.table().likely(place.0)?;
+            Some((shard, shard.slots.all().get(id as usize)?))
         };
         for (_, slot) in places.clone().filter_map(slot_at) {
             let first = std::ptr::from_ref(slot).cast::<u8>();
@@ -112,7 +106,7 @@ impl Shard {
         budget: &mut u32,
     ) -> Result<(), Malformed> {
         if let Some(segment) = Plain::read(arrival.packet) {
-            let known = Some(arrival.slot).filter(|&id| self.is_of(id, &segment));
+            let known = Some(arrival.slot).filter(|&id| self.slots.has_plain(id, &segment));
             if let Some(id) = known.or_else(|| self.find_plain(&segment)) {
                 let expected = Expected::of_plain(&segment);
                 if !expected.is_some_and(|segment| self.take_expected(id, &segment)) {
@@ -122,7 +116,7 @@ impl Shard {
             }
         }
         let segment = Segment::parse(arrival.packet, Checksums::Trusted)?;
-        let found = self.find(&segment);
+        let found = self.slots.find(&segment);
         self.receive_generally(&segment, found, egress, budget);
         Ok(())
     }

@@ -1,8 +1,7 @@
 //! For the guard: what the step would make of a segment of a connection, without the step.
 
-use super::lifecycle::reopens;
 use super::{Shard, State};
-use crate::tcp::judge::{Judgement, judge};
+use crate::tcp::judge::{Judgement, judge, reopens};
 use crate::time::Instant;
 use crate::wire::segment::Segment;
 
@@ -19,8 +18,7 @@ impl Shard {
     /// What a step at `now` would make of a segment that was [looked up](Self::look_up) and has a
     /// connection, if it were the step's first one of that.
     pub(crate) fn judge(&self, now: Instant, segment: &Segment<'_>) -> Judgement {
-        let slot = self.slots.get(segment.place as usize).and_then(Option::as_ref);
-        let Some(tcb) = slot.map(|slot| &slot.tcb) else { return Judgement::Acceptable };
+        let Some(tcb) = self.slots.tcb(segment.place) else { return Judgement::Acceptable };
         match tcb.state {
             State::Closed | State::SynSent => Judgement::Acceptable,
             State::TimeWait if reopens(tcb, segment, self.config.tcp.timestamps) => {

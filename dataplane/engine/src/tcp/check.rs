@@ -4,6 +4,7 @@
 use crate::buffer::{Buffers, MAX_RANGES};
 use crate::config::Config;
 use crate::seq::SeqNumber;
+use crate::snapshot::ensure;
 use crate::tcp::scoreboard::Sent;
 use crate::tcp::tcb::{MAX_DUP_ACKS_OWED, Marks, TIMESTAMPS_LEN, Tcb, largest_mss};
 use crate::tcp::timers::NEVER;
@@ -16,18 +17,17 @@ const HALF: i32 = 1 << 30;
 
 /// The first rule that the connection breaks.
 pub(crate) fn connection(tcb: &Tcb, shared: &Shared, config: &Config) -> Result<(), &'static str> {
-    let tell = |holds: bool, what| if holds { Ok(()) } else { Err(what) };
     let most = largest_payload(tcb, config);
-    tell((MIN_MSS..=tcb.path.limit).contains(&tcb.mss), "segment size")?;
-    tell(tcb.path.limit <= most, "largest segment size")?;
-    tell((0..=HALF).contains(&tcb.snd_nxt.distance(tcb.snd_una)), "SND.NXT")?;
-    tell(!tcb.has(Marks::AHEAD) || is_ahead(tcb), "what a peer has of a former primary")?;
+    ensure((MIN_MSS..=tcb.path.limit).contains(&tcb.mss), "segment size")?;
+    ensure(tcb.path.limit <= most, "largest segment size")?;
+    ensure((0..=HALF).contains(&tcb.snd_nxt.distance(tcb.snd_una)), "SND.NXT")?;
+    ensure(!tcb.has(Marks::AHEAD) || is_ahead(tcb), "what a peer has of a former primary")?;
     opening(tcb)?;
     closing(tcb)?;
-    tell(u64::from(tcb.queue_sent()) <= tcb.send.len(), "length of a send queue")?;
-    tell(!tcb.has(Marks::FIN_SENT) || tcb.unsent() == 0, "data behind our FIN")?;
+    ensure(u64::from(tcb.queue_sent()) <= tcb.send.len(), "length of a send queue")?;
+    ensure(!tcb.has(Marks::FIN_SENT) || tcb.unsent() == 0, "data behind our FIN")?;
     tcb.sent.check(&shared.sent, tcb.snd_una, tcb.snd_nxt)?;
-    tell(tcb.sent.iter(&shared.sent).all(|sent| fits(sent, tcb, most)), "sent segment")?;
+    ensure(tcb.sent.iter(&shared.sent).all(|sent| fits(sent, tcb, most)), "sent segment")?;
     receiving(tcb, &shared.buffers)?;
     waiting(tcb)
 }

@@ -8,6 +8,7 @@ use crate::tcp::tcb::{Marks, Tcb};
 use crate::tcp::{Shared, State, inherited};
 use crate::time::Instant;
 use crate::wire::segment::Segment;
+use crate::wire::tcp::Flags;
 
 /// After an idle time like this TS.Recent says nothing (RFC 7323 5.5).
 const TS_RECENT_LIFE_US: u64 = 24 * 24 * 3600 * 1_000_000;
@@ -167,4 +168,26 @@ fn judge_ack(tcb: &Tcb, segment: &Segment<'_>) -> Judgement {
     } else {
         Judgement::Acceptable
     }
+}
+
+/// Whether a segment is a SYN that is newer beyond doubt than the connection in TIME-WAIT, and takes
+/// over its flow (RFC 6191 2, and RFC 9293 3.6.1 for a SYN without timestamps). Any other SYN gets an
+/// ACK, and if a client really opens a connection, its RST makes room (RFC 9293 3.5, Figure 8).
+pub(crate) fn reopens(tcb: &Tcb, segment: &Segment<'_>, timestamps_allowed: bool) -> bool {
+    if !is_opening(segment) {
+        return false;
+    }
+    let above = segment.seq.gt(tcb.rcv_nxt);
+    let Some(timestamps) = segment.options.timestamps.filter(|_| timestamps_allowed) else {
+        return above;
+    };
+    // Without timestamps in the old connection, those of the new one tell their segments apart.
+    let ahead = timestamps.value.wrapping_sub(tcb.ts_recent) as i32;
+    !tcb.has(Marks::TIMESTAMPS) || ahead > 0 || ahead == 0 && above
+}
+
+/// Whether a segment asks for a connection. A FIN with it waits until it is established, that is
+/// until it comes again (RFC 9293 3.10.7.2).
+pub(crate) fn is_opening(segment: &Segment<'_>) -> bool {
+    segment.flags.0 & (Flags::SYN.0 | Flags::ACK.0 | Flags::RST.0) == Flags::SYN.0
 }

@@ -2,7 +2,7 @@
 //! except for what its service remembers.
 
 use crate::addr::Flow;
-use crate::buffer::{Assembler, Chain, SendQueue};
+use crate::buffer::{Assembler, Buffers, Chain, SendQueue};
 use crate::config::{CommitRule, Config, Ecn, ServiceConfig};
 use crate::seq::SeqNumber;
 use crate::tcp::congestion::Congestion;
@@ -438,6 +438,13 @@ impl Tcb {
     pub(crate) fn reset(&mut self) {
         self.state = State::Closed;
         self.set(Marks::RESET);
+    }
+
+    /// Buffer blocks that its queues hold.
+    pub(crate) fn blocks(&self, buffers: &Buffers) -> u32 {
+        self.recv.blocks(&buffers.blocks)
+            + self.send.blocks(buffers)
+            + self.assembler.blocks(buffers)
     }
 }
 

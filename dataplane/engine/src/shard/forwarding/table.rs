@@ -1,28 +1,25 @@
 //! Where a shard's forwarded connections are found, by the flows at both ends.
 
-use super::super::Shard;
-use super::account::Account;
-use super::{Forwarded, Origin};
+use super::super::usage::Usage;
+use super::connection::{Account, Forwarded, GONE, Origin};
 use crate::addr::Flow;
 use crate::config::Config;
 use crate::hash::flow_hash;
+use crate::pool::Pool;
+use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::table::FlowTable;
 use crate::tcp::isn;
-use crate::wire::plain::Plain;
-use crate::wire::segment::Segment;
-
-/// The state of so many connections stays in a core's cache.
-const CACHED_CONNECTIONS: usize = 1000;
+use crate::time::Instant;
 
 /// A shard's forwarded connections.
 #[derive(Debug)]
 pub(in crate::shard) struct ForwardTable {
-    pub(super) connections: Vec<Option<Forwarded>>,
+    connections: Vec<Option<Forwarded>>,
     /// What each of them has carried.
-    pub(super) accounts: Vec<Account>,
+    accounts: Vec<Account>,
     /// Places without a connection, the next to be used last.
-    pub(super) vacant: Vec<u32>,
-    pub(super) most: usize,
+    vacant: Vec<u32>,
+    most: usize,
     /// By the flows of both ends: twice the number of the connection, and one more for its server's.
     flows: FlowTable,
 }
@@ -45,13 +42,6 @@ impl ForwardTable {
         }
     }
 
-    /// Takes memory if the first pool is forwarded to since a reload.
-    pub fn reload(&mut self, config: &Config) {
-        if self.most == 0 {
-            *self = ForwardTable::new(config);
-        }
-    }
-
     /// How many connections there can be.
     pub fn capacity(&self) -> usize {
         self.most
@@ -64,9 +54,28 @@ impl ForwardTable {
         if self.most > 0 { places + self.flows.memory_bytes() } else { 0 }
     }
 
-    /// Whether there is, or was, any connection.
-    pub fn is_used(&self) -> bool {
-        !self.connections.is_empty()
+    /// Every entry that has ever been used.
+    #[inline(always)]
+    pub fn all(&self) -> &[Option<Forwarded>] {
+        &self.connections
+    }
+
+    #[inline(always)]
+    pub fn flows(&self) -> &FlowTable {
+        &self.flows
+    }
+
+    #[inline]
+    pub fn count(&self) -> usize {
+        self.connections.len() - self.vacant.len()
+    }
+
+    pub(super) fn account(&self, id: u32) -> Account {
+        self.accounts.get(id as usize).copied().unwrap_or_default()
+    }
+
+    pub(super) fn account_mut(&mut self, id: u32) -> &mut Account {
+        &mut self.accounts[id as usize]
     }
 
     pub fn has_room(&self) -> bool {
@@ -76,11 +85,6 @@ impl ForwardTable {
     /// Those that are not closed.
     pub fn open(&self) -> impl Iterator<Item = &Forwarded> {
         self.connections.iter().flatten().filter(|connection| !connection.closed)
-    }
-
-    /// For all but their flows.
-    pub fn all_mut(&mut self) -> impl Iterator<Item = &mut Forwarded> {
-        self.connections.iter_mut().flatten()
     }
 
     /// For all but its flows.
@@ -97,27 +101,28 @@ impl ForwardTable {
 
     /// The flow that this entry of the table stands for.
     #[inline(always)]
-    fn flow(&self, half: u32) -> Option<&Flow> {
+    pub fn flow(&self, half: u32) -> Option<&Flow> {
         let connection = self.connections.get(half as usize / 2)?.as_ref()?;
         Some(if half.is_multiple_of(2) { &connection.client } else { &connection.server })
     }
 
     /// The number of a new connection; `None` without room.
-    pub fn insert(&mut self, connection: Forwarded) -> Option<u32> {
+    pub fn insert(&mut self, connection: Forwarded, now: Instant) -> Option<u32> {
         let id = match self.vacant.pop() {
             Some(id) => id,
             None if self.connections.len() == self.most => return None,
             None => {
                 self.connections.push(None);
+                self.accounts.push(Account::default());
                 self.connections.len() as u32 - 1
             }
         };
+        self.accounts[id as usize] = Account { opened_us: now.as_micros(), ..Account::default() };
         self.put(id, connection);
         Some(id)
     }
 
-    /// Puts a connection where [`take`](Self::take) has left none.
-    pub fn put(&mut self, id: u32, connection: Forwarded) {
+    fn put(&mut self, id: u32, connection: Forwarded) {
         self.connections[id as usize] = Some(connection);
         for (half, flow) in connection.halves(id) {
             let inserted = self.flows.insert(flow_hash(&flow), &flow, half);
@@ -125,8 +130,7 @@ impl ForwardTable {
         }
     }
 
-    /// Takes a connection out. Its place is free once it is [vacated](Self::vacate).
-    pub fn take(&mut self, id: u32) -> Option<Forwarded> {
+    fn take(&mut self, id: u32) -> Option<Forwarded> {
         let connection = self.connections.get_mut(id as usize)?.take()?;
         for (half, flow) in connection.halves(id) {
             self.flows.remove(flow_hash(&flow), &flow, half);
@@ -134,99 +138,118 @@ impl ForwardTable {
         Some(connection)
     }
 
-    pub fn vacate(&mut self, id: u32) {
-        self.vacant.push(id);
+    pub fn replace(&mut self, id: u32, connection: Forwarded) {
+        self.take(id);
+        self.put(id, connection);
+    }
+
+    pub fn remove(&mut self, id: u32) {
+        if self.take(id).is_some() {
+            self.vacant.push(id);
+        }
+    }
+
+    /// Renumbers the services of all connections after a reload. Allocates if forwarding is new.
+    pub fn reload(&mut self, before: &Config, now: &Config) {
+        if self.most == 0 {
+            *self = ForwardTable::new(now);
+        }
+        for connection in self.connections.iter_mut().flatten() {
+            let old = before.services.get(usize::from(connection.service));
+            connection.service = old.and_then(|old| now.service_named(&old.name)).unwrap_or(GONE);
+        }
+    }
+
+    /// Counts all open connections against their limits.
+    pub fn count_in(&self, usage: &mut Usage, config: &Config) {
+        for one in self.open() {
+            usage.enter(config, one.service, one.client.remote.addr, one.half_open);
+        }
+    }
+
+    /// With other pools: forwarded connections know their pool and server by other places.
+    pub fn find_servers(&mut self, before: &Config, now: &Config, pools: &mut [Pool]) {
+        for connection in self.connections.iter_mut().flatten() {
+            let earlier = before.pools.get(usize::from(connection.pool));
+            let pool = earlier
+                .and_then(|earlier| now.pools.iter().position(|pool| pool.name == earlier.name));
+            let find = |server: u16| {
+                let server = earlier?.backends.get(usize::from(server))?;
+                now.pools[pool?].backends.iter().position(|other| other.is_same(server))
+            };
+            connection.first = place_of(find(connection.first));
+            connection.place = place_of(find(connection.place));
+            connection.pool = place_of(pool);
+            if let Some(counts) = pool.and_then(|pool| pools[pool].backend(connection.place)) {
+                counts.connections += u32::from(!connection.closed);
+            }
+        }
+    }
+
+    /// Adds the forwarded connections of each server.
+    pub fn count_by_server(&self, connections: &mut [Vec<u32>]) {
+        for connection in self.open() {
+            let pool = connections.get_mut(usize::from(connection.pool));
+            let server = pool.and_then(|pool| pool.get_mut(usize::from(connection.place)));
+            server.into_iter().for_each(|count| *count += 1);
+        }
+    }
+
+    /// How many connections of a service are forwarded, and how many of them are half-open.
+    pub fn count_of_service(&self, service: usize) -> (usize, usize) {
+        let own = || self.open().filter(|one| usize::from(one.service) == service);
+        (own().count(), own().filter(|one| one.half_open).count())
+    }
+
+    pub fn save(&self, out: &mut Writer<'_>) {
+        out.u32(self.connections.len() as u32);
+        for connection in &self.connections {
+            out.bool(connection.is_some());
+            connection.iter().for_each(|connection| connection.save(out));
+        }
+        out.ids(&self.vacant);
+        let used = self.connections.iter().zip(&self.accounts).filter(|(one, _)| one.is_some());
+        used.for_each(|(_, account)| account.save(out));
+    }
+
+    pub fn restore(
+        &mut self,
+        config: &Config,
+        input: &mut Reader<'_>,
+    ) -> Result<(), SnapshotError> {
+        let count = input.u32("number of forwarded connections")?;
+        if count as usize > self.most {
+            return Err(SnapshotError::Capacity { what: "forwarded connections" });
+        }
+        for id in 0..count {
+            self.connections.push(None);
+            if input.bool("forwarded connection")? {
+                let one = Forwarded::restore(input)?;
+                let in_use = |flow| self.find(flow_hash(flow), flow).is_some();
+                if in_use(&one.client) || in_use(&one.server) || !one.is_valid(config) {
+                    return Err(input.invalid("forwarded connection", id.into()));
+                }
+                self.put(id, one);
+            }
+        }
+        self.vacant.extend(input.ids(count as usize)?);
+        let empty = self.vacant.iter().all(|&id| self.connections[id as usize].is_none());
+        if !empty || self.count() != self.connections.iter().flatten().count() {
+            return Err(input.invalid("places for forwarded connections", self.vacant.len() as u64));
+        }
+        for one in &self.connections {
+            let account = one.map(|_| Account::restore(input)).transpose()?;
+            self.accounts.push(account.unwrap_or_default());
+        }
+        Ok(())
     }
 }
 
 #[inline(always)]
-fn origin(half: u32) -> Origin {
+pub(super) fn origin(half: u32) -> Origin {
     Origin { id: half / 2, from_server: half % 2 == 1 }
 }
 
-impl Shard {
-    /// Whether any connection is forwarded.
-    #[inline(always)]
-    #[must_use]
-    pub fn has_forwarded(&self) -> bool {
-        !self.forwarding.flows.is_empty()
-    }
-
-    /// How many are.
-    #[must_use]
-    pub fn forwarded_count(&self) -> usize {
-        self.forwarding.connections.len() - self.forwarding.vacant.len()
-    }
-
-    /// Numbers that forwarded connections have or had, and how many there can be.
-    #[must_use]
-    pub fn forwarded_places(&self) -> (usize, usize) {
-        (self.forwarding.connections.len(), self.forwarding.most)
-    }
-
-    /// The forwarded connection with this number.
-    #[inline(always)]
-    #[must_use]
-    pub fn forwarded(&self, id: u32) -> Option<&Forwarded> {
-        self.forwarding.connections.get(id as usize)?.as_ref()
-    }
-
-    /// The forwarded connection that a plain segment is of.
-    #[inline(always)]
-    #[must_use]
-    pub fn forwarded_of_plain(&self, segment: &Plain<'_>) -> Option<(Origin, &Forwarded)> {
-        if !self.has_forwarded() {
-            return None;
-        }
-        let found = self.forwarding.flows.find_plain(
-            segment,
-            #[inline(always)]
-            |half| matches!(self.forwarding.flow(half), Some(flow) if segment.is_of(flow)),
-        );
-        let origin = origin(found?);
-        Some((origin, self.forwarded(origin.id)?))
-    }
-
-    /// The same for any segment.
-    #[must_use]
-    pub fn forwarded_of(&self, segment: &Segment<'_>) -> Option<Origin> {
-        self.forwarding.find(segment.hash, &segment.flow)
-    }
-
-    /// Whether a core's cache is too small for the forwarded connections.
-    #[inline]
-    #[must_use]
-    pub fn has_many_forwarded(&self) -> bool {
-        self.forwarding.flows.len() > 2 * CACHED_CONNECTIONS
-    }
-
-    /// Has the cache fetch where the connection of a segment is looked for; says where that is.
-    #[inline(always)]
-    #[must_use]
-    pub fn seek_forwarded(&self, segment: &Plain<'_>, prefetch: impl Fn(*const u8)) -> u32 {
-        self.forwarding.flows.seek(segment, prefetch)
-    }
-
-    /// Has it fetch the connection that most likely is there, and gives its number.
-    #[inline(always)]
-    pub fn fetch_forwarded(&self, place: u32, prefetch: impl Fn(*const u8)) -> Option<u32> {
-        let id = self.forwarding.flows.likely(place)? / 2;
-        let first = std::ptr::from_ref(self.forwarding.connections.get(id as usize)?).cast::<u8>();
-        prefetch(first);
-        prefetch(first.wrapping_add(size_of::<Option<Forwarded>>() / 2));
-        prefetch(first.wrapping_add(size_of::<Option<Forwarded>>() - 1));
-        Some(id)
-    }
-
-    /// Where a router's error about a segment of this flow goes, if that was forwarded.
-    #[must_use]
-    pub fn way_back(&self, flow: &Flow) -> Option<&Flow> {
-        let Origin { id, from_server } = self.forwarding.find(flow_hash(flow), flow)?;
-        let connection = self.forwarded(id)?;
-        Some(if from_server { &connection.client } else { &connection.server })
-    }
-
-    pub(crate) fn is_forwarded(&self, flow: &Flow) -> bool {
-        self.forwarding.find(flow_hash(flow), flow).is_some()
-    }
+fn place_of(index: Option<usize>) -> u16 {
+    index.and_then(|index| u16::try_from(index).ok()).unwrap_or(GONE)
 }

@@ -105,13 +105,13 @@ impl One {
     }
 
     fn tcb(&self) -> &crate::tcp::tcb::Tcb {
-        &self.shard.slots[0].as_ref().expect("there is one connection").tcb
+        &self.shard.slots.get(0).expect("there is one connection").tcb
     }
 
     /// The peer sends, acknowledging all that has come.
     fn send(&mut self, flags: Flags, seq: u32, payload: &[u8]) {
         self.now_us += 1000;
-        let ack = self.shard.slots.first().map_or(SeqNumber(0), |_| self.tcb().snd_nxt);
+        let ack = self.shard.slots.all().first().map_or(SeqNumber(0), |_| self.tcb().snd_nxt);
         let (port, timestamp, payload) = (self.port, self.timestamp, payload.to_vec());
         let sent = Sent { port, flags, seq: SeqNumber(seq), ack, timestamp, payload };
         let bytes = sent.to_bytes();

@@ -1,0 +1,195 @@
+//! The clients of relays: their first bytes, their PROXY headers, and the queues of the pools.
+
+use std::collections::BTreeMap;
+
+use super::lists::List;
+use super::scheduler::Scheduler;
+use super::slots::{NONE, Slots};
+use crate::addr::Flow;
+use crate::config::{Clients, Config};
+use crate::service::ByteStream;
+use crate::service::relay::{Relay, Side};
+use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
+use crate::tcp::Context;
+use crate::tcp::stream::Stream;
+use crate::tcp::tcb::Marks;
+use crate::tcp::timers::NEVER;
+use crate::wire::hello::{self, Hello};
+use crate::wire::proxy::{self, Told};
+
+/// What became of reading.
+pub(super) enum First {
+    /// More has to come.
+    Wait,
+    /// The client's pool.
+    Pool(u16),
+    /// It gets no server.
+    NoRoute,
+    /// A proxy did not say for whom, or for somebody who may not come.
+    BadProxy,
+}
+
+/// Clients that have no server yet, and what proxies have told.
+#[derive(Debug)]
+pub(super) struct RelayClients {
+    /// Of each pool: who waits for room.
+    queues: Vec<List>,
+    /// By slot: the client's connection to a proxy in front of us. The proxy's own if it told of none.
+    proxied: BTreeMap<u32, Flow>,
+    /// Room for a client's first bytes.
+    first_bytes: Vec<u8>,
+}
+
+impl RelayClients {
+    pub fn new(config: &Config) -> RelayClients {
+        let reads = config.services.iter().any(|service| service.clients.reads_first_bytes());
+        RelayClients {
+            queues: vec![List::default(); config.pools.len()],
+            proxied: BTreeMap::new(),
+            first_bytes: Vec::with_capacity(if reads { hello::MAX_LEN } else { 0 }),
+        }
+    }
+
+    /// The flow that the PROXY header of this connection named.
+    #[inline]
+    pub fn proxied(&self, client: u32) -> Option<&Flow> {
+        self.proxied.get(&client)
+    }
+
+    pub fn forget(&mut self, client: u32) {
+        self.proxied.remove(&client);
+    }
+
+    /// The client that has waited longest for a server of the pool.
+    #[inline]
+    pub fn first(&self, pool: usize) -> Option<u32> {
+        Some(self.queues[pool].oldest).filter(|&id| id != NONE)
+    }
+
+    pub fn join_queue(&mut self, slots: &mut Slots, pool: usize, client: u32) {
+        self.queues[pool].append(slots, client);
+    }
+
+    pub fn leave_queue(&mut self, slots: &mut Slots, pool: usize, client: u32) {
+        self.queues[pool].unlink(slots, client);
+    }
+
+    /// Reads a PROXY header, which goes no further, and the server name in a TLS hello, which does.
+    pub fn read_first(
+        &mut self,
+        slots: &mut Slots,
+        mut context: Context<'_>,
+        client: u32,
+        clients: &Clients,
+        usual: u16,
+    ) -> First {
+        let Some((tcb, relay)) = slots.leg(client) else {
+            return First::Wait;
+        };
+        context.bill(tcb);
+        let (flow, ended) = (tcb.flow, relay.late || tcb.has(Marks::FIN_RECEIVED));
+        let mut stream = Stream::new(tcb, context);
+        let bytes = &mut self.first_bytes;
+        let mut is_all = copy_first(&stream, bytes) || ended;
+        if clients.is_proxy(flow.remote.addr) && !self.proxied.contains_key(&client) {
+            let proxied = match proxy::read(bytes) {
+                Told::Header(len, proxied) => {
+                    stream.consume(len);
+                    proxied.unwrap_or(flow)
+                }
+                Told::Partial if !is_all => return First::Wait,
+                Told::Partial | Told::Other => return First::BadProxy,
+            };
+            if proxied != flow && !clients.may_come(proxied.remote.addr) {
+                return First::BadProxy;
+            }
+            self.proxied.insert(client, proxied);
+            is_all = copy_first(&stream, bytes) || ended;
+        }
+        if clients.routes.is_empty() {
+            return First::Pool(usual);
+        }
+        let name = match hello::read(bytes) {
+            Hello::Server(name) => name,
+            Hello::Partial if !is_all => return First::Wait,
+            Hello::Partial | Hello::Other => "",
+        };
+        match clients.route(name) {
+            Some(pool) => First::Pool(pool),
+            None if clients.routes_only => First::NoRoute,
+            None => First::Pool(usual),
+        }
+    }
+
+    /// Has clients that wait choose again: the pools have changed.
+    pub fn reload(&mut self, config: &Config, slots: &mut Slots, scheduler: &mut Scheduler) {
+        let waiting: Vec<u32> = self.queues.iter().flat_map(|queue| queue.ids(slots)).collect();
+        for client in waiting {
+            let Some((tcb, relay)) = slots.leg(client) else { continue };
+            (relay.side, tcb.deadlines.service) = (Side::Client, NEVER);
+            relay.decide(None);
+            scheduler.push(client, tcb);
+        }
+        *self = Self { proxied: std::mem::take(&mut self.proxied), ..Self::new(config) };
+    }
+
+    /// Every client that waits is in its pool's queue, and nobody else is.
+    pub fn check(&self, slots: &Slots) -> Result<(), &'static str> {
+        let waits = |id: u32| slots.relay(id).filter(|relay| relay.side == Side::Queued);
+        let mut listed = 0;
+        for (pool, queue) in self.queues.iter().enumerate() {
+            listed += queue.ids(slots).count();
+            let own = |id| waits(id).and_then(Relay::pool) == Some(pool);
+            ensure(queue.ids(slots).all(own), "queue of a pool")?;
+        }
+        let waiting = (0..slots.all().len() as u32).filter(|&id| waits(id).is_some()).count();
+        let is_leg = |&id: &u32| slots.relay(id).is_some();
+        ensure(listed == waiting && self.proxied.keys().all(is_leg), "clients without a server")
+    }
+
+    pub fn save(&self, slots: &Slots, out: &mut Writer<'_>) {
+        self.queues.iter().for_each(|queue| queue.save(slots, out));
+        out.u32(self.proxied.len() as u32);
+        for (&id, flow) in &self.proxied {
+            out.u32(id);
+            out.flow(flow);
+        }
+    }
+
+    /// Into a shard whose connections are restored.
+    pub fn restore(
+        &mut self,
+        slots: &mut Slots,
+        input: &mut Reader<'_>,
+    ) -> Result<(), SnapshotError> {
+        for pool in 0..self.queues.len() {
+            for _ in 0..input.u32("clients that wait")? {
+                let id = input.u32("client that waits")?;
+                let waits =
+                    |relay: &Relay| relay.side == Side::Queued && relay.pool() == Some(pool);
+                // Whoever is in the list has a neighbour there, or is the first.
+                let is_new = self.queues[pool].oldest != id
+                    && slots.tcb(id).is_some_and(|tcb| (tcb.older, tcb.newer) == (NONE, NONE));
+                if !(is_new && slots.relay(id).is_some_and(waits)) {
+                    return Err(input.invalid("client that waits", id.into()));
+                }
+                self.queues[pool].append(slots, id);
+            }
+        }
+        for _ in 0..input.u32("clients of proxies")? {
+            let id = input.u32("proxy's connection")?;
+            let flow = input.flow("client of a proxy")?;
+            if slots.relay(id).is_none() || self.proxied.insert(id, flow).is_some() {
+                return Err(input.invalid("proxy's connection", id.into()));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Copies what a client has sent, so that it can be read as a whole. True: there is no room for more.
+fn copy_first(stream: &Stream<'_>, bytes: &mut Vec<u8>) -> bool {
+    bytes.resize(stream.readable().min(hello::MAX_LEN), 0);
+    stream.peek(0, bytes);
+    bytes.len() == hello::MAX_LEN
+}

@@ -1,0 +1,187 @@
+//! One forwarded connection.
+
+use arrayvec::ArrayVec;
+
+use crate::addr::Flow;
+use crate::config::{Config, ProxyHeader};
+use crate::seq::SeqNumber;
+use crate::service::relay::Why;
+use crate::snapshot::{Reader, SnapshotError, Writer};
+use crate::wire::proxy;
+
+/// A service, pool or server that a reload has removed.
+pub(super) const GONE: u16 = u16::MAX;
+
+/// A forwarded connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Forwarded {
+    /// As its client has it.
+    pub client: Flow,
+    /// As its server has it.
+    pub server: Flow,
+    /// Place of the service that the client has come to.
+    pub(super) service: u16,
+    /// Place of the pool.
+    pub(super) pool: u16,
+    /// Place of the server in it, and of the one that was tried first.
+    pub(super) place: u16,
+    pub(super) first: u16,
+    /// Servers that were tried.
+    pub(super) tries: u8,
+    /// The client has not answered a server yet.
+    pub(super) half_open: bool,
+    /// It is over and counts against no limit. Late packets are still forwarded.
+    pub(super) closed: bool,
+    /// Its server answers the client without us.
+    pub(super) direct: bool,
+    /// What the server still has to be told before the client's first byte.
+    pub(super) header: ProxyHeader,
+    /// The number of that byte.
+    pub(super) first_byte: SeqNumber,
+}
+
+impl Forwarded {
+    /// The number of the client's first byte if a PROXY header goes before it, which the server may not have yet.
+    #[must_use]
+    pub fn introduced_at(&self) -> Option<SeqNumber> {
+        (self.header != ProxyHeader::None).then_some(self.first_byte)
+    }
+
+    /// That header; empty if there is none.
+    #[must_use]
+    pub fn header(&self) -> ArrayVec<u8, { proxy::MAX_LEN }> {
+        proxy::header(self.header, &self.client)
+    }
+
+    /// Whether its client has not answered a server yet.
+    #[must_use]
+    pub fn is_half_open(&self) -> bool {
+        self.half_open
+    }
+
+    /// Whether it is over, and only kept for late packets.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.closed
+    }
+
+    /// Whether its server answers the client without us. Then [`server`](Self::server) leads from the client to the
+    /// server's own address, by which its neighbours know it.
+    #[inline(always)]
+    #[must_use]
+    pub fn is_direct(&self) -> bool {
+        self.direct
+    }
+
+    /// The ends of a packet on its way to the server.
+    #[must_use]
+    pub fn ends_at_server(&self) -> Flow {
+        match self.direct {
+            true => Flow { local: self.client.remote, remote: self.client.local },
+            false => self.server,
+        }
+    }
+
+    /// The flows by which a shard's table finds it: of one direction there is no second.
+    pub(super) fn halves(&self, id: u32) -> impl Iterator<Item = (u32, Flow)> {
+        let both = [(2 * id, self.client), (2 * id + 1, self.server)];
+        both.into_iter().take(if self.direct { 1 } else { 2 })
+    }
+
+    pub(super) fn save(&self, out: &mut Writer<'_>) {
+        out.flow(&self.client);
+        out.flow(&self.server);
+        [self.service, self.pool, self.place, self.first].iter().for_each(|&index| out.u16(index));
+        out.u8(self.tries);
+        [self.half_open, self.closed, self.direct].iter().for_each(|&flag| out.bool(flag));
+        out.u8(self.header as u8);
+        out.u32(self.first_byte.0);
+    }
+
+    pub(super) fn restore(input: &mut Reader<'_>) -> Result<Forwarded, SnapshotError> {
+        Ok(Forwarded {
+            client: input.flow("address of a forwarded connection")?,
+            server: input.flow("address of a forwarded connection")?,
+            service: input.u16("service of a forwarded connection")?,
+            pool: input.u16("pool of a forwarded connection")?,
+            place: input.u16("server of a forwarded connection")?,
+            first: input.u16("server of a forwarded connection")?,
+            tries: input.u8("tries of a forwarded connection")?,
+            half_open: input.bool("handshake of a forwarded connection")?,
+            closed: input.bool("end of a forwarded connection")?,
+            direct: input.bool("way of a forwarded connection")?,
+            header: match input.u8("header of a forwarded connection")? {
+                0 => ProxyHeader::None,
+                1 => ProxyHeader::V1,
+                2 => ProxyHeader::V2,
+                other => return Err(input.invalid("header", other.into())),
+            },
+            first_byte: SeqNumber(input.u32("number of a forwarded connection")?),
+        })
+    }
+
+    pub(super) fn is_valid(&self, config: &Config) -> bool {
+        let Forwarded { client, server, service, .. } = *self;
+        let ends = [client.remote, server.local, server.remote];
+        ends.iter().all(|end| end.addr.is_same_version(&client.local.addr))
+            && (service == GONE || usize::from(service) < config.services.len())
+            && client != server
+            && self.tries > 0
+            && !(self.closed && self.half_open)
+    }
+}
+
+/// Which forwarded connection a packet is of, and from which end it comes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// The number of the connection, for as long as there is one.
+    pub id: u32,
+    /// It comes from the server.
+    pub from_server: bool,
+}
+
+/// What the node that serves has seen of a forwarded connection since its last report.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ForwardReport {
+    /// Bytes from the client that its server has acknowledged.
+    pub bytes_in: u64,
+    /// Bytes to the client that this has acknowledged.
+    pub bytes_out: u64,
+    /// What each end has acknowledged by now, the client first; zero: nothing is known.
+    pub acked: [SeqNumber; 2],
+    /// Why it is over, if it is.
+    pub why: Why,
+}
+
+/// What a shard knows of a forwarded connection beside how to forward it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Account {
+    pub opened_us: u64,
+    /// Until the client had answered a server.
+    pub waited_ms: u32,
+    /// All reports together.
+    pub sum: ForwardReport,
+}
+
+impl Account {
+    pub fn save(&self, out: &mut Writer<'_>) {
+        let ForwardReport { bytes_in, bytes_out, acked, why } = self.sum;
+        [self.opened_us, bytes_in, bytes_out].iter().for_each(|&value| out.u64(value));
+        [self.waited_ms, acked[0].0, acked[1].0].iter().for_each(|&value| out.u32(value));
+        out.u8(why as u8);
+    }
+
+    pub fn restore(input: &mut Reader<'_>) -> Result<Account, SnapshotError> {
+        let opened_us = input.total("start of a forwarded connection")?;
+        let bytes_in = input.total("bytes of a forwarded connection")?;
+        let bytes_out = input.total("bytes of a forwarded connection")?;
+        let waited_ms = input.u32("time that a client waited")?;
+        let mut acked = || Ok(SeqNumber(input.u32("number of a forwarded connection")?));
+        let acked = [acked()?, acked()?];
+        let why = input.u8("end of a forwarded connection")?;
+        let why = Why::from_number(why)
+            .ok_or_else(|| input.invalid("end of a forwarded connection", why.into()))?;
+        let sum = ForwardReport { bytes_in, bytes_out, acked, why };
+        Ok(Account { opened_us, waited_ms, sum })
+    }
+}

@@ -1,0 +1,107 @@
+//! How the worker finds the forwarded connection of a packet.
+
+use super::super::Shard;
+use super::connection::{Forwarded, Origin};
+use super::table::origin;
+use crate::addr::{Addr, Flow};
+use crate::hash::flow_hash;
+use crate::wire::plain::Plain;
+use crate::wire::segment::Segment;
+
+/// The state of this many connections fits into a core's cache.
+const CACHED_CONNECTIONS: usize = 1000;
+
+impl Shard {
+    /// Whether any connection is forwarded.
+    #[inline(always)]
+    #[must_use]
+    pub fn has_forwarded(&self) -> bool {
+        !self.forwarding.flows().is_empty()
+    }
+
+    /// How many are.
+    #[must_use]
+    pub fn forwarded_count(&self) -> usize {
+        self.forwarding.count()
+    }
+
+    /// Numbers that forwarded connections have or had, and how many there can be.
+    #[must_use]
+    pub fn forwarded_places(&self) -> (usize, usize) {
+        (self.forwarding.all().len(), self.forwarding.capacity())
+    }
+
+    /// The forwarded connection with this number.
+    #[inline(always)]
+    #[must_use]
+    pub fn forwarded(&self, id: u32) -> Option<&Forwarded> {
+        self.forwarding.all().get(id as usize)?.as_ref()
+    }
+
+    /// The forwarded connection that a plain segment is of.
+    #[inline(always)]
+    #[must_use]
+    pub fn forwarded_of_plain(&self, segment: &Plain<'_>) -> Option<(Origin, &Forwarded)> {
+        if !self.has_forwarded() {
+            return None;
+        }
+        let found = self.forwarding.flows().find_plain(
+            segment,
+            #[inline(always)]
+            |half| matches!(self.forwarding.flow(half), Some(flow) if segment.is_of(flow)),
+        );
+        let origin = origin(found?);
+        Some((origin, self.forwarded(origin.id)?))
+    }
+
+    /// The same for any segment.
+    #[must_use]
+    pub fn forwarded_of(&self, segment: &Segment<'_>) -> Option<Origin> {
+        self.forwarding.find(segment.hash, &segment.flow)
+    }
+
+    /// Whether a core's cache is too small for the forwarded connections.
+    #[inline]
+    #[must_use]
+    pub fn has_many_forwarded(&self) -> bool {
+        self.forwarding.flows().len() > 2 * CACHED_CONNECTIONS
+    }
+
+    /// Has the cache fetch where the connection of a segment is looked for; says where that is.
+    #[inline(always)]
+    #[must_use]
+    pub fn seek_forwarded(&self, segment: &Plain<'_>, prefetch: impl Fn(*const u8)) -> u32 {
+        self.forwarding.flows().seek(segment, prefetch)
+    }
+
+    /// Has it fetch the connection that most likely is there, and gives its number.
+    #[inline(always)]
+    pub fn fetch_forwarded(&self, place: u32, prefetch: impl Fn(*const u8)) -> Option<u32> {
+        let id = self.forwarding.flows().likely(place)? / 2;
+        let first = std::ptr::from_ref(self.forwarding.all().get(id as usize)?).cast::<u8>();
+        prefetch(first);
+        prefetch(first.wrapping_add(size_of::<Option<Forwarded>>() / 2));
+        prefetch(first.wrapping_add(size_of::<Option<Forwarded>>() - 1));
+        Some(id)
+    }
+
+    /// Where a router's error about a segment of this flow goes, if that was forwarded.
+    #[must_use]
+    pub fn way_back(&self, flow: &Flow) -> Option<&Flow> {
+        let Origin { id, from_server } = self.forwarding.find(flow_hash(flow), flow)?;
+        let connection = self.forwarded(id)?;
+        Some(if from_server { &connection.client } else { &connection.server })
+    }
+
+    pub(crate) fn is_forwarded(&self, flow: &Flow) -> bool {
+        self.forwarding.find(flow_hash(flow), flow).is_some()
+    }
+
+    /// The server that answers the client of this flow without us, if one does: a router's error about such an
+    /// answer is for it.
+    #[must_use]
+    pub fn direct_server(&self, client: &Flow) -> Option<Addr> {
+        let connection = self.forwarded(self.forwarding.find(flow_hash(client), client)?.id)?;
+        connection.direct.then_some(connection.server.remote.addr)
+    }
+}

@@ -1,0 +1,179 @@
+//! Which connection runs next: the run queue, the timers, and those that wait for memory.
+
+use std::collections::VecDeque;
+
+use super::slots::Slots;
+use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
+use crate::tcp::stream::{Event, call, kept};
+use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::timers::NEVER;
+use crate::tcp::{Context, State};
+use crate::time::Instant;
+use crate::timer::TimerWheel;
+
+/// Most starved connections that resume at once.
+const REVIVED_PER_STEP: usize = 64;
+
+#[derive(Debug)]
+pub(super) struct Scheduler {
+    /// Connections that have something to send, or were touched in this step.
+    run_queue: VecDeque<u32>,
+    /// How many of these [`poll`](Self::poll) has returned.
+    polled: usize,
+    /// Connections that wait for buffers or scoreboard entries.
+    starved: VecDeque<u32>,
+    wheel: TimerWheel,
+}
+
+impl Scheduler {
+    pub fn new(connections: usize) -> Scheduler {
+        let queue = || VecDeque::with_capacity(connections);
+        let wheel = TimerWheel::with_capacity(connections);
+        Scheduler { run_queue: queue(), polled: 0, starved: queue(), wheel }
+    }
+
+    pub fn wheel(&self) -> &TimerWheel {
+        &self.wheel
+    }
+
+    #[inline]
+    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        if self.run_queue.is_empty() { self.wheel.next_deadline() } else { Some(now) }
+    }
+
+    /// Puts a connection into the run queue, unless it is there.
+    #[inline(always)]
+    pub fn push(&mut self, id: u32, tcb: &mut Tcb) {
+        if !tcb.has(Marks::QUEUED) {
+            tcb.set(Marks::QUEUED);
+            self.run_queue.push_back(id);
+        }
+    }
+
+    /// The next connection to send. The caller clears its `QUEUED` flag.
+    #[inline(always)]
+    pub fn pop(&mut self) -> Option<u32> {
+        self.run_queue.pop_front()
+    }
+
+    /// Walks the run queue without changing it.
+    #[inline]
+    pub fn poll(&mut self) -> Option<u32> {
+        self.run_queue.get(self.polled).copied().inspect(|_| self.polled += 1)
+    }
+
+    pub fn rewind(&mut self) {
+        self.polled = 0;
+    }
+
+    pub fn dequeue(&mut self, id: u32) {
+        self.run_queue.retain(|&queued| queued != id);
+    }
+
+    /// Makes the connection's timer fire at `deadline` or earlier.
+    #[inline(always)]
+    pub fn arm(&mut self, id: u32, tcb: &mut Tcb, deadline: Instant) {
+        if deadline < tcb.deadlines.armed {
+            tcb.deadlines.armed = deadline;
+            self.wheel.schedule(id, deadline);
+        }
+    }
+
+    #[inline(always)]
+    pub fn pop_expired(&mut self, now: Instant) -> Option<u32> {
+        self.wheel.pop_expired(now)
+    }
+
+    /// Forgets a connection that is about to be removed.
+    #[inline]
+    pub fn cancel(&mut self, id: u32, tcb: &Tcb) {
+        self.wheel.cancel(id);
+        if tcb.has(Marks::WAITING) {
+            self.starved.retain(|&waiting| waiting != id);
+        }
+    }
+
+    #[inline(always)]
+    pub fn park_if_starved(&mut self, id: u32, tcb: &mut Tcb) {
+        if tcb.has(Marks::SHORT_WRITE) {
+            tcb.clear(Marks::SHORT_WRITE);
+            tcb.set(Marks::STARVED);
+        }
+        if tcb.has(Marks::STARVED) && !tcb.has(Marks::WAITING) {
+            tcb.set(Marks::WAITING);
+            self.starved.push_back(id);
+        }
+    }
+
+    #[inline(always)]
+    pub fn has_starved(&self) -> bool {
+        !self.starved.is_empty()
+    }
+
+    /// Gives starved connections another turn once there is something for them, before those whose
+    /// acknowledgments have freed it.
+    pub fn revive(&mut self, slots: &mut Slots, context: &mut Context<'_>) {
+        let buffers = &context.shared.buffers;
+        // With less a write would take nothing, and the connection starve again at once.
+        let enough = buffers.blocks.unused() as usize > kept(buffers.blocks.capacity())
+            && buffers.free_references() > 0
+            && context.shared.sent.has_room(false);
+        if !enough {
+            return;
+        }
+        let before = self.run_queue.len();
+        for _ in 0..REVIVED_PER_STEP.min(self.starved.len()) {
+            let Some(id) = self.starved.pop_front() else { break };
+            let Some(slot) = slots.get_mut(id) else { continue };
+            // The slot may have another connection by now, which does not wait.
+            if !slot.tcb.has(Marks::WAITING) {
+                continue;
+            }
+            context.bill(&slot.tcb);
+            let blocks = &context.shared.buffers.blocks;
+            if blocks.free() as usize <= kept(blocks.allowance()) {
+                // Its service holds all that it may: others go on.
+                self.starved.push_back(id);
+                continue;
+            }
+            slot.tcb.clear(Marks(Marks::WAITING.0 | Marks::STARVED.0));
+            if slot.tcb.state.is_synchronized() && slot.tcb.state != State::TimeWait {
+                call(Event::Writable, &mut slot.tcb, &mut slot.service, context, &[]);
+            }
+            self.push(id, &mut slot.tcb);
+        }
+        self.run_queue.rotate_left(before);
+    }
+
+    pub fn save_queues(&self, out: &mut Writer<'_>) {
+        out.ids(&self.run_queue);
+        out.ids(&self.starved);
+    }
+
+    pub fn restore_queues(
+        &mut self,
+        slots: &Slots,
+        input: &mut Reader<'_>,
+    ) -> Result<(), SnapshotError> {
+        self.run_queue.extend(input.ids(slots.all().len())?);
+        self.starved.extend(input.ids(slots.all().len())?);
+        Ok(())
+    }
+
+    pub fn restore_wheel(
+        &mut self,
+        capacity: usize,
+        input: &mut Reader<'_>,
+    ) -> Result<(), SnapshotError> {
+        TimerWheel::restore(capacity, input).map(|wheel| self.wheel = wheel)
+    }
+
+    pub fn check(&self, slots: &Slots, now: Instant) -> Result<(), &'static str> {
+        ensure(slots.is_list_of(Marks::QUEUED, &self.run_queue), "run queue")?;
+        ensure(slots.is_list_of(Marks::WAITING, &self.starved), "queue of the starved")?;
+        let armed = || slots.live().filter(|(_, tcb)| tcb.deadlines.armed != NEVER);
+        let scheduled = armed().all(|(id, _)| self.wheel.deadline(id).is_some());
+        ensure(scheduled && self.wheel.len() == armed().count(), "timers")?;
+        ensure(self.wheel.has_reached_at_most(now), "time of the timers")
+    }
+}

@@ -1,0 +1,184 @@
+//! The connections that end in a shard, by number and by flow.
+
+use crate::addr::Flow;
+use crate::config::Config;
+use crate::hash::flow_hash;
+use crate::service::ServiceState;
+use crate::service::relay::{Relay, Side, Why};
+use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
+use crate::table::FlowTable;
+use crate::tcp::isn;
+use crate::tcp::tcb::{Marks, Tcb};
+use crate::wire::plain::Plain;
+use crate::wire::segment::Segment;
+
+/// No slot.
+pub(super) const NONE: u32 = u32::MAX;
+
+/// A connection and its service's state.
+#[derive(Debug)]
+pub(super) struct Slot {
+    pub tcb: Tcb,
+    pub service: ServiceState,
+}
+
+#[derive(Debug)]
+pub(super) struct Slots {
+    all: Vec<Option<Slot>>,
+    /// A stack of the empty slots.
+    vacant: Vec<u32>,
+    table: FlowTable,
+}
+
+impl Slots {
+    pub fn new(config: &Config) -> Slots {
+        let count = config.max_connections as usize;
+        let table = FlowTable::with_capacity(count, isn::table_secret(&config.isn_key));
+        Slots { all: Vec::with_capacity(count), vacant: Vec::with_capacity(count), table }
+    }
+
+    /// Every slot that has ever been used.
+    #[inline(always)]
+    pub fn all(&self) -> &[Option<Slot>] {
+        &self.all
+    }
+
+    #[inline(always)]
+    pub fn table(&self) -> &FlowTable {
+        &self.table
+    }
+
+    #[inline(always)]
+    pub fn get(&self, id: u32) -> Option<&Slot> {
+        self.all.get(id as usize)?.as_ref()
+    }
+
+    #[inline(always)]
+    pub fn get_mut(&mut self, id: u32) -> Option<&mut Slot> {
+        self.all.get_mut(id as usize)?.as_mut()
+    }
+
+    #[inline(always)]
+    pub fn tcb(&self, id: u32) -> Option<&Tcb> {
+        Some(&self.get(id)?.tcb)
+    }
+
+    #[inline(always)]
+    pub fn tcb_mut(&mut self, id: u32) -> Option<&mut Tcb> {
+        Some(&mut self.get_mut(id)?.tcb)
+    }
+
+    #[inline(always)]
+    pub fn pair_mut(&mut self, one: u32, other: u32) -> Option<(&mut Tcb, &mut Tcb)> {
+        let [one, other] = self.all.get_disjoint_mut([one as usize, other as usize]).ok()?;
+        Some((&mut one.as_mut()?.tcb, &mut other.as_mut()?.tcb))
+    }
+
+    #[inline]
+    pub fn has(&self, id: u32, marks: Marks) -> bool {
+        self.tcb(id).is_some_and(|tcb| tcb.has(marks))
+    }
+
+    /// The connection, if it is a leg of a relay.
+    #[inline]
+    pub fn leg(&mut self, id: u32) -> Option<(&mut Tcb, &mut Relay)> {
+        let Slot { tcb, service } = self.get_mut(id)?;
+        if let ServiceState::Relay(relay) = service { Some((tcb, relay)) } else { None }
+    }
+
+    #[inline]
+    pub fn relay(&self, id: u32) -> Option<&Relay> {
+        if let ServiceState::Relay(relay) = &self.get(id)?.service { Some(relay) } else { None }
+    }
+
+    /// Says why a relay's client loses its connection, or will.
+    pub fn blame(&mut self, client: u32, why: Why) {
+        if let Some((_, relay)) = self.leg(client)
+            && relay.side != Side::Server
+        {
+            relay.why = relay.why.or(why);
+        }
+    }
+
+    /// All connections, ordered by number.
+    pub fn live(&self) -> impl Iterator<Item = (u32, &Tcb)> {
+        (0..).zip(&self.all).filter_map(|(id, slot)| Some((id, &slot.as_ref()?.tcb)))
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Slot> {
+        self.all.iter_mut().flatten()
+    }
+
+    #[inline]
+    pub fn has_flow(&self, id: u32, flow: &Flow) -> bool {
+        self.tcb(id).is_some_and(|tcb| tcb.flow == *flow)
+    }
+
+    #[inline(always)]
+    pub fn has_plain(&self, id: u32, segment: &Plain<'_>) -> bool {
+        self.get(id).is_some_and(|slot| segment.is_of(&slot.tcb.flow))
+    }
+
+    #[inline(always)]
+    pub fn find(&self, segment: &Segment<'_>) -> Option<u32> {
+        self.table.find(segment.hash, &segment.flow, |id| self.has_flow(id, &segment.flow))
+    }
+
+    pub fn find_flow(&self, flow: &Flow) -> Option<u32> {
+        self.table.find(flow_hash(flow), flow, |id| self.has_flow(id, flow))
+    }
+
+    /// Adds a connection. The caller has checked `max_connections`.
+    #[inline(always)]
+    pub fn insert(&mut self, slot: Slot) -> u32 {
+        let flow = slot.tcb.flow;
+        let id = self.vacant.pop().unwrap_or_else(|| self.grow());
+        self.all[id as usize] = Some(slot);
+        let inserted = self.table.insert(flow_hash(&flow), &flow, id);
+        assert!(inserted.is_ok(), "the table has room for all slots");
+        id
+    }
+
+    /// Appends an empty slot, without listing it as vacant.
+    #[inline]
+    pub fn grow(&mut self) -> u32 {
+        self.all.push(None);
+        self.all.len() as u32 - 1
+    }
+
+    #[inline]
+    pub fn remove(&mut self, id: u32) {
+        let Some(Slot { tcb, .. }) = &self.all[id as usize] else { return };
+        self.table.remove(flow_hash(&tcb.flow), &tcb.flow, id);
+        self.all[id as usize] = None;
+        self.vacant.push(id);
+    }
+
+    pub fn save_vacant(&self, out: &mut Writer<'_>) {
+        out.ids(&self.vacant);
+    }
+
+    pub fn restore_vacant(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        self.vacant.extend(input.ids(self.all.len())?);
+        if self.vacant.iter().any(|&id| self.get(id).is_some()) {
+            return Err(input.invalid("vacant slot", self.vacant.len() as u64));
+        }
+        Ok(())
+    }
+
+    pub fn check(&self, config: &Config) -> Result<(), &'static str> {
+        ensure(self.all.len() <= config.max_connections as usize, "number of slots")?;
+        let live = self.live().count();
+        let empty = self.vacant.iter().all(|&id| self.get(id).is_none());
+        ensure(empty && self.vacant.len() + live == self.all.len(), "list of vacant slots")?;
+        let found = self.live().all(|(id, tcb)| self.find_flow(&tcb.flow) == Some(id));
+        ensure(found && self.table.len() == live, "flow table")
+    }
+
+    /// Whether `ids` lists exactly the connections that have `mark`, each once.
+    pub fn is_list_of<'a>(&self, mark: Marks, ids: impl IntoIterator<Item = &'a u32>) -> bool {
+        let mut due: Vec<_> = (0..self.all.len() as u32).map(|id| self.has(id, mark)).collect();
+        let take = |&id: &u32| due.get_mut(id as usize).is_some_and(std::mem::take);
+        ids.into_iter().all(take) && !due.contains(&true)
+    }
+}
