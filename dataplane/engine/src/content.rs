@@ -4,6 +4,7 @@
 
 mod index;
 mod listing;
+mod types;
 
 #[cfg(test)]
 mod tests;
@@ -15,7 +16,7 @@ use arrayvec::ArrayString;
 
 use self::index::Index;
 pub use self::listing::listings;
-use crate::service::http::{self, MediaType, Prepared};
+use self::types::MediaType;
 
 /// First line of what [`Content::digest`] hashes; a change of the manifest's form changes it.
 const MANIFEST_VERSION: &str = "holdfast content 1\n";
@@ -166,19 +167,21 @@ impl fmt::Debug for Content {
     }
 }
 
-impl Default for Content {
-    fn default() -> Self {
-        Content::of(Vec::new())
-    }
+/// Status 200, a whole file, and the connection stays.
+#[derive(Debug)]
+pub(crate) struct Prepared {
+    /// The response's head.
+    pub head: Box<str>,
+    /// File, first byte and number of bytes (not 0) that follow it.
+    pub body: Option<(FileId, u64, u64)>,
 }
 
 impl Content {
-    /// Takes the files over. The order in which they come does not matter.
-    ///
-    /// # Errors
-    /// A path that comes twice, is not a URL path, or one file too many.
-    pub fn new(files: impl IntoIterator<Item = SourceFile>) -> Result<Content, ContentError> {
-        let mut files: Vec<SourceFile> = files.into_iter().collect();
+    /// Sorts and indexes the files. [`Content::new`] calls this with the answers of `http`.
+    pub(crate) fn build(
+        mut files: Vec<SourceFile>,
+        prepare: fn(&Content, &str, &str) -> Option<Prepared>,
+    ) -> Result<Content, ContentError> {
         if u32::try_from(files.len()).is_err() {
             return Err(ContentError::TooMany { count: files.len() });
         }
@@ -195,10 +198,7 @@ impl Content {
             return Err(ContentError::Duplicate { root, path });
         }
         let entry = |source| Entry { info: info_of(&source), source };
-        Ok(Content::of(files.into_iter().map(entry).collect()))
-    }
-
-    fn of(entries: Vec<Entry>) -> Content {
+        let entries: Vec<_> = files.into_iter().map(entry).collect();
         let keys = entries
             .iter()
             .map(|Entry { source, .. }| (!source.hidden).then_some((source.root(), source.path())));
@@ -206,10 +206,10 @@ impl Content {
         let folders = folders_of(&entries);
         let mut content = Content { entries, folders, index, prepared: Vec::new(), digest };
         let prepare = |Entry { source, .. }: &Entry| {
-            (!source.hidden).then(|| http::prepare(&content, source.root(), source.path()))?
+            (!source.hidden).then(|| prepare(&content, source.root(), source.path()))?
         };
         content.prepared = content.entries.iter().map(prepare).collect();
-        content
+        Ok(content)
     }
 
     /// Number of files.

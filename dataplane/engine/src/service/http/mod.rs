@@ -27,7 +27,6 @@ mod plain;
 mod prepared;
 mod request;
 mod response;
-mod types;
 
 #[cfg(test)]
 mod differential;
@@ -37,10 +36,8 @@ mod tests;
 use std::fmt::Write as _;
 
 use self::condition::{MAX_RANGES, Parts, Selection};
-pub(crate) use self::prepared::{Prepared, prepare};
 use self::request::{Body, Line, Method, Request};
 use self::response::{Connection, Location, MAX_RESPONSE_HEAD, Response, Status};
-pub(crate) use self::types::MediaType;
 use super::{ByteStream, Context, Service};
 use crate::config::{CommitRule, ServiceConfig, ServiceKind};
 use crate::content::{Content, FileId};

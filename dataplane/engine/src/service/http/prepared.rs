@@ -7,19 +7,26 @@ use super::plain::{self, Plain};
 use super::response::{Connection, Status};
 use super::{INDEX, head_limit, respond};
 use crate::config::{ServiceConfig, ServiceKind};
-use crate::content::{Content, FileId};
+use crate::content::{Content, ContentError, FileId, Prepared, SourceFile};
 use crate::service::Context;
 
 /// Longest folder whose page is looked for here, with that page's name.
 const MAX_FOLDER_BYTES: usize = 256;
 
-/// Status 200, a whole file, and the connection stays.
-#[derive(Debug)]
-pub struct Prepared {
-    /// The response's head.
-    pub head: Box<str>,
-    /// File, first byte and number of bytes (not 0) that follow it.
-    pub body: Option<(FileId, u64, u64)>,
+impl Content {
+    /// Takes the files, in any order, and prepares the answer to a GET for each.
+    ///
+    /// # Errors
+    /// A path occurs twice or is not a URL path, or there are too many files.
+    pub fn new(files: impl IntoIterator<Item = SourceFile>) -> Result<Content, ContentError> {
+        Content::build(files.into_iter().collect(), prepare)
+    }
+}
+
+impl Default for Content {
+    fn default() -> Self {
+        Content::new([]).expect("only a file can be invalid")
+    }
 }
 
 /// The answer to the request at the front of `bytes`, and the request's length. None unless it is a
@@ -47,7 +54,7 @@ fn find_index(content: &Content, root: &str, folder: &[u8]) -> Option<FileId> {
 
 /// The answer to a plain GET whose target is spelled just like `path`. None if it is not the
 /// whole of a file: some paths need to be encoded.
-pub fn prepare(content: &Content, root: &str, path: &str) -> Option<Prepared> {
+fn prepare(content: &Content, root: &str, path: &str) -> Option<Prepared> {
     let directory_index = path.ends_with('/');
     let kind = ServiceKind::Http { root: root.to_owned(), directory_index };
     let context = Context { config: &ServiceConfig::new("", 0, kind), content };
