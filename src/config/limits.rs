@@ -3,7 +3,7 @@
 
 use engine::{
     buffer::BLOCK_BYTES,
-    config::{AtLimit, Rate, ServiceConfig, ServiceLimits, SourceLimits},
+    config::{AtLimit, Rate, ServiceConfig, ServiceLimits, SourceLimits, bounds},
 };
 
 use super::{
@@ -12,11 +12,9 @@ use super::{
 };
 
 /// Connections that a limit can be about.
-const MAX_CONNECTIONS: u32 = 1 << 24;
-const MAX_PER_S: u32 = 1_000_000;
+const MAX_CONNECTIONS: u32 = bounds::CONNECTIONS.max;
+const MAX_PER_S: u32 = bounds::RATE.max;
 const BLOCKS_PER_MIB: u32 = (1 << 20) / BLOCK_BYTES as u32;
-/// The least that a shard can work with.
-const MIN_BLOCKS: u32 = 16;
 
 /// `[cluster.per_source]`.
 pub fn sources(section: &PerSourceSection, check: &mut Checker) -> SourceLimits {
@@ -103,7 +101,7 @@ pub fn service_of_shard(service: &ServiceConfig, shards: u32) -> ServiceConfig {
         },
         limits: ServiceLimits {
             max_connections: limits.max_connections.map(|all| share(all, shards)),
-            max_blocks: limits.max_blocks.map(|all| (all / shards).max(MIN_BLOCKS)),
+            max_blocks: limits.max_blocks.map(|all| (all / shards).max(bounds::BLOCKS.min)),
             rate: limits.rate.map(|rate| rate_of_shard(rate, shards)),
             at_limit: limits.at_limit,
         },

@@ -9,7 +9,7 @@ use engine::{
     addr::Addr,
     config::{
         CommitRule, CongestionControl, Keepalive, PoolConfig, PortRange, ServiceConfig,
-        ServiceKind, StreamLength,
+        ServiceKind, StreamLength, bounds,
     },
 };
 
@@ -263,7 +263,7 @@ fn settings(config: &mut ServiceConfig, section: &ServiceSection, key: &str, che
     }
     config.nagle = section.nagle.unwrap_or(config.nagle);
     if let Some(dscp) = section.dscp {
-        config.dscp = check.range(&format!("{key}.dscp"), dscp, 0, 63);
+        config.dscp = check.range(&format!("{key}.dscp"), dscp, 0, bounds::DSCP.max);
     }
     if let Some(word) = &section.congestion {
         let choices =
@@ -286,15 +286,16 @@ fn settings(config: &mut ServiceConfig, section: &ServiceSection, key: &str, che
         let idle_s = check.range(&format!("{key}.idle_timeout_s"), idle_s, 0, 30 * DAY_S);
         config.idle_timeout_us = (idle_s > 0).then(|| u64::from(idle_s) * 1_000_000);
     }
+    let mut buffer = |name: &str, kib: u32, bytes: bounds::Bounds<u32>| {
+        check.range(&format!("{key}.{name}"), kib, bytes.min >> 10, bytes.max >> 10) << 10
+    };
     if let Some(kib) = section.send_buffer_kib {
-        config.send_buffer_bytes =
-            check.range(&format!("{key}.send_buffer_kib"), kib, 4, 1 << 20) << 10;
+        config.send_buffer_bytes = buffer("send_buffer_kib", kib, bounds::BUFFER_BYTES);
     }
     if let Some(kib) = section.recv_buffer_kib {
-        // An http request stays in the buffer until its head is whole.
-        let min = if matches!(config.kind, ServiceKind::Http { .. }) { 16 } else { 4 };
-        config.recv_buffer_bytes =
-            check.range(&format!("{key}.recv_buffer_kib"), kib, min, 1 << 20) << 10;
+        let is_http = matches!(config.kind, ServiceKind::Http { .. });
+        let bytes = if is_http { bounds::HTTP_BUFFER_BYTES } else { bounds::BUFFER_BYTES };
+        config.recv_buffer_bytes = buffer("recv_buffer_kib", kib, bytes);
     }
     limits::service(config, section, key, check);
 }

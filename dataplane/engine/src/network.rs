@@ -3,9 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use crate::addr::Addr;
+use crate::addr::{Addr, serde_as_text};
 
 /// Bits of an address that say that it is an IPv4-mapped one.
 const MAPPED_BITS: u8 = 96;
@@ -61,22 +59,7 @@ impl fmt::Display for Network {
     }
 }
 
-impl Serialize for Network {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for Network {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Network, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        text.parse().map_err(|()| {
-            serde::de::Error::custom(format_args!(
-                "\"{text}\" is no network: write it like 10.0.0.0/8 or 2001:db8::/32"
-            ))
-        })
-    }
-}
+serde_as_text!(Network, "is no network: write it like 10.0.0.0/8 or 2001:db8::/32");
 
 #[cfg(test)]
 mod tests {

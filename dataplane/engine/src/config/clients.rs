@@ -1,5 +1,7 @@
 //! Who may come to a service, and which pool a relay's client goes to.
 
+use std::cmp::Reverse;
+
 use serde::{Deserialize, Serialize};
 
 use crate::addr::Addr;
@@ -24,12 +26,8 @@ pub struct Clients {
     /// Each connection's end is told: [`Shard::take_ended`](crate::shard::Shard::take_ended).
     pub log: bool,
     /// But not that of a connection which its client has ended before a byte came or went.
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub log_skips_empty: bool,
-}
-
-fn is_false(value: &bool) -> bool {
-    !value
 }
 
 /// Server names, and the pool that their clients go to.
@@ -75,13 +73,7 @@ impl Clients {
             route.server_names.iter().filter(fits).map(|name| (name, route.pool))
         });
         // The first of equals.
-        let closeness = |name: &str| (!name.starts_with('*'), name.len());
-        let best =
-            fitting.reduce(
-                |best, other| {
-                    if closeness(other.0) > closeness(best.0) { other } else { best }
-                },
-            );
+        let best = fitting.min_by_key(|(name, _)| (name.starts_with('*'), Reverse(name.len())));
         best.map(|(_, pool)| pool)
     }
 

@@ -6,6 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::bounds::{self, Bounds, between};
 use super::{ConfigError, range};
 use crate::addr::Addr;
 
@@ -77,34 +78,26 @@ impl SourceLimits {
     }
 
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
-        range("sources.ipv4_prefix", self.ipv4_prefix, 1, 32, "1 to 32")?;
-        range("sources.ipv6_prefix", self.ipv6_prefix, 1, 128, "1 to 128")?;
-        connections("sources", self.max_connections)?;
+        range("sources.ipv4_prefix", self.ipv4_prefix, between!(1, 32))?;
+        range("sources.ipv6_prefix", self.ipv6_prefix, between!(1, 128))?;
+        range("sources.max_connections", self.max_connections, bounds::CONNECTIONS)?;
         self.rate.map_or(Ok(()), |rate| rate.validate("sources"))
     }
 }
 
 impl ServiceLimits {
     pub(super) fn validate(&self, field: &str) -> Result<(), ConfigError> {
-        connections(field, self.max_connections)?;
-        if let Some(blocks) = self.max_blocks {
-            range(&format!("{field}.max_blocks"), blocks, 16, 1 << 26, "16 to 67108864")?;
-        }
+        range(&format!("{field}.max_connections"), self.max_connections, bounds::CONNECTIONS)?;
+        range(&format!("{field}.max_blocks"), self.max_blocks, bounds::BLOCKS)?;
         self.rate.map_or(Ok(()), |rate| rate.validate(field))
     }
 }
 
 impl Rate {
     fn validate(&self, field: &str) -> Result<(), ConfigError> {
-        let name = format!("{field}.rate.per_second");
-        range(&name, self.per_second, 1, 1_000_000, "1 to 1000000")?;
-        range(&format!("{field}.rate.burst"), self.burst, 1, 1 << 24, "1 to 16777216")
+        range(&format!("{field}.rate.per_second"), self.per_second, bounds::RATE)?;
+        range(&format!("{field}.rate.burst"), self.burst, bounds::CONNECTIONS)
     }
-}
-
-fn connections(field: &str, limit: Option<u32>) -> Result<(), ConfigError> {
-    let Some(limit) = limit else { return Ok(()) };
-    range(&format!("{field}.max_connections"), limit, 1, 1 << 24, "1 to 16777216")
 }
 
 #[cfg(test)]

@@ -3,10 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
 use super::{Config, ServiceConfig};
-use crate::addr::{Addr, Endpoint};
+use crate::addr::{Addr, Endpoint, serde_as_text};
 
 /// TCP ports in a row, or a single one, written as `50000-50100` or `80`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,22 +62,7 @@ impl fmt::Display for PortRange {
     }
 }
 
-impl Serialize for PortRange {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for PortRange {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<PortRange, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        text.parse().map_err(|()| {
-            serde::de::Error::custom(format_args!(
-                "\"{text}\" is no range of ports: write it like 50000-50100 or 80"
-            ))
-        })
-    }
-}
+serde_as_text!(PortRange, "is no range of ports: write it like 50000-50100 or 80");
 
 impl ServiceConfig {
     /// The ports on which it listens.

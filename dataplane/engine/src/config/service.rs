@@ -2,18 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::bounds::{self, Bounds, between};
 use super::{Clients, ConfigError, PortRange, ServiceLimits, range};
 use crate::addr::Addr;
-
-/// Largest receive buffer: what a window scale of 14 can announce (RFC 7323 2.3).
-const MAX_WINDOW_BYTES: u32 = 1 << 30;
-/// Smallest send and receive buffer that makes progress with any MTU we allow.
-const MIN_BUFFER_BYTES: u32 = 4096;
-/// Smallest receive buffer of an http service, which leaves a request there until its head is whole.
-const MIN_HTTP_BUFFER_BYTES: u32 = 16_384;
-/// Smallest and largest segment that a service may be held to.
-const MIN_SEGMENT_BYTES: u64 = 88;
-const MAX_SEGMENT_BYTES: u64 = 9176;
 
 /// One service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -232,40 +223,29 @@ pub struct Keepalive {
 impl ServiceConfig {
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
         let field = |name: &str| format!("service \"{}\" {name}", self.name);
-        let port = if self.kind == ServiceKind::External { 0 } else { 1 };
-        range(&field("port"), self.port, port, 65_535, "1 to 65535")?;
+        let min = u16::from(self.kind != ServiceKind::External);
+        range(&field("port"), self.port, Bounds { min, ..between!(1, 65_535) })?;
         let first = self.ports.first().map_or(self.port, |range| range.first());
-        range(&field("port"), self.port, first.into(), first.into(), "the first one of its ports")?;
-        range(&field("dscp"), self.dscp, 0, 63, "0 to 63")?;
-        let (min, max) = (MIN_BUFFER_BYTES.into(), MAX_WINDOW_BYTES.into());
-        let expected = "4096 to 1073741824";
-        range(&field("send_buffer_bytes"), self.send_buffer_bytes, min, max, expected)?;
-        range(&field("recv_buffer_bytes"), self.recv_buffer_bytes, min, max, expected)?;
+        let expected = "the first one of its ports";
+        range(&field("port"), self.port, Bounds { min: first, max: first, expected })?;
+        range(&field("dscp"), self.dscp, bounds::DSCP)?;
+        range(&field("send_buffer_bytes"), self.send_buffer_bytes, bounds::BUFFER_BYTES)?;
+        range(&field("recv_buffer_bytes"), self.recv_buffer_bytes, bounds::BUFFER_BYTES)?;
         let initial = self.initial_recv_buffer_bytes;
-        range(&field("initial_recv_buffer_bytes"), initial, min, max, expected)?;
+        range(&field("initial_recv_buffer_bytes"), initial, bounds::BUFFER_BYTES)?;
         if matches!(self.kind, ServiceKind::Http { .. }) {
-            let (min, expected) = (MIN_HTTP_BUFFER_BYTES.into(), "16384 to 1073741824");
-            range(&field("recv_buffer_bytes"), self.recv_buffer_bytes, min, max, expected)?;
+            range(&field("recv_buffer_bytes"), self.recv_buffer_bytes, bounds::HTTP_BUFFER_BYTES)?;
         }
-        range(&field("backlog"), self.backlog, 1, 1 << 24, "1 to 16777216")?;
+        range(&field("backlog"), self.backlog, bounds::CONNECTIONS)?;
         self.limits.validate(&field("limits"))?;
         if let Some(keepalive) = self.keepalive {
-            range(&field("keepalive.idle_us"), keepalive.idle_us, 1000, 1 << 40, "1000 to 2^40")?;
-            let interval = keepalive.interval_us;
-            range(&field("keepalive.interval_us"), interval, 1000, 1 << 40, "1000 to 2^40")?;
+            range(&field("keepalive.idle_us"), keepalive.idle_us, between!(1000, 2 ^ 40))?;
+            range(&field("keepalive.interval_us"), keepalive.interval_us, between!(1000, 2 ^ 40))?;
             // RFC 9293 3.8.4: no single unanswered probe means a dead peer.
-            range(&field("keepalive.probes"), keepalive.probes, 2, 255, "2 to 255")?;
+            range(&field("keepalive.probes"), keepalive.probes, between!(2, 255))?;
         }
-        if let Some(idle) = self.idle_timeout_us {
-            range(&field("idle_timeout_us"), idle, 1000, 1 << 44, "1000 to 2^44")?;
-        }
-        if let Some(timeout) = self.user_timeout_us {
-            range(&field("user_timeout_us"), timeout, 1000, 1 << 44, "1000 to 2^44")?;
-        }
-        if let Some(bytes) = self.max_segment_bytes {
-            let (min, max) = (MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES);
-            range(&field("max_segment_bytes"), bytes, min, max, "88 to 9176")?;
-        }
-        Ok(())
+        range(&field("idle_timeout_us"), self.idle_timeout_us, between!(1000, 2 ^ 44))?;
+        range(&field("user_timeout_us"), self.user_timeout_us, between!(1000, 2 ^ 44))?;
+        range(&field("max_segment_bytes"), self.max_segment_bytes, between!(88, 9176))
     }
 }

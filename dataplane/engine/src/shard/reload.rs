@@ -7,16 +7,13 @@
 
 use std::sync::Arc;
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-
 use super::usage::ServiceUse;
 use super::{Shard, Slot, context};
 use crate::config::{CommitRule, Config, ConfigError, ServiceKind};
 use crate::content::Content;
 use crate::egress::Egress;
 use crate::former::Plan;
-use crate::service::{ByteStream, ServiceState};
+use crate::service::ServiceState;
 use crate::tcp::State;
 use crate::tcp::stream::{Event, Stream, call};
 use crate::tcp::tcb::Marks;
@@ -104,7 +101,7 @@ impl Shard {
         self.forwarding.count_in(&mut self.usage, config);
         let blocks = &mut self.shared.buffers.blocks;
         blocks.renumber_accounts(config.services.len(), |service| numbers[service]);
-        blocks.adjust_accounts(config.services.iter().map(|service| service.limits.max_blocks));
+        blocks.adjust_accounts(config.block_limits());
     }
 
     /// Has an `http` connection go on by the service of today, once no answer of the former one is under

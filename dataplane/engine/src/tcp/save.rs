@@ -1,6 +1,5 @@
 //! A connection's part of a snapshot.
 
-use crate::addr::{Addr, Endpoint, Flow};
 use crate::buffer::{Assembler, Chain, SendQueue};
 use crate::config::Config;
 use crate::former::Files;
@@ -18,10 +17,7 @@ use crate::time::Instant;
 
 /// Appends a connection.
 pub(crate) fn save(tcb: &Tcb, shared: &Shared, out: &mut Writer<'_>) {
-    for endpoint in [tcb.flow.local, tcb.flow.remote] {
-        out.raw(&endpoint.addr.octets());
-        out.u16(endpoint.port);
-    }
+    out.flow(&tcb.flow);
     out.u16(tcb.service);
     out.u32(tcb.marks.0);
     for byte in [tcb.state as u8, tcb.snd_scale, tcb.rcv_scale, tcb.quick_acks] {
@@ -81,7 +77,7 @@ pub(crate) fn restore(
     shared: &mut Shared,
     input: &mut Reader<'_>,
 ) -> Result<Tcb, SnapshotError> {
-    let flow = Flow { local: endpoint(input)?, remote: endpoint(input)? };
+    let flow = input.flow("address")?;
     let service = input.u16("service")?;
     if usize::from(service) >= config.services.len() {
         return Err(input.invalid("service", service.into()));
@@ -152,9 +148,4 @@ fn check(tcb: &Tcb, input: &Reader<'_>) -> Result<(), SnapshotError> {
         return Err(input.invalid("IP version of the peer", 6));
     }
     Ok(())
-}
-
-fn endpoint(input: &mut Reader<'_>) -> Result<Endpoint, SnapshotError> {
-    let addr = Addr::from_octets(input.array("address")?);
-    Ok(Endpoint { addr, port: input.u16("port")? })
 }

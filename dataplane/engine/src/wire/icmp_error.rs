@@ -2,8 +2,8 @@
 //! "packet too big", "destination unreachable", "time exceeded" and "parameter problem" (RFC 4443
 //! 3) give the same values as ICMP's.
 
-use super::{Checksums, Malformed, icmpv4, icmpv6, ipv4, ipv6};
-use crate::addr::Flow;
+use super::{Checksums, Malformed, be16, be32, icmpv4, icmpv6, ipv4, ipv6};
+use crate::addr::{Addr, Endpoint, Flow};
 use crate::seq::SeqNumber;
 
 /// An error about one segment. Anybody can send it: whether it is believed depends on whether the
@@ -28,6 +28,13 @@ impl IcmpError {
             return icmpv6::parse_error(&ipv6::Packet::parse(packet)?);
         }
         icmpv4::parse_error(&ipv4::Packet::parse(packet, Checksums::Verify)?)
+    }
+
+    /// An error about the segment from `local` to `remote` whose TCP header begins with `tcp`.
+    pub(super) fn about(local: Addr, remote: Addr, tcp: &[u8; 8], kind: IcmpErrorKind) -> Self {
+        let end = |addr, at| Endpoint::new(addr, be16(tcp, at));
+        let flow = Flow { local: end(local, 0), remote: end(remote, 2) };
+        IcmpError { flow, seq: SeqNumber(be32(tcp, 4)), kind }
     }
 }
 

@@ -2,8 +2,6 @@
 
 use super::icmp_error::{IcmpError, IcmpErrorKind};
 use super::{Checksums, Malformed, be16, be32, checksum, ipv4, split};
-use crate::addr::{Endpoint, Flow};
-use crate::seq::SeqNumber;
 
 /// Length of an echo message's header.
 pub const HEADER_LEN: usize = 8;
@@ -14,13 +12,9 @@ const TYPE_ECHO_REQUEST: u8 = 8;
 const TYPE_TIME_EXCEEDED: u8 = 11;
 const TYPE_PARAMETER_PROBLEM: u8 = 12;
 /// Codes of "unreachable".
-const CODE_PROTOCOL: u8 = 2;
-const CODE_PORT: u8 = 3;
 const CODE_FRAGMENTATION_NEEDED: u8 = 4;
-/// "Prohibited": the network, the host, or whatever a filter says (RFC 1812 5.2.7.1).
-const CODE_NETWORK_PROHIBITED: u8 = 9;
-const CODE_HOST_PROHIBITED: u8 = 10;
-const CODE_PROHIBITED: u8 = 13;
+/// Protocol or port unreachable; network, host or communication prohibited (RFC 1812 5.2.7.1).
+const HARD_CODES: [u8; 5] = [2, 3, 9, 10, 13];
 const CHECKSUM_AT: usize = 2;
 
 /// Turns the L3 packet of an echo request into its reply, in place. Returns the length of the
@@ -80,26 +74,16 @@ pub fn parse_error(ip: &ipv4::Packet<'_>) -> Result<IcmpError, Malformed> {
     }
     let rest = quoted.get(header_len..).ok_or(Malformed::Truncated)?;
     let (tcp, _) = split::<8>(rest)?;
-    let [.., s0, s1, s2, s3, d0, d1, d2, d3] = *fixed;
-    let flow = Flow {
-        local: Endpoint::new(std::net::Ipv4Addr::new(s0, s1, s2, s3), be16(tcp, 0)),
-        remote: Endpoint::new(std::net::Ipv4Addr::new(d0, d1, d2, d3), be16(tcp, 2)),
-    };
+    let address = |at| std::net::Ipv4Addr::from(be32(fixed, at));
+    let (local, remote) = (address(ipv4::SOURCE_AT), address(ipv4::SOURCE_AT + 4));
     let kind = match (header[0], header[1]) {
         (TYPE_UNREACHABLE, CODE_FRAGMENTATION_NEEDED) => {
             IcmpErrorKind::TooBig { mtu: next_hop_mtu(be16(header, 6), be16(fixed, 2)) }
         }
-        (
-            TYPE_UNREACHABLE,
-            CODE_PROTOCOL
-            | CODE_PORT
-            | CODE_NETWORK_PROHIBITED
-            | CODE_HOST_PROHIBITED
-            | CODE_PROHIBITED,
-        ) => IcmpErrorKind::Hard,
+        (TYPE_UNREACHABLE, code) if HARD_CODES.contains(&code) => IcmpErrorKind::Hard,
         _ => IcmpErrorKind::Soft,
     };
-    Ok(IcmpError { flow, seq: SeqNumber(be32(tcp, 4)), kind })
+    Ok(IcmpError::about(local.into(), remote.into(), tcp, kind))
 }
 
 /// RFC 1191 5: a router from before that RFC tells no MTU. Then it is the next plateau below the
@@ -121,6 +105,7 @@ fn put_checksum(bytes: &mut [u8], at: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::seq::SeqNumber;
     use proptest::prelude::*;
 
     fn request(payload: &[u8]) -> Vec<u8> {

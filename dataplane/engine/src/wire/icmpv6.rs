@@ -2,9 +2,7 @@
 //! discovery is in [`super::ndp`], multicast listeners in [`super::mld`].
 
 use super::icmp_error::{IcmpError, IcmpErrorKind};
-use super::{Checksums, Malformed, be16, be32, checksum, ipv6, split};
-use crate::addr::{Endpoint, Flow};
-use crate::seq::SeqNumber;
+use super::{Checksums, Malformed, be32, checksum, ipv6, split};
 
 /// Length of an echo message's header.
 pub const HEADER_LEN: usize = 8;
@@ -106,10 +104,6 @@ pub fn parse_error(ip: &ipv6::Packet<'_>) -> Result<IcmpError, Malformed> {
     if local.to_ipv4_mapped().is_some() || remote.to_ipv4_mapped().is_some() {
         return Err(Malformed::Address);
     }
-    let flow = Flow {
-        local: Endpoint::new(local, be16(tcp, 0)),
-        remote: Endpoint::new(remote, be16(tcp, 2)),
-    };
     let kind = match (kind, code) {
         (PACKET_TOO_BIG, _) => {
             let mtu = be32(header, 4).clamp(1, u16::MAX.into());
@@ -121,7 +115,7 @@ pub fn parse_error(ip: &ipv6::Packet<'_>) -> Result<IcmpError, Malformed> {
         | (PARAMETER_PROBLEM, CODE_NEXT_HEADER) => IcmpErrorKind::Hard,
         _ => IcmpErrorKind::Soft,
     };
-    Ok(IcmpError { flow, seq: SeqNumber(be32(tcp, 4)), kind })
+    Ok(IcmpError::about(local.into(), remote.into(), tcp, kind))
 }
 
 /// Fills in the checksum of the message that begins at `message_at` of an IPv6 packet and goes to
@@ -149,6 +143,8 @@ fn sum(addresses: &[u8; ipv6::ADDRESSES_LEN], message: &[u8]) -> checksum::Sum {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::addr::Endpoint;
+    use crate::seq::SeqNumber;
     use proptest::prelude::*;
 
     const US: [u8; 16] = [0xfd, 0x77, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1];
