@@ -6,28 +6,28 @@
 const FACTOR: u32 = 2_654_435_761;
 /// A byte this much further on has a product that differs by `FACTOR << 16`: by the factor's low
 /// byte in the bits that the pattern shows, and by nothing in those below them.
-const TURN: usize = 1 << 16;
+const PERIOD: usize = 1 << 16;
 
 /// Bytes compared at a time.
 const PIECE: usize = 1024;
 
 /// The first turn. Every other one is this, with one number added to all of its bytes.
-static FIRST_TURN: [u8; TURN] = {
-    let mut turn = [0; TURN];
+static FIRST_PERIOD: [u8; PERIOD] = {
+    let mut period = [0; PERIOD];
     let mut at = 0;
-    while at < TURN {
-        turn[at] = ((at as u32).wrapping_mul(FACTOR) >> 16) as u8;
+    while at < PERIOD {
+        period[at] = ((at as u32).wrapping_mul(FACTOR) >> 16) as u8;
         at += 1;
     }
-    turn
+    period
 };
 
 /// The bytes of the first turn that those from `offset` on are made of, as many as there are up to
 /// its end, and what is to be added to each.
 #[inline]
 fn base(offset: u64) -> (&'static [u8], u8) {
-    let turns = (offset >> TURN.trailing_zeros()) as u8;
-    (&FIRST_TURN[offset as usize % TURN..], turns.wrapping_mul(FACTOR as u8))
+    let periods = (offset >> PERIOD.trailing_zeros()) as u8;
+    (&FIRST_PERIOD[offset as usize % PERIOD..], periods.wrapping_mul(FACTOR as u8))
 }
 
 /// Fills `out` with the pattern from byte `offset` of the stream on.
@@ -76,8 +76,9 @@ mod tests {
     fn offsets() -> impl Strategy<Value = u64> {
         prop_oneof![
             any::<u64>(),
-            (any::<u32>(), 0..400_u64)
-                .prop_map(|(turn, at)| (u64::from(turn) << 16).wrapping_add(at).wrapping_sub(200)),
+            (any::<u32>(), 0..400_u64).prop_map(|(period, at)| (u64::from(period) << 16)
+                .wrapping_add(at)
+                .wrapping_sub(200)),
         ]
     }
 
@@ -109,9 +110,9 @@ mod tests {
 
     #[test]
     fn more_than_a_turn_is_made_in_one_go() {
-        let mut bytes = vec![0; 3 * TURN];
-        fill(TURN as u64 - 5, &mut bytes);
-        assert!((TURN as u64 - 5..).zip(&bytes).all(|(at, &byte)| byte == documented(at)));
-        assert_eq!(matching(TURN as u64 - 5, &bytes), bytes.len());
+        let mut bytes = vec![0; 3 * PERIOD];
+        fill(PERIOD as u64 - 5, &mut bytes);
+        assert!((PERIOD as u64 - 5..).zip(&bytes).all(|(at, &byte)| byte == documented(at)));
+        assert_eq!(matching(PERIOD as u64 - 5, &bytes), bytes.len());
     }
 }

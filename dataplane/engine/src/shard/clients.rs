@@ -12,7 +12,7 @@ use crate::service::relay::{Relay, Side};
 use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
 use crate::tcp::Context;
 use crate::tcp::stream::Stream;
-use crate::tcp::tcb::Marks;
+use crate::tcp::tcb::TcbFlags;
 use crate::tcp::timers::NEVER;
 use crate::wire::hello::{self, Hello};
 use crate::wire::proxy::{self, Told};
@@ -86,8 +86,8 @@ impl RelayClients {
         let Some((tcb, relay)) = slots.leg(client) else {
             return First::Wait;
         };
-        context.bill(tcb);
-        let (flow, ended) = (tcb.flow, relay.late || tcb.has(Marks::FIN_RECEIVED));
+        context.charge_to(tcb);
+        let (flow, ended) = (tcb.flow, relay.late || tcb.has(TcbFlags::FIN_RECEIVED));
         let mut stream = Stream::new(tcb, context);
         let bytes = &mut self.first_bytes;
         let mut is_all = copy_first(&stream, bytes) || ended;

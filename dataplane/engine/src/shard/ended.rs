@@ -4,7 +4,7 @@ use crate::addr::{Endpoint, Flow};
 use crate::config::Config;
 use crate::service::relay::Why;
 use crate::tcp::State;
-use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::user_timeout_at;
 use crate::time::Instant;
 
@@ -93,13 +93,13 @@ pub(super) fn end(tcb: &Tcb, now: Instant, config: &Config) -> Option<End> {
         State::Closed => {}
         _ => return None,
     }
-    let opened = tcb.has(Marks::ACCEPTED);
-    let received = tcb.has(Marks::FIN_RECEIVED);
+    let opened = tcb.has(TcbFlags::ACCEPTED);
+    let received = tcb.has(TcbFlags::FIN_RECEIVED);
     let waited = tcb.active_at.plus_us(config.tcp.fin_wait_2_us) <= now;
     Some(match () {
         () if received && tcb.fin_acknowledged() => End::Closed,
-        () if tcb.has(Marks::RESET) && gave_up(tcb, now, config) => End::TimedOut,
-        () if tcb.has(Marks::RESET) => End::Aborted,
+        () if tcb.has(TcbFlags::RESET) && gave_up(tcb, now, config) => End::TimedOut,
+        () if tcb.has(TcbFlags::RESET) => End::Aborted,
         () if !opened && opening_gave_up(tcb, now, config) => End::TimedOut,
         () if !opened => End::Refused,
         // FIN-WAIT-2 has its own limit.

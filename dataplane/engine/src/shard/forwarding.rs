@@ -184,7 +184,7 @@ impl Shard {
         let many = self.usage.services()[usize::from(service)].half_open
             >= config.services[usize::from(service)].backlog;
         let has_to_wait =
-            many || self.clients.first(index).is_some() || !self.speaks_as(index, &from);
+            many || self.clients.first(index).is_some() || !self.has_ip_version_of(index, &from);
         if has_to_wait && config.pools[index].can_relay() {
             return Err(Obstacle::Relayed);
         }
@@ -228,7 +228,7 @@ impl Shard {
     }
 
     /// Whether all servers of a pool have the client's IP version, as far as their addresses are known.
-    fn speaks_as(&self, pool: usize, client: &Addr) -> bool {
+    fn has_ip_version_of(&self, pool: usize, client: &Addr) -> bool {
         let mut known = self.pools[pool].backends().filter_map(|server| server.addr);
         known.all(|server| server.is_same_version(client))
     }

@@ -6,7 +6,7 @@ use crate::buffer::BLOCK_BYTES;
 use crate::seq::SeqNumber;
 use crate::tcp::State;
 use crate::tcp::recovery::Phase;
-use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::tcb::{Tcb, TcbFlags};
 
 /// One connection, as a listing shows it. Times in microseconds, sizes in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -221,9 +221,9 @@ impl Shard {
             min_rtt_us: tcb.rtt.min_us(),
             recv_mss: tcb.rcv_mss,
             agreed: Agreed {
-                sack: tcb.has(Marks::SACK),
-                timestamps: tcb.has(Marks::TIMESTAMPS),
-                scales: tcb.has(Marks::SCALED).then_some((tcb.snd_scale, tcb.rcv_scale)),
+                sack: tcb.has(TcbFlags::SACK),
+                timestamps: tcb.has(TcbFlags::TIMESTAMPS),
+                scales: tcb.has(TcbFlags::SCALED).then_some((tcb.snd_scale, tcb.rcv_scale)),
             },
         }
     }

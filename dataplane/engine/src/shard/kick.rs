@@ -6,11 +6,11 @@
 use super::slots::{NONE, Slots};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::tcp::State;
-use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::time::Instant;
 
 /// Connections that one portion looks at: some ten microseconds.
-const LOOKS: usize = 4096;
+const SLOTS_PER_CALL: usize = 4096;
 /// Connections whose memory is asked for before the first of them sends.
 const LOOKAHEAD: usize = 16;
 /// Idle times of an octave that are told apart: 2 to the power of this.
@@ -72,7 +72,7 @@ impl Kick {
     /// Begins a kick or sorts the next portion. Once all are sorted, starts a round of sending.
     pub fn advance(&mut self, now: Instant, slots: &mut Slots) -> Option<Round> {
         if self.phase == Phase::Send {
-            let end = self.order.len().min(self.next + LOOKS);
+            let end = self.order.len().min(self.next + SLOTS_PER_CALL);
             return Some(Round { end, prefetched: self.next, octave: None });
         }
         if self.phase == Phase::Rest {
@@ -80,22 +80,22 @@ impl Kick {
             self.classes.fill(0);
             self.enter(Phase::Count);
         }
-        let mut looks = LOOKS;
+        let mut budget = SLOTS_PER_CALL;
         if self.phase == Phase::Count {
-            self.count(slots, &mut looks);
+            self.count(slots, &mut budget);
         }
         if self.phase == Phase::Place {
-            self.place(slots, &mut looks);
+            self.place(slots, &mut budget);
         }
         None
     }
 
-    fn count(&mut self, slots: &mut Slots, looks: &mut usize) {
-        for id in self.portion(looks) {
+    fn count(&mut self, slots: &mut Slots, budget: &mut usize) {
+        for id in self.portion(budget) {
             let Some(tcb) = slots.tcb_mut(id as u32) else { continue };
             if !matches!(tcb.state, State::Closed | State::TimeWait) {
-                tcb.set(Marks::KICK);
-                self.classes[self.class(tcb)] += u32::from(waits(tcb));
+                tcb.set(TcbFlags::KICK);
+                self.classes[self.class(tcb)] += u32::from(is_pending(tcb));
             }
         }
         if self.next == self.slots {
@@ -104,9 +104,9 @@ impl Kick {
         }
     }
 
-    fn place(&mut self, slots: &Slots, looks: &mut usize) {
-        for id in self.portion(looks) {
-            let Some(tcb) = slots.tcb(id as u32).filter(|tcb| waits(tcb)) else { continue };
+    fn place(&mut self, slots: &Slots, budget: &mut usize) {
+        for id in self.portion(budget) {
+            let Some(tcb) = slots.tcb(id as u32).filter(|tcb| is_pending(tcb)) else { continue };
             let place = &mut self.classes[self.class(tcb)];
             // Counts from a snapshot may not match the connections.
             if let Some(entry) = self.order.get_mut(*place as usize) {
@@ -130,7 +130,7 @@ impl Kick {
                 std::hint::black_box(tcbs.fold(0, |touched, tcb| touched ^ tcb.touch()));
             }
             let id = self.order[self.next];
-            if let Some(tcb) = slots.tcb(id).filter(|tcb| waits(tcb)) {
+            if let Some(tcb) = slots.tcb(id).filter(|tcb| is_pending(tcb)) {
                 let octave = octave_of(self.class(tcb));
                 let fits = *round.octave.get_or_insert(octave) == octave;
                 self.next += usize::from(fits);
@@ -165,10 +165,10 @@ impl Kick {
     }
 
     /// The next portion of slots.
-    fn portion(&mut self, looks: &mut usize) -> std::ops::Range<usize> {
-        let end = self.slots.min(self.next + *looks);
+    fn portion(&mut self, budget: &mut usize) -> std::ops::Range<usize> {
+        let end = self.slots.min(self.next + *budget);
         let portion = self.next..end;
-        *looks -= portion.len();
+        *budget -= portion.len();
         self.next = end;
         portion
     }
@@ -244,8 +244,8 @@ fn octave_of(class: usize) -> u16 {
 
 /// Whether the kick under way has not come to this connection yet, nor will its turn in the run
 /// queue bring it. Nothing has touched such a connection since the kick began.
-fn waits(tcb: &Tcb) -> bool {
-    tcb.has(Marks::KICK) && !tcb.has(Marks::QUEUED)
+fn is_pending(tcb: &Tcb) -> bool {
+    tcb.has(TcbFlags::KICK) && !tcb.has(TcbFlags::QUEUED)
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use crate::former::Plan;
 use crate::service::ServiceState;
 use crate::tcp::State;
 use crate::tcp::stream::{Event, Stream, call};
-use crate::tcp::tcb::Marks;
+use crate::tcp::tcb::TcbFlags;
 use crate::time::Instant;
 
 /// Why shards cannot go on with another configuration.
@@ -112,9 +112,9 @@ impl Shard {
         let Some(former) = self.files.former(tcb.service) else { return };
         let ready = service.is_between_answers()
             && matches!(tcb.state, State::Established | State::CloseWait)
-            && !tcb.has(Marks::CLOSING)
+            && !tcb.has(TcbFlags::CLOSING)
             && !tcb.send.has_content(&self.shared.buffers);
-        let asked = !tcb.recv.is_empty() || tcb.has(Marks::FIN_RECEIVED);
+        let asked = !tcb.recv.is_empty() || tcb.has(TcbFlags::FIN_RECEIVED);
         let services = &self.config.services;
         let commit = services[usize::from(tcb.service)].commit;
         let serves_files = |service: &u16| {
@@ -142,7 +142,7 @@ impl Shard {
         if let Some(Slot { tcb, service }) = self.slots.get_mut(id)
             && asked
         {
-            context.bill(tcb);
+            context.charge_to(tcb);
             call(Event::Data, tcb, service, &mut context, &[]);
         }
     }

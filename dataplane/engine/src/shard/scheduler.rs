@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use super::slots::Slots;
 use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
-use crate::tcp::stream::{Event, call, kept};
-use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::stream::{Event, call, reserved_blocks};
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
 use crate::tcp::{Context, State};
 use crate::time::Instant;
@@ -44,8 +44,8 @@ impl Scheduler {
     /// Puts a connection into the run queue, unless it is there.
     #[inline(always)]
     pub fn push(&mut self, id: u32, tcb: &mut Tcb) {
-        if !tcb.has(Marks::QUEUED) {
-            tcb.set(Marks::QUEUED);
+        if !tcb.has(TcbFlags::QUEUED) {
+            tcb.set(TcbFlags::QUEUED);
             self.run_queue.push_back(id);
         }
     }
@@ -88,19 +88,19 @@ impl Scheduler {
     #[inline]
     pub fn cancel(&mut self, id: u32, tcb: &Tcb) {
         self.wheel.cancel(id);
-        if tcb.has(Marks::WAITING) {
+        if tcb.has(TcbFlags::WAITING) {
             self.starved.retain(|&waiting| waiting != id);
         }
     }
 
     #[inline(always)]
     pub fn park_if_starved(&mut self, id: u32, tcb: &mut Tcb) {
-        if tcb.has(Marks::SHORT_WRITE) {
-            tcb.clear(Marks::SHORT_WRITE);
-            tcb.set(Marks::STARVED);
+        if tcb.has(TcbFlags::SHORT_WRITE) {
+            tcb.clear(TcbFlags::SHORT_WRITE);
+            tcb.set(TcbFlags::STARVED);
         }
-        if tcb.has(Marks::STARVED) && !tcb.has(Marks::WAITING) {
-            tcb.set(Marks::WAITING);
+        if tcb.has(TcbFlags::STARVED) && !tcb.has(TcbFlags::WAITING) {
+            tcb.set(TcbFlags::WAITING);
             self.starved.push_back(id);
         }
     }
@@ -115,7 +115,7 @@ impl Scheduler {
     pub fn revive(&mut self, slots: &mut Slots, context: &mut Context<'_>) {
         let buffers = &context.shared.buffers;
         // With less a write would take nothing, and the connection starve again at once.
-        let enough = buffers.blocks.unused() as usize > kept(buffers.blocks.capacity())
+        let enough = buffers.blocks.unused() as usize > reserved_blocks(buffers.blocks.capacity())
             && buffers.free_references() > 0
             && context.shared.sent.has_room(false);
         if !enough {
@@ -126,17 +126,17 @@ impl Scheduler {
             let Some(id) = self.starved.pop_front() else { break };
             let Some(slot) = slots.get_mut(id) else { continue };
             // The slot may have another connection by now, which does not wait.
-            if !slot.tcb.has(Marks::WAITING) {
+            if !slot.tcb.has(TcbFlags::WAITING) {
                 continue;
             }
-            context.bill(&slot.tcb);
+            context.charge_to(&slot.tcb);
             let blocks = &context.shared.buffers.blocks;
-            if blocks.free() as usize <= kept(blocks.allowance()) {
+            if blocks.free() as usize <= reserved_blocks(blocks.allowance()) {
                 // Its service holds all that it may: others go on.
                 self.starved.push_back(id);
                 continue;
             }
-            slot.tcb.clear(Marks(Marks::WAITING.0 | Marks::STARVED.0));
+            slot.tcb.clear(TcbFlags(TcbFlags::WAITING.0 | TcbFlags::STARVED.0));
             if slot.tcb.state.is_synchronized() && slot.tcb.state != State::TimeWait {
                 call(Event::Writable, &mut slot.tcb, &mut slot.service, context, &[]);
             }
@@ -169,8 +169,8 @@ impl Scheduler {
     }
 
     pub fn check(&self, slots: &Slots, now: Instant) -> Result<(), &'static str> {
-        ensure(slots.is_list_of(Marks::QUEUED, &self.run_queue), "run queue")?;
-        ensure(slots.is_list_of(Marks::WAITING, &self.starved), "queue of the starved")?;
+        ensure(slots.is_list_of(TcbFlags::QUEUED, &self.run_queue), "run queue")?;
+        ensure(slots.is_list_of(TcbFlags::WAITING, &self.starved), "queue of the starved")?;
         let armed = || slots.live().filter(|(_, tcb)| tcb.deadlines.armed != NEVER);
         let scheduled = armed().all(|(id, _)| self.wheel.deadline(id).is_some());
         ensure(scheduled && self.wheel.len() == armed().count(), "timers")?;

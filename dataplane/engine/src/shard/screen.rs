@@ -12,7 +12,7 @@ impl Shard {
     #[inline]
     #[must_use]
     pub fn is_beset(&self, now: Instant) -> bool {
-        self.shared.challenges.is_beset(now, &self.config)
+        self.shared.challenges.is_flooded(now, &self.config)
     }
 
     /// What a step at `now` would make of a segment that was [looked up](Self::look_up) and has a

@@ -8,7 +8,7 @@ use crate::service::relay::{Relay, Side, Why};
 use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
 use crate::table::FlowTable;
 use crate::tcp::isn;
-use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::wire::plain::Plain;
 use crate::wire::segment::Segment;
 
@@ -75,8 +75,8 @@ impl Slots {
     }
 
     #[inline]
-    pub fn has(&self, id: u32, marks: Marks) -> bool {
-        self.tcb(id).is_some_and(|tcb| tcb.has(marks))
+    pub fn has(&self, id: u32, flags: TcbFlags) -> bool {
+        self.tcb(id).is_some_and(|tcb| tcb.has(flags))
     }
 
     /// The connection, if it is a leg of a relay.
@@ -92,7 +92,7 @@ impl Slots {
     }
 
     /// Says why a relay's client loses its connection, or will.
-    pub fn blame(&mut self, client: u32, why: Why) {
+    pub fn set_end_reason(&mut self, client: u32, why: Why) {
         if let Some((_, relay)) = self.leg(client)
             && relay.side != Side::Server
         {
@@ -175,9 +175,9 @@ impl Slots {
         ensure(found && self.table.len() == live, "flow table")
     }
 
-    /// Whether `ids` lists exactly the connections that have `mark`, each once.
-    pub fn is_list_of<'a>(&self, mark: Marks, ids: impl IntoIterator<Item = &'a u32>) -> bool {
-        let mut due: Vec<_> = (0..self.all.len() as u32).map(|id| self.has(id, mark)).collect();
+    /// Whether `ids` lists exactly the connections that have `flag`, each once.
+    pub fn is_list_of<'a>(&self, flag: TcbFlags, ids: impl IntoIterator<Item = &'a u32>) -> bool {
+        let mut due: Vec<_> = (0..self.all.len() as u32).map(|id| self.has(id, flag)).collect();
         let take = |&id: &u32| due.get_mut(id as usize).is_some_and(std::mem::take);
         ids.into_iter().all(take) && !due.contains(&true)
     }

@@ -46,7 +46,7 @@ impl Shard {
     fn send_kick<E: Egress>(&mut self, id: u32, egress: &mut E, budget: &mut u32) {
         let mut context = context!(self);
         let Some(slot) = self.slots.get_mut(id) else { return };
-        context.bill(&slot.tcb);
+        context.charge_to(&slot.tcb);
         let mut quota = 1;
         let more = slot.send(id, &mut context, egress, &mut quota);
         *budget -= 1 - quota;

@@ -9,7 +9,7 @@ use crate::tcp::rack::{Echo, Rack, timestamp};
 use crate::tcp::recovery::{self, DUP_ACKS, Forward, Phase, Recovery};
 use crate::tcp::scoreboard::Sent;
 use crate::tcp::stream::{Event, call};
-use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
 use crate::tcp::{Context, State, ecn, path};
 use crate::time::Instant;
@@ -56,7 +56,7 @@ pub(crate) fn process(
     let duplicate = is_duplicate(tcb, segment);
     update_window(tcb, segment);
     // In a SYN-ACK the flag says something else (RFC 3168 6.1.1).
-    if tcb.has(Marks::ECN) && segment.flags.contains(Flags::ECE) && !segment.flags.syn() {
+    if tcb.has(TcbFlags::ECN) && segment.flags.contains(Flags::ECE) && !segment.flags.syn() {
         ecn::echoed(tcb, cx);
     }
     if !segment.ack.gt(tcb.snd_una) && !duplicate && segment.options.sack.is_empty() {
@@ -100,7 +100,7 @@ fn update_window(tcb: &mut Tcb, segment: &Segment<'_>) {
     if segment.ack.lt(tcb.snd_una) || segment.flags.syn() {
         return;
     }
-    if segment.ack == tcb.snd_una && !tells_window(tcb, segment.seq) {
+    if segment.ack == tcb.snd_una && !updates_window(tcb, segment.seq) {
         return;
     }
     let window = tcb.scaled_window(segment);
@@ -119,7 +119,7 @@ fn update_window(tcb: &mut Tcb, segment: &Segment<'_>) {
 /// probes with lower numbers than we have seen. If we have no memory for their data, nothing else
 /// would ever open the window.
 #[inline(always)]
-pub(crate) fn tells_window(tcb: &Tcb, seq: SeqNumber) -> bool {
+pub(crate) fn updates_window(tcb: &Tcb, seq: SeqNumber) -> bool {
     let probed = || tcb.snd_wnd == 0 && tcb.sent.count == 0 && tcb.rtt.backoff() > 0;
     !tcb.snd_wl1.gt(seq) || probed()
 }
@@ -127,7 +127,8 @@ pub(crate) fn tells_window(tcb: &Tcb, seq: SeqNumber) -> bool {
 /// Moves SND.UNA and marks what was sacked.
 fn take(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>, duplicate: bool) -> News {
     let advanced = segment.ack.gt(tcb.snd_una);
-    let tsecr = segment.options.timestamps.map(|t| t.echo).filter(|_| tcb.has(Marks::TIMESTAMPS));
+    let tsecr =
+        segment.options.timestamps.map(|t| t.echo).filter(|_| tcb.has(TcbFlags::TIMESTAMPS));
     let echo = Echo { now: cx.now, tsecr, ts_offset: tcb.ts_offset, min_rtt_us: tcb.rtt.min_us() };
     let mut news = News {
         advanced,
@@ -161,7 +162,7 @@ fn take(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>, duplicate: b
     if advanced {
         let count = tcb.sent.count;
         news.delivered = tcb.sent.acknowledge(&mut shared.sent, segment.ack, &mut delivered);
-        if !tcb.marks.contains(Marks::SACK) && tcb.recovery.dup_acks > 0 {
+        if !tcb.flags.contains(TcbFlags::SACK) && tcb.recovery.dup_acks > 0 {
             // What duplicate ACKs stood for has now been acknowledged by name.
             let known = (count - tcb.sent.count).saturating_sub(1).min(255) as u8;
             let known = known.min(tcb.recovery.dup_acks);
@@ -171,7 +172,7 @@ fn take(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>, duplicate: b
         }
     }
     let sack = &segment.options.sack;
-    if tcb.marks.contains(Marks::SACK) && !sack.is_empty() {
+    if tcb.flags.contains(TcbFlags::SACK) && !sack.is_empty() {
         // RFC 2883 4: the first block tells of a duplicate if it is below the ACK or within the
         // second block.
         let (start, end) = sack[0];
@@ -197,14 +198,14 @@ fn take(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>, duplicate: b
 
 /// Gives back the acknowledged part of the send queue.
 fn release(tcb: &mut Tcb, cx: &mut Context<'_>, ack: SeqNumber, news: &mut News) {
-    let syn = u32::from(tcb.has(Marks::SYN_UNACKED));
+    let syn = u32::from(tcb.has(TcbFlags::SYN_UNACKED));
     news.of_cookie = syn > 0 && news.delivered == 0;
-    let fin = u32::from(tcb.has(Marks::FIN_SENT) && ack == tcb.snd_nxt);
+    let fin = u32::from(tcb.has(TcbFlags::FIN_SENT) && ack == tcb.snd_nxt);
     let numbers = ack.distance(tcb.snd_una).unsigned_abs();
     let bytes = u64::from(numbers.saturating_sub(syn + fin));
     news.bytes = bytes.min(tcb.send.len());
     tcb.send.advance(&mut cx.shared.buffers, news.bytes);
-    tcb.clear(Marks::SYN_UNACKED);
+    tcb.clear(TcbFlags::SYN_UNACKED);
     tcb.snd_una = ack;
     tcb.rack.advance(ack);
     tcb.rtt.reset_backoff();
@@ -220,7 +221,7 @@ fn sample_rtt(tcb: &mut Tcb, cx: &Context<'_>, segment: &Segment<'_>, news: &New
         return u32::try_from(rtt_us).unwrap_or(u32::MAX);
     }
     // The clock of a cookie's timestamp is not exact.
-    if !news.advanced || news.of_cookie || !tcb.has(Marks::TIMESTAMPS) {
+    if !news.advanced || news.of_cookie || !tcb.has(TcbFlags::TIMESTAMPS) {
         return 0;
     }
     let Some(timestamps) = segment.options.timestamps else { return 0 };
@@ -233,12 +234,12 @@ fn sample_rtt(tcb: &mut Tcb, cx: &Context<'_>, segment: &Segment<'_>, news: &New
 
 /// Whether a recovery or a timeout was needless, as far as this acknowledgment tells.
 fn second_thoughts(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>, news: &News) {
-    let echo = segment.options.timestamps.filter(|_| tcb.has(Marks::TIMESTAMPS));
+    let echo = segment.options.timestamps.filter(|_| tcb.has(TcbFlags::TIMESTAMPS));
     let late = news.advanced
         && news.resent
         && echo.is_some_and(|timestamps| tcb.recovery.original_answered(timestamps.echo));
     // A tail loss probe that came twice is no retransmission of a recovery.
-    let probe = tcb.rack.probe_end().is_some() && tcb.has(Marks::PROBE_RESENT);
+    let probe = tcb.rack.probe_end().is_some() && tcb.has(TcbFlags::PROBE_RESENT);
     let twice = news.duplicate_reported && !probe && tcb.recovery.duplicate_reported();
     if late || twice || forward(tcb, news) {
         recovery::undo(tcb, cx);
@@ -247,8 +248,8 @@ fn second_thoughts(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>, n
 
 /// F-RTO (RFC 5682 2.1, 3.1). True: the timeout was needless.
 fn forward(tcb: &mut Tcb, news: &News) -> bool {
-    let told = news.advanced || news.delivered > 0;
-    if tcb.recovery.forward == Forward::Off || !told && !news.duplicate {
+    let has_evidence = news.advanced || news.delivered > 0;
+    if tcb.recovery.forward == Forward::Off || !has_evidence && !news.duplicate {
         return false;
     }
     // Steps 2a and 3a: no news, or all news at once, say nothing for it.
@@ -287,11 +288,11 @@ fn find_losses(tcb: &mut Tcb, cx: &mut Context<'_>, news: &News) -> Option<Insta
     }
     let mut again = None;
     // Without SACK time tells only after a takeover, when all before the kick is in question.
-    let told = tcb.sent.sacked > 0 || !tcb.recovery.is_open() || news.resent;
-    if told && (tcb.has(Marks::SACK) || tcb.kicked_at.is_some()) {
+    let has_evidence = tcb.sent.sacked > 0 || !tcb.recovery.is_open() || news.resent;
+    if has_evidence && (tcb.has(TcbFlags::SACK) || tcb.kicked_at.is_some()) {
         again = detect(tcb, cx);
     }
-    if !tcb.has(Marks::SACK) {
+    if !tcb.has(TcbFlags::SACK) {
         count_duplicates(tcb, cx, news);
     }
     again
@@ -301,7 +302,7 @@ fn find_losses(tcb: &mut Tcb, cx: &mut Context<'_>, news: &News) -> Option<Insta
 pub(crate) fn reordering_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
     if let Some(again) = detect(tcb, cx) {
         tcb.deadlines.loss = again;
-        tcb.set(Marks::RACK_LOOK);
+        tcb.set(TcbFlags::RACK_LOOK);
     }
     let Recovery { phase, rate, .. } = &mut tcb.recovery;
     if *phase == Phase::Recovery && rate.sent == 0 {
@@ -378,7 +379,8 @@ fn enter(tcb: &mut Tcb, cx: &mut Context<'_>, newest: Instant) {
 /// too: only then the peer may know of the reduction (RFC 3168 6.1.2).
 fn is_over(tcb: &Tcb) -> bool {
     let point = tcb.recovery.point;
-    tcb.snd_una.gt(point) || tcb.snd_una == point && (!tcb.has(Marks::ECN) || tcb.sent.count == 0)
+    tcb.snd_una.gt(point)
+        || tcb.snd_una == point && (!tcb.has(TcbFlags::ECN) || tcb.sent.count == 0)
 }
 
 fn leave(tcb: &mut Tcb) {
@@ -396,7 +398,7 @@ fn leave(tcb: &mut Tcb) {
 /// RFC 8985 7.4.2: a tail loss probe may itself have repaired a loss, which means congestion.
 fn probe_answered(tcb: &mut Tcb, ack: SeqNumber, news: &News) {
     let Some(end) = tcb.rack.probe_end().filter(|&end| ack.ge(end)) else { return };
-    if !tcb.has(Marks::PROBE_RESENT) || news.duplicate_reported {
+    if !tcb.has(TcbFlags::PROBE_RESENT) || news.duplicate_reported {
         tcb.rack.forget_probe();
     } else if ack.gt(end) {
         tcb.rack.forget_probe();
@@ -415,7 +417,7 @@ fn adjust_window(tcb: &mut Tcb, cx: &Context<'_>, news: &News, lost: u32, sample
         Phase::Recovery | Phase::Reduced => {
             let rate = &mut tcb.recovery.rate;
             let lone = if news.duplicate && news.delivered == 0 { u32::from(mss) } else { 0 };
-            let delivered = if tcb.marks.contains(Marks::SACK) {
+            let delivered = if tcb.flags.contains(TcbFlags::SACK) {
                 news.delivered
             } else {
                 news.delivered.max(lone)
@@ -423,7 +425,7 @@ fn adjust_window(tcb: &mut Tcb, cx: &Context<'_>, news: &News, lost: u32, sample
             let ssthresh = tcb.congestion.ssthresh;
             let safe = news.advanced && tcb.sent.lost <= lost;
             let mut window = rate.window(delivered, pipe, ssthresh, mss, safe);
-            if news.advanced && !tcb.marks.contains(Marks::SACK) {
+            if news.advanced && !tcb.flags.contains(TcbFlags::SACK) {
                 // RFC 6582 3.2 step 3: a partial acknowledgment lets the next hole be filled.
                 window = window.max(pipe + u32::from(mss));
             }
@@ -434,7 +436,7 @@ fn adjust_window(tcb: &mut Tcb, cx: &Context<'_>, news: &News, lost: u32, sample
         Phase::Open | Phase::Loss => {
             // RFC 9438 5.8, RFC 7661: a window that is not used does not grow.
             let congestion = &mut tcb.congestion;
-            let used = tcb.marks.contains(Marks::CWND_LIMITED)
+            let used = tcb.flags.contains(TcbFlags::CWND_LIMITED)
                 || (congestion.in_slow_start() && news.flight > congestion.cwnd / 2);
             if news.advanced && used && news.delivered > 0 {
                 congestion.acknowledged(&Acked {
@@ -463,7 +465,7 @@ fn set_timers(tcb: &mut Tcb, cx: &Context<'_>, news: &News, again: Option<Instan
     match again {
         Some(at) => {
             tcb.deadlines.loss = at;
-            tcb.set(Marks::RACK_LOOK);
+            tcb.set(TcbFlags::RACK_LOOK);
         }
         None => schedule_probe(tcb, cx),
     }
@@ -473,9 +475,9 @@ fn set_timers(tcb: &mut Tcb, cx: &Context<'_>, news: &News, again: Option<Instan
 /// those of a repair.
 #[inline]
 pub(crate) fn schedule_probe(tcb: &mut Tcb, cx: &Context<'_>) {
-    tcb.clear(Marks::RACK_LOOK);
+    tcb.clear(TcbFlags::RACK_LOOK);
     tcb.deadlines.loss = NEVER;
-    let possible = tcb.has(Marks::SACK)
+    let possible = tcb.has(TcbFlags::SACK)
         && tcb.sent.count > 0
         && tcb.rack.probe_end().is_none()
         && tcb.state != State::SynReceived;

@@ -45,7 +45,7 @@ impl ChallengeLimit {
     /// Whether so many suspects have come in this second that each new one is better looked at
     /// before anything is spent on it.
     #[inline]
-    pub(crate) fn is_beset(&self, now: Instant, config: &Config) -> bool {
+    pub(crate) fn is_flooded(&self, now: Instant, config: &Config) -> bool {
         self.suspects >= config.tcp.challenge_acks_per_second && self.second == second_of(now)
     }
 
@@ -86,7 +86,7 @@ mod tests {
         let now = Instant::from_micros(second * 1_000_000);
         let mut limit = ChallengeLimit::default();
         let sent = (0..10_000).filter(|_| limit.take(now, config)).count();
-        assert!(limit.is_used_up(now) && limit.is_beset(now, config));
+        assert!(limit.is_used_up(now) && limit.is_flooded(now, config));
         sent as u32
     }
 

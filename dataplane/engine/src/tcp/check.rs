@@ -6,7 +6,7 @@ use crate::config::Config;
 use crate::seq::SeqNumber;
 use crate::snapshot::ensure;
 use crate::tcp::scoreboard::Sent;
-use crate::tcp::tcb::{MAX_DUP_ACKS_OWED, Marks, TIMESTAMPS_LEN, Tcb, largest_mss};
+use crate::tcp::tcb::{MAX_DUP_ACKS_OWED, TIMESTAMPS_LEN, Tcb, TcbFlags, largest_mss};
 use crate::tcp::timers::NEVER;
 use crate::tcp::{Shared, State};
 
@@ -21,11 +21,11 @@ pub(crate) fn connection(tcb: &Tcb, shared: &Shared, config: &Config) -> Result<
     ensure((MIN_MSS..=tcb.path.limit).contains(&tcb.mss), "segment size")?;
     ensure(tcb.path.limit <= most, "largest segment size")?;
     ensure((0..=HALF).contains(&tcb.snd_nxt.distance(tcb.snd_una)), "SND.NXT")?;
-    ensure(!tcb.has(Marks::AHEAD) || is_ahead(tcb), "what a peer has of a former primary")?;
+    ensure(!tcb.has(TcbFlags::AHEAD) || is_ahead(tcb), "what a peer has of a former primary")?;
     opening(tcb)?;
     closing(tcb)?;
     ensure(u64::from(tcb.queue_sent()) <= tcb.send.len(), "length of a send queue")?;
-    ensure(!tcb.has(Marks::FIN_SENT) || tcb.unsent() == 0, "data behind our FIN")?;
+    ensure(!tcb.has(TcbFlags::FIN_SENT) || tcb.unsent() == 0, "data behind our FIN")?;
     tcb.sent.check(&shared.sent, tcb.snd_una, tcb.snd_nxt)?;
     ensure(tcb.sent.iter(&shared.sent).all(|sent| fits(sent, tcb, most)), "sent segment")?;
     receiving(tcb, &shared.buffers)?;
@@ -35,29 +35,29 @@ pub(crate) fn connection(tcb: &Tcb, shared: &Shared, config: &Config) -> Result<
 /// Nothing of ours is on its way to a peer that has more than that.
 fn is_ahead(tcb: &Tcb) -> bool {
     let ahead = tcb.recovery.point.distance(tcb.snd_nxt);
-    (1..=HALF).contains(&ahead) && tcb.snd_una == tcb.snd_nxt && !tcb.has(Marks::FIN_SENT)
+    (1..=HALF).contains(&ahead) && tcb.snd_una == tcb.snd_nxt && !tcb.has(TcbFlags::FIN_SENT)
 }
 
 /// What a packet has room for beside its headers.
 fn largest_payload(tcb: &Tcb, config: &Config) -> u16 {
-    let timestamps = if tcb.has(Marks::TIMESTAMPS) { TIMESTAMPS_LEN } else { 0 };
+    let timestamps = if tcb.has(TcbFlags::TIMESTAMPS) { TIMESTAMPS_LEN } else { 0 };
     largest_mss(&tcb.flow, config) - timestamps
 }
 
 /// It can be sent again, with SYN and FIN where they belong.
 fn fits(sent: &Sent, tcb: &Tcb, most: u16) -> bool {
-    let syn = tcb.has(Marks::SYN_UNACKED) && sent.seq == tcb.snd_una;
-    let fin = tcb.has(Marks::FIN_SENT) && sent.end() == tcb.snd_nxt;
+    let syn = tcb.has(TcbFlags::SYN_UNACKED) && sent.seq == tcb.snd_una;
+    let fin = tcb.has(TcbFlags::FIN_SENT) && sent.end() == tcb.snd_nxt;
     sent.has_syn() == syn && sent.has_fin() == fin && sent.payload_len() <= most
 }
 
 fn opening(tcb: &Tcb) -> Result<(), &'static str> {
     let opening = matches!(tcb.state, State::SynSent | State::SynReceived);
-    if tcb.state != State::Closed && tcb.has(Marks::SYN_UNACKED) != opening {
+    if tcb.state != State::Closed && tcb.has(TcbFlags::SYN_UNACKED) != opening {
         return Err("state of our SYN");
     }
     let sent = tcb.snd_nxt.distance(tcb.snd_una);
-    if tcb.has(Marks::SYN_UNACKED) && !(0..=1).contains(&sent) {
+    if tcb.has(TcbFlags::SYN_UNACKED) && !(0..=1).contains(&sent) {
         return Err("number of our SYN");
     }
     Ok(())
@@ -65,21 +65,21 @@ fn opening(tcb: &Tcb) -> Result<(), &'static str> {
 
 fn closing(tcb: &Tcb) -> Result<(), &'static str> {
     use State::{CloseWait, Closing, FinWait1, FinWait2, LastAck, TimeWait};
-    if tcb.has(Marks::FIN_SENT) && !tcb.has(Marks::CLOSING) {
+    if tcb.has(TcbFlags::FIN_SENT) && !tcb.has(TcbFlags::CLOSING) {
         return Err("our FIN");
     }
     if tcb.state == State::Closed {
         return Ok(());
     }
     let ours = matches!(tcb.state, FinWait1 | FinWait2 | Closing | LastAck | TimeWait);
-    if tcb.has(Marks::FIN_SENT) != ours {
+    if tcb.has(TcbFlags::FIN_SENT) != ours {
         return Err("state of our FIN");
     }
     let theirs = matches!(tcb.state, CloseWait | Closing | LastAck | TimeWait);
-    if tcb.has(Marks::FIN_RECEIVED) != theirs {
+    if tcb.has(TcbFlags::FIN_RECEIVED) != theirs {
         return Err("state of the peer's FIN");
     }
-    if tcb.has(Marks::FIN_AHEAD) && (theirs || !tcb.fin_at.gt(tcb.rcv_nxt)) {
+    if tcb.has(TcbFlags::FIN_AHEAD) && (theirs || !tcb.fin_at.gt(tcb.rcv_nxt)) {
         return Err("number of the peer's FIN");
     }
     Ok(())
@@ -112,7 +112,7 @@ fn receiving(tcb: &Tcb, buffers: &Buffers) -> Result<(), &'static str> {
 
 /// Nothing that is due can be forgotten: somebody has it in line, or a timer runs for it.
 fn waiting(tcb: &Tcb) -> Result<(), &'static str> {
-    if tcb.has(Marks::QUEUED) || tcb.state == State::Closed {
+    if tcb.has(TcbFlags::QUEUED) || tcb.state == State::Closed {
         return Ok(());
     }
     if tcb.deadlines.armed > tcb.deadlines.earliest() {
@@ -120,6 +120,6 @@ fn waiting(tcb: &Tcb) -> Result<(), &'static str> {
     }
     let to_send = tcb.state.can_send() && (tcb.unsent() > 0 || tcb.fin_due());
     let in_flight = tcb.sent.count > 0;
-    let timed = tcb.deadlines.retransmit != NEVER || tcb.has(Marks::STARVED);
+    let timed = tcb.deadlines.retransmit != NEVER || tcb.has(TcbFlags::STARVED);
     if (to_send || in_flight) && !timed { Err("retransmission timer") } else { Ok(()) }
 }

@@ -45,14 +45,14 @@ const NO_TIMESTAMPS: u8 = 0xff;
 
 /// What a cookie's keyed hash is made over, besides the flow.
 #[derive(Clone, Copy)]
-struct Claims {
+struct Cookie {
     client_isn: SeqNumber,
     tick: u64,
     size: u8,
     options: u8,
 }
 
-impl Claims {
+impl Cookie {
     fn ecn(self) -> bool {
         self.options != NO_TIMESTAMPS && self.options & ECN != 0
     }
@@ -83,29 +83,29 @@ pub(crate) fn answer(
     let size =
         SIZES.iter().rposition(|&size| size <= offered.mss.unwrap_or(default_mss(&syn.flow)));
     let timestamps = offered.timestamps.filter(|_| config.tcp.timestamps);
-    let claims = Claims {
+    let cookie = Cookie {
         client_isn: syn.seq,
         tick: tick(clock),
         size: size.unwrap_or(0) as u8,
         options: timestamps.map_or(NO_TIMESTAMPS, |_| option_bits(config, syn)),
     };
     let service = &config.services[usize::from(service)];
-    let kept = restored(claims, timestamps);
+    let options = restored(cookie, timestamps);
     let ts_clock = || timestamp(clock, isn::timestamp_offset(&config.isn_key, &syn.flow));
     SegmentHeader {
         flow: syn.flow,
-        seq: claims.sequence(config, syn),
+        seq: cookie.sequence(config, syn),
         ack: syn.seq + 1,
-        flags: Flags::SYN | Flags::ACK | if claims.ecn() { Flags::ECE } else { Flags(0) },
+        flags: Flags::SYN | Flags::ACK | if cookie.ecn() { Flags::ECE } else { Flags(0) },
         window: initial_recv_limit(service).min(0xffff) as u16,
         options: Options {
             mss: Some(largest_segment(&syn.flow, config, service)),
-            window_scale: kept.window_scale.map(|_| window_scale(config, service)),
+            window_scale: options.window_scale.map(|_| window_scale(config, service)),
             timestamps: timestamps.map(|theirs| Timestamps {
-                value: below(ts_clock(), claims.options),
+                value: below(ts_clock(), cookie.options),
                 echo: theirs.value,
             }),
-            sack_permitted: kept.sack_permitted,
+            sack_permitted: options.sack_permitted,
             ..Options::default()
         },
     }
@@ -120,20 +120,20 @@ pub(crate) fn syn_of<'a>(config: &Config, ack: &Segment<'a>, now: Instant) -> Op
     }
     let iss = ack.ack - 1;
     let current = tick(now);
-    let claims = Claims {
+    let cookie = Cookie {
         client_isn: ack.seq - 1,
         tick: current.checked_sub((current ^ u64::from(iss.0)) & 1)?,
         size: (iss.0 >> 1 & 7) as u8,
         options: ack.options.timestamps.map_or(NO_TIMESTAMPS, |t| (t.echo & OPTION_BITS) as u8),
     };
-    if claims.sequence(config, ack) != iss {
+    if cookie.sequence(config, ack) != iss {
         return None;
     }
     Some(Segment {
-        seq: claims.client_isn,
+        seq: cookie.client_isn,
         ack: SeqNumber(0),
-        flags: if claims.ecn() { Flags::SYN | ecn::ASKS } else { Flags::SYN },
-        options: restored(claims, ack.options.timestamps),
+        flags: if cookie.ecn() { Flags::SYN | ecn::ASKS } else { Flags::SYN },
+        options: restored(cookie, ack.options.timestamps),
         payload: &[],
         ..ack.clone()
     })
@@ -154,11 +154,11 @@ fn option_bits(config: &Config, syn: &Segment<'_>) -> u8 {
 }
 
 /// The options of a SYN that a cookie stands for.
-fn restored(claims: Claims, timestamps: Option<Timestamps>) -> Options {
-    let bits = if claims.options == NO_TIMESTAMPS { UNSCALED } else { claims.options };
+fn restored(cookie: Cookie, timestamps: Option<Timestamps>) -> Options {
+    let bits = if cookie.options == NO_TIMESTAMPS { UNSCALED } else { cookie.options };
     let scale = bits & 0xf;
     Options {
-        mss: Some(SIZES[usize::from(claims.size & 7)]),
+        mss: Some(SIZES[usize::from(cookie.size & 7)]),
         window_scale: (scale != UNSCALED).then_some(scale),
         timestamps,
         sack_permitted: bits & SACK != 0,

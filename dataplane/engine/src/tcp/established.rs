@@ -2,7 +2,7 @@
 //! checks of this file.
 
 use crate::service::ServiceState;
-use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{Context, State, ack, receive};
 use crate::wire::segment::Segment;
 use crate::wire::tcp::Flags;
@@ -25,12 +25,12 @@ pub(crate) fn predicted(
         || !segment.options.sack.is_empty()
         || segment.ack.lt(tcb.snd_una)
         || segment.ack.gt(tcb.snd_nxt)
-        || tcb.has(Marks::FIN_AHEAD)
+        || tcb.has(TcbFlags::FIN_AHEAD)
         || segment.payload.len() > tcb.rcv_adv.distance(tcb.rcv_nxt).max(0).unsigned_abs() as usize
     {
         return false;
     }
-    if tcb.has(Marks::TIMESTAMPS) {
+    if tcb.has(TcbFlags::TIMESTAMPS) {
         let Some(timestamps) = segment.options.timestamps else { return false };
         // RFC 7323 5.3 R1: anything that goes back is for PAWS to look at.
         if (timestamps.value.wrapping_sub(tcb.ts_recent) as i32) < 0 {

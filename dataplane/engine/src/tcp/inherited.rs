@@ -12,7 +12,7 @@ use crate::config::{CommitRule, Config};
 use crate::seq::SeqNumber;
 use crate::service::ServiceState;
 use crate::tcp::stream::{Event, call};
-use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
 use crate::tcp::{Context, Shared, State};
 use crate::time::Instant;
@@ -40,31 +40,31 @@ pub(crate) fn may_know(
     ack: SeqNumber,
 ) -> bool {
     // Whoever has not sent its SYN was opened since, in the instant of the takeover.
-    let spoke = !tcb.has(Marks::SYN_UNACKED) || tcb.snd_nxt != tcb.snd_una;
+    let spoke = !tcb.has(TcbFlags::SYN_UNACKED) || tcb.snd_nxt != tcb.snd_una;
     inherited(tcb, shared, config, now)
         && spoke
-        && !tcb.has(Marks::FIN_SENT)
+        && !tcb.has(TcbFlags::FIN_SENT)
         && ack.distance(tcb.snd_nxt) <= MOST
 }
 
 /// The peer acknowledges `ack`, which lies beyond SND.NXT, and with it all that was sent.
 pub(crate) fn note(tcb: &mut Tcb, ack: SeqNumber) {
-    let is_new = !tcb.has(Marks::AHEAD) || ack.gt(tcb.recovery.point);
+    let is_new = !tcb.has(TcbFlags::AHEAD) || ack.gt(tcb.recovery.point);
     if is_new && tcb.state != State::Closed {
         tcb.recovery.point = ack;
-        tcb.set(Marks::AHEAD);
+        tcb.set(TcbFlags::AHEAD);
     }
 }
 
 /// The number that the peer expects next: that of a segment without data, to be accepted.
 pub(crate) fn next(tcb: &Tcb) -> SeqNumber {
-    if tcb.has(Marks::AHEAD) { tcb.recovery.point } else { tcb.snd_nxt }
+    if tcb.has(TcbFlags::AHEAD) { tcb.recovery.point } else { tcb.snd_nxt }
 }
 
 /// What has been produced and is known to the peer need not be sent. Its service goes on with the
 /// room that this makes.
 pub(crate) fn catch_up(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'_>) {
-    while tcb.has(Marks::AHEAD) {
+    while tcb.has(TcbFlags::AHEAD) {
         let ahead = tcb.recovery.point.distance(tcb.snd_nxt).unsigned_abs();
         let bytes = u64::from(ahead).min(tcb.unsent());
         if bytes == 0 {
@@ -73,7 +73,7 @@ pub(crate) fn catch_up(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Conte
         skip(tcb, cx, bytes);
         call(Event::Writable, tcb, service, cx, &[]);
     }
-    if tcb.has(Marks::AHEAD) && tcb.fin_due() {
+    if tcb.has(TcbFlags::AHEAD) && tcb.fin_due() {
         // Ours ends before what the peer has: its stream cannot be ended at the right place.
         tcb.reset();
     }
@@ -87,7 +87,7 @@ fn skip(tcb: &mut Tcb, cx: &mut Context<'_>, bytes: u64) {
     tcb.progress_at = cx.now;
     tcb.bytes_out += bytes;
     if next == tcb.recovery.point {
-        tcb.clear(Marks::AHEAD);
+        tcb.clear(TcbFlags::AHEAD);
         // Of the persist timer: nothing waits for a window any more.
         tcb.deadlines.retransmit = NEVER;
     }

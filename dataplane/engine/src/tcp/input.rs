@@ -4,7 +4,7 @@ use crate::config::ServiceKind;
 use crate::service::ServiceState;
 use crate::tcp::judge::{Flaw, Judgement, judge};
 use crate::tcp::stream::{Event, call};
-use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{
     Context, State, ack, challenge, ecn, established, inherited, receive, timers, urgent,
 };
@@ -83,7 +83,7 @@ fn establish(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'_>) {
     cx.shared.counters.established += 1;
     tcb.progress_at = cx.now;
     timers::start_life(tcb, cx);
-    tcb.set(Marks::ACCEPTED);
+    tcb.set(TcbFlags::ACCEPTED);
     call(Event::Accept, tcb, service, cx, &[]);
 }
 
@@ -144,7 +144,7 @@ fn report_repeated(tcb: &mut Tcb, segment: &Segment<'_>, flaw: Flaw) {
     let end = segment.seq + segment.payload.len() as u32;
     if flaw == Flaw::Window && !segment.payload.is_empty() && end.le(tcb.rcv_nxt) {
         tcb.dsack = (segment.seq, end);
-        tcb.set(Marks::DSACK);
+        tcb.set(TcbFlags::DSACK);
     }
 }
 
@@ -187,7 +187,7 @@ fn acceptable(
     if flags.contains(Flags::URG) {
         urgent::sixth_check_urg(tcb, service, cx, segment);
     }
-    if segment.len_seq() > 0 && (tcb.state.can_receive() || tcb.has(Marks::FIN_RECEIVED)) {
+    if segment.len_seq() > 0 && (tcb.state.can_receive() || tcb.has(TcbFlags::FIN_RECEIVED)) {
         receive::segment_text(tcb, service, cx, segment.seq, segment.payload, flags.fin());
     }
 }
@@ -195,7 +195,7 @@ fn acceptable(
 /// RFC 7323 4.3: the echo is that of the segment that covers our last ACK. Only of one whose ACK is
 /// acceptable: a forged timestamp would have PAWS drop all that the peer sends.
 fn update_ts_recent(tcb: &mut Tcb, segment: &Segment<'_>) {
-    if tcb.has(Marks::TIMESTAMPS)
+    if tcb.has(TcbFlags::TIMESTAMPS)
         && let Some(timestamps) = segment.options.timestamps
         && segment.seq.le(tcb.last_ack)
     {

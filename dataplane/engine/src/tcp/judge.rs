@@ -4,7 +4,7 @@
 
 use crate::config::Config;
 use crate::tcp::scoreboard::SentSlab;
-use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{Shared, State, inherited};
 use crate::time::Instant;
 use crate::wire::segment::Segment;
@@ -72,7 +72,7 @@ pub(crate) fn judge(
     }
     // RFC 7323 3.2 would have segments without timestamps dropped. Middleboxes remove them, and
     // other stacks take such segments.
-    if tcb.has(Marks::TIMESTAMPS)
+    if tcb.has(TcbFlags::TIMESTAMPS)
         && let Some(timestamps) = segment.options.timestamps
     {
         let back = (timestamps.value.wrapping_sub(tcb.ts_recent) as i32) < 0;
@@ -129,7 +129,7 @@ fn judge_syn(tcb: &Tcb, sent: &SentSlab, now: Instant, syn: &Segment<'_>) -> Jud
 /// with our own answer (RFC 9293 3.5, Figure 7).
 fn completes_simultaneous_open(tcb: &Tcb, segment: &Segment<'_>) -> bool {
     tcb.state == State::SynReceived
-        && tcb.has(Marks::ACTIVE)
+        && tcb.has(TcbFlags::ACTIVE)
         && segment.seq + 1 == tcb.rcv_nxt
         && segment.ack == tcb.snd_nxt
 }
@@ -183,7 +183,7 @@ pub(crate) fn reopens(tcb: &Tcb, segment: &Segment<'_>, timestamps_allowed: bool
     };
     // Without timestamps in the old connection, those of the new one tell their segments apart.
     let ahead = timestamps.value.wrapping_sub(tcb.ts_recent) as i32;
-    !tcb.has(Marks::TIMESTAMPS) || ahead > 0 || ahead == 0 && above
+    !tcb.has(TcbFlags::TIMESTAMPS) || ahead > 0 || ahead == 0 && above
 }
 
 /// Whether a segment asks for a connection. A FIN with it waits until it is established, that is

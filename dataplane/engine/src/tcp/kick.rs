@@ -2,7 +2,7 @@
 //! be lost, and neither the peer nor this node should have to wait for a timer.
 
 use crate::egress::Egress;
-use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
 use crate::tcp::{Context, inherited, output, transmit};
 use crate::wire::tcp::Flags;
@@ -17,7 +17,7 @@ pub(crate) fn send<E: Egress>(
     quota: &mut u32,
 ) {
     prepare(tcb, cx);
-    if tcb.snd_nxt == tcb.snd_una && tcb.has(Marks::SYN_UNACKED) {
+    if tcb.snd_nxt == tcb.snd_una && tcb.has(TcbFlags::SYN_UNACKED) {
         // The very first SYN has not left yet, and will now.
         return;
     }
@@ -42,14 +42,14 @@ pub(crate) fn send<E: Egress>(
 
 /// The state in which a connection starts anew with its peer.
 fn prepare(tcb: &mut Tcb, cx: &Context<'_>) {
-    tcb.clear(Marks::KICK);
+    tcb.clear(TcbFlags::KICK);
     // What the peer sends again to the dead node's heir must not wait for a delayed ACK.
     tcb.quick_acks = cx.config.tcp.quick_acks;
     // Silence until now was ours, not the peer's.
     tcb.rtt.reset_backoff();
     tcb.unanswered = 0;
     tcb.rack.forget_probe();
-    tcb.clear(Marks::TAIL_PROBE);
+    tcb.clear(TcbFlags::TAIL_PROBE);
     tcb.kicked_at = Some(cx.now);
     tcb.recovery.point = inherited::next(tcb);
     if tcb.deadlines.retransmit != NEVER {

@@ -5,7 +5,7 @@
 
 use crate::egress::{Egress, MAX_LONG_BYTES};
 use crate::tcp::scoreboard::Controls;
-use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{Context, output, transmit};
 use crate::wire::tcp::Flags;
 
@@ -21,7 +21,7 @@ pub(super) fn send<E: Egress>(
     quota: &mut u32,
 ) -> bool {
     // A repair sends single segments, and not every card leaves CWR to the first one.
-    if !tcb.recovery.is_open() || tcb.recovery.dup_acks > 0 || tcb.has(Marks::ECN_REDUCED) {
+    if !tcb.recovery.is_open() || tcb.recovery.dup_acks > 0 || tcb.has(TcbFlags::ECN_REDUCED) {
         return false;
     }
     let len = sendable(tcb, cx, *quota);

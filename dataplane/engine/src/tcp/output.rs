@@ -6,7 +6,7 @@ use crate::egress::Egress;
 use crate::tcp::rack::timestamp;
 use crate::tcp::recovery::Forward;
 use crate::tcp::scoreboard::{Controls, Sent};
-use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
 use crate::tcp::{Context, State, ack, ecn, inherited, kick, long, path, receive, transmit};
 use crate::wire::tcp::Flags;
@@ -22,16 +22,16 @@ pub(crate) fn run<E: Egress>(
     if tcb.state == State::Closed {
         return closed(tcb, cx, egress, quota);
     }
-    if tcb.has(Marks::KICK) {
+    if tcb.has(TcbFlags::KICK) {
         if *quota == 0 {
             return true;
         }
         kick::send(tcb, cx, egress, quota);
     }
     let mut more = false;
-    if tcb.has(Marks::ACK_NOW)
-        && (tcb.dup_acks_owed > 0 || tcb.has(Marks::DSACK))
-        && !tcb.has(Marks::SYN_UNACKED)
+    if tcb.has(TcbFlags::ACK_NOW)
+        && (tcb.dup_acks_owed > 0 || tcb.has(TcbFlags::DSACK))
+        && !tcb.has(TcbFlags::SYN_UNACKED)
     {
         // What is missing must be said now; data may be long in coming, have no room for it, or be
         // lost for their length.
@@ -41,38 +41,38 @@ pub(crate) fn run<E: Egress>(
     if tcb.sent.lost > 0 && !held_back {
         more |= retransmit(tcb, cx, egress, quota);
     }
-    if tcb.has(Marks::SYN_UNACKED) {
+    if tcb.has(TcbFlags::SYN_UNACKED) {
         more |= syn(tcb, cx, egress, quota);
     } else {
         if (tcb.sent.lost == 0 || held_back) && (tcb.unsent() > 0 || tcb.fin_due()) {
             more |= new_data(tcb, cx, egress, quota);
         }
-        if tcb.has(Marks::TAIL_PROBE) {
+        if tcb.has(TcbFlags::TAIL_PROBE) {
             more |= tail_probe(tcb, cx, egress, quota);
         }
-        if tcb.has(Marks::PROBE) {
+        if tcb.has(TcbFlags::PROBE) {
             more |= probe(tcb, cx, egress, quota);
         }
     }
     // Nothing is said before our SYN, which may have found no room yet.
-    let silent = tcb.has(Marks::SYN_UNACKED) && tcb.snd_nxt == tcb.snd_una;
-    if (tcb.has(Marks::ACK_NOW) || receive::window_update_due(tcb, cx)) && !silent {
+    let silent = tcb.has(TcbFlags::SYN_UNACKED) && tcb.snd_nxt == tcb.snd_una;
+    if (tcb.has(TcbFlags::ACK_NOW) || receive::window_update_due(tcb, cx)) && !silent {
         more |= acknowledge(tcb, cx, egress, quota);
     }
-    tcb.clear(Marks::OVERRIDE);
+    tcb.clear(TcbFlags::OVERRIDE);
     arm_persist(tcb, cx);
     more
 }
 
 fn closed<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E, quota: &mut u32) -> bool {
-    if !tcb.has(Marks::RESET) {
+    if !tcb.has(TcbFlags::RESET) {
         return false;
     }
     if *quota == 0 {
         return true;
     }
     *quota -= 1;
-    tcb.clear(Marks::RESET);
+    tcb.clear(TcbFlags::RESET);
     transmit::reset(tcb, cx, egress);
     false
 }
@@ -113,12 +113,12 @@ fn retransmit<E: Egress>(
         let pipe = tcb.pipe();
         let len = u32::from(sent.len.min(tcb.mss));
         if pipe > 0 && pipe + len > tcb.congestion.cwnd {
-            tcb.set(Marks::CWND_LIMITED);
+            tcb.set(TcbFlags::CWND_LIMITED);
             break;
         }
         // RFC 9293 3.8.6, SHLD-16: if the window has shrunk, only the head is sent beyond its edge,
         // as a probe.
-        if sent.seq.ge(tcb.snd_una + tcb.snd_wnd.max(1)) && !tcb.has(Marks::SYN_UNACKED) {
+        if sent.seq.ge(tcb.snd_una + tcb.snd_wnd.max(1)) && !tcb.has(TcbFlags::SYN_UNACKED) {
             break;
         }
         if *quota == 0 {
@@ -178,7 +178,7 @@ fn new_data<E: Egress>(
         return false;
     }
     restart_after_idle(tcb, cx);
-    tcb.clear(Marks::CWND_LIMITED);
+    tcb.clear(TcbFlags::CWND_LIMITED);
     if tcb.mss < tcb.path.limit && *quota > 0 {
         *quota -= u32::from(mtu_probe(tcb, cx, egress));
     }
@@ -186,7 +186,7 @@ fn new_data<E: Egress>(
         let Some(len) = sendable(tcb, cx) else { break };
         let pipe = tcb.pipe();
         if pipe > 0 && pipe + u32::from(len) > tcb.congestion.cwnd {
-            tcb.set(Marks::CWND_LIMITED);
+            tcb.set(TcbFlags::CWND_LIMITED);
             break;
         }
         if *quota == 0 {
@@ -243,12 +243,12 @@ fn sendable(tcb: &Tcb, cx: &Context<'_>) -> Option<u16> {
     }
     let everything = u64::from(len) == unsent;
     if everything {
-        let hurry = tcb.has(Marks::CLOSING) || tcb.flight() == 0 || !cx.service(tcb).nagle;
+        let hurry = tcb.has(TcbFlags::CLOSING) || tcb.flight() == 0 || !cx.service(tcb).nagle;
         return hurry.then_some(len);
     }
     // Half of the largest window the peer ever had is worth a segment.
     let worth = u32::from(len) >= tcb.max_window / 2;
-    (worth || tcb.has(Marks::OVERRIDE)).then_some(len)
+    (worth || tcb.has(TcbFlags::OVERRIDE)).then_some(len)
 }
 
 /// Sends `len` new bytes, and our FIN if it comes right behind. False if the scoreboard is full.
@@ -280,7 +280,7 @@ fn first_transmission<E: Egress>(
     tcb.sent.push(&mut cx.shared.sent, cx.now, seq, numbers, controls);
     cx.shared.counters.bytes_out += u64::from(len);
     if fin {
-        tcb.set(Marks::FIN_SENT);
+        tcb.set(TcbFlags::FIN_SENT);
         tcb.state = tcb.state.fin_sent();
     }
     advance(tcb, cx, numbers);
@@ -317,13 +317,13 @@ fn tail_probe<E: Egress>(
         || tcb.rack.probe_end().is_some()
         || repair && !ack::repair_is_under_way(tcb, cx);
     if moot {
-        tcb.clear(Marks::TAIL_PROBE);
+        tcb.clear(TcbFlags::TAIL_PROBE);
         return false;
     }
     if *quota == 0 {
         return true;
     }
-    tcb.clear(Marks::TAIL_PROBE);
+    tcb.clear(TcbFlags::TAIL_PROBE);
     if repair {
         repair_probe(tcb, cx, egress);
         *quota -= 1;
@@ -339,7 +339,7 @@ fn tail_probe<E: Egress>(
     *quota -= 1;
     cx.shared.counters.tail_loss_probes += 1;
     tcb.rack.probe_left(tcb.snd_nxt);
-    tcb.put(Marks::PROBE_RESENT, !sent_new);
+    tcb.put(TcbFlags::PROBE_RESENT, !sent_new);
     tcb.deadlines.loss = NEVER;
     tcb.deadlines.retransmit = cx.now.plus_us(tcb.rtt.rto_us(&cx.config.tcp));
     false
@@ -351,7 +351,7 @@ fn repair_probe<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) 
     cx.shared.counters.tail_loss_probes += 1;
     tcb.rack.probe_left(tcb.snd_nxt);
     // The window has shrunk for this loss already.
-    tcb.clear(Marks::PROBE_RESENT);
+    tcb.clear(TcbFlags::PROBE_RESENT);
     tcb.deadlines.loss = NEVER;
 }
 
@@ -363,7 +363,7 @@ fn probe<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E, quota: 
         return true;
     }
     *quota -= 1;
-    tcb.clear(Marks::PROBE);
+    tcb.clear(TcbFlags::PROBE);
     transmit::segment(tcb, cx, egress, tcb.snd_una - 1, Flags::ACK, 0, 0);
     false
 }
@@ -376,7 +376,7 @@ fn acknowledge<E: Egress>(
     egress: &mut E,
     quota: &mut u32,
 ) -> bool {
-    if tcb.has(Marks::SACK) {
+    if tcb.has(TcbFlags::SACK) {
         tcb.dup_acks_owed = tcb.dup_acks_owed.min(1);
     }
     loop {
@@ -415,5 +415,5 @@ fn arm_persist(tcb: &mut Tcb, cx: &Context<'_>) {
 /// No scoreboard entry is free: the shard gives this connection another turn when one is.
 fn starve(tcb: &mut Tcb, cx: &mut Context<'_>) {
     cx.shared.counters.scoreboard_exhausted += 1;
-    tcb.set(Marks::STARVED);
+    tcb.set(TcbFlags::STARVED);
 }

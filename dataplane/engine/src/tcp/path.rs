@@ -14,7 +14,7 @@
 
 use crate::tcp::recovery::Phase;
 use crate::tcp::scoreboard::SentSlab;
-use crate::tcp::tcb::{Marks, TIMESTAMPS_LEN, Tcb};
+use crate::tcp::tcb::{TIMESTAMPS_LEN, Tcb, TcbFlags};
 use crate::tcp::{Context, State};
 use crate::time::Instant;
 use crate::wire::icmp_error::{IcmpError, IcmpErrorKind};
@@ -60,7 +60,7 @@ impl Path {
 /// Headers of a segment with data, options included.
 fn headers(tcb: &Tcb) -> u16 {
     let fixed = (ip_header_len(tcb.flow.local.addr) + tcp::HEADER_LEN) as u16;
-    fixed + if tcb.has(Marks::TIMESTAMPS) { TIMESTAMPS_LEN } else { 0 }
+    fixed + if tcb.has(TcbFlags::TIMESTAMPS) { TIMESTAMPS_LEN } else { 0 }
 }
 
 /// Smallest MTU that the path is believed to have.
@@ -75,7 +75,7 @@ fn fitting(tcb: &Tcb, mtu: u16) -> u16 {
 
 /// Whether an ICMP error would change anything. Only a segment that is in flight can have caused
 /// one (RFC 5927 4.1).
-pub(crate) fn heeds(tcb: &Tcb, slab: &SentSlab, error: &IcmpError) -> bool {
+pub(crate) fn accepts(tcb: &Tcb, slab: &SentSlab, error: &IcmpError) -> bool {
     if error.seq.lt(tcb.snd_una) || error.seq.ge(tcb.snd_nxt) {
         return false;
     }
@@ -99,7 +99,7 @@ pub(crate) fn heeds(tcb: &Tcb, slab: &SentSlab, error: &IcmpError) -> bool {
 
 /// An ICMP error has come.
 pub(crate) fn icmp_error(tcb: &mut Tcb, cx: &mut Context<'_>, error: &IcmpError) {
-    if !heeds(tcb, &cx.shared.sent, error) {
+    if !accepts(tcb, &cx.shared.sent, error) {
         cx.shared.counters.icmp_ignored += 1;
         return;
     }

@@ -15,7 +15,7 @@ use crate::tcp::rack::{Echo, Rack, timestamp};
 use crate::tcp::recovery::{Forward, Phase};
 use crate::tcp::scoreboard::{Controls, Sent};
 use crate::tcp::stream::{Event, blocks_for, call};
-use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
 use crate::tcp::{Context, State, ack, inherited, receive, transmit};
 use crate::wire::plain::{Fields, Plain, PlainHeader, header_words};
@@ -55,21 +55,21 @@ impl<'a> Expected<'a> {
 }
 
 /// None of these is on when an expected segment comes in.
-const UNEXPECTED: u32 = Marks::FIN_AHEAD.0
-    | Marks::SYN_UNACKED.0
-    | Marks::FIN_SENT.0
-    | Marks::AHEAD.0
-    | Marks::URGENT.0
-    | Marks::DSACK.0;
+const UNEXPECTED: u32 = TcbFlags::FIN_AHEAD.0
+    | TcbFlags::SYN_UNACKED.0
+    | TcbFlags::FIN_SENT.0
+    | TcbFlags::AHEAD.0
+    | TcbFlags::URGENT.0
+    | TcbFlags::DSACK.0;
 /// None of these when one leaves.
 const UNUSUAL: u32 = UNEXPECTED
-    | Marks::KICK.0
-    | Marks::RESET.0
-    | Marks::PROBE.0
-    | Marks::TAIL_PROBE.0
-    | Marks::CLOSING.0
-    | Marks::ECN_ECHO.0
-    | Marks::ECN_REDUCED.0;
+    | TcbFlags::KICK.0
+    | TcbFlags::RESET.0
+    | TcbFlags::PROBE.0
+    | TcbFlags::TAIL_PROBE.0
+    | TcbFlags::CLOSING.0
+    | TcbFlags::ECN_ECHO.0
+    | TcbFlags::ECN_REDUCED.0;
 
 /// Whether nothing is lost, probed for, put together, or else under repair.
 #[inline(always)]
@@ -94,7 +94,7 @@ pub(crate) fn take_in(
     segment: &Expected<'_>,
 ) -> bool {
     let &Expected { seq, ack, window, timestamps, payload } = segment;
-    if tcb.marks.0 & UNEXPECTED != 0
+    if tcb.flags.0 & UNEXPECTED != 0
         || !is_calm(tcb)
         || seq != tcb.rcv_nxt
         || payload.len() as i64 > i64::from(tcb.rcv_adv.distance(tcb.rcv_nxt))
@@ -112,7 +112,7 @@ pub(crate) fn take_in(
         let Some(sent) = tcb.sent.head_up_to(&cx.shared.sent, ack) else { return false };
         Some(sent)
     };
-    if tcb.has(Marks::TIMESTAMPS) {
+    if tcb.has(TcbFlags::TIMESTAMPS) {
         let Some(timestamps) = timestamps else { return false };
         if (timestamps.value.wrapping_sub(tcb.ts_recent) as i32) < 0 {
             return false;
@@ -126,7 +126,7 @@ pub(crate) fn take_in(
     tcb.active_at = cx.now;
     tcb.unanswered = 0;
     // RFC 9293 3.10.7.4, as in `ack::update_window`.
-    if answered.is_some() || ack::tells_window(tcb, seq) {
+    if answered.is_some() || ack::updates_window(tcb, seq) {
         let window = u32::from(window) << tcb.snd_scale;
         if tcb.sent.count == 0 && window > tcb.snd_wnd {
             tcb.deadlines.retransmit = NEVER;
@@ -152,7 +152,7 @@ pub(crate) fn take_in(
 #[inline(always)]
 fn acknowledged(tcb: &mut Tcb, cx: &mut Context<'_>, sent: &Sent, echo: Option<Timestamps>) {
     let flight = tcb.flight();
-    let tsecr = echo.map(|timestamps| timestamps.echo).filter(|_| tcb.has(Marks::TIMESTAMPS));
+    let tsecr = echo.map(|timestamps| timestamps.echo).filter(|_| tcb.has(TcbFlags::TIMESTAMPS));
     let (min_rtt_us, ts_offset) = (tcb.rtt.min_us(), tcb.ts_offset);
     tcb.rack.delivered(sent, &Echo { now: cx.now, tsecr, ts_offset, min_rtt_us });
     tcb.sent.drop_head(&mut cx.shared.sent, sent);
@@ -163,7 +163,7 @@ fn acknowledged(tcb: &mut Tcb, cx: &mut Context<'_>, sent: &Sent, echo: Option<T
     let sample_us = cx.now.since_us(sent.at);
     tcb.rtt.sample(cx.now, sample_us);
     let congestion = &mut tcb.congestion;
-    if tcb.marks.contains(Marks::CWND_LIMITED)
+    if tcb.flags.contains(TcbFlags::CWND_LIMITED)
         || congestion.in_slow_start() && flight > congestion.cwnd / 2
     {
         congestion.acknowledged(&Acked {
@@ -176,7 +176,7 @@ fn acknowledged(tcb: &mut Tcb, cx: &mut Context<'_>, sent: &Sent, echo: Option<T
             nxt: tcb.snd_nxt,
         });
     }
-    tcb.clear(Marks::RACK_LOOK);
+    tcb.clear(TcbFlags::RACK_LOOK);
     if tcb.sent.count == 0 {
         (tcb.deadlines.retransmit, tcb.deadlines.loss) = (NEVER, NEVER);
     } else {
@@ -191,7 +191,7 @@ fn acknowledged(tcb: &mut Tcb, cx: &mut Context<'_>, sent: &Sent, echo: Option<T
 /// As `ack::schedule_probe`, with something in flight and nothing to repair.
 #[inline(always)]
 fn schedule_probe(tcb: &mut Tcb, cx: &Context<'_>, rto_us: u64) {
-    tcb.deadlines.loss = if tcb.has(Marks::SACK) {
+    tcb.deadlines.loss = if tcb.has(TcbFlags::SACK) {
         cx.now.plus_us(Rack::probe_timeout_us(&tcb.rtt, tcb.sent.count == 1, rto_us))
     } else {
         NEVER
@@ -207,7 +207,7 @@ pub(crate) fn send<E: Egress>(
     egress: &mut E,
     quota: &mut u32,
 ) -> bool {
-    if tcb.marks.0 & UNUSUAL != 0 || !is_calm(tcb) || tcb.dup_acks_owed != 0 || *quota == 0 {
+    if tcb.flags.0 & UNUSUAL != 0 || !is_calm(tcb) || tcb.dup_acks_owed != 0 || *quota == 0 {
         return false;
     }
     let flight = tcb.flight();
@@ -215,8 +215,8 @@ pub(crate) fn send<E: Egress>(
     if unsent != 0 {
         return send_data(tcb, cx, egress, quota, flight, unsent);
     }
-    tcb.clear(Marks::OVERRIDE);
-    if tcb.has(Marks::ACK_NOW) {
+    tcb.clear(TcbFlags::OVERRIDE);
+    if tcb.has(TcbFlags::ACK_NOW) {
         acknowledge(tcb, cx, egress);
         *quota -= 1;
     }
@@ -250,12 +250,15 @@ fn send_data<E: Egress>(
     let Some(span) = tcb.send.span(&cx.shared.buffers, flight, len) else { return false };
 
     let (seq, ack, len) = (tcb.snd_nxt, tcb.rcv_nxt, len as u16);
-    let marked = tcb.has(Marks::ECN) && !inherited::inherited(tcb, cx.shared, cx.config, cx.now);
-    let said = Said { seq, ack, flags: Flags::ACK | Flags::PSH, len, marked };
-    emit(tcb, cx, egress, said, Some(span));
+    let marked = tcb.has(TcbFlags::ECN) && !inherited::inherited(tcb, cx.shared, cx.config, cx.now);
+    let reply = Reply { seq, ack, flags: Flags::ACK | Flags::PSH, len, marked };
+    emit(tcb, cx, egress, reply, Some(span));
     cx.shared.counters.bytes_out += u64::from(len);
-    tcb.clear(Marks(
-        Marks::ACK_NOW.0 | Marks::CWND_LIMITED.0 | Marks::RACK_LOOK.0 | Marks::OVERRIDE.0,
+    tcb.clear(TcbFlags(
+        TcbFlags::ACK_NOW.0
+            | TcbFlags::CWND_LIMITED.0
+            | TcbFlags::RACK_LOOK.0
+            | TcbFlags::OVERRIDE.0,
     ));
     tcb.deadlines.ack = NEVER;
     tcb.last_ack = ack;
@@ -275,8 +278,8 @@ fn send_data<E: Egress>(
 fn acknowledge<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) {
     let withheld = receive::withheld(tcb);
     let (seq, ack) = (tcb.snd_nxt, tcb.rcv_nxt - withheld);
-    emit(tcb, cx, egress, Said { seq, ack, flags: Flags::ACK, len: 0, marked: false }, None);
-    tcb.clear(Marks::ACK_NOW);
+    emit(tcb, cx, egress, Reply { seq, ack, flags: Flags::ACK, len: 0, marked: false }, None);
+    tcb.clear(TcbFlags::ACK_NOW);
     tcb.last_ack = tcb.rcv_nxt;
     tcb.deadlines.ack = NEVER;
     if withheld > 0 {
@@ -287,7 +290,7 @@ fn acknowledge<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) {
 
 /// What a segment says beside what follows from the connection.
 #[derive(Clone, Copy, Debug)]
-struct Said {
+struct Reply {
     seq: SeqNumber,
     ack: SeqNumber,
     flags: Flags,
@@ -301,15 +304,15 @@ fn emit<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
     egress: &mut E,
-    said: Said,
+    reply: Reply,
     span: Option<Span>,
 ) {
-    match (tcb.flow.remote.addr.is_ipv4(), tcb.has(Marks::TIMESTAMPS)) {
-        (true, true) => emit_as::<E, { header_words(true, true) }>(tcb, cx, egress, said, span),
-        (true, false) => emit_as::<E, { header_words(true, false) }>(tcb, cx, egress, said, span),
-        (false, true) => emit_as::<E, { header_words(false, true) }>(tcb, cx, egress, said, span),
+    match (tcb.flow.remote.addr.is_ipv4(), tcb.has(TcbFlags::TIMESTAMPS)) {
+        (true, true) => emit_as::<E, { header_words(true, true) }>(tcb, cx, egress, reply, span),
+        (true, false) => emit_as::<E, { header_words(true, false) }>(tcb, cx, egress, reply, span),
+        (false, true) => emit_as::<E, { header_words(false, true) }>(tcb, cx, egress, reply, span),
         (false, false) => {
-            emit_as::<E, { header_words(false, false) }>(tcb, cx, egress, said, span);
+            emit_as::<E, { header_words(false, false) }>(tcb, cx, egress, reply, span);
         }
     }
 }
@@ -319,10 +322,10 @@ fn emit_as<E: Egress, const WORDS: usize>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
     egress: &mut E,
-    said: Said,
+    reply: Reply,
     span: Option<Span>,
 ) {
-    let Said { seq, ack, flags, len, marked } = said;
+    let Reply { seq, ack, flags, len, marked } = reply;
     let service = cx.service(tcb);
     let window = receive::window_field(tcb, cx, ack);
     let header = PlainHeader::<WORDS>::new(

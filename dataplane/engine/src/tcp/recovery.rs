@@ -4,7 +4,7 @@
 
 use crate::seq::SeqNumber;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
-use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{Context, inherited};
 
 /// Duplicate acknowledgments that mean loss to a peer without SACK (RFC 5681 3.2).
@@ -196,8 +196,8 @@ pub(crate) fn reduce_at_once(tcb: &mut Tcb, flight: u32) {
 
 /// RFC 3168 6.1.2: the peer is told of a reduction for whatever reason.
 fn say_reduced(tcb: &mut Tcb) {
-    if tcb.has(Marks::ECN) && tcb.state.is_synchronized() {
-        tcb.set(Marks::ECN_REDUCED);
+    if tcb.has(TcbFlags::ECN) && tcb.state.is_synchronized() {
+        tcb.set(TcbFlags::ECN_REDUCED);
     }
 }
 

@@ -6,7 +6,7 @@
 use crate::addr::Flow;
 
 /// As many as are remembered, the latest ones.
-const KEPT: usize = 64;
+const CAPACITY: usize = 64;
 
 /// The latest of these. It is no part of a shard's state: whoever forgets one only drops a question.
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(crate) struct Resets {
 impl Resets {
     /// Without any, and with the memory for them.
     pub fn new() -> Resets {
-        Resets { flows: Vec::with_capacity(KEPT), next: 0 }
+        Resets { flows: Vec::with_capacity(CAPACITY), next: 0 }
     }
 
     /// A connection was reset whose peer may ask.
@@ -27,7 +27,7 @@ impl Resets {
             Some(oldest) => *oldest = flow,
             None => self.flows.push(flow),
         }
-        self.next = (self.next + 1) % KEPT;
+        self.next = (self.next + 1) % CAPACITY;
     }
 
     /// Whether it was one of these.

@@ -10,7 +10,7 @@ use crate::tcp::rack::Rack;
 use crate::tcp::recovery::Recovery;
 use crate::tcp::rto::Rtt;
 use crate::tcp::scoreboard::SentQueue;
-use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::Deadlines;
 use crate::tcp::{Shared, State};
 use crate::time::Instant;
@@ -19,7 +19,7 @@ use crate::time::Instant;
 pub(crate) fn save(tcb: &Tcb, shared: &Shared, out: &mut Writer<'_>) {
     out.flow(&tcb.flow);
     out.u16(tcb.service);
-    out.u32(tcb.marks.0);
+    out.u32(tcb.flags.0);
     for byte in [tcb.state as u8, tcb.snd_scale, tcb.rcv_scale, tcb.quick_acks] {
         out.u8(byte);
     }
@@ -29,8 +29,8 @@ pub(crate) fn save(tcb: &Tcb, shared: &Shared, out: &mut Writer<'_>) {
     for seq in numbers(tcb) {
         out.u32(seq.0);
     }
-    for word in [tcb.snd_wnd, tcb.ts_recent, tcb.ts_offset, tcb.rcv_limit, tcb.rcv_taken] {
-        out.u32(word);
+    for value in [tcb.snd_wnd, tcb.ts_recent, tcb.ts_offset, tcb.rcv_limit, tcb.rcv_taken] {
+        out.u32(value);
     }
     out.u32(tcb.max_window);
     out.u32(tcb.retransmissions);
@@ -84,7 +84,7 @@ pub(crate) fn restore(
     }
     shared.buffers.blocks.bill(service);
     let mut tcb = Tcb::active(flow, Instant::ZERO, config, service);
-    tcb.marks = Marks(input.u32("marks")?);
+    tcb.flags = TcbFlags(input.u32("marks")?);
     restore_fields(&mut tcb, input)?;
     tcb.congestion = Congestion::restore(input)?;
     tcb.rtt = Rtt::restore(input)?;

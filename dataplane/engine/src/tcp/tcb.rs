@@ -34,81 +34,81 @@ pub(crate) const MAX_DUP_ACKS_OWED: u8 = 8;
 
 /// Conditions of a connection that are on or off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Marks(pub u32);
+pub(crate) struct TcbFlags(pub u32);
 
-impl Marks {
+impl TcbFlags {
     /// SACK is in use (RFC 2018 2).
-    pub const SACK: Marks = Marks(1);
+    pub const SACK: TcbFlags = TcbFlags(1);
     /// Timestamps are in use (RFC 7323 3.2).
-    pub const TIMESTAMPS: Marks = Marks(1 << 1);
+    pub const TIMESTAMPS: TcbFlags = TcbFlags(1 << 1);
     /// Windows are scaled (RFC 7323 2.2).
-    pub const SCALED: Marks = Marks(1 << 2);
+    pub const SCALED: TcbFlags = TcbFlags(1 << 2);
     /// We sent the first SYN.
-    pub const ACTIVE: Marks = Marks(1 << 3);
+    pub const ACTIVE: TcbFlags = TcbFlags(1 << 3);
     /// The service was told of the connection.
-    pub const ACCEPTED: Marks = Marks(1 << 4);
+    pub const ACCEPTED: TcbFlags = TcbFlags(1 << 4);
     /// The service has closed: FIN follows the queued data.
-    pub const CLOSING: Marks = Marks(1 << 5);
+    pub const CLOSING: TcbFlags = TcbFlags(1 << 5);
     /// Our FIN was sent at least once; it took the number before SND.NXT.
-    pub const FIN_SENT: Marks = Marks(1 << 6);
+    pub const FIN_SENT: TcbFlags = TcbFlags(1 << 6);
     /// The peer's FIN is in order.
-    pub const FIN_RECEIVED: Marks = Marks(1 << 7);
+    pub const FIN_RECEIVED: TcbFlags = TcbFlags(1 << 7);
     /// The peer's FIN came before its turn, and stands at `fin_at`.
-    pub const FIN_AHEAD: Marks = Marks(1 << 8);
+    pub const FIN_AHEAD: TcbFlags = TcbFlags(1 << 8);
     /// An ACK must leave in this step.
-    pub const ACK_NOW: Marks = Marks(1 << 9);
+    pub const ACK_NOW: TcbFlags = TcbFlags(1 << 9);
     /// A RST must leave.
-    pub const RESET: Marks = Marks(1 << 10);
+    pub const RESET: TcbFlags = TcbFlags(1 << 10);
     /// A takeover's packet must leave.
-    pub const KICK: Marks = Marks(1 << 11);
+    pub const KICK: TcbFlags = TcbFlags(1 << 11);
     /// A probe of one number below SND.UNA must leave (zero window or keepalive).
-    pub const PROBE: Marks = Marks(1 << 12);
+    pub const PROBE: TcbFlags = TcbFlags(1 << 12);
     /// A tail loss probe must leave (RFC 8985 7.3).
-    pub const TAIL_PROBE: Marks = Marks(1 << 13);
+    pub const TAIL_PROBE: TcbFlags = TcbFlags(1 << 13);
     /// In the run queue.
-    pub const QUEUED: Marks = Marks(1 << 14);
+    pub const QUEUED: TcbFlags = TcbFlags(1 << 14);
     /// Waits for buffers or scoreboard entries of the shard.
-    pub const STARVED: Marks = Marks(1 << 15);
+    pub const STARVED: TcbFlags = TcbFlags(1 << 15);
     /// The congestion window was what ended the last output.
-    pub const CWND_LIMITED: Marks = Marks(1 << 16);
+    pub const CWND_LIMITED: TcbFlags = TcbFlags(1 << 16);
     /// A write took less than it was given, for want of blocks or extents.
-    pub const SHORT_WRITE: Marks = Marks(1 << 17);
+    pub const SHORT_WRITE: TcbFlags = TcbFlags(1 << 17);
     /// A segment may leave although it is short: the override timeout of SWS avoidance.
-    pub const OVERRIDE: Marks = Marks(1 << 18);
+    pub const OVERRIDE: TcbFlags = TcbFlags(1 << 18);
     /// `dsack` names a range that came twice (RFC 2883).
-    pub const DSACK: Marks = Marks(1 << 19);
+    pub const DSACK: TcbFlags = TcbFlags(1 << 19);
     /// Counted as half-open.
-    pub const HALF_OPEN: Marks = Marks(1 << 20);
+    pub const HALF_OPEN: TcbFlags = TcbFlags(1 << 20);
     /// Our SYN is not acknowledged.
-    pub const SYN_UNACKED: Marks = Marks(1 << 21);
+    pub const SYN_UNACKED: TcbFlags = TcbFlags(1 << 21);
     /// In the list of TIME-WAITs.
-    pub const LISTED: Marks = Marks(1 << 22);
+    pub const LISTED: TcbFlags = TcbFlags(1 << 22);
     /// In the queue of those that wait for memory.
-    pub const WAITING: Marks = Marks(1 << 23);
+    pub const WAITING: TcbFlags = TcbFlags(1 << 23);
     /// `deadlines.loss` is for RACK's look for reordered segments, not for the tail loss probe.
-    pub const RACK_LOOK: Marks = Marks(1 << 24);
+    pub const RACK_LOOK: TcbFlags = TcbFlags(1 << 24);
     /// The outstanding tail loss probe was a retransmission.
-    pub const PROBE_RESENT: Marks = Marks(1 << 25);
+    pub const PROBE_RESENT: TcbFlags = TcbFlags(1 << 25);
     /// The peer acknowledges what a former primary has sent, up to `recovery.point`, and we have
     /// not. Nothing is in flight.
-    pub const AHEAD: Marks = Marks(1 << 30);
+    pub const AHEAD: TcbFlags = TcbFlags(1 << 30);
     /// Counted among the connections of its service and of its source.
-    pub const COUNTED: Marks = Marks(1 << 31);
+    pub const COUNTED: TcbFlags = TcbFlags(1 << 31);
     /// ECN is in use, or asked for in our SYN (RFC 3168 6.1.1).
-    pub const ECN: Marks = Marks(1 << 26);
+    pub const ECN: TcbFlags = TcbFlags(1 << 26);
     /// A mark is echoed until the peer has answered it (RFC 3168 6.1.3).
-    pub const ECN_ECHO: Marks = Marks(1 << 27);
+    pub const ECN_ECHO: TcbFlags = TcbFlags(1 << 27);
     /// New data must say that the window was reduced (RFC 3168 6.1.2).
-    pub const ECN_REDUCED: Marks = Marks(1 << 28);
+    pub const ECN_REDUCED: TcbFlags = TcbFlags(1 << 28);
     /// The peer has urgent data that the service has not read (RFC 9293 3.8.5).
-    pub const URGENT: Marks = Marks(1 << 29);
+    pub const URGENT: TcbFlags = TcbFlags(1 << 29);
 }
 
-impl Marks {
-    /// Whether one of `marks` is on.
+impl TcbFlags {
+    /// Whether one of `flags` is on.
     #[inline]
-    pub(crate) fn contains(self, marks: Marks) -> bool {
-        self.0 & marks.0 != 0
+    pub(crate) fn contains(self, flags: TcbFlags) -> bool {
+        self.0 & flags.0 != 0
     }
 }
 
@@ -116,7 +116,7 @@ impl Marks {
 #[derive(Debug)]
 pub(crate) struct Tcb {
     // What header prediction and acknowledgments touch.
-    pub marks: Marks,
+    pub flags: TcbFlags,
     pub state: State,
     /// Shift of windows that we receive (Snd.Wind.Shift).
     pub snd_scale: u8,
@@ -168,7 +168,7 @@ pub(crate) struct Tcb {
     pub dup_acks_owed: u8,
     /// Probes and timeouts since the peer was last heard of.
     pub unanswered: u8,
-    /// Behind the last urgent byte that the peer has told of; means something with `Marks::URGENT`.
+    /// Behind the last urgent byte that the peer has told of; means something with `TcbFlags::URGENT`.
     pub urgent_at: SeqNumber,
     /// Where the peer's FIN stands that came too early.
     pub fin_at: SeqNumber,
@@ -194,8 +194,8 @@ impl Tcb {
     pub(crate) fn active(flow: Flow, now: Instant, config: &Config, index: u16) -> Tcb {
         let mut tcb = Tcb::new(flow, now, config, index);
         tcb.state = State::SynSent;
-        tcb.set(Marks::ACTIVE);
-        tcb.put(Marks::ECN, config.tcp.ecn == Ecn::Ask);
+        tcb.set(TcbFlags::ACTIVE);
+        tcb.put(TcbFlags::ECN, config.tcp.ecn == Ecn::Ask);
         tcb.rcv_scale = window_scale(config, &config.services[usize::from(index)]);
         tcb
     }
@@ -203,7 +203,7 @@ impl Tcb {
     /// Reads a word here and there, for the cache's sake; the value means nothing.
     #[inline]
     pub(crate) fn touch(&self) -> u32 {
-        self.marks.0
+        self.flags.0
             ^ self.congestion.cwnd
             ^ self.sent.count
             ^ self.deadlines.armed.as_micros() as u32
@@ -228,7 +228,7 @@ impl Tcb {
         let iss = isn::initial_sequence(&config.isn_key, &flow, now);
         let mss = default_mss(&flow).min(largest_segment(&flow, config, service));
         Tcb {
-            marks: Marks::SYN_UNACKED,
+            flags: TcbFlags::SYN_UNACKED,
             state: State::Closed,
             snd_scale: 0,
             rcv_scale: 0,
@@ -309,7 +309,7 @@ impl Tcb {
         if config.tcp.window_scaling
             && let Some(shift) = options.window_scale
         {
-            self.set(Marks::SCALED);
+            self.set(TcbFlags::SCALED);
             self.snd_scale = shift.min(MAX_WINDOW_SCALE);
         } else {
             self.rcv_scale = 0;
@@ -320,7 +320,7 @@ impl Tcb {
         let step = if again { 1 << self.rcv_scale } else { 1 };
         self.rcv_adv = self.rcv_nxt + window.next_multiple_of(step);
         if config.tcp.sack && options.sack_permitted {
-            self.set(Marks::SACK);
+            self.set(TcbFlags::SACK);
         }
         ecn::negotiate(self, syn, config.tcp.ecn);
         // RFC 9293 3.7.1, RFC 6691 2: the option counts neither IP nor TCP options.
@@ -330,7 +330,7 @@ impl Tcb {
         if config.tcp.timestamps
             && let Some(timestamps) = options.timestamps
         {
-            self.set(Marks::TIMESTAMPS);
+            self.set(TcbFlags::TIMESTAMPS);
             self.ts_recent = timestamps.value;
             self.mss -= TIMESTAMPS_LEN;
         }
@@ -341,30 +341,30 @@ impl Tcb {
     }
 
     #[inline]
-    pub(crate) fn has(&self, marks: Marks) -> bool {
-        self.marks.contains(marks)
+    pub(crate) fn has(&self, flags: TcbFlags) -> bool {
+        self.flags.contains(flags)
     }
 
     #[inline]
-    pub(crate) fn set(&mut self, marks: Marks) {
-        self.marks.0 |= marks.0;
+    pub(crate) fn set(&mut self, flags: TcbFlags) {
+        self.flags.0 |= flags.0;
     }
 
     #[inline]
-    pub(crate) fn clear(&mut self, marks: Marks) {
-        self.marks.0 &= !marks.0;
+    pub(crate) fn clear(&mut self, flags: TcbFlags) {
+        self.flags.0 &= !flags.0;
     }
 
     /// Sets or clears.
     #[inline]
-    pub(crate) fn put(&mut self, marks: Marks, on: bool) {
-        self.marks.0 = self.marks.0 & !marks.0 | if on { marks.0 } else { 0 };
+    pub(crate) fn put(&mut self, flags: TcbFlags, on: bool) {
+        self.flags.0 = self.flags.0 & !flags.0 | if on { flags.0 } else { 0 };
     }
 
     /// Sequence number of the first byte in the send queue.
     #[inline]
     pub(crate) fn queue_start(&self) -> SeqNumber {
-        self.snd_una + u32::from(self.has(Marks::SYN_UNACKED))
+        self.snd_una + u32::from(self.has(TcbFlags::SYN_UNACKED))
     }
 
     /// Bytes of the send queue that were sent before.
@@ -372,7 +372,7 @@ impl Tcb {
     pub(crate) fn queue_sent(&self) -> u32 {
         let numbers = self.snd_nxt.distance(self.queue_start()).max(0).unsigned_abs();
         // Our FIN takes a number but no byte.
-        numbers - u32::from(self.has(Marks::FIN_SENT) && numbers > 0)
+        numbers - u32::from(self.has(TcbFlags::FIN_SENT) && numbers > 0)
     }
 
     /// Bytes of the send queue that were never sent.
@@ -384,12 +384,12 @@ impl Tcb {
     /// Whether our FIN is due but not sent.
     #[inline]
     pub(crate) fn fin_due(&self) -> bool {
-        self.has(Marks::CLOSING) && !self.has(Marks::FIN_SENT)
+        self.has(TcbFlags::CLOSING) && !self.has(TcbFlags::FIN_SENT)
     }
 
     /// Whether all that we sent, FIN included, is acknowledged.
     pub(crate) fn fin_acknowledged(&self) -> bool {
-        self.has(Marks::FIN_SENT) && self.snd_una == self.snd_nxt
+        self.has(TcbFlags::FIN_SENT) && self.snd_una == self.snd_nxt
     }
 
     /// Numbers sent and not acknowledged (FlightSize of RFC 5681 2).
@@ -403,7 +403,7 @@ impl Tcb {
     pub(crate) fn pipe(&self) -> u32 {
         // Without SACK each duplicate ACK says that one segment has arrived (RFC 5681 3.2 (4)).
         let arrived = u32::from(self.recovery.dup_acks) * u32::from(self.mss);
-        if self.has(Marks::SACK) {
+        if self.has(TcbFlags::SACK) {
             self.sent.in_flight
         } else {
             self.sent.in_flight.saturating_sub(arrived)
@@ -419,7 +419,7 @@ impl Tcb {
     /// Asks for an ACK in this step.
     #[inline]
     pub(crate) fn ack_now(&mut self) {
-        self.set(Marks::ACK_NOW);
+        self.set(TcbFlags::ACK_NOW);
     }
 
     /// Asks for one that neither waits for data nor rides on them.
@@ -431,13 +431,13 @@ impl Tcb {
     /// Ends the connection without a word to the peer.
     pub(crate) fn drop_silently(&mut self) {
         self.state = State::Closed;
-        self.clear(Marks::RESET);
+        self.clear(TcbFlags::RESET);
     }
 
     /// Ends the connection with a RST.
     pub(crate) fn reset(&mut self) {
         self.state = State::Closed;
-        self.set(Marks::RESET);
+        self.set(TcbFlags::RESET);
     }
 
     /// Buffer blocks that its queues hold.

@@ -7,7 +7,7 @@ use crate::config::{Config, ServiceKind, TcpConfig};
 use crate::service::ServiceState;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::tcp::stream::{Event, call};
-use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{Context, State, ack, path, recovery};
 use crate::time::Instant;
 
@@ -21,7 +21,7 @@ pub(crate) const NEVER: Instant = Instant::from_micros(u64::MAX);
 pub(crate) struct Deadlines {
     /// Retransmission timeout, or with nothing in flight the persist timeout.
     pub retransmit: Instant,
-    /// RACK's look for reordered segments, or the tail loss probe (`Marks::RACK_LOOK`).
+    /// RACK's look for reordered segments, or the tail loss probe (`TcbFlags::RACK_LOOK`).
     pub loss: Instant,
     /// Delayed acknowledgment.
     pub ack: Instant,
@@ -77,10 +77,10 @@ pub(crate) fn fire(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'
     }
     if tcb.deadlines.loss <= now {
         tcb.deadlines.loss = NEVER;
-        if tcb.has(Marks::RACK_LOOK) {
+        if tcb.has(TcbFlags::RACK_LOOK) {
             ack::reordering_timeout(tcb, cx);
         } else {
-            tcb.set(Marks::TAIL_PROBE);
+            tcb.set(TcbFlags::TAIL_PROBE);
             // RFC 8985 7.2: the probe comes no later than the timeout, and instead of it.
             if tcb.deadlines.retransmit <= now {
                 tcb.deadlines.retransmit = now.plus_us(tcb.rtt.rto_us(&cx.config.tcp));
@@ -92,7 +92,7 @@ pub(crate) fn fire(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'
         let unserved = cx.shared.took_over_at.is_some_and(|at| tcb.deadlines.retransmit <= at);
         tcb.deadlines.retransmit = NEVER;
         if unserved {
-            tcb.set(Marks::KICK);
+            tcb.set(TcbFlags::KICK);
         } else if tcb.sent.count > 0 {
             retransmission_timeout(tcb, cx);
         } else {
@@ -118,13 +118,13 @@ pub(crate) fn fire(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'
 /// RFC 6298 5.4 to 5.6, RFC 5681 3.1.
 fn retransmission_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
     let config = &cx.config.tcp;
-    if tries(tcb) >= patience(tcb, config) {
+    if tries(tcb) >= max_retries(tcb, config) {
         return give_up(tcb, cx);
     }
     cx.shared.counters.timeouts += 1;
     if tcb.state == State::SynSent {
         // RFC 3168 6.1.1.1: perhaps a SYN that asks for ECN does not get through.
-        tcb.clear(Marks::ECN);
+        tcb.clear(TcbFlags::ECN);
     }
     if !is_window_closed(tcb) {
         path::timed_out(tcb, cx);
@@ -137,7 +137,7 @@ fn retransmission_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
     }
     tcb.sent.mark_lost(slab, |_| Some(true));
     tcb.rack.forget_probe();
-    tcb.clear(Marks::TAIL_PROBE);
+    tcb.clear(TcbFlags::TAIL_PROBE);
     tcb.deadlines.loss = NEVER;
     tcb.rtt.back_off();
     tcb.unanswered = tcb.unanswered.saturating_add(u8::from(is_window_closed(tcb)));
@@ -170,10 +170,10 @@ fn is_window_closed(tcb: &Tcb) -> bool {
 }
 
 /// Timeouts in a row before we give up: R2 of RFC 9293 3.8.3.
-fn patience(tcb: &Tcb, config: &TcpConfig) -> u8 {
+fn max_retries(tcb: &Tcb, config: &TcpConfig) -> u8 {
     match tcb.state {
         State::SynSent => config.max_syn_retries,
-        State::SynReceived if tcb.has(Marks::ACTIVE) => config.max_syn_retries,
+        State::SynReceived if tcb.has(TcbFlags::ACTIVE) => config.max_syn_retries,
         State::SynReceived => config.max_syn_ack_retries,
         _ => config.max_data_retries,
     }
@@ -188,12 +188,12 @@ fn persist_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
         return give_up(tcb, cx);
     }
     if tcb.snd_wnd == 0 {
-        tcb.set(Marks::PROBE);
+        tcb.set(TcbFlags::PROBE);
         cx.shared.counters.window_probes += 1;
         tcb.unanswered = tcb.unanswered.saturating_add(1);
         tcb.rtt.back_off();
     } else {
-        tcb.set(Marks::OVERRIDE);
+        tcb.set(TcbFlags::OVERRIDE);
     }
     tcb.deadlines.retransmit = cx.now.plus_us(tcb.rtt.rto_us(&cx.config.tcp));
 }
@@ -243,12 +243,12 @@ pub(crate) fn start_life(tcb: &mut Tcb, cx: &Context<'_>) {
 fn keep_alive(tcb: &mut Tcb, cx: &mut Context<'_>) {
     let service = cx.service(tcb);
     if service.idle_timeout_us.is_some_and(|idle_us| tcb.progress_at.plus_us(idle_us) <= cx.now) {
-        if tcb.has(Marks::CLOSING) || tcb.flight() > 0 || tcb.unsent() > 0 {
-            cx.shared.counters.idle_timeouts += u64::from(!tcb.has(Marks::CLOSING));
+        if tcb.has(TcbFlags::CLOSING) || tcb.flight() > 0 || tcb.unsent() > 0 {
+            cx.shared.counters.idle_timeouts += u64::from(!tcb.has(TcbFlags::CLOSING));
             return tcb.reset();
         }
         cx.shared.counters.idle_timeouts += 1;
-        tcb.set(Marks::CLOSING);
+        tcb.set(TcbFlags::CLOSING);
         tcb.deadlines.life = cx.now.plus_us(LAST_ANSWER_US);
         return;
     }
@@ -268,7 +268,7 @@ fn keep_alive(tcb: &mut Tcb, cx: &mut Context<'_>) {
     }
     tcb.unanswered += 1;
     cx.shared.counters.keepalive_probes += 1;
-    tcb.set(Marks::PROBE);
+    tcb.set(TcbFlags::PROBE);
     start_life(tcb, cx);
 }
 

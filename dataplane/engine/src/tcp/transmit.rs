@@ -7,7 +7,7 @@ use crate::config::CommitRule;
 use crate::egress::{Egress, MAX_LONG_PARTS, Outgoing, Place};
 use crate::seq::SeqNumber;
 use crate::tcp::rack::timestamp;
-use crate::tcp::tcb::{Marks, Tcb, largest_segment};
+use crate::tcp::tcb::{Tcb, TcbFlags, largest_segment};
 use crate::tcp::timers::NEVER;
 use crate::tcp::{Context, State, ecn, inherited, receive};
 use crate::wire::segment::{
@@ -55,7 +55,7 @@ fn emit<E: Egress, const PARTS: usize>(
     len: u16,
 ) -> u16 {
     let (mut flags, mut may_be_marked) = (flags, false);
-    if tcb.has(Marks::ECN) {
+    if tcb.has(TcbFlags::ECN) {
         let fresh = len > 0 && seq == tcb.snd_nxt;
         (flags, may_be_marked) = ecn::outgoing(tcb, flags, fresh);
         // What an heir sends may be a retransmission without its knowing, which RFC 3168 6.1.5
@@ -126,14 +126,14 @@ fn emit<E: Egress, const PARTS: usize>(
 #[inline(always)]
 pub(crate) fn place(tcb: &Tcb, cx: &Context<'_>) -> Option<Place> {
     let opened_us = tcb.opened_at.as_micros() as u32;
-    let place = Place { slot: cx.shared.turn, opened_us, window_shift: tcb.rcv_scale };
+    let place = Place { slot: cx.shared.sending_slot, opened_us, window_shift: tcb.rcv_scale };
     (cx.service(tcb).commit == CommitRule::Early).then_some(place)
 }
 
 /// A packet with an ACK has left: what the peer should know, it knows.
 #[inline]
 fn has_left(tcb: &mut Tcb) {
-    tcb.clear(Marks(Marks::ACK_NOW.0 | Marks::DSACK.0));
+    tcb.clear(TcbFlags(TcbFlags::ACK_NOW.0 | TcbFlags::DSACK.0));
     tcb.dup_acks_owed = tcb.dup_acks_owed.saturating_sub(1);
     tcb.deadlines.ack = NEVER;
     tcb.last_ack = tcb.rcv_nxt;
@@ -153,8 +153,8 @@ pub(crate) fn reset<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut
 fn syn_options(tcb: &Tcb, cx: &Context<'_>) -> Options {
     let config = &cx.config.tcp;
     let answer = tcb.state != State::SynSent;
-    let timestamps = if answer { tcb.has(Marks::TIMESTAMPS) } else { config.timestamps };
-    let scaled = if answer { tcb.has(Marks::SCALED) } else { config.window_scaling };
+    let timestamps = if answer { tcb.has(TcbFlags::TIMESTAMPS) } else { config.timestamps };
+    let scaled = if answer { tcb.has(TcbFlags::SCALED) } else { config.window_scaling };
     Options {
         mss: Some(largest_segment(&tcb.flow, cx.config, cx.service(tcb))),
         window_scale: scaled.then_some(tcb.rcv_scale),
@@ -162,7 +162,7 @@ fn syn_options(tcb: &Tcb, cx: &Context<'_>) -> Options {
             value: timestamp(cx.now, tcb.ts_offset),
             echo: if answer { tcb.ts_recent } else { 0 },
         }),
-        sack_permitted: if answer { tcb.has(Marks::SACK) } else { config.sack },
+        sack_permitted: if answer { tcb.has(TcbFlags::SACK) } else { config.sack },
         ..Options::default()
     }
 }
@@ -170,11 +170,11 @@ fn syn_options(tcb: &Tcb, cx: &Context<'_>) -> Options {
 #[inline]
 fn options(tcb: &Tcb, cx: &Context<'_>, payload_len: u16) -> Options {
     let mut options = Options::default();
-    if tcb.has(Marks::TIMESTAMPS) {
+    if tcb.has(TcbFlags::TIMESTAMPS) {
         let value = timestamp(cx.now, tcb.ts_offset);
         options.timestamps = Some(Timestamps { value, echo: tcb.ts_recent });
     }
-    if tcb.has(Marks::SACK) && (tcb.has(Marks::DSACK) || !tcb.assembler.is_empty()) {
+    if tcb.has(TcbFlags::SACK) && (tcb.has(TcbFlags::DSACK) || !tcb.assembler.is_empty()) {
         options.sack = sack_blocks(tcb, cx);
         // A full segment has no room for blocks; an ACK beside it has them.
         let room = usize::from(tcb.mss.saturating_sub(payload_len));
@@ -186,7 +186,7 @@ fn options(tcb: &Tcb, cx: &Context<'_>, payload_len: u16) -> Options {
 /// RFC 2018 4; a duplicate comes first (RFC 2883 4).
 fn sack_blocks(tcb: &Tcb, cx: &Context<'_>) -> ArrayVec<SackBlock, MAX_SACK_BLOCKS> {
     let mut blocks = tcb.assembler.sack_blocks(&cx.shared.buffers);
-    if tcb.has(Marks::DSACK) {
+    if tcb.has(TcbFlags::DSACK) {
         blocks.truncate(MAX_SACK_BLOCKS - 1);
         blocks.insert(0, tcb.dsack);
     }

@@ -5,7 +5,7 @@ use crate::seq::SeqNumber;
 use crate::service::ServiceState;
 use crate::tcp::Context;
 use crate::tcp::stream::{Event, call};
-use crate::tcp::tcb::{Marks, Tcb};
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::wire::segment::Segment;
 
 /// Sixth check of RFC 9293 3.10.7.4: a pointer that goes forward is told to the service. It may be
@@ -18,12 +18,12 @@ pub(crate) fn sixth_check_urg(
     segment: &Segment<'_>,
 ) {
     let at = segment.seq + u32::from(segment.urgent);
-    let known = tcb.has(Marks::URGENT) && at.le(tcb.urgent_at);
+    let known = tcb.has(TcbFlags::URGENT) && at.le(tcb.urgent_at);
     let read = tcb.rcv_nxt - tcb.recv.len() as u32;
     if known || at.le(read) || !tcb.state.can_receive() {
         return;
     }
-    tcb.set(Marks::URGENT);
+    tcb.set(TcbFlags::URGENT);
     tcb.urgent_at = at;
     call(Event::Urgent, tcb, service, cx, &[]);
 }
@@ -31,5 +31,5 @@ pub(crate) fn sixth_check_urg(
 /// Bytes of the stream from `next`, the first one that was not read, up to the end of the urgent
 /// data.
 pub(crate) fn left(tcb: &Tcb, next: SeqNumber) -> u32 {
-    if tcb.has(Marks::URGENT) { tcb.urgent_at.distance(next).max(0).unsigned_abs() } else { 0 }
+    if tcb.has(TcbFlags::URGENT) { tcb.urgent_at.distance(next).max(0).unsigned_abs() } else { 0 }
 }

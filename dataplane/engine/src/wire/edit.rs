@@ -63,11 +63,11 @@ pub fn acknowledgment(header: &[u8], ip_len: usize) -> Acknowledgment {
 
 /// Puts another one there.
 #[inline]
-pub fn set_acknowledgment(header: &mut [u8], ip_len: usize, said: Acknowledgment) {
-    put(header, ip_len + ACK_AT, &said.ack.0.to_be_bytes());
-    put(header, ip_len + WINDOW_AT, &said.window.to_be_bytes());
+pub fn set_acknowledgment(header: &mut [u8], ip_len: usize, fields: Acknowledgment) {
+    put(header, ip_len + ACK_AT, &fields.ack.0.to_be_bytes());
+    put(header, ip_len + WINDOW_AT, &fields.window.to_be_bytes());
     let others = flags(header, ip_len).without(Flags::ECE);
-    let flags = if said.echoes_mark { others | Flags::ECE } else { others };
+    let flags = if fields.echoes_mark { others | Flags::ECE } else { others };
     put(header, ip_len + FLAGS_AT, &[flags.0]);
 }
 
@@ -219,15 +219,15 @@ mod tests {
             }
             let edited = &mut bytes[..len];
             prop_assert_eq!(super::seq(edited, ip_len), SeqNumber(seq));
-            let said = Acknowledgment { ack: SeqNumber(ack), window: windows.0, echoes_mark: false };
-            prop_assert_eq!(acknowledgment(edited, ip_len), said);
+            let fields = Acknowledgment { ack: SeqNumber(ack), window: windows.0, echoes_mark: false };
+            prop_assert_eq!(acknowledgment(edited, ip_len), fields);
             prop_assert_eq!(super::flags(edited, ip_len), flags);
             prop_assert_eq!(header_lens(edited), (ip_len, len - ip_len));
             prop_assert_eq!(clock(edited, ip_len), stamped.then_some(7));
             strip_payload(edited, ip_len, payload_len);
-            let said = Acknowledgment { ack: SeqNumber(other), window: windows.1, echoes_mark };
-            set_acknowledgment(edited, ip_len, said);
-            prop_assert_eq!(acknowledgment(edited, ip_len), said);
+            let fields = Acknowledgment { ack: SeqNumber(other), window: windows.1, echoes_mark };
+            set_acknowledgment(edited, ip_len, fields);
+            prop_assert_eq!(acknowledgment(edited, ip_len), fields);
             let mut built = [0; MAX_HEADER_LEN];
             let after = seq.wrapping_add(payload_len.into());
             let flags = if echoes_mark { Flags::ACK | Flags::ECE } else { Flags::ACK };

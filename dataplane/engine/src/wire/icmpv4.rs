@@ -88,10 +88,10 @@ pub fn parse_error(ip: &ipv4::Packet<'_>) -> Result<IcmpError, Malformed> {
 
 /// RFC 1191 5: a router from before that RFC tells no MTU. Then it is the next plateau below the
 /// packet's length.
-fn next_hop_mtu(told: u16, total_len: u16) -> u16 {
+fn next_hop_mtu(reported: u16, total_len: u16) -> u16 {
     const PLATEAUS: [u16; 8] = [8166, 4352, 2002, 1492, 1006, 508, 296, 68];
-    if told != 0 {
-        return told;
+    if reported != 0 {
+        return reported;
     }
     PLATEAUS.into_iter().find(|plateau| *plateau < total_len).unwrap_or(68)
 }

@@ -200,9 +200,9 @@ mod tests {
         let group = ipv6::solicited_node(asked.target.into());
         assert_eq!(parse(&asked.to_bytes(group)), Ok(Message::Solicitation(asked)));
         for (solicited, replaces) in [(true, true), (false, true), (true, false)] {
-            let told = Advertisement { solicited, replaces, ..advertisement() };
+            let sent = Advertisement { solicited, replaces, ..advertisement() };
             let to = if solicited { asked.source } else { ipv6::ALL_NODES };
-            assert_eq!(parse(&told.to_bytes(to)), Ok(Message::Advertisement(told)));
+            assert_eq!(parse(&sent.to_bytes(to)), Ok(Message::Advertisement(sent)));
         }
     }
 

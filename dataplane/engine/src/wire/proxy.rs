@@ -98,9 +98,9 @@ fn read_text(bytes: &[u8]) -> Told {
     let Some(end) = line.windows(2).position(|two| two == b"\r\n") else {
         return if line.len() < MAX_LEN { Told::Partial } else { Told::Other };
     };
-    let words = std::str::from_utf8(&line[..end]).unwrap_or_default();
-    let words: ArrayVec<&str, 7> = words.split(' ').take(7).collect();
-    match words[..] {
+    let fields = std::str::from_utf8(&line[..end]).unwrap_or_default();
+    let fields: ArrayVec<&str, 7> = fields.split(' ').take(7).collect();
+    match fields[..] {
         ["PROXY", "UNKNOWN", ..] => Told::Header(end + 2, None),
         ["PROXY", family, from, to, from_port, to_port] => {
             let endpoint = |addr: &str, port: &str| {
