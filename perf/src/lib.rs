@@ -1,4 +1,16 @@
-//! What the tools of this package share.
+//! `holdfast-perf`: loads, checks and measures a TCP server.
+//!
+//! Start reading at `cli`. `load` generates and measures load over a `backend`, `result` stores
+//! the figures, and `report` renders them. `probe` has the clients that check a service through a
+//! failover. The tools in `bin` serve the benchmarks.
 
+mod backend;
 pub mod card;
-pub mod queue_depth;
+mod cli;
+mod load;
+mod probe;
+mod report;
+mod result;
+mod system;
+
+pub use cli::{main, probe_main};

@@ -1,0 +1,22 @@
+//! Loads: what is done on connections, when, and what is measured. Nothing here knows a socket or
+//! a packet; see [`transport`].
+//!
+//! Start reading at [`driver`], the loop of a run, and at [`workload`], which it drives. [`run`]
+//! connects both to a backend and writes the result.
+
+pub mod context;
+pub mod driver;
+mod failover;
+mod job;
+pub mod meter;
+mod opening;
+mod progress;
+mod recorder;
+pub mod run;
+mod schedule;
+pub mod transport;
+pub mod trouble;
+pub mod workload;
+
+#[cfg(test)]
+mod tests;
