@@ -101,7 +101,6 @@ pub struct Common {
 /// Arguments of `echo`.
 #[derive(Debug, Args)]
 pub struct EchoArgs {
-    /// Common ones.
     #[command(flatten)]
     pub common: Common,
     /// Bytes of a message
@@ -118,7 +117,6 @@ pub struct EchoArgs {
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("length").required(true).args(["bytes", "endless"]))]
 pub struct DownloadArgs {
-    /// Common ones.
     #[command(flatten)]
     pub common: Common,
     /// Ask for so many bytes, with a line "N\n", and expect a FIN behind them
@@ -138,7 +136,6 @@ pub struct DownloadArgs {
 /// Arguments of `upload`.
 #[derive(Debug, Args)]
 pub struct UploadArgs {
-    /// Common ones.
     #[command(flatten)]
     pub common: Common,
     /// Send so many bytes; without it, send until the time is over
@@ -152,7 +149,6 @@ pub struct UploadArgs {
 /// Arguments of `upload-echo`.
 #[derive(Debug, Args)]
 pub struct UploadEchoArgs {
-    /// Common ones.
     #[command(flatten)]
     pub common: Common,
     /// Bytes to send and to get back
@@ -166,7 +162,6 @@ pub struct UploadEchoArgs {
 /// Arguments of `halfclose`.
 #[derive(Debug, Args)]
 pub struct HalfcloseArgs {
-    /// Common ones.
     #[command(flatten)]
     pub common: Common,
     /// Bytes to send and to get back
@@ -180,7 +175,6 @@ pub struct HalfcloseArgs {
 /// Arguments of `idle`.
 #[derive(Debug, Args)]
 pub struct IdleArgs {
-    /// Common ones.
     #[command(flatten)]
     pub common: Common,
     /// Connections opened in a second, and later asked in a second
@@ -195,7 +189,7 @@ pub struct IdleArgs {
 /// Arguments of `connect`.
 #[derive(Debug, Args)]
 pub struct ConnectArgs {
-    /// Common ones; `-n` is the number of connections to open.
+    /// `-n` is the number of connections to open.
     #[command(flatten)]
     pub common: Common,
     /// Time between two connections
@@ -213,44 +207,6 @@ pub struct MeterArgs {
     /// Give up after so long
     #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "600")]
     pub duration: Duration,
-}
-
-impl Command {
-    /// Name as it is typed.
-    pub fn name(&self) -> &'static str {
-        match self {
-            Command::Echo(_) => "echo",
-            Command::Download(_) => "download",
-            Command::Upload(_) => "upload",
-            Command::UploadEcho(_) => "upload-echo",
-            Command::Halfclose(_) => "halfclose",
-            Command::Idle(_) => "idle",
-            Command::Connect(_) => "connect",
-            Command::Meter(_) => "meter",
-        }
-    }
-
-    /// Whether the report is for scripts.
-    pub fn wants_json(&self) -> bool {
-        match self {
-            Command::Meter(args) => args.json,
-            other => other.common().is_some_and(|common| common.json),
-        }
-    }
-
-    /// What it shares with the others; a meter has no connections.
-    pub fn common(&self) -> Option<&Common> {
-        Some(match self {
-            Command::Echo(args) => &args.common,
-            Command::Download(args) => &args.common,
-            Command::Upload(args) => &args.common,
-            Command::UploadEcho(args) => &args.common,
-            Command::Halfclose(args) => &args.common,
-            Command::Idle(args) => &args.common,
-            Command::Connect(args) => &args.common,
-            Command::Meter(_) => return None,
-        })
-    }
 }
 
 fn seconds(text: &str) -> Result<Duration, String> {

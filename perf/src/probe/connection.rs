@@ -145,7 +145,35 @@ impl Connection {
         }
     }
 
-    /// Reads what is there. Some(0) is the peer's FIN; None: nothing there now, or over.
+    /// Reads once, and has `verify` check the bytes at their position. Returns how many arrived, if
+    /// any did and all are right. A FIN ends the connection: as a failure, unless `expects_fin`.
+    pub fn receive(
+        &mut self,
+        now_us: u64,
+        buffer: &mut [u8],
+        expects_fin: bool,
+        verify: impl FnOnce(u64, &[u8]) -> Result<(), Mismatch>,
+    ) -> Option<usize> {
+        let len = self.read(now_us, buffer)?;
+        let at = self.record.bytes;
+        if len == 0 {
+            self.end(now_us, (!expects_fin).then_some(Failure::Early { at }));
+        } else if let Err(mismatch) = verify(at, &buffer[..len]) {
+            self.fail(now_us, Failure::Data(mismatch));
+        }
+        (!self.is_over()).then_some(len)
+    }
+
+    /// Counts received bytes as progress. The connection fails if their total exceeds `limit`.
+    pub fn count(&mut self, now_us: u64, len: usize, limit: u64) {
+        self.record.bytes += len as u64;
+        self.record.stall.progress(now_us);
+        if self.record.bytes > limit {
+            self.fail(now_us, Failure::Late { at: limit });
+        }
+    }
+
+    /// Reads once. `Some(0)` is the peer's FIN; `None`: nothing waits, or the connection is over.
     pub fn read(&mut self, now_us: u64, into: &mut [u8]) -> Option<usize> {
         self.transfer(now_us, |mut stream| stream.read(into))
     }

@@ -10,9 +10,10 @@ use std::time::Duration;
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+use crate::cli::probe::Common;
 use crate::probe::clients::{Client, Tools};
 use crate::probe::clock::Clock;
-use crate::probe::connection::Failure;
+use crate::probe::connection::{Connection, Failure};
 
 /// Time between two looks for the file that ends a run.
 const FILE_CHECK_US: u64 = 5_000;
@@ -24,21 +25,18 @@ const EVENTS: usize = 1024;
 /// When a run ends, and what it says meanwhile.
 #[derive(Debug)]
 pub struct Plan {
+    pub common: Common,
     /// Clients are told to stop after so long.
     pub duration_us: u64,
-    /// Or when this file appears.
-    pub until_file: Option<PathBuf>,
     /// What has not ended so long after the stop has failed.
     pub grace_us: u64,
-    /// Whether to print a line now and then.
-    pub live: bool,
     /// File to create when every connection was answered.
     pub ready_file: Option<PathBuf>,
 }
 
 struct Loop<'a, C> {
     epoll: rustix::fd::OwnedFd,
-    clients: &'a mut [C],
+    clients: &'a mut [(C, Connection)],
     tools: &'a mut Tools,
     clock: Clock,
     /// The loop's own notes on each client.
@@ -62,7 +60,7 @@ struct Slot {
 /// # Errors
 /// The machine refuses what the loop itself needs. What befalls a connection is the connection's.
 pub fn run<C: Client>(
-    clients: &mut [C],
+    clients: &mut [(C, Connection)],
     tools: &mut Tools,
     clock: Clock,
     plan: &Plan,
@@ -92,13 +90,13 @@ impl<C: Client> Loop<'_, C> {
         let mut live = Live::default();
         let mut ready_file = plan.ready_file.as_deref();
         let mut deadline_us = plan.duration_us;
-        let mut next_file_check_us = plan.until_file.as_ref().map(|_| 0);
+        let mut next_file_check_us = plan.common.until_file.as_ref().map(|_| 0);
         let mut stopped = false;
         while self.active > 0 {
             let now_us = self.clock.now_us();
             let mut is_over = now_us >= deadline_us;
             if next_file_check_us.is_some_and(|due| now_us >= due) {
-                is_over |= plan.until_file.as_ref().is_some_and(|file| file.exists());
+                is_over |= plan.common.until_file.as_ref().is_some_and(|file| file.exists());
                 next_file_check_us = Some(now_us + FILE_CHECK_US);
             }
             if is_over && stopped {
@@ -115,7 +113,7 @@ impl<C: Client> Loop<'_, C> {
                 std::fs::write(file, "")?;
             }
             let mut wake_us = deadline_us.min(next_file_check_us.unwrap_or(u64::MAX));
-            if plan.live {
+            if plan.common.live {
                 wake_us = wake_us.min(live.print_when_due(now_us, self.clients));
             }
             self.wait(wake_us, &mut events)?;
@@ -148,7 +146,7 @@ impl<C: Client> Loop<'_, C> {
             self.advance(index)?;
             if flags.contains(EventFlags::ERR) {
                 let now_us = self.clock.now_us();
-                self.clients[index].connection_mut().check_error(now_us);
+                self.clients[index].1.check_error(now_us);
                 self.settle(index)?;
             }
         }
@@ -171,17 +169,28 @@ impl<C: Client> Loop<'_, C> {
     }
 
     fn advance(&mut self, index: usize) -> io::Result<()> {
-        if self.clients[index].connection().is_over() {
+        let (client, connection) = &mut self.clients[index];
+        if connection.is_over() {
             return Ok(());
         }
-        self.clients[index].advance(self.clock.now_us(), self.tools);
+        let now_us = self.clock.now_us();
+        if connection.is_new() && client.opens_at_us().is_none_or(|due_us| now_us >= due_us) {
+            connection.open(now_us, client.receive_buffer());
+            if let Some(due_us) = client.opens_at_us() {
+                connection.record.stall.expect(due_us);
+            }
+        }
+        if connection.is_open(now_us) {
+            client.advance(connection, now_us, self.tools);
+        }
         self.settle(index)
     }
 
     fn stop(&mut self, now_us: u64) -> io::Result<()> {
         for index in 0..self.clients.len() {
-            if !self.clients[index].connection().is_over() {
-                self.clients[index].stop(now_us, self.tools);
+            let (client, connection) = &mut self.clients[index];
+            if !connection.is_over() {
+                client.stop(connection, now_us);
                 self.settle(index)?;
                 self.advance(index)?;
             }
@@ -190,23 +199,23 @@ impl<C: Client> Loop<'_, C> {
     }
 
     fn give_up(&mut self, now_us: u64) {
-        for client in self.clients.iter_mut() {
-            client.connection_mut().fail(now_us, Failure::Unfinished);
+        for (_, connection) in self.clients.iter_mut() {
+            connection.fail(now_us, Failure::Unfinished);
         }
     }
 
     /// Brings what is watched and scheduled for a client in line with what it wants now.
     fn settle(&mut self, index: usize) -> io::Result<()> {
-        let client = &self.clients[index];
+        let (client, connection) = &self.clients[index];
         let slot = &mut self.slots[index];
-        let connection = client.connection();
         if connection.is_over() {
             // Its socket is closed, which took it out of the epoll set.
             self.active -= usize::from(!slot.is_over);
             slot.is_over = true;
             return Ok(());
         }
-        let wanted = wanted_events(client);
+        let wanted =
+            if connection.is_connecting() { EventFlags::OUT } else { wanted_events(client) };
         let before = slot.watched;
         if let Some(fd) = connection.fd().filter(|_| wanted != before) {
             let data = EventData::new_u64(index as u64);
@@ -218,7 +227,8 @@ impl<C: Client> Loop<'_, C> {
             }
             slot.watched = wanted;
         }
-        if let Some(due_us) = client.wake_at_us()
+        let due_us = if connection.is_new() { client.opens_at_us() } else { client.wake_at_us() };
+        if let Some(due_us) = due_us
             && slot.scheduled_us != Some(due_us)
         {
             slot.scheduled_us = Some(due_us);
@@ -229,9 +239,6 @@ impl<C: Client> Loop<'_, C> {
 }
 
 fn wanted_events<C: Client>(client: &C) -> EventFlags {
-    if client.connection().is_connecting() {
-        return EventFlags::OUT;
-    }
     let interest = client.interest();
     let mut flags = EventFlags::empty();
     flags.set(EventFlags::IN, interest.read);
@@ -260,9 +267,9 @@ struct Live {
 
 impl Live {
     /// Prints if it is time to. Returns when it is next.
-    fn print_when_due<C: Client>(&mut self, now_us: u64, clients: &[C]) -> u64 {
+    fn print_when_due<C: Client>(&mut self, now_us: u64, clients: &[(C, Connection)]) -> u64 {
         if now_us >= self.next_us {
-            let connections = || clients.iter().map(Client::connection);
+            let connections = || clients.iter().map(|(_, connection)| connection);
             let bytes: u64 = connections().map(|connection| connection.record.bytes).sum();
             let elapsed_us = (now_us - self.last_us).max(1);
             let rate = (bytes - self.last_bytes) as f64 * 8.0 / elapsed_us as f64;

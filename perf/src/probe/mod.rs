@@ -20,10 +20,10 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::cli::EXIT_WRONG;
 use crate::cli::probe::{Command, Common};
-use crate::probe::clients::{Client, Tools, download, echo, halfclose, ping, upload, upload_echo};
+use crate::probe::clients::{Client, download, echo, ping, round_trip::RoundTrip, upload};
 use crate::probe::clock::{Clock, micros};
+use crate::probe::connection::Connection;
 use crate::probe::event_loop::Plan;
 use crate::probe::verdict::Verdict;
 
@@ -41,94 +41,71 @@ const UNBOUNDED: Duration = Duration::from_secs(10);
 /// # Errors
 /// This machine lacks a resource that the run needs.
 pub fn run(command: &Command) -> anyhow::Result<ExitCode> {
-    let verdict = measure(command)?;
-    verdict.print(command.wants_json());
-    Ok(if verdict.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_WRONG) })
-}
-
-fn measure(command: &Command) -> anyhow::Result<Verdict> {
-    if let Some(common) = command.common() {
-        raise_descriptor_limit(common.connections)?;
-    }
     match command {
         Command::Echo(args) => {
-            let common = &args.common;
-            let clients = each(common, |index| echo::Echo::new(args, index));
-            drive(command, plan(common, UNBOUNDED), Tools::new(), clients)
+            drive("echo", plan(&args.common, UNBOUNDED), |i| echo::Echo::new(args, i))
         }
         Command::Download(args) => {
-            let common = &args.common;
             let default = if args.endless { UNBOUNDED } else { UNTIL_BYTES };
-            let clients = each(common, |_| download::Download::new(args));
-            drive(command, plan(common, default), Tools::new(), clients)
+            drive("download", plan(&args.common, default), |_| download::Download::new(args))
         }
         Command::Upload(args) => {
-            let common = &args.common;
             let default = if args.bytes.is_none() { UNBOUNDED } else { UNTIL_BYTES };
-            let clients = each(common, |_| upload::Upload::new(args));
-            drive(command, plan(common, default), upload::tools()?, clients)
+            drive("upload", plan(&args.common, default), |_| upload::Upload::new(args))
         }
         Command::UploadEcho(args) => {
-            let common = &args.common;
-            let clients = each(common, |index| upload_echo::UploadEcho::new(args, index));
-            drive(command, plan(common, UNTIL_BYTES), Tools::new(), clients)
+            let plan = plan(&args.common, UNTIL_BYTES);
+            drive("upload-echo", plan, |i| RoundTrip::upload_echo(args, i))
         }
         Command::Halfclose(args) => {
-            let common = &args.common;
-            let file = args.hold_until_file.as_ref().or(common.until_file.as_ref()).cloned();
-            let default = if file.is_some() { UNTIL_FILE } else { Duration::from_secs(1) };
-            let clients = each(common, |index| halfclose::Halfclose::new(args, index));
-            let plan = Plan { until_file: file, ..plan(common, default) };
-            drive(command, plan, Tools::new(), clients)
+            let mut common = args.common.clone();
+            common.until_file = args.hold_until_file.clone().or(common.until_file);
+            let plan = plan(&common, Duration::from_secs(1));
+            drive("halfclose", plan, |i| RoundTrip::halfclose(args, i))
         }
         Command::Idle(args) => {
-            let common = &args.common;
-            let clients = each(common, |index| ping::Ping::twice(args, index));
-            let mut plan = plan(common, UNBOUNDED);
-            // Asking all of them again takes its time, too.
-            plan.grace_us += u64::from(common.connections) * 1_000_000 / args.ramp;
+            let mut plan = plan(&args.common, UNBOUNDED);
+            // The second messages follow the same ramp as the first.
+            plan.grace_us += u64::from(args.common.connections) * 1_000_000 / args.ramp;
             plan.ready_file.clone_from(&args.ready_file);
-            drive(command, plan, Tools::new(), clients)
+            drive("idle", plan, |i| ping::Ping::twice(args, i))
         }
         Command::Connect(args) => {
-            let common = &args.common;
-            let opening_ms = u64::from(common.connections) * args.interval;
-            let clients = each(common, |index| ping::Ping::once(args, index));
-            let default = Duration::from_millis(opening_ms);
-            drive(command, plan(common, default), Tools::new(), clients)
+            let opening = Duration::from_millis(u64::from(args.common.connections) * args.interval);
+            drive("connect", plan(&args.common, opening), |i| ping::Ping::once(args, i))
         }
-        Command::Meter(args) => stdin::run(args).context("can't read standard input"),
+        Command::Meter(args) => {
+            Ok(stdin::run(args).context("can't read standard input")?.report(args.json))
+        }
     }
-}
-
-fn each<C>(common: &Common, client: impl FnMut(u32) -> C) -> Vec<C> {
-    (0..common.connections).map(client).collect()
 }
 
 fn plan(common: &Common, default: Duration) -> Plan {
     let default = if common.until_file.is_some() { UNTIL_FILE } else { default };
     Plan {
         duration_us: micros(common.duration.unwrap_or(default)),
-        until_file: common.until_file.clone(),
         grace_us: micros(common.grace),
-        live: common.live,
+        common: common.clone(),
         ready_file: None,
     }
 }
 
+/// Runs one `client` for each connection, and prints the verdict.
 fn drive<C: Client>(
-    command: &Command,
+    name: &'static str,
     plan: Plan,
-    mut tools: Tools,
-    mut clients: Vec<C>,
-) -> anyhow::Result<Verdict> {
+    client: impl Fn(u32) -> C,
+) -> anyhow::Result<ExitCode> {
+    let Common { target, connections, json, .. } = plan.common;
+    raise_descriptor_limit(connections)?;
+    let mut clients: Vec<_> =
+        (0..connections).map(|index| (client(index), Connection::new(target))).collect();
+    let mut tools = C::tools()?;
     let clock = Clock::start();
     event_loop::run(&mut clients, &mut tools, clock, &plan).context("the run was broken off")?;
-    let used = clients.iter().map(Client::connection).filter(|c| !c.was_never_used());
-    let records: Vec<_> = used.map(|connection| &connection.record).collect();
-    let latency = tools.latency.summary();
-    let target = command.common().map_or(String::new(), |common| common.target.to_string());
-    Ok(Verdict::of(command.name(), target, clock, &records, latency))
+    let used = clients.iter().filter(|(_, connection)| !connection.was_never_used());
+    let records: Vec<_> = used.map(|(_, connection)| &connection.record).collect();
+    Ok(Verdict::of(name, target.to_string(), clock, &records, tools.latency.summary()).report(json))
 }
 
 fn raise_descriptor_limit(connections: u32) -> anyhow::Result<()> {

@@ -1,9 +1,11 @@
 //! The verdict of a run, for eyes and for scripts.
 
 use std::fmt::Write as _;
+use std::process::ExitCode;
 
 use serde::Serialize;
 
+use crate::cli::EXIT_WRONG;
 use crate::probe::clock::Clock;
 use crate::probe::connection::{Failure, Record};
 use crate::probe::latency::{Bucket, Summary};
@@ -107,14 +109,15 @@ impl Verdict {
         }
     }
 
-    /// Prints it to standard output.
-    pub fn print(&self, json: bool) {
+    /// Prints the verdict to standard output, and returns its exit code.
+    pub fn report(&self, json: bool) -> ExitCode {
         if json {
             let text = serde_json::to_string(self).expect("numbers and strings make JSON");
             println!("{text}");
         } else {
             print!("{}", self.text());
         }
+        if self.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_WRONG) }
     }
 
     fn text(&self) -> String {

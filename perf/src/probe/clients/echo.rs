@@ -9,7 +9,6 @@ use crate::probe::connection::{Connection, Failure};
 /// `k * size` on, due at `first_due_us + k * interval_us`.
 #[derive(Debug)]
 pub struct Echo {
-    connection: Connection,
     noise: Noise,
     size: u64,
     interval_us: u64,
@@ -31,7 +30,6 @@ impl Echo {
         let common = &args.common;
         let interval_us = args.interval * 1000;
         Echo {
-            connection: Connection::new(common.target),
             noise: Noise::new(common.seed, index),
             size: args.size,
             interval_us,
@@ -64,13 +62,13 @@ impl Echo {
         }
     }
 
-    fn write(&mut self, now_us: u64, tools: &mut Tools) {
+    fn write(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
         let due = self.due * self.size;
         while self.written < due {
             let len = (due - self.written).min(tools.buffer.len() as u64);
             let chunk = &mut tools.buffer[..usize::try_from(len).expect("within the buffer")];
             self.noise.fill(self.written, chunk);
-            let taken = self.connection.write(now_us, chunk);
+            let taken = connection.write(now_us, chunk);
             self.written += taken as u64;
             if taken < chunk.len() {
                 break;
@@ -79,74 +77,48 @@ impl Echo {
         if self.read < due
             && let Some(since_us) = self.due_us(self.read / self.size)
         {
-            self.connection.record.stall.expect(since_us);
+            connection.record.stall.expect(since_us);
         }
     }
 
-    fn read(&mut self, now_us: u64, tools: &mut Tools) {
+    fn read(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
         for _ in 0..BURSTS {
-            let Some(len) = self.connection.read(now_us, &mut tools.buffer) else { return };
-            if len == 0 {
-                return self.end_of_stream(now_us);
-            }
-            if let Err(mismatch) = self.noise.verify(self.read, &tools.buffer[..len]) {
-                return self.connection.fail(now_us, Failure::Data(mismatch));
-            }
+            let verify = |at, bytes: &[u8]| self.noise.verify(at, bytes);
+            let received = connection.receive(now_us, &mut tools.buffer, self.shut_down, verify);
+            let Some(len) = received else { return };
             let complete_before = self.read / self.size;
             self.read += len as u64;
             if self.read > self.written {
-                return self.connection.fail(now_us, Failure::Late { at: self.written });
+                return connection.fail(now_us, Failure::Late { at: self.written });
             }
             for message in complete_before..self.read / self.size {
                 let due_us = self.due_us(message).unwrap_or(now_us);
                 tools.latency.record(now_us.saturating_sub(due_us));
             }
-            self.connection.record.bytes = self.read;
+            connection.record.bytes = self.read;
             if self.read == self.due * self.size {
-                self.connection.record.stall.satisfied(now_us);
+                connection.record.stall.satisfied(now_us);
             } else {
-                self.connection.record.stall.progress(now_us);
+                connection.record.stall.progress(now_us);
             }
-        }
-    }
-
-    fn end_of_stream(&mut self, now_us: u64) {
-        if self.shut_down {
-            self.connection.finish(now_us);
-        } else {
-            self.connection.fail(now_us, Failure::Early { at: self.read });
         }
     }
 }
 
 impl Client for Echo {
-    fn connection(&self) -> &Connection {
-        &self.connection
-    }
-
-    fn connection_mut(&mut self) -> &mut Connection {
-        &mut self.connection
-    }
-
-    fn advance(&mut self, now_us: u64, tools: &mut Tools) {
-        if self.connection.is_new() {
-            self.connection.open(now_us, None);
-        }
-        if !self.connection.is_open(now_us) {
-            return;
-        }
+    fn advance(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
         self.count_due(now_us);
         // First what waited: an echo read right after its message was sent would look younger.
-        self.read(now_us, tools);
-        self.write(now_us, tools);
+        self.read(connection, now_us, tools);
+        self.write(connection, now_us, tools);
         if self.stopping && !self.shut_down && self.read == self.due * self.size {
             self.shut_down = true;
-            self.connection.shut_down(now_us);
-            self.connection.record.stall.expect(now_us);
+            connection.shut_down(now_us);
+            connection.record.stall.expect(now_us);
         }
     }
 
-    fn stop(&mut self, _: u64, _: &mut Tools) {
+    fn stop(&mut self, _: &mut Connection, _: u64) {
         self.stopping = true;
     }
 

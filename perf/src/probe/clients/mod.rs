@@ -2,37 +2,44 @@
 
 pub mod download;
 pub mod echo;
-pub mod halfclose;
 pub mod ping;
+pub mod round_trip;
 pub mod upload;
-pub mod upload_echo;
 
 use crate::probe::connection::Connection;
 use crate::probe::latency::Latency;
 use crate::system::queue_depth::QueueDepth;
 
-/// A connection with a task. The runner calls; a client never waits.
+/// The task of one connection. The event loop opens the connection; a client never blocks.
 pub trait Client {
-    /// Its connection.
-    fn connection(&self) -> &Connection;
+    /// Creates the tools of a run with this kind of client.
+    fn tools() -> anyhow::Result<Tools> {
+        Ok(Tools::new())
+    }
 
-    /// Its connection, to end it.
-    fn connection_mut(&mut self) -> &mut Connection;
+    /// When the SYN is due; a stall counts from then. `None`: at the start, and the handshake is
+    /// not timed.
+    fn opens_at_us(&self) -> Option<u64> {
+        None
+    }
 
-    /// Does what can be done at once. Called when the socket is ready, when the time of
-    /// [`wake_at_us`](Self::wake_at_us) has come, and at the start.
-    fn advance(&mut self, now_us: u64, tools: &mut Tools);
+    /// A fixed size for the socket's receive buffer, in bytes.
+    fn receive_buffer(&self) -> Option<usize> {
+        None
+    }
 
-    /// The run is over: begin nothing new, end when all that is due has come.
-    fn stop(&mut self, now_us: u64, tools: &mut Tools);
+    /// Reads and writes on an open connection. Called when the socket is ready, and at
+    /// [`wake_at_us`](Self::wake_at_us).
+    fn advance(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools);
+
+    /// The run is over: start nothing new, and finish when all outstanding bytes have arrived.
+    fn stop(&mut self, connection: &mut Connection, now_us: u64);
 
     /// What to wait for while the connection is open.
     fn interest(&self) -> Interest;
 
     /// When to be called although nothing happened, microseconds of the run's clock.
-    fn wake_at_us(&self) -> Option<u64> {
-        None
-    }
+    fn wake_at_us(&self) -> Option<u64>;
 }
 
 /// What a client waits for.

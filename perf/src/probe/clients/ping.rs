@@ -11,7 +11,6 @@ const MESSAGE_BYTES: u64 = 64;
 /// One connection.
 #[derive(Debug)]
 pub struct Ping {
-    connection: Connection,
     noise: Noise,
     /// When the SYN is due.
     start_us: u64,
@@ -39,8 +38,8 @@ enum Second {
 impl Ping {
     /// Number `index` of many that stay open.
     pub fn twice(args: &IdleArgs, index: u32) -> Ping {
-        let turn_us = u64::from(index) * 1_000_000 / args.ramp;
-        Ping::new(&args.common, index, turn_us, Second::AfterStop(turn_us))
+        let offset_us = u64::from(index) * 1_000_000 / args.ramp;
+        Ping::new(&args.common, index, offset_us, Second::AfterStop(offset_us))
     }
 
     /// Number `index` of many that come and go.
@@ -51,7 +50,6 @@ impl Ping {
 
     fn new(common: &Common, index: u32, start_us: u64, second: Second) -> Ping {
         Ping {
-            connection: Connection::new(common.target),
             noise: Noise::new(common.seed, index),
             start_us,
             goal: MESSAGE_BYTES,
@@ -62,40 +60,27 @@ impl Ping {
         }
     }
 
-    fn write(&mut self, now_us: u64) {
+    fn write(&mut self, connection: &mut Connection, now_us: u64) {
         let mut message = [0; 2 * MESSAGE_BYTES as usize];
         let len = usize::try_from(self.goal - self.written).expect("two messages at most");
         self.noise.fill(self.written, &mut message[..len]);
         if len > 0 {
-            self.written += self.connection.write(now_us, &message[..len]) as u64;
+            self.written += connection.write(now_us, &message[..len]) as u64;
         }
     }
 
-    fn read(&mut self, now_us: u64, tools: &mut Tools) {
-        let Some(len) = self.connection.read(now_us, &mut tools.buffer) else { return };
-        let at = self.connection.record.bytes;
-        if len == 0 {
-            return if self.shut_down {
-                self.connection.finish(now_us);
-            } else {
-                self.connection.fail(now_us, Failure::Early { at });
-            };
-        }
-        if let Err(mismatch) = self.noise.verify(at, &tools.buffer[..len]) {
-            return self.connection.fail(now_us, Failure::Data(mismatch));
-        }
-        self.connection.record.bytes += len as u64;
-        if self.connection.record.bytes > self.written {
-            return self.connection.fail(now_us, Failure::Late { at: self.written });
-        }
-        self.connection.record.stall.progress(now_us);
-        if self.connection.record.bytes == self.goal {
-            self.connection.record.stall.satisfied(now_us);
-            self.all_came_back(now_us, tools);
+    fn read(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
+        let verify = |at, bytes: &[u8]| self.noise.verify(at, bytes);
+        let received = connection.receive(now_us, &mut tools.buffer, self.shut_down, verify);
+        let Some(len) = received else { return };
+        connection.count(now_us, len, self.written);
+        if connection.record.bytes == self.goal && !connection.is_over() {
+            connection.record.stall.satisfied(now_us);
+            self.all_came_back(connection, now_us, tools);
         }
     }
 
-    fn all_came_back(&mut self, now_us: u64, tools: &mut Tools) {
+    fn all_came_back(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
         if !self.answered {
             self.answered = true;
             tools.answered += 1;
@@ -105,50 +90,39 @@ impl Ping {
         }
         if matches!(self.second, Second::Never | Second::Sent) {
             self.shut_down = true;
-            self.connection.shut_down(now_us);
-            self.connection.record.stall.expect(now_us);
+            connection.shut_down(now_us);
+            connection.record.stall.expect(now_us);
         }
     }
 }
 
 impl Client for Ping {
-    fn connection(&self) -> &Connection {
-        &self.connection
+    fn opens_at_us(&self) -> Option<u64> {
+        Some(self.start_us)
     }
 
-    fn connection_mut(&mut self) -> &mut Connection {
-        &mut self.connection
-    }
-
-    fn advance(&mut self, now_us: u64, tools: &mut Tools) {
-        if self.connection.is_new() && now_us >= self.start_us {
-            self.connection.open(now_us, None);
-            self.connection.record.stall.expect(self.start_us);
-        }
-        if !self.connection.is_open(now_us) {
-            return;
-        }
+    fn advance(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
         if let Second::At(due_us) = self.second
             && now_us >= due_us
         {
             self.second = Second::Sent;
             self.goal = 2 * MESSAGE_BYTES;
-            self.connection.record.stall.expect(due_us);
+            connection.record.stall.expect(due_us);
         }
         // First what waited: an echo read right after its message was sent would look younger.
-        self.read(now_us, tools);
-        self.write(now_us);
+        self.read(connection, now_us, tools);
+        self.write(connection, now_us);
     }
 
-    fn stop(&mut self, now_us: u64, _: &mut Tools) {
+    fn stop(&mut self, connection: &mut Connection, now_us: u64) {
         match self.second {
-            Second::AfterStop(_) if self.connection.is_new() => {
-                self.connection.fail(now_us, Failure::Unfinished);
+            Second::AfterStop(_) if connection.is_new() => {
+                connection.fail(now_us, Failure::Unfinished);
             }
             Second::AfterStop(after_us) => self.second = Second::At(now_us + after_us),
             // A connection that is not due yet never will be; one that is late will be opened.
-            Second::Never if self.connection.is_new() && now_us < self.start_us => {
-                self.connection.finish(now_us);
+            Second::Never if connection.is_new() && now_us < self.start_us => {
+                connection.finish(now_us);
             }
             Second::Never | Second::At(_) | Second::Sent => {}
         }
@@ -160,7 +134,6 @@ impl Client for Ping {
 
     fn wake_at_us(&self) -> Option<u64> {
         match self.second {
-            _ if self.connection.is_new() => Some(self.start_us),
             Second::At(due_us) => Some(due_us),
             _ => None,
         }

@@ -1,0 +1,97 @@
+//! `upload-echo` and `halfclose`: send a number of bytes and a FIN, and verify the echo.
+
+use crate::cli::probe::{HalfcloseArgs, UploadEchoArgs};
+use crate::probe::bytes::Noise;
+use crate::probe::clients::{BURSTS, Client, Interest, Tools};
+use crate::probe::connection::Connection;
+use crate::probe::pace::Pace;
+
+/// A small receive buffer leaves the echo at the server, which must then keep the half-closed
+/// connection.
+const HALFCLOSE_BUFFER_BYTES: usize = 16 << 10;
+
+/// A client that sends `total` bytes of noise and gets them back.
+#[derive(Debug)]
+pub struct RoundTrip {
+    noise: Noise,
+    total: u64,
+    written: u64,
+    pace: Pace,
+    reading: bool,
+}
+
+impl RoundTrip {
+    /// Reads while it sends, so both directions are busy.
+    pub fn upload_echo(args: &UploadEchoArgs, index: u32) -> RoundTrip {
+        let (noise, pace) = (Noise::new(args.common.seed, index), Pace::new(args.rate));
+        RoundTrip { noise, total: args.bytes, written: 0, pace, reading: true }
+    }
+
+    /// Reads nothing until the run stops.
+    pub fn halfclose(args: &HalfcloseArgs, index: u32) -> RoundTrip {
+        let (noise, pace) = (Noise::new(args.common.seed, index), Pace::new(None));
+        RoundTrip { noise, total: args.bytes, written: 0, pace, reading: false }
+    }
+
+    fn is_sending(&self) -> bool {
+        self.written < self.total
+    }
+
+    /// Writes what the socket takes; sends FIN behind the last byte.
+    fn write(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
+        for _ in 0..BURSTS {
+            let most = self.pace.allows(now_us).min(tools.buffer.len() as u64);
+            let len = (self.total - self.written).min(most);
+            if len == 0 {
+                return;
+            }
+            let chunk = &mut tools.buffer[..usize::try_from(len).expect("within the buffer")];
+            self.noise.fill(self.written, chunk);
+            let taken = connection.write(now_us, chunk);
+            self.written += taken as u64;
+            self.pace.moved(taken);
+            if !self.is_sending() {
+                connection.shut_down(now_us);
+            } else if taken < chunk.len() {
+                return;
+            }
+        }
+    }
+
+    /// Verifies what came back, and that FIN comes behind the last byte.
+    fn read(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
+        for _ in 0..BURSTS {
+            let complete = connection.record.bytes == self.total;
+            let verify = |at, bytes: &[u8]| self.noise.verify(at, bytes);
+            let received = connection.receive(now_us, &mut tools.buffer, complete, verify);
+            let Some(len) = received else { return };
+            connection.count(now_us, len, self.written);
+        }
+    }
+}
+
+impl Client for RoundTrip {
+    fn receive_buffer(&self) -> Option<usize> {
+        (!self.reading).then_some(HALFCLOSE_BUFFER_BYTES)
+    }
+
+    fn advance(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
+        self.write(connection, now_us, tools);
+        if self.reading {
+            connection.record.stall.expect(now_us);
+            self.read(connection, now_us, tools);
+        }
+    }
+
+    fn stop(&mut self, _: &mut Connection, _: u64) {
+        self.reading = true;
+    }
+
+    fn interest(&self) -> Interest {
+        Interest { read: self.reading, write: self.is_sending() && self.wake_at_us().is_none() }
+    }
+
+    fn wake_at_us(&self) -> Option<u64> {
+        self.pace.waits_until_us().filter(|_| self.is_sending())
+    }
+}
