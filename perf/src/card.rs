@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use dpdk::{Eal, EalConfig, LongFrames, Mempool, Port, PortConfig, PortError, QueuePair};
 use hw_profiles::{Attach, Profile};
-use rustix::thread::{CpuSet, sched_setaffinity};
 
 /// A memif server that takes a client does so within this time.
 const MEMIF_ANSWER: Duration = Duration::from_millis(200);
@@ -57,7 +56,7 @@ impl Card {
         let eal = start_eal(request, &profile)?;
         // After EAL, whose own threads must not end up on this core.
         if let Some(core) = request.core {
-            pin(core)?;
+            crate::system::pin(core)?;
         }
         let open = || -> anyhow::Result<_> {
             let pool = Mempool::new(&eal, "load", &mempool)?;
@@ -111,13 +110,4 @@ fn start_eal(request: &Request<'_>, profile: &Profile) -> anyhow::Result<Eal> {
     let mut config = EalConfig::from_profile(&profile.eal, request.file_prefix, pci);
     config.memory_mib = request.memory_mib.unwrap_or(config.memory_mib);
     Eal::init(&config).context("DPDK did not start")
-}
-
-fn pin(core: u16) -> anyhow::Result<()> {
-    let mut cores = CpuSet::new();
-    anyhow::ensure!(usize::from(core) < CpuSet::MAX_CPU, "--core {core}: there is no such core");
-    cores.set(core.into());
-    sched_setaffinity(None, &cores).with_context(|| {
-        format!("--core {core}: cannot run there; `nproc` says how many there are")
-    })
 }

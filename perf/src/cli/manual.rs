@@ -1,16 +1,12 @@
 //! Shell completions and manual pages, made from the command line itself.
 
-use std::{
-    fs,
-    io::{self, Write},
-    path::PathBuf,
-    process::ExitCode,
-};
+use std::{fs, path::PathBuf, process::ExitCode};
 
 use anyhow::Context;
 use clap::{Args, CommandFactory};
 
 use super::Cli;
+use crate::system;
 
 /// Arguments of `completions`.
 #[derive(Debug, Args)]
@@ -38,7 +34,7 @@ pub fn completions(args: &CompletionsArgs) -> anyhow::Result<ExitCode> {
     // Rendered first: the generator panics when its output is closed (`… | head`).
     let mut text = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "holdfast-perf", &mut text);
-    print(&text)
+    system::print(&text).map(|()| ExitCode::SUCCESS)
 }
 
 /// `holdfast-perf man`
@@ -54,15 +50,5 @@ pub fn man(args: &ManArgs) -> anyhow::Result<ExitCode> {
     }
     let mut text = Vec::new();
     clap_mangen::Man::new(Cli::command()).render(&mut text)?;
-    print(&text)
-}
-
-/// A reader that has seen enough is no failure.
-fn print(text: &[u8]) -> anyhow::Result<ExitCode> {
-    match io::stdout().write_all(text) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(error).context("cannot write to standard output")
-        }
-        _ => Ok(ExitCode::SUCCESS),
-    }
+    system::print(&text).map(|()| ExitCode::SUCCESS)
 }

@@ -5,10 +5,11 @@ use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto, sockopt};
+use rustix::net::sockopt;
 
 use crate::probe::bytes::Mismatch;
 use crate::probe::stall::Stall;
+use crate::system;
 
 /// Why a connection did not do what it should.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,12 +90,15 @@ impl Connection {
     /// Sends the SYN. `receive_buffer` fixes the receive buffer's size in bytes.
     pub fn open(&mut self, now_us: u64, receive_buffer: Option<usize>) {
         assert!(matches!(self.phase, Phase::New), "a connection is opened once");
-        match connect(self.target, receive_buffer) {
-            Ok(stream) => {
+        let prepare = |fd: &OwnedFd| {
+            receive_buffer.map_or(Ok(()), |bytes| sockopt::set_socket_recv_buffer_size(fd, bytes))
+        };
+        match system::connect(self.target, prepare) {
+            Ok(fd) => {
                 self.record.opened_us = Some(now_us);
-                self.phase = Phase::Connecting(stream);
+                self.phase = Phase::Connecting(fd.into());
             }
-            Err(error) => self.fail_with(now_us, &error),
+            Err(error) => self.fail_with(now_us, &error.into()),
         }
     }
 
@@ -252,22 +256,6 @@ impl Connection {
                 self.record.stall.satisfied(now_us);
             }
         }
-    }
-}
-
-fn connect(target: SocketAddr, receive_buffer: Option<usize>) -> io::Result<TcpStream> {
-    let family = if target.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-    let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-    let socket: OwnedFd =
-        rustix::net::socket_with(family, SocketType::STREAM, flags, Some(ipproto::TCP))?;
-    // Small messages must not wait for each other's ACK.
-    sockopt::set_tcp_nodelay(&socket, true)?;
-    if let Some(bytes) = receive_buffer {
-        sockopt::set_socket_recv_buffer_size(&socket, bytes)?;
-    }
-    match rustix::net::connect(&socket, &target) {
-        Ok(()) | Err(rustix::io::Errno::INPROGRESS) => Ok(socket.into()),
-        Err(error) => Err(error.into()),
     }
 }
 

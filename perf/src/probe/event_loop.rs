@@ -14,6 +14,7 @@ use crate::cli::probe::Common;
 use crate::probe::clients::{Client, Tools};
 use crate::probe::clock::Clock;
 use crate::probe::connection::{Connection, Failure};
+use crate::system::timespec;
 
 /// Time between two looks for the file that ends a run.
 const FILE_CHECK_US: u64 = 5_000;
@@ -139,7 +140,11 @@ impl<C: Client> Loop<'_, C> {
             Err(error) => return Err(error.into()),
         }
         events.clear();
-        epoll::wait(&self.epoll, rustix::buffer::spare_capacity(events), Some(&timespec_zero()))?;
+        epoll::wait(
+            &self.epoll,
+            rustix::buffer::spare_capacity(events),
+            Some(&Timespec::default()),
+        )?;
         for event in events.iter() {
             let (data, flags) = (event.data, event.flags);
             let index = usize::try_from(data.u64()).expect("an index of ours");
@@ -244,17 +249,6 @@ fn wanted_events<C: Client>(client: &C) -> EventFlags {
     flags.set(EventFlags::IN, interest.read);
     flags.set(EventFlags::OUT, interest.write);
     flags
-}
-
-fn timespec(duration: Duration) -> Timespec {
-    Timespec {
-        tv_sec: i64::try_from(duration.as_secs()).unwrap_or(i64::MAX),
-        tv_nsec: duration.subsec_nanos().into(),
-    }
-}
-
-fn timespec_zero() -> Timespec {
-    timespec(Duration::ZERO)
 }
 
 /// A line now and then for whoever watches.

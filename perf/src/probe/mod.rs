@@ -17,8 +17,7 @@ mod verdict;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use anyhow::Context;
 
 use crate::cli::probe::{Command, Common};
 use crate::probe::clients::{Client, download, echo, ping, round_trip::RoundTrip, upload};
@@ -26,6 +25,7 @@ use crate::probe::clock::{Clock, micros};
 use crate::probe::connection::Connection;
 use crate::probe::event_loop::Plan;
 use crate::probe::verdict::Verdict;
+use crate::system;
 
 /// Descriptors beside those of the connections.
 const SPARE_DESCRIPTORS: u64 = 64;
@@ -97,7 +97,13 @@ fn drive<C: Client>(
     client: impl Fn(u32) -> C,
 ) -> anyhow::Result<ExitCode> {
     let Common { target, connections, json, .. } = plan.common;
-    raise_descriptor_limit(connections)?;
+    let needed = u64::from(connections) + SPARE_DESCRIPTORS;
+    if let Err((limit, error)) = system::allow_files(needed) {
+        anyhow::bail!(
+            "{connections} connections need {needed} descriptors, this shell allows {limit}: \
+             {error}; raise the limit with `ulimit -Hn {needed}` as root, or use fewer connections"
+        );
+    }
     let mut clients: Vec<_> =
         (0..connections).map(|index| (client(index), Connection::new(target))).collect();
     let mut tools = C::tools()?;
@@ -106,22 +112,4 @@ fn drive<C: Client>(
     let used = clients.iter().filter(|(_, connection)| !connection.was_never_used());
     let records: Vec<_> = used.map(|(_, connection)| &connection.record).collect();
     Ok(Verdict::of(name, target.to_string(), clock, &records, tools.latency.summary()).report(json))
-}
-
-fn raise_descriptor_limit(connections: u32) -> anyhow::Result<()> {
-    let needed = u64::from(connections) + SPARE_DESCRIPTORS;
-    let now = getrlimit(Resource::Nofile);
-    if now.current.is_none_or(|limit| limit >= needed) {
-        return Ok(());
-    }
-    let maximum = now.maximum.map(|maximum| maximum.max(needed));
-    let raised = Rlimit { current: Some(needed), maximum };
-    if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        bail!(
-            "{connections} connections need {needed} descriptors, this shell allows {}: {error}; \
-             raise the limit with `ulimit -Hn {needed}` as root, or use fewer connections",
-            now.maximum.unwrap_or(u64::MAX)
-        );
-    }
-    Ok(())
 }

@@ -5,13 +5,14 @@ use std::io;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::event::{PollFd, PollFlags, poll};
 
 use crate::cli::probe::MeterArgs;
 use crate::probe::clients::Tools;
 use crate::probe::clock::{Clock, micros};
 use crate::probe::connection::{Failure, Record};
 use crate::probe::verdict::Verdict;
+use crate::system::timespec;
 
 /// Reads standard input to its end, or until the time is over.
 ///
@@ -46,11 +47,7 @@ pub fn run(args: &MeterArgs) -> io::Result<Verdict> {
 
 /// Waits for bytes or the end. False: the time is over.
 fn is_readable(stdin: &impl AsFd, left_us: u64) -> io::Result<bool> {
-    let left = Duration::from_micros(left_us);
-    let timeout = Timespec {
-        tv_sec: i64::try_from(left.as_secs()).unwrap_or(i64::MAX),
-        tv_nsec: left.subsec_nanos().into(),
-    };
+    let timeout = timespec(Duration::from_micros(left_us));
     loop {
         match poll(&mut [PollFd::new(stdin, PollFlags::IN)], Some(&timeout)) {
             Ok(ready) => return Ok(ready > 0),

@@ -2,7 +2,6 @@
 
 use std::{
     fs,
-    io::{self, Write},
     path::{Path, PathBuf},
     process::ExitCode,
 };
@@ -17,7 +16,7 @@ use super::{
     panel::Panel,
     plot::Picture,
 };
-use crate::result::RunResult;
+use crate::{result::RunResult, system};
 
 /// Arguments of `report`.
 #[derive(Debug, Args)]
@@ -88,7 +87,7 @@ pub fn run(args: &ReportArgs) -> anyhow::Result<ExitCode> {
         text.push_str(&group::table(&group::groups(&results)).transposed().to_text());
     }
     // Before the files: a failure to write one leaves the numbers on the terminal.
-    print(&text)?;
+    system::print(text.as_bytes())?;
     write(
         &results,
         &warnings,
@@ -98,16 +97,6 @@ pub fn run(args: &ReportArgs) -> anyhow::Result<ExitCode> {
         write_hlog(path, hlog::entries(&results)?)?;
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// A reader that has seen enough (`… | head`) is no failure.
-fn print(text: &str) -> anyhow::Result<()> {
-    match io::stdout().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(error).context("cannot write to standard output")
-        }
-        _ => Ok(()),
-    }
 }
 
 fn different_machines(results: &[RunResult]) -> Vec<String> {

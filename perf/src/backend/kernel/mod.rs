@@ -12,17 +12,15 @@ use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use rustix::event::Timespec;
 use rustix::event::epoll::{self, CreateFlags, EventFlags};
 use rustix::io::Errno;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use rustix::thread::{CpuSet, sched_setaffinity, set_current_timer_slack};
+use rustix::thread::set_current_timer_slack;
 
 use crate::backend::engine::LocalEnds;
 use crate::cli::load::BackendArgs;
 use crate::cli::ranges::AddressRange;
 use crate::load::transport::{Events, Failure, Index, Notice, Stream, Transport};
-use crate::system::queue_depth::QueueDepth;
+use crate::system::{allow_files, pin, queue_depth::QueueDepth, timespec};
 use socket::Socket;
 
 /// Events taken from the kernel at once.
@@ -65,7 +63,13 @@ impl Kernel {
         if let Some(core) = args.core {
             pin(core)?;
         }
-        allow_files(u64::from(connections) + SPARE_FILES)?;
+        let needed = u64::from(connections) + SPARE_FILES;
+        if let Err((limit, error)) = allow_files(needed) {
+            bail!(
+                "this run needs {needed} open files and the limit is {limit}: raise it with \
+                 `ulimit -n` (as root), and `sysctl fs.nr_open` if that is below: {error}"
+            );
+        }
         let ends = match args.bind {
             Some(range) => {
                 check_addresses(range, target)?;
@@ -197,7 +201,7 @@ impl Transport for Kernel {
         loop {
             let left_ns = until_ns.saturating_sub(self.now_ns());
             let asleep_ns = if self.ended.is_empty() { left_ns } else { 0 };
-            let timeout = timespec(asleep_ns.saturating_sub(OVERSLEEP_NS));
+            let timeout = timespec(Duration::from_nanos(asleep_ns.saturating_sub(OVERSLEEP_NS)));
             self.events.clear();
             let room = rustix::buffer::spare_capacity(&mut self.events);
             match epoll::wait(&self.epoll, room, Some(&timeout)) {
@@ -339,38 +343,6 @@ fn failure(errno: Errno) -> Failure {
         Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM => Failure::NoRoom,
         other => Failure::System(other.raw_os_error()),
     }
-}
-
-fn timespec(ns: u64) -> Timespec {
-    let duration = Duration::from_nanos(ns);
-    Timespec {
-        tv_sec: i64::try_from(duration.as_secs()).unwrap_or(i64::MAX),
-        tv_nsec: duration.subsec_nanos().into(),
-    }
-}
-
-fn pin(core: u16) -> anyhow::Result<()> {
-    let mut cores = CpuSet::new();
-    ensure!(usize::from(core) < CpuSet::MAX_CPU, "there is no core {core}");
-    cores.set(core.into());
-    sched_setaffinity(None, &cores).with_context(|| format!("cannot run on core {core}"))
-}
-
-/// Raises the limit of open files as far as needed.
-fn allow_files(needed: u64) -> anyhow::Result<()> {
-    let limit = getrlimit(Resource::Nofile);
-    if limit.current.is_none_or(|current| current >= needed) {
-        return Ok(());
-    }
-    let maximum = limit.maximum.map(|maximum| maximum.max(needed));
-    let raised = Rlimit { current: Some(needed), maximum };
-    setrlimit(Resource::Nofile, raised).with_context(|| {
-        format!(
-            "this run needs {needed} open files and the limit is {}: raise it with `ulimit -n` \
-             (as root), and `sysctl fs.nr_open` if that is below",
-            limit.maximum.unwrap_or(u64::MAX)
-        )
-    })
 }
 
 /// Whether connections can come from every address of a range.

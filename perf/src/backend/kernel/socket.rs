@@ -7,9 +7,10 @@ use std::time::Duration;
 use engine::addr::Endpoint;
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::io::Errno;
-use rustix::net::{AddressFamily, SendFlags, Shutdown, SocketFlags, SocketType, ipproto, sockopt};
+use rustix::net::{SendFlags, Shutdown, sockopt};
 
 use crate::load::transport::Index;
+use crate::system;
 
 /// A socket and what is known of its connection.
 #[derive(Debug)]
@@ -32,20 +33,12 @@ pub(super) struct Socket {
 impl Socket {
     /// Begins a connection, from a local end and its number if given.
     pub fn connect(target: SocketAddr, from: Option<(u32, Endpoint)>) -> Result<Socket, Errno> {
-        let family = if target.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-        let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-        let fd = rustix::net::socket_with(family, SocketType::STREAM, flags, Some(ipproto::TCP))?;
-        // Small messages must not wait for each other's ACK.
-        sockopt::set_tcp_nodelay(&fd, true)?;
-        if let Some((_, end)) = from {
-            // Lets it have a port of which an earlier connection is in TIME-WAIT.
-            sockopt::set_socket_reuseaddr(&fd, true)?;
-            rustix::net::bind(&fd, &SocketAddr::new(end.addr.to_ip(), end.port))?;
-        }
-        match rustix::net::connect(&fd, &target) {
-            Ok(()) | Err(Errno::INPROGRESS) => {}
-            Err(errno) => return Err(errno),
-        }
+        let fd = system::connect(target, |fd| {
+            let Some((_, end)) = from else { return Ok(()) };
+            // Allows a port whose previous connection is in TIME-WAIT.
+            sockopt::set_socket_reuseaddr(fd, true)?;
+            rustix::net::bind(fd, &SocketAddr::new(end.addr.to_ip(), end.port))
+        })?;
         Ok(Socket {
             fd,
             end: from.map(|(number, _)| number),
