@@ -16,7 +16,7 @@ use plotters::{
 };
 
 use super::{
-    plot::{Area, failed, text_style},
+    plot::{Area, failed, text_style, zoom},
     unit::Unit,
 };
 
@@ -111,12 +111,13 @@ pub fn chart<'a, B: DrawingBackend + 'a>(
     (x, x_name): (&Axis, &str),
     y: &Axis,
 ) -> anyhow::Result<Chart<'a, B>> {
+    let zoom = zoom(area);
     let mut chart = ChartBuilder::on(area)
-        .margin(8)
-        .margin_right(28)
-        .caption(title, text_style(18.0, INK, HPos::Center, VPos::Center))
-        .x_label_area_size(46)
-        .y_label_area_size(78)
+        .margin(8 * zoom)
+        .margin_right(28 * zoom)
+        .caption(title, text_style(18 * zoom, INK, HPos::Center, VPos::Center))
+        .x_label_area_size(46 * zoom)
+        .y_label_area_size(78 * zoom)
         .build_cartesian_2d(x.clone(), y.clone())
         .map_err(failed)?;
     chart
@@ -125,8 +126,8 @@ pub fn chart<'a, B: DrawingBackend + 'a>(
         .bold_line_style(GRID)
         .axis_style(INK)
         .x_desc(x_name)
-        .axis_desc_style(text_style(15.0, INK, HPos::Center, VPos::Center))
-        .label_style(text_style(15.0, INK, HPos::Center, VPos::Center))
+        .axis_desc_style(text_style(15 * zoom, INK, HPos::Center, VPos::Center))
+        .label_style(text_style(15 * zoom, INK, HPos::Center, VPos::Center))
         .draw()
         .map_err(failed)?;
     Ok(chart)

@@ -8,18 +8,14 @@ use std::{fs, path::PathBuf, process::ExitCode};
 
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
-use plotters::{
-    prelude::{DrawingBackend, IntoDrawingArea, LineSeries, SVGBackend},
-    style::{Color, WHITE},
-};
+use plotters::prelude::DrawingBackend;
 
 use super::{
     chart::{Axis, chart},
-    command::{plot_path, save},
-    font,
+    command::plot_path,
     head::Head,
-    plot::{Area, PANEL_HEIGHT, WIDTH, color, failed},
-    raster,
+    panel::line,
+    plot::{Area, Figure, zoom},
     unit::Unit,
 };
 
@@ -45,8 +41,7 @@ pub fn run(args: &DrawArgs) -> anyhow::Result<ExitCode> {
     let path = args.table.display();
     let text = fs::read_to_string(&args.table).with_context(|| format!("cannot read {path}"))?;
     let table = Table::parse(&text).with_context(|| format!("{path} is no table to draw"))?;
-    let png = args.plot.extension().is_some_and(|ending| ending == "png");
-    save(&args.plot, &table.picture(&args.title, png)?)?;
+    Table { title: args.title.clone(), ..table }.save(&args.plot)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -64,6 +59,7 @@ struct Curve {
 /// What is drawn.
 #[derive(Debug, PartialEq)]
 struct Table {
+    title: String,
     /// Name of the horizontal axis.
     x: String,
     panels: Vec<String>,
@@ -102,47 +98,30 @@ impl Table {
                 bail!("line {} has more fields than the first line has names", at + 1);
             }
         }
-        Ok(Table { x: x.to_owned(), panels, names, curves })
+        Ok(Table { title: String::new(), x: x.to_owned(), panels, names, curves })
     }
 
     fn points(&self, panel: Option<usize>) -> impl Iterator<Item = &Point> {
         let shown = move |curve: &&Curve| panel.is_none_or(|panel| curve.panel == panel);
         self.curves.iter().filter(shown).flat_map(|curve| curve.pieces.iter().flatten())
     }
+}
 
-    fn picture(&self, title: &str, png: bool) -> anyhow::Result<Vec<u8>> {
-        font::register()?;
-        let head = Head { title, labels: self.names.iter().map(String::as_str).collect() };
-        let panels = u32::try_from(self.panels.len()).unwrap_or(u32::MAX);
-        let height = head.height().unsigned_abs() + PANEL_HEIGHT.saturating_mul(panels);
-        let size = (WIDTH, height);
-        if png {
-            return raster::png(size, |area| self.draw(&head, area));
-        }
-        let mut text = String::new();
-        {
-            let area = SVGBackend::with_string(&mut text, size).into_drawing_area();
-            self.draw(&head, &area)?;
-            area.present().map_err(failed)?;
-        }
-        Ok(text.into_bytes())
+impl Figure for Table {
+    fn layout(&self) -> (Head<'_>, usize) {
+        let labels = self.names.iter().map(String::as_str).collect();
+        (Head { title: &self.title, labels }, self.panels.len())
     }
 
-    fn draw<B: DrawingBackend>(&self, head: &Head<'_>, area: &Area<B>) -> anyhow::Result<()> {
-        area.fill(&WHITE).map_err(failed)?;
-        let (top, body) = area.split_vertically(head.height());
-        head.draw(&top)?;
+    fn draw_panel<B: DrawingBackend>(&self, panel: usize, area: &Area<B>) -> anyhow::Result<()> {
         let text = |at: f64| Unit::Count.format_short(at);
         let x = Axis::linear(self.points(None).map(|point| point.0).fold(0.0, f64::max), text);
-        for (panel, part) in body.split_evenly((self.panels.len(), 1)).iter().enumerate() {
-            let highest = self.points(Some(panel)).map(|point| point.1).fold(0.0, f64::max);
-            let y = Axis::linear(highest, text);
-            let mut chart = chart(part, &self.panels[panel], (&x, &self.x), &y)?;
-            for curve in self.curves.iter().filter(|curve| curve.panel == panel) {
-                for piece in &curve.pieces {
-                    let style = color(curve.name).stroke_width(2);
-                    chart.draw_series(LineSeries::new(piece.clone(), style)).map_err(failed)?;
-                }
+        let highest = self.points(Some(panel)).map(|point| point.1).fold(0.0, f64::max);
+        let y = Axis::linear(highest, text);
+        let mut chart = chart(area, &self.panels[panel], (&x, &self.x), &y)?;
+        for curve in self.curves.iter().filter(|curve| curve.panel == panel) {
+            for piece in &curve.pieces {
+                line(&mut chart, zoom(area), curve.name, piece.clone())?;
             }
         }
         Ok(())
@@ -205,12 +184,12 @@ mod tests {
 
     #[test]
     fn both_kinds_of_picture_are_drawn() {
-        let table = Table::parse(TABLE).unwrap();
-        let svg = String::from_utf8(table.picture("A soak", false).unwrap()).unwrap();
+        let table = Table { title: "A soak".into(), ..Table::parse(TABLE).unwrap() };
+        let svg = table.svg().unwrap();
         for text in ["A soak", "MiB", "ms", "minutes", "<polyline"] {
             assert!(svg.contains(text), "{text}");
         }
-        assert!(table.picture("", true).unwrap().starts_with(b"\x89PNG"));
-        assert!(Table::parse("x\tnothing: yet\n").unwrap().picture("", false).is_ok());
+        assert!(table.png().unwrap().starts_with(b"\x89PNG"));
+        assert!(Table::parse("x\tnothing: yet\n").unwrap().svg().is_ok());
     }
 }

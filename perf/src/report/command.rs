@@ -14,7 +14,7 @@ use super::{
     group::{self, Group},
     hlog, html,
     panel::Panel,
-    plot::Picture,
+    plot::{Figure, Picture},
 };
 use crate::{result::RunResult, system};
 
@@ -155,9 +155,7 @@ pub fn write(
             [one] => one.runs[0].command.clone(),
             _ => String::new(),
         };
-        let picture = Picture { title: &title, groups: &groups, panels };
-        let png = path.extension().is_some_and(|ending| ending == "png");
-        save(path, &if png { picture.png()? } else { picture.svg()?.into_bytes() })?;
+        Picture { title: &title, groups: &groups, panels }.save(path)?;
     }
     Ok(())
 }

@@ -8,13 +8,13 @@ use plotters::{
     },
 };
 
-use super::plot::{Area, WIDTH, color, failed, shorten, text_style};
+use super::plot::{Area, WIDTH, color, failed, shorten, text_style, zoom};
 
 const MARGIN: i32 = 16;
 const TITLE_HEIGHT: i32 = 34;
 const LEGEND_LINE: i32 = 22;
 const SWATCH: i32 = 12;
-const TEXT_SIZE: f64 = 17.0;
+const TEXT_SIZE: i32 = 17;
 /// In letters; as many fit a line of the legend.
 const LONGEST_LABEL: usize = 90;
 const BLACK: RGBColor = RGBColor(0, 0, 0);
@@ -42,22 +42,25 @@ impl Head<'_> {
     /// # Errors
     /// The backend fails.
     pub fn draw<B: DrawingBackend>(&self, area: &Area<B>) -> anyhow::Result<()> {
-        let style = text_style(22.0, BLACK, HPos::Left, VPos::Top);
-        area.draw(&Text::new(self.title, (MARGIN, 8), style)).map_err(failed)?;
+        let zoom = zoom(area);
+        let at = |x, y| (x * zoom, y * zoom);
+        let style = text_style(22 * zoom, BLACK, HPos::Left, VPos::Top);
+        area.draw(&Text::new(self.title, at(MARGIN, 8), style)).map_err(failed)?;
         for (index, x, line) in self.legend() {
             let y = self.title_height() + line * LEGEND_LINE + LEGEND_LINE / 2;
             let half = SWATCH / 2;
-            let swatch = [(x, y - half), (x + SWATCH, y + half)];
+            let swatch = [at(x, y - half), at(x + SWATCH, y + half)];
             area.draw(&Rectangle::new(swatch, color(index).filled())).map_err(failed)?;
             let label = shorten(self.labels[index], LONGEST_LABEL);
-            area.draw(&Text::new(label, (x + SWATCH + 6, y), label_style())).map_err(failed)?;
+            area.draw(&Text::new(label, at(x + SWATCH + 6, y), label_style(zoom)))
+                .map_err(failed)?;
         }
         Ok(())
     }
 
     /// Place of each label: its index, x in pixels, and line.
     fn legend(&self) -> Vec<(usize, i32, i32)> {
-        let style = label_style();
+        let style = label_style(1);
         let (mut x, mut line) = (MARGIN, 0);
         let mut places = Vec::new();
         for (index, label) in self.labels.iter().enumerate() {
@@ -73,8 +76,8 @@ impl Head<'_> {
     }
 }
 
-fn label_style() -> TextStyle<'static> {
-    text_style(TEXT_SIZE, BLACK, HPos::Left, VPos::Center)
+fn label_style(zoom: i32) -> TextStyle<'static> {
+    text_style(TEXT_SIZE * zoom, BLACK, HPos::Left, VPos::Center)
 }
 
 #[cfg(test)]
@@ -83,7 +86,7 @@ mod tests {
 
     #[test]
     fn many_labels_wrap() {
-        crate::report::font::register().unwrap();
+        crate::report::plot::load_font().unwrap();
         let labels = vec!["the label of one of many runs"; 12];
         let head = Head { title: "", labels };
         let legend = head.legend();

@@ -12,7 +12,7 @@ use super::{
     compare,
     group::{self, Group},
     panel::Panel,
-    plot::{Picture, color},
+    plot::{Figure, Picture, color},
     table::{Table, escape},
     unit::Unit,
 };

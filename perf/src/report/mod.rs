@@ -9,14 +9,12 @@ mod command;
 mod compare;
 #[cfg(test)]
 pub mod fixtures;
-mod font;
 mod group;
 mod head;
 mod hlog;
 mod html;
 mod panel;
 mod plot;
-mod raster;
 pub mod summary;
 mod table;
 pub mod unit;

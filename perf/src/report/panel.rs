@@ -13,7 +13,7 @@ use plotters::{
 use super::{
     chart::{Axis, Chart, chart},
     group::Group,
-    plot::{Area, color, failed, shorten, text_style},
+    plot::{Area, color, failed, shorten, text_style, zoom},
     unit::Unit,
 };
 use crate::result::{Interval, RunResult};
@@ -129,17 +129,24 @@ fn percentiles<B: DrawingBackend>(
     let x = Axis { from: 0.0, to: highest, ticks };
     let mut chart = chart(area, "Latency by percentile", (&x, "percentile"), &y)?;
     for (index, points) in curves {
-        line(&mut chart, index, points.into_iter().map(|(x, y)| (x, y.log10())).collect())?;
+        line(
+            &mut chart,
+            zoom(area),
+            index,
+            points.into_iter().map(|(x, y)| (x, y.log10())).collect(),
+        )?;
     }
     Ok(())
 }
 
-fn line<B: DrawingBackend>(
+/// Draws a curve in the colour of `index`.
+pub fn line<B: DrawingBackend>(
     chart: &mut Chart<'_, B>,
+    zoom: i32,
     index: usize,
     points: Vec<Point>,
 ) -> anyhow::Result<()> {
-    let style = color(index).stroke_width(2);
+    let style = color(index).stroke_width(2 * zoom.unsigned_abs());
     chart.draw_series(LineSeries::new(points, style)).map_err(failed)?;
     Ok(())
 }
@@ -186,9 +193,9 @@ fn rate<B: DrawingBackend>(
     let y = Axis::linear(top.fold(0.0, f64::max), |at| unit.format_short(at));
     let mut chart = chart(area, title, (&time_axis(runs), "seconds"), &y)?;
     for (index, points) in curves {
-        line(&mut chart, index, points)?;
+        line(&mut chart, zoom(area), index, points)?;
     }
-    marks(&mut chart, runs, &y)
+    marks(&mut chart, zoom(area), runs, &y)
 }
 
 fn latency<B: DrawingBackend>(runs: &[(usize, &RunResult)], area: &Area<B>) -> anyhow::Result<()> {
@@ -203,15 +210,16 @@ fn latency<B: DrawingBackend>(runs: &[(usize, &RunResult)], area: &Area<B>) -> a
         for piece in run.timeline.split(|step| step.p99_ns.is_none()) {
             let height = |step: &Interval| Some((step.p99_ns?.max(1) as f64).log10());
             let points = piece.iter().filter_map(|step| Some(level(step, height(step)?)));
-            line(&mut chart, *index, points.flatten().collect())?;
+            line(&mut chart, zoom(area), *index, points.flatten().collect())?;
         }
     }
-    marks(&mut chart, runs, &y)
+    marks(&mut chart, zoom(area), runs, &y)
 }
 
 /// A dashed line at each mark; its text stands at the first of several with the same one.
 fn marks<B: DrawingBackend>(
     chart: &mut Chart<'_, B>,
+    zoom: i32,
     runs: &[(usize, &RunResult)],
     y: &Axis,
 ) -> anyhow::Result<()> {
@@ -220,14 +228,15 @@ fn marks<B: DrawingBackend>(
     for (index, run) in runs {
         for mark in &run.marks {
             let at = mark.at_us as f64 / 1e6;
-            let style = color(*index).mix(0.8).stroke_width(1);
-            let dashes = DashedLineSeries::new([(at, y.from), (at, y.to)], 6, 4, style);
+            let style = color(*index).mix(0.8).stroke_width(zoom.unsigned_abs());
+            let dashes =
+                DashedLineSeries::new([(at, y.from), (at, y.to)], 6 * zoom, 4 * zoom, style);
             chart.draw_series(dashes).map_err(failed)?;
             if named.contains(&mark.label.as_str()) {
                 continue;
             }
             let below = (named.len() % LINES) as f64 * 0.08 + 0.02;
-            name_mark(chart, (at, y.to - (y.to - y.from) * below), &mark.label)?;
+            name_mark(chart, zoom, (at, y.to - (y.to - y.from) * below), &mark.label)?;
             named.push(&mark.label);
         }
     }
@@ -237,6 +246,7 @@ fn marks<B: DrawingBackend>(
 /// Writes what happened beside its line, on whichever side there is more room.
 fn name_mark<B: DrawingBackend>(
     chart: &mut Chart<'_, B>,
+    zoom: i32,
     place: Point,
     label: &str,
 ) -> anyhow::Result<()> {
@@ -244,11 +254,11 @@ fn name_mark<B: DrawingBackend>(
     let label = shorten(label, 60);
     let left = place.0 > chart.x_range().end / 2.0;
     let side = if left { HPos::Right } else { HPos::Left };
-    let style = text_style(15.0, RGBColor(40, 40, 40), side, VPos::Top);
+    let style = text_style(15 * zoom, RGBColor(40, 40, 40), side, VPos::Top);
     let (width, height) =
         chart.plotting_area().estimate_text_size(&label, &style).map_err(failed)?;
     let (width, height) = (width as i32, height as i32);
-    let x = if left { -GAP } else { GAP };
+    let x = zoom * if left { -GAP } else { GAP };
     // Lines behind the text would make it hard to read.
     let paper = if left { (x - width, x) } else { (x, x + width) };
     let element = EmptyElement::at(place)
@@ -304,7 +314,7 @@ fn stalls<B: DrawingBackend>(groups: &[Group<'_>], area: &Area<B>) -> anyhow::Re
     let title = "Connections by their longest stall";
     let mut chart = chart(area, title, (&x, "up to"), &y)?;
     let width = 0.8 / counts.len().max(1) as f64;
-    let style = text_style(14.0, RGBColor(40, 40, 40), HPos::Center, VPos::Bottom);
+    let style = text_style(14 * zoom(area), RGBColor(40, 40, 40), HPos::Center, VPos::Bottom);
     for (place, (index, sum)) in counts.iter().enumerate() {
         for (at, edge) in edges.iter().enumerate() {
             let Some(count) = sum.get(edge) else { continue };

@@ -1,21 +1,21 @@
 //! Pictures of results: panels below each other, with one legend, as SVG or PNG.
 
+use std::path::Path;
+
 use anyhow::anyhow;
 use plotters::{
     coord::Shift,
-    prelude::{DrawingArea, DrawingBackend, IntoDrawingArea, SVGBackend},
+    prelude::{BitMapBackend, DrawingArea, DrawingBackend, IntoDrawingArea, SVGBackend},
     style::{
-        Color, RGBColor, TextStyle, WHITE,
+        Color, FontStyle, RGBColor, TextStyle, WHITE, register_font,
         text_anchor::{HPos, Pos, VPos},
     },
 };
 
 use super::{
-    font,
     group::Group,
     head::Head,
     panel::{self, Panel},
-    raster,
 };
 
 /// Part of a picture, in pixels.
@@ -24,7 +24,13 @@ pub type Area<B> = DrawingArea<B, Shift>;
 /// Of every picture, in pixels.
 pub const WIDTH: u32 = 960;
 /// Of every panel, in pixels.
-pub const PANEL_HEIGHT: u32 = 340;
+const PANEL_HEIGHT: u32 = 340;
+/// A PNG has this many pixels for each one of an SVG, in both directions, so that text is sharp.
+const PNG_ZOOM: u32 = 2;
+
+const FONT_FAMILY: &str = "DejaVu Sans, Verdana, sans-serif";
+/// Built in, so that a host needs no fonts. See `assets/DejaVuSans-subset.LICENSE`.
+static FONT: &[u8] = include_bytes!("../../assets/DejaVuSans-subset.ttf");
 
 /// Colours that people of all kinds of colour vision can tell apart (Okabe and Ito), darkest first.
 const COLORS: [RGBColor; 8] = [
@@ -49,8 +55,8 @@ pub fn failed(error: impl std::fmt::Display) -> anyhow::Error {
 }
 
 /// Text of the given size and colour.
-pub fn text_style(size: f64, color: RGBColor, h_pos: HPos, v_pos: VPos) -> TextStyle<'static> {
-    let mut style = TextStyle::from((font::FAMILY, size)).pos(Pos::new(h_pos, v_pos));
+pub fn text_style(size: i32, color: RGBColor, h_pos: HPos, v_pos: VPos) -> TextStyle<'static> {
+    let mut style = TextStyle::from((FONT_FAMILY, size)).pos(Pos::new(h_pos, v_pos));
     style.color = color.to_backend_color();
     style
 }
@@ -64,51 +70,75 @@ pub struct Picture<'a> {
     pub panels: Vec<Panel>,
 }
 
-impl Picture<'_> {
-    /// The picture as text of an SVG file.
-    ///
-    /// # Errors
-    /// A histogram in the results is damaged.
-    pub fn svg(&self) -> anyhow::Result<String> {
-        font::register()?;
+impl Figure for Picture<'_> {
+    fn layout(&self) -> (Head<'_>, usize) {
+        let labels = self.groups.iter().map(|group| group.label.as_str()).collect();
+        (Head { title: self.title, labels }, self.panels.len())
+    }
+
+    fn draw_panel<B: DrawingBackend>(&self, index: usize, area: &Area<B>) -> anyhow::Result<()> {
+        panel::draw(self.panels[index], self.groups, area)
+    }
+}
+
+/// A head with panels below it. Rendering fails if a panel's data is damaged.
+pub trait Figure {
+    /// The head, and the number of panels.
+    fn layout(&self) -> (Head<'_>, usize);
+
+    fn draw_panel<B: DrawingBackend>(&self, index: usize, area: &Area<B>) -> anyhow::Result<()>;
+
+    /// Writes a PNG or an SVG file, depending on the extension.
+    fn save(&self, path: &Path) -> anyhow::Result<()> {
+        let png = path.extension().is_some_and(|extension| extension == "png");
+        super::command::save(path, &if png { self.png()? } else { self.svg()?.into_bytes() })
+    }
+
+    fn svg(&self) -> anyhow::Result<String> {
         let mut text = String::new();
-        {
-            let area = SVGBackend::with_string(&mut text, self.size()).into_drawing_area();
-            self.draw(&area)?;
-            area.present().map_err(failed)?;
-        }
+        self.draw(SVGBackend::with_string(&mut text, self.size(1)?))?;
         Ok(text)
     }
 
-    /// The picture as a PNG file.
-    ///
-    /// # Errors
-    /// A histogram in the results is damaged.
-    pub fn png(&self) -> anyhow::Result<Vec<u8>> {
-        font::register()?;
-        raster::png(self.size(), |area| self.draw(area))
+    fn png(&self) -> anyhow::Result<Vec<u8>> {
+        let (width, height) = self.size(PNG_ZOOM)?;
+        let mut pixels = vec![0; width as usize * height as usize * 3];
+        self.draw(BitMapBackend::with_buffer(&mut pixels, (width, height)))?;
+        let mut file = Vec::new();
+        let mut encoder = png::Encoder::new(&mut file, width, height);
+        encoder.set_color(png::ColorType::Rgb);
+        encoder.write_header()?.write_image_data(&pixels)?;
+        Ok(file)
     }
 
-    fn size(&self) -> (u32, u32) {
-        let panels = u32::try_from(self.panels.len()).unwrap_or(u32::MAX);
-        (WIDTH, self.head().height().unsigned_abs() + PANEL_HEIGHT.saturating_mul(panels))
+    fn size(&self, zoom: u32) -> anyhow::Result<(u32, u32)> {
+        load_font()?;
+        let (head, panels) = self.layout();
+        let height = head.height().unsigned_abs() + PANEL_HEIGHT * u32::try_from(panels)?;
+        Ok((WIDTH * zoom, height * zoom))
     }
 
-    fn head(&self) -> Head<'_> {
-        let labels = self.groups.iter().map(|group| group.label.as_str()).collect();
-        Head { title: self.title, labels }
-    }
-
-    fn draw<B: DrawingBackend>(&self, area: &Area<B>) -> anyhow::Result<()> {
+    fn draw(&self, backend: impl DrawingBackend) -> anyhow::Result<()> {
+        let area = backend.into_drawing_area();
         area.fill(&WHITE).map_err(failed)?;
-        let head = self.head();
-        let (top, body) = area.split_vertically(head.height());
+        let (head, panels) = self.layout();
+        let (top, body) = area.split_vertically(head.height() * zoom(&area));
         head.draw(&top)?;
-        for (panel, part) in self.panels.iter().zip(body.split_evenly((self.panels.len(), 1))) {
-            panel::draw(*panel, self.groups, &part)?;
+        for (index, part) in body.split_evenly((panels, 1)).iter().enumerate() {
+            self.draw_panel(index, part)?;
         }
-        Ok(())
+        area.present().map_err(failed)
     }
+}
+
+/// Gives plotters the font with which it measures and draws text.
+pub fn load_font() -> anyhow::Result<()> {
+    register_font(FONT_FAMILY, FontStyle::Normal, FONT).map_err(|_| failed("the font is damaged"))
+}
+
+/// The factor for all sizes in an area that is as wide as its picture.
+pub fn zoom<B: DrawingBackend>(area: &Area<B>) -> i32 {
+    (area.dim_in_pixel().0 / WIDTH).cast_signed()
 }
 
 /// The text, or what fits of it into `longest` letters.

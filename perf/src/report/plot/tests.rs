@@ -41,7 +41,7 @@ fn png_has_twice_the_size_and_more_than_one_colour() {
     let mut reader = png::Decoder::new(std::io::Cursor::new(&file)).read_info().unwrap();
     let mut pixels = vec![0; reader.output_buffer_size().unwrap()];
     let info = reader.next_frame(&mut pixels).unwrap();
-    assert_eq!((info.width, info.height), (picture.size().0 * 2, picture.size().1 * 2));
+    assert_eq!((info.width, info.height), picture.size(2).unwrap());
     let has = |color: RGBColor| pixels.chunks(3).any(|p| p == [color.0, color.1, color.2]);
     assert!(has(color(0)) && has(color(1)) && has(RGBColor(255, 255, 255)));
 }
