@@ -7,18 +7,18 @@ use stateright::{Model, Property};
 use crate::member::Decision;
 use crate::plant::Plant;
 use crate::properties;
-use crate::state::{Left, Node, Phase, Run, Saying, Stall, View, Word, World};
+use crate::state::{Heartbeat, Left, Node, Phase, Run, Stall, Status, View, World};
 
 /// Which register the nodes share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum)]
 pub enum Kind {
-    /// Each node keeps a copy, and words exchange them.
+    /// Each node keeps a copy, and heartbeats exchange the copies.
     Pair,
-    /// It is one, and answers late or never.
+    /// One shared register, which answers late or never.
     Quorum,
 }
 
-/// What the nodes are before anything happens.
+/// The initial state of the nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum)]
 pub enum Begin {
     /// Both have just started.
@@ -29,12 +29,12 @@ pub enum Begin {
     Alone,
 }
 
-/// How much goes wrong, and how much is done meanwhile.
+/// Bounds on the faults and the inputs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Faults {
     pub begin: Begin,
     pub crashes: u8,
-    /// Pair: how often a node stands still for so long that its peer suspects it.
+    /// Pair: how often a node stalls until its peer suspects it.
     pub stalls: u8,
     /// Pair: how often a direction of the link is cut, or also of the LAN.
     pub cuts: u8,
@@ -43,7 +43,7 @@ pub struct Faults {
     pub losses: u8,
     /// How often a backup finds that its state is not the primary's.
     pub withdrawals: u8,
-    /// How often an operator wants the service to go to the other node.
+    /// How often an operator asks for a switchover.
     pub switchovers: u8,
     /// Inputs that clients send; at most 4.
     pub inputs: u8,
@@ -59,7 +59,7 @@ pub struct Cluster {
     pub plant: Option<Plant>,
 }
 
-/// Whatever can happen. Nodes go by their index.
+/// A possible event. Nodes are identified by their index.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Action {
     Crash(usize),
@@ -77,21 +77,21 @@ pub enum Action {
     },
     Heal,
     /// The node sends a heartbeat.
-    Say(usize),
+    SendHeartbeat(usize),
     /// The heartbeat of the node arrives at the other one.
-    Hear(usize),
-    /// So does one of its run before.
-    HearLate(usize),
-    /// It finds no room in the queue of a node that stands still.
+    ReceiveHeartbeat(usize),
+    /// A heartbeat of the node's previous run arrives.
+    ReceiveLateHeartbeat(usize),
+    /// The full queue of a stalled node drops the heartbeat.
     Overrun(usize),
-    /// It is lost.
+    /// The heartbeat is lost.
     Lose(usize),
     Decide(usize, Decision),
     /// The proposal takes effect.
     Commit(View),
-    /// The node hears what the register held in this epoch.
+    /// The node learns the view of this epoch.
     Learn(usize, u8),
-    /// A client's segment comes to the primary: logged, applied, answered through the gate.
+    /// The primary logs and applies a client's segment, and answers through the gate.
     Input(usize),
     /// What the node sent of its log arrives, and is confirmed.
     Deliver(usize),
@@ -112,9 +112,9 @@ impl fmt::Debug for Action {
             Action::CutLink { from } => write!(f, "link from {} is cut", name(from)),
             Action::CutLan { from } => write!(f, "LAN from {} is cut", name(from)),
             Action::Heal => write!(f, "all paths work again"),
-            Action::Say(node) => write!(f, "{} sends a heartbeat", name(node)),
-            Action::Hear(from) => write!(f, "heartbeat of {} arrives", name(from)),
-            Action::HearLate(from) => {
+            Action::SendHeartbeat(node) => write!(f, "{} sends a heartbeat", name(node)),
+            Action::ReceiveHeartbeat(from) => write!(f, "heartbeat of {} arrives", name(from)),
+            Action::ReceiveLateHeartbeat(from) => {
                 write!(f, "heartbeat of the run of {} before arrives", name(from))
             }
             Action::Overrun(from) => write!(f, "heartbeat of {} finds no room", name(from)),
@@ -162,7 +162,7 @@ impl Cluster {
         if node.serves() && !rests && world.left.inputs > 0 {
             actions.push(Action::Input(at));
         }
-        actions.push(Action::Say(at));
+        actions.push(Action::SendHeartbeat(at));
         let decisions = Decision::in_phase(node.phase).iter();
         actions.extend(decisions.map(|decision| Action::Decide(at, *decision)));
         if self.is_quorum() {
@@ -176,7 +176,7 @@ impl Cluster {
             Action::Crash(at) => {
                 world.nodes[at] = None;
                 world.left.crashes -= 1;
-                world.words[at].late = world.words[at].now.take();
+                world.heartbeats[at].late = world.heartbeats[at].now.take();
             }
             Action::Start(at) => {
                 let run = Run::new(at, world.started[at]);
@@ -185,7 +185,7 @@ impl Cluster {
             }
             Action::Withdraw(at) => {
                 world.left.withdrawals -= 1;
-                // `Member::withdraw`: also while what it asked for is undecided.
+                // `Member::withdraw`: even while its proposal is undecided.
                 self.edit(world, at, Node::become_spare)?;
             }
             Action::StandStill(at) => self.stand_still(world, at),
@@ -202,20 +202,20 @@ impl Cluster {
                 world.left.cuts -= 1;
             }
             Action::Heal => world.cut = Default::default(),
-            Action::Say(at) => self.say(world, at)?,
-            Action::Hear(from) => {
-                let word = world.words[from].now.take()?;
-                self.hear(world, word)?;
+            Action::SendHeartbeat(at) => self.send_heartbeat(world, at)?,
+            Action::ReceiveHeartbeat(from) => {
+                let heartbeat = world.heartbeats[from].now.take()?;
+                self.receive_heartbeat(world, heartbeat)?;
             }
-            Action::HearLate(from) => {
-                let word = world.words[from].late.take()?;
-                self.hear(world, word)?;
+            Action::ReceiveLateHeartbeat(from) => {
+                let heartbeat = world.heartbeats[from].late.take()?;
+                self.receive_heartbeat(world, heartbeat)?;
             }
             Action::Overrun(from) => {
-                world.words[from].now.take()?;
+                world.heartbeats[from].now.take()?;
             }
             Action::Lose(from) => {
-                world.words[from].now.take()?;
+                world.heartbeats[from].now.take()?;
                 world.left.losses -= 1;
             }
             Action::Decide(at, decision) => self.decide(world, at, decision)?,
@@ -230,10 +230,11 @@ impl Cluster {
         Some(())
     }
 
-    /// A heartbeat leaves. It is what the node is now; one that was on its way is overtaken.
+    /// Sends a heartbeat with the node's current state. It replaces one that is still in flight.
     ///
-    /// It names the receiver's present run: what names another one is no more than an introduction.
-    pub(crate) fn say(&self, world: &mut World, at: usize) -> Option<()> {
+    /// It names the receiver's current run. A heartbeat for another run would only introduce the
+    /// sender.
+    pub(crate) fn send_heartbeat(&self, world: &mut World, at: usize) -> Option<()> {
         let node = world.nodes[at].as_ref()?;
         let receiver = world.nodes[1 - at].as_ref()?;
         let cut = world.cut[at];
@@ -241,43 +242,43 @@ impl Cluster {
             return None;
         }
         let quorum = self.is_quorum();
-        let saying = node.says();
+        let status = node.status();
         // With a quorum a newer view may be learned at any time anyway.
-        let matters = !quorum || matches!(saying, Saying::Forming | Saying::Backup);
+        let matters = !quorum || matches!(status, Status::Forming | Status::Backup);
         let of_that_run = node.peer.filter(|peer| peer.from == receiver.run);
-        let word = Word {
+        let heartbeat = Heartbeat {
             from: node.run,
             to: receiver.run,
-            saying,
+            status,
             view: if matters { node.view } else { View::default() },
             pending: !quorum && node.phase_is_pending(),
             stalls: node.stalls,
             echo: of_that_run.map_or(0, |peer| peer.stalls),
             stale: false,
         };
-        if receiver.peer == Some(word) && world.words[at].now.is_none() {
-            // Heard once more it would change nothing, unless the hearer is another by now.
+        if receiver.peer == Some(heartbeat) && world.heartbeats[at].now.is_none() {
+            // A repeated heartbeat changes nothing, unless the receiver has changed since.
             let mut again = *world;
-            self.hear(&mut again, word);
+            self.receive_heartbeat(&mut again, heartbeat);
             if quorum || again == *world {
                 return None;
             }
         }
-        world.words[at].now = Some(word);
+        world.heartbeats[at].now = Some(heartbeat);
         Some(())
     }
 
-    fn hear(&self, world: &mut World, word: Word) -> Option<()> {
-        let at = 1 - word.from.node();
+    fn receive_heartbeat(&self, world: &mut World, heartbeat: Heartbeat) -> Option<()> {
+        let at = 1 - heartbeat.from.node();
         let node = world.nodes[at].as_mut().filter(|node| node.awake())?;
-        // `Peer::succeeds`: a run that ended cannot have heard what its successor did.
-        let goes_back = node.peer.is_some_and(|peer| peer.from > word.from);
-        if word.to != node.run || goes_back && !self.planted(Plant::FormerRunReturns) {
+        // `Peer::succeeds`: a run that has ended cannot echo what only its successor received.
+        let goes_back = node.peer.is_some_and(|peer| peer.from > heartbeat.from);
+        if heartbeat.to != node.run || goes_back && !self.planted(Plant::FormerRunReturns) {
             return Some(());
         }
-        node.peer = Some(word);
+        node.peer = Some(heartbeat);
         if self.is_quorum() {
-            self.heed(world, at);
+            self.apply_heartbeat(world, at);
         } else {
             self.observe(world, at);
         }
@@ -315,17 +316,18 @@ impl Model for Cluster {
             actions.push(Action::Heal);
         }
         for from in 0..world.nodes.len() {
-            let words = world.words[from];
-            // In a pair what was sent first arrives first.
-            let queued = !self.is_quorum() && words.late.is_some();
-            let heard = words.now.filter(|_| !queued || self.planted(Plant::FormerRunReturns));
-            actions.extend(heard.map(|_| Action::Hear(from)));
+            let heartbeats = world.heartbeats[from];
+            // In a pair, heartbeats arrive in order.
+            let queued = !self.is_quorum() && heartbeats.late.is_some();
+            let deliverable =
+                heartbeats.now.filter(|_| !queued || self.planted(Plant::FormerRunReturns));
+            actions.extend(deliverable.map(|_| Action::ReceiveHeartbeat(from)));
             let sleeps = |node: &Node| node.stall == Some(Stall::Long);
             let overruns = world.nodes[1 - from].as_ref().is_some_and(sleeps);
-            actions.extend(words.now.filter(|_| overruns).map(|_| Action::Overrun(from)));
+            actions.extend(heartbeats.now.filter(|_| overruns).map(|_| Action::Overrun(from)));
             let loses = world.left.losses > 0;
-            actions.extend(words.now.filter(|_| loses).map(|_| Action::Lose(from)));
-            actions.extend(words.late.map(|_| Action::HearLate(from)));
+            actions.extend(heartbeats.now.filter(|_| loses).map(|_| Action::Lose(from)));
+            actions.extend(heartbeats.late.map(|_| Action::ReceiveLateHeartbeat(from)));
             actions.extend(world.batches[from].map(|_| Action::Deliver(from)));
             actions.extend(world.confirmations[from].map(|_| Action::Confirm(from)));
         }

@@ -1,14 +1,14 @@
 //! A model of register, roles and gate, small enough to visit every state.
 //!
-//! It describes in the words of `controlplane` and `replication` what two nodes do, and leaves out
-//! what time, frames and TCP add. Everything that can happen is an [`Action`]; the checker tries
-//! every order of all of them. It runs none of the product's code: comments here name the method of
-//! `Member` or of a register that a function stands for. Change both together.
+//! It describes two nodes in the terms of `controlplane` and `replication`, without time, frames
+//! and TCP. Every event is an [`Action`], and the checker tries them in every order. The model runs
+//! none of the product's code. Its comments name the method of `Member` or of a register that a
+//! function represents: change both together.
 //!
-//! Two registers: [`Kind::Quorum`] is asynchronous. Every message may be late, lost, repeated or
-//! overtaken, each timeout may fire at any moment, and a frozen node is one whose turn never comes.
-//! [`Kind::Pair`] needs more of the world: a node suspects its peer only when that is dead, frozen
-//! or cut off on every path, and what was sent before has arrived.
+//! There are two registers. [`Kind::Quorum`] is asynchronous: a message may be late, lost, repeated
+//! or reordered, a timeout may fire at any moment, and a frozen node is never scheduled.
+//! [`Kind::Pair`] assumes more: a node suspects only a peer that is dead, frozen or cut off on
+//! every path, and whose earlier messages have arrived.
 //!
 //! Left out:
 //!

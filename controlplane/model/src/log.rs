@@ -10,15 +10,15 @@ use crate::plant::Plant;
 use crate::state::{LogId, Node, Phase, Run, World};
 
 impl Cluster {
-    /// One turn of the primary's poll loop: a segment is logged, applied, and answered; the gate
-    /// lets the answer through or keeps it.
+    /// One pass of the primary's poll loop: it logs, applies and answers a segment. The gate
+    /// releases or holds the answer.
     pub(crate) fn input(&self, world: &mut World, at: usize) -> Option<()> {
         let node = world.nodes[at].as_mut().filter(|node| node.serves())?;
         node.state.push(world.left.inputs * 2 + at as u8);
         world.left.inputs -= 1;
         let state = node.state;
         if node.phase.gate_is_open() || self.planted(Plant::ReleasesBeforeConfirmation) {
-            world.tell(at, &state);
+            world.answer(at, &state);
         }
         ship(world, at);
         Some(())
@@ -69,16 +69,16 @@ impl Cluster {
     }
 }
 
-/// What the gate lets through leaves.
+/// Sends the answers that the gate releases.
 pub fn release(world: &mut World, at: usize) {
     let Some(node) = world.nodes[at].as_ref().filter(|node| node.serves()) else { return };
     let free = if node.phase.gate_is_open() { node.state.len() } else { node.confirmed };
     let leaving = node.state.first(free);
-    world.tell(at, &leaving);
+    world.answer(at, &leaving);
 }
 
-/// The primary sends its log, or a snapshot and the log behind it. What was sent before is part of
-/// that.
+/// The primary sends its log, or a snapshot and the log after it. This includes everything it sent
+/// before.
 pub fn ship(world: &mut World, at: usize) {
     let Some(node) = &world.nodes[at] else { return };
     let ours = |log: &LogId| log.primary == node.run;
@@ -88,21 +88,21 @@ pub fn ship(world: &mut World, at: usize) {
 }
 
 impl World {
-    /// What can have no effect any more is the same as if it were not there.
+    /// Drops messages that can no longer have an effect, so that equivalent states are equal.
     pub fn forget_the_dead(&mut self) {
-        let World { nodes, batches, confirmations, words, .. } = self;
+        let World { nodes, batches, confirmations, heartbeats, .. } = self;
         let living = |run: Run| {
             let is = |node: &Node| node.run == run;
             nodes[run.node()].as_ref().is_some_and(is)
         };
         batches.iter_mut().for_each(|batch| *batch = batch.filter(|(log, _)| living(log.backup)));
-        let heard = |(log, _): &(LogId, u8)| living(log.primary);
+        let deliverable = |(log, _): &(LogId, u8)| living(log.primary);
         confirmations
             .iter_mut()
-            .for_each(|confirmation| *confirmation = confirmation.filter(heard));
-        for words in words {
-            words.now = words.now.filter(|word| living(word.to));
-            words.late = words.late.filter(|word| living(word.to));
+            .for_each(|confirmation| *confirmation = confirmation.filter(deliverable));
+        for heartbeats in heartbeats {
+            heartbeats.now = heartbeats.now.filter(|heartbeat| living(heartbeat.to));
+            heartbeats.late = heartbeats.late.filter(|heartbeat| living(heartbeat.to));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Visits the states of a model within bounds of your own, and shows the first broken promise.
+//! Visits the states of a model within the given bounds, and shows the first violated property.
 
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -26,7 +26,7 @@ enum What {
     Quorum(Bounds),
     /// Two nodes that decide between themselves.
     Pair(Bounds),
-    /// Three or four nodes of which a majority is waited for.
+    /// Three or four nodes; packets wait for a majority.
     Majority(MajorityBounds),
 }
 
@@ -39,7 +39,7 @@ struct Bounds {
     plant: Option<Plant>,
     #[arg(long, default_value_t = 1)]
     crashes: u8,
-    /// How often a node stands still (pair).
+    /// How often a node stalls (pair).
     #[arg(long, default_value_t = 0)]
     stalls: u8,
     /// How often a direction of a path is cut (pair).
@@ -51,7 +51,7 @@ struct Bounds {
     /// How many heartbeats are lost (pair).
     #[arg(long, default_value_t = 0)]
     losses: u8,
-    /// How often a backup finds its state to be another one than the primary's.
+    /// How often a backup finds that its state differs from the primary's.
     #[arg(long, default_value_t = 0)]
     withdrawals: u8,
     #[arg(long, default_value_t = 0)]
@@ -136,12 +136,12 @@ where
             (Expectation::Sometimes, Some(_)) => println!("seen: {}", property.name),
             (Expectation::Sometimes, None) => println!("never seen: {}", property.name),
             (_, None) => println!("kept: {}", property.name),
-            (_, Some(path)) => tell(property.name, path),
+            (_, Some(path)) => print_counterexample(property.name, path),
         }
     }
 }
 
-fn tell<State: Copy + Debug + PartialEq, Action: Debug + PartialEq>(
+fn print_counterexample<State: Copy + Debug + PartialEq, Action: Debug + PartialEq>(
     promise: &str,
     path: Path<State, Action>,
 ) {

@@ -19,9 +19,9 @@
 use crate::cluster::Cluster;
 use crate::log;
 use crate::plant::Plant;
-use crate::state::{Node, Phase, Run, Saying, View, Why, World};
+use crate::state::{Node, Phase, Run, Status, View, Why, World};
 
-/// What a node may make of what it knows. Most need time to pass, and nothing else.
+/// A decision that a node may take. Most need only a timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Decision {
     /// Two fresh nodes: propose to be their primary.
@@ -45,11 +45,11 @@ pub enum Decision {
     Abandon,
     Join,
     LeaveOff,
-    /// A switchover: begins, ends, comes to nothing.
+    /// A switchover begins, completes or is cancelled.
     Yield,
     HandOver,
     SetBack,
-    /// Pair: nobody answers the doubt.
+    /// Pair: the peer never answers a node in doubt.
     LapseDoubt,
 }
 
@@ -87,12 +87,12 @@ impl Cluster {
     /// `None` when the node has no reason for it.
     pub(crate) fn decide(&self, world: &mut World, at: usize, decision: Decision) -> Option<()> {
         let node = world.nodes[at].as_ref().filter(|node| node.awake())?;
-        // `Member::pursue`: what was asked for may come true at any time.
+        // `Member::pursue`: a proposal may take effect at any time.
         let hasty = decision == Decision::Abandon && self.planted(Plant::AbandonsWhileCountingIn);
         if node.proposal.is_some() && !hasty {
             return None;
         }
-        // In doubt nothing is decided against the peer.
+        // A node in doubt decides nothing against its peer.
         if node.doubt.is_some() && decision != Decision::LapseDoubt {
             return self.decide_in_doubt(world, at, decision);
         }
@@ -110,16 +110,17 @@ impl Cluster {
                 self.propose(world, at, None, Why::Afresh)
             }
             Decision::StandBy => {
-                let serves = |says: Saying| says.is_primary() || says == Saying::Backup;
+                let serves = |status: Status| status.is_primary() || status == Status::Backup;
                 let starting = node.phase == Phase::Starting;
-                (starting && node.peer_says().is_some_and(serves)).then_some(())?;
+                (starting && node.peer_status().is_some_and(serves)).then_some(())?;
                 self.edit(world, at, Node::become_spare)
             }
             Decision::TakeOver => self.take_over(world, at),
             Decision::Remove => self.remove(world, at),
             Decision::OpenGate => self.open_gate(world, at),
             Decision::Admit => {
-                let idle = node.peer_says() == Some(Saying::Spare) && self.is_well_heard(world, at);
+                let idle =
+                    node.peer_status() == Some(Status::Spare) && self.is_well_heard(world, at);
                 let peer = node.peer.filter(|_| node.phase == Phase::Alone && idle)?;
                 self.propose(world, at, None, Why::Admit(peer.from))
             }
@@ -150,7 +151,7 @@ impl Cluster {
         change(world.nodes[at].as_mut()?);
         if !self.is_quorum() {
             // `Member::hasten`, and `send` in the same poll.
-            self.say(world, at);
+            self.send_heartbeat(world, at);
         }
         Some(())
     }
@@ -159,7 +160,7 @@ impl Cluster {
     fn fresh_peer(&self, world: &World, at: usize) -> Option<Run> {
         let node = world.nodes[at].as_ref()?;
         let fresh =
-            node.phase == Phase::Starting && node.peer_says().is_some_and(Saying::is_starting);
+            node.phase == Phase::Starting && node.peer_status().is_some_and(Status::is_starting);
         let free = !self.is_quorum() || self.nobody_is_left(node);
         (at == 0 && fresh && free && self.is_well_heard(world, at)).then_some(())?;
         node.peer.map(|peer| peer.from)
@@ -201,10 +202,10 @@ impl Cluster {
         Some(())
     }
 
-    /// `Member::admit_partner`: the partner has restored what it was given.
+    /// `Member::admit_partner`: the partner has restored the snapshot.
     fn close_gate(&self, world: &mut World, at: usize) -> Option<()> {
         let node = world.nodes[at].as_mut()?;
-        let restored = node.peer_says() == Some(Saying::Joining { restored: true });
+        let restored = node.peer_status() == Some(Status::Joining { restored: true });
         let known = node.peer?.from;
         let Phase::Admitting { partner, closed_at, .. } = &mut node.phase else { return None };
         (restored && *partner == known && closed_at.is_none()).then_some(())?;
@@ -212,11 +213,11 @@ impl Cluster {
         Some(())
     }
 
-    /// `Member::count_in`: the partner has the log of all that left before the gate closed.
+    /// `Member::admit_partner`: the partner has the log of all that left before the gate closed.
     fn count_in(&self, world: &mut World, at: usize) -> Option<()> {
         let node = world.nodes[at].as_ref()?;
         let Phase::Admitting { partner, closed_at, .. } = node.phase else { return None };
-        let restored = node.peer_says() == Some(Saying::Joining { restored: true });
+        let restored = node.peer_status() == Some(Status::Joining { restored: true });
         let settled = closed_at.is_some_and(|closed_at| closed_at <= node.confirmed);
         let hasty = self.planted(Plant::CountsInUnsettled);
         (restored && node.peer?.from == partner && (settled || hasty)).then_some(())?;
@@ -239,7 +240,7 @@ impl Cluster {
     fn join(&self, world: &mut World, at: usize) -> Option<()> {
         let node = world.nodes[at].as_ref()?;
         let peer = node.peer.filter(|_| node.phase == Phase::Spare)?;
-        let Saying::Admits { partner, log } = peer.saying else { return None };
+        let Status::Admits { partner, log } = peer.status else { return None };
         (partner == node.run && node.tried < log).then_some(())?;
         self.edit(world, at, |node| {
             node.become_spare();
@@ -252,10 +253,11 @@ impl Cluster {
     fn leave_off(&self, world: &mut World, at: usize) -> Option<()> {
         let node = world.nodes[at].as_ref()?;
         let Phase::Joining { primary, .. } = node.phase else { return None };
-        let admits = |says| matches!(says, Saying::Admits { partner, .. } if partner == node.run);
+        let admits =
+            |status| matches!(status, Status::Admits { partner, .. } if partner == node.run);
         let over = node.knows_another_than(primary)
             || self.may_suspect(world, at)
-            || !node.peer_says().is_some_and(admits);
+            || !node.peer_status().is_some_and(admits);
         over.then_some(())?;
         self.edit(world, at, Node::become_spare)
     }
@@ -263,8 +265,8 @@ impl Cluster {
     /// `Member::start_afresh`.
     fn start_afresh(&self, world: &mut World, at: usize) -> Option<()> {
         let node = world.nodes[at].as_ref().filter(|node| node.phase == Phase::Spare)?;
-        let tells = self.is_quorum() && node.view.primary.is_some();
-        let free = if tells { self.nobody_is_left(node) } else { self.is_left_alone(world, at) };
+        let has_view = self.is_quorum() && node.view.primary.is_some();
+        let free = if has_view { self.nobody_is_left(node) } else { self.is_left_alone(world, at) };
         free.then_some(())?;
         self.edit(world, at, |node| {
             node.phase = Phase::Starting;
@@ -274,8 +276,8 @@ impl Cluster {
         })
     }
 
-    /// `Member::switch_over`: an operator wants it. A register of others is asked at once, and this
-    /// node rests when it has answered.
+    /// `Member::switch_over`, on an operator's order. With a quorum the node asks the register at
+    /// once, and quiesces after the answer.
     fn begin_to_yield(&self, world: &mut World, at: usize) -> Option<()> {
         let node = world.nodes[at].as_ref()?;
         let Phase::With { backup, log } = node.phase else { return None };
@@ -289,7 +291,7 @@ impl Cluster {
         Some(())
     }
 
-    /// `Member::yield_service`: all is confirmed, hence all has left.
+    /// `Member::yield_service`: the whole log is confirmed, so the gate is empty.
     fn hand_over(&self, world: &mut World, at: usize) -> Option<()> {
         let node = world.nodes[at].as_ref()?;
         let Phase::Yielding { backup, .. } = node.phase else { return None };

@@ -1,11 +1,12 @@
-//! The register of a pair: each node has a copy, and words exchange them. What keeps that safe is
-//! time: who is suspected is dead, frozen or cut off, and who was frozen doubts itself.
+//! The register of a pair: each node has a copy, and heartbeats exchange the copies. Safety depends
+//! on timing. A suspected node is dead, frozen or cut off, and a node that was frozen doubts its
+//! own role.
 //!
 //! The model relies on these rules of the code:
 //!
 //! - the gate opens when the removed backup has acknowledged its removal, has ended, holds no
 //!   state, or is silent on all paths (`Member::is_gone`, `Member::acknowledged_removal`);
-//! - who forms a pair serves when the peer has reported the same view (`Member::form`);
+//! - a node that forms a pair serves when the peer has reported the same view (`Member::form`);
 //! - of two views of one epoch the one that still waits for an acknowledgement yields, then the one
 //!   of the lower rank (`Member::settle_rivalry`);
 //! - after a stall a node decides and sends nothing until its peer has answered something new
@@ -18,11 +19,13 @@ use crate::log;
 use crate::member::Decision;
 use crate::plant::Plant;
 use crate::quorum::judge;
-use crate::state::{Cut, Doubt, Node, Phase, Proposal, Run, Saying, Stall, View, Why, Word, World};
+use crate::state::{
+    Cut, Doubt, Heartbeat, Node, Phase, Proposal, Run, Stall, Status, View, Why, World,
+};
 
 impl Cluster {
-    /// `Peer::is_silent`. With a quorum a timeout may fire whenever it likes. In a pair the peer
-    /// cannot be heard, and nothing that it sent before is still on its way.
+    /// `Peer::is_silent`. With a quorum a timeout may fire at any time. In a pair it fires only
+    /// when the peer is unreachable and none of its messages is in flight.
     pub(crate) fn may_suspect(&self, world: &World, at: usize) -> bool {
         self.is_quorum() || is_silent(world, at)
     }
@@ -34,10 +37,11 @@ impl Cluster {
         }
         let Some(node) = &world.nodes[at] else { return false };
         let ended = node.view.primary.is_some_and(|primary| node.knows_another_than(primary));
-        let serves =
-            |says: Saying| says.is_primary() || matches!(says, Saying::Forming | Saying::Backup);
-        // A peer that was handed the service and has not heard of it yet gives nothing up.
-        let gave_up = |peer: Word| !serves(peer.saying) && peer.view.epoch >= node.view.epoch;
+        let serves = |status: Status| {
+            status.is_primary() || matches!(status, Status::Forming | Status::Backup)
+        };
+        // A peer that has not learned of its switchover yet has not given up the service.
+        let gave_up = |peer: Heartbeat| !serves(peer.status) && peer.view.epoch >= node.view.epoch;
         ended || is_silent(world, at) || node.peer.is_some_and(gave_up)
     }
 
@@ -47,18 +51,18 @@ impl Cluster {
         self.is_quorum() || peer_runs && !world.is_cut()
     }
 
-    /// `Member::start`: nobody is heard, or the peer serves nobody, or no pair can be formed with it.
+    /// `Member::start`: the peer is silent, does not serve, or cannot form a pair with this node.
     pub(crate) fn may_start_alone(&self, world: &World, at: usize) -> bool {
         let Some(node) = &world.nodes[at] else { return false };
         if self.is_quorum() {
             return self.nobody_is_left(node);
         }
-        let unpaired = match node.peer_says() {
-            Some(Saying::Spare) => true,
-            // It has been heard to say so for long.
-            Some(Saying::Starting { .. }) => {
-                let speaks = world.nodes[1 - at].as_ref().filter(|peer| peer.awake());
-                let stays = speaks.is_some_and(|peer| peer.says().is_starting());
+        let unpaired = match node.peer_status() {
+            Some(Status::Spare) => true,
+            // The peer has reported this for a long time.
+            Some(Status::Starting { .. }) => {
+                let reachable = world.nodes[1 - at].as_ref().filter(|peer| peer.awake());
+                let stays = reachable.is_some_and(|peer| peer.status().is_starting());
                 at == 0 && stays && world.is_cut() && nothing_is_on_its_way(world, at)
             }
             _ => false,
@@ -66,7 +70,7 @@ impl Cluster {
         self.is_left_alone(world, at) || unpaired && !is_silent(world, at)
     }
 
-    /// `Member::is_left_alone`. In a pair nobody stands still for that long.
+    /// `Member::is_left_alone`. In a pair no node stalls for that long.
     pub(crate) fn is_left_alone(&self, world: &World, at: usize) -> bool {
         let cut = world.cut[1 - at];
         let down = world.nodes[1 - at].is_none() || cut.link && cut.lan;
@@ -76,16 +80,16 @@ impl Cluster {
     /// `Member::abandonment`.
     pub(crate) fn has_left_admission(&self, world: &World, at: usize, partner: Run) -> bool {
         let Some(node) = &world.nodes[at] else { return false };
-        let stays = |says| matches!(says, Saying::Joining { .. });
+        let stays = |status| matches!(status, Status::Joining { .. });
         node.knows_another_than(partner)
             || !self.is_well_heard(world, at)
-            || !node.peer_says().is_some_and(stays)
+            || !node.peer_status().is_some_and(stays)
     }
 
     /// `PairRegister::compare_and_set`, and what its caller does when it has won.
     pub(crate) fn change_copy(&self, world: &mut World, at: usize, change: Proposal) -> Option<()> {
         let view = change.view;
-        // One that is to be acknowledged serves nobody yet.
+        // No node serves by a view that awaits its acknowledgement.
         if change.why != Why::Afresh || view.backup.is_none() {
             judge(world, widest(world, at), change);
         }
@@ -121,17 +125,17 @@ impl Cluster {
     ) -> Option<()> {
         let node = world.nodes[at].as_ref()?;
         let Phase::Forming { partner, log } = node.phase else { return None };
-        let says = node.peer_says();
+        let status = node.peer_status();
         if decision == Decision::Formed {
             let same = node.peer?.view == node.view;
-            (same && says == Some(Saying::Backup)).then_some(())?;
+            (same && status == Some(Status::Backup)).then_some(())?;
             return self.edit(world, at, |node| node.phase = Phase::With { backup: partner, log });
         }
         if self.is_quorum() {
             return None;
         }
         let gone = node.knows_another_than(partner) || is_silent(world, at);
-        (gone || says == Some(Saying::Spare)).then_some(())?;
+        (gone || status == Some(Status::Spare)).then_some(())?;
         self.edit(world, at, |node| {
             node.phase = Phase::Starting;
             node.doubt = None;
@@ -144,13 +148,13 @@ impl Cluster {
     pub(crate) fn remove_in_pair(&self, world: &mut World, at: usize, backup: Run) -> Option<()> {
         let node = world.nodes[at].as_ref()?;
         (node.view.epoch < self.faults.epochs).then_some(())?;
-        // One that was counted in, or handed the service over, may not have heard of it yet.
-        let unaware = |peer: Word| match peer.saying {
-            Saying::Joining { .. } => true,
-            Saying::Primary => peer.view.epoch < node.view.epoch,
+        // The peer may not know yet that it was counted in, or that the service was handed over.
+        let unaware = |peer: Heartbeat| match peer.status {
+            Status::Joining { .. } => true,
+            Status::Primary => peer.view.epoch < node.view.epoch,
             _ => false,
         };
-        let stays = |peer: Word| peer.saying == Saying::Backup || unaware(peer);
+        let stays = |peer: Heartbeat| peer.status == Status::Backup || unaware(peer);
         let left = node.peer.is_some_and(|peer| !stays(peer));
         let gone = node.knows_another_than(backup) || left || is_silent(world, at);
         let link_is_cut = world.cut.iter().any(|cut| cut.link);
@@ -171,8 +175,8 @@ impl Cluster {
         let Phase::Removing { backup, .. } = node.phase else { return None };
         let gone = node.knows_another_than(backup)
             || is_silent(world, at)
-            || node.peer_says() != Some(Saying::Backup);
-        let knows = |peer: Word| peer.from == backup && peer.view.epoch >= node.view.epoch;
+            || node.peer_status() != Some(Status::Backup);
+        let knows = |peer: Heartbeat| peer.from == backup && peer.view.epoch >= node.view.epoch;
         (gone || node.peer.is_some_and(knows)).then_some(())?;
         self.edit(world, at, |node| node.phase = Phase::Alone);
         log::release(world, at);
@@ -191,11 +195,11 @@ impl Cluster {
 
     /// `Member::settle_doubt`, `Member::settle_rivalry`, `Member::reconcile`.
     fn reconcile(&self, world: &mut World, at: usize) {
-        let heard = !is_silent(world, at);
+        let reachable = !is_silent(world, at);
         let Some(node) = &mut world.nodes[at] else { return };
         let before = *node;
         node.settle_doubt();
-        if heard {
+        if reachable {
             node.settle_rivalry(at == 0);
         }
         let (me, view) = (node.run, node.view);
@@ -226,7 +230,7 @@ impl Cluster {
             judge(world, View::default(), Proposal { view, why: Why::Afresh });
         }
         if changed {
-            self.say(world, at);
+            self.send_heartbeat(world, at);
             log::ship(world, at);
             log::release(world, at);
         }
@@ -234,11 +238,11 @@ impl Cluster {
 
     pub(crate) fn stand_still(&self, world: &mut World, at: usize) {
         world.left.stalls -= 1;
-        let heard_both = !is_silent(world, at) && world.cut[1 - at] == Cut::default();
+        let reachable_both_ways = !is_silent(world, at) && world.cut[1 - at] == Cut::default();
         let Some(node) = &mut world.nodes[at] else { return };
         let earlier = node.doubt.is_none_or(|doubt| doubt.can_lapse);
         node.stall = Some(Stall::Short);
-        node.doubt = Some(Doubt { can_lapse: heard_both && earlier });
+        node.doubt = Some(Doubt { can_lapse: reachable_both_ways && earlier });
     }
 
     /// `Member::note_stall`.
@@ -262,7 +266,7 @@ impl Cluster {
         self.settle_forming(world, at, decision)
     }
 
-    /// `Member::settle_doubt`: the peer never answers, and all that it had sent was read.
+    /// `Member::settle_doubt`: the peer never answers, and this node has read all its messages.
     pub(crate) fn lapse_doubt(&self, world: &mut World, at: usize) -> Option<()> {
         let node = world.nodes[at].as_ref()?;
         node.doubt.filter(|doubt| doubt.can_lapse)?;
@@ -274,8 +278,8 @@ impl Cluster {
     }
 }
 
-/// What the judge takes for the register: the copy of whoever else holds the state, or else that of
-/// the node itself.
+/// The view that the checks treat as the register: the copy of the peer if that holds the state,
+/// else the node's own.
 fn widest(world: &World, at: usize) -> View {
     let other = world.nodes[1 - at].filter(|node| node.phase.holds_state());
     other.or(world.nodes[at]).map(|node| node.view).unwrap_or_default()
@@ -283,17 +287,17 @@ fn widest(world: &World, at: usize) -> View {
 
 fn is_silent(world: &World, at: usize) -> bool {
     let cut = world.cut[1 - at];
-    let speaks = world.nodes[1 - at].as_ref().is_some_and(Node::awake);
-    (!speaks || cut.link && cut.lan) && nothing_is_on_its_way(world, at)
+    let reachable = world.nodes[1 - at].as_ref().is_some_and(Node::awake);
+    (!reachable || cut.link && cut.lan) && nothing_is_on_its_way(world, at)
 }
 
 fn nothing_is_on_its_way(world: &World, at: usize) -> bool {
-    let words = world.words[1 - at];
-    words.now.is_none() && words.late.is_none()
+    let heartbeats = world.heartbeats[1 - at];
+    heartbeats.now.is_none() && heartbeats.late.is_none()
 }
 
 impl Node {
-    /// `Member::partner`: who could have changed the register while this node stood still.
+    /// `member/doubt.rs`: the run that could have changed the register during this node's stall.
     fn partner(&self) -> Option<Run> {
         match self.phase {
             Phase::Forming { partner, .. } => Some(partner),
@@ -319,7 +323,7 @@ impl Node {
     fn settle_rivalry(&mut self, outranks: bool) {
         let Some(peer) = self.peer else { return };
         let theirs = peer.view;
-        let serves = peer.saying.is_primary() || peer.saying == Saying::Forming;
+        let serves = peer.status.is_primary() || peer.status == Status::Forming;
         if !serves || theirs.epoch != self.view.epoch || theirs == self.view {
             return;
         }

@@ -16,9 +16,9 @@ pub enum Plant {
     /// An admission is given up, and the gate opened, while the change that counts the partner in
     /// may still take effect.
     AbandonsWhileCountingIn,
-    /// A run counts as ended when another run of its node is known, be that older or newer.
+    /// A run counts as ended when any other run of its node is known, older or newer.
     AnotherRunMeansEnded,
-    /// A late word of an earlier run is taken for the peer's present one.
+    /// A late heartbeat makes an earlier run the peer's current one.
     FormerRunReturns,
     /// A node outside the in-sync set takes over with the state that it once had.
     RemovedTakesOver,
@@ -28,22 +28,22 @@ pub enum Plant {
     ConfirmsAnyLog,
     /// A node that has dropped its state serves when its late proposal wins.
     ServesWithoutState,
-    /// A node asks to serve while it says that it is spare.
+    /// A node asks to serve while it reports that it is spare.
     AsksAsSpare,
-    /// A starting node does not say that it has asked to serve.
+    /// A starting node does not report that it has asked to serve.
     AsksUnsaid,
-    /// A node that has asked to serve joins whoever forms a pair with it meanwhile.
+    /// A node that has asked to serve accepts an invitation to form a pair.
     JoinsWhileAsking,
     /// The service is handed over before all that was logged is confirmed.
     HandsOverUnsettled,
-    /// A node that was handed the service opens its gate if the one that gave it has ended.
+    /// In a switchover, the successor opens its gate if the former primary has ended.
     ServesBesideTheEnded,
-    /// A node that was handed the service serves before the one that gave it rests.
+    /// In a switchover, the successor serves before the former primary has quiesced.
     ServesBesideTheFormer,
-    /// A node that was handed the service unheard, while it joined, serves at once.
+    /// A joining node that missed its admission and a switchover to it serves at once.
     ServesWhenCountedInUnheard,
-    /// Pair: a node that stood still goes on as if nothing had happened.
+    /// Pair: a node ignores its own stall.
     NeverDoubts,
-    /// Pair: the gate opens before the removed backup, which is still heard, has acknowledged.
+    /// Pair: the gate opens before a reachable backup has acknowledged its removal.
     OpensUnacknowledged,
 }

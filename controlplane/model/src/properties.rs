@@ -1,4 +1,4 @@
-//! What must hold in every state, and what must be possible at all.
+//! Safety properties, and states that must be reachable.
 
 use stateright::Property;
 
@@ -12,11 +12,11 @@ pub fn all() -> Vec<Property<Cluster>> {
             |_, world: &World| !world.conflict,
         ),
         Property::always("nothing that a client was told is lost", |_, world: &World| {
-            !world.lost && holders(world).all(|node| node.state.begins_with(&world.told))
+            !world.lost && holders(world).all(|node| node.state.begins_with(&world.answered))
         }),
         Property::always("only one gate is open", |_, world: &World| {
-            let speaks = |node: &&Node| node.serves() && node.phase.gate_is_open();
-            world.nodes.iter().flatten().filter(speaks).count() < 2
+            let reachable = |node: &&Node| node.serves() && node.phase.gate_is_open();
+            world.nodes.iter().flatten().filter(reachable).count() < 2
         }),
         Property::always("who waits for nobody is alone in its view", |_, world: &World| {
             let open = |node: &&Node| node.serves() && node.phase.gate_is_open();
@@ -37,13 +37,13 @@ pub fn all() -> Vec<Property<Cluster>> {
             let taken = |(at, node): (usize, &Option<Node>)| {
                 node.as_ref().is_some_and(|node| {
                     let inherited = node.state.begun_by().is_some_and(|by| by != at);
-                    node.phase == Phase::Alone && inherited && world.told.len() > 0
+                    node.phase == Phase::Alone && inherited && world.answered.len() > 0
                 })
             };
             world.nodes.iter().enumerate().any(taken)
         }),
         Property::sometimes("a switchover comes to its end", |_, world: &World| {
-            world.handed_over && world.told.len() > 0
+            world.handed_over && world.answered.len() > 0
         }),
         Property::sometimes("a node that came back is in sync", |_, world: &World| {
             let back = |node: &Node| {
@@ -56,8 +56,8 @@ pub fn all() -> Vec<Property<Cluster>> {
     ]
 }
 
-/// Who serves by the newest view that anybody has. A primary that does not know yet that it was
-/// superseded is not meant.
+/// The nodes that serve by the newest view. This excludes a superseded primary that does not know
+/// it yet.
 fn holders(world: &World) -> impl Iterator<Item = &Node> {
     let known = world.nodes.iter().flatten().map(|node| node.view.epoch);
     let newest = world.committed().epoch.max(known.max().unwrap_or(0));

@@ -1,5 +1,5 @@
-//! The register of a quorum: one history of views. A proposal takes effect at some moment, in any
-//! order, or never; who proposed it learns of that later, as everybody else.
+//! The register of a quorum: one history of views. Proposals take effect in any order, or never.
+//! The proposer learns the result later, like every other node.
 //!
 //! The model relies on these rules of the code:
 //!
@@ -7,14 +7,14 @@
 //! - a suspicion may be wrong at any time. The detectors decide when a node asks, never whether the
 //!   change is safe;
 //! - the gate opens when the removal is decided, not when it is asked for;
-//! - in a switchover the view names the successor first. The former primary serves until it rests
-//!   (`Member::hand_over`), and the successor begins when that node reports, in this very view,
-//!   that it rests (`Member::has_rested`).
+//! - in a switchover the view names the successor first. The former primary serves until it
+//!   quiesces (`Member::hand_over`). The successor begins when that node reports this in the same
+//!   view (`Member::has_rested`).
 
 use crate::cluster::Cluster;
 use crate::log;
 use crate::plant::Plant;
-use crate::state::{Node, Phase, Proposal, Run, Saying, View, Why, Word, World};
+use crate::state::{Heartbeat, Node, Phase, Proposal, Run, Status, View, Why, World};
 
 impl Cluster {
     /// `Register::compare_and_set`: asks, or, in a pair, changes the copy at once.
@@ -38,7 +38,7 @@ impl Cluster {
             return self.change_copy(world, at, proposal);
         }
         node.proposal = Some(proposal);
-        // One that comes too late changes nothing.
+        // An outdated proposal changes nothing.
         if world.epoch + 1 == proposal.view.epoch || self.planted(Plant::WritesBlindly) {
             *world.requests.iter_mut().find(|free| free.is_none())? = Some(proposal);
             world.requests.sort_unstable();
@@ -61,13 +61,13 @@ impl Cluster {
         Some(())
     }
 
-    /// `Register::view` has a newer one: a watch, an answer, or a peer's heartbeat told it.
+    /// `Register::view` has a newer view, from a watch, an answer or a peer's heartbeat.
     pub(crate) fn learn(&self, world: &mut World, at: usize, view: View) -> Option<()> {
         let node = world.nodes[at].as_mut()?;
         node.view = view;
-        let words = &mut world.words[1 - at];
-        for word in [&mut node.peer, &mut words.now, &mut words.late] {
-            *word = word.map(|word| Word { stale: true, ..word });
+        let heartbeats = &mut world.heartbeats[1 - at];
+        for heartbeat in [&mut node.peer, &mut heartbeats.now, &mut heartbeats.late] {
+            *heartbeat = heartbeat.map(|heartbeat| Heartbeat { stale: true, ..heartbeat });
         }
         let won = node.proposal.filter(|proposal| proposal.view == view);
         if node.proposal.is_some_and(|proposal| proposal.view.epoch <= view.epoch) {
@@ -78,11 +78,11 @@ impl Cluster {
         } else {
             self.follow(world, at, view, won);
         }
-        self.heed(world, at);
+        self.apply_heartbeat(world, at);
         Some(())
     }
 
-    /// This run is primary by the register.
+    /// The register names this run as primary.
     pub(crate) fn lead(
         &self,
         world: &mut World,
@@ -97,7 +97,7 @@ impl Cluster {
             (Phase::Starting | Phase::Spare, Some(backup)) if afresh => {
                 Phase::Forming { partner: backup, log: view.epoch }
             }
-            // `Member::succeed`: it was counted in, and did not hear of it.
+            // `Member::succeed`: the node missed that it was counted in.
             (Phase::Joining { primary, log, restored: true }, Some(former))
                 if former == primary =>
             {
@@ -141,7 +141,7 @@ impl Cluster {
         Some(())
     }
 
-    /// Another run is primary by the register.
+    /// The register names another run as primary.
     fn follow(
         &self,
         world: &mut World,
@@ -167,21 +167,21 @@ impl Cluster {
         Some(())
     }
 
-    /// What the last heartbeat means for the view that this node knows.
-    pub(crate) fn heed(&self, world: &mut World, at: usize) {
+    /// Acts on the last heartbeat, given the view that this node knows.
+    pub(crate) fn apply_heartbeat(&self, world: &mut World, at: usize) {
         self.accept_invitation(world, at);
         self.serve_after_the_former(world, at);
     }
 
-    /// `Member::has_rested`: the register has this node in the place of its primary, which says
-    /// that it makes no more steps.
+    /// `Member::has_rested`: the register names this node as successor, and the former primary
+    /// reports that it has quiesced.
     fn serve_after_the_former(&self, world: &mut World, at: usize) -> Option<()> {
         let node = world.nodes[at].as_mut()?;
         let Phase::Backup { primary, .. } = node.phase else { return None };
         let (view, named) = (node.view, node.view.primary == Some(node.run));
         let hasty = self.planted(Plant::ServesBesideTheFormer);
-        let rests = |peer: Word| {
-            peer.from == primary && (hasty || peer.saying == Saying::Backup && peer.view == view)
+        let rests = |peer: Heartbeat| {
+            peer.from == primary && (hasty || peer.status == Status::Backup && peer.view == view)
         };
         (named && node.proposal.is_none() && node.peer.is_some_and(rests)).then_some(())?;
         node.receive_service(view);
@@ -199,26 +199,26 @@ impl Cluster {
         let node = starting.filter(free)?;
         let (view, me) = (node.view, node.run);
         let primary = view.primary.filter(|primary| *primary != me)?;
-        let forming = |peer: Word| peer.saying == Saying::Forming && peer.view == view;
+        let forming = |peer: Heartbeat| peer.status == Status::Forming && peer.view == view;
         (view.has(me) && node.peer.is_some_and(forming)).then_some(())?;
         node.phase = Phase::Backup { primary, log: view.epoch };
         Some(())
     }
 
-    /// `Member::possible_holder`: every run that may hold the state, as far as this node knows the
-    /// register, is proven to have ended. If it does not know the newest view its proposal loses.
+    /// `Member::possible_holder`: every run that may hold the state by this node's view has
+    /// provably ended. If that view is outdated, the node's proposal loses.
     pub(crate) fn nobody_is_left(&self, node: &Node) -> bool {
         let ended = |run: Run| {
             let own = run.node() == node.run.node();
-            // Only what was said since this node knows the view proves anything: the view may name
-            // a run that is newer than the one that was heard.
+            // Only a heartbeat sent after this node learned the view is proof: the view may name a
+            // newer run than the sender.
             let fresh = node.peer.is_some_and(|peer| !peer.stale);
             let proves = fresh || self.planted(Plant::AnotherRunMeansEnded);
             let blind = self.planted(Plant::AsksUnsaid);
-            let dropped = node.peer_says().is_some_and(|says| match says {
-                Saying::Spare => true,
-                // It may have been decided already that it serves.
-                Saying::Starting { pending } => !pending || blind,
+            let dropped = node.peer_status().is_some_and(|status| match status {
+                Status::Spare => true,
+                // The register may already have made it primary.
+                Status::Starting { pending } => !pending || blind,
                 _ => false,
             });
             own || proves && (node.knows_another_than(run) || dropped)
@@ -227,14 +227,14 @@ impl Cluster {
     }
 }
 
-/// Notes what a change of the register breaks.
+/// Records the properties that a change of the register violates.
 pub fn judge(world: &mut World, held: View, change: Proposal) {
     let member = |node: &&Node| held.has(node.run) && node.phase.holds_state();
-    let lives = world.told.len() > 0 && world.nodes.iter().flatten().any(|node| member(&node));
+    let lives = world.answered.len() > 0 && world.nodes.iter().flatten().any(|node| member(&node));
     match change.why {
         Why::Afresh => {
             world.lost |= lives;
-            world.told = Default::default();
+            world.answered = Default::default();
             world.began = change.view.epoch;
         }
         Why::TakeOver | Why::HandOver => {

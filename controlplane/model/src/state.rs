@@ -22,7 +22,7 @@ impl fmt::Debug for Run {
     }
 }
 
-/// What the register says.
+/// The content of the register.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct View {
     pub epoch: u8,
@@ -105,7 +105,7 @@ pub struct LogId {
     pub backup: Run,
 }
 
-/// What a node is: `controlplane::member::Phase`.
+/// A node's phase: `controlplane::member::Phase`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Phase {
     Starting,
@@ -133,7 +133,8 @@ pub enum Phase {
         backup: Run,
         log: u8,
     },
-    /// Takes no input: the backup is to go on in its place. With a quorum the register says so.
+    /// Takes no input, since the backup will succeed it. With a quorum the register already names
+    /// the backup.
     Yielding {
         backup: Run,
         log: u8,
@@ -177,9 +178,10 @@ impl Phase {
     }
 }
 
-/// What a heartbeat says of its sender: `controlplane::message::Condition`, and a little more.
+/// The state of its sender that a heartbeat reports: `controlplane::NodeState` with a few more
+/// details.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Saying {
+pub enum Status {
     /// `pending`: it has asked to serve.
     Starting {
         pending: bool,
@@ -197,31 +199,31 @@ pub enum Saying {
     },
 }
 
-impl Saying {
+impl Status {
     pub fn is_primary(self) -> bool {
-        matches!(self, Saying::Primary | Saying::Admits { .. })
+        matches!(self, Status::Primary | Status::Admits { .. })
     }
 
     pub fn is_starting(self) -> bool {
-        matches!(self, Saying::Starting { .. })
+        matches!(self, Status::Starting { .. })
     }
 }
 
 /// A heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Word {
+pub struct Heartbeat {
     pub from: Run,
     /// The receiver's run.
     pub to: Run,
-    pub saying: Saying,
+    pub status: Status,
     /// The sender's view, if it matters, and, in a pair, whether it waits to be acknowledged.
     pub view: View,
     pub pending: bool,
-    /// Pair: how often the sender stood still, and how often it knows that the receiver did.
+    /// Pair: the sender's count of its own stalls, and of the receiver's.
     pub stalls: u8,
     pub echo: u8,
-    /// Quorum: it was said before the receiver learned of the view that it knows now, so it proves
-    /// nothing about the runs in that.
+    /// Quorum: sent before the receiver learned its current view, so it proves nothing about the
+    /// runs in that view.
     pub stale: bool,
 }
 
@@ -234,9 +236,9 @@ pub enum Why {
     Remove,
     Admit(Run),
     CountIn,
-    /// The backup is to be the primary: in a pair now, with a quorum when this node rests.
+    /// The backup becomes primary: in a pair at once, with a quorum when this node has quiesced.
     HandOver,
-    /// It came to nothing.
+    /// The switchover was cancelled.
     TakeBack,
 }
 
@@ -246,16 +248,16 @@ pub struct Proposal {
     pub why: Why,
 }
 
-/// How long a node has been standing still.
+/// How long a node has stalled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Stall {
     /// Longer than it takes to be suspected.
     Short,
-    /// Receive queues ran over.
+    /// Receive queues overflowed.
     Long,
 }
 
-/// A node that stood still and has not heard since that its peer goes on with it.
+/// The node has stalled, and its peer has not confirmed the view since.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Doubt {
     pub can_lapse: bool,
@@ -268,14 +270,14 @@ pub struct Node {
     pub phase: Phase,
     /// The newest view that this node knows.
     pub view: View,
-    /// What was heard last of the peer's newest run.
-    pub peer: Option<Word>,
-    /// Quorum: what was proposed and is undecided.
+    /// The last heartbeat of the peer's newest run.
+    pub peer: Option<Heartbeat>,
+    /// Quorum: its undecided proposal.
     pub proposal: Option<Proposal>,
     pub state: Inputs,
     /// Inputs that the backup confirmed in this log.
     pub confirmed: u8,
-    /// The last admission that this node took up.
+    /// The last admission that this node accepted.
     pub tried: u8,
     pub stall: Option<Stall>,
     pub stalls: u8,
@@ -303,31 +305,31 @@ impl Node {
         self.stall.is_none()
     }
 
-    /// It sends for the service what its gate lets through.
+    /// Whether it sends clients the answers that its gate releases.
     pub fn serves(&self) -> bool {
         self.phase.is_primary() && self.awake() && self.doubt.is_none()
     }
 
-    /// `Member::condition`, `Member::is_pending`.
-    pub fn says(&self) -> Saying {
+    /// The state that `Member` reports in heartbeats, with `Member::is_pending`.
+    pub fn status(&self) -> Status {
         match self.phase {
             Phase::Starting => {
                 let alone = |proposal: Proposal| proposal.view.backup.is_none();
-                Saying::Starting { pending: self.proposal.is_some_and(alone) }
+                Status::Starting { pending: self.proposal.is_some_and(alone) }
             }
-            Phase::Forming { .. } => Saying::Forming,
-            Phase::Spare => Saying::Spare,
-            Phase::Joining { restored, .. } => Saying::Joining { restored },
-            Phase::Backup { .. } => Saying::Backup,
+            Phase::Forming { .. } => Status::Forming,
+            Phase::Spare => Status::Spare,
+            Phase::Joining { restored, .. } => Status::Joining { restored },
+            Phase::Backup { .. } => Status::Backup,
             Phase::With { .. } | Phase::Removing { .. } | Phase::Yielding { .. } | Phase::Alone => {
-                Saying::Primary
+                Status::Primary
             }
-            Phase::Admitting { partner, log, .. } => Saying::Admits { partner, log },
+            Phase::Admitting { partner, log, .. } => Status::Admits { partner, log },
         }
     }
 
-    pub fn peer_says(&self) -> Option<Saying> {
-        self.peer.map(|peer| peer.saying)
+    pub fn peer_status(&self) -> Option<Status> {
+        self.peer.map(|peer| peer.status)
     }
 
     /// `controlplane::peer::Peer::has_ended`: another run is known.
@@ -351,7 +353,7 @@ impl Node {
             Some(backup) => Phase::With { backup, log: view.epoch },
             None => Phase::Alone,
         };
-        // Who gave the service away holds the same.
+        // The former primary holds the same state.
         self.confirmed = self.state.len();
     }
 
@@ -364,7 +366,7 @@ impl Node {
     }
 }
 
-/// What is down of one direction between the nodes.
+/// The paths that are down in one direction.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Cut {
     pub link: bool,
@@ -383,64 +385,65 @@ pub struct Left {
     pub inputs: u8,
 }
 
-/// Heartbeats of one node that are on their way.
+/// One node's heartbeats in flight.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub struct Words {
-    /// The newest one of its run; it overtakes what was on its way before.
-    pub now: Option<Word>,
-    /// The last one of the run before.
-    pub late: Option<Word>,
+pub struct Heartbeats {
+    /// The newest of its current run, which replaces earlier ones.
+    pub now: Option<Heartbeat>,
+    /// The last of its previous run.
+    pub late: Option<Heartbeat>,
 }
 
 pub const MOST_EPOCHS: usize = 6;
-/// One of each run that lives, and of those that died meanwhile.
+/// One proposal for each run, alive or dead.
 pub const MOST_REQUESTS: usize = 4;
 
-/// Everything. What a node sent lies by its index.
+/// The whole state. Messages are indexed by their sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct World {
     pub nodes: [Option<Node>; 2],
     /// Runs that each node has begun.
     pub started: [u8; 2],
-    pub words: [Words; 2],
-    /// What it has sent of a log: may arrive at any time, or never, or again.
+    pub heartbeats: [Heartbeats; 2],
+    /// The log that each node has sent. It may arrive at any time, never, or again.
     pub batches: [Option<(LogId, Inputs)>; 2],
     pub confirmations: [Option<(LogId, u8)>; 2],
-    /// Quorum: the view of each epoch that was committed, the last one, and what may yet be.
+    /// Quorum: the committed view of each epoch, the last one, and the undecided proposals.
     pub history: [View; MOST_EPOCHS],
     pub epoch: u8,
     pub requests: [Option<Proposal>; MOST_REQUESTS],
     pub cut: [Cut; 2],
     /// What clients know: every state that answers them must begin with this.
-    pub told: Inputs,
-    /// The epoch in which somebody began with an empty state. What an earlier primary still lets
-    /// through belongs to connections that are gone.
+    pub answered: Inputs,
+    /// The epoch in which a node began with an empty state. Answers of earlier primaries belong to
+    /// connections that are gone.
     pub began: u8,
     /// Two answers disagreed.
     pub conflict: bool,
-    /// Somebody began to serve without what clients know, while somebody who has it lived.
+    /// A node began to serve without an input that clients know, while a node that held it was
+    /// alive.
     pub lost: bool,
-    /// Somebody outside the in-sync set took over.
+    /// A node outside the in-sync set took over.
     pub usurped: bool,
-    /// A switchover came to its end.
+    /// A switchover completed.
     pub handed_over: bool,
     pub left: Left,
 }
 
 impl World {
-    /// Two fresh nodes that have not heard each other.
+    /// Two fresh nodes, before their first heartbeat.
     pub fn fresh(left: Left) -> World {
         World {
             nodes: [Some(Node::new(Run::new(0, 0))), Some(Node::new(Run::new(1, 0)))],
             started: [1, 1],
-            words: [Words::default(); 2],
+            heartbeats: [Heartbeats::default(); 2],
             batches: [None; 2],
             confirmations: [None; 2],
             history: [View::default(); MOST_EPOCHS],
             epoch: 0,
             requests: [None; MOST_REQUESTS],
             cut: [Cut::default(); 2],
-            told: Inputs::default(),
+            answered: Inputs::default(),
             began: 0,
             conflict: false,
             lost: false,
@@ -470,11 +473,11 @@ impl World {
         for (at, node) in self.nodes.iter_mut().flatten().enumerate() {
             (node.phase, node.view) = (phases[at], view);
         }
-        let says = self.nodes.map(|node| node.map_or(Saying::Spare, |node| node.says()));
+        let status = self.nodes.map(|node| node.map_or(Status::Spare, |node| node.status()));
         for (at, node) in self.nodes.iter_mut().flatten().enumerate() {
-            let (from, to, saying) = (runs[1 - at], runs[at], says[1 - at]);
+            let (from, to, status) = (runs[1 - at], runs[at], status[1 - at]);
             let (pending, stalls, echo, stale) = (false, 0, 0, false);
-            node.peer = Some(Word { from, to, saying, view, pending, stalls, echo, stale });
+            node.peer = Some(Heartbeat { from, to, status, view, pending, stalls, echo, stale });
         }
         self
     }
@@ -487,14 +490,14 @@ impl World {
         self.history[usize::from(self.epoch)]
     }
 
-    /// A client hears what the node's state, as far as these inputs go, answers.
-    pub fn tell(&mut self, at: usize, inputs: &Inputs) {
+    /// A client receives the node's answer to these inputs.
+    pub fn answer(&mut self, at: usize, inputs: &Inputs) {
         if self.nodes[at].is_none_or(|node| node.view.epoch < self.began) {
             return;
         }
-        if inputs.begins_with(&self.told) {
-            self.told = *inputs;
-        } else if !self.told.begins_with(inputs) {
+        if inputs.begins_with(&self.answered) {
+            self.answered = *inputs;
+        } else if !self.answered.begins_with(inputs) {
             self.conflict = true;
         }
     }

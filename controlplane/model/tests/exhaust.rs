@@ -76,10 +76,10 @@ const PAIR_PLANTS: [(Plant, Faults); 7] = [
 
 struct Outcome {
     broken: Option<&'static str>,
-    seen: Vec<&'static str>,
+    reached: Vec<&'static str>,
 }
 
-/// Visits every state, or as many as it takes to break a promise. Says how many, and which promise.
+/// Visits states until a property fails or none is left. Prints their number, and the property.
 fn check(kind: Kind, faults: Faults, plant: Option<Plant>) -> Outcome {
     let cluster = Cluster { kind, faults, plant };
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
@@ -87,26 +87,26 @@ fn check(kind: Kind, faults: Faults, plant: Option<Plant>) -> Outcome {
     let checked = checker.spawn_bfs().join();
     let (states, depth) = (checked.unique_state_count(), checked.max_depth());
     let promises = cluster.properties().into_iter();
-    let (broken, seen): (Vec<_>, Vec<_>) = promises
+    let (broken, reached): (Vec<_>, Vec<_>) = promises
         .map(|property| (property.name, property.expectation))
         .filter(|(name, _)| checked.discovery(name).is_some())
         .partition(|(_, expectation)| *expectation == Expectation::Always);
     println!("{kind:?} {faults:?} {plant:?}: {states} states, {depth} deep");
-    println!("    {broken:?} {seen:?}");
+    println!("    {broken:?} {reached:?}");
     Outcome {
         broken: broken.first().map(|(name, _)| *name),
-        seen: seen.into_iter().map(|(name, _)| name).collect(),
+        reached: reached.into_iter().map(|(name, _)| name).collect(),
     }
 }
 
 fn keeps_every_promise(kind: Kind, bounds: &[Faults]) {
-    let mut seen = BTreeSet::new();
+    let mut reached = BTreeSet::new();
     for faults in bounds {
         let outcome = check(kind, *faults, None);
         assert_eq!(outcome.broken, None);
-        seen.extend(outcome.seen);
+        reached.extend(outcome.reached);
     }
-    assert_eq!(seen.len(), 3, "what is to be protected must happen at all: {seen:?}");
+    assert_eq!(reached.len(), 3, "what is to be protected must happen at all: {reached:?}");
 }
 
 fn are_found(kind: Kind, plants: &[(Plant, Faults)]) {

@@ -27,7 +27,7 @@ const PLANTS: [(Plant, Majority); 8] = [
     (Plant::AdmitsByTheNewRule, JOINING),
 ];
 
-/// The promises that are broken, and what has been seen.
+/// Returns the violated properties and the reached ones.
 fn check(model: Majority) -> (Vec<&'static str>, Vec<&'static str>) {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let checker = model.checker().threads(threads).finish_when(HasDiscoveries::AnyFailures);
@@ -35,24 +35,24 @@ fn check(model: Majority) -> (Vec<&'static str>, Vec<&'static str>) {
     let (states, depth) = (checked.unique_state_count(), checked.max_depth());
     let found =
         model.properties().into_iter().filter(|promise| checked.discovery(promise.name).is_some());
-    let (seen, broken): (Vec<_>, Vec<_>) =
+    let (reached, broken): (Vec<_>, Vec<_>) =
         found.partition(|promise| promise.expectation == Expectation::Sometimes);
     let names = |promises: Vec<stateright::Property<Majority>>| -> Vec<_> {
         promises.iter().map(|promise| promise.name).collect()
     };
-    let (broken, seen) = (names(broken), names(seen));
+    let (broken, reached) = (names(broken), names(reached));
     println!("{model:?}: {states} states, {depth} deep");
-    println!("    {broken:?} {seen:?}");
-    (broken, seen)
+    println!("    {broken:?} {reached:?}");
+    (broken, reached)
 }
 
 #[test]
 fn majority_keeps_every_promise_in_every_state() {
     let mut all = BTreeSet::new();
     for model in BOUNDS {
-        let (broken, seen) = check(model);
+        let (broken, reached) = check(model);
         assert!(broken.is_empty(), "{broken:?}");
-        all.extend(seen);
+        all.extend(reached);
     }
     assert_eq!(all.len(), 3, "what is to be protected must happen at all: {all:?}");
 }

@@ -2,13 +2,13 @@
 //! in-sync set holds what they depend on, so a backup that takes over asks others first
 //! (`member/majority.rs`, `WorkerLog` of the worker, `replication::gate`).
 //!
-//! Three or four nodes and a register as in [`crate::Kind::Quorum`]. Nothing depends on time: each
-//! suspicion may come at any moment, and whatever was sent may arrive at any later one, also after
-//! its sender's death.
+//! There are three or four nodes, and a register as in [`crate::Kind::Quorum`]. Nothing depends on
+//! time. A node may suspect another at any moment, and a message may arrive arbitrarily late, even
+//! after its sender has died.
 //!
-//! Left out: nodes that start again, drains and switchovers, the end of a service whose holders
-//! have all ended, and that a node is counted in only when the others have come to its first
-//! milestone. Without that rule they would wait for each other, and lose nothing.
+//! Left out: restarts, drains, switchovers, and the end of a service whose holders have all ended.
+//! The code also counts a node in only when the others have confirmed its first position. That rule
+//! prevents a deadlock, not a loss.
 //!
 //! Start reading at `state.rs`, then `rules.rs`.
 
@@ -25,30 +25,30 @@ use state::{Members, Node, Role};
 /// Rules of a majority that can be broken on purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum)]
 pub enum MajorityPlant {
-    /// A backup asks to take over without what others hold.
+    /// A backup asks to take over without collecting the others' logs.
     AsksNobody,
-    /// A backup that has given what it holds goes on confirming.
+    /// A backup keeps confirming after it has shared its log.
     ConfirmsSealed,
-    /// Backups are left out before a majority of the rest holds what has left.
+    /// The primary removes backups before a majority of the rest holds all released inputs.
     LeavesOutTooEarly,
-    /// While backups are to be left out, packets still leave by the word of those.
+    /// During a removal, a majority of the old set alone releases packets.
     PartsByTheOldRule,
-    /// While backups are to be left out, packets leave by the word of the rest alone.
+    /// During a removal, a majority of the new set alone releases packets.
     PartsByTheNewRule,
-    /// A node is counted in before it has all that left.
+    /// A node is counted in before it holds all released inputs.
     CountsInTooEarly,
-    /// While a node is being counted in, packets leave as if it were not.
+    /// During an admission, a majority of the old set alone releases packets.
     AdmitsByTheOldRule,
-    /// While a node is being counted in, packets leave as if it were already.
+    /// During an admission, a majority of the new set alone releases packets.
     AdmitsByTheNewRule,
 }
 
-/// The nodes, and how much happens.
+/// The nodes, and the bounds of the search.
 #[derive(Debug, Clone, Copy)]
 pub struct Majority {
     /// 3 or 4.
     pub nodes: usize,
-    /// How many of them are in sync at the beginning, from the first on; the rest hold nothing.
+    /// This many nodes, from the first, start in sync. The rest have no state.
     pub in_sync: usize,
     pub crashes: u8,
     /// Inputs that clients send; at most 4.
@@ -58,27 +58,27 @@ pub struct Majority {
     pub plant: Option<MajorityPlant>,
 }
 
-/// Whatever can happen. Nodes go by their index.
+/// A possible event. Nodes are identified by their index.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Step {
     Crash(usize),
-    /// A client's segment comes to the primary: logged, applied, sent to all backups.
+    /// The primary logs and applies a client's segment, and sends it to all backups.
     Input(usize),
-    /// The next of what the node's primary has sent reaches it, and is confirmed.
+    /// The node receives and confirms its primary's next input.
     Deliver(usize),
     /// The node's confirmation arrives.
     Confirm(usize),
-    /// The primary lets leave what its gate lets through.
-    Tell(usize),
+    /// The primary sends the answers that its gate releases.
+    Release(usize),
     /// The backup suspects its primary.
     Seal(usize),
-    /// A sealed backup gives another one what it holds.
+    /// A sealed backup shares its log with another one.
     Give {
         from: usize,
         to: usize,
     },
     AskToTakeOver(usize),
-    /// The primary means to leave these out, or, with nobody among them, does not any more.
+    /// The primary plans to remove these backups. An empty set cancels the plan.
     Plan(usize, Members),
     AskToLeaveOut(usize),
     /// The primary gives its state to a node that holds none.
@@ -87,9 +87,9 @@ pub enum Step {
         joining: usize,
     },
     AskToCountIn(usize),
-    /// What the node asked for takes effect.
+    /// The node's proposal takes effect.
     Commit(usize),
-    /// The node hears what the register held in this epoch.
+    /// The node learns the view of this epoch.
     Learn(usize, u8),
 }
 
@@ -101,7 +101,7 @@ impl fmt::Debug for Step {
             Step::Input(node) => write!(f, "a segment comes to {}", name(node)),
             Step::Deliver(node) => write!(f, "log reaches {}", name(node)),
             Step::Confirm(node) => write!(f, "confirmation of {} arrives", name(node)),
-            Step::Tell(node) => write!(f, "{} answers", name(node)),
+            Step::Release(node) => write!(f, "{} answers", name(node)),
             Step::Seal(node) => write!(f, "{} suspects its primary", name(node)),
             Step::Give { from, to } => write!(f, "{} gives to {}", name(from), name(to)),
             Step::AskToTakeOver(node) => write!(f, "{} asks to take over", name(node)),
@@ -132,7 +132,7 @@ impl Majority {
                 if world.inputs_left > 0 {
                     steps.push(Step::Input(at));
                 }
-                steps.extend([Step::Tell(at), Step::AskToLeaveOut(at), Step::AskToCountIn(at)]);
+                steps.extend([Step::Release(at), Step::AskToLeaveOut(at), Step::AskToCountIn(at)]);
                 let set = world.view_of(node).in_sync;
                 let plans = set.without(at).parts().filter(|lost| *lost != lead.leaving);
                 steps.extend(plans.map(|lost| Step::Plan(at, lost)));
@@ -157,7 +157,7 @@ impl Majority {
             Step::Input(at) => world.take_input(at)?,
             Step::Deliver(at) => self.deliver(world, at)?,
             Step::Confirm(at) => world.take_confirmation(at)?,
-            Step::Tell(at) => self.tell(world, at)?,
+            Step::Release(at) => self.release(world, at)?,
             Step::Seal(at) => self.seal(world, at)?,
             Step::Give { from, to } => self.give(world, from, to)?,
             Step::AskToTakeOver(at) => self.ask_to_take_over(world, at)?,
@@ -217,7 +217,7 @@ impl Model for Majority {
             ),
             Property::sometimes("a node is counted in, and takes over", |model, world: &World| {
                 let joined = |at: usize| at >= model.in_sync && world.leads(at);
-                world.told.len() > 0 && (0..model.nodes).any(joined)
+                world.answered.len() > 0 && (0..model.nodes).any(joined)
             }),
         ]
     }

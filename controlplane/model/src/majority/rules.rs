@@ -21,16 +21,16 @@ impl Majority {
         let node = world.nodes[at].as_mut()?;
         let Role::Backup { primary, log, sealed, .. } = node.role else { return None };
         let (of, sent) = world.sent[primary];
-        let hears = !sealed || self.planted(Plant::ConfirmsSealed);
-        (of == log && hears && node.state.len() < sent.len()).then_some(())?;
+        let receives = !sealed || self.planted(Plant::ConfirmsSealed);
+        (of == log && receives && node.state.len() < sent.len()).then_some(())?;
         node.state = sent.first(node.state.len() + 1);
         world.confirmations[at] = Some((log, node.state.len()));
         Some(())
     }
 
-    /// `replication::gate`, `Votes`: what has left is held by a majority of each set that may be the
-    /// register's.
-    pub(super) fn tell(&self, world: &mut World, at: usize) -> Option<()> {
+    /// `replication::gate`, `Votes`: an answer needs a majority of every set that the register may
+    /// hold.
+    pub(super) fn release(&self, world: &mut World, at: usize) -> Option<()> {
         let node = world.nodes[at]?;
         let Role::Primary(lead) = node.role else { return None };
         let set = world.view_of(&node).in_sync;
@@ -49,12 +49,12 @@ impl Majority {
                 && (late.0 || by(rest, *count))
                 && (late.1 || by(grown, *count))
         };
-        let count = (lead.told + 1..=node.state.len()).rev().find(leaves)?;
-        world.say(&node.state.first(count));
+        let count = (lead.answered + 1..=node.state.len()).rev().find(leaves)?;
+        world.answer(&node.state.first(count));
         let before = world.history[usize::from(node.epoch - 1)];
         world.went_on |= before.primary == at && before.in_sync.len() > set.len();
         if let Some(Node { role: Role::Primary(lead), .. }) = &mut world.nodes[at] {
-            lead.told = count;
+            lead.answered = count;
         }
         Some(())
     }
@@ -64,7 +64,7 @@ impl Majority {
         if self.planted(Plant::AsksNobody) { 0 } else { in_sync.len() - in_sync.majority() }
     }
 
-    /// `Member::seal`. Only who is in the view suspects anybody.
+    /// `Member::seal`. Only a node in the view suspects its primary.
     pub(super) fn seal(&self, world: &mut World, at: usize) -> Option<()> {
         let in_sync = world.view_of(&world.nodes[at]?).in_sync;
         let Role::Backup { sealed, .. } = &mut world.nodes[at].as_mut()?.role else { return None };
@@ -73,11 +73,11 @@ impl Majority {
         Some(())
     }
 
-    /// Sealed backups of one view write each other what they keep of the log.
+    /// Sealed backups of one view exchange their logs.
     pub(super) fn give(&self, world: &mut World, from: usize, to: usize) -> Option<()> {
         let giver = world.nodes[from]?;
         let taker = world.nodes[to].as_mut()?;
-        let told = world.told.len();
+        let answered = world.answered.len();
         let Role::Backup { log: theirs, sealed: true, .. } = giver.role else { return None };
         let Role::Backup { log, sealed: true, gathered, gained, .. } = &mut taker.role else {
             return None;
@@ -85,13 +85,13 @@ impl Majority {
         (giver.epoch == taker.epoch && theirs == *log && !gathered.has(from)).then_some(())?;
         *gathered = gathered.with(from);
         if giver.state.len() > taker.state.len() {
-            *gained |= taker.state.len() < told;
+            *gained |= taker.state.len() < answered;
             taker.state = giver.state;
         }
         Some(())
     }
 
-    /// `Member::may_take_over`. The others join anew.
+    /// `Member::may_take_over`. The others join again.
     pub(super) fn ask_to_take_over(&self, world: &mut World, at: usize) -> Option<()> {
         let node = world.nodes[at]?;
         let Role::Backup { primary, sealed, gathered, .. } = node.role else { return None };
@@ -103,13 +103,13 @@ impl Majority {
         world.ask(at, at, Members::of(at), self.epochs)
     }
 
-    /// `Member::prepare_parting`. A plan ends an admission that is not asked for, and any may be
-    /// given up as long as the register is not asked.
+    /// `Member::prepare_parting`. A plan cancels an admission that is not proposed yet. The primary
+    /// may drop a plan until it proposes it.
     pub(super) fn plan(&self, world: &mut World, at: usize, lost: Members) -> Option<()> {
         let node = world.nodes[at].as_mut().filter(|node| node.asked.is_none())?;
         let Role::Primary(lead) = &mut node.role else { return None };
         lead.leaving = lost;
-        lead.left_before = if lost.is_empty() { 0 } else { lead.told };
+        lead.left_before = if lost.is_empty() { 0 } else { lead.answered };
         lead.joining = None;
         Some(())
     }
@@ -149,13 +149,14 @@ impl Majority {
         Some(())
     }
 
-    /// It is counted in when it has all that left.
+    /// The joining node is counted in when it holds all released inputs.
     pub(super) fn ask_to_count_in(&self, world: &mut World, at: usize) -> Option<()> {
         let node = world.nodes[at]?;
-        let Role::Primary(Lead { joining: Some(joining), confirmed, told, .. }) = node.role else {
+        let Role::Primary(Lead { joining: Some(joining), confirmed, answered, .. }) = node.role
+        else {
             return None;
         };
-        let has_all = confirmed[joining] >= told || self.planted(Plant::CountsInTooEarly);
+        let has_all = confirmed[joining] >= answered || self.planted(Plant::CountsInTooEarly);
         has_all.then_some(())?;
         let in_sync = world.view_of(&node).in_sync;
         world.ask(at, at, in_sync.with(joining), self.epochs)

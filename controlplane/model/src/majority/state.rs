@@ -57,7 +57,7 @@ impl Members {
         self.len() / 2 + 1
     }
 
-    /// Nobody, anybody, and so on up to all of them.
+    /// All subsets, including the empty and the full one.
     pub fn parts(self) -> impl Iterator<Item = Members> {
         (0..=self.0).map(Members).filter(move |part| part.minus(self).is_empty())
     }
@@ -69,7 +69,7 @@ impl fmt::Debug for Members {
     }
 }
 
-/// What the register says.
+/// The content of the register.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct View {
     pub epoch: u8,
@@ -77,7 +77,7 @@ pub struct View {
     pub in_sync: Members,
 }
 
-/// What a primary knows and means to do.
+/// A primary's knowledge and plans.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Lead {
     /// The epoch in which its log began.
@@ -85,27 +85,27 @@ pub struct Lead {
     /// Inputs that each backup has confirmed.
     pub confirmed: [u8; MOST_NODES],
     /// Inputs whose answers have left.
-    pub told: u8,
-    /// Backups that it means to leave out, or nobody.
+    pub answered: u8,
+    /// Backups that it plans to remove.
     pub leaving: Members,
-    /// Inputs whose answers had left when it began to mean that.
+    /// Inputs whose answers had left when it made that plan.
     pub left_before: u8,
     /// The node that has been given its state.
     pub joining: Option<usize>,
 }
 
-/// What a node is.
+/// A node's role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Role {
     Primary(Lead),
-    /// Also one that joins, which the view does not have yet.
+    /// Includes a joining node, which is not in the view yet.
     Backup {
         primary: usize,
         log: u8,
         sealed: bool,
-        /// Who has given what it holds since this node knows its view.
+        /// The nodes that have shared their logs since this node learned its view.
         gathered: Members,
-        /// It lacked something of that.
+        /// Those logs held an input that this node lacked and clients knew.
         gained: bool,
     },
     /// It holds nothing.
@@ -116,36 +116,36 @@ pub enum Role {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Node {
     pub role: Role,
-    /// Of the newest view that this node knows.
+    /// The epoch of the newest view that this node knows.
     pub epoch: u8,
-    /// What it has asked the register for, as long as it does not know that this is decided.
+    /// Its proposal, until it learns the decision.
     pub asked: Option<View>,
     pub state: Inputs,
 }
 
-/// Everything. What a node sent lies by its index.
+/// The whole state. Messages are indexed by their sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct World {
     pub nodes: [Option<Node>; MOST_NODES],
     /// What each node, as a primary, has sent of its last log.
     pub sent: [(u8, Inputs); MOST_NODES],
-    /// A confirmation on its way: of which log, and how much.
+    /// A confirmation in flight: its log and position.
     pub confirmations: [Option<(u8, u8)>; MOST_NODES],
-    /// What may yet be decided.
+    /// Undecided proposals.
     pub requests: [Option<View>; MOST_NODES],
     pub history: [View; MOST_EPOCHS],
     pub epoch: u8,
     /// What clients know: every state that answers them must begin with this.
-    pub told: Inputs,
+    pub answered: Inputs,
     /// Two answers disagreed.
     pub conflict: bool,
-    /// Somebody took over without what clients know.
+    /// A node took over without an input that clients know.
     pub lost: bool,
-    /// Somebody outside the in-sync set took over.
+    /// A node outside the in-sync set took over.
     pub usurped: bool,
-    /// Somebody took over who had lacked what clients knew.
+    /// A node took over after it had collected missing inputs from others.
     pub completed: bool,
-    /// A primary left somebody out, and answered a later input.
+    /// A primary removed a backup, and answered a later input.
     pub went_on: bool,
     pub crashes_left: u8,
     pub inputs_left: u8,
@@ -180,7 +180,7 @@ impl World {
             requests: [None; MOST_NODES],
             history,
             epoch: 1,
-            told: Inputs::default(),
+            answered: Inputs::default(),
             conflict: false,
             lost: false,
             usurped: false,
@@ -200,7 +200,7 @@ impl World {
         self.nodes[at].is_some_and(|node| matches!(node.role, Role::Primary(_)))
     }
 
-    /// A client's segment. Its number tells it from all others, also from those of other primaries.
+    /// A client's segment. Its number is unique across all primaries.
     pub fn take_input(&mut self, at: usize) -> Option<()> {
         let node = self.nodes[at].as_mut()?;
         node.state.push(self.inputs_left << 2 | at as u8);
@@ -221,20 +221,20 @@ impl World {
         Some(())
     }
 
-    /// Asks the register, once at a time.
+    /// Proposes a view. A node has one proposal at a time.
     pub fn ask(&mut self, at: usize, primary: usize, in_sync: Members, epochs: u8) -> Option<()> {
         let node = self.nodes[at].as_mut().filter(|node| node.asked.is_none())?;
         let view = View { epoch: node.epoch + 1, primary, in_sync };
         (view.epoch <= epochs).then_some(())?;
         node.asked = Some(view);
-        // One that comes too late changes nothing.
+        // An outdated proposal changes nothing.
         if self.epoch < view.epoch {
             self.requests[at] = Some(view);
         }
         Some(())
     }
 
-    /// What a node asked for takes effect. All else that was asked for comes too late.
+    /// A node's proposal takes effect, which outdates all others.
     pub fn commit(&mut self, at: usize) -> Option<()> {
         let view = self.requests[at]?;
         let held = self.history[usize::from(self.epoch)];
@@ -247,7 +247,7 @@ impl World {
 
     pub fn learn(&mut self, at: usize, epoch: u8) -> Option<()> {
         let view = self.history[usize::from(epoch)];
-        let told = self.told;
+        let answered = self.answered;
         let node = self.nodes[at].as_mut()?;
         node.epoch = epoch;
         node.asked = node.asked.filter(|asked| asked.epoch > epoch);
@@ -257,7 +257,7 @@ impl World {
                 lead.joining = None;
             }
             Role::Backup { gained, .. } if view.primary == at => {
-                self.lost |= !node.state.begins_with(&told);
+                self.lost |= !node.state.begins_with(&answered);
                 self.completed |= *gained;
                 node.role = Role::Primary(Lead { log: epoch, ..Lead::default() });
                 self.sent[at] = (epoch, node.state);
@@ -275,11 +275,11 @@ impl World {
         Some(())
     }
 
-    /// A client hears what these inputs answer.
-    pub fn say(&mut self, inputs: &Inputs) {
-        if inputs.begins_with(&self.told) {
-            self.told = *inputs;
-        } else if !self.told.begins_with(inputs) {
+    /// A client receives the answer to these inputs.
+    pub fn answer(&mut self, inputs: &Inputs) {
+        if inputs.begins_with(&self.answered) {
+            self.answered = *inputs;
+        } else if !self.answered.begins_with(inputs) {
             self.conflict = true;
         }
     }
