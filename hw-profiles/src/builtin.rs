@@ -35,7 +35,7 @@ const BUILTIN: &[(&str, &str)] = &[
     ("gve", include_str!("../profiles/gve.toml")),
 ];
 
-/// Why a profile could not be had.
+/// Why a profile could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum ProfileError {
     #[error(
@@ -65,8 +65,8 @@ pub fn builtin() -> Vec<Profile> {
     names().map(|name| load(name, None).expect("built-in profiles are valid")).collect()
 }
 
-/// The name of the built-in profile for a PCI card; `None` if DPDK has no driver for it that has a profile.
-/// Such a card can be used through its kernel interface, by the profile `af_packet`.
+/// The name of the built-in profile for a PCI card, if there is one. Other cards work through their
+/// kernel interface, with the profile `af_packet`.
 pub fn for_card(id: PciId) -> Option<&'static str> {
     names().find(|name| load(name, None).is_ok_and(|profile| profile.pci_ids.contains(&id)))
 }

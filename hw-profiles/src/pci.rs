@@ -13,7 +13,7 @@ pub struct PciId {
     pub device: u16,
 }
 
-/// The text is no [`PciId`].
+/// The text is not a [`PciId`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is no PCI id: expected vendor and device in hex, like \"8086:100e\"")]
 pub struct NotAPciId(String);

@@ -42,11 +42,12 @@ pub struct Eal {
     pub memory_mib: u32,
 }
 
-/// How EAL comes by the device.
+/// How EAL finds the device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Attach {
-    /// A virtual device that is made when the port is opened, or one on a bus that EAL always looks through (VMBus).
+    /// A virtual device that is created with the port, or one on a bus that EAL always scans
+    /// (VMBus).
     Vdev,
     /// A device on the PCI bus, named by its address (`0000:3b:00.0`).
     Pci,
@@ -66,7 +67,7 @@ pub struct Device {
     /// keep the kernel's own.
     #[serde(default)]
     pub kernel_driver: String,
-    /// Whether such a device gets what a network floods; a cloud's delivers by address alone.
+    /// Whether the device receives flooded frames. Cloud networks deliver by address alone.
     #[serde(default = "yes")]
     pub flooded: bool,
     /// For an MTU up to 1500.
@@ -79,7 +80,7 @@ fn yes() -> bool {
     true
 }
 
-/// What depends on the frame size.
+/// The settings that depend on the frame size.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Frames {
@@ -104,7 +105,7 @@ pub struct Queues {
     pub tx_descriptors: u16,
 }
 
-/// Offloads to ask for. What the device lacks is done in software.
+/// Offloads to request. Software replaces those that the device lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Offloads {
@@ -116,17 +117,19 @@ pub struct Offloads {
     pub rss: bool,
 }
 
-/// Whether the device passes many TCP segments as one of up to 64 KiB. What it lacks is done without.
+/// Whether the device passes many TCP segments as one of up to 64 KiB. Unsupported features stay
+/// off.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LongSegments {
-    /// It cuts those that it sends (TSO; GSO in the kernel). Needs `offloads.tx_tcp_checksum`.
+    /// The device cuts outgoing long segments (TSO; GSO in the kernel). Needs
+    /// `offloads.tx_tcp_checksum`.
     pub tso: bool,
-    /// It puts together those that it receives (LRO; GRO in the kernel). Needs `offloads.rx_checksum`.
+    /// The device merges incoming segments (LRO; GRO in the kernel). Needs `offloads.rx_checksum`.
     pub lro: bool,
 }
 
-/// What a device argument begins with if the port is a packet socket of our own, and no device of DPDK's.
+/// The prefix of a device argument that selects our packet socket instead of a DPDK device.
 pub const PACKET_SOCKET: &str = "packet_socket";
 
 impl Profile {
@@ -152,7 +155,7 @@ pub struct Mempool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum IdleStrategy {
-    /// Polls on; for a core that nobody else needs.
+    /// Keeps polling; for a dedicated core.
     Spin,
     /// Spins, then yields the core after each poll.
     Yield,
@@ -171,9 +174,9 @@ pub struct Idle {
     pub yield_polls: u32,
     /// Length of a sleep, in microseconds.
     pub sleep_us: u32,
-    /// After a loop that received more than one frame, but no full burst: how long the next poll
-    /// waits, in microseconds. For devices where each burst costs a system call and an interrupt
-    /// at the other end: they get fewer and larger ones, and a single packet is not delayed.
+    /// The delay of the next poll after a partial burst of two or more frames, in microseconds. It
+    /// makes bursts fewer and larger on devices where each costs a system call and an interrupt. A
+    /// single packet is not delayed.
     #[serde(default)]
     pub coalesce_us: u32,
 }
@@ -189,7 +192,7 @@ pub struct Timers {
 }
 
 impl Device {
-    /// Whether it is an interface of the kernel, which keeps using it, too.
+    /// Whether the device is an interface that the kernel also uses.
     pub fn is_interface(&self) -> bool {
         [PACKET_SOCKET, "net_af_packet"].contains(&self.driver.as_str())
     }

@@ -1,8 +1,8 @@
-//! TOML into a type, strictly: an unknown key is an error that names the nearest known one, and
-//! every error says the source, the line and the path of the key.
+//! A strict TOML reader. An unknown key is an error that suggests the nearest known one. Every
+//! error names the source, the line and the path of the key.
 //!
-//! What people type is taken where it has one meaning: `"5432"` for a number, `"2s"` for a key that
-//! ends in `_ms`, a lone value for a list. Text comes as editors and web pages leave it.
+//! The reader accepts any unambiguous spelling: `"5432"` for a number, `"2s"` for a key that ends
+//! in `_ms`, a single value for a list. It also cleans up text from editors and web pages.
 //!
 //! The known keys are the fields that the type itself hands to serde, so there is no list to keep.
 //! Serde does not show them for flattened structs and for untagged or internally tagged enums: give
@@ -28,7 +28,7 @@ pub use lines::Lines;
 pub use number::unit_of;
 pub use one_or_more::OneOrMore;
 
-/// What is wrong with a TOML text; lists all that is found at once.
+/// All problems found in a TOML text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", problems.join("\n"))]
 pub struct StrictError {
@@ -36,8 +36,8 @@ pub struct StrictError {
     pub problems: Vec<String>,
 }
 
-/// What messages say of a key, by its path without indices (`cluster.pool.backend`): of an unknown
-/// one what to write instead, of another one what is expected there.
+/// Advice for a key, by its path without indices (`cluster.pool.backend`): the replacement for an
+/// unknown key, or the expected value of a known one.
 pub type Advice = fn(path: &str) -> Option<&'static str>;
 
 /// Reads a `T` from TOML. `source_name` (a path) is what messages call the text.
@@ -45,7 +45,7 @@ pub fn from_toml<T: DeserializeOwned>(text: &str, source_name: &str) -> Result<T
     from_toml_with(text, source_name, |_| None).map(|(value, _)| value)
 }
 
-/// [`from_toml`] with words for single keys. Also tells where each key stands.
+/// [`from_toml`] with advice for single keys. Also returns the line of each key.
 pub fn from_toml_with<T: DeserializeOwned>(
     text: &str,
     source_name: &str,

@@ -1,5 +1,5 @@
-//! The profiles of cards against what DPDK 22.11's drivers say of themselves: in their sources (`…_info_get`), and
-//! in the table of PCI ids that each plugin carries.
+//! Checks the profiles of cards against DPDK 22.11's drivers: their sources (`…_info_get`), and the
+//! table of PCI ids in each plugin.
 
 use std::{
     collections::HashMap,
@@ -10,7 +10,7 @@ use std::{
 
 use hw_profiles::{Offloads, PciId, Profile, builtin, for_card, load};
 
-/// What a driver takes. Unknown limits are the card's own.
+/// A driver's limits. Unknown ones depend on the card.
 struct Limits {
     profile: &'static str,
     /// The plugin's name, and the driver's in it.
@@ -19,7 +19,7 @@ struct Limits {
     tx_descriptors: RangeInclusive<u16>,
     queues: u16,
     mtu: u16,
-    /// Of received frames, then of sent ones: IPv4, TCP, UDP; then whether the hash key can be set.
+    /// Receive, then transmit checksums: IPv4, TCP, UDP. Last, whether the hash key can be set.
     offloads: [bool; 5],
 }
 
@@ -78,7 +78,7 @@ fn profiles_of_cards_stay_within_their_drivers_limits() {
             offloads;
         let asked = [rx_checksum, tx_ipv4_checksum, tx_tcp_checksum, tx_udp_checksum, rss];
         let has = |(asked, has): (bool, bool)| has || !asked;
-        // virtio's are the host's to offer.
+        // With virtio the host decides on the offloads.
         assert!(asked.into_iter().zip(limits.offloads).all(has), "{name}: {asked:?}");
     }
     let cards = builtin().into_iter().filter(|profile| !profile.device.kernel_driver.is_empty());

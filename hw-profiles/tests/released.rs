@@ -1,5 +1,5 @@
-//! A program of the first release: what it uses of this crate keeps its name and meaning. Never change what
-//! stands here to make it compile again; give what was renamed a deprecated alias.
+//! A program written for the first release. Everything it uses keeps its name and meaning. Never
+//! edit it to make it compile; give a renamed item a deprecated alias.
 
 use hw_profiles::{
     Attach, Idle, IdleStrategy, Profile, ProfileError, builtin, load, load_text, names,

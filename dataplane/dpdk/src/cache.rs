@@ -1,5 +1,5 @@
-/// Has the core's cache fetch the line at an address, without waiting for it. Nothing is read, so any
-/// address will do. Without effect on processors that are not of the x86-64 kind.
+/// Starts loading the cache line at an address. It reads nothing, so any address is allowed. Has an
+/// effect only on x86-64.
 #[inline(always)]
 pub fn prefetch(address: *const u8) {
     #[cfg(target_arch = "x86_64")]

@@ -15,16 +15,16 @@ pub struct EalConfig {
     pub file_prefix: String,
     /// Hugepages; without them only devices that need no DMA work.
     pub hugepages: bool,
-    /// Memory for everything DPDK holds, in MiB. Without hugepages it is all there will ever be.
+    /// All of DPDK's memory, in MiB. Without hugepages it cannot grow.
     pub memory_mib: u32,
-    /// Addresses of the PCI devices to use; none means that the bus is not looked at.
+    /// Addresses of the PCI devices to use. If empty, EAL does not scan the bus.
     pub pci: Vec<String>,
     /// Further arguments, passed on as they are.
     pub args: Vec<String>,
 }
 
-/// Proof that EAL runs. It is not stopped again: frames and ports may live as long as the process,
-/// and the kernel takes everything back at its end.
+/// Proof that EAL runs. EAL never stops, since frames and ports may live as long as the process.
+/// The kernel frees everything at exit.
 #[derive(Debug)]
 pub struct Eal {
     _only_here: (),
@@ -56,7 +56,7 @@ impl EalConfig {
             "-m".to_owned(),
             self.memory_mib.to_string(),
         ];
-        // Files of hugepages would stay after the end, and keep the pages.
+        // Hugepage files would outlive the process and hold on to their pages.
         let memory = if self.hugepages { "--huge-unlink" } else { "--no-huge" };
         arguments.push(memory.to_owned());
         if self.pci.is_empty() {
@@ -69,7 +69,7 @@ impl EalConfig {
         arguments
     }
 
-    /// What is known to fail is not even tried: EAL says less clearly what is wrong.
+    /// Catches known failures early, since EAL's own messages are less clear.
     fn check(&self) -> Result<(), EalError> {
         if self.hugepages && system::reserved_hugepages() == 0 {
             return Err(EalError::NoHugepages);
@@ -89,8 +89,8 @@ impl Eal {
     /// [`crate::Port::open`].
     ///
     /// # Errors
-    /// What [`EalConfig`] asks for cannot be had, or EAL was started before. After EAL itself
-    /// refused, the process cannot try again.
+    /// The machine cannot satisfy the [`EalConfig`], or EAL was started before. If EAL itself
+    /// failed, the process cannot try again.
     pub fn init(config: &EalConfig) -> Result<Self, EalError> {
         config.check()?;
         let arguments = config.arguments();
@@ -127,20 +127,20 @@ fn explain(
     complaints: &[String],
 ) -> EalError {
     let log = complaints.join("; ");
-    let said = |words: &[&str]| words.iter().any(|word| log.contains(word));
-    if said(&["Is another primary process running"]) {
+    let logged = |phrases: &[&str]| phrases.iter().any(|phrase| log.contains(phrase));
+    if logged(&["Is another primary process running"]) {
         return EalError::PrefixInUse { prefix: config.file_prefix.clone() };
     }
-    if said(&["No free hugepages", "No free 2048 kB hugepages", "hugepages reserved"]) {
+    if logged(&["No free hugepages", "No free 2048 kB hugepages", "hugepages reserved"]) {
         return EalError::NoHugepages;
     }
-    if said(&["ermission denied", "not permitted"]) || errno == EACCES || errno == EPERM {
+    if logged(&["ermission denied", "not permitted"]) || errno == EACCES || errno == EPERM {
         return EalError::NotPermitted { log };
     }
-    if said(&["Cannot init memory", "annot allocate memory", "Not enough memory"]) {
+    if logged(&["Cannot init memory", "annot allocate memory", "Not enough memory"]) {
         return EalError::OutOfMemory { memory_mib: config.memory_mib, log };
     }
-    if said(&["Invalid 'command line' arguments", "nvalid command", "unrecognized option"]) {
+    if logged(&["Invalid 'command line' arguments", "nvalid command", "unrecognized option"]) {
         return EalError::BadArguments { arguments: arguments[1..].join(" "), log };
     }
     EalError::Unknown { reason: system::errno_text(errno), log }

@@ -1,4 +1,4 @@
-//! What can go wrong, in words: what happened, and what to do about it.
+//! Errors. Each message describes what happened and what to do about it.
 
 /// Why EAL did not start.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

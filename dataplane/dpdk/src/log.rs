@@ -1,7 +1,7 @@
-//! DPDK's log, forwarded to `tracing`, and kept while something is tried, to explain a failure.
+//! Forwards DPDK's log to `tracing`, and records it during an operation to explain a failure.
 //!
-//! What DPDK complains about during an attempt is for debugging only: it complains of much that
-//! does no harm, and if the attempt fails, the error carries it.
+//! During an operation DPDK's warnings go to the debug level. Many are harmless, and if the
+//! operation fails, its error includes them.
 
 use std::ffi::c_char;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -9,7 +9,7 @@ use std::sync::Mutex;
 
 use dpdk_sys as sys;
 
-/// Messages at warning level or worse since [`record`] began; `None` when nobody listens.
+/// Warnings and errors since [`record`] began; `None` outside of it.
 static RECORDING: Mutex<Option<Vec<String>>> = Mutex::new(None);
 
 /// Takes DPDK's log over for the rest of the process.
@@ -21,11 +21,11 @@ pub(crate) fn install() {
     }
 }
 
-/// What DPDK complained about while EAL started, where devices on a bus are taken or not.
+/// DPDK's warnings from the start of EAL, which is when it probes the devices on a bus.
 static AT_START: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// Keeps the complaints of EAL's start, and tells of them if there are `cards`: without any they are
-/// of things that nobody needs.
+/// Stores the warnings from the start of EAL. Logs them only if there are `cards`; otherwise they
+/// are irrelevant.
 pub(crate) fn keep_start(complaints: Vec<String>, cards: bool) {
     if cards {
         complaints.iter().for_each(|line| tracing::warn!(target: "dpdk", "{line}"));
@@ -33,12 +33,12 @@ pub(crate) fn keep_start(complaints: Vec<String>, cards: bool) {
     *AT_START.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = complaints;
 }
 
-/// What [`keep_start`] kept.
+/// The warnings that [`keep_start`] stored.
 pub(crate) fn of_start() -> String {
     AT_START.lock().unwrap_or_else(std::sync::PoisonError::into_inner).join("; ")
 }
 
-/// Runs `attempt` and returns with its result what DPDK complained about meanwhile.
+/// Runs `attempt`, and returns its result with DPDK's warnings.
 pub(crate) fn record<T>(attempt: impl FnOnce() -> T) -> (T, Vec<String>) {
     *lock() = Some(Vec::new());
     let result = attempt();

@@ -8,9 +8,9 @@ use std::ptr::NonNull;
 use arrayvec::ArrayVec;
 use dpdk_sys as sys;
 
-/// A frame in a mempool's memory, of one segment, owned: dropping it gives it back to its pool.
+/// An owned frame of one segment. Dropping it returns it to its pool.
 ///
-/// It is a pointer and nothing else, so that an array of them is what DPDK's burst calls want.
+/// It is only a pointer, so DPDK's burst calls accept an array of them.
 #[repr(transparent)]
 pub struct Mbuf(NonNull<sys::rte_mbuf>);
 
@@ -18,10 +18,10 @@ pub struct Mbuf(NonNull<sys::rte_mbuf>);
 // pools are made with multi-producer and multi-consumer rings, so any thread may use and free it.
 unsafe impl Send for Mbuf {}
 
-/// What the device found out about a checksum of a received frame.
+/// The device's verdict on a checksum of a received frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ChecksumStatus {
-    /// Not looked at: software must verify.
+    /// Not checked: software must verify it.
     #[default]
     Unknown,
     Good,
@@ -121,7 +121,8 @@ impl Mbuf {
         usize::from(raw.buf_len) - usize::from(raw.data_off) - usize::from(raw.data_len)
     }
 
-    /// Lengthens the frame at its end; the new bytes, which hold anything, or `None` without room.
+    /// Extends the frame at its end. Returns the new bytes, with arbitrary content, or `None`
+    /// without room.
     #[inline]
     pub fn append(&mut self, count: usize) -> Option<&mut [u8]> {
         let old = self.len();
@@ -132,7 +133,7 @@ impl Mbuf {
         Some(&mut self.data_mut()[old..])
     }
 
-    /// Appends a copy of `bytes`; false, and nothing changed, without room.
+    /// Appends a copy of `bytes`. Without room it returns false and changes nothing.
     #[inline]
     pub fn extend_from_slice(&mut self, bytes: &[u8]) -> bool {
         match self.append(bytes.len()) {
@@ -144,8 +145,8 @@ impl Mbuf {
         }
     }
 
-    /// Lengthens the frame at its start; the new bytes, which hold anything, or `None` without
-    /// room.
+    /// Extends the frame at its start. Returns the new bytes, with arbitrary content, or `None`
+    /// without room.
     #[inline]
     pub fn prepend(&mut self, count: usize) -> Option<&mut [u8]> {
         if count > self.headroom() {
@@ -165,7 +166,8 @@ impl Mbuf {
         }
     }
 
-    /// Cuts `count` bytes off the frame's start; false, and nothing changed, if it is shorter.
+    /// Removes the first `count` bytes. If the frame is shorter, it returns false and changes
+    /// nothing.
     #[inline]
     pub fn trim_front(&mut self, count: usize) -> bool {
         let Some(len) = self.len().checked_sub(count) else { return false };
@@ -177,25 +179,25 @@ impl Mbuf {
     /// `len` is at most the room from `data_off` on, which is itself a `u16`.
     fn set_len(&mut self, len: usize) {
         let raw = self.raw_mut();
-        // A long frame that a full queue has left may be a chain by now.
+        // A long frame that a full queue did not take may be a chain by now.
         raw.pkt_len = raw.pkt_len - u32::from(raw.data_len) + len as u32;
         raw.data_len = len as u16;
     }
 
-    /// What the device says about the IPv4 header checksum of a received frame.
+    /// The device's verdict on the IPv4 header checksum of a received frame.
     #[inline]
     pub fn rx_ipv4_checksum(&self) -> ChecksumStatus {
         status(self.raw().ol_flags, sys::RTE_MBUF_F_RX_IP_CKSUM_BAD, IP_GOOD)
     }
 
-    /// What the device says about the TCP or UDP checksum of a received frame.
+    /// The device's verdict on the TCP or UDP checksum of a received frame.
     #[inline]
     pub fn rx_l4_checksum(&self) -> ChecksumStatus {
         status(self.raw().ol_flags, sys::RTE_MBUF_F_RX_L4_CKSUM_BAD, L4_GOOD)
     }
 
-    /// Both checksums of a received frame in one: bad if one is, good if both are. A device may look at that
-    /// of TCP or UDP alone, as virtio does; then that of the IPv4 header is verified here.
+    /// Both verdicts combined: bad if one is, good if both are. If the device checks only TCP or
+    /// UDP, as virtio does, this call verifies the IPv4 header.
     #[inline]
     pub fn rx_checksum(&self) -> ChecksumStatus {
         use ChecksumStatus::{Bad, Good, Unknown};
@@ -238,7 +240,7 @@ impl Mbuf {
             | u64::from(work.l4_len) << 16;
     }
 
-    /// The Ethernet header has got longer by `bytes`: checksums that the device shall fill in have moved.
+    /// Adjusts the checksum offsets after the Ethernet header has grown by `bytes`.
     #[inline]
     pub(crate) fn lengthen_l2(&mut self, bytes: i8) {
         let raw = self.raw_mut();
@@ -250,7 +252,7 @@ impl Mbuf {
         }
     }
 
-    /// Forgets what reception left in the flags, so that the frame can be sent as it is.
+    /// Clears the receive flags, so that the frame can be sent as it is.
     #[inline]
     pub fn clear_offloads(&mut self) {
         self.raw_mut().ol_flags = 0;
@@ -277,8 +279,8 @@ const TX_CHECKSUM_FLAGS: u64 = sys::RTE_MBUF_F_TX_IPV4
     | sys::RTE_MBUF_F_TX_IP_CKSUM
     | sys::RTE_MBUF_F_TX_L4_MASK;
 
-/// Both bits set mean "not right in the frame, but the data is", which a virtual device says of a
-/// frame that never was on a wire: nothing to verify, so good.
+/// Both bits set mean that the data is valid but the checksum field is not. A virtual device
+/// reports this for a frame that never crossed a wire, so it counts as good.
 fn status(flags: u64, bad: u32, good: u32) -> ChecksumStatus {
     match (flags & u64::from(bad) != 0, flags & u64::from(good) != 0) {
         (_, true) => ChecksumStatus::Good,

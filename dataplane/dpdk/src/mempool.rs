@@ -14,7 +14,7 @@ use crate::system;
 /// How large a pool is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MempoolConfig {
-    /// Number of mbufs. One power of two less one uses memory best.
+    /// Number of mbufs; 2^n - 1 uses memory best.
     pub mbufs: u32,
     /// Mbufs that each registered thread keeps for itself, 0 to 512, at most 2/3 of `mbufs`.
     pub cache: u32,
@@ -47,8 +47,7 @@ impl Mempool {
         Self::on(eal, name, config, ANY_SOCKET)
     }
 
-    /// The same in memory that is next to a PCI device (`device` begins with its address), as far as
-    /// there is some.
+    /// Like `new`, but prefers the NUMA node of a PCI device. `device` begins with its address.
     pub fn near(
         eal: &Eal,
         name: &str,
@@ -99,7 +98,7 @@ impl Mempool {
         }
     }
 
-    /// Fills `into` up to its capacity with empty frames, all or none; whether it did.
+    /// Fills `into` to its capacity with empty frames, all or none. Returns whether it succeeded.
     #[inline]
     pub fn allocate_burst<const N: usize>(&self, into: &mut ArrayVec<Mbuf, N>) -> bool {
         let (len, count) = (into.len(), into.remaining_capacity());
@@ -115,7 +114,7 @@ impl Mempool {
         true
     }
 
-    /// Mbufs that are with the program or with a device.
+    /// Mbufs that the program or a device holds.
     pub fn in_use(&self) -> u32 {
         // SAFETY: the pool lives for the process.
         unsafe { sys::rte_mempool_in_use_count(self.0.as_ptr()) }

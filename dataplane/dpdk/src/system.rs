@@ -1,4 +1,4 @@
-//! Questions to the operating system, asked to explain a failure or to see it coming.
+//! Queries to the operating system that explain or predict a failure.
 
 use std::ffi::CStr;
 use std::io::ErrorKind;
@@ -9,7 +9,7 @@ use std::path::Path;
 
 use dpdk_sys as sys;
 
-/// Kernel drivers beside which, or through which, DPDK has a card.
+/// Kernel drivers that let DPDK use a card.
 pub const KERNEL_DRIVERS: [&str; 5] =
     ["vfio-pci", "uio_pci_generic", "igb_uio", "mlx4_core", "mlx5_core"];
 
@@ -32,7 +32,7 @@ pub(crate) fn result_text(result: i32) -> String {
     if result == -1 { "no reason given".into() } else { errno_text(result) }
 }
 
-/// Reserved hugepages of all sizes, free or not: what an earlier run left is used again.
+/// Reserved hugepages of all sizes, free or not, since EAL reuses those of an earlier run.
 pub(crate) fn reserved_hugepages() -> u64 {
     let Ok(sizes) = std::fs::read_dir("/sys/kernel/mm/hugepages") else { return 0 };
     sizes
@@ -96,18 +96,18 @@ pub(crate) fn ask_interface(name: &str, question: libc::Ioctl) -> Option<libc::i
     for (to, byte) in request.ifr_name.iter_mut().zip(name.bytes()) {
         *to = byte as libc::c_char;
     }
-    // SAFETY: the socket is open, and both questions read and write one request.
+    // SAFETY: the socket is open, and these ioctls read and write one request.
     let result = unsafe { libc::ioctl(socket.as_raw_fd(), question, &mut request) };
     (result == 0).then_some(request)
 }
 
-/// The memory node that a PCI device is next to; `None` where there is one alone, or no such device.
+/// The NUMA node of a PCI device; `None` without NUMA or without that device.
 pub(crate) fn memory_node(address: &str) -> Option<i32> {
     let node = std::fs::read_to_string(format!("/sys/bus/pci/devices/{address}/numa_node")).ok()?;
     node.trim().parse().ok().filter(|node| *node >= 0)
 }
 
-/// Removes a Unix socket that nobody listens on: what a killed process left behind.
+/// Removes a Unix socket without a listener, which a killed process leaves behind.
 pub(crate) fn remove_stale_socket(path: &Path) {
     let is_socket = std::fs::metadata(path).is_ok_and(|file| file.file_type().is_socket());
     // A living listener of another socket type answers with another error.

@@ -12,7 +12,7 @@ use crate::system;
 /// with it a cache of its own in each mempool.
 #[derive(Debug)]
 pub struct ThreadRegistration {
-    /// Whether it was done here; the thread that started EAL is known from the start.
+    /// Whether we registered it. The thread that started EAL is registered already.
     ours: bool,
     /// It belongs to one thread and must be dropped by it.
     _not_send: PhantomData<*const ()>,

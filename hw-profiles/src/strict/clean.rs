@@ -1,18 +1,18 @@
-//! A TOML text as editors, web pages and word processors leave it, written as TOML wants it.
+//! Turns text from editors, web pages and word processors into plain TOML.
 //!
-//! Each line stays where it is, so that messages can name it, and so does what stands in proper
+//! Line numbers do not change, so messages can cite them. Neither does the content of valid
 //! strings.
 
 use std::{fs, io, path::Path};
 
-/// Stands for bytes that are no text. No text has this one by itself: it is no character.
+/// Replaces bytes that cannot be decoded. It is a Unicode noncharacter, so no text contains it.
 pub(super) const UNREADABLE: char = '\u{ffff}';
 
-/// Reads a text file in UTF-8 or, as Windows saves some, in UTF-16; a byte order mark is left out,
-/// and lines end as on Linux or with CR and LF.
+/// Reads a text file in UTF-8, or in UTF-16 as Windows may save it. Drops a byte order mark. Lines
+/// of the result end in LF or CRLF.
 ///
 /// # Errors
-/// The file can't be read. Bytes that are no text are no error here: they may stand in a comment.
+/// The file can't be read. Undecodable bytes are not an error here, since they may be in a comment.
 pub fn read_text(path: &Path) -> io::Result<String> {
     fs::read(path).map(|bytes| decode(&bytes))
 }
@@ -59,7 +59,7 @@ fn line_ends(text: &str) -> String {
     lines + rest
 }
 
-/// The text with plain quotes and spaces, and without what a web page had around it.
+/// The text with plain quotes and spaces, and without the markup that was copied with it.
 pub(super) fn clean(text: &str) -> String {
     let text = line_ends(text);
     let mut clean = String::with_capacity(text.len());
@@ -90,7 +90,7 @@ pub(super) fn clean(text: &str) -> String {
     clean
 }
 
-/// What comes before the next line end.
+/// The text up to the next line end.
 fn line(text: &str) -> &str {
     text.split('\n').next().unwrap_or_default()
 }
@@ -100,12 +100,12 @@ fn is_nothing(line: &str) -> bool {
     line.is_empty() || line.starts_with('#') || is_fence(line)
 }
 
-/// Markdown's mark of a block.
+/// Whether the line is a Markdown code fence.
 fn is_fence(line: &str) -> bool {
     ["```", "~~~"].iter().any(|fence| line.trim_start().starts_with(fence))
 }
 
-/// A heading or sentence above the first table. What may have been meant as a setting is none.
+/// Whether the line is a heading or sentence above the first table, and cannot be a setting.
 fn is_title(line: &str) -> bool {
     let of_a_setting = |letter: char| {
         letter.is_ascii_digit() || "=[]{}".contains(letter) || quote(letter).is_some()
@@ -114,7 +114,7 @@ fn is_title(line: &str) -> bool {
     !is_nothing(line) && !line.contains(of_a_setting) && !matches!(last, Some("true" | "false"))
 }
 
-/// How TOML writes a quotation mark that typographers have many of.
+/// The ASCII form of a typographic quotation mark.
 fn quote(letter: char) -> Option<char> {
     match letter {
         '"' | '“' | '”' | '„' | '‟' | '″' | '＂' => Some('"'),
@@ -175,7 +175,7 @@ fn string(text: &str, clean: &mut String) -> usize {
     open.len_utf8() + end + close
 }
 
-/// Where a string's body ends; in some a backslash takes the next character along.
+/// The end of a string's body. In basic strings a backslash escapes the next character.
 fn end_of(body: &str, is_end: impl Fn(&str) -> bool, escapes: bool) -> Option<usize> {
     let mut letters = body.char_indices();
     while let Some((at, letter)) = letters.next() {

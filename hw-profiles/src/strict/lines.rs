@@ -1,4 +1,4 @@
-//! Where each key of a text stands.
+//! The line of each key in a text.
 
 use std::collections::BTreeMap;
 
@@ -20,14 +20,14 @@ impl Lines {
         Self { line: 1, keys: keys(table, text), elements: Vec::new() }
     }
 
-    /// The line of a key such as `cluster.pool[0].name` or, if the text lacks it, of the nearest
-    /// table around it. A table that stands alone is the first of its kind.
+    /// The line of a key such as `cluster.pool[0].name`, or of the nearest enclosing table if the
+    /// key is absent. A single table counts as index 0.
     #[must_use]
     pub fn of(&self, key: &str) -> usize {
         let mut place = self;
         for name in key.split('.') {
             let (name, indices) = name.split_once('[').unwrap_or((name, ""));
-            // A list of one goes without an index, too.
+            // The only element of a list is also found without an index.
             if let [only] = place.elements.as_slice() {
                 place = only;
             }

@@ -23,7 +23,7 @@ struct Node<'a, 't> {
     problems: &'a Problems,
 }
 
-/// A table; apart from [`Node`] because the document's root is one without being a value.
+/// A table. It is separate from [`Node`] because the document's root is a table but not a value.
 pub(super) struct Table<'a, 't> {
     pub table: &'a DeTable<'t>,
     pub span: Range<usize>,
@@ -37,7 +37,7 @@ impl<'a, 't> Node<'a, 't> {
         Some(Table { table, span: self.value.span(), path: &self.path, problems: self.problems })
     }
 
-    /// What the value is, where something else is expected. Text is not repeated: it may be secret.
+    /// Describes the value for a type error. Omits strings, which may be secret.
     fn kind(&self) -> String {
         match self.value.get_ref() {
             DeValue::String(_) => "text".into(),
@@ -47,7 +47,7 @@ impl<'a, 't> Node<'a, 't> {
         }
     }
 
-    /// A single value as it would stand in quotes.
+    /// A single value as a string.
     fn as_text(&self) -> Option<String> {
         match self.value.get_ref() {
             DeValue::String(text) => Some(text.to_string()),
@@ -64,7 +64,7 @@ impl<'a, 't> Node<'a, 't> {
         self.problems.value(&self.path, self.value.span().start, what);
     }
 
-    /// The whole number that is meant. Where there is none, that is noted, and 0 stands for it.
+    /// The value as an integer. If it is not one, this records a problem and returns 0.
     fn number(&self, min: i128, max: i128) -> i128 {
         let key = last_name(&self.path);
         let number = match self.value.get_ref() {
@@ -88,8 +88,8 @@ impl<'a, 't> Node<'a, 't> {
         })
     }
 
-    /// The texts of a list that was written as one, such as `"10.0.0.0/8, 192.168.0.0/16"`. What stands
-    /// behind a program may be a password.
+    /// The items of a list that was written as one string, such as `"10.0.0.0/8, 192.168.0.0/16"`.
+    /// A program's arguments may include a password.
     fn list_in_text(&self, separators: &[char]) -> Option<String> {
         let text = self.value.get_ref().as_str()?;
         let parts = text.split(separators).map(str::trim).filter(|part| !part.is_empty());
@@ -127,7 +127,7 @@ impl<'a, 't> Node<'a, 't> {
         }
     }
 
-    /// What is said of a value that should have keys of its own.
+    /// The message for a value that should be a table.
     fn no_table(&self) -> Error {
         let what = match self.value.get_ref() {
             DeValue::Array(list) if list.iter().all(|value| value.get_ref().is_table()) => {
@@ -220,7 +220,7 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
         self.at(visitor.visit_bool(value))
     }
 
-    /// Whatever has a text form is taken: a name may be a number.
+    /// Accepts any value that has a text form, since a name may be a number.
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let text = self.as_text().unwrap_or_else(|| {
             self.refuse(&format!("{} stands where one text is expected", self.kind()));

@@ -1,10 +1,10 @@
 //! Whole numbers as people write them: in quotes, and with a unit where the key's name has one.
 
-/// What is measured in one kind of units. Sizes count in the smallest of them.
+/// A quantity and its units. Sizes are multiples of the smallest unit.
 struct Measure {
-    /// How keys end, the size of their unit, and its name.
+    /// A key's suffix, the size of its unit, and the unit's name.
     keys: &'static [(&'static str, i128, &'static str)],
-    /// What people write behind a number, in small letters.
+    /// The suffixes of numbers, in lower case.
     units: &'static [(&'static [&'static str], i128)],
 }
 
@@ -69,7 +69,7 @@ fn unit(key: &str) -> Option<Unit> {
     })
 }
 
-/// Whether `key` is `name` with a unit behind it.
+/// Whether `key` is `name` with a unit suffix.
 pub(super) fn has_unit(key: &str, name: &str) -> bool {
     let unit = key.strip_prefix(name);
     unit.is_some_and(|unit| {
@@ -77,7 +77,7 @@ pub(super) fn has_unit(key: &str, name: &str) -> bool {
     })
 }
 
-/// The number that `text` is for this key, or what is wrong with it.
+/// Parses `text` as a number in the unit of this key.
 pub(super) fn read(key: &str, text: &str) -> Result<i128, String> {
     if let Ok(number) = text.trim().parse() {
         return Ok(number);
@@ -96,9 +96,10 @@ pub(super) fn read(key: &str, text: &str) -> Result<i128, String> {
     }
 }
 
-/// The sum of such as `1h 30min`, as a numerator and a denominator. A lone number has the size `alone`.
+/// Sums terms such as `1h 30min`, as a numerator and a denominator. A number without a unit has the
+/// size `alone`.
 fn sum(text: &str, units: &[(&[&str], i128)], alone: i128) -> Option<(i128, i128)> {
-    // So many decimals are read; the sum stays far from overflowing.
+    // Limits the decimals, so that the sum cannot overflow.
     const DIVISOR: i128 = 1_000_000_000;
     let mut rest = text.trim();
     let mut sum: i128 = 0;
@@ -169,8 +170,8 @@ mod tests {
             ("buffer_mib", "512MB", "\"512MB\" is no number of MiB"),
             ("idle_timeout_s", "99999999999999999999999999d", "is no number of seconds"),
         ] {
-            let said = read(key, text).unwrap_err();
-            assert!(said.contains(message), "{key} = {text}: {said}");
+            let error = read(key, text).unwrap_err();
+            assert!(error.contains(message), "{key} = {text}: {error}");
         }
     }
 }

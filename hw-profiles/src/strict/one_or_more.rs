@@ -5,10 +5,10 @@ use std::marker::PhantomData;
 
 use serde::de::{Deserialize, Deserializer, SeqAccess, Visitor};
 
-/// By this name the deserializer knows what is asked for: it makes a list of a lone value.
+/// This name makes the deserializer wrap a single value in a list.
 pub(super) const NAME: &str = "one or more";
 
-/// One value, or a list of such.
+/// One value, or a list of values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OneOrMore<T>(pub Vec<T>);
 

@@ -8,10 +8,10 @@ use serde::de::{Expected, Unexpected};
 
 use super::{Advice, StrictError, line_of};
 
-/// Problems found so far, each with its offset into the text, and the words for keys.
+/// The problems found so far, with their offsets into the text, and the advice for keys.
 pub(super) struct Problems {
     list: RefCell<Vec<(usize, String)>>,
-    /// Whether a key is unknown; a missing one may be the same, misspelt.
+    /// Whether a key was unknown. It may be a misspelling of a missing one.
     unknown_key: Cell<bool>,
     advice: Advice,
 }
@@ -32,7 +32,7 @@ impl Problems {
         self.list.borrow_mut().push((at, format!("unknown key `{path}`{hint}")));
     }
 
-    /// The words for a key, by its path with or without indices.
+    /// The advice for a key, by its path with or without indices.
     pub(super) fn advice(&self, path: &str) -> Option<&'static str> {
         let names = path.split('.').map(|name| name.split('[').next().unwrap_or_default());
         (self.advice)(&names.collect::<Vec<_>>().join("."))
@@ -58,7 +58,7 @@ impl Problems {
     }
 }
 
-/// The problems with their lines. What a terminal would obey is escaped.
+/// The problems with their lines. Control characters are escaped.
 pub(super) fn report(problems: Vec<(usize, String)>, text: &str, source_name: &str) -> StrictError {
     let line = |(at, message): (usize, String)| {
         let escape = |letter: char| match letter {
@@ -71,7 +71,7 @@ pub(super) fn report(problems: Vec<(usize, String)>, text: &str, source_name: &s
     StrictError { problems: problems.into_iter().map(line).collect() }
 }
 
-/// An error on its way up; the innermost node that it passes says where it was.
+/// An error that propagates upward. The innermost node adds its position.
 #[derive(Debug)]
 pub(super) struct Error {
     message: String,
@@ -111,7 +111,7 @@ impl fmt::Display for Error {
     }
 }
 
-/// What serde would say in the words of programmers.
+/// Replaces serde's messages, which are written for programmers.
 impl serde::de::Error for Error {
     fn custom<M: fmt::Display>(message: M) -> Self {
         Self::new(message.to_string())

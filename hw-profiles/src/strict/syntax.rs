@@ -1,11 +1,11 @@
-//! What to do about a text that is no TOML.
+//! Advice for syntax errors.
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Error};
 
 use super::{Advice, clean::UNREADABLE, line_of};
 
-/// A file with more wrong lines is something else.
+/// A file with more wrong lines is probably not TOML.
 const MOST: usize = 10;
 
 /// The problems that the parser found, each with the offset that it is about. Values are never
@@ -25,7 +25,7 @@ pub(super) fn problems(
         .map(|error| (error.span().map_or(0, |span| span.start), error.message()))
         .collect();
     errors.sort_unstable();
-    // The parser takes all that follows for a part of the list.
+    // The parser treats the rest of the text as part of the list.
     if errors.iter().any(|(_, message)| message.starts_with("unclosed array"))
         && let Some(begin) = last_array(table, text)
     {
@@ -36,7 +36,7 @@ pub(super) fn problems(
     for (at, message) in errors {
         let line = line_at(text, at);
         let is_header = line.trim_start().starts_with('[');
-        // What stands below a second header may repeat what is below the first.
+        // Keys below a repeated header may repeat those below the first.
         if message == "duplicate key" && begun_twice && !is_header {
             continue;
         }
@@ -70,7 +70,7 @@ fn explain(message: &str, line: &str, rest: &str, advice: Advice) -> String {
         _ => String::new(),
     };
     let begins = |starts: &[&str]| starts.iter().any(|start| message.starts_with(start));
-    // The parser takes each word with such a beginning for one of the two.
+    // The parser treats any word with such a beginning as `true` or `false`.
     let word = rest.split(|letter: char| !is_of_key(letter)).next().unwrap_or_default();
     let is_truth = ["true", "false"].iter().any(|truth| word.eq_ignore_ascii_case(truth));
     if begins(&["invalid boolean"]) && is_truth {
@@ -123,7 +123,7 @@ fn explain(message: &str, line: &str, rest: &str, advice: Advice) -> String {
     message.trim_end_matches(", expected nothing").to_owned()
 }
 
-/// Only what can be a key's name is repeated.
+/// Quote the text only if it can be a key's name.
 fn is_key(text: &str) -> bool {
     (1..=32).contains(&text.len()) && text.chars().all(is_of_key)
 }
@@ -132,7 +132,7 @@ fn is_of_key(letter: char) -> bool {
     letter.is_ascii_alphanumeric() || "-_.".contains(letter)
 }
 
-/// Where the last list of the text begins that is no list of tables with headers.
+/// The start of the last array in the text, not counting arrays of tables with headers.
 fn last_array(table: &DeTable<'_>, text: &str) -> Option<usize> {
     fn of_value(value: &Spanned<DeValue<'_>>, text: &str) -> Option<usize> {
         let begin = value.span().start;

@@ -66,7 +66,7 @@ fn an_unknown_key_near_to_none_lists_what_is_known() {
 
 #[test]
 fn a_wrong_value_names_its_path_and_line_in_plain_words() {
-    for (text, said) in [
+    for (text, expected) in [
         ("name = 'a'\nport = 'x'", "2: `port`: \"x\" is no whole number; write it in digits alone"),
         ("name = 'a'\nport = 70000", "2: `port`: 70000 is out of range; expected at most 65535"),
         ("name = 'a'\nport = [1]", "2: `port`: a list stands where a whole number is expected"),
@@ -86,7 +86,7 @@ fn a_wrong_value_names_its_path_and_line_in_plain_words() {
         ),
         ("name = 'a'", "1: `port` is missing"),
     ] {
-        assert_eq!(message(text), format!("node.toml:{said}"));
+        assert_eq!(message(text), format!("node.toml:{expected}"));
     }
     let variant = message("name = 'a'\nport = 1\nmode = 'fats'\n");
     assert!(variant.starts_with("node.toml:3: `mode`: unknown value `fats`; did you mean `fast`?"));
@@ -178,7 +178,7 @@ fn lines_of_keys_are_known() {
 
 #[test]
 fn what_is_no_toml_names_the_line_and_what_to_write() {
-    for (line, said) in [
+    for (line, expected) in [
         ("port = = 1", "extra `=`"),
         (
             "Then start it:",
@@ -206,7 +206,7 @@ fn what_is_no_toml_names_the_line_and_what_to_write() {
         let text = format!("name = 'a'\n{line}\n");
         let message = message(&text);
         let at = if line.starts_with('[') { 4 } else { 2 };
-        assert!(message.starts_with(&format!("node.toml:{at}: {said}")), "{line}: {message}");
+        assert!(message.starts_with(&format!("node.toml:{at}: {expected}")), "{line}: {message}");
         assert_eq!(message.lines().count(), 1, "{message}");
     }
 }

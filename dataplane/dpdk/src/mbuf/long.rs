@@ -13,17 +13,17 @@ const GOOD: u64 = sys::RTE_MBUF_F_RX_L4_CKSUM_GOOD as u64;
 const PARTIAL: u64 = sys::RTE_MBUF_F_RX_L4_CKSUM_NONE as u64;
 /// Enough for a VLAN's tag: a buffer has less than 64 KiB.
 const HEADROOM: u16 = 8;
-/// Taken for the size of the segments where a card does not tell it. They fit any path of 1280 bytes.
+/// The segment size to assume if a card reports none. It fits a path MTU of 1280 bytes.
 const SAFE_SEGMENT_SIZE: u16 = 1180;
 
-/// What is left to do for a TCP segment that is sent.
+/// The offloads that an outgoing TCP segment needs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TxWork {
-    /// Where the TCP header begins, and the payload.
+    /// Offsets of the TCP header and of the payload.
     pub tcp_at: u16,
     pub payload_at: u16,
     pub is_ipv6: bool,
-    /// To cut it into segments of this size.
+    /// Cut it into segments of this size.
     pub segment_size: Option<u16>,
 }
 
@@ -39,15 +39,15 @@ impl Mbuf {
     /// Payload bytes of the segments that a received frame stands for, if it is a long one.
     #[inline]
     pub fn rx_segment_size(&self) -> Option<u16> {
-        let told = (self.tx_offload() >> SEGMENT_SIZE_AT) as u16;
-        (self.raw().ol_flags & LONG != 0).then_some(if told == 0 {
+        let reported = (self.tx_offload() >> SEGMENT_SIZE_AT) as u16;
+        (self.raw().ol_flags & LONG != 0).then_some(if reported == 0 {
             SAFE_SEGMENT_SIZE
         } else {
-            told
+            reported
         })
     }
 
-    /// Asks the device to cut the frame into segments of so many payload bytes. Call it after
+    /// Asks the device to cut the frame into segments of this many payload bytes. Call it after
     /// [`request_tx_checksum`](Self::request_tx_checksum) with `tcp` and `l4_len`, and only if
     /// [`Port::long_frames`](crate::Port::long_frames) has a pool to send from.
     #[inline]
@@ -56,7 +56,7 @@ impl Mbuf {
         self.set_segment_size(segment_size);
     }
 
-    /// Notes what the kernel says of a received frame, as a driver would.
+    /// Stores the kernel's metadata of a received frame, as a driver would.
     #[inline]
     pub(crate) fn note_reception(&mut self, good: bool, partial: bool, segment_size: Option<u16>) {
         let flag = |on: bool, flag: u64| if on { flag } else { 0 };
@@ -65,7 +65,7 @@ impl Mbuf {
         self.set_segment_size(segment_size.unwrap_or(0));
     }
 
-    /// What the sender has asked for.
+    /// The offloads that the sender requested.
     #[inline]
     pub(crate) fn tx_work(&self) -> Option<TxWork> {
         let (flags, lens) = (self.raw().ol_flags, self.tx_offload());
@@ -83,7 +83,7 @@ impl Mbuf {
         self.raw().ol_flags & sys::RTE_MBUF_F_TX_TCP_SEG != 0
     }
 
-    /// An empty frame with nearly all of its buffer behind it.
+    /// An empty frame with little headroom.
     pub(crate) fn allocate_long(pool: &Mempool) -> Option<Mbuf> {
         let mut frame = pool.allocate()?;
         frame.raw_mut().data_off = HEADROOM.min(frame.raw().data_off);
@@ -99,8 +99,8 @@ impl Mbuf {
         fits.then_some(whole)
     }
 
-    /// Makes it a chain of pieces of so many bytes, without a copy; its data is the first piece from then on.
-    /// False: `pool` has no mbufs for that.
+    /// Splits the frame into a chain of pieces of the given size, without a copy. Its data is then
+    /// the first piece. Returns false if `pool` has too few mbufs.
     pub(crate) fn split(&mut self, piece: u16, pool: &Mempool) -> bool {
         // SAFETY: the mbuf is live, ours alone and of one segment. The pieces belong to its chain, and are freed
         // with it.

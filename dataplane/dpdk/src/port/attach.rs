@@ -1,4 +1,4 @@
-//! Finding a device, or making it.
+//! Finds or creates a device.
 
 use std::ffi::CString;
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::system::{self, KERNEL_DRIVERS};
 
 pub(super) struct Attached {
     pub id: u16,
-    /// Attached here, and so to be detached at the end; devices on a bus stay.
+    /// We attached it, so we detach it at the end. Devices on a bus stay.
     pub by_us: bool,
 }
 
@@ -47,7 +47,7 @@ fn port_by_name(name: &CString) -> Option<u16> {
     (unsafe { sys::rte_eth_dev_get_port_by_name(name.as_ptr(), &mut id) } == 0).then_some(id)
 }
 
-/// What is known to fail, said more clearly than the driver would.
+/// Catches known failures early, since the driver's own messages are less clear.
 pub(super) fn check(config: &PortConfig) -> Result<(), PortError> {
     let name = config.name();
     if let Some(interface) = config.option("iface")
@@ -86,7 +86,7 @@ fn is_pci_address(name: &str) -> bool {
 fn explain(config: &PortConfig, result: i32, complaints: &[String]) -> PortError {
     let device = config.device.clone();
     let log = complaints.join("; ");
-    // rte_dev_probe answers so when no driver claims the name.
+    // rte_dev_probe returns this when no driver matches the name.
     let unclaimed =
         ["failed to parse device", "failed to find driver", "annot find", "No such device"];
     if !system::may_use_network_devices() || log.contains("not permitted") {

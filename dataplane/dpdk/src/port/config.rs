@@ -1,4 +1,4 @@
-//! What is asked of a port, and what the device can give.
+//! A port's requested settings, and their adjustment to the device.
 
 use std::ffi::CStr;
 
@@ -15,12 +15,12 @@ pub struct PortConfig {
     /// The device argument: a virtual device with its options (`net_tap0,iface=hf0`), or the
     /// address of a PCI device that EAL was told to use.
     pub device: String,
-    /// Queue pairs, one user each; brought within the device's limits. How many there are in the end is
-    /// told by [`Port::take_queues`](super::Port::take_queues).
+    /// Queue pairs, one user each; clamped to the device's limits.
+    /// [`Port::take_queues`](super::Port::take_queues) returns the actual ones.
     pub queues: u16,
-    /// Descriptors of a receive queue; brought within the device's limits.
+    /// Descriptors of a receive queue; clamped to the device's limits.
     pub rx_descriptors: u16,
-    /// Descriptors of a transmit queue; brought within the device's limits.
+    /// Descriptors of a transmit queue; clamped to the device's limits.
     pub tx_descriptors: u16,
     /// Offloads to use where the device has them.
     pub offloads: Offloads,
@@ -29,9 +29,9 @@ pub struct PortConfig {
     pub rss_key: Option<[u8; 40]>,
     /// Largest payload of a frame, in bytes: 68 to 9000 or what the device has.
     pub mtu: u16,
-    /// Whether the device's word on its largest MTU counts. Virtual devices name the standard one
-    /// whatever their buffers hold; they carry more all the same, once the kernel's interface (if
-    /// there is one) was given that MTU by `ip link set`.
+    /// Whether to trust the maximum MTU that the device reports. Virtual devices report the
+    /// standard MTU regardless of their buffers. They carry more once `ip link set` has raised the
+    /// MTU of their kernel interface, if they have one.
     pub device_limits_mtu: bool,
     pub promiscuous: bool,
     pub all_multicast: bool,
@@ -110,13 +110,13 @@ impl PortConfig {
     }
 }
 
-/// What a port was set up with.
+/// The settings in effect on a port.
 pub(super) struct Configured {
     pub offloads: Offloads,
     pub long: LongFrames,
     pub mtu: u16,
     pub queues: u16,
-    /// The device lets no tagged frame pass unless it is told which.
+    /// The device drops tagged frames unless their VLAN is in its filter.
     pub filters_vlans: bool,
 }
 
@@ -192,8 +192,8 @@ fn set_up_queues(open: &OpenPort, config: &PortConfig, pool: &Mempool) -> Result
     Ok(())
 }
 
-/// The largest MTU that ethdev lets pass for the device; less Ethernet header and FCS, as it
-/// reckons, where the driver tells a frame size only.
+/// The largest MTU that ethdev accepts for the device. If the driver reports only a frame size,
+/// ethdev subtracts Ethernet header and FCS.
 fn max_mtu(info: &sys::rte_eth_dev_info) -> u32 {
     match info.max_mtu {
         u16::MAX => info.max_rx_pktlen.saturating_sub(18),
@@ -201,9 +201,9 @@ fn max_mtu(info: &sys::rte_eth_dev_info) -> u32 {
     }
 }
 
-/// Drivers that take the MTU at configuration need no more; the others are told, if they listen.
+/// Sets the MTU for drivers that ignore it at configuration, if they support the call.
 fn set_mtu(open: &OpenPort, config: &PortConfig) -> Result<(), PortError> {
-    // Some set the kernel's interface, which others use as well, and which keeps it.
+    // Some drivers change the kernel's interface, which is shared and keeps the MTU afterwards.
     let is_wide = |interface| system::interface_mtu(interface).is_some_and(|mtu| mtu >= config.mtu);
     if config.option("iface").is_some_and(is_wide) {
         return Ok(());
@@ -248,7 +248,7 @@ fn mask(info: &sys::rte_eth_dev_info, config: &PortConfig) -> (Offloads, u64, u6
     (offloads, rx, tx)
 }
 
-/// Asks for TSO and LRO, as far as there are pools for them and the device has them. Gives the pools that are used.
+/// Requests TSO and LRO if the device supports them and they have pools. Returns the pools in use.
 fn ask_for_long_frames(
     info: &sys::rte_eth_dev_info,
     offloads: Offloads,
@@ -272,8 +272,8 @@ fn ask_for_long_frames(
     LongFrames { send, receive }
 }
 
-/// The flag without which ethdev passes no VLAN on to the device's filter; only for virtio, whose filter is
-/// always on where the host has one (virtio 1.1, 5.1.6.5.3). Other devices would begin to filter.
+/// The flag that makes ethdev pass VLANs to the device's filter. Only virtio needs it: its filter
+/// is always on if the host has one (virtio 1.1, 5.1.6.5.3). Other devices would begin to filter.
 fn vlan_filter(info: &sys::rte_eth_dev_info) -> u64 {
     // SAFETY: the driver's name, if there is one, is a C string that lives as long as the driver.
     let is_virtio = !info.driver_name.is_null()

@@ -6,13 +6,13 @@ use crate::eal::Eal;
 use crate::error::MempoolError;
 use crate::mempool::{Mempool, MempoolConfig};
 
-/// Pools of frames of 64 KiB, for many TCP segments at once. Each direction has its own, so that frames which wait
-/// to be sent keep none from being received.
+/// Pools of 64 KiB frames, for many TCP segments at once. Each direction has its own, so a send
+/// backlog cannot block reception.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LongFrames {
-    /// For what the device cuts (TSO).
+    /// For frames that the device segments (TSO).
     pub send: Option<Mempool>,
-    /// For what it has put together (LRO).
+    /// For frames that the device has merged (LRO).
     pub receive: Option<Mempool>,
 }
 
@@ -21,7 +21,8 @@ impl LongFrames {
     pub const RECEIVED: u32 = 512;
     const SENT: u32 = 256;
 
-    /// The pools that a profile asks for, for so many users of the port `device`. Once in a process.
+    /// Creates a profile's pools for the given number of users of the port `device`. Call it once
+    /// in a process.
     ///
     /// # Errors
     /// EAL has too little memory: see [`bytes`](Self::bytes).

@@ -37,22 +37,22 @@ pub struct Port {
     offloads: Offloads,
     long: LongFrames,
     queues: Vec<QueuePair>,
-    /// It receives only what it is told to; virtual devices receive all there is.
+    /// The device filters by address. Virtual devices receive everything.
     filters: bool,
-    /// It receives tagged frames only of VLANs that it was told.
+    /// The device filters tagged frames by VLAN.
     filters_vlans: bool,
     /// DPDK's control calls of one port must not run at once.
     _not_sync: PhantomData<std::cell::Cell<()>>,
 }
 
-/// How an address came to be received.
+/// How the port receives frames for an added address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MacFilter {
     /// The device filters by address and lets this one pass.
     Exact,
     /// The device lets all group addresses pass.
     AllMulticast,
-    /// The device cannot; it now receives everything, and software must look.
+    /// The device has no such filter. It now receives everything, and software must filter.
     Promiscuous,
 }
 
@@ -64,7 +64,7 @@ pub struct Link {
     pub speed_mbps: u32,
 }
 
-/// What a port is made of.
+/// The device or socket behind a port.
 #[derive(Debug)]
 enum Open {
     Ethdev(Arc<OpenPort>),
@@ -87,12 +87,12 @@ impl Port {
     /// room must hold the largest frame.
     ///
     /// # Errors
-    /// The device cannot be had, or not so; it is then closed again.
+    /// The device is unavailable or refuses the settings. It is then closed again.
     pub fn open(eal: &Eal, config: &PortConfig, pool: &Mempool) -> Result<Self, PortError> {
         Self::open_with(eal, config, pool, LongFrames::default())
     }
 
-    /// The same with long frames, as far as the device has TSO and LRO.
+    /// Like `open`, with long frames if the device has TSO or LRO.
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -222,7 +222,7 @@ impl Port {
         self.mtu
     }
 
-    /// The offloads that are in force: asked for, and the device has them.
+    /// The offloads in effect: requested, and supported by the device.
     pub fn offloads(&self) -> Offloads {
         self.offloads
     }
@@ -239,8 +239,8 @@ impl Port {
         Ok(mac.addr_bytes)
     }
 
-    /// Receives frames to a further address, by a filter if the device has one; frames to a group's
-    /// address together with those to all other groups'.
+    /// Receives frames to another address, through a filter if the device has one. A multicast
+    /// address enables all multicast.
     pub fn add_mac(&mut self, mac: [u8; 6]) -> Result<MacFilter, PortError> {
         let id = match &self.open {
             Open::Ethdev(open) => open.id,
@@ -268,7 +268,7 @@ impl Port {
         }
     }
 
-    /// Receives all frames, whatever their address, or no longer.
+    /// Turns promiscuous mode on or off.
     pub fn set_promiscuous(&mut self, on: bool) -> Result<(), PortError> {
         let id = match &self.open {
             Open::Ethdev(open) => open.id,
@@ -284,8 +284,8 @@ impl Port {
         })
     }
 
-    /// Receives all multicast frames, or no longer. A device without a switch for these alone
-    /// receives everything instead.
+    /// Turns the reception of all multicast on or off. A device without that switch uses
+    /// promiscuous mode.
     pub fn set_all_multicast(&mut self, on: bool) -> Result<(), PortError> {
         let id = match &self.open {
             Open::Ethdev(open) => open.id,
@@ -305,8 +305,9 @@ impl Port {
         self.step_if_supported("all-multicast mode", || result)
     }
 
-    /// Makes the port one of a VLAN, 1 to 4094: the queues that [`take_queues`](Self::take_queues) has not handed out
-    /// yet put its tag on what they send. Of what they receive they give out its frames alone, without the tag.
+    /// Puts the port into a VLAN, 1 to 4094. This affects the queues that
+    /// [`take_queues`](Self::take_queues) has not handed out yet. They tag outgoing frames, and
+    /// deliver only that VLAN's frames, untagged.
     pub fn set_vlan(&mut self, vlan: u16) {
         let passes = match HOST_FILTERS_VLANS.contains(&self.driver.as_str()) {
             true => self.filter_vlans().and_then(|()| self.add_vlan(vlan)),
@@ -331,7 +332,7 @@ impl Port {
         self.step("adding a VLAN", || unsafe { sys::rte_eth_dev_vlan_filter(id, vlan, 1) })
     }
 
-    /// Has ethdev pass VLANs on to the device.
+    /// Makes ethdev pass VLANs on to the device.
     fn filter_vlans(&mut self) -> Result<(), PortError> {
         let id = match &self.open {
             Open::Ethdev(open) => open.id,
@@ -381,7 +382,7 @@ impl Port {
         try_step(&self.device, step, call)
     }
 
-    /// A virtual device that does not filter has no switch to turn it off: nothing is missing.
+    /// Ignores an unsupported call: a virtual device without a filter has no switch for it.
     fn step_if_supported(
         &self,
         step: &'static str,
@@ -413,13 +414,13 @@ impl Drop for OpenPort {
     }
 }
 
-/// The first port of a device that EAL found. A port is mostly called like its device, but not with mlx4, whose
-/// device can have two.
+/// The first port of a device that EAL found. Most ports have their device's name. Those of mlx4 do
+/// not, since its device can have two.
 fn port_of(device: &str) -> Option<u16> {
     let is_its = |id: &u16| {
         let mut info = sys::rte_eth_dev_info::default();
-        // SAFETY: the first call takes any number, the second one that of a port, and writes what is ours. A
-        // device that there is has a name.
+        // SAFETY: the first call takes any number. The second takes a port's number and writes to
+        // our memory. Every existing device has a name.
         unsafe {
             sys::rte_eth_dev_is_valid_port(*id) != 0
                 && sys::rte_eth_dev_info_get(*id, &mut info) == 0
@@ -439,7 +440,7 @@ fn dev_info(id: u16, device: &str) -> Result<sys::rte_eth_dev_info, PortError> {
     Ok(info)
 }
 
-/// Runs a control call of DPDK; what it complains about goes into the error.
+/// Runs a control call of DPDK, and puts its warnings into the error.
 fn try_step(device: &str, step: &'static str, call: impl FnOnce() -> i32) -> Result<(), PortError> {
     let (result, complaints) = log::record(call);
     if result >= 0 {

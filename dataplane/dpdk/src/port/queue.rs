@@ -13,7 +13,7 @@ use crate::mempool::Mempool;
 
 /// An Ethernet header with one VLAN tag, in bytes.
 const MAX_L2_LEN: u32 = 18;
-/// Cards get a long frame in pieces of so many bytes: a descriptor of most holds less than 16 KiB.
+/// Cards get a long frame in pieces of this size, since most descriptors hold less than 16 KiB.
 const PIECE_BYTES: u16 = 4096;
 
 /// Where a queue's frames come from, or go.
@@ -23,7 +23,7 @@ enum End<S> {
     Socket(S),
 }
 
-/// A queue of a device of DPDK's.
+/// A queue of a DPDK device.
 #[derive(Debug)]
 struct Ethdev {
     port: u16,
@@ -56,7 +56,7 @@ pub struct TxQueue {
     end: End<Sender>,
     /// For the pieces of long frames, if the device takes such frames.
     pieces: Option<Mempool>,
-    /// Drivers with offloads want to see frames once before they are sent.
+    /// Drivers with offloads must prepare frames before they send them.
     prepare: bool,
     /// Bytes of the longest frame.
     max_len: u32,
@@ -64,7 +64,7 @@ pub struct TxQueue {
     counters: QueueCounters,
 }
 
-/// What happened to frames here, apart from what the device counts.
+/// The queue's own counters, in addition to the device's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct QueueCounters {
     /// Frames that came in several segments and were copied into one.
@@ -113,8 +113,8 @@ impl QueuePair {
 }
 
 impl RxQueue {
-    /// Receives what is there, as far as `into` has room, behind what it holds. Gives the number of
-    /// new frames, each of one segment. Room for 32 suits every driver; below 4 some give nothing.
+    /// Appends waiting frames to `into` until it is full. Returns the number of new frames, each of
+    /// one segment. Room for 32 suits every driver; some return nothing below 4.
     #[inline]
     pub fn receive<const N: usize>(&mut self, into: &mut ArrayVec<Mbuf, N>) -> usize {
         let len = into.len();
@@ -151,7 +151,7 @@ impl RxQueue {
         });
     }
 
-    /// Leaves the frames of `vlan`, without their tag.
+    /// Keeps only the frames of `vlan`, and removes their tag.
     fn keep_vlan<const N: usize>(
         &mut self,
         frames: &mut ArrayVec<Mbuf, N>,
@@ -178,7 +178,7 @@ impl RxQueue {
 }
 
 impl TxQueue {
-    /// Sends from the front of `frames`. Gives the number sent; the others stay, in order.
+    /// Sends from the front of `frames`. Returns the number sent; the others stay, in order.
     #[inline]
     pub fn transmit<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) -> usize {
         match self.vlan {
@@ -192,7 +192,7 @@ impl TxQueue {
         frames.retain(|frame| vlan::insert(frame, vlan));
         self.counters.refused += (before - frames.len()) as u64;
         let sent = self.send(frames);
-        // The caller keeps what is left, looks at it, and brings it again.
+        // The caller may inspect the unsent frames, and passes them in again.
         for frame in frames {
             vlan::strip(frame, vlan);
         }
@@ -218,7 +218,7 @@ impl TxQueue {
         }
     }
 
-    /// Leaves only those frames beyond the MTU that the device will cut.
+    /// Drops frames beyond the MTU, unless the device will segment them.
     #[inline(never)]
     fn sort_out_long<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) {
         let before = frames.len();
@@ -270,8 +270,8 @@ impl Ethdev {
         }
     }
 
-    /// Has the driver look at the frames; one that it refuses would block the others for good, and
-    /// is dropped. Gives the number of those.
+    /// Lets the driver prepare the frames. Drops those that it refuses, since they would block the
+    /// queue. Returns their number.
     fn prepare<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) -> u64 {
         let (mut ready, mut refused) = (0, 0);
         while ready < frames.len() {

@@ -39,7 +39,7 @@ pub(super) fn stats(id: u16, device: &str) -> Result<Stats, PortError> {
 }
 
 pub(super) fn xstats(id: u16, device: &str) -> Result<Vec<(String, u64)>, PortError> {
-    // SAFETY: with no arrays the calls only tell how many counters there are.
+    // SAFETY: without arrays the calls only return the number of counters.
     let count = unsafe { sys::rte_eth_xstats_get_names(id, std::ptr::null_mut(), 0) };
     let size = usize::try_from(count).unwrap_or(0);
     let mut names = vec![sys::rte_eth_xstat_name::default(); size];

@@ -1,13 +1,14 @@
-//! The tag of a VLAN (IEEE 802.1Q): put on what a queue sends, taken off what it receives.
+//! VLAN tags (IEEE 802.1Q): a queue adds one when it sends, and removes it when it receives.
 
 use crate::mbuf::Mbuf;
 
-/// Both addresses, which stand before the tag.
+/// The two MAC addresses before the tag.
 const ADDRESSES_LEN: usize = 12;
 const TAG_LEN: usize = 4;
 const TPID: [u8; 2] = [0x81, 0x00];
 
-/// Takes off the tag of `vlan`, whatever its priority; false, and nothing changed, if the frame has none.
+/// Removes the tag of `vlan`, whatever its priority. Without that tag it returns false and changes
+/// nothing.
 #[inline]
 pub(super) fn strip(frame: &mut Mbuf, vlan: u16) -> bool {
     let data = frame.data_mut();
@@ -23,8 +24,8 @@ pub(super) fn strip(frame: &mut Mbuf, vlan: u16) -> bool {
     frame.trim_front(TAG_LEN)
 }
 
-/// Puts the tag of `vlan` on, with the lowest priority; false, and nothing changed, if the frame has no room before
-/// it, or no addresses.
+/// Inserts the tag of `vlan` with priority 0. If the frame lacks headroom or addresses, it returns
+/// false and changes nothing.
 #[inline]
 pub(super) fn insert(frame: &mut Mbuf, vlan: u16) -> bool {
     if frame.len() < ADDRESSES_LEN || frame.prepend(TAG_LEN).is_none() {

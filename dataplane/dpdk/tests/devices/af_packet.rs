@@ -37,7 +37,7 @@ impl Lab {
         lab
     }
 
-    /// The client's process ends when it has seen all it wants; the server's is then stopped.
+    /// Runs client and server in two processes. Stops the server when the client has finished.
     fn play(&self, test: &str) {
         let _server = Player::start(test, "server", &self.server.exec());
         Player::start(test, "client", &self.client.exec()).succeed();
@@ -47,7 +47,7 @@ impl Lab {
 fn serve(mtu: u16) {
     let mut node = node::node("af_packet", "srv0", mtu);
     assert_eq!(node.port.mac().unwrap(), [2, 0, 0, 0, 0, 2]);
-    // The director stops this process when the client is content.
+    // The parent stops this process when the client has finished.
     echo::serve(&node.eal, &mut node.queues, &AtomicBool::new(false));
 }
 
@@ -94,10 +94,9 @@ fn carries_jumbo_frames() {
     }
 }
 
-/// The lab's packet loss stands on this: what the driver sends with the options
-/// of a jumbo link passes nftables. A frame that is
-/// dropped there goes back into the ring to be sent again, and blocks it until then; one that is
-/// forwarded into a sink is lost for good.
+/// The lab's packet loss relies on this: with the options of a jumbo link, sent frames pass
+/// nftables. A frame that nftables drops returns to the ring and blocks it until it is sent again.
+/// A frame that it forwards into a sink is lost for good.
 #[test]
 fn loses_frames_that_nftables_diverts_at_egress() {
     if !isolate::is_root() {

@@ -1,4 +1,4 @@
-//! Starting EAL, and what is said when something is missing.
+//! The start of EAL, and the messages about missing resources.
 
 use dpdk::{
     Eal, EalConfig, EalError, Mempool, MempoolConfig, MempoolError, Port, PortConfig, PortError,
@@ -178,7 +178,7 @@ fn a_port_that_cannot_be_had_is_explained() {
         let error = open(&PortConfig { device: option, ..af_packet("lo") });
         assert!(matches!(error, PortError::Refused { .. }), "{error:?}");
 
-        // What was refused left nothing behind: the same device can be had now, and once.
+        // The failed attempts left nothing behind: the device now opens, but only once.
         let config = PortConfig { mtu: 1500, ..af_packet("lo") };
         let first = Port::open(&eal, &config, &pool).unwrap();
         assert!(matches!(open(&config), PortError::AlreadyOpen { .. }));

@@ -46,7 +46,7 @@ fn swap_halves(bytes: &mut [u8]) {
     left.swap_with_slice(right);
 }
 
-/// Sends datagrams of these sizes to the address and wants each back.
+/// Sends datagrams of these sizes to the address and expects each back.
 pub fn talk(to: &str, sizes: &[usize]) {
     let socket = connect(to);
     for (number, size) in sizes.iter().enumerate() {
@@ -62,8 +62,8 @@ pub fn connect(to: &str) -> UdpSocket {
     socket
 }
 
-/// Whether the very datagram comes back; tried a few times, since the first frames of a link that
-/// just came up may be lost.
+/// Whether the same datagram comes back. Tries a few times, since a new link may lose its first
+/// frames.
 pub fn ask(socket: &UdpSocket, sent: &[u8]) -> bool {
     let mut answer = vec![0; sent.len() + 1];
     (0..10).any(|_| {

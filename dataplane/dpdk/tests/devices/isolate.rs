@@ -1,4 +1,4 @@
-//! Tests in processes of their own: the test's executable again, with a role to play.
+//! Runs tests in child processes: the test's executable again, with a role.
 
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 const ROLE: &str = "DPDK_TEST_ROLE";
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Which part this process plays in the test; `None` in the process that directs it.
+/// This process's role in the test; `None` in the parent.
 pub fn role() -> Option<String> {
     std::env::var(ROLE).ok()
 }
@@ -18,8 +18,8 @@ pub struct Player {
 }
 
 impl Player {
-    /// Starts this executable for `test` (its full path), behind `prefix`, which must become it by
-    /// exec: `ip netns exec NAME`, or nothing.
+    /// Starts this executable for `test` (its full path). `prefix` is empty, or a command that
+    /// execs it, such as `ip netns exec NAME`.
     pub fn start(test: &str, role: &str, prefix: &[&str]) -> Self {
         let exe = std::env::current_exe().unwrap();
         let arguments = [test, "--exact", "--nocapture", "--test-threads=1"];
@@ -35,7 +35,7 @@ impl Player {
         Self { name: format!("{test} as {role}"), child }
     }
 
-    /// Waits until it ends, and wants it to have succeeded.
+    /// Waits for its exit, and asserts success.
     pub fn succeed(mut self) {
         let deadline = Instant::now() + PATIENCE;
         let status: ExitStatus = loop {
@@ -53,12 +53,13 @@ impl Drop for Player {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
-        // EAL's own files; it removes them at the next start with the same prefix, which none has.
+        // EAL would remove its files only at the next start with this prefix, which is never
+        // reused.
         let _ = std::fs::remove_dir_all(format!("/var/run/dpdk/hf-t-{}", self.child.id()));
     }
 }
 
-/// Plays `body` in one process of its own, in this network namespace.
+/// Runs `body` in a child process, in this network namespace.
 pub fn alone(test: &str, body: impl FnOnce()) {
     match role() {
         None => Player::start(test, "alone", &[]).succeed(),
@@ -66,7 +67,7 @@ pub fn alone(test: &str, body: impl FnOnce()) {
     }
 }
 
-/// Whether the test can run; says loudly when not.
+/// Whether the test can run. Prints a warning if not.
 pub fn is_root() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let root = status.lines().any(|line| line.starts_with("Uid:\t0\t"));

@@ -1,8 +1,8 @@
-//! Each device that works without hardware, for real: EAL, pools, ports, frames both ways.
+//! Tests each device that needs no hardware: EAL, pools, ports, and frames both ways.
 //!
-//! EAL starts once per process, so each test is played by processes of its own: see `isolate`.
+//! EAL starts once per process, so each test runs in child processes: see `isolate`.
 
-// All of this is test code; clippy's own leave for it covers only the functions marked as tests.
+// All of this is test code, but clippy exempts only the functions marked as tests.
 #![allow(clippy::unwrap_used)]
 
 mod af_packet;

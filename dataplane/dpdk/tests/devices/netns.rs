@@ -22,7 +22,7 @@ impl Namespace {
         run(&[&self.exec(), command].concat());
     }
 
-    /// What goes before a command to run it in the namespace.
+    /// The prefix that runs a command in the namespace.
     pub fn exec(&self) -> [&str; 4] {
         ["ip", "netns", "exec", &self.0]
     }

@@ -7,7 +7,7 @@ pub struct Node {
     pub pool: Mempool,
     pub port: Port,
     pub queues: QueuePair,
-    /// Those of further workers.
+    /// The queues of further workers.
     pub more_queues: Vec<QueuePair>,
     pub eal: Eal,
 }

@@ -1,4 +1,4 @@
-//! `net_null`: frames without end, and a drain.
+//! `net_null`: an endless source of frames, and a sink.
 
 use arrayvec::ArrayVec;
 use dpdk::{Mbuf, ThreadRegistration};

@@ -46,8 +46,8 @@ fn port_in_a_vlan_receives_its_frames_alone_and_tags_what_it_sends() {
         let plain: Vec<u8> = (0..60).collect();
         let tagged =
             |control, vlan| [&plain[..12], &[0x81, 0, control, vlan], &plain[12..]].concat();
-        let seen = [tagged(0, 121), plain.clone(), tagged(0xe0, 0), tagged(0xa0, 120)];
-        std::fs::write(&from, capture(&seen)).unwrap();
+        let incoming = [tagged(0, 121), plain.clone(), tagged(0xe0, 0), tagged(0xa0, 120)];
+        std::fs::write(&from, capture(&incoming)).unwrap();
 
         let device = format!("rx_pcap={},tx_pcap={}", from.display(), to.display());
         let mut node = node::node_in_vlan("pcap", &device, 120);

@@ -1,4 +1,4 @@
-//! `net_tap`: an interface of our own making, the kernel at its other end.
+//! `net_tap`: an interface that DPDK creates, with the kernel at its other end.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

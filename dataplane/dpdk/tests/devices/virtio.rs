@@ -70,7 +70,8 @@ fn send(device: &str) {
             frames.push(frame);
         }
         queues[0].tx.transmit(&mut frames);
-        // What is left may have got its checksums for a guest that had not yet said that it needs none.
+        // Unsent frames may have had their checksums filled in before the guest negotiated the
+        // offload.
         frames.clear();
         std::thread::yield_now();
     }
@@ -97,15 +98,15 @@ fn receive(device: &str) {
     assert!(rx_checksum && tx_tcp_checksum, "{:?}", port.offloads());
     let mut queues = port.take_queues();
     let mut frames = ArrayVec::<Mbuf, 32>::new();
-    let mut seen = 0;
+    let mut incoming = 0;
     isolate::wait_for("frames", || {
         queues[0].rx.receive(&mut frames);
         for frame in frames.drain(..) {
             let expected = usize::from(*frame.data().last().unwrap());
             assert_eq!(frame.rx_checksum(), STATUSES[expected], "{:x?}", frame.data());
-            seen += 1;
+            incoming += 1;
         }
         std::thread::yield_now();
-        (seen >= 100).then_some(())
+        (incoming >= 100).then_some(())
     });
 }

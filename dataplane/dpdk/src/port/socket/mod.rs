@@ -55,7 +55,7 @@ pub(super) struct Interface {
     sockets: Vec<Arc<Socket>>,
 }
 
-/// One of them, and what it has counted, as [`Stats`] has it.
+/// One socket and its counters, as in [`Stats`].
 #[derive(Debug)]
 struct Socket {
     fd: OwnedFd,
@@ -73,7 +73,7 @@ struct Counts {
     tx_errors: AtomicU64,
 }
 
-/// What a packet socket can do of what is asked.
+/// The requested settings that a packet socket supports.
 pub(super) fn configure(config: &PortConfig, long: LongFrames) -> Configured {
     let Offloads { rx_checksum, tx_tcp_checksum, .. } = config.offloads;
     Configured {
@@ -102,7 +102,7 @@ impl Interface {
         };
         let (index, address, mut mtu) =
             (ask(libc::SIOCGIFINDEX)?, ask(libc::SIOCGIFHWADDR)?, ask(libc::SIOCGIFMTU)?);
-        // SAFETY: each field is the one that its question fills in.
+        // SAFETY: each field is the one that its ioctl fills in.
         let (index, address, is_narrow) = unsafe {
             let is_narrow = mtu.ifr_ifru.ifru_mtu < config.mtu.into();
             (index.ifr_ifru.ifru_ifindex, address.ifr_ifru.ifru_hwaddr.sa_data, is_narrow)
@@ -140,7 +140,7 @@ impl Interface {
         self.step("all-multicast mode", self.set_membership(libc::PACKET_MR_ALLMULTI, on))
     }
 
-    /// The kernel takes a membership back when the process ends, however it does.
+    /// The kernel drops a membership when the process ends, even by a crash.
     fn set_membership(&self, kind: c_int, on: bool) -> io::Result<()> {
         let request = libc::packet_mreq {
             mr_ifindex: self.index,
@@ -148,7 +148,7 @@ impl Interface {
             mr_alen: 0,
             mr_address: [0; 8],
         };
-        // It counts how often one was added.
+        // The kernel counts how often a membership was added.
         self.sockets[0].set(SOL_PACKET, libc::PACKET_DROP_MEMBERSHIP, &request)?;
         if on {
             self.sockets[0].set(SOL_PACKET, libc::PACKET_ADD_MEMBERSHIP, &request)
@@ -165,7 +165,7 @@ impl Interface {
         let mut sum = Stats::default();
         for socket in &self.sockets {
             let counts = &socket.counts;
-            // Frames and drops since the last question.
+            // Frames and drops since the last call.
             let [_, drops] = socket.get(libc::PACKET_STATISTICS).unwrap_or_default();
             counts.rx_missed.fetch_add(drops.into(), Relaxed);
             sum.rx_packets += counts.rx_packets.load(Relaxed);
@@ -179,7 +179,7 @@ impl Interface {
         sum
     }
 
-    /// The same by the names that DPDK gives them for any device.
+    /// The same counters under DPDK's generic names.
     pub fn xstats(&self) -> Vec<(String, u64)> {
         let stats = self.stats();
         let named = [
@@ -241,7 +241,7 @@ impl Socket {
         .map(drop)
     }
 
-    /// Shares the interface's frames with `first` by flow, or begins such a group.
+    /// Joins the fanout group of `first`, which spreads frames by flow, or starts a group.
     fn join(&self, first: Option<&Arc<Socket>>) -> io::Result<()> {
         let [group] = match first {
             Some(first) => first.get(libc::PACKET_FANOUT)?.map(|group| group & 0xffff),

@@ -22,7 +22,8 @@ const PACKET_COPY_THRESH: libc::c_int = 7;
 #[derive(Debug)]
 pub(in crate::port) struct Receiver {
     socket: Arc<Socket>,
-    /// Slots, one behind the other. Each begins with a `tpacket2_hdr`, whose first word says whose it is.
+    /// Consecutive slots. Each begins with a `tpacket2_hdr`, whose status field names the slot's
+    /// owner.
     ring: *mut u8,
     ring_bytes: usize,
     slot_bytes: usize,
@@ -30,7 +31,7 @@ pub(in crate::port) struct Receiver {
     next: usize,
     pool: Mempool,
     long: Option<Mempool>,
-    /// What the kernel says of checksums counts.
+    /// Whether to trust the kernel's checksum status.
     rx_checksum: bool,
 }
 
@@ -84,7 +85,7 @@ impl Receiver {
         Ok(Receiver { socket, ring, ring_bytes, slot_bytes, next: 0, pool, long, rx_checksum })
     }
 
-    /// Receives what is there, as far as `into` has room.
+    /// Appends waiting frames to `into` until it is full.
     #[inline(never)]
     pub fn receive<const N: usize>(&mut self, into: &mut ArrayVec<Mbuf, N>) {
         let (before, mut bytes) = (into.len(), 0);
@@ -124,7 +125,7 @@ impl Receiver {
         let mut frame;
         let is_whole = if has(libc::TP_STATUS_COPY) {
             frame = self.long.as_ref().and_then(Mbuf::allocate_long);
-            // Without room it is read all the same, or queue and ring would be out of step.
+            // Read the frame even without room, to keep queue and ring in step.
             self.read_queued(frame.as_mut().and_then(|frame| frame.append(len)).unwrap_or_default())
                 == len
         } else {
@@ -148,14 +149,14 @@ impl Receiver {
             .then_some(frame)
     }
 
-    /// Takes the first frame of the socket's queue, and says how many bytes of it `room` has got.
+    /// Reads the first frame of the socket's queue into `room`. Returns the number of bytes copied.
     fn read_queued(&self, room: &mut [u8]) -> usize {
         let mut header = VnetHeader::default();
         let mut parts = parts(&mut header, room);
         loop {
             // SAFETY: the message points to `header` and `room`, which are ours to write.
             let result = unsafe { libc::recvmsg(self.socket.raw(), &mut message(&mut parts), 0) };
-            // A socket says once that its interface was down, in place of the frame.
+            // After its interface was down, a socket returns one error before the frame.
             if result >= 0 || io::Error::last_os_error().kind() != io::ErrorKind::NetworkDown {
                 return usize::try_from(result)
                     .unwrap_or(0)

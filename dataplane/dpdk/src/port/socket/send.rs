@@ -17,7 +17,7 @@ const TCP_CHECKSUM_AT: u16 = 16;
 pub(in crate::port) struct Sender(pub(super) Arc<Socket>);
 
 impl Sender {
-    /// Takes frames from the front, as far as the kernel has room, and says how many.
+    /// Sends frames from the front while the kernel has room. Returns their number.
     #[inline(never)]
     pub fn send<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) -> usize {
         let mut headers: ArrayVec<VnetHeader, N> = frames.iter().map(header).collect();
