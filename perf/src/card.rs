@@ -1,4 +1,4 @@
-//! A card for one poll loop: what the command line and a hardware profile say, as a port that is up.
+//! Opens a card for one poll loop, from the command line and a hardware profile.
 
 use std::path::Path;
 use std::thread;
@@ -10,7 +10,7 @@ use hw_profiles::{Attach, Profile};
 
 /// A memif server that takes a client does so within this time.
 const MEMIF_ANSWER: Duration = Duration::from_millis(200);
-/// A memif server is asked again for so long.
+/// How long to retry a memif server.
 const MEMIF_PATIENCE: Duration = Duration::from_secs(3);
 
 /// Which card, and how it is used.
@@ -45,7 +45,7 @@ impl Card {
     /// Starts EAL in this thread, pins the thread and opens the card.
     ///
     /// # Errors
-    /// The machine or the request is not up to it; says what to change.
+    /// The request is wrong, or the machine lacks a resource. The message names the fix.
     pub fn open(request: &Request<'_>) -> anyhow::Result<Card> {
         let Request { device, profile: name, mtu, .. } = *request;
         let profile = hw_profiles::load(name, request.profile_file)?;
@@ -74,8 +74,8 @@ impl Card {
     }
 }
 
-/// A memif server has one client at a time. It turns away who comes before it has noticed that the last
-/// one is gone, and DPDK's driver asks once: so this asks again.
+/// Opens the port, with retries for memif. A memif server refuses a new client until it notices
+/// that the last one is gone, and DPDK's driver tries only once.
 fn open_port(
     eal: &Eal,
     config: &PortConfig,

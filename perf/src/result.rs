@@ -1,4 +1,4 @@
-//! What a run leaves behind: the schema of `--json`, which `report` reads again.
+//! The result of a run: the schema of `--json`, which `report` reads.
 //!
 //! Every number carries its unit in its name. A value that was not measured is absent (`null`),
 //! never zero. Fields may be added within one [`SCHEMA`]; one that changes its meaning or goes
@@ -31,7 +31,7 @@ pub struct RunResult {
     pub version: String,
     /// Where the generator ran.
     pub machine: Machine,
-    /// The user's name for the run; it stands in legends and tables.
+    /// The user's name for the run, shown in legends and tables.
     pub label: String,
     /// Sub-command: `rpc`, `bulk`, `crr`, `idle`.
     pub command: String,
@@ -125,7 +125,7 @@ impl LatencySummary {
     /// The histogram this summary was made from.
     ///
     /// # Errors
-    /// `hdr` is no base64 or no V2 histogram.
+    /// `hdr` is not a V2 histogram in base64.
     pub fn histogram(&self) -> anyhow::Result<Histogram<u64>> {
         let packed = BASE64.decode(&self.hdr).context("latency_ns.hdr is not base64")?;
         Deserializer::new()
@@ -221,7 +221,7 @@ impl RunResult {
     /// Reads a file that holds one result or an array of them.
     ///
     /// # Errors
-    /// The file can't be read, is no JSON, holds no result, or one of another [`SCHEMA`].
+    /// The file can't be read, is not JSON, holds no result, or has another [`SCHEMA`].
     pub fn read_file(path: &Path) -> anyhow::Result<Vec<Self>> {
         let bytes = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
         Self::read(&bytes).with_context(|| format!("{} holds no usable result", path.display()))

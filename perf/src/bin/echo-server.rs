@@ -1,6 +1,6 @@
-//! `echo-server`: the yardstick. A plain server on the kernel's sockets, as one would write it by
-//! hand: one thread, one epoll, no allocation per request. It offers what a node's services offer
-//! (echo, discard, an endless stream), so that the very same load can be put on either.
+//! `echo-server`: the baseline. A plain server on the kernel's sockets, with one thread, one epoll
+//! and no allocation per request. It offers a node's services (echo, discard, an endless stream),
+//! so both can take the same load.
 
 use std::{
     net::{IpAddr, SocketAddr, TcpListener, TcpStream},
@@ -24,7 +24,7 @@ const EVENTS: usize = 256;
 /// The stream's pattern repeats after this many bytes: its byte i depends on i modulo 2^24.
 const PATTERN_BYTES: usize = 1 << 24;
 
-/// One thread, epoll, the kernel's TCP: what a node is measured against.
+/// The baseline for a node: one thread, epoll and the kernel's TCP.
 #[derive(Debug, Parser)]
 #[command(name = "echo-server", version)]
 struct Args {
@@ -61,7 +61,7 @@ fn main() -> anyhow::Result<()> {
 
 #[derive(Debug, Clone)]
 enum Service {
-    /// What the socket would not take yet.
+    /// Bytes that the socket has not accepted yet.
     Echo {
         unsent: Vec<u8>,
     },
@@ -120,11 +120,11 @@ impl Server {
     ) -> anyhow::Result<()> {
         let listener = TcpListener::bind(address)
             .with_context(|| format!("cannot listen on {address}: is another server there?"))?;
-        // The standard library's backlog of 128 is short for thousands that come at once.
+        // The standard library's backlog of 128 is too short for thousands of simultaneous clients.
         rustix::net::listen(&listener, 4096)?;
         listener.set_nonblocking(true)?;
         if let Some(name) = congestion {
-            // What is accepted inherits it.
+            // Accepted sockets inherit it.
             set_tcp_congestion(&listener, name)
                 .with_context(|| format!("the kernel has no congestion control {name:?}"))?;
         }

@@ -20,7 +20,7 @@ use engine::wire::{Checksums, arp};
 use perf::card::{Card, Request};
 
 const BURST: usize = 32;
-/// Each client address has so many ports, and there are so many clients in all.
+/// Ports of each client address, and the total number of clients.
 const PORTS: u32 = 50_000;
 const CLIENTS: u32 = 4 * PORTS;
 /// Handshakes that are under way at once.
@@ -29,7 +29,7 @@ const OPENING: u32 = 64;
 const DATA: [u8; 10] = [0x5a; 10];
 const WARM_UP: Duration = Duration::from_millis(300);
 
-/// Counts what a node passes on in a second between clients and servers, both of which this is.
+/// Measures a node's forwarding rate. This program is both the clients and the servers.
 #[derive(Debug, Parser)]
 #[command(name = "forward-rate", version)]
 struct Args {
@@ -48,7 +48,7 @@ struct Args {
     /// Its port
     #[arg(long)]
     port: u16,
-    /// Address of the servers behind it, which this program has
+    /// Address of the servers, which this program emulates
     #[arg(long)]
     server: Ipv4Addr,
     /// The first of four addresses of the clients
@@ -69,7 +69,7 @@ struct Args {
 struct Hosts {
     args: Args,
     card: Card,
-    /// Of frames to the service; to all until the node has answered ARP.
+    /// The header of frames to the service; broadcast until the node has answered ARP.
     link: Header,
     waiting: VecDeque<Mbuf>,
     sending: ArrayVec<Mbuf, BURST>,
@@ -122,7 +122,7 @@ impl Hosts {
             let frame = self.frame(&self.client(number), numbers, Flags::ACK, &DATA);
             frames.push(frame.context("no frame is free")?.data().try_into()?);
         }
-        // In the order of their opening the node's cache would foresee them.
+        // In the order of opening, the node's CPU could prefetch the connections.
         fastrand::Rng::with_seed(1).shuffle(&mut frames);
         let mut next = frames.iter().cycle();
         let mut burst: ArrayVec<Mbuf, BURST> = ArrayVec::new();
@@ -205,7 +205,7 @@ impl Hosts {
         self.card.queues.tx.transmit(&mut self.sending);
     }
 
-    /// A client asks once, its server repeats that, and the client closes first.
+    /// A client sends one request, its server echoes it, and the client closes first.
     fn answer_segment(&mut self, segment: &Segment<'_>) {
         let (flags, data) = if segment.len_seq() == 0 {
             return;

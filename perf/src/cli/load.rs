@@ -18,7 +18,7 @@ pub struct RpcArgs {
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 1,
           value_parser = clap::value_parser!(u32).range(1..=16_000_000))]
     pub connections: u32,
-    /// Requests of one connection that may be on their way at a time
+    /// Requests of one connection that may be in flight at a time
     #[arg(long, value_name = "DEPTH", default_value_t = 1,
           value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub pipeline: u32,
@@ -74,10 +74,10 @@ pub struct BulkArgs {
     #[arg(long, value_name = "COUNT", default_value_t = 1,
           value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub streams: u32,
-    /// Stop a stream after so many bytes; without it, when the time is over
+    /// Stop a stream after this many bytes; without it, when the time is over
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub bytes: Option<u64>,
-    /// Measure for so long [default: 10, without end if there is another one]
+    /// Measure for this long [default: 10, without end if there is another one]
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     pub duration: Option<Duration>,
     #[command(flatten)]
@@ -119,7 +119,7 @@ pub struct IdleArgs {
     /// Requests a second, spread over the connections in turn; without it, none
     #[arg(long, value_name = "PER_SECOND", value_parser = rate)]
     pub touch_rate: Option<f64>,
-    /// Hold the connections for so long
+    /// Hold the connections for this long
     #[arg(long, visible_alias = "duration", value_name = "SECONDS", value_parser = seconds,
           default_value = "10")]
     pub hold: Duration,
@@ -132,7 +132,7 @@ pub struct IdleArgs {
 /// Arguments of `failover`.
 #[derive(Debug, Args)]
 pub struct FailoverArgs {
-    /// What to do to the server, for a shell
+    /// Shell command that harms the server
     #[arg(long, value_name = "COMMAND")]
     pub command: String,
     /// When, after the measurement's start
@@ -143,10 +143,10 @@ pub struct FailoverArgs {
     pub load: Vec<String>,
 }
 
-/// How connections are opened that stay open.
+/// How long-lived connections are opened.
 #[derive(Debug, Clone, Args)]
 pub struct OpeningArgs {
-    /// Spread the opening of the connections over so long; the measurement begins after it
+    /// Spread the opening of the connections over this long; the measurement begins after it
     #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "0")]
     pub ramp: Duration,
     /// Handshakes that may be under way at a time
@@ -158,10 +158,10 @@ pub struct OpeningArgs {
 /// When a run ends.
 #[derive(Debug, Clone, Args)]
 pub struct LengthArgs {
-    /// Measure for so long [default: 10, without end if there is a count]
+    /// Measure for this long [default: 10, without end if there is a count]
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     pub duration: Option<Duration>,
-    /// Stop after so many requests
+    /// Stop after this many requests
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub count: Option<u64>,
 }
@@ -172,7 +172,7 @@ pub struct CommonArgs {
     /// Address and port of the service
     #[arg(long, value_name = "IP:PORT")]
     pub target: SocketAddr,
-    /// Give up when nothing at all was answered for so long
+    /// Give up when nothing at all was answered for this long
     #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "15")]
     pub timeout: Duration,
     #[command(flatten)]
@@ -194,7 +194,7 @@ pub struct OutputArgs {
     /// Draw latencies and throughput: .svg or .png
     #[arg(long, value_name = "FILE", value_parser = crate::report::plot_path)]
     pub plot: Option<PathBuf>,
-    /// Write a report that stands alone
+    /// Write a self-contained HTML report
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
     /// Name of the run in pictures and reports

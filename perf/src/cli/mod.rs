@@ -43,9 +43,9 @@ pub struct Cli {
 pub enum Command {
     /// Requests and responses on open connections
     ///
-    /// Without a rate each connection keeps as many requests on their way as the pipelining depth
-    /// says (closed loop). With one, requests are due at even distances whatever the answers do
-    /// (open loop), and are spread over the connections in turn.
+    /// Without a rate each connection keeps its pipeline full (closed loop). With a rate, requests
+    /// are due at even intervals regardless of the answers, round-robin over the connections (open
+    /// loop).
     #[command(after_help = "Example: holdfast-perf rpc --kernel --target 10.77.0.100:7 -n 64 \
         --duration 5 --json result.json")]
     Rpc(RpcArgs),
@@ -69,7 +69,7 @@ pub enum Command {
     /// Runs a load, and during it a command that harms the server; reports the pauses
     ///
     /// Each connection's longest time without progress goes into a histogram. The command runs in a
-    /// shell; when it began stands in the timeline.
+    /// shell, and the timeline shows when it began.
     #[command(
         after_help = "Example: holdfast-perf failover --command 'ip netns exec a kill -9 7' \
         --at 3 -- rpc --kernel --target 10.77.0.100:7 -n 100 --duration 6"

@@ -19,7 +19,7 @@ impl AddressRange {
         AddressRange { first: address, last: address }
     }
 
-    /// How many addresses it has, at least 1. More than a `u64` can say are as many as it can.
+    /// The number of addresses, at least 1. Saturates at `u64::MAX`.
     pub fn count(&self) -> u64 {
         let steps = bits(self.last) - bits(self.first);
         u64::try_from(steps).unwrap_or(u64::MAX).saturating_add(1)
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_range_is_told() {
+    fn what_is_no_range_is_reported() {
         for text in ["", "10.0.0.2-", "10.0.0.9-10.0.0.2", "x-y", "10.0.0.256", "10.0.0.1-::2"] {
             assert!(text.parse::<AddressRange>().is_err(), "{text}");
         }

@@ -1,15 +1,15 @@
-//! What a load has at hand: the transport, the time, and where to count.
+//! The context of a load: transport, time and counters.
 
 use super::meter::Meter;
 use super::transport::{Events, Failure, Index, Notice, Stream, Transport};
 use super::trouble::{Place, Tally, Trouble};
 
-/// How the connections of a run fare.
+/// Connection counters of a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// How many were begun.
+    /// Connections attempted.
     pub begun: u64,
-    /// How many came to be open.
+    /// Connections established.
     pub opened: u64,
     /// How many of these are open now.
     pub open: u64,
@@ -22,7 +22,7 @@ enum State {
     Open,
 }
 
-/// At hand in a run.
+/// The state that driver and workload share.
 #[derive(Debug)]
 pub struct Context<T> {
     /// Carries the connections.
@@ -30,14 +30,14 @@ pub struct Context<T> {
     /// The transport's time.
     pub now_ns: u64,
     /// When something last came from the target.
-    pub heard_ns: u64,
+    pub last_received_ns: u64,
     /// Where measurements go.
     pub meter: Meter,
-    /// Where troubles go.
+    /// Counts the errors.
     pub tally: Tally,
     /// Connections.
     pub counts: Counts,
-    /// Why nothing more can be done at all, e.g. no ports are left.
+    /// Why the run cannot continue, e.g. no ports are left.
     pub exhausted: Option<Failure>,
     states: Vec<State>,
 }
@@ -49,7 +49,7 @@ impl<T: Transport> Context<T> {
         Context {
             transport,
             now_ns,
-            heard_ns: now_ns,
+            last_received_ns: now_ns,
             meter,
             tally: Tally::default(),
             counts: Counts::default(),
@@ -58,7 +58,7 @@ impl<T: Transport> Context<T> {
         }
     }
 
-    /// Begins a connection. Returns false, and has counted it, if that fails.
+    /// Starts a connection. On failure it counts the error and returns false.
     pub fn open(&mut self, index: Index) -> bool {
         let place = index as usize;
         if place >= self.states.len() {
@@ -80,8 +80,7 @@ impl<T: Transport> Context<T> {
         }
     }
 
-    /// Counts what a notice says of a connection's beginning and end. Returns whether a handshake
-    /// came to its end.
+    /// Counts the opening or end that a notice reports. Returns whether a handshake finished.
     pub fn count(&mut self, notice: Notice) -> bool {
         let state = &mut self.states[notice.index as usize];
         let before = *state;
@@ -89,7 +88,7 @@ impl<T: Transport> Context<T> {
             *state = State::Open;
             self.counts.opened += 1;
             self.counts.open += 1;
-            self.heard_ns = self.now_ns;
+            self.last_received_ns = self.now_ns;
         }
         if notice.events.has(Events::OVER) {
             self.counts.open -= u64::from(*state == State::Open);
@@ -112,8 +111,8 @@ impl<T: Transport> Context<T> {
         self.states.get(index as usize) == Some(&State::Pending)
     }
 
-    /// Ends a connection with RST because of a trouble at a byte of it.
-    pub fn condemn(&mut self, index: Index, trouble: Trouble, position: u64) {
+    /// Resets a connection because of an error at the given byte.
+    pub fn reset_with(&mut self, index: Index, trouble: Trouble, position: u64) {
         self.tally.add(trouble, Some(Place { connection: index, position }));
         self.forget(index);
     }
@@ -134,15 +133,15 @@ impl<T: Transport> Context<T> {
         *state = State::Free;
     }
 
-    /// Indices there may be, open or not: 0 up to that.
+    /// The upper bound of the connections' indices.
     pub fn indices(&self) -> Index {
         Index::try_from(self.states.len()).unwrap_or(Index::MAX)
     }
 
     /// Bytes came from the target.
     #[inline]
-    pub fn heard(&mut self, bytes: u64) {
-        self.heard_ns = self.now_ns;
+    pub fn received(&mut self, bytes: u64) {
+        self.last_received_ns = self.now_ns;
         self.meter.received(bytes);
     }
 }

@@ -15,39 +15,39 @@ use super::workload::Workload;
 
 /// Length of a step of the timeline.
 pub const STEP_NS: u64 = 100_000_000;
-/// Last answers are waited for so long at most.
+/// The longest wait for the last answers.
 const DRAIN_NS: u64 = 2_000_000_000;
 /// Connections reset between two polls at the end.
 const RESETS_AT_ONCE: u32 = 64;
-/// The last packets may take so long to leave.
+/// The longest wait for the last packets to leave.
 const FLUSH_NS: u64 = 1_000_000;
-/// Longest stall that is told apart from longer ones: an hour.
+/// Upper bound of the stall histogram: an hour.
 const MAX_STALL_US: u64 = 3_600_000_000;
-/// Notices of a poll for which there is room without asking for more.
+/// Initial capacity for the notices of a poll.
 const NOTICES: usize = 4096;
 
-/// How a run goes.
+/// The timing of a run.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
-    /// The opening of the connections is spread over so long.
+    /// The time over which the connections are opened.
     pub ramp_ns: u64,
     /// Handshakes that may be under way at a time.
     pub handshakes: u32,
-    /// The measurement ends after so long; None: when the workload is complete.
+    /// The measurement ends after this long; None: when the workload is complete.
     pub duration_ns: Option<u64>,
-    /// The run is given up when nothing was heard for so long.
+    /// The run aborts when the target is silent for this long.
     pub timeout_ns: u64,
 }
 
-/// How others have a say in a run.
+/// Hooks for acting on the target during a run.
 pub trait Control {
     /// The measurement begins now.
     fn measuring(&mut self);
-    /// What happened since the last call, if anything: when, and its name.
+    /// The time and name of an event since the last call, if any.
     fn mark(&mut self) -> Option<(Instant, String)>;
 }
 
-/// What came of a run, beside the samples.
+/// The outcome of a run, apart from the samples.
 #[derive(Debug)]
 pub struct Outcome {
     /// When the measurement began, in microseconds since the Unix epoch.
@@ -56,30 +56,30 @@ pub struct Outcome {
     pub measured_ns: u64,
     /// How many connections were wanted.
     pub asked: u64,
-    /// Connections, as they were when the last answers had come.
+    /// Connection counters after the last answers.
     pub counts: Counts,
-    /// Of the ones that were open at the end, how many have proven to be alive, if asked.
+    /// Connections that passed the final liveness check, if there was one.
     pub verified: Option<u64>,
     /// Longest time without progress of each connection, in microseconds.
     pub stalls: Histogram<u64>,
-    /// What others marked, from the measurement's start.
+    /// Events from [`Control`], timed from the measurement's start.
     pub marks: Vec<(u64, String)>,
     /// What went wrong.
     pub tally: Tally,
-    /// Why the run ended before its time, if it did.
+    /// Why the run ended early, if it did.
     pub cut_short: Option<Cut>,
     /// What the user should know beside the numbers.
     pub remarks: Vec<String>,
 }
 
-/// Why a run ended before its time.
+/// Why a run ended early.
 #[derive(Debug)]
 pub enum Cut {
-    /// The user wants it to.
+    /// The user interrupted it.
     Interrupted,
     /// Not a single connection could be opened, or none is left.
     NoConnection,
-    /// Nothing was heard for too long.
+    /// The target was silent for too long.
     Silence,
     /// No more connections can be opened.
     Exhausted(Failure),
@@ -87,7 +87,7 @@ pub enum Cut {
     Broken(anyhow::Error),
 }
 
-/// Runs `workload` over `transport`. Returns what came of it, complete or not.
+/// Runs `workload` over `transport`. Returns the outcome, even of an incomplete run.
 pub fn run<T: Transport, W: Workload>(
     transport: T,
     workload: W,
@@ -139,8 +139,8 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         while !self.opening.is_done() {
             let due_ns = self.opening.due(&mut self.context);
             self.check_exhausted()?;
-            match self.turn(due_ns).and_then(|stepped| self.check(stepped)) {
-                // The ones that did open will do.
+            match self.poll_once(due_ns).and_then(|stepped| self.check(stepped)) {
+                // Continue with the connections that opened.
                 Err(Cut::Silence) => self.opening.abandon(&mut self.context),
                 other => other?,
             }
@@ -151,7 +151,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
     fn measure(&mut self) -> Result<(), Cut> {
         let now_ns = self.now();
         (self.begun_ns, self.started_unix_us) = (now_ns, unix_us());
-        self.context.heard_ns = now_ns;
+        self.context.last_received_ns = now_ns;
         self.context.meter.enter(Phase::Measuring, 0, 0, self.context.counts.open);
         self.next_step_ns = now_ns + STEP_NS;
         self.control.measuring();
@@ -171,7 +171,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
             }
             self.check_exhausted()?;
             self.check_alive()?;
-            let stepped = self.turn(due_ns.min(end_ns))?;
+            let stepped = self.poll_once(due_ns.min(end_ns))?;
             self.check(stepped)?;
         }
     }
@@ -181,7 +181,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         let deadline_ns = self.now() + DRAIN_NS.min(self.plan.timeout_ns);
         while self.workload.is_waiting() && self.context.now_ns < deadline_ns {
             self.workload.due(&mut self.context);
-            self.turn(deadline_ns)?;
+            self.poll_once(deadline_ns)?;
         }
         Ok(())
     }
@@ -191,14 +191,14 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         if !self.workload.verify() {
             return Ok(None);
         }
-        self.context.heard_ns = self.now();
+        self.context.last_received_ns = self.now();
         self.enter(Phase::Verifying);
         loop {
             let due_ns = self.workload.due(&mut self.context);
             if due_ns == u64::MAX && !self.workload.is_waiting() {
                 return Ok(Some(self.workload.verified()));
             }
-            let stepped = self.turn(due_ns)?;
+            let stepped = self.poll_once(due_ns)?;
             match self.check(stepped) {
                 Err(Cut::Silence) => return Ok(Some(self.workload.verified())),
                 other => other?,
@@ -206,7 +206,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         }
     }
 
-    /// Takes a run that went as far as it could to its end, in good order as far as possible.
+    /// Ends the run as cleanly as possible.
     fn wind_up(mut self, mut cut_short: Option<Cut>) -> Outcome {
         let end_ns = self.now();
         let is_measured = self.context.meter.phase() == Phase::Measuring;
@@ -255,7 +255,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         }
     }
 
-    /// Frees the connections' ports, here and there, for the next run.
+    /// Frees the connections' ports on both sides for the next run.
     fn reset_all(&mut self) {
         for index in 0..self.context.indices() {
             if self.context.is_open(index) || self.context.is_pending(index) {
@@ -271,7 +271,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
     fn flush(&mut self) -> bool {
         let until_ns = self.now() + FLUSH_NS;
         self.notices.clear();
-        // Nothing that is heard now matters any more.
+        // Further events no longer matter.
         self.context.transport.poll(until_ns, &mut self.notices).is_ok()
     }
 
@@ -280,13 +280,13 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
             Histogram::new_with_bounds(1, MAX_STALL_US, 3).expect("the bounds are in order");
         let now_ns = self.now();
         let context = &self.context;
-        let mut tell = |ns| histogram.saturating_record(u64::max(ns / 1000, 1));
-        self.workload.stalls(now_ns, &|index| context.is_open(index), &mut tell);
+        let mut report = |ns| histogram.saturating_record(u64::max(ns / 1000, 1));
+        self.workload.stalls(now_ns, &|index| context.is_open(index), &mut report);
         histogram
     }
 
-    /// One poll, and what comes of it. Returns whether it ended a step.
-    fn turn(&mut self, until_ns: u64) -> Result<bool, Cut> {
+    /// Polls once and handles the events. Returns whether a step ended.
+    fn poll_once(&mut self, until_ns: u64) -> Result<bool, Cut> {
         let until_ns = until_ns.min(self.next_step_ns);
         self.context.transport.poll(until_ns, &mut self.notices).map_err(Cut::Broken)?;
         let mut notices = std::mem::take(&mut self.notices);
@@ -312,7 +312,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         self.context.meter.step(at_ns, self.open());
         self.next_step_ns = self.context.now_ns + STEP_NS - at_ns % STEP_NS;
         if !self.workload.is_waiting() && !self.opening.is_waiting() {
-            self.context.heard_ns = self.context.now_ns;
+            self.context.last_received_ns = self.context.now_ns;
         }
     }
 
@@ -345,7 +345,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         if self.interrupted.load(Ordering::Relaxed) {
             return Err(Cut::Interrupted);
         }
-        match self.context.now_ns - self.context.heard_ns > self.plan.timeout_ns {
+        match self.context.now_ns - self.context.last_received_ns > self.plan.timeout_ns {
             true => Err(Cut::Silence),
             false => Ok(()),
         }

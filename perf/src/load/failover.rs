@@ -9,7 +9,7 @@ use anyhow::{Context, bail};
 
 use crate::load::driver::Control;
 
-/// After the load's end the command gets so long to come to its own.
+/// How long the command may continue after the load has ended.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// A run that nobody disturbs.
@@ -35,19 +35,19 @@ pub struct Harm {
 #[derive(Debug)]
 struct Running {
     thread: JoinHandle<()>,
-    /// Dropped to say that the time will not come any more.
+    /// Dropping it cancels a command that has not started.
     cancel: Sender<()>,
     begun: Receiver<Instant>,
     ended: Receiver<std::io::Result<ExitStatus>>,
 }
 
 impl Harm {
-    /// Runs `command` in a shell, so long after the measurement's start.
+    /// Runs `command` in a shell at the given time after the measurement's start.
     pub fn new(command: &str, after: Duration) -> Harm {
         Harm { command: command.to_owned(), after, running: None }
     }
 
-    /// The load is over. Waits for the command, within reason.
+    /// Waits a limited time for the command, after the load has ended.
     ///
     /// # Errors
     /// It was not run, failed or does not end.
@@ -69,7 +69,7 @@ impl Harm {
             Err(RecvTimeoutError::Timeout) => bail!("the command does not end: {command}"),
             Err(RecvTimeoutError::Disconnected) => bail!(not_run()),
         }
-        // It has said its last word.
+        // The thread has sent its last message.
         let _ = running.thread.join();
         Ok(())
     }
@@ -85,7 +85,7 @@ impl Control for Harm {
             if cancelled.recv_timeout(after) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
-            // Whoever asks for these may be gone.
+            // The receiver may be gone.
             let _ = begins.send(Instant::now());
             let _ = ends.send(Command::new("/bin/sh").arg("-c").arg(&command).status());
         });
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn failing_command_and_one_that_never_ran_are_told() {
+    fn failing_command_and_one_that_never_ran_are_reported() {
         let error = run("exit 3").0.settle().unwrap_err().to_string();
         assert!(error.contains("exit 3") && error.contains("failed"), "{error}");
         let mut harm = Harm::new("true", Duration::from_secs(3600));

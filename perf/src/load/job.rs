@@ -17,10 +17,10 @@ use crate::load::workload::bulk::{Bulk, Direction};
 use crate::load::workload::crr::{self, Crr};
 use crate::load::workload::rpc::{self, Pace, Rpc};
 
-/// Length of a run of which nothing else says when it ends.
+/// Length of a run without another limit.
 const DEFAULT_DURATION: Duration = Duration::from_secs(10);
-/// Most requests on their way, all connections together: 2 GiB of memory to time them.
-const MAX_ON_THEIR_WAY: u64 = 1 << 28;
+/// The most requests in flight over all connections. Their timestamps take 2 GiB.
+const MAX_IN_FLIGHT: u64 = 1 << 28;
 
 /// A load to run.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ pub enum Load {
 }
 
 impl Job {
-    /// What a sub-command asks for; None if it is none that runs a load.
+    /// The job of a subcommand; `None` if that is not a load.
     ///
     /// # Errors
     /// Options that do not go together.
@@ -62,10 +62,10 @@ impl Job {
 }
 
 fn rpc_job(args: RpcArgs) -> anyhow::Result<Job> {
-    let on_their_way = u64::from(args.connections) * u64::from(args.pipeline);
+    let in_flight = u64::from(args.connections) * u64::from(args.pipeline);
     ensure!(
-        on_their_way <= MAX_ON_THEIR_WAY,
-        "{} connections with {} requests each on their way are more than {MAX_ON_THEIR_WAY} \
+        in_flight <= MAX_IN_FLIGHT,
+        "{} connections with {} requests each on their way are more than {MAX_IN_FLIGHT} \
          requests",
         args.connections,
         args.pipeline

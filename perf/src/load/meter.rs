@@ -1,13 +1,13 @@
-//! What is counted while a load runs. The thread of the load only adds to the sample of the current
-//! step; the finished ones go to another thread for summing up, which takes its time elsewhere.
+//! The counters of a running load. The load's thread only adds to the current sample. Another
+//! thread sums up the finished ones.
 
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use hdrhistogram::Histogram;
 
-/// Longest latency that is told apart from longer ones: 10 minutes.
+/// Upper bound of the latency histogram: 10 minutes.
 const MAX_LATENCY_NS: u64 = 600_000_000_000;
-/// Samples there are. One is being filled, the others may be on their way.
+/// Number of sample buffers. The meter fills one while the others are in transit.
 const SAMPLES: usize = 4;
 
 /// Latencies in nanoseconds, with three significant digits.
@@ -15,7 +15,7 @@ pub fn latency_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, MAX_LATENCY_NS, 3).expect("the bounds are in order")
 }
 
-/// What a run is busy with.
+/// The phase of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
     /// Opening the connections it holds. Nothing counts yet.
@@ -31,7 +31,7 @@ pub enum Phase {
 /// What was measured in one step of time.
 #[derive(Debug)]
 pub struct Sample {
-    /// What the run was busy with.
+    /// The phase of the run.
     pub phase: Phase,
     /// Start of the step, from the measurement's start.
     pub at_ns: u64,
@@ -45,7 +45,7 @@ pub struct Sample {
     pub bytes_down: u64,
     /// Longest time without progress seen, of connections with something to do.
     pub longest_stall_ns: u64,
-    /// Connections that are open at its end; in the phase of verifying, that have answered.
+    /// Connections open at the step's end. While verifying: those that have answered.
     pub open: u64,
     /// Latencies.
     pub latency: Histogram<u64>,
@@ -66,7 +66,7 @@ impl Sample {
         }
     }
 
-    /// Forgets everything, to be used again.
+    /// Clears the sample for reuse.
     pub fn clear(&mut self) {
         (self.requests, self.bytes_up, self.bytes_down, self.longest_stall_ns) = (0, 0, 0, 0);
         self.latency.reset();
@@ -86,7 +86,7 @@ pub struct Meter {
 pub struct Samples {
     /// Finished ones; ends when the meter is gone.
     pub full: Receiver<Box<Sample>>,
-    /// Where they go when they have been read and cleared.
+    /// Returns cleared samples to the meter.
     pub empty: SyncSender<Box<Sample>>,
 }
 
@@ -103,7 +103,7 @@ impl Meter {
         (meter, Samples { full: full_out, empty: empty_in })
     }
 
-    /// A request was answered after so long.
+    /// Records the latency of an answered request.
     #[inline]
     pub fn answered(&mut self, latency_ns: u64) {
         match self.sample.phase {
@@ -116,7 +116,7 @@ impl Meter {
         }
     }
 
-    /// A request has waited for so long and is given up: its latency is at least that.
+    /// Records an abandoned request. Its wait is a lower bound of its latency.
     pub fn unanswered(&mut self, waited_ns: u64) {
         self.sample.latency.saturating_record(waited_ns.max(1));
     }
@@ -133,13 +133,13 @@ impl Meter {
         self.sample.bytes_down += bytes;
     }
 
-    /// A connection with something to do made no progress for so long.
+    /// A connection with something to do made no progress for this long.
     #[inline]
     pub fn stalled(&mut self, gap_ns: u64) {
         self.sample.longest_stall_ns = self.sample.longest_stall_ns.max(gap_ns);
     }
 
-    /// What the run is busy with.
+    /// The current phase.
     #[inline]
     pub fn phase(&self) -> Phase {
         self.sample.phase
@@ -153,8 +153,8 @@ impl Meter {
         }
     }
 
-    /// Ends the current step however long the other side takes, and begins one of another phase,
-    /// whose time begins at `from_ns`.
+    /// Ends the current step, waiting for the recorder if necessary. Then starts a new phase at
+    /// `from_ns`.
     pub fn enter(&mut self, phase: Phase, at_ns: u64, from_ns: u64, open: u64) {
         if let Ok(next) = self.empty.recv() {
             self.hand_over(at_ns, open, next);
@@ -169,7 +169,7 @@ impl Meter {
         next.phase = self.sample.phase;
         next.at_ns = at_ns;
         let full = std::mem::replace(&mut self.sample, next);
-        // If nobody sums up any more, there is nobody to tell.
+        // The recorder may be gone.
         let _ = self.full.try_send(full);
     }
 }
@@ -189,14 +189,14 @@ mod tests {
         meter.enter(Phase::Draining, 150, 150, 1);
         meter.answered(3000);
         meter.step(200, 0);
-        let told: Vec<_> = samples
+        let steps: Vec<_> = samples
             .full
             .try_iter()
             .map(|s| (s.phase, s.at_ns, s.span_ns, s.requests, s.bytes_up, s.latency.len()))
             .collect();
         // Nobody gave samples back, so the last step goes on.
         let measured = [(Phase::Measuring, 0, 100, 1, 64, 1), (Phase::Measuring, 100, 50, 0, 0, 0)];
-        assert_eq!(told[1..], measured);
-        assert_eq!((told[0].0, told[0].5), (Phase::Opening, 0));
+        assert_eq!(steps[1..], measured);
+        assert_eq!((steps[0].0, steps[0].5), (Phase::Opening, 0));
     }
 }

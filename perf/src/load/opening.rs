@@ -1,5 +1,5 @@
-//! Opening the connections that a run holds: spread over a time, and with so many handshakes under
-//! way as the target's backlog bears.
+//! Opens the connections of a run over a ramp. It limits concurrent handshakes to protect the
+//! target's backlog.
 
 use super::context::Context;
 use super::driver::Plan;
@@ -10,7 +10,7 @@ use super::trouble::Trouble;
 /// Connections begun in one go before the transport is polled again.
 const AT_ONCE: u32 = 64;
 
-/// The connections that have been begun and that are still to be.
+/// The progress of the ramp.
 #[derive(Debug)]
 pub struct Opening {
     total: u32,
@@ -22,14 +22,14 @@ pub struct Opening {
 }
 
 impl Opening {
-    /// Of connections 0 up to `total`, from `now_ns` on.
+    /// Opens connections 0 up to `total`, starting at `now_ns`.
     pub fn new(now_ns: u64, total: u32, plan: Plan) -> Opening {
         let schedule = (plan.ramp_ns > 0)
             .then(|| Schedule::new(now_ns, f64::from(total) * 1e9 / plan.ramp_ns as f64));
         Opening { total, begun: 0, handshakes: plan.handshakes, under_way: 0, schedule }
     }
 
-    /// Begins what is due. Returns when more is.
+    /// Starts the connections that are due. Returns when the next one is.
     pub fn due<T: Transport>(&mut self, context: &mut Context<T>) -> u64 {
         for _ in 0..AT_ONCE {
             if self.begun == self.total
@@ -48,7 +48,7 @@ impl Opening {
         context.now_ns
     }
 
-    /// A handshake came to its end, good or bad.
+    /// A handshake succeeded or failed.
     pub fn settled(&mut self) {
         self.under_way = self.under_way.saturating_sub(1);
     }

@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use crate::load::meter::{Phase, Sample};
 use crate::report::unit::Unit;
 
-/// Steps of a bar that runs by time, a second.
+/// Steps per second of a bar that shows time.
 const TICKS_PER_SECOND: u64 = 1000;
 
 /// What the end of the bar stands for.
@@ -18,7 +18,7 @@ pub enum Goal {
     Time(Duration),
     /// A number of requests.
     Requests(u64),
-    /// Nobody knows.
+    /// The end is unknown.
     Unknown,
 }
 

@@ -1,5 +1,5 @@
-//! Sums up the samples of a run in a thread of its own, so that the load's thread has nothing to do
-//! with it, and shows the progress.
+//! Sums up the samples of a run and shows the progress. A separate thread keeps this work off the
+//! load's thread.
 
 use std::thread::JoinHandle;
 
@@ -40,7 +40,7 @@ pub struct Line {
     pub latency: Histogram<u64>,
 }
 
-/// Begins to take samples. The thread ends, and has everything, when the meter is gone.
+/// Starts the thread. It returns the totals when the meter is dropped.
 pub fn start(samples: Samples, progress: Progress, with_lines: bool) -> JoinHandle<Recorded> {
     std::thread::spawn(move || record(&samples, &progress, with_lines))
 }
@@ -72,7 +72,7 @@ impl Recorded {
     fn log(&mut self, sample: &Sample) {
         let end_ns = sample.at_ns + sample.span_ns;
         if self.lines.last().is_none_or(|line| sample.at_ns >= line.at_ns + LINE_NS) {
-            // As wide as its values need, since there may be many.
+            // There may be many lines, so each histogram grows only as needed.
             let latency = Histogram::new(3).expect("3 digits are possible");
             self.lines.push(Line { at_ns: sample.at_ns, span_ns: 0, latency });
         }

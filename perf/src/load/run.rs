@@ -30,7 +30,7 @@ use crate::result::{Connections, LatencySummary, Mark, RunResult, SCHEMA, StallS
 /// Runs the load of a sub-command.
 ///
 /// # Errors
-/// Wrong usage, or this machine is not up to it.
+/// The usage is wrong, or this machine lacks a resource.
 pub fn undisturbed(command: Command) -> anyhow::Result<ExitCode> {
     let job = Job::new(command)?.context("this is no load")?;
     execute(job, &mut Undisturbed, false)
@@ -39,7 +39,7 @@ pub fn undisturbed(command: Command) -> anyhow::Result<ExitCode> {
 /// Runs the load that follows `failover`, and harms its server.
 ///
 /// # Errors
-/// Wrong usage, this machine is not up to it, or the command fails.
+/// The usage is wrong, this machine lacks a resource, or the command fails.
 pub fn with_harm(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
     let name = "holdfast-perf failover --".to_owned();
     let cli = Cli::try_parse_from([name].iter().chain(&args.load)).unwrap_or_else(|e| e.exit());
@@ -104,7 +104,7 @@ fn execute(job: Job, control: &mut dyn Control, with_stalls: bool) -> anyhow::Re
     })
 }
 
-/// Set when the user, or the system, wants an end. The second time ends the process at once.
+/// A flag that SIGINT and SIGTERM set. A second signal ends the process at once.
 fn interruption() -> anyhow::Result<Arc<AtomicBool>> {
     let flag = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
@@ -227,7 +227,7 @@ fn is_standard_output(path: &Path) -> bool {
     path.as_os_str() == OsStr::new("-")
 }
 
-/// Finds out before the run what would go wrong with its results after it.
+/// Checks the output folders before the run, so that no result is lost.
 fn check_outputs(output: &OutputArgs) -> anyhow::Result<()> {
     for path in [&output.json, &output.hlog, &output.plot, &output.html].into_iter().flatten() {
         let directory = match path.parent() {

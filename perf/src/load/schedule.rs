@@ -1,24 +1,23 @@
 //! When requests are due.
 
-/// Even distances at a rate, from a start: the `k`-th is due at `start + k / rate`, whatever became
-/// of the ones before it.
+/// Even intervals: the `k`-th request is due at `start + k / rate`, regardless of earlier ones.
 #[derive(Debug, Clone, Copy)]
 pub struct Schedule {
     start_ns: u64,
-    distance_ns: f64,
+    interval_ns: f64,
 }
 
 impl Schedule {
     /// From `start_ns` on, `rate` a second.
     pub fn new(start_ns: u64, rate: f64) -> Schedule {
-        Schedule { start_ns, distance_ns: 1e9 / rate }
+        Schedule { start_ns, interval_ns: 1e9 / rate }
     }
 
     /// When the `k`-th is due, from 0.
     #[inline]
     pub fn due_ns(&self, k: u64) -> u64 {
         // Exact to the nanosecond for 100 days, since a f64 has 53 bits of precision.
-        self.start_ns.saturating_add((k as f64 * self.distance_ns) as u64)
+        self.start_ns.saturating_add((k as f64 * self.interval_ns) as u64)
     }
 }
 

@@ -1,17 +1,16 @@
-//! What a load needs of whatever carries its connections: DPDK and this project's TCP, or the
-//! kernel's sockets.
+//! The interface between a load and its backend.
 //!
-//! A transport has many connections to one target. It is polled by one thread, and tells time, so
-//! that a load can be tested with connections and hours that do not exist.
+//! A transport has many connections to one target, and one thread polls it. It also supplies the
+//! time, so tests can simulate both connections and clock.
 
 use std::fmt;
 
 use engine::buffer::pattern;
 
-/// A connection's number, chosen by whoever opens it: small, dense, and used again after its end.
+/// A connection's number, chosen by the caller: small, dense, and reused after its end.
 pub type Index = u32;
 
-/// Why a connection is over although nobody closed it, or could not be opened.
+/// Why a connection broke or could not be opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Failure {
     /// The peer sent RST to an open connection.
@@ -26,7 +25,7 @@ pub enum Failure {
     NoPorts,
     /// The transport has no room for another connection, or no memory.
     NoRoom,
-    /// Anything else that the kernel says, as an errno.
+    /// Any other error of the kernel, as an errno.
     System(i32),
 }
 
@@ -46,16 +45,16 @@ impl fmt::Display for Failure {
     }
 }
 
-/// What happened to a connection since the last look, as a set.
+/// The set of a connection's events since the last poll.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Events(u8);
 
 impl Events {
     /// Nothing.
     pub const NONE: Events = Events(0);
-    /// The handshake is through: it may be read and written.
+    /// The handshake is complete: the connection can be read and written.
     pub const OPENED: Events = Events(1);
-    /// Bytes are there to be read. Told again as long as some are left.
+    /// Bytes are ready to read. Repeats as long as some are left.
     pub const READABLE: Events = Events(2);
     /// There is room again after a write that was cut short.
     pub const WRITABLE: Events = Events(4);
@@ -85,19 +84,19 @@ pub struct Notice {
     pub index: Index,
     /// What happened.
     pub events: Events,
-    /// With [`Events::OVER`]: why, if it was not closed from both sides in good order.
+    /// With [`Events::OVER`]: the reason, unless both sides closed cleanly.
     pub failure: Option<Failure>,
 }
 
 /// One open connection.
 pub trait Stream {
-    /// Hands over what has come, piece by piece and in order, without copying where possible, and
-    /// takes it out of the receive buffer. At most so much as is fair to other connections; if
-    /// bytes are left, the next poll says [`Events::READABLE`] again. Returns how many bytes.
+    /// Consumes received bytes in order, without a copy where possible, and returns their number.
+    /// For fairness it may leave some; the next poll then reports [`Events::READABLE`] again.
     fn read(&mut self, sink: impl FnMut(&[u8])) -> usize;
 
-    /// Puts bytes into the send buffer. Returns how many it took; if not all, a poll says
-    /// [`Events::WRITABLE`] when there is room again. They leave with the next poll at the latest.
+    /// Puts bytes into the send buffer, and returns how many fit. After a short write a poll
+    /// reports [`Events::WRITABLE`] when there is room. The bytes leave with the next poll at the
+    /// latest.
     fn write(&mut self, bytes: &[u8]) -> usize;
 
     /// Like `write`, of `len` bytes of the [`pattern`] from position `offset` on, for transports
@@ -106,7 +105,7 @@ pub trait Stream {
         self.write_pattern_through(&mut [0; 4096], offset, len)
     }
 
-    /// The same by a write for each time that `piece` is filled.
+    /// Like `write_pattern`, but copies through the buffer `piece`.
     fn write_pattern_through(&mut self, piece: &mut [u8], offset: u64, len: u64) -> u64 {
         let mut written = 0;
         while written < len {
@@ -124,8 +123,8 @@ pub trait Stream {
     /// Bytes written that the peer's TCP has not acknowledged yet.
     fn unacknowledged(&self) -> u64;
 
-    /// Sends FIN behind what was written. Reading goes on. When the peer's FIN has come too, the
-    /// connection is over: a TIME-WAIT is the transport's own affair.
+    /// Sends FIN after the written bytes. Reading continues until the peer's FIN ends the
+    /// connection. The transport handles TIME-WAIT.
     fn shut_down(&mut self);
 
     /// Sends RST and forgets the connection at once: no event follows, its index is free.
@@ -143,13 +142,13 @@ pub trait Transport {
     /// that is done often.
     fn now_ns(&self) -> u64;
 
-    /// Whether what it is given leaves with the next poll. If not, more would only wait.
+    /// Whether written bytes leave with the next poll. If not, more would only queue up.
     fn is_clear(&self) -> bool {
         true
     }
 
-    /// Begins a connection to the target from an address and port of the transport's choice. In
-    /// the end a poll says [`Events::OPENED`] or [`Events::OVER`].
+    /// Starts a connection to the target from an address and port of the transport's choice. A
+    /// later poll reports [`Events::OPENED`] or [`Events::OVER`].
     ///
     /// # Errors
     /// It could not even begin; the index stays free.
@@ -163,16 +162,16 @@ pub trait Transport {
     /// sleeping, or when a signal came.
     ///
     /// # Errors
-    /// The transport as a whole is of no use any more.
+    /// The whole transport has failed.
     fn poll(&mut self, until_ns: u64, notices: &mut Vec<Notice>) -> anyhow::Result<()>;
 
-    /// What it is, in a word: `kernel`, `memif`, ...
+    /// Its name: `kernel`, `memif`, ...
     fn name(&self) -> &str;
 
-    /// What to choose local ends from, for people: "10.0.0.2, ports 1024-65535: 64512 connections".
+    /// Describes the local ends for messages: "10.0.0.2, ports 1024-65535: 64512 connections".
     fn local_ends(&self) -> String;
 
-    /// What went on in it that may have distorted the measurement, e.g. packets it had to drop.
+    /// Events that may have distorted the measurement, such as dropped packets.
     fn remarks(&self) -> Vec<String> {
         Vec::new()
     }

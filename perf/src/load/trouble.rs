@@ -11,15 +11,15 @@ use crate::result::Failures;
 pub enum Trouble {
     /// The connection was lost, or could not be opened.
     Connection(Failure),
-    /// The handshake was not through in time.
+    /// The handshake timed out.
     NotOpened,
-    /// A byte is not what it must be.
+    /// A byte is wrong.
     WrongByte,
     /// More bytes came than were due.
     TooMuch,
     /// The peer closed while bytes were due.
     ClosedEarly,
-    /// An HTTP response with another status than 200.
+    /// An HTTP response with a status other than 200.
     Status(u16),
     /// Not the HTTP that this program understands.
     Http(HttpTrouble),
@@ -27,7 +27,7 @@ pub enum Trouble {
     BodyDiffers,
     /// A request was sent and not answered.
     Unanswered,
-    /// Nothing at all was answered for so long that the run was given up.
+    /// The target was silent until the run timed out.
     Silence,
 }
 
@@ -43,7 +43,7 @@ pub enum HttpTrouble {
 }
 
 impl Trouble {
-    /// Whether a connection ended by it.
+    /// Whether it ends a connection.
     fn ends_a_connection(self) -> bool {
         !matches!(self, Trouble::Unanswered | Trouble::Silence)
     }
@@ -86,7 +86,7 @@ struct Entry {
 pub struct Place {
     /// The connection.
     pub connection: Index,
-    /// Byte of it, in the direction of the trouble.
+    /// The byte's offset, in the direction of the error.
     pub position: u64,
 }
 
@@ -96,7 +96,7 @@ impl Tally {
         self.add_many(trouble, 1, first);
     }
 
-    /// Counts `count` troubles of a kind, of which `first` is where the first was.
+    /// Counts `count` errors of one kind. `first` is the place of the first.
     pub fn add_many(&mut self, trouble: Trouble, count: u64, first: Option<Place>) {
         if count > 0 {
             self.kinds.entry(trouble).or_insert(Entry { count: 0, first }).count += count;

@@ -3,7 +3,7 @@
 
 use engine::buffer::pattern;
 
-/// The first position at which bytes are not what they must be.
+/// The position of the first wrong byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mismatch(pub u64);
 

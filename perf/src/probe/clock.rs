@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-/// Tells the time since its start, and what that is in Unix time.
+/// Measures time since its start, and converts that to Unix time.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
     start: Instant,

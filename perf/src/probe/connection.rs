@@ -11,12 +11,12 @@ use crate::probe::bytes::Mismatch;
 use crate::probe::stall::Stall;
 use crate::system;
 
-/// Why a connection did not do what it should.
+/// Why a connection failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Failure {
     /// The peer sent RST.
     Reset,
-    /// A byte is not what it must be.
+    /// A byte is wrong.
     Data(Mismatch),
     /// The peer sent FIN while bytes were still due.
     Early {
@@ -30,7 +30,7 @@ pub enum Failure {
     },
     /// It had not done its work when the run was over.
     Unfinished,
-    /// Anything else that the system says.
+    /// Any other error of the system.
     System(String),
 }
 
@@ -64,7 +64,7 @@ pub struct Connection {
     pub record: Record,
 }
 
-/// What became of a connection, or of whatever else moves bytes.
+/// The measurements of a connection or a pipe.
 #[derive(Debug, Clone, Default)]
 pub struct Record {
     /// Bytes that arrived where they should.
@@ -102,7 +102,7 @@ impl Connection {
         }
     }
 
-    /// Whether the connection stands. Finds out if it was not known yet.
+    /// Whether the connection is established. Checks a pending handshake.
     pub fn is_open(&mut self, now_us: u64) -> bool {
         if let Phase::Connecting(stream) = &self.phase {
             match check_connected(stream) {
@@ -136,7 +136,7 @@ impl Connection {
         matches!(self.phase, Phase::Over)
     }
 
-    /// Whether it ended without having begun, and nobody minds.
+    /// Whether the run ended before the connection was due.
     pub fn was_never_used(&self) -> bool {
         self.is_over() && self.record.opened_us.is_none() && self.record.failure.is_none()
     }
@@ -259,7 +259,7 @@ impl Connection {
     }
 }
 
-/// Our address once the handshake is through.
+/// Our address, once the handshake is complete.
 fn check_connected(stream: &TcpStream) -> io::Result<Option<SocketAddr>> {
     if let Some(error) = stream.take_error()? {
         return Err(error);

@@ -16,20 +16,20 @@ use crate::probe::clock::Clock;
 use crate::probe::connection::{Connection, Failure};
 use crate::system::timespec;
 
-/// Time between two looks for the file that ends a run.
+/// Interval between two checks for the file that ends a run.
 const FILE_CHECK_US: u64 = 5_000;
 /// Time between two lines of live output.
 const LIVE_US: u64 = 200_000;
 /// Events taken from the kernel at once.
 const EVENTS: usize = 1024;
 
-/// When a run ends, and what it says meanwhile.
+/// The options and deadlines of a run.
 #[derive(Debug)]
 pub struct Plan {
     pub common: Common,
-    /// Clients are told to stop after so long.
+    /// Clients stop after this long, or when `--until-file` appears.
     pub duration_us: u64,
-    /// What has not ended so long after the stop has failed.
+    /// A connection fails if it is still open this long after the stop.
     pub grace_us: u64,
     /// File to create when every connection was answered.
     pub ready_file: Option<PathBuf>,
@@ -59,7 +59,7 @@ struct Slot {
 /// Runs the clients to their end.
 ///
 /// # Errors
-/// The machine refuses what the loop itself needs. What befalls a connection is the connection's.
+/// A system call of the loop itself fails. A connection's errors go into its record.
 pub fn run<C: Client>(
     clients: &mut [(C, Connection)],
     tools: &mut Tools,
@@ -251,7 +251,7 @@ fn wanted_events<C: Client>(client: &C) -> EventFlags {
     flags
 }
 
-/// A line now and then for whoever watches.
+/// The progress lines of `--live`.
 #[derive(Debug, Default)]
 struct Live {
     next_us: u64,
@@ -260,7 +260,7 @@ struct Live {
 }
 
 impl Live {
-    /// Prints if it is time to. Returns when it is next.
+    /// Prints a line if one is due. Returns the time of the next.
     fn print_when_due<C: Client>(&mut self, now_us: u64, clients: &[(C, Connection)]) -> u64 {
         if now_us >= self.next_us {
             let connections = || clients.iter().map(|(_, connection)| connection);

@@ -1,9 +1,9 @@
-//! Latencies, and how they are told.
+//! The latency histogram and its summary.
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-/// Longest latency that is told apart from longer ones: 10 minutes.
+/// Upper bound of the latency histogram: 10 minutes.
 const MAX_US: u64 = 600_000_000;
 
 /// Latencies in microseconds with three significant digits.
@@ -12,7 +12,7 @@ pub struct Latency {
     histogram: Histogram<u64>,
 }
 
-/// What a report says about latencies, in microseconds.
+/// Latency figures of a verdict, in microseconds.
 #[derive(Debug, Serialize)]
 pub struct Summary {
     /// Number of measurements.
@@ -24,11 +24,11 @@ pub struct Summary {
     pub p99: u64,
     pub p99_9: u64,
     pub max: u64,
-    /// How many lay in each doubling, the empty ones left out.
+    /// Counts in buckets that double, without the empty ones.
     pub histogram: Vec<Bucket>,
 }
 
-/// One doubling.
+/// A bucket of the histogram.
 #[derive(Debug, Serialize)]
 pub struct Bucket {
     /// Upper bound in microseconds, itself not included.

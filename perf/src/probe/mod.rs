@@ -29,11 +29,11 @@ use crate::system;
 
 /// Descriptors beside those of the connections.
 const SPARE_DESCRIPTORS: u64 = 64;
-/// Bound of a run that ends by a file.
+/// Time limit of a run with `--until-file`.
 const UNTIL_FILE: Duration = Duration::from_secs(600);
-/// Bound of a run that ends when its bytes are through.
+/// Time limit of a run with a byte count.
 const UNTIL_BYTES: Duration = Duration::from_secs(300);
-/// A run that would never end by itself, and of which nobody said how long it is.
+/// Default length of a run without another end.
 const UNBOUNDED: Duration = Duration::from_secs(10);
 
 /// Runs the command and prints its verdict.

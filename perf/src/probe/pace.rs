@@ -1,22 +1,22 @@
-//! No faster than asked for.
+//! A rate limit.
 
-/// What may be moved at once after a pause, as time at the rate.
+/// The largest burst after a pause, as time at the rate.
 const BURST_US: u64 = 20_000;
 /// Time between two portions.
 const STEP_US: u64 = 1_000;
 
-/// An allowance of bytes that grows with time.
+/// A token bucket of bytes.
 #[derive(Debug, Clone)]
 pub struct Pace {
     /// Bytes in a second; `None`: as fast as it goes.
     bytes_per_second: Option<u64>,
     allowed: u64,
-    /// Up to when it was granted.
+    /// Time of the last refill.
     at_us: u64,
 }
 
 impl Pace {
-    /// So many Mbit/s.
+    /// A limit in Mbit/s, or none.
     pub fn new(mbit: Option<u32>) -> Pace {
         let bytes_per_second = mbit.map(|mbit| u64::from(mbit) * 125_000);
         Pace { bytes_per_second, allowed: 0, at_us: 0 }
@@ -34,14 +34,14 @@ impl Pace {
         self.allowed
     }
 
-    /// So many were moved.
+    /// Deducts transferred bytes.
     pub fn moved(&mut self, bytes: usize) {
         if self.bytes_per_second.is_some() {
             self.allowed = self.allowed.saturating_sub(bytes as u64);
         }
     }
 
-    /// When there will be more, if nothing may be moved before.
+    /// The time of the next refill, if the bucket is empty.
     pub fn waits_until_us(&self) -> Option<u64> {
         let waits = self.bytes_per_second.is_some() && self.allowed == 0;
         waits.then_some(self.at_us + STEP_US)

@@ -34,7 +34,7 @@ impl Stall {
         self.waiting_since_us = None;
     }
 
-    /// The longest gap, the one included that lasts until `now_us`.
+    /// The longest gap, including one that still lasts at `now_us`.
     pub fn longest(&self, now_us: u64) -> Gap {
         let current = self.current(now_us);
         if current.length_us > self.longest.length_us { current } else { self.longest }

@@ -1,5 +1,5 @@
-//! Times the bytes that another program, such as curl, hands on through a pipe. What it has to say
-//! about them is that program's matter: here counts only when they came.
+//! `meter`: times the bytes that another program, such as curl, writes to a pipe. It does not check
+//! them.
 
 use std::io;
 use std::os::fd::AsFd;

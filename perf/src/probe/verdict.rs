@@ -1,4 +1,4 @@
-//! The verdict of a run, for eyes and for scripts.
+//! The verdict of a run, as text or JSON.
 
 use std::fmt::Write as _;
 use std::process::ExitCode;
@@ -11,7 +11,7 @@ use crate::probe::connection::{Failure, Record};
 use crate::probe::latency::{Bucket, Summary};
 use crate::probe::stall::Gap;
 
-/// Connections listed one by one at most; beyond it only those that failed are.
+/// With more connections than this, only the failed ones are listed.
 const MAX_LISTED: usize = 1000;
 
 /// What a run found. Times in microseconds, moments in Unix time.
@@ -185,7 +185,7 @@ fn write_latency(text: &mut String, latency: &Summary) {
     );
     let most = latency.histogram.iter().map(|bucket| bucket.count).max().unwrap_or(1);
     for Bucket { below_us, count } in &latency.histogram {
-        // At least one mark: the rare long ones are what one looks for.
+        // At least one character, since the rare long latencies matter most.
         let width = usize::try_from(count * 50 / most).unwrap_or(0).max(1);
         let _ = writeln!(text, "  < {below_us:>10} us {count:>9}  {}", "#".repeat(width));
     }

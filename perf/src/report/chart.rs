@@ -1,4 +1,4 @@
-//! One chart with two axes, whose marks are chosen here and not by plotters.
+//! One chart with two axes. We choose the ticks instead of plotters.
 
 use std::ops::Range;
 
@@ -26,7 +26,7 @@ pub type Chart<'a, B> = ChartContext<'a, B, Cartesian2d<Axis, Axis>>;
 const INK: RGBColor = RGBColor(40, 40, 40);
 const GRID: RGBColor = RGBColor(222, 222, 222);
 
-/// A range of numbers with the places where it is marked.
+/// A range of numbers with its ticks.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Axis {
     pub from: f64,
@@ -46,23 +46,22 @@ impl Axis {
         Self { from: 0.0, to, ticks }
     }
 
-    /// Decimal logarithms of nanoseconds between the powers of ten around `min` and `max`, or
-    /// between nearer marks if that leaves less empty.
+    /// A logarithmic axis of nanoseconds, between the nearest round values around `min` and `max`.
     pub fn log_time(min: f64, max: f64) -> Self {
         let (min, max) = (min.max(1.0), max.max(min).max(1.0));
-        let marks: Vec<f64> = (0..=12)
+        let values: Vec<f64> = (0..=12)
             .flat_map(|power| [1.0, 2.0, 5.0].map(|digit| digit * 10_f64.powi(power)))
             .collect();
-        let first = marks.iter().rposition(|mark| *mark <= min).unwrap_or(0);
-        let last = marks.iter().position(|mark| *mark > max).unwrap_or(marks.len() - 1);
-        let shown = &marks[first..=last];
+        let first = values.iter().rposition(|value| *value <= min).unwrap_or(0);
+        let last = values.iter().position(|value| *value > max).unwrap_or(values.len() - 1);
+        let shown = &values[first..=last];
         let crowded = shown.len() > 10;
         let ticks = shown
             .iter()
-            .filter(|mark| !crowded || mark.log10().fract().abs() < 1e-9)
-            .map(|mark| (mark.log10(), Unit::Nanoseconds.format_short(*mark)))
+            .filter(|value| !crowded || value.log10().fract().abs() < 1e-9)
+            .map(|value| (value.log10(), Unit::Nanoseconds.format_short(*value)))
             .collect();
-        Self { from: marks[first].log10(), to: marks[last].log10(), ticks }
+        Self { from: values[first].log10(), to: values[last].log10(), ticks }
     }
 }
 

@@ -1,8 +1,8 @@
 //! `holdfast-perf draw`: a table of numbers as curves.
 //!
-//! Lines of fields between tabs; the first line names the columns. The first column is the
-//! horizontal axis of all panels. Another one is named `panel: curve`; those with the same panel
-//! share it, those with the same curve its colour. An empty field, or none, is a gap.
+//! Fields are separated by tabs, and the first line names the columns. The first column is the
+//! horizontal axis of all panels. The others are named `panel: curve`. Curves of the same name have
+//! the same colour. An empty or missing field is a gap.
 
 use std::{fs, path::PathBuf, process::ExitCode};
 
@@ -28,7 +28,7 @@ pub struct DrawArgs {
     /// The picture: .svg or .png
     #[arg(long, value_name = "FILE", value_parser = plot_path)]
     pub plot: PathBuf,
-    /// Stands on top
+    /// Title of the picture
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub title: String,
 }
@@ -36,7 +36,7 @@ pub struct DrawArgs {
 /// Draws a table.
 ///
 /// # Errors
-/// The table can't be read, is none, or the picture can't be written.
+/// The table is unreadable or malformed, or the picture can't be written.
 pub fn run(args: &DrawArgs) -> anyhow::Result<ExitCode> {
     let path = args.table.display();
     let text = fs::read_to_string(&args.table).with_context(|| format!("cannot read {path}"))?;
@@ -50,7 +50,7 @@ type Point = (f64, f64);
 #[derive(Debug, PartialEq)]
 struct Curve {
     panel: usize,
-    /// Place of its name, and its colour.
+    /// Index of its name and colour.
     name: usize,
     /// Without the gaps: a piece for each run of points.
     pieces: Vec<Vec<Point>>,
@@ -128,7 +128,7 @@ impl Figure for Table {
     }
 }
 
-/// Where the name stands; it is added if it is new.
+/// The index of the name. Adds it if it is new.
 fn place_of(name: &str, names: &mut Vec<String>) -> usize {
     names.iter().position(|known| known == name).unwrap_or_else(|| {
         names.push(name.to_owned());

@@ -24,7 +24,7 @@ pub struct ReportArgs {
     /// Results written with --json; runs of one label are repetitions of one measurement
     #[arg(required = true, value_name = "RESULT.json")]
     pub results: Vec<PathBuf>,
-    /// Write a report that stands alone
+    /// Write a self-contained HTML report
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
     /// Draw all runs in one picture: .svg or .png
@@ -36,7 +36,7 @@ pub struct ReportArgs {
     /// Show how the other results relate to the first file
     #[arg(long)]
     pub compare: bool,
-    /// Take results of different machines together all the same
+    /// Accept results of different machines
     #[arg(long)]
     pub force: bool,
 }
@@ -48,7 +48,7 @@ pub struct Outputs<'a> {
     pub plot: Option<&'a Path>,
 }
 
-/// Takes the path of a picture if its ending tells a format.
+/// Accepts the path of a picture if its extension names a format.
 ///
 /// # Errors
 /// It ends neither in `.svg` nor in `.png`.

@@ -23,7 +23,7 @@ pub fn ratios(base: &Group<'_>, new: &Group<'_>) -> Table {
         let apart = after.min > before.max || after.max < before.min;
         let better = (after.median > before.median) == metric.more_is_better;
         let verdict = match (apart, better) {
-            // One run tells nothing of how much the next would differ.
+            // A single run has no spread to judge by.
             _ if before.runs < 2 || after.runs < 2 => "",
             (false, _) => "within the spread",
             (true, true) => "better",
@@ -40,8 +40,8 @@ pub fn ratios(base: &Group<'_>, new: &Group<'_>) -> Table {
     table.without_empty_columns()
 }
 
-/// Groups that measure the same thing: of the same command and label; a single group on either
-/// side goes with a single group on the other whatever their labels.
+/// Pairs the groups that have the same command and label. If each side has only one group, their
+/// labels may differ.
 pub fn pairs<'a, 'b>(
     base: &'a [Group<'b>],
     new: &'a [Group<'b>],

@@ -1,4 +1,4 @@
-//! Runs of the same thing taken together, and the figures they are compared by.
+//! Groups repeated runs, and defines the figures that compare them.
 
 use crate::{
     report::{table::Table, unit::Unit},
@@ -25,7 +25,7 @@ pub fn groups(results: &[RunResult]) -> Vec<Group<'_>> {
     groups
 }
 
-/// The name of a run: its label, or what it is if it has none.
+/// The name of a run: its label, or else its command and backend.
 pub fn label_of(run: &RunResult) -> String {
     match run.label.trim() {
         "" => format!("{} over {}", run.command, run.backend),
@@ -102,7 +102,7 @@ impl Spread {
             return median;
         }
         let ends = [self.min, self.max].map(|end| unit.format(end));
-        // A unit that all three share is said once.
+        // A unit that all three share appears once.
         let shared = median.find(' ').map_or("", |at| &median[at..]);
         let [min, max] = match ends.each_ref().map(|end| end.strip_suffix(shared)) {
             [Some(min), Some(max)] => [min, max],

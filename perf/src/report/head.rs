@@ -1,4 +1,4 @@
-//! What stands above the panels of a picture: its title, and whose colour is whose.
+//! The title and legend above the panels of a picture.
 
 use plotters::{
     prelude::{DrawingBackend, Rectangle, Text},
@@ -15,7 +15,7 @@ const TITLE_HEIGHT: i32 = 34;
 const LEGEND_LINE: i32 = 22;
 const SWATCH: i32 = 12;
 const TEXT_SIZE: i32 = 17;
-/// In letters; as many fit a line of the legend.
+/// The most characters that fit a line of the legend.
 const LONGEST_LABEL: usize = 90;
 const BLACK: RGBColor = RGBColor(0, 0, 0);
 
@@ -24,7 +24,7 @@ const BLACK: RGBColor = RGBColor(0, 0, 0);
 pub struct Head<'a> {
     /// Empty for none.
     pub title: &'a str,
-    /// Each has the colour of its place.
+    /// A label's index selects its colour.
     pub labels: Vec<&'a str>,
 }
 

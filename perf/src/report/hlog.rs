@@ -21,7 +21,7 @@ use crate::result::RunResult;
 /// Latencies of one stretch of time.
 #[derive(Debug, Clone)]
 pub struct Entry {
-    /// The run's label; tools show the tags apart.
+    /// The run's label, written as the tag.
     pub label: String,
     /// Start, in microseconds since the Unix epoch.
     pub started_unix_us: u64,
@@ -30,7 +30,7 @@ pub struct Entry {
     pub latency_ns: Histogram<u64>,
 }
 
-/// Writes a log of `entries`, which are brought into order of time.
+/// Writes a log of `entries`, sorted by time.
 ///
 /// The third column, the greatest value, is in milliseconds, as tools expect; the histograms are in
 /// nanoseconds.

@@ -22,7 +22,7 @@ const STYLE: &str = include_str!("report.css");
 
 /// The report of `results` as text of an HTML file.
 ///
-/// `warnings` stand on top, such as that the results are of different machines.
+/// `warnings` appear at the top, for example about different machines.
 ///
 /// # Errors
 /// A histogram in the results is damaged.
@@ -69,8 +69,9 @@ fn title(groups: &[Group<'_>]) -> String {
 }
 
 fn machines(results: &[RunResult]) -> String {
-    let told: BTreeSet<&str> = results.iter().map(|run| run.machine.fingerprint.as_str()).collect();
-    told.into_iter().map(|machine| format!("<p>Machine: {}</p>\n", escape(machine))).collect()
+    let machines: BTreeSet<&str> =
+        results.iter().map(|run| run.machine.fingerprint.as_str()).collect();
+    machines.into_iter().map(|machine| format!("<p>Machine: {}</p>\n", escape(machine))).collect()
 }
 
 fn legend(groups: &[Group<'_>]) -> String {

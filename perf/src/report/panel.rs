@@ -88,7 +88,7 @@ pub fn draw<B: DrawingBackend>(
     }
 }
 
-/// Place of a quantile on the axis: each further nine is as far from the one before.
+/// Position of a quantile on the axis. Each further nine has the same width.
 fn nines(quantile: f64, highest: f64) -> f64 {
     let place = -(1.0 - quantile).log10();
     place.min(highest)
@@ -113,7 +113,7 @@ fn percentiles<B: DrawingBackend>(
     for (index, run) in runs {
         let Some(summary) = &run.latency_ns else { continue };
         let histogram = summary.histogram()?;
-        // Beyond one in so many there is but one value: the maximum.
+        // Beyond this quantile only the maximum is left.
         let last = (histogram.len().max(1) as f64).log10().clamp(1.0, 6.0);
         highest = highest.max(last);
         let mut points = vec![(0.0, histogram.min().max(1) as f64)];
@@ -151,13 +151,13 @@ pub fn line<B: DrawingBackend>(
     Ok(())
 }
 
-/// The steps of a run, without a rest too short for a rate to mean anything.
+/// The steps of a run, except a remainder that is too short for a meaningful rate.
 fn steps(run: &RunResult) -> impl Iterator<Item = &Interval> {
     let usual_us = run.timeline.iter().map(|step| step.span_us).max().unwrap_or(0);
     run.timeline.iter().filter(move |step| step.span_us > usual_us / 10)
 }
 
-/// Both ends of a step, at the same height: what a step tells holds for all of it.
+/// Both ends of a step at the same height, since its value covers the whole step.
 fn level(step: &Interval, height: f64) -> [Point; 2] {
     let second = |us: u64| us as f64 / 1e6;
     [(second(step.at_us), height), (second(step.at_us.saturating_add(step.span_us)), height)]
@@ -216,7 +216,7 @@ fn latency<B: DrawingBackend>(runs: &[(usize, &RunResult)], area: &Area<B>) -> a
     marks(&mut chart, zoom(area), runs, &y)
 }
 
-/// A dashed line at each mark; its text stands at the first of several with the same one.
+/// Draws a dashed line at each event. A repeated label appears only once.
 fn marks<B: DrawingBackend>(
     chart: &mut Chart<'_, B>,
     zoom: i32,

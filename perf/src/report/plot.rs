@@ -21,9 +21,9 @@ use super::{
 /// Part of a picture, in pixels.
 pub type Area<B> = DrawingArea<B, Shift>;
 
-/// Of every picture, in pixels.
+/// Width of every picture, in pixels.
 pub const WIDTH: u32 = 960;
-/// Of every panel, in pixels.
+/// Height of every panel, in pixels.
 const PANEL_HEIGHT: u32 = 340;
 /// A PNG has this many pixels for each one of an SVG, in both directions, so that text is sharp.
 const PNG_ZOOM: u32 = 2;
@@ -44,7 +44,7 @@ const COLORS: [RGBColor; 8] = [
     RGBColor(180, 170, 30),
 ];
 
-/// Colour of the group at `index`; after the eighth they come again.
+/// Colour of the group at `index`. Colours repeat after the eighth.
 pub fn color(index: usize) -> RGBColor {
     COLORS[index % COLORS.len()]
 }
@@ -64,7 +64,7 @@ pub fn text_style(size: i32, color: RGBColor, h_pos: HPos, v_pos: VPos) -> TextS
 /// A picture of panels, one below the other.
 #[derive(Debug)]
 pub struct Picture<'a> {
-    /// Stands on top; empty for none.
+    /// Empty for no title.
     pub title: &'a str,
     pub groups: &'a [Group<'a>],
     pub panels: Vec<Panel>,

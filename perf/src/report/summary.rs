@@ -18,7 +18,7 @@ pub fn text(result: &RunResult) -> String {
     };
     line(&result.command, format!("over {} for {}", result.backend, time(result.duration_us)));
     let mut fared = format!("{} asked for, {} opened", connections.asked, connections.opened);
-    // The others end theirs themselves.
+    // The other loads close their own connections.
     if matches!(result.command.as_str(), "rpc" | "idle") {
         fared += &format!(", {} alive at the end", connections.alive);
     }
@@ -62,8 +62,8 @@ fn latency_text(latency: &LatencySummary) -> String {
         ("p99.99", latency.p99_99 as f64),
         ("max", latency.max as f64),
     ];
-    let told = values.map(|(name, ns)| format!("{name} {}", Unit::Nanoseconds.format(ns)));
-    told.join(", ")
+    let parts = values.map(|(name, ns)| format!("{name} {}", Unit::Nanoseconds.format(ns)));
+    parts.join(", ")
 }
 
 /// Percentiles, and a bar for each doubling.
@@ -93,7 +93,7 @@ mod tests {
     use crate::result::{Bucket, Failures};
 
     #[test]
-    fn everything_that_was_measured_is_told() {
+    fn everything_that_was_measured_is_reported() {
         let mut run = fixtures::run("label", 10);
         run.stalls = Some(StallSummary {
             count: 3,
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn target_that_answered_nothing_is_told_as_such() {
+    fn target_that_answered_nothing_is_reported_as_such() {
         let mut run = fixtures::run("dead", 10);
         (run.requests, run.requests_per_second, run.latency_ns) = (0, 0.0, None);
         let text = text(&run);

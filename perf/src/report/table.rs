@@ -14,7 +14,7 @@ impl Table {
         Self { head: head.into_iter().map(Into::into).collect(), rows: Vec::new() }
     }
 
-    /// Drops the columns that say nothing in any row; the first stays.
+    /// Drops the empty columns, except the first.
     #[must_use]
     pub fn without_empty_columns(mut self) -> Self {
         let keep: Vec<bool> = (0..self.head.len())
@@ -79,7 +79,7 @@ impl Table {
     }
 }
 
-/// Text as HTML shows it literally.
+/// Escapes text for HTML.
 pub fn escape(text: &str) -> String {
     let mut html = String::with_capacity(text.len());
     for letter in text.chars() {

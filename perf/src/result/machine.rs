@@ -5,7 +5,7 @@ use std::{collections::HashMap, fs};
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-/// Description of a machine, as its kernel tells it.
+/// A machine, as its kernel describes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
     /// Name of the processor, with family, model and stepping: hypervisors give many the same name.
@@ -16,8 +16,8 @@ pub struct Machine {
     pub kernel: String,
     /// Memory the kernel can use.
     pub memory_mib: u64,
-    /// All of the above in one line. Results of unequal fingerprints are not to be compared; the
-    /// memory is in whole GiB there, for it differs by some MiB from boot to boot.
+    /// All of the above in one line. Only results with equal fingerprints are comparable. Memory is
+    /// in whole GiB, since it varies by some MiB between boots.
     pub fingerprint: String,
 }
 

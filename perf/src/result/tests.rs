@@ -24,7 +24,7 @@ fn latency_survives_the_way_through_json() {
 }
 
 #[test]
-fn damaged_histograms_are_told_and_do_not_panic() {
+fn damaged_histograms_are_reported_and_do_not_panic() {
     let mut summary = LatencySummary::of(&histogram([1, 2, 3])).unwrap().unwrap();
     for hdr in ["", "AAAA", "no base64!", "HISTFAAAAA=="] {
         summary.hdr = hdr.into();

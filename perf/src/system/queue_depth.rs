@@ -20,7 +20,7 @@ const WQUEUE_OFFSET: usize = 60;
 /// `INET_DIAG_NOCOOKIE`, both halves.
 const NO_COOKIE: [u8; 8] = [0xff; 8];
 
-/// A socket to the kernel's socket diagnosis.
+/// A netlink socket for sock_diag.
 #[derive(Debug)]
 pub struct QueueDepth {
     netlink: OwnedFd,
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tells_what_the_peer_has_not_acknowledged() {
+    fn reports_what_the_peer_has_not_acknowledged() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (mut server, _) = listener.accept().unwrap();

@@ -26,7 +26,7 @@ fn run(arguments: &str) -> Output {
     perf(arguments).output().unwrap()
 }
 
-/// Exit code and result of a run that prints the latter.
+/// The exit code and the JSON result of a run.
 fn result(arguments: &str) -> (Option<i32>, Value) {
     let output = run(arguments);
     let result = serde_json::from_slice(&output.stdout).unwrap_or_else(|error| {
@@ -122,7 +122,7 @@ fn cycles_and_idle_connections_come_to_their_ends() {
 }
 
 #[test]
-fn wrong_bytes_are_found_and_what_was_measured_is_told() {
+fn wrong_bytes_are_found_and_what_was_measured_is_reported() {
     let target = servers::serve(|stream| {
         servers::echo_changed(stream, |at, bytes| {
             if (at..at + bytes.len() as u64).contains(&64_000) {
@@ -150,14 +150,14 @@ fn refused_connections_are_a_result_and_wrong_usage_is_none() {
 }
 
 #[test]
-fn harm_is_marked_and_its_pauses_are_told() {
+fn harm_is_marked_and_its_pauses_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("harm");
-    let seen = file.clone();
+    let trigger = file.clone();
     let target = servers::serve(move |stream| {
         let paused = Cell::new(false);
         servers::echo_changed(stream, |_, _| {
-            if !paused.get() && seen.exists() {
+            if !paused.get() && trigger.exists() {
                 paused.set(true);
                 std::thread::sleep(Duration::from_millis(200));
             }
@@ -178,7 +178,7 @@ fn harm_is_marked_and_its_pauses_are_told() {
 }
 
 #[test]
-fn interrupted_run_tells_its_results_so_far() {
+fn interrupted_run_reports_its_results_so_far() {
     let (sender, receiver) = channel();
     let target = servers::serve(move |stream| {
         let sender = sender.clone();

@@ -1,5 +1,5 @@
-//! The probe against servers whose behaviour is known: it must find right what is right, and wrong
-//! what is wrong, and see pauses where they were made.
+//! The probe against servers of known behaviour. It must give the right verdict and find their
+//! pauses.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -18,8 +18,8 @@ use servers::*;
 
 /// A pause that no scheduler makes by accident.
 const PAUSE: Duration = Duration::from_millis(600);
-/// What of a pause shows at least, in microseconds: socket buffers that still take data and a
-/// reader that the scheduler holds back hide its beginning.
+/// The least that the probe must measure of a pause, in microseconds. Socket buffers and scheduling
+/// hide its beginning.
 const PAUSE_SEEN_US: u64 = 300_000;
 
 fn start(arguments: &[&str]) -> Child {
@@ -106,7 +106,7 @@ fn echo_sees_a_pause_in_every_message_that_it_delays() {
 }
 
 #[test]
-fn wrong_echo_is_told_with_its_position() {
+fn wrong_echo_is_reported_with_its_position() {
     let spoiled = |stream| {
         echo_changed(stream, |at, bytes| {
             if (at..at + bytes.len() as u64).contains(&200) {
@@ -119,7 +119,7 @@ fn wrong_echo_is_told_with_its_position() {
 }
 
 #[test]
-fn reset_is_told_as_a_reset() {
+fn reset_is_reported_as_a_reset() {
     // A socket that is closed with unread bytes answers with RST.
     let resetting = |stream: std::net::TcpStream| {
         while stream.peek(&mut [0; 64]).unwrap() < 64 {}

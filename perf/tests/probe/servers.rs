@@ -76,7 +76,7 @@ pub fn pattern(at: u64, len: usize) -> Vec<u8> {
     (at..at + len as u64).map(|i| (i.wrapping_mul(2_654_435_761) >> 16) as u8).collect()
 }
 
-/// Reads a decimal line and sends so many bytes of the pattern, changed by `change`, and FIN.
+/// Reads a decimal line and sends this many bytes of the pattern, changed by `change`, and FIN.
 pub fn stream_n(mut stream: TcpStream, change: impl Fn(u64, &mut Vec<u8>)) {
     let mut line = Vec::new();
     let mut byte = [0];

@@ -1,4 +1,4 @@
-//! Which connection of the load is which of the shard's.
+//! Maps the load's connection numbers to the shard's, and back.
 
 use engine::shard::ConnectionId;
 
@@ -25,7 +25,7 @@ pub(super) struct Book {
     entries: Vec<Entry>,
     indices: Vec<Index>,
     pub ends: LocalEnds,
-    /// Over, and to be told so at the next poll: the last bytes are read before.
+    /// Ended connections. The next poll reports them, after the load has read their last bytes.
     pub over: Vec<Index>,
 }
 
@@ -43,13 +43,13 @@ impl Book {
         self.indices[id.0 as usize] = index;
     }
 
-    /// The load's number of a connection of the shard's that it still knows.
+    /// The load's number for a connection of the shard, if the load still uses it.
     #[inline]
     pub fn index(&self, id: ConnectionId) -> Option<Index> {
         self.indices.get(id.0 as usize).copied().filter(|index| *index != NOBODY)
     }
 
-    /// The shard's number of a connection of the load's, and what is noted of it.
+    /// The shard's number and the entry for a connection of the load.
     #[inline]
     pub fn entry(&mut self, index: Index) -> Option<(ConnectionId, &mut Entry)> {
         let entry = self.entries.get_mut(index as usize)?;
@@ -57,7 +57,7 @@ impl Book {
     }
 
     /// The load is done with a connection.
-    pub fn strike(&mut self, index: Index) {
+    pub fn remove(&mut self, index: Index) {
         let Some((id, entry)) = self.entry(index) else { return };
         entry.id = NOBODY;
         let end = entry.end;
@@ -86,8 +86,8 @@ mod tests {
         assert_eq!(book.index(ConnectionId(3)), Some(7));
         assert_eq!(book.entry(7).map(|(id, _)| id), Some(ConnectionId(3)));
         assert!(book.index(ConnectionId(2)).is_none() && book.entry(6).is_none());
-        book.strike(7);
-        book.strike(7);
+        book.remove(7);
+        book.remove(7);
         assert!(book.index(ConnectionId(3)).is_none() && book.entry(7).is_none());
         book.ends.take().unwrap();
         assert_eq!(book.ends.take().unwrap().0, end);

@@ -1,4 +1,4 @@
-//! The device: from the command line to a card that is up, and what it counted in the end.
+//! Opens the device that the command line names, and reports its error counters.
 
 use crate::card;
 use anyhow::Context;
@@ -9,7 +9,7 @@ use worker::DpdkNic;
 use super::rest::Rest;
 use crate::cli::load::BackendArgs;
 
-/// A card, and what is known of it.
+/// An open card and its description.
 pub(super) struct Opened {
     pub nic: DpdkNic,
     pub rest: Rest,
@@ -48,7 +48,7 @@ pub(super) fn open(args: &BackendArgs) -> anyhow::Result<Opened> {
 }
 
 impl Card {
-    /// What the device counted that should not have happened.
+    /// The device's error counters, as remarks.
     pub fn remarks(&self) -> Vec<String> {
         let Ok(stats) = self.0.stats() else { return Vec::new() };
         let counted = [

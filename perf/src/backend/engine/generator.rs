@@ -24,12 +24,11 @@ use crate::load::transport::{Events, Failure, Index, Notice, Stream, Transport};
 
 /// Local ends tried for one connection: those in TIME-WAIT are passed over.
 const ENDS_TRIED: usize = 16;
-/// Time between two questions for the next hop.
+/// Interval between two ARP requests or neighbour solicitations.
 const ASK_EVERY: Duration = Duration::from_millis(50);
-/// Room in the send buffer that is worth a piece of pattern. Crumbs would cost more than they
-/// bring.
+/// The least room in the send buffer that is worth a write.
 const PATTERN_PIECE: u64 = 64 * 1024;
-/// Shard time at the start: later than what counts as long ago.
+/// Shard time at the start. It leaves room for timestamps in the past.
 const ORIGIN_US: u64 = 1_000_000;
 
 /// Drives connections to one target over one card.
@@ -44,11 +43,11 @@ pub struct Generator<N: Nic> {
     now_ns: u64,
     name: String,
     dropped: Dropped,
-    /// What the device tells for the end.
+    /// Supplies the device's remarks at the end.
     device_remarks: Box<dyn Fn() -> Vec<String>>,
 }
 
-/// Received frames that went no further.
+/// Received frames that were dropped.
 #[derive(Debug, Default)]
 struct Dropped {
     malformed: u64,
@@ -80,20 +79,20 @@ impl<N: Nic> Generator<N> {
         }
     }
 
-    /// Has the device's own remarks added to those of the transport.
+    /// Adds the device's remarks to those of the transport.
     pub(super) fn watch(&mut self, remarks: impl Fn() -> Vec<String> + 'static) {
         self.device_remarks = Box::new(remarks);
     }
 
-    /// Asks for the next hop until it answers; false if it does not in time.
-    pub(super) fn find_way(&mut self, timeout: Duration) -> bool {
+    /// Resolves the next hop. Returns false if it does not answer in time.
+    pub(super) fn resolve_next_hop(&mut self, timeout: Duration) -> bool {
         let start = Moment::now();
         let mut asked = None;
         while self.neighbour.mac.is_none() {
             if start.elapsed() >= timeout {
                 return false;
             }
-            // Without a link the last question still waits, and one is enough.
+            // While the link is down the last request is still queued, and one is enough.
             let due = asked.is_none_or(|at: Moment| at.elapsed() >= ASK_EVERY);
             if due && self.wire.is_clear() {
                 let mac = self.wire.nic.mac();
@@ -117,10 +116,10 @@ impl<N: Nic> Generator<N> {
         self.now_ns = u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX);
     }
 
-    /// Lets the shard send, and the card.
+    /// Moves packets from the shard to the card.
     #[inline]
     fn send(&mut self) {
-        // While the card is busy the shard keeps what it has: so nothing is dropped on our side.
+        // While the card is busy the data stays in the shard, so we drop nothing.
         if self.wire.is_clear() {
             self.shard.flush(&mut self.wire);
         }
@@ -146,7 +145,7 @@ impl<N: Nic> Generator<N> {
         }
         self.shard.take_in(now, &segments, &mut self.wire);
         while let Some(ready) = self.shard.next_ready() {
-            self.tell(ready, notices);
+            self.notify(ready, notices);
         }
         true
     }
@@ -164,12 +163,12 @@ impl<N: Nic> Generator<N> {
             return None;
         }
         let segment = Segment::parse(packet, checks).ok()?;
-        // What is left of an earlier run is for the shard too, which resets it.
+        // Segments of an earlier run also go to the shard, which resets their connections.
         let ours = self.neighbour.is_ours(segment.flow.local.addr);
         (ours && segment.flow.remote.addr == self.target.addr).then_some(segment)
     }
 
-    /// What is no segment for us.
+    /// Handles a frame that is not a segment for us.
     #[cold]
     fn other(&mut self, frame: &[u8]) {
         let Ok((header, packet)) = ethernet::Header::parse(frame) else {
@@ -190,7 +189,7 @@ impl<N: Nic> Generator<N> {
         match answer {
             Ok(Some(note)) => self.wire.send_note(&note),
             Ok(None) => {}
-            // It is whole, but not for us.
+            // The packet is valid, but not for us.
             Err(Malformed::Protocol) => self.dropped.foreign += 1,
             Err(_) => self.dropped.malformed += 1,
         }
@@ -204,10 +203,10 @@ impl<N: Nic> Generator<N> {
         Ok(self.neighbour.receive_ndp(from, &message, self.wire.nic.mac()))
     }
 
-    /// Says of a connection what the load wants to know.
+    /// Reports a connection's events to the load.
     #[inline]
-    fn tell(&mut self, ready: Ready, notices: &mut Vec<Notice>) {
-        // Those it has aborted are none of its business.
+    fn notify(&mut self, ready: Ready, notices: &mut Vec<Notice>) {
+        // The load gets no events for connections that it has aborted.
         let Some(index) = self.book.index(ready.id) else { return };
         let Some((_, entry)) = self.book.entry(index) else { return };
         let mut events = Events::NONE;
@@ -230,7 +229,7 @@ impl<N: Nic> Generator<N> {
             Some(end) => {
                 events = events.and(Events::OVER);
                 failure = failure_of(end);
-                self.book.strike(index);
+                self.book.remove(index);
             }
             None => {}
         }
@@ -239,10 +238,10 @@ impl<N: Nic> Generator<N> {
         }
     }
 
-    /// Connections whose last bytes have been told of before.
-    fn tell_over(&mut self, notices: &mut Vec<Notice>) {
+    /// Reports the end of connections whose last bytes an earlier poll reported.
+    fn notify_ended(&mut self, notices: &mut Vec<Notice>) {
         while let Some(index) = self.book.over.pop() {
-            self.book.strike(index);
+            self.book.remove(index);
             notices.push(Notice { index, events: Events::OVER, failure: None });
         }
     }
@@ -310,7 +309,7 @@ impl<N: Nic> Transport for Generator<N> {
 
     fn poll(&mut self, until_ns: u64, notices: &mut Vec<Notice>) -> anyhow::Result<()> {
         let before = notices.len();
-        self.tell_over(notices);
+        self.notify_ended(notices);
         loop {
             self.send();
             let busy = self.receive(notices);
@@ -426,6 +425,6 @@ impl Stream for EngineStream<'_> {
     fn abort(&mut self) {
         self.stream.abort();
         self.book.over.retain(|index| *index != self.index);
-        self.book.strike(self.index);
+        self.book.remove(self.index);
     }
 }

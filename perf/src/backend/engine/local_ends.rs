@@ -28,8 +28,8 @@ impl LocalEnds {
         LocalEnds { addresses, ports, total, start: 0, fresh: 0, free: VecDeque::new() }
     }
 
-    /// Begins with any of them, by chance. A run that begins where an earlier one broke off would
-    /// meet its connections, and lose a second for each.
+    /// Starts at a random pair. Otherwise a run would collide with the connections of an aborted
+    /// one, and lose a second for each.
     pub fn starting_at(self, chance: u32) -> LocalEnds {
         LocalEnds { start: chance % self.total, ..self }
     }
@@ -50,12 +50,12 @@ impl LocalEnds {
         Some((number, self.at(number)))
     }
 
-    /// Takes back what is free again.
+    /// Frees a pair.
     pub fn put_back(&mut self, number: u32) {
         self.free.push_back(number);
     }
 
-    /// Neighbours in number are on different addresses, so that all of these are used evenly.
+    /// Consecutive numbers have different addresses, so all addresses are used evenly.
     fn at(&self, number: u32) -> Endpoint {
         let addresses = u32::try_from(self.addresses.count()).unwrap_or(u32::MAX);
         let place = (u64::from(number) + u64::from(self.start)) % u64::from(self.total);

@@ -37,18 +37,16 @@ use rest::Rest;
 /// The transport of a real device.
 pub type Engine = Generator<DpdkNic>;
 
-/// How long the target, or the gateway to it, may take to say where it is. A device may need a
-/// moment until its link is up.
+/// Timeout for resolving the target or its gateway. A device's link may need a moment to come up.
 const HOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Connections beyond those of the load: in TIME-WAIT, or about to go.
 const SPARE_CONNECTIONS: u32 = 4096;
-/// Twice this is how long a local port rests before it is used again. Nothing lives long on the
-/// short ways that a generator is for.
+/// A local port is reused after twice this time. Segments do not live long on a test network.
 const MSL_US: u64 = 1000;
 /// Bytes of a connection's send and receive buffer.
 const BUFFER_BYTES: u32 = 1 << 20;
 
-/// Nobody answered ARP or its like: the target is down, or not there.
+/// ARP or neighbour discovery got no answer: the target is down or absent.
 #[derive(Debug)]
 pub struct Unreachable {
     hop: IpAddr,
@@ -76,8 +74,8 @@ impl std::error::Error for Unreachable {}
 /// thread must be the one that polls.
 ///
 /// # Errors
-/// The machine or the arguments are not up to it; or [`Unreachable`], to be had by
-/// [`anyhow::Error::downcast_ref`].
+/// The arguments are wrong, the machine lacks a resource, or the target is [`Unreachable`] (see
+/// [`anyhow::Error::downcast_ref`]).
 pub fn start(args: &BackendArgs, target: SocketAddr, connections: u32) -> anyhow::Result<Engine> {
     let plan = Plan::new(args, target, connections)?;
     let opened = device::open(args)?;
@@ -86,7 +84,7 @@ pub fn start(args: &BackendArgs, target: SocketAddr, connections: u32) -> anyhow
     let mut engine = plan.generator(opened.nic, opened.rest, opened.name);
     let card = opened.card;
     engine.watch(move || card.remarks());
-    ensure!(engine.find_way(HOP_TIMEOUT), Unreachable { hop, target, device });
+    ensure!(engine.resolve_next_hop(HOP_TIMEOUT), Unreachable { hop, target, device });
     Ok(engine)
 }
 

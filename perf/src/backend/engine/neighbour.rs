@@ -1,5 +1,5 @@
-//! ARP (RFC 826) and neighbour discovery (RFC 4861): who is asked for the way to the target, and
-//! what we answer.
+//! ARP (RFC 826) and neighbour discovery (RFC 4861): resolves the next hop, and answers for our
+//! addresses.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -21,11 +21,11 @@ pub(super) struct Neighbour {
     sources: RangeInclusive<Addr>,
     /// The next hop towards the target.
     hop: Addr,
-    /// Its address on the network, once it is known. It may change: after a takeover.
+    /// Its MAC address, once known. A takeover may change it.
     pub mac: Option<Mac>,
 }
 
-/// A question or an answer on its way to the card.
+/// An outgoing request or reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Note {
     pub destination: Mac,
@@ -45,10 +45,10 @@ impl Note {
 }
 
 impl Neighbour {
-    /// The way to `target`.
+    /// Chooses the next hop for `target`.
     ///
     /// # Errors
-    /// There is none, or an address is not ours to use; says what to change.
+    /// There is no route, or we may not use an address. The message names the fix.
     pub fn new(
         network: Network,
         sources: AddressRange,
@@ -113,7 +113,7 @@ impl Neighbour {
         }
     }
 
-    /// Learns from a packet; gives the answer if it wants one from us, who have `mac`.
+    /// Learns from an ARP packet, and returns our reply if it needs one. `mac` is our address.
     pub fn receive_arp(&mut self, packet: &arp::Packet, mac: Mac) -> Option<Note> {
         if Addr::from(packet.sender_ip) == self.hop && packet.sender_mac.is_unicast() {
             self.mac = Some(packet.sender_mac);
@@ -124,12 +124,12 @@ impl Neighbour {
             .then(|| Note::arp(packet.sender_mac, &packet.reply(mac)))
     }
 
-    /// The same for IPv6; `from` is who sent the message.
+    /// The same for IPv6; `from` is the sender.
     pub fn receive_ndp(&mut self, from: Mac, message: &ndp::Message, mac: Mac) -> Option<Note> {
         match message {
-            ndp::Message::Advertisement(told) => {
-                if Addr::from(told.target) == self.hop {
-                    self.mac = told.target_mac.filter(|mac| mac.is_unicast()).or(self.mac);
+            ndp::Message::Advertisement(advertisement) => {
+                if Addr::from(advertisement.target) == self.hop {
+                    self.mac = advertisement.target_mac.filter(|mac| mac.is_unicast()).or(self.mac);
                 }
                 None
             }
@@ -231,20 +231,21 @@ mod tests {
             let answer = neighbour.receive_ndp(PEER, &ndp::Message::Solicitation(asked), MAC);
             assert_eq!(answer.is_some(), ours, "{address}");
             if let Some(note) = answer {
-                let ndp::Message::Advertisement(told) = message(&note) else { panic!() };
-                assert_eq!((note.destination, told.target), (PEER, target));
-                assert_eq!(told.target_mac, Some(MAC));
+                let ndp::Message::Advertisement(advertisement) = message(&note) else { panic!() };
+                assert_eq!((note.destination, advertisement.target), (PEER, target));
+                assert_eq!(advertisement.target_mac, Some(MAC));
             }
         }
         assert_eq!(neighbour.mac, None);
         for mac in [PEER, MAC] {
-            let told = ndp::Advertisement {
+            let advertisement = ndp::Advertisement {
                 target: v6("fd77::100"),
                 target_mac: Some(mac),
                 solicited: false,
                 replaces: true,
             };
-            let answer = neighbour.receive_ndp(mac, &ndp::Message::Advertisement(told), MAC);
+            let answer =
+                neighbour.receive_ndp(mac, &ndp::Message::Advertisement(advertisement), MAC);
             assert_eq!((answer, neighbour.mac), (None, Some(mac)));
         }
     }

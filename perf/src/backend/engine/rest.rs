@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use hw_profiles::{Idle, IdleStrategy};
 
-/// How much longer than asked for a sleep may be.
+/// How much a sleep may overrun.
 const TIMER_SLACK_NS: u64 = 1000;
-/// What waking up may cost: who has to be on time this soon does not sleep.
+/// The cost of waking up. The loop does not sleep if a deadline is closer.
 const WAKE_UP_NS: u64 = 50_000;
 
-/// Gives the core away as the hardware profile says, and never so long that what is due would be
-/// late.
+/// Yields the core according to the hardware profile, but never past a deadline.
 #[derive(Debug, Clone)]
 pub(super) struct Rest {
     idle: Idle,

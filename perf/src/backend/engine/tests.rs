@@ -104,7 +104,7 @@ fn neighbours_message(packet: &[u8]) -> Option<ndp::Message> {
     ndp::Message::parse(&ipv6::Packet::parse(packet).ok()?, Checksums::Verify).ok()
 }
 
-/// Says where the server is.
+/// Advertises the server's MAC address.
 fn advertisement() -> Vec<u8> {
     let (target, target_mac) = (SERVER_V6, Some(THEIRS));
     let answer = ndp::Advertisement { target, target_mac, solicited: true, replaces: true };
@@ -146,7 +146,7 @@ impl World {
         World::with(&args, (SERVER_V6, port).into(), connections, advertisement())
     }
 
-    /// `answer` is what tells the generator where the server is.
+    /// `answer` gives the generator the server's MAC address.
     fn with(args: &BackendArgs, target: SocketAddr, connections: u32, answer: Vec<u8>) -> World {
         let (nic, wire) = MemoryNic::new(OURS, 1500);
         let plan = Plan::new(args, target, connections).unwrap();
@@ -159,13 +159,13 @@ impl World {
         };
         let mut generator = plan.generator(nic, Rest::new(idle), "memory".to_owned());
         let server = Server::new(wire);
-        assert!(!generator.find_way(Duration::ZERO), "nobody has answered yet");
+        assert!(!generator.resolve_next_hop(Duration::ZERO), "nobody has answered yet");
         server.wire.deliver(answer);
-        assert!(generator.find_way(Duration::from_secs(1)));
+        assert!(generator.resolve_next_hop(Duration::from_secs(1)));
         World { generator, server, notices: Vec::new() }
     }
 
-    /// Polls until `act`, which sees every notice, says that it is done.
+    /// Polls and passes every notice to `act`, until that is done.
     fn run(&mut self, mut act: impl FnMut(&mut Generator<MemoryNic>, Notice) -> bool) {
         for _ in 0..MANY {
             self.generator.poll(0, &mut self.notices).unwrap();

@@ -12,8 +12,8 @@ use worker::{Frame, Nic};
 
 use super::neighbour::Note;
 
-/// Frames that wait for the card at most. The shard is not asked for more while any waits, so only
-/// answers to strays can come close.
+/// The most frames that wait for the card. The shard sends nothing while any waits, so only answers
+/// to stray segments can come close.
 const MAX_BACKLOG: usize = 16_384;
 
 /// The sending side of a card.
@@ -22,7 +22,7 @@ pub(super) struct Wire<N: Nic> {
     pub nic: N,
     burst: ArrayVec<N::Frame, BURST>,
     backlog: VecDeque<N::Frame>,
-    /// What packets of our IP version are marked with.
+    /// The EtherType of our IP version.
     ethertype: u16,
     /// To the next hop.
     link_header: [u8; ethernet::HEADER_LEN],
@@ -74,7 +74,7 @@ impl<N: Nic> Wire<N> {
         }
     }
 
-    /// Sends a question or an answer of ours.
+    /// Sends an ARP or neighbour discovery message.
     pub fn send_note(&mut self, note: &Note) {
         let (source, ethertype, destination) = (self.nic.mac(), note.ethertype, note.destination);
         let header = ethernet::Header { destination, source, ethertype };
@@ -117,7 +117,7 @@ impl<N: Nic> Egress for Wire<N> {
         let macs = self.macs();
         match segment_frame(&mut self.nic, packet, macs) {
             Some(frame) => self.push(frame),
-            // As lost as on a wire: TCP sends it again.
+            // TCP retransmits it, as after a loss on the wire.
             None => self.lost += 1,
         }
     }

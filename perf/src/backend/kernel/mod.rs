@@ -27,13 +27,13 @@ use socket::Socket;
 const EVENTS: usize = 1024;
 /// Bytes read from a socket at once.
 const READ: usize = 128 << 10;
-/// Most bytes read from a socket before others have their turn.
+/// The most bytes read from one socket before the next is served.
 const FAIR: usize = 1 << 20;
-/// A sleep ends up to so long after its time, so the rest of the wait is spent awake.
+/// A sleep may overrun by this much, so the loop spins for the last part of a wait.
 const OVERSLEEP_NS: u64 = 60_000;
 /// File descriptors beyond those of connections.
 const SPARE_FILES: u64 = 64;
-/// Ends tried that the kernel holds for others, before a connection is given up.
+/// Local ends to try for one connection, since others may hold them.
 const TRIES: u32 = 70_000;
 
 /// Connections over sockets.
@@ -51,10 +51,10 @@ pub struct Kernel {
 }
 
 impl Kernel {
-    /// Makes ready for so many connections at a time.
+    /// Prepares for the given number of concurrent connections.
     ///
     /// # Errors
-    /// The process may not have so many files, or an address is not one of this host's.
+    /// The limit of open files is too low, or an address does not belong to this host.
     pub fn start(
         args: &BackendArgs,
         target: SocketAddr,
@@ -84,7 +84,7 @@ impl Kernel {
             }
             None => None,
         };
-        // Without this a sleep may take 50 us longer than asked for. It is no more than a wish.
+        // Without this a sleep may overrun by 50 us. A failure is harmless.
         let _ = set_current_timer_slack(NonZeroU64::new(1));
         Ok(Kernel {
             target,
@@ -263,7 +263,7 @@ impl Stream for KernelStream<'_> {
                 Ok(len) => {
                     sink(&self.kernel.buffer[..len]);
                     total += len;
-                    // Less than there is room for: there was no more.
+                    // A short read means that the socket is empty.
                     if len < READ {
                         break;
                     }

@@ -18,7 +18,7 @@ pub(super) struct Socket {
     pub fd: OwnedFd,
     /// Number of the local end that was chosen for it.
     pub end: Option<u32>,
-    /// The handshake is through.
+    /// The handshake is complete.
     pub is_open: bool,
     /// A write was cut short.
     pub wants_room: bool,
@@ -50,7 +50,7 @@ impl Socket {
         })
     }
 
-    /// Has epoll watch for what is of interest now.
+    /// Updates the events that epoll watches.
     pub fn watch(&mut self, epoll: &OwnedFd, index: Index) -> Result<(), Errno> {
         let mut flags = EventFlags::empty();
         flags.set(EventFlags::OUT, !self.is_open || self.wants_room);
@@ -82,7 +82,7 @@ impl Socket {
 
     pub fn shut_down(&mut self) {
         self.is_shut = true;
-        // It fails only if the connection is over, which epoll tells.
+        // It fails only if the connection is over, which epoll reports.
         let _ = rustix::net::shutdown(&self.fd, Shutdown::Write);
     }
 

@@ -57,7 +57,7 @@ fn bytes_come_and_go_and_both_ends_close() {
 }
 
 #[test]
-fn room_is_told_after_a_short_write_and_acknowledgements_are_known() {
+fn room_is_reported_after_a_short_write_and_acknowledgements_are_known() {
     let (mut kernel, mut server) = connected("");
     let piece = vec![7; 1 << 20];
     let mut written = 0;
@@ -76,7 +76,7 @@ fn room_is_told_after_a_short_write_and_acknowledgements_are_known() {
 }
 
 #[test]
-fn resets_are_told_both_ways() {
+fn resets_are_reported_both_ways() {
     let (mut kernel, server) = connected("");
     sockopt_reset(server);
     let notice = next(&mut kernel);
@@ -120,7 +120,7 @@ fn local_ends_are_used_up_and_used_again() {
 }
 
 #[test]
-fn addresses_of_others_are_told_at_once() {
+fn addresses_of_others_are_reported_at_once() {
     let target = "127.0.0.1:7".parse().unwrap();
     let mixed = Kernel::start(&backend("--bind ::1"), target, 1).err().unwrap();
     assert!(mixed.to_string().contains("two IP versions"), "{mixed}");

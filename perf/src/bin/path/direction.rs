@@ -1,5 +1,5 @@
-//! One direction of a path: a bottleneck with a queue, behind it a delay, before it random loss.
-//! Sans-I/O: time comes in, frames come out when they are due.
+//! One direction of a path: random loss, then a bottleneck with a queue, then a delay. It does no
+//! I/O: the caller passes the time and takes the frames that are due.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,15 +7,15 @@ use std::time::Duration;
 /// What a path does to frames.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Shape {
-    /// Of the bottleneck, in bit/s, Ethernet header included.
+    /// The bottleneck's rate in bit/s, Ethernet header included.
     pub rate_bps: f64,
     /// From the bottleneck's end to the other side.
     pub delay: Duration,
-    /// What may wait at the bottleneck; a frame that would exceed it is dropped (drop-tail).
+    /// Size of the bottleneck's queue. A frame that does not fit is dropped (drop-tail).
     pub queue_bytes: usize,
-    /// Share of the frames that are dropped already when the queue is nearly full, 0 to 1. It grows
-    /// from none at half of the queue, as with random early detection, but without its average.
-    /// Without it, a full queue hits senders of bursts more often than others.
+    /// Drop probability at a nearly full queue, 0 to 1. It grows from 0 at half of the queue, like
+    /// random early detection without the average. Without it, a full queue penalizes bursty
+    /// senders.
     pub early_drop: f64,
     /// Share of the frames that are lost before they reach the bottleneck, 0 to 1.
     pub loss: f64,
@@ -30,15 +30,15 @@ pub struct Counts {
     pub dropped: u64,
 }
 
-/// Frames on their way.
+/// Frames in flight.
 #[derive(Debug)]
 pub struct Direction<F> {
     shape: Shape,
     random: fastrand::Rng,
-    /// When the bottleneck has sent all that waits.
+    /// When the bottleneck's queue will be empty.
     free_at_ns: u64,
-    /// With the time when each arrives; in order, since the delay is the same for all.
-    on_their_way: VecDeque<(u64, F)>,
+    /// Frames with their arrival times. They are in order, since all have the same delay.
+    in_flight: VecDeque<(u64, F)>,
     counts: Counts,
 }
 
@@ -49,7 +49,7 @@ impl<F> Direction<F> {
             shape,
             random: fastrand::Rng::with_seed(seed),
             free_at_ns: 0,
-            on_their_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             counts: Counts::default(),
         }
     }
@@ -70,7 +70,7 @@ impl<F> Direction<F> {
         }
         self.free_at_ns = begins_ns + (bytes as f64 * 8e9 / self.shape.rate_bps) as u64;
         let arrives_ns = self.free_at_ns + self.shape.delay.as_nanos() as u64;
-        self.on_their_way.push_back((arrives_ns, frame));
+        self.in_flight.push_back((arrives_ns, frame));
     }
 
     fn drops_early(&mut self, fill: f64) -> bool {
@@ -80,12 +80,12 @@ impl<F> Direction<F> {
 
     /// The next frame that has arrived.
     pub fn leave(&mut self, now_ns: u64) -> Option<F> {
-        let (arrives_ns, _) = self.on_their_way.front()?;
+        let (arrives_ns, _) = self.in_flight.front()?;
         if *arrives_ns > now_ns {
             return None;
         }
         self.counts.passed += 1;
-        self.on_their_way.pop_front().map(|(_, frame)| frame)
+        self.in_flight.pop_front().map(|(_, frame)| frame)
     }
 
     pub fn counts(&self) -> Counts {
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn early_drop_begins_at_half_of_the_queue_and_hits_its_share() {
         let shape = Shape { queue_bytes: 4000, early_drop: 0.2, ..SHAPE };
-        // A frame each time that so many wait: the queue is kept there by what leaves it.
+        // Keeps the queue at this level by adding a frame whenever one leaves.
         let dropped = |waiting: u64| {
             let mut direction = Direction::new(shape, 1);
             (0..waiting).for_each(|_| direction.enter(0, (), 1000));

@@ -1,5 +1,5 @@
-//! `holdfast-path`: two interfaces with a path between them, as slow, far and lossy as asked for.
-//! What enters one leaves the other. Start reading at [`direction`].
+//! `holdfast-path`: joins two interfaces by a path with a given rate, delay and loss. Start reading
+//! at [`direction`].
 
 mod direction;
 
@@ -15,11 +15,11 @@ use dpdk::{Eal, EalConfig, Mbuf, Mempool, MempoolConfig, Port, PortConfig, Queue
 
 /// Frames of one call to a port.
 const BURST: usize = 32;
-/// How long to sleep when nothing is due: delays are right to about twice as much.
+/// The sleep when nothing is due. Delays are accurate to about twice this.
 const SLEEP: Duration = Duration::from_micros(30);
-/// What frames on their way and at the ports need at most, besides queue and delay.
+/// Mbufs for the ports, in addition to those for queue and delay.
 const SPARE_MBUFS: u32 = 8192;
-/// Smallest frames are not what fills a path; more than this many bytes each are assumed.
+/// The frame size assumed for sizing the pool. Small frames rarely fill a path.
 const TYPICAL_FRAME_BYTES: f64 = 500.0;
 /// The profile of both interfaces.
 const PROFILE: &str = "af_packet";
@@ -43,7 +43,7 @@ struct Args {
     /// Round trip: half of it each way, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 1.0, value_parser = positive)]
     rtt: f64,
-    /// What may wait at the bottleneck, in KiB
+    /// Queue of the bottleneck, in KiB
     #[arg(long, value_name = "KIB", default_value_t = 256,
           value_parser = clap::value_parser!(u32).range(2..=65_536))]
     queue: u32,
@@ -54,7 +54,7 @@ struct Args {
     /// Frames lost at random in each direction, in percent
     #[arg(long, value_name = "PERCENT", default_value_t = 0.0, value_parser = percent)]
     loss: f64,
-    /// Which frames are lost
+    /// Seed that selects the lost frames
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
@@ -131,8 +131,8 @@ fn open(
     Ok((queues.with_context(|| format!("{interface} has no queue"))?, port))
 }
 
-/// Takes what came in at `from` into `direction`, and what has arrived out at `to`. Gives the
-/// number of frames.
+/// Moves frames from `from` into `direction`, and those that are due on to `to`. Returns their
+/// number.
 fn carry(
     now_ns: u64,
     from: &mut QueuePair,
@@ -151,7 +151,7 @@ fn carry(
         burst.push(frame);
     }
     let left = burst.len();
-    // What the interface has no room for is dropped with the burst, as at any other queue.
+    // Frames that the interface has no room for are dropped, as at any full queue.
     to.tx.transmit(&mut burst);
     received + left
 }

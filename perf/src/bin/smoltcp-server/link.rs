@@ -1,5 +1,5 @@
-//! A card as smoltcp wants it. IP and TCP are smoltcp's. The little below them is done here, for
-//! less than smoltcp would need: there is one neighbour, and what it asks for is answered.
+//! A card as a smoltcp device. smoltcp handles IP and TCP. This module handles Ethernet and ARP,
+//! which is cheaper for a single neighbour.
 
 use std::net::Ipv4Addr;
 
@@ -18,7 +18,7 @@ const BURST: usize = 64;
 pub struct Link {
     rx: RxQueue,
     received: ArrayVec<Mbuf, BURST>,
-    /// Frames of `received` that smoltcp has had.
+    /// Frames of `received` that smoltcp has consumed.
     taken: usize,
     sender: Sender,
     mac: Mac,
@@ -33,7 +33,7 @@ struct Sender {
     /// Empty frames, allocated by the burst.
     blank: ArrayVec<Mbuf, BURST>,
     burst: ArrayVec<Mbuf, BURST>,
-    /// Of frames to the neighbour.
+    /// The Ethernet header of frames to the neighbour.
     header: [u8; HEADER_LEN],
 }
 
@@ -114,7 +114,7 @@ impl Sender {
         }
     }
 
-    /// Answers the neighbour's question for our address, and learns where it is.
+    /// Answers the neighbour's ARP request, and learns its MAC address.
     #[cold]
     fn answer(&mut self, packet: &[u8], mac: Mac, address: Ipv4Addr) {
         let Ok(question) = arp::Packet::parse(packet) else { return };
@@ -153,7 +153,7 @@ impl phy::TxToken for Room<'_> {
     fn consume<R, F: FnOnce(&mut [u8]) -> R>(self, len: usize, write: F) -> R {
         let mut frame = self.0.blank.pop();
         let buffer = frame.as_mut().and_then(|frame| frame.append(HEADER_LEN + len));
-        // Neither is missing: `has_room` saw to the frame, and the MTU to its length.
+        // Neither fails: `has_room` ensures the frame, and the MTU its length.
         let Some(buffer) = buffer else { return write(&mut vec![0; len]) };
         let (header, packet) = buffer.split_at_mut(HEADER_LEN);
         header.copy_from_slice(&self.0.header);

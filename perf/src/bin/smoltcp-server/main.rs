@@ -1,8 +1,8 @@
-//! `smoltcp-server`: the yardstick for a TCP in user space. It offers what a node's services offer
-//! with smoltcp's TCP, on the same port and core that a node has, as fast as smoltcp can.
+//! `smoltcp-server`: the baseline for a TCP in user space. It offers a node's services with
+//! smoltcp's TCP, on the same port and core as a node.
 //!
-//! smoltcp looks through all of its sockets for each packet, and again to see who wants to send.
-//! So there are no more than asked for: one for each connection, in `--sockets`.
+//! smoltcp scans all its sockets for each packet, and again to send. So `--sockets` should equal
+//! the number of connections.
 
 mod link;
 mod server;
@@ -66,7 +66,7 @@ fn main() -> anyhow::Result<()> {
     loop {
         link.exchange();
         let now = i64::try_from(start.elapsed().as_micros()).unwrap_or(i64::MAX);
-        server.turn(Instant::from_micros(now), &mut link);
+        server.poll_once(Instant::from_micros(now), &mut link);
     }
 }
 

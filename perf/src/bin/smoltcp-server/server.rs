@@ -1,4 +1,4 @@
-//! The services, and one turn of the poll loop.
+//! The services, and one pass of the poll loop.
 
 use std::net::Ipv4Addr;
 
@@ -18,7 +18,7 @@ const REQUEST_BUFFER: usize = 4 * 1024;
 const STREAM_BUFFER: usize = 512 * 1024;
 /// More than this cannot leave in one segment.
 const SEGMENT: usize = 1460;
-/// How often sockets are looked at while nothing comes: some of their timers may be due.
+/// Interval at which an idle loop polls the sockets for their timers.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 
 /// smoltcp with its sockets.
@@ -68,7 +68,7 @@ impl Server {
             result = addresses.push(IpCidr::new(address.into(), 24));
         });
         result.ok().context("smoltcp has no room for an address")?;
-        // smoltcp finds the first sockets soonest: those whose speed is compared.
+        // smoltcp finds the first sockets fastest, so the measured ones come first.
         let echoes = std::iter::repeat_n(Service::Echo, count as usize);
         let services = echoes.chain([Service::Discard, Service::Stream(0)]);
         let mut sockets = SocketSet::new(Vec::new());
@@ -79,9 +79,9 @@ impl Server {
         Ok(Server { interface, sockets, places, look_at, scratch })
     }
 
-    /// Takes in what the device has, lets the services answer, and hands that to the device.
+    /// Receives from the device, runs the services, and sends their answers.
     #[inline]
-    pub fn turn(&mut self, now: Instant, device: &mut impl Device) {
+    pub fn poll_once(&mut self, now: Instant, device: &mut impl Device) {
         let Server { interface, sockets, .. } = self;
         let mut came = false;
         while interface.poll_ingress_single(now, device, sockets) != PollIngressSingleResult::None {
@@ -120,7 +120,7 @@ impl Server {
                     if let Service::Stream(offset) = &mut place.service {
                         *offset = 0;
                     }
-                    // It was closed, and its port is one: neither error can be.
+                    // This cannot fail: the socket is closed and the port is not zero.
                     let _listens = socket.listen(place.service.port());
                 }
                 _ => {}
@@ -133,14 +133,14 @@ impl Server {
 fn new_socket(service: Service) -> Result<Socket<'static>, ListenError> {
     let buffer = || SocketBuffer::new(vec![0; service.buffer_bytes()]);
     let mut socket = Socket::new(buffer(), buffer());
-    // Nothing is lost on a memif, and small answers are not to wait.
+    // A memif loses nothing, and small answers must not wait.
     socket.set_congestion_control(CongestionControl::None);
     socket.set_nagle_enabled(false);
     socket.listen(service.port())?;
     Ok(socket)
 }
 
-/// Takes out what has come, and sends it back if that is the service. True if that was more than a
+/// Consumes received bytes, and sends them back for the echo service. Returns true if they exceed a
 /// segment.
 #[inline]
 fn read(socket: &mut Socket<'_>, service: Service, scratch: &mut [u8]) -> bool {
@@ -174,14 +174,14 @@ mod tests {
 
     const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
 
-    /// Turns until `is_done` says so of the client's socket and the server's first one.
-    fn turn_until(
+    /// Polls until `is_done` holds for the client's socket and the server's first one.
+    fn poll_until(
         (server, device): (&mut Server, &mut Loopback),
         client: SocketHandle,
         is_done: impl Fn(&mut Socket<'_>, State) -> bool,
     ) {
         for us in 0..1000 {
-            server.turn(server.look_at + Duration::from_micros(us), device);
+            server.poll_once(server.look_at + Duration::from_micros(us), device);
             let state = server.sockets.get::<Socket<'_>>(server.places[0].handle).state();
             if is_done(server.sockets.get_mut(client), state) {
                 return;
@@ -199,13 +199,13 @@ mod tests {
             let client = server.sockets.add(Socket::new(buffer(), buffer()));
             let socket = server.sockets.get_mut::<Socket<'_>>(client);
             socket.connect(server.interface.context(), (ADDRESS, 7), port).unwrap();
-            turn_until((&mut server, &mut device), client, |socket, _| socket.may_send());
+            poll_until((&mut server, &mut device), client, |socket, _| socket.may_send());
             server.sockets.get_mut::<Socket<'_>>(client).send_slice(b"request").unwrap();
-            turn_until((&mut server, &mut device), client, |socket, _| socket.can_recv());
+            poll_until((&mut server, &mut device), client, |socket, _| socket.can_recv());
             let socket = server.sockets.get_mut::<Socket<'_>>(client);
             assert_eq!(socket.recv(|bytes| (bytes.len(), bytes.to_vec())).unwrap(), b"request");
             socket.close();
-            turn_until((&mut server, &mut device), client, |_, state| state == State::Listen);
+            poll_until((&mut server, &mut device), client, |_, state| state == State::Listen);
             server.sockets.remove(client);
         }
     }
@@ -221,7 +221,7 @@ mod tests {
             socket.connect(server.interface.context(), (ADDRESS, 19), port).unwrap();
             let mut came = 0;
             while came < 2 * STREAM_BUFFER {
-                turn_until((&mut server, &mut device), client, |socket, _| socket.can_recv());
+                poll_until((&mut server, &mut device), client, |socket, _| socket.can_recv());
                 let socket = server.sockets.get_mut::<Socket<'_>>(client);
                 let read = |bytes: &mut [u8]| (bytes.len(), pattern::matching(came as u64, bytes));
                 let before = socket.recv_queue();
@@ -230,7 +230,7 @@ mod tests {
                 came += matching;
             }
             server.sockets.get_mut::<Socket<'_>>(client).abort();
-            turn_until((&mut server, &mut device), client, |socket, _| !socket.is_open());
+            poll_until((&mut server, &mut device), client, |socket, _| !socket.is_open());
         }
     }
 }

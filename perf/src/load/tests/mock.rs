@@ -1,4 +1,4 @@
-//! Connections to a server that is not there, in a time that runs only when nothing happens.
+//! A simulated server and clock. Time advances only when nothing happens.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -15,7 +15,7 @@ pub enum Server {
     Stream,
 }
 
-/// How the server and the way to it behave.
+/// How the server and the network behave.
 #[derive(Debug, Clone)]
 pub struct Behaviour {
     pub server: Server,
@@ -33,7 +33,7 @@ pub struct Behaviour {
     pub lost: Option<(Index, u64, Loss)>,
     /// Connections that may be open at a time.
     pub ports: u32,
-    /// From then on this connection hears nothing more.
+    /// From then on this connection receives nothing.
     pub deaf: Option<(Index, u64)>,
 }
 
@@ -68,7 +68,7 @@ enum Happening {
     Reset,
 }
 
-/// Time, order, connection and its generation, and what.
+/// Time, order, connection, its generation, and the event.
 type Scheduled = (u64, u64, Index, u64, Happening);
 
 #[derive(Debug, Default)]

@@ -1,4 +1,4 @@
-//! Whole runs over connections and a time that do not exist.
+//! Whole runs over simulated connections and time.
 
 mod mock;
 
@@ -88,14 +88,14 @@ fn pause_of_the_server_shows_in_every_request_that_was_due_in_it() {
     let late = recorded.latency.count_between(100 * MS, 600 * MS);
     assert!((400..=460).contains(&late), "{late} of more than 100 ms");
 
-    // The same in a closed loop: each connection has one late request, and the rest is silence.
+    // In a closed loop the same pause delays only one request of each connection.
     let load = Rpc::new(rpc(10, Pace::Closed), Exchange::echo(64));
     let (_, recorded) = run(behaviour(), load, plan(Some(2 * SECOND)));
     assert_eq!(recorded.latency.count_between(100 * MS, 600 * MS), 10);
 }
 
 #[test]
-fn rate_that_cannot_be_kept_is_told_and_counts() {
+fn rate_that_cannot_be_kept_is_reported_and_counts() {
     let behaviour = Behaviour { round_trip_ns: 10 * MS, ..Behaviour::default() };
     let load = Rpc::new(rpc(1, Pace::Open(200.0)), Exchange::echo(64));
     let (outcome, recorded) = run(behaviour, load, plan(Some(2 * SECOND)));
@@ -138,8 +138,11 @@ fn lost_connections_are_counted_and_the_last_one_ends_the_run() {
         let load = Rpc::new(rpc(2, Pace::Open(100.0)), Exchange::echo(64));
         let (outcome, _) = run(behaviour(), load, plan(Some(SECOND)));
         assert!(outcome.cut_short.is_none(), "{outcome:?}");
-        let told = troubles(&outcome);
-        assert!(told.len() == 1 && told[0].0.starts_with(text) && told[0].1 == 1, "{told:?}");
+        let reported = troubles(&outcome);
+        assert!(
+            reported.len() == 1 && reported[0].0.starts_with(text) && reported[0].1 == 1,
+            "{reported:?}"
+        );
 
         let load = Rpc::new(rpc(1, Pace::Closed), Exchange::echo(64));
         let (outcome, recorded) = run(behaviour(), load, plan(Some(SECOND)));
@@ -171,7 +174,7 @@ fn target_that_goes_silent_ends_the_run_with_what_was_measured() {
 }
 
 #[test]
-fn ports_that_run_out_are_told_with_how_many_there_were() {
+fn ports_that_run_out_are_reported_with_how_many_there_were() {
     let behaviour = Behaviour { ports: 30, ..Behaviour::default() };
     let load = Rpc::new(rpc(40, Pace::Closed), Exchange::echo(64));
     let (outcome, _) = run(behaviour, load, plan(Some(SECOND)));
@@ -197,7 +200,7 @@ fn idle_connections_prove_that_they_live() {
         run(behaviour, Rpc::new(config, Exchange::echo(64)), plan(Some(3 * SECOND)));
     assert_eq!((outcome.counts.open, outcome.verified), (3000, Some(2999)));
     assert_eq!(troubles(&outcome), [("a request was not answered".to_owned(), 1)]);
-    // What proves it is no part of the load.
+    // The liveness check does not count as load.
     assert_eq!((recorded.requests, recorded.latency.len()), (300, 300));
     let silent = Config { verifies: true, ..rpc(5, Pace::Silent) };
     let (outcome, _) = run(Behaviour::default(), Rpc::new(silent, Exchange::echo(64)), {

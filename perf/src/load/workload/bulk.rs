@@ -7,21 +7,21 @@ use engine::buffer::pattern;
 
 /// Bytes offered to a send buffer at a time.
 const PIECE: u64 = 256 << 10;
-/// Most that is written in one go, should a send buffer have no end.
+/// The most bytes written in one go, in case a send buffer is unbounded.
 const AT_ONCE: u64 = 64 << 20;
-/// Senders ask so often what has been acknowledged; with many streams, less often.
+/// Interval at which senders query the acknowledged bytes. It grows with many streams.
 const ASK_NS: u64 = 1_000_000;
-/// Time between two questions, for each stream.
+/// Each stream's share of that interval.
 const ASK_NS_PER_STREAM: u64 = 50_000;
 
 /// Where bytes go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
-    /// To the target, which discards them. What its TCP has acknowledged counts.
+    /// To the target, which discards them. Acknowledged bytes count.
     Up,
     /// From the target, which sends the pattern without end.
     Down,
-    /// To the target and back. What has come back counts, both ways.
+    /// To the target and back. Echoed bytes count in both directions.
     Both,
 }
 
@@ -50,7 +50,7 @@ struct Stream {
 }
 
 impl Bulk {
-    /// So many streams, each up to `bytes` if given.
+    /// This many streams, each up to `bytes` if given.
     pub fn new(direction: Direction, streams: u32, bytes: Option<u64>) -> Bulk {
         Bulk {
             direction,
@@ -108,12 +108,12 @@ impl Bulk {
         len
     }
 
-    /// So many bytes have come, or were acknowledged, up to now.
+    /// Records the total of received or acknowledged bytes.
     fn progress<T: Transport>(&mut self, context: &mut Context<T>, index: Index, done: u64) {
         let stream = &mut self.streams[index as usize];
         let bytes = done - stream.done;
         stream.done = done;
-        context.heard_ns = context.now_ns;
+        context.last_received_ns = context.now_ns;
         if self.direction != Direction::Up {
             context.meter.received(bytes);
         }
@@ -139,7 +139,7 @@ impl Bulk {
     ) {
         self.deactivate(index);
         match trouble {
-            Some((trouble, position)) => context.condemn(index, trouble, position),
+            Some((trouble, position)) => context.reset_with(index, trouble, position),
             None => context.forget(index),
         }
     }
@@ -212,8 +212,8 @@ impl Workload for Bulk {
         }
         if context.now_ns >= self.next_ask_ns {
             self.ask(context);
-            let distance_ns = ASK_NS.max(ASK_NS_PER_STREAM * self.active);
-            self.next_ask_ns = context.now_ns + distance_ns;
+            let interval_ns = ASK_NS.max(ASK_NS_PER_STREAM * self.active);
+            self.next_ask_ns = context.now_ns + interval_ns;
         }
         self.next_ask_ns
     }
@@ -238,7 +238,7 @@ impl Workload for Bulk {
 
     fn give_up<T: Transport>(&mut self, _context: &mut Context<T>) {}
 
-    fn stalls(&self, now_ns: u64, is_open: &dyn Fn(Index) -> bool, tell: &mut dyn FnMut(u64)) {
+    fn stalls(&self, now_ns: u64, is_open: &dyn Fn(Index) -> bool, report: &mut dyn FnMut(u64)) {
         for (index, stream) in (0..).zip(&self.streams) {
             let current_ns = match stream.is_active && is_open(index) {
                 true => now_ns.saturating_sub(stream.progress_ns),
@@ -246,7 +246,7 @@ impl Workload for Bulk {
             };
             let longest_ns = stream.longest_stall_ns.max(current_ns);
             if longest_ns > 0 {
-                tell(longest_ns);
+                report(longest_ns);
             }
         }
     }

@@ -8,7 +8,7 @@ use crate::load::trouble::Trouble;
 
 /// Cycles begun before the transport is polled again.
 const AT_ONCE: u32 = 64;
-/// After a failure no cycle begins for so long, lest a target that refuses is hammered.
+/// The pause after a failure, which avoids flooding a target that refuses connections.
 const PAUSE_NS: u64 = 1_000_000;
 
 /// What to do.
@@ -107,7 +107,7 @@ impl Crr {
         let due = u64::from(slot.stage == Stage::Exchanging && slot.left == 0);
         let is_more =
             came > 0 && (complete > due || (complete == due && slot.incoming.is_partial()));
-        // Half a response before the request is out is fine as an echo, but not a whole one.
+        // An echo may begin before the request is fully sent, but it cannot be complete.
         if is_more && (slot.left == 0 || complete > 0) {
             trouble = trouble.or(Some((Trouble::TooMuch, came)));
         }
@@ -127,7 +127,7 @@ impl Crr {
         }
         drop(stream);
         if came > 0 {
-            context.heard(came);
+            context.received(came);
             self.progress(context, index);
         }
         if complete > 0 && self.config.resets {
@@ -152,7 +152,7 @@ impl Crr {
         self.free.push(index);
     }
 
-    /// A cycle comes to nothing. The connection is over already if no trouble is given.
+    /// Fails a cycle. Without a trouble, the connection is already over.
     fn fail<T: Transport>(
         &mut self,
         context: &mut Context<T>,
@@ -165,7 +165,7 @@ impl Crr {
         self.free.push(index);
         self.not_before_ns = context.now_ns + PAUSE_NS;
         if let Some((kind, position)) = trouble {
-            context.condemn(index, kind, position);
+            context.reset_with(index, kind, position);
         }
     }
 
@@ -264,11 +264,11 @@ impl Workload for Crr {
         }
     }
 
-    fn stalls(&self, now_ns: u64, _is_open: &dyn Fn(Index) -> bool, tell: &mut dyn FnMut(u64)) {
+    fn stalls(&self, now_ns: u64, _is_open: &dyn Fn(Index) -> bool, report: &mut dyn FnMut(u64)) {
         for slot in &self.slots {
             let longest_ns = slot.longest_stall_ns.max(self.current_stall_ns(now_ns, slot));
             if longest_ns > 0 {
-                tell(longest_ns);
+                report(longest_ns);
             }
         }
     }

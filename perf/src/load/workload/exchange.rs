@@ -29,7 +29,7 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// Bytes of a response that is not complete, as far as they were counted.
+    /// Whether part of a response has arrived.
     pub fn is_partial(&self) -> bool {
         self.got > 0
     }
@@ -67,15 +67,15 @@ impl Exchange {
             }
             Exchange::Http(http) => stream.write(http.last_bytes(left)),
         };
-        // Not more than `left`, which is one.
+        // At most `left`, so it fits the type.
         took as u32
     }
 
-    /// Verifies bytes that came, of which the first belongs to the response to the connection's
-    /// `number`-th request. Returns how many responses they completed.
+    /// Verifies received bytes, starting in the response to the connection's `number`-th request.
+    /// Returns how many responses they complete.
     ///
     /// # Errors
-    /// The trouble, and the byte of `bytes` where it is.
+    /// The error, and its offset in `bytes`.
     #[inline]
     pub fn take(
         &mut self,

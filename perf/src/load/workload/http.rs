@@ -1,4 +1,4 @@
-//! As much of HTTP/1.1 (RFC 9112) as a client needs that gets one path over and over.
+//! The subset of HTTP/1.1 (RFC 9112) for a client that fetches one path repeatedly.
 
 use crate::load::trouble::{HttpTrouble, Trouble};
 
@@ -9,9 +9,9 @@ const MAX_HEAD: usize = 16 << 10;
 #[derive(Debug)]
 pub struct Http {
     request: Vec<u8>,
-    /// The first response's body: each is to be the same.
+    /// The first response's body. All others must equal it.
     body: Option<Body>,
-    /// The last good response that came in one piece: one that equals it needs no second look.
+    /// The last valid response that arrived in one piece. An equal one needs no parsing.
     last: Vec<u8>,
 }
 
@@ -64,7 +64,7 @@ impl Http {
     /// Verifies bytes that came. Returns how many responses they completed.
     ///
     /// # Errors
-    /// The trouble, and the byte of `bytes` at or before which it is.
+    /// The error, and an offset in `bytes` at or after it.
     pub fn take(&mut self, incoming: &mut Incoming, bytes: &[u8]) -> Result<u64, (Trouble, usize)> {
         let mut complete = 0;
         let mut rest = bytes;
@@ -113,7 +113,7 @@ impl Pending {
     }
 }
 
-/// Takes the head, or what there is of it. Returns the bytes behind it if it is complete.
+/// Consumes the head, or a part of it. Once it is complete, returns the bytes after it.
 fn take_head<'a>(incoming: &mut Incoming, bytes: &'a [u8]) -> Result<Option<&'a [u8]>, Trouble> {
     let endless = Trouble::Http(HttpTrouble::EndlessHead);
     let (len, behind) = if incoming.head.is_empty() {
@@ -141,7 +141,7 @@ fn end_of_head(bytes: &[u8]) -> Option<usize> {
     bytes.windows(4).position(|window| window == b"\r\n\r\n").map(|at| at + 4)
 }
 
-/// Checks the status of a head and tells the length of the body.
+/// Checks the status of a head and returns the length of the body.
 fn content_length(head: &[u8]) -> Result<u64, Trouble> {
     let mut lines = head.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
     let status_line = lines.next().unwrap_or_default();
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_the_expected_response_is_told() {
+    fn what_is_not_the_expected_response_is_reported() {
         let mut other = RESPONSE.repeat(2);
         *other.last_mut().unwrap() = b'0';
         assert_eq!(take_in_pieces(&other, 7), Err(Trouble::BodyDiffers));

@@ -23,41 +23,39 @@ pub trait Workload {
     /// Something happened to a connection, before or after the beginning.
     fn notice<T: Transport>(&mut self, context: &mut Context<T>, notice: Notice);
 
-    /// Does a bounded share of what is due at `context.now_ns`, and tells when the next thing is:
-    /// `u64::MAX` if nothing is until a notice comes.
+    /// Does a bounded share of the work that is due at `context.now_ns`. Returns the next deadline,
+    /// or `u64::MAX` if only a notice brings more work.
     fn due<T: Transport>(&mut self, context: &mut Context<T>) -> u64;
 
-    /// A look at things that nobody tells about, ten times a second: what was acknowledged, who
-    /// makes no progress.
+    /// Checks acknowledgments and stalls, which raise no events. Called ten times a second.
     fn inspect<T: Transport>(&mut self, context: &mut Context<T>);
 
-    /// Whether something is on its way that the target has to answer.
+    /// Whether the target owes an answer.
     fn is_waiting(&self) -> bool;
 
-    /// Whether all is done that was to be done, before the time is over.
+    /// Whether all work is done before the time is over.
     fn is_complete(&self) -> bool;
 
     /// The measurement is over: nothing new begins.
     fn stop(&mut self, now_ns: u64);
 
-    /// Some time after the stop: what has not been answered by now is given up and counted.
+    /// Abandons and counts the unanswered requests, some time after the stop.
     fn give_up<T: Transport>(&mut self, context: &mut Context<T>);
 
-    /// Last of all: asks every connection whether it is alive, with every call of
-    /// [`due`](Self::due) some more. Returns false if this load does not do that.
+    /// Starts the final liveness check; each call of [`due`](Self::due) checks more connections.
+    /// Returns false if this load has no such check.
     fn verify(&mut self) -> bool {
         false
     }
 
-    /// Calls back with the longest time without progress of each connection since the beginning,
-    /// or since [`forget_stalls`](Self::forget_stalls), in nanoseconds. Connections of which none
-    /// was expected are left out.
-    fn stalls(&self, now_ns: u64, is_open: &dyn Fn(Index) -> bool, tell: &mut dyn FnMut(u64));
+    /// Reports each connection's longest stall in nanoseconds, since the start or
+    /// [`forget_stalls`](Self::forget_stalls). Skips connections that never expected progress.
+    fn stalls(&self, now_ns: u64, is_open: &dyn Fn(Index) -> bool, report: &mut dyn FnMut(u64));
 
-    /// Longest times without progress begin anew. A pause that lasts keeps its length.
+    /// Resets the longest stalls. An ongoing stall keeps its length.
     fn forget_stalls(&mut self);
 
-    /// How many connections have answered in the phase of verifying.
+    /// Connections that have passed the liveness check.
     fn verified(&self) -> u64 {
         0
     }

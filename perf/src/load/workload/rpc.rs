@@ -9,7 +9,7 @@ use crate::load::trouble::Trouble;
 
 /// First requests sent, or requests of a schedule, before the transport is polled again.
 const AT_ONCE: u32 = 64;
-/// Connections that are asked at a time whether they are alive.
+/// Concurrent liveness checks.
 const VERIFIED_AT_ONCE: u64 = 1024;
 /// Connections looked at in one inspection.
 const INSPECTED: u32 = 4096;
@@ -17,9 +17,9 @@ const INSPECTED: u32 = 4096;
 /// When requests begin.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Pace {
-    /// As soon as a connection may have another one on its way.
+    /// As soon as a connection's pipeline has room.
     Closed,
-    /// So many a second, on the connections in turn.
+    /// At this rate per second, round-robin over the connections.
     Open(f64),
     /// Never.
     Silent,
@@ -30,7 +30,7 @@ pub enum Pace {
 pub struct Config {
     /// Connections.
     pub connections: u32,
-    /// Requests of one connection that may be on their way.
+    /// Requests of one connection that may be in flight.
     pub pipeline: u32,
     /// When requests begin.
     pub pace: Pace,
@@ -46,7 +46,7 @@ pub struct Rpc {
     config: Config,
     exchange: Exchange,
     connections: Vec<Connection>,
-    /// When the requests on their way were sent: `pipeline` places for each connection.
+    /// When the requests in flight were sent: `pipeline` places for each connection.
     sent_ns: Vec<u64>,
     stage: Stage,
     /// Requests begun, or due in an open loop.
@@ -81,7 +81,7 @@ struct Connection {
     begun: u64,
     /// Responses that came in full.
     answered: u64,
-    /// When there was progress last.
+    /// Time of the last progress.
     progress_ns: u64,
     longest_stall_ns: u64,
     /// Bytes of the last request begun that the send buffer has not taken yet.
@@ -156,18 +156,18 @@ impl Rpc {
             connection.answered = before;
             self.lost(&mut context.meter, context.now_ns, index);
             let position = before * u64::from(self.exchange.request_len()) + at;
-            context.condemn(index, kind, position);
+            context.reset_with(index, kind, position);
             return;
         }
         if came > 0 {
-            context.heard_ns = context.now_ns;
+            context.last_received_ns = context.now_ns;
             context.meter.received(came);
             self.progress(&mut context.meter, context.now_ns, index, before);
         }
         self.send(&mut stream, &mut context.meter, context.now_ns, index);
     }
 
-    /// Bytes came that answered requests from `before` on, or a part of one.
+    /// Records received bytes that answer the requests from `before` on, or a part of one.
     #[inline]
     fn progress(&mut self, meter: &mut Meter, now_ns: u64, index: Index, before: u64) {
         let expected_ns = self.intended_ns(index, before);
@@ -194,9 +194,9 @@ impl Rpc {
         loop {
             let connection = &self.connections[index as usize];
             if connection.left == 0 {
-                let on_their_way = connection.begun - connection.answered;
+                let in_flight = connection.begun - connection.answered;
                 let may_begin = connection.begun < connection.due
-                    && on_their_way < u64::from(self.config.pipeline)
+                    && in_flight < u64::from(self.config.pipeline)
                     && self.may_hand_out();
                 if !may_begin {
                     return;
@@ -251,7 +251,7 @@ impl Rpc {
         }
     }
 
-    /// A connection is over, or about to be: nothing of it is waited for any more.
+    /// Stops waiting for a connection that is over or about to end.
     fn lost(&mut self, meter: &mut Meter, now_ns: u64, index: Index) {
         let connection = &self.connections[index as usize];
         let (begun, answered) = (connection.begun, connection.answered);
@@ -266,7 +266,7 @@ impl Rpc {
         (connection.due, connection.begun, connection.left) = (answered, answered, 0);
     }
 
-    /// For how long an open connection has been making no progress although it should.
+    /// The length of an open connection's ongoing stall.
     fn current_stall_ns(&self, now_ns: u64, index: Index) -> u64 {
         let connection = &self.connections[index as usize];
         let is_owed =
@@ -359,13 +359,13 @@ impl Workload for Rpc {
             self.serve(context, index);
         }
         if notice.events.has(Events::PEER_CLOSED) && context.is_open(index) {
-            // What came before the FIN counts, if there is still some.
+            // Unread bytes before the FIN still count.
             self.serve(context, index);
             if context.is_open(index) {
                 let answered = self.connections[index as usize].answered;
                 self.lost(&mut context.meter, context.now_ns, index);
                 let position = answered * u64::from(self.exchange.request_len());
-                context.condemn(index, Trouble::ClosedEarly, position);
+                context.reset_with(index, Trouble::ClosedEarly, position);
             }
         }
     }
@@ -437,12 +437,12 @@ impl Workload for Rpc {
         self.verified
     }
 
-    fn stalls(&self, now_ns: u64, is_open: &dyn Fn(Index) -> bool, tell: &mut dyn FnMut(u64)) {
+    fn stalls(&self, now_ns: u64, is_open: &dyn Fn(Index) -> bool, report: &mut dyn FnMut(u64)) {
         for (index, connection) in (0..).zip(&self.connections) {
             let current_ns = if is_open(index) { self.current_stall_ns(now_ns, index) } else { 0 };
             let longest_ns = connection.longest_stall_ns.max(current_ns);
             if longest_ns > 0 {
-                tell(longest_ns);
+                report(longest_ns);
             }
         }
     }

@@ -57,7 +57,7 @@ impl Client for Download {
         }
         connection.record.stall.expect(now_us);
         self.read(connection, now_us, tools);
-        // What has no end has done its work once it flows.
+        // An endless download succeeds once it has received anything.
         if self.stopping && self.total.is_none() && connection.record.bytes > 0 {
             connection.finish(now_us);
         }

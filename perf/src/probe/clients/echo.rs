@@ -5,8 +5,8 @@ use crate::probe::bytes::Noise;
 use crate::probe::clients::{BURSTS, Client, Interest, Tools};
 use crate::probe::connection::{Connection, Failure};
 
-/// One interactive connection. Positions in the two streams say all: message k is the bytes from
-/// `k * size` on, due at `first_due_us + k * interval_us`.
+/// An interactive client. Message k starts at byte `k * size` and is due at `first_due_us + k *
+/// interval_us`.
 #[derive(Debug)]
 pub struct Echo {
     noise: Noise,
@@ -108,7 +108,7 @@ impl Echo {
 impl Client for Echo {
     fn advance(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
         self.count_due(now_us);
-        // First what waited: an echo read right after its message was sent would look younger.
+        // Read first: `now_us` is too early for the echo of a message sent in this call.
         self.read(connection, now_us, tools);
         self.write(connection, now_us, tools);
         if self.stopping && !self.shut_down && self.read == self.due * self.size {

@@ -38,7 +38,7 @@ pub trait Client {
     /// What to wait for while the connection is open.
     fn interest(&self) -> Interest;
 
-    /// When to be called although nothing happened, microseconds of the run's clock.
+    /// The client's next deadline, in microseconds of the run's clock.
     fn wake_at_us(&self) -> Option<u64>;
 }
 
@@ -79,5 +79,5 @@ impl Tools {
     }
 }
 
-/// Bursts that one call moves before others have their turn.
+/// The most reads or writes in one call, for fairness.
 pub const BURSTS: usize = 8;

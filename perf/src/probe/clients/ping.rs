@@ -27,7 +27,7 @@ pub struct Ping {
 enum Second {
     /// No. The time from the due SYN to the echo is measured.
     Never,
-    /// So long after the stop.
+    /// This long after the stop.
     AfterStop(u64),
     /// At this time.
     At(u64),
@@ -109,7 +109,7 @@ impl Client for Ping {
             self.goal = 2 * MESSAGE_BYTES;
             connection.record.stall.expect(due_us);
         }
-        // First what waited: an echo read right after its message was sent would look younger.
+        // Read first: `now_us` is too early for the echo of a message sent in this call.
         self.read(connection, now_us, tools);
         self.write(connection, now_us);
     }

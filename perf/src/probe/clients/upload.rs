@@ -1,5 +1,5 @@
-//! Sends to a port that throws it away. The kernel takes bytes ahead, so that progress is not what
-//! was written but what the peer's TCP has acknowledged.
+//! Sends to a discard port. The kernel buffers writes, so only acknowledged bytes count as
+//! progress.
 
 use anyhow::Context;
 
@@ -9,7 +9,7 @@ use crate::probe::connection::{Connection, Failure};
 use crate::probe::pace::Pace;
 use crate::system::queue_depth::QueueDepth;
 
-/// Time between two questions how much is acknowledged.
+/// Interval between two queries for the acknowledged bytes.
 const SAMPLE_US: u64 = 1000;
 
 /// One uploading connection.
@@ -59,7 +59,7 @@ impl Upload {
         }
     }
 
-    /// Asks how far the peer's acknowledgments are.
+    /// Queries how many bytes the peer has acknowledged.
     fn sample(&mut self, connection: &mut Connection, now_us: u64, tools: &Tools) {
         if self.next_sample_us.is_some_and(|due_us| now_us < due_us) {
             return;
@@ -67,7 +67,7 @@ impl Upload {
         self.next_sample_us = Some(now_us + SAMPLE_US);
         let depth = tools.queue_depth.as_ref().expect("an upload's tools hold the diagnosis");
         let Some((local, remote)) = connection.ends() else { return };
-        // A connection that has just ended is unknown; reading will tell how it ended.
+        // The kernel forgets an ended connection. The next read reports how it ended.
         let Ok(waiting) = depth.unacknowledged(local, remote) else { return };
         let acknowledged = self.written.saturating_sub(waiting);
         if acknowledged > connection.record.bytes {
@@ -111,7 +111,7 @@ impl Client for Upload {
     }
 
     fn interest(&self) -> Interest {
-        // What waits for its time is looked at with the next sample.
+        // The next sample also resumes a paced write.
         let may_write = self.left() > 0 && self.pace.waits_until_us().is_none();
         Interest { read: true, write: may_write }
     }
