@@ -34,7 +34,7 @@ pub struct SourceFile {
     media_type: MediaType,
     /// No URL leads to it.
     hidden: bool,
-    /// Its number comes behind those of all others.
+    /// It is numbered after all other files.
     appended: bool,
 }
 
@@ -57,15 +57,15 @@ impl SourceFile {
         }
     }
 
-    /// The same, but no URL leads to it. It keeps its number: connections of an older release that
-    /// this one goes on with may be sending it.
+    /// Makes the file unreachable by URL. It keeps its number, because connections inherited from
+    /// an older release may be sending it.
     #[must_use]
     pub fn hidden(self) -> SourceFile {
         SourceFile { hidden: true, ..self }
     }
 
-    /// The same, numbered behind all others: an older release has no such file. It may have the path
-    /// of a [hidden](Self::hidden) one.
+    /// Numbers the file after all others, because an older release lacks it. It may share its path
+    /// with a [hidden](Self::hidden) one.
     #[must_use]
     pub fn appended(self) -> SourceFile {
         SourceFile { appended: true, ..self }
@@ -130,7 +130,7 @@ pub enum ContentError {
     },
 }
 
-/// What HTTP says about a file, ready to be written.
+/// The HTTP metadata of a file, already formatted.
 #[derive(Debug, Clone)]
 pub struct FileInfo {
     /// Size in bytes.
@@ -167,7 +167,7 @@ impl fmt::Debug for Content {
     }
 }
 
-/// Status 200, a whole file, and the connection stays.
+/// A ready response: status 200, a whole file, on a persistent connection.
 #[derive(Debug)]
 pub(crate) struct Prepared {
     /// The response's head.
@@ -234,7 +234,8 @@ impl Content {
         self.index.find(root, path, is_it).map(FileId)
     }
 
-    /// Whether `root` has a file below the folder whose URL path is `path`, without a slash at its end.
+    /// Whether `root` has a file below the folder whose URL path is `path`, without a slash at its
+    /// end.
     pub(crate) fn has_folder(&self, root: &str, path: &[u8]) -> bool {
         let slashed = |&(file, len): &(u32, u32)| {
             let source = &self.entries[file as usize].source;
@@ -244,8 +245,7 @@ impl Content {
         self.folders.binary_search_by(|folder| slashed(folder).cmp(&(root, path))).is_ok()
     }
 
-    /// What http answers to a plain GET that names a file by its very path; None if that needs a
-    /// closer look.
+    /// The ready response to a plain GET for the file's exact path, if there is one.
     #[inline]
     pub(crate) fn prepared(&self, file: FileId) -> Option<&Prepared> {
         self.prepared.get(file.0 as usize)?.as_ref()
@@ -273,7 +273,7 @@ impl Content {
         &self.entries[file.0 as usize].source.bytes
     }
 
-    /// What HTTP says about a file.
+    /// The HTTP metadata of a file.
     ///
     /// # Panics
     /// If `file` is not one of this content's.
@@ -322,8 +322,7 @@ impl Content {
         self.entries.iter().map(manifest_line)
     }
 
-    /// The same without [appended](SourceFile::appended) files: what nodes of the release before
-    /// these compare.
+    /// The manifest without [appended](SourceFile::appended) files, as older releases compare it.
     pub fn older_manifest(&self) -> impl Iterator<Item = String> + '_ {
         self.entries.iter().filter(|entry| !entry.source.appended).map(manifest_line)
     }

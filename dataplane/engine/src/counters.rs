@@ -60,18 +60,17 @@ counters! {
     recoveries,
     /// Retransmission timeouts.
     timeouts,
-    /// Recoveries and timeouts that turned out to be needless and were undone (RFC 3522, RFC 5682).
+    /// Spurious recoveries and timeouts that were undone (RFC 3522, RFC 5682).
     undone,
-    /// Windows reduced for the peer's echo of a mark (RFC 3168 6.1.2).
+    /// Window reductions caused by ECE (RFC 3168 6.1.2).
     ecn_reductions,
-    /// Segments that came with a mark (RFC 3168 6.1.3).
+    /// Segments received with CE (RFC 3168 6.1.3).
     ecn_marks,
-    /// Times that ICMP lowered the path MTU of a connection (RFC 1191), or told that a probe of it
-    /// was too large.
+    /// ICMP errors that lowered a path MTU (RFC 1191) or rejected an MTU probe.
     path_mtu_told,
-    /// Segment sizes lowered for full segments that vanish (RFC 4821 7.7).
+    /// MSS reductions by black hole detection (RFC 4821 7.7).
     black_holes,
-    /// Larger segments sent to see whether the path takes them (RFC 4821 7.3).
+    /// Path MTU probes sent (RFC 4821 7.3).
     mtu_probes,
     /// Active opens that ICMP ended (RFC 1122 4.2.3.9).
     icmp_aborts,
@@ -91,19 +90,19 @@ counters! {
     out_of_window,
     /// Segments dropped by PAWS (RFC 7323 5).
     paws_rejected,
-    /// Segments that came before their turn.
+    /// Segments received out of order.
     out_of_order,
     /// Segments whose bytes we had already.
     duplicates,
     /// Connections that began with the answer to a SYN cookie.
     cookies_accepted,
-    /// Half-open connections given up for newer ones, for the service's backlog was full.
+    /// Half-open connections dropped because the service's backlog was full.
     half_open_recycled,
     /// TIME-WAITs cut short to make room for a new connection.
     time_wait_recycled,
-    /// Segments dropped, for no buffer block was free.
+    /// Segments dropped because no buffer block was free.
     pool_exhausted,
-    /// Out-of-order segments dropped, for reassembly was full.
+    /// Out-of-order segments dropped because reassembly was full.
     reassembly_full,
     /// Times that no scoreboard entry was free for a segment.
     scoreboard_exhausted,

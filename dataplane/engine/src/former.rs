@@ -1,7 +1,7 @@
-//! Services as they were before a reload. A connection goes on by what it began with: such a service
-//! keeps its settings and files until its last connection has ended. It does not listen.
+//! Services as they were before a reload. A former service keeps its settings and files until its
+//! last connection ends. It does not listen.
 //!
-//! A shard's services are those of its configuration, and behind them the former ones.
+//! A shard numbers the configured services first, then the former ones.
 
 use std::sync::Arc;
 
@@ -18,14 +18,13 @@ static NOTHING: [u8; 1 << 16] = [0; 1 << 16];
 /// What a former service has beside its settings.
 #[derive(Clone, Debug)]
 pub(crate) struct Former {
-    /// That have its number, in any state.
+    /// Its connections, in any state.
     pub connections: u32,
     /// Digest of its files.
     digest: [u8; 32],
-    /// Not where this node never had them: it joined since. It can follow what is sent of them, since
-    /// only the numbers of bytes matter to that.
+    /// `None` on a node that joined after the reload. Following the log needs only byte counts.
     content: Option<Arc<Content>>,
-    /// The service that has its name now, if its `http` connections can go on by that one.
+    /// The configured service with the same name.
     pub successor: Option<u16>,
 }
 
@@ -58,8 +57,8 @@ impl Files {
         self.former.get(usize::from(service.checked_sub(self.first)?))
     }
 
-    /// The files that a service answers with. Where this node never had them, those of today: then its
-    /// answer is another than the primary's, which the digest shows.
+    /// The files of a service. A node that lacks them uses the current ones. If its response then
+    /// differs from the primary's, the digest shows it.
     #[inline(always)]
     pub fn of(&self, service: u16) -> &Content {
         if self.is_former(service) { self.of_former(service) } else { &self.current }
@@ -70,17 +69,18 @@ impl Files {
         self.former(service).and_then(|former| former.content.as_ref()).unwrap_or(&self.current)
     }
 
-    /// Whether this node has no idea what the files of a service were.
+    /// Whether this node lacks the files of a former service.
     fn are_unknown(&self, service: u16) -> bool {
         self.former(service).is_some_and(|former| former.content.is_none())
     }
 
-    /// Whether a file of that service has `len` bytes from `offset` on, as far as this node can tell.
+    /// Whether a file of that service has `len` bytes from `offset` on, as far as this node can
+    /// tell.
     pub fn have(&self, service: u16, file: FileId, offset: u64, len: u64) -> bool {
         self.are_unknown(service) || self.of(service).has(file, offset, len)
     }
 
-    /// Bytes of a file that are to be sent. Whoever does not have them never serves that connection.
+    /// File bytes to send. A node that lacks the file gets zeros, but never serves the connection.
     #[inline(always)]
     pub fn bytes(&self, service: u16, file: u32, offset: u64, len: usize) -> &[u8] {
         if self.is_former(service) && self.are_unknown(service) {
@@ -91,7 +91,7 @@ impl Files {
         &self.of(service).bytes(FileId(file))[start..start + len]
     }
 
-    /// A connection gets the number of this service.
+    /// Counts a connection of this service.
     #[inline(always)]
     pub fn enter(&mut self, service: u16) {
         if self.is_former(service) {
@@ -99,7 +99,7 @@ impl Files {
         }
     }
 
-    /// A connection of this service is gone, or has another number now. With the last one the files go.
+    /// Stops counting a connection of this service. The last one releases the files.
     #[inline(always)]
     pub fn leave(&mut self, service: u16) {
         if self.is_former(service) {
@@ -174,7 +174,7 @@ impl Files {
                         }
                         _ => service.kind.clone(),
                     };
-                    // Nobody comes any more.
+                    // It accepts no new clients.
                     let Clients { log, log_skips_empty, .. } = service.clients;
                     let clients = Clients { log, log_skips_empty, ..Clients::default() };
                     let (ports, vips) = (Vec::new(), Vec::new());
@@ -188,7 +188,7 @@ impl Files {
         Plan { config: new, files, numbers }
     }
 
-    /// What of the configuration is known to this shard alone.
+    /// Writes the former services and pools, which no configuration file has any more.
     pub fn save(&self, config: &Config, out: &mut Writer<'_>) {
         let (services, pools) = (usize::from(self.first), usize::from(self.first_pool));
         out.u16(self.former.len() as u16);
@@ -230,7 +230,7 @@ impl Files {
         for _ in 0..input.u16("number of former pools")? {
             config.pools.push(restore_settings(input, "former pool")?);
         }
-        // With a port each has to be as valid as any other.
+        // Apart from its missing port, each must be a valid service.
         let is_valid = |service: &ServiceConfig| {
             let alone = vec![ServiceConfig { port: 1, ..service.clone() }];
             Config { services: alone, ..config.clone() }.validate().is_ok()
@@ -243,8 +243,7 @@ impl Files {
     }
 }
 
-/// A service without what says only who may come in, and how many. With the same rest a connection
-/// notices no difference.
+/// The settings that affect open connections, without those that only admit new ones.
 fn lasting(service: &ServiceConfig) -> ServiceConfig {
     ServiceConfig {
         port: 0,
@@ -258,8 +257,7 @@ fn lasting(service: &ServiceConfig) -> ServiceConfig {
     }
 }
 
-/// Whether connections of the one notice no difference when they go on by the other. A relay's know
-/// their pool themselves.
+/// Whether connections can move between the two unchanged. A relay's legs store their own pool.
 fn is_alike(a: &ServiceConfig, b: &ServiceConfig) -> bool {
     let (mut a, b) = (lasting(a), lasting(b));
     if let (ServiceKind::Relay { .. }, ServiceKind::Relay { .. }) = (&a.kind, &b.kind) {
@@ -268,7 +266,7 @@ fn is_alike(a: &ServiceConfig, b: &ServiceConfig) -> bool {
     a == b
 }
 
-/// What becomes of a shard's services.
+/// A shard's services after a reload.
 pub(crate) struct Plan {
     pub config: Config,
     pub files: Files,
@@ -276,7 +274,7 @@ pub(crate) struct Plan {
     pub numbers: Vec<Option<u16>>,
 }
 
-/// The pool of this name among `pools`, where it stays as it was if it is not there any more.
+/// The index of the pool with this name. Appends the old pool if the reload has removed it.
 fn keep_pool(pools: &mut Vec<PoolConfig>, pool: &PoolConfig) -> u16 {
     let place = pools.iter().position(|other| other.name == pool.name).unwrap_or_else(|| {
         pools.push(pool.clone());

@@ -1,18 +1,18 @@
-//! Networks: an address and how many of its bits count.
+//! Networks: an address with a prefix length.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::addr::{Addr, serde_as_text};
 
-/// Bits of an address that say that it is an IPv4-mapped one.
+/// Length of the prefix of IPv4-mapped addresses.
 const MAPPED_BITS: u8 = 96;
 
 /// All addresses whose first bits are the same, written as `10.0.0.0/8` or `2001:db8::/32`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
     first: Addr,
-    /// Of the sixteen bytes: 96 more than the usual prefix length of IPv4.
+    /// Prefix length in the 16-byte form: for IPv4, 96 more than usual.
     bits: u8,
 }
 

@@ -7,7 +7,7 @@ use thiserror::Error;
 
 use crate::addr::{Addr, Endpoint, Flow};
 
-/// More than anything can have happened that is counted one by one.
+/// An upper bound that no real event counter reaches.
 const MAX_TOTAL: u64 = 1 << 63;
 
 /// State that can be written out and read back to an equal value.
@@ -32,7 +32,7 @@ pub enum SnapshotError {
         /// What it was about to read.
         what: &'static str,
     },
-    /// A value that cannot be.
+    /// An invalid value.
     #[error("snapshot has an impossible {what} before byte {at}: {value}")]
     Invalid {
         /// Where the reader stood.
@@ -63,7 +63,7 @@ pub enum SnapshotError {
         "snapshot needs more {what} than this node is configured for: compare both configurations"
     )]
     Capacity {
-        /// Of what there was too little.
+        /// The resource that is too small.
         what: &'static str,
     },
 }
@@ -210,7 +210,7 @@ impl<'a> Reader<'a> {
         self.array(what).map(u64::from_le_bytes)
     }
 
-    /// Reads a number of things that have happened, which has room to go on growing.
+    /// Reads a counter, and refuses a value close to overflow.
     pub fn total(&mut self, what: &'static str) -> Result<u64, SnapshotError> {
         match self.u64(what)? {
             total if total <= MAX_TOTAL => Ok(total),
@@ -238,7 +238,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The error for a value just read that cannot be.
+    /// The error for an invalid value that was just read.
     pub fn invalid(&self, what: &'static str, value: u64) -> SnapshotError {
         SnapshotError::Invalid { at: self.at, what, value }
     }

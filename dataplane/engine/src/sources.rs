@@ -1,10 +1,8 @@
-//! How many connections each source has: a table of fixed size, exact, with room for as many
-//! sources as there can be connections.
+//! Exact connection counts per source, in a table with room for one source per connection.
 
-/// Connections by source, which is known by a keyed number of 64 bits; two that share it would be
-/// counted as one.
+/// Connections by a keyed 64-bit hash of the source. Colliding sources count as one.
 ///
-/// A source lies in the bucket that its number names, or in the first free one behind it.
+/// The table uses linear probing.
 #[derive(Debug)]
 pub(crate) struct SourceCounts {
     buckets: Vec<Bucket>,
@@ -52,7 +50,7 @@ impl SourceCounts {
         size_of_val(&self.buckets[..])
     }
 
-    /// Frees a bucket. Whatever had to go past it may have to come back.
+    /// Frees a bucket, and shifts back entries that had probed past it.
     fn vacate(&mut self, at: usize) {
         let mut free = at;
         let mut at = self.behind(free);

@@ -5,8 +5,8 @@ use std::num::NonZeroU64;
 
 /// A moment of shard time in microseconds since an origin that the cluster shares.
 ///
-/// A connection has many of them. Held as one more than the microseconds, so that an optional one
-/// takes no more room, and aligned like a 32-bit number, so that it leaves no gap among these.
+/// A connection has many, so it is compact. It stores the value plus one, which makes `Option`
+/// free, and has 32-bit alignment.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[repr(Rust, packed(4))]
 pub struct Instant(NonZeroU64);

@@ -90,7 +90,7 @@ impl TimerWheel {
         self.add(id, at.as_micros().div_ceil(TICK_US).max(self.now));
     }
 
-    /// Takes back the deadline of `id`; false if it had none.
+    /// Cancels the deadline of `id`; false if it had none.
     #[inline]
     pub fn cancel(&mut self, id: u32) -> bool {
         let scheduled = self.entries.get(id as usize).is_some_and(|entry| entry.tick != NEVER);
@@ -179,9 +179,8 @@ impl TimerWheel {
         self.len += 1;
     }
 
-    /// The level and slot in which a tick lies. Time does not change it until the slot's turn has
-    /// come: up to then it changes no digit of the current tick above that of the slot, and keeps
-    /// that one below the slot's number.
+    /// The level and slot of a tick. They stay valid until that slot is due, because no higher
+    /// digit of the current tick changes before then.
     #[inline]
     fn place(&self, tick: u64) -> (usize, usize) {
         let level = (63 - (tick ^ self.now | 1).leading_zeros()) / SLOT_BITS;

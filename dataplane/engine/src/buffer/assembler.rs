@@ -9,18 +9,16 @@ use crate::seq::SeqNumber;
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::wire::tcp::{MAX_SACK_BLOCKS, SackBlock};
 
-/// Most ranges that one connection may hold; data that would make one more is dropped. Of a flight
-/// of 2,000 segments one in twenty may be missing.
+/// Most ranges per connection; data that needs another is dropped. This allows 5 % loss in a flight
+/// of 2,000 segments.
 pub const MAX_RANGES: usize = 128;
-/// So many may be as short as they like. More are for a peer that loses segments, not for one that
-/// sends crumbs: each range takes a block at least.
-const CRUMBS: usize = 32;
-/// What ranges beyond that must hold on the average: the smallest segment that every host takes
-/// (RFC 9293 3.7.1).
+/// This many ranges may have any length. Each takes a block, so tiny ones must be limited.
+const SMALL_RANGES: usize = 32;
+/// The least average length of further ranges: the default MSS (RFC 9293 3.7.1).
 const SEGMENT_BYTES: usize = 536;
 
-/// Ranges of received data with gaps between them, in order of sequence numbers. Of bytes that
-/// came more than once the first stay. Clear it before dropping it.
+/// Ranges of received data, in sequence order. Where data overlaps, the first copy wins. Clear it
+/// before dropping it.
 ///
 /// All sequence numbers in it, and the next one expected, lie within 2^31 of each other.
 #[derive(Debug)]
@@ -34,7 +32,7 @@ pub struct Assembler {
 pub(super) struct Range {
     start: SeqNumber,
     data: Chain,
-    /// The greater, the later something was added to it.
+    /// Orders the ranges by when they last grew.
     touched: u32,
 }
 
@@ -98,9 +96,8 @@ impl Assembler {
         (self.head != NONE).then(|| buffers.ranges.get(self.head).start)
     }
 
-    /// Keeps those of `data`, which starts at `seq`, that are new; returns how many these are.
-    /// It never holds more than `limit` bytes; what is beyond that, beyond [`MAX_RANGES`] or
-    /// beyond the pool is dropped.
+    /// Stores the new bytes of `data`, which starts at `seq`, and returns their number. Drops bytes
+    /// that exceed `limit`, [`MAX_RANGES`] or the pool.
     pub fn insert(
         &mut self,
         buffers: &mut Buffers,
@@ -146,8 +143,8 @@ impl Assembler {
         self.iter(buffers).any(|range| range.start.le(start) && range.end().ge(end))
     }
 
-    /// Puts bytes into the gap between two ranges, each of which may be missing. Returns the range
-    /// that they are in now and how many there was room for; `None` if for none.
+    /// Stores bytes between two ranges, either of which may be missing. Returns their range and how
+    /// many fitted, or `None` if none did.
     fn store(
         &mut self,
         buffers: &mut Buffers,
@@ -186,7 +183,7 @@ impl Assembler {
     }
 
     fn may_have_another(&self, ranges: usize) -> bool {
-        let worth = ranges < CRUMBS || self.bytes as usize >= ranges * SEGMENT_BYTES;
+        let worth = ranges < SMALL_RANGES || self.bytes as usize >= ranges * SEGMENT_BYTES;
         worth && ranges < MAX_RANGES
     }
 
@@ -226,7 +223,7 @@ impl Assembler {
         Chain::new()
     }
 
-    /// The ranges to report, the one that was touched last first (RFC 2018 section 4).
+    /// The ranges to report, most recently changed first (RFC 2018 section 4).
     pub fn sack_blocks(&self, buffers: &Buffers) -> ArrayVec<SackBlock, MAX_SACK_BLOCKS> {
         let mut newest: ArrayVec<(u32, SackBlock), MAX_SACK_BLOCKS> = ArrayVec::new();
         for range in self.iter(buffers) {

@@ -92,8 +92,7 @@ impl Chain {
             return;
         }
         self.len += other.len;
-        // Merging what fits keeps blocks at least half full on the average, whatever pieces the
-        // network brings.
+        // Merging keeps blocks at least half full on average, however small the segments are.
         if self.tail != NONE && pool.merge(self.tail, other.head) {
             other.head = pool.release(other.head);
         }
@@ -108,7 +107,7 @@ impl Chain {
         self.tail = other.tail;
     }
 
-    /// The first run of bytes that lie together; empty only if the chain is.
+    /// The first contiguous run of bytes; empty only if the chain is.
     #[inline]
     pub fn front<'a>(&self, pool: &'a Pool) -> &'a [u8] {
         if self.head == NONE { &[] } else { pool.bytes(self.head) }
@@ -175,13 +174,13 @@ impl Chain {
         self.consume(pool, self.len());
     }
 
-    /// The first block, if its bytes are not more than `most`.
+    /// The first block, if it holds at most `most` bytes.
     #[inline]
     pub(super) fn first_block(&self, pool: &Pool, most: u64) -> Option<u32> {
         (self.head != NONE && pool.len(self.head) as u64 <= most).then_some(self.head)
     }
 
-    /// Gives the first block away, bytes and all.
+    /// Detaches the first block with its bytes.
     #[inline]
     pub(super) fn take_block(&mut self, pool: &mut Pool) {
         let block = self.head;
@@ -234,7 +233,7 @@ impl Chain {
     }
 }
 
-/// Stands where the start of one more block would.
+/// Ends a chain in a snapshot, in place of the next block's start.
 const END_OF_CHAIN: u16 = u16::MAX;
 
 /// Writes where in the block its bytes start, their number and the bytes.

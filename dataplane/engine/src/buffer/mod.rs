@@ -1,4 +1,4 @@
-//! Bytes in flight: what came in and is not read yet, what goes out and is not acknowledged yet.
+//! Buffers for unread input and unacknowledged output.
 //!
 //! All of a shard's connections share one [`Buffers`], made once and of fixed size. A connection
 //! holds small handles into it ([`Chain`], [`SendQueue`], [`Assembler`]) that cost nothing while
@@ -49,7 +49,7 @@ impl Buffers {
         }
     }
 
-    /// What is given away.
+    /// The memory in use.
     pub(crate) fn used(&self) -> Held {
         Held {
             blocks: self.blocks.used(),
@@ -70,7 +70,7 @@ impl Buffers {
     }
 }
 
-/// Parts of a [`Buffers`] that somebody holds.
+/// The parts of a [`Buffers`] that are in use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Held {
     pub blocks: u32,

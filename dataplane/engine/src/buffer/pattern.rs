@@ -4,14 +4,14 @@
 
 /// 2^32 divided by the golden ratio, as the pattern's definition has it.
 const FACTOR: u32 = 2_654_435_761;
-/// A byte this much further on has a product that differs by `FACTOR << 16`: by the factor's low
-/// byte in the bits that the pattern shows, and by nothing in those below them.
+/// After this many bytes the product has grown by `FACTOR << 16`. That adds the factor's low byte
+/// to each byte of the pattern.
 const PERIOD: usize = 1 << 16;
 
 /// Bytes compared at a time.
 const PIECE: usize = 1024;
 
-/// The first turn. Every other one is this, with one number added to all of its bytes.
+/// The first period. Every other one adds a constant to each of these bytes.
 static FIRST_PERIOD: [u8; PERIOD] = {
     let mut period = [0; PERIOD];
     let mut at = 0;
@@ -22,8 +22,7 @@ static FIRST_PERIOD: [u8; PERIOD] = {
     period
 };
 
-/// The bytes of the first turn that those from `offset` on are made of, as many as there are up to
-/// its end, and what is to be added to each.
+/// The rest of the first period from the position of `offset`, and the constant to add.
 #[inline]
 fn base(offset: u64) -> (&'static [u8], u8) {
     let periods = (offset >> PERIOD.trailing_zeros()) as u8;
@@ -45,8 +44,7 @@ pub fn fill(offset: u64, out: &mut [u8]) {
     }
 }
 
-/// How many of `bytes` are the pattern from byte `offset` of the stream on, before the first that
-/// is not.
+/// How many leading `bytes` match the pattern at stream position `offset`.
 #[must_use]
 pub fn matching(offset: u64, bytes: &[u8]) -> usize {
     let mut expected = [0; PIECE];

@@ -66,7 +66,7 @@ impl<T> Slab<T> {
         next
     }
 
-    /// Where a slot lies, for the cache's sake.
+    /// The address of a slot, for prefetching.
     #[inline]
     pub(super) fn address(&self, id: u32) -> *const u8 {
         self.slots.as_ptr().wrapping_add(id as usize).cast()

@@ -1,4 +1,4 @@
-//! Who may come to a service, and which pool a relay's client goes to.
+//! Access rules of a service, and routes of a relay.
 
 use std::cmp::Reverse;
 
@@ -7,25 +7,24 @@ use serde::{Deserialize, Serialize};
 use crate::addr::Addr;
 use crate::network::Network;
 
-/// What a service knows of its clients.
+/// How a service treats its clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Clients {
-    /// Networks whose clients may come; all when empty.
+    /// Networks that may connect; all if empty.
     pub allow: Vec<Network>,
-    /// Networks whose clients may not, whatever `allow` says.
+    /// Networks that may not connect. This overrides `allow`.
     pub deny: Vec<Network>,
-    /// Of a relay: proxies in front of it, which tell whose connection they open by a PROXY header.
+    /// For a relay: the proxies that send a PROXY header.
     pub proxy_from: Vec<Network>,
-    /// Of a relay: pools that are chosen by the server name in a TLS client's hello. The first that
-    /// has the very name counts, or else the one with the longest `*.` name that fits.
+    /// For a relay: pools chosen by TLS server name. The first exact match wins, then the longest
+    /// `*.` match.
     pub routes: Vec<Route>,
-    /// Of a relay with routes: whoever has no name that fits one is reset. Else the relay's own
-    /// pool takes them.
+    /// Reset clients that match no route, instead of using the relay's default pool.
     pub routes_only: bool,
-    /// Each connection's end is told: [`Shard::take_ended`](crate::shard::Shard::take_ended).
+    /// Report each connection's end: [`Shard::take_ended`](crate::shard::Shard::take_ended).
     pub log: bool,
-    /// But not that of a connection which its client has ended before a byte came or went.
+    /// Do not report connections that the client ended without any payload.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub log_skips_empty: bool,
 }
@@ -45,14 +44,14 @@ impl Clients {
         *self == Clients::default()
     }
 
-    /// Whether a client with this address may come.
+    /// Whether a client with this address may connect.
     #[must_use]
     pub fn may_come(&self, addr: Addr) -> bool {
         let has = |networks: &[Network]| networks.iter().any(|network| network.contains(addr));
         !has(&self.deny) && (self.allow.is_empty() || has(&self.allow))
     }
 
-    /// Whether a proxy with this address tells of its client.
+    /// Whether this address is a proxy that sends a PROXY header.
     #[must_use]
     pub fn is_proxy(&self, addr: Addr) -> bool {
         self.proxy_from.iter().any(|network| network.contains(addr))
@@ -72,7 +71,7 @@ impl Clients {
             };
             route.server_names.iter().filter(fits).map(|name| (name, route.pool))
         });
-        // The first of equals.
+        // The first route wins a tie.
         let best = fitting.min_by_key(|(name, _)| (name.starts_with('*'), Reverse(name.len())));
         best.map(|(_, pool)| pool)
     }

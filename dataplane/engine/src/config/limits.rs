@@ -10,7 +10,7 @@ use super::bounds::{self, Bounds, between};
 use super::{ConfigError, range};
 use crate::addr::Addr;
 
-/// What the connections of one service may take. Nothing is limited when absent.
+/// Limits for the connections of one service. `None` means unlimited.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ServiceLimits {
@@ -20,11 +20,11 @@ pub struct ServiceLimits {
     pub max_blocks: Option<u32>,
     /// New connections.
     pub rate: Option<Rate>,
-    /// What a client hears that comes beyond a limit.
+    /// The answer to a client that exceeds a limit.
     pub at_limit: AtLimit,
 }
 
-/// What one source may take, over all services. A source is a prefix of its clients' addresses.
+/// Limits per source, across all services. A source is a prefix of client addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SourceLimits {
@@ -44,7 +44,7 @@ impl Default for SourceLimits {
     }
 }
 
-/// So many in a second, and after a pause so many at once.
+/// The rate and size of a token bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rate {
@@ -58,7 +58,7 @@ pub struct Rate {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AtLimit {
-    /// It is dropped: the client tries again by itself, later and later.
+    /// Drop it. The client retransmits with backoff.
     #[default]
     Drop,
     /// It is answered with a RST: the client knows at once.

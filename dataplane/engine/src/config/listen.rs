@@ -113,8 +113,8 @@ impl Config {
         self.service_that(|service| service.has_port(port))
     }
 
-    /// Whether a segment to `port` may concern a shard: a service listens there, or a relay may have opened
-    /// a connection from it.
+    /// Whether a segment to `port` may concern a shard: a service listens there, or a relay may
+    /// have opened a connection from it.
     #[must_use]
     pub fn may_be_ours(&self, port: u16) -> bool {
         !self.pools.is_empty() || self.service_on(port).is_some()

@@ -14,8 +14,8 @@ pub struct ServiceConfig {
     pub name: String,
     /// TCP port, 1 or more. [`ServiceKind::External`] may have 0: it does not listen.
     pub port: u16,
-    /// All its ports, `port` first, if there are several. Nodes that know nothing of this are told only if
-    /// it says something; the same goes for `vips`.
+    /// All its ports, `port` first, if it has several. For older nodes, this and `vips` are
+    /// serialized only if set.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<PortRange>,
     /// Those of [`Config::vips`](super::Config::vips) at which it listens; all when empty.
@@ -23,7 +23,7 @@ pub struct ServiceConfig {
     pub vips: Vec<Addr>,
     /// What it does with the byte stream.
     pub kind: ServiceKind,
-    /// What its packets wait for.
+    /// When its packets may leave.
     #[serde(default)]
     pub commit: CommitRule,
     /// Nagle's algorithm (RFC 9293 3.7.4): small writes wait for the ACK of the last one.
@@ -51,27 +51,23 @@ pub struct ServiceConfig {
     /// (RFC 4987 3.3).
     #[serde(default = "default_backlog")]
     pub backlog: u32,
-    /// Half-open connections from which on SYNs are answered with cookies; 0: always. Never when
-    /// not below the backlog.
+    /// Use SYN cookies from this many half-open connections; never if it is `backlog` or more.
     #[serde(default = "default_cookies_above")]
     pub cookies_above: u32,
     /// What its connections may take.
     #[serde(default)]
     pub limits: ServiceLimits,
-    /// A connection without any progress for so long is aborted; never when absent.
+    /// Abort a connection that makes no progress for this long.
     #[serde(default)]
     pub idle_timeout_us: Option<u64>,
-    /// A connection whose retransmission timer runs without an answer for so long is aborted (RFC
-    /// 9293 3.9.1, USER TIMEOUT; RFC 5482), be it before `max_data_retries` or not. That alone
-    /// counts when absent.
+    /// Abort a connection whose retransmissions stay unanswered for this long (RFC 9293 3.9.1, USER
+    /// TIMEOUT; RFC 5482). If absent, only `max_data_retries` applies.
     #[serde(default)]
     pub user_timeout_us: Option<u64>,
-    /// Largest segment in bytes without options that it announces and sends (RFC 9293 3.7.1); as
-    /// the MTU allows when absent.
+    /// The largest MSS to advertise and use (RFC 9293 3.7.1). The MTU gives the default.
     #[serde(default)]
     pub max_segment_bytes: Option<u16>,
-    /// Who may come, and which pool a relay's client goes to. Older nodes are told of it only if it says
-    /// something.
+    /// Access rules and routes. Serialized only if set, for older nodes.
     #[serde(default, skip_serializing_if = "Clients::is_default")]
     pub clients: Clients,
 }
@@ -132,7 +128,7 @@ fn default_cookies_above() -> u32 {
     1024
 }
 
-/// What the packets of a service's connections wait for, when there is a backup.
+/// When a service's packets may leave while there is a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CommitRule {

@@ -4,18 +4,17 @@
 /// A slot without a file.
 const EMPTY: u32 = u32::MAX;
 
-/// A hash table of files' numbers, at most half full. A file is in the slot that its key's hash names,
-/// or in the next free one.
+/// A hash table of files' numbers, at most half full. A file is in the slot that its key's hash
+/// names, or in the next free one.
 #[derive(Debug)]
 pub struct Index {
     slots: Box<[u32]>,
-    /// What of a hash is not the number of a slot.
+    /// The right shift that turns a hash into a slot number.
     shift: u32,
 }
 
 impl Index {
-    /// Numbers the keys in their order, also those that are not to be found. There are fewer than
-    /// 2^32.
+    /// Numbers the keys in order, including hidden ones. There must be fewer than 2^32.
     pub fn new<'a>(keys: impl ExactSizeIterator<Item = Option<(&'a str, &'a str)>>) -> Index {
         let size = (2 * keys.len()).next_power_of_two().max(2);
         let mut slots = vec![EMPTY; size].into_boxed_slice();
@@ -31,7 +30,7 @@ impl Index {
         Index { slots, shift }
     }
 
-    /// The file with this key, if `is_it` says so of one that may be it.
+    /// The file with this key. `is_it` confirms a candidate.
     #[inline]
     pub fn find(&self, root: &str, path: &[u8], is_it: impl Fn(u32) -> bool) -> Option<u32> {
         let mut at = (hash(root, path) >> self.shift) as usize;

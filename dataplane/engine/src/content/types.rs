@@ -2,8 +2,7 @@
 
 use std::fmt;
 
-/// Where other names are in use than those of the table, or where it has none. By extension, in lower
-/// case and sorted.
+/// Overrides and additions to that table, sorted by lower-case extension.
 const TYPES: &[(&str, &str)] = &[
     ("ico", "image/vnd.microsoft.icon"),
     ("m3u8", "application/vnd.apple.mpegurl"),
@@ -29,8 +28,7 @@ const UNKNOWN: &str = "application/octet-stream";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MediaType {
     name: &'static str,
-    /// It is text, and in UTF-8. Of other text its own words have to tell the charset, as they do in
-    /// old HTML pages.
+    /// The file is UTF-8 text. Other text must declare its charset itself.
     utf8: bool,
 }
 

@@ -1,20 +1,20 @@
-//! When to answer SYNs with cookies: from the moment that too many handshakes wait, until the
-//! number of those that would wait without cookies has fallen to half of that.
+//! When to use SYN cookies. They start when too many handshakes are pending. They stop when the
+//! number that would be pending without them has fallen to half of that limit.
 
 use crate::tcp::cookie;
 use crate::time::Instant;
 
-/// Answers are counted for so long at a time.
+/// The interval over which answers are counted.
 const WINDOW_US: u64 = 1_000_000;
 
 #[derive(Debug)]
 pub(super) struct CookieMode {
-    /// Half-open connections from which on cookies are made.
+    /// Cookies start at this many half-open connections.
     above: u32,
     made: bool,
-    /// Cookies that were made before this may still be answered.
+    /// Until then an answer to a cookie may arrive.
     out_until: Option<Instant>,
-    /// The present window of time, and what it saw.
+    /// The start of the current interval, and its counts.
     since: Instant,
     sent: u32,
     answered: u32,
@@ -57,7 +57,7 @@ impl CookieMode {
         self.answered = self.answered.saturating_add(1);
     }
 
-    /// Somebody may have made a cookie up to now.
+    /// Assumes that cookies have been sent up to now.
     pub fn may_be_out(&mut self, now: Instant) {
         self.out_until = Some(now.plus_us(cookie::LIFETIME_US));
     }

@@ -1,4 +1,4 @@
-//! Rates: a bucket of tokens that fills up again with time.
+//! Token buckets for connection rates.
 
 use crate::addr::Addr;
 use crate::config::Rate;
@@ -9,7 +9,7 @@ const NS_PER_S: u64 = 1_000_000_000;
 const SETS: usize = 1024;
 const WAYS: usize = 4;
 
-/// One bucket, known by the moment at which it is full again.
+/// A bucket, stored as the time at which it is full again.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bucket {
     rate: Rate,
@@ -34,8 +34,7 @@ impl Bucket {
     }
 }
 
-/// A bucket for each of the sources that were heard of last. One that was forgotten begins with a
-/// full bucket: so the one that is nearest to that is forgotten first.
+/// Buckets of recent sources. An evicted source restarts full, so the fullest is evicted first.
 #[derive(Debug)]
 pub(super) struct SourceRates {
     rate: Rate,
@@ -83,7 +82,7 @@ fn interval_ns(rate: Rate) -> u64 {
     NS_PER_S / u64::from(rate.per_second)
 }
 
-/// Who fills a set with sources of its choice makes their buckets full ones, and no other's empty.
+/// An attacker who crowds a set can refill buckets, but cannot drain another source's.
 fn set_of(source: Addr) -> usize {
     let octets = u128::from_be_bytes(source.octets());
     let folded = (octets >> 64) as u64 ^ octets as u64;

@@ -7,8 +7,8 @@ use crate::config::Config;
 use crate::time::Instant;
 
 impl Guard {
-    /// Goes on with other services and limits. What was counted for a service stays under its name, and
-    /// cookies that are out may be answered.
+    /// Switches to new services and limits. Counters follow the service's name, and outstanding
+    /// cookies stay valid.
     pub fn reload(&mut self, config: &Arc<Config>, now: Instant) {
         let mut new = Guard::new(config, self.fresh.capacity());
         for (service, guard) in config.services.iter().zip(&mut new.services) {

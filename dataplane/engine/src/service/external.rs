@@ -5,7 +5,7 @@
 use super::{ByteStream, Context, Service};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 
-/// What happened on a connection since it was last told of. Any number at once.
+/// The events on a connection since the last report, as a set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Events(u8);
 
@@ -47,16 +47,16 @@ impl Events {
     }
 }
 
-/// What the program has not been told yet.
+/// Events that the program has not fetched yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct External {
     events: Events,
-    /// It was told of the end: there is nothing more to tell.
+    /// The end has been reported; no event follows.
     over: bool,
 }
 
 impl External {
-    /// Takes the events out, and with `over` closes the book.
+    /// Takes the pending events. `over` makes this the last report.
     #[inline]
     pub(crate) fn take(&mut self, over: bool) -> Option<Events> {
         if self.over {

@@ -23,7 +23,7 @@ const MAX_LINE: usize = 22;
 /// Where a stream stands.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Stream {
-    /// Waiting for the line that says how much.
+    /// Waiting for the line with the length.
     #[default]
     Asked,
     /// Sending, until all is queued and FIN too. What the peer sends is thrown away.

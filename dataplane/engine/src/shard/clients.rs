@@ -17,7 +17,7 @@ use crate::tcp::timers::NEVER;
 use crate::wire::hello::{self, Hello};
 use crate::wire::proxy::{self, Told};
 
-/// What became of reading.
+/// The outcome of reading a client's first bytes.
 pub(super) enum First {
     /// More has to come.
     Wait,
@@ -25,16 +25,16 @@ pub(super) enum First {
     Pool(u16),
     /// It gets no server.
     NoRoute,
-    /// A proxy did not say for whom, or for somebody who may not come.
+    /// A proxy sent no valid header, or named a denied client.
     BadProxy,
 }
 
-/// Clients that have no server yet, and what proxies have told.
+/// Clients that have no server yet, and the addresses from PROXY headers.
 #[derive(Debug)]
 pub(super) struct RelayClients {
-    /// Of each pool: who waits for room.
+    /// For each pool, the clients that wait for a server.
     queues: Vec<List>,
-    /// By slot: the client's connection to a proxy in front of us. The proxy's own if it told of none.
+    /// By slot: the flow from the PROXY header, or the proxy's own if the header had none.
     proxied: BTreeMap<u32, Flow>,
     /// Room for a client's first bytes.
     first_bytes: Vec<u8>,
@@ -74,7 +74,7 @@ impl RelayClients {
         self.queues[pool].unlink(slots, client);
     }
 
-    /// Reads a PROXY header, which goes no further, and the server name in a TLS hello, which does.
+    /// Consumes a PROXY header, and peeks at the server name in a TLS hello.
     pub fn read_first(
         &mut self,
         slots: &mut Slots,
@@ -121,7 +121,7 @@ impl RelayClients {
         }
     }
 
-    /// Has clients that wait choose again: the pools have changed.
+    /// Makes waiting clients choose again after the pools have changed.
     pub fn reload(&mut self, config: &Config, slots: &mut Slots, scheduler: &mut Scheduler) {
         let waiting: Vec<u32> = self.queues.iter().flat_map(|queue| queue.ids(slots)).collect();
         for client in waiting {
@@ -133,7 +133,7 @@ impl RelayClients {
         *self = Self { proxied: std::mem::take(&mut self.proxied), ..Self::new(config) };
     }
 
-    /// Every client that waits is in its pool's queue, and nobody else is.
+    /// Checks that each pool's queue holds exactly its waiting clients.
     pub fn check(&self, slots: &Slots) -> Result<(), &'static str> {
         let waits = |id: u32| slots.relay(id).filter(|relay| relay.side == Side::Queued);
         let mut listed = 0;
@@ -156,7 +156,7 @@ impl RelayClients {
         }
     }
 
-    /// Into a shard whose connections are restored.
+    /// The connections must be restored first.
     pub fn restore(
         &mut self,
         slots: &mut Slots,
@@ -167,7 +167,7 @@ impl RelayClients {
                 let id = input.u32("client that waits")?;
                 let waits =
                     |relay: &Relay| relay.side == Side::Queued && relay.pool() == Some(pool);
-                // Whoever is in the list has a neighbour there, or is the first.
+                // A listed client has a neighbour or is the first.
                 let is_new = self.queues[pool].oldest != id
                     && slots.tcb(id).is_some_and(|tcb| (tcb.older, tcb.newer) == (NONE, NONE));
                 if !(is_new && slots.relay(id).is_some_and(waits)) {
@@ -187,7 +187,7 @@ impl RelayClients {
     }
 }
 
-/// Copies what a client has sent, so that it can be read as a whole. True: there is no room for more.
+/// Copies a client's first bytes into one buffer. Returns whether that is full.
 fn copy_first(stream: &Stream<'_>, bytes: &mut Vec<u8>) -> bool {
     bytes.resize(stream.readable().min(hello::MAX_LEN), 0);
     stream.peek(0, bytes);

@@ -1,4 +1,4 @@
-//! Connections that have ended, for a log: who, for how long, how much, and why.
+//! How connections end, and the log of those that have.
 
 use crate::addr::{Endpoint, Flow};
 use crate::config::Config;
@@ -8,7 +8,7 @@ use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::user_timeout_at;
 use crate::time::Instant;
 
-/// Ends that are kept until somebody asks for them. What comes beyond is counted.
+/// Most entries that wait to be fetched. Further ones are only counted.
 const CAPACITY: usize = 1024;
 
 /// A client's connection that has ended.
@@ -16,17 +16,17 @@ const CAPACITY: usize = 1024;
 pub struct Ended {
     /// Our end and the client's, or that of a proxy in front of us.
     pub flow: Flow,
-    /// The client, if a proxy told of it.
+    /// The client named in a PROXY header.
     pub behind: Option<Endpoint>,
     /// Index of the service.
     pub service: u16,
-    /// Places of a relay's pool, and of the server in it that the client got last.
+    /// Indices of a relay's pool and of the last server tried.
     pub server: Option<(u16, u16)>,
     /// Bytes from the client.
     pub bytes_in: u64,
     /// Bytes to the client.
     pub bytes_out: u64,
-    /// How long there was a connection, in microseconds.
+    /// Duration of the connection, in microseconds.
     pub lasted_us: u64,
     /// How long the client waited for its server, in milliseconds.
     pub waited_ms: u32,
@@ -34,7 +34,7 @@ pub struct Ended {
     pub why: Why,
 }
 
-/// Those that nobody has asked for.
+/// Entries that have not been fetched yet.
 #[derive(Debug, Default)]
 pub(super) struct EndLog {
     entries: Vec<Ended>,
@@ -52,13 +52,13 @@ impl EndLog {
         std::mem::take(&mut self.lost)
     }
 
-    /// Keeps an end for the log, if `service` asks for that.
+    /// Adds an entry if `service` logs its connections.
     pub fn record(&mut self, config: &Config, service: u16, ended: Ended) {
         let service = config.services.get(usize::from(service));
         let Some(clients) = service.map(|service| &service.clients).filter(|one| one.log) else {
             return;
         };
-        // Who was refused, or got no server, is news without a byte, too.
+        // Failures are logged even without payload.
         let by_client = matches!(ended.why, Why::Closed | Why::ClientClosed | Why::ClientReset);
         if clients.log_skips_empty && by_client && ended.bytes_in == 0 && ended.bytes_out == 0 {
             return;
@@ -108,7 +108,7 @@ pub(super) fn end(tcb: &Tcb, now: Instant, config: &Config) -> Option<End> {
     })
 }
 
-/// Whether the peer had every chance to answer.
+/// Whether retries, keepalives or the user timeout have run out.
 fn gave_up(tcb: &Tcb, now: Instant, config: &Config) -> bool {
     let keepalive = config.services[usize::from(tcb.service)].keepalive;
     let unanswered = tcb.unanswered;

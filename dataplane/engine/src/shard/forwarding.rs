@@ -1,15 +1,13 @@
-//! Forwarded connections: those to a pool with `forward`. They do not end here. The client and its server
-//! speak TCP with each other, and each finds other addresses and ports on a packet than the other has put there.
+//! Forwarded connections, for pools with `forward`. Client and server run TCP with each other, and
+//! Holdfast only translates addresses and ports.
 //!
-//! All that the shard has of one is the decision: which server, and from which port of ours. A step makes it of the
-//! client's SYN, and sends that on; like any packet of a step it waits until the decision is safe. All other
-//! packets are forwarded by the node that serves, without log or step (`replica/forwarder.rs` of the worker).
-//! So they follow from a decision that all nodes in sync have.
+//! The shard stores only its decision: the server and the source port. A step decides on the
+//! client's SYN, which then waits in the gate like any packet. The primary forwards all other
+//! packets without log or step (the worker's `replica/forwarder.rs`).
 //!
-//! That node alone sees what becomes of a connection. It logs what the shard has to know ([`ForwardChange`]).
+//! Only the primary sees these packets. It logs what the shard needs as [`ForwardChange`]s.
 //!
-//! Some clients of such a pool are relayed instead, by the code for relays: their connection ends here, and
-//! another one leads to the server.
+//! Some clients of such a pool are relayed instead:
 //!
 //! | client | why |
 //! |---|---|
@@ -18,10 +16,10 @@
 //! | of a pool with a server of the other IP version | packets keep their version |
 //! | of a service with routes, or a proxy in front | its first bytes have to be read |
 //!
-//! Servers of a pool with `direct` answer their clients without us and have the VIP on a loopback.
+//! Servers of a pool with `direct` have the VIP on a loopback and answer clients directly.
 //!
-//! A PROXY header stands before the client's first byte, where the numbers have room for it: the server gets a SYN
-//! whose number is lower by the header's length. From the first byte on all numbers are the client's own.
+//! To make room for a PROXY header, the SYN's sequence number is lowered by the header's length.
+//! All later sequence numbers are the client's own.
 
 mod account;
 mod connection;
@@ -45,34 +43,33 @@ pub use account::ForwardedInfo;
 pub use connection::{ForwardReport, Forwarded, Origin};
 pub(super) use table::ForwardTable;
 
-/// Without `keepalive` of the service: a silent connection's ends are asked whether they are there after five
-/// minutes, and five times in all.
+/// The keepalive for services that set none.
 const KEEPALIVE: Keepalive = Keepalive { idle_us: 300_000_000, interval_us: 60_000_000, probes: 5 };
 
-/// What the node that serves has seen of a forwarded connection.
+/// An event on a forwarded connection, observed by the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ForwardChange {
     /// It is removed: it was closed a while ago, or its ends are gone.
     Ended = 0,
-    /// Its server has said nothing or refused it, and there is no other one.
+    /// Its server refused or timed out, and no other is left.
     Unanswered = 1,
-    /// The same, but the next server gets the client.
+    /// Its server refused or timed out; try the next one.
     Refused = 2,
-    /// Its server remembers an older connection from the port: another port will do.
+    /// Its server still has an old connection on this port; try another port.
     PortInUse = 3,
-    /// Its server knows who the client is.
+    /// Its server has acknowledged the PROXY header.
     HeaderTaken = 4,
     /// The client has answered its server: the handshake is done.
     Established = 5,
-    /// Both ends have closed it, or one has reset it. Like one in TIME-WAIT it counts against no limit.
+    /// It was closed or reset. As in TIME-WAIT, it counts against no limit.
     Closed = 6,
-    /// All servers that were tried have refused it. One may just be restarting, so the choice begins anew.
+    /// All servers tried have refused. One may be restarting, so start over.
     NextRound = 7,
 }
 
 impl ForwardChange {
-    /// Whether the client's SYN has to be sent again after it, to another server or from another port.
+    /// Whether the client's SYN must be sent again, to another server or from another port.
     #[must_use]
     pub fn is_retry(self) -> bool {
         matches!(self, Self::Refused | Self::PortInUse | Self::NextRound)
@@ -100,8 +97,7 @@ pub(super) enum Obstacle {
 }
 
 impl Shard {
-    /// After how long without data a forwarded connection is over, if its service says so; and how its ends are
-    /// asked whether they are there.
+    /// The idle timeout in microseconds, if any, and the keepalive of a forwarded connection.
     #[must_use]
     pub fn forwarded_patience(&self, id: u32) -> (Option<u64>, Keepalive) {
         let service = self.forwarded(id).map(|connection| usize::from(connection.service));
@@ -110,14 +106,14 @@ impl Shard {
         (service.and_then(|service| service.idle_timeout_us), keepalive.unwrap_or(KEEPALIVE))
     }
 
-    /// How many closed connections may be kept for late packets: they must leave room and ports for new ones.
+    /// How many closed connections may linger without using up entries and ports.
     #[must_use]
     pub fn most_closed(&self) -> usize {
         let ports = usize::from(u16::MAX / self.config.shards);
         (self.forwarding.capacity() - self.forwarded_count()).min(ports / 8)
     }
 
-    /// How long the connection's server may take to answer, and whether there is another one to be tried.
+    /// The connect timeout in microseconds, and whether another server is left to try.
     #[must_use]
     pub fn prospects(&self, id: u32) -> Option<(u64, bool)> {
         let connection = self.forwarded(id)?;
@@ -143,7 +139,7 @@ impl Shard {
         egress: &mut E,
         budget: &mut u32,
     ) -> Result<(), Obstacle> {
-        // It comes again.
+        // Without budget the SYN is dropped, and the client retransmits it.
         if *budget > 0 {
             let connection = self.open_forwarded(syn, service, pool)?;
             *budget -= 1;
@@ -152,7 +148,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Takes a segment that the forwarder has left to the step: a client's SYN goes to its server once more.
+    /// Handles a segment that the forwarder passed to the step. Resends a client's SYN.
     pub(super) fn forward_again<E: Egress>(
         &mut self,
         segment: &Segment<'_>,
@@ -227,7 +223,8 @@ impl Shard {
         Ok(connection)
     }
 
-    /// Whether all servers of a pool have the client's IP version, as far as their addresses are known.
+    /// Whether all servers of a pool have the client's IP version, as far as their addresses are
+    /// known.
     fn has_ip_version_of(&self, pool: usize, client: &Addr) -> bool {
         let mut known = self.pools[pool].backends().filter_map(|server| server.addr);
         known.all(|server| server.is_same_version(client))
@@ -264,8 +261,7 @@ impl Shard {
         self.shared.digest.fold_all(&[id.into(), both]);
     }
 
-    /// Takes in what the node that serves has seen of some connections. The same rules hold as for a
-    /// [`step`](Self::step), but nothing is sent.
+    /// Applies events that the primary observed. Replicated like a step, but sends nothing.
     pub fn take_forward_changes(
         &mut self,
         now: Instant,
@@ -309,7 +305,7 @@ impl Shard {
         }
     }
 
-    /// Counts a connection at its server no more.
+    /// Stops counting a connection at its server.
     fn leave_server(&mut self, old: &Forwarded, change: ForwardChange) {
         use ForwardChange::{NextRound, Refused, Unanswered};
         let Some(pool) = self.pools.get_mut(usize::from(old.pool)) else { return };
@@ -339,7 +335,7 @@ impl Shard {
         self.forwarding.remove(id);
     }
 
-    /// Gives a client that has heard of no server yet another server, or another port. `None`: there is none.
+    /// Moves a half-open connection to another server or port. `None` if there is none.
     fn move_forwarded(&mut self, id: u32, change: ForwardChange) -> Option<()> {
         let old = *self.forwarded(id).filter(|one| !one.closed)?;
         let (config, index) = (Arc::clone(&self.config), usize::from(old.pool));
@@ -389,7 +385,7 @@ impl Shard {
         }
     }
 
-    /// What is in the way of forwarding a new connection of `client`, if anything is.
+    /// The limit that a new forwarded connection would exceed, if any.
     pub(crate) fn refusal_to_forward(&self, service: u16, client: Addr) -> Option<Refusal> {
         self.usage
             .service_refusal(&self.config, &self.files, service)

@@ -21,7 +21,7 @@ pub struct ConnectionInfo {
     pub service: u16,
     /// Name of its service.
     pub service_name: String,
-    /// Bytes that wait for the service to read them, or for their turn.
+    /// Unread bytes, including those out of order.
     pub recv_queue: u64,
     /// Bytes to send, or sent and not acknowledged.
     pub send_queue: u64,
@@ -41,13 +41,13 @@ pub struct ConnectionInfo {
     pub retransmissions: u32,
     /// Payload of a full segment.
     pub mss: u16,
-    /// Window that the peer gives.
+    /// The window that the peer advertises.
     pub send_window: u32,
-    /// Window that we give.
+    /// The window that we advertise.
     pub recv_window: u32,
     /// Since the SYN.
     pub age_us: u64,
-    /// Since the peer was last heard of.
+    /// Time since the peer's last segment.
     pub idle_us: u64,
     /// Payload received in order.
     pub bytes_in: u64,
@@ -55,10 +55,9 @@ pub struct ConnectionInfo {
     pub bytes_out: u64,
     /// Payload that waits to be sent for the first time.
     pub unsent: u64,
-    /// What loss repair is at.
+    /// The state of loss recovery.
     pub repair: Repair,
-    /// Segments sent and not acknowledged; of these, those that the peer reported, and those held
-    /// to be lost and not sent again.
+    /// The segments on its scoreboard.
     pub segments: SegmentCounts,
     /// Retransmission timeouts in a row without an answer.
     pub timeouts: u8,
@@ -79,11 +78,11 @@ pub struct SegmentCounts {
     pub unacked: u32,
     /// Of these, reported by SACK.
     pub sacked: u32,
-    /// Of these, held to be lost.
+    /// Of these, marked lost and not yet retransmitted.
     pub lost: u32,
 }
 
-/// Where a connection stands with losses.
+/// The state of loss recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Repair {
     /// Nothing is known to be lost.
@@ -94,7 +93,7 @@ pub enum Repair {
     Timeout,
     /// After a takeover.
     Takeover,
-    /// Nothing is lost, but the peer told of congestion (RFC 3168 6.1.2).
+    /// Nothing is lost, but the peer sent ECE (RFC 3168 6.1.2).
     Congestion,
 }
 
@@ -109,14 +108,14 @@ pub struct Agreed {
     pub scales: Option<(u8, u8)>,
 }
 
-/// How far a connection is in both directions.
+/// The state and sequence numbers of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
     /// Its state.
     pub state: State,
     /// The next number that we send for the first time (SND.NXT).
     pub snd_nxt: SeqNumber,
-    /// The next number that we expect (RCV.NXT): all before it are in our hands.
+    /// The next sequence number that we expect (RCV.NXT).
     pub rcv_nxt: SeqNumber,
 }
 
@@ -131,7 +130,7 @@ pub struct MemoryUse {
     pub max_connections: u32,
     /// Bytes that each idle connection costs in the engine, all tables included.
     pub bytes_per_connection: usize,
-    /// Blocks of the buffer pool in use, and their number.
+    /// Blocks of the buffer pool in use.
     pub pool_used: u32,
     /// Blocks of the buffer pool.
     pub pool_blocks: u32,
@@ -146,8 +145,7 @@ pub struct MemoryUse {
 }
 
 impl Shard {
-    /// Connections with numbers from `from` on, in order of these: a listing can pause at any of
-    /// them and go on later.
+    /// Connections in order of their numbers, starting at `from`, so that a listing can resume.
     pub fn connections(&self, from: u32) -> impl Iterator<Item = ConnectionInfo> {
         self.slots
             .live()
@@ -162,7 +160,7 @@ impl Shard {
         Some(self.describe(id.0, &slot.tcb))
     }
 
-    /// How far the connection of `flow` is; `None` if there is none.
+    /// The state and sequence numbers of the connection of `flow`, if there is one.
     #[must_use]
     pub fn standing(&self, flow: &Flow) -> Option<Standing> {
         let id = self.slots.find_flow(flow)?;
@@ -232,8 +230,7 @@ impl Shard {
     #[must_use]
     pub fn memory(&self) -> MemoryUse {
         let connections = self.config.max_connections as usize;
-        // The slot, its places in the queues and in a kick's order, its timer, and its share of
-        // the flow table.
+        // The slot, its entries in queues and kick order, its timer, its share of the flow table.
         let queues = 4 * size_of::<u32>();
         let wheel = self.scheduler.wheel().memory_bytes().div_ceil(connections);
         let table = self.slots.table().memory_bytes().div_ceil(connections);
@@ -258,7 +255,7 @@ impl Shard {
         }
     }
 
-    /// What each service takes, in the order of the configuration.
+    /// The usage of each service, in the order of the configuration.
     #[must_use]
     pub fn services(&self) -> &[ServiceUse] {
         self.usage.services()
@@ -284,8 +281,7 @@ mod tests {
     use crate::config::Config;
     use crate::content::Content;
 
-    /// What grows here is paid a million times. The smallest is a shard of the default
-    /// configuration.
+    /// Every byte here is paid per connection. The smallest size is that of a default shard.
     #[test]
     fn an_idle_connection_costs_at_most_512_bytes() {
         assert_eq!(size_of::<Option<Slot>>(), 464);

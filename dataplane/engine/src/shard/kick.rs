@@ -1,7 +1,5 @@
-//! The takeover's kick of a whole shard: every connection sends once, the most recently active
-//! first, in portions that a poll loop can afford. Connections are counted by how long they have
-//! been idle, then put in order by that, then sent from. So it needs neither sorting nor further
-//! memory.
+//! The order of the kick after a takeover: most recently active connections first. A counting sort
+//! by idle time finds it, without allocating and in portions that a poll loop can afford.
 
 use super::slots::{NONE, Slots};
 use crate::snapshot::{Reader, SnapshotError, Writer};
@@ -9,11 +7,11 @@ use crate::tcp::State;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::time::Instant;
 
-/// Connections that one portion looks at: some ten microseconds.
+/// Connections per portion, which takes tens of microseconds.
 const SLOTS_PER_CALL: usize = 4096;
-/// Connections whose memory is asked for before the first of them sends.
+/// Connections that are prefetched together.
 const LOOKAHEAD: usize = 16;
-/// Idle times of an octave that are told apart: 2 to the power of this.
+/// Each octave of idle times has 2 to the power of this many classes.
 const FINE_BITS: u32 = 5;
 const OCTAVES: usize = 32;
 const CLASSES: usize = OCTAVES << FINE_BITS;
@@ -32,11 +30,11 @@ pub(super) struct Kick {
     phase: Phase,
     /// When it began: idle times count back from here.
     at: Instant,
-    /// Slots there were then.
+    /// The number of slots at that time.
     slots: usize,
     /// The next slot to be looked at, or place in the order.
     next: usize,
-    /// Connections of each class; when all are counted, the place of each class's next one.
+    /// The size of each class. After counting: each class's next position in `order`.
     classes: Box<[u32]>,
     order: Vec<u32>,
 }
@@ -60,7 +58,7 @@ impl Kick {
         }
     }
 
-    /// From counts to places.
+    /// Turns class sizes into positions.
     fn lay_out(&mut self) {
         let mut sum = 0;
         for class in &mut self.classes {
@@ -177,7 +175,7 @@ impl Kick {
         (self.phase, self.next) = (phase, 0);
     }
 
-    /// `slots`: how many the shard has. What it has noted lies within them.
+    /// Checks that all positions lie within the shard's `slots`.
     pub fn check(&self, slots: usize) -> Result<(), &'static str> {
         let places = self.classes.iter().map(|&class| class as usize);
         let holds = match self.phase {
@@ -231,7 +229,7 @@ impl Kick {
     }
 }
 
-/// How long a connection has been idle, exact to 3 %: up to 32 us each for itself.
+/// The class of an idle time: exact up to 32 µs, then within 3 %.
 fn class_of(idle_us: u64) -> usize {
     let octave = (idle_us >> FINE_BITS).checked_ilog2().map_or(0, |octave| octave + 1);
     let fine = (idle_us >> octave.saturating_sub(1)) & ((1 << FINE_BITS) - 1);
@@ -242,8 +240,7 @@ fn octave_of(class: usize) -> u16 {
     (class >> FINE_BITS) as u16
 }
 
-/// Whether the kick under way has not come to this connection yet, nor will its turn in the run
-/// queue bring it. Nothing has touched such a connection since the kick began.
+/// Whether the connection still needs its kick, and will not get it from the run queue.
 fn is_pending(tcb: &Tcb) -> bool {
     tcb.has(TcbFlags::KICK) && !tcb.has(TcbFlags::QUEUED)
 }

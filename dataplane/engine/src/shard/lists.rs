@@ -1,5 +1,5 @@
-//! Lists of connections, linked through the connections themselves: those in TIME-WAIT, and the
-//! half-open ones of each service. A connection is in one of them at most.
+//! Intrusive lists of connections: TIME-WAIT, half-open, and queued for a server. A connection is
+//! in at most one.
 
 use super::slots::{NONE, Slots};
 use crate::snapshot::Writer;
@@ -18,7 +18,7 @@ impl Default for List {
 }
 
 impl List {
-    /// Puts a connection that is in no list behind all others.
+    /// Appends a connection that is in no list.
     pub fn append(&mut self, slots: &mut Slots, id: u32) {
         let newest = self.newest;
         if let Some(tcb) = slots.tcb_mut(id) {

@@ -11,7 +11,7 @@ use crate::wire::{Checksums, Malformed};
 
 /// No connection was found.
 pub const NO_SLOT: u32 = NONE;
-/// The state of so many connections stays in a core's cache.
+/// The state of this many connections stays in a core's cache.
 const CACHED_CONNECTIONS: usize = 1000;
 
 /// Bytes that a cache fetches at once.
@@ -26,8 +26,8 @@ pub struct Place(u32);
 pub struct Arrival<'a> {
     /// An L3 packet with a TCP segment in it, whose checksums are right.
     pub packet: &'a [u8],
-    /// The slot of its connection, as [`Shard::find_plain`] gave it, or [`NO_SLOT`]; a hint that may
-    /// be outdated.
+    /// The slot of its connection, as [`Shard::find_plain`] gave it, or [`NO_SLOT`]; a hint that
+    /// may be outdated.
     pub slot: u32,
 }
 
@@ -39,23 +39,22 @@ impl Shard {
         self.slots.table().find_plain(segment, |id| self.slots.has_plain(id, segment))
     }
 
-    /// Whether a core's cache is too small for its connections. Then what a burst of segments needs
-    /// should be [sought](Self::seek) and [fetched](Self::fetch_all) before the first is looked up.
+    /// Whether its connections exceed a core's cache. If so, prefetch each burst with
+    /// [`seek`](Self::seek) and [`fetch_all`](Self::fetch_all).
     #[inline]
     #[must_use]
     pub fn is_large(&self) -> bool {
         self.slots.table().len() > CACHED_CONNECTIONS
     }
 
-    /// Where to look for a segment's connection. `prefetch` has the cache fetch an address without
-    /// waiting for it.
+    /// Prefetches the table bucket of a segment's connection.
     #[inline(always)]
     #[must_use]
     pub fn seek(&self, segment: &Plain<'_>, prefetch: impl Fn(*const u8)) -> Place {
         Place(self.slots.table().seek(segment, prefetch))
     }
 
-    /// Has the cache fetch the connections at some places, and then what they hold, all side by side.
+    /// Prefetches the connections at these places, then their buffers.
     #[inline]
     pub fn fetch_all<'s>(
         places: impl Iterator<Item = (&'s Shard, Place)> + Clone,
@@ -81,7 +80,7 @@ impl Shard {
     /// The same as [`step`](Self::step).
     ///
     /// # Errors
-    /// A packet is none, or has no segment in it; those behind it were not looked at.
+    /// A packet is malformed or not TCP. Later packets are not processed.
     pub fn step_packets<'a, E: Egress>(
         &mut self,
         now: Instant,
@@ -121,7 +120,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Whether segments may take the quick way; what they do is the same. For tests.
+    /// Disables the fast path, which must not change any result. For tests.
     #[doc(hidden)]
     pub fn take_general_way(&mut self) {
         self.shared.general = true;

@@ -1,9 +1,8 @@
-//! A reload: a shard goes on with other services, pools and limits, and other files. It is a step like
-//! any other, so all replicas make it at the same place of the log.
+//! A reload switches a shard to new services, pools, limits and files. It is logged like a step, so
+//! all replicas apply it at the same point.
 //!
-//! What a connection notices of its service stays as it was: where that has changed, the service lives
-//! on as a [former](crate::former) one for the connections that have it. Only `http` goes from answer to
-//! answer: what is asked for next comes from the files of today.
+//! Open connections keep their settings, in a [former](crate::former) service if necessary. Only
+//! `http` connections move to the new service and files, between two responses.
 
 use std::sync::Arc;
 
@@ -19,16 +18,16 @@ use crate::tcp::stream::{Event, Stream, call};
 use crate::tcp::tcb::TcbFlags;
 use crate::time::Instant;
 
-/// Why shards cannot go on with another configuration.
+/// Why shards cannot switch to a configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReloadError {
     /// It is not valid.
     #[error(transparent)]
     Invalid(#[from] ConfigError),
-    /// Something else than services, pools and limits.
+    /// It changes more than services, pools and limits.
     #[error("only services, pools and limits can change while connections are open")]
     Fixed,
-    /// Nodes keep other records where packets wait for a majority.
+    /// The majority rule changes which records the nodes store.
     #[error(
         "the first service with commit = \"quorum\" cannot come, nor the last one go, while connections \
          are open"
@@ -37,10 +36,10 @@ pub enum ReloadError {
 }
 
 impl Config {
-    /// Whether shards can go on with `new` instead.
+    /// Whether running shards can switch to `new`.
     ///
     /// # Errors
-    /// What is in the way.
+    /// The reason why they cannot.
     pub fn may_become(&self, new: &Config) -> Result<(), ReloadError> {
         new.validate()?;
         let loose = |config: &Config| Config {
@@ -60,8 +59,7 @@ impl Config {
 }
 
 impl Shard {
-    /// Goes on with another configuration and other files from `now` on. The same rules hold as for a
-    /// [`step`](Self::step).
+    /// Switches to a new configuration and new files. Replicated like a [`step`](Self::step).
     ///
     /// # Errors
     /// The configuration cannot follow this one ([`Config::may_become`]); nothing has changed.
@@ -104,8 +102,8 @@ impl Shard {
         blocks.adjust_accounts(config.block_limits());
     }
 
-    /// Has an `http` connection go on by the service of today, once no answer of the former one is under
-    /// way. It then answers what was asked for meanwhile.
+    /// Moves an `http` connection to the current service between responses, and answers any pending
+    /// request.
     #[cold]
     pub(super) fn renew(&mut self, id: u32) {
         let Some(Slot { tcb, service }) = self.slots.get_mut(id) else { return };
@@ -147,14 +145,14 @@ impl Shard {
         }
     }
 
-    /// The former services of which this node lacks the files: it joined since.
+    /// The former services whose files this node lacks, because it joined after the reload.
     pub fn services_without_files(&self) -> impl Iterator<Item = u16> {
         let kind = |number| &self.config.services[usize::from(number)].kind;
         self.files.missing().filter(move |&number| matches!(kind(number), ServiceKind::Http { .. }))
     }
 
-    /// Resets the connections of a former service, since the node that serves lacks its files. Those that
-    /// wait for a request go on. The same rules hold as for a [`step`](Self::step).
+    /// Resets the connections of a former service whose files the primary lacks. Idle ones move to
+    /// the current service. Replicated like a [`step`](Self::step).
     pub fn forsake<E: Egress>(&mut self, now: Instant, service: u16, egress: &mut E) {
         self.now = self.now.max(now);
         for id in 0..self.slots.all().len() as u32 {
@@ -168,7 +166,7 @@ impl Shard {
         self.send_all(egress, &mut budget);
     }
 
-    /// What each service of today takes, its former selves included, with its buffer blocks.
+    /// Usage and buffer blocks of each configured service, including its former versions.
     pub fn services_of_today(&self) -> impl Iterator<Item = (ServiceUse, u32)> {
         self.files.configured().map(|service| {
             let mut all = self.usage.services()[usize::from(service)].clone();
@@ -183,7 +181,7 @@ impl Shard {
         })
     }
 
-    /// Whether a reload has left services that only their old connections know.
+    /// Whether a reload has left former services.
     #[must_use]
     pub fn has_former_services(&self) -> bool {
         self.files.former(self.files.configured().end).is_some()

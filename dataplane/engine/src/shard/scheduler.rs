@@ -110,11 +110,10 @@ impl Scheduler {
         !self.starved.is_empty()
     }
 
-    /// Gives starved connections another turn once there is something for them, before those whose
-    /// acknowledgments have freed it.
+    /// Moves starved connections to the front of the run queue once memory is free.
     pub fn revive(&mut self, slots: &mut Slots, context: &mut Context<'_>) {
         let buffers = &context.shared.buffers;
-        // With less a write would take nothing, and the connection starve again at once.
+        // With less, a write would fail and the connection would starve again.
         let enough = buffers.blocks.unused() as usize > reserved_blocks(buffers.blocks.capacity())
             && buffers.free_references() > 0
             && context.shared.sent.has_room(false);
@@ -132,7 +131,7 @@ impl Scheduler {
             context.charge_to(&slot.tcb);
             let blocks = &context.shared.buffers.blocks;
             if blocks.free() as usize <= reserved_blocks(blocks.allowance()) {
-                // Its service holds all that it may: others go on.
+                // Its service is at its memory limit, so try the others.
                 self.starved.push_back(id);
                 continue;
             }

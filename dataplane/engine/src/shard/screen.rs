@@ -1,4 +1,4 @@
-//! For the guard: what the step would make of a segment of a connection, without the step.
+//! For the guard: predicts how a step would treat a segment of a known connection.
 
 use super::{Shard, State};
 use crate::tcp::judge::{Judgement, judge, reopens};
@@ -6,17 +6,15 @@ use crate::time::Instant;
 use crate::wire::segment::Segment;
 
 impl Shard {
-    /// Whether so many segments of connections were worth nothing in this second that each further
-    /// one should be [screened](crate::guard::Guard::screen_known) before it is logged. A flood is
-    /// meant: in peace nobody is asked.
+    /// Whether the shard is flooded with unacceptable segments in this second. If so,
+    /// [screen](crate::guard::Guard::screen_known) further ones before logging them.
     #[inline]
     #[must_use]
     pub fn is_beset(&self, now: Instant) -> bool {
         self.shared.challenges.is_flooded(now, &self.config)
     }
 
-    /// What a step at `now` would make of a segment that was [looked up](Self::look_up) and has a
-    /// connection, if it were the step's first one of that.
+    /// How a step at `now` would judge a [looked-up](Self::look_up) segment, if it came first.
     pub(crate) fn judge(&self, now: Instant, segment: &Segment<'_>) -> Judgement {
         let Some(tcb) = self.slots.tcb(segment.place) else { return Judgement::Acceptable };
         match tcb.state {

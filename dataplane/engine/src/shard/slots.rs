@@ -91,7 +91,7 @@ impl Slots {
         if let ServiceState::Relay(relay) = &self.get(id)?.service { Some(relay) } else { None }
     }
 
-    /// Says why a relay's client loses its connection, or will.
+    /// Records why a relay's client loses its connection.
     pub fn set_end_reason(&mut self, client: u32, why: Why) {
         if let Some((_, relay)) = self.leg(client)
             && relay.side != Side::Server

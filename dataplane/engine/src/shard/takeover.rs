@@ -5,20 +5,17 @@ use crate::egress::Egress;
 use crate::time::Instant;
 
 impl Shard {
-    /// This node, which has held the shard as a backup, serves from `now` on, since the node that
-    /// served has died. Not for a switchover, at which nobody misses anything. The time of the last
-    /// step stays what it is.
+    /// Notes that this node serves from `now` on because the primary died. A switchover loses
+    /// nothing and needs no call. Shard time does not advance.
     pub fn take_over(&mut self, now: Instant) {
         self.shared.took_over_at = Some(self.now.max(now));
     }
 
-    /// Takeover: has every connection send at once what its peer may be waiting for, the most
-    /// recently active first: the first unacknowledged segment, or an ACK. One call does a portion,
-    /// and emits as much as one step may; it is to be repeated while there are
-    /// [more](Self::kicks_next). Steps may come between; connections that have something to do then
-    /// have their kick with it.
+    /// After a takeover, makes every connection send its first unacknowledged segment or an ACK,
+    /// the most recently active first. Each call emits as much as a step; repeat it while there are
+    /// [more](Self::kicks_next). A connection that sends in a step meanwhile is kicked there.
     ///
-    /// Each call counts: a replica must be given all of them.
+    /// A replica must repeat every call.
     pub fn kick<E: Egress>(&mut self, now: Instant, egress: &mut E) {
         self.now = self.now.max(now);
         if let Some(mut round) = self.kick.advance(self.now, &mut self.slots) {
@@ -33,16 +30,14 @@ impl Shard {
         self.shared.digest.fold(self.now.as_micros());
     }
 
-    /// Whom the next call of [`kick`](Self::kick) is for: the longer these have been idle, the
-    /// higher, a step for each octave; 0 as long as that is not known. `None`: no kick is under
-    /// way.
+    /// The rank of the next [`kick`](Self::kick) call: 0 while sorting, then one higher for each
+    /// doubling of idle time. `None` if no kick is in progress.
     #[must_use]
     pub fn kicks_next(&self) -> Option<u16> {
         self.kick.next_rank(&self.slots)
     }
 
-    /// One packet and no more: whatever else it has to send waits until all are kicked, or for its
-    /// turn in the next step.
+    /// Sends one packet. Any further output waits for the next step.
     fn send_kick<E: Egress>(&mut self, id: u32, egress: &mut E, budget: &mut u32) {
         let mut context = context!(self);
         let Some(slot) = self.slots.get_mut(id) else { return };

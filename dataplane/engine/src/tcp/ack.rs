@@ -1,5 +1,4 @@
-//! What an acknowledgment does: to the scoreboard, to the round-trip time, to the phase of loss
-//! repair, to the congestion window and to the timers.
+//! ACK processing: scoreboard, round-trip time, loss recovery, congestion window and timers.
 
 use crate::seq::SeqNumber;
 use crate::service::ServiceState;
@@ -16,7 +15,7 @@ use crate::time::Instant;
 use crate::wire::segment::Segment;
 use crate::wire::tcp::Flags;
 
-/// What an acknowledgment told.
+/// The information in an acknowledgment.
 #[derive(Debug)]
 struct News {
     /// SND.UNA moved.
@@ -29,24 +28,23 @@ struct News {
     sampled: Option<Instant>,
     /// A segment that was sent twice has been acknowledged.
     resent: bool,
-    /// It answers a SYN-ACK of which nothing was kept: a cookie.
+    /// It acknowledges a SYN cookie.
     of_cookie: bool,
-    /// One has that was not, though a timeout took it to be lost.
+    /// A segment that had timed out was acknowledged without a retransmission.
     original: bool,
-    /// Where what that timeout took to be lost ends, as long as that is in question.
+    /// The end of the data that timed out, while the timeout may still prove spurious.
     doubted: Option<SeqNumber>,
-    /// Payload of a probe of the path's MTU that has arrived, or 0.
+    /// Payload length of an acknowledged MTU probe, or 0.
     proved: u16,
-    /// The peer reports something that it got twice (RFC 2883).
+    /// It has a D-SACK block (RFC 2883).
     duplicate_reported: bool,
     /// FlightSize before.
     flight: u32,
-    /// Bytes of the send queue that are done with.
+    /// Bytes that can leave the send queue.
     bytes: u64,
 }
 
-/// Processes the acknowledgment of a segment whose ACK is acceptable: not above SND.NXT
-/// (RFC 9293 3.10.7.4, fifth).
+/// Processes an acceptable ACK, one not above SND.NXT (RFC 9293 3.10.7.4, fifth).
 pub(crate) fn process(
     tcb: &mut Tcb,
     service: &mut ServiceState,
@@ -55,7 +53,7 @@ pub(crate) fn process(
 ) {
     let duplicate = is_duplicate(tcb, segment);
     update_window(tcb, segment);
-    // In a SYN-ACK the flag says something else (RFC 3168 6.1.1).
+    // In a SYN-ACK, ECE negotiates ECN instead (RFC 3168 6.1.1).
     if tcb.has(TcbFlags::ECN) && segment.flags.contains(Flags::ECE) && !segment.flags.syn() {
         ecn::echoed(tcb, cx);
     }
@@ -65,7 +63,7 @@ pub(crate) fn process(
     let news = take(tcb, cx, segment, duplicate);
     let sample_us = sample_rtt(tcb, cx, segment, &news);
     if !tcb.recovery.is_open() || news.duplicate_reported {
-        second_thoughts(tcb, cx, segment, &news);
+        detect_spurious(tcb, cx, segment, &news);
     }
     let lost = tcb.sent.lost;
     let again = find_losses(tcb, cx, &news);
@@ -79,8 +77,7 @@ pub(crate) fn process(
     }
 }
 
-/// RFC 5681 2. With SACK the scoreboard says more than counting can. A keepalive looks the same, but
-/// no segment of ours has called for it.
+/// RFC 5681 2. With SACK the scoreboard replaces counting. A keepalive is not a duplicate ACK.
 #[inline]
 fn is_duplicate(tcb: &Tcb, segment: &Segment<'_>) -> bool {
     segment.ack == tcb.snd_una
@@ -90,10 +87,9 @@ fn is_duplicate(tcb: &Tcb, segment: &Segment<'_>) -> bool {
         && !is_probe(tcb, segment)
 }
 
-/// RFC 9293 3.10.7.4: the window of the newest segment counts. SND.WL2 is not kept: it is never
-/// above SND.UNA, so that what is not below the latter is not below the former. A segment that
-/// acknowledges more is newer whatever its number: the peer may have sent it again. With the rule's
-/// letter SND.UNA would move and the window stay, and its edge would be one that nobody offered.
+/// RFC 9293 3.10.7.4: the newest segment sets the window. SND.UNA stands in for SND.WL2, which
+/// never exceeds it. A segment that advances SND.UNA counts as newest, even if retransmitted.
+/// Otherwise the right edge would move beyond what the peer offered.
 #[inline]
 fn update_window(tcb: &mut Tcb, segment: &Segment<'_>) {
     // RFC 7323 2.2: the window of a SYN is not scaled, and was taken with its options.
@@ -114,10 +110,9 @@ fn update_window(tcb: &mut Tcb, segment: &Segment<'_>) {
     tcb.snd_wl1 = segment.seq;
 }
 
-/// Whether the window of a segment with this number, which acknowledges nothing new, is the newest
-/// one (SND.WL1). Stacks that repeat all from SND.UNA on after a timeout (smoltcp, lwIP) answer our
-/// probes with lower numbers than we have seen. If we have no memory for their data, nothing else
-/// would ever open the window.
+/// Whether a segment that acknowledges nothing new updates the window (SND.WL1). Go-back-N stacks
+/// (smoltcp, lwIP) answer probes with old sequence numbers. If we have no memory for their data,
+/// only such an answer can open the window.
 #[inline(always)]
 pub(crate) fn updates_window(tcb: &Tcb, seq: SeqNumber) -> bool {
     let probed = || tcb.snd_wnd == 0 && tcb.sent.count == 0 && tcb.rtt.backoff() > 0;
@@ -163,7 +158,7 @@ fn take(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>, duplicate: b
         let count = tcb.sent.count;
         news.delivered = tcb.sent.acknowledge(&mut shared.sent, segment.ack, &mut delivered);
         if !tcb.flags.contains(TcbFlags::SACK) && tcb.recovery.dup_acks > 0 {
-            // What duplicate ACKs stood for has now been acknowledged by name.
+            // This ACK covers segments that duplicate ACKs had already accounted for.
             let known = (count - tcb.sent.count).saturating_sub(1).min(255) as u8;
             let known = known.min(tcb.recovery.dup_acks);
             tcb.recovery.dup_acks -= known;
@@ -173,8 +168,7 @@ fn take(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>, duplicate: b
     }
     let sack = &segment.options.sack;
     if tcb.flags.contains(TcbFlags::SACK) && !sack.is_empty() {
-        // RFC 2883 4: the first block tells of a duplicate if it is below the ACK or within the
-        // second block.
+        // RFC 2883 4: the first block is a D-SACK if it is below the ACK or within the second.
         let (start, end) = sack[0];
         let within = sack.get(1).is_some_and(|second| start.ge(second.0) && end.le(second.1));
         news.duplicate_reported = end.le(segment.ack) || within;
@@ -232,13 +226,13 @@ fn sample_rtt(tcb: &mut Tcb, cx: &Context<'_>, segment: &Segment<'_>, news: &New
     0
 }
 
-/// Whether a recovery or a timeout was needless, as far as this acknowledgment tells.
-fn second_thoughts(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>, news: &News) {
+/// Checks whether this ACK shows a recovery or timeout to be spurious.
+fn detect_spurious(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>, news: &News) {
     let echo = segment.options.timestamps.filter(|_| tcb.has(TcbFlags::TIMESTAMPS));
     let late = news.advanced
         && news.resent
         && echo.is_some_and(|timestamps| tcb.recovery.original_answered(timestamps.echo));
-    // A tail loss probe that came twice is no retransmission of a recovery.
+    // A duplicated tail loss probe does not belong to a recovery.
     let probe = tcb.rack.probe_end().is_some() && tcb.has(TcbFlags::PROBE_RESENT);
     let twice = news.duplicate_reported && !probe && tcb.recovery.duplicate_reported();
     if late || twice || forward(tcb, news) {
@@ -246,13 +240,13 @@ fn second_thoughts(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>, n
     }
 }
 
-/// F-RTO (RFC 5682 2.1, 3.1). True: the timeout was needless.
+/// F-RTO (RFC 5682 2.1, 3.1). Returns whether the timeout was spurious.
 fn forward(tcb: &mut Tcb, news: &News) -> bool {
     let has_evidence = news.advanced || news.delivered > 0;
     if tcb.recovery.forward == Forward::Off || !has_evidence && !news.duplicate {
         return false;
     }
-    // Steps 2a and 3a: no news, or all news at once, say nothing for it.
+    // Steps 2a and 3a: an ACK of nothing, or of everything, is no evidence.
     if !news.advanced || tcb.snd_una.ge(tcb.recovery.point) {
         let needless = tcb.recovery.forward == Forward::Second && news.original;
         tcb.recovery.forward = Forward::Off;
@@ -260,7 +254,7 @@ fn forward(tcb: &mut Tcb, news: &News) -> bool {
     }
     if tcb.recovery.forward == Forward::Second {
         tcb.recovery.forward = Forward::Off;
-        // Step 3b: what was not sent again has arrived.
+        // Step 3b: data arrived without a retransmission.
         return news.original;
     }
     // Step 2b, if there is new data and a window for it.
@@ -271,13 +265,13 @@ fn forward(tcb: &mut Tcb, news: &News) -> bool {
     false
 }
 
-/// Marks what is lost, and starts or ends the phases of its repair. Returns when to look again.
+/// Marks lost segments, and enters or leaves recovery. Returns when to check again.
 fn find_losses(tcb: &mut Tcb, cx: &mut Context<'_>, news: &News) -> Option<Instant> {
     if news.duplicate_reported {
         tcb.rack.duplicate_reported(tcb.snd_nxt);
     }
     if news.advanced && tcb.recovery.phase != Phase::Open {
-        // What is now the head has not been probed for.
+        // The new head has had no probe yet.
         tcb.rack.forget_probe();
         if is_over(tcb) {
             leave(tcb);
@@ -287,7 +281,7 @@ fn find_losses(tcb: &mut Tcb, cx: &mut Context<'_>, news: &News) -> Option<Insta
         tcb.kicked_at = None;
     }
     let mut again = None;
-    // Without SACK time tells only after a takeover, when all before the kick is in question.
+    // Without SACK, RACK applies only after a takeover, when all earlier data may be lost.
     let has_evidence = tcb.sent.sacked > 0 || !tcb.recovery.is_open() || news.resent;
     if has_evidence && (tcb.has(TcbFlags::SACK) || tcb.kicked_at.is_some()) {
         again = detect(tcb, cx);
@@ -323,7 +317,7 @@ fn detect(tcb: &mut Tcb, cx: &mut Context<'_>) -> Option<Instant> {
     found.again
 }
 
-/// RFC 5681 3.2, RFC 6582 3.2: loss as a peer without SACK lets us know of it.
+/// Loss detection without SACK (RFC 5681 3.2, RFC 6582 3.2).
 fn count_duplicates(tcb: &mut Tcb, cx: &mut Context<'_>, news: &News) {
     let recovery = &mut tcb.recovery;
     if news.advanced {
@@ -351,7 +345,7 @@ fn mark_head_lost(tcb: &mut Tcb, cx: &mut Context<'_>) -> bool {
     }) > 0
 }
 
-/// Something is newly known to be lost; the newest of it was sent at `newest`.
+/// Reacts to new losses. The latest lost segment was sent at `newest`.
 fn enter(tcb: &mut Tcb, cx: &mut Context<'_>, newest: Instant) {
     let before_kick = tcb.kicked_at.is_some_and(|kicked_at| newest < kicked_at);
     match tcb.recovery.phase {
@@ -375,8 +369,8 @@ fn enter(tcb: &mut Tcb, cx: &mut Context<'_>, newest: Instant) {
     tcb.rack.forget_probe();
 }
 
-/// All that was out when the phase began is acknowledged. With ECN something sent since must be
-/// too: only then the peer may know of the reduction (RFC 3168 6.1.2).
+/// Whether the recovery point is acknowledged. With ECN, later data must be too, since it carries
+/// CWR (RFC 3168 6.1.2).
 fn is_over(tcb: &Tcb) -> bool {
     let point = tcb.recovery.point;
     tcb.snd_una.gt(point)
@@ -408,8 +402,7 @@ fn probe_answered(tcb: &mut Tcb, ack: SeqNumber, news: &News) {
     }
 }
 
-/// The congestion window after this acknowledgment. `lost`: entries that were held to be lost
-/// before.
+/// Updates the congestion window. `lost` counts the entries marked lost before this ACK.
 fn adjust_window(tcb: &mut Tcb, cx: &Context<'_>, news: &News, lost: u32, sample_us: u32) {
     let pipe = tcb.pipe();
     let mss = tcb.mss;
@@ -431,7 +424,7 @@ fn adjust_window(tcb: &mut Tcb, cx: &Context<'_>, news: &News, lost: u32, sample
             }
             tcb.congestion.cwnd = window.max(mss.into());
         }
-        // What is repaired after a takeover says nothing about the path.
+        // Losses from a takeover are no sign of congestion.
         Phase::Repair => {}
         Phase::Open | Phase::Loss => {
             // RFC 9438 5.8, RFC 7661: a window that is not used does not grow.
@@ -471,8 +464,7 @@ fn set_timers(tcb: &mut Tcb, cx: &Context<'_>, news: &News, again: Option<Instan
     }
 }
 
-/// A probe is due when no answer comes to the last segments of a flight (RFC 8985 7.2), nor to
-/// those of a repair.
+/// Schedules a probe for the tail of a flight (RFC 8985 7.2), or of a recovery.
 #[inline]
 pub(crate) fn schedule_probe(tcb: &mut Tcb, cx: &Context<'_>) {
     tcb.clear(TcbFlags::RACK_LOOK);
@@ -489,15 +481,14 @@ pub(crate) fn schedule_probe(tcb: &mut Tcb, cx: &Context<'_>) {
         return;
     }
     let rto_us = tcb.rtt.rto_us(&cx.config.tcp);
-    // Who gets what was missing answers at once (RFC 5681 4.2).
+    // A receiver acknowledges a filled gap at once (RFC 5681 4.2).
     let may_be_delayed = tail && tcb.sent.count == 1;
     let timeout_us = Rack::probe_timeout_us(&tcb.rtt, may_be_delayed, rto_us);
     tcb.deadlines.loss = cx.now.plus_us(timeout_us);
 }
 
-/// All that was missing was sent again. If the last of it or its answer is lost, no later delivery
-/// will tell; RFC 8985 leaves that to the timeout. As in QUIC (RFC 9002 6.2), one probe comes
-/// first.
+/// Whether all lost data has been retransmitted. RFC 8985 leaves a loss of the last retransmission
+/// to the RTO. Like QUIC (RFC 9002 6.2), we send one probe first.
 #[inline]
 pub(crate) fn repair_is_under_way(tcb: &Tcb, cx: &Context<'_>) -> bool {
     matches!(tcb.recovery.phase, Phase::Recovery | Phase::Repair)

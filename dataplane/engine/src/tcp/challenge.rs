@@ -1,4 +1,4 @@
-//! Challenge ACKs (RFC 5961): how many may leave, and how many segments called for nothing more.
+//! The rate limit of challenge ACKs (RFC 5961), and the count of suspicious segments.
 //!
 //! The limit is drawn anew for each second. So an attacker who counts the challenges on his own
 //! connection learns nothing about others.
@@ -8,24 +8,22 @@ use crate::tcp::tcb::Tcb;
 use crate::tcp::{Context, isn};
 use crate::time::Instant;
 
-/// A limit below this is what it says. A larger one is another in each second: who could count the
-/// challenges of his own connection would learn by what is missing whether a guess at another one
-/// was answered.
+/// Limits below this are exact. Larger ones vary each second.
 const EXACT_BELOW: u32 = 64;
 
 /// Limit of challenge ACKs in each second of shard time (RFC 5961 7).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ChallengeLimit {
     pub second: u64,
-    /// Challenges that may be sent in it; means nothing before there was a suspect.
+    /// The limit for this second, drawn at the first suspicious segment.
     pub allowed: u32,
     pub sent: u32,
-    /// Segments of connections in this second that could get no more than a challenge.
+    /// Suspicious segments in this second: those that get at most a challenge ACK.
     pub suspects: u32,
 }
 
 impl ChallengeLimit {
-    /// Notes a segment that gets no more than a challenge.
+    /// Counts a suspicious segment.
     pub(crate) fn suspect(&mut self, now: Instant, config: &Config) {
         let second = second_of(now);
         if second != self.second || self.suspects == 0 {
@@ -42,8 +40,7 @@ impl ChallengeLimit {
         allowed
     }
 
-    /// Whether so many suspects have come in this second that each new one is better looked at
-    /// before anything is spent on it.
+    /// Whether this second had so many suspicious segments that the guard should screen the rest.
     #[inline]
     pub(crate) fn is_flooded(&self, now: Instant, config: &Config) -> bool {
         self.suspects >= config.tcp.challenge_acks_per_second && self.second == second_of(now)

@@ -1,5 +1,5 @@
-//! What holds of a connection whenever no step is under way. A snapshot that breaks one of these is
-//! refused, so that the arithmetic of later steps can rely on them; tests ask after each step.
+//! Invariants of a connection between steps. Restoring a snapshot checks them, so that later
+//! arithmetic can rely on them. Tests check them after each step.
 
 use crate::buffer::{Buffers, MAX_RANGES};
 use crate::config::Config;
@@ -12,7 +12,7 @@ use crate::tcp::{Shared, State};
 
 /// Smallest segment size that a connection can have.
 const MIN_MSS: u16 = 64;
-/// Most that lies between two numbers of one direction: more could not be told from less.
+/// The largest distance at which sequence numbers can still be compared.
 const HALF: i32 = 1 << 30;
 
 /// The first rule that the connection breaks.
@@ -32,7 +32,7 @@ pub(crate) fn connection(tcb: &Tcb, shared: &Shared, config: &Config) -> Result<
     waiting(tcb)
 }
 
-/// Nothing of ours is on its way to a peer that has more than that.
+/// While the peer is ahead of us, nothing may be in flight.
 fn is_ahead(tcb: &Tcb) -> bool {
     let ahead = tcb.recovery.point.distance(tcb.snd_nxt);
     (1..=HALF).contains(&ahead) && tcb.snd_una == tcb.snd_nxt && !tcb.has(TcbFlags::FIN_SENT)
@@ -110,7 +110,7 @@ fn receiving(tcb: &Tcb, buffers: &Buffers) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Nothing that is due can be forgotten: somebody has it in line, or a timer runs for it.
+/// All pending work has a queue entry or a timer.
 fn waiting(tcb: &Tcb) -> Result<(), &'static str> {
     if tcb.has(TcbFlags::QUEUED) || tcb.state == State::Closed {
         return Ok(());

@@ -27,7 +27,7 @@ use crate::wire::tcp::{Flags, Options, Timestamps};
 const TICK_BITS: u32 = 25;
 /// How long a cookie is good at most.
 pub(crate) const LIFETIME_US: u64 = 2 << TICK_BITS;
-/// What a takeover may lose of the log's time.
+/// How much logged time a takeover may lose.
 const GRACE_US: u64 = 1_000_000;
 
 /// Segment sizes that a cookie can tell, smallest first: the least that we let a peer ask for, the
@@ -71,7 +71,7 @@ impl Cookie {
     }
 }
 
-/// The SYN-ACK that answers `syn` without leaving a trace. `logged`: the shard's time.
+/// The stateless SYN-ACK for `syn`. `logged` is the shard's time.
 pub(crate) fn answer(
     config: &Config,
     service: u16,
@@ -111,8 +111,7 @@ pub(crate) fn answer(
     }
 }
 
-/// The SYN that `ack` completes, as far as a cookie tells of it, if it acknowledges one of ours
-/// that is not too old at `now`.
+/// Reconstructs the SYN that `ack` completes, if its cookie is valid at `now`.
 pub(crate) fn syn_of<'a>(config: &Config, ack: &Segment<'a>, now: Instant) -> Option<Segment<'a>> {
     let flags = ack.flags;
     if !flags.ack() || flags.syn() || flags.rst() {

@@ -12,8 +12,8 @@ use crate::wire::tcp::Flags;
 
 const BOTH: u8 = Flags::ECE.0 | Flags::CWR.0;
 
-/// RFC 3168 6.1.1: both ends want it, as far as the peer's SYN or SYN-ACK tells. The mark says
-/// already whether our own SYN has asked.
+/// Negotiates ECN from the peer's SYN or SYN-ACK (RFC 3168 6.1.1). On entry the `ECN` flag shows
+/// whether our SYN requested it.
 pub(crate) fn negotiate(tcb: &mut Tcb, syn: &Segment<'_>, config: Ecn) {
     let bits = syn.flags.0 & BOTH;
     let agreed = if syn.flags.ack() {
@@ -24,7 +24,7 @@ pub(crate) fn negotiate(tcb: &mut Tcb, syn: &Segment<'_>, config: Ecn) {
     tcb.put(TcbFlags::ECN, agreed);
 }
 
-/// RFC 3168 6.1.1.1: whose first SYN came to nothing may try without.
+/// RFC 3168 6.1.1.1: a peer may retransmit its SYN without ECN.
 pub(crate) fn asked_again(tcb: &mut Tcb, syn: &Segment<'_>) {
     if syn.flags.0 & BOTH != BOTH {
         tcb.clear(TcbFlags::ECN);
@@ -34,12 +34,12 @@ pub(crate) fn asked_again(tcb: &mut Tcb, syn: &Segment<'_>) {
 /// The flags of a SYN that asks (RFC 3168 6.1.1).
 pub(crate) const ASKS: Flags = Flags(BOTH);
 
-/// Whether a SYN asks.
+/// Whether a SYN requests ECN.
 pub(crate) fn asks(syn: &Segment<'_>) -> bool {
     syn.flags.0 & BOTH == BOTH
 }
 
-/// The flags that ask, or say yes.
+/// The flags that request or accept ECN.
 pub(crate) fn handshake_flags(tcb: &Tcb, flags: Flags) -> Flags {
     if !tcb.has(TcbFlags::ECN) {
         return flags;
@@ -47,8 +47,7 @@ pub(crate) fn handshake_flags(tcb: &Tcb, flags: Flags) -> Flags {
     if flags.ack() { flags | Flags::ECE } else { flags | Flags(BOTH) }
 }
 
-/// What an acceptable segment says as a receiver's business (RFC 3168 6.1.3). CWR answers the echo;
-/// a mark on the same packet begins another one.
+/// The receiver's part (RFC 3168 6.1.3): CWR stops the echo, and CE starts it, in that order.
 pub(crate) fn arrived(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>) {
     if !tcb.has(TcbFlags::ECN) || segment.payload.is_empty() {
         return;
@@ -64,8 +63,7 @@ pub(crate) fn arrived(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>
     }
 }
 
-/// The peer echoes a mark: the window shrinks as for a loss, once in each window of data
-/// (RFC 3168 6.1.2).
+/// Reduces the window for ECE, at most once per window of data (RFC 3168 6.1.2).
 pub(crate) fn echoed(tcb: &mut Tcb, cx: &mut Context<'_>) {
     let reducing = tcb.recovery.phase != recovery::Phase::Open || tcb.has(TcbFlags::ECN_REDUCED);
     if reducing || tcb.flight() == 0 {
@@ -75,9 +73,8 @@ pub(crate) fn echoed(tcb: &mut Tcb, cx: &mut Context<'_>) {
     recovery::reduce(tcb, recovery::Phase::Reduced);
 }
 
-/// What a segment says beside its other flags. `fresh`: it carries data for the first time; only
-/// such a segment may be marked (RFC 3168 6.1.4, 6.1.5), and only it says that the window was
-/// reduced (6.1.2). Also tells whether it may be marked.
+/// Adds the ECN flags to a segment, and returns whether it gets ECT. Only `fresh` data gets ECT
+/// (RFC 3168 6.1.4, 6.1.5) or CWR (6.1.2).
 pub(crate) fn outgoing(tcb: &mut Tcb, flags: Flags, fresh: bool) -> (Flags, bool) {
     let mut flags = flags;
     if flags.syn() || flags.rst() {

@@ -1,5 +1,4 @@
-//! Header prediction: the segments that make up nearly all of a healthy connection need only the
-//! checks of this file.
+//! Header prediction: the few checks that suffice for most segments of a healthy connection.
 
 use crate::service::ServiceState;
 use crate::tcp::tcb::{Tcb, TcbFlags};
@@ -7,8 +6,8 @@ use crate::tcp::{Context, State, ack, receive};
 use crate::wire::segment::Segment;
 use crate::wire::tcp::Flags;
 
-/// Handles a segment that is the next in order, or a plain acknowledgment, on an established
-/// connection that expects nothing else. False: nothing was done, the long way must be taken.
+/// Handles in-order data or a plain ACK on an established connection. Returns false, without
+/// changes, if the segment needs full processing.
 #[inline]
 pub(crate) fn predicted(
     tcb: &mut Tcb,
@@ -32,7 +31,7 @@ pub(crate) fn predicted(
     }
     if tcb.has(TcbFlags::TIMESTAMPS) {
         let Some(timestamps) = segment.options.timestamps else { return false };
-        // RFC 7323 5.3 R1: anything that goes back is for PAWS to look at.
+        // RFC 7323 5.3 R1: leave an older timestamp to PAWS.
         if (timestamps.value.wrapping_sub(tcb.ts_recent) as i32) < 0 {
             return false;
         }

@@ -17,21 +17,20 @@ use crate::tcp::timers::NEVER;
 use crate::tcp::{Context, Shared, State};
 use crate::time::Instant;
 
-/// How long after a takeover a peer may still be ahead: longer than it goes on sending again what
-/// nobody acknowledges (Linux: 15 retransmissions, some 924 s).
+/// How long a peer may be ahead after a takeover: longer than it retransmits (Linux: 924 s).
 const INHERITANCE_US: u64 = 1_000_000_000;
-/// As far as it may be ahead: more could not be told from less.
+/// How far it may be ahead while sequence numbers stay comparable.
 const MOST: i32 = 1 << 30;
 
-/// Whether a former primary may have sent on this connection what this node has not produced yet.
-/// If so, nothing says of a segment that its data is new.
+/// Whether a former primary may have sent data that this node has not produced yet. If so, any
+/// segment may be a retransmission.
 pub(crate) fn inherited(tcb: &Tcb, shared: &Shared, config: &Config, now: Instant) -> bool {
     let since_takeover = |at| tcb.opened_at <= at && now.since_us(at) < INHERITANCE_US;
     shared.took_over_at.is_some_and(since_takeover)
         && config.services[usize::from(tcb.service)].commit == CommitRule::Early
 }
 
-/// Whether an acknowledgment beyond SND.NXT can be of what a former primary has sent.
+/// Whether an ACK beyond SND.NXT may cover data from a former primary.
 pub(crate) fn may_know(
     tcb: &Tcb,
     shared: &Shared,
@@ -39,7 +38,7 @@ pub(crate) fn may_know(
     now: Instant,
     ack: SeqNumber,
 ) -> bool {
-    // Whoever has not sent its SYN was opened since, in the instant of the takeover.
+    // A connection that has sent no SYN was opened after the takeover, at the same shard time.
     let spoke = !tcb.has(TcbFlags::SYN_UNACKED) || tcb.snd_nxt != tcb.snd_una;
     inherited(tcb, shared, config, now)
         && spoke
@@ -56,13 +55,12 @@ pub(crate) fn note(tcb: &mut Tcb, ack: SeqNumber) {
     }
 }
 
-/// The number that the peer expects next: that of a segment without data, to be accepted.
+/// The sequence number that the peer expects, for segments without data.
 pub(crate) fn next(tcb: &Tcb) -> SeqNumber {
     if tcb.has(TcbFlags::AHEAD) { tcb.recovery.point } else { tcb.snd_nxt }
 }
 
-/// What has been produced and is known to the peer need not be sent. Its service goes on with the
-/// room that this makes.
+/// Drops queued data that the peer already has, and lets the service write more.
 pub(crate) fn catch_up(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'_>) {
     while tcb.has(TcbFlags::AHEAD) {
         let ahead = tcb.recovery.point.distance(tcb.snd_nxt).unsigned_abs();
@@ -74,7 +72,7 @@ pub(crate) fn catch_up(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Conte
         call(Event::Writable, tcb, service, cx, &[]);
     }
     if tcb.has(TcbFlags::AHEAD) && tcb.fin_due() {
-        // Ours ends before what the peer has: its stream cannot be ended at the right place.
+        // Our stream is shorter than what the peer received, so no FIN can be correct.
         tcb.reset();
     }
 }
@@ -88,7 +86,7 @@ fn skip(tcb: &mut Tcb, cx: &mut Context<'_>, bytes: u64) {
     tcb.bytes_out += bytes;
     if next == tcb.recovery.point {
         tcb.clear(TcbFlags::AHEAD);
-        // Of the persist timer: nothing waits for a window any more.
+        // Stop the persist timer: nothing waits for a window any more.
         tcb.deadlines.retransmit = NEVER;
     }
 }

@@ -139,7 +139,7 @@ fn count(flaw: Flaw, cx: &mut Context<'_>) {
     }
 }
 
-/// RFC 2883 4: what came twice is reported.
+/// Reports duplicate data with D-SACK (RFC 2883 4).
 fn report_repeated(tcb: &mut Tcb, segment: &Segment<'_>, flaw: Flaw) {
     let end = segment.seq + segment.payload.len() as u32;
     if flaw == Flaw::Window && !segment.payload.is_empty() && end.le(tcb.rcv_nxt) {
@@ -148,7 +148,7 @@ fn report_repeated(tcb: &mut Tcb, segment: &Segment<'_>, flaw: Flaw) {
     }
 }
 
-/// What an acceptable segment says, in the RFC's order.
+/// Processes an acceptable segment in the RFC's order.
 fn acceptable(
     tcb: &mut Tcb,
     service: &mut ServiceState,
@@ -156,8 +156,8 @@ fn acceptable(
     segment: &Segment<'_>,
 ) {
     let flags = segment.flags;
-    // A keepalive, a window probe, or a FIN that came before: the peer waits for an answer, and
-    // gives up if that rides on data which the path loses for their length.
+    // Answer a keepalive, window probe or repeated FIN with a pure ACK. A data segment might exceed
+    // the path MTU, and the peer would give up.
     if segment.seq.lt(tcb.rcv_nxt) && (segment.seq + segment.len_seq()).le(tcb.rcv_nxt) {
         tcb.ack_alone();
     }
@@ -192,8 +192,8 @@ fn acceptable(
     }
 }
 
-/// RFC 7323 4.3: the echo is that of the segment that covers our last ACK. Only of one whose ACK is
-/// acceptable: a forged timestamp would have PAWS drop all that the peer sends.
+/// Updates TS.Recent (RFC 7323 4.3). The ACK must be acceptable, since a forged timestamp would
+/// make PAWS drop all later segments.
 fn update_ts_recent(tcb: &mut Tcb, segment: &Segment<'_>) {
     if tcb.has(TcbFlags::TIMESTAMPS)
         && let Some(timestamps) = segment.options.timestamps
@@ -225,9 +225,7 @@ fn acknowledged(
     let before = tcb.state;
     tcb.state = before.fin_acknowledged();
     match (before, tcb.state) {
-        // Both ends have closed, and the connection could go. But a program that closes may still
-        // want what came before the peer's FIN, and those bytes lie in the connection: it stays as
-        // long as one in TIME-WAIT.
+        // Both ends have closed, but the program has unread data. Hold it as long as TIME-WAIT.
         (State::LastAck, State::Closed) if is_unread(tcb, cx) => {
             cx.shared.counters.closed += 1;
             tcb.state = State::TimeWait;

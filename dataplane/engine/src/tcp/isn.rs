@@ -37,7 +37,7 @@ pub(crate) fn table_secret(key: &[u8; 16]) -> u64 {
     hasher.finish()
 }
 
-/// What a SYN cookie proves itself with: nobody else can compute it for this flow and these words.
+/// The keyed hash that authenticates a SYN cookie.
 pub(crate) fn cookie(key: &[u8; 16], flow: &Flow, words: [u32; 3]) -> u32 {
     let mut hasher = hasher(key, COOKIE, flow);
     words.iter().for_each(|word| hasher.write(&word.to_be_bytes()));
@@ -52,7 +52,7 @@ pub(crate) fn source_id(key: &[u8; 16], source: Addr) -> u64 {
     hasher.finish()
 }
 
-/// How much a client's address is drawn to a server: a number of its own for each pair of them.
+/// The rendezvous hash of a client address and a server.
 pub(crate) fn attraction(key: &[u8; 16], client: Addr, server: Endpoint) -> u64 {
     let mut bytes = [SERVER; 35];
     bytes[1..17].copy_from_slice(&client.octets());
@@ -63,7 +63,7 @@ pub(crate) fn attraction(key: &[u8; 16], client: Addr, server: Endpoint) -> u64 
     hasher.finish()
 }
 
-/// A number that nobody can foretell for a second of shard time.
+/// An unpredictable number for each second of shard time.
 pub(crate) fn lot(key: &[u8; 16], second: u64) -> u64 {
     let mut hasher = SipHasher24::new_with_key(key);
     hasher.write(&[LOT]);

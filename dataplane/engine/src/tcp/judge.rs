@@ -10,27 +10,25 @@ use crate::time::Instant;
 use crate::wire::segment::Segment;
 use crate::wire::tcp::Flags;
 
-/// After an idle time like this TS.Recent says nothing (RFC 7323 5.5).
+/// TS.Recent expires after this idle time (RFC 7323 5.5).
 const TS_RECENT_LIFE_US: u64 = 24 * 24 * 3600 * 1_000_000;
-/// A SYN that comes again so soon after our answer was not sent because that got lost: no peer's
-/// timer is as short.
+/// A SYN repeated this soon is a duplicate: no peer's retransmission timer is that short.
 const SYN_AGAIN_US: u64 = 200_000;
 
 /// What is to be done with a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Judgement {
-    /// Numbers and flags are a genuine peer's: what it says counts.
+    /// It passes all checks.
     Acceptable,
     /// The peer's SYN again: our answer to it was lost.
     SynAgain,
-    /// Something that came before; the peer must hear that it did.
+    /// A duplicate, which needs an ACK.
     Repeated(Flaw),
-    /// A RST to be believed.
+    /// A valid RST.
     Reset,
-    /// It may be an attack: only an ACK, of which there is a limit, to which a genuine peer can
-    /// react.
+    /// Possibly an attack: send a rate-limited challenge ACK.
     Challenge(Flaw),
-    /// It is of another connection than this half-open one: a RST, which does not touch ours.
+    /// It does not belong to this half-open connection: send a RST, and keep the connection.
     Stray,
     /// Nothing at all.
     Ignore(Flaw),
@@ -43,9 +41,9 @@ pub(crate) enum Flaw {
     Window,
     /// Its timestamp is old.
     Timestamp,
-    /// It acknowledges what was never sent, or is long done with.
+    /// Its ACK number is too new or too old.
     Ack,
-    /// Such a flag, or none at all, has no place on this connection now.
+    /// Its flags are invalid in this state.
     Flags,
 }
 
@@ -61,8 +59,7 @@ pub(crate) fn judge(
     if flags.rst() {
         return judge_reset(tcb, segment);
     }
-    // RFC 5961 4.2: whatever its number; a genuine peer that has restarted will answer the ACK with
-    // a RST that we believe.
+    // RFC 5961 4.2: challenge any SYN. A restarted peer answers with a valid RST.
     if flags.syn() && !completes_simultaneous_open(tcb, segment) {
         return judge_syn(tcb, &shared.sent, now, segment);
     }
@@ -87,7 +84,7 @@ pub(crate) fn judge(
         return unacceptable(tcb, segment, Flaw::Window);
     }
     let judgement = judge_ack(tcb, segment);
-    // Half-open here, the connection may have been established where it was served before.
+    // The connection may already have been established on the former primary.
     if matches!(judgement, Judgement::Challenge(Flaw::Ack) | Judgement::Stray)
         && segment.ack.gt(tcb.snd_nxt)
         && inherited::may_know(tcb, shared, config, now, segment.ack)
@@ -97,8 +94,7 @@ pub(crate) fn judge(
     judgement
 }
 
-/// RFC 5961 3.2: only the very next sequence number is believed; another one in the window is
-/// challenged.
+/// RFC 5961 3.2: accept a RST only at RCV.NXT, and challenge any other in the window.
 fn judge_reset(tcb: &Tcb, segment: &Segment<'_>) -> Judgement {
     let over = tcb.state == State::TimeWait;
     // In TIME-WAIT it is the answer to our ACK of a client that opens another connection from the
@@ -125,8 +121,7 @@ fn judge_syn(tcb: &Tcb, sent: &SentSlab, now: Instant, syn: &Segment<'_>) -> Jud
     Judgement::SynAgain
 }
 
-/// The peer's SYN again, with the acknowledgment of ours: our SYNs have crossed, and so does this
-/// with our own answer (RFC 9293 3.5, Figure 7).
+/// Whether this is the peer's SYN-ACK in a simultaneous open (RFC 9293 3.5, Figure 7).
 fn completes_simultaneous_open(tcb: &Tcb, segment: &Segment<'_>) -> bool {
     tcb.state == State::SynReceived
         && tcb.has(TcbFlags::ACTIVE)
@@ -134,18 +129,17 @@ fn completes_simultaneous_open(tcb: &Tcb, segment: &Segment<'_>) -> bool {
         && segment.ack == tcb.snd_nxt
 }
 
-/// A keepalive or window probe, empty or one old byte: it asks for an answer, and a peer that gets
-/// none gives up. It is no attack: our ACK does not call for one in turn.
+/// Whether this is a keepalive or window probe: empty, or one old byte. It always gets an ACK,
+/// which cannot start an ACK loop.
 pub(crate) fn is_probe(tcb: &Tcb, segment: &Segment<'_>) -> bool {
     segment.seq + 1 == tcb.rcv_nxt && segment.len_seq() <= 1
 }
 
-/// RFC 9293 3.10.7.4: an unacceptable segment is answered with an ACK. What the peer may have sent
-/// before is at most a window below what we expect; it is answered whatever else happens. Anything
-/// else is so within the limit only: it may come from who just guesses, and two confused ends must
-/// not keep each other busy (RFC 5961 5.3, 7).
+/// RFC 9293 3.10.7.4: an unacceptable segment gets an ACK. One within a window below RCV.NXT may be
+/// a retransmission, and always does. Others are rate-limited, against blind attacks and ACK loops
+/// (RFC 5961 5.3, 7).
 fn unacceptable(tcb: &Tcb, segment: &Segment<'_>, flaw: Flaw) -> Judgement {
-    // Twice: the window may have been told by an ACK of then.
+    // Twice, because the peer may have used the window of an old ACK.
     let reach = i64::from(tcb.rcv_limit) * 2;
     let below = i64::from(tcb.rcv_nxt.distance(segment.seq));
     if segment.len_seq() > 0 && below <= reach && segment.seq.le(tcb.rcv_adv) {
@@ -161,7 +155,7 @@ fn judge_ack(tcb: &Tcb, segment: &Segment<'_>) -> Judgement {
         let ours = segment.ack.gt(tcb.snd_una) && segment.ack.le(tcb.snd_nxt);
         return if ours { Judgement::Acceptable } else { Judgement::Stray };
     }
-    // RFC 5961 5.2: what acknowledges the future, or the distant past, is not from our peer.
+    // RFC 5961 5.2: an ACK of unsent or very old data is not from our peer.
     let oldest = tcb.snd_una - tcb.max_window.max(1);
     if segment.ack.gt(tcb.snd_nxt) || segment.ack.lt(oldest) {
         Judgement::Challenge(Flaw::Ack)
@@ -170,9 +164,10 @@ fn judge_ack(tcb: &Tcb, segment: &Segment<'_>) -> Judgement {
     }
 }
 
-/// Whether a segment is a SYN that is newer beyond doubt than the connection in TIME-WAIT, and takes
-/// over its flow (RFC 6191 2, and RFC 9293 3.6.1 for a SYN without timestamps). Any other SYN gets an
-/// ACK, and if a client really opens a connection, its RST makes room (RFC 9293 3.5, Figure 8).
+/// Whether a segment is a SYN that is newer beyond doubt than the connection in TIME-WAIT, and
+/// takes over its flow (RFC 6191 2, and RFC 9293 3.6.1 for a SYN without timestamps). Any other SYN
+/// gets an ACK, and if a client really opens a connection, its RST makes room (RFC 9293 3.5, Figure
+/// 8).
 pub(crate) fn reopens(tcb: &Tcb, segment: &Segment<'_>, timestamps_allowed: bool) -> bool {
     if !is_opening(segment) {
         return false;
@@ -186,8 +181,7 @@ pub(crate) fn reopens(tcb: &Tcb, segment: &Segment<'_>, timestamps_allowed: bool
     !tcb.has(TcbFlags::TIMESTAMPS) || ahead > 0 || ahead == 0 && above
 }
 
-/// Whether a segment asks for a connection. A FIN with it waits until it is established, that is
-/// until it comes again (RFC 9293 3.10.7.2).
+/// Whether a segment is a SYN without ACK or RST. A FIN on it is ignored (RFC 9293 3.10.7.2).
 pub(crate) fn is_opening(segment: &Segment<'_>) -> bool {
     segment.flags.0 & (Flags::SYN.0 | Flags::ACK.0 | Flags::RST.0) == Flags::SYN.0
 }

@@ -31,7 +31,7 @@ pub(crate) fn send<E: Egress>(
             ack_timers(tcb, cx);
         }
         None if tcb.snd_wnd == 0 && tcb.unsent() > 0 => {
-            // The window may have been opened to the node that is gone.
+            // The former primary may have received a window update.
             transmit::segment(tcb, cx, egress, tcb.snd_una - 1, Flags::ACK, 0, 0);
         }
         None => {
@@ -40,12 +40,12 @@ pub(crate) fn send<E: Egress>(
     }
 }
 
-/// The state in which a connection starts anew with its peer.
+/// Prepares a connection to resume after a takeover.
 fn prepare(tcb: &mut Tcb, cx: &Context<'_>) {
     tcb.clear(TcbFlags::KICK);
-    // What the peer sends again to the dead node's heir must not wait for a delayed ACK.
+    // Acknowledge the peer's retransmissions without delay.
     tcb.quick_acks = cx.config.tcp.quick_acks;
-    // Silence until now was ours, not the peer's.
+    // The outage was ours, so it does not count against the peer.
     tcb.rtt.reset_backoff();
     tcb.unanswered = 0;
     tcb.rack.forget_probe();

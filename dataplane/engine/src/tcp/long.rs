@@ -1,7 +1,9 @@
-//! Sends new data of several segments as one long segment, which the egress cuts or leaves to its card.
+//! Sends new data of several segments as one long segment, which the egress cuts or leaves to its
+//! card.
 //!
-//! The wire gets the same segments as if each had been sent by itself. Windows, quota and scoreboard count those, so
-//! SACK and retransmission never meet a long segment. Nothing here depends on a node's card.
+//! The wire gets the same segments as if each had been sent by itself. Windows, quota and
+//! scoreboard count those, so SACK and retransmission never meet a long segment. Nothing here
+//! depends on a node's card.
 
 use crate::egress::{Egress, MAX_LONG_BYTES};
 use crate::tcp::scoreboard::Controls;
@@ -9,7 +11,7 @@ use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{Context, output, transmit};
 use crate::wire::tcp::Flags;
 
-/// A long segment holds what the connection sends in this time, as with Linux: a queue takes or drops it whole.
+/// A long segment holds this much sending time, as in Linux, since queues drop it whole.
 const WORTH_US: u64 = 1000;
 
 /// Sends one, and counts its segments off `quota`. False: fewer than two may leave together.
@@ -20,7 +22,7 @@ pub(super) fn send<E: Egress>(
     egress: &mut E,
     quota: &mut u32,
 ) -> bool {
-    // A repair sends single segments, and not every card leaves CWR to the first one.
+    // Recovery sends single segments, and some cards would copy CWR to every segment.
     if !tcb.recovery.is_open() || tcb.recovery.dup_acks > 0 || tcb.has(TcbFlags::ECN_REDUCED) {
         return false;
     }
@@ -50,7 +52,8 @@ fn sendable(tcb: &Tcb, cx: &Context<'_>, quota: u32) -> u16 {
         .min(windows.into())
         .min(worth.max(2 * mss))
         .min(MAX_LONG_BYTES.into());
-    // The queue's last segment leaves by itself if it has a FIN or SACK blocks, or may have to wait.
+    // The queue's last segment leaves by itself if it has a FIN or SACK blocks, or may have to
+    // wait.
     let apart = tcb.fin_due() || !tcb.assembler.is_empty() || cx.service(tcb).nagle;
     let unsent = tcb.unsent();
     let len = if unsent <= most && !apart { unsent } else { most.min(unsent - 1) / mss * mss };

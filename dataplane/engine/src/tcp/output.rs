@@ -1,6 +1,5 @@
-//! Sends: each connection in the run queue gets its turn here, after the step has taken in all
-//! segments. Retransmissions go before new data (RFC 6675 5, NextSeg), and acknowledgments ride on
-//! data where there is some.
+//! TCP output, which runs after a step has processed all its segments. Retransmissions precede new
+//! data (RFC 6675 5, NextSeg), and ACKs ride on data where possible.
 
 use crate::egress::Egress;
 use crate::tcp::rack::timestamp;
@@ -33,8 +32,7 @@ pub(crate) fn run<E: Egress>(
         && (tcb.dup_acks_owed > 0 || tcb.has(TcbFlags::DSACK))
         && !tcb.has(TcbFlags::SYN_UNACKED)
     {
-        // What is missing must be said now; data may be long in coming, have no room for it, or be
-        // lost for their length.
+        // Report gaps now. Data may be late, lack room for SACK, or exceed the path MTU.
         more |= acknowledge(tcb, cx, egress, quota);
     }
     let held_back = tcb.sent.lost > 0 && tcb.recovery.forward == Forward::Second;
@@ -54,7 +52,7 @@ pub(crate) fn run<E: Egress>(
             more |= probe(tcb, cx, egress, quota);
         }
     }
-    // Nothing is said before our SYN, which may have found no room yet.
+    // Nothing may precede our SYN, which may still wait for a scoreboard entry.
     let silent = tcb.has(TcbFlags::SYN_UNACKED) && tcb.snd_nxt == tcb.snd_una;
     if (tcb.has(TcbFlags::ACK_NOW) || receive::window_update_due(tcb, cx)) && !silent {
         more |= acknowledge(tcb, cx, egress, quota);
@@ -102,7 +100,7 @@ fn syn_flags(tcb: &Tcb) -> Flags {
     ecn::handshake_flags(tcb, flags)
 }
 
-/// Sends again what is held to be lost, as far as the congestion window lets it.
+/// Retransmits lost segments as far as the congestion window allows.
 fn retransmit<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
@@ -133,7 +131,7 @@ fn retransmit<E: Egress>(
     false
 }
 
-/// Sends the scoreboard's segment `index` once more, or as much of it as the path takes by now.
+/// Retransmits scoreboard entry `index`, cut to the current MSS.
 pub(crate) fn send_again<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
@@ -167,7 +165,7 @@ pub(crate) fn send_again<E: Egress>(
     }
 }
 
-/// Sends what was never sent, as far as both windows let it.
+/// Sends new data as far as both windows allow.
 fn new_data<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
@@ -203,7 +201,7 @@ fn new_data<E: Egress>(
     false
 }
 
-/// Tries a larger segment when it is time to. True if one has left.
+/// Sends an MTU probe if one is due, and returns whether it did.
 fn mtu_probe<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) -> bool {
     let Some(len) = path::probe_len(tcb, cx.now) else { return false };
     if !first_transmission(tcb, cx, egress, len) {
@@ -287,7 +285,7 @@ fn first_transmission<E: Egress>(
     true
 }
 
-/// So many new sequence numbers have left, and are on the scoreboard.
+/// Advances SND.NXT over data that is already on the scoreboard.
 #[inline]
 pub(super) fn advance(tcb: &mut Tcb, cx: &mut Context<'_>, numbers: u16) {
     tcb.snd_nxt += u32::from(numbers);
@@ -368,8 +366,7 @@ fn probe<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E, quota: 
     false
 }
 
-/// ACKs alone: one, or one for each segment that came out of order to a peer that can only count
-/// (RFC 5681 4.2).
+/// Sends pure ACKs. A peer without SACK gets one per out-of-order segment (RFC 5681 4.2).
 fn acknowledge<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
@@ -399,8 +396,7 @@ fn arm_retransmission(tcb: &mut Tcb, cx: &Context<'_>) {
     }
 }
 
-/// With data to send and nothing in flight, nobody will wake us but the clock
-/// (RFC 9293 3.8.6.1).
+/// Arms the persist timer if data waits and nothing is in flight (RFC 9293 3.8.6.1).
 #[inline]
 fn arm_persist(tcb: &mut Tcb, cx: &Context<'_>) {
     if tcb.sent.count == 0
@@ -412,7 +408,7 @@ fn arm_persist(tcb: &mut Tcb, cx: &Context<'_>) {
     }
 }
 
-/// No scoreboard entry is free: the shard gives this connection another turn when one is.
+/// Marks the connection as waiting for a scoreboard entry.
 fn starve(tcb: &mut Tcb, cx: &mut Context<'_>) {
     cx.shared.counters.scoreboard_exhausted += 1;
     tcb.set(TcbFlags::STARVED);

@@ -1,4 +1,4 @@
-//! What one connection knows of its path: the largest packet that gets through.
+//! Path MTU discovery, for each connection.
 //!
 //! - ICMP reports it (RFC 1191, RFC 8201), if the error quotes a sequence number in flight. Reports
 //!   below 552 bytes count as 552 over IPv4, those below 1280 are ignored over IPv6. What was too
@@ -21,24 +21,22 @@ use crate::wire::icmp_error::{IcmpError, IcmpErrorKind};
 use crate::wire::segment::ip_header_len;
 use crate::wire::{ipv6, tcp};
 
-/// Smallest MTU that an IPv4 router is believed to have; a liar must not have us send crumbs
-/// (RFC 5927 7.2). For IPv6 it is every link's least.
+/// The smallest IPv4 path MTU that we accept, against forged ICMP errors (RFC 5927 7.2).
 const MIN_PATH_MTU: u16 = 552;
-/// MTUs to fall back to when long segments vanish without a word: what any tunnel lets through, and
-/// what any IPv4 path does.
+/// Fallback MTUs for a black hole: one fits any tunnel, the other any IPv4 path.
 const BLACK_HOLE_MTUS: [u16; 2] = [1280, MIN_PATH_MTU];
-/// Timeouts in a row that speak for a black hole, for each of these steps.
+/// Consecutive timeouts before each fallback.
 const BLACK_HOLE_TIMEOUTS: u8 = 2;
 /// MTUs that paths have (RFC 1191 7.1): Ethernet and what tunnels leave of it, jumbo frames.
 const PLATEAUS: [u16; 10] = [1006, 1280, 1400, 1420, 1480, 1492, 1500, 4352, 8166, 9000];
-/// Until a larger size is tried after a router's word (RFC 1191 6.3: not before 5 minutes, 10
-/// advised), and after mere timeouts. In units of [`Instant::about_seconds`].
+/// Delays before probing a larger MTU: after an ICMP error (RFC 1191 6.3 advises 10 minutes), and
+/// after timeouts. In units of [`Instant::about_seconds`].
 const WAIT_AFTER_ICMP: u16 = 572;
 const WAIT_AFTER_TIMEOUTS: u16 = 57;
 /// Full segments that must follow a probe, so that its loss is noticed by their delivery.
 const FOLLOWERS: u32 = 4;
 
-/// What is to know of the path beside [`Tcb::mss`].
+/// Path MTU state, apart from [`Tcb::mss`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Path {
     /// Largest payload of a segment that both ends allow; as large as `mss` if the path does, too.
@@ -63,12 +61,12 @@ fn headers(tcb: &Tcb) -> u16 {
     fixed + if tcb.has(TcbFlags::TIMESTAMPS) { TIMESTAMPS_LEN } else { 0 }
 }
 
-/// Smallest MTU that the path is believed to have.
+/// The smallest path MTU that we accept.
 fn least_mtu(tcb: &Tcb) -> u16 {
     if tcb.flow.local.addr.is_ipv4() { MIN_PATH_MTU } else { ipv6::MIN_MTU }
 }
 
-/// Payload of a packet that is as long as a router says.
+/// The payload that fits into a reported MTU.
 fn fitting(tcb: &Tcb, mtu: u16) -> u16 {
     mtu.max(least_mtu(tcb)) - headers(tcb)
 }
@@ -80,7 +78,7 @@ pub(crate) fn accepts(tcb: &Tcb, slab: &SentSlab, error: &IcmpError) -> bool {
         return false;
     }
     match error.kind {
-        // RFC 8201 4: less than every link of IPv6 takes is no word of a router.
+        // RFC 8201 4: ignore a report below the IPv6 minimum MTU.
         IcmpErrorKind::TooBig { mtu } if mtu < ipv6::MIN_MTU && !tcb.flow.local.addr.is_ipv4() => {
             false
         }
@@ -91,7 +89,7 @@ pub(crate) fn accepts(tcb: &Tcb, slab: &SentSlab, error: &IcmpError) -> bool {
             };
             tcb.state.is_synchronized() && (fits < tcb.mss || tcb.sent.iter(slab).any(too_large))
         }
-        // RFC 5927 5.2: once the handshake is done, no word of a router ends a connection.
+        // RFC 5927 5.2: ICMP never aborts a synchronized connection.
         IcmpErrorKind::Hard => tcb.state == State::SynSent,
         IcmpErrorKind::Soft => false,
     }
@@ -113,9 +111,8 @@ pub(crate) fn icmp_error(tcb: &mut Tcb, cx: &mut Context<'_>, error: &IcmpError)
     }
 }
 
-/// The path takes packets of `mtu` bytes, IP header included, and no larger ones. What is in flight
-/// and larger never arrives, and is sent again at once in smaller pieces. That is no congestion
-/// (RFC 4821 7.6.2).
+/// Lowers the path MTU to `mtu`, and retransmits larger segments at once in smaller pieces. This is
+/// not congestion (RFC 4821 7.6.2).
 pub(crate) fn on_path_mtu(tcb: &mut Tcb, cx: &mut Context<'_>, mtu: u16) {
     let fits = fitting(tcb, mtu);
     cx.shared.counters.path_mtu_told += 1;
@@ -127,7 +124,7 @@ pub(crate) fn on_path_mtu(tcb: &mut Tcb, cx: &mut Context<'_>, mtu: u16) {
     }
 }
 
-/// Something is lost that says nothing about congestion.
+/// Starts repairing a loss that is not due to congestion.
 pub(crate) fn repair(tcb: &mut Tcb) {
     if !tcb.recovery.is_open() {
         return;
@@ -140,8 +137,7 @@ pub(crate) fn repair(tcb: &mut Tcb) {
     tcb.rack.forget_probe();
 }
 
-/// The retransmission timer fired, not for the first time: if long segments vanish, smaller ones
-/// may get through (RFC 4821 7.7).
+/// Black hole detection: tries smaller segments after repeated timeouts (RFC 4821 7.7).
 pub(crate) fn timed_out(tcb: &mut Tcb, cx: &mut Context<'_>) {
     let timeouts = tcb.rtt.backoff();
     if timeouts == 0 || !timeouts.is_multiple_of(BLACK_HOLE_TIMEOUTS) {
@@ -158,8 +154,7 @@ pub(crate) fn timed_out(tcb: &mut Tcb, cx: &mut Context<'_>) {
     }
 }
 
-/// Payload of a segment that tries a larger size, if it is time for one and its loss would be
-/// noticed soon (RFC 4821 7.4).
+/// Payload of an MTU probe, if one is due and its loss would be detected soon (RFC 4821 7.4).
 pub(crate) fn probe_len(tcb: &Tcb, now: Instant) -> Option<u16> {
     if !tcb.path.may_raise(now) || tcb.recovery.phase != Phase::Open || tcb.sent.sacked > 0 {
         return None;
@@ -176,14 +171,14 @@ pub(crate) fn probe_len(tcb: &Tcb, now: Instant) -> Option<u16> {
     possible.then_some(len)
 }
 
-/// The last segment in flight is a probe. Whatever becomes of it, the next one waits.
+/// Marks the last segment as an MTU probe, and delays the next probe.
 pub(crate) fn probe_left(tcb: &mut Tcb, cx: &mut Context<'_>) {
     cx.shared.counters.mtu_probes += 1;
     tcb.sent.mark_probe(&mut cx.shared.sent);
     tcb.path.wait(cx.now, WAIT_AFTER_ICMP);
 }
 
-/// A probe of `len` bytes of payload has arrived: the path is at least so wide, perhaps wider.
+/// Raises the MSS after a probe with `len` bytes of payload was acknowledged.
 pub(crate) fn probe_arrived(tcb: &mut Tcb, cx: &Context<'_>, len: u16) {
     tcb.mss = tcb.mss.max(len);
     tcb.path.wait(cx.now, 0);

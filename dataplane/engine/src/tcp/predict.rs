@@ -22,7 +22,7 @@ use crate::wire::plain::{Fields, Plain, PlainHeader, header_words};
 use crate::wire::segment::Segment;
 use crate::wire::tcp::{Flags, Timestamps};
 
-/// What a segment says that is nothing but data and an acknowledgment.
+/// The fields of a segment that has only data and an ACK.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Expected<'a> {
     seq: SeqNumber,
@@ -54,14 +54,14 @@ impl<'a> Expected<'a> {
     }
 }
 
-/// None of these is on when an expected segment comes in.
+/// Flags that rule out the fast path for input.
 const UNEXPECTED: u32 = TcbFlags::FIN_AHEAD.0
     | TcbFlags::SYN_UNACKED.0
     | TcbFlags::FIN_SENT.0
     | TcbFlags::AHEAD.0
     | TcbFlags::URGENT.0
     | TcbFlags::DSACK.0;
-/// None of these when one leaves.
+/// Flags that rule out the fast path for output.
 const UNUSUAL: u32 = UNEXPECTED
     | TcbFlags::KICK.0
     | TcbFlags::RESET.0
@@ -71,7 +71,7 @@ const UNUSUAL: u32 = UNEXPECTED
     | TcbFlags::ECN_ECHO.0
     | TcbFlags::ECN_REDUCED.0;
 
-/// Whether nothing is lost, probed for, put together, or else under repair.
+/// Whether no recovery, probe or reassembly is in progress.
 #[inline(always)]
 fn is_calm(tcb: &Tcb) -> bool {
     tcb.state == State::Established
@@ -198,8 +198,8 @@ fn schedule_probe(tcb: &mut Tcb, cx: &Context<'_>, rto_us: u64) {
     };
 }
 
-/// Lets a connection send if that is nothing, an ACK alone, or one segment with all that it has to
-/// send. False: nothing was done. An update of the window is for the general way.
+/// Sends if the output is nothing, a pure ACK, or one segment with all queued data. Otherwise
+/// returns false without changes. Window updates take the general path.
 #[inline(always)]
 pub(crate) fn send<E: Egress>(
     tcb: &mut Tcb,
@@ -288,7 +288,7 @@ fn acknowledge<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) {
     }
 }
 
-/// What a segment says beside what follows from the connection.
+/// The header fields that do not follow from the connection.
 #[derive(Clone, Copy, Debug)]
 struct Reply {
     seq: SeqNumber,

@@ -1,6 +1,5 @@
-//! What a connection does about loss: the phases between a loss and its repair, how much may be
-//! sent meanwhile (RFC 6675, RFC 6582 without SACK, RFC 9937 for the rate), and how it is undone
-//! when nothing was lost after all (RFC 3522, RFC 5682, RFC 2883).
+//! Loss recovery: its phases (RFC 6675, or RFC 6582 without SACK), its sending rate (RFC 9937), and
+//! undoing it when spurious (RFC 3522, RFC 5682, RFC 2883).
 
 use crate::seq::SeqNumber;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
@@ -10,7 +9,7 @@ use crate::tcp::{Context, inherited};
 /// Duplicate acknowledgments that mean loss to a peer without SACK (RFC 5681 3.2).
 pub(crate) const DUP_ACKS: u8 = 3;
 
-/// Where a connection stands with losses.
+/// The phase of loss recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     /// Nothing known to be lost.
@@ -19,11 +18,9 @@ pub(crate) enum Phase {
     Recovery,
     /// After a timeout: slow start from one segment.
     Loss,
-    /// After a takeover, what the last node sent may never have left it; and what was too large for
-    /// the path never arrived. That is no congestion, so the window stays as it was.
+    /// Retransmitting after a takeover or an MTU change. The window stays: this is not congestion.
     Repair,
-    /// Nothing is lost, but the peer echoed a mark (RFC 3168 6.1.2): the window shrinks in
-    /// proportion.
+    /// The peer sent ECE (RFC 3168 6.1.2). The window shrinks as in fast recovery.
     Reduced,
 }
 
@@ -39,8 +36,7 @@ pub(crate) struct ProportionalRate {
 }
 
 impl ProportionalRate {
-    /// Window after an acknowledgment that told of `delivered` more bytes (RFC 9937 6). `safe`: it
-    /// moved SND.UNA and told of no further loss (SafeACK).
+    /// The window after `delivered` more bytes (RFC 9937 6). `safe` is the RFC's SafeACK.
     pub(crate) fn window(
         &mut self,
         delivered: u32,
@@ -67,37 +63,36 @@ impl ProportionalRate {
     }
 }
 
-/// Where F-RTO (RFC 5682 2.1) stands with the question whether a timeout was needless.
+/// The state of F-RTO (RFC 5682 2.1), which detects spurious timeouts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Forward {
-    /// It is not asked.
+    /// Not in progress.
     #[default]
     Off,
-    /// The first segment was sent again; what will its acknowledgment say?
+    /// Waiting for the ACK of the first retransmission.
     First,
-    /// That acknowledged some: new data goes out instead of what was held to be lost.
+    /// That ACK advanced, so new data is sent instead of retransmissions.
     Second,
 }
 
-/// Phase and what goes with it.
+/// The state of loss recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Recovery {
     pub phase: Phase,
     /// Duplicate acknowledgments in a row; only without SACK.
     pub dup_acks: u8,
     pub forward: Forward,
-    /// Retransmissions since the last reduction that no DSACK has called superfluous, or one of
-    /// the limits below.
+    /// Retransmissions since the last reduction that no D-SACK has covered, or `MANY` or `FINAL`.
     resent: u8,
     /// The phase ends when this is acknowledged (RecoveryPoint of RFC 6675).
     pub point: SeqNumber,
     /// Our timestamp clock at the first of these retransmissions (RetransmitTS of RFC 3522 3.2).
     resent_at: u32,
-    /// Of a reduction under way; means nothing in another phase.
+    /// Valid only during a reduction.
     pub rate: ProportionalRate,
 }
 
-/// So many retransmissions or more: not to be counted down any more.
+/// Too many retransmissions to count.
 const MANY: u8 = 254;
 /// The last reduction can't be undone, or was.
 const FINAL: u8 = 255;
@@ -128,7 +123,7 @@ impl Recovery {
         matches!(self.phase, Phase::Recovery | Phase::Reduced)
     }
 
-    /// So many sequence numbers were sent.
+    /// Counts sequence numbers as sent.
     #[inline]
     pub(crate) fn sent(&mut self, numbers: u16) {
         if self.is_reducing() {
@@ -136,7 +131,7 @@ impl Recovery {
         }
     }
 
-    /// From here on the reduction may turn out to be needless.
+    /// Starts watching for evidence that the reduction is spurious.
     fn watch(&mut self) {
         self.resent = 0;
     }
@@ -160,7 +155,7 @@ impl Recovery {
             && (echo.wrapping_sub(self.resent_at) as i32) < 0
     }
 
-    /// The peer got something twice. True if with that all retransmissions were superfluous.
+    /// Counts a D-SACK. Returns whether all retransmissions have now proved spurious.
     pub(crate) fn duplicate_reported(&mut self) -> bool {
         if !(1..MANY).contains(&self.resent) {
             return false;
@@ -183,7 +178,7 @@ pub(crate) fn reduce(tcb: &mut Tcb, phase: Phase) {
     if phase == Phase::Recovery {
         tcb.recovery.watch();
     }
-    say_reduced(tcb);
+    request_cwr(tcb);
 }
 
 /// Lowers the window for a loss that is repaired already. `flight`: what was out.
@@ -191,11 +186,11 @@ pub(crate) fn reduce_at_once(tcb: &mut Tcb, flight: u32) {
     tcb.congestion.lost(flight, tcb.mss);
     tcb.congestion.recovered(tcb.mss);
     tcb.recovery.resent = FINAL;
-    say_reduced(tcb);
+    request_cwr(tcb);
 }
 
-/// RFC 3168 6.1.2: the peer is told of a reduction for whatever reason.
-fn say_reduced(tcb: &mut Tcb) {
+/// RFC 3168 6.1.2: send CWR after any reduction.
+fn request_cwr(tcb: &mut Tcb) {
     if tcb.has(TcbFlags::ECN) && tcb.state.is_synchronized() {
         tcb.set(TcbFlags::ECN_REDUCED);
     }
@@ -209,9 +204,9 @@ pub(crate) fn timed_out(tcb: &mut Tcb) {
     tcb.congestion.timed_out(tcb.flight(), tcb.mss, !reduced);
     if !reduced {
         tcb.recovery.watch();
-        say_reduced(tcb);
+        request_cwr(tcb);
     }
-    // RFC 5682 2.1: a timeout that repeats is taken at its word.
+    // RFC 5682 2.1: a repeated timeout counts as real.
     let ask = !again && tcb.state.is_synchronized();
     tcb.recovery.forward = if ask { Forward::First } else { Forward::Off };
     tcb.recovery.phase = Phase::Loss;
@@ -219,8 +214,8 @@ pub(crate) fn timed_out(tcb: &mut Tcb) {
     tcb.recovery.dup_acks = 0;
 }
 
-/// What was held to be lost was only late: the window is what it was before, and nothing more is
-/// sent again unless it is found to be lost anew (RFC 4015 3, RFC 9438 4.9).
+/// Undoes a spurious recovery: restores the window, and cancels pending retransmissions (RFC 4015
+/// 3, RFC 9438 4.9).
 pub(crate) fn undo(tcb: &mut Tcb, cx: &mut Context<'_>) {
     cx.shared.counters.undone += 1;
     tcb.congestion.undo();

@@ -1,14 +1,13 @@
-//! Connections that were reset with something on its way to the peer. A peer that lacks a part of it
-//! takes no RST from behind that part: it asks, and gets one with the number that it names (RFC 5961
-//! section 3.2). Where nobody knew the connection any more, and ACKs may be late answers to cookies,
-//! the question would be dropped, and the peer would wait for ever.
+//! Connections that were reset with data in flight. A peer that missed some data answers the RST
+//! with a challenge ACK, and needs a second RST (RFC 5961 section 3.2). While SYN cookies are in
+//! use, the guard would drop that ACK unless the flow is listed here.
 
 use crate::addr::Flow;
 
-/// As many as are remembered, the latest ones.
+/// How many recent resets are remembered.
 const CAPACITY: usize = 64;
 
-/// The latest of these. It is no part of a shard's state: whoever forgets one only drops a question.
+/// A ring of flows. It is not replicated: a missing entry only drops a challenge ACK.
 #[derive(Debug, Default)]
 pub(crate) struct Resets {
     flows: Vec<Flow>,
@@ -16,12 +15,12 @@ pub(crate) struct Resets {
 }
 
 impl Resets {
-    /// Without any, and with the memory for them.
+    /// An empty ring, fully allocated.
     pub fn new() -> Resets {
         Resets { flows: Vec::with_capacity(CAPACITY), next: 0 }
     }
 
-    /// A connection was reset whose peer may ask.
+    /// Records a reset.
     pub fn note(&mut self, flow: Flow) {
         match self.flows.get_mut(self.next) {
             Some(oldest) => *oldest = flow,
@@ -30,7 +29,7 @@ impl Resets {
         self.next = (self.next + 1) % CAPACITY;
     }
 
-    /// Whether it was one of these.
+    /// Whether this flow was reset recently.
     pub fn has(&self, flow: &Flow) -> bool {
         self.flows.contains(flow)
     }

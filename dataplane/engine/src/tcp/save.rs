@@ -141,8 +141,7 @@ fn restore_fields(tcb: &mut Tcb, input: &mut Reader<'_>) -> Result<(), SnapshotE
     Ok(())
 }
 
-/// Refuses what no connection of this kind can have. What must hold of any connection is asked
-/// when the whole shard is there ([`check`](crate::tcp::check)).
+/// Refuses invalid fields. [`check`](crate::tcp::check) follows once the shard is complete.
 fn check(tcb: &Tcb, input: &Reader<'_>) -> Result<(), SnapshotError> {
     if !tcb.flow.local.addr.is_same_version(&tcb.flow.remote.addr) {
         return Err(input.invalid("IP version of the peer", 6));

@@ -1,5 +1,4 @@
-//! The transmission control block (RFC 9293 3.3.1): all that a shard knows of one connection,
-//! except for what its service remembers.
+//! The transmission control block (RFC 9293 3.3.1): a connection's state, without its service's.
 
 use crate::addr::Flow;
 use crate::buffer::{Assembler, Buffers, Chain, SendQueue};
@@ -21,7 +20,7 @@ use crate::wire::tcp;
 /// [`default_mss`] over IPv4 and over IPv6.
 const DEFAULT_MSS_IPV4: u16 = 536;
 const DEFAULT_MSS_IPV6: u16 = 1220;
-/// Smallest segment size that we let a peer talk us into.
+/// The smallest MSS that we accept from a peer.
 const MIN_MSS: u16 = 88;
 /// Length of the timestamps option with its padding.
 pub(crate) const TIMESTAMPS_LEN: u16 = 12;
@@ -32,7 +31,7 @@ const REOPEN_GAP: u32 = 1 << 17;
 /// Duplicate ACKs that one step sends at most, to a peer without SACK.
 pub(crate) const MAX_DUP_ACKS_OWED: u8 = 8;
 
-/// Conditions of a connection that are on or off.
+/// The boolean state of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TcbFlags(pub u32);
 
@@ -45,7 +44,7 @@ impl TcbFlags {
     pub const SCALED: TcbFlags = TcbFlags(1 << 2);
     /// We sent the first SYN.
     pub const ACTIVE: TcbFlags = TcbFlags(1 << 3);
-    /// The service was told of the connection.
+    /// The service has accepted the connection.
     pub const ACCEPTED: TcbFlags = TcbFlags(1 << 4);
     /// The service has closed: FIN follows the queued data.
     pub const CLOSING: TcbFlags = TcbFlags(1 << 5);
@@ -53,7 +52,7 @@ impl TcbFlags {
     pub const FIN_SENT: TcbFlags = TcbFlags(1 << 6);
     /// The peer's FIN is in order.
     pub const FIN_RECEIVED: TcbFlags = TcbFlags(1 << 7);
-    /// The peer's FIN came before its turn, and stands at `fin_at`.
+    /// The peer's FIN arrived out of order, at `fin_at`.
     pub const FIN_AHEAD: TcbFlags = TcbFlags(1 << 8);
     /// An ACK must leave in this step.
     pub const ACK_NOW: TcbFlags = TcbFlags(1 << 9);
@@ -69,7 +68,7 @@ impl TcbFlags {
     pub const QUEUED: TcbFlags = TcbFlags(1 << 14);
     /// Waits for buffers or scoreboard entries of the shard.
     pub const STARVED: TcbFlags = TcbFlags(1 << 15);
-    /// The congestion window was what ended the last output.
+    /// The congestion window limited the last output.
     pub const CWND_LIMITED: TcbFlags = TcbFlags(1 << 16);
     /// A write took less than it was given, for want of blocks or extents.
     pub const SHORT_WRITE: TcbFlags = TcbFlags(1 << 17);
@@ -85,20 +84,20 @@ impl TcbFlags {
     pub const LISTED: TcbFlags = TcbFlags(1 << 22);
     /// In the queue of those that wait for memory.
     pub const WAITING: TcbFlags = TcbFlags(1 << 23);
-    /// `deadlines.loss` is for RACK's look for reordered segments, not for the tail loss probe.
+    /// `deadlines.loss` is RACK's reordering timer, not the tail loss probe.
     pub const RACK_LOOK: TcbFlags = TcbFlags(1 << 24);
     /// The outstanding tail loss probe was a retransmission.
     pub const PROBE_RESENT: TcbFlags = TcbFlags(1 << 25);
-    /// The peer acknowledges what a former primary has sent, up to `recovery.point`, and we have
-    /// not. Nothing is in flight.
+    /// The peer has acknowledged a former primary's data up to `recovery.point`, beyond SND.NXT.
+    /// Nothing is in flight.
     pub const AHEAD: TcbFlags = TcbFlags(1 << 30);
     /// Counted among the connections of its service and of its source.
     pub const COUNTED: TcbFlags = TcbFlags(1 << 31);
     /// ECN is in use, or asked for in our SYN (RFC 3168 6.1.1).
     pub const ECN: TcbFlags = TcbFlags(1 << 26);
-    /// A mark is echoed until the peer has answered it (RFC 3168 6.1.3).
+    /// Send ECE until the peer sends CWR (RFC 3168 6.1.3).
     pub const ECN_ECHO: TcbFlags = TcbFlags(1 << 27);
-    /// New data must say that the window was reduced (RFC 3168 6.1.2).
+    /// Send CWR with the next new data (RFC 3168 6.1.2).
     pub const ECN_REDUCED: TcbFlags = TcbFlags(1 << 28);
     /// The peer has urgent data that the service has not read (RFC 9293 3.8.5).
     pub const URGENT: TcbFlags = TcbFlags(1 << 29);
@@ -129,7 +128,7 @@ pub(crate) struct Tcb {
     pub snd_wnd: u32,
     pub snd_wl1: SeqNumber,
     pub rcv_nxt: SeqNumber,
-    /// Right edge of the window that the peer knows of.
+    /// Right edge of the advertised window.
     pub rcv_adv: SeqNumber,
     /// Last RCV.NXT that was sent (Last.ACK.sent).
     pub last_ack: SeqNumber,
@@ -142,7 +141,7 @@ pub(crate) struct Tcb {
     pub path: Path,
     /// Largest payload that came, an estimate of the peer's full segment.
     pub rcv_mss: u16,
-    /// When the peer was last heard of.
+    /// When the peer's last segment arrived.
     pub active_at: Instant,
     pub sent: SentQueue,
     pub congestion: Congestion,
@@ -163,14 +162,13 @@ pub(crate) struct Tcb {
     // What is rarely touched.
     pub flow: Flow,
     pub service: u16,
-    /// ACKs to be sent that carry no data; to a peer without SACK, one for each segment that calls
-    /// for one.
+    /// Pure ACKs to send. A peer without SACK gets one for each out-of-order segment.
     pub dup_acks_owed: u8,
-    /// Probes and timeouts since the peer was last heard of.
+    /// Probes and timeouts since the peer's last segment.
     pub unanswered: u8,
-    /// Behind the last urgent byte that the peer has told of; means something with `TcbFlags::URGENT`.
+    /// The end of the peer's urgent data; valid with `TcbFlags::URGENT`.
     pub urgent_at: SeqNumber,
-    /// Where the peer's FIN stands that came too early.
+    /// Sequence number of an out-of-order FIN.
     pub fin_at: SeqNumber,
     /// The range to report as a duplicate.
     pub dsack: (SeqNumber, SeqNumber),
@@ -184,7 +182,7 @@ pub(crate) struct Tcb {
     pub bytes_in: u64,
     pub bytes_out: u64,
     pub retransmissions: u32,
-    /// Neighbours in the list of TIME-WAITs, oldest first.
+    /// Neighbours in one of the shard's lists (`shard/lists.rs`).
     pub older: u32,
     pub newer: u32,
 }
@@ -200,7 +198,7 @@ impl Tcb {
         tcb
     }
 
-    /// Reads a word here and there, for the cache's sake; the value means nothing.
+    /// Reads a few fields to load their cache lines. The result has no meaning.
     #[inline]
     pub(crate) fn touch(&self) -> u32 {
         self.flags.0
@@ -284,14 +282,14 @@ impl Tcb {
         self.rack = Rack::new(iss);
     }
 
-    /// Has its numbers lie above those of its predecessor on the same flow, which ended at `last`.
+    /// Moves its ISN above `last`, where the previous connection on this flow ended.
     pub(crate) fn number_above(&mut self, last: SeqNumber) {
         if self.snd_una.le(last + REOPEN_GAP) {
             self.renumber(last + REOPEN_GAP);
         }
     }
 
-    /// Our SYN-ACK is out, with the number `iss`; nothing else is known of it.
+    /// Notes that a SYN cookie with the number `iss` has already answered the SYN.
     pub(crate) fn answered_before(&mut self, iss: SeqNumber) {
         self.renumber(iss);
         self.snd_nxt = iss + 1;
@@ -315,7 +313,7 @@ impl Tcb {
             self.rcv_scale = 0;
         }
         let window = self.rcv_limit.min(0xffff);
-        // What our SYN says is told again in a scaled field, and rounded up then.
+        // Later segments advertise our SYN's window in scaled form, rounded up.
         let again = config.services[usize::from(self.service)].commit == CommitRule::Early;
         let step = if again { 1 << self.rcv_scale } else { 1 };
         self.rcv_adv = self.rcv_nxt + window.next_multiple_of(step);
@@ -422,13 +420,13 @@ impl Tcb {
         self.set(TcbFlags::ACK_NOW);
     }
 
-    /// Asks for one that neither waits for data nor rides on them.
+    /// Requests a pure ACK in this step.
     pub(crate) fn ack_alone(&mut self) {
         self.ack_now();
         self.dup_acks_owed = (self.dup_acks_owed + 1).min(MAX_DUP_ACKS_OWED);
     }
 
-    /// Ends the connection without a word to the peer.
+    /// Ends the connection without sending anything.
     pub(crate) fn drop_silently(&mut self) {
         self.state = State::Closed;
         self.clear(TcbFlags::RESET);
@@ -453,20 +451,18 @@ pub(crate) fn initial_recv_limit(service: &ServiceConfig) -> u32 {
     service.initial_recv_buffer_bytes.min(service.recv_buffer_bytes)
 }
 
-/// Largest segment, options not counted, that the MTU and the service allow: what the MSS option
-/// says.
+/// The value of our MSS option, limited by the MTU and by the service.
 pub(crate) fn largest_segment(flow: &Flow, config: &Config, service: &ServiceConfig) -> u16 {
     let fitting = largest_mss(flow, config);
     service.max_segment_bytes.map_or(fitting, |bytes| fitting.min(bytes))
 }
 
-/// The MSS that we offer: what the MTU leaves when IP and TCP header without options are taken off
-/// (RFC 6691 2).
+/// The MTU minus the IP and TCP headers without options (RFC 6691 2).
 pub(crate) fn largest_mss(flow: &Flow, config: &Config) -> u16 {
     config.mtu - (ip_header_len(flow.local.addr) + tcp::HEADER_LEN) as u16
 }
 
-/// Segment size to a peer that names none (RFC 9293 3.7.1).
+/// The MSS of a peer that sends no MSS option (RFC 9293 3.7.1).
 pub(crate) fn default_mss(flow: &Flow) -> u16 {
     if flow.local.addr.is_ipv4() { DEFAULT_MSS_IPV4 } else { DEFAULT_MSS_IPV6 }
 }

@@ -11,7 +11,7 @@ use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{Context, State, ack, path, recovery};
 use crate::time::Instant;
 
-/// After its idle timeout a connection is closed, and its peer has so long to answer that.
+/// How long the peer has to answer the FIN after an idle timeout.
 const LAST_ANSWER_US: u64 = 10_000_000;
 /// No deadline.
 pub(crate) const NEVER: Instant = Instant::from_micros(u64::MAX);
@@ -21,7 +21,7 @@ pub(crate) const NEVER: Instant = Instant::from_micros(u64::MAX);
 pub(crate) struct Deadlines {
     /// Retransmission timeout, or with nothing in flight the persist timeout.
     pub retransmit: Instant,
-    /// RACK's look for reordered segments, or the tail loss probe (`TcbFlags::RACK_LOOK`).
+    /// RACK's reordering timer (`TcbFlags::RACK_LOOK`), or the tail loss probe.
     pub loss: Instant,
     /// Delayed acknowledgment.
     pub ack: Instant,
@@ -88,7 +88,7 @@ pub(crate) fn fire(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'
         }
     }
     if tcb.deadlines.retransmit <= now {
-        // What ran out while nobody served says nothing of the network.
+        // Timers that expired during the outage are no sign of loss.
         let unserved = cx.shared.took_over_at.is_some_and(|at| tcb.deadlines.retransmit <= at);
         tcb.deadlines.retransmit = NEVER;
         if unserved {
@@ -103,7 +103,7 @@ pub(crate) fn fire(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'
         let unserved = cx.shared.took_over_at.is_some_and(|at| tcb.deadlines.service <= at);
         tcb.deadlines.service = NEVER;
         if unserved && tcb.state == State::SynSent {
-            // A server that is being waited for has been asked again just now.
+            // The kick has just repeated the SYN to a pending server.
             tcb.deadlines.service = now.plus_us(cx.config.tcp.initial_rto_us);
         } else if tcb.state != State::Closed {
             call(Event::Timer, tcb, service, cx, &[]);
@@ -158,13 +158,13 @@ pub(crate) fn user_timeout_at(tcb: &Tcb, config: &Config) -> Option<Instant> {
     Some(Instant::from_micros(end_us.saturating_sub(tcb.rtt.timeouts_us(&config.tcp))))
 }
 
-/// Timeouts that speak against the peer. With its window closed it cannot take what we send again,
-/// but it answers (RFC 9293 3.8.6, SHLD-17).
+/// Timeouts that count towards giving up. Those of a peer that answers with a closed window do not
+/// (RFC 9293 3.8.6, SHLD-17).
 fn tries(tcb: &Tcb) -> u8 {
     if is_window_closed(tcb) { tcb.unanswered } else { tcb.rtt.backoff() }
 }
 
-/// The peer has taken back the window that our data in flight was sent into.
+/// Whether the peer has closed its window on data in flight.
 fn is_window_closed(tcb: &Tcb) -> bool {
     tcb.snd_wnd == 0 && tcb.state.is_synchronized()
 }
@@ -208,10 +208,10 @@ fn life(tcb: &mut Tcb, service: &ServiceState, cx: &mut Context<'_>) {
     match tcb.state {
         // RFC 9293 3.10.8.
         State::TimeWait => tcb.drop_silently(),
-        // Somebody still wants what the peer may have to say, however long that takes.
+        // The connection still has a reader, so it waits without a limit.
         State::FinWait2 if service.is_relayed() => keep_alive(tcb, cx),
         State::FinWait2 => {
-            // Keepalives of a peer that never closes do not prolong it, its data do.
+            // The peer's data extends the wait; its keepalives do not.
             let end = tcb.progress_at.plus_us(cx.config.tcp.fin_wait_2_us);
             if end <= cx.now {
                 cx.shared.counters.idle_timeouts += 1;
@@ -226,7 +226,7 @@ fn life(tcb: &mut Tcb, service: &ServiceState, cx: &mut Context<'_>) {
     }
 }
 
-/// Starts the clocks of an established connection.
+/// Starts the keepalive and idle timers.
 pub(crate) fn start_life(tcb: &mut Tcb, cx: &Context<'_>) {
     let service = cx.service(tcb);
     let keepalive = service.keepalive.map_or(NEVER, |keepalive| {
@@ -238,8 +238,8 @@ pub(crate) fn start_life(tcb: &mut Tcb, cx: &Context<'_>) {
     tcb.deadlines.life = keepalive.min(idle).min(user);
 }
 
-/// RFC 9293 3.8.4, and the service's idle timeout: a peer that waits for nothing is told with a FIN,
-/// so that it does not use the connection again.
+/// Keepalive (RFC 9293 3.8.4) and idle timeout. An idle peer gets a FIN, so that it does not reuse
+/// the connection.
 fn keep_alive(tcb: &mut Tcb, cx: &mut Context<'_>) {
     let service = cx.service(tcb);
     if service.idle_timeout_us.is_some_and(|idle_us| tcb.progress_at.plus_us(idle_us) <= cx.now) {
@@ -272,9 +272,8 @@ fn keep_alive(tcb: &mut Tcb, cx: &mut Context<'_>) {
     start_life(tcb, cx);
 }
 
-/// Enters TIME-WAIT, or starts it anew (RFC 9293 3.6.1). Nothing is sent or delivered any more; a
-/// program around the shard, which is told only after all segments of a step, may still read, and
-/// so may the other leg of a relay.
+/// Enters or restarts TIME-WAIT (RFC 9293 3.6.1). An external program or the other leg of a relay
+/// may still read the receive queue.
 pub(crate) fn time_wait(tcb: &mut Tcb, cx: &mut Context<'_>) {
     let unread = match cx.service(tcb).kind {
         ServiceKind::External | ServiceKind::Relay { .. } => std::mem::take(&mut tcb.recv),

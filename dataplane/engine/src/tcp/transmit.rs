@@ -58,8 +58,7 @@ fn emit<E: Egress, const PARTS: usize>(
     if tcb.has(TcbFlags::ECN) {
         let fresh = len > 0 && seq == tcb.snd_nxt;
         (flags, may_be_marked) = ecn::outgoing(tcb, flags, fresh);
-        // What an heir sends may be a retransmission without its knowing, which RFC 3168 6.1.5
-        // forbids to mark.
+        // After a takeover this may be a retransmission, which must not have ECT (RFC 3168 6.1.5).
         may_be_marked = may_be_marked && !inherited::inherited(tcb, cx.shared, cx.config, cx.now);
     }
     let withheld = if flags == Flags::ACK && len == 0 { receive::withheld(tcb) } else { 0 };
@@ -77,7 +76,7 @@ fn emit<E: Egress, const PARTS: usize>(
     let shared = &mut *cx.shared;
     let wanted = len;
     let len = tcb.send.gather_up_to(&shared.buffers, offset, wanted.into(), &mut parts) as u16;
-    // What is left out comes before our FIN.
+    // The FIN must wait for the data that did not fit.
     let flags = if len < wanted { flags.without(Flags::FIN | Flags::PSH) } else { flags };
     let ack = if flags.ack() { acknowledged } else { SeqNumber(0) };
     let header = SegmentHeader { flow: tcb.flow, seq, ack, flags, window, options };
@@ -122,7 +121,7 @@ fn emit<E: Egress, const PARTS: usize>(
     len
 }
 
-/// Where the connection is, for an egress that has to know.
+/// Identifies the connection to the egress, for the commit rule *early*.
 #[inline(always)]
 pub(crate) fn place(tcb: &Tcb, cx: &Context<'_>) -> Option<Place> {
     let opened_us = tcb.opened_at.as_micros() as u32;
@@ -130,7 +129,7 @@ pub(crate) fn place(tcb: &Tcb, cx: &Context<'_>) -> Option<Place> {
     (cx.service(tcb).commit == CommitRule::Early).then_some(place)
 }
 
-/// A packet with an ACK has left: what the peer should know, it knows.
+/// Updates the connection after it has sent an ACK.
 #[inline]
 fn has_left(tcb: &mut Tcb) {
     tcb.clear(TcbFlags(TcbFlags::ACK_NOW.0 | TcbFlags::DSACK.0));

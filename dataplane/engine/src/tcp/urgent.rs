@@ -1,5 +1,4 @@
-//! Urgent data (RFC 9293 3.8.5): up to a place in the peer's stream its service is asked to hurry.
-//! The bytes stay in their place, as RFC 6093 3.4 wants it. We send none (SHLD-13).
+//! Urgent data (RFC 9293 3.8.5). We deliver it inline (RFC 6093 3.4), and send none (SHLD-13).
 
 use crate::seq::SeqNumber;
 use crate::service::ServiceState;
@@ -8,8 +7,8 @@ use crate::tcp::stream::{Event, call};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::wire::segment::Segment;
 
-/// Sixth check of RFC 9293 3.10.7.4: a pointer that goes forward is told to the service. It may be
-/// ahead of the data, and the window closed.
+/// Sixth check of RFC 9293 3.10.7.4: notifies the service when the urgent pointer advances, even
+/// ahead of the data or with a closed window.
 #[cold]
 pub(crate) fn sixth_check_urg(
     tcb: &mut Tcb,
@@ -28,8 +27,7 @@ pub(crate) fn sixth_check_urg(
     call(Event::Urgent, tcb, service, cx, &[]);
 }
 
-/// Bytes of the stream from `next`, the first one that was not read, up to the end of the urgent
-/// data.
+/// Bytes from `next`, the first unread one, to the end of the urgent data.
 pub(crate) fn left(tcb: &Tcb, next: SeqNumber) -> u32 {
     if tcb.has(TcbFlags::URGENT) { tcb.urgent_at.distance(next).max(0).unsigned_abs() } else { 0 }
 }

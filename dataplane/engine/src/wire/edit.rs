@@ -1,5 +1,5 @@
-//! Edits the headers of a finished TCP packet: with commit rule `swfr` a packet may leave before
-//! the node may send everything that the shard put into it.
+//! Edits the headers of a finished TCP packet. With commit rule `swfr`, its payload may leave
+//! before its acknowledgment may.
 //!
 //! A header here is an IP header of `ip_len` bytes, 40 for IPv6, and a TCP header behind it.
 //! Shorter slices are left as they are, and read as zeros.
@@ -39,14 +39,14 @@ pub fn seq(header: &[u8], ip_len: usize) -> SeqNumber {
     SeqNumber(u32::from_be_bytes(field(header, ip_len + SEQ_AT)))
 }
 
-/// What a segment says of those that it answers.
+/// The acknowledgment fields of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Acknowledgment {
     /// The number that is expected next.
     pub ack: SeqNumber,
     /// The window field.
     pub window: u16,
-    /// The echo of a mark (RFC 3168 6.1.3).
+    /// The ECE flag (RFC 3168 6.1.3).
     pub echoes_mark: bool,
 }
 
@@ -71,15 +71,15 @@ pub fn set_acknowledgment(header: &mut [u8], ip_len: usize, fields: Acknowledgme
     put(header, ip_len + FLAGS_AT, &[flags.0]);
 }
 
-/// Puts another number of the first byte there.
+/// Sets the sequence number.
 #[inline]
 pub fn set_seq(header: &mut [u8], ip_len: usize, seq: SeqNumber) {
     put(header, ip_len + SEQ_AT, &seq.0.to_be_bytes());
 }
 
-/// The identification of the IPv4 packet that a segment travels in. It tells pieces of different packets
-/// apart where a router cuts them in spite of "don't fragment" (RFC 6864 4.3): segments that are long enough
-/// for that have different ones over 32 MiB. A repeated segment has its old one: its pieces fit, too.
+/// The IPv4 identification of a segment, for routers that fragment despite DF (RFC 6864 4.3).
+/// Segments long enough for that get distinct values within 32 MiB. A retransmission reuses its
+/// value, since its fragments match.
 #[inline]
 #[must_use]
 pub const fn identification(seq: SeqNumber) -> u16 {
@@ -110,7 +110,7 @@ pub fn clock(header: &[u8], ip_len: usize) -> Option<u32> {
     Some(u32::from_be_bytes(field(header, clock_at(header, ip_len)?)))
 }
 
-/// Puts another TSval there, if there is one.
+/// Sets TSval, if the header has timestamps.
 #[inline]
 pub fn set_clock(header: &mut [u8], ip_len: usize, value: u32) {
     if let Some(at) = clock_at(header, ip_len) {
@@ -137,8 +137,7 @@ pub fn clear_checksums(header: &mut [u8], ip_len: usize) {
     }
 }
 
-/// Makes the header of a segment with `payload_len` bytes one of the bare acknowledgment that
-/// follows it.
+/// Turns the header of a segment with `payload_len` bytes into the pure ACK that follows it.
 #[inline]
 pub fn strip_payload(header: &mut [u8], ip_len: usize, payload_len: u16) {
     let flags = flags(header, ip_len).without(Flags::PSH | Flags::CWR);

@@ -10,7 +10,7 @@ const CLIENT_HELLO: u8 = 1;
 const SERVER_NAME: u16 = 0;
 const HOST_NAME: u8 = 0;
 
-/// What a client's first bytes say.
+/// The result of parsing a client's first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hello<'a> {
     /// Not all of it has come.
@@ -21,8 +21,8 @@ pub enum Hello<'a> {
     Other,
 }
 
-/// Reads a client's first bytes. A hello may be spread over several records, whose headers are taken
-/// out of `bytes`.
+/// Reads a client's first bytes. A hello may be spread over several records, whose headers are
+/// taken out of `bytes`.
 #[must_use]
 pub fn read(bytes: &mut [u8]) -> Hello<'_> {
     let (mut from, mut len) = (0, 0);
@@ -61,7 +61,7 @@ fn needed(message: &[u8]) -> Option<usize> {
     Some(4 + u32::from_be_bytes([0, a, b, c]) as usize)
 }
 
-/// The server name of a whole hello; empty if there is none. `None`: it is not sound.
+/// The server name in a complete hello: empty if absent, `None` if malformed.
 fn server_name(message: &[u8]) -> Option<&str> {
     let mut rest = Rest(message.get(4..)?);
     let (_version, _random) = (rest.take(2)?, rest.take(32)?);

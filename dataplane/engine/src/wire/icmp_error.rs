@@ -1,13 +1,10 @@
-//! What an ICMP error reports about a TCP segment of ours, whatever the IP version: ICMPv6's
-//! "packet too big", "destination unreachable", "time exceeded" and "parameter problem" (RFC 4443
-//! 3) give the same values as ICMP's.
+//! ICMP and ICMPv6 (RFC 4443 3) errors about our TCP segments, in one form.
 
 use super::{Checksums, Malformed, be16, be32, icmpv4, icmpv6, ipv4, ipv6};
 use crate::addr::{Addr, Endpoint, Flow};
 use crate::seq::SeqNumber;
 
-/// An error about one segment. Anybody can send it: whether it is believed depends on whether the
-/// segment can have been sent (RFC 5927 4.1).
+/// An error about one segment. It may be forged, so TCP checks its number (RFC 5927 4.1).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IcmpError {
     /// The connection that the quoted segment belongs to; `local` is where it came from.
@@ -22,7 +19,7 @@ impl IcmpError {
     /// Reads an L3 packet of either version, all its checksums verified.
     ///
     /// # Errors
-    /// It is damaged, no error, cut off too early, or about something else than a TCP segment.
+    /// It is damaged, truncated, or not an error about a TCP segment.
     pub fn parse(packet: &[u8]) -> Result<IcmpError, Malformed> {
         if packet.first().is_some_and(|first| first >> 4 == 6) {
             return icmpv6::parse_error(&ipv6::Packet::parse(packet)?);
@@ -41,14 +38,13 @@ impl IcmpError {
 /// What became of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IcmpErrorKind {
-    /// It was longer than the next hop takes, and must not be fragmented.
+    /// It exceeded the next hop's MTU, and must not be fragmented.
     TooBig {
-        /// What the next hop takes in bytes, IP header included; not 0.
+        /// The next hop's MTU in bytes; not 0.
         mtu: u16,
     },
-    /// Nobody can take it there: protocol or port unreachable (RFC 1122 4.2.3.9), or nobody may, as
-    /// a filter says.
+    /// Protocol or port unreachable (RFC 1122 4.2.3.9), or prohibited by a filter.
     Hard,
-    /// It did not get there this time.
+    /// A transient failure.
     Soft,
 }

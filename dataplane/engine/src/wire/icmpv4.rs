@@ -17,8 +17,8 @@ const CODE_FRAGMENTATION_NEEDED: u8 = 4;
 const HARD_CODES: [u8; 5] = [2, 3, 9, 10, 13];
 const CHECKSUM_AT: usize = 2;
 
-/// Turns the L3 packet of an echo request into its reply, in place. Returns the length of the
-/// reply, which leaves Ethernet padding out; an error if it is no whole, right echo request.
+/// Turns the L3 packet of a valid echo request into its reply, in place. Returns the reply's length
+/// without Ethernet padding.
 pub fn reply_in_place(packet: &mut [u8]) -> Result<usize, Malformed> {
     let ip = ipv4::Packet::parse(packet, Checksums::Verify)?;
     if ip.header.protocol != ipv4::PROTOCOL_ICMP {
@@ -35,8 +35,7 @@ pub fn reply_in_place(packet: &mut [u8]) -> Result<usize, Malformed> {
     let (header, message) = packet[..len].split_at_mut(header_len);
     message[0] = TYPE_ECHO_REPLY;
     put_checksum(message, CHECKSUM_AT);
-    // RFC 1122 section 3.2.2.6: the reply comes from the address that was asked. Options of the
-    // request stay as they are.
+    // RFC 1122 section 3.2.2.6: swap the addresses, and keep the options.
     let (source, destination) = header[ipv4::SOURCE_AT..].split_at_mut(4);
     source.swap_with_slice(&mut destination[..4]);
     header[ipv4::TTL_AT] = ipv4::DEFAULT_TTL;
@@ -60,7 +59,7 @@ pub fn parse_error(ip: &ipv4::Packet<'_>) -> Result<IcmpError, Malformed> {
     if checksum::checksum(ip.payload) != 0 {
         return Err(Malformed::Checksum);
     }
-    // A quotation is cut off, so that its own lengths and checksums prove nothing.
+    // The quoted packet is truncated, so its lengths and checksums cannot be checked.
     let (fixed, _) = split::<{ ipv4::HEADER_LEN }>(quoted)?;
     let header_len = usize::from(fixed[0] & 0x0f) * 4;
     if fixed[0] >> 4 != 4 {
@@ -86,8 +85,7 @@ pub fn parse_error(ip: &ipv4::Packet<'_>) -> Result<IcmpError, Malformed> {
     Ok(IcmpError::about(local.into(), remote.into(), tcp, kind))
 }
 
-/// RFC 1191 5: a router from before that RFC tells no MTU. Then it is the next plateau below the
-/// packet's length.
+/// RFC 1191 5: if an old router reports no MTU, use the next plateau below the packet's length.
 fn next_hop_mtu(reported: u16, total_len: u16) -> u16 {
     const PLATEAUS: [u16; 8] = [8166, 4352, 2002, 1492, 1006, 508, 296, 68];
     if reported != 0 {

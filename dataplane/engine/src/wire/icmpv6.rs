@@ -32,11 +32,10 @@ const CODE_NEXT_HEADER: u8 = 1;
 const PARAMETER_PROBLEM: u8 = 4;
 const CHECKSUM_AT: usize = 2;
 
-/// The message that a parsed packet carries, its checksum looked at: type, code, and all of its
-/// bytes.
+/// Checks the ICMPv6 message in a packet, and returns its type, code and bytes.
 ///
 /// # Errors
-/// It is no ICMPv6, too short, or damaged.
+/// It is truncated, damaged, or not ICMPv6.
 pub fn message<'a>(
     ip: &ipv6::Packet<'a>,
     checks: Checksums,
@@ -51,8 +50,8 @@ pub fn message<'a>(
     Ok((header[0], header[1], ip.payload))
 }
 
-/// Turns the L3 packet of an echo request into its reply, in place. Returns the length of the
-/// reply, which leaves Ethernet padding out; an error if it is no whole, right echo request.
+/// Turns the L3 packet of a valid echo request into its reply, in place. Returns the reply's length
+/// without Ethernet padding.
 pub fn reply_in_place(packet: &mut [u8]) -> Result<usize, Malformed> {
     let ip = ipv6::Packet::parse(packet)?;
     let (kind, code, payload) = message(&ip, Checksums::Verify)?;
@@ -61,8 +60,7 @@ pub fn reply_in_place(packet: &mut [u8]) -> Result<usize, Malformed> {
         return Err(Malformed::Protocol);
     }
     let (len, header_len) = (ip.bytes.len(), ip.bytes.len() - payload.len());
-    // RFC 4443 section 4.2: the reply comes from the address that was asked. Extension headers of
-    // the request stay as they are.
+    // RFC 4443 section 4.2: swap the addresses, and keep the extension headers.
     let addresses = &mut packet[ipv6::SOURCE_AT..][..ipv6::ADDRESSES_LEN];
     let (source, destination) = addresses.split_at_mut(16);
     source.swap_with_slice(destination);
@@ -89,7 +87,7 @@ pub fn parse_error(ip: &ipv6::Packet<'_>) -> Result<IcmpError, Malformed> {
     if !is_error(kind) {
         return Err(Malformed::Protocol);
     }
-    // A quotation is cut off, so that its own length proves nothing. We send no extension headers.
+    // The quoted packet is truncated, so ignore its length. We send no extension headers.
     let (fixed, rest) = split::<{ ipv6::HEADER_LEN }>(quoted)?;
     if fixed[0] >> 4 != 6 {
         return Err(Malformed::Version);
@@ -109,8 +107,7 @@ pub fn parse_error(ip: &ipv6::Packet<'_>) -> Result<IcmpError, Malformed> {
             let mtu = be32(header, 4).clamp(1, u16::MAX.into());
             IcmpErrorKind::TooBig { mtu: mtu as u16 }
         }
-        // RFC 5461 section 2.2 names their IPv6 forms. The others are a filter's word (RFC 4443
-        // 3.1).
+        // The hard errors of RFC 5461 section 2.2, and rejections by a filter (RFC 4443 3.1).
         (UNREACHABLE, CODE_PORT | CODE_PROHIBITED | CODE_SOURCE_POLICY | CODE_REJECT_ROUTE)
         | (PARAMETER_PROBLEM, CODE_NEXT_HEADER) => IcmpErrorKind::Hard,
         _ => IcmpErrorKind::Soft,
@@ -118,8 +115,7 @@ pub fn parse_error(ip: &ipv6::Packet<'_>) -> Result<IcmpError, Malformed> {
     Ok(IcmpError::about(local.into(), remote.into(), tcp, kind))
 }
 
-/// Fills in the checksum of the message that begins at `message_at` of an IPv6 packet and goes to
-/// its end.
+/// Fills in the checksum of the message at `message_at` in an IPv6 packet.
 ///
 /// # Panics
 /// If there is no IPv6 header, or no message of 4 bytes.

@@ -33,7 +33,7 @@ pub(super) const SOURCE_AT: usize = 12;
 pub(super) const FLAG_DONT_FRAGMENT: u16 = 0x4000;
 const MORE_FRAGMENTS_OR_OFFSET: u16 = 0x3fff;
 
-/// The fields of a header that anybody here cares about.
+/// The header fields that Holdfast uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
     /// Source address.
@@ -46,7 +46,7 @@ pub struct Header {
     pub ttl: u8,
 }
 
-/// A packet taken apart.
+/// A parsed packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Packet<'a> {
     /// Its header's fields.
@@ -58,7 +58,7 @@ pub struct Packet<'a> {
 }
 
 impl<'a> Packet<'a> {
-    /// Takes `bytes` apart. Options are skipped; bytes beyond the total length are cut off.
+    /// Parses `bytes`. Options are skipped; bytes beyond the total length are cut off.
     #[inline]
     pub fn parse(bytes: &'a [u8], checks: Checksums) -> Result<Packet<'a>, Malformed> {
         let (fixed, _) = split::<HEADER_LEN>(bytes)?;
@@ -91,7 +91,7 @@ impl<'a> Packet<'a> {
         Ok(Packet { header, bytes, payload })
     }
 
-    /// Whether a router that was about to have to drop has marked it (CE of RFC 3168 section 5).
+    /// Whether a router has set CE (RFC 3168 section 5).
     #[inline]
     pub fn congestion_experienced(&self) -> bool {
         self.bytes[TOS_AT] & ECN_BITS == ECN_BITS

@@ -27,8 +27,7 @@ pub const DEFAULT_HOP_LIMIT: u8 = 64;
 /// Smallest MTU of a link with IPv6 (RFC 8200 section 5).
 pub const MIN_MTU: u16 = 1280;
 
-/// Offset of the byte with the last bits of the traffic class, of which two are ECN's (RFC 3168
-/// section 5), before the flow label.
+/// Offset of the byte that holds the ECN bits (RFC 3168 section 5).
 pub(super) const ECN_AT: usize = 1;
 /// ECT(0) there: "this transport reacts to marks".
 pub(super) const ECT_0: u8 = 0b10 << 4;
@@ -47,7 +46,7 @@ const OPTION_PAD1: u8 = 0;
 /// The two bits of an option's type that say what to do when it is unknown, both zero: skip it.
 const OPTION_ACTION: u8 = 0xc0;
 
-/// The fields of a header that anybody here cares about.
+/// The header fields that Holdfast uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
     /// Source address.
@@ -64,7 +63,7 @@ pub struct Header {
     pub flow_label: u32,
 }
 
-/// A packet taken apart.
+/// A parsed packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Packet<'a> {
     /// Its header's fields.
@@ -76,12 +75,11 @@ pub struct Packet<'a> {
 }
 
 impl<'a> Packet<'a> {
-    /// Takes `bytes` apart. Extension headers are walked and skipped; bytes beyond the payload
-    /// length are cut off.
+    /// Parses `bytes`. Extension headers are walked and skipped; bytes beyond the payload length
+    /// are cut off.
     ///
     /// # Errors
-    /// The first thing that no host sends, or that a host must not take: a fragment, a routing
-    /// header that is not at its end, an option that may not be skipped.
+    /// It is malformed or a fragment, has routing segments left, or has a mandatory option.
     #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<Packet<'a>, Malformed> {
         let (fixed, _) = split::<HEADER_LEN>(bytes)?;
@@ -107,7 +105,7 @@ impl<'a> Packet<'a> {
         Ok(Packet { header, bytes, payload })
     }
 
-    /// Whether a router that was about to have to drop has marked it (CE of RFC 3168 section 5).
+    /// Whether a router has set CE (RFC 3168 section 5).
     #[inline]
     pub fn congestion_experienced(&self) -> bool {
         self.header.traffic_class & ECN_BITS == ECN_BITS
@@ -148,8 +146,8 @@ fn walk_extensions(mut next: u8, mut rest: &[u8]) -> Result<(u8, &[u8]), Malform
             FRAGMENT if be16(head, 2) & OFFSET_OR_MORE_FRAGMENTS != 0 => {
                 return Err(Malformed::Fragment);
             }
-            // RFC 5095 section 3 and RFC 8200 section 4.4: nobody is sent on from here; a header
-            // whose segments are all behind it is skipped, whatever its type.
+            // RFC 5095 section 3, RFC 8200 section 4.4: we do not route. Skip a header of any type
+            // that has no segments left.
             ROUTING if head[3] != 0 => return Err(Malformed::RoutingHeader),
             HOP_BY_HOP | DESTINATION_OPTIONS => check_options(&extension[2..])?,
             _ => {}

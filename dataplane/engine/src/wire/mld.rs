@@ -56,10 +56,10 @@ pub fn report(source: Ipv6Addr, groups: &[Ipv6Addr], out: &mut [u8]) -> usize {
     len
 }
 
-/// Checks a query, of any version: whoever sends one wants to hear of all groups that we are in.
+/// Checks a query of any version. The answer always reports all our groups.
 ///
 /// # Errors
-/// It is no query that may be answered (RFC 3810 sections 5.1.14 and 6.2).
+/// It is not a valid query (RFC 3810 sections 5.1.14 and 6.2).
 pub fn check_query(ip: &ipv6::Packet<'_>, checks: Checksums) -> Result<(), Malformed> {
     let (kind, _, bytes) = icmpv6::message(ip, checks)?;
     if kind != icmpv6::MULTICAST_LISTENER_QUERY {

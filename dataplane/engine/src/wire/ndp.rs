@@ -22,11 +22,11 @@ const OVERRIDE: u8 = 0x20;
 /// Asks who has an address (RFC 4861 section 4.3).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Solicitation {
-    /// Who asks; `::` while it finds out whether the address is free (RFC 4862 section 5.4).
+    /// The sender; `::` during duplicate address detection (RFC 4862 section 5.4).
     pub source: Ipv6Addr,
     /// The address that is asked for.
     pub target: Ipv6Addr,
-    /// The MAC address of who asks.
+    /// The sender's MAC address.
     pub source_mac: Option<Mac>,
 }
 
@@ -39,11 +39,11 @@ pub struct Advertisement {
     pub target_mac: Option<Mac>,
     /// It answers a solicitation.
     pub solicited: bool,
-    /// What others know of the target shall be replaced by this.
+    /// The Override flag: replace cached entries for the target.
     pub replaces: bool,
 }
 
-/// What neighbours say.
+/// A neighbour discovery message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Message {
     /// Who has an address?
@@ -53,11 +53,10 @@ pub enum Message {
 }
 
 impl Message {
-    /// Reads the message in a parsed packet, and checks all that RFC 4861 sections 7.1.1 and 7.1.2
-    /// want checked.
+    /// Parses and validates a message (RFC 4861 sections 7.1.1 and 7.1.2).
     ///
     /// # Errors
-    /// It is no message of neighbours, or none that may be heeded.
+    /// It is not a valid solicitation or advertisement.
     pub fn parse(ip: &ipv6::Packet<'_>, checks: Checksums) -> Result<Message, Malformed> {
         let (kind, code, bytes) = icmpv6::message(ip, checks)?;
         let (solicits, option) = match (kind, code) {
@@ -98,7 +97,7 @@ fn link_layer_address(mut options: &[u8], wanted: u8) -> Result<Option<Mac>, Mal
     let mut found = None;
     while let [kind, length, ..] = *options {
         let len = usize::from(length) * 8;
-        // Section 4.6: an option of no length has the whole message dropped.
+        // Section 4.6: an option of length zero invalidates the message.
         let (option, rest) =
             options.split_at_checked(len).filter(|_| len > 0).ok_or(Malformed::Option)?;
         if kind == wanted && len == OPTION_LEN && found.is_none() {
@@ -186,7 +185,7 @@ mod tests {
         Advertisement { target, target_mac: Some(MAC), solicited: true, replaces: true }
     }
 
-    /// Changes one byte, and mends the checksum.
+    /// Changes one byte, and fixes the checksum.
     fn spoilt(bytes: &[u8], at: usize, value: u8) -> Vec<u8> {
         let mut bytes = bytes.to_vec();
         bytes[at] = value;

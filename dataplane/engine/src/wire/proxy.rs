@@ -1,5 +1,5 @@
-//! PROXY protocol headers: the first bytes on a connection to a server tell it who the client is
-//! (HAProxy's `proxy-protocol.txt`, sections 2.1 and 2.2). Proxies in front of us tell it to us.
+//! PROXY protocol headers, which name the original client (HAProxy's `proxy-protocol.txt`, sections
+//! 2.1 and 2.2). We send them to servers and accept them from proxies.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -22,7 +22,8 @@ const FIXED_LEN: usize = 16;
 const TCP_OVER_IPV4: u8 = 0x11;
 const TCP_OVER_IPV6: u8 = 0x21;
 
-/// The header of version 2 for a connection that is the proxy's own, such as a health check (section 2.2).
+/// The header of version 2 for a connection that is the proxy's own, such as a health check
+/// (section 2.2).
 pub const OWN: [u8; FIXED_LEN] = *b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
 
 /// The header for a client's connection; empty for [`ProxyHeader::None`].
@@ -35,7 +36,7 @@ pub fn header(version: ProxyHeader, client: &Flow) -> ArrayVec<u8, MAX_LEN> {
     }
 }
 
-/// Whether a header names the ends as IPv4 addresses. Those of two versions stand in their IPv6 form.
+/// Whether the header uses IPv4 addresses. Mixed versions are written as IPv6.
 fn is_ipv4(from: Addr, to: Addr) -> bool {
     from.is_ipv4() && to.is_ipv4()
 }
@@ -66,12 +67,12 @@ fn binary(Flow { local, remote }: &Flow) -> ArrayVec<u8, MAX_LEN> {
     parts.into_iter().flatten().copied().collect()
 }
 
-/// What the first bytes of a proxy's connection say.
+/// The result of parsing a PROXY header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Told {
-    /// Not the whole header has come.
+    /// The header is incomplete.
     Partial,
-    /// A header of so many bytes. No flow: the connection is the proxy's own, or it does not know.
+    /// The header's length and flow. LOCAL and UNKNOWN have no flow.
     Header(usize, Option<Flow>),
     /// No header.
     Other,
@@ -107,7 +108,8 @@ fn read_text(bytes: &[u8]) -> Told {
                 let digits = port.bytes().all(|byte| byte.is_ascii_digit());
                 let port = port.parse().ok().filter(|_| digits)?;
                 let addr: Addr = addr.parse().ok()?;
-                // Proxies that listen to both versions write IPv4 clients as `::ffff:192.0.2.1`, or plainly.
+                // Proxies that listen to both versions write IPv4 clients as `::ffff:192.0.2.1`, or
+                // plainly.
                 let fits = family == "TCP6" || family == "TCP4" && addr.is_ipv4();
                 fits.then_some(Endpoint::new(addr, port))
             };

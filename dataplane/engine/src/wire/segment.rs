@@ -25,15 +25,15 @@ pub struct Segment<'a> {
     pub hash: u32,
     /// Sequence number (SEG.SEQ).
     pub seq: SeqNumber,
-    /// Acknowledgment number (SEG.ACK); means something only with ACK.
+    /// Acknowledgment number (SEG.ACK); valid only with ACK.
     pub ack: SeqNumber,
     /// Control bits.
     pub flags: tcp::Flags,
-    /// Window as it stands in the header, not scaled.
+    /// Window as in the header, not scaled.
     pub window: u16,
     /// A router has marked its packet: congestion experienced (RFC 3168 section 5).
     pub congestion_experienced: bool,
-    /// Urgent pointer, counted from `seq`; means something only with URG.
+    /// Urgent pointer, counted from `seq`; valid only with URG.
     pub urgent: u16,
     /// Options.
     pub options: tcp::Options,
@@ -45,12 +45,11 @@ pub struct Segment<'a> {
     pub(crate) place: u32,
 }
 
-/// Of a segment whose connection was not looked up, or is not there.
+/// The segment's connection is unknown or has not been looked up.
 pub(crate) const NO_PLACE: u32 = u32::MAX;
 
 impl<'a> Segment<'a> {
-    /// Takes an L3 packet apart, of the version that its first bits name; bytes after its total
-    /// length are ignored.
+    /// Parses an IPv4 or IPv6 packet. Ignores bytes beyond its total length.
     #[inline]
     pub fn parse(packet: &'a [u8], checks: Checksums) -> Result<Segment<'a>, Malformed> {
         if packet.first().is_some_and(|first| first >> 4 == 6) {
@@ -67,7 +66,7 @@ impl<'a> Segment<'a> {
         Segment::parse_ipv4(&ip, checks)
     }
 
-    /// Takes the payload of a parsed IPv4 packet apart; the caller saw that its protocol is TCP.
+    /// Parses the payload of a parsed IPv4 packet; the caller saw that its protocol is TCP.
     #[inline]
     pub fn parse_ipv4(ip: &ipv4::Packet<'a>, checks: Checksums) -> Result<Segment<'a>, Malformed> {
         if !is_host_ipv4(ip.header.source) || !is_host_ipv4(ip.header.destination) {
@@ -80,7 +79,7 @@ impl<'a> Segment<'a> {
         Segment::parse_tcp(addresses, ip.payload, ip.bytes, checks, marked, pseudo)
     }
 
-    /// Takes the payload of a parsed IPv6 packet apart; the caller saw that it is TCP.
+    /// Parses the payload of a parsed IPv6 packet; the caller saw that it is TCP.
     pub fn parse_ipv6(ip: &ipv6::Packet<'a>, checks: Checksums) -> Result<Segment<'a>, Malformed> {
         if !is_host_ipv6(ip.header.source) || !is_host_ipv6(ip.header.destination) {
             return Err(Malformed::Address);
@@ -131,7 +130,7 @@ impl<'a> Segment<'a> {
         })
     }
 
-    /// Whether no connection was found for it, as [`Shard::look_up`] left it.
+    /// Whether [`Shard::look_up`] found no connection for it.
     ///
     /// [`Shard::look_up`]: crate::shard::Shard::look_up
     #[inline]
@@ -139,7 +138,7 @@ impl<'a> Segment<'a> {
         self.place == NO_PLACE
     }
 
-    /// The slot of its connection, as [`Shard::look_up`] found it; [`NO_SLOT`] for a stranger.
+    /// The slot that [`Shard::look_up`] found for it, or [`NO_SLOT`].
     ///
     /// [`Shard::look_up`]: crate::shard::Shard::look_up
     /// [`NO_SLOT`]: crate::shard::NO_SLOT
@@ -161,14 +160,13 @@ fn is_host_ipv4(addr: Ipv4Addr) -> bool {
     addr.octets()[0] != 0 && !addr.is_broadcast() && !addr.is_multicast()
 }
 
-/// The same for IPv6. An IPv4-mapped address is none that may be seen on a wire: here it would pass
-/// for the IPv4 address in it.
+/// The same for IPv6. Refuses IPv4-mapped addresses, which would pass for IPv4 here.
 #[inline]
 fn is_host_ipv6(addr: Ipv6Addr) -> bool {
     !addr.is_multicast() && !addr.is_unspecified() && addr.to_ipv4_mapped().is_none()
 }
 
-/// What the headers of a segment to send say.
+/// The header fields of an outgoing segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SegmentHeader {
     /// From `local` to `remote`.
@@ -179,7 +177,7 @@ pub struct SegmentHeader {
     pub ack: SeqNumber,
     /// Control bits.
     pub flags: tcp::Flags,
-    /// Window as it stands in the header, already scaled.
+    /// Window as in the header, already scaled.
     pub window: u16,
     /// Options.
     pub options: tcp::Options,
@@ -237,9 +235,7 @@ impl SegmentHeader {
     }
 }
 
-/// Declares an emitted packet to be of an ECN-capable transport, so that routers may mark it
-/// instead of dropping it: ECT(0) of RFC 3168 section 5. Before an IPv4 header's checksum is filled
-/// in.
+/// Sets ECT(0) in an emitted packet (RFC 3168 section 5). Call this before computing checksums.
 #[inline]
 pub fn allow_marks(header: &mut [u8]) {
     if header[0] >> 4 == 6 {

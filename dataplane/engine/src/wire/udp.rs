@@ -7,7 +7,7 @@ pub const HEADER_LEN: usize = 8;
 
 const CHECKSUM_AT: usize = 6;
 
-/// A datagram taken apart.
+/// A parsed datagram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Datagram<'a> {
     /// Source port; 0 if the sender expects no answer.
@@ -19,7 +19,7 @@ pub struct Datagram<'a> {
 }
 
 impl<'a> Datagram<'a> {
-    /// Takes the payload of a parsed IPv4 packet apart; bytes after the datagram's own length are
+    /// Parses the payload of a parsed IPv4 packet; bytes after the datagram's own length are
     /// ignored.
     #[inline]
     pub fn parse(ip: &ipv4::Packet<'a>, checks: Checksums) -> Result<Datagram<'a>, Malformed> {

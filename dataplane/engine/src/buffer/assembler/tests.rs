@@ -81,7 +81,7 @@ proptest! {
                     }
                     // With all ranges in use that it may have, new ones are dropped; nothing else
                     // ever is.
-                    if model_ranges(&model).len() > CRUMBS {
+                    if model_ranges(&model).len() > SMALL_RANGES {
                         model = contents(&assembler, &buffers, base);
                         prop_assert!(had.iter().all(|(k, v)| model.get(k) == Some(v)));
                     }

@@ -7,12 +7,10 @@ use arrayvec::ArrayVec;
 use super::request::{Method, Request, parse_number};
 use crate::content::FileInfo;
 
-/// Ranges in one request that are answered as such. Who asks for more gets the whole file: tiny and
-/// overlapping ones are a way to keep servers busy (RFC 9110 17.15).
+/// Most ranges per request. More yield the whole file, against abuse (RFC 9110 17.15).
 pub const MAX_RANGES: usize = 32;
 
-/// First byte and number of bytes of each of several parts. Few clients ask for that; it alone takes
-/// memory.
+/// Offset and length of each part. Only these rare requests allocate.
 pub type Parts = Vec<(u64, u64)>;
 
 /// What is sent of a file.
@@ -31,7 +29,7 @@ pub enum Selection {
     Parts(Parts),
     /// Nothing: the client has it.
     NotModified,
-    /// Nothing: the client asked on a condition that is not met.
+    /// Nothing: a precondition failed.
     Failed,
     /// Nothing: the range lies outside the file.
     Unsatisfiable,
@@ -89,7 +87,7 @@ fn matches_tag(
     })
 }
 
-/// If-Range (RFC 9110 13.1.5): the range counts only for the very file that the client knows.
+/// If-Range (RFC 9110 13.1.5): the range applies only if the file is unchanged.
 fn range_applies(request: &Request<'_>, info: &FileInfo) -> bool {
     if !has(request, "if-range") {
         return true;
@@ -110,8 +108,7 @@ fn date(request: &Request<'_>, field: &str) -> Option<SystemTime> {
     httpdate::parse_http_date(value).ok()
 }
 
-/// RFC 9110 14.1.2 and 14.2. What cannot be read is ignored, and so are ranges that bring more than
-/// the file.
+/// RFC 9110 14.1.2 and 14.2. Ignores malformed ranges, and those that total more than the file.
 fn parse_ranges(value: &[u8], size: u64) -> Selection {
     let Some((unit, ranges)) = value.split_at_checked(b"bytes=".len()) else {
         return Selection::Whole;
@@ -140,7 +137,7 @@ fn parse_ranges(value: &[u8], size: u64) -> Selection {
     }
 }
 
-/// First byte and length of what a range has of a file, if anything. None: it is no range.
+/// Offset and length of a range within the file, if they overlap. `None` if it is malformed.
 fn parse_range(range: &[u8], size: u64) -> Option<Option<(u64, u64)>> {
     let dash = range.iter().position(|&byte| byte == b'-')?;
     let (first, last) = (&range[..dash], &range[dash + 1..]);

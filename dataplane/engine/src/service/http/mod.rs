@@ -1,5 +1,5 @@
-//! Static files over HTTP/1.1 and 1.0 (RFC 9110, RFC 9112): GET and HEAD, single byte ranges,
-//! conditional requests, keep-alive, pipelining.
+//! Static files over HTTP/1.1 and 1.0 (RFC 9110, RFC 9112): GET and HEAD, byte ranges, conditional
+//! requests, keep-alive, pipelining.
 //!
 //! A request stays in the receive queue until its whole head is there; then it is answered at once.
 //! The head of the response is copied into the send queue, the file is queued by reference. The
@@ -47,7 +47,7 @@ use crate::snapshot::{Reader, SnapshotError, Writer};
 pub const MAX_HEAD_BYTES: usize = 32_768;
 /// Longest body that is skipped, so that the connection goes on.
 const MAX_SKIPPED_BYTES: u64 = 4096;
-/// What a folder answers with.
+/// The index page of a folder.
 const INDEX: &[u8] = b"index.html";
 /// Time for a request's head to become complete once its first byte is there.
 const HEAD_TIMEOUT_US: u64 = 30_000_000;
@@ -74,13 +74,13 @@ enum Phase {
     Body { file: FileId, offset: u64, len: u64, close: bool },
     /// The last response and FIN are queued.
     Closing,
-    /// Of several parts of a file so many are queued, and so many bytes of what goes before the next
-    /// one. The request stays readable until all are.
+    /// Progress of a multipart response: parts queued, and bytes of the next delimiter. The request
+    /// stays readable until all are queued.
     Parts { queued: u16, written: u16 },
 }
 
 impl Http {
-    /// Whether all that was asked for is queued.
+    /// Whether all responses are queued.
     #[inline]
     pub(super) fn awaits_request(&self) -> bool {
         self.phase == Phase::Head
@@ -143,8 +143,7 @@ impl Http {
         self.answer_any(context, stream)
     }
 
-    /// The same for any request. A function of its own, since its buffers cost whoever has them in
-    /// its frame.
+    /// Answers any request. Kept apart so that its buffers stay off the fast path's stack.
     #[inline(never)]
     fn answer_any<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) -> bool {
         skip_empty_lines(stream);
@@ -203,8 +202,8 @@ impl Http {
         found.map(|end| from + end)
     }
 
-    /// No whole head is there: refuses one that is too long, closes when no more can come, or waits
-    /// with an eye on the time. Returns whether there is more to do.
+    /// Handles an incomplete head: refuses it if too long, closes after a FIN, or starts the
+    /// timeout. Returns whether there is more to do.
     fn wait_for_more<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) -> bool {
         let limit = head_limit(context.config);
         if stream.readable() >= limit {
@@ -242,7 +241,7 @@ impl Http {
         self.queue(head.as_bytes(), response.body(), close, request_len, stream)
     }
 
-    /// Queues several parts of a file, each with what goes before it. False: the rest has to wait.
+    /// Queues the parts of a multipart response. Returns false if the rest has to wait.
     fn send_parts<S: ByteStream>(
         &mut self,
         response: &Response,
@@ -333,7 +332,7 @@ impl Http {
         out.u16(self.head_written);
     }
 
-    /// `has`: whether a file has so many bytes from an offset on.
+    /// `has` checks that a range of a file exists.
     pub(super) fn restore(
         input: &mut Reader<'_>,
         has: impl Fn(FileId, u64, u64) -> bool,
@@ -392,7 +391,7 @@ impl Service for Http {
             return;
         }
         if context.config.commit == CommitRule::Early {
-            // A refusal for the time's sake is nothing that another node would send at that place.
+            // Another node would not send a timeout response at the same stream position.
             return self.finish(true, stream);
         }
         let refusal = Response::refusal(Status::RequestTimeout);
@@ -424,8 +423,7 @@ fn head_limit(config: &ServiceConfig) -> usize {
     MAX_HEAD_BYTES.min(window.div_ceil(2) as usize)
 }
 
-/// What can be answered before a whole head is there: what is no request, and one that is no more than
-/// its first line.
+/// The response that needs no complete head: to garbage, or to an HTTP/0.9 request.
 fn early_answer<S: ByteStream>(context: Context<'_>, stream: &S, limit: usize) -> Option<Response> {
     let limit = stream.readable().min(limit);
     let first = stream.read_slice();
@@ -523,8 +521,8 @@ fn find(context: Context<'_>, target: &[u8]) -> Result<FileId, Status> {
     context.content.lookup(root, &path).or(listing).ok_or(Status::NotFound)
 }
 
-/// Where a folder is whose URL was asked for without its slash: relative to that URL, so that nothing
-/// of it leads to another host. None: too long.
+/// The redirect for a folder URL without its slash, or `None` if too long. It is relative, so it
+/// cannot lead to another host.
 fn location(target: &[u8]) -> Option<Location> {
     let [name, query] = path::with_slash(target);
     let mut location = Location::new();

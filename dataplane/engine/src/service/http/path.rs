@@ -56,8 +56,8 @@ fn normalise(path: &[u8]) -> Result<Path, Status> {
     Ok(clean)
 }
 
-/// A reference from a folder's URL without its slash to the one with it: the last segment of `target`
-/// and its query, as they came.
+/// A reference from a folder's URL without its slash to the one with it: the last segment of
+/// `target` and its query, as they came.
 pub fn with_slash(target: &[u8]) -> [&[u8]; 2] {
     let (path, query) = split_query(origin_form(target).unwrap_or_default());
     let name = path.iter().rposition(|&byte| byte == b'/').map_or(path, |at| &path[at + 1..]);

@@ -44,8 +44,8 @@ enum Field {
     Other,
 }
 
-/// None for a name that may be one of those that the general code looks at. Length and first letter
-/// tell; others that share them are rare. Names have only letters and '-'.
+/// `None` if the general code may need this field, judged by length and first letter. Names have
+/// only letters and '-'.
 #[inline]
 fn kind(name: &[u8]) -> Option<Field> {
     match (name.len(), name.first()? | 0x20) {
@@ -66,8 +66,8 @@ const ONES: u64 = u64::MAX / 255;
 /// The top bit of each byte.
 const TOPS: u64 = ONES << 7;
 
-/// Splits before the first byte whose top bit `stops` sets. It is shown eight bytes at a time, the
-/// first one lowest, with zeros behind the end, at which it must stop, too.
+/// Splits before the first byte whose top bit `stops` sets. `stops` gets eight bytes at a time,
+/// little-endian and padded with zeros, and must stop at a zero.
 #[inline(always)]
 fn split(bytes: &[u8], stops: impl Fn(u64) -> u64) -> Option<(&[u8], &[u8])> {
     let (words, rest) = bytes.as_chunks();

@@ -1,5 +1,5 @@
-//! Answers that are ready before anybody asks: for each path of the content the one to a plain GET.
-//! The general code makes them when the content is built, so they are its own, byte by byte.
+//! Ready responses to a plain GET for each path. The general code produces them when the content is
+//! built, so both agree byte for byte.
 
 use arrayvec::ArrayVec;
 

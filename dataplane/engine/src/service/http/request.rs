@@ -22,9 +22,9 @@ pub enum Method {
 pub enum Body {
     /// None.
     None,
-    /// So many.
+    /// This many bytes.
     Known(u64),
-    /// Some, in chunks; or a client that asks whether it may send them.
+    /// A chunked body, or one announced with `Expect`.
     Other,
 }
 
@@ -35,12 +35,12 @@ pub struct Line<'a> {
     pub method: Method,
     /// Request target as it came.
     pub target: &'a [u8],
-    /// The `x` of HTTP/1.x. None: the line is the whole request, as in HTTP/0.9, and its answer has
-    /// no head. Health checks and people at a terminal still ask so.
+    /// The `x` of HTTP/1.x. `None` for HTTP/0.9, where neither request nor response has headers.
+    /// Health checks and people at a terminal still use it.
     pub minor_version: Option<u8>,
 }
 
-/// A head that keeps the grammar.
+/// A well-formed request head.
 #[derive(Debug, Clone, Copy)]
 pub struct Request<'a> {
     /// Method.
@@ -116,8 +116,7 @@ impl<'a> Request<'a> {
     /// Reads a whole head.
     ///
     /// # Errors
-    /// The status of the refusal; the connection is to be closed after it, for nobody knows where
-    /// the next request would begin.
+    /// The error status. The connection must close, since the next request cannot be found.
     pub fn parse(head: &'a [u8]) -> Result<Request<'a>, Status> {
         let (line, fields) = split_line(head);
         let Line { method, target, minor_version } = Line::parse(line)?;

@@ -13,7 +13,7 @@ pub const MAX_RESPONSE_HEAD: usize = 1024;
 /// Longest reference to a folder, its query included.
 pub const MAX_LOCATION: usize = 700;
 
-/// A reference that a client is sent to, or what can be a reference to.
+/// The target of a redirect.
 pub type Location = ArrayString<MAX_LOCATION>;
 
 /// Status codes that this server sends (RFC 9110 15, RFC 6585 5).
@@ -76,9 +76,9 @@ impl Status {
 /// What happens to the connection after the response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Connection {
-    /// It stays, as HTTP/1.1 takes for granted.
+    /// It stays open, the default in HTTP/1.1.
     Persistent,
-    /// It stays, which an HTTP/1.0 client must be told.
+    /// It stays open, which HTTP/1.0 needs a header for.
     KeepAlive,
     /// It ends.
     Close,
@@ -95,7 +95,7 @@ pub struct Response {
     pub part: (u64, u64),
     /// The same of several parts, if these are sent instead.
     pub parts: Parts,
-    /// Where else to ask. Rare and long, so that it lies elsewhere.
+    /// The target of a redirect. Boxed because it is rare and long.
     pub location: Option<Box<Location>>,
     /// HEAD: everything but the content.
     pub head_only: bool,
@@ -120,7 +120,7 @@ impl Response {
         }
     }
 
-    /// An answer to what is no request that we understand. It ends the connection.
+    /// The response to a malformed request. It closes the connection.
     pub fn refusal(status: Status) -> Response {
         Response::error(status, false, Connection::Close)
     }
@@ -144,13 +144,13 @@ impl Response {
         head
     }
 
-    /// HTTP/0.9: the content speaks for itself.
+    /// HTTP/0.9 has no head, so only an error adds text.
     fn write_text(&self, head: &mut impl fmt::Write) -> fmt::Result {
         if self.status == Status::Ok { Ok(()) } else { writeln!(head, "{}", self.status.line()) }
     }
 
-    /// What goes before part `number` of several, the response's head before the first one; and
-    /// behind them all, for the number that follows the last one (RFC 9110 14.6).
+    /// The text before part `number` (RFC 9110 14.6). Part 0 includes the response head; the number
+    /// after the last part gives the closing delimiter.
     pub fn before_part(&self, number: usize, content: &Content) -> ArrayString<MAX_RESPONSE_HEAD> {
         let mut text = if number == 0 { self.head(content) } else { ArrayString::new() };
         self.file

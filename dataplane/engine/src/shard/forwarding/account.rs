@@ -1,7 +1,6 @@
-//! What forwarded connections carry and why they end: for listings, the totals of servers, and the log.
+//! Byte counts and end reasons of forwarded connections.
 //!
-//! Only the node that serves sees their packets. Now and then it logs what has passed, as a [`ForwardReport`], so
-//! the next primary goes on from there.
+//! The primary logs them periodically as [`ForwardReport`]s, so they survive a takeover.
 
 use super::super::Shard;
 use super::super::ended::Ended;
@@ -17,17 +16,17 @@ use crate::time::Instant;
 pub struct ForwardedInfo {
     /// Its number in the shard.
     pub id: u32,
-    /// As its client has it.
+    /// The flow to the client.
     pub client: Flow,
-    /// As its server has it.
+    /// The flow to the server.
     pub server: Flow,
-    /// Name of its service; empty if that is there no more.
+    /// Name of its service; empty if a reload has removed it.
     pub service_name: String,
-    /// Places of its pool, and of the server in it.
+    /// Indices of its pool and server.
     pub server_place: (u16, u16),
-    /// Its client has not answered a server yet.
+    /// Its handshake is incomplete.
     pub half_open: bool,
-    /// It is over, and only kept for late packets.
+    /// It is closed, and lingers for late packets.
     pub closed: bool,
     /// What it has carried up to the last report.
     pub reported: ForwardReport,
@@ -36,8 +35,7 @@ pub struct ForwardedInfo {
 }
 
 impl Shard {
-    /// Takes in what has passed over some connections. The same rules hold as for a [`step`](Self::step), but nothing
-    /// is sent.
+    /// Applies traffic reports. Replicated like a step, but sends nothing.
     pub fn take_forward_reports(
         &mut self,
         now: Instant,
@@ -64,13 +62,13 @@ impl Shard {
         }
     }
 
-    /// What each end had acknowledged at the last report, the client first; zero: nothing is known.
+    /// The last reported ACK numbers of client and server; zero if unknown.
     #[must_use]
     pub fn forwarded_acked(&self, id: u32) -> [SeqNumber; 2] {
         self.forwarding.account(id).sum.acked
     }
 
-    /// Forwarded connections with numbers from `from` on, in order of these.
+    /// Forwarded connections in order of their numbers, starting at `from`.
     pub fn forwarded_connections(&self, from: u32) -> impl Iterator<Item = ForwardedInfo> {
         let places = self.forwarding.all().get(from as usize..).unwrap_or_default();
         (from..).zip(places).filter_map(|(id, connection)| {
@@ -91,7 +89,7 @@ impl Shard {
         })
     }
 
-    /// Notes the end of a connection, if its service asks for that. Who has never answered a server has had none.
+    /// Logs the end of a connection, unless its client abandoned the handshake.
     pub(super) fn note_forwarded_end(&mut self, id: u32, old: &Forwarded, change: ForwardChange) {
         let Account { opened_us, waited_ms, sum } = self.forwarding.account(id);
         let ForwardReport { bytes_in, bytes_out, .. } = sum;

@@ -15,33 +15,33 @@ pub(super) const GONE: u16 = u16::MAX;
 /// A forwarded connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forwarded {
-    /// As its client has it.
+    /// The flow to the client.
     pub client: Flow,
-    /// As its server has it.
+    /// The flow to the server.
     pub server: Flow,
-    /// Place of the service that the client has come to.
+    /// Index of the service.
     pub(super) service: u16,
-    /// Place of the pool.
+    /// Index of the pool.
     pub(super) pool: u16,
-    /// Place of the server in it, and of the one that was tried first.
+    /// Indices of the current server and of the first one tried.
     pub(super) place: u16,
     pub(super) first: u16,
     /// Servers that were tried.
     pub(super) tries: u8,
-    /// The client has not answered a server yet.
+    /// Its handshake is incomplete.
     pub(super) half_open: bool,
     /// It is over and counts against no limit. Late packets are still forwarded.
     pub(super) closed: bool,
-    /// Its server answers the client without us.
+    /// Its server answers the client directly.
     pub(super) direct: bool,
-    /// What the server still has to be told before the client's first byte.
+    /// The PROXY header that the server has not acknowledged yet.
     pub(super) header: ProxyHeader,
-    /// The number of that byte.
+    /// Sequence number of the client's first byte.
     pub(super) first_byte: SeqNumber,
 }
 
 impl Forwarded {
-    /// The number of the client's first byte if a PROXY header goes before it, which the server may not have yet.
+    /// Sequence number of the client's first byte, while a PROXY header is unacknowledged.
     #[must_use]
     pub fn introduced_at(&self) -> Option<SeqNumber> {
         (self.header != ProxyHeader::None).then_some(self.first_byte)
@@ -53,20 +53,20 @@ impl Forwarded {
         proxy::header(self.header, &self.client)
     }
 
-    /// Whether its client has not answered a server yet.
+    /// Whether its handshake is incomplete.
     #[must_use]
     pub fn is_half_open(&self) -> bool {
         self.half_open
     }
 
-    /// Whether it is over, and only kept for late packets.
+    /// Whether it is closed, and lingers for late packets.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.closed
     }
 
-    /// Whether its server answers the client without us. Then [`server`](Self::server) leads from the client to the
-    /// server's own address, by which its neighbours know it.
+    /// Whether its server answers the client directly. Then [`server`](Self::server) leads from the
+    /// client to the server's own address, which selects the next hop.
     #[inline(always)]
     #[must_use]
     pub fn is_direct(&self) -> bool {
@@ -82,7 +82,7 @@ impl Forwarded {
         }
     }
 
-    /// The flows by which a shard's table finds it: of one direction there is no second.
+    /// Its entries in the flow table. A direct connection has only the client's.
     pub(super) fn halves(&self, id: u32) -> impl Iterator<Item = (u32, Flow)> {
         let both = [(2 * id, self.client), (2 * id + 1, self.server)];
         both.into_iter().take(if self.direct { 1 } else { 2 })
@@ -131,7 +131,7 @@ impl Forwarded {
     }
 }
 
-/// Which forwarded connection a packet is of, and from which end it comes.
+/// The forwarded connection and direction of a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin {
     /// The number of the connection, for as long as there is one.
@@ -140,24 +140,24 @@ pub struct Origin {
     pub from_server: bool,
 }
 
-/// What the node that serves has seen of a forwarded connection since its last report.
+/// Traffic on a forwarded connection since the primary's last report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ForwardReport {
     /// Bytes from the client that its server has acknowledged.
     pub bytes_in: u64,
-    /// Bytes to the client that this has acknowledged.
+    /// Bytes that the client has acknowledged.
     pub bytes_out: u64,
-    /// What each end has acknowledged by now, the client first; zero: nothing is known.
+    /// The latest ACK numbers of client and server; zero if unknown.
     pub acked: [SeqNumber; 2],
     /// Why it is over, if it is.
     pub why: Why,
 }
 
-/// What a shard knows of a forwarded connection beside how to forward it.
+/// The statistics of a forwarded connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Account {
     pub opened_us: u64,
-    /// Until the client had answered a server.
+    /// Duration of the handshake.
     pub waited_ms: u32,
     /// All reports together.
     pub sum: ForwardReport,

@@ -19,13 +19,13 @@ impl Shard {
         !self.forwarding.flows().is_empty()
     }
 
-    /// How many are.
+    /// How many connections are forwarded.
     #[must_use]
     pub fn forwarded_count(&self) -> usize {
         self.forwarding.count()
     }
 
-    /// Numbers that forwarded connections have or had, and how many there can be.
+    /// How many entries have ever been used, and the capacity.
     #[must_use]
     pub fn forwarded_places(&self) -> (usize, usize) {
         (self.forwarding.all().len(), self.forwarding.capacity())
@@ -38,7 +38,7 @@ impl Shard {
         self.forwarding.all().get(id as usize)?.as_ref()
     }
 
-    /// The forwarded connection that a plain segment is of.
+    /// The forwarded connection of a plain segment.
     #[inline(always)]
     #[must_use]
     pub fn forwarded_of_plain(&self, segment: &Plain<'_>) -> Option<(Origin, &Forwarded)> {
@@ -67,14 +67,14 @@ impl Shard {
         self.forwarding.flows().len() > 2 * CACHED_CONNECTIONS
     }
 
-    /// Has the cache fetch where the connection of a segment is looked for; says where that is.
+    /// Prefetches the table bucket of a segment, and returns its key.
     #[inline(always)]
     #[must_use]
     pub fn seek_forwarded(&self, segment: &Plain<'_>, prefetch: impl Fn(*const u8)) -> u32 {
         self.forwarding.flows().seek(segment, prefetch)
     }
 
-    /// Has it fetch the connection that most likely is there, and gives its number.
+    /// Prefetches the likeliest connection for that key, and returns its number.
     #[inline(always)]
     pub fn fetch_forwarded(&self, place: u32, prefetch: impl Fn(*const u8)) -> Option<u32> {
         let id = self.forwarding.flows().likely(place)? / 2;
@@ -85,7 +85,7 @@ impl Shard {
         Some(id)
     }
 
-    /// Where a router's error about a segment of this flow goes, if that was forwarded.
+    /// The flow on which to pass back an ICMP error about a forwarded segment.
     #[must_use]
     pub fn way_back(&self, flow: &Flow) -> Option<&Flow> {
         let Origin { id, from_server } = self.forwarding.find(flow_hash(flow), flow)?;
@@ -97,8 +97,7 @@ impl Shard {
         self.forwarding.find(flow_hash(flow), flow).is_some()
     }
 
-    /// The server that answers the client of this flow without us, if one does: a router's error about such an
-    /// answer is for it.
+    /// The server of a direct connection, which must get the ICMP errors about its answers.
     #[must_use]
     pub fn direct_server(&self, client: &Flow) -> Option<Addr> {
         let connection = self.forwarded(self.forwarding.find(flow_hash(client), client)?.id)?;

@@ -13,8 +13,7 @@ use crate::wire::tcp::{self, Options};
 use crate::wire::{Checksums, ipv4, ipv6};
 
 impl Shard {
-    /// The SYN as the client sent it, options and data too, but for its ends and for the segments that we can
-    /// carry.
+    /// Sends the client's SYN on with its options and data. Translates it and clamps its MSS.
     pub(super) fn send_syn<E: Egress>(
         &mut self,
         syn: &Segment<'_>,
@@ -67,7 +66,7 @@ impl Shard {
     }
 }
 
-/// The TCP header of a packet with so many bytes of data.
+/// The TCP header of a packet with this many bytes of data.
 fn tcp_header(packet: &[u8], payload_len: usize) -> Option<&[u8]> {
     let segment = if packet.first()? >> 4 == 4 {
         ipv4::Packet::parse(packet, Checksums::Trusted).ok()?.payload

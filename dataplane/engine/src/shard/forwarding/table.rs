@@ -1,4 +1,4 @@
-//! Where a shard's forwarded connections are found, by the flows at both ends.
+//! A shard's forwarded connections, by number and by the flows at both ends.
 
 use super::super::usage::Usage;
 use super::connection::{Account, Forwarded, GONE, Origin};
@@ -17,10 +17,10 @@ pub(in crate::shard) struct ForwardTable {
     connections: Vec<Option<Forwarded>>,
     /// What each of them has carried.
     accounts: Vec<Account>,
-    /// Places without a connection, the next to be used last.
+    /// A stack of the empty entries.
     vacant: Vec<u32>,
     most: usize,
-    /// By the flows of both ends: twice the number of the connection, and one more for its server's.
+    /// Maps the client's flow to `2 * id`, and the server's to `2 * id + 1`.
     flows: FlowTable,
 }
 
@@ -87,7 +87,7 @@ impl ForwardTable {
         self.connections.iter().flatten().filter(|connection| !connection.closed)
     }
 
-    /// For all but its flows.
+    /// The caller must not change its flows.
     pub fn get_mut(&mut self, id: u32) -> Option<&mut Forwarded> {
         self.connections.get_mut(id as usize)?.as_mut()
     }
@@ -167,7 +167,7 @@ impl ForwardTable {
         }
     }
 
-    /// With other pools: forwarded connections know their pool and server by other places.
+    /// Renumbers the pools and servers of all connections, and counts them at their servers.
     pub fn find_servers(&mut self, before: &Config, now: &Config, pools: &mut [Pool]) {
         for connection in self.connections.iter_mut().flatten() {
             let earlier = before.pools.get(usize::from(connection.pool));

@@ -7,9 +7,8 @@ use crate::time::Instant;
 const BETA: u64 = 717;
 /// C = 0.4 as a fraction of 1024 (RFC 9438 4.1).
 const C: i64 = 410;
-/// alpha_cubic = 3 (1 - beta_cubic) / (1 + beta_cubic) = 9/17 (RFC 9438 4.3). It stays at that where
-/// the RFC would have 1 once W_est is back at cwnd_prior: Linux does, and whoever grows faster than
-/// the others at a bottleneck takes from them.
+/// alpha_cubic = 3 (1 - beta_cubic) / (1 + beta_cubic) = 9/17 (RFC 9438 4.3). The RFC raises it to
+/// 1 once W_est reaches cwnd_prior. Linux does not, and for fairness neither do we.
 const ALPHA: (u64, u64) = (9, 17);
 /// Furthest look along the curve, in 1/1024 s: keeps the cube within 64 bits.
 const MAX_TIME: i64 = 1 << 16;
@@ -68,7 +67,7 @@ impl Cubic {
         scaled(cwnd, BETA)
     }
 
-    /// The last reduction was needless; gives the window before it, which is the plateau again.
+    /// Undoes a spurious reduction. Returns the prior window, which is the plateau again.
     pub(super) fn undo(&mut self) -> u32 {
         self.w_max = self.w_max.max(self.prior);
         self.restart();

@@ -1,5 +1,5 @@
-//! HyStart++ (RFC 9406): the first slow start ends when round trips get longer, before it overflows
-//! the queue of the bottleneck. A growth at a quarter of the pace looks whether they really do.
+//! HyStart++ (RFC 9406) ends the first slow start when the RTT rises, before the bottleneck queue
+//! overflows. A phase of slower growth confirms the rise.
 //!
 //! What one acknowledgment adds is not limited (L of RFC 9406 4.3): receivers that merge segments
 //! acknowledge dozens at once, and a limit would cost these their slow start.
@@ -8,12 +8,11 @@ use super::Acked;
 use crate::seq::SeqNumber;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 
-/// Bounds of the growth of a round trip that counts, and its part of the round trip
-/// (MIN_RTT_THRESH, MAX_RTT_THRESH, MIN_RTT_DIVISOR).
+/// The RTT increase that counts: MIN_RTT_THRESH, MAX_RTT_THRESH, MIN_RTT_DIVISOR.
 const MIN_THRESHOLD_US: u32 = 4_000;
 const MAX_THRESHOLD_US: u32 = 16_000;
 const ROUND_TRIP_DIVISOR: u32 = 8;
-/// Samples of a round that say enough (N_RTT_SAMPLE).
+/// Samples needed per round (N_RTT_SAMPLE).
 const ENOUGH_SAMPLES: u8 = 8;
 /// How much slower conservative slow start is, and how many rounds it lasts (CSS_GROWTH_DIVISOR,
 /// CSS_ROUNDS).

@@ -48,7 +48,7 @@ enum Algorithm {
     },
 }
 
-/// What an acknowledgment says to the congestion control.
+/// The input from an acknowledgment to congestion control.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Acked {
     /// When it came.
@@ -138,8 +138,8 @@ impl Congestion {
         }
     }
 
-    /// Congestion was seen (fast recovery starts, or a mark was echoed): sets the threshold.
-    /// `flight` is what was out. The window follows it along the recovery.
+    /// Sets the threshold at fast recovery or ECE. `flight` is FlightSize. The window approaches
+    /// the threshold during recovery.
     pub fn lost(&mut self, flight: u32, mss: u16) {
         let floor = 2 * u32::from(mss);
         let initial = self.ssthresh == u32::MAX;
@@ -174,7 +174,7 @@ impl Congestion {
         self.restart();
     }
 
-    /// The last reduction was needless: the window is what it was before (RFC 9438 4.9).
+    /// Restores the window after a spurious reduction (RFC 9438 4.9).
     pub fn undo(&mut self) {
         let (prior, from_start) = match &mut self.algorithm {
             Algorithm::Start { .. } => return,
@@ -182,7 +182,7 @@ impl Congestion {
             Algorithm::Cubic { cubic, from_start } => (cubic.undo(), *from_start),
         };
         self.cwnd = self.cwnd.max(prior);
-        // The threshold itself is not kept: but for the first slow start, it lay below the window.
+        // The old threshold is not stored. After the first slow start it was below the window.
         self.ssthresh = if from_start { u32::MAX } else { self.ssthresh.max(prior) };
     }
 
