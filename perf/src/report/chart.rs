@@ -121,6 +121,7 @@ pub fn chart<'a, B: DrawingBackend + 'a>(
         .map_err(failed)?;
     chart
         .configure_mesh()
+        .set_all_tick_mark_size(5 * zoom)
         .light_line_style(GRID.mix(0.0))
         .bold_line_style(GRID)
         .axis_style(INK)
