@@ -5,8 +5,8 @@ use std::{
     process::ExitCode,
 };
 
+use admin::{AdminClient, BackendHealth, BackendOrder, BackendStatus, PoolStatus};
 use anyhow::{Context, bail, ensure};
-use controlplane::admin::{AdminClient, BackendHealth, BackendOrder, BackendStatus, PoolStatus};
 
 use crate::{
     cli::{BackendsAction, BackendsArgs},

@@ -12,8 +12,8 @@ use std::{
     time::Instant,
 };
 
+use admin::{AdminClient, AdminError, CaptureRequest};
 use anyhow::Context;
-use controlplane::admin::{AdminClient, AdminError, CaptureRequest};
 use signal_hook::{
     consts::{SIGINT, SIGTERM},
     flag,

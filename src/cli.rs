@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
+use admin::capture;
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use controlplane::{NodeName, admin::capture};
+use controlplane::NodeName;
 use replication::Incarnation;
 
 const EXIT_CODES: &str = "\

@@ -6,7 +6,7 @@ use std::{
     process::ExitCode,
 };
 
-use controlplane::admin::{AdminClient, ConnPage, ConnRow, Filter};
+use admin::{AdminClient, ConnPage, ConnRow, Filter};
 
 use crate::{
     cli::ConnsArgs,
@@ -120,7 +120,7 @@ fn rtt(row: &ConnRow) -> String {
 
 #[cfg(test)]
 mod tests {
-    use controlplane::admin::{BackendLeg, TcpState};
+    use admin::{BackendLeg, TcpState};
 
     use super::*;
 

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use controlplane::admin::{AdminClient, AdminError, EventRecord};
+use admin::{AdminClient, AdminError, EventRecord};
 
 use crate::{cli::EventsArgs, node_socket, status, text};
 

@@ -6,7 +6,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use controlplane::admin::{Distribution, LatencyReport, Status};
+use admin::{Distribution, LatencyReport, Status};
 use serde::Serialize;
 
 /// Samples that are kept.
@@ -117,7 +117,7 @@ fn sample(before: &Totals, now: &Totals, connections: u64) -> Sample {
 
 #[cfg(test)]
 mod tests {
-    use controlplane::admin::Bucket;
+    use admin::Bucket;
 
     use super::*;
 

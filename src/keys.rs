@@ -7,7 +7,8 @@ use std::{
     process::ExitCode,
 };
 
-use controlplane::{MemberStatus, admin::AdminClient, admin::AdminError, status::PeerStatus};
+use admin::AdminClient;
+use controlplane::{MemberStatus, admin::AdminError, status::PeerStatus};
 use serde::Serialize;
 
 use crate::{

@@ -5,7 +5,7 @@ use std::{
     process::ExitCode,
 };
 
-use controlplane::admin::{AdminClient, AdminError, ReloadReport, Status};
+use admin::{AdminClient, AdminError, ReloadReport, Status};
 
 use crate::{cli::ReloadArgs, exit, node_socket, roles, status};
 
@@ -65,7 +65,7 @@ pub fn in_words(report: &ReloadReport) -> String {
 
 #[cfg(test)]
 mod tests {
-    use controlplane::admin::ReloadRefusal;
+    use admin::ReloadRefusal;
 
     use super::*;
 

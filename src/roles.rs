@@ -7,10 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use admin::{AdminClient, AdminError, Status};
 use anyhow::bail;
 use controlplane::{
     Accepted, MemberStatus, NodeName, NodeState, Order, OrderRefused,
-    admin::{AdminClient, AdminError, Status},
     status::{PeerStatus, SwitchoverStatus},
 };
 

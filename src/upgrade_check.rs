@@ -6,11 +6,9 @@ use std::{
     process::{Command, ExitCode},
 };
 
+use admin::AdminClient;
 use anyhow::{Context, bail};
-use controlplane::{
-    admin::AdminClient,
-    status::{PeerStatus, Versions},
-};
+use controlplane::status::{PeerStatus, Versions};
 use serde::Serialize;
 
 use crate::{

@@ -1,17 +1,16 @@
-//! Decides which node is primary: failure detector, register, role changes, admin API.
+//! Decides which node is primary: failure detector, register, role changes.
 //!
 //! The core is sans-I/O. A [`Member`] takes datagrams and the time in microseconds, and returns
 //! datagrams, a [`Directive`](contract::Directive) for the poll loop and [`Event`]s for the log. It
 //! has no clock, socket or thread, so a test can crash, freeze and partition two of them thousands
-//! of times. Only `admin` does I/O: the API on a Unix socket and its client.
+//! of times.
 //!
 //! What this crate must never do: let two members of one cluster serve at once while any path
 //! between them works; let a node serve that does not hold the state; trust a datagram.
 //!
 //! Start reading at `member/mod.rs`, then `register/mod.rs` and `peers/mod.rs`. `message.rs` has the
-//! messages between nodes, `admin/types.rs` what operators read.
+//! messages between nodes, `status.rs` what operators read.
 
-pub mod admin;
 pub mod config;
 pub mod events;
 pub mod identity;

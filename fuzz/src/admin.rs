@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use controlplane::admin::{
+use admin::{
     AdminSource, BackendOrder, CaptureRequest, CaptureStream, ConnPage, ConnRow, Declined,
     EventRecord, Filter, KeyNames, LatencyReport, OrderError, ReloadReport, Status, TcpState,
     Unavailable, router,

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use controlplane::admin::PortStatus;
+use admin::PortStatus;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use dpdk::{Port, PortError, Stats};
 use tracing::warn;

@@ -13,7 +13,7 @@ use engine::config::PoolConfig;
 use replication::{GateMode, Role};
 use tracing::{debug, error, info, warn};
 
-use super::{admin::EventLog, servers};
+use super::{api::EventLog, servers};
 
 /// Starts the thread. It keeps the events that operators ask for in `kept` as well, and ends when all
 /// senders of both channels are gone. `claims` hears whether this node has the service address. `pools`

@@ -4,7 +4,7 @@
 //! member), one for the cards, one for the log, one for the admin API, one for the register if
 //! others keep it, too, and the main thread, which waits for a signal.
 
-mod admin;
+mod api;
 mod cards;
 mod claim;
 mod command;
@@ -33,11 +33,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use admin::{AdminClient, AdminSocket};
 use anyhow::Context;
-use controlplane::{
-    AnyRegister, Member,
-    admin::{AdminClient, AdminSocket},
-};
+use controlplane::{AnyRegister, Member};
 use dpdk::{Eal, ThreadRegistration};
 use engine::{content::Content, wire::ethernet::Mac};
 use replication::Incarnation;
@@ -124,7 +122,7 @@ struct Node {
     stop: Arc<AtomicBool>,
     workers: Vec<JoinHandle<Worker<DpdkNic, MemberSteward>>>,
     cards: cards::Cards,
-    admin: admin::AdminThread,
+    admin: api::AdminThread,
     logs: [JoinHandle<()>; 2],
     names: Names,
     metrics: Option<metrics::Metrics>,
@@ -157,7 +155,7 @@ fn start(
     of_workers.groups[0].vmac = Mac(ports.service_mac);
     let crew = worker::crew(of_workers, shares, [steward])?;
 
-    let kept = Arc::new(admin::EventLog::default());
+    let kept = Arc::new(api::EventLog::default());
     let claims = claim::start(config).context("cannot start the thread for node.claim")?;
     let named = Arc::clone(&readings);
     let pools = move |number| named.go_by(number);
@@ -173,12 +171,12 @@ fn start(
     let cards = cards::start(config, ports, lines.questions.clone(), seen.clone())
         .context("cannot start the thread that reads the cards")?;
     let asked = (lines.questions, crew.queries);
-    let sources = admin::Sources::new(config, readings, clock, asked, kept, health, seen);
+    let sources = api::Sources::new(config, readings, clock, asked, kept, health, seen);
     let sources = Arc::new(sources);
     let metrics = metrics::start(config.metrics, Arc::clone(&sources))?;
     let lone_start = Duration::from_micros(config.member().lone_start_us);
     let supervisor = supervisor::watch(&sources, lone_start)?;
-    let admin = admin::start(socket, sources)?;
+    let admin = api::start(socket, sources)?;
     let stop = Arc::new(AtomicBool::new(false));
     let mut threads = Vec::with_capacity(workers);
     for (worker, core) in crew.workers.into_iter().zip(&config.node.cores) {

@@ -10,11 +10,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use controlplane::{
-    Differing, Offer, ReloadView,
-    admin::{Declined, ReloadRefusal, ReloadReport},
-    manifest::difference,
-};
+use admin::{Declined, ReloadRefusal, ReloadReport};
+use controlplane::{Differing, Offer, ReloadView, manifest::difference};
 use engine::{config::PoolConfig, content::Content};
 use tracing::{info, warn};
 use worker::{Settings, checks::Findings};

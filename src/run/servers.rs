@@ -5,7 +5,7 @@ use engine::config::PoolConfig;
 use tracing::{error, info, warn};
 use worker::Event;
 
-use super::admin::EventLog;
+use super::api::EventLog;
 
 /// Logs and keeps one of these events.
 pub fn tell(worker: u16, at_us: u64, event: &Event, pools: &[PoolConfig], kept: &EventLog) {

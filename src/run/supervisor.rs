@@ -16,8 +16,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use admin::AdminSource;
 use anyhow::Context;
-use controlplane::{MemberStatus, NodeState, admin::AdminSource, events::SpareReason};
+use controlplane::{MemberStatus, NodeState, events::SpareReason};
 use sd_notify::NotifyState;
 use tracing::warn;
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use controlplane::admin::{Bucket, Distribution, Distributions, LatencyReport};
+use admin::{Bucket, Distribution, Distributions, LatencyReport};
 
 use crate::text::{self, Table};
 
@@ -121,7 +121,7 @@ fn step_after(step: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use controlplane::admin::WorkerLatency;
+    use admin::WorkerLatency;
 
     use super::*;
 

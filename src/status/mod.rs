@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use controlplane::admin::{AdminClient, AdminError, Status};
+use admin::{AdminClient, AdminError, Status};
 
 use crate::{
     cli::StatusArgs,

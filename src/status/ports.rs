@@ -1,6 +1,6 @@
 //! The node's cards: a short line when all is well.
 
-use controlplane::admin::PortStatus;
+use admin::PortStatus;
 
 use crate::text;
 

@@ -1,8 +1,8 @@
 //! A node's status for people.
 
+use admin::{EtcdStatus, HandoverStatus, RegisterStatus, Status, VoterStatus, VotingStatus};
 use controlplane::{
     NodeState,
-    admin::{EtcdStatus, HandoverStatus, RegisterStatus, Status, VoterStatus, VotingStatus},
     status::{Gate, LanState, PathStatus, PeerStatus, ReloadStatus},
 };
 

@@ -1,6 +1,6 @@
 //! The services of a node, a line for each.
 
-use controlplane::admin::{ServiceStatus, Status};
+use admin::{ServiceStatus, Status};
 
 use crate::text::{self, Table};
 

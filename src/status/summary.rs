@@ -1,8 +1,8 @@
 //! What `--json` prints: the questions that scripts ask at the top, everything below `details`.
 
+use admin::{MemoryStatus, Status};
 use controlplane::{
     NodeState, Timeline,
-    admin::{MemoryStatus, Status},
     status::{Gate, PeerStatus},
 };
 use serde::Serialize;

@@ -1,9 +1,7 @@
 //! What a node says of itself, for the tests of whatever shows it.
 
-use controlplane::{
-    admin::{ConnectionCounts, HandoverStatus, LinkStatus, MemoryStatus, Status},
-    status::MemberCounters,
-};
+use admin::{ConnectionCounts, HandoverStatus, LinkStatus, MemoryStatus, Status};
+use controlplane::status::MemberCounters;
 use serde_json::json;
 
 /// Of a primary with a backup, a service and a server.

@@ -17,8 +17,8 @@ use std::{
     time::Duration,
 };
 
+use admin::{AdminClient, AdminError, EventRecord, LatencyReport, Status};
 use anyhow::{Context, bail};
-use controlplane::admin::{AdminClient, AdminError, EventRecord, LatencyReport, Status};
 use ratatui::{
     DefaultTerminal,
     crossterm::event::{self, Event},

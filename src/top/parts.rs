@@ -2,10 +2,8 @@
 
 use std::{iter, time::Duration};
 
-use controlplane::{
-    admin::{BackendStatus, EventRecord, PoolStatus, PortStatus, Status},
-    status::{PathStatus, PeerStatus},
-};
+use admin::{BackendStatus, EventRecord, PoolStatus, PortStatus, Status};
+use controlplane::status::{PathStatus, PeerStatus};
 use ratatui::text::Line;
 
 use super::lines::{self, BAD, DIM, PLAIN, STRONG, WARN};

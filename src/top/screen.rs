@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use controlplane::admin::{AdminError, EventRecord, Status};
+use admin::{AdminError, EventRecord, Status};
 use ratatui::{
     Frame,
     crossterm::{

@@ -14,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use admin::{AdminSource, LatencyReport, Status, Unavailable};
 use anyhow::Context;
 use axum::{
     Json, Router,
@@ -22,7 +23,6 @@ use axum::{
     response::{Html, IntoResponse, Response},
     routing::get,
 };
-use controlplane::admin::{AdminSource, LatencyReport, Status, Unavailable};
 use serde::Serialize;
 use tokio::{net::TcpListener, sync::oneshot, task::spawn_blocking, time::sleep};
 use tracing::{error, info};

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use controlplane::admin::{RegisterStatus, WorkerStatus};
+use admin::{RegisterStatus, WorkerStatus};
 use serde_json::Value;
 use worker::{Counters, latency::Latency, query::LatencySummary};
 
 use super::prometheus;
-use crate::{run::admin::latency, status::testing};
+use crate::{run::api::latency, status::testing};
 
 const DASHBOARD: &str = include_str!("../../../docs/monitoring/dashboard.json");
 const ALERTS: &str = include_str!("../../../docs/monitoring/alerts.yml");

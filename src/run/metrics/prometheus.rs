@@ -3,11 +3,8 @@
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
-use controlplane::{
-    NodeState,
-    admin::{Bucket, Counters, Distribution, LatencyReport, RegisterStatus, Status},
-    status::PathStatus,
-};
+use admin::{Bucket, Counters, Distribution, LatencyReport, RegisterStatus, Status};
+use controlplane::{NodeState, status::PathStatus};
 
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -324,11 +321,11 @@ fn pools(status: &Status, all: &mut Metrics) {
 
 #[cfg(test)]
 mod tests {
-    use controlplane::admin::WorkerStatus;
+    use admin::WorkerStatus;
     use worker::{latency::Latency, query::LatencySummary};
 
     use super::*;
-    use crate::{run::admin::latency, status::testing};
+    use crate::{run::api::latency, status::testing};
 
     #[test]
     fn each_metric_has_its_type_once_and_labels_keep_their_text() {

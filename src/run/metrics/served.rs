@@ -6,7 +6,7 @@
 
 use std::{collections::HashMap, mem};
 
-use controlplane::admin::Status;
+use admin::Status;
 
 /// What was counted so far. What happens between two looks counts as a whole or not at all, so look every few
 /// seconds: a change of roles may be in between.
@@ -67,7 +67,7 @@ fn replicated(status: &mut Status) -> Vec<(String, &mut u64)> {
 
 #[cfg(test)]
 mod tests {
-    use controlplane::admin::WorkerStatus;
+    use admin::WorkerStatus;
 
     use super::*;
     use crate::status::testing;

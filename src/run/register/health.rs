@@ -1,6 +1,6 @@
 //! How the register fares, for operators.
 
-use controlplane::admin::{EtcdStatus, RegisterStatus, VoterStatus, VotingStatus};
+use admin::{EtcdStatus, RegisterStatus, VoterStatus, VotingStatus};
 use quorum::Role;
 use tokio::sync::watch;
 

@@ -1,6 +1,6 @@
 use std::path::PathBuf;
 
-use controlplane::admin::{Bucket, Distribution, LatencyReport, WorkerStatus};
+use admin::{Bucket, Distribution, LatencyReport, WorkerStatus};
 use ratatui::{
     Terminal,
     backend::TestBackend,

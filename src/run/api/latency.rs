@@ -1,6 +1,6 @@
 //! The workers' histograms as the admin API tells them: each worker's, and all added up.
 
-use controlplane::admin::{Bucket, Distribution, Distributions, LatencyReport, WorkerLatency};
+use admin::{Bucket, Distribution, Distributions, LatencyReport, WorkerLatency};
 use worker::{latency::Latency, query::LatencySummary};
 
 /// `cores`: each worker's core.

@@ -8,16 +8,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use controlplane::{
-    Accepted, Offer, Order, ReloadView,
-    admin::{
-        AdminSource, BackendOrder, BackendStatus, CaptureRequest, CaptureStream, ConnPage,
-        ConnectionCounts, Declined, EventRecord, Filter, HandoverStatus, KeyNames, LatencyReport,
-        LinkStatus, MemoryStatus, OrderError, PoolStatus, ReloadReport, ServiceStatus, Status,
-        Unavailable, VipStatus, WorkerStatus, types::Counters,
-    },
-    status::PeerStatus,
+use admin::{
+    AdminSource, BackendOrder, BackendStatus, CaptureRequest, CaptureStream, ConnPage,
+    ConnectionCounts, Declined, EventRecord, Filter, HandoverStatus, KeyNames, LatencyReport,
+    LinkStatus, MemoryStatus, OrderError, PoolStatus, ReloadReport, ServiceStatus, Status,
+    Unavailable, VipStatus, WorkerStatus, types::Counters,
 };
+use controlplane::{Accepted, Offer, Order, ReloadView, status::PeerStatus};
 use crossbeam::channel::{Sender, bounded};
 use engine::addr::Endpoint;
 use engine::config::{BackendConfig, PoolConfig, ServiceConfig};

@@ -12,8 +12,8 @@ use std::{
     thread::{self, JoinHandle},
 };
 
+use admin::{AdminSocket, serve};
 use anyhow::Context;
-use controlplane::admin::{AdminSocket, serve};
 use tokio::sync::oneshot;
 use tracing::error;
 

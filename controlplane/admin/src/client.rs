@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use thiserror::Error;
 use tokio::net::UnixStream;
 
-use crate::order::{Accepted, Order};
+use controlplane::order::{Accepted, Order};
 
 use super::capture::CaptureRequest;
 use super::latency::LatencyReport;

@@ -6,7 +6,8 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use controlplane::{Severity, admin::EventRecord};
+use admin::EventRecord;
+use controlplane::Severity;
 
 /// Events that are kept.
 const CAPACITY: usize = 1000;

@@ -1,5 +1,5 @@
 use super::*;
-use crate::admin::BackendLeg;
+use crate::BackendLeg;
 use proptest::prelude::*;
 
 fn row(local: &str, remote: &str, state: TcpState, service: &str) -> ConnRow {

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use controlplane::admin::{BackendLeg, ConnRow, TcpState};
+use admin::{BackendLeg, ConnRow, TcpState};
 use engine::{addr::Endpoint, shard::ConnectionInfo, tcp::State};
 use worker::query::{Listed, ListedForwarded};
 

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::status::{MemberStatus, Versions};
+use controlplane::status::{MemberStatus, Versions};
 
 /// Counters by name. New ones may appear in any release.
 pub type Counters = BTreeMap<String, u64>;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use controlplane::admin::{
+use admin::{
     AdminClient, AdminError, AdminSocket, AdminSource, BackendOrder, CaptureRequest, CaptureStream,
     ConnPage, ConnRow, Declined, EventRecord, Filter, KeyNames, LatencyReport, OrderError,
     ReloadReport, Status, TcpState, Unavailable, serve,

@@ -1,6 +1,6 @@
 //! What a node's checks find of its servers, as the admin API tells it.
 
-use controlplane::admin::{BackendHealth, BackendStatus};
+use admin::{BackendHealth, BackendStatus};
 use worker::{checks::Finding, query::Summary};
 
 /// Adds it to the servers of the pool at this place.

@@ -16,8 +16,8 @@ use thiserror::Error;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::identity::NodeName;
-use crate::order::{Accepted, Order, OrderRefused};
+use controlplane::identity::NodeName;
+use controlplane::order::{Accepted, Order, OrderRefused};
 
 use super::capture::{CaptureRequest, CaptureStream};
 use super::filter::Filter;

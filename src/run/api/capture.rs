@@ -11,7 +11,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use controlplane::admin::{
+use admin::{
     CaptureRequest, CaptureStream, Declined, Filter, Unavailable,
     filter::{Compare, Expression, Network, Side as End},
 };
