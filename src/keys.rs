@@ -8,7 +8,8 @@ use std::{
 };
 
 use admin::AdminClient;
-use controlplane::{MemberStatus, admin::AdminError, status::PeerStatus};
+use admin::AdminError;
+use controlplane::{MemberStatus, status::PeerStatus};
 use serde::Serialize;
 
 use crate::{

@@ -87,7 +87,7 @@ pub fn drain(args: &DrainArgs) -> anyhow::Result<ExitCode> {
         }
         let done = |status: &Status| {
             let gave_up = !status.member.drained;
-            (gave_up || status.member.standing == NodeState::Spare).then_some(gave_up)
+            (gave_up || status.member.state == NodeState::Spare).then_some(gave_up)
         };
         gave_up = until(&client, left, "the node has left the pair", done)?;
         if !gave_up {
@@ -129,7 +129,7 @@ fn order_within(
         let Ok(Status { member, .. }) = client.status() else { return Err(refusal) };
         let why = refusal.to_string();
         let restarts = what == Order::Drain && awaits_restart(&why, &member, began.elapsed());
-        if member.standing != NodeState::Primary || !restarts && !passes(&why, &member) {
+        if member.state != NodeState::Primary || !restarts && !passes(&why, &member) {
             return Err(refusal);
         }
         thread::sleep(AGAIN);
@@ -226,7 +226,7 @@ mod tests {
         let peer = PeerStatus {
             name: "b".into(),
             incarnation: None,
-            standing: None,
+            state: None,
             in_sync: false,
             drained,
             versions: None,

@@ -3,7 +3,7 @@
 use std::{process::ExitCode, time::Duration};
 
 use anyhow::Context;
-use quorum::keeper::Prepared;
+use quorum::thread::Prepared;
 use tracing::{info, warn};
 
 use crate::{

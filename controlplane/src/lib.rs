@@ -33,8 +33,8 @@ pub use message::MessageError;
 pub use node_state::NodeState;
 pub use order::{Accepted, Order, OrderRefused};
 pub use register::{
-    AnyRegister, FenceLines, FenceOrder, FencedRegister, PairRegister, QuorumLines, QuorumRegister,
-    Register, View,
+    AnyRegister, FenceChannels, FenceOrder, FencedRegister, PairRegister, QuorumChannels,
+    QuorumRegister, Register, View,
 };
 pub use status::MemberStatus;
 pub use timeline::Timeline;

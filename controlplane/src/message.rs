@@ -96,7 +96,7 @@ const FLAGS: u16 = 2 * SEALED - 1;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heartbeat {
     pub priority: u16,
-    pub condition: NodeState,
+    pub state: NodeState,
     /// The sender suspects itself and serves nothing at the moment.
     pub silent: bool,
     /// The sender waits for proof that it is still heard: answer at once.
@@ -301,7 +301,7 @@ impl Heartbeat {
             | flag(self.lan == LanState::Silent, LAN_SILENT)
             | flag(self.sealed, SEALED);
         out.u16(self.priority);
-        out.put(&[self.condition as u8]);
+        out.put(&[self.state as u8]);
         out.u16(flags);
         out.u16(self.log_version);
         out.u16(self.link_version);
@@ -322,7 +322,7 @@ impl Heartbeat {
 
     fn read(reader: &mut Reader<'_>) -> Option<Heartbeat> {
         let priority = reader.u16()?;
-        let condition = NodeState::from_byte(reader.u8()?)?;
+        let state = NodeState::from_byte(reader.u8()?)?;
         let flags = reader.u16().filter(|flags| flags & !FLAGS == 0)?;
         let lan = match (flags & LAN_ANSWERS != 0, flags & LAN_SILENT != 0) {
             (false, false) => LanState::Untested,
@@ -351,7 +351,7 @@ impl Heartbeat {
             if reader.0.is_empty() { None } else { Some([reader.array()?, reader.array()?]) };
         Some(Heartbeat {
             priority,
-            condition,
+            state,
             silent: flags & SILENT != 0,
             answer: flags & ANSWER != 0,
             pending: flags & PENDING != 0,
@@ -487,7 +487,7 @@ mod tests {
     prop_compose! {
         fn any_heartbeat()(
             numbers in any::<(u16, u16, u16, u64, u64, u16, u16)>(),
-            condition in 1u8..=7,
+            state in 1u8..=7,
             flags in any::<(bool, bool, bool, bool, bool, bool, bool)>(),
             (admits, yields, sealed) in any::<(bool, bool, bool)>(),
             links_behind in any::<[bool; MAX_LINKS]>(),
@@ -501,7 +501,7 @@ mod tests {
         ) -> Heartbeat {
             Heartbeat {
                 priority: numbers.0,
-                condition: NodeState::from_byte(condition).unwrap(),
+                state: NodeState::from_byte(state).unwrap(),
                 silent: flags.0,
                 answer: flags.1,
                 pending: flags.4,

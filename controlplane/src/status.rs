@@ -33,7 +33,8 @@ pub enum LanState {
 pub struct MemberStatus {
     pub node: String,
     pub incarnation: String,
-    pub standing: NodeState,
+    #[serde(rename = "standing")]
+    pub state: NodeState,
     pub since_us: u64,
     /// What this node waits for or why it is spare, in words.
     pub reason: Option<String>,
@@ -73,7 +74,8 @@ pub struct PeerStatus {
     /// Of the run that was heard last; `None` if none was heard.
     pub incarnation: Option<String>,
     /// The peer's own word; `None` if it was never heard.
-    pub standing: Option<String>,
+    #[serde(rename = "standing")]
+    pub state: Option<String>,
     pub in_sync: bool,
     pub drained: bool,
     /// What its binary understands; `None` if it was never heard.

@@ -458,7 +458,7 @@ fn control() -> io::Result<()> {
         put("control", file, &[&[0], &datagram])?;
         put("control", &format!("{file}-unsigned"), &[&[1], &datagram[..datagram.len() - 16]])?;
     }
-    let hear = |condition, view, epoch| [[0x10, 0, condition, 0, view, epoch, 100, 4]; 3];
+    let hear = |state, view, epoch| [[0x10, 0, state, 0, view, epoch, 100, 4]; 3];
     let pair = [hear(0, 0, 0), hear(3, 0x03, 1), hear(2, 0x13, 2)];
     put("control", "pair", &[&[2], pair.as_flattened().as_flattened()])
 }

@@ -60,7 +60,7 @@ fn sealed(bytes: &[u8]) -> Vec<u8> {
 struct Action {
     kind: u8,
     who: u8,
-    condition: u8,
+    state: u8,
     flags: u8,
     view: u8,
     epoch: u8,
@@ -114,7 +114,7 @@ fn listen(bytes: &[u8]) {
                 let which = if action.flags & 1 == 0 { Which::Config } else { Which::Content };
                 let chunk = u32::from(action.epoch);
                 let text = [b'x'; 1200];
-                let chunks = u32::from(action.view) << (action.condition & 31);
+                let chunks = u32::from(action.view) << (action.state & 31);
                 let bytes = &text[..usize::from(action.wait % 1201)];
                 let body = if action.flags & 2 == 0 {
                     Body::ManifestChunk { which, chunk, chunks, bytes }
@@ -185,8 +185,8 @@ fn heartbeat(action: &Action, now_us: u64) -> Heartbeat {
         low => u64::from(low & 7),
     };
     Heartbeat {
-        priority: 90 + u16::from(action.condition >> 4) * 2,
-        condition: conditions[usize::from(action.condition % 7)],
+        priority: 90 + u16::from(action.state >> 4) * 2,
+        state: conditions[usize::from(action.state % 7)],
         silent: bit(0),
         answer: bit(1),
         pending: bit(2),
@@ -204,7 +204,7 @@ fn heartbeat(action: &Action, now_us: u64) -> Heartbeat {
         log_version: 2 + u16::from(bit(5)),
         link_version: 3 + u16::from(action.wait & 0x7000 == 0x7000),
         snapshot_version: 6 + u16::from(action.wait & 0xe000 == 0xe000),
-        workers: u16::from(action.condition & 3),
+        workers: u16::from(action.state & 3),
         echo_sent_us: now_us.saturating_sub(u64::from(action.epoch)),
         config_digest: same(&"x = 1\n".repeat(300), !bit(6)),
         content_digest: same("", true),

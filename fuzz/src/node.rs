@@ -25,8 +25,8 @@ use replication::{
     PeerLog, Protection, RecordKind, Report, Role, Votes,
 };
 use worker::{
-    AddressConfig, At, ConfirmLimits, ControlPlane, Crew, Ingress, MemoryNic, NodeConfig,
-    PortConfig, Query, Shares, Wire, crew,
+    AddressConfig, At, ConfirmLimits, ControlPlane, Ingress, MemoryNic, NetworkConfig, Query,
+    Shares, Wire, WorkerConfig, Workers, build,
 };
 
 use crate::forwarding::{self, CLIENT, CLIENT_V6, VIP, VIP_V6};
@@ -107,7 +107,7 @@ impl ControlPlane for Scripted {
 }
 
 struct World {
-    crew: Crew<MemoryNic, Scripted>,
+    built: Workers<MemoryNic, Scripted>,
     lan: Wire,
     link: Wire,
     link_over_ipv6: bool,
@@ -138,7 +138,7 @@ impl World {
             ServiceConfig::new("discard", 9, ServiceKind::Discard),
         ]);
         let port = |address: Ipv4Addr, peers: [Ipv4Addr; 2]| {
-            PortConfig::new(
+            NetworkConfig::new(
                 AddressConfig { address: address.into(), prefix_len: 24, gateway: None },
                 peers,
             )
@@ -152,12 +152,12 @@ impl World {
             sleep_us: 0,
             coalesce_us: 0,
         };
-        let node = NodeConfig {
+        let node = WorkerConfig {
             incarnation: US,
             ingress: Ingress::Switch,
             lan,
             links: [match link_over_ipv6 {
-                true => PortConfig::new(
+                true => NetworkConfig::new(
                     AddressConfig { address: LINK_V6.into(), prefix_len: 64, gateway: None },
                     LINK_PEERS_V6,
                 ),
@@ -184,10 +184,10 @@ impl World {
         let (link_nic, link) = MemoryNic::new(LINK_MAC, MTU);
         let directive = Scripted(Arc::new(Mutex::new(Directive::SPARE)));
         let shares = vec![Shares { lan: lan_nic, links: [link_nic].into_iter().collect() }];
-        let crew = crew(node, shares, [directive.clone()]).expect("one worker with both queues");
+        let built = build(node, shares, [directive.clone()]).expect("one worker with both queues");
         let (now_us, epoch, sequences, time_us) = (1_000, 1, [0; 2], 1);
         World {
-            crew,
+            built,
             lan,
             link,
             link_over_ipv6,
@@ -220,7 +220,7 @@ impl World {
             _ => self.idle(action),
         }
         self.turn();
-        self.crew.workers[0].groups()[0]
+        self.built.workers[0].groups()[0]
             .shards()
             .for_each(|shard| assert_eq!(shard.check(), Ok(())));
     }
@@ -259,7 +259,7 @@ impl World {
         if action.a & 0x80 != 0 {
             let (answer, _) = crossbeam::channel::bounded(1);
             let _full =
-                self.crew.queries[0].try_send(Query::Server(forwarding::order(action.a), answer));
+                self.built.queries[0].try_send(Query::Server(forwarding::order(action.a), answer));
         }
         for _ in 0..64 {
             self.now_us += u64::from(action.b);
@@ -518,11 +518,11 @@ impl World {
 
     fn turn(&mut self) {
         self.now_us += 1;
-        self.crew.workers[0].run_once(&mut At(self.now_us));
+        self.built.workers[0].run_once(&mut At(self.now_us));
         let directive = *self.directive.0.lock().expect("one thread");
         while let Some(frame) = self.lan.take() {
             let (header, packet) = Header::parse(&frame).expect("a whole frame");
-            let forwards = self.crew.workers[0].groups()[0].shards().any(Shard::has_forwarded);
+            let forwards = self.built.workers[0].groups()[0].shards().any(Shard::has_forwarded);
             if !(self.had_raw && forwards && Plain::read(packet).is_some()) {
                 judge(&frame);
             }
@@ -536,7 +536,7 @@ impl World {
         while let Some(frame) = self.link.take() {
             judge(&frame);
         }
-        while self.crew.events.try_recv().is_ok() {}
+        while self.built.events.try_recv().is_ok() {}
     }
 }
 

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use ::etcd::{Endpoint, Identity, Login, Tls, keeper::Setup};
+use ::etcd::{Endpoint, Identity, Login, Tls, thread::Setup};
 
 use super::{checker::Checker, schema::RegisterSection};
 

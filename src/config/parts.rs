@@ -5,7 +5,7 @@ use std::{net::IpAddr, sync::Arc};
 use controlplane::{Identity, Manifest, MemberConfig, NodeName, Older};
 use engine::{buffer::BLOCK_BYTES, content::Content, wire::ethernet::Mac};
 use replication::{Incarnation, Protection};
-use worker::{AddressConfig, PortConfig, checks::Findings};
+use worker::{AddressConfig, NetworkConfig, checks::Findings};
 
 use serde::Serialize;
 
@@ -126,8 +126,8 @@ impl NodeConfig {
     }
 
     /// What the workers are made with.
-    pub fn worker(&self, incarnation: Incarnation, content: Arc<Content>) -> worker::NodeConfig {
-        worker::NodeConfig {
+    pub fn worker(&self, incarnation: Incarnation, content: Arc<Content>) -> worker::WorkerConfig {
+        worker::WorkerConfig {
             incarnation,
             ingress: self.cluster.ingress.into(),
             lan: self.lan_port(),
@@ -140,9 +140,9 @@ impl NodeConfig {
             },
             detection_timeout_us: self.member().self_doubt_us(),
             idle: self.profiles.lan.idle,
-            pending_log_bytes: worker::NodeConfig::DEFAULT_PENDING_LOG_BYTES,
+            pending_log_bytes: worker::WorkerConfig::DEFAULT_PENDING_LOG_BYTES,
             handover_bytes_per_second: self.handover_bytes_per_second(),
-            gate_frames: worker::NodeConfig::DEFAULT_GATE_FRAMES,
+            gate_frames: worker::WorkerConfig::DEFAULT_GATE_FRAMES,
             groups: vec![worker::GroupConfig {
                 vmac: Mac(self.cluster.vmac.0),
                 shard: Arc::new(self.cluster.engine()),
@@ -158,7 +158,7 @@ impl NodeConfig {
     }
 
     /// The node's addresses on the service LAN.
-    fn lan_port(&self) -> PortConfig {
+    fn lan_port(&self) -> NetworkConfig {
         let lan = &self.node.lan;
         let gateway_beside = |address: &Cidr| {
             let same = |gateway: &&IpAddr| gateway.is_ipv4() == address.address.is_ipv4();
@@ -167,13 +167,13 @@ impl NodeConfig {
         let addresses =
             lan.addresses.iter().map(|address| on_network(address, gateway_beside(address)));
         let peers = self.peers.iter().map(|peer| peer.lan.into());
-        PortConfig { addresses: addresses.collect(), peers: peers.collect() }
+        NetworkConfig { addresses: addresses.collect(), peers: peers.collect() }
     }
 
-    fn link_ports(&self) -> impl Iterator<Item = PortConfig> {
+    fn link_ports(&self) -> impl Iterator<Item = NetworkConfig> {
         self.node.links.iter().enumerate().map(|(place, link)| {
             let peers = self.peers.iter().map(|peer| peer.links[place]);
-            PortConfig::new(on_network(&link.address, None), peers)
+            NetworkConfig::new(on_network(&link.address, None), peers)
         })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use etcd::keeper::{self, Found};
+use etcd::thread::{self, Found};
 
 use super::finding::Report;
 use crate::config::{NodeConfig, Register};
@@ -38,7 +38,7 @@ fn judge_disk(folder: &Path, kind: u32, report: &mut Report) {
 /// Asks etcd, member by member.
 pub fn etcd(config: &NodeConfig, report: &mut Report) {
     let Register::Etcd(etcd) = &config.register else { return };
-    match keeper::survey(&etcd.setup()) {
+    match thread::survey(&etcd.setup()) {
         Ok(answers) => judge(&etcd.key, &answers, report),
         Err(problem) => report.note(REGISTER, format!("etcd was not asked: {problem}")),
     }

@@ -18,7 +18,7 @@ use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use dpdk::{Port, PortError, Stats};
 use tracing::warn;
 
-use super::{ports::Ports, steward::Question};
+use super::{member::Question, ports::Ports};
 use crate::config::NodeConfig;
 use kernel::{Interface, Reading};
 

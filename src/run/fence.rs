@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use controlplane::{FenceLines, FenceOrder};
+use controlplane::{FenceChannels, FenceOrder};
 use tracing::{error, info, warn};
 
 use super::command::{self, CHECK, Outcome};
@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// The system gives no thread.
-pub fn start(fence: Fence, peer: String, mut lines: FenceLines) -> std::io::Result<()> {
+pub fn start(fence: Fence, peer: String, mut lines: FenceChannels) -> std::io::Result<()> {
     let work = move || {
         let started = Instant::now();
         while let Some(order) = lines.orders.blocking_recv() {

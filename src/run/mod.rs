@@ -13,6 +13,7 @@ mod events;
 mod fence;
 mod lines;
 mod logging;
+mod member;
 mod metrics;
 mod names;
 pub mod ports;
@@ -20,7 +21,6 @@ mod process;
 pub mod register;
 mod reload;
 mod servers;
-mod steward;
 pub mod supervisor;
 
 use std::{
@@ -49,12 +49,12 @@ use crate::{
     reload::in_words,
 };
 pub use logging::install as install_log;
+use member::LocalMember;
 use names::Names;
 use ports::{OpenPort, Ports};
 pub use process::{Signals, incarnation};
-use register::Keeper;
+use register::RegisterThread;
 use reload::Readings;
-use steward::MemberSteward;
 
 /// Runs a node until SIGTERM or SIGINT.
 ///
@@ -109,7 +109,7 @@ fn reload(running: &NodeConfig) {
 struct Core {
     incarnation: Incarnation,
     register: AnyRegister,
-    keeper: Option<Keeper>,
+    keeper: Option<RegisterThread>,
     /// Runs that an operator vouches to have ended.
     assumed_ended: Vec<Incarnation>,
     content: Arc<Content>,
@@ -120,7 +120,7 @@ struct Core {
 /// The threads of a running node.
 struct Node {
     stop: Arc<AtomicBool>,
-    workers: Vec<JoinHandle<Worker<DpdkNic, MemberSteward>>>,
+    workers: Vec<JoinHandle<Worker<DpdkNic, LocalMember>>>,
     cards: cards::Cards,
     admin: api::AdminThread,
     logs: [JoinHandle<()>; 2],
@@ -128,7 +128,7 @@ struct Node {
     metrics: Option<metrics::Metrics>,
     claims: Option<claim::Claims>,
     supervisor: Option<supervisor::Reports>,
-    keeper: Option<Keeper>,
+    keeper: Option<RegisterThread>,
 }
 
 fn start(
@@ -142,7 +142,7 @@ fn start(
     let identity = config.identity(incarnation, &content)?;
     let mut member = Member::with_register(config.member(), identity, register, clock.now_us())?;
     assumed_ended.into_iter().for_each(|run| member.assume_ended(run));
-    let (steward, lines) = MemberSteward::new(member);
+    let (member, lines) = LocalMember::new(member);
     let workers = config.node.cores.len();
     let lan = shares(&mut ports.lan, workers)?;
     let links = ports.links.iter_mut().map(|link| shares(link, workers));
@@ -153,24 +153,24 @@ fn start(
     let shares = lan.into_iter().map(of_links).collect();
     let mut of_workers = config.worker(incarnation, content);
     of_workers.groups[0].vmac = Mac(ports.service_mac);
-    let crew = worker::crew(of_workers, shares, [steward])?;
+    let built = worker::build(of_workers, shares, [member])?;
 
     let kept = Arc::new(api::EventLog::default());
     let claims = claim::start(config).context("cannot start the thread for node.claim")?;
     let named = Arc::clone(&readings);
     let pools = move |number| named.go_by(number);
     let tell = claims.as_ref().map(claim::Claims::line);
-    let log = events::start(lines.events, crew.events, Arc::clone(&kept), tell, pools)
+    let log = events::start(lines.events, built.events, Arc::clone(&kept), tell, pools)
         .context("cannot start the log thread")?;
-    let connections = connection_log::start(crew.ends, Arc::clone(&readings))
+    let connections = connection_log::start(built.ends, Arc::clone(&readings))
         .context("cannot start the thread that logs connections")?;
-    let names = Names::start(&readings, &crew.queries)
+    let names = Names::start(&readings, &built.queries)
         .context("cannot start the thread that looks up names of servers")?;
-    let health = keeper.as_ref().map(Keeper::health);
+    let health = keeper.as_ref().map(RegisterThread::health);
     let seen = cards::Seen::default();
     let cards = cards::start(config, ports, lines.questions.clone(), seen.clone())
         .context("cannot start the thread that reads the cards")?;
-    let asked = (lines.questions, crew.queries);
+    let asked = (lines.questions, built.queries);
     let sources = api::Sources::new(config, readings, clock, asked, kept, health, seen);
     let sources = Arc::new(sources);
     let metrics = metrics::start(config.metrics, Arc::clone(&sources))?;
@@ -179,7 +179,7 @@ fn start(
     let admin = api::start(socket, sources)?;
     let stop = Arc::new(AtomicBool::new(false));
     let mut threads = Vec::with_capacity(workers);
-    for (worker, core) in crew.workers.into_iter().zip(&config.node.cores) {
+    for (worker, core) in built.workers.into_iter().zip(&config.node.cores) {
         let (stop, eal) = (Arc::clone(&stop), Arc::clone(eal));
         let thread = worker::spawn(worker, Some(usize::from(*core)), clock, stop, move || {
             register_thread(&eal)
@@ -228,7 +228,7 @@ impl Node {
             let _panicked = log.join();
         }
         self.claims.into_iter().for_each(claim::Claims::end);
-        if let Some(Err(problem)) = self.keeper.map(Keeper::end) {
+        if let Some(Err(problem)) = self.keeper.map(RegisterThread::end) {
             warn!(%problem, "this node's part in the register had ended before");
         }
         info!("node ended");

@@ -6,7 +6,7 @@ use anyhow::Context;
 use controlplane::{AnyRegister, FencedRegister, NodeName, PairRegister, QuorumRegister, View};
 use quorum::{
     Key,
-    keeper::{Prepared, Setup},
+    thread::{Prepared, Setup},
 };
 
 use super::fence;
@@ -15,12 +15,12 @@ pub use health::Health;
 
 /// Who keeps a register that is not the pair's own, on a thread of its own.
 #[derive(Debug)]
-pub enum Keeper {
-    Raft(quorum::keeper::Keeper),
-    Etcd(etcd::keeper::Keeper),
+pub enum RegisterThread {
+    Raft(quorum::thread::RegisterThread),
+    Etcd(etcd::thread::RegisterThread),
 }
 
-impl Keeper {
+impl RegisterThread {
     /// Follows how the register fares.
     pub fn health(&self) -> Health {
         match self {
@@ -49,7 +49,7 @@ pub fn open(
     config: &NodeConfig,
     run: u64,
     init: bool,
-) -> anyhow::Result<(AnyRegister, Option<Keeper>)> {
+) -> anyhow::Result<(AnyRegister, Option<RegisterThread>)> {
     match &config.register {
         Register::Pair(fence) => {
             anyhow::ensure!(
@@ -65,11 +65,11 @@ pub fn open(
                 .context("cannot take part in the register")?;
             let (register, lines) = QuorumRegister::new(voter.view().clone());
             let keeper = voter.start(Some(lines))?;
-            Ok((AnyRegister::Quorum(register), Some(Keeper::Raft(keeper))))
+            Ok((AnyRegister::Quorum(register), Some(RegisterThread::Raft(keeper))))
         }
         Register::Etcd(etcd) => {
             let (register, keeper) = in_etcd(etcd, init).context("cannot use the register")?;
-            Ok((AnyRegister::Quorum(register), Some(Keeper::Etcd(keeper))))
+            Ok((AnyRegister::Quorum(register), Some(RegisterThread::Etcd(keeper))))
         }
     }
 }
@@ -78,10 +78,10 @@ pub fn open(
 fn in_etcd(
     config: &Etcd,
     init: bool,
-) -> Result<(QuorumRegister, etcd::keeper::Keeper), etcd::keeper::KeeperError> {
+) -> Result<(QuorumRegister, etcd::thread::RegisterThread), etcd::thread::RegisterError> {
     let setup = config.setup();
     if init {
-        etcd::keeper::make(&setup)?;
+        etcd::thread::make(&setup)?;
     }
     let (register, lines) = QuorumRegister::new(View::default());
     Ok((register, setup.start(lines)?))

@@ -125,7 +125,7 @@ impl Start {
 
     /// Whether the start is over, now that the node stands so; `None`: its poll loops do not answer.
     fn ends(&mut self, now: Instant, member: Option<&MemberStatus>) -> bool {
-        if member.is_some_and(|member| member.standing == NodeState::Joining) {
+        if member.is_some_and(|member| member.state == NodeState::Joining) {
             self.since = now;
         }
         self.is_over = member.is_some_and(is_settled) || now - self.since > self.patience;
@@ -136,18 +136,18 @@ impl Start {
 /// Whether the node is what it can be: it has the state, or is kept out until somebody does something.
 fn is_settled(member: &MemberStatus) -> bool {
     let refused = member.reason.as_deref() == Some(SpareReason::Refused.in_words());
-    matches!(member.standing, NodeState::Primary | NodeState::Backup)
+    matches!(member.state, NodeState::Primary | NodeState::Backup)
         || member.drained
-        || member.standing == NodeState::Spare && refused
+        || member.state == NodeState::Spare && refused
 }
 
 fn in_words(member: &MemberStatus) -> String {
-    let standing = format!("{:?}", member.standing).to_lowercase();
-    match (&member.reason, member.standing) {
-        _ if member.pair_in_sync => format!("{standing}, in sync"),
-        (Some(reason), _) => format!("{standing}: {}", reason.replace('\n', " ")),
-        (None, NodeState::Primary) => format!("{standing}, alone"),
-        (None, _) => standing,
+    let state = format!("{:?}", member.state).to_lowercase();
+    match (&member.reason, member.state) {
+        _ if member.pair_in_sync => format!("{state}, in sync"),
+        (Some(reason), _) => format!("{state}: {}", reason.replace('\n', " ")),
+        (None, NodeState::Primary) => format!("{state}, alone"),
+        (None, _) => state,
     }
 }
 
@@ -169,13 +169,13 @@ pub mod tests {
     use super::*;
 
     /// A node that stands so.
-    pub fn member(standing: &str, reason: Option<&str>) -> MemberStatus {
+    pub fn member(state: &str, reason: Option<&str>) -> MemberStatus {
         let mut status = json!({
             "node": "a", "incarnation": "1", "since_us": 0, "silent": false, "epoch": 1, "in_sync": [],
-            "pair_in_sync": standing == "backup", "peers": [], "drained": false, "refusals": [],
+            "pair_in_sync": state == "backup", "peers": [], "drained": false, "refusals": [],
             "gate": null, "primary": null, "takeover": null, "switchover": null,
         });
-        status["standing"] = standing.into();
+        status["standing"] = state.into();
         status["reason"] = reason.into();
         let counters = [
             "heartbeats_sent",

@@ -77,7 +77,7 @@ pub fn render(status: &Status, before: Option<&Status>) -> String {
 /// What the node is, and for how long.
 pub fn role(status: &Status) -> String {
     let member = &status.member;
-    let name = match member.standing {
+    let name = match member.state {
         NodeState::Starting => "starting",
         NodeState::Forming => "forming a pair",
         NodeState::Primary => "primary",
@@ -108,7 +108,7 @@ fn waits(reload: &ReloadStatus) -> String {
 
 fn in_sync(status: &Status) -> String {
     let member = &status.member;
-    match (member.pair_in_sync, member.standing) {
+    match (member.pair_in_sync, member.state) {
         (true, _) => format!("yes: {} hold the same state", member.in_sync.join(" and ")),
         (false, NodeState::Primary) => "NO: this node's end would end all connections".into(),
         (false, _) => "no".into(),
@@ -121,10 +121,10 @@ fn epoch(status: &Status) -> String {
 }
 
 fn peer(peer: &PeerStatus) -> String {
-    match &peer.standing {
-        Some(standing) => {
+    match &peer.state {
+        Some(state) => {
             let drained = if peer.drained { ", drained" } else { "" };
-            format!("{}, last known as {standing}{drained}", peer.name)
+            format!("{}, last known as {state}{drained}", peer.name)
         }
         None => format!("{}, never heard", peer.name),
     }

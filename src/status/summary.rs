@@ -48,7 +48,7 @@ impl<'a> Summary<'a> {
         let member = &status.member;
         Self {
             node: &member.node,
-            role: member.standing,
+            role: member.state,
             reason: member.reason.as_deref(),
             serving: is_serving(status),
             in_sync: member.pair_in_sync,

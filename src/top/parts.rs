@@ -71,10 +71,10 @@ pub fn peers(peers: &[PeerStatus]) -> Vec<Line<'static>> {
     let row = |peer: &PeerStatus| {
         let second = peer.second_link.as_ref();
         let is_heard = peer.link.heard || second.is_some_and(|link| link.heard) || peer.lan.heard;
-        let is = match &peer.standing {
+        let is = match &peer.state {
             None => "never heard".into(),
-            Some(standing) if is_heard => standing.clone(),
-            Some(standing) => format!("silent, was {standing}"),
+            Some(state) if is_heard => state.clone(),
+            Some(state) => format!("silent, was {state}"),
         };
         let all_heard = peer.link.heard && second.is_none_or(|link| link.heard) && peer.lan.heard;
         let cells = vec![

@@ -18,8 +18,8 @@
 mod client;
 mod endpoint;
 mod gateway;
-pub mod keeper;
 mod scribe;
+pub mod thread;
 mod tls;
 mod watch;
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use contract::{Epoch, Incarnation};
 use controlplane::register::{Proposal, Register as _};
-use controlplane::{NodeId, NodeName, QuorumLines, QuorumRegister, View};
+use controlplane::{NodeId, NodeName, QuorumChannels, QuorumRegister, View};
 use etcd::{Answer, Ask, Scribe};
 
 const SEEDS: u64 = 6_000;
@@ -56,7 +56,7 @@ struct Node {
     id: NodeId,
     scribe: Scribe,
     register: QuorumRegister,
-    lines: QuorumLines,
+    lines: QuorumChannels,
     /// What the member asks for until it has an outcome.
     asked: Option<View>,
     /// The request that is waited for.

@@ -13,9 +13,9 @@
 //! `datagram.rs` the format between voters.
 
 mod datagram;
-pub mod keeper;
 mod log;
 mod state_file;
+pub mod thread;
 mod voter;
 
 pub use datagram::{DatagramError, Key};

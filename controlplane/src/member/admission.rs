@@ -86,7 +86,7 @@ impl<R: Register> Member<R> {
 
     fn candidate(&self, now_us: u64, at: PeerIndex, backups: Partners) -> Option<Partner> {
         let said = self.peers[at].heartbeat().filter(|_| self.peers.is_well_heard(at, now_us))?;
-        let idle = matches!(said.condition, NodeState::Spare | NodeState::Withdrawn);
+        let idle = matches!(said.state, NodeState::Spare | NodeState::Withdrawn);
         let fit = idle
             && !said.drained
             && backups.at(at).is_none()
@@ -138,7 +138,7 @@ impl<R: Register> Member<R> {
     pub(super) fn has_restored(&self, partner: Partner) -> bool {
         self.peers[partner.at]
             .heartbeat()
-            .is_some_and(|said| said.condition == NodeState::Joining && said.restored)
+            .is_some_and(|said| said.state == NodeState::Joining && said.restored)
     }
 
     pub(super) fn has_counted_in(&mut self, now_us: u64, partner: Partner) {
@@ -167,7 +167,7 @@ impl<R: Register> Member<R> {
         }
         let said = peer.heartbeat()?;
         let waits_us = now_us.saturating_sub(partner.since_us);
-        match said.condition {
+        match said.state {
             _ if said.drained => Some(Abandonment::Left),
             NodeState::Joining => None,
             NodeState::Spare | NodeState::Withdrawn if waits_us <= PATIENCE_US => None,
@@ -248,5 +248,5 @@ impl<R: Register> Member<R> {
 
 /// What a primary says to a run of ours is said to that run alone.
 fn admits_me(said: &Heartbeat) -> bool {
-    said.condition == NodeState::Primary && said.admits
+    said.state == NodeState::Primary && said.admits
 }

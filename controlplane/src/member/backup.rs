@@ -64,10 +64,8 @@ impl<R: Register> Member<R> {
         // A peer that was handed the service, and has not heard of it yet or that this node rests,
         // gives nothing up.
         let gave_up = peer.heartbeat().is_some_and(|said| {
-            let keeps = matches!(
-                said.condition,
-                NodeState::Primary | NodeState::Forming | NodeState::Backup
-            );
+            let keeps =
+                matches!(said.state, NodeState::Primary | NodeState::Forming | NodeState::Backup);
             !keeps && said.view.epoch >= self.register.view().epoch
         });
         gave_up.then_some(Suspicion::GaveUp)

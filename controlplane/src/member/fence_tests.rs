@@ -6,11 +6,11 @@ use super::Member;
 use crate::config::MemberConfig;
 use crate::events::Event;
 use crate::identity::Identity;
-use crate::register::{FenceLines, FenceOrder, FencedRegister, Urgency};
+use crate::register::{FenceChannels, FenceOrder, FencedRegister, Urgency};
 
 struct Node {
     member: Member<FencedRegister>,
-    fence: FenceLines,
+    fence: FenceChannels,
     role: Role,
     events: Vec<Event>,
 }

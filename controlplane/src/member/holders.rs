@@ -56,9 +56,8 @@ impl<R: Register> Member<R> {
     /// What that run of another node held is proven to be gone.
     pub(super) fn is_over(&self, node: &NodeId) -> bool {
         let says_so = self.peers.peer_of(*node).is_some_and(|peer| {
-            let gave_up = peer
-                .heartbeat()
-                .is_some_and(|said| said.condition.holds_nothing() && !said.pending);
+            let gave_up =
+                peer.heartbeat().is_some_and(|said| said.state.holds_nothing() && !said.pending);
             let is_fresh = peer.echo_sent_us() >= self.holders.view_since_us;
             is_fresh && (peer.has_ended(*node) || gave_up)
         });

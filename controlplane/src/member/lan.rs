@@ -187,7 +187,7 @@ impl<R: Register> Member<R> {
         }
         let works = |backup: &Partner| {
             let said = self.peers[backup.at].heartbeat();
-            let able = said.is_some_and(|said| said.condition == NodeState::Backup && !said.silent);
+            let able = said.is_some_and(|said| said.state == NodeState::Backup && !said.silent);
             let hears_link = self.peers.heard_both_ways(backup.at, now_us).0;
             able && hears_link && self.lan_works_at(backup.at)
         };
@@ -206,7 +206,7 @@ impl<R: Register> Member<R> {
         let rivals = self.peers.places().filter(|at| *at != primary.at);
         let better = |at: PeerIndex| {
             let said = self.peers[at].heartbeat();
-            let able = said.is_some_and(|said| said.condition == NodeState::Backup);
+            let able = said.is_some_and(|said| said.state == NodeState::Backup);
             let in_sync = self.peers[at].id().is_some_and(|id| self.register.view().has(id));
             able && in_sync
                 && self.peers[at].hears_link(now_us)

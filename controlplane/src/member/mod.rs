@@ -427,7 +427,7 @@ impl<R: Register> Member<R> {
         }
     }
 
-    fn condition(&self) -> NodeState {
+    fn state(&self) -> NodeState {
         match self.phase {
             Phase::Starting { .. } => NodeState::Starting,
             Phase::Forming(_) => NodeState::Forming,
@@ -466,7 +466,7 @@ impl<R: Register> Member<R> {
         let [config, content] = identity.manifests_for(peer.log_version());
         Heartbeat {
             priority: self.config.priority,
-            condition: self.condition(),
+            state: self.state(),
             silent: self.doubt.is_some(),
             answer: self.doubt.is_some(),
             pending: self.is_pending(),

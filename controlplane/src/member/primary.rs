@@ -99,13 +99,13 @@ impl<R: Register> Member<R> {
         // What it was when it was counted in, or handed the service over, until it hears of that.
         let lately = now_us.saturating_sub(partner.since_us) < self.config.detection_ceiling_us;
         let older = said.view.epoch < self.register.view().epoch;
-        let unaware = match said.condition {
+        let unaware = match said.state {
             NodeState::Joining => lately,
             NodeState::Primary => lately && older,
             _ => false,
         };
         let wants_to_leave = said.sealed || said.drained && self.config.by_majority;
-        let stays = said.condition == NodeState::Backup && !wants_to_leave;
+        let stays = said.state == NodeState::Backup && !wants_to_leave;
         if !stays && !unaware {
             return Some(Removal::Left);
         }
@@ -166,7 +166,7 @@ impl<R: Register> Member<R> {
     /// The partner can take over no more, or nothing can be known about it on any path.
     fn is_gone(&self, now_us: u64, partner: Partner) -> bool {
         let peer = &self.peers[partner.at];
-        let holds_state = peer.heartbeat().is_some_and(|said| said.condition == NodeState::Backup);
+        let holds_state = peer.heartbeat().is_some_and(|said| said.state == NodeState::Backup);
         peer.has_ended(partner.id) || peer.is_silent(now_us) || !holds_state
     }
 
@@ -202,7 +202,7 @@ impl<R: Register> Member<R> {
         }
         let ours = self.register.view();
         let rival = self.peers.heard(now_us).find(|(_, said)| {
-            let serves = matches!(said.condition, NodeState::Primary | NodeState::Forming);
+            let serves = matches!(said.state, NodeState::Primary | NodeState::Forming);
             serves && said.view.epoch == ours.epoch && said.view != *ours
         });
         let Some((at, rival)) = rival else { return };

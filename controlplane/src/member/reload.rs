@@ -163,11 +163,11 @@ impl<R: Register> Member<R> {
             Phase::Primary(_) | Phase::Forming(_) | Phase::Joining(_) => None,
             Phase::Backup(_) | Phase::Spare(_) | Phase::Starting { .. } => {
                 let holders =
-                    self.peers.heard(now_us).filter(|(_, said)| said.condition.holds_service());
+                    self.peers.heard(now_us).filter(|(_, said)| said.state.holds_service());
                 let (mut held, mut theirs) = (matches!(self.phase, Phase::Backup(_)), None);
                 for (_, said) in holders {
                     held = true;
-                    if said.condition == NodeState::Primary {
+                    if said.state == NodeState::Primary {
                         theirs = Some([said.config_digest, said.content_digest]);
                     }
                 }

@@ -13,8 +13,7 @@ use super::{Act, Member, Partner, Partners, Phase, Serving};
 
 impl<R: Register> Member<R> {
     pub(super) fn start(&mut self, now_us: u64, unpaired_since_us: Option<u64>) {
-        let mut serves =
-            self.peers.heard(now_us).filter(|(_, said)| said.condition.holds_service());
+        let mut serves = self.peers.heard(now_us).filter(|(_, said)| said.state.holds_service());
         let differs = |said: &Heartbeat| !self.peers.differences(said).is_empty();
         let server = serves.next().map(|(_, said)| differs(said));
         drop(serves);
@@ -41,7 +40,7 @@ impl<R: Register> Member<R> {
             return;
         }
         let forms = |said: &Heartbeat| {
-            said.condition == NodeState::Forming && self.peers.differences(said).is_empty()
+            said.state == NodeState::Forming && self.peers.differences(said).is_empty()
         };
         // Its proposal names us, or soon will.
         if self.peers.heard(now_us).any(|(_, said)| forms(said)) {
@@ -55,8 +54,7 @@ impl<R: Register> Member<R> {
         let log = self.register.view().epoch.next();
         let (mut ready, mut first) = (Partners::default(), true);
         for (at, said) in self.peers.heard(now_us) {
-            let fits =
-                said.condition == NodeState::Starting && self.peers.differences(said).is_empty();
+            let fits = said.state == NodeState::Starting && self.peers.differences(said).is_empty();
             let partner = self.partner_at(at, log, now_us);
             if let Some(partner) = partner.filter(|_| fits && self.peers.is_well_heard(at, now_us))
             {
@@ -76,7 +74,7 @@ impl<R: Register> Member<R> {
         self.peers.explain(now_us, &mut self.events);
         // A peer that is spare for good leaves the service to us, whatever our rank.
         let next = |at, said: &Heartbeat| {
-            said.condition != NodeState::Starting || self.peers.outranks(at, said)
+            said.state != NodeState::Starting || self.peers.outranks(at, said)
         };
         let next = self.peers.heard(now_us).all(|(at, said)| next(at, said));
         if !next || now_us.saturating_sub(since_us) <= self.config.lone_start_us {
@@ -113,7 +111,7 @@ impl<R: Register> Member<R> {
     /// All peers are heard, and each is a fresh run that holds nothing. So the state is gone, and the
     /// nodes can form a pair at once.
     fn all_have_just_started(&self, now_us: u64) -> bool {
-        let fresh = |said: &Heartbeat| said.condition == NodeState::Starting && !said.pending;
+        let fresh = |said: &Heartbeat| said.state == NodeState::Starting && !said.pending;
         self.peers.heard(now_us).filter(|(_, said)| fresh(said)).count()
             == self.peers.iter().count()
     }
@@ -134,7 +132,7 @@ impl<R: Register> Member<R> {
         let view = self.register.view();
         let primary = view.primary.filter(|primary| view.has(self.me) && *primary != self.me)?;
         let at = self.peers.place_of(primary.name)?;
-        let forming = |said: &Heartbeat| said.condition == NodeState::Forming && said.view == *view;
+        let forming = |said: &Heartbeat| said.state == NodeState::Forming && said.view == *view;
         let said = self.peers[at].heartbeat().filter(|said| said.log.is_some())?;
         let invites =
             self.peers[at].id() == Some(primary) && (!self.register.is_binding() || forming(said));
@@ -164,7 +162,7 @@ impl<R: Register> Member<R> {
             let peer = &self.peers[partner.at];
             let agrees = peer
                 .heartbeat()
-                .is_some_and(|said| said.condition == NodeState::Backup && said.view == *view);
+                .is_some_and(|said| said.state == NodeState::Backup && said.view == *view);
             agrees && !peer.is_silent(now_us)
         };
         if partners.iter().all(|partner| acknowledged(&partner)) {
@@ -195,12 +193,12 @@ impl<R: Register> Member<R> {
 
     fn forming_failed(&self, now_us: u64, partner: Partner) -> Option<Removal> {
         let peer = &self.peers[partner.at];
-        let condition = peer.heartbeat().map(|said| said.condition);
+        let state = peer.heartbeat().map(|said| said.state);
         if peer.has_ended(partner.id) {
             Some(Removal::RunEnded)
         } else if peer.is_silent(now_us) {
             Some(Removal::AllPathsSilent)
-        } else if matches!(condition, Some(NodeState::Spare | NodeState::Withdrawn)) {
+        } else if matches!(state, Some(NodeState::Spare | NodeState::Withdrawn)) {
             Some(Removal::Left)
         } else {
             None

@@ -17,7 +17,7 @@ impl<R: Register> Member<R> {
     #[must_use]
     pub fn status(&self, now_us: u64) -> MemberStatus {
         let view = self.register.view();
-        let standing = match self.condition() {
+        let state = match self.state() {
             NodeState::Withdrawn => NodeState::Spare,
             state => state,
         };
@@ -30,7 +30,7 @@ impl<R: Register> Member<R> {
         MemberStatus {
             node: self.me.name.to_string(),
             incarnation: self.me.incarnation.to_string(),
-            standing,
+            state,
             since_us: self.phase_since_us,
             reason: self.reason(now_us),
             gate,
@@ -125,7 +125,7 @@ impl<R: Register> Member<R> {
         PeerStatus {
             name: peer.name.to_string(),
             incarnation: id.map(|id| id.incarnation.to_string()),
-            standing: said.map(|said| format!("{:?}", said.condition).to_lowercase()),
+            state: said.map(|said| format!("{:?}", said.state).to_lowercase()),
             drained: said.is_some_and(|said| said.drained),
             versions: said.map(|said| Versions {
                 control: CONTROL_VERSION.into(),

@@ -215,7 +215,7 @@ impl<R: Register> Member<R> {
         let (Some(said), Some(partner)) = (self.peers[at].heartbeat(), partner) else {
             return Err(OrderRefused::PeerNotHeard { peer: name });
         };
-        let idle = matches!(said.condition, NodeState::Spare | NodeState::Withdrawn);
+        let idle = matches!(said.state, NodeState::Spare | NodeState::Withdrawn);
         let differences = self.peers.differences(said);
         if said.drained {
             return Err(OrderRefused::PeerDrained { peer: name });
@@ -390,7 +390,7 @@ impl<R: Register> Member<R> {
     pub(super) fn has_rested(&self, from: Partner) -> bool {
         let peer = &self.peers[from.at];
         let rests = |said: &Heartbeat| {
-            let gave = matches!(said.condition, NodeState::Backup | NodeState::Spare);
+            let gave = matches!(said.state, NodeState::Backup | NodeState::Spare);
             gave && said.view == *self.register.view()
         };
         peer.id() == Some(from.id) && peer.heartbeat().is_some_and(rests)
@@ -443,9 +443,9 @@ impl<R: Register> Member<R> {
         let lately = now_us.saturating_sub(handed_over_us) <= PASS_ON_US;
         let follows = matches!(self.phase, Phase::Backup(_) | Phase::Joining(_) | Phase::Spare(_));
         let serves = |at: &PeerIndex| {
-            self.peers[*at].heartbeat().is_some_and(|said| {
-                said.condition == NodeState::Primary && said.view.epoch >= epoch
-            })
+            self.peers[*at]
+                .heartbeat()
+                .is_some_and(|said| said.state == NodeState::Primary && said.view.epoch >= epoch)
         };
         self.peers.places().find(serves).filter(|_| lately && follows)
     }
@@ -488,7 +488,7 @@ impl<R: Register> Member<R> {
         let follows = matches!(self.phase, Phase::Backup(_) | Phase::Joining(_));
         let epoch = self.register.view().epoch;
         let serves =
-            |said: &Heartbeat| said.condition == NodeState::Primary && said.view.epoch >= epoch;
+            |said: &Heartbeat| said.state == NodeState::Primary && said.view.epoch >= epoch;
         let served = self.peers.heard(now_us).any(|(_, said)| serves(said));
         let free = self.asked.is_none();
         if self.drained && free && follows && served && !self.stays_until_left_out() {

@@ -175,7 +175,7 @@ fn takeover_happens_within_detection_and_leaves_a_timeline() {
     assert!(timeline.suspected_us > timeline.last_heartbeat_us + 50_000);
     assert!(timeline.suspected_us <= timeline.last_heartbeat_us + 52_000);
     assert!(pair.happened(1, |e| *e == Event::TakeoverDone { timeline }));
-    assert_eq!((status.standing, status.gate), (NodeState::Primary, Some(Gate::Open)));
+    assert_eq!((status.state, status.gate), (NodeState::Primary, Some(Gate::Open)));
 }
 
 #[test]
@@ -335,13 +335,13 @@ fn a_late_datagram_of_an_earlier_run_does_not_bring_it_back() {
 #[test]
 fn a_proposal_that_nobody_acknowledged_makes_no_primary() {
     let mut pair = Pair::new(Some(identity("a", 1)), Some(identity("b", 2)));
-    let standing = |pair: &Pair| pair.members[0].as_ref().unwrap().status(pair.now_us).standing;
-    while standing(&pair) != NodeState::Forming {
+    let state = |pair: &Pair| pair.members[0].as_ref().unwrap().status(pair.now_us).state;
+    while state(&pair) != NodeState::Forming {
         pair.run_ms(1);
     }
     pair.members[1] = None;
     pair.run_ms(500);
-    assert_eq!(standing(&pair), NodeState::Starting, "it listens afresh");
+    assert_eq!(state(&pair), NodeState::Starting, "it listens afresh");
     pair.run_ms(3_000);
     assert_eq!(pair.role(0), Role::Primary(GateMode::Open));
 }

@@ -52,7 +52,7 @@ pub struct FencedRegister {
 
 /// The other end of a [`FencedRegister`], for whoever switches peers off.
 #[derive(Debug)]
-pub struct FenceLines {
+pub struct FenceChannels {
     /// An order for each time that the peer is to be switched off.
     pub orders: mpsc::Receiver<FenceOrder>,
     /// Takes one outcome for each order that was begun: whether the peer is known to be off.
@@ -61,12 +61,12 @@ pub struct FenceLines {
 
 impl FencedRegister {
     #[must_use]
-    pub fn new() -> (FencedRegister, FenceLines) {
+    pub fn new() -> (FencedRegister, FenceChannels) {
         let (orders, their_orders) = mpsc::channel(1);
         let (their_outcomes, outcomes) = mpsc::channel(1);
         let pair = PairRegister::default();
         let register = FencedRegister { pair, orders, outcomes, ordered: None };
-        (register, FenceLines { orders: their_orders, outcomes: their_outcomes })
+        (register, FenceChannels { orders: their_orders, outcomes: their_outcomes })
     }
 }
 

@@ -13,9 +13,9 @@ mod view;
 
 use contract::Epoch;
 
-pub use fenced::{FenceLines, FenceOrder, FencedRegister, Urgency};
+pub use fenced::{FenceChannels, FenceOrder, FencedRegister, Urgency};
 pub use pair::PairRegister;
-pub use quorum::{Change, QuorumLines, QuorumRegister};
+pub use quorum::{Change, QuorumChannels, QuorumRegister};
 pub use view::{MAX_IN_SYNC, View, ViewError};
 
 /// How a proposal went.

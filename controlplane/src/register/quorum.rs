@@ -30,7 +30,7 @@ pub struct QuorumRegister {
 
 /// The other end of a [`QuorumRegister`], for whoever keeps the register.
 #[derive(Debug)]
-pub struct QuorumLines {
+pub struct QuorumChannels {
     /// Takes each view once it is decided, and only then.
     pub views: watch::Sender<View>,
     /// What the member asks for. Each is to be pursued until a view of its epoch is decided: the
@@ -41,11 +41,11 @@ pub struct QuorumLines {
 impl QuorumRegister {
     /// A register that begins with `view`, which was decided at some time.
     #[must_use]
-    pub fn new(view: View) -> (QuorumRegister, QuorumLines) {
+    pub fn new(view: View) -> (QuorumRegister, QuorumChannels) {
         let (views, their_views) = watch::channel(view.clone());
         let (changes, their_changes) = mpsc::channel(CHANGES);
         let register = QuorumRegister { view, views: their_views, changes, sent: None };
-        (register, QuorumLines { views, changes: their_changes })
+        (register, QuorumChannels { views, changes: their_changes })
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use contract::Epoch;
-use controlplane::{QuorumLines, QuorumRegister, View};
+use controlplane::{QuorumChannels, QuorumRegister, View};
 use etcd::{Answer, Ask, Scribe};
 
 /// How often a node looks. A watch would be quicker, which is less to test.
@@ -17,7 +17,7 @@ const PAUSE_US: u64 = 10_000;
 struct Client {
     run: u64,
     scribe: Scribe,
-    lines: QuorumLines,
+    lines: QuorumChannels,
     /// The request without an answer, and how long that is waited for.
     waits: Option<(u64, u64)>,
     looks_at_us: u64,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use contract::Epoch;
-use controlplane::{NodeName, QuorumLines, QuorumRegister, View};
+use controlplane::{NodeName, QuorumChannels, QuorumRegister, View};
 use quorum::{Disk, Voter, Voters};
 
 pub const WITNESS: usize = 2;
@@ -43,7 +43,7 @@ pub struct Trio {
     pub latest_us: u64,
     voters: [Option<Voter>; 3],
     disks: [SimDisk; 3],
-    lines: [Option<QuorumLines>; 2],
+    lines: [Option<QuorumChannels>; 2],
     /// `cut[from][to]`
     pub cut: [[bool; 3]; 3],
     wire: BTreeMap<(u64, u64), (usize, usize, Vec<u8>)>,

@@ -20,8 +20,8 @@ use replication::{
 };
 use worker::nic::Frame;
 use worker::{
-    AddressConfig, At, ConfirmLimits, ControlPlane, Ingress, NodeConfig, PortConfig, Query, Shares,
-    Worker, capture, crew,
+    AddressConfig, At, ConfirmLimits, ControlPlane, Ingress, NetworkConfig, Query, Shares, Worker,
+    WorkerConfig, build, capture,
 };
 
 use crate::clients;
@@ -188,24 +188,24 @@ impl Station {
         let directive = Directive { epoch, role, logs, ..Directive::SPARE };
         let config = node_config(index, size, protection);
         let steward = Fixed(Rc::new(Cell::new(directive)));
-        let crew = crew(
+        let built = build(
             config,
             vec![Shares { lan, links: [link].into_iter().collect() }],
             [steward.clone()],
         );
-        let mut crew = crew.expect("one worker with queues");
-        let (worker, queries) = (crew.workers.remove(0), crew.queries.remove(0));
+        let mut built = built.expect("one worker with queues");
+        let (worker, queries) = (built.workers.remove(0), built.queries.remove(0));
         Station { worker, queries, steward, to_lan, from_lan, to_link, from_link }
     }
 }
 
-fn node_config(index: u8, size: (u32, u16), protection: Protection) -> NodeConfig {
+fn node_config(index: u8, size: (u32, u16), protection: Protection) -> WorkerConfig {
     let port = |net| {
         let address = |index| Addr::from_ipv4_octets([10, net, 0, index]);
         let own = AddressConfig { address: address(index), prefix_len: 24, gateway: None };
-        PortConfig::new(own, [address(3 - index)])
+        NetworkConfig::new(own, [address(3 - index)])
     };
-    NodeConfig {
+    WorkerConfig {
         incarnation: Incarnation(index.into()),
         ingress: Ingress::Switch,
         lan: port(77),
@@ -221,9 +221,9 @@ fn node_config(index: u8, size: (u32, u16), protection: Protection) -> NodeConfi
             sleep_us: 0,
             coalesce_us: 0,
         },
-        pending_log_bytes: NodeConfig::DEFAULT_PENDING_LOG_BYTES,
-        handover_bytes_per_second: NodeConfig::DEFAULT_HANDOVER_BYTES_PER_SECOND,
-        gate_frames: NodeConfig::DEFAULT_GATE_FRAMES,
+        pending_log_bytes: WorkerConfig::DEFAULT_PENDING_LOG_BYTES,
+        handover_bytes_per_second: WorkerConfig::DEFAULT_HANDOVER_BYTES_PER_SECOND,
+        gate_frames: WorkerConfig::DEFAULT_GATE_FRAMES,
         groups: vec![worker::GroupConfig {
             vmac: VMAC,
             shard: Arc::new(shard_config(size.0, size.1)),

@@ -17,7 +17,7 @@ pub const DEFAULT_CONTROL_PORT: u16 = 7400;
 
 /// This node's place on one network.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PortConfig {
+pub struct NetworkConfig {
     /// One for each IP version that the node speaks there.
     pub addresses: ArrayVec<AddressConfig, 2>,
     /// The other nodes' addresses there, in the order of [`PeerIndex`](replication::PeerIndex),
@@ -36,7 +36,7 @@ pub struct AddressConfig {
     pub gateway: Option<Addr>,
 }
 
-impl PortConfig {
+impl NetworkConfig {
     /// A port of one IP version.
     ///
     /// # Panics
@@ -45,9 +45,9 @@ impl PortConfig {
     pub fn new(
         address: AddressConfig,
         peers: impl IntoIterator<Item = impl Into<Addr>>,
-    ) -> PortConfig {
+    ) -> NetworkConfig {
         let peers = peers.into_iter().map(Into::into).collect();
-        PortConfig { addresses: ArrayVec::from_iter([address]), peers }
+        NetworkConfig { addresses: ArrayVec::from_iter([address]), peers }
     }
 
     /// Whether `address` is another node's.
@@ -100,15 +100,15 @@ const MAPPED_PREFIX_LEN: u32 = 96;
 
 /// What all workers of a node are made with.
 #[derive(Clone, Debug)]
-pub struct NodeConfig {
+pub struct WorkerConfig {
     /// This run of the process.
     pub incarnation: Incarnation,
     /// How what clients send gets to the node that serves.
     pub ingress: Ingress,
     /// The service LAN.
-    pub lan: PortConfig,
+    pub lan: NetworkConfig,
     /// The replication links, at least one.
-    pub links: ArrayVec<PortConfig, MAX_LINKS>,
+    pub links: ArrayVec<NetworkConfig, MAX_LINKS>,
     /// UDP port of the control plane; session channel `c` is at the links' port
     /// `control_port + 1 + c`.
     pub control_port: u16,
@@ -193,7 +193,7 @@ impl Ingress {
     }
 }
 
-impl NodeConfig {
+impl WorkerConfig {
     /// Room for received log that keeps a fast primary from waiting for a slow backup.
     pub const DEFAULT_PENDING_LOG_BYTES: usize = 16 << 20;
     /// 800 Mbit/s: takes 4 s for a million idle connections.
@@ -210,7 +210,7 @@ impl GroupConfig {
     }
 
     /// Frames that wait in the gate at most.
-    pub(crate) fn gate_packets(&self, node: &NodeConfig) -> usize {
+    pub(crate) fn gate_packets(&self, node: &WorkerConfig) -> usize {
         node.gate_frames.max(2 * self.shard.max_packets_per_step as usize)
     }
 }
@@ -245,7 +245,7 @@ mod tests {
     #[test]
     fn each_version_has_its_own_next_hop() {
         let mut net =
-            PortConfig::new(own("10.77.0.1", 24, Some("10.77.0.254")), [addr("10.77.0.2")]);
+            NetworkConfig::new(own("10.77.0.1", 24, Some("10.77.0.254")), [addr("10.77.0.2")]);
         net.addresses.push(own("fd77::1", 64, Some("fe80::254")));
         for (destination, hop) in [
             ("10.77.0.9", "10.77.0.9"),

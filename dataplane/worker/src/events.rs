@@ -186,11 +186,11 @@ impl Events {
     }
 
     /// Has a connection's end logged. False: there is no room for it.
-    pub fn tell_end(&self, ended: Ended) -> bool {
+    pub fn emit_end(&self, ended: Ended) -> bool {
         self.ends.try_send(ended).is_ok()
     }
 
-    pub fn tell(&mut self, now_us: u64, event: Event) {
+    pub fn emit(&mut self, now_us: u64, event: Event) {
         if let Err(TrySendError::Full(_)) = self.sender.try_send((self.worker, now_us, event)) {
             self.lost += 1;
         }

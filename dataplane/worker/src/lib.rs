@@ -13,13 +13,13 @@
 //! in their role, `replica/log` the log.
 
 mod board;
+pub mod build;
 pub mod capture;
 pub mod checks;
 pub mod clock;
 pub mod config;
 pub mod control_plane;
 pub mod counters;
-pub mod crew;
 pub mod events;
 mod group;
 mod idle;
@@ -32,13 +32,13 @@ mod replica;
 mod settings;
 pub mod worker;
 
+pub use build::{BuildError, Shares, Workers, build, spawn};
 pub use clock::{At, Clock, MonotonicClock};
 pub use config::{
-    AddressConfig, ConfirmLimits, GroupConfig, Ingress, Keep, NodeConfig, PortConfig,
+    AddressConfig, ConfirmLimits, GroupConfig, Ingress, Keep, NetworkConfig, WorkerConfig,
 };
 pub use control_plane::ControlPlane;
 pub use counters::{Counter, Counters};
-pub use crew::{Crew, CrewError, Shares, crew, spawn};
 pub use events::Event;
 pub use group::Group;
 pub use io::classify::MAX_VIPS;
@@ -51,4 +51,4 @@ pub use nic::{Frame, Nic, Offloads, RxChecksum, TxChecksum};
 pub use query::Query;
 pub use replica::input::LOG_VERSION;
 pub use settings::Settings;
-pub use worker::{Turn, Worker};
+pub use worker::{LoopOutcome, Worker};

@@ -3,8 +3,8 @@
 
 pub mod card;
 pub mod fuse;
+mod member;
 pub mod offloads;
-mod steward;
 
 use std::cell::{OnceCell, Ref};
 use std::rc::Rc;
@@ -18,8 +18,8 @@ use replication::{Directive, Incarnation, KeyRing, Link, Protection, Role, frame
 use worker::checks::Findings;
 use worker::query::{Place, Summary};
 use worker::{
-    AddressConfig, Clock, Event, Group, Ingress, LOG_VERSION, NodeConfig, PortConfig, Query,
-    Shares, Worker, crew,
+    AddressConfig, Clock, Event, Group, Ingress, LOG_VERSION, NetworkConfig, Query, Shares, Worker,
+    WorkerConfig, build,
 };
 
 use crate::net;
@@ -28,7 +28,7 @@ use crate::plan::{LAN, LINKS, MAX_NODES, Machine, Version};
 use crate::time::{DriftingClock, MS, US};
 use card::{Card, CardEnd};
 use fuse::{Fuse, Point};
-use steward::{MemberSteward, MemberView};
+use member::{LocalMember, MemberView};
 
 /// The most that an idle node sleeps.
 const LONGEST_SLEEP_NS: u64 = MS;
@@ -47,7 +47,7 @@ const ANSWER_LOOPS: u32 = 70;
 /// One run of the appliance: from the start of the process to its end.
 #[derive(Debug)]
 pub struct Run {
-    workers: Vec<Worker<Card, MemberSteward>>,
+    workers: Vec<Worker<Card, LocalMember>>,
     queries: Vec<Sender<Query>>,
     events: Receiver<(u16, u64, Event)>,
     member: MemberView,
@@ -145,13 +145,13 @@ impl Run {
             clock_us(clock, now_ns),
         )
         .expect("a plan's timing can work");
-        let (steward, view) = MemberSteward::new(member, Rc::clone(&fuse));
-        let crew = crew(config(machine, incarnation, mistake), shares, [steward])
+        let (member, view) = LocalMember::new(member, Rc::clone(&fuse));
+        let built = build(config(machine, incarnation, mistake), shares, [member])
             .expect("a plan's node can work");
         Run {
-            workers: crew.workers,
-            queries: crew.queries,
-            events: crew.events,
+            workers: built.workers,
+            queries: built.queries,
+            events: built.events,
             member: view,
             lan: lan_end,
             links: link_ends,
@@ -287,7 +287,7 @@ impl Run {
         (found, outcomes)
     }
 
-    fn parts(&self) -> impl Iterator<Item = &Group<Card, MemberSteward>> {
+    fn parts(&self) -> impl Iterator<Item = &Group<Card, LocalMember>> {
         self.workers.iter().flat_map(Worker::groups)
     }
 
@@ -422,7 +422,7 @@ fn identity(machine: &Machine, incarnation: Incarnation, mistake: Option<Mistake
     }
 }
 
-fn config(machine: &Machine, incarnation: Incarnation, mistake: Option<Mistake>) -> NodeConfig {
+fn config(machine: &Machine, incarnation: Incarnation, mistake: Option<Mistake>) -> WorkerConfig {
     let own = |version: Version, net: u8, node: usize| version.address(net, 1 + node as u8);
     let port = |versions: &[Version], net| {
         let address = |version: &Version| AddressConfig {
@@ -430,12 +430,12 @@ fn config(machine: &Machine, incarnation: Incarnation, mistake: Option<Mistake>)
             prefix_len: version.prefix_len(),
             gateway: None,
         };
-        PortConfig {
+        NetworkConfig {
             addresses: versions.iter().map(address).collect(),
             peers: machine.others().map(|other| own(versions[0], net, other).into()).collect(),
         }
     };
-    NodeConfig {
+    WorkerConfig {
         incarnation,
         ingress: machine.keep.map_or(Ingress::Switch, Ingress::Flood),
         lan: port(&machine.lan, LAN),
@@ -452,7 +452,7 @@ fn config(machine: &Machine, incarnation: Incarnation, mistake: Option<Mistake>)
             coalesce_us: 0,
         },
         pending_log_bytes: machine.pending_log_bytes,
-        handover_bytes_per_second: NodeConfig::DEFAULT_HANDOVER_BYTES_PER_SECOND,
+        handover_bytes_per_second: WorkerConfig::DEFAULT_HANDOVER_BYTES_PER_SECOND,
         gate_frames: machine.gate_frames,
         groups: vec![worker::GroupConfig {
             vmac: crate::plan::VMAC,

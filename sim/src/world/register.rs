@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use controlplane::register::{Change, QuorumLines, QuorumRegister};
+use controlplane::register::{Change, QuorumChannels, QuorumRegister};
 use controlplane::{AnyRegister, PairRegister, View};
 
 use crate::plan;
@@ -24,7 +24,7 @@ pub(super) struct Register {
     random: Random,
     decided: View,
     /// What the disk of each node has of it, and the node's end.
-    ends: Vec<(View, Option<QuorumLines>)>,
+    ends: Vec<(View, Option<QuorumChannels>)>,
     /// Until when nothing passes to and from each node.
     mute_until_ns: Vec<u64>,
     /// By arrival.
@@ -125,6 +125,6 @@ impl Register {
     }
 }
 
-fn next_change(lines: &mut QuorumLines) -> Option<Change> {
+fn next_change(lines: &mut QuorumChannels) -> Option<Change> {
     lines.changes.try_recv().ok()
 }

@@ -30,9 +30,9 @@ use crate::{
     config::{Cluster, KeySource, NodeConfig, versions},
     run::{
         cards::Seen,
+        member::Question,
         register::Health,
         reload::{Reading, Readings, Running},
-        steward::Question,
     },
 };
 
@@ -500,7 +500,7 @@ mod tests {
         PeerStatus {
             name: "b".into(),
             incarnation: None,
-            standing: None,
+            state: None,
             in_sync: true,
             drained: false,
             versions: None,

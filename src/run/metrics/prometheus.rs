@@ -193,7 +193,7 @@ fn node(status: &Status, all: &mut Metrics) {
     all.gauge("in_sync_nodes", "Nodes that hold the state of all connections.", &[], count);
     all.gauge("epoch", "Grows by one at each change of roles.", &[], member.epoch as f64);
     for role in ["starting", "forming", "spare", "joining", "backup", "primary"] {
-        let is_it = role_of(&member.standing) == role;
+        let is_it = role_of(&member.state) == role;
         all.gauge("role", "1 for the role that the node has.", &[("role", role)], number(is_it));
     }
     let conflicts = status.vips.iter().filter(|vip| vip.conflict.is_some()).count();
@@ -212,8 +212,8 @@ fn node(status: &Status, all: &mut Metrics) {
     all.add("counter", "own_stalls_total", help, &[], stalls);
 }
 
-fn role_of(standing: &NodeState) -> String {
-    let word = serde_json::to_value(standing).unwrap_or_default();
+fn role_of(state: &NodeState) -> String {
+    let word = serde_json::to_value(state).unwrap_or_default();
     word.as_str().unwrap_or_default().to_owned()
 }
 

@@ -7,8 +7,8 @@ use tokio::sync::watch;
 /// Follows a keeper, from any thread.
 #[derive(Debug)]
 pub enum Health {
-    Raft(watch::Receiver<quorum::keeper::KeeperStatus>),
-    Etcd(watch::Receiver<etcd::keeper::KeeperStatus>),
+    Raft(watch::Receiver<quorum::thread::KeeperStatus>),
+    Etcd(watch::Receiver<etcd::thread::KeeperStatus>),
 }
 
 impl Health {
@@ -21,9 +21,9 @@ impl Health {
     }
 }
 
-fn voting(voter: &quorum::keeper::KeeperStatus) -> VotingStatus {
-    let standing = &voter.standing;
-    let role = match standing.role {
+fn voting(voter: &quorum::thread::KeeperStatus) -> VotingStatus {
+    let state = &voter.standing;
+    let role = match state.role {
         Role::Leader => "leader",
         Role::Candidate => "candidate",
         Role::Follower => "follower",
@@ -34,14 +34,14 @@ fn voting(voter: &quorum::keeper::KeeperStatus) -> VotingStatus {
     };
     VotingStatus {
         role: role.into(),
-        leader: standing.leader.map(|leader| leader.to_string()),
-        term: standing.term,
+        leader: state.leader.map(|leader| leader.to_string()),
+        term: state.term,
         others: voter.others.iter().map(other).collect(),
         datagrams_refused: voter.datagrams_refused,
     }
 }
 
-fn in_etcd(keeper: &etcd::keeper::KeeperStatus) -> EtcdStatus {
+fn in_etcd(keeper: &etcd::thread::KeeperStatus) -> EtcdStatus {
     EtcdStatus {
         key: keeper.key.clone(),
         endpoint: keeper.endpoint.clone(),

@@ -158,7 +158,7 @@ fn a_backup_names_the_primary_and_what_is_wrong() {
     let mut answer = answer(1);
     let member = &mut answer.status.member;
     (member.node, member.primary) = ("b".into(), Some("a".into()));
-    (member.standing, member.pair_in_sync) = (controlplane::NodeState::Spare, false);
+    (member.state, member.pair_in_sync) = (controlplane::NodeState::Spare, false);
     member.reason = Some("it is drained".into());
     member.peers[0].link.heard = false;
     answer.status.vips[0].owned = false;

@@ -11,7 +11,7 @@ use certificates::Certificates;
 use contract::Incarnation;
 use controlplane::register::{Proposal, Register as _};
 use controlplane::{NodeId, NodeName, QuorumRegister, View};
-use etcd::keeper::{self, Keeper, KeeperError, Setup};
+use etcd::thread::{self, RegisterError, RegisterThread, Setup};
 use etcd::{Identity, Tls};
 use process::Etcd;
 
@@ -34,7 +34,7 @@ fn setup(ports: &[u16], key: &str) -> Setup {
 struct Node {
     me: NodeId,
     register: QuorumRegister,
-    keeper: Keeper,
+    keeper: RegisterThread,
 }
 
 impl Node {
@@ -90,7 +90,7 @@ fn until(what: &str, mut holds: impl FnMut() -> bool) {
 #[test]
 fn two_nodes_agree_and_others_changes_are_heard_of_at_once() {
     let etcd = Etcd::start();
-    keeper::make(&setup(&[etcd.port], KEY)).unwrap();
+    thread::make(&setup(&[etcd.port], KEY)).unwrap();
     let mut a = Node::start("a", setup(&[etcd.port], KEY));
     let mut b = Node::start("b", setup(&[etcd.port], KEY));
     let (ours, theirs) = (a.next(), b.next());
@@ -114,7 +114,7 @@ fn two_clusters_in_one_etcd_do_not_see_each_other() {
     // Of different nodes, or what one writes could pass for the other's.
     let clusters = [("a", "/holdfast/one/view"), ("z", "/holdfast/one/viewer")];
     let [mut one, mut other] = clusters.map(|(node, key)| {
-        keeper::make(&setup(&[etcd.port], key)).unwrap();
+        thread::make(&setup(&[etcd.port], key)).unwrap();
         Node::start(node, setup(&[etcd.port], key))
     });
     for _ in 0..3 {
@@ -128,7 +128,7 @@ fn two_clusters_in_one_etcd_do_not_see_each_other() {
 #[test]
 fn change_waits_for_an_etcd_that_was_killed_and_nothing_is_forgotten() {
     let mut etcd = Etcd::start();
-    keeper::make(&setup(&[etcd.port], KEY)).unwrap();
+    thread::make(&setup(&[etcd.port], KEY)).unwrap();
     let mut a = Node::start("a", setup(&[etcd.port], KEY));
     let next = a.next();
     assert_eq!(a.change(&next), Proposal::Won);
@@ -145,7 +145,7 @@ fn change_waits_for_an_etcd_that_was_killed_and_nothing_is_forgotten() {
 #[test]
 fn etcd_is_killed_again_and_again_while_changes_are_made() {
     let mut etcd = Etcd::start();
-    keeper::make(&setup(&[etcd.port], KEY)).unwrap();
+    thread::make(&setup(&[etcd.port], KEY)).unwrap();
     let mut nodes = ["a", "b"].map(|name| Node::start(name, setup(&[etcd.port], KEY)));
     let (mut won, mut proposed) = (Vec::new(), 0);
     for round in 0..6 {
@@ -195,7 +195,7 @@ fn other_endpoint_is_tried_when_one_is_gone() {
     let etcd = Etcd::start();
     let nobody = Etcd::free_port();
     let ports = [nobody, etcd.port];
-    keeper::make(&setup(&ports, KEY)).unwrap();
+    thread::make(&setup(&ports, KEY)).unwrap();
     let mut a = Node::start("a", setup(&ports, KEY));
     let next = a.next();
     assert_eq!(a.change(&next), Proposal::Won);
@@ -210,13 +210,13 @@ fn key_is_made_once_and_never_again() {
     let next = a.next();
     assert_eq!(a.ask(&next), Proposal::Pending);
     until("a word about the key", || a.problem().contains("--init"));
-    keeper::make(&setup).unwrap();
+    thread::make(&setup).unwrap();
     assert_eq!(a.change(&next), Proposal::Won);
-    assert!(matches!(keeper::make(&setup), Err(KeeperError::Exists { .. })));
+    assert!(matches!(thread::make(&setup), Err(RegisterError::Exists { .. })));
     // While nobody has used it, it is as new, whoever made it.
     let unused = Setup { key: "/holdfast/unused/view".into(), ..setup.clone() };
-    keeper::make(&unused).unwrap();
-    keeper::make(&unused).unwrap();
+    thread::make(&unused).unwrap();
+    thread::make(&unused).unwrap();
     etcd.request("/v3/kv/deleterange", KEY_BYTES);
     until("a word about its loss", || a.problem().contains("deleted"));
     let next = a.next();
@@ -232,7 +232,7 @@ fn user_and_password_are_asked_for_and_a_lost_token_is_renewed() {
     let without = setup(&[etcd.port], KEY);
     let login = etcd::Login { user: "root".into(), password: "secret".into() };
     let with = Setup { login: Some(login), ..without.clone() };
-    keeper::make(&with).unwrap();
+    thread::make(&with).unwrap();
     let stranger = Node::start("s", without);
     until("a refusal", || stranger.problem().contains("refused"));
     let mut a = Node::start("a", with);
@@ -270,11 +270,11 @@ fn both_ends_prove_who_they_are_and_a_renewed_certificate_counts() {
     let nobody = secure(etcd.port, &ours, None);
     let (by_us, by_etcd) = ("invalid peer certificate", "received fatal alert");
     for (setup, why) in [(stranger, by_us), (unknown, by_etcd), (nobody, by_etcd)] {
-        let said = keeper::survey(&setup).unwrap().remove(0).is_there.unwrap_err();
+        let said = thread::survey(&setup).unwrap().remove(0).is_there.unwrap_err();
         assert!(said.contains(why), "{said}");
     }
-    keeper::make(&right).unwrap();
-    assert_eq!(keeper::survey(&right).unwrap().remove(0).is_there, Ok(true));
+    thread::make(&right).unwrap();
+    assert_eq!(thread::survey(&right).unwrap().remove(0).is_there, Ok(true));
 
     let mut a = Node::start("a", right);
     let next = a.next();

@@ -6,7 +6,7 @@ use crate::config::MemberConfig;
 use crate::events::Event;
 use crate::identity::{Identity, NodeId, NodeName};
 use crate::member::Member;
-use crate::register::{Change, QuorumLines, QuorumRegister, View};
+use crate::register::{Change, QuorumChannels, QuorumRegister, View};
 
 const MOST: usize = 3;
 const NAMES: [&str; MOST] = ["a", "b", "c"];
@@ -19,7 +19,7 @@ pub fn id(side: usize, run: u64) -> NodeId {
 
 pub struct Node {
     pub member: Member<QuorumRegister>,
-    pub lines: QuorumLines,
+    pub lines: QuorumChannels,
     pub waiting: Vec<Change>,
     pub directive: Directive,
     pub report: Report,

@@ -175,7 +175,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
     /// Frames of clients that it keeps, because another node serves.
     #[must_use]
     pub fn kept_frames(&self) -> usize {
-        self.replica.kept.len()
+        self.replica.replay_buffer.len()
     }
 
     /// Copies of its shards as a takeover at this moment would make them: all that was received is

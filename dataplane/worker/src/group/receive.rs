@@ -97,7 +97,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
             self.replica.expire_kept(now_us);
             return false;
         }
-        if self.replica.kept.is_empty() {
+        if self.replica.replay_buffer.is_empty() {
             self.replica.end_replay(now_us, io);
             return false;
         }

@@ -20,7 +20,7 @@ use arrayvec::ArrayVec;
 use engine::addr::Addr;
 use replication::{MAX_LINKS, Path, PeerIndex};
 
-use crate::config::NodeConfig;
+use crate::config::WorkerConfig;
 use crate::counters::Counters;
 use crate::events::Events;
 use crate::latency::Recorder;
@@ -46,7 +46,7 @@ const ICMP_ERRORS_PER_SECOND: u32 = 1_000;
 pub(crate) struct Io<N: Nic> {
     /// Which worker this is.
     pub index: u16,
-    pub node: Arc<NodeConfig>,
+    pub node: Arc<WorkerConfig>,
     /// How many the node has.
     pub workers: u16,
     pub ports: Ports<N>,

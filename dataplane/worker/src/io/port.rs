@@ -17,7 +17,7 @@ use engine::wire::{arp, ipv4, ipv6, udp};
 use replication::{MAX_PEERS, PeerIndex, Sending};
 
 use crate::capture::{Direction, Tap};
-use crate::config::PortConfig;
+use crate::config::NetworkConfig;
 use crate::counters::{Counter, Counters};
 
 use super::classify::Local;
@@ -42,7 +42,7 @@ pub(crate) struct Port<N: Nic> {
     pub nic: N,
     /// What this node answers to here.
     pub local: Local,
-    pub net: PortConfig,
+    pub net: NetworkConfig,
     /// The worker that transmits for this one when the card has no queue for it.
     relay: u16,
     queue: VecDeque<N::Frame>,
@@ -82,7 +82,7 @@ pub(crate) const MOST_ASKED: usize = 2 + MAX_PEERS + RECENT;
 
 impl<N: Nic> Port<N> {
     /// `capacity` frames wait for the card at most.
-    pub fn new(nic: N, local: Local, net: PortConfig, relay: u16, capacity: usize) -> Port<N> {
+    pub fn new(nic: N, local: Local, net: NetworkConfig, relay: u16, capacity: usize) -> Port<N> {
         Port {
             nic,
             local,

@@ -92,7 +92,7 @@ impl<N: Nic> Io<N> {
         if mac == presence.vmac {
             conflict.served_elsewhere_us = Some(now_us);
         } else if conflict.note(now_us, address, mac) {
-            self.events.tell(now_us, Event::AddressConflict { address, mac });
+            self.events.emit(now_us, Event::AddressConflict { address, mac });
         }
     }
 }

@@ -17,7 +17,7 @@ use engine::wire::segment::Segment;
 use replication::Path;
 
 use crate::checks::{Finding, Findings, Prober};
-use crate::config::NodeConfig;
+use crate::config::WorkerConfig;
 use crate::io::{Io, LEAD};
 use crate::nic::{BURST, Frame, Nic};
 use crate::replica::Replica;
@@ -48,7 +48,7 @@ struct Lead<F> {
 
 impl<F: Frame> Monitor<F> {
     /// Those of a node's worker.
-    pub fn new(leads: bool, node: &NodeConfig, findings: &Arc<Findings>) -> Monitor<F> {
+    pub fn new(leads: bool, node: &WorkerConfig, findings: &Arc<Findings>) -> Monitor<F> {
         let findings = Arc::clone(findings);
         let lead = || Lead {
             prober: Prober::new(

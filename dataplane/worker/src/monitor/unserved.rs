@@ -80,7 +80,7 @@ impl Unserved {
                 let clients = untold.swap(0, Ordering::Relaxed);
                 if serves && clients > 0 {
                     pool.next_event_us = now_us + EVENT_EVERY_US;
-                    io.events.tell(now_us, Event::NoBackend { pool: index, clients });
+                    io.events.emit(now_us, Event::NoBackend { pool: index, clients });
                 }
             }
         }

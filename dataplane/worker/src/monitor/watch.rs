@@ -29,7 +29,7 @@ pub(super) fn tell<N: Nic>(now_us: u64, order: &ServerOrder, prober: &Prober, io
     let mut findings = prober.findings(now_us);
     let finding = findings.find(|finding| (finding.pool, finding.server) == (pool, server));
     let fault = finding.and_then(|finding| finding.fault).unwrap_or(Fault::NoAnswer);
-    io.events.tell(
+    io.events.emit(
         now_us,
         match change {
             ServerChange::Down => Event::BackendDown { pool, server, fault },
@@ -62,7 +62,7 @@ impl Watch {
             let pool = check.pool;
             let none_is_up = findings.all_are_down(place);
             if serves && none_is_up && !told.is_down {
-                io.events.tell(now_us, Event::PoolDown { pool });
+                io.events.emit(now_us, Event::PoolDown { pool });
             }
             told.is_down = serves && none_is_up;
             if !(follows && none_is_up && replica.has_server_up(pool)) {
@@ -72,7 +72,7 @@ impl Watch {
             let since_us = *told.unreachable_since_us.get_or_insert(now_us);
             if !told.is_told && now_us - since_us >= patience_us(check) {
                 told.is_told = true;
-                io.events.tell(now_us, Event::BackendsUnreachable { pool });
+                io.events.emit(now_us, Event::BackendsUnreachable { pool });
             }
         }
     }

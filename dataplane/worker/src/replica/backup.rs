@@ -45,7 +45,7 @@ impl<N: Nic> Replica<N> {
                 }
             }
         }
-        if self.kept.is_on() && io.counters.segments_applied > segments_before {
+        if self.replay_buffer.is_on() && io.counters.segments_applied > segments_before {
             self.board.clients_logged(now_us);
         }
         applied
@@ -75,12 +75,12 @@ impl<N: Nic> Replica<N> {
             Fault::Mismatch(mismatch) => Event::DigestMismatch(mismatch),
             Fault::Refused { shard, reason } => Event::RecordRefused { shard, reason },
         };
-        io.events.tell(now_us, event);
+        io.events.emit(now_us, event);
     }
 
     /// Whether the switch floods, as far as the lead of a backup can tell.
     pub fn watch_flooding(&mut self, now_us: u64, io: &mut Io<N>) {
-        if !self.kept.is_on() || self.state != State::Following {
+        if !self.replay_buffer.is_on() || self.state != State::Following {
             return;
         }
         let (heard_us, logged_us) = self.board.clients_heard_and_logged();
@@ -88,7 +88,7 @@ impl<N: Nic> Replica<N> {
         if self.directive.probe_lan {
             self.flooding.ignore_until(logged_us);
         } else if self.flooding.look(heard_us, logged_us) {
-            io.events.tell(now_us, Event::NotFlooded);
+            io.events.emit(now_us, Event::NotFlooded);
         }
     }
 }

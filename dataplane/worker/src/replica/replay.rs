@@ -37,10 +37,10 @@ impl<N: Nic> Replica<N> {
     /// Whether what comes for the service waits: for this node to serve, or behind what waits
     /// already.
     pub fn keeps(&self) -> bool {
-        self.kept.is_on()
+        self.replay_buffer.is_on()
             && match self.state {
                 State::Spare => false,
-                State::Serving => !self.kept.is_empty(),
+                State::Serving => !self.replay_buffer.is_empty(),
                 _ => true,
             }
     }
@@ -49,15 +49,15 @@ impl<N: Nic> Replica<N> {
     pub fn keep(&mut self, at_us: u64, frame: N::Frame, io: &mut Io<N>) {
         io.counters.kept += 1;
         if frame.rx_mss().is_some() {
-            io.counters.drop_kept_full += self.kept.make_room_for_long(at_us);
+            io.counters.drop_kept_full += self.replay_buffer.make_room_for_long(at_us);
         }
-        io.counters.drop_kept_full += u64::from(self.kept.put(at_us, frame));
+        io.counters.drop_kept_full += u64::from(self.replay_buffer.put(at_us, frame));
     }
 
     /// Before this node serves: drops what is too old.
     pub fn expire_kept(&mut self, now_us: u64) {
         if self.state != State::Serving {
-            self.kept.expire(now_us);
+            self.replay_buffer.expire(now_us);
         }
     }
 
@@ -70,11 +70,11 @@ impl<N: Nic> Replica<N> {
 
     /// This node begins to serve: what the log has is known now.
     pub(super) fn begin_replay(&mut self, now_us: u64) {
-        if !self.kept.is_on() {
+        if !self.replay_buffer.is_on() {
             return;
         }
-        self.kept.expire(now_us);
-        self.kept.replay = Replay { since_us: Some(now_us), ..Replay::default() };
+        self.replay_buffer.expire(now_us);
+        self.replay_buffer.replay = Replay { since_us: Some(now_us), ..Replay::default() };
         for slot in &mut self.shards.slots {
             slot.log_end_us = slot.clock_offset.log_end_us(slot.shard.now());
             let sure_us = slot.log_end_us.saturating_sub(SLACK_US);
@@ -84,17 +84,17 @@ impl<N: Nic> Replica<N> {
 
     /// All that was kept is taken in.
     pub fn end_replay(&mut self, now_us: u64, io: &mut Io<N>) {
-        let Replay { frames, logged, since_us } = std::mem::take(&mut self.kept.replay);
+        let Replay { frames, logged, since_us } = std::mem::take(&mut self.replay_buffer.replay);
         if let Some(since_us) = since_us.filter(|_| frames + logged > 0) {
             let took_us = now_us.saturating_sub(since_us);
-            io.events.tell(now_us, Event::Replayed { frames, logged, took_us });
+            io.events.emit(now_us, Event::Replayed { frames, logged, took_us });
         }
     }
 
     /// Finds out what becomes of the next frame that was kept. It stays when its shard has no room yet, or
     /// the way to it has none.
     pub fn next_kept(&mut self, io: &mut Io<N>) -> Replayed<N::Frame> {
-        let Some((at_us, frame)) = self.kept.take() else { return Replayed::None };
+        let Some((at_us, frame)) = self.replay_buffer.take() else { return Replayed::None };
         let checksum = frame.rx_checksum();
         let Class::Segment { hash, .. } = classify(frame.bytes(), checksum, &io.ports.lan.local)
         else {
@@ -105,7 +105,7 @@ impl<N: Nic> Replica<N> {
         if owner != io.index {
             return match io.rings.hand(owner, Handoff::Kept(at_us, frame)) {
                 Err(Handoff::Kept(_, frame)) => {
-                    self.kept.put_back(at_us, frame);
+                    self.replay_buffer.put_back(at_us, frame);
                     Replayed::None
                 }
                 _ => {
@@ -118,12 +118,12 @@ impl<N: Nic> Replica<N> {
             let (sure_us, end_us) = (slot.logged_until_us, slot.log_end_us);
             let full = slot.waiting.is_full();
             if at_us < sure_us || self.is_over(frame.bytes(), at_us < end_us) {
-                self.kept.replay.logged += 1;
+                self.replay_buffer.replay.logged += 1;
                 io.counters.drop_kept_logged += 1;
                 return Replayed::Done;
             }
             if full {
-                self.kept.put_back(at_us, frame);
+                self.replay_buffer.put_back(at_us, frame);
                 return Replayed::None;
             }
         }
@@ -136,7 +136,7 @@ impl<N: Nic> Replica<N> {
         checksum: RxChecksum,
         io: &mut Io<N>,
     ) -> Replayed<N::Frame> {
-        self.kept.replay.frames += 1;
+        self.replay_buffer.replay.frames += 1;
         io.counters.replayed += 1;
         Replayed::Frame(frame, checksum)
     }

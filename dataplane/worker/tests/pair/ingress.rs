@@ -248,7 +248,7 @@ fn serving_from(vmac: impl Fn(usize) -> Mac, ingress: Ingress) -> World {
         let incarnation = Incarnation(100 + index as u64);
         let mut config = world::config_of(index, incarnation, shard_config());
         (config.groups[0].vmac, config.ingress) = (vmac(index), ingress);
-        world::crew_from(
+        world::build_from(
             config,
             index,
             1,

@@ -7,10 +7,10 @@ use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Head
 use engine::wire::ndp::{Advertisement, Message, Solicitation};
 use engine::wire::{Checksums, arp, ipv6};
 use replication::{Directive, Epoch, GateMode, Incarnation, LanAnswers, Role};
-use worker::{At, Crew, MemoryNic, Shares, Wire, crew};
+use worker::{At, MemoryNic, Shares, Wire, Workers, build};
 
 use crate::told::{AnySteward, Told};
-use crate::world::{VIP, VMAC, config_of, crew_from, mac, own_v6, shard_config};
+use crate::world::{VIP, VMAC, build_from, config_of, mac, own_v6, shard_config};
 use crate::{STRANGER, STRANGER_MAC, frame, syn};
 
 const STRANGER_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x77);
@@ -21,7 +21,7 @@ const IN_DOUBT: Directive = Directive { probe_lan: true, ..CALM };
 
 /// One node, and the wire of its LAN.
 struct Node {
-    crew: Crew<MemoryNic, AnySteward>,
+    built: Workers<MemoryNic, AnySteward>,
     lan: Wire,
     told: Told,
     now_us: u64,
@@ -36,8 +36,8 @@ impl Node {
             let gateway = gateway.map(Addr::from);
             own.gateway = gateway.filter(|gateway| gateway.is_same_version(&own.address));
         }
-        let (crew, lan, _links) = crew_from(config, 0, 1, AnySteward::Told(told.clone()));
-        let mut node = Node { crew, lan, told, now_us: 0 };
+        let (built, lan, _links) = build_from(config, 0, 1, AnySteward::Told(told.clone()));
+        let mut node = Node { built, lan, told, now_us: 0 };
         node.run_ms(10);
         node
     }
@@ -47,7 +47,7 @@ impl Node {
         for _ in 0..ms {
             self.now_us += 1_000;
             let now_us = self.now_us;
-            self.crew.workers.iter_mut().for_each(|worker| {
+            self.built.workers.iter_mut().for_each(|worker| {
                 worker.run_once(&mut At(now_us));
             });
         }
@@ -196,8 +196,8 @@ fn answer_counts_whichever_worker_hears_it() {
     let (second, other_queue) = MemoryNic::new(mac(0, 1), 1500);
     let config = config_of(0, Incarnation(100), shard_config());
     let shares = vec![shares(first), shares(second)];
-    let crew = crew(config, shares, [AnySteward::Told(told.clone())]).unwrap();
-    let mut node = Node { crew, lan, told, now_us: 0 };
+    let built = build(config, shares, [AnySteward::Told(told.clone())]).unwrap();
+    let mut node = Node { built, lan, told, now_us: 0 };
     let peer: IpAddr = [10, 77, 0, 2].into();
     assert!(node.run_ms(50).iter().all(|(asked, _)| *asked == peer) && node.waits());
     other_queue.deliver(answer(peer, mac(1, 1)));
@@ -219,7 +219,7 @@ fn card_without_a_cable_does_not_keep_the_service() {
         assert_eq!(node.told.report().quiet, doubt);
         // And what it took in vain does not come out late.
         node.lan.plug_in(true);
-        node.crew.workers[0].run_once(&mut At(node.now_us + 1));
+        node.built.workers[0].run_once(&mut At(node.now_us + 1));
         let is_ip = |frame: Vec<u8>| Header::parse(&frame).unwrap().0.ethertype == ETHERTYPE_IPV4;
         assert_eq!(std::iter::from_fn(|| node.lan.take()).any(is_ip), !doubt);
     }

@@ -460,10 +460,10 @@ impl ControlPlane for Alone {
 /// The one test with threads and a real clock: followers hear the lead, frames change workers.
 #[test]
 fn workers_on_threads_serve_together() {
-    let (crew, lan, _link) = world::crew_of(0, Incarnation(100), 3, shard_config(), Alone);
+    let (built, lan, _link) = world::build_of(0, Incarnation(100), 3, shard_config(), Alone);
     let stop = Arc::new(AtomicBool::new(false));
     let clock = MonotonicClock::since(Instant::now());
-    let threads: Vec<_> = crew
+    let threads: Vec<_> = built
         .workers
         .into_iter()
         .map(|worker| spawn(worker, None, clock, Arc::clone(&stop), || ()).unwrap())

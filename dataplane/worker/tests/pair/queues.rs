@@ -6,7 +6,7 @@ use engine::wire::Checksums;
 use engine::wire::ethernet::ETHERTYPE_IPV4;
 use engine::wire::segment::Segment;
 use replication::Incarnation;
-use worker::{At, Crew, MemoryNic, Query, Shares, crew};
+use worker::{At, MemoryNic, Query, Shares, Workers, build};
 
 use crate::cluster::directive;
 use crate::told::{AnySteward, Told};
@@ -16,9 +16,9 @@ use crate::{OPEN, frame, syn_from};
 /// Entries of the table by which cards choose a queue.
 const TABLE: u32 = 128;
 
-fn run(crew: &mut Crew<MemoryNic, AnySteward>, from_us: u64) {
+fn run(built: &mut Workers<MemoryNic, AnySteward>, from_us: u64) {
     for turn in 0..100 {
-        for worker in &mut crew.workers {
+        for worker in &mut built.workers {
             worker.run_once(&mut At(from_us + turn));
         }
     }
@@ -35,21 +35,21 @@ fn each_queue_brings_segments_of_its_own_worker() {
     let mut shares: Vec<_> = cards.into_iter().map(share).collect();
     shares[0].links = [link].into_iter().collect();
     let steward = AnySteward::Told(Told::new(directive(OPEN)));
-    let mut crew = crew(config, shares, [steward]).unwrap();
-    run(&mut crew, 1_000_000);
+    let mut built = build(config, shares, [steward]).unwrap();
+    run(&mut built, 1_000_000);
     for port in 4000..4200 {
         let packet = syn_from(port, 7);
         let segment = Segment::parse(&packet, Checksums::Verify).unwrap();
         let queue = flow_hash(&segment.flow) % TABLE % workers;
         wires[queue as usize].deliver(frame(VMAC, ETHERTYPE_IPV4, &packet));
     }
-    run(&mut crew, 1_001_000);
-    let queries = crew.queries.clone();
+    run(&mut built, 1_001_000);
+    let queries = built.queries.clone();
     let counters: Vec<_> = (queries.iter())
         .map(|queries| {
             let (answer, answered) = bounded(1);
             queries.send(Query::Summary(answer)).unwrap();
-            run(&mut crew, 1_002_000);
+            run(&mut built, 1_002_000);
             answered.try_recv().unwrap().counters
         })
         .collect();

@@ -15,7 +15,7 @@ use replication::{
 };
 use worker::{At, ControlPlane, Event};
 
-use crate::world::{VIP, VMAC, crew_of, mac, protection, shard_config};
+use crate::world::{VIP, VMAC, build_of, mac, protection, shard_config};
 use crate::{STRANGER, STRANGER_MAC, frame, syn_from};
 
 /// Of an MTU of 1500, beside the headers of IPv4 and UDP.
@@ -135,8 +135,8 @@ fn speaks_for_the_service(frame: &[u8]) -> bool {
 fn takeover_applies_the_rest_of_the_log_before_it_announces() {
     const STEPS: u64 = 6000;
     let steward = Scripted::new(FOLLOWING);
-    let (mut crew, lan, link) = crew_of(1, Incarnation(101), 1, shard_config(), steward.clone());
-    let worker = &mut crew.workers[0];
+    let (mut built, lan, link) = build_of(1, Incarnation(101), 1, shard_config(), steward.clone());
+    let worker = &mut built.workers[0];
     worker.run_once(&mut At(0));
     for datagram in log_of(STEPS) {
         link.deliver(on_the_link(&datagram));
@@ -155,7 +155,7 @@ fn takeover_applies_the_rest_of_the_log_before_it_announces() {
         worker.run_once(&mut At(100 + loops));
         loops += 1;
         let spoken = std::iter::from_fn(|| lan.take()).any(|frame| speaks_for_the_service(&frame));
-        let told = crew.events.try_iter().find_map(|(_, _, event)| match event {
+        let told = built.events.try_iter().find_map(|(_, _, event)| match event {
             Event::LogApplied { records, .. } => Some(records),
             _ => None,
         });
@@ -171,8 +171,8 @@ fn takeover_applies_the_rest_of_the_log_before_it_announces() {
 #[test]
 fn loop_that_stood_still_answers_nothing_for_the_service_before_it_has_asked() {
     let steward = Scripted::new(SERVING);
-    let (mut crew, lan, _link) = crew_of(0, Incarnation(100), 1, shard_config(), steward.clone());
-    let worker = &mut crew.workers[0];
+    let (mut built, lan, _link) = build_of(0, Incarnation(100), 1, shard_config(), steward.clone());
+    let worker = &mut built.workers[0];
     let mut answers = |now_us| {
         let request = arp::Packet::request(STRANGER_MAC, STRANGER, VIP);
         lan.deliver(frame(Mac::BROADCAST, ETHERTYPE_ARP, &request.to_bytes()));
@@ -195,8 +195,8 @@ fn takeover_kicks_active_connections_of_all_shards_before_idle_ones_of_any() {
     let times =
         [[1; 4], [900_000, 900_001, 900_002, 900_003], [999_000, 999_990, 999_900, 999_500]];
     let steward = Scripted::new(FOLLOWING);
-    let (mut crew, lan, link) = crew_of(1, Incarnation(101), 1, shard_config(), steward.clone());
-    let worker = &mut crew.workers[0];
+    let (mut built, lan, link) = build_of(1, Incarnation(101), 1, shard_config(), steward.clone());
+    let worker = &mut built.workers[0];
     worker.run_once(&mut At(0));
     for datagram in log_of_syns(&times) {
         link.deliver(on_the_link(&datagram));

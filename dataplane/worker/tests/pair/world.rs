@@ -16,8 +16,8 @@ use worker::checks::Findings;
 use worker::latency::Latency;
 use worker::query::{AfterReading, Summary};
 use worker::{
-    AddressConfig, At, ConfirmLimits, ControlPlane, Counters, Crew, Event, Ingress, MemoryNic,
-    NodeConfig, PortConfig, Query, Shares, Wire, Worker, crew,
+    AddressConfig, At, ConfirmLimits, ControlPlane, Counters, Event, Ingress, MemoryNic,
+    NetworkConfig, Query, Shares, Wire, Worker, WorkerConfig, Workers, build,
 };
 
 use crate::client::{Client, Work};
@@ -102,7 +102,7 @@ pub fn protection() -> Protection {
 }
 
 /// Of one of two nodes.
-pub fn config_of(index: usize, incarnation: Incarnation, shard: Config) -> NodeConfig {
+pub fn config_of(index: usize, incarnation: Incarnation, shard: Config) -> WorkerConfig {
     config_among(2, 1, index, incarnation, shard)
 }
 
@@ -113,17 +113,20 @@ fn config_among(
     index: usize,
     incarnation: Incarnation,
     shard: Config,
-) -> NodeConfig {
+) -> WorkerConfig {
     let others = || (0..nodes).filter(move |node| *node != index);
     let own = |net: u8, node: usize| Ipv4Addr::new(10, net, 0, 1 + node as u8);
     let port = |net| {
         let place =
             AddressConfig { address: own(net, index).into(), prefix_len: 24, gateway: None };
-        PortConfig::new(place, others().map(|node| own(net, node)))
+        NetworkConfig::new(place, others().map(|node| own(net, node)))
     };
     let v6 = |own: fn(usize) -> Ipv6Addr| {
         let address = own(index).into();
-        PortConfig::new(AddressConfig { address, prefix_len: 64, gateway: None }, others().map(own))
+        NetworkConfig::new(
+            AddressConfig { address, prefix_len: 64, gateway: None },
+            others().map(own),
+        )
     };
     let (lan, first) = if shard.vips.iter().any(Addr::is_ipv4) {
         let mut both = port(77);
@@ -132,7 +135,7 @@ fn config_among(
     } else {
         (v6(own_v6), v6(link_v6))
     };
-    NodeConfig {
+    WorkerConfig {
         incarnation,
         ingress: Ingress::Switch,
         lan,
@@ -161,25 +164,25 @@ fn config_among(
 }
 
 /// A node's workers, of which only the first has queues, and the wires to them.
-pub fn crew_of<S: ControlPlane>(
+pub fn build_of<S: ControlPlane>(
     index: usize,
     incarnation: Incarnation,
     workers: u16,
     shard: Config,
     steward: S,
-) -> (Crew<MemoryNic, S>, Wire, Wire) {
+) -> (Workers<MemoryNic, S>, Wire, Wire) {
     let config = config_of(index, incarnation, shard);
-    let (crew, lan, mut links) = crew_from(config, index, workers, steward);
-    (crew, lan, links.remove(0))
+    let (built, lan, mut links) = build_from(config, index, workers, steward);
+    (built, lan, links.remove(0))
 }
 
 /// The same, of another configuration.
-pub fn crew_from<S: ControlPlane>(
-    config: NodeConfig,
+pub fn build_from<S: ControlPlane>(
+    config: WorkerConfig,
     index: usize,
     workers: u16,
     steward: S,
-) -> (Crew<MemoryNic, S>, Wire, Vec<Wire>) {
+) -> (Workers<MemoryNic, S>, Wire, Vec<Wire>) {
     let (lan, lan_wire) = MemoryNic::new(mac(index, 1), 1500);
     let cards = LINK_CARDS.iter().take(config.links.len());
     let (links, link_wires): (Vec<_>, Vec<_>) =
@@ -190,7 +193,7 @@ pub fn crew_from<S: ControlPlane>(
     };
     let mut shares: Vec<_> = (1..workers).map(|_| without_queues()).collect();
     shares.insert(0, Shares { lan, links: links.into_iter().collect() });
-    (crew(config, shares, [steward]).unwrap(), lan_wire, link_wires)
+    (build(config, shares, [steward]).unwrap(), lan_wire, link_wires)
 }
 
 fn run_of(
@@ -203,18 +206,18 @@ fn run_of(
     let order = Arc::new(AtomicU8::new(0));
     let steward = TestSteward::new(index, workers, incarnation, Arc::clone(&order));
     let steward = AnySteward::Own(steward);
-    let config = NodeConfig { ingress, ..config_of(index, incarnation, shard) };
-    node_of(crew_from(config, index, workers, steward), order)
+    let config = WorkerConfig { ingress, ..config_of(index, incarnation, shard) };
+    node_of(build_from(config, index, workers, steward), order)
 }
 
-type TestCrew = (Crew<MemoryNic, AnySteward>, Wire, Vec<Wire>);
+type Built = (Workers<MemoryNic, AnySteward>, Wire, Vec<Wire>);
 
-fn node_of((crew, lan, links): TestCrew, order: Arc<AtomicU8>) -> Node {
+fn node_of((built, lan, links): Built, order: Arc<AtomicU8>) -> Node {
     Node {
-        workers: crew.workers,
-        queries: crew.queries,
-        events: crew.events,
-        ends: crew.ends,
+        workers: built.workers,
+        queries: built.queries,
+        events: built.events,
+        ends: built.ends,
         lan,
         links,
         alive: true,
@@ -226,10 +229,10 @@ fn node_of((crew, lan, links): TestCrew, order: Arc<AtomicU8>) -> Node {
 }
 
 /// One of several nodes, for which the test decides.
-fn told_node(config: NodeConfig, index: usize, workers: u16, directive: Directive) -> Node {
+fn told_node(config: WorkerConfig, index: usize, workers: u16, directive: Directive) -> Node {
     let told = Told::new(directive);
-    let crew = crew_from(config, index, workers, AnySteward::Told(told.clone()));
-    Node { told: Some(told), ..node_of(crew, Arc::default()) }
+    let built = build_from(config, index, workers, AnySteward::Told(told.clone()));
+    Node { told: Some(told), ..node_of(built, Arc::default()) }
 }
 
 /// The first run of a node.
@@ -269,8 +272,8 @@ impl World {
     }
 
     /// A pair without clients.
-    pub fn of_crews(crews: [TestCrew; 2]) -> World {
-        let nodes = crews.map(|crew| node_of(crew, Arc::default()));
+    pub fn of_crews(crews: [Built; 2]) -> World {
+        let nodes = crews.map(|built| node_of(built, Arc::default()));
         World::of_nodes(0, 0, nodes.into(), Ingress::Switch)
     }
 

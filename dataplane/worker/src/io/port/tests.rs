@@ -16,7 +16,7 @@ const VIP: [u8; 4] = [10, 77, 0, 100];
 fn port() -> (Port<MemoryNic>, Wire) {
     let (nic, wire) = MemoryNic::new(OWN, 1500);
     let address = Ipv4Addr::new(10, 77, 0, 1).into();
-    let net = PortConfig::new(AddressConfig { address, prefix_len: 24, gateway: None }, [PEER]);
+    let net = NetworkConfig::new(AddressConfig { address, prefix_len: 24, gateway: None }, [PEER]);
     let (path, own) = (Path::Lan, ArrayVec::from_iter([address]));
     let vips = ArrayVec::from_iter([Addr::from_ipv4_octets(VIP)]);
     let peers = net.peers.clone();

@@ -10,7 +10,7 @@ use replication::{
 };
 
 use crate::board::worker_of_channel;
-use crate::config::{ConfirmLimits, NodeConfig};
+use crate::config::{ConfirmLimits, WorkerConfig};
 
 #[derive(Debug)]
 pub(crate) struct Channel {
@@ -40,7 +40,7 @@ pub(crate) struct Exchange {
 }
 
 impl Channel {
-    fn new(peer: PeerIndex, number: u16, max_datagram: usize, node: &NodeConfig) -> Channel {
+    fn new(peer: PeerIndex, number: u16, max_datagram: usize, node: &WorkerConfig) -> Channel {
         let ConfirmLimits { confirm_every_bytes, confirm_delay_us, .. } = node.commit;
         let usual = SessionConfig::for_datagrams(number, max_datagram);
         let config = SessionConfig { confirm_every_bytes, confirm_delay_us, ..usual };
@@ -58,7 +58,7 @@ impl Channel {
     fn take(
         idle: &mut Vec<Channel>,
         (peer, number): (PeerIndex, u16),
-        node: &NodeConfig,
+        node: &WorkerConfig,
         max_datagram: usize,
     ) -> Channel {
         let fits = |channel: &Channel| channel.session.config().max_datagram == max_datagram;
@@ -92,7 +92,7 @@ impl Channel {
 
 /// What channels are opened with.
 pub(crate) struct Opening<'a> {
-    pub node: &'a NodeConfig,
+    pub node: &'a WorkerConfig,
     pub protection: &'a Protection,
     /// Those that are not in use.
     pub idle: &'a mut Vec<Channel>,

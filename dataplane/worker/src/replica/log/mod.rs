@@ -14,7 +14,7 @@ use replication::{
     confirmed_by_all,
 };
 
-use crate::config::{GroupConfig, NodeConfig};
+use crate::config::{GroupConfig, WorkerConfig};
 use crate::counters::Counters;
 use crate::io::port::Destination;
 use crate::io::{Io, Ports};
@@ -69,7 +69,7 @@ pub(crate) fn only(logs: &PeerLogs) -> Option<(PeerIndex, PeerLog)> {
 }
 
 impl<P> WorkerLog<P> {
-    pub fn new(node: &NodeConfig, group: &GroupConfig) -> WorkerLog<P> {
+    pub fn new(node: &WorkerConfig, group: &GroupConfig) -> WorkerLog<P> {
         WorkerLog {
             channels: Vec::new(),
             idle: Vec::new(),

@@ -6,7 +6,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use controlplane::View;
-use controlplane::register::QuorumLines;
+use controlplane::register::QuorumChannels;
 use thiserror::Error;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::sleep;
@@ -46,7 +46,7 @@ pub struct Setup {
 
 /// Why there is no register.
 #[derive(Debug, Error)]
-pub enum KeeperError {
+pub enum RegisterError {
     #[error("cannot start the register's thread: {0}")]
     Thread(io::Error),
     #[error("the register's thread failed; its last words are above; please report this")]
@@ -89,7 +89,7 @@ pub struct Found {
 
 /// A keeper's thread. It ends when this is dropped.
 #[derive(Debug)]
-pub struct Keeper {
+pub struct RegisterThread {
     status: watch::Receiver<KeeperStatus>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
@@ -99,7 +99,7 @@ pub struct Keeper {
 ///
 /// # Errors
 /// It cannot be made, or is there already.
-pub fn make(setup: &Setup) -> Result<(), KeeperError> {
+pub fn make(setup: &Setup) -> Result<(), RegisterError> {
     let runtime = runtime()?;
     let outcome = runtime.block_on(async {
         let mut client = Client::new(setup.access());
@@ -108,12 +108,14 @@ pub fn make(setup: &Setup) -> Result<(), KeeperError> {
             let problem = match client.ask(&setup.key, &Ask::Create).await {
                 Ok(Answer::Made) => return Ok(()),
                 Ok(Answer::Holds(value)) if is_new(value.as_deref()) => return Ok(()),
-                Ok(Answer::Holds(_)) => return Err(KeeperError::Exists { key: setup.key.clone() }),
+                Ok(Answer::Holds(_)) => {
+                    return Err(RegisterError::Exists { key: setup.key.clone() });
+                }
                 Err(problem) => problem,
             };
             if began.elapsed() > MAKING {
                 let (key, endpoint) = (setup.key.clone(), client.endpoint().to_string());
-                return Err(KeeperError::NotMade { key, endpoint, why: problem.to_string() });
+                return Err(RegisterError::NotMade { key, endpoint, why: problem.to_string() });
             }
             sleep(PAUSE).await;
         }
@@ -126,7 +128,7 @@ pub fn make(setup: &Setup) -> Result<(), KeeperError> {
 ///
 /// # Errors
 /// Nobody can be asked.
-pub fn survey(setup: &Setup) -> Result<Vec<Found>, KeeperError> {
+pub fn survey(setup: &Setup) -> Result<Vec<Found>, RegisterError> {
     let runtime = runtime()?;
     let answers = runtime.block_on(async {
         let mut client = Client::new(setup.access());
@@ -151,9 +153,9 @@ fn is_new(value: Option<&[u8]>) -> bool {
     value.is_some_and(|value| value == View::default().to_json().as_bytes())
 }
 
-fn runtime() -> Result<tokio::runtime::Runtime, KeeperError> {
+fn runtime() -> Result<tokio::runtime::Runtime, RegisterError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(KeeperError::Thread)
+    runtime.map_err(RegisterError::Thread)
 }
 
 impl Setup {
@@ -170,7 +172,7 @@ impl Setup {
     ///
     /// # Errors
     /// The system gives no thread.
-    pub fn start(self, lines: QuorumLines) -> Result<Keeper, KeeperError> {
+    pub fn start(self, lines: QuorumChannels) -> Result<RegisterThread, RegisterError> {
         let (stop, stopped) = oneshot::channel();
         let work = Work::new(self, lines);
         let status = work.status.subscribe();
@@ -183,12 +185,12 @@ impl Setup {
             Err(problem) => warn!(event = "register_keeper_ended", "{problem}"),
         };
         let thread = thread::Builder::new().name("register".into()).spawn(run);
-        let thread = thread.map_err(KeeperError::Thread)?;
-        Ok(Keeper { status, stop: Some(stop), thread: Some(thread) })
+        let thread = thread.map_err(RegisterError::Thread)?;
+        Ok(RegisterThread { status, stop: Some(stop), thread: Some(thread) })
     }
 }
 
-impl Keeper {
+impl RegisterThread {
     /// Follows how the register fares, from any thread.
     #[must_use]
     pub fn status(&self) -> watch::Receiver<KeeperStatus> {
@@ -199,10 +201,10 @@ impl Keeper {
     ///
     /// # Errors
     /// It had failed before.
-    pub fn end(mut self) -> Result<(), KeeperError> {
+    pub fn end(mut self) -> Result<(), RegisterError> {
         drop(self.stop.take());
         let ended = self.thread.take().map_or(Ok(()), JoinHandle::join);
-        ended.map_err(|_| KeeperError::Failed)
+        ended.map_err(|_| RegisterError::Failed)
     }
 }
 
@@ -210,7 +212,7 @@ struct Work {
     scribe: Scribe,
     client: Client,
     key: String,
-    lines: QuorumLines,
+    lines: QuorumChannels,
     status: watch::Sender<KeeperStatus>,
     /// Failures since the last answer.
     in_vain: usize,
@@ -220,7 +222,7 @@ struct Work {
 }
 
 impl Work {
-    fn new(setup: Setup, lines: QuorumLines) -> Work {
+    fn new(setup: Setup, lines: QuorumChannels) -> Work {
         let client = Client::new(setup.access());
         let status = KeeperStatus {
             key: setup.key.clone(),

@@ -23,23 +23,23 @@ pub struct MemberView {
 
 /// A member, with a window for the world.
 #[derive(Debug)]
-pub struct MemberSteward {
+pub struct LocalMember {
     member: Member<AnyRegister>,
     view: MemberView,
     fuse: Rc<Fuse>,
 }
 
-impl MemberSteward {
+impl LocalMember {
     /// Puts `member` to work.
     #[must_use]
-    pub fn new(member: Member<AnyRegister>, fuse: Rc<Fuse>) -> (MemberSteward, MemberView) {
+    pub fn new(member: Member<AnyRegister>, fuse: Rc<Fuse>) -> (LocalMember, MemberView) {
         let directive = Rc::new(RefCell::new(member.directive()));
         let view = MemberView { events: Rc::default(), directive, orders: Rc::default() };
-        (MemberSteward { member, view: view.clone(), fuse }, view)
+        (LocalMember { member, view: view.clone(), fuse }, view)
     }
 }
 
-impl ControlPlane for MemberSteward {
+impl ControlPlane for LocalMember {
     fn receive(&mut self, now_us: u64, path: Path, datagram: &[u8]) {
         // A refusal is counted by the member.
         let _refused = self.member.receive(now_us, path, datagram);

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use controlplane::register::{Change, QuorumLines};
+use controlplane::register::{Change, QuorumChannels};
 use controlplane::{NodeName, View};
 use thiserror::Error;
 use tokio::net::UdpSocket;
@@ -47,7 +47,7 @@ pub struct Setup {
 
 /// Why a voter cannot work.
 #[derive(Debug, Error)]
-pub enum KeeperError {
+pub enum RegisterError {
     #[error(transparent)]
     State(#[from] StateError),
     #[error(transparent)]
@@ -71,10 +71,10 @@ pub struct KeeperStatus {
 
 /// A voter's thread. It ends when this is dropped.
 #[derive(Debug)]
-pub struct Keeper {
+pub struct RegisterThread {
     status: watch::Receiver<KeeperStatus>,
     stop: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<Result<(), KeeperError>>>,
+    thread: Option<JoinHandle<Result<(), RegisterError>>>,
 }
 
 /// A voter that is ready to work, and the view that it knows.
@@ -91,7 +91,7 @@ impl Prepared {
     ///
     /// # Errors
     /// Either cannot be had, or the memory is not this voter's.
-    pub fn new(setup: Setup) -> Result<Prepared, KeeperError> {
+    pub fn new(setup: Setup) -> Result<Prepared, RegisterError> {
         let others = setup.others.iter().map(|(name, _)| *name).collect();
         let voters = Voters::new(&setup.cluster, setup.me, others, setup.witness);
         let (voter, file) = if setup.init {
@@ -105,7 +105,7 @@ impl Prepared {
         let address = setup.address;
         let socket = std::net::UdpSocket::bind(address)
             .and_then(|socket| socket.set_nonblocking(true).map(|()| socket))
-            .map_err(|source| KeeperError::Listen { address, source })?;
+            .map_err(|source| RegisterError::Listen { address, source })?;
         Ok(Prepared { setup, voter, file, socket })
     }
 
@@ -119,27 +119,27 @@ impl Prepared {
     ///
     /// # Errors
     /// The system gives no thread.
-    pub fn start(self, lines: Option<QuorumLines>) -> Result<Keeper, KeeperError> {
+    pub fn start(self, lines: Option<QuorumChannels>) -> Result<RegisterThread, RegisterError> {
         let (stop, stopped) = oneshot::channel();
         let mut work = Work::new(self, lines);
         let status = work.status.subscribe();
         let socket = work.socket.take();
         let run = move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let runtime = runtime.map_err(KeeperError::Thread)?;
+            let runtime = runtime.map_err(RegisterError::Thread)?;
             runtime.block_on(async {
                 let socket = socket.ok_or_else(|| io::Error::other("the socket is in use"));
-                let socket = socket.and_then(UdpSocket::from_std).map_err(KeeperError::Thread)?;
+                let socket = socket.and_then(UdpSocket::from_std).map_err(RegisterError::Thread)?;
                 work.run(&socket, stopped).await
             })
         };
         let thread = thread::Builder::new().name("register".into()).spawn(run);
-        let thread = thread.map_err(KeeperError::Thread)?;
-        Ok(Keeper { status, stop: Some(stop), thread: Some(thread) })
+        let thread = thread.map_err(RegisterError::Thread)?;
+        Ok(RegisterThread { status, stop: Some(stop), thread: Some(thread) })
     }
 }
 
-impl Keeper {
+impl RegisterThread {
     /// Follows how the register fares, from any thread.
     #[must_use]
     pub fn status(&self) -> watch::Receiver<KeeperStatus> {
@@ -150,11 +150,11 @@ impl Keeper {
     ///
     /// # Errors
     /// It had ended by itself before, for this reason.
-    pub fn end(mut self) -> Result<(), KeeperError> {
+    pub fn end(mut self) -> Result<(), RegisterError> {
         drop(self.stop.take());
         match self.thread.take().map(JoinHandle::join) {
             Some(Ok(result)) => result,
-            Some(Err(_)) => Err(KeeperError::Failed),
+            Some(Err(_)) => Err(RegisterError::Failed),
             None => Ok(()),
         }
     }
@@ -188,7 +188,7 @@ struct Work {
 }
 
 impl Work {
-    fn new(prepared: Prepared, lines: Option<QuorumLines>) -> Work {
+    fn new(prepared: Prepared, lines: Option<QuorumChannels>) -> Work {
         let Prepared { setup, voter, file, socket } = prepared;
         let other = |(name, address): &(NodeName, SocketAddr)| Other {
             channel: Channel::new(setup.key.clone(), setup.me, *name, setup.run),
@@ -221,7 +221,7 @@ impl Work {
         &mut self,
         socket: &UdpSocket,
         mut stopped: oneshot::Receiver<()>,
-    ) -> Result<(), KeeperError> {
+    ) -> Result<(), RegisterError> {
         let mut clock = tokio::time::interval(TICK);
         clock.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut buffer = vec![0; MOST_BYTES];

@@ -15,7 +15,7 @@ const QUESTIONS: usize = 16;
 /// What the poll loop asks about the node's role: a [`Member`] with its ways to other threads.
 /// Nothing here waits for anybody.
 #[derive(Debug)]
-pub struct MemberSteward {
+pub struct LocalMember {
     member: Member<AnyRegister>,
     events: Sender<(u64, Event)>,
     questions: Receiver<Question>,
@@ -38,26 +38,26 @@ pub enum Question {
     Reload(Sender<ReloadView>),
 }
 
-/// The other threads' ends of a [`MemberSteward`].
+/// The other threads' ends of a [`LocalMember`].
 #[derive(Debug)]
-pub struct StewardLines {
+pub struct MemberChannels {
     /// What happened, with the node's time in microseconds.
     pub events: Receiver<(u64, Event)>,
     /// Takes what the member is asked.
     pub questions: Sender<Question>,
 }
 
-impl MemberSteward {
+impl LocalMember {
     /// Puts `member` to work.
-    pub fn new(member: Member<AnyRegister>) -> (Self, StewardLines) {
+    pub fn new(member: Member<AnyRegister>) -> (Self, MemberChannels) {
         let (events, their_events) = bounded(EVENTS);
         let (their_questions, questions) = bounded(QUESTIONS);
-        let lines = StewardLines { events: their_events, questions: their_questions };
+        let lines = MemberChannels { events: their_events, questions: their_questions };
         (Self { member, events, questions }, lines)
     }
 }
 
-impl ControlPlane for MemberSteward {
+impl ControlPlane for LocalMember {
     fn receive(&mut self, now_us: u64, path: Path, datagram: &[u8]) {
         // A refusal is counted by the member, which is all that an unwelcome datagram deserves.
         let _refused = self.member.receive(now_us, path, datagram);

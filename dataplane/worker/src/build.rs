@@ -17,7 +17,7 @@ use rustix::thread::set_current_timer_slack;
 
 use crate::board::Board;
 use crate::clock::Clock;
-use crate::config::{NodeConfig, PortConfig};
+use crate::config::{NetworkConfig, WorkerConfig};
 use crate::control_plane::ControlPlane;
 use crate::counters::Counters;
 use crate::events::{self, Events, Stamped};
@@ -44,13 +44,13 @@ const LINK_NAMES: [&str; MAX_LINKS] = ["link", "second link"];
 pub struct Shares<N> {
     /// Of the service LAN.
     pub lan: N,
-    /// Of the replication links, in the order of [`NodeConfig::links`].
+    /// Of the replication links, in the order of [`WorkerConfig::links`].
     pub links: ArrayVec<N, MAX_LINKS>,
 }
 
 /// A node's workers, and the control thread's ends of what they talk through.
 #[derive(Debug)]
-pub struct Crew<N: Nic, S: ControlPlane> {
+pub struct Workers<N: Nic, S: ControlPlane> {
     /// Worker 0 is the lead.
     pub workers: Vec<Worker<N, S>>,
     /// Queries to each worker: those of the first group, then those of the next.
@@ -61,9 +61,9 @@ pub struct Crew<N: Nic, S: ControlPlane> {
     pub ends: Receiver<Ended>,
 }
 
-/// Why no crew can be made.
+/// Why no workers can be made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CrewError {
+pub enum BuildError {
     /// Nobody to work.
     #[error("{workers} workers were asked for, expected 1 to 1024: set `cores` to that many")]
     Workers {
@@ -104,20 +104,20 @@ pub enum CrewError {
 /// control plane.
 ///
 /// # Errors
-/// When the shares can't serve a node; see [`CrewError`].
-pub fn crew<N: Nic, S: ControlPlane>(
-    mut node: NodeConfig,
+/// When the shares can't serve a node; see [`BuildError`].
+pub fn build<N: Nic, S: ControlPlane>(
+    mut node: WorkerConfig,
     shares: Vec<Shares<N>>,
     control_planes: impl IntoIterator<Item = S>,
-) -> Result<Crew<N, S>, CrewError> {
+) -> Result<Workers<N, S>, BuildError> {
     let workers = u16::try_from(shares.len()).unwrap_or(u16::MAX);
     if !(1..=1024).contains(&workers) {
-        return Err(CrewError::Workers { workers: shares.len() });
+        return Err(BuildError::Workers { workers: shares.len() });
     }
     let lan_queues = shares.iter().take_while(|share| share.lan.has_queues()).count();
     let links = node.links.len();
     if links == 0 || shares.iter().any(|share| share.links.len() != links) {
-        return Err(CrewError::Links { links });
+        return Err(BuildError::Links { links });
     }
     let queues_of =
         |link: usize| shares.iter().take_while(|share| share.links[link].has_queues()).count();
@@ -127,7 +127,7 @@ pub fn crew<N: Nic, S: ControlPlane>(
     let first = &configs[0];
     let vips: ArrayVec<_, MAX_VIPS> = first.shard.vips.iter().copied().take(MAX_VIPS).collect();
     if vips.len() != first.shard.vips.len() || vips.is_empty() {
-        return Err(CrewError::Vips { vips: first.shard.vips.len() });
+        return Err(BuildError::Vips { vips: first.shard.vips.len() });
     }
     let on_lan = first.shard.vips.iter().chain(&node.lan.peers);
     check_versions(&node.lan, on_lan, "service LAN")?;
@@ -137,7 +137,7 @@ pub fn crew<N: Nic, S: ControlPlane>(
     let queues =
         [(&lan_queues, "service LAN")].into_iter().chain(link_queues.iter().zip(LINK_NAMES));
     if let Some((_, port)) = queues.into_iter().find(|(queues, _)| **queues == 0) {
-        return Err(CrewError::NoQueue { port });
+        return Err(BuildError::NoQueue { port });
     }
     let node = Arc::new(node);
     let (event_sender, events) = events::channel();
@@ -145,7 +145,7 @@ pub fn crew<N: Nic, S: ControlPlane>(
     let capacity = configs.len() * first.gate_packets(&node) + QUEUE_FRAMES;
     let mut parts = Vec::with_capacity(shares.len());
     for ((index, share), rings) in (0..workers).zip(shares).zip(Rings::mesh(workers.into())) {
-        let port = |path, nic: N, net: &PortConfig, vips, queues: usize, capacity| {
+        let port = |path, nic: N, net: &NetworkConfig, vips, queues: usize, capacity| {
             let local = local(path, (nic.mac(), first.vmac), net, &node, vips);
             Port::new(nic, local, net.clone(), index % queues as u16, capacity)
         };
@@ -191,23 +191,23 @@ pub fn crew<N: Nic, S: ControlPlane>(
         }
     }
     let workers = parts.into_iter().map(|(io, groups)| Worker::new(io, groups.into())).collect();
-    Ok(Crew { workers, queries, events, ends })
+    Ok(Workers { workers, queries, events, ends })
 }
 
 fn check_versions<'a>(
-    net: &PortConfig,
+    net: &NetworkConfig,
     addresses: impl IntoIterator<Item = &'a Addr>,
     port: &'static str,
-) -> Result<(), CrewError> {
+) -> Result<(), BuildError> {
     let without = addresses.into_iter().find(|address| net.address_beside(**address).is_none());
-    without.map_or(Ok(()), |address| Err(CrewError::Version { address: *address, port }))
+    without.map_or(Ok(()), |address| Err(BuildError::Version { address: *address, port }))
 }
 
 fn local(
     path: Path,
     (mac, vmac): (Mac, Mac),
-    net: &PortConfig,
-    node: &NodeConfig,
+    net: &NetworkConfig,
+    node: &WorkerConfig,
     vips: ArrayVec<Addr, MAX_VIPS>,
 ) -> Local {
     let mut own: ArrayVec<_, MAX_OWN> = net.addresses.iter().map(|own| own.address).collect();
