@@ -1,14 +1,14 @@
 //! Health checks disturb no client, and both nodes think alike of the servers, whatever fails.
 
-use sim::plan::Plan;
+use sim::plan::{Level, Plan};
 use sim::world::World;
 
 #[test]
 fn checked_servers_keep_their_clients_in_any_weather() {
-    let seeds = (0..).filter(|seed| !Plan::checked(*seed).servers.is_empty()).take(20);
+    let seeds = (0..).filter(|seed| !Plan::at(Level::Checked, *seed).servers.is_empty()).take(20);
     let mut found_down = 0;
     for seed in seeds {
-        let report = World::new(Plan::checked(seed), false).run();
+        let report = World::new(Plan::at(Level::Checked, seed), false).run();
         assert!(report.failure.is_none(), "seed {seed}: {:?}", report.failure);
         found_down += report.coverage.get("servers", "found down");
     }

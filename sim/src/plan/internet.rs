@@ -248,6 +248,7 @@ fn narrowed(index: usize, host: &HostPlan) -> Vec<LineId> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::plan::Level;
 
     #[test]
     fn everything_of_the_internet_is_met() {
@@ -274,7 +275,7 @@ mod tests {
     #[test]
     fn a_plain_world_is_the_same_without_it() {
         for seed in 0..50 {
-            let (plain, plan) = (Plan::plain(seed), Plan::by_all(seed));
+            let (plain, plan) = (Plan::plain(seed), Plan::at(Level::ByAll, seed));
             let jobs =
                 |plan: &Plan| plan.hosts.iter().map(|host| host.jobs.clone()).collect::<Vec<_>>();
             assert_eq!(jobs(&plain).len(), jobs(&plan).len());
