@@ -23,7 +23,7 @@ use contract::{Address, Epoch, Incarnation};
 const MAGIC: [u8; 4] = *b"HFL1";
 /// Version of this layout and of the records inside.
 pub const VERSION: u8 = 5;
-/// Most gaps that one confirmation tells of; the rest is told by a later one.
+/// Most gaps in one confirmation; a later one reports the rest.
 pub const MAX_GAPS: usize = 16;
 
 const FLAG_DATA: u8 = 1;
@@ -31,7 +31,7 @@ const FLAG_BATCH_END: u8 = 2;
 const FLAG_CONFIRM: u8 = 4;
 const FLAGS: u8 = FLAG_DATA | FLAG_BATCH_END | FLAG_CONFIRM;
 
-/// What is always there.
+/// The fixed header, which is not encrypted.
 pub(crate) const CLEAR_BYTES: usize = 32;
 const CONFIRM_BYTES: usize = 13;
 const GAP_BYTES: usize = 8;
@@ -41,7 +41,7 @@ const MAX_HEADER_BYTES: usize = CLEAR_BYTES + CONFIRM_BYTES + MAX_GAPS * GAP_BYT
 /// Bytes of a datagram that a data frame's payload cannot use: there is always room for a
 /// confirmation without gaps beside it.
 pub const DATA_OVERHEAD_BYTES: usize = CLEAR_BYTES + CONFIRM_BYTES + DATA_BYTES + SEAL_BYTES;
-/// What is behind a sealed frame: its tag, the name of its key, and its number.
+/// The trailer of a sealed frame: tag, key id and nonce.
 pub const SEAL_BYTES: usize = TAG_BYTES + KEY_ID_BYTES + NUMBER_BYTES;
 pub(crate) const KEY_ID_BYTES: usize = 4;
 pub(crate) const NUMBER_BYTES: usize = 8;
@@ -55,8 +55,7 @@ pub struct Gap {
     pub held: u32,
 }
 
-/// What the receiver has: every frame below `next`, then as the gaps tell, one after the other.
-/// About frames behind the last gap nothing is said.
+/// The receiver holds all frames below `next`, and those that `gaps` lists as held. Later frames are not reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Confirm {
     pub next: u64,
@@ -138,7 +137,7 @@ pub fn encode(address: &Address, confirm: Option<&Confirm>, data: Option<&Data<'
     header
 }
 
-/// For whom a datagram says that it is; true only if its seal proves it.
+/// The address in a datagram's header. Trust it only after the seal is verified.
 ///
 /// # Errors
 /// When it does not begin like a frame of this version.

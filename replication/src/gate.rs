@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use crate::progress::Lsn;
 use contract::GateMode;
 
-/// Whom a packet waits for. What waits in one lane does not wait for what does in the other.
+/// The nodes that a packet waits for. Lanes never block each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Lane {
     /// All nodes in sync.
@@ -44,11 +44,11 @@ pub struct GateCounters {
     pub high_water: usize,
 }
 
-/// What waits in one lane, in its order.
+/// The packets of one lane, in order.
 #[derive(Debug)]
 struct Queue<P> {
     waiting: VecDeque<(Lsn, P)>,
-    /// The LSN of the last that left.
+    /// The LSN of the last packet released.
     left: Lsn,
 }
 
@@ -59,7 +59,7 @@ pub struct Gate<P> {
     lanes: [Queue<P>; Lane::ALL.len()],
     capacity: usize,
     mode: GateMode,
-    /// Packets wait at all. Not so for measuring what that costs.
+    /// `false` holds nothing back, to measure what waiting costs.
     waits: bool,
     counters: GateCounters,
 }
@@ -82,8 +82,7 @@ impl<P> Gate<P> {
         }
     }
 
-    /// Takes a packet that depends on what was logged in the loop with this LSN, and in all before
-    /// it. Marks must not fall from one packet of a lane to the next.
+    /// Holds a packet that depends on the log up to `lsn`. Within a lane, LSNs must not decrease.
     ///
     /// # Errors
     /// Gives the packet back when the gate is full. A caller that looks at [`room`](Self::room)
@@ -98,7 +97,7 @@ impl<P> Gate<P> {
         let waiting = &mut self.lanes[lane.place()].waiting;
         debug_assert!(
             waiting.back().is_none_or(|(last, _)| *last <= lsn),
-            "a lane's marks only grow"
+            "a lane's LSNs only grow"
         );
         waiting.push_back((lsn, packet));
         self.counters.held += 1;
@@ -125,7 +124,7 @@ impl<P> Gate<P> {
         released
     }
 
-    /// All that has left through the lane depends on loops up to this one.
+    /// The LSN of the last packet that this lane released.
     #[must_use]
     pub fn left(&self, lane: Lane) -> Lsn {
         self.lanes[lane.place()].left
@@ -148,7 +147,7 @@ impl<P> Gate<P> {
         self.mode
     }
 
-    /// Drops all that waits (a primary that was superseded). Returns how many were dropped.
+    /// Drops all packets, when the primary is superseded. Returns their number.
     pub fn discard(&mut self) -> usize {
         let dropped = self.len();
         self.lanes.iter_mut().for_each(|lane| lane.waiting.clear());

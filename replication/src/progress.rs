@@ -11,9 +11,8 @@ use arrayvec::ArrayVec;
 use contract::majority_of;
 use contract::{BatchNumber, MAX_PEERS};
 
-/// Number of a worker's loop among those in which it logged something, in whatever log. It never
-/// begins anew while the worker runs. A packet has the LSN of the loop whose step made it: it may
-/// leave when the logs that count are confirmed up to there.
+/// Counts the loops in which a worker logged something; never restarts while the worker runs. A packet carries the LSN
+/// of the loop that made it, and may leave when the log is confirmed up to there.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Lsn(pub u64);
 
@@ -34,30 +33,29 @@ impl Lsn {
     }
 }
 
-/// Translates one log's confirmations to marks. All memory is taken at construction.
+/// Translates one log's confirmations to LSNs. Allocates only at construction.
 #[derive(Debug, Clone)]
 pub struct Progress {
-    /// The last batch that each loop closed, with the loop's LSN: those that are not confirmed.
+    /// For each unconfirmed loop: its last batch and its LSN.
     waiting: VecDeque<(BatchNumber, Lsn)>,
     closed: Lsn,
 }
 
 impl Progress {
-    /// Of a log that has so many frames unconfirmed at most: as every batch has one at least, no
-    /// more batches than that can wait.
+    /// Every batch takes at least one frame, so at most `window_frames` batches are unconfirmed.
     #[must_use]
     pub fn new(window_frames: usize) -> Progress {
         Progress { waiting: VecDeque::with_capacity(window_frames), closed: Lsn::START }
     }
 
-    /// For a log that begins anew.
+    /// Starts a new log.
     pub fn reset(&mut self) {
         self.waiting.clear();
         self.closed = Lsn::START;
     }
 
-    /// All batches up to `position` are closed, the last of them in the loop with this LSN. Both
-    /// grow from call to call. What is [confirmed](Self::confirm) has to be told before.
+    /// The loop `lsn` closed the batches up to `position`. Both grow from call to call. Pass pending confirmations to
+    /// [`confirm`](Self::confirm) first.
     pub fn close(&mut self, position: BatchNumber, lsn: Lsn) {
         debug_assert!(self.closed < lsn, "a loop is closed once");
         self.waiting.push_back((position, lsn));
@@ -77,8 +75,7 @@ impl Progress {
         self.closed
     }
 
-    /// The other end holds all that this log got in the loops up to this one. Never less than
-    /// before, until [reset](Self::reset).
+    /// The peer holds this log up to this LSN. Never decreases until [`reset`](Self::reset).
     #[must_use]
     pub fn confirmed(&self) -> Lsn {
         self.waiting.front().map_or(self.closed, |(_, lsn)| lsn.previous())
@@ -140,7 +137,7 @@ mod tests {
 
     #[test]
     fn the_slowest_of_the_fastest_that_make_a_majority_decides() {
-        let held = |marks: &[u64]| held_by_majority(marks.iter().copied().map(Lsn));
+        let held = |lsns: &[u64]| held_by_majority(lsns.iter().copied().map(Lsn));
         assert_eq!(held(&[]), Lsn(u64::MAX), "alone nothing is waited for");
         assert_eq!(held(&[4]), Lsn(4), "of two nodes both");
         assert_eq!(held(&[4, 9]), Lsn(9), "of three one other");

@@ -32,7 +32,7 @@ pub struct ReceivedLog {
     wrapped_at: Option<usize>,
     /// Bytes of the incomplete batch at `tail`, if one was begun.
     staged: Option<usize>,
-    /// The batch that is being consumed, and its end; none is when `head` is at a prefix.
+    /// The batch being consumed, and its end; `None` when `head` is at a prefix.
     current: Option<(BatchNumber, usize)>,
     received: BatchNumber,
     applied: BatchNumber,
@@ -101,14 +101,14 @@ impl ReceivedLog {
             self.wrapped_at = None;
             self.head = 0;
         }
-        // Starting over at 0 keeps a log that is never long in the cache.
+        // Restarting at 0 keeps a short log in the cache.
         if self.is_empty() && self.staged.is_none() {
             self.head = 0;
             self.tail = 0;
         }
     }
 
-    /// The last batch that came whole.
+    /// The last complete batch.
     #[must_use]
     pub fn received(&self) -> BatchNumber {
         self.received
@@ -151,7 +151,7 @@ impl ReceivedLog {
         self.high_water
     }
 
-    /// Forgets everything, for a session that begins anew: positions start over.
+    /// Empties the log for a new session. Batch numbers restart.
     pub fn reset(&mut self) {
         self.head = 0;
         self.tail = 0;

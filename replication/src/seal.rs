@@ -33,10 +33,10 @@ use window::Window;
 const CHECKSUM_BYTES: usize = 4;
 /// Datagrams that are sealed with one key.
 const DATAGRAMS_PER_KEY: u64 = 1 << 24;
-/// Keys of a receiver that are ready for use: while keys change, the old and the new come mixed.
+/// Keys that a receiver caches: during a rotation, datagrams arrive under old and new keys.
 const READY_KEYS: usize = 3;
 
-/// How the log is protected on the link. Both nodes must do it alike.
+/// How the log is protected on the link. Both nodes must agree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Protection {
     /// Encrypted and authenticated with AES-256-GCM.
@@ -62,8 +62,7 @@ pub enum SealError {
     Checksum { carried: u32, computed: u32 },
 }
 
-/// The numbers of what one sender seals. Keep one for all that it ever seals in a run: a number
-/// that came again under the same key would give the key away.
+/// A sender's nonce counter. Use one for the whole run: a repeated nonce under the same key breaks the cipher.
 #[derive(Debug, Default)]
 pub struct Nonces(u64);
 
@@ -78,7 +77,7 @@ impl Nonces {
 /// What follows a frame on the wire.
 pub type Trailer = ArrayVec<u8, SEAL_BYTES>;
 
-/// Seals what leaves on one session.
+/// Seals the outgoing datagrams of one session.
 #[derive(Debug)]
 pub struct Sealer {
     address: Address,
@@ -94,7 +93,7 @@ impl Sealer {
         Sealer { address, protection: protection.clone(), ready: None }
     }
 
-    /// Takes other keys.
+    /// Replaces the keys.
     pub fn protect(&mut self, protection: &Protection) {
         self.protection = protection.clone();
         self.ready = None;
@@ -105,7 +104,7 @@ impl Sealer {
     /// # Panics
     /// When `frame` is shorter than a frame can be.
     #[must_use]
-    pub fn seal(&mut self, numbers: &mut Nonces, frame: &mut [u8]) -> Trailer {
+    pub fn seal(&mut self, nonces: &mut Nonces, frame: &mut [u8]) -> Trailer {
         let mut trailer = Trailer::new();
         let mut put = |bytes: &[u8]| trailer.try_extend_from_slice(bytes).expect("sized for it");
         let ring = match &self.protection {
@@ -115,7 +114,7 @@ impl Sealer {
             }
             Protection::Sealed(ring) => ring,
         };
-        let (id, number) = (ring.sealing(), numbers.take());
+        let (id, number) = (ring.sealing(), nonces.take());
         let generation = number / DATAGRAMS_PER_KEY;
         if self.ready.as_ref().is_none_or(|(of, _)| *of != generation) {
             self.ready = ring.log(id, &self.address, generation).map(|key| (generation, key));
@@ -129,7 +128,7 @@ impl Sealer {
     }
 }
 
-/// A key that a receiver has ready.
+/// A derived key in the receiver's cache.
 #[derive(Debug)]
 struct ReadyKey {
     id: KeyId,
@@ -137,7 +136,7 @@ struct ReadyKey {
     key: Aead,
 }
 
-/// Opens what comes on one session.
+/// Opens the incoming datagrams of one session.
 #[derive(Debug)]
 pub struct Opener {
     address: Address,
@@ -154,7 +153,7 @@ impl Opener {
         Opener { address, protection: protection.clone(), ready, window }
     }
 
-    /// Takes other keys. What came already is not forgotten.
+    /// Replaces the keys. The replay window stays.
     pub fn protect(&mut self, protection: &Protection) {
         self.protection = protection.clone();
         self.ready.clear();
@@ -163,8 +162,7 @@ impl Opener {
     /// Decrypts a datagram in place, and returns its frame.
     ///
     /// # Errors
-    /// It is not what this session's peer sealed, or it came before. What is in `datagram` is
-    /// worth nothing then.
+    /// The peer did not seal this datagram, or it is a replay. The content of `datagram` is then unusable.
     pub fn open<'d>(&mut self, datagram: &'d mut [u8]) -> Result<&'d [u8], SealError> {
         let length = datagram.len();
         let frame_bytes = match &self.protection {
@@ -229,24 +227,24 @@ fn verify_checksum(datagram: &[u8]) -> Result<(), SealError> {
     if carried == computed { Ok(()) } else { Err(SealError::Checksum { carried, computed }) }
 }
 
-/// A frame that is to leave, and the seal that it gets once its parts stand together.
+/// An outgoing frame in parts. The caller concatenates them, then seals the result.
 #[derive(Debug)]
 pub struct Sending<'a> {
     parts: [&'a [u8]; 2],
     sealer: &'a mut Sealer,
-    numbers: &'a mut Nonces,
+    nonces: &'a mut Nonces,
 }
 
 impl<'a> Sending<'a> {
     pub(crate) fn new(
         parts: [&'a [u8]; 2],
         sealer: &'a mut Sealer,
-        numbers: &'a mut Nonces,
+        nonces: &'a mut Nonces,
     ) -> Sending<'a> {
-        Sending { parts, sealer, numbers }
+        Sending { parts, sealer, nonces }
     }
 
-    /// What the frame is the concatenation of.
+    /// The frame's header and payload.
     #[must_use]
     pub fn parts(&self) -> [&'a [u8]; 2] {
         self.parts
@@ -258,14 +256,14 @@ impl<'a> Sending<'a> {
         self.parts.iter().map(|part| part.len()).sum::<usize>() + SEAL_BYTES
     }
 
-    /// Encrypts the concatenated parts where they stand, and returns what follows them.
+    /// Encrypts the concatenated parts in place, and returns the trailer.
     #[must_use]
     pub fn seal(self, frame: &mut [u8]) -> Trailer {
         debug_assert_eq!(frame.len() + SEAL_BYTES, self.max_bytes());
-        self.sealer.seal(self.numbers, frame)
+        self.sealer.seal(self.nonces, frame)
     }
 
-    /// The whole datagram in a buffer of its own, for those who have no place to build it in.
+    /// Builds the whole datagram in a new buffer.
     #[must_use]
     pub fn to_vec(self) -> Vec<u8> {
         let mut datagram = self.parts.concat();

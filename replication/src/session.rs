@@ -44,10 +44,10 @@ pub struct Session {
     counters: SessionCounters,
 }
 
-/// Between whom the session is open, and how their datagrams are proven.
+/// The two ends of an open session, and their keys.
 #[derive(Debug)]
 struct Opening {
-    /// Of our frames.
+    /// The address in outgoing frames.
     address: Address,
     sealer: Sealer,
     opener: Opener,
@@ -76,18 +76,16 @@ impl Session {
         &self.config
     }
 
-    /// From the next opening on it is another channel.
+    /// Closes the session and changes its channel.
     pub fn renumber(&mut self, channel: u16) {
         self.close();
         self.config.channel = channel;
     }
 
-    /// Starts anew in both directions: positions begin at 1 again, an incomplete batch is dropped.
-    /// What the log and the gate still hold belongs to the old positions: apply it or
-    /// [`reset`](ReceivedLog::reset) the log, and empty the gate, before.
+    /// Restarts both directions: batch numbers begin at 1, and an incomplete batch is dropped. First apply or
+    /// [`reset`](ReceivedLog::reset) the log and empty the gate: their content belongs to the old numbers.
     ///
-    /// Each end opens one (epoch, local, peer) once: frames of two openings with the same names
-    /// could not be told apart.
+    /// Open each (epoch, local, peer) only once: the frames of two such openings would look alike.
     pub fn open(
         &mut self,
         epoch: Epoch,
@@ -118,8 +116,7 @@ impl Session {
         self.opening.is_some()
     }
 
-    /// Goes on with other keys: what leaves from now on is sealed with the first of them, what
-    /// comes may be sealed with any.
+    /// Replaces the keys. The first one seals outgoing datagrams; incoming ones may use any.
     pub fn protect(&mut self, protection: &Protection) {
         if let Some(opening) = &mut self.opening {
             opening.sealer.protect(protection);
@@ -127,8 +124,7 @@ impl Session {
         }
     }
 
-    /// What was sent last may be lost, since the way it took has failed: all that is not confirmed
-    /// is due to be sent again, and a confirmation.
+    /// Call when the link has failed. Schedules all unconfirmed frames and a confirmation to be sent again.
     pub fn send_again(&mut self) {
         self.sender.send_again();
         self.receiver.confirm_again();
@@ -189,8 +185,7 @@ impl Session {
         self.confirmed().next() == self.position()
     }
 
-    /// Since when the oldest unconfirmed frame waits: when `poll_transmit` first had it to send,
-    /// whether or not the NIC or the peer had room for it.
+    /// When the oldest unconfirmed frame first became due, even if the NIC or the peer had no room for it.
     #[must_use]
     pub fn unconfirmed_since_us(&self) -> Option<u64> {
         self.sender.unconfirmed_since_us()
@@ -208,7 +203,7 @@ impl Session {
         self.sender.rtt_us()
     }
 
-    /// The peer's log could not be taken (a torn or malformed batch): out of sync until opened.
+    /// The peer sent a torn or malformed batch. The session is out of sync until it is opened again.
     #[must_use]
     pub fn refused_log(&self) -> bool {
         self.receiver.refused()
@@ -222,8 +217,8 @@ impl Session {
     /// Takes one UDP payload, and decrypts it in place. Whole batches, in order, go to `log`.
     ///
     /// # Errors
-    /// Says why it was refused. Only counters changed then, and the state that
-    /// [`refused_log`](Self::refused_log) tells of; a confirmation beside refused data counts.
+    /// The reason for refusing it. Only counters and [`refused_log`](Self::refused_log) change, but a confirmation
+    /// beside refused data still counts.
     pub fn receive(
         &mut self,
         now_us: u64,
@@ -256,18 +251,16 @@ impl Session {
         }
     }
 
-    /// Emits what is due: a confirmation, retransmissions, new frames. `idle` says that nothing
-    /// more was received in this loop, so that what is unconfirmed is confirmed now. `log` is the
-    /// one that [`receive`](Self::receive) fills: its room is what the confirmation promises.
-    /// `numbers` are those of all that this node sends on this channel in this run. `emit` gets
-    /// each datagram in parts to be concatenated and sealed, and says `false` when it cannot take
-    /// it now; it is offered again at the next call.
+    /// Emits what is due: a confirmation, retransmissions, new frames. `idle` means that this loop receives nothing
+    /// more, so the session confirms at once. The room in `log`, which [`receive`](Self::receive) fills, sets the
+    /// credit. `nonces` must be the same counter for the whole run on this channel. `emit` returns `false` if it cannot
+    /// take a datagram now; the next call offers it again.
     pub fn poll_transmit(
         &mut self,
         now_us: u64,
         idle: bool,
         log: &ReceivedLog,
-        numbers: &mut Nonces,
+        nonces: &mut Nonces,
         emit: &mut impl FnMut(Sending<'_>) -> bool,
     ) {
         let Some(Opening { address, sealer, .. }) = &mut self.opening else { return };
@@ -276,7 +269,7 @@ impl Session {
         // Only a confirmation without gaps is sure to fit beside data.
         if let Some(alone) = confirm.take_if(|c| !c.gaps.is_empty() || !self.sender.has_new()) {
             let header = frame::encode(address, Some(&alone), None);
-            if !emit(Sending::new([&header, &[]], sealer, numbers)) {
+            if !emit(Sending::new([&header, &[]], sealer, nonces)) {
                 return;
             }
             self.receiver.confirm_sent(now_us, &alone);
@@ -286,7 +279,7 @@ impl Session {
         let mut confirms_sent = 0;
         sender.poll(now_us, counters, &mut |data| {
             let header = frame::encode(address, confirm.as_ref(), Some(data));
-            let taken = emit(Sending::new([&header, data.payload], sealer, numbers));
+            let taken = emit(Sending::new([&header, data.payload], sealer, nonces));
             if let Some(beside) = confirm.take_if(|_| taken) {
                 receiver.confirm_sent(now_us, &beside);
                 confirms_sent += 1;

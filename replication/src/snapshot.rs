@@ -32,7 +32,7 @@ pub enum SnapshotRefused {
     Damaged,
 }
 
-/// A snapshot that leaves, piece by piece. Its memory is used again for the next one.
+/// An outgoing snapshot. The next one reuses its memory.
 #[derive(Debug, Default)]
 pub struct Pieces {
     bytes: Vec<u8>,
@@ -84,7 +84,7 @@ impl Pieces {
     }
 }
 
-/// A snapshot that arrives.
+/// An incoming snapshot.
 #[derive(Debug, Default)]
 pub struct Collected {
     bytes: Vec<u8>,
@@ -95,7 +95,7 @@ impl Collected {
     /// Adds a piece. `limit`: how long the whole may become.
     ///
     /// # Errors
-    /// A piece that does not belong there; nothing was added.
+    /// The piece is truncated, out of order or over the limit. Nothing was added.
     pub fn piece(&mut self, body: &[u8], limit: usize) -> Result<(), SnapshotRefused> {
         let (offset, bytes) =
             body.split_first_chunk::<OFFSET_BYTES>().ok_or(SnapshotRefused::Truncated)?;
@@ -114,7 +114,7 @@ impl Collected {
     /// The whole snapshot, if it is what was sent.
     ///
     /// # Errors
-    /// One that is torn or damaged.
+    /// The snapshot is incomplete or damaged.
     pub fn end(&mut self, body: &[u8]) -> Result<Vec<u8>, SnapshotRefused> {
         let Collected { bytes, hasher } = mem::take(self);
         let (stated, hash) = body.split_first_chunk::<8>().ok_or(SnapshotRefused::Truncated)?;

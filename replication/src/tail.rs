@@ -13,13 +13,13 @@ use std::collections::VecDeque;
 use crate::progress::Lsn;
 use crate::record::{HEADER_BYTES, Milestone, Record, RecordKind, header};
 
-/// The end of a loop in what is kept.
+/// The end of a loop in the ring.
 #[derive(Debug, Clone, Copy)]
-struct Stone {
+struct LoopEnd {
     lsn: Lsn,
-    /// Behind its last byte.
+    /// The offset after its last byte.
     end: u64,
-    /// Of the step that follows.
+    /// The place of the next step.
     place: u64,
 }
 
@@ -27,25 +27,25 @@ struct Stone {
 #[derive(Debug)]
 pub struct Tail {
     bytes: Box<[u8]>,
-    /// What is kept: counted in bytes since the beginning, places in the ring modulo its length.
+    /// The stored range, as byte offsets that wrap modulo the ring's length.
     start: u64,
     end: u64,
     /// The place of the step at `start`.
     first: u64,
     /// The place of the step that follows; `None` before that is known.
     next: Option<u64>,
-    stones: VecDeque<Stone>,
-    most_stones: usize,
+    loops: VecDeque<LoopEnd>,
+    max_loops: usize,
 }
 
 impl Tail {
-    /// One that keeps nothing and knows no place.
+    /// A tail that stores nothing and has no place.
     #[must_use]
     pub fn none() -> Tail {
         Tail::new(0, 0)
     }
 
-    /// Room for so many bytes of steps, of so many loops.
+    /// Room for `capacity` bytes of steps from `loops` loops.
     #[must_use]
     pub fn new(capacity: usize, loops: usize) -> Tail {
         Tail {
@@ -54,8 +54,8 @@ impl Tail {
             end: 0,
             first: 0,
             next: None,
-            stones: VecDeque::with_capacity(loops),
-            most_stones: loops,
+            loops: VecDeque::with_capacity(loops),
+            max_loops: loops,
         }
     }
 
@@ -65,16 +65,16 @@ impl Tail {
         self.bytes.is_empty()
     }
 
-    /// For a log that begins: at place 0, or, `None`, at one that a milestone will tell.
+    /// Starts a new log at `place`. With `None`, the first milestone sets it.
     pub fn begin(&mut self, place: Option<u64>) {
         self.start = 0;
         self.end = 0;
         self.first = place.unwrap_or(0);
         self.next = place;
-        self.stones.clear();
+        self.loops.clear();
     }
 
-    /// Up to here this node has the log; `None`: nobody can tell.
+    /// This node holds the log up to this place; `None` if unknown.
     #[must_use]
     pub fn place(&self) -> Option<u64> {
         self.next
@@ -91,7 +91,7 @@ impl Tail {
         self.start == self.end
     }
 
-    /// Takes note of a record of the log, each in its turn.
+    /// Call for each record of the log, in order.
     #[inline]
     pub fn note(&mut self, record: &Record<'_>) {
         if self.is_none() {
@@ -104,42 +104,42 @@ impl Tail {
         }
     }
 
-    /// A step that came from another node: it is this one's now, and is not kept.
+    /// Counts a step from another backup, without storing it.
     fn follow(&mut self) {
         self.next = self.next.map(|place| place + 1);
     }
 
     fn pass(&mut self, milestone: Milestone) {
         if self.next != Some(milestone.place) {
-            // What came before is of no log that counted for this node.
+            // The stored steps do not lead up to this milestone.
             self.begin(Some(milestone.place));
         }
-        if self.stones.len() == self.most_stones {
+        if self.loops.len() == self.max_loops {
             self.forget_oldest();
         }
         let Milestone { place, lsn, held } = milestone;
-        self.stones.push_back(Stone { lsn, end: self.end, place });
-        while self.stones.front().is_some_and(|stone| stone.lsn <= held) {
+        self.loops.push_back(LoopEnd { lsn, end: self.end, place });
+        while self.loops.front().is_some_and(|oldest| oldest.lsn <= held) {
             self.forget_oldest();
         }
         if self.is_empty() {
             // Starting over at 0 keeps a ring that is never full in the cache.
-            self.stones.clear();
+            self.loops.clear();
             (self.start, self.end) = (0, 0);
         }
     }
 
-    /// Up to the end of the oldest loop, or all if there is none.
+    /// Drops the oldest loop, or everything if no loop has ended.
     fn forget_oldest(&mut self) {
-        let all = Stone { lsn: Lsn::START, end: self.end, place: self.next.unwrap_or(0) };
-        let oldest = self.stones.pop_front().unwrap_or(all);
+        let all = LoopEnd { lsn: Lsn::START, end: self.end, place: self.next.unwrap_or(0) };
+        let oldest = self.loops.pop_front().unwrap_or(all);
         (self.start, self.first) = (oldest.end, oldest.place);
     }
 
     fn keep(&mut self, record: &Record<'_>) {
         let Some(place) = self.next else { return };
         let length = HEADER_BYTES + record.body.len();
-        // Never so, see above. A tail that begins later is of less use, and as true.
+        // The session's window should prevent this. A shorter tail is less useful, but still correct.
         while self.bytes.len() - self.len() < length && !self.is_empty() {
             self.forget_oldest();
         }
@@ -160,7 +160,7 @@ impl Tail {
         self.end += bytes.len() as u64;
     }
 
-    /// So many bytes from `at` on, in two parts.
+    /// `length` bytes from `at` on, in two parts.
     fn get(&self, at: u64, length: usize) -> [&[u8]; 2] {
         let at = (at % self.bytes.len() as u64) as usize;
         let now = length.min(self.bytes.len() - at);
@@ -181,7 +181,7 @@ impl Tail {
     }
 }
 
-/// Gives a tail to another node, in a log of its own: where it begins, its steps, that it ends.
+/// Sends a tail to another node as a separate log: a milestone, the steps, an end record.
 #[derive(Debug, Default)]
 pub struct Giving {
     /// The step that is next.
@@ -190,10 +190,10 @@ pub struct Giving {
 }
 
 impl Giving {
-    /// Appends as much as `append` takes, which says `false` when there is no more room. The tail
-    /// must be final: what a node has said that it ends with, it must never go beyond.
+    /// Appends records until `append` returns `false`. The tail must be final: a node must never go beyond the end that
+    /// it has reported.
     pub fn give(&mut self, tail: &Tail, mut append: impl FnMut(u16, RecordKind, &[&[u8]]) -> bool) {
-        // One that knows no place holds nothing that could be asked for.
+        // A tail without a place is empty.
         if self.ended || tail.place().is_none() {
             return;
         }
@@ -224,14 +224,13 @@ impl Giving {
 pub struct Gathering {
     /// The place of the step that comes next.
     next: Option<u64>,
-    /// It began behind what this node has.
+    /// The other tail begins after this node's ends.
     gap: bool,
     complete: bool,
 }
 
 impl Gathering {
-    /// Whether the shard is to make the step that `record` is: this node did not have it, and has
-    /// all before it. `own` is what it has.
+    /// Whether the shard must apply `record`: it is the first step that `own` lacks.
     pub fn take(&mut self, own: &mut Tail, record: &Record<'_>) -> bool {
         match record.kind {
             RecordKind::Milestone => {
@@ -258,7 +257,7 @@ impl Gathering {
         wanted
     }
 
-    /// All that the other node holds, this one holds, too.
+    /// Whether this node now holds all that the other one does.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.complete

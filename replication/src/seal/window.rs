@@ -3,7 +3,7 @@
 
 const WORDS: u64 = 32;
 const BITS: u64 = u64::BITS as u64;
-/// Nonces behind the newest that are still told apart. One word is always about to be reused.
+/// How many nonces the window covers. One word is always about to be reused.
 pub const WIDTH: u64 = (WORDS - 1) * BITS;
 
 #[derive(Debug, Clone, Default)]
@@ -13,14 +13,13 @@ pub struct Window {
 }
 
 impl Window {
-    /// Whether `number` did not come before, as far as can be known: what is older than the window
-    /// counts as come.
+    /// Whether `number` is new. Numbers older than the window count as replays.
     pub fn admits(&self, number: u64) -> bool {
         let age = self.newest.saturating_sub(number);
         number > self.newest || (age < WIDTH && self.seen[word(number)] & bit(number) == 0)
     }
 
-    /// `number` came.
+    /// Marks `number` as received.
     pub fn note(&mut self, number: u64) {
         if number > self.newest {
             let (old, new) = (self.newest / BITS, number / BITS);

@@ -5,7 +5,7 @@ use crate::record::HEADER_BYTES;
 
 /// Largest payload of a UDP datagram over IPv4.
 const MAX_UDP_BYTES: usize = 65_507;
-/// Datagrams of at least so many bytes are those of a link with jumbo frames.
+/// From this datagram size on, the link has jumbo frames.
 const JUMBO_DATAGRAM_BYTES: usize = 3_900;
 
 /// Limits and timing of a session. Both nodes must agree on `max_datagram` and `max_batch_bytes`.
@@ -20,9 +20,9 @@ pub struct SessionConfig {
     pub window_frames: usize,
     /// Largest batch, in bytes. At most what half a window carries.
     pub max_batch_bytes: usize,
-    /// Confirm at the latest when this many bytes are unconfirmed.
+    /// Confirm at least every N log bytes.
     pub confirm_every_bytes: usize,
-    /// Confirm at the latest after this time, also when the loop is never idle.
+    /// Confirm within this time, even if the loop is never idle.
     pub confirm_delay_us: u64,
     /// Bounds of the retransmission timeout.
     pub retransmit_min_us: u64,
@@ -30,8 +30,7 @@ pub struct SessionConfig {
 }
 
 impl SessionConfig {
-    /// What fits a link that carries datagrams of so many bytes: about 9 MiB of window with jumbo
-    /// frames, 6 MiB without.
+    /// Defaults for this datagram size: a window of about 9 MiB with jumbo frames, 6 MiB without.
     #[must_use]
     pub fn for_datagrams(channel: u16, max_datagram: usize) -> SessionConfig {
         SessionConfig {
@@ -52,7 +51,7 @@ impl SessionConfig {
         self.max_datagram - DATA_OVERHEAD_BYTES
     }
 
-    /// Checked once at construction, so that nothing on the way has to.
+    /// Runs at construction, so the packet path needs no checks.
     pub(super) fn assert_usable(&self) {
         let SessionConfig { max_datagram, window_frames, max_batch_bytes, .. } = *self;
         assert!(

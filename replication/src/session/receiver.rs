@@ -9,10 +9,10 @@ use contract::BatchNumber;
 use super::config::SessionConfig;
 use super::counters::{Rejected, SessionCounters};
 
-/// Least time between two confirmations that only tell of gaps or duplicates.
+/// Minimum interval between confirmations that only report gaps or duplicates.
 const URGENT_INTERVAL_US: u64 = 100;
 
-/// A frame that came before its turn.
+/// A frame that arrived out of order.
 #[derive(Debug, Clone, Copy, Default)]
 struct Slot {
     /// 0: the slot is empty.
@@ -97,7 +97,7 @@ impl Receiver {
             let (length, limit) = (data.payload.len(), self.payload_bytes);
             return Err(Rejected::FrameTooLong { length, limit });
         }
-        // Whatever is refused from here on, the sender should hear soon how things stand.
+        // Each refusal below triggers an urgent confirmation, to update the sender.
         if sequence < self.delivery.expected {
             self.urgent = true;
             return Err(Rejected::Duplicate(sequence));
@@ -159,7 +159,7 @@ impl Receiver {
     }
 }
 
-/// When to confirm, and what to say.
+/// Timing and content of confirmations.
 impl Receiver {
     pub(super) fn confirm_due(
         &self,
@@ -194,7 +194,7 @@ impl Receiver {
         self.confirmed_at_us = None;
     }
 
-    /// The sender may stand still for want of a promise that can now be given.
+    /// Whether the sender may be stalled and can now get more credit.
     fn room_opened(&self, idle: bool, log: &ReceivedLog) -> bool {
         let window = self.slots.len() as u64;
         let promised_now = self.promised.saturating_sub(self.delivery.expected);

@@ -44,9 +44,8 @@ impl Rtt {
         (base_us << backoff.min(16)).min(self.max_timeout_us)
     }
 
-    /// How old a frame must be before a gap report means that it is lost, and not that it was
-    /// overtaken or that the report left before it came (a quarter of a round trip, RFC 9002
-    /// 6.1.2, on top of one).
+    /// The age at which a frame in a reported gap counts as lost, not as reordered or still in flight: 5/4 of a round
+    /// trip (compare RFC 9002 6.1.2).
     pub(super) fn loss_delay_us(&self) -> u64 {
         const FLOOR_US: u64 = 50;
         let delay_us = self.smoothed_us.map_or(FLOOR_US, |smoothed_us| smoothed_us * 5 / 4);
