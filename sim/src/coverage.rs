@@ -14,7 +14,7 @@ impl Coverage {
         self.add(kind, name, 1);
     }
 
-    /// Notes that `name` happened so many times.
+    /// Adds `times` to the count of `name`.
     pub fn add(&mut self, kind: &'static str, name: &str, times: u64) {
         if times == 0 {
             return;

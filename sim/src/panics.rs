@@ -1,5 +1,4 @@
-//! A panic of the code under test is a finding like any other: its words belong to the world's
-//! report, not to the terminal.
+//! A panic in the code under test is a finding: its message goes into the world's report, not to the terminal.
 
 use std::cell::RefCell;
 use std::panic;
@@ -8,7 +7,7 @@ thread_local! {
     static LAST: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// From now on a panic of any thread keeps its words for [`last`].
+/// From now on, stores the message of any thread's panic for [`last`].
 pub fn keep() {
     panic::set_hook(Box::new(|info| LAST.set(info.to_string())));
 }

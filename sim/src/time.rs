@@ -9,7 +9,7 @@ pub const S: u64 = 1_000_000_000;
 
 const MILLION: u64 = 1_000_000;
 
-/// A node's clock: its own origin, and so many parts in a million too fast or too slow.
+/// A node's clock, with its own origin and a drift in ppm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DriftingClock {
     world_ns: u64,

@@ -54,7 +54,7 @@ impl Trace {
         self.digest.fold(u64::from(way == Way::In) << 32 | number(place));
         self.digest.fold_bytes(bytes);
         let Some(story) = &mut self.story else { return };
-        // The LAN's frames are told where they leave, and where they do not arrive.
+        // LAN frames are traced where they leave and where they get lost.
         let arrow = if way == Way::Out { "->" } else { "<-" };
         let what = match Segment::parse(bytes) {
             Ok(Some(segment)) => segment.describe(),
@@ -161,8 +161,8 @@ impl Story {
     /// The last lines, without heartbeats.
     #[must_use]
     pub fn tail(&self, lines: usize) -> Vec<&str> {
-        let told = self.lines.iter().filter(|line| !line.contains(HEARTBEAT));
-        let mut tail: Vec<&str> = told.rev().take(lines).map(String::as_str).collect();
+        let shown = self.lines.iter().filter(|line| !line.contains(HEARTBEAT));
+        let mut tail: Vec<&str> = shown.rev().take(lines).map(String::as_str).collect();
         tail.reverse();
         tail
     }

@@ -151,7 +151,7 @@ impl<'a> Packet<'a> {
 }
 
 /// Puts the right checksum into the TCP segment of a frame that was changed.
-pub fn mend_tcp(frame: &mut [u8]) {
+pub fn fix_tcp(frame: &mut [u8]) {
     let Ok(Some(packet)) = Packet::parse(frame) else { return };
     let at = LINK_HEADER + packet.bytes.len() - packet.payload.len() + 16;
     if packet.protocol != TCP || packet.payload.len() < 20 {

@@ -12,7 +12,7 @@ use super::segment::{Segment, flags};
 use crate::coverage::Coverage;
 use crate::time::MS;
 
-/// A node's word, and what it knew of its role when it spoke.
+/// The run that sent a segment, and its epoch at that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Speaker {
     /// Its epoch.
@@ -37,10 +37,10 @@ pub struct News {
     /// It acknowledges more.
     pub acknowledged: bool,
     /// It has other numbers.
-    pub said: bool,
+    pub sent: bool,
 }
 
-/// Transmissions of one segment in a row, without a word of the client.
+/// Transmissions of one segment in a row while the client is silent.
 const SILENT_SENDS: usize = 8;
 /// Timeouts of a segment must grow at least by this, in percent.
 const BACKOFF_PERCENT: u64 = 150;
@@ -80,7 +80,7 @@ pub struct Connection {
     client_sack: bool,
     /// What the nodes' cards have received of the client's numbers.
     delivered: Ranges,
-    /// The same, of any instance of the client's words: what could have been logged.
+    /// The same over all copies of the client's segments: what could have been logged.
     delivered_top: u64,
     client_fin: Option<u64>,
     /// TSvals of the client that a node has received: the newest.
@@ -213,7 +213,7 @@ impl Connection {
         }
         if let (true, Some(offer)) = (segment.has(flags::ACK), self.offer) {
             let ack = offset(segment.ack, offer.iss, self.acked);
-            // Who forwards a connection, and has just taken over, asks with made-up numbers.
+            // After a takeover, a node probes forwarded connections with made-up numbers.
             if ack > FAR_BEHIND {
                 return;
             }
@@ -233,13 +233,12 @@ impl Connection {
         self.haunted |= self.state == State::Closed && first;
     }
 
-    /// A node's card has received a router's word that packets were too long: a path takes `mtu`
-    /// bytes, 0 for it did not say. If a run heeds it, that is to be seen.
-    pub fn router_heard(&mut self, now_ns: u64, mtu: usize, heeded_by: Option<u64>) {
+    /// A node's card received "packet too big" with this `mtu` (0 if absent). The run `obeyed_by` must act on it.
+    pub fn router_heard(&mut self, now_ns: u64, mtu: usize, obeyed_by: Option<u64>) {
         // What was too long is sent again at once.
         self.silent.clear();
-        if let Some(run) = heeded_by.filter(|_| mtu > 0) {
-            self.path.told(now_ns, mtu, run);
+        if let Some(run) = obeyed_by.filter(|_| mtu > 0) {
+            self.path.reported(now_ns, mtu, run);
         }
     }
 
@@ -314,7 +313,7 @@ impl Connection {
         self.path.service_spoke(now_ns, segment, speaker.run)?;
         self.check_data(segment, start, coverage)?;
         self.check_backoff(now_ns, segment, start, coverage)?;
-        Ok(News { acknowledged: self.ack_top > before.0, said: self.sent_top > before.1 })
+        Ok(News { acknowledged: self.ack_top > before.0, sent: self.sent_top > before.1 })
     }
 
     /// Nobody has acknowledged the service's SYN, and the service may have forgotten that there was
@@ -366,8 +365,8 @@ impl Connection {
         }
     }
 
-    /// RFC 9293 3.4, 3.8.6: the ACK names what has come, it never goes back, and neither does the
-    /// right edge of the window. None of it changes with a takeover: what a client was told stands.
+    /// RFC 9293 3.4, 3.8.6: the ACK covers only received bytes. Neither it nor the window's right edge goes back, even
+    /// after a takeover.
     fn check_ack(
         &mut self,
         segment: &Segment,
@@ -551,7 +550,7 @@ impl Connection {
         Ok(())
     }
 
-    /// How far the service has told the client that its bytes are safe.
+    /// How far the service has acknowledged the client's bytes.
     #[must_use]
     pub fn acknowledged(&self) -> u64 {
         self.ack_top

@@ -19,7 +19,7 @@ use super::segment::{End, Segment, flags};
 use crate::plan::is_vip;
 use crate::wire::{LINK_HEADER, Packet, TCP, be16, be32};
 
-/// Who sends, and to whom.
+/// Source and destination.
 type Ends = (End, End);
 
 const ACK_AT: usize = 8;
@@ -83,8 +83,7 @@ impl<'a> Raw<'a> {
         if self.ip.len() == 20 { self.ip[8] } else { self.ip[7] }
     }
 
-    /// All that must stay as it is, of a packet with so many `hops` to go that acknowledges `ack`. `largest`: the
-    /// segments that a SYN may name.
+    /// A digest of what forwarding must preserve, given `hops` and `ack`. `largest` limits the MSS of a SYN.
     fn content(&self, hops: u8, ack: u32, largest: u16) -> u64 {
         let (mut ip, mut tcp) = (self.ip.to_vec(), self.tcp.to_vec());
         tcp[..4].fill(0);
@@ -94,11 +93,11 @@ impl<'a> Raw<'a> {
             limit_segments(&mut tcp, largest);
         }
         if self.opens() {
-            // A step writes the IP header anew, and a PROXY header moves the number.
+            // A step rebuilds the IP header, and a PROXY header shifts the sequence number.
             ip.clear();
             tcp[4..8].fill(0);
         } else if ip.len() == 20 {
-            // Who cuts a long segment numbers the packets anew.
+            // Cutting a long segment changes the IP identification.
             ip[4..6].fill(0);
             ip[8] = hops;
             ip[10..].fill(0);
@@ -138,7 +137,7 @@ struct Pair {
     server: Ends,
     /// The number of the client's first byte.
     first: u32,
-    /// What the server hears before that.
+    /// The PROXY header that the server receives first.
     header: String,
     /// The client has heard of the server.
     answered: bool,
@@ -159,7 +158,7 @@ impl Pair {
 pub struct Forwarded {
     /// What the LAN carries.
     mtu: u16,
-    /// Servers are told who their clients are.
+    /// Servers get a PROXY header.
     introduced: bool,
     /// What has come to the nodes: between whom, and its content.
     heard: BTreeSet<(Ends, u64)>,
@@ -337,7 +336,7 @@ impl Forwarded {
 mod tests {
     use super::*;
     use crate::plan::Version;
-    use crate::wire::{mend_tcp, sum};
+    use crate::wire::{fix_tcp, sum};
 
     const CLIENT: End = (IpAddr::V4(Ipv4Addr::new(198, 51, 100, 7)), 40_000);
     const SERVER: End = (IpAddr::V4(Ipv4Addr::new(10, 0, 0, 9)), 8443);
@@ -371,7 +370,7 @@ mod tests {
         frame.extend([options, data].concat());
         let header = !sum(&frame[14..34]);
         frame[24..26].copy_from_slice(&header.to_be_bytes());
-        mend_tcp(&mut frame);
+        fix_tcp(&mut frame);
         frame
     }
 
@@ -384,30 +383,30 @@ mod tests {
         rule.heard(&frame((CLIENT, vip(443)), 60, syn, &mss(8960), b""));
         let syn = (1000 - before, 0, flags::SYN);
         assert_eq!(rule.sent(&frame((vip(50_000), SERVER), 64, syn, &mss(1460), b"")), Ok(true));
-        let said = (7000, 1001 - before, answer);
-        rule.heard(&frame((SERVER, vip(50_000)), 64, said, &mss(1400), b""));
-        let said = (7000, 1001, answer);
-        assert_eq!(rule.sent(&frame((vip(443), CLIENT), 63, said, &mss(1400), b"")), Ok(true));
+        let fields = (7000, 1001 - before, answer);
+        rule.heard(&frame((SERVER, vip(50_000)), 64, fields, &mss(1400), b""));
+        let fields = (7000, 1001, answer);
+        assert_eq!(rule.sent(&frame((vip(443), CLIENT), 63, fields, &mss(1400), b"")), Ok(true));
         (rule, before)
     }
 
     #[test]
     fn a_packet_passes_with_other_ends_and_nothing_else() {
         let (mut rule, _) = opened(false);
-        let (said, none) = ((1001, 7001, flags::ACK), &[][..]);
-        rule.heard(&frame((CLIENT, vip(443)), 60, said, none, b"hello"));
+        let (fields, none) = ((1001, 7001, flags::ACK), &[][..]);
+        rule.heard(&frame((CLIENT, vip(443)), 60, fields, none, b"hello"));
         let ends = (vip(50_000), SERVER);
-        let right = frame(ends, 59, said, none, b"hello");
+        let right = frame(ends, 59, fields, none, b"hello");
         assert_eq!(rule.sent(&right), Ok(true));
         let mut broken = right.clone();
         broken[50] ^= 1;
         let wrong = [
             broken,
-            frame(ends, 60, said, none, b"hello"),
-            frame(ends, 59, said, none, b"hallo"),
+            frame(ends, 60, fields, none, b"hello"),
+            frame(ends, 59, fields, none, b"hallo"),
             frame(ends, 59, (1002, 7001, flags::ACK), none, b"hello"),
-            frame(ends, 59, said, &[1, 1, 1, 0], b"hello"),
-            frame((vip(443), CLIENT), 59, said, none, b"hello"),
+            frame(ends, 59, fields, &[1, 1, 1, 0], b"hello"),
+            frame((vip(443), CLIENT), 59, fields, none, b"hello"),
         ];
         for packet in wrong {
             assert!(rule.sent(&packet).is_err(), "{packet:?}");
@@ -417,9 +416,9 @@ mod tests {
     #[test]
     fn a_connection_keeps_its_server_and_its_port_until_it_ends() {
         let (mut rule, _) = opened(false);
-        let said = (1001, 7001, flags::ACK);
-        rule.heard(&frame((CLIENT, vip(443)), 60, said, &[], b""));
-        assert_eq!(rule.sent(&frame((vip(50_000), SERVER), 59, said, &[], b"")), Ok(true));
+        let fields = (1001, 7001, flags::ACK);
+        rule.heard(&frame((CLIENT, vip(443)), 60, fields, &[], b""));
+        assert_eq!(rule.sent(&frame((vip(50_000), SERVER), 59, fields, &[], b"")), Ok(true));
         let syn = |ends, seq| frame(ends, 64, (seq, 0, flags::SYN), &[], b"");
         rule.heard(&syn((CLIENT, vip(443)), 1000));
         rule.heard(&syn(((CLIENT.0, 1), vip(443)), 5));
@@ -432,14 +431,14 @@ mod tests {
     #[test]
     fn a_broken_packet_stays_broken() {
         let (mut rule, _) = opened(false);
-        let said = (1001, 7001, flags::ACK);
-        let mut came = frame((CLIENT, vip(443)), 60, said, &[], b"hello");
-        let mut left = frame((vip(50_000), SERVER), 59, said, &[], b"hello");
+        let fields = (1001, 7001, flags::ACK);
+        let mut came = frame((CLIENT, vip(443)), 60, fields, &[], b"hello");
+        let mut left = frame((vip(50_000), SERVER), 59, fields, &[], b"hello");
         let at = came.len() - 1;
         (came[at], left[at]) = (b'a', b'a');
         rule.heard(&came);
         assert_eq!(rule.sent(&left), Ok(true));
-        mend_tcp(&mut left);
+        fix_tcp(&mut left);
         assert!(rule.sent(&left).is_err());
     }
 
@@ -448,8 +447,8 @@ mod tests {
         let (mut rule, before) = opened(true);
         let header = rule.header(&(CLIENT, vip(443)));
         let introduces = |text: &str| {
-            let said = (1001 - before, 7001, flags::ACK);
-            frame((vip(50_000), SERVER), 64, said, &[], text.as_bytes())
+            let fields = (1001 - before, 7001, flags::ACK);
+            frame((vip(50_000), SERVER), 64, fields, &[], text.as_bytes())
         };
         assert_eq!(rule.sent(&introduces(&header)), Ok(true));
         assert!(rule.sent(&introduces(&header.replace("40000", "40001"))).is_err());

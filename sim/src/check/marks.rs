@@ -12,14 +12,13 @@ pub(super) struct Marks {
     agreed: bool,
     /// A node has received a mark.
     marked: bool,
-    /// Numbers of a marked segment, of which no other copy has come. Who acknowledges it has seen
-    /// the mark.
+    /// The range of a marked segment that arrived only once. A node that acknowledges it has seen the mark.
     unseen: Option<(u64, u64)>,
     /// The service echoes, and a node has heard that the client reacts.
     echoes: bool,
     answered: bool,
-    /// First number of the segment by which the client has last said so, until an echo ends: it may be
-    /// heard before the first echo has left the gate.
+    /// The sequence number of the client's last CWR, until an echo ends. It may arrive before the first echo has left
+    /// the gate.
     reacts_from: Option<u64>,
 }
 
@@ -78,8 +77,7 @@ impl Marks {
         if echoes && !self.marked {
             return Err("the echo of a mark that never came".to_owned());
         }
-        // Section 6.1.3: until the sender has said that it reacts. A takeover changes nothing of
-        // it.
+        // Section 6.1.3: echo until CWR arrives, also after a takeover.
         if current && !echoes && self.echoes {
             let reacts = self.reacts_from.take().is_some_and(|from| ack > from);
             if !self.answered && !reacts {

@@ -1,4 +1,4 @@
-//! The same rules for who opens a connection: a client with our engine, and a node towards a server.
+//! The same rules for an active open: by a client with our engine, or by a node towards a server.
 //!
 //! Seen from there the other end is the peer. So its SYN-ACK begins the connection, and the opener's
 //! SYN, which was first, counts as the answer.
@@ -23,7 +23,7 @@ pub struct Opened {
 impl Opened {
     /// A segment reaches the opener, or a node that could be it.
     pub fn heard(&mut self, now_ns: u64, segment: &Segment, speaker: Speaker) {
-        // Who forwards a connection, and has just taken over, asks with made-up numbers.
+        // After a takeover, a node probes forwarded connections with made-up numbers.
         if segment.has(flags::ACK) && segment.seq == segment.ack && segment.payload.is_empty() {
             return;
         }
@@ -66,14 +66,14 @@ impl Opened {
     ) -> Result<News, String> {
         let key = (segment.source, segment.destination);
         if segment.has(flags::SYN) {
-            // Who asks again has taken no answer, and a server that has forgotten its own gives another.
+            // A repeated SYN shows that no SYN-ACK was accepted. The server may now send another one.
             self.connections.remove(&key);
             let before = self.asked.insert(key, segment.clone());
             return match before {
                 Some(before) if before.seq != segment.seq => {
                     Err("two connections from one port".to_owned())
                 }
-                again => Ok(News { acknowledged: false, said: again.is_none() }),
+                again => Ok(News { acknowledged: false, sent: again.is_none() }),
             };
         }
         match self.connections.get_mut(&key) {

@@ -1,4 +1,4 @@
-//! What routers said of one connection's packets, and whether it was heeded.
+//! Checks that a connection obeys the path MTU that routers report.
 
 use std::net::IpAddr;
 
@@ -7,8 +7,8 @@ use super::segment::Segment;
 use crate::time::{MS, S};
 use crate::wire::{ICMP, ICMPV6, Packet, be16, be32};
 
-/// A node that was told has formed its last long packet by then, and the gate has released it.
-const HEEDED_NS: u64 = 3 * S;
+/// This long after a report, the node's last oversized packet has left the gate.
+const OBEYED_NS: u64 = 3 * S;
 /// A longer packet may try again after this (RFC 1191 section 6.3 says more; where no router had
 /// spoken before, the stack tries after a minute).
 const TRIES_AGAIN_NS: u64 = 50 * S;
@@ -16,21 +16,21 @@ const TRIES_AGAIN_NS: u64 = 50 * S;
 /// What is known of a connection's path.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Path {
-    told: Option<Told>,
+    reported: Option<MtuReport>,
     flow_label: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Told {
+struct MtuReport {
     mtu: usize,
     at_ns: u64,
     run: u64,
 }
 
 impl Path {
-    /// A router has told a run of a node that its path takes `mtu` bytes.
-    pub fn told(&mut self, now_ns: u64, mtu: usize, run: u64) {
-        self.told = Some(Told { mtu, at_ns: now_ns, run });
+    /// A router reported the path's `mtu` to this run.
+    pub fn reported(&mut self, now_ns: u64, mtu: usize, run: u64) {
+        self.reported = Some(MtuReport { mtu, at_ns: now_ns, run });
     }
 
     /// A segment of the service leaves a node.
@@ -48,21 +48,23 @@ impl Path {
         if label != segment.flow_label {
             return Err(format!("the flow label was {label:#x}, and is another now"));
         }
-        let Some(told) = self.told.filter(|told| told.run == run) else { return Ok(()) };
-        let ago_ns = now_ns.saturating_sub(told.at_ns);
-        if segment.packet_len > told.mtu && (HEEDED_NS..TRIES_AGAIN_NS).contains(&ago_ns) {
+        let Some(reported) = self.reported.filter(|reported| reported.run == run) else {
+            return Ok(());
+        };
+        let ago_ns = now_ns.saturating_sub(reported.at_ns);
+        if segment.packet_len > reported.mtu && (OBEYED_NS..TRIES_AGAIN_NS).contains(&ago_ns) {
             return Err(format!(
                 "a packet of {} bytes, {} ms after a router said that the path takes {}",
                 segment.packet_len,
                 ago_ns / MS,
-                told.mtu
+                reported.mtu
             ));
         }
         Ok(())
     }
 }
 
-/// Which connection a router's message is about, and what its path takes; 0 if that was not said.
+/// The connection and the MTU in a router's message; 0 if it has no MTU.
 pub(super) fn too_big(frame: &[u8]) -> Option<(Key, usize)> {
     let packet = Packet::parse(frame).ok()??;
     let message = packet.payload.get(..8)?;
@@ -109,16 +111,16 @@ mod tests {
             let tcp = [&[0, 80, 0x9c, 0x40][..], &[0; 1396]].concat();
             let mut frame = [&[2; 12][..], &kind, &ip, &tcp].concat();
             crate::wire::set_ecn(&mut frame, 0);
-            let told = Router::Tells.answer(&Frame::new(frame), 1300).unwrap();
-            assert_eq!(too_big(&told.bytes), Some(((client, 40_000, 80), 1300)));
+            let reported = Router::Tells.answer(&Frame::new(frame), 1300).unwrap();
+            assert_eq!(too_big(&reported.bytes), Some(((client, 40_000, 80), 1300)));
         }
     }
 
     #[test]
-    fn a_router_is_heeded_for_a_while() {
+    fn a_router_is_obeyed_for_a_while() {
         let segment = |packet_len| Segment { packet_len, ..Segment::default() };
         let mut path = Path::default();
-        path.told(S, 1300, 1);
+        path.reported(S, 1300, 1);
         assert!(path.service_spoke(2 * S, &segment(1500), 1).is_ok(), "it may not know yet");
         assert!(path.service_spoke(5 * S, &segment(1300), 1).is_ok());
         assert!(path.service_spoke(5 * S, &segment(1301), 1).is_err());

@@ -27,13 +27,13 @@ pub const OF_SERVICES: [&str; 12] = [
 #[derive(Clone, Debug)]
 pub struct States<K> {
     known: BTreeMap<K, State>,
-    /// The same as it was told: mostly nothing has changed.
-    told: Vec<(K, State)>,
+    /// The last input, for a quick comparison: it rarely changes.
+    listed: Vec<(K, State)>,
 }
 
 impl<K> Default for States<K> {
     fn default() -> States<K> {
-        States { known: BTreeMap::new(), told: Vec::new() }
+        States { known: BTreeMap::new(), listed: Vec::new() }
     }
 }
 
@@ -46,12 +46,12 @@ impl<K: Copy + Ord> States<K> {
         now: impl Iterator<Item = (K, State)>,
         coverage: &mut Coverage,
     ) {
-        let told: Vec<_> = now.collect();
-        if told == self.told {
+        let listed: Vec<_> = now.collect();
+        if listed == self.listed {
             return;
         }
-        self.told = told;
-        let now: BTreeMap<K, State> = self.told.iter().copied().collect();
+        self.listed = listed;
+        let now: BTreeMap<K, State> = self.listed.iter().copied().collect();
         let mut count = |from: &str, to: State| {
             if from != to.name() {
                 coverage.count(kind, &format!("{from} -> {}", to.name()));
@@ -69,7 +69,7 @@ impl<K: Copy + Ord> States<K> {
     /// What it held is lost, or not its own any more.
     pub fn forget(&mut self) {
         self.known.clear();
-        self.told.clear();
+        self.listed.clear();
     }
 }
 

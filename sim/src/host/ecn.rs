@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 
 use crate::check::segment::{Segment, flags};
-use crate::wire::{CE, ECT_0, LINK_HEADER, mend_tcp, set_ecn};
+use crate::wire::{CE, ECT_0, LINK_HEADER, fix_tcp, set_ecn};
 
 /// The local port of a connection.
 type Port = u16;
@@ -18,7 +18,7 @@ pub(super) struct Ecn(HashMap<Port, Flow>);
 struct Flow {
     /// The service has agreed.
     agreed: bool,
-    /// A mark was seen, and its sender has not said yet that it reacts.
+    /// A mark arrived, and the sender's CWR has not.
     echoes: bool,
     /// An echo was heard; the next data says so.
     reduced: bool,
@@ -88,5 +88,5 @@ fn add_flags(frame: &mut [u8], segment: &Segment, more: u8) {
     }
     let ip_len = if segment.source.0.is_ipv4() { 20 } else { 40 };
     frame[LINK_HEADER + ip_len + 13] |= more;
-    mend_tcp(frame);
+    fix_tcp(frame);
 }

@@ -55,7 +55,9 @@ fn hear_neighbour(
     message: &Message,
 ) -> Option<Heard> {
     match message {
-        Message::Advertisement(told) if told.target == vip => told.target_mac.map(Heard::Service),
+        Message::Advertisement(advert) if advert.target == vip => {
+            advert.target_mac.map(Heard::Service)
+        }
         Message::Solicitation(asked) if asked.target == ip && !asked.source.is_unspecified() => {
             let target_mac = Some(own.mac);
             let (solicited, replaces) = (true, true);

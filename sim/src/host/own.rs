@@ -64,7 +64,7 @@ impl OwnHost {
             services: vec![service],
             ..Config::default()
         };
-        // Who waits for the rest of an answer waits as long as a black hole takes.
+        // A half-closed client must outlast black hole detection.
         config.tcp.fin_wait_2_us = 400_000_000;
         if settings.ecn {
             config.tcp.ecn = Ecn::Ask;
@@ -132,7 +132,7 @@ impl OwnHost {
             let stream = if over { None } else { self.shard.stream(own.id) };
             let mut pipe = OwnPipe { stream, opened: own.opened, end: own.end };
             own.job.run(now_ns, &mut pipe);
-            // This stack has no way to forget a connection without a word.
+            // This stack cannot drop a connection silently.
             if own.job.is_abandoned() {
                 pipe.abort();
             }

@@ -44,9 +44,9 @@ pub struct Server {
 /// A connection, as the program at the server's end sees it.
 #[derive(Clone, Debug, Default)]
 pub struct Served {
-    /// Who talks, once that is known.
+    /// The client's talk, once it is known.
     pub talk: Option<Talk>,
-    /// Whether the client has said all, and closed.
+    /// Whether the client has sent everything and closed.
     pub heard_out: bool,
     /// How it was cut off, if it was.
     pub lost: Option<&'static str>,
@@ -120,7 +120,7 @@ impl Server {
     pub fn refuse(&mut self, refuses: bool) {
         self.refuses = refuses;
         if refuses {
-            // Who has been answered is still let in.
+            // Handshakes under way may still complete.
             let sockets = &mut self.sockets;
             self.listening.retain(|handle| {
                 let waits = sockets.get::<Socket<'static>>(*handle).state() == State::Listen;
@@ -246,7 +246,7 @@ impl Served {
                 pipe.close();
             }
         }
-        // Who has closed and heard all may be forgotten by a RST: that answers any late segment.
+        // After a complete exchange a RST is harmless: any late segment draws one.
         let over = self.closed && self.talk.is_some_and(|talk| self.received == talk.sends());
         self.heard_out |= over && pipe.phase() == Phase::Gone;
         if pipe.phase() == Phase::Gone && !(self.heard_out && self.closed) {
@@ -297,7 +297,7 @@ impl Served {
                 self.talk = Some(talk);
                 self.received = HEAD;
                 let clients = [Version::V4, Version::V6].map(|ip| Address::of(talk.host(), ip).ip);
-                if self.client.is_some_and(|told| !clients.contains(&told)) {
+                if self.client.is_some_and(|named| !clients.contains(&named)) {
                     return Err(format!("{talk:?} was introduced as of {:?}", self.client));
                 }
             }
@@ -317,8 +317,8 @@ impl Served {
     fn write(&mut self, talk: &Talk, pipe: &mut Socket<'static>) {
         while self.sent < talk.down && !self.closed {
             let end = talk.down.min(self.sent + PIECE);
-            let said = (self.sent..end).map(|at| pattern(at + talk.server_begins_at()));
-            let taken = Pipe::send(pipe, &said.collect::<Vec<_>>()) as u64;
+            let reply = (self.sent..end).map(|at| pattern(at + talk.server_begins_at()));
+            let taken = Pipe::send(pipe, &reply.collect::<Vec<_>>()) as u64;
             self.sent += taken;
             if taken == 0 {
                 return;

@@ -14,7 +14,7 @@ use super::{Address, Settings};
 use crate::check::segment::{Segment, flags};
 use crate::plan::{Congestion, Manner};
 use crate::time::{MS, US};
-use crate::wire::{LINK_HEADER, be16, be32, mend_tcp};
+use crate::wire::{LINK_HEADER, be16, be32, fix_tcp};
 
 thread_local! {
     /// smoltcp asks a function without arguments for the clock of timestamps.
@@ -128,7 +128,7 @@ impl Queues {
         Segment::parse(frame).ok()??;
         if be16(frame, tcp + 14) == *window && *window > 1 {
             frame[tcp + 14..][..2].copy_from_slice(&(*window - 1).to_be_bytes());
-            mend_tcp(frame);
+            fix_tcp(frame);
         }
         *window = be16(frame, tcp + 14);
         Some(())

@@ -1,5 +1,5 @@
-//! What a client and a server say to each other through a relay. The client begins with who it is and
-//! how much each of them has to say, so that both ends can check each byte and know a stranger's.
+//! The exchange between a client and a server through a relay. The client first sends its identity and both lengths, so
+//! each end can check every byte and detect those of another connection.
 
 use super::work::pattern;
 

@@ -23,7 +23,7 @@ pub const HTTP_PORT: u16 = 80;
 pub const FILES: [(&str, u64); 4] =
     [("/empty", 0), ("/note.txt", 37), ("/page.html", 5_000), ("/image.bin", 200_001)];
 
-/// The longest head of a response that is believed.
+/// The longest response head that a client accepts.
 const MAX_HEAD: usize = 2048;
 /// How often a client that reads slowly does so.
 const READ_PAUSES: u64 = 6;
@@ -33,11 +33,11 @@ const PIECE: u64 = 4096;
 /// A connection's purpose.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// Sends so many bytes, and wants them back.
+    /// Sends `bytes` and expects them back.
     Echo { bytes: u64 },
-    /// Sends so many bytes that nobody answers.
+    /// Sends `bytes` and expects no answer.
     Upload { bytes: u64 },
-    /// Asks for so many bytes of the pattern.
+    /// Requests `bytes` of the pattern.
     Download { bytes: u64, paced: bool },
     /// Asks for files, one after the other.
     Fetch { files: Vec<(&'static str, u64)> },
@@ -233,7 +233,7 @@ impl Job {
         &self.plan
     }
 
-    /// The client's program is gone without a word: its machine knows nothing of the connection.
+    /// The client's program vanished silently, and its machine forgot the connection.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
         self.end.is_some() && matches!(self.plan.habits.ending, Ending::AbandonAfter(_))
@@ -342,7 +342,7 @@ impl Job {
             self.write_at_ns = self.write_at_ns.max(now_ns + half_close_ns.unwrap_or(0));
         }
         let is_all = self.sent == total && now_ns >= self.write_at_ns;
-        // Who asks for something mostly waits for it before it hangs up.
+        // Most clients wait for their answer before they close.
         let hangs_up = match self.plan.work {
             Work::Echo { .. } | Work::Upload { .. } => true,
             Work::Download { .. } => half_close_ns.is_some(),

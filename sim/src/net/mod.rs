@@ -146,7 +146,7 @@ pub struct Network {
     sent: u64,
     /// How many are on the link.
     nodes: usize,
-    /// Which of them do not hear which other there, and until when.
+    /// Blocked directions between nodes on the links, and until when.
     deaf: Vec<(usize, usize, u64)>,
     /// The switch's table: where a MAC address was last seen.
     stations: HashMap<[u8; 6], Place>,
@@ -178,7 +178,7 @@ impl Network {
         self.lines.get_mut(place_of(id))?.as_mut().map(|(_, line)| line)
     }
 
-    /// Until then a node hears nothing of another one on the links.
+    /// Blocks link traffic from one node to another until `until_ns`.
     pub fn deafen(&mut self, to: usize, from: usize, until_ns: u64) {
         self.deaf.push((to, from, until_ns));
     }

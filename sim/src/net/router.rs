@@ -1,4 +1,4 @@
-//! What a router says of a packet that is longer than its next link takes.
+//! How a router answers a packet that exceeds its next link's MTU.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -20,10 +20,9 @@ pub enum Router {
     /// It vanishes: a black hole.
     #[default]
     Silent,
-    /// Its sender is told what the next link takes (RFC 1191, RFC 8201).
+    /// The router reports the next link's MTU (RFC 1191, RFC 8201).
     Tells,
-    /// Its sender is told that it was too long, and no more, by a router from before RFC 1191. In
-    /// IPv6 there never was such a one.
+    /// The router reports the error without an MTU, as before RFC 1191. IPv4 only.
     TellsNoMtu,
 }
 
@@ -119,19 +118,19 @@ mod tests {
     fn the_stack_reads_what_a_router_says() {
         let long = frame("10.77.0.100", "10.77.0.10");
         for (router, mtu) in [(Router::Tells, 1300), (Router::TellsNoMtu, 1006)] {
-            let told = router.answer(&long, 1300).unwrap().bytes;
-            assert_eq!(told[..6], [2; 6], "to who sent the segment");
-            let ip = ipv4::Packet::parse(&told[14..], Checksums::Verify).unwrap();
+            let reply = router.answer(&long, 1300).unwrap().bytes;
+            assert_eq!(reply[..6], [2; 6], "to who sent the segment");
+            let ip = ipv4::Packet::parse(&reply[14..], Checksums::Verify).unwrap();
             let error = icmpv4::parse_error(&ip).unwrap();
             assert_eq!((error.kind, error.seq.0), (IcmpErrorKind::TooBig { mtu }, 77));
         }
         let long = frame("fd77::64", "fd77::a");
-        let told = Router::Tells.answer(&long, 1300).unwrap().bytes;
-        let ip = ipv6::Packet::parse(&told[14..]).unwrap();
+        let reply = Router::Tells.answer(&long, 1300).unwrap().bytes;
+        let ip = ipv6::Packet::parse(&reply[14..]).unwrap();
         let (_, _, _) = icmpv6::message(&ip, Checksums::Verify).unwrap();
         let error = icmpv6::parse_error(&ip).unwrap();
         assert_eq!((error.kind, error.seq.0), (IcmpErrorKind::TooBig { mtu: 1300 }, 77));
-        assert_eq!(told.len(), 14 + LONGEST[1]);
+        assert_eq!(reply.len(), 14 + LONGEST[1]);
     }
 
     #[test]

@@ -1,8 +1,7 @@
 //! Stops a node at a chosen place within its loop.
 //!
-//! All that a loop does to the world, and all that it hears of it, goes through its cards and its
-//! clock. So a node that dies between two of these calls is one whose later calls have no effect:
-//! the rest of the loop runs, and nobody ever knows. No line of the product has to know of it.
+//! A loop reaches the world only through its cards and its clock. To kill a node between two such calls, the fuse makes
+//! the later ones do nothing. The rest of the loop still runs, so the product needs no hook.
 
 use std::cell::Cell;
 use std::fmt;

@@ -15,7 +15,7 @@ use super::fuse::{Fuse, Point};
 pub struct MemberView {
     /// What happened, with the node's time in microseconds.
     pub events: Rc<RefCell<Vec<(u64, Event)>>>,
-    /// What it last told its workers.
+    /// Its last directive to the workers.
     pub directive: Rc<RefCell<Directive>>,
     /// What an operator wants of it.
     pub orders: Rc<RefCell<VecDeque<Order>>>,

@@ -110,7 +110,7 @@ impl Clock for LoopClock<'_> {
 }
 
 impl Run {
-    /// Starts the appliance on a machine, with a mistake in what it is told or without.
+    /// Starts the appliance on a machine, optionally misconfigured.
     ///
     /// # Panics
     /// When the plan's configuration cannot run, which is the plan's fault.
@@ -168,13 +168,13 @@ impl Run {
         }
     }
 
-    /// What the node is told to be.
+    /// The node's current directive.
     #[must_use]
     pub fn directive(&self) -> Ref<'_, Directive> {
         self.member.directive.borrow()
     }
 
-    /// The same in one word.
+    /// The role in that directive.
     #[must_use]
     pub fn role(&self) -> Role {
         self.directive().role
@@ -187,7 +187,7 @@ impl Run {
         matches!(directive.role, Role::Primary(_)) && !directive.silent
     }
 
-    /// An operator wants something of it; it hears that in its next loop.
+    /// Queues an operator's order for the next loop.
     pub fn order(&self, order: Order) {
         self.member.orders.borrow_mut().push_back(order);
     }
@@ -209,7 +209,7 @@ impl Run {
 
     /// Whether it serves, and has the means to: what a router says then must not be lost on it.
     #[must_use]
-    pub fn heeds_routers(&self) -> bool {
+    pub fn obeys_routers(&self) -> bool {
         self.serves() && self.lan.is_usual()
     }
 
@@ -328,8 +328,7 @@ impl Run {
         Ok(())
     }
 
-    /// What it still holds of connections, although all of them are over, while so many of its
-    /// peers are `dead`. So many `answers` of servers, which the switch floods, are none of that.
+    /// What the node has leaked after all connections ended. Allows for `dead` peers and flooded `answers` of servers.
     #[must_use]
     pub fn leftover(&self, dead: usize, answers: usize) -> Option<String> {
         let rest = dead * WAITING_FRAMES + answers;

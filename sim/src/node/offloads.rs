@@ -4,7 +4,7 @@
 use worker::nic::TxChecksum;
 
 use crate::check::segment::flags::ACK;
-use crate::wire::{LINK_HEADER, Packet, TCP, be32, mend_tcp, sum};
+use crate::wire::{LINK_HEADER, Packet, TCP, be32, fix_tcp, sum};
 
 const PSH: u8 = 8;
 /// Bytes of a long frame at most.
@@ -101,7 +101,7 @@ pub fn finish(mut frame: Vec<u8>, work: Option<TxChecksum>) -> Vec<Vec<u8>> {
             segment[tcp + 13] &= !PSH;
         }
         set_length(&mut segment);
-        mend_tcp(&mut segment);
+        fix_tcp(&mut segment);
         segment
     };
     (0..).step_by(mss.into()).zip(payload.chunks(mss.into())).map(cut).collect()

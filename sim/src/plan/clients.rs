@@ -26,11 +26,11 @@ pub struct Manner {
     pub buffer: usize,
     /// ACKs wait for company.
     pub delays_acks: bool,
-    /// How it heeds congestion.
+    /// Its congestion control.
     pub congestion: Congestion,
 }
 
-/// How smoltcp heeds congestion.
+/// smoltcp's congestion control.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Congestion {
     /// Not at all.

@@ -35,7 +35,7 @@ pub enum Fault {
     },
     /// A dead node is started again.
     Restart { node: usize },
-    /// A dead node is started, and told the wrong thing; later it is started again as it should be.
+    /// A dead node starts misconfigured; later it restarts with the right configuration.
     Mistake { node: usize, mistake: Mistake, for_ns: u64 },
     /// A node's clock leaps forward.
     Leap { node: usize, by_ns: u64 },
@@ -49,9 +49,9 @@ pub enum Fault {
     Drift { node: usize, ppm: i64 },
     /// A node's card has less memory.
     Scarce { node: usize, link: bool, pool: usize, ring: usize, for_ns: u64 },
-    /// A node and the register hear nothing of each other.
+    /// Blocks all traffic between a node and the register.
     Mute { node: usize, for_ns: u64 },
-    /// A node hears nothing of one of the others on the links.
+    /// A node receives nothing from one peer on the links.
     Deaf { node: usize, to: usize, for_ns: u64 },
     /// A line passes nothing, one way.
     Cut { line: LineId, for_ns: u64 },
@@ -69,7 +69,7 @@ pub enum Fault {
     Mark { line: LineId, permille: u32, for_ns: u64 },
     /// The last frames that are on their way to a place are lost.
     Tail { place: Place, frames: usize },
-    /// A client's machine hears nothing and is not heard.
+    /// Blocks all traffic of a client's machine.
     Unplug { host: usize, for_ns: u64 },
     /// A client's machine is gone for ever.
     Vanish { host: usize },

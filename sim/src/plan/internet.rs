@@ -194,8 +194,7 @@ fn cluster_fault(plan: &mut Plan, random: &mut Random) {
     plan.faults.sort_by_key(|timed| timed.at_ns);
 }
 
-/// A black hole that is mended, and a client that still has much to send when the stack tries
-/// whether the path has got wider.
+/// A black hole ends, and a client still has much to send when the stack probes for a larger MTU.
 fn widen(plan: &mut Plan, random: &mut Random) {
     let index = random.below(plan.hosts.len() as u64) as usize;
     let host = &mut plan.hosts[index];
@@ -236,7 +235,7 @@ fn path(random: &mut Random, version: Version) -> (u16, Router) {
     (narrow(random, version), router)
 }
 
-/// The lines of a client that can be narrow. smoltcp heeds no router, so nothing is in its way.
+/// The lines of a client that can be narrow. smoltcp ignores ICMP errors, so its own packets always fit.
 fn narrowed(index: usize, host: &HostPlan) -> Vec<LineId> {
     let ways: &[Way] = match host.stack {
         Stack::Foreign { .. } => &[Way::In],

@@ -1,5 +1,4 @@
-//! What people do: a node that comes back is told the wrong thing, and then the right one. And clocks
-//! that leap.
+//! Operators' mistakes: a node comes back misconfigured and is then corrected. Also clocks that jump.
 
 use super::faults::blow;
 use super::{Fault, Plan, Timed};
@@ -7,7 +6,7 @@ use crate::node::fuse::Blow;
 use crate::random::Random;
 use crate::time::{MS, S};
 
-/// What a node is told that it should not be.
+/// How a node is misconfigured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mistake {
     /// Another shared key.

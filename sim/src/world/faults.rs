@@ -12,7 +12,7 @@ use crate::plan::Fault;
 
 /// What ends by itself on a node.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Mend {
+pub(super) enum Repair {
     Speed,
     Cards,
     Drain,
@@ -43,7 +43,7 @@ impl World {
             Fault::Mistake { node, mistake, for_ns } => {
                 if self.nodes[node].run.is_none() {
                     self.start_node(node, Some(mistake));
-                    self.nodes[node].mends.push_back((now_ns + for_ns, Mend::Mistake));
+                    self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Mistake));
                 }
             }
             Fault::Leap { node, by_ns } => {
@@ -54,7 +54,7 @@ impl World {
             Fault::Slow { node, loop_ns, for_ns } => {
                 if let Some(run) = &mut self.nodes[node].run {
                     run.loop_ns = loop_ns;
-                    self.nodes[node].mends.push_back((now_ns + for_ns, Mend::Speed));
+                    self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Speed));
                 }
             }
             Fault::Drift { node, ppm } => {
@@ -66,7 +66,7 @@ impl World {
                 if let Some(run) = &self.nodes[node].run {
                     let card = if link { &run.links[0] } else { &run.lan };
                     card.limit(Limits { receive_ring: ring, transmit_ring: ring, pool });
-                    self.nodes[node].mends.push_back((now_ns + for_ns, Mend::Cards));
+                    self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Cards));
                 }
             }
             Fault::Switchover => {
@@ -79,7 +79,7 @@ impl World {
             Fault::Drain { node, for_ns } => {
                 if let Some(run) = &self.nodes[node].run {
                     run.order(Order::Drain);
-                    self.nodes[node].mends.push_back((now_ns + for_ns, Mend::Drain));
+                    self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Drain));
                 }
             }
             Fault::Tail { place, frames } => {
@@ -143,7 +143,7 @@ impl World {
     }
 
     /// Ends what has lasted long enough.
-    pub(super) fn mend(&mut self) {
+    pub(super) fn repair(&mut self) {
         let now_ns = self.now_ns;
         let network = &mut self.network;
         self.clearing.retain(|(at_ns, id)| {
@@ -156,31 +156,31 @@ impl World {
         });
         for index in 0..self.nodes.len() {
             let node = &mut self.nodes[index];
-            if node.mends.is_empty() {
+            if node.repairs.is_empty() {
                 continue;
             }
-            node.mends.make_contiguous().sort_by_key(|(at_ns, _)| *at_ns);
-            let due = node.mends.iter().take_while(|(at_ns, _)| *at_ns <= now_ns).count();
-            for (_, mend) in node.mends.drain(..due).collect::<Vec<_>>() {
-                self.make_good(index, mend);
+            node.repairs.make_contiguous().sort_by_key(|(at_ns, _)| *at_ns);
+            let due = node.repairs.iter().take_while(|(at_ns, _)| *at_ns <= now_ns).count();
+            for (_, repair) in node.repairs.drain(..due).collect::<Vec<_>>() {
+                self.apply_repair(index, repair);
             }
         }
     }
 
-    fn make_good(&mut self, index: usize, mend: Mend) {
+    fn apply_repair(&mut self, index: usize, repair: Repair) {
         let Some(run) = &mut self.nodes[index].run else { return };
-        match mend {
-            Mend::Speed => run.loop_ns = self.plan.machines[index].loop_ns,
-            Mend::Drain => run.order(Order::Undrain),
-            Mend::Cards => {
+        match repair {
+            Repair::Speed => run.loop_ns = self.plan.machines[index].loop_ns,
+            Repair::Drain => run.order(Order::Undrain),
+            Repair::Cards => {
                 let cards = [&run.lan].into_iter().chain(&run.links);
                 cards.for_each(|card| card.limit(Limits::USUAL));
             }
-            Mend::Mistake if self.nodes[index].mistake.is_some() => {
+            Repair::Mistake if self.nodes[index].mistake.is_some() => {
                 self.bury(index);
                 self.start_node(index, None);
             }
-            Mend::Mistake => {}
+            Repair::Mistake => {}
         }
     }
 
@@ -192,9 +192,9 @@ impl World {
         self.servers.recover(self.now_ns);
         self.network.lines().for_each(|(_, line)| line.clear_up());
         for index in 0..self.nodes.len() {
-            self.nodes[index].mends.clear();
-            for mend in [Mend::Mistake, Mend::Speed, Mend::Cards, Mend::Drain] {
-                self.make_good(index, mend);
+            self.nodes[index].repairs.clear();
+            for repair in [Repair::Mistake, Repair::Speed, Repair::Cards, Repair::Drain] {
+                self.apply_repair(index, repair);
             }
         }
     }

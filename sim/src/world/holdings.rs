@@ -1,4 +1,4 @@
-//! What the nodes hold: whoever dies next, all that clients were told is in the others' hands.
+//! Checks that whichever node dies next, the others hold all that clients have received.
 
 use controlplane::NodeId;
 use engine::addr::Flow;
@@ -38,12 +38,12 @@ pub(super) struct Seen {
 impl World {
     /// A node has just made a promise in the name of all that are in sync. If it died now, could
     /// each of the others keep it?
-    pub(super) fn keep_safe(&mut self, teller: usize, promise: &Promise) -> Verdict {
+    pub(super) fn keep_safe(&mut self, sender: usize, promise: &Promise) -> Verdict {
         if self.plan.diverges.is_some() {
             return Ok(());
         }
         let others: Vec<usize> =
-            (0..self.nodes.len()).filter(|other| self.may_follow(*other, teller)).collect();
+            (0..self.nodes.len()).filter(|other| self.may_follow(*other, sender)).collect();
         if others.is_empty() {
             self.coverage.count("promises", "made where no other node holds the state");
         }
@@ -51,17 +51,17 @@ impl World {
         let local = promise.flow.local.port;
         let service = if promise.flow.remote.port == SERVER_PORT { RELAY_PORT } else { local };
         if self.plan.majority_ports().any(|port| port == service) {
-            return self.keep_safe_by_majority(&others, teller, promise);
+            return self.keep_safe_by_majority(&others, sender, promise);
         }
-        others.into_iter().try_for_each(|other| self.keep_safe_at(other, teller, promise))
+        others.into_iter().try_for_each(|other| self.keep_safe_at(other, sender, promise))
     }
 
-    /// Of the in-sync set so many have to be able to keep it that any that are enough for a takeover
-    /// have one of these among them. Whoever has died could, for all that its confirmation says.
+    /// Every group that suffices for a takeover must include a node that can keep the promise. A dead node counts as
+    /// one, since it may have confirmed.
     fn keep_safe_by_majority(
         &mut self,
         others: &[usize],
-        teller: usize,
+        sender: usize,
         promise: &Promise,
     ) -> Verdict {
         let nodes = self.register.decided().in_sync.len();
@@ -69,7 +69,7 @@ impl World {
         let in_sync: Vec<usize> = others.iter().filter(in_sync).copied().collect();
         let (mut lacking, mut verdict) = (0, Ok(()));
         for other in in_sync {
-            if let Err(wrong) = self.keep_safe_at(other, teller, promise) {
+            if let Err(wrong) = self.keep_safe_at(other, sender, promise) {
                 self.coverage.count("promises", "beyond one other node, and held by a majority");
                 (lacking, verdict) = (lacking + 1, Err(wrong));
             }
@@ -84,8 +84,7 @@ impl World {
         view.in_sync.iter().any(|known| Some(known.incarnation) == run)
     }
 
-    /// Whether what clients were told may be gone, where a majority holds it: of those that are in
-    /// sync the primary is gone, and so many others that those who are left may lack a part.
+    /// Whether the rule *majority* may have lost data: the primary is gone, and too few nodes in sync remain.
     pub(super) fn majority_is_gone(&self) -> bool {
         let view = self.register.decided();
         let holds = |node: &NodeId| {
@@ -100,11 +99,11 @@ impl World {
             && left.count() <= nodes - majority_of(nodes).min(nodes)
     }
 
-    /// Whether `other` may have to keep what `teller` promises.
-    fn may_follow(&self, other: usize, teller: usize) -> bool {
+    /// Whether `other` may have to keep what `sender` promises.
+    fn may_follow(&self, other: usize, sender: usize) -> bool {
         let run = self.nodes[other].run.as_ref().filter(|run| run.holds_state());
-        let (Some(run), Some(told)) = (run, &self.nodes[teller].run) else { return false };
-        let counts = told
+        let (Some(run), Some(sending)) = (run, &self.nodes[sender].run) else { return false };
+        let counts = sending
             .directive()
             .logs
             .into_iter()
@@ -112,10 +111,10 @@ impl World {
             .any(|log| log.counts && log.run == run.incarnation);
         // One that joins has what left before its log began to count only when it is counted in.
         let joined = run.role() != Role::Joining || self.is_in_sync(other);
-        other != teller && joined && (counts || !self.register.is_binding())
+        other != sender && joined && (counts || !self.register.is_binding())
     }
 
-    fn keep_safe_at(&mut self, other: usize, teller: usize, promise: &Promise) -> Verdict {
+    fn keep_safe_at(&mut self, other: usize, sender: usize, promise: &Promise) -> Verdict {
         let Some(other) = &self.nodes[other].run else { return Ok(()) };
         let keeps = |shard| promise.is_kept_by(shard);
         if other.shards().find_map(keeps) == Some(true) {
@@ -127,8 +126,8 @@ impl World {
             self.coverage.count("promises", "received by the other node");
             return Ok(());
         }
-        let teller = self.nodes[teller].run.as_ref();
-        let is_over = teller.is_none_or(|run| run.shards().find_map(keeps).is_none());
+        let sender = self.nodes[sender].run.as_ref();
+        let is_over = sender.is_none_or(|run| run.shards().find_map(keeps).is_none());
         let may_be_over = matches!(other.role(), Role::Primary(_));
         if foreseen.is_none() && (is_over || may_be_over) {
             self.coverage.count("promises", "to a connection that is over");

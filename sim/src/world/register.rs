@@ -1,6 +1,5 @@
-//! A register that binds all nodes, as they see it: it decides one change after another, and its
-//! words take their time. How a majority of voters comes to that is simulated elsewhere, in the
-//! tests of the control plane.
+//! A binding register, as the nodes see it: it decides one change at a time, and its messages have a delay. The control
+//! plane's tests simulate the voting itself.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +9,11 @@ use controlplane::{AnyRegister, PairRegister, View};
 use crate::plan;
 use crate::random::Random;
 
-/// A word on its way.
+/// A message in flight.
 #[derive(Debug)]
-enum Word {
-    Asked(Change),
-    Told { node: usize, view: View },
+enum Message {
+    Change(Change),
+    View { node: usize, view: View },
 }
 
 /// The register of a world.
@@ -28,8 +27,8 @@ pub(super) struct Register {
     /// Until when nothing passes to and from each node.
     mute_until_ns: Vec<u64>,
     /// By arrival.
-    on_way: BTreeMap<(u64, u64), Word>,
-    said: u64,
+    in_flight: BTreeMap<(u64, u64), Message>,
+    sent: u64,
 }
 
 impl Register {
@@ -40,8 +39,8 @@ impl Register {
             decided: View::default(),
             ends: (0..nodes).map(|_| (View::default(), None)).collect(),
             mute_until_ns: vec![0; nodes],
-            on_way: BTreeMap::new(),
-            said: 0,
+            in_flight: BTreeMap::new(),
+            sent: 0,
         }
     }
 
@@ -57,7 +56,7 @@ impl Register {
         let (disk, end) = &mut self.ends[node];
         let (register, lines) = QuorumRegister::new(disk.clone());
         *end = Some(lines);
-        self.tell(now_ns, node);
+        self.notify(now_ns, node);
         AnyRegister::Quorum(register)
     }
 
@@ -78,13 +77,14 @@ impl Register {
     pub fn work(&mut self, now_ns: u64) {
         for node in 0..self.ends.len() {
             while let Some(change) = self.ends[node].1.as_mut().and_then(next_change) {
-                self.say(now_ns, node, Word::Asked(change));
+                self.send(now_ns, node, Message::Change(change));
             }
         }
-        while let Some(entry) = self.on_way.first_entry().filter(|entry| entry.key().0 <= now_ns) {
+        while let Some(entry) = self.in_flight.first_entry().filter(|entry| entry.key().0 <= now_ns)
+        {
             match entry.remove() {
-                Word::Asked(change) => self.decide(now_ns, change),
-                Word::Told { node, view } => {
+                Message::Change(change) => self.decide(now_ns, change),
+                Message::View { node, view } => {
                     let (disk, end) = &mut self.ends[node];
                     let listens = end.as_ref().filter(|lines| !lines.views.is_closed());
                     if let Some(lines) = listens.filter(|_| disk.epoch < view.epoch) {
@@ -96,32 +96,31 @@ impl Register {
         }
     }
 
-    /// When the next word arrives.
+    /// When the next message arrives.
     pub fn next_ns(&self) -> Option<u64> {
-        self.on_way.first_key_value().map(|((at_ns, _), _)| *at_ns)
+        self.in_flight.first_key_value().map(|((at_ns, _), _)| *at_ns)
     }
 
     fn decide(&mut self, now_ns: u64, change: Change) {
         if change.expected == self.decided.epoch {
             self.decided = change.next;
         }
-        // Who asked in vain hears it now at the latest.
-        (0..self.ends.len()).for_each(|node| self.tell(now_ns, node));
+        // A node whose change failed learns the view now at the latest.
+        (0..self.ends.len()).for_each(|node| self.notify(now_ns, node));
     }
 
-    fn tell(&mut self, now_ns: u64, node: usize) {
+    fn notify(&mut self, now_ns: u64, node: usize) {
         let view = self.decided.clone();
-        self.say(now_ns, node, Word::Told { node, view });
+        self.send(now_ns, node, Message::View { node, view });
     }
 
-    /// A word between the register and `node`. What cannot pass now does so later: who keeps the
-    /// register goes on trying.
-    fn say(&mut self, now_ns: u64, node: usize, word: Word) {
+    /// Sends a message between the register and `node`. A blocked one arrives later, as a real sender retries.
+    fn send(&mut self, now_ns: u64, node: usize, message: Message) {
         let plan::Register::Binding { delay_ns } = self.kind else { return };
         let from_ns = now_ns.max(self.mute_until_ns[node]);
         let at_ns = from_ns + self.random.between(delay_ns / 2, delay_ns * 2);
-        self.said += 1;
-        self.on_way.insert((at_ns, self.said), word);
+        self.sent += 1;
+        self.in_flight.insert((at_ns, self.sent), message);
     }
 }
 

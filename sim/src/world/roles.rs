@@ -1,4 +1,4 @@
-//! What the nodes decide, and who may be believed.
+//! Checks the nodes' decisions and roles.
 
 use controlplane::Event as Decision;
 use controlplane::events::{Removal, Suspicion};
@@ -16,8 +16,7 @@ impl World {
         if matches!(decision, Decision::Stranded { .. }) {
             self.lose("a node does not know whether it is the last one");
         }
-        // In pair form a node that hears nobody is right to begin afresh. If the other one lives, and
-        // hears that, both serve until the cut heals.
+        // In a pair, an isolated node may start afresh. If its peer lives, both serve until the cut heals.
         let alone = matches!(decision, Decision::LoneStart { .. }) && !self.register.is_binding();
         if alone && self.is_unheard(1 - index, index) {
             self.lose("a node that hears nobody began afresh");
@@ -59,7 +58,7 @@ impl World {
         }
     }
 
-    /// Who holds the state, and whether two believe that they serve.
+    /// Tracks which nodes hold the state, and detects two primaries.
     pub(super) fn watch_roles(&mut self) -> Verdict {
         if self.formed_ns.is_none() || self.void.is_some() {
             return Ok(());
@@ -92,13 +91,12 @@ impl World {
         }
     }
 
-    /// Nothing passed between the nodes for so long that both must believe the other dead, and in
-    /// pair form both are then right to serve.
+    /// The nodes were cut off long enough to treat each other as dead. In a pair, both may then serve.
     pub(super) fn is_dark(&mut self) -> bool {
         self.is_unheard(0, 1) && self.is_unheard(1, 0)
     }
 
-    /// Nothing came from node `from` to node `to` for so long that this must believe it dead.
+    /// Whether `from` was silent long enough for `to` to treat it as dead.
     fn is_unheard(&mut self, from: usize, to: usize) -> bool {
         let mut passed_ns = |place: Place, way: Way| {
             self.network.line((place, way)).map_or(0, |line| line.passed_ns)

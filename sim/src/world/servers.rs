@@ -131,7 +131,7 @@ impl Servers {
 
 /// By then all shards follow an order, or the node that was given it serves no more.
 const FOLLOWED_NS: u64 = S;
-/// Who has heard nothing for so long from a relay without a server hears nothing any more.
+/// A relay without a server that is silent for this long stays silent.
 const CUT_OFF_NS: u64 = 60 * S;
 
 impl World {
@@ -211,8 +211,7 @@ impl World {
         shards.any(|shard| shard.backends().flatten().all(|server| server.weight == 0))
     }
 
-    /// Whether a client waits for a server that has died, and will for ever: the relay told it once, and
-    /// that was lost.
+    /// Whether a client waits for ever for a dead server, because the relay's only notice got lost.
     pub(super) fn is_cut_off(&self, job: &Job) -> bool {
         self.is_excused(job) && self.now_ns > job.moved_ns + CUT_OFF_NS
     }
