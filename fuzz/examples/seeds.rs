@@ -16,7 +16,7 @@ use engine::wire::proxy;
 use engine::wire::tcp::{Flags, Options, Timestamps};
 use engine::wire::{arp, icmpv6, ipv4, ipv6, mld, ndp, udp};
 use fuzz::engine::action::{Action, Kind};
-use fuzz::packets::{Segment, mend};
+use fuzz::packets::{Segment, fix};
 use fuzz::{link, node, snapshot};
 use replication::Address;
 use replication::frame::{self, Confirm, Data, Gap};
@@ -123,7 +123,7 @@ fn frames() -> io::Result<()> {
     put("frame", "udp", &[&[0], &ethernet(ETHERTYPE_IPV4), &datagram, b"hello"])?;
     let mut echo = ip(ipv4::PROTOCOL_ICMP).to_bytes(12).to_vec();
     echo.extend_from_slice(&[8, 0, 0, 0, 0, 7, 0, 9, 1, 2, 3, 4]);
-    mend(&mut echo);
+    fix(&mut echo);
     put("frame", "icmp", &[&[1], &ethernet(ETHERTYPE_IPV4), &echo])?;
     let syn = segment(Flags::SYN, syn_options(), b"");
     put("frame", "syn", &[&[1], &ethernet(ETHERTYPE_IPV4), &syn, &[0; 6]])?;
@@ -139,7 +139,7 @@ fn frames() -> io::Result<()> {
     let mut error = ip(ipv4::PROTOCOL_ICMP).to_bytes(8 + sent.len() as u16).to_vec();
     error.extend([3, 4, 0, 0, 0, 0, 5, 0]);
     error.extend(&sent);
-    mend(&mut error);
+    fix(&mut error);
     put("frame", "icmp-error", &[&[1], &ethernet(ETHERTYPE_IPV4), &error])
 }
 
@@ -154,7 +154,7 @@ fn icmpv6_packet(source: Ipv6Addr, hop_limit: u8, message: &[u8]) -> Vec<u8> {
         flow_label: 0,
     };
     let mut packet = [&header.to_bytes(message.len() as u16)[..], message].concat();
-    mend(&mut packet);
+    fix(&mut packet);
     packet
 }
 
@@ -163,7 +163,7 @@ fn extended(packet: &[u8], kind: u8, body: &[u8]) -> Vec<u8> {
     let (header, rest) = packet.split_at(ipv6::HEADER_LEN);
     let mut packet = [header, &[header[6]], body, rest].concat();
     packet[6] = kind;
-    mend(&mut packet);
+    fix(&mut packet);
     packet
 }
 
@@ -182,8 +182,8 @@ fn frames_over_ipv6() -> io::Result<()> {
     let asked = ndp::Solicitation { source: CLIENT_V6, target: VIP_V6, source_mac: Some(them) };
     put("solicitation", &asked.to_bytes(group))?;
     let (target, target_mac) = (CLIENT_V6, Some(them));
-    let told = ndp::Advertisement { target, target_mac, solicited: true, replaces: true };
-    put("advertisement", &told.to_bytes(VIP_V6))?;
+    let advert = ndp::Advertisement { target, target_mac, solicited: true, replaces: true };
+    put("advertisement", &advert.to_bytes(VIP_V6))?;
     let mut report = [0; mld::MAX_PACKET_LEN];
     let len = mld::report(CLIENT_V6, &[group], &mut report);
     put("listener-report", &report[..len])?;

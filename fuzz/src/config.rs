@@ -1,5 +1,4 @@
-//! `node.toml` and hardware profiles: whatever the text is, it is refused in words, or all that is
-//! built from it works.
+//! `node.toml` and hardware profiles: any text is either refused with a message or gives a working setup.
 
 /// The command's own reader, which is no library.
 #[path = "../../src/config/mod.rs"]

@@ -1,5 +1,4 @@
-//! Messages of the control plane, authentic or not, and a member that hears them. What is read is
-//! what was written.
+//! Control messages, authentic or not, and a member that receives them. Encoding and decoding round-trip.
 
 use arbitrary::{Arbitrary, Unstructured};
 use controlplane::NodeState;
@@ -155,8 +154,8 @@ fn listen(bytes: &[u8]) {
         }
         member.poll(now_us, &report, &mut |_, _, datagram| {
             let mut opened = Datagram::new();
-            let said = Message::decode(datagram, &keys(), &mut opened);
-            assert!(said.is_ok(), "it says what cannot be read");
+            let decoded = Message::decode(datagram, &keys(), &mut opened);
+            assert!(decoded.is_ok(), "it says what cannot be read");
         });
         while member.next_event().is_some() {}
     }

@@ -1,5 +1,5 @@
-//! The first bytes of a relay's client: a PROXY header, a TLS hello. What a part of them has decided
-//! stays so when more comes, and what is passed over was there.
+//! The first bytes of a relay's client: a PROXY header, a TLS hello. More bytes never change a decision, and the parser
+//! skips only bytes that exist.
 
 use engine::wire::hello::{self, Hello};
 use engine::wire::proxy::{self, Told};
@@ -7,10 +7,10 @@ use engine::wire::proxy::{self, Told};
 pub fn run(input: &[u8]) {
     let Some((&cut, bytes)) = input.split_first() else { return };
     let part = &bytes[..bytes.len() * usize::from(cut) / 256];
-    let told = proxy::read(bytes);
+    let parsed = proxy::read(bytes);
     let before = proxy::read(part);
-    assert!(before == Told::Partial || before == told, "{before:?} {told:?}");
-    if let Told::Header(len, _) = told {
+    assert!(before == Told::Partial || before == parsed, "{before:?} {parsed:?}");
+    if let Told::Header(len, _) = parsed {
         assert!(len <= bytes.len());
     }
     let (mut copy, mut part) = (bytes.to_vec(), part.to_vec());

@@ -16,7 +16,7 @@ pub fn run(input: &[u8]) {
     let Some((&mode, bytes)) = input.split_first() else { return };
     let mut frame = bytes.to_vec();
     if mode & 1 == 1 && frame.len() > ethernet::HEADER_LEN {
-        packets::mend(&mut frame[ethernet::HEADER_LEN..]);
+        packets::fix(&mut frame[ethernet::HEADER_LEN..]);
     }
     let Ok((header, packet)) = ethernet::Header::parse(&frame) else { return };
     assert_eq!(header.to_bytes(), frame[..ethernet::HEADER_LEN]);
@@ -70,8 +70,8 @@ fn neighbour(message: &ndp::Message) {
         ndp::Message::Solicitation(asked) if asked.source_mac.is_some() => {
             asked.to_bytes(ipv6::solicited_node(asked.target.into()))
         }
-        ndp::Message::Advertisement(told) if told.target_mac.is_some() => {
-            told.to_bytes("fd77::9".parse().expect("an address"))
+        ndp::Message::Advertisement(advert) if advert.target_mac.is_some() => {
+            advert.to_bytes("fd77::9".parse().expect("an address"))
         }
         _ => return,
     };

@@ -19,7 +19,7 @@ const EPOCH: Epoch = Epoch(7);
 const ENDS: [Incarnation; 2] = [Incarnation(0xa), Incarnation(0xb)];
 const CHANNEL: u16 = 3;
 const MAX_ACTIONS: usize = 300;
-/// Turns after which two ends that hear each other must have settled everything.
+/// Rounds within which two connected ends must settle.
 const PATIENCE: usize = 3_000;
 
 const CONFIG: SessionConfig = SessionConfig {

@@ -236,7 +236,7 @@ impl World {
         let Some(sent) = self.sent.iter().nth_back(usize::from(action.b & 7)) else { return };
         let Ok(sent) = Parsed::parse(sent, Checksums::Trusted) else { return };
         let mut ends = [(sent.flow.local, sent.ack), (sent.flow.remote, sent.seq + sent.len_seq())];
-        // Of a direct connection only the client speaks here.
+        // On a direct connection only the client's packets pass here.
         if sent.flow.local.addr == VIP.into() {
             ends.reverse();
         }
@@ -254,7 +254,7 @@ impl World {
         });
     }
 
-    /// So many loops of `b` microseconds that the worker looks at silent connections, and at an order in `a`.
+    /// Runs enough loops of `b` microseconds for the worker to check silent connections and the order in `a`.
     fn idle(&mut self, action: &Action) {
         if action.a & 0x80 != 0 {
             let (answer, _) = crossbeam::channel::bounded(1);
@@ -267,7 +267,7 @@ impl World {
         }
     }
 
-    /// A frame of the input's own bytes; lengths, checksums and addresses mended as `a` says.
+    /// A frame of raw input bytes; `a` chooses which lengths, checksums and addresses to fix.
     fn raw(&mut self, action: &Action, input: &mut Unstructured<'_>) {
         let len = usize::from(action.b) % 200;
         let mut frame = input.bytes(len.min(input.len())).unwrap_or_default().to_vec();
@@ -297,7 +297,7 @@ impl World {
                 packet[16..20].copy_from_slice(&ours.octets());
             }
             if bit(5) {
-                packets::mend(packet);
+                packets::fix(packet);
             }
         }
         let wire = if on_link { &self.link } else { &self.lan };
@@ -335,13 +335,12 @@ impl World {
             let place = usize::from(action.c) % packet.len();
             packet[place] ^= (action.c >> 8) as u8;
         }
-        packets::mend(&mut packet);
+        packets::fix(&mut packet);
         let wire = if bit(5) { &self.link } else { &self.lan };
         wire.deliver(frame_to(mac_of(to), ETHERTYPE_IPV6, &packet));
     }
 
-    /// A router's word about the last segment that left: type and code in `a`, the MTU in `c`, and
-    /// in `b` how much is quoted and what of it is wrong.
+    /// An ICMP error about the last segment sent. `a`: type and code. `b`: the quote's length and defects. `c`: MTU.
     fn icmp_error(&mut self, action: &Action) {
         let Some(sent) = self.sent.last() else { return };
         let is_ipv6 = sent[0] >> 4 == 6;
@@ -362,7 +361,7 @@ impl World {
             (ETHERTYPE_IPV4, header.to_bytes(message.len() as u16).to_vec())
         };
         let mut packet = [header, message].concat();
-        packets::mend(&mut packet);
+        packets::fix(&mut packet);
         self.lan.deliver(frame_to(VMAC, ethertype, &packet));
     }
 
@@ -377,18 +376,18 @@ impl World {
         let source = if action.a >> 7 == 1 { ROUTER_V6 } else { CLIENT_V6 };
         let header = ipv6::Header { source, hop_limit, ..icmpv6_header(to) };
         let mut packet = [&header.to_bytes(message.len() as u16)[..], &message].concat();
-        packets::mend(&mut packet);
+        packets::fix(&mut packet);
         self.lan.deliver(frame_to(mac_of(to), ETHERTYPE_IPV6, &packet));
     }
 
     /// The client and the link's peers say where they are.
     fn resolve(&mut self) {
         let (target, target_mac) = (CLIENT_V6, Some(CLIENT_MAC));
-        let told = ndp::Advertisement { target, target_mac, solicited: true, replaces: true };
-        self.lan.deliver(frame_to(LAN_MAC, ETHERTYPE_IPV6, &told.to_bytes(LAN_V6)));
+        let advert = ndp::Advertisement { target, target_mac, solicited: true, replaces: true };
+        self.lan.deliver(frame_to(LAN_MAC, ETHERTYPE_IPV6, &advert.to_bytes(LAN_V6)));
         for target in LINK_PEERS_V6 {
-            let told = ndp::Advertisement { target, ..told };
-            self.link.deliver(frame_to(LINK_MAC, ETHERTYPE_IPV6, &told.to_bytes(LINK_V6)));
+            let advert = ndp::Advertisement { target, ..advert };
+            self.link.deliver(frame_to(LINK_MAC, ETHERTYPE_IPV6, &advert.to_bytes(LINK_V6)));
         }
         for (wire, mac, from, to) in [
             (&self.lan, LAN_MAC, CLIENT, LAN),

@@ -41,16 +41,16 @@ impl Segment {
     }
 }
 
-/// Does [`mend_ipv4`] or the same for IPv6, as the first bits have it.
-pub fn mend(packet: &mut [u8]) {
+/// Calls [`fix_ipv4`] or [`fix_ipv6`], by the version field.
+pub fn fix(packet: &mut [u8]) {
     match packet.first() {
-        Some(first) if first >> 4 == 6 => mend_ipv6(packet),
-        _ => mend_ipv4(packet),
+        Some(first) if first >> 4 == 6 => fix_ipv6(packet),
+        _ => fix_ipv4(packet),
     }
 }
 
-/// Mends what follows the header, or the extension headers where they are acceptable.
-pub fn mend_ipv6(packet: &mut [u8]) {
+/// Fixes what follows the header, or the extension headers where they are acceptable.
+pub fn fix_ipv6(packet: &mut [u8]) {
     let Some(len) = packet.len().checked_sub(ipv6::HEADER_LEN) else { return };
     let len = len.min(usize::from(u16::MAX)) as u16;
     packet[4..6].copy_from_slice(&len.to_be_bytes());
@@ -80,7 +80,7 @@ pub fn mend_ipv6(packet: &mut [u8]) {
 
 /// Makes the lengths and checksums of an IPv4 packet right as far as its other bytes permit, so
 /// that a mutation is not lost at the first check.
-pub fn mend_ipv4(packet: &mut [u8]) {
+pub fn fix_ipv4(packet: &mut [u8]) {
     if packet.len() < ipv4::HEADER_LEN {
         return;
     }
@@ -97,10 +97,10 @@ pub fn mend_ipv4(packet: &mut [u8]) {
     packet[10..12].fill(0);
     let sum = checksum::checksum(&packet[..header_len]);
     packet[10..12].copy_from_slice(&sum.to_be_bytes());
-    mend_transport(packet, header_len);
+    fix_transport(packet, header_len);
 }
 
-fn mend_transport(packet: &mut [u8], header_len: usize) {
+fn fix_transport(packet: &mut [u8], header_len: usize) {
     let (header, body) = packet.split_at_mut(header_len);
     let protocol = header[9];
     let at = match protocol {

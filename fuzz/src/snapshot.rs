@@ -81,16 +81,16 @@ pub fn story() -> Vec<Action> {
 }
 
 fn busy(variant: u8) -> Vec<u8> {
-    told(variant).save()
+    after_story(variant).save()
 }
 
 fn kicked(variant: u8) -> Vec<u8> {
-    let mut world = told(variant);
+    let mut world = after_story(variant);
     world.act(&Action { a: 1, ..Action::of(Kind::Kick, 0) });
     world.save()
 }
 
-fn told(variant: u8) -> World {
+fn after_story(variant: u8) -> World {
     let mut world = World::new(variant);
     story().iter().for_each(|action| world.act(action));
     world

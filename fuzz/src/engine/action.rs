@@ -36,7 +36,7 @@ pub enum Kind {
     Connect,
     /// Segments wait for company from now on, or leave together.
     Burst,
-    /// What the program will do when it is next told of something: `a` chooses.
+    /// `a` chooses what the program does at its next event.
     Program,
     /// A segment of peer `who` as Linux would answer: FIN if `a` is odd.
     Close,

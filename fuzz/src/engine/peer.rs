@@ -30,8 +30,8 @@ pub struct Peer {
     /// What the shard has acknowledged.
     acknowledged: SeqNumber,
     /// Behind the last number of the shard's that was seen, and the last one acknowledged by us.
-    seen: SeqNumber,
-    told: SeqNumber,
+    rcv_nxt: SeqNumber,
+    ack_sent: SeqNumber,
     timestamps: Option<Timestamps>,
     /// The shard was told to open a connection to it. Its SYN may not have left before ours came, and
     /// leave as an answer.
@@ -70,8 +70,8 @@ impl Peer {
             isn,
             next: isn,
             acknowledged: isn,
-            seen: SeqNumber(0),
-            told: SeqNumber(0),
+            rcv_nxt: SeqNumber(0),
+            ack_sent: SeqNumber(0),
             timestamps: None,
             called: false,
             checks: Checks::default(),
@@ -118,12 +118,12 @@ impl Peer {
             _ => raw,
         };
         let ack = match action.b >> 3 & 7 {
-            0 | 1 => self.seen,
-            2 => self.told,
-            3 => self.told + d,
-            4 => self.told - 1,
-            5 => self.seen + 1,
-            6 => self.told + self.seen.distance(self.told).unsigned_abs() / 2,
+            0 | 1 => self.rcv_nxt,
+            2 => self.ack_sent,
+            3 => self.ack_sent + d,
+            4 => self.ack_sent - 1,
+            5 => self.rcv_nxt + 1,
+            6 => self.ack_sent + self.rcv_nxt.distance(self.ack_sent).unsigned_abs() / 2,
             _ => raw,
         };
         let mut segment = self.build(Flags(action.a), seq, ack, action.d);
@@ -138,27 +138,27 @@ impl Peer {
     }
 
     pub fn data(&mut self, action: &Action) -> Segment {
-        self.told = self.seen;
-        let mut segment = self.build(Flags::ACK | Flags::PSH, self.next, self.seen, action.d);
+        self.ack_sent = self.rcv_nxt;
+        let mut segment = self.build(Flags::ACK | Flags::PSH, self.next, self.rcv_nxt, action.d);
         segment.window = action.c;
         segment
     }
 
-    /// FIN, or a RST that is believed.
+    /// A FIN, or an acceptable RST.
     pub fn close(&mut self, action: &Action) -> Segment {
-        self.told = self.seen;
+        self.ack_sent = self.rcv_nxt;
         let flags = if action.a & 1 == 1 { Flags::FIN | Flags::ACK } else { Flags::RST };
-        self.build(flags, self.next, self.seen, 0)
+        self.build(flags, self.next, self.rcv_nxt, 0)
     }
 
     /// An error about something that the shard has sent, or may have.
     pub fn icmp(&self, action: &Action) -> IcmpError {
         let d = u32::from(action.d);
         let seq = match action.b & 3 {
-            0 => self.told,
-            1 => self.seen - 1,
-            2 => self.told + d,
-            _ => self.seen + d,
+            0 => self.ack_sent,
+            1 => self.rcv_nxt - 1,
+            2 => self.ack_sent + d,
+            _ => self.rcv_nxt + d,
         };
         let kind = match action.a % 4 {
             0 => IcmpErrorKind::Hard,
@@ -173,11 +173,11 @@ impl Peer {
     /// Acknowledges, and with `a` claims to hold up to three ranges beyond that.
     pub fn acknowledge(&mut self, action: &Action) -> Segment {
         let all = action.a == 0;
-        let ack = if all { self.seen } else { self.told };
+        let ack = if all { self.rcv_nxt } else { self.ack_sent };
         let mut segment = self.build(Flags::ACK, self.next, ack, 0);
         let mut at = ack + u32::from(action.b) * 16;
         for _ in 0..action.a & 3 {
-            let end = (at + u32::from(action.d)).min(self.seen);
+            let end = (at + u32::from(action.d)).min(self.rcv_nxt);
             if at.lt(end) {
                 segment.options.sack.push((at, end));
             }
@@ -188,7 +188,7 @@ impl Peer {
             segment.options.sack.insert(0, (ack - u32::from(action.d), ack));
         }
         segment.window = action.c;
-        self.told = ack;
+        self.ack_sent = ack;
         segment
     }
 
@@ -201,9 +201,9 @@ impl Peer {
         self.timestamps = bit(3).then_some(Timestamps { value: 1, echo: 0 });
         let flags = if bit(7) { Flags::SYN | Flags::ACK } else { Flags::SYN };
         self.next = self.isn;
-        let seen = self.seen;
+        let rcv_nxt = self.rcv_nxt;
         let len = if bit(5) && self.service != ECHO { action.d } else { 0 };
-        let mut segment = self.build(flags, self.isn, seen, len);
+        let mut segment = self.build(flags, self.isn, rcv_nxt, len);
         self.next = self.isn + 1;
         self.acknowledged = self.next;
         segment.window = action.c;
@@ -232,8 +232,8 @@ impl Peer {
             self.open(packet);
         }
         let end = packet.seq + packet.len_seq();
-        if flags.syn() || end.gt(self.seen) {
-            self.seen = end;
+        if flags.syn() || end.gt(self.rcv_nxt) {
+            self.rcv_nxt = end;
         }
         if let (Some(ours), Some(theirs)) = (&mut self.timestamps, packet.options.timestamps) {
             *ours = Timestamps { value: ours.value.wrapping_add(1), echo: theirs.value };
@@ -258,7 +258,7 @@ impl Peer {
         if !again {
             let before = self.checks.active && self.checks.iss == Some(packet.seq);
             let active = answer.is_none() || self.called || before;
-            self.told = packet.seq;
+            self.ack_sent = packet.seq;
             let iss = Some(packet.seq);
             self.checks = Checks { iss, active, first: answer, shift, ..Checks::default() };
         }
