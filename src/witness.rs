@@ -25,7 +25,7 @@ pub fn witness(args: &WitnessArgs) -> anyhow::Result<ExitCode> {
     let log = install_log(&config.log, args.log_level.as_deref())?;
     let cluster = (config.cluster.as_str(), &config.secret);
     let setup = register::setup(&config.raft, cluster, incarnation()?.0, args.init)?;
-    let keeper = Prepared::new(setup)?.start(None)?;
+    let voter = Prepared::new(setup)?.start(None)?;
     info!(
         witness = config.raft.name,
         cluster = config.cluster,
@@ -37,8 +37,8 @@ pub fn witness(args: &WitnessArgs) -> anyhow::Result<ExitCode> {
         Ok(config) => log.change_level(&config.log),
         Err(error) => warn!("the log's level stays, since the configuration is wrong: {error}"),
     };
-    while !keeper.has_ended() && !signals.end_within(CHECK, reload) {}
-    keeper.end()?;
+    while !voter.has_ended() && !signals.end_within(CHECK, reload) {}
+    voter.end()?;
     info!("witness ended");
     Ok(ExitCode::SUCCESS)
 }

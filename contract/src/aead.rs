@@ -4,7 +4,7 @@ use std::fmt;
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 
-/// Bytes that prove a sealed text.
+/// Bytes of the authentication tag.
 pub const TAG_BYTES: usize = 16;
 /// Bytes of a key.
 pub const KEY_BYTES: usize = 32;
@@ -19,8 +19,8 @@ impl Aead {
         Aead(LessSafeKey::new(key))
     }
 
-    /// Encrypts `text` in place, and returns what proves it and `clear`. A key must not see the
-    /// same `number` with another text: who has both can forge.
+    /// Encrypts `text` in place, and returns the tag over it and `clear`. Never use a `number` twice with one key: that
+    /// allows forgery.
     #[must_use]
     pub fn seal(&self, number: u64, clear: &[u8], text: &mut [u8]) -> [u8; TAG_BYTES] {
         let tag = self.0.seal_in_place_separate_tag(nonce(number), Aad::from(clear), text);
@@ -28,8 +28,8 @@ impl Aead {
         tag.as_ref().try_into().expect("a tag of 16 bytes")
     }
 
-    /// Decrypts `sealed`, which ends in its tag, in place. `None`, and `sealed` worth nothing, when
-    /// any bit of it or of `clear` is not what was sealed with this number.
+    /// Decrypts `sealed`, which ends in its tag, in place. If the tag does not match it, `clear` and `number`, returns
+    /// `None` and leaves garbage in `sealed`.
     #[must_use]
     pub fn open<'s>(&self, number: u64, clear: &[u8], sealed: &'s mut [u8]) -> Option<&'s [u8]> {
         let text = self.0.open_in_place(nonce(number), Aad::from(clear), sealed).ok()?;

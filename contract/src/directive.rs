@@ -30,28 +30,24 @@ pub enum Role {
 /// A log between this node and another one: ours for it, or its for us.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerLog {
-    /// The configuration in which it began. With the two runs it tells this log from every other;
-    /// its sessions are opened with it.
+    /// The epoch in which the log began. With the two runs it identifies the log and keys its sessions.
     pub epoch: Epoch,
     /// The other node's run.
     pub run: Incarnation,
     /// How many workers the other node has.
     pub workers: u16,
-    /// The link that what this node sends of it takes: batches or confirmations. The other node
-    /// chooses for itself.
+    /// The link on which this node sends batches or confirmations. The other node chooses its own.
     pub link: Link,
-    /// At a primary: the other node is in sync, or is about to be, or cannot be known not to be.
-    /// What clients are sent waits for its confirmation.
+    /// At a primary: packets wait for the other node, since it is in sync, may be, or soon will be.
     pub counts: bool,
-    /// At a primary: the state is handed over in this log, to a node that joins. It stays so when
-    /// the log counts, and when the other node is in sync.
+    /// At a primary: this log begins with a state transfer. Stays set when the other node is in sync.
     pub carries_state: bool,
     /// At a primary: in which sets the other node's confirmation helps to make a majority.
     pub votes: Votes,
 }
 
-/// The sets of nodes, this one always among them, of each of which a majority has to hold what
-/// leaves by the rule of the majority.
+/// The sets in which a node votes. Under the rule *majority*, a packet waits for a majority of each set. The primary is
+/// in both.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Votes {
     /// The in-sync set, as the register has it.
@@ -75,14 +71,12 @@ impl Votes {
 /// What only matters where packets wait for a majority.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Majority {
-    /// A primary: some backups are about to be left out of the in-sync set, for which the register
-    /// is asked as soon as a majority of the rest holds all that has left. Each such plan has a
-    /// number of its own, from 1 on; 0: there is none.
+    /// At a primary: the number of the current plan to remove backups, from 1; 0 for none. The primary asks the
+    /// register when a majority of the rest holds the input of all released packets.
     pub removal: u32,
     /// A backup: confirm nothing more. What it holds of the primary's log is final.
     pub sealed: bool,
-    /// A sealed backup: the logs by which it and others like it give each other what they hold of
-    /// the primary's. `workers` are the primary's.
+    /// At a sealed backup: the logs in which sealed backups exchange their tails. `workers` are the primary's.
     pub tails: [Option<PeerLog>; MAX_PEERS],
 }
 
@@ -104,7 +98,7 @@ impl PeerLog {
 /// one and acts on the difference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Directive {
-    /// The newest configuration that this node knows.
+    /// The newest epoch that this node knows.
     pub epoch: Epoch,
     pub role: Role,
     /// Transmit nothing on the service LAN, not even ARP: this node suspects itself, since its own
@@ -113,21 +107,19 @@ pub struct Directive {
     /// The log with each of the other nodes, by their places: those that a primary writes, or the
     /// one that a backup follows and a joining node is given.
     pub logs: [Option<PeerLog>; MAX_PEERS],
-    /// A primary: make no more steps, since the service is about to be a peer's. Each order to do
-    /// so has a number of its own, from 1 on; 0: none.
+    /// At a primary: stop stepping, for a switchover. Each order has a new number, from 1; 0 for none.
     pub quiesce: u32,
-    /// A node that handed the service over: segments for it that still come here go on to that
-    /// peer.
+    /// After a switchover: forward late segments to this peer.
     pub forward_to: Option<PeerIndex>,
     /// The service LAN is in doubt: ask neighbours there, and report whether any answers.
     pub probe_lan: bool,
     pub majority: Majority,
-    /// The number of the settings that the node has gone by since a reload; 0: what it began with.
+    /// The number of the settings in effect; 0 until the first reload.
     pub settings: u64,
 }
 
 impl Directive {
-    /// What a node is before it was told anything.
+    /// The directive at start.
     pub const SPARE: Directive = Directive {
         epoch: Epoch(0),
         role: Role::Spare,
@@ -158,13 +150,13 @@ impl fmt::Display for Mismatch {
         write!(
             f,
             "state of shard {} differs at batch {}: the primary has digest {:016x}, this node \
-             {:016x}; this node must leave the in-sync set and restart to hold the state again",
+             {:016x}; this node leaves the in-sync set until the primary admits it again",
             self.shard, self.position, self.primary, self.ours
         )
     }
 }
 
-/// How far the state of a primary has come on its way to a node that joins.
+/// The progress of a state transfer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Transfer {
     /// It is under way, or none was asked for.
@@ -179,16 +171,14 @@ pub enum Transfer {
     Failed,
 }
 
-/// What a node has heard of neighbours on the service LAN that it asks to answer. An answer proves
-/// both directions of the way to there.
+/// The result of probing neighbours on the service LAN. An answer proves both directions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LanAnswers {
     /// How many neighbours were asked at once; 0: there is none to ask.
     pub neighbours: u8,
-    /// One of them has answered since the asking began.
+    /// A neighbour has answered since probing began.
     pub answered: bool,
-    /// Since when nobody has answered what was asked; `None` when the last question has its answer,
-    /// or there is nobody to ask.
+    /// Since when probes go unanswered; `None` if the last one was answered, or there is no neighbour.
     pub unanswered_since_us: Option<u64>,
 }
 
@@ -209,16 +199,14 @@ pub struct Report {
     pub refused_log: bool,
     /// Nothing that was received is left to apply.
     pub log_applied: bool,
-    /// How far a handover of the state has come, at this end of it.
+    /// The progress of the state transfer at this node.
     pub transfer: Transfer,
-    /// No step is made since the directive's order to quiesce; all that was logged is confirmed,
-    /// and all packets have left.
+    /// The worker has quiesced: it makes no step, the whole log is confirmed, and all packets have left.
     pub quiet: bool,
     /// A primary: the plan to leave backups out (see [`Majority::removal`]) for which a majority of
     /// the rest holds all that has left; 0 for none.
     pub removal_ready: u32,
-    /// A sealed backup: for each of the other nodes the epoch of the log by which it gave all that
-    /// it holds of the primary's, once that is applied.
+    /// At a sealed backup: for each peer whose tail it has applied, the epoch of that exchange.
     pub exchanged: [Option<Epoch>; MAX_PEERS],
     /// When this node claimed the VIP; `None` while it does not serve.
     pub serving_since_us: Option<u64>,
@@ -228,7 +216,6 @@ pub struct Report {
     pub last_kick_us: Option<u64>,
     /// What neighbours on the service LAN answered; `None` while none is asked.
     pub lan: Option<LanAnswers>,
-    /// When another host was last heard to have the service address at the cluster's MAC address: a
-    /// node that serves, whatever else is heard of it.
+    /// When another host last used the VIP with the cluster's MAC address, which shows that it serves.
     pub served_elsewhere_us: Option<u64>,
 }

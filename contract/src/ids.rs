@@ -2,13 +2,12 @@
 
 use std::fmt;
 
-/// Number of a configuration of the pair. It grows by one at each change of (primary, in-sync
-/// set); whatever carries an older one is refused.
+/// The number of a view. It grows by one with each change; messages of an older epoch are refused.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// The epoch that the next change of configuration will have.
+    /// The epoch of the next view.
     #[must_use]
     pub fn next(self) -> Epoch {
         Epoch(self.0.saturating_add(1))
@@ -81,7 +80,7 @@ impl Link {
         self as usize
     }
 
-    /// The one that it is not.
+    /// The other link.
     #[must_use]
     pub fn other(self) -> Link {
         match self {
@@ -91,7 +90,7 @@ impl Link {
     }
 }
 
-/// A way on which the nodes hear each other.
+/// A path for heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Path {
     /// A dedicated replication link.
@@ -134,7 +133,7 @@ impl PeerIndex {
     }
 }
 
-/// Between whom a frame travels, and in which configuration.
+/// A frame's sender, receiver and epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Address {
     pub channel: u16,

@@ -94,13 +94,13 @@ impl KeyRing {
         self.0.iter().map(|key| key.id)
     }
 
-    /// What seals and opens control messages of `sender`. `None`: that key is not here.
+    /// The cipher for the control messages of `sender`; `None` if the key is unknown.
     #[must_use]
     pub fn control(&self, id: KeyId, sender: Incarnation) -> Option<Aead> {
         self.derive(id, &[CONTROL, &sender.0.to_le_bytes()])
     }
 
-    /// What seals and opens the datagrams of a log. `None`: that key is not here.
+    /// The cipher for the datagrams of a log; `None` if the key is unknown.
     #[must_use]
     pub fn log(&self, id: KeyId, address: &Address, generation: u64) -> Option<Aead> {
         let Address { channel, epoch, sender, receiver } = address;

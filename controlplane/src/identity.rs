@@ -98,7 +98,7 @@ pub struct Identity {
     pub incarnation: Incarnation,
     /// The other nodes, in the order of their places. Messages of anybody else are refused.
     pub peers: ArrayVec<NodeName, MAX_PEERS>,
-    /// What both share. Its first key seals what this node says.
+    /// The shared keys. The first one encrypts this node's messages.
     pub keys: KeyRing,
     /// The replicated configuration, without secrets: the peer may ask for it to explain a
     /// difference.
@@ -113,15 +113,15 @@ pub struct Identity {
     pub snapshot_version: u16,
     /// Workers of this node, each with a session channel of its own. At least 1.
     pub workers: u16,
-    /// What peers of the release before compare. Else an upgrade would end all connections for a
-    /// default that has changed.
+    /// The manifests for peers of the previous release. Without them, a changed default would make an upgrade end all
+    /// connections.
     pub older: Option<Older>,
 }
 
-/// Configuration and content in the words of an older release.
+/// Configuration and content as an older release writes them.
 #[derive(Debug, Clone)]
 pub struct Older {
-    /// The log of that release; those before it understand the same words.
+    /// That release's log version. Earlier releases use the same manifests.
     pub log_version: u16,
     /// As [`Identity::config`].
     pub config: Manifest,
@@ -135,8 +135,7 @@ impl Identity {
         NodeId { name: self.name, incarnation: self.incarnation }
     }
 
-    /// The configuration and the content as a peer compares them whose log has this version, if that
-    /// is known.
+    /// The configuration and content to compare with a peer of this log version, if that is known.
     #[must_use]
     pub fn manifests_for(&self, log_version: Option<u16>) -> [&Manifest; 2] {
         let is_old = |older: &&Older| log_version.is_some_and(|log| log <= older.log_version);

@@ -65,7 +65,7 @@ pub enum MessageError {
     #[error("control message was forged, or damaged on the way: its seal does not fit")]
     Unauthentic,
     #[error("control message comes from node {0}, which is not among the configured peers")]
-    Stranger(NodeName),
+    UnknownNode(NodeName),
     #[error("control message is older than one already seen on this path, or a repetition")]
     Replayed,
     #[error("control message comes from a run of the peer that has ended")]
@@ -91,8 +91,7 @@ const SEALED: u16 = 8192;
 /// All of them.
 const FLAGS: u16 = 2 * SEALED - 1;
 
-/// The state of the sender, and what it says to this receiver alone; sent every heartbeat interval
-/// on every path.
+/// The sender's state, for one receiver. It leaves on every path in each heartbeat interval.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heartbeat {
     pub priority: u16,
@@ -101,9 +100,8 @@ pub struct Heartbeat {
     pub silent: bool,
     /// The sender waits for proof that it is still heard: answer at once.
     pub answer: bool,
-    /// The sender's view waits for the receiver to acknowledge it; until then it yields to a
-    /// rival view of the same epoch. Or the sender has asked to serve alone, and may do so by now
-    /// for all that others know: that it holds nothing proves nothing then.
+    /// The sender's view awaits the receiver's acknowledgement, and yields to a rival of the same epoch. Or the sender
+    /// has asked to serve alone and may already do so, although it reports no state.
     pub pending: bool,
     /// The sender hears the receiver on at least one link.
     pub hears_link: bool,
@@ -121,12 +119,11 @@ pub struct Heartbeat {
     /// The sender, a backup, confirms nothing more: it suspects the primary, and gives the other
     /// backups what it holds. It is in sync no more, as soon as the primary hears of it.
     pub sealed: bool,
-    /// The epoch in which the log began that the sender, a primary or about to be one, writes for
-    /// the receiver.
+    /// The first epoch of the log that the sender writes for the receiver.
     pub log: Option<Epoch>,
-    /// The state comes in that log, and the receiver is to take it in.
+    /// That log carries a state transfer, which the receiver should accept.
     pub admits: bool,
-    /// And with the state, as soon as it has all of it, the service.
+    /// The receiver gets the service, too, once it holds the state.
     pub yields: bool,
     /// The shared keys that the sender has. It seals with the first.
     pub keys: ArrayVec<KeyId, MAX_KEYS>,
@@ -134,13 +131,12 @@ pub struct Heartbeat {
     pub link_version: u16,
     pub snapshot_version: u16,
     pub workers: u16,
-    /// The latest sender's clock that the sender of this one heard from the receiver; 0 if none.
+    /// Echoes the receiver's newest `sent_us`; 0 if none.
     pub echo_sent_us: u64,
     pub config_digest: [u8; 32],
     pub content_digest: [u8; 32],
     pub view: View,
-    /// Digests of the configuration and the files that the sender has read again and would go by. The
-    /// release before does not know them, and is not told.
+    /// Digests of the configuration and files that the sender offers for a reload. Not sent to the previous release.
     pub offered: Option<[[u8; 32]; 2]>,
 }
 

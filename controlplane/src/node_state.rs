@@ -1,8 +1,8 @@
-//! What a node is.
+//! The state that a node reports.
 
 use serde::{Deserialize, Serialize};
 
-/// What a node is, as its peers and its operators need to know it. The numbers cross the network.
+/// A node's state, for peers and operators. The numbers cross the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
@@ -12,7 +12,7 @@ pub enum NodeState {
     Forming = 2,
     Primary = 3,
     Backup = 4,
-    /// Holds no state and will not serve in this run.
+    /// Holds no state. It may join a primary, or start afresh.
     Spare = 5,
     /// Was backup, and left the in-sync set because its state is not the primary's. Operators see a
     /// spare node.

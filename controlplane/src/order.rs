@@ -5,7 +5,7 @@ use thiserror::Error;
 
 use crate::identity::NodeName;
 
-/// An operator's wish.
+/// An operator's order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "order", deny_unknown_fields)]
 pub enum Order {
@@ -20,16 +20,16 @@ pub enum Order {
     Undrain,
 }
 
-/// What comes of an order.
+/// The outcome of an order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "accepted")]
 pub enum Accepted {
-    /// A switchover began; the node's status tells of this attempt how it goes.
+    /// A switchover began. The node's status reports its progress.
     Began {
         /// Counts the switchovers of this run of the node, from 1 on.
         attempt: u32,
     },
-    /// It is so from now on.
+    /// The order took effect.
     Done,
     /// It was so already.
     NothingToDo,

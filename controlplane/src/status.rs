@@ -61,7 +61,7 @@ pub struct MemberStatus {
     pub switchover: Option<SwitchoverStatus>,
     /// An operator took this node out of the pair.
     pub drained: bool,
-    /// A configuration that this node has read and does not go by yet.
+    /// A configuration that this node has read but not yet adopted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reload: Option<ReloadStatus>,
     pub refusals: Vec<Refusal>,
@@ -73,7 +73,7 @@ pub struct PeerStatus {
     pub name: String,
     /// Of the run that was heard last; `None` if none was heard.
     pub incarnation: Option<String>,
-    /// The peer's own word; `None` if it was never heard.
+    /// As the peer reports it; `None` if it was never heard.
     #[serde(rename = "standing")]
     pub state: Option<String>,
     pub in_sync: bool,
@@ -87,11 +87,11 @@ pub struct PeerStatus {
     /// `None`: this node has one link.
     #[serde(default)]
     pub second_link: Option<PathStatus>,
-    /// Which link what goes to this peer takes: 1 or 2.
+    /// The link for datagrams to this peer: 1 or 2.
     #[serde(default = "first_link")]
     pub active_link: u8,
     pub lan: PathStatus,
-    /// Whether the service LAN works at the peer, by its own word.
+    /// The peer's LAN state, as it reports it.
     #[serde(default)]
     pub lan_state: LanState,
 }
@@ -110,7 +110,7 @@ pub struct PathStatus {
     pub timeout_us: u64,
 }
 
-/// By what a peer is given the service.
+/// How the successor gets the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SwitchoverBy {
@@ -120,7 +120,7 @@ pub enum SwitchoverBy {
     Snapshot,
 }
 
-/// Versions of what nodes say to each other, as a binary writes and understands it.
+/// The versions of the formats between nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versions {
     /// Heartbeats and what else the control plane sends.
@@ -133,7 +133,7 @@ pub struct Versions {
     pub snapshot: u16,
 }
 
-/// A switchover as the node sees it that gave the service away. Times are µs of its clock.
+/// A switchover, at the former primary. Times are µs of its clock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SwitchoverStatus {
     /// Counts the switchovers of this run of the node, from 1 on.
@@ -144,12 +144,12 @@ pub struct SwitchoverStatus {
     pub began_us: u64,
     /// All was confirmed, and had left.
     pub quiet_us: Option<u64>,
-    /// The register said that the other node is the primary, in this epoch.
+    /// The register named the other node as primary, in this epoch.
     pub handed_over_us: Option<u64>,
     pub epoch: Option<u64>,
     /// The other node was heard to serve.
     pub peer_serves_us: Option<u64>,
-    /// Why it came to nothing; this node serves on.
+    /// Why it failed; this node keeps serving.
     pub failed: Option<String>,
 }
 
@@ -218,7 +218,7 @@ pub struct MemberCounters {
     pub own_reflected: u64,
     pub own_stalls: u64,
     pub longest_stall_us: u64,
-    /// How often what goes to a peer has taken another link than before.
+    /// How often the link to a peer has changed.
     #[serde(default)]
     pub link_changes: u64,
     pub events_dropped: u64,

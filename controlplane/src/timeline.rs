@@ -22,7 +22,7 @@ pub struct Timeline {
     pub vip_claimed_us: Option<u64>,
     /// The first packet of the service left.
     pub first_packet_us: Option<u64>,
-    /// The last of the packets that tell every client's connection of the takeover left.
+    /// The last connection was kicked.
     pub last_kick_us: Option<u64>,
 }
 

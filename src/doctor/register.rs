@@ -1,4 +1,4 @@
-//! Who decides which node is primary, as far as that can be asked.
+//! Checks the register: a voter's folder, or etcd.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! The register that a node runs with, and who keeps it.
+//! The register that a node runs with, and its thread.
 
 mod health;
 
@@ -13,7 +13,7 @@ use super::fence;
 use crate::config::{Etcd, Fence, NodeConfig, Raft, Register, Secret};
 pub use health::Health;
 
-/// Who keeps a register that is not the pair's own, on a thread of its own.
+/// The thread of a Raft or etcd register.
 #[derive(Debug)]
 pub enum RegisterThread {
     Raft(quorum::thread::RegisterThread),
@@ -21,11 +21,11 @@ pub enum RegisterThread {
 }
 
 impl RegisterThread {
-    /// Follows how the register fares.
+    /// Subscribes to the register's status.
     pub fn health(&self) -> Health {
         match self {
-            Self::Raft(keeper) => Health::Raft(keeper.status()),
-            Self::Etcd(keeper) => Health::Etcd(keeper.status()),
+            Self::Raft(thread) => Health::Raft(thread.status()),
+            Self::Etcd(thread) => Health::Etcd(thread.status()),
         }
     }
 
@@ -35,13 +35,13 @@ impl RegisterThread {
     /// It had ended by itself before, for this reason.
     pub fn end(self) -> anyhow::Result<()> {
         match self {
-            Self::Raft(keeper) => Ok(keeper.end()?),
-            Self::Etcd(keeper) => Ok(keeper.end()?),
+            Self::Raft(thread) => Ok(thread.end()?),
+            Self::Etcd(thread) => Ok(thread.end()?),
         }
     }
 }
 
-/// Opens the register of a node. A keeper works until it is dropped. `init`: its memory is made.
+/// Opens the register of a node. The thread runs until it is dropped. `init` creates its state.
 ///
 /// # Errors
 /// Its memory or its socket cannot be had.
@@ -63,18 +63,18 @@ pub fn open(
             let cluster = (config.cluster.name.as_str(), &config.cluster.secret);
             let voter = Prepared::new(setup(raft, cluster, run, init)?)
                 .context("cannot take part in the register")?;
-            let (register, lines) = QuorumRegister::new(voter.view().clone());
-            let keeper = voter.start(Some(lines))?;
-            Ok((AnyRegister::Quorum(register), Some(RegisterThread::Raft(keeper))))
+            let (register, channels) = QuorumRegister::new(voter.view().clone());
+            let thread = voter.start(Some(channels))?;
+            Ok((AnyRegister::Quorum(register), Some(RegisterThread::Raft(thread))))
         }
         Register::Etcd(etcd) => {
-            let (register, keeper) = in_etcd(etcd, init).context("cannot use the register")?;
-            Ok((AnyRegister::Quorum(register), Some(RegisterThread::Etcd(keeper))))
+            let (register, thread) = in_etcd(etcd, init).context("cannot use the register")?;
+            Ok((AnyRegister::Quorum(register), Some(RegisterThread::Etcd(thread))))
         }
     }
 }
 
-/// What etcd says is not waited for: until then the node knows of no view, and can change none.
+/// Does not wait for etcd. Until it answers, the node knows of no view, and can change none.
 fn in_etcd(
     config: &Etcd,
     init: bool,
@@ -83,18 +83,19 @@ fn in_etcd(
     if init {
         etcd::thread::make(&setup)?;
     }
-    let (register, lines) = QuorumRegister::new(View::default());
-    Ok((register, setup.start(lines)?))
+    let (register, channels) = QuorumRegister::new(View::default());
+    Ok((register, setup.start(channels)?))
 }
 
 fn pair(fence: Option<&Fence>, peer: &str) -> anyhow::Result<AnyRegister> {
     let Some(fence) = fence else { return Ok(AnyRegister::Pair(PairRegister::default())) };
-    let (register, lines) = FencedRegister::new();
-    fence::start(fence.clone(), peer.to_owned(), lines).context("cannot start the fence thread")?;
+    let (register, channels) = FencedRegister::new();
+    fence::start(fence.clone(), peer.to_owned(), channels)
+        .context("cannot start the fence thread")?;
     Ok(AnyRegister::Fenced(register))
 }
 
-/// What a voter of this cluster is made with.
+/// The settings of a voter of this cluster.
 ///
 /// # Errors
 /// A name that no voter can have.

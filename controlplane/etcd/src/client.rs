@@ -20,13 +20,13 @@ use tokio::time::timeout;
 
 use crate::endpoint::Endpoint;
 use crate::gateway::{self, AnswerError};
-use crate::scribe::{Answer, Ask};
+use crate::proposer::{Answer, Ask};
 use crate::tls::{Tls, TlsError};
 
 /// The longest answer that is read. A view has a few hundred bytes.
 const MOST_BYTES: usize = 256 * 1024;
 
-/// Who asks.
+/// Credentials for etcd.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Login {
     pub user: String,
@@ -45,13 +45,13 @@ pub(crate) struct Access {
     /// Members of one etcd cluster; at least one.
     pub endpoints: Vec<Endpoint>,
     pub login: Option<Login>,
-    /// For endpoints that are to be spoken to over it.
+    /// For `https` endpoints.
     pub tls: Option<Tls>,
     /// How long an answer may take.
     pub patience: Duration,
 }
 
-/// Why there is no answer. What was asked may be done all the same.
+/// Why a request has no answer. It may still take effect.
 #[derive(Debug, Error)]
 pub(crate) enum ClientError {
     #[error("cannot connect: {0}")]
@@ -78,14 +78,14 @@ pub(crate) enum ClientError {
     Answer(#[from] AnswerError),
 }
 
-/// A refused certificate is not in the first words: with TLS 1.3 it is told once the handshake is over.
+/// Appends the causes. TLS 1.3 refuses a client certificate after the handshake, so only they show that.
 fn with_causes(error: &hyper::Error) -> String {
-    let (mut words, mut cause) = (error.to_string(), error.source());
+    let (mut text, mut cause) = (error.to_string(), error.source());
     while let Some(error) = cause {
-        words = format!("{words}: {error}");
+        text = format!("{text}: {error}");
         cause = error.source();
     }
-    words
+    text
 }
 
 type Sender = SendRequest<Full<Bytes>>;
@@ -113,7 +113,7 @@ impl Client {
         &self.access.endpoints[self.at]
     }
 
-    /// Asks the present endpoint. After a failure it is the next one's turn.
+    /// Asks the current endpoint. A failure moves on to the next one.
     pub async fn ask(&mut self, key: &str, ask: &Ask) -> Result<Answer, ClientError> {
         let (path, body) = gateway::request(key, ask);
         let patience = self.access.patience;
@@ -123,25 +123,25 @@ impl Client {
         };
         let outcome = timeout(patience, asked).await.unwrap_or(Err(ClientError::Timeout(patience)));
         if outcome.is_err() {
-            self.turn_away();
+            self.next_endpoint();
         }
         outcome
     }
 
-    /// Asks the present endpoint to tell what happens to `key`, on a connection of its own.
+    /// Watches `key` at the current endpoint, on a separate connection.
     pub async fn follow(&mut self, key: &str) -> Result<Incoming, ClientError> {
         let (path, body) = gateway::watch(key);
         let patience = self.access.patience;
         let answered = timeout(patience, self.post(path, body)).await;
         let outcome = answered.unwrap_or(Err(ClientError::Timeout(patience)));
         if outcome.is_err() {
-            self.turn_away();
+            self.next_endpoint();
         }
         outcome.map(Response::into_body)
     }
 
-    /// Leaves the present endpoint. Whatever is under way there is not heard of any more.
-    pub fn turn_away(&mut self) {
+    /// Moves on to the next endpoint, and abandons requests in flight.
+    pub fn next_endpoint(&mut self) {
         self.connection = None;
         self.at = (self.at + 1) % self.access.endpoints.len();
     }

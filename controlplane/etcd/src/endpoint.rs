@@ -20,7 +20,7 @@ pub struct Endpoint {
 pub struct EndpointError;
 
 impl Endpoint {
-    /// Whether it is spoken to over TLS.
+    /// Whether the endpoint uses TLS.
     #[must_use]
     pub fn is_secure(&self) -> bool {
         self.secure

@@ -10,9 +10,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use thiserror::Error;
 
-use crate::scribe::{Answer, Ask};
+use crate::proposer::{Answer, Ask};
 
-/// An answer that is none of etcd's.
+/// A malformed answer.
 #[derive(Debug, Error)]
 pub enum AnswerError {
     #[error("the answer is none of etcd's: {0}")]
@@ -48,7 +48,7 @@ pub fn request(key: &str, ask: &Ask) -> (&'static str, String) {
     ("/v3/kv/txn", body.to_string())
 }
 
-/// Path and body of the request that follows what happens to `key`.
+/// Path and body of the request to watch `key`.
 pub fn watch(key: &str) -> (&'static str, String) {
     ("/v3/watch", json!({ "create_request": { "key": STANDARD.encode(key) } }).to_string())
 }
@@ -110,11 +110,11 @@ pub fn token(body: &[u8]) -> Result<String, AnswerError> {
     Ok(serde_json::from_slice::<Token>(body)?.token)
 }
 
-/// Why etcd refuses, in its own words if these can be found.
+/// The error message in etcd's answer, if there is one.
 pub fn refusal(body: &[u8]) -> String {
-    let said = serde_json::from_slice::<Value>(body).ok();
-    let words = said.as_ref().and_then(|said| said.get("error").or(said.get("message"))?.as_str());
-    words.unwrap_or("it does not say why").to_owned()
+    let json = serde_json::from_slice::<Value>(body).ok();
+    let text = json.as_ref().and_then(|json| json.get("error").or(json.get("message"))?.as_str());
+    text.unwrap_or("it does not say why").to_owned()
 }
 
 /// Whether a line of a watch says that it goes on.

@@ -1,12 +1,11 @@
-//! Runs a scribe: a thread with its connections and its clock.
+//! Runs a proposer: a thread with its connections and its clock.
 
-use std::io;
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use controlplane::View;
 use controlplane::register::QuorumChannels;
+use controlplane::register::thread::{Handle, ThreadError, publish, runtime};
 use thiserror::Error;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::sleep;
@@ -14,23 +13,23 @@ use tracing::{info, warn};
 
 use crate::client::{Access, Client, Login};
 use crate::endpoint::Endpoint;
-use crate::scribe::{Answer, Ask, Scribe};
+use crate::proposer::{Answer, Ask, Proposer};
 use crate::tls::Tls;
 use crate::watch::follow;
 
-/// How often to look, so that nothing depends on the watch, and a loss of etcd is known before it
+/// How often to read, so that nothing depends on the watch, and a loss of etcd is known before it
 /// is needed.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_secs(1);
 /// The same while a change waits for something to be put right.
-const LOOK_PRESSED: Duration = Duration::from_millis(200);
+const POLL_PENDING: Duration = Duration::from_millis(200);
 /// A pause after every endpoint has failed.
 const PAUSE: Duration = Duration::from_millis(200);
-/// What stands for every reason not to answer: those change all the time.
+/// Stands for all connection errors, whose texts keep changing.
 const SILENT: &str = "silent";
 /// How long to try to make a new cluster's key.
 const MAKING: Duration = Duration::from_secs(15);
 
-/// What a keeper is made with.
+/// The settings of the etcd client.
 #[derive(Debug, Clone)]
 pub struct Setup {
     /// Members of one etcd cluster; at least one.
@@ -47,10 +46,8 @@ pub struct Setup {
 /// Why there is no register.
 #[derive(Debug, Error)]
 pub enum RegisterError {
-    #[error("cannot start the register's thread: {0}")]
-    Thread(io::Error),
-    #[error("the register's thread failed; its last words are above; please report this")]
-    Failed,
+    #[error(transparent)]
+    Thread(#[from] ThreadError),
     #[error("{key} could not be made within {} s: {endpoint}: {why}", MAKING.as_secs())]
     NotMade { key: String, endpoint: String, why: String },
     #[error(
@@ -60,17 +57,17 @@ pub enum RegisterError {
     Exists { key: String },
 }
 
-/// How the register fares, for operators.
+/// The register's status, for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeeperStatus {
+pub struct Status {
     pub key: String,
-    /// Who was asked last.
+    /// The endpoint of the last request.
     pub endpoint: String,
     /// Why nothing can change, if so.
     pub problem: Option<String>,
     /// When etcd answered last.
     pub answered: Option<Instant>,
-    /// Changes are heard of at once.
+    /// The watch works.
     pub watches: bool,
     /// The newest view known, as the key has or should have it.
     pub view: View,
@@ -87,13 +84,7 @@ pub struct Found {
     pub is_there: Result<bool, String>,
 }
 
-/// A keeper's thread. It ends when this is dropped.
-#[derive(Debug)]
-pub struct RegisterThread {
-    status: watch::Receiver<KeeperStatus>,
-    stop: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<()>>,
-}
+pub type RegisterThread = Handle<Status, RegisterError>;
 
 /// Makes the key of a new cluster. Blocks until it is made.
 ///
@@ -136,7 +127,7 @@ pub fn survey(setup: &Setup) -> Result<Vec<Found>, RegisterError> {
         for endpoint in &setup.endpoints {
             let answer = client.ask(&setup.key, &Ask::Read).await;
             if answer.is_ok() {
-                client.turn_away();
+                client.next_endpoint();
             }
             let is_there = answer.map(|answer| matches!(answer, Answer::Holds(Some(_))));
             let is_there = is_there.map_err(|problem| problem.to_string());
@@ -153,11 +144,6 @@ fn is_new(value: Option<&[u8]>) -> bool {
     value.is_some_and(|value| value == View::default().to_json().as_bytes())
 }
 
-fn runtime() -> Result<tokio::runtime::Runtime, RegisterError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(RegisterError::Thread)
-}
-
 impl Setup {
     fn access(&self) -> Arc<Access> {
         Arc::new(Access {
@@ -168,63 +154,45 @@ impl Setup {
         })
     }
 
-    /// Starts the thread. `lines` lead to the node's member.
+    /// Starts the thread. `channels` lead to the node's member.
     ///
     /// # Errors
-    /// The system gives no thread.
-    pub fn start(self, lines: QuorumChannels) -> Result<RegisterThread, RegisterError> {
-        let (stop, stopped) = oneshot::channel();
-        let work = Work::new(self, lines);
+    /// The system refuses a thread.
+    pub fn start(self, channels: QuorumChannels) -> Result<RegisterThread, RegisterError> {
+        let work = Work::new(self, channels);
         let status = work.status.subscribe();
-        let run = move || match runtime() {
-            Ok(runtime) => {
-                runtime.block_on(work.run(stopped));
-                // The name of an endpoint may be looked up still, for as long as that takes.
-                runtime.shutdown_background();
+        let run = move |stopped| {
+            match runtime() {
+                Ok(runtime) => {
+                    runtime.block_on(work.run(stopped));
+                    // The name of an endpoint may be looked up still, for as long as that takes.
+                    runtime.shutdown_background();
+                }
+                Err(problem) => warn!(event = "register_keeper_ended", "{problem}"),
             }
-            Err(problem) => warn!(event = "register_keeper_ended", "{problem}"),
+            Ok(())
         };
-        let thread = thread::Builder::new().name("register".into()).spawn(run);
-        let thread = thread.map_err(RegisterError::Thread)?;
-        Ok(RegisterThread { status, stop: Some(stop), thread: Some(thread) })
-    }
-}
-
-impl RegisterThread {
-    /// Follows how the register fares, from any thread.
-    #[must_use]
-    pub fn status(&self) -> watch::Receiver<KeeperStatus> {
-        self.status.clone()
-    }
-
-    /// Ends the thread.
-    ///
-    /// # Errors
-    /// It had failed before.
-    pub fn end(mut self) -> Result<(), RegisterError> {
-        drop(self.stop.take());
-        let ended = self.thread.take().map_or(Ok(()), JoinHandle::join);
-        ended.map_err(|_| RegisterError::Failed)
+        Handle::spawn(status, run)
     }
 }
 
 struct Work {
-    scribe: Scribe,
+    proposer: Proposer,
     client: Client,
     key: String,
-    lines: QuorumChannels,
-    status: watch::Sender<KeeperStatus>,
+    channels: QuorumChannels,
+    status: watch::Sender<Status>,
     /// Failures since the last answer.
-    in_vain: usize,
+    failures_in_a_row: usize,
     endpoints: usize,
-    /// The problem that was told of last, if it lasts.
+    /// The problem that was logged last, if it lasts.
     reported: Option<String>,
 }
 
 impl Work {
-    fn new(setup: Setup, lines: QuorumChannels) -> Work {
+    fn new(setup: Setup, channels: QuorumChannels) -> Work {
         let client = Client::new(setup.access());
-        let status = KeeperStatus {
+        let status = Status {
             key: setup.key.clone(),
             endpoint: client.endpoint().to_string(),
             problem: None,
@@ -235,21 +203,19 @@ impl Work {
             failures: 0,
         };
         Work {
-            scribe: Scribe::default(),
+            proposer: Proposer::default(),
             client,
             key: setup.key.clone(),
-            lines,
+            channels,
             status: watch::Sender::new(status),
-            in_vain: 0,
+            failures_in_a_row: 0,
             endpoints: setup.endpoints.len(),
-            // So that the first answer is told of.
+            // So that the first answer is logged.
             reported: Some(SILENT.into()),
         }
     }
-}
 
-impl Work {
-    /// Until the node's member is gone, or the node ends.
+    /// Runs until the node's member is gone, or the node ends.
     async fn run(mut self, stopped: oneshot::Receiver<()>) {
         let (hints, works) = (Notify::new(), watch::Sender::new(false));
         let watching = follow(self.client.another(), self.key.clone(), &hints, &works);
@@ -263,23 +229,23 @@ impl Work {
 
     async fn serve(&mut self, hints: &Notify, watches: watch::Receiver<bool>) {
         loop {
-            while let Ok(change) = self.lines.changes.try_recv() {
-                self.scribe.want(change);
+            while let Ok(change) = self.channels.changes.try_recv() {
+                self.proposer.want(change);
             }
-            if let Some(ask) = self.scribe.next() {
-                // Who borrows it must not wait: that would stop the watch.
+            if let Some(ask) = self.proposer.next() {
+                // Holding the borrow across an await would block the watch.
                 let watched = *watches.borrow();
                 self.ask(&ask, watched).await;
                 continue;
             }
-            let look = if self.scribe.is_pressed() { LOOK_PRESSED } else { LOOK };
+            let look = if self.proposer.is_pending() { POLL_PENDING } else { POLL };
             tokio::select! {
-                change = self.lines.changes.recv() => match change {
-                    Some(change) => self.scribe.want(change),
+                change = self.channels.changes.recv() => match change {
+                    Some(change) => self.proposer.want(change),
                     None => return,
                 },
-                () = hints.notified() => self.scribe.look(),
-                () = sleep(look) => self.scribe.look(),
+                () = hints.notified() => self.proposer.look(),
+                () = sleep(look) => self.proposer.look(),
             }
         }
     }
@@ -292,15 +258,15 @@ impl Work {
         status.requests += 1;
         match outcome {
             Ok(answer) => {
-                self.in_vain = 0;
-                self.scribe.learn(ask, answer);
-                self.publish();
+                self.failures_in_a_row = 0;
+                self.proposer.learn(ask, answer);
+                publish(&self.channels.views, self.proposer.view());
                 status.answered = Some(Instant::now());
-                status.view.clone_from(self.scribe.view());
-                status.problem = self.scribe.trouble().map(ToString::to_string);
+                status.view.clone_from(self.proposer.view());
+                status.problem = self.proposer.trouble().map(ToString::to_string);
             }
             Err(problem) => {
-                self.in_vain += 1;
+                self.failures_in_a_row += 1;
                 status.failures += 1;
                 if self.has_failed_everywhere() {
                     status.problem = Some(problem.to_string());
@@ -316,27 +282,17 @@ impl Work {
 
     /// A connection may break once because an endpoint was started anew.
     fn has_failed_everywhere(&self) -> bool {
-        self.in_vain > self.endpoints
+        self.failures_in_a_row > self.endpoints
     }
 
-    fn publish(&self) {
-        self.lines.views.send_if_modified(|view| {
-            let is_news = self.scribe.view().epoch > view.epoch;
-            if is_news {
-                view.clone_from(self.scribe.view());
-            }
-            is_news
-        });
-    }
-
-    /// Says once that nothing can change, and why, and once that it can again.
-    fn report(&mut self, status: &KeeperStatus) {
+    /// Logs once that nothing can change, and why, and once that it can again.
+    fn report(&mut self, status: &Status) {
         let silent = self.has_failed_everywhere();
         let problem = status.problem.as_deref().map(|why| if silent { SILENT } else { why });
         if problem == self.reported.as_deref() {
             return;
         }
-        let KeeperStatus { key, endpoint, .. } = status;
+        let Status { key, endpoint, .. } = status;
         match &status.problem {
             Some(why) if silent => warn!(
                 event = "register_silent",

@@ -13,17 +13,16 @@ use tokio_rustls::TlsConnector;
 /// Files in PEM. They are read for each connection, so that renewed ones count from the next on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tls {
-    /// The authorities that etcd's certificate must be of. The machine's own are not asked: who
-    /// speaks for etcd decides who is primary.
+    /// The CAs for etcd's certificate. The system's are not trusted: a false etcd could choose the primary.
     pub authorities: PathBuf,
-    /// For an etcd that wants to see one.
+    /// The client certificate, if etcd requires one.
     pub identity: Option<Identity>,
 }
 
-/// What shows who a node is.
+/// A client certificate and its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The certificate, and those between it and its authority.
+    /// The certificate chain.
     pub certificate: PathBuf,
     pub key: PathBuf,
 }

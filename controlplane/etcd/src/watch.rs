@@ -1,7 +1,7 @@
 //! Watches the key for changes.
 //!
 //! A change that the watch reports is only a reason to read the key. So a watch that is lost, late
-//! or compacted away costs time at most: the keeper also reads the key now and then by itself.
+//! or compacted away costs time at most: the thread also reads the key now and then by itself.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use crate::gateway;
 
 /// A pause before a watch that was lost is begun again.
 const PAUSE: Duration = Duration::from_millis(500);
-/// A watch that has not said anything for so long is begun again: its connection may be dead.
+/// Restart a watch after this much silence: its connection may be dead.
 const SILENCE: Duration = Duration::from_secs(120);
 /// The longest line.
 const MOST_BYTES: usize = 256 * 1024;
 
-/// Follows `key` for ever. Each thing that happens is a hint; `works` says whether any would come.
+/// Watches `key` for ever, and signals each change as a hint. `works` shows whether the watch is up.
 pub(crate) async fn follow(
     mut client: Client,
     key: String,
@@ -32,7 +32,7 @@ pub(crate) async fn follow(
             let _ended = listen(body, hints, works).await;
             works.send_replace(false);
             client.forget_token();
-            client.turn_away();
+            client.next_endpoint();
         }
         sleep(PAUSE).await;
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use contract::{Epoch, Incarnation};
 use controlplane::register::{Proposal, Register as _};
 use controlplane::{NodeId, NodeName, QuorumChannels, QuorumRegister, View};
-use etcd::{Answer, Ask, Scribe};
+use etcd::{Answer, Ask, Proposer};
 
 const SEEDS: u64 = 6_000;
 const NODES: usize = 3;
@@ -54,9 +54,9 @@ impl Etcd {
 
 struct Node {
     id: NodeId,
-    scribe: Scribe,
+    proposer: Proposer,
     register: QuorumRegister,
-    lines: QuorumChannels,
+    channels: QuorumChannels,
     /// What the member asks for until it has an outcome.
     asked: Option<View>,
     /// The request that is waited for.
@@ -66,17 +66,17 @@ struct Node {
 impl Node {
     fn start(place: usize, run: u64) -> Node {
         let name = NodeName::new(["a", "b", "c"][place]).unwrap();
-        let (register, lines) = QuorumRegister::new(View::default());
+        let (register, channels) = QuorumRegister::new(View::default());
         let id = NodeId { name, incarnation: Incarnation(run) };
-        Node { id, scribe: Scribe::default(), register, lines, asked: None, waits: None }
+        Node { id, proposer: Proposer::default(), register, channels, asked: None, waits: None }
     }
 
     fn learn(&mut self, ask: &Ask, answer: Answer) {
-        self.scribe.learn(ask, answer);
-        assert!(self.scribe.trouble().is_none(), "{:?}", self.scribe.trouble());
-        self.lines.views.send_if_modified(|view| {
-            let is_news = self.scribe.view().epoch > view.epoch;
-            view.clone_from(self.scribe.view());
+        self.proposer.learn(ask, answer);
+        assert!(self.proposer.trouble().is_none(), "{:?}", self.proposer.trouble());
+        self.channels.views.send_if_modified(|view| {
+            let is_news = self.proposer.view().epoch > view.epoch;
+            view.clone_from(self.proposer.view());
             is_news
         });
     }
@@ -122,7 +122,7 @@ impl World {
             9..=12 => self.carry(),
             // Its patience is at an end.
             13 => self.nodes[place].waits = None,
-            14 => self.nodes[place].scribe.look(),
+            14 => self.nodes[place].proposer.look(),
             _ if self.random.below(8) == 0 => {
                 self.runs += 1;
                 self.nodes[place] = Node::start(place, self.runs);
@@ -159,10 +159,10 @@ impl World {
 
     fn send(&mut self, place: usize) {
         let node = &mut self.nodes[place];
-        while let Ok(change) = node.lines.changes.try_recv() {
-            node.scribe.want(change);
+        while let Ok(change) = node.channels.changes.try_recv() {
+            node.proposer.want(change);
         }
-        if let (None, Some(ask)) = (node.waits, node.scribe.next()) {
+        if let (None, Some(ask)) = (node.waits, node.proposer.next()) {
             self.sent += 1;
             node.waits = Some(self.sent);
             self.wire.push(Flight { number: self.sent, from: place, ask, answer: None });

@@ -150,7 +150,7 @@ impl Cluster {
     ) -> Option<()> {
         change(world.nodes[at].as_mut()?);
         if !self.is_quorum() {
-            // `Member::hasten`, and `send` in the same poll.
+            // `Peers::hasten`, and `send` in the same poll.
             self.send_heartbeat(world, at);
         }
         Some(())

@@ -45,7 +45,7 @@ impl Cluster {
         ended || is_silent(world, at) || node.peer.is_some_and(gave_up)
     }
 
-    /// `Member::is_well_heard`.
+    /// `Peers::is_well_heard`.
     pub(crate) fn is_well_heard(&self, world: &World, at: usize) -> bool {
         let peer_runs = world.nodes[1 - at].as_ref().is_some_and(Node::awake);
         self.is_quorum() || peer_runs && !world.is_cut()

@@ -332,7 +332,7 @@ impl Node {
         self.peer.map(|peer| peer.status)
     }
 
-    /// `controlplane::peer::Peer::has_ended`: another run is known.
+    /// `Peer::has_ended`: another run is known.
     pub fn knows_another_than(&self, run: Run) -> bool {
         self.peer.is_some_and(|peer| peer.from != run)
     }

@@ -33,12 +33,12 @@ pub enum DatagramError {
     )]
     Unauthentic,
     #[error("register datagram is from or for another voter than was expected")]
-    Stranger,
+    UnknownNode,
     #[error("register datagram is old, or a repetition")]
     Replayed,
 }
 
-/// The key that voters prove themselves with.
+/// The key that authenticates voters.
 #[derive(Clone)]
 pub struct Key([u8; 32]);
 
@@ -118,13 +118,13 @@ impl Channel {
         out
     }
 
-    /// The message of a datagram. Empty: it is a greeting, or the sender does not know this run
-    /// yet, so that what it says may be of former times.
+    /// The message in a datagram. It is empty for a greeting, and if the sender does not name this run: such a datagram
+    /// may be a replay.
     ///
     /// # Errors
     /// It is not from the other voter to this one, or not fresh.
     pub fn open<'a>(&mut self, datagram: &'a [u8]) -> Result<&'a [u8], DatagramError> {
-        use DatagramError::{Malformed, Replayed, Stranger, Unauthentic};
+        use DatagramError::{Malformed, Replayed, Unauthentic, UnknownNode};
         if datagram.get(..4) != Some(&MAGIC) {
             return Err(Malformed);
         }
@@ -147,7 +147,7 @@ impl Channel {
             let (length, after) = rest.split_first().ok_or(Malformed)?;
             let (given, after) = after.split_at_checked((*length).into()).ok_or(Malformed)?;
             if given != name.as_str().as_bytes() {
-                return Err(Stranger);
+                return Err(UnknownNode);
             }
             rest = after;
         }
@@ -242,7 +242,7 @@ mod tests {
         }
         assert_eq!(right.open(&sealed), Ok(&b"vote"[..]));
         assert_eq!(right.open(&sealed), Err(DatagramError::Replayed));
-        assert_eq!(left.open(&sealed), Err(DatagramError::Stranger));
+        assert_eq!(left.open(&sealed), Err(DatagramError::UnknownNode));
         let other = Key::derive("lab", b"other");
         let name = |name| NodeName::new(name).unwrap();
         let mut forger = Channel::new(other, name("a"), name("w"), 11);

@@ -3,7 +3,7 @@
 //! The nodes are voters; where their number is even, a witness is one more, which holds nothing but
 //! its vote. A [`Voter`] is sans-I/O: it counts time in ticks, takes and returns messages, and is
 //! given its [`Disk`]. So the simulation of the control plane runs the same code. The module
-//! [`keeper`] gives it a thread, a UDP socket and a file.
+//! [`thread`] gives it a thread, a UDP socket and a file.
 //!
 //! What this crate must never do: answer before its disk holds what the answer promises; accept a
 //! datagram without proof that a voter of this cluster sent it; touch a poll loop, which only knows
@@ -21,4 +21,4 @@ mod voter;
 pub use datagram::{DatagramError, Key};
 pub use log::{LogError, Voters};
 pub use state_file::{StateError, StateFile};
-pub use voter::{Disk, Role, Standing, Voter, VoterError};
+pub use voter::{Disk, RaftStatus, Role, Voter, VoterError};

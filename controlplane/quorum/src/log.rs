@@ -12,9 +12,9 @@ use thiserror::Error as ThisError;
 
 const VERSION: u16 = 1;
 /// Decided entries that are kept for voters that lag; one further behind gets the view itself.
-const KEPT: u64 = 16;
+const RETAINED: u64 = 16;
 
-/// Who votes: all nodes, and a witness where these are an even number.
+/// The voters: all nodes, and a witness if their number is even.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Voters {
     cluster: String,
@@ -23,7 +23,7 @@ pub struct Voters {
     witness: Option<NodeName>,
 }
 
-/// A memory that cannot be taken up.
+/// Why a saved state cannot be loaded.
 #[derive(Debug, ThisError)]
 pub enum LogError {
     #[error("it is cut short, or says what cannot be")]
@@ -51,8 +51,7 @@ impl Voters {
         Voters { cluster: cluster.to_owned(), me, others, witness }
     }
 
-    /// Who should lead: the witness, or a node that is not the primary. So the leader is there
-    /// when the primary is gone.
+    /// The preferred leader: the witness, or a node other than the primary. So the leader survives the primary.
     #[must_use]
     pub fn chair(&self, view: &View) -> Option<NodeName> {
         let primary = view.primary_name();
@@ -70,7 +69,7 @@ impl Voters {
         &self.others
     }
 
-    /// Raft's number of a voter: it follows from the name, so that nobody has to hand out any.
+    /// A voter's Raft ID. It derives from the name, so it needs no configuration.
     #[must_use]
     pub fn id(name: NodeName) -> u64 {
         let hash = blake3::hash(name.as_str().as_bytes());
@@ -95,7 +94,7 @@ impl Voters {
         all
     }
 
-    /// Tells whose memory this is.
+    /// Identifies the owner of a saved state.
     fn digest(&self) -> [u8; 32] {
         let names: Vec<String> = self.sorted().iter().map(ToString::to_string).collect();
         let text = format!("{}\n{}\n{}\n", self.cluster, self.me, names.join("\n"));
@@ -148,8 +147,8 @@ impl Log {
     /// Entries from another leader replace what follows them.
     pub fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
-        let kept = first.index.saturating_sub(self.base_index + 1) as usize;
-        self.entries.truncate(kept);
+        let retained = first.index.saturating_sub(self.base_index + 1) as usize;
+        self.entries.truncate(retained);
         self.entries.extend_from_slice(entries);
     }
 
@@ -160,7 +159,7 @@ impl Log {
         if let Some(next) = next {
             self.view = next;
         }
-        let surplus = self.view_index.saturating_sub(self.base_index + KEPT) as usize;
+        let surplus = self.view_index.saturating_sub(self.base_index + RETAINED) as usize;
         let surplus = surplus.min(self.entries.len());
         if let Some(last) = self.entries[..surplus].last() {
             (self.base_index, self.base_term) = (last.index, last.term);
@@ -168,7 +167,7 @@ impl Log {
         }
     }
 
-    /// Takes up a leader's view in place of everything.
+    /// Replaces the log with a leader's snapshot.
     pub fn restore(&mut self, snapshot: &Snapshot) -> Result<(), LogError> {
         self.view = View::from_json(&snapshot.data)?;
         let metadata = snapshot.get_metadata();

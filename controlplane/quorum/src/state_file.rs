@@ -101,8 +101,8 @@ impl StateFile {
         let newest = slots.max_by_key(|(sequence, _)| *sequence);
         let (sequence, memory) = newest.ok_or_else(|| StateError::Damaged(path.clone()))?;
         let mut state = StateFile { file, sequence };
-        // After a failed write the kernel may show what is not on the disk (fsync(2)), and what was
-        // read here will be kept to.
+        // After a failed write the kernel may return data that is not on disk (fsync(2)). The voter will rely on it, so
+        // write it again.
         state.save(memory).map_err(io_error)?;
         Ok((state, memory.to_vec()))
     }

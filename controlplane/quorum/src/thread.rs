@@ -3,9 +3,9 @@
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use controlplane::register::thread::{Handle, ThreadError, publish, runtime};
 use controlplane::register::{Change, QuorumChannels};
 use controlplane::{NodeName, View};
 use thiserror::Error;
@@ -17,7 +17,7 @@ use tracing::{error, info, warn};
 use crate::datagram::{Channel, Key};
 use crate::log::Voters;
 use crate::state_file::{StateError, StateFile};
-use crate::voter::{Role, Standing, Voter, VoterError};
+use crate::voter::{RaftStatus, Role, Voter, VoterError};
 
 const TICK: Duration = Duration::from_millis(10);
 /// Voters greet each other every so many ticks, so that a vote finds their runs known.
@@ -26,7 +26,7 @@ const GREETING_TICKS: u64 = 25;
 const SILENT_TICKS: u64 = 100;
 const MOST_BYTES: usize = 16 * 1024;
 
-/// What a voter is made with.
+/// The settings of a voter.
 #[derive(Debug, Clone)]
 pub struct Setup {
     pub cluster: String,
@@ -54,28 +54,20 @@ pub enum RegisterError {
     Voter(#[from] VoterError),
     #[error("cannot listen for the register's voters on {address}: {source}")]
     Listen { address: SocketAddr, source: io::Error },
-    #[error("cannot start the register's thread: {0}")]
-    Thread(io::Error),
-    #[error("the register's thread failed; its last words are above; please report this")]
-    Failed,
+    #[error(transparent)]
+    Thread(#[from] ThreadError),
 }
 
-/// How the register fares, for operators.
+/// The register's status, for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeeperStatus {
-    pub standing: Standing,
+pub struct Status {
+    pub raft_status: RaftStatus,
     /// The other voters, and whether each is heard.
     pub others: Vec<(NodeName, bool)>,
     pub datagrams_refused: u64,
 }
 
-/// A voter's thread. It ends when this is dropped.
-#[derive(Debug)]
-pub struct RegisterThread {
-    status: watch::Receiver<KeeperStatus>,
-    stop: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<Result<(), RegisterError>>>,
-}
+pub type RegisterThread = Handle<Status, RegisterError>;
 
 /// A voter that is ready to work, and the view that it knows.
 #[derive(Debug)]
@@ -115,54 +107,21 @@ impl Prepared {
         self.voter.view()
     }
 
-    /// Starts the thread. `lines` lead to the own node's member; a witness has none.
+    /// Starts the thread. `channels` lead to the own node's member; a witness has none.
     ///
     /// # Errors
-    /// The system gives no thread.
-    pub fn start(self, lines: Option<QuorumChannels>) -> Result<RegisterThread, RegisterError> {
-        let (stop, stopped) = oneshot::channel();
-        let mut work = Work::new(self, lines);
+    /// The system refuses a thread.
+    pub fn start(self, channels: Option<QuorumChannels>) -> Result<RegisterThread, RegisterError> {
+        let Prepared { setup, voter, file, socket } = self;
+        let mut work = Work::new(&setup, voter, file, channels);
         let status = work.status.subscribe();
-        let socket = work.socket.take();
-        let run = move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let runtime = runtime.map_err(RegisterError::Thread)?;
-            runtime.block_on(async {
-                let socket = socket.ok_or_else(|| io::Error::other("the socket is in use"));
-                let socket = socket.and_then(UdpSocket::from_std).map_err(RegisterError::Thread)?;
+        let run = move |stopped| {
+            runtime()?.block_on(async {
+                let socket = UdpSocket::from_std(socket).map_err(ThreadError::Start)?;
                 work.run(&socket, stopped).await
             })
         };
-        let thread = thread::Builder::new().name("register".into()).spawn(run);
-        let thread = thread.map_err(RegisterError::Thread)?;
-        Ok(RegisterThread { status, stop: Some(stop), thread: Some(thread) })
-    }
-}
-
-impl RegisterThread {
-    /// Follows how the register fares, from any thread.
-    #[must_use]
-    pub fn status(&self) -> watch::Receiver<KeeperStatus> {
-        self.status.clone()
-    }
-
-    /// Ends the voter.
-    ///
-    /// # Errors
-    /// It had ended by itself before, for this reason.
-    pub fn end(mut self) -> Result<(), RegisterError> {
-        drop(self.stop.take());
-        match self.thread.take().map(JoinHandle::join) {
-            Some(Ok(result)) => result,
-            Some(Err(_)) => Err(RegisterError::Failed),
-            None => Ok(()),
-        }
-    }
-
-    /// The voter has ended by itself.
-    #[must_use]
-    pub fn has_ended(&self) -> bool {
-        self.thread.as_ref().is_none_or(JoinHandle::is_finished)
+        Handle::spawn(status, run)
     }
 }
 
@@ -177,19 +136,17 @@ struct Other {
 struct Work {
     voter: Voter,
     file: StateFile,
-    socket: Option<std::net::UdpSocket>,
     others: Vec<Other>,
     views: Option<watch::Sender<View>>,
     changes: Option<mpsc::Receiver<Change>>,
-    status: watch::Sender<KeeperStatus>,
+    status: watch::Sender<Status>,
     ticks: u64,
     refused: u64,
     out: Vec<(NodeName, Vec<u8>)>,
 }
 
 impl Work {
-    fn new(prepared: Prepared, lines: Option<QuorumChannels>) -> Work {
-        let Prepared { setup, voter, file, socket } = prepared;
+    fn new(setup: &Setup, voter: Voter, file: StateFile, channels: Option<QuorumChannels>) -> Work {
         let other = |(name, address): &(NodeName, SocketAddr)| Other {
             channel: Channel::new(setup.key.clone(), setup.me, *name, setup.run),
             address: *address,
@@ -197,16 +154,15 @@ impl Work {
             reported_heard: false,
         };
         let others: Vec<Other> = setup.others.iter().map(other).collect();
-        let (views, changes) = lines.map(|lines| (lines.views, lines.changes)).unzip();
-        let status = KeeperStatus {
-            standing: voter.standing(),
+        let (views, changes) = channels.map(|channels| (channels.views, channels.changes)).unzip();
+        let status = Status {
+            raft_status: voter.raft_status(),
             others: setup.others.iter().map(|(name, _)| (*name, false)).collect(),
             datagrams_refused: 0,
         };
         Work {
             voter,
             file,
-            socket: Some(socket),
             others,
             views,
             changes,
@@ -270,7 +226,7 @@ impl Work {
         }
     }
 
-    /// What is lost here is lost on the way, too: Raft says it again.
+    /// A failed send counts as packet loss: the next greeting follows soon.
     async fn greet(&mut self, socket: &UdpSocket) {
         for other in &mut self.others {
             let _lost = socket.send_to(&other.channel.seal(&[]), other.address).await;
@@ -302,34 +258,28 @@ impl Work {
             }
         }
         if let Some(views) = &self.views {
-            views.send_if_modified(|view| {
-                let is_news = self.voter.view().epoch > view.epoch;
-                if is_news {
-                    view.clone_from(self.voter.view());
-                }
-                is_news
-            });
+            publish(views, self.voter.view());
         }
-        self.tell();
+        self.publish_status();
         Ok(())
     }
 
-    fn tell(&self) {
+    fn publish_status(&self) {
         let heard = |other: &Other| (other.channel.other(), other.is_heard(self.ticks));
-        let status = KeeperStatus {
-            standing: self.voter.standing(),
+        let status = Status {
+            raft_status: self.voter.raft_status(),
             others: self.others.iter().map(heard).collect(),
             datagrams_refused: self.refused,
         };
-        self.status.send_if_modified(|told| {
-            let was_leader = told.standing.role == Role::Leader;
-            let is_leader = status.standing.role == Role::Leader;
+        self.status.send_if_modified(|published| {
+            let was_leader = published.raft_status.role == Role::Leader;
+            let is_leader = status.raft_status.role == Role::Leader;
             if is_leader && !was_leader {
-                let term = status.standing.term;
+                let term = status.raft_status.term;
                 info!(event = "register_leader", term, "leads the register's voters");
             }
-            let is_news = *told != status;
-            *told = status;
+            let is_news = *published != status;
+            *published = status;
             is_news
         });
     }
@@ -341,7 +291,7 @@ impl Other {
     }
 }
 
-/// The next change that the own node asks for, if it has a say.
+/// The next change that this node asks for. At a witness it never comes.
 async fn next_change(changes: &mut Option<mpsc::Receiver<Change>>) -> Change {
     if let Some(changes) = changes
         && let Some(change) = changes.recv().await

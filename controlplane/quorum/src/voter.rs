@@ -21,16 +21,15 @@ use thiserror::Error;
 
 use crate::log::{Log, LogError, Voters};
 
-/// A leader tells the others that it lives, every so many ticks.
+/// Ticks between a leader's heartbeats.
 const HEARTBEAT_TICKS: usize = 10;
-/// Silence of the leader after which a voter stands for election; each has a time of its own, so
-/// that two do not stand at once for ever.
+/// The election timeout. It differs between voters, so split votes do not repeat.
 const ELECTION_TICKS: usize = 50;
 const ELECTION_STEP: usize = 15;
 /// How long a voter that wants a change waits before it stands again.
 const INSIST_TICKS: u64 = 4;
 const INSIST_STEP: u64 = 3;
-/// How often who leads looks whether the chair can, and how lately that was heard then.
+/// How often a leader tries to hand over to the preferred one, and how recently it must have heard that one.
 const HAND_BACK_TICKS: u64 = 100;
 const LATELY_TICKS: u64 = 15;
 /// Bytes of entries in one message, beyond the first entry.
@@ -58,7 +57,7 @@ pub enum VoterError {
     Raft(#[from] raft::Error),
 }
 
-/// What a voter is to the others.
+/// A voter's role in Raft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Follower,
@@ -66,9 +65,9 @@ pub enum Role {
     Leader,
 }
 
-/// How the register fares, as one voter sees it.
+/// Raft's state at one voter.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Standing {
+pub struct RaftStatus {
     pub role: Role,
     pub leader: Option<NodeName>,
     pub term: u64,
@@ -102,7 +101,7 @@ struct Wanted {
 
 impl fmt::Debug for Voter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Voter").field("standing", &self.standing()).finish_non_exhaustive()
+        f.debug_struct("Voter").field("raft_status", &self.raft_status()).finish_non_exhaustive()
     }
 }
 
@@ -149,9 +148,9 @@ impl Voter {
     }
 
     #[must_use]
-    pub fn standing(&self) -> Standing {
+    pub fn raft_status(&self) -> RaftStatus {
         let raft = &self.raft.raft;
-        Standing {
+        RaftStatus {
             role: match raft.state {
                 StateRole::Leader => Role::Leader,
                 StateRole::Follower => Role::Follower,
@@ -179,7 +178,7 @@ impl Voter {
         let Ok(message) = Message::parse_from_bytes(bytes) else { return };
         if self.is_plausible(from, &message) {
             self.heard_at.insert(from, self.ticks);
-            // A message that came too late or too early is no error: its like will come again.
+            // A late or early message is no error: Raft retransmits.
             let _ignored = self.raft.step(message);
             self.pursue();
         }
@@ -206,8 +205,7 @@ impl Voter {
                 | MsgTimeoutNow
         );
         let log = &self.raft.raft.raft_log;
-        // A leader that is sure of more than this voter has would know it from a memory that was
-        // lost: a voter must not come back without the one that it had.
+        // A commit index beyond this log means that this voter has lost its state. It must not rejoin without it.
         let beyond = message.get_msg_type() == MsgHeartbeat && message.commit > log.last_index();
         let empty = message.get_msg_type() == MsgPropose && message.entries.is_empty();
         let addressed = message.to == self.raft.raft.id && message.from == Voters::id(from);
@@ -252,7 +250,7 @@ impl Voter {
         }
     }
 
-    /// A voter that leads lets the chair lead, once that can.
+    /// Transfers leadership to the preferred leader, once that is able.
     fn hand_back(&mut self) {
         let log = self.raft.store();
         let Some(chair) = log.voters().chair(log.view()) else { return };
@@ -266,8 +264,8 @@ impl Voter {
         }
     }
 
-    /// Stands for election now. In the beginning without asking first whether it can win: that
-    /// saves a round trip. Later that would depose, again and again, whoever can.
+    /// Starts an election. Early attempts skip the pre-vote to save a round trip. Later ones must not, or they would
+    /// keep deposing a working leader.
     fn stand(&mut self, at_once: bool) {
         let id = self.raft.raft.id;
         let _already = if at_once && self.raft.raft.state == StateRole::Follower {
@@ -334,8 +332,8 @@ impl Voter {
     }
 }
 
-/// Whether `leader` may be asked for a change to `next`: it is the chair, and not the one that a
-/// primary removes because it may be gone. Whom a new primary leaves out may well be there.
+/// Whether to send the change to `leader`: it is the preferred leader, and not a backup that its primary removes. A
+/// node that a new primary leaves out may well be alive.
 fn may_lead(leader: NodeName, log: &Log, next: &View) -> bool {
     let names = |view: &View| view.in_sync.iter().any(|node| node.name == leader);
     let same_primary = next.primary_name() == log.view().primary_name();

@@ -190,8 +190,8 @@ impl World {
 
     fn leader(&self) -> Option<usize> {
         let leads = |index: &usize| {
-            let standing = self.voters[*index].as_ref().map(Voter::standing);
-            standing.is_some_and(|standing| standing.role == Role::Leader)
+            let raft_status = self.voters[*index].as_ref().map(Voter::raft_status);
+            raft_status.is_some_and(|raft_status| raft_status.role == Role::Leader)
         };
         (0..3).find(leads)
     }
@@ -296,7 +296,7 @@ fn heir_asks_the_leader_although_it_leaves_that_out() {
         world.run_ms(1_500);
         assert!(world.knows(C, &view));
         assert_eq!(world.leader(), Some(B), "seed {seed}: the first that is no primary leads");
-        let term = |world: &World| world.voters[C].as_ref().unwrap().standing().term;
+        let term = |world: &World| world.voters[C].as_ref().unwrap().raft_status().term;
         let before = term(&world);
         world.crash(A);
         let view = world.want(C).unwrap();

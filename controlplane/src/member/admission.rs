@@ -85,13 +85,13 @@ impl<R: Register> Member<R> {
     }
 
     fn candidate(&self, now_us: u64, at: PeerIndex, backups: Partners) -> Option<Partner> {
-        let said = self.peers[at].heartbeat().filter(|_| self.peers.is_well_heard(at, now_us))?;
-        let idle = matches!(said.state, NodeState::Spare | NodeState::Withdrawn);
+        let beat = self.peers[at].heartbeat().filter(|_| self.peers.is_well_heard(at, now_us))?;
+        let idle = matches!(beat.state, NodeState::Spare | NodeState::Withdrawn);
         let fit = idle
-            && !said.drained
+            && !beat.drained
             && backups.at(at).is_none()
             && now_us >= self.joins.retries[at.place()].not_before_us
-            && self.peers.differences(said).is_empty();
+            && self.peers.differences(beat).is_empty();
         let partner = self.partner_at(at, self.register.view().epoch.next(), now_us)?;
         fit.then_some(Partner { was_given: true, ..partner })
     }
@@ -118,7 +118,7 @@ impl<R: Register> Member<R> {
         let restored = self.has_restored(partner);
         match report.transfer {
             Transfer::Complete if restored && !closed => {
-                self.set_about(now_us, Act::Admitting { partner, closed: true });
+                self.set_act(now_us, Act::Admitting { partner, closed: true });
             }
             Transfer::Settled if restored && closed => {
                 let others = serving.backups.with(partner).ids();
@@ -130,15 +130,15 @@ impl<R: Register> Member<R> {
 
     pub(super) fn abandon_admission(&mut self, now_us: u64, partner: Partner, why: Abandonment) {
         self.joins.retries[partner.at.place()].failed(now_us);
-        self.set_about(now_us, Act::Nothing);
+        self.set_act(now_us, Act::Nothing);
         self.events.push(now_us, Event::AdmissionAbandoned { peer: partner.id.name, why });
     }
 
-    /// The joining partner says that it holds all of the state.
+    /// The joining partner reports that it has restored all shards.
     pub(super) fn has_restored(&self, partner: Partner) -> bool {
         self.peers[partner.at]
             .heartbeat()
-            .is_some_and(|said| said.state == NodeState::Joining && said.restored)
+            .is_some_and(|beat| beat.state == NodeState::Joining && beat.restored)
     }
 
     pub(super) fn has_counted_in(&mut self, now_us: u64, partner: Partner) {
@@ -165,10 +165,10 @@ impl<R: Register> Member<R> {
         if report.transfer == Transfer::Failed {
             return Some(Abandonment::NoRoom);
         }
-        let said = peer.heartbeat()?;
+        let beat = peer.heartbeat()?;
         let waits_us = now_us.saturating_sub(partner.since_us);
-        match said.state {
-            _ if said.drained => Some(Abandonment::Left),
+        match beat.state {
+            _ if beat.drained => Some(Abandonment::Left),
             NodeState::Joining => None,
             NodeState::Spare | NodeState::Withdrawn if waits_us <= PATIENCE_US => None,
             _ => Some(Abandonment::Left),
@@ -181,10 +181,10 @@ impl<R: Register> Member<R> {
             return;
         }
         let primary = self.peers.places().find_map(|at| {
-            let said = self.peers[at].heartbeat().filter(|said| admits_me(said))?;
-            let by_log = self.peers.differences(said).is_empty();
-            let able = by_log || said.yields && self.peers.can_take_snapshots(said);
-            self.partner_at(at, said.log?, now_us).filter(|_| able)
+            let beat = self.peers[at].heartbeat().filter(|beat| admits_me(beat))?;
+            let by_log = self.peers.differences(beat).is_empty();
+            let able = by_log || beat.yields && self.peers.can_take_snapshots(beat);
+            self.partner_at(at, beat.log?, now_us).filter(|_| able)
         });
         // One attempt, one log: an epoch that this node has already tried is over.
         let Some(primary) = primary.filter(|primary| self.joins.tried < primary.log) else {
@@ -196,7 +196,7 @@ impl<R: Register> Member<R> {
         self.events.push(now_us, Event::Joining { epoch, primary });
     }
 
-    /// The primary waits to hear of it while this node joins. A backup is behind now and then.
+    /// Records whether this node has caught up. The primary waits for that report during a join.
     pub(super) fn note_restored(&mut self, now_us: u64, report: &Report) {
         let joining = matches!(self.phase, Phase::Joining(_));
         let restored = match self.phase {
@@ -221,7 +221,7 @@ impl<R: Register> Member<R> {
         }
         let peer = &self.peers[primary.at];
         let admitted =
-            peer.heartbeat().is_some_and(|said| admits_me(said) && said.log == Some(primary.log));
+            peer.heartbeat().is_some_and(|beat| admits_me(beat) && beat.log == Some(primary.log));
         let unheard = peer.has_ended(primary.id) || peer.is_silent(now_us);
         let over = match unheard {
             // It may be in sync without knowing it yet, and others may need what it holds.
@@ -246,7 +246,7 @@ impl<R: Register> Member<R> {
     }
 }
 
-/// What a primary says to a run of ours is said to that run alone.
-fn admits_me(said: &Heartbeat) -> bool {
-    said.state == NodeState::Primary && said.admits
+/// Each heartbeat addresses one run, so `admits` means this one.
+fn admits_me(beat: &Heartbeat) -> bool {
+    beat.state == NodeState::Primary && beat.admits
 }

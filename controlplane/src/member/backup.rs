@@ -43,7 +43,7 @@ impl<R: Register> Member<R> {
             return;
         }
         if let Some(suspicion) = self.suspicion(now_us, primary)
-            // Also who lets another one be first has something to give to it.
+            // A backup that lets another one go first must still send it its tail.
             && self.may_take_over(now_us, primary, suspicion, report)
             && !(suspicion == Suspicion::AllPathsSilent && self.stands_back(now_us, primary))
         {
@@ -61,12 +61,11 @@ impl<R: Register> Member<R> {
         if peer.is_silent(now_us) {
             return Some(Suspicion::AllPathsSilent);
         }
-        // A peer that was handed the service, and has not heard of it yet or that this node rests,
-        // gives nothing up.
-        let gave_up = peer.heartbeat().is_some_and(|said| {
+        // A successor that has not yet learned of the switchover, or that this node has quiesced, has not given up.
+        let gave_up = peer.heartbeat().is_some_and(|beat| {
             let keeps =
-                matches!(said.state, NodeState::Primary | NodeState::Forming | NodeState::Backup);
-            !keeps && said.view.epoch >= self.register.view().epoch
+                matches!(beat.state, NodeState::Primary | NodeState::Forming | NodeState::Backup);
+            !keeps && beat.view.epoch >= self.register.view().epoch
         });
         gave_up.then_some(Suspicion::GaveUp)
     }
@@ -76,7 +75,7 @@ impl<R: Register> Member<R> {
         self.ask(now_us, &[], Intent::TakeOver(suspicion));
     }
 
-    /// What follows is a part of the takeover's time.
+    /// Starts the timeline of a takeover.
     pub(super) fn note_suspicion(&mut self, now_us: u64, primary: Partner) {
         let next = self.register.view().epoch.next().0;
         let last_heard_us = self.peers[primary.at].last_heard_us();
@@ -91,9 +90,8 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// The register has this node as primary. One that left the in-sync set meanwhile holds the
-    /// state no more, and says so; who hears that may begin afresh. Other backups may have taken
-    /// in more of the log than this one, or less: they join again.
+    /// The register names this node as primary. If it has withdrawn meanwhile, it reports that, and peers may start
+    /// afresh. Other backups join again, since their logs may end elsewhere.
     pub(super) fn begin_takeover(&mut self, now_us: u64, suspicion: Suspicion) {
         if !matches!(self.phase, Phase::Backup(_)) {
             return;
@@ -135,9 +133,9 @@ impl<R: Register> Member<R> {
         }
         timeline.vip_claimed_us = report.serving_since_us.filter(|at_us| *at_us >= won_us);
         if let Some(claimed_us) = timeline.vip_claimed_us {
-            // The report comes a loop later than what it tells, and the claim never before the log.
-            let seen_us = timeline.log_applied_us.unwrap_or(claimed_us);
-            timeline.log_applied_us = Some(seen_us.min(claimed_us));
+            // The report is one loop late, and the log is always applied before the claim.
+            let applied_us = timeline.log_applied_us.unwrap_or(claimed_us);
+            timeline.log_applied_us = Some(applied_us.min(claimed_us));
         }
         timeline.first_packet_us = report.first_packet_us.filter(|at_us| *at_us >= won_us);
         timeline.last_kick_us = report.last_kick_us.filter(|at_us| *at_us >= won_us);

@@ -9,7 +9,7 @@ use crate::identity::{NodeId, NodeName};
 use crate::register::{Assurance, Proposal, Register, Urgency, View};
 use crate::status::SwitchoverBy;
 
-use super::majority::Lost;
+use super::partners::Lost;
 use super::{Act, Member, Partner, Partners, Phase, Serving};
 
 /// A change whose outcome is not known yet.
@@ -18,7 +18,7 @@ pub(super) struct Asked {
     next: View,
     pub intent: Intent,
     pub since_us: u64,
-    /// Somebody was told that it takes long.
+    /// The delay has been logged.
     reported: bool,
     /// The peer that this change leaves out is known to be off, as far as anybody can know.
     pub assured: bool,
@@ -40,7 +40,7 @@ pub(super) enum Intent {
     /// Its log begins with the change.
     Admit(Partner),
     CountIn(Partner),
-    /// Give the service to the partner, which holds the state or will when this node rests.
+    /// Give the service to the partner, which holds the state or will when this node has quiesced.
     HandOver(Partner),
     /// Serve on after all.
     TakeBack,
@@ -105,7 +105,7 @@ impl<R: Register> Member<R> {
             match self.register.assure(self.urgency()) {
                 Assurance::Given => asked.assured = true,
                 Assurance::Pending => {
-                    self.tell_of_fence(now_us, &mut asked);
+                    self.log_fencing(now_us, &mut asked);
                     self.asked = Some(asked);
                     return;
                 }
@@ -128,7 +128,7 @@ impl<R: Register> Member<R> {
                 }
                 self.asked = Some(asked);
             }
-            // What stands instead decides.
+            // The next poll acts on the view that won.
             Proposal::Lost => {
                 self.unsettled = true;
                 if let Intent::Yield(partner) | Intent::HandOver(partner) = asked.intent {
@@ -148,13 +148,13 @@ impl<R: Register> Member<R> {
             return Urgency { first: true, was_heard: true };
         };
         let first = match peer.heartbeat() {
-            Some(said) => self.peers.outranks(at, said),
+            Some(beat) => self.peers.outranks(at, beat),
             None => self.me.name < peer.name,
         };
         Urgency { first, was_heard: peer.id().is_some() }
     }
 
-    fn tell_of_fence(&mut self, now_us: u64, asked: &mut Asked) {
+    fn log_fencing(&mut self, now_us: u64, asked: &mut Asked) {
         if !std::mem::replace(&mut asked.reported, true) {
             let (peer, what) = (self.left_out(asked.intent), asked.intent.in_words());
             self.events.push(now_us, Event::Fencing { peer, what });
@@ -182,13 +182,13 @@ impl<R: Register> Member<R> {
             }
             Intent::Admit(partner) => {
                 let partner = Partner { since_us: now_us, ..partner };
-                self.set_about(now_us, Act::Admitting { partner, closed: false });
+                self.set_act(now_us, Act::Admitting { partner, closed: false });
                 let peer = partner.id.name;
                 self.events.push(now_us, Event::AdmissionBegan { epoch, peer });
             }
             Intent::CountIn(partner) => self.has_counted_in(now_us, partner),
             Intent::HandOver(partner) => self.hand_over(now_us, partner),
-            Intent::TakeBack => self.set_about(now_us, Act::Nothing),
+            Intent::TakeBack => self.set_act(now_us, Act::Nothing),
             Intent::Yield(partner) => self.begin_to_yield(now_us, partner, SwitchoverBy::Snapshot),
             Intent::Outvote => self.enter(now_us, Phase::Primary(Serving::default())),
         }
@@ -206,7 +206,7 @@ impl<R: Register> Member<R> {
         self.register.is_binding() && replaceable
     }
 
-    /// Whom the change leaves out, since it is not heard.
+    /// The silent node that the change leaves out.
     fn left_out(&self, intent: Intent) -> NodeName {
         let primary = self.register.view().primary_name();
         match intent {
@@ -216,8 +216,8 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// A primary is about something else from now on.
-    pub(super) fn set_about(&mut self, now_us: u64, act: Act) {
+    /// Changes what the primary does besides serving.
+    pub(super) fn set_act(&mut self, now_us: u64, act: Act) {
         if let Phase::Primary(serving) = self.phase {
             self.enter(now_us, Phase::Primary(Serving { act, ..serving }));
         }

@@ -90,8 +90,7 @@ impl<R: Register> Member<R> {
             self.events.push(now_us, Event::DoubtSettled { after_us });
             return;
         }
-        // A register that binds all knows what happened meanwhile: who asks it for a change after
-        // the silence learns of it, so no guess is needed.
+        // A binding register needs no guess: the next proposal reveals what happened during the stall.
         if self.register.is_binding() {
             return;
         }
@@ -108,7 +107,7 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// Who could have changed the register during a stall of this node.
+    /// The nodes that could have changed the register while this one stalled.
     fn rivals(&self) -> ArrayVec<NodeId, MAX_PEERS> {
         match self.phase {
             Phase::Forming(partners) => partners.ids(),

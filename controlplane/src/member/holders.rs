@@ -33,7 +33,7 @@ impl Holders {
 }
 
 impl<R: Register> Member<R> {
-    /// The register may have a view that was not there when this was called last.
+    /// Records when this node first learned of the current view.
     pub(super) fn note_view(&mut self, now_us: u64) {
         let epoch = self.register.view().epoch;
         if epoch != self.holders.view_epoch {
@@ -53,25 +53,24 @@ impl<R: Register> Member<R> {
         self.register.view().in_sync.iter().copied().find(|node| !own(node) && !self.is_over(node))
     }
 
-    /// What that run of another node held is proven to be gone.
+    /// Whether that run has provably lost its state.
     pub(super) fn is_over(&self, node: &NodeId) -> bool {
         let says_so = self.peers.peer_of(*node).is_some_and(|peer| {
             let gave_up =
-                peer.heartbeat().is_some_and(|said| said.state.holds_nothing() && !said.pending);
+                peer.heartbeat().is_some_and(|beat| beat.state.holds_nothing() && !beat.pending);
             let is_fresh = peer.echo_sent_us() >= self.holders.view_since_us;
             is_fresh && (peer.has_ended(*node) || gave_up)
         });
         self.holders.assumed_ended.contains(&node.incarnation) || says_so
     }
 
-    /// Connections may live on in a run that is not heard: then nothing begins afresh. In pair
-    /// mode nobody could tell, and nobody waits.
+    /// Whether a silent run may hold connections, which forbids a fresh start. A pair cannot know, and never waits.
     pub(super) fn awaits_holder(&self) -> bool {
         self.register.is_binding() && self.possible_holder().is_some()
     }
 
-    /// Says once of each run that this node, left alone, waits for.
-    pub(super) fn tell_of_holder(&mut self, now_us: u64) {
+    /// Logs, once for each run, that this node waits for it.
+    pub(super) fn log_holder(&mut self, now_us: u64) {
         if !self.register.is_binding() || !self.is_left_alone(now_us) {
             return;
         }
@@ -84,10 +83,9 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// Vouches that `run` has ended, which nothing proves: a machine that burned, say. A node that
-    /// waits for that run then begins afresh without it.
+    /// Treats `run` as dead without proof. A node that waits for it then starts afresh.
     pub fn assume_ended(&mut self, run: Incarnation) {
-        // There are no more runs than fit that could be waited for.
+        // The list has room for a whole in-sync set.
         let _full = self.holders.assumed_ended.try_push(run);
     }
 }

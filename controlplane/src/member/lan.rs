@@ -29,8 +29,7 @@ use crate::status::{LanState, SwitchoverBy};
 
 use super::{Member, Partner, Phase, Serving};
 
-/// Detection timeouts without an answer after which a LAN counts as lost. One that works is not
-/// said to do so any more after the first of them.
+/// Detection timeouts without an answer until the LAN counts as lost. After the first it no longer counts as working.
 const LOST_TIMEOUTS: u64 = 2;
 /// How long a carrier must be gone to count: half a detection timeout, and this at the least. A
 /// backup's card is read, and its node heard, well within that.
@@ -50,9 +49,9 @@ pub(super) struct Lan {
     no_carrier_since_us: Option<u64>,
     /// That has lasted for long enough to count.
     no_carrier: bool,
-    /// Who was heard on the LAN when the carrier went.
+    /// The peers that were heard on the LAN when the carrier was lost.
     heard_before: [bool; MAX_PEERS],
-    /// When the service may be given away for the LAN's sake.
+    /// The earliest time for a switchover because of the LAN.
     not_before_us: u64,
     attempts: u32,
 }
@@ -71,8 +70,7 @@ impl Lan {
 }
 
 impl<R: Register> Member<R> {
-    /// Takes note that the card on the service LAN has a carrier, or has none. A member takes it to
-    /// have one until this says otherwise.
+    /// Records whether the LAN card has a carrier. At start the member assumes that it has.
     pub fn note_carrier(&mut self, now_us: u64, is_there: bool) {
         if is_there == self.lan.no_carrier_since_us.is_none() {
             return;
@@ -88,8 +86,8 @@ impl<R: Register> Member<R> {
         self.peers.hasten(now_us);
     }
 
-    /// When the loss of the carrier counts. `None`: it has one, or a card that is wrong: another
-    /// node was heard on the LAN for longer than what was on its way can take.
+    /// When the loss of the carrier counts. `None` if there is a carrier, or if the card is wrong: heartbeats keep
+    /// arriving on the LAN.
     fn carrier_lost_us(&self) -> Option<u64> {
         let since_us = self.lan.no_carrier_since_us?;
         let patience_us = CARRIER_US.max(self.config.detection_timeout_us / 2);
@@ -104,7 +102,7 @@ impl<R: Register> Member<R> {
         self.carrier_lost_us().filter(|_| !self.lan.no_carrier).unwrap_or(u64::MAX)
     }
 
-    /// What the other nodes are told of the LAN here.
+    /// The LAN state for this node's heartbeats.
     pub(super) fn lan_here(&self) -> LanState {
         if self.carrier_lost_us().is_some() { LanState::Silent } else { self.lan.state }
     }
@@ -120,18 +118,18 @@ impl<R: Register> Member<R> {
             }
     }
 
-    /// Takes note of what the card and the neighbours say. A LAN that was lost is so until it is
-    /// known not to be; one that was lost with the carrier is back with it.
+    /// Updates the LAN state from carrier and probes. A lost LAN stays lost until it provably works, or the lost
+    /// carrier returns.
     pub(super) fn note_lan(&mut self, now_us: u64, report: &Report) {
         let no_carrier = self.carrier_lost_us().is_some_and(|at_us| now_us >= at_us);
         let had_no_carrier = std::mem::replace(&mut self.lan.no_carrier, no_carrier);
-        let told = report.lan.map_or(LanState::Untested, |lan| self.judge(now_us, lan));
+        let probed = report.lan.map_or(LanState::Untested, |lan| self.judge(now_us, lan));
         let heard = || self.peers.places().any(|at| self.peers.heard_both_ways(at, now_us).1);
         let lost = self.lan.state == LanState::Silent;
-        self.lan.state = match told {
+        self.lan.state = match probed {
             _ if no_carrier => LanState::Silent,
             LanState::Untested if lost && !had_no_carrier && !heard() => LanState::Silent,
-            _ => told,
+            _ => probed,
         };
         let event = match (lost, self.lan.state == LanState::Silent) {
             (false, true) if no_carrier => Event::LanLost { why: LanLoss::NoCarrier },
@@ -162,9 +160,9 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// What that peer said last of the LAN at its end.
+    /// The LAN state in that peer's last heartbeat.
     pub(super) fn lan_at(&self, at: PeerIndex) -> LanState {
-        self.peers[at].heartbeat().map_or(LanState::Untested, |said| said.lan)
+        self.peers[at].heartbeat().map_or(LanState::Untested, |beat| beat.lan)
     }
 
     /// Whether the LAN works at that peer, while it carries nothing between the two.
@@ -186,8 +184,8 @@ impl<R: Register> Member<R> {
             return false;
         }
         let works = |backup: &Partner| {
-            let said = self.peers[backup.at].heartbeat();
-            let able = said.is_some_and(|said| said.state == NodeState::Backup && !said.silent);
+            let beat = self.peers[backup.at].heartbeat();
+            let able = beat.is_some_and(|beat| beat.state == NodeState::Backup && !beat.silent);
             let hears_link = self.peers.heard_both_ways(backup.at, now_us).0;
             able && hears_link && self.lan_works_at(backup.at)
         };
@@ -205,8 +203,8 @@ impl<R: Register> Member<R> {
         let silent_us = now_us.saturating_sub(peer.last_heard_us().unwrap_or(0));
         let rivals = self.peers.places().filter(|at| *at != primary.at);
         let better = |at: PeerIndex| {
-            let said = self.peers[at].heartbeat();
-            let able = said.is_some_and(|said| said.state == NodeState::Backup);
+            let beat = self.peers[at].heartbeat();
+            let able = beat.is_some_and(|beat| beat.state == NodeState::Backup);
             let in_sync = self.peers[at].id().is_some_and(|id| self.register.view().has(id));
             able && in_sync
                 && self.peers[at].hears_link(now_us)

@@ -57,10 +57,10 @@ impl Pair {
     }
 
     fn run_ms(&mut self, ms: u64) {
-        (0..ms).for_each(|_| self.turn());
+        (0..ms).for_each(|_| self.poll_once());
     }
 
-    fn turn(&mut self) {
+    fn poll_once(&mut self) {
         self.now_us += 1_000;
         for (from, path, bytes) in std::mem::take(&mut self.sent) {
             if !self.cut.contains(&(path, from)) {
@@ -84,7 +84,7 @@ impl Pair {
             if until(self) {
                 return ms;
             }
-            self.turn();
+            self.poll_once();
         }
         panic!("not within a second");
     }
@@ -211,11 +211,11 @@ fn loss_of_both_links_parts_the_pair_as_that_of_the_only_one() {
 #[test]
 fn links_that_come_and_go_part_nobody() {
     let mut pair = Pair::formed();
-    for turn in 0..40 {
-        let (bad, good) = if turn % 2 == 0 { (FIRST, SECOND) } else { (SECOND, FIRST) };
+    for round in 0..40 {
+        let (bad, good) = if round % 2 == 0 { (FIRST, SECOND) } else { (SECOND, FIRST) };
         pair.cut.retain(|(path, _)| *path != good);
         pair.cut(bad);
-        pair.run_ms(30 + turn * 7 % 40);
+        pair.run_ms(30 + round * 7 % 40);
     }
     let changes = pair.status(0).counters.link_changes;
     assert!(changes <= 40, "{changes}");
@@ -242,12 +242,12 @@ fn log_that_is_confirmed_stays_where_it_is() {
     pair.cut(FIRST);
     for _ in 0..40 {
         pair.reports[0].unconfirmed_since_us[0] = Some(pair.now_us);
-        pair.turn();
+        pair.poll_once();
     }
     assert_eq!(pair.links()[0], Link::First);
     for ms in 0..=BOUND_MS {
         assert!(ms < BOUND_MS, "the log is not confirmed any more");
-        pair.turn();
+        pair.poll_once();
         if pair.links()[0] == Link::Second {
             break;
         }

@@ -33,60 +33,13 @@
 use arrayvec::ArrayVec;
 use contract::{MAX_PEERS, Majority, PeerLog, Report, Votes, majority_of};
 
-use crate::events::{Abandonment, Event, Removal, SpareReason, Suspicion};
-use crate::identity::{NodeId, NodeName};
+use crate::events::{Abandonment, Event, SpareReason, Suspicion};
+use crate::identity::NodeId;
 use crate::register::Register;
 
 use super::change::Intent;
+use super::partners::Lost;
 use super::{Act, Member, Partner, Partners, Phase, Serving};
-
-/// Backups that are left out of the in-sync set, and why.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Lost([Option<(Partner, Removal)>; MAX_PEERS]);
-
-impl Lost {
-    pub fn one(partner: Partner, removal: Removal) -> Lost {
-        Lost::default().with(partner, removal)
-    }
-
-    fn with(mut self, partner: Partner, removal: Removal) -> Lost {
-        self.0[partner.at.place()] = Some((partner, removal));
-        self
-    }
-
-    pub fn iter(self) -> impl Iterator<Item = (Partner, Removal)> {
-        self.0.into_iter().flatten()
-    }
-
-    pub fn is_empty(self) -> bool {
-        self.iter().next().is_none()
-    }
-
-    fn has(self, partner: Partner) -> bool {
-        self.iter().any(|(lost, _)| lost.at == partner.at)
-    }
-
-    /// The first of them; nobody leaves nobody out.
-    pub fn first(self) -> Option<NodeName> {
-        self.iter().next().map(|(partner, _)| partner.id.name)
-    }
-
-    /// One of them is not heard, and may have taken over for all that is known.
-    pub fn has_unheard(self) -> bool {
-        self.iter().any(|(_, removal)| removal == Removal::AllPathsSilent)
-    }
-
-    fn are_those_of(self, other: Lost) -> bool {
-        let places = |lost: Lost| lost.0.map(|lost| lost.is_some());
-        places(self) == places(other)
-    }
-}
-
-impl FromIterator<(Partner, Removal)> for Lost {
-    fn from_iter<I: IntoIterator<Item = (Partner, Removal)>>(lost: I) -> Lost {
-        lost.into_iter().fold(Lost::default(), |all, (partner, why)| all.with(partner, why))
-    }
-}
 
 /// A primary's plan to leave backups out, for which the register is not asked yet, or has not
 /// answered.
@@ -101,7 +54,7 @@ struct RemovalPlan {
 #[derive(Debug, Clone, Copy)]
 struct Sealed {
     since_us: u64,
-    /// Somebody was told that others are waited for.
+    /// The wait for the others has been logged.
     reported: bool,
 }
 
@@ -183,7 +136,7 @@ impl<R: Register> Member<R> {
         run == Some(*node) && epoch == Some(self.register.view().epoch)
     }
 
-    /// What this node may lack nobody has any more: neither the primary nor enough of the others.
+    /// The primary and too many backups are gone, so no node can supply what this one may lack.
     fn is_hopeless(&self, primary: Partner, needed: usize, report: &Report) -> bool {
         let may_give = |node: &NodeId| self.has_given(node, report) || !self.is_over(node);
         let others = self.others(primary);
@@ -201,7 +154,7 @@ impl<R: Register> Member<R> {
         self.majority.sealed.map(|_| format!("{what}: {needed} of the other backups in sync"))
     }
 
-    /// What a backup's workers are told.
+    /// The majority part of a backup's directive.
     pub(super) fn exchanges(&self, primary: Partner) -> Majority {
         let mut tails = [None; MAX_PEERS];
         if !self.is_sealed() {
@@ -212,7 +165,7 @@ impl<R: Register> Member<R> {
             let Some(at) = self.peers.place_of(node.name) else { continue };
             let peer = &self.peers[at];
             let agrees =
-                peer.heartbeat().is_some_and(|said| said.sealed && said.view.epoch == view.epoch);
+                peer.heartbeat().is_some_and(|beat| beat.sealed && beat.view.epoch == view.epoch);
             if peer.id() == Some(node) && agrees {
                 tails[at.place()] = Some(PeerLog {
                     epoch: view.epoch,
@@ -238,7 +191,7 @@ impl<R: Register> Member<R> {
         report: &Report,
     ) {
         if let Act::Admitting { partner, closed: true } = serving.act {
-            // It does not hold what leaves by the word of those that leave.
+            // The joining node may lack what only the lost backups confirm.
             self.abandon_admission(now_us, partner, Abandonment::SetChanges);
             return;
         }
@@ -258,12 +211,12 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// Nobody is left out any more.
+    /// Drops the removal plan.
     pub(super) fn end_parting(&mut self) {
         self.unsettled |= self.majority.removal.take().is_some();
     }
 
-    /// The plan that a primary's workers are told, 0 for none.
+    /// The number of the removal plan, 0 for none.
     pub(super) fn removal_number(&self) -> u32 {
         self.majority.removal.map_or(0, |removal| removal.number)
     }

@@ -133,12 +133,12 @@ enum Phase {
 /// How a primary serves.
 #[derive(Debug, Clone, Copy, Default)]
 struct Serving {
-    /// Who else is in sync, as the register says it.
+    /// The backups in the register's in-sync set.
     backups: Partners,
     act: Act,
 }
 
-/// What a primary is about beside serving.
+/// What a primary does besides serving.
 #[derive(Debug, Clone, Copy, Default)]
 enum Act {
     #[default]
@@ -244,10 +244,10 @@ impl<R: Register> Member<R> {
         Ok(())
     }
 
-    /// One turn of the poll loop: decides, sends what is due through `emit`, and says what the
-    /// node is. Call it after [`Self::receive`] and before anything is transmitted in the turn.
+    /// Decides, sends what is due through `emit`, and returns the directive. Call it in each loop, after
+    /// [`Self::receive`] and before any transmission.
     ///
-    /// Cheap when nothing happened, so that it can stand in every turn.
+    /// Cheap when nothing happened.
     pub fn poll(
         &mut self,
         now_us: u64,
@@ -280,7 +280,7 @@ impl<R: Register> Member<R> {
             Phase::Joining(primary) => self.join_primary(now_us, primary, report),
             Phase::Spare(_) if self.may_start_afresh(now_us) => self.start_afresh(now_us),
             Phase::Spare(_) => {
-                self.tell_of_holder(now_us);
+                self.log_holder(now_us);
                 self.peers.explain(now_us, &mut self.events);
                 self.consider_joining(now_us);
             }
@@ -314,7 +314,7 @@ impl<R: Register> Member<R> {
         let view = self.register.view();
         let to_me = view.primary == Some(self.me);
         match self.phase {
-            // The register knows already what is to be when this node rests.
+            // The register already holds the view for after this node has quiesced.
             Phase::Primary(Serving { act: Act::Yielding(yielding), .. })
                 if yielding.decided == Some(view.epoch) => {}
             Phase::Primary(Serving { act: Act::Yielding(yielding), .. })
@@ -500,13 +500,12 @@ impl<R: Register> Member<R> {
         if self.unsettled { self.last_poll.at_us } else { self.last_poll.wake_us }
     }
 
-    /// When to look whether the register has answered. It tells of an answer itself; this is for
-    /// what is said when there is none.
+    /// When to check the register again, so that a missing answer is logged.
     fn register_deadline_us(&self) -> u64 {
         self.asked.as_ref().map_or(u64::MAX, |_| self.last_poll.at_us + REGISTER_US)
     }
 
-    /// Goes on with other keys: says everything under the first of them, and hears any.
+    /// Replaces the keys. The first one encrypts, and all of them decrypt.
     pub fn change_keys(&mut self, keys: KeyRing) {
         self.peers.change_keys(keys);
     }

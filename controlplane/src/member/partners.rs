@@ -3,7 +3,8 @@
 use arrayvec::ArrayVec;
 use contract::{Epoch, Link, MAX_PEERS, PeerIndex, PeerLog, Votes};
 
-use crate::identity::NodeId;
+use crate::events::Removal;
+use crate::identity::{NodeId, NodeName};
 
 /// The other end of a log: a backup or a joining node of a primary, or their primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,12 +16,12 @@ pub(super) struct Partner {
     pub log: Epoch,
     /// The state was handed over at the beginning of that log.
     pub was_given: bool,
-    /// When it became what it is for this node.
+    /// When it became a partner in this role.
     pub since_us: u64,
 }
 
 impl Partner {
-    /// What a worker is told of it.
+    /// Its entry in the directive.
     pub fn log(&self, link: Link, counts: bool, votes: Votes) -> PeerLog {
         PeerLog {
             epoch: self.log,
@@ -69,5 +70,53 @@ impl Partners {
 impl FromIterator<Partner> for Partners {
     fn from_iter<I: IntoIterator<Item = Partner>>(partners: I) -> Partners {
         partners.into_iter().fold(Partners::default(), Partners::with)
+    }
+}
+
+/// Backups that are left out of the in-sync set, and why.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Lost([Option<(Partner, Removal)>; MAX_PEERS]);
+
+impl Lost {
+    pub fn one(partner: Partner, removal: Removal) -> Lost {
+        Lost::default().with(partner, removal)
+    }
+
+    fn with(mut self, partner: Partner, removal: Removal) -> Lost {
+        self.0[partner.at.place()] = Some((partner, removal));
+        self
+    }
+
+    pub fn iter(self) -> impl Iterator<Item = (Partner, Removal)> {
+        self.0.into_iter().flatten()
+    }
+
+    pub fn is_empty(self) -> bool {
+        self.iter().next().is_none()
+    }
+
+    pub fn has(self, partner: Partner) -> bool {
+        self.iter().any(|(lost, _)| lost.at == partner.at)
+    }
+
+    /// The name of the first one.
+    pub fn first(self) -> Option<NodeName> {
+        self.iter().next().map(|(partner, _)| partner.id.name)
+    }
+
+    /// One of them is silent on all paths, so it may have taken over.
+    pub fn has_unheard(self) -> bool {
+        self.iter().any(|(_, removal)| removal == Removal::AllPathsSilent)
+    }
+
+    pub fn are_those_of(self, other: Lost) -> bool {
+        let places = |lost: Lost| lost.0.map(|lost| lost.is_some());
+        places(self) == places(other)
+    }
+}
+
+impl FromIterator<(Partner, Removal)> for Lost {
+    fn from_iter<I: IntoIterator<Item = (Partner, Removal)>>(lost: I) -> Lost {
+        lost.into_iter().fold(Lost::default(), |all, (partner, why)| all.with(partner, why))
     }
 }

@@ -10,7 +10,7 @@ use crate::register::Register;
 use crate::status::SwitchoverBy;
 
 use super::change::Intent;
-use super::majority::Lost;
+use super::partners::Lost;
 use super::switchover::{Stage, Yielding};
 use super::{Act, Member, Partner, Partners, Phase, Serving};
 
@@ -19,8 +19,7 @@ const LATELY_HEARTBEATS: u64 = 4;
 
 impl<R: Register> Member<R> {
     pub(super) fn serve(&mut self, now_us: u64, serving: Serving, report: &Report) {
-        // In doubt whether the partner took over meanwhile, nothing is decided against it, unless
-        // the register can tell.
+        // The partner may have taken over during the stall. Only a binding register makes it safe to act.
         if self.doubt.is_some() && !self.register.is_binding() {
             return;
         }
@@ -42,8 +41,7 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// Asks the register to leave out a backup that is to be removed, if there is one. The one that
-    /// the service is about to be given to is the switchover's affair, and all others make way.
+    /// Asks the register to remove lost backups. A switchover watches the successor itself, and removes all others.
     fn part_with_the_lost(&mut self, now_us: u64, serving: Serving, report: &Report) -> bool {
         let yielding = match serving.act {
             Act::Yielding(yielding) if yielding.stage != Stage::Returns => Some(yielding),
@@ -95,17 +93,17 @@ impl<R: Register> Member<R> {
         if peer.has_ended(partner.id) {
             return Some(Removal::RunEnded);
         }
-        let said = peer.heartbeat()?;
-        // What it was when it was counted in, or handed the service over, until it hears of that.
+        let beat = peer.heartbeat()?;
+        // The partner reports its old state until it learns that it was counted in, or handed the service over.
         let lately = now_us.saturating_sub(partner.since_us) < self.config.detection_ceiling_us;
-        let older = said.view.epoch < self.register.view().epoch;
-        let unaware = match said.state {
+        let older = beat.view.epoch < self.register.view().epoch;
+        let unaware = match beat.state {
             NodeState::Joining => lately,
             NodeState::Primary => lately && older,
             _ => false,
         };
-        let wants_to_leave = said.sealed || said.drained && self.config.by_majority;
-        let stays = said.state == NodeState::Backup && !wants_to_leave;
+        let wants_to_leave = beat.sealed || beat.drained && self.config.by_majority;
+        let stays = beat.state == NodeState::Backup && !wants_to_leave;
         if !stays && !unaware {
             return Some(Removal::Left);
         }
@@ -119,7 +117,7 @@ impl<R: Register> Member<R> {
         }
         // Without a link the log cannot pass; waiting for the first batch to prove it would
         // only add its timeout to the pause.
-        if !peer.hears_link(now_us) || !said.hears_link {
+        if !peer.hears_link(now_us) || !beat.hears_link {
             return Some(Removal::LinkSilent);
         }
         let waiting_since_us = report.unconfirmed_since_us[partner.at.place()]?;
@@ -128,9 +126,9 @@ impl<R: Register> Member<R> {
         (for_us > peer.link_timeout_us()).then_some(Removal::LogUnconfirmed { for_us })
     }
 
-    /// The register has the partner no more in its in-sync set.
+    /// The register has removed the partner from the in-sync set.
     pub(super) fn part_with(&mut self, now_us: u64, partner: Partner, removal: Removal) {
-        // Left alone with a state that is not the one that was served: nobody holds that then.
+        // This node withdrew meanwhile, so no node holds the served state.
         if matches!(self.phase, Phase::Spare(_)) {
             return;
         }
@@ -160,29 +158,29 @@ impl<R: Register> Member<R> {
             act => act,
         };
         self.enter(now_us, Phase::Primary(Serving { backups, act }));
-        self.tell_of_open_gate(now_us, now_us);
+        self.log_open_gate(now_us, now_us);
     }
 
-    /// The partner can take over no more, or nothing can be known about it on any path.
+    /// The partner can no longer take over, or is silent on all paths.
     fn is_gone(&self, now_us: u64, partner: Partner) -> bool {
         let peer = &self.peers[partner.at];
-        let holds_state = peer.heartbeat().is_some_and(|said| said.state == NodeState::Backup);
+        let holds_state = peer.heartbeat().is_some_and(|beat| beat.state == NodeState::Backup);
         peer.has_ended(partner.id) || peer.is_silent(now_us) || !holds_state
     }
 
     fn acknowledged_removal(&self, partner: Partner) -> bool {
         let peer = &self.peers[partner.at];
         peer.id() == Some(partner.id)
-            && peer.heartbeat().is_some_and(|said| said.view.epoch >= self.register.view().epoch)
+            && peer.heartbeat().is_some_and(|beat| beat.view.epoch >= self.register.view().epoch)
     }
 
     fn stop_waiting(&mut self, now_us: u64, backups: Partners, since_us: u64) {
         self.enter(now_us, Phase::Primary(Serving { backups, act: Act::Nothing }));
-        self.tell_of_open_gate(now_us, since_us);
+        self.log_open_gate(now_us, since_us);
     }
 
     /// The gate waits for nobody any more.
-    fn tell_of_open_gate(&mut self, now_us: u64, since_us: u64) {
+    fn log_open_gate(&mut self, now_us: u64, since_us: u64) {
         let Phase::Primary(serving) = self.phase else { return };
         if serving.logs().any(|(_, counts)| counts) {
             return;
@@ -201,9 +199,9 @@ impl<R: Register> Member<R> {
             return;
         }
         let ours = self.register.view();
-        let rival = self.peers.heard(now_us).find(|(_, said)| {
-            let serves = matches!(said.state, NodeState::Primary | NodeState::Forming);
-            serves && said.view.epoch == ours.epoch && said.view != *ours
+        let rival = self.peers.heard(now_us).find(|(_, beat)| {
+            let serves = matches!(beat.state, NodeState::Primary | NodeState::Forming);
+            serves && beat.view.epoch == ours.epoch && beat.view != *ours
         });
         let Some((at, rival)) = rival else { return };
         let (theirs, pending, priority) = (rival.view.clone(), rival.pending, rival.priority);

@@ -486,7 +486,7 @@ fn service_that_was_handed_over_to_a_late_node_is_not_served_beside_a_view_that_
     world.cut = false;
     world.run_ms(20);
     assert!(world.happened(B, |e| matches!(e, Event::PeerRestarted { .. })));
-    world.nodes[B].as_ref().unwrap().lines.views.send_replace(handed_over);
+    world.nodes[B].as_ref().unwrap().channels.views.send_replace(handed_over);
     world.run_ms(20);
     assert_ne!(world.role(B), Role::Primary(GateMode::Open), "clients know more than it does");
     world.unheard[B] = false;

@@ -1,9 +1,9 @@
 //! A reload: other services, pools and limits, without a new start.
 //!
-//! Each node reads its own file and offers what it found: heartbeats carry its digests beside those of what
-//! the node goes by. When all nodes in sync offer the same, the primary goes by it, and logs that to its
-//! shards. The others see it in the log, and in its heartbeats. So nobody meets in the log what it has not
-//! read. Nodes of the release before have a log of their own, and never hear of an offer.
+//! Each node reads its own file and offers the result: heartbeats carry its digests beside the current ones. When all
+//! nodes in sync offer the same, the primary adopts it and logs that to its shards. The others learn of it from the log
+//! and from heartbeats. So the log never names settings that a node has not read. Nodes of the previous release have
+//! another log version, and receive no offers.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::status::ReloadStatus;
 
 use super::{Act, Member, Phase, Serving};
 
-/// Offers that are remembered. The primary may go by one that was replaced since it heard of it.
+/// Offers to remember. The primary may adopt one that this node has since replaced.
 const OFFERS: usize = 4;
 
 /// A configuration that a node has read, and its workers know.
@@ -36,13 +36,13 @@ pub struct Offer {
 }
 
 impl Offer {
-    /// What heartbeats say of it.
+    /// Its digests, for heartbeats.
     #[must_use]
     pub fn digests(&self) -> [[u8; 32]; 2] {
         [*self.config.digest(), *self.content.digest()]
     }
 
-    /// What the log calls it: the same on all nodes, and never 0.
+    /// Its number in the log: the same on all nodes, and never 0.
     #[must_use]
     pub fn number(&self) -> u64 {
         let digest = blake3::hash(self.digests().as_flattened());
@@ -60,7 +60,7 @@ impl Offer {
 pub(super) struct Reloads {
     /// The newest is last.
     offers: ArrayVec<Offer, OFFERS>,
-    /// Number of the one that the node goes by; 0: what it began with.
+    /// The number of the configuration in effect; 0 until the first reload.
     pub current: u64,
     /// What each of the others offers instead.
     others: [Other; MAX_PEERS],
@@ -85,7 +85,7 @@ struct Other {
 /// Why a configuration that was read does not hold yet.
 #[derive(Debug, Clone, Default)]
 pub struct ReloadView {
-    /// Number of the one that the node goes by; 0: what it began with.
+    /// The number of the configuration in effect; 0 until the first reload.
     pub current: u64,
     /// Nodes in sync that have read no other configuration.
     pub waits_for: Vec<NodeName>,
@@ -104,8 +104,7 @@ pub struct Differing {
 }
 
 impl<R: Register> Member<R> {
-    /// Goes by another configuration as soon as all nodes in sync have read the same. The workers know it
-    /// already.
+    /// Adopts `offer` as soon as all nodes in sync have read the same. The workers already know it.
     pub fn offer(&mut self, now_us: u64, offer: Offer) {
         let reloads = &mut self.reloads;
         reloads.offers.retain(|known| known.digests() != offer.digests());
@@ -119,19 +118,19 @@ impl<R: Register> Member<R> {
         self.peers.hasten(now_us);
     }
 
-    /// What this node has read last, if that is not what it goes by.
+    /// The newest offer, unless it is in effect.
     fn pending(&self) -> Option<&Offer> {
         self.reloads.offers.last().filter(|offer| !offer.is_of(self.peers.identity()))
     }
 
-    /// What a heartbeat says of the newest offer to that peer.
+    /// The digests of the newest offer, for a heartbeat to that peer.
     pub(super) fn offered_to(&self, at: PeerIndex) -> Option<[[u8; 32]; 2]> {
         let older = self.peers.identity().older.as_ref().map_or(0, |older| older.log_version);
         let understands = self.peers[at].log_version().is_some_and(|log| log > older);
         self.pending().filter(|_| understands).map(Offer::digests)
     }
 
-    /// The others in the in-sync set, with what they said last.
+    /// The other nodes in sync, with their last heartbeats.
     fn others_in_sync(&self) -> impl Iterator<Item = (PeerIndex, Option<&Heartbeat>)> {
         let view = self.register.view();
         self.peers.places().filter_map(move |at| {
@@ -140,10 +139,10 @@ impl<R: Register> Member<R> {
         })
     }
 
-    /// Whether `said` tells that the other node offers the same, or goes by it.
-    fn agrees(&self, said: &Heartbeat, offer: &Offer) -> bool {
+    /// Whether the sender of `beat` offers the same, or has adopted it.
+    fn agrees(&self, beat: &Heartbeat, offer: &Offer) -> bool {
         let digests = offer.digests();
-        said.offered == Some(digests) || [said.config_digest, said.content_digest] == digests
+        beat.offered == Some(digests) || [beat.config_digest, beat.content_digest] == digests
     }
 
     pub(super) fn consider_reload(&mut self, now_us: u64) {
@@ -155,7 +154,7 @@ impl<R: Register> Member<R> {
             Phase::Primary(Serving { act: Act::Nothing, backups }) => {
                 let digests = newest.map(Offer::digests);
                 let offers =
-                    |at| self.peers[at].heartbeat().is_some_and(|said| said.offered == digests);
+                    |at| self.peers[at].heartbeat().is_some_and(|beat| beat.offered == digests);
                 newest.filter(|_| {
                     self.asked.is_none() && backups.iter().all(|backup| offers(backup.at))
                 })
@@ -163,12 +162,12 @@ impl<R: Register> Member<R> {
             Phase::Primary(_) | Phase::Forming(_) | Phase::Joining(_) => None,
             Phase::Backup(_) | Phase::Spare(_) | Phase::Starting { .. } => {
                 let holders =
-                    self.peers.heard(now_us).filter(|(_, said)| said.state.holds_service());
+                    self.peers.heard(now_us).filter(|(_, beat)| beat.state.holds_service());
                 let (mut held, mut theirs) = (matches!(self.phase, Phase::Backup(_)), None);
-                for (_, said) in holders {
+                for (_, beat) in holders {
                     held = true;
-                    if said.state == NodeState::Primary {
-                        theirs = Some([said.config_digest, said.content_digest]);
+                    if beat.state == NodeState::Primary {
+                        theirs = Some([beat.config_digest, beat.content_digest]);
                     }
                 }
                 match held {
@@ -181,12 +180,12 @@ impl<R: Register> Member<R> {
             }
         };
         match agreed.cloned() {
-            Some(offer) => self.go_by(now_us, &offer),
+            Some(offer) => self.adopt(now_us, &offer),
             None => self.ask_for_offers(),
         }
     }
 
-    fn go_by(&mut self, now_us: u64, offer: &Offer) {
+    fn adopt(&mut self, now_us: u64, offer: &Offer) {
         let digests = offer.digests();
         let place = self.reloads.offers.iter().position(|known| known.digests() == digests);
         self.reloads.offers.drain(..=place.unwrap_or(0));
@@ -209,7 +208,7 @@ impl<R: Register> Member<R> {
         let Some(ours) = self.pending().map(Offer::digests) else { return };
         let theirs: ArrayVec<_, MAX_PEERS> = self
             .others_in_sync()
-            .filter_map(|(at, said)| Some((at, said?.offered?)))
+            .filter_map(|(at, beat)| Some((at, beat?.offered?)))
             .filter(|(_, theirs)| *theirs != ours)
             .collect();
         for (at, theirs) in theirs {
@@ -233,15 +232,15 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// How a reload stands.
+    /// The progress of a reload.
     #[must_use]
     pub fn reload_view(&self) -> ReloadView {
         let mut view = ReloadView { current: self.reloads.current, ..ReloadView::default() };
         let Some(ours) = self.pending() else { return view };
-        for (at, said) in self.others_in_sync() {
+        for (at, beat) in self.others_in_sync() {
             let node = self.peers[at].name;
-            match said {
-                Some(said) if self.agrees(said, ours) => {}
+            match beat {
+                Some(beat) if self.agrees(beat, ours) => {}
                 Some(Heartbeat { offered: Some(_), .. }) => {
                     let other = &self.reloads.others[at.place()];
                     let text = |(what, theirs): &(Difference, Option<Arc<str>>)| {

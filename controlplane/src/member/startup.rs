@@ -8,14 +8,14 @@ use crate::node_state::NodeState;
 use crate::register::Register;
 
 use super::change::Intent;
-use super::majority::Lost;
+use super::partners::Lost;
 use super::{Act, Member, Partner, Partners, Phase, Serving};
 
 impl<R: Register> Member<R> {
     pub(super) fn start(&mut self, now_us: u64, unpaired_since_us: Option<u64>) {
-        let mut serves = self.peers.heard(now_us).filter(|(_, said)| said.state.holds_service());
-        let differs = |said: &Heartbeat| !self.peers.differences(said).is_empty();
-        let server = serves.next().map(|(_, said)| differs(said));
+        let mut serves = self.peers.heard(now_us).filter(|(_, beat)| beat.state.holds_service());
+        let differs = |beat: &Heartbeat| !self.peers.differences(beat).is_empty();
+        let server = serves.next().map(|(_, beat)| differs(beat));
         drop(serves);
         if let Some(differs) = server {
             let refused = SpareReason::Refused;
@@ -23,7 +23,7 @@ impl<R: Register> Member<R> {
             return;
         }
         if self.awaits_holder() {
-            self.tell_of_holder(now_us);
+            self.log_holder(now_us);
             return;
         }
         if self.peers.heard(now_us).next().is_none() {
@@ -39,11 +39,11 @@ impl<R: Register> Member<R> {
             }
             return;
         }
-        let forms = |said: &Heartbeat| {
-            said.state == NodeState::Forming && self.peers.differences(said).is_empty()
+        let forms = |beat: &Heartbeat| {
+            beat.state == NodeState::Forming && self.peers.differences(beat).is_empty()
         };
         // Its proposal names us, or soon will.
-        if self.peers.heard(now_us).any(|(_, said)| forms(said)) {
+        if self.peers.heard(now_us).any(|(_, beat)| forms(beat)) {
             return;
         }
         self.start_beside_others(now_us, unpaired_since_us);
@@ -53,13 +53,13 @@ impl<R: Register> Member<R> {
     fn ready(&self, now_us: u64) -> (Partners, bool) {
         let log = self.register.view().epoch.next();
         let (mut ready, mut first) = (Partners::default(), true);
-        for (at, said) in self.peers.heard(now_us) {
-            let fits = said.state == NodeState::Starting && self.peers.differences(said).is_empty();
+        for (at, beat) in self.peers.heard(now_us) {
+            let fits = beat.state == NodeState::Starting && self.peers.differences(beat).is_empty();
             let partner = self.partner_at(at, log, now_us);
             if let Some(partner) = partner.filter(|_| fits && self.peers.is_well_heard(at, now_us))
             {
                 ready = ready.with(partner);
-                first &= self.peers.outranks(at, said);
+                first &= self.peers.outranks(at, beat);
             }
         }
         (ready, first)
@@ -73,17 +73,17 @@ impl<R: Register> Member<R> {
         };
         self.peers.explain(now_us, &mut self.events);
         // A peer that is spare for good leaves the service to us, whatever our rank.
-        let next = |at, said: &Heartbeat| {
-            said.state != NodeState::Starting || self.peers.outranks(at, said)
+        let next = |at, beat: &Heartbeat| {
+            beat.state != NodeState::Starting || self.peers.outranks(at, beat)
         };
-        let next = self.peers.heard(now_us).all(|(at, said)| next(at, said));
+        let next = self.peers.heard(now_us).all(|(at, beat)| next(at, beat));
         if !next || now_us.saturating_sub(since_us) <= self.config.lone_start_us {
             return;
         }
-        let Some((at, said)) = self.peers.heard(now_us).next() else { return };
+        let Some((at, beat)) = self.peers.heard(now_us).next() else { return };
         let beside = self.peers[at].name;
         let (hears_link, hears_lan) = self.peers.heard_both_ways(at, now_us);
-        if self.peers.differences(said).is_empty() && !(hears_link && hears_lan) {
+        if self.peers.differences(beat).is_empty() && !(hears_link && hears_lan) {
             self.events.push(now_us, Event::CannotPair { peer: beside, hears_link, hears_lan });
         }
         self.ask(now_us, &[], Intent::StartAlone { beside: Some(beside) });
@@ -97,8 +97,8 @@ impl<R: Register> Member<R> {
         self.peers.all_are_silent(now_us) && for_us > self.config.lone_start_us
     }
 
-    /// Whether nobody holds the connections any more, so that a spare can serve new ones. A
-    /// register that binds all nodes tells; without one, being left alone has to do.
+    /// Whether no node holds the connections, so a spare may serve new ones. A binding register proves that; a pair
+    /// relies on silence.
     pub(super) fn may_start_afresh(&self, now_us: u64) -> bool {
         let tells = self.register.is_binding() && self.register.view().primary.is_some();
         let nobody_holds = match tells {
@@ -111,8 +111,8 @@ impl<R: Register> Member<R> {
     /// All peers are heard, and each is a fresh run that holds nothing. So the state is gone, and the
     /// nodes can form a pair at once.
     fn all_have_just_started(&self, now_us: u64) -> bool {
-        let fresh = |said: &Heartbeat| said.state == NodeState::Starting && !said.pending;
-        self.peers.heard(now_us).filter(|(_, said)| fresh(said)).count()
+        let fresh = |beat: &Heartbeat| beat.state == NodeState::Starting && !beat.pending;
+        self.peers.heard(now_us).filter(|(_, beat)| fresh(beat)).count()
             == self.peers.iter().count()
     }
 
@@ -125,44 +125,42 @@ impl<R: Register> Member<R> {
         self.events.push(now_us, Event::StartsAfresh { epoch });
     }
 
-    /// The view has this run in it because that peer wants to form a pair, now, in which it writes
-    /// the log. One that was decided for a role that this run has lost since is no invitation: it
-    /// would have to hold the state. Nor is a proposal of its own that came to nothing.
+    /// The peer that is forming a pair with this run now. A view for a role that this run has since lost is no
+    /// invitation, since the state is gone. Nor is this node's own failed proposal.
     pub(super) fn invitation(&self) -> Option<PeerIndex> {
         let view = self.register.view();
         let primary = view.primary.filter(|primary| view.has(self.me) && *primary != self.me)?;
         let at = self.peers.place_of(primary.name)?;
-        let forming = |said: &Heartbeat| said.state == NodeState::Forming && said.view == *view;
-        let said = self.peers[at].heartbeat().filter(|said| said.log.is_some())?;
+        let forming = |beat: &Heartbeat| beat.state == NodeState::Forming && beat.view == *view;
+        let beat = self.peers[at].heartbeat().filter(|beat| beat.log.is_some())?;
         let invites =
-            self.peers[at].id() == Some(primary) && (!self.register.is_binding() || forming(said));
+            self.peers[at].id() == Some(primary) && (!self.register.is_binding() || forming(beat));
         invites.then_some(at)
     }
 
     /// The peer proposed a view with this run in it. That both hold the same (empty) state is
     /// proven by their manifests and by this run having just started.
     pub(super) fn join(&mut self, now_us: u64, at: PeerIndex) {
-        let Some(said) = self.peers[at].heartbeat() else { return };
-        if !self.peers.differences(said).is_empty() {
+        let Some(beat) = self.peers[at].heartbeat() else { return };
+        if !self.peers.differences(beat).is_empty() {
             self.become_spare(now_us, SpareReason::Refused);
             return;
         }
-        let log = said.log.unwrap_or_default();
+        let log = beat.log.unwrap_or_default();
         let Some(primary) = self.partner_at(at, log, now_us) else { return };
         self.enter(now_us, Phase::Backup(primary));
         let (epoch, primary) = (self.register.view().epoch, primary.id.name);
         self.events.push(now_us, Event::BecameBackup { epoch, primary });
     }
 
-    /// A proposer serves only when its peers have said that they hold the same view: from then on
-    /// they can take over.
+    /// The proposer serves only after its peers report the same view: from then on they can take over.
     pub(super) fn form(&mut self, now_us: u64, partners: Partners) {
         let view = self.register.view();
         let acknowledged = |partner: &Partner| {
             let peer = &self.peers[partner.at];
             let agrees = peer
                 .heartbeat()
-                .is_some_and(|said| said.state == NodeState::Backup && said.view == *view);
+                .is_some_and(|beat| beat.state == NodeState::Backup && beat.view == *view);
             agrees && !peer.is_silent(now_us)
         };
         if partners.iter().all(|partner| acknowledged(&partner)) {
@@ -193,7 +191,7 @@ impl<R: Register> Member<R> {
 
     fn forming_failed(&self, now_us: u64, partner: Partner) -> Option<Removal> {
         let peer = &self.peers[partner.at];
-        let state = peer.heartbeat().map(|said| said.state);
+        let state = peer.heartbeat().map(|beat| beat.state);
         if peer.has_ended(partner.id) {
             Some(Removal::RunEnded)
         } else if peer.is_silent(now_us) {

@@ -65,8 +65,8 @@ impl<R: Register> Member<R> {
         let view = self.register.view();
         let agrees = |node: &NodeId| {
             let peer = self.peers.peer_of(*node).filter(|peer| !peer.is_silent(now_us));
-            let said = peer.and_then(Peer::heartbeat);
-            *node == self.me || said.is_some_and(|said| said.view == *view)
+            let beat = peer.and_then(Peer::heartbeat);
+            *node == self.me || beat.is_some_and(|beat| beat.view == *view)
         };
         others && self.doubt.is_none() && view.in_sync.iter().all(agrees)
     }
@@ -119,27 +119,27 @@ impl<R: Register> Member<R> {
                 timeout_us: detector.timeout_us(),
             }
         };
-        let (id, said) = (peer.id(), peer.heartbeat());
+        let (id, beat) = (peer.id(), peer.heartbeat());
         let second = peer.links().find(|link| *link == Link::Second);
-        let keys = |said: &Heartbeat| said.keys.iter().map(ToString::to_string).collect();
+        let keys = |beat: &Heartbeat| beat.keys.iter().map(ToString::to_string).collect();
         PeerStatus {
             name: peer.name.to_string(),
             incarnation: id.map(|id| id.incarnation.to_string()),
-            state: said.map(|said| format!("{:?}", said.state).to_lowercase()),
-            drained: said.is_some_and(|said| said.drained),
-            versions: said.map(|said| Versions {
+            state: beat.map(|beat| format!("{:?}", beat.state).to_lowercase()),
+            drained: beat.is_some_and(|beat| beat.drained),
+            versions: beat.map(|beat| Versions {
                 control: CONTROL_VERSION.into(),
-                link: said.link_version,
-                log: said.log_version,
-                snapshot: said.snapshot_version,
+                link: beat.link_version,
+                log: beat.log_version,
+                snapshot: beat.snapshot_version,
             }),
             in_sync: id.is_some_and(|id| self.register.view().has(id)),
-            keys: said.map(keys).unwrap_or_default(),
+            keys: beat.map(keys).unwrap_or_default(),
             link: path(Path::Link(Link::First)),
             second_link: second.map(|link| path(Path::Link(link))),
             active_link: 1 + peer.link() as u8,
             lan: path(Path::Lan),
-            lan_state: said.map(|said| said.lan).unwrap_or_default(),
+            lan_state: beat.map(|beat| beat.lan).unwrap_or_default(),
         }
     }
 }

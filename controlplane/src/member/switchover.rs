@@ -39,11 +39,11 @@ use super::{Act, Member, Partner, Phase, Serving, Takeover};
 
 /// How long a backup may be behind with the log: what is left of it adds to the pause.
 const CATCH_UP_US: u64 = 1_000_000;
-/// What clients bear without a thought; a backup that takes longer to confirm is not well.
+/// A pause that clients hardly notice. A healthy backup confirms sooner.
 const LOG_PATIENCE_US: u64 = 100_000;
-/// What clients bear at all.
+/// The longest pause that clients tolerate.
 const SNAPSHOT_PATIENCE_US: u64 = 10_000_000;
-/// For so long a network may not know yet where the service has gone.
+/// How long the network may still send to the former primary.
 const PASS_ON_US: u64 = 1_000_000;
 
 /// A switchover under way, at the primary.
@@ -53,8 +53,7 @@ pub(super) struct Yielding {
     pub by: SwitchoverBy,
     pub stage: Stage,
     pub since_us: u64,
-    /// The epoch in which the register names the partner as primary, while this node serves or has
-    /// not come to rest yet.
+    /// The epoch that names the partner as primary, until this node has quiesced.
     pub decided: Option<Epoch>,
 }
 
@@ -72,7 +71,7 @@ pub(super) enum Stage {
     CatchesUp,
     /// Makes no more steps, until all is confirmed and has left.
     Rests,
-    /// It came to nothing: serves on, until the register names this node again.
+    /// The attempt failed: keeps serving until the register names this node again.
     Returns,
 }
 
@@ -87,8 +86,7 @@ pub(super) struct Switchovers {
 }
 
 impl<R: Register> Member<R> {
-    /// An operator wants a change of roles. It begins here; [`Self::status`] tells what comes of
-    /// it.
+    /// Starts an operator's order. [`Self::status`] reports the outcome.
     ///
     /// # Errors
     /// Why it cannot be, or not now; nothing changed.
@@ -150,7 +148,7 @@ impl<R: Register> Member<R> {
         attempt
     }
 
-    /// Who is to serve next: the node that is asked for, or the first that can.
+    /// The next primary: the requested node, or the first that can serve.
     fn successor(
         &self,
         now_us: u64,
@@ -165,7 +163,7 @@ impl<R: Register> Member<R> {
         for at in backups.into_iter().chain(others) {
             match self.can_serve(now_us, serving, at) {
                 Ok(successor) => return Ok(successor),
-                // Somebody is given the state just now: then the order makes sense a little later.
+                // A state transfer is running, so the order may succeed later.
                 Err(why @ (OrderRefused::Busy | OrderRefused::PeerNotInSync { .. })) => {
                     refused = Some(why);
                 }
@@ -205,25 +203,25 @@ impl<R: Register> Member<R> {
             SwitchoverBy::Snapshot => (Partner { since_us: now_us, ..partner }, Stage::Rests),
         };
         let yielding = Yielding { partner, by, stage, since_us: now_us, decided: None };
-        self.set_about(now_us, Act::Yielding(yielding));
+        self.set_act(now_us, Act::Yielding(yielding));
     }
 
     /// A peer that cannot follow the log and can take snapshots.
     fn taker_of_snapshots(&self, now_us: u64, at: PeerIndex) -> Result<Partner, OrderRefused> {
         let name = self.peers[at].name;
         let partner = self.partner_at(at, self.register.view().epoch.next(), now_us);
-        let (Some(said), Some(partner)) = (self.peers[at].heartbeat(), partner) else {
+        let (Some(beat), Some(partner)) = (self.peers[at].heartbeat(), partner) else {
             return Err(OrderRefused::PeerNotHeard { peer: name });
         };
-        let idle = matches!(said.state, NodeState::Spare | NodeState::Withdrawn);
-        let differences = self.peers.differences(said);
-        if said.drained {
+        let idle = matches!(beat.state, NodeState::Spare | NodeState::Withdrawn);
+        let differences = self.peers.differences(beat);
+        if beat.drained {
             return Err(OrderRefused::PeerDrained { peer: name });
         }
         if !idle || differences.is_empty() {
             return Err(OrderRefused::PeerNotInSync { peer: name });
         }
-        if !self.peers.can_take_snapshots(said) {
+        if !self.peers.can_take_snapshots(beat) {
             let differences = differences.iter().map(ToString::to_string).collect();
             return Err(OrderRefused::PeerUnfit { peer: name, differences });
         }
@@ -249,7 +247,7 @@ impl<R: Register> Member<R> {
         if self.is_set_back(now_us, serving, yielding, report) {
             return;
         }
-        let restored = self.peers[partner.at].heartbeat().is_some_and(|said| said.restored);
+        let restored = self.peers[partner.at].heartbeat().is_some_and(|beat| beat.restored);
         let there = match (stage, by) {
             (Stage::CatchesUp, _) => restored,
             (_, SwitchoverBy::Log) => report.quiet,
@@ -275,7 +273,7 @@ impl<R: Register> Member<R> {
         self.ask_for(now_us, next, Intent::HandOver(partner));
     }
 
-    /// The register has the partner as primary: this node follows it, at once if it rests.
+    /// The register names the partner as primary. This node follows it once it has quiesced.
     pub(super) fn hand_over(&mut self, now_us: u64, partner: Partner) {
         let Phase::Primary(Serving { act: Act::Yielding(yielding), .. }) = self.phase else {
             return;
@@ -291,19 +289,18 @@ impl<R: Register> Member<R> {
 
     fn rest(&mut self, now_us: u64, yielding: Yielding) {
         let yielding = Yielding { stage: Stage::Rests, since_us: now_us, ..yielding };
-        self.set_about(now_us, Act::Yielding(yielding));
+        self.set_act(now_us, Act::Yielding(yielding));
         if let Some(last) = &mut self.switchovers.last {
             last.began_us = now_us;
         }
     }
 
-    /// The partner's workers log what they hold, and what one of them holds must be with one worker
-    /// here. If this node has more of them than the partner, it is not: it joins anew.
+    /// Each log of the partner must map to one worker here. A node with more workers joins again instead.
     fn can_follow(&self, partner: Partner) -> bool {
         self.peers.identity().workers <= partner.workers
     }
 
-    /// Whether there will be no switchover after all; then this node serves on.
+    /// Whether the switchover has failed. Then this node keeps serving.
     pub(super) fn is_set_back(
         &mut self,
         now_us: u64,
@@ -355,7 +352,7 @@ impl<R: Register> Member<R> {
             None => Act::Nothing,
             Some(_) => Act::Yielding(Yielding { stage: Stage::Returns, ..yielding }),
         };
-        self.set_about(now_us, act);
+        self.set_act(now_us, act);
     }
 
     pub(super) fn note_failure(&mut self, now_us: u64, to: NodeId, why: &'static str) {
@@ -366,7 +363,7 @@ impl<R: Register> Member<R> {
         self.events.push(now_us, Event::SwitchoverFailed { to: to.name, why });
     }
 
-    /// This node rests, and the register says that the peer is the primary: follow it, or start anew.
+    /// This node has quiesced, and the register names the peer as primary: follow it, or start anew.
     pub(super) fn note_handed_over(&mut self, now_us: u64, to: Partner) {
         let view = self.register.view();
         let (epoch, follows) = (view.epoch, view.has(self.me));
@@ -385,22 +382,20 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// The primary that gives the service away says, in the view that has this node in its place,
-    /// that it makes no more steps.
+    /// The former primary reports that it has quiesced, in the view that names this node.
     pub(super) fn has_rested(&self, from: Partner) -> bool {
         let peer = &self.peers[from.at];
-        let rests = |said: &Heartbeat| {
-            let gave = matches!(said.state, NodeState::Backup | NodeState::Spare);
-            gave && said.view == *self.register.view()
+        let rests = |beat: &Heartbeat| {
+            let gave = matches!(beat.state, NodeState::Backup | NodeState::Spare);
+            gave && beat.view == *self.register.view()
         };
         peer.id() == Some(from.id) && peer.heartbeat().is_some_and(rests)
     }
 
-    /// The register has this node, which joins `from` and holds all of its state, in its place. If it
-    /// was given the state with the service, nobody has served since before the register was asked.
-    /// Else it was counted in meanwhile, without hearing of that, and is a backup like any other.
+    /// The register names this joining node as successor of `from`. In a switchover by snapshots, `from` stopped before
+    /// it asked the register. Otherwise this node missed that it was counted in, and acts as a backup.
     pub(super) fn succeed(&mut self, now_us: u64, from: Partner) {
-        let yields = self.peers[from.at].heartbeat().is_some_and(|said| said.yields);
+        let yields = self.peers[from.at].heartbeat().is_some_and(|beat| beat.yields);
         if yields || self.has_rested(from) {
             self.receive_service(now_us, from);
         } else {
@@ -412,12 +407,12 @@ impl<R: Register> Member<R> {
     pub(super) fn receive_service(&mut self, now_us: u64, from: Partner) {
         let view = self.register.view();
         let epoch = view.epoch;
-        // Also who has ended: it may have taken over before, in a view that this node has not heard
-        // of, so it takes a change of the register to serve without it.
+        // Include runs that have ended: one may have taken over in a view that this node missed. Only a change of the
+        // register may drop it.
         let others = view.in_sync.iter().filter(|id| **id != self.me);
         let backups = others.filter_map(|id| {
             let at = self.peers.place_of(id.name)?;
-            let workers = self.peers[at].heartbeat().map_or(0, |said| said.workers);
+            let workers = self.peers[at].heartbeat().map_or(0, |beat| beat.workers);
             let (was_given, since_us) = (false, now_us);
             Some(Partner { id: *id, at, workers, log: epoch, was_given, since_us })
         });
@@ -437,7 +432,7 @@ impl<R: Register> Member<R> {
         self.events.push(now_us, Event::SwitchedOver { epoch, from: from.id.name });
     }
 
-    /// To whom that serves now what is still sent to this node goes on.
+    /// The new primary, to which this node forwards late segments.
     pub(super) fn forward_to(&self, now_us: u64) -> Option<PeerIndex> {
         let (handed_over_us, epoch) = self.switchovers.handed_over?;
         let lately = now_us.saturating_sub(handed_over_us) <= PASS_ON_US;
@@ -445,12 +440,12 @@ impl<R: Register> Member<R> {
         let serves = |at: &PeerIndex| {
             self.peers[*at]
                 .heartbeat()
-                .is_some_and(|said| said.state == NodeState::Primary && said.view.epoch >= epoch)
+                .is_some_and(|beat| beat.state == NodeState::Primary && beat.view.epoch >= epoch)
         };
         self.peers.places().find(serves).filter(|_| lately && follows)
     }
 
-    /// Notes when the peer said that it serves what it was given.
+    /// Records when the successor first reports that it serves.
     pub(super) fn note_peer_serves(&mut self, now_us: u64) {
         let serves = self.forward_to(now_us).is_some();
         if let Some(last) = self.switchovers.last.as_mut().filter(|_| serves) {
@@ -488,8 +483,8 @@ impl<R: Register> Member<R> {
         let follows = matches!(self.phase, Phase::Backup(_) | Phase::Joining(_));
         let epoch = self.register.view().epoch;
         let serves =
-            |said: &Heartbeat| said.state == NodeState::Primary && said.view.epoch >= epoch;
-        let served = self.peers.heard(now_us).any(|(_, said)| serves(said));
+            |beat: &Heartbeat| beat.state == NodeState::Primary && beat.view.epoch >= epoch;
+        let served = self.peers.heard(now_us).any(|(_, beat)| serves(beat));
         let free = self.asked.is_none();
         if self.drained && free && follows && served && !self.stays_until_left_out() {
             self.become_spare(now_us, SpareReason::Drained);

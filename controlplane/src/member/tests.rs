@@ -150,8 +150,8 @@ fn path_to_a_dead_peer_is_not_said_to_be_heard_again_after_a_stall_of_our_own() 
     pair.now_us += 300_000;
     pair.run_ms(200);
     assert!(pair.happened(1, |e| matches!(e, Event::OwnStall { .. })));
-    let told = |e: &Event| matches!(e, Event::PathHeard { .. } | Event::PathSilent { .. });
-    assert!(!pair.happened(1, told));
+    let logged = |e: &Event| matches!(e, Event::PathHeard { .. } | Event::PathSilent { .. });
+    assert!(!pair.happened(1, logged));
 }
 
 #[test]
@@ -247,7 +247,7 @@ fn a_stalled_primary_is_silent_until_its_peer_has_answered() {
     let mut pair = Pair::formed();
     pair.run_ms(100);
     pair.reports[0].stalled_for_us = 45_000;
-    pair.turn();
+    pair.poll_once();
     assert!(pair.directives[0].unwrap().silent);
     pair.reports[0].stalled_for_us = 0;
     pair.run_ms(4);
@@ -294,10 +294,10 @@ fn repeated_foreign_and_former_datagrams_change_nothing_and_are_counted() {
     assert_eq!(b.receive(now_us, path, &own), Err(MessageError::Own));
     let mut other = identity("c", 9);
     other.peers = ArrayVec::from_iter([NodeName::new("b").unwrap()]);
-    let mut stranger = Member::new(MemberConfig::default(), other, 0).unwrap();
-    stranger.poll(0, &Report::default(), &mut |path, _, bytes: &[u8]| {
+    let mut outsider = Member::new(MemberConfig::default(), other, 0).unwrap();
+    outsider.poll(0, &Report::default(), &mut |path, _, bytes: &[u8]| {
         let refused = b.receive(now_us, path, bytes);
-        assert!(matches!(refused, Err(MessageError::Stranger(_))));
+        assert!(matches!(refused, Err(MessageError::UnknownNode(_))));
     });
     assert_eq!(b.receive(now_us, Path::Lan, b"garbage"), Err(MessageError::Malformed));
     // Another run of the primary is heard; what the former one said is void from then on.
@@ -355,7 +355,7 @@ fn asks_to_be_polled_when_a_heartbeat_or_a_suspicion_is_due() {
         let deadline_us = member.next_deadline_us();
         assert!(deadline_us <= pair.now_us + 5_000);
         pair.now_us = pair.now_us.max(deadline_us);
-        pair.turn();
+        pair.poll_once();
     }
     let Some(Event::TookOver { silent_us, .. }) =
         pair.events[1].iter().find(|e| matches!(e, Event::TookOver { .. })).cloned()
@@ -367,18 +367,18 @@ fn asks_to_be_polled_when_a_heartbeat_or_a_suspicion_is_due() {
 
 #[test]
 fn node_with_another_key_gets_nowhere_and_does_not_start_alone() {
-    let mut stranger = identity("b", 2);
-    stranger.keys = KeyRing::single("lab", b"other");
-    let mut pair = Pair::new(Some(identity("a", 1)), Some(stranger));
+    let mut outsider = identity("b", 2);
+    outsider.keys = KeyRing::single("lab", b"other");
+    let mut pair = Pair::new(Some(identity("a", 1)), Some(outsider));
     pair.run_ms(5_000);
     for node in [0, 1] {
         assert_eq!(pair.role(node), Role::Spare, "node {node} serves beside one that it hears");
         let status = pair.members[node].as_ref().unwrap().status(pair.now_us);
         assert!(status.reason.unwrap().contains("key it does not have"));
         assert!(status.counters.unknown_key > 100);
-        let told = pair.events[node].iter();
-        let told = told.filter(|e| matches!(e, Event::Intrusion { key: Some(_), .. })).count();
-        assert_eq!(told, 1, "one line, however many datagrams");
+        let logged = pair.events[node].iter();
+        let logged = logged.filter(|e| matches!(e, Event::Intrusion { key: Some(_), .. })).count();
+        assert_eq!(logged, 1, "one line, however many datagrams");
     }
     pair.members[0].as_mut().unwrap().change_keys(KeyRing::single("lab", b"other"));
     pair.run_ms(50);

@@ -50,8 +50,7 @@ impl Detector {
         self.silent_since_us = now_us;
     }
 
-    /// This node itself stood still until now: what it did not hear meanwhile says nothing about
-    /// the peer, so the window starts again.
+    /// Restarts the window after a local stall, since that silence proves nothing about the peer.
     pub fn restart(&mut self, now_us: u64) {
         self.silent_since_us = self.silent_since_us.max(now_us);
     }

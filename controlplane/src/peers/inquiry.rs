@@ -164,9 +164,9 @@ impl Peers {
         if self.inquiries[at.place()].begun {
             return;
         }
-        let Some(said) = self[at].heartbeat() else { return };
-        let digests = (said.config_digest, said.content_digest);
-        let differences = self.differences(said);
+        let Some(beat) = self[at].heartbeat() else { return };
+        let digests = (beat.config_digest, beat.content_digest);
+        let differences = self.differences(beat);
         let inquiry = &mut self.inquiries[at.place()];
         inquiry.begun = true;
         for what in differences {

@@ -16,7 +16,7 @@ pub(super) struct Intrusions {
 }
 
 impl Intrusions {
-    /// Notes a refusal, and says what the log should be told of it, if anything.
+    /// Counts a refusal. Returns an event if one is due.
     pub fn note(&mut self, now_us: u64, path: Path, error: MessageError) -> Option<Event> {
         let key = match error {
             MessageError::UnknownKey(key) => Some(key),
@@ -44,13 +44,13 @@ mod tests {
         let mut intrusions = Intrusions::default();
         let unknown = MessageError::UnknownKey(KeyId(7));
         let first = intrusions.note(0, Path::Lan, unknown);
-        let told = |key, refused| Some(Event::Intrusion { path: Path::Lan, key, refused });
-        assert_eq!(first, told(Some(KeyId(7)), 1));
+        let event = |key, refused| Some(Event::Intrusion { path: Path::Lan, key, refused });
+        assert_eq!(first, event(Some(KeyId(7)), 1));
         for now_us in 1..=1_000 {
             assert_eq!(intrusions.note(now_us, Path::Lan, unknown), None);
         }
         let next = intrusions.note(INTERVAL_US, Path::Lan, MessageError::Unauthentic);
-        assert_eq!(next, told(None, 1_001));
+        assert_eq!(next, event(None, 1_001));
         assert_eq!(intrusions.note(3 * INTERVAL_US, Path::Lan, MessageError::Replayed), None);
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Heartbeats leave on all paths at once; the log and its confirmations use one link. The receiver
 //! measures, the sender decides. A node that received a heartbeat on one path knows that the other
-//! paths are behind, however slow, busy or frozen the sender is. [`Lags`] keeps count of that. Each
+//! paths are behind, however slow, busy or frozen the sender is. [`Delays`] keeps count of that. Each
 //! heartbeat tells the sender which links have been behind for too long: 3.5 heartbeat intervals,
 //! but at most half the detection timeout less an interval.
 //!
@@ -17,27 +17,25 @@
 
 use contract::{Link, MAX_LINKS, Path};
 
-/// How far a link may be behind before it counts as lost, in heartbeat intervals and twice that:
-/// three heartbeats in a row may be missing.
+/// How far a link may be behind, in half heartbeat intervals: three heartbeats in a row may be missing.
 const PATIENCE_HALF_HEARTBEATS: u64 = 7;
 
-/// How long a link may be behind another path before it counts as lost, in microseconds: so short
-/// that with a heartbeat before it and another to tell of it half the detection timeout is not
-/// over, if heartbeats are as frequent as they usually are.
+/// How long a link may be behind another path before it counts as lost. At usual heartbeat rates, detecting and
+/// reporting that takes less than half the detection timeout.
 #[must_use]
 pub fn patience_us(heartbeat_us: u64, detection_timeout_us: u64) -> u64 {
     let most_us = PATIENCE_HALF_HEARTBEATS * heartbeat_us / 2;
     most_us.min((detection_timeout_us / 2).saturating_sub(heartbeat_us)).max(heartbeat_us)
 }
 
-/// Since when each path has not brought what another one did.
+/// Since when each path is behind another one.
 #[derive(Debug, Default)]
-pub struct Lags {
+pub struct Delays {
     newest: [u64; Path::ALL.len()],
     since_us: [Option<u64>; Path::ALL.len()],
 }
 
-impl Lags {
+impl Delays {
     /// Message `seq` came on `path`. A path that brings old messages is slow, not lost: it counts
     /// from the last of them.
     pub fn heard(&mut self, now_us: u64, path: Path, seq: u64) {
@@ -52,7 +50,7 @@ impl Lags {
         }
     }
 
-    /// This node stood still until now: what is behind has the time since then to come.
+    /// After a local stall, delays count from now.
     pub fn restart(&mut self, now_us: u64) {
         self.since_us.iter_mut().flatten().for_each(|since_us| *since_us = now_us);
     }
@@ -67,8 +65,7 @@ impl Lags {
     }
 }
 
-/// The link that is taken. It is left when it must be, and not before: a link that comes and goes
-/// moves nothing that does not need to move.
+/// The link in use. It changes only when it fails, so a flapping link causes one change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Choice {
     active: Link,
@@ -81,9 +78,8 @@ impl Choice {
         self.active
     }
 
-    /// Leaves the link if the peer says that it is `behind` and the other one is not. What `flows`
-    /// all the same, as its confirmations prove, stays: heartbeats may wait behind a long queue.
-    /// Says whether the link is another one now.
+    /// Leaves the link if the peer reports only this one as `behind`, unless the log still `flows`: heartbeats may wait
+    /// in a long queue. Returns whether the link changed.
     pub fn follow(&mut self, behind: [bool; MAX_LINKS], flows: bool) -> bool {
         let other = self.active.other();
         let leaves = behind[self.active.place()] && !behind[other.place()] && !flows;
@@ -104,10 +100,10 @@ mod tests {
     const PATIENCE: u64 = 17_500;
 
     /// Heartbeat `seq`, sent at its time, on these paths.
-    fn beat(lags: &mut Lags, seq: u64, paths: &[Path]) -> u64 {
+    fn beat(delays: &mut Delays, seq: u64, paths: &[Path]) -> u64 {
         let now_us = seq * HEARTBEAT;
         for (late_us, path) in paths.iter().enumerate() {
-            lags.heard(now_us + late_us as u64, *path, seq);
+            delays.heard(now_us + late_us as u64, *path, seq);
         }
         now_us
     }
@@ -128,64 +124,64 @@ mod tests {
 
     #[test]
     fn lost_link_is_behind_the_other_paths() {
-        let mut lags = Lags::default();
+        let mut delays = Delays::default();
         let mut now_us = 0;
         for seq in 1..=10 {
-            now_us = beat(&mut lags, seq, &[SECOND, FIRST, Path::Lan]);
-            assert_eq!(lags.behind(now_us + 2, 0), [false, false], "all is there after 2 µs");
+            now_us = beat(&mut delays, seq, &[SECOND, FIRST, Path::Lan]);
+            assert_eq!(delays.behind(now_us + 2, 0), [false, false], "all is there after 2 µs");
         }
         for seq in 11..=14 {
-            assert_eq!(lags.behind(now_us + HEARTBEAT, PATIENCE), [false, false], "seq {seq}");
-            now_us = beat(&mut lags, seq, &[SECOND, Path::Lan]);
+            assert_eq!(delays.behind(now_us + HEARTBEAT, PATIENCE), [false, false], "seq {seq}");
+            now_us = beat(&mut delays, seq, &[SECOND, Path::Lan]);
         }
-        assert_eq!(lags.behind(now_us + HEARTBEAT, PATIENCE), [true, false]);
-        now_us = beat(&mut lags, 15, &[SECOND, FIRST, Path::Lan]);
-        assert_eq!(lags.behind(now_us + 2, PATIENCE), [false, false]);
+        assert_eq!(delays.behind(now_us + HEARTBEAT, PATIENCE), [true, false]);
+        now_us = beat(&mut delays, 15, &[SECOND, FIRST, Path::Lan]);
+        assert_eq!(delays.behind(now_us + 2, PATIENCE), [false, false]);
     }
 
     #[test]
     fn three_lost_heartbeats_in_a_row_are_none() {
-        let mut lags = Lags::default();
+        let mut delays = Delays::default();
         for seq in 1..100 {
             let paths = if seq % 4 == 0 { [FIRST, SECOND] } else { [SECOND, Path::Lan] };
-            let now_us = beat(&mut lags, seq, &paths);
-            assert_eq!(lags.behind(now_us + HEARTBEAT - 1, PATIENCE), [false, false], "{seq}");
+            let now_us = beat(&mut delays, seq, &paths);
+            assert_eq!(delays.behind(now_us + HEARTBEAT - 1, PATIENCE), [false, false], "{seq}");
         }
     }
 
     #[test]
     fn silence_on_all_paths_blames_no_link() {
-        let mut lags = Lags::default();
-        let now_us = beat(&mut lags, 1, &[FIRST, SECOND, Path::Lan]);
-        assert_eq!(lags.behind(now_us + 1_000_000, PATIENCE), [false, false]);
+        let mut delays = Delays::default();
+        let now_us = beat(&mut delays, 1, &[FIRST, SECOND, Path::Lan]);
+        assert_eq!(delays.behind(now_us + 1_000_000, PATIENCE), [false, false]);
     }
 
     #[test]
     fn both_lost_links_are_behind_the_lan() {
-        let mut lags = Lags::default();
+        let mut delays = Delays::default();
         (1..=9).for_each(|seq| {
-            beat(&mut lags, seq, &[Path::Lan]);
+            beat(&mut delays, seq, &[Path::Lan]);
         });
-        assert_eq!(lags.behind(9 * HEARTBEAT, PATIENCE), [true, true]);
+        assert_eq!(delays.behind(9 * HEARTBEAT, PATIENCE), [true, true]);
     }
 
     #[test]
     fn slow_link_is_not_lost() {
-        let mut lags = Lags::default();
+        let mut delays = Delays::default();
         for seq in 20..100 {
-            lags.heard(seq * HEARTBEAT, SECOND, seq);
-            lags.heard(seq * HEARTBEAT, FIRST, seq - 10);
-            assert_eq!(lags.behind((seq + 1) * HEARTBEAT, PATIENCE), [false, false]);
+            delays.heard(seq * HEARTBEAT, SECOND, seq);
+            delays.heard(seq * HEARTBEAT, FIRST, seq - 10);
+            assert_eq!(delays.behind((seq + 1) * HEARTBEAT, PATIENCE), [false, false]);
         }
     }
 
     #[test]
     fn own_stall_gives_what_waits_the_time_to_come() {
-        let mut lags = Lags::default();
-        beat(&mut lags, 1, &[SECOND]);
-        lags.restart(1_000_000);
-        assert_eq!(lags.behind(1_000_000 + PATIENCE, PATIENCE), [false, false]);
-        assert_eq!(lags.behind(1_000_001 + PATIENCE, PATIENCE), [true, false]);
+        let mut delays = Delays::default();
+        beat(&mut delays, 1, &[SECOND]);
+        delays.restart(1_000_000);
+        assert_eq!(delays.behind(1_000_000 + PATIENCE, PATIENCE), [false, false]);
+        assert_eq!(delays.behind(1_000_001 + PATIENCE, PATIENCE), [true, false]);
     }
 
     #[test]

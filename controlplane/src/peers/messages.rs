@@ -24,8 +24,8 @@ impl Peers {
             if let Some(event) = self.intrusions.note(now_us, path, error) {
                 events.push(now_us, event);
             }
-            // Somebody on the link may be the peer with other keys, and may serve: no lone start.
-            // On the service LAN anybody could say so.
+            // On the link this may be a serving peer with other keys, so no lone start. On the LAN any host could send
+            // it.
             let on_link = matches!(path, Path::Link(_));
             if on_link && matches!(error, MessageError::UnknownKey(_)) {
                 self.last_sign_us = now_us;
@@ -37,7 +37,7 @@ impl Peers {
                 MessageError::Version(_) => &mut counters.other_version,
                 MessageError::UnknownKey(_) => &mut counters.unknown_key,
                 MessageError::Unauthentic => &mut counters.unauthentic,
-                MessageError::Stranger(_) => &mut counters.strangers,
+                MessageError::UnknownNode(_) => &mut counters.strangers,
                 MessageError::Replayed => &mut counters.replayed,
                 MessageError::FormerRun => &mut counters.former_run,
                 MessageError::Own => &mut counters.own_reflected,
@@ -59,7 +59,7 @@ impl Peers {
         if peer == self.identity.id() {
             return Err(MessageError::Own);
         }
-        let at = self.place_of(peer.name).ok_or(MessageError::Stranger(peer.name))?;
+        let at = self.place_of(peer.name).ok_or(MessageError::UnknownNode(peer.name))?;
         let heard =
             self.peers[at.place()].admit(now_us, path, &message, self.identity.incarnation)?;
         self.last_sign_us = now_us;

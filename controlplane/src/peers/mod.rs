@@ -149,7 +149,7 @@ impl Peers {
         self.peers.iter().find(|peer| peer.name == node.name)
     }
 
-    /// The peers that are heard now, on any path, and what they said last.
+    /// The peers that are heard on any path, with their last heartbeats.
     pub fn heard(&self, now_us: u64) -> impl Iterator<Item = (PeerIndex, &Heartbeat)> {
         self.places().filter_map(move |place| {
             let peer = &self[place];
@@ -177,11 +177,11 @@ impl Peers {
     }
 
     /// This node wins ties against the peer: higher priority, then the smaller name.
-    pub fn outranks(&self, at: PeerIndex, said: &Heartbeat) -> bool {
-        (self.config.priority, self[at].name) > (said.priority, self.identity.name)
+    pub fn outranks(&self, at: PeerIndex, beat: &Heartbeat) -> bool {
+        (self.config.priority, self[at].name) > (beat.priority, self.identity.name)
     }
 
-    /// What this node and its peer must have in common and have not.
+    /// The differences that keep this node from pairing with the peer.
     pub fn differences(&self, peer: &Heartbeat) -> Vec<Difference> {
         let (ours, theirs) = (self.identity.log_version, peer.log_version);
         let log = (ours != theirs).then_some(Difference::LogVersion { ours, theirs });

@@ -8,7 +8,7 @@ use crate::identity::{NodeId, NodeName};
 use crate::message::{Body, Heartbeat, Message, MessageError};
 
 use super::detector::Detector;
-use super::links::{Choice, Lags, patience_us};
+use super::links::{Choice, Delays, patience_us};
 
 /// Runs of the peer that have ended and may still have datagrams on the way.
 const FORMER_RUNS: usize = 16;
@@ -24,18 +24,18 @@ pub struct Peer {
     paths: [PathState; Path::ALL.len()],
     /// How many links this node has.
     links: usize,
-    lags: Lags,
+    delays: Delays,
     patience_us: u64,
     choice: Choice,
 }
 
-/// Whoever was heard, whether or not it knows this run of ours.
+/// A run that was heard, even if it does not know this node's run.
 #[derive(Debug, Clone, Copy)]
 struct Introduced {
     incarnation: Incarnation,
     /// The newest clock reading heard; what we echo.
     sent_us: u64,
-    /// Of its log, once it has said that.
+    /// Known after its first heartbeat.
     log_version: Option<u16>,
 }
 
@@ -57,7 +57,7 @@ struct PathState {
     detector: Detector,
     /// Highest sequence number of the present run here.
     seq: u64,
-    /// What the last event about this path said.
+    /// The state in this path's last event.
     reported_heard: bool,
     /// When the path had been heard last, when that event was made.
     heard_at_report_us: Option<u64>,
@@ -93,7 +93,7 @@ impl Peer {
             former: ArrayVec::new(),
             paths: Path::ALL.map(path),
             links: config.links.into(),
-            lags: Lags::default(),
+            delays: Delays::default(),
             patience_us: patience_us(config.heartbeat_us, config.detection_timeout_us),
             choice: Choice::default(),
         }
@@ -116,8 +116,7 @@ impl Peer {
             return Ok(Heard::Introduction);
         }
         self.introduce(sender, message);
-        // Only what names this run of ours was said to it: a recorded message of former times
-        // must not move anybody.
+        // A message that does not name this run may be a replay, and must change nothing.
         if message.to != Some(me) {
             return Ok(Heard::Introduction);
         }
@@ -133,13 +132,12 @@ impl Peer {
         }
         state.seq = message.seq;
         state.detector.heard(now_us);
-        self.lags.heard(now_us, path, message.seq);
+        self.delays.heard(now_us, path, message.seq);
         Ok(heard)
     }
 
-    /// Whether the sender may take the place of the known run: only who began after it. A message
-    /// that was late, or recorded, names a run before; that one has heard nothing that was sent
-    /// since its successor is known, and cannot echo it.
+    /// Whether the sender began after the known run, and so may replace it. An earlier run cannot echo anything that
+    /// was sent since its successor became known.
     fn succeeds(&self, message: &Message<'_>) -> bool {
         let echo_us = match &message.body {
             Body::Heartbeat(heartbeat) => heartbeat.echo_sent_us,
@@ -170,7 +168,7 @@ impl Peer {
                 path.detector.forget();
                 path.seq = 0;
             }
-            self.lags = Lags::default();
+            self.delays = Delays::default();
         }
         self.run =
             Some(Run { incarnation, since_us: now_us, heartbeat: None, seq: 0, echo_sent_us: 0 });
@@ -187,7 +185,7 @@ impl Peer {
         Some(run.heartbeat.insert(heartbeat))
     }
 
-    /// What the present run said last.
+    /// The last heartbeat of the current run.
     pub fn heartbeat(&self) -> Option<&Heartbeat> {
         self.run.as_ref()?.heartbeat.as_ref()
     }
@@ -206,7 +204,7 @@ impl Peer {
         self.introduced.map(|introduced| introduced.incarnation)
     }
 
-    /// Of the log of whoever was heard.
+    /// The log version of the run that was heard last.
     pub fn log_version(&self) -> Option<u16> {
         self.introduced?.log_version
     }
@@ -247,24 +245,23 @@ impl Peer {
     /// choice.
     pub fn links_behind(&self, now_us: u64) -> [bool; MAX_LINKS] {
         match self.links {
-            MAX_LINKS => self.lags.behind(now_us, self.patience_us),
+            MAX_LINKS => self.delays.behind(now_us, self.patience_us),
             _ => [false; MAX_LINKS],
         }
     }
 
-    /// The link that what goes to this peer takes.
+    /// The link for datagrams to this peer.
     pub fn link(&self) -> Link {
         self.choice.active()
     }
 
-    /// Chooses the link anew; what the peer has not confirmed waits since `unconfirmed_since_us`.
-    /// Says whether it is another one now.
+    /// Chooses the link again. Returns whether it changed.
     pub fn choose_link(&mut self, now_us: u64, unconfirmed_since_us: Option<u64>) -> bool {
-        let said = self.run.as_ref().and_then(|run| run.heartbeat.as_ref());
-        let Some(said) = said.filter(|_| self.links == MAX_LINKS) else { return false };
+        let beat = self.run.as_ref().and_then(|run| run.heartbeat.as_ref());
+        let Some(beat) = beat.filter(|_| self.links == MAX_LINKS) else { return false };
         let flows = unconfirmed_since_us
             .is_some_and(|since_us| now_us.saturating_sub(since_us) <= self.patience_us);
-        self.choice.follow(said.links_behind, flows)
+        self.choice.follow(beat.links_behind, flows)
     }
 
     /// No path has been heard within its timeout, or ever.
@@ -288,11 +285,11 @@ impl Peer {
     /// This node stood still until now: silence counts from here.
     pub fn restart_windows(&mut self, now_us: u64) {
         self.paths.iter_mut().for_each(|path| path.detector.restart(now_us));
-        self.lags.restart(now_us);
+        self.delays.restart(now_us);
     }
 
-    /// Whether a path began or ceased to be heard since the last call. A silence ends with a
-    /// heartbeat alone: the time that a stall of our own gives the path is none.
+    /// Whether a path came up or fell silent since the last call. Only a heartbeat ends a silence; the grace time after
+    /// a local stall does not.
     pub fn path_change(&mut self, path: Path, now_us: u64) -> Option<bool> {
         let hears = self.hears(path, now_us);
         let state = self.path_mut(path);

@@ -12,7 +12,7 @@ use super::{Assurance, Observation, PairRegister, Proposal, Register, View};
 /// How soon the peer is to be switched off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Urgency {
-    /// This node ranks before its peer. Both may decide at once, and one of them has to be left.
+    /// This node outranks its peer. Both may fence at once, and one must survive.
     pub first: bool,
     /// The peer was heard in this run of the node. Else it may be about to start.
     pub was_heard: bool,
@@ -130,25 +130,25 @@ mod tests {
 
     #[test]
     fn order_that_was_called_off_is_not_begun() {
-        let (mut register, mut lines) = FencedRegister::new();
+        let (mut register, mut channels) = FencedRegister::new();
         assert_eq!(register.assure(SOON), Assurance::Pending);
-        let order = lines.orders.try_recv().unwrap();
+        let order = channels.orders.try_recv().unwrap();
         assert!(!order.is_off() && register.call_off());
         assert!(order.is_off() && !order.begin());
         assert_eq!(register.assure(SOON), Assurance::Pending);
-        assert!(lines.orders.try_recv().unwrap().begin(), "the next one counts");
+        assert!(channels.orders.try_recv().unwrap().begin(), "the next one counts");
     }
 
     #[test]
     fn each_order_has_one_outcome() {
-        let (mut register, mut lines) = FencedRegister::new();
+        let (mut register, mut channels) = FencedRegister::new();
         for outcome in [false, true] {
             assert_eq!(register.assure(SOON), Assurance::Pending);
             assert_eq!(register.assure(SOON), Assurance::Pending);
-            assert!(lines.orders.try_recv().unwrap().begin());
+            assert!(channels.orders.try_recv().unwrap().begin());
             assert!(!register.call_off(), "it is too late");
-            assert!(lines.orders.try_recv().is_err() && !register.refresh());
-            lines.outcomes.try_send(outcome).unwrap();
+            assert!(channels.orders.try_recv().is_err() && !register.refresh());
+            channels.outcomes.try_send(outcome).unwrap();
             assert!(register.refresh());
             let expected = if outcome { Assurance::Given } else { Assurance::Failed };
             assert_eq!(register.assure(SOON), expected);

@@ -9,6 +9,7 @@
 mod fenced;
 mod pair;
 mod quorum;
+pub mod thread;
 mod view;
 
 use contract::Epoch;
@@ -35,7 +36,7 @@ pub enum Proposal {
 pub enum Assurance {
     /// It is, or nobody can tell and the register's user goes on without knowing.
     Given,
-    /// Somebody is at it. Ask again.
+    /// The fence command is running. Ask again.
     Pending,
     /// It could not be switched off.
     Failed,
@@ -58,7 +59,7 @@ pub trait Register {
     /// The newest view that this node knows.
     fn view(&self) -> &View;
 
-    /// Takes up what has become known since the last call; whether there was anything.
+    /// Adopts a view that was decided since the last call. Returns whether there was one.
     fn refresh(&mut self) -> bool {
         false
     }

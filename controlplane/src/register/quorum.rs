@@ -117,27 +117,27 @@ mod tests {
 
     #[test]
     fn change_is_pending_until_it_is_decided() {
-        let (mut register, mut lines) = QuorumRegister::new(View::default());
+        let (mut register, mut channels) = QuorumRegister::new(View::default());
         let next = register.view().next(node("a"), &[]);
         for _ in 0..3 {
             assert_eq!(register.compare_and_set(Epoch(0), &next), Proposal::Pending);
         }
-        let asked = lines.changes.try_recv().unwrap();
+        let asked = channels.changes.try_recv().unwrap();
         assert_eq!(asked, Change { expected: Epoch(0), next: next.clone() });
-        assert!(lines.changes.try_recv().is_err(), "it is asked for once");
+        assert!(channels.changes.try_recv().is_err(), "it is asked for once");
         assert!(!register.refresh());
-        lines.views.send_replace(next.clone());
+        channels.views.send_replace(next.clone());
         assert!(register.refresh());
         assert_eq!(register.compare_and_set(Epoch(0), &next), Proposal::Won);
     }
 
     #[test]
     fn change_is_lost_when_another_one_was_decided() {
-        let (mut register, lines) = QuorumRegister::new(View::default());
+        let (mut register, channels) = QuorumRegister::new(View::default());
         let ours = register.view().next(node("a"), &[]);
         let theirs = register.view().next(node("b"), &[]);
         assert_eq!(register.compare_and_set(Epoch(0), &ours), Proposal::Pending);
-        lines.views.send_replace(theirs.clone());
+        channels.views.send_replace(theirs.clone());
         register.refresh();
         assert_eq!(register.compare_and_set(Epoch(0), &ours), Proposal::Lost);
         assert_eq!(*register.view(), theirs);
@@ -145,11 +145,11 @@ mod tests {
 
     #[test]
     fn older_views_change_nothing() {
-        let (mut register, lines) = QuorumRegister::new(View::default());
+        let (mut register, channels) = QuorumRegister::new(View::default());
         let first = register.view().next(node("a"), &[]);
         let second = first.next(node("b"), &[]);
         assert_eq!(register.observe(&second), Observation::Adopted);
-        lines.views.send_replace(first.clone());
+        channels.views.send_replace(first.clone());
         assert!(!register.refresh());
         assert_eq!(register.observe(&first), Observation::Older);
         assert_eq!(*register.view(), second);

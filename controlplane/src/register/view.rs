@@ -13,12 +13,12 @@ pub const MAX_IN_SYNC: usize = 4;
 /// Version of the text form.
 const VERSION: u16 = 1;
 
-/// What the register says. The default is a cluster that was never formed.
+/// The register's value. The default is a cluster that was never formed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct View {
     pub epoch: Epoch,
     pub primary: Option<NodeId>,
-    /// Who holds the state, the primary among them.
+    /// The nodes that hold the state, the primary included.
     pub in_sync: ArrayVec<NodeId, MAX_IN_SYNC>,
 }
 

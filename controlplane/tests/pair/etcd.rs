@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use contract::Epoch;
 use controlplane::{QuorumChannels, QuorumRegister, View};
-use etcd::{Answer, Ask, Scribe};
+use etcd::{Answer, Ask, Proposer};
 
 /// How often a node looks. A watch would be quicker, which is less to test.
 const LOOK_US: u64 = 50_000;
@@ -16,8 +16,8 @@ const PAUSE_US: u64 = 10_000;
 
 struct Client {
     run: u64,
-    scribe: Scribe,
-    lines: QuorumChannels,
+    proposer: Proposer,
+    channels: QuorumChannels,
     /// The request without an answer, and how long that is waited for.
     waits: Option<(u64, u64)>,
     looks_at_us: u64,
@@ -80,12 +80,12 @@ impl Etcd {
     }
 
     pub fn start_node(&mut self, index: usize) -> QuorumRegister {
-        let (register, lines) = QuorumRegister::new(View::default());
+        let (register, channels) = QuorumRegister::new(View::default());
         self.runs += 1;
         self.clients[index] = Some(Client {
             run: self.runs,
-            scribe: Scribe::default(),
-            lines,
+            proposer: Proposer::default(),
+            channels,
             waits: None,
             looks_at_us: 0,
             asks_at_us: 0,
@@ -130,7 +130,7 @@ impl Etcd {
             let flight = first.remove();
             self.arrive(now_us, flight);
         }
-        (0..2).for_each(|index| self.turn(now_us, index));
+        (0..2).for_each(|index| self.poll_once(now_us, index));
     }
 
     fn arrive(&mut self, now_us: u64, mut flight: Flight) {
@@ -157,12 +157,12 @@ impl Etcd {
             return;
         }
         client.waits = None;
-        client.scribe.learn(&flight.ask, answer);
-        assert!(client.scribe.trouble().is_none(), "{:?}", client.scribe.trouble());
-        let view = client.scribe.view();
-        client.lines.views.send_if_modified(|told| {
-            let is_news = view.epoch > told.epoch;
-            told.clone_from(view);
+        client.proposer.learn(&flight.ask, answer);
+        assert!(client.proposer.trouble().is_none(), "{:?}", client.proposer.trouble());
+        let view = client.proposer.view();
+        client.channels.views.send_if_modified(|published| {
+            let is_news = view.epoch > published.epoch;
+            published.clone_from(view);
             is_news
         });
     }
@@ -179,25 +179,25 @@ impl Etcd {
         }
     }
 
-    fn turn(&mut self, now_us: u64, index: usize) {
+    fn poll_once(&mut self, now_us: u64, index: usize) {
         let Some(client) = &mut self.clients[index] else { return };
         if client.frozen_until_us > now_us {
             return;
         }
-        while let Ok(change) = client.lines.changes.try_recv() {
-            client.scribe.want(change);
+        while let Ok(change) = client.channels.changes.try_recv() {
+            client.proposer.want(change);
         }
         if client.waits.take_if(|(_, until_us)| *until_us <= now_us).is_some() {
             client.asks_at_us = now_us + PAUSE_US;
         }
         if client.looks_at_us <= now_us {
             client.looks_at_us = now_us + LOOK_US;
-            client.scribe.look();
+            client.proposer.look();
         }
         if client.waits.is_some() || client.asks_at_us > now_us {
             return;
         }
-        let (run, next) = (client.run, client.scribe.next());
+        let (run, next) = (client.run, client.proposer.next());
         let Some(ask) = next else { return };
         self.sent += 1;
         let number = self.sent;

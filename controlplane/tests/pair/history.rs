@@ -27,7 +27,7 @@ pub struct History {
     /// The root of the states that began empty in that epoch.
     roots: BTreeMap<Epoch, usize>,
     /// By root.
-    told: BTreeMap<usize, State>,
+    released: BTreeMap<usize, State>,
 }
 
 struct Branch {
@@ -56,25 +56,29 @@ impl History {
     /// Clients hear what this state answers.
     pub fn tell(&mut self, state: State) {
         let root = self.branches[state.branch].root;
-        let told = *self.told.entry(root).or_insert(State { branch: root, count: 0 });
-        let shared = self.shared(state, told);
+        let released = *self.released.entry(root).or_insert(State { branch: root, count: 0 });
+        let shared = self.shared(state, released);
         assert!(
-            shared == state.count.min(told.count),
+            shared == state.count.min(released.count),
             "clients were told {} inputs, and now {} others after the first {shared}",
-            told.count,
+            released.count,
             state.count - shared
         );
-        if state.count > told.count {
-            self.told.insert(root, state);
+        if state.count > released.count {
+            self.released.insert(root, state);
         }
     }
 
     /// Who serves from this state on must have all that clients were told.
     pub fn check_successor(&self, state: State) {
         let root = self.branches[state.branch].root;
-        let Some(told) = self.told.get(&root) else { return };
-        let held = self.shared(state, *told);
-        assert!(held == told.count, "begins with {held} inputs of {} that were told", told.count);
+        let Some(released) = self.released.get(&root) else { return };
+        let held = self.shared(state, *released);
+        assert!(
+            held == released.count,
+            "begins with {held} inputs of {} that were told",
+            released.count
+        );
     }
 
     /// How many inputs two states have in common.

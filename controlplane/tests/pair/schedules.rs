@@ -16,7 +16,7 @@ use crate::world::{Fault, Side, Tally, World};
 const FEW: u64 = 400;
 /// One of so many ends with a recovery, which takes far longer than the faults.
 const RECOVERIES: u64 = 200;
-/// How late what the register's keepers say may be, unless a schedule has it otherwise.
+/// The longest delay of the register's messages, unless a schedule sets another.
 const USUAL_LATEST_US: u64 = 40_000;
 /// Seeds that found something, run first.
 const REGRESSIONS: [u64; 2] = [
@@ -106,7 +106,7 @@ fn schedule(seed: u64, world: &mut World) {
         world.latest_us = latest_us;
     }
     let loss_percent = world.loss_percent * 3;
-    world.keepers().lose(loss_percent, latest_us);
+    world.store().lose(loss_percent, latest_us);
     // Most are short. Some faults show only after a time.
     let (faults, pauses_us) = match world.random(0, 7) {
         0 => (12, [300, 8_000, 60_000, 180_000]),
@@ -162,7 +162,7 @@ fn disturb(world: &mut World) {
         3 => {
             let until_us = world.now_us + length_us;
             world.note(format!("voter {from} stands still"));
-            world.keepers().stand_still(from, until_us);
+            world.store().stand_still(from, until_us);
         }
         4 => world.inflict(Fault::LinkDown { a_to_b, b_to_a }),
         5 => world.inflict(Fault::LanDown { a_to_b, b_to_a }),
@@ -172,19 +172,19 @@ fn disturb(world: &mut World) {
         }
         8 | 9 => {
             world.note(format!("voter {from} is cut off from {to}"));
-            world.keepers().cut(from, to);
+            world.store().cut(from, to);
         }
         10 => {
             world.note(format!("voter {from} is cut off"));
-            world.keepers().isolate(from);
+            world.store().isolate(from);
         }
         11 => {
             world.note("the witness, or etcd, crashes");
-            world.keepers().run_other(false);
+            world.store().run_other(false);
         }
         12 | 13 => {
             world.note(format!("voter {from} dies in its next write"));
-            world.keepers().tear_next_write(from);
+            world.store().tear_next_write(from);
         }
         14 | 20 => world.inflict(Fault::Jump(side, 10 * length_us)),
         15..=18 => world.order(side, SWITCHOVER),
@@ -200,13 +200,13 @@ fn mend(world: &mut World) {
             world.start(side);
         }
     }
-    if !world.keepers().other_runs() && world.random(0, 1) == 0 {
+    if !world.store().other_runs() && world.random(0, 1) == 0 {
         world.note("the witness, or etcd, starts");
-        world.keepers().run_other(true);
+        world.store().run_other(true);
     }
     match world.random(0, 15) {
         0..=2 => world.inflict(Fault::Heal),
-        3 | 4 => world.keepers().heal(),
+        3 | 4 => world.store().heal(),
         5 => world.recover(),
         _ => {}
     }
@@ -216,7 +216,7 @@ fn recover(world: &mut World) {
     world.recover();
     world.latest_us = 0;
     world.loss_percent = 0;
-    world.keepers().lose(0, USUAL_LATEST_US);
+    world.store().lose(0, USUAL_LATEST_US);
     world.run_us(500_000);
     SIDES.iter().for_each(|side| world.order(*side, Order::Undrain));
     let serves = |world: &World| {

@@ -43,7 +43,7 @@ pub struct Trio {
     pub latest_us: u64,
     voters: [Option<Voter>; 3],
     disks: [SimDisk; 3],
-    lines: [Option<QuorumChannels>; 2],
+    channels: [Option<QuorumChannels>; 2],
     /// `cut[from][to]`
     pub cut: [[bool; 3]; 3],
     wire: BTreeMap<(u64, u64), (usize, usize, Vec<u8>)>,
@@ -65,7 +65,7 @@ impl Trio {
             latest_us: 40_000,
             voters: [None, None, None],
             disks: Default::default(),
-            lines: [None, None],
+            channels: [None, None],
             cut: [[false; 3]; 3],
             wire: BTreeMap::new(),
             sent: 0,
@@ -111,15 +111,15 @@ impl Trio {
     pub fn start_node(&mut self, index: usize) -> QuorumRegister {
         self.start(index);
         let view = self.voters[index].as_ref().unwrap().view().clone();
-        let (register, lines) = QuorumRegister::new(view);
-        self.lines[index] = Some(lines);
+        let (register, channels) = QuorumRegister::new(view);
+        self.channels[index] = Some(channels);
         register
     }
 
     pub fn crash(&mut self, index: usize) {
         self.voters[index] = None;
-        if let Some(lines) = self.lines.get_mut(index) {
-            *lines = None;
+        if let Some(channels) = self.channels.get_mut(index) {
+            *channels = None;
         }
     }
 
@@ -175,21 +175,21 @@ impl Trio {
         }
         for index in 0..3 {
             if self.frozen_until_us[index] <= now_us {
-                self.turn(now_us, index);
+                self.poll_once(now_us, index);
             }
         }
     }
 
-    fn turn(&mut self, now_us: u64, index: usize) {
+    fn poll_once(&mut self, now_us: u64, index: usize) {
         let Some(voter) = &mut self.voters[index] else { return };
         if now_us >= self.next_tick_us[index] {
             self.next_tick_us[index] = now_us + self.tick_us[index];
             voter.tick();
             self.has_work[index] = true;
         }
-        let lines = self.lines.get_mut(index).and_then(Option::as_mut);
-        if let Some(lines) = lines {
-            while let Ok(change) = lines.changes.try_recv() {
+        let channels = self.channels.get_mut(index).and_then(Option::as_mut);
+        if let Some(channels) = channels {
+            while let Ok(change) = channels.changes.try_recv() {
                 voter.want(change);
                 self.has_work[index] = true;
             }
@@ -201,8 +201,8 @@ impl Trio {
         let mut send = |to: NodeName, bytes: &[u8]| out.push((to, bytes.to_vec()));
         if voter.act(&mut self.disks[index], &mut send).is_err() {
             self.crash(index);
-        } else if let Some(Some(lines)) = self.lines.get_mut(index) {
-            lines.views.send_if_modified(|view| {
+        } else if let Some(Some(channels)) = self.channels.get_mut(index) {
+            channels.views.send_if_modified(|view| {
                 let is_news = voter.view().epoch > view.epoch;
                 if is_news {
                     view.clone_from(voter.view());

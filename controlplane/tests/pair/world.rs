@@ -15,7 +15,7 @@ use crate::checker::Checker;
 use crate::clock::Clock;
 use crate::etcd::Etcd;
 use crate::history::State;
-use crate::keepers::Keepers;
+use crate::store::Store;
 use crate::trio::Trio;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -144,7 +144,7 @@ pub struct World {
     down: [[bool; 2]; 2],
     checker: Checker,
     /// Who keeps the register, if not the pair.
-    keepers: Option<Keepers>,
+    store: Option<Store>,
 }
 
 impl World {
@@ -169,38 +169,38 @@ impl World {
             sent: 0,
             down: [[false; 2]; 2],
             checker: Checker::default(),
-            keepers: None,
+            store: None,
         }
     }
 
     /// A world where a witness helps the two.
     pub fn with_witness(seed: u64) -> World {
-        World { keepers: Some(Keepers::Voters(Trio::new(seed))), ..World::new(seed) }
+        World { store: Some(Store::Voters(Trio::new(seed))), ..World::new(seed) }
     }
 
     /// A world whose register is in etcd.
     pub fn with_etcd(seed: u64) -> World {
-        World { keepers: Some(Keepers::Etcd(Etcd::new(seed))), ..World::new(seed) }
+        World { store: Some(Store::Etcd(Etcd::new(seed))), ..World::new(seed) }
     }
 
-    pub fn has_keepers(&self) -> bool {
-        self.keepers.is_some()
+    pub fn has_store(&self) -> bool {
+        self.store.is_some()
     }
 
-    pub fn keepers(&mut self) -> &mut Keepers {
-        self.keepers.as_mut().expect("a world whose register is not the pair's own")
+    pub fn store(&mut self) -> &mut Store {
+        self.store.as_mut().expect("a world whose register is not the pair's own")
     }
 
     pub fn trio(&mut self) -> &mut Trio {
-        match &mut self.keepers {
-            Some(Keepers::Voters(trio)) => trio,
+        match &mut self.store {
+            Some(Store::Voters(trio)) => trio,
             _ => panic!("a world without a witness"),
         }
     }
 
     pub fn etcd(&mut self) -> &mut Etcd {
-        match &mut self.keepers {
-            Some(Keepers::Etcd(etcd)) => etcd,
+        match &mut self.store {
+            Some(Store::Etcd(etcd)) => etcd,
             _ => panic!("a world without etcd"),
         }
     }
@@ -237,12 +237,12 @@ impl World {
             workers: 1,
             older: None,
         };
-        let register = match &mut self.keepers {
-            Some(keepers) => AnyRegister::Quorum(keepers.start_node(side as usize)),
+        let register = match &mut self.store {
+            Some(store) => AnyRegister::Quorum(store.start_node(side as usize)),
             None => AnyRegister::Pair(PairRegister::default()),
         };
-        if let Some(keepers) = &mut self.keepers {
-            keepers.drift(side as usize, drift_ppm);
+        if let Some(store) = &mut self.store {
+            store.drift(side as usize, drift_ppm);
         }
         let config = self.config.clone();
         let member = Member::with_register(config, identity, register, self.now_us).unwrap();
@@ -276,8 +276,8 @@ impl World {
             Fault::Crash(side) => self.crash(side),
             Fault::Freeze(side, for_us) => {
                 self.freeze_loop(side, for_us);
-                if let Some(keepers) = &mut self.keepers {
-                    keepers.freeze(side as usize, self.now_us + for_us);
+                if let Some(store) = &mut self.store {
+                    store.freeze(side as usize, self.now_us + for_us);
                 }
             }
             Fault::FreezeLoop(side, for_us) => self.freeze_loop(side, for_us),
@@ -305,8 +305,8 @@ impl World {
 
     fn crash(&mut self, side: Side) {
         self.nodes[side as usize] = None;
-        if let Some(keepers) = &mut self.keepers {
-            keepers.crash(side as usize);
+        if let Some(store) = &mut self.store {
+            store.crash(side as usize);
         }
     }
 
@@ -323,8 +323,8 @@ impl World {
 
     /// The register answers again.
     pub fn recover_register(&mut self) {
-        if let Some(keepers) = &mut self.keepers {
-            keepers.recover();
+        if let Some(store) = &mut self.store {
+            store.recover();
         }
     }
 
@@ -369,7 +369,7 @@ impl World {
             self.deliver();
             self.vote();
             for side in [Side::A, Side::B] {
-                self.turn(side);
+                self.poll_once(side);
             }
             self.check();
         }
@@ -394,15 +394,15 @@ impl World {
             self.checker.one_primary(self.now_us, awake, works);
         }
         self.checker.no_spares_rise(awake);
-        if self.has_keepers() {
+        if self.has_store() {
             self.checker.one_open_gate(self.nodes.each_ref().map(Option::as_ref));
         }
     }
 
     fn vote(&mut self) {
-        let Some(keepers) = &mut self.keepers else { return };
-        keepers.step(self.now_us);
-        let died = [Side::A, Side::B].map(|side| !keepers.runs(side as usize));
+        let Some(store) = &mut self.store else { return };
+        store.step(self.now_us);
+        let died = [Side::A, Side::B].map(|side| !store.runs(side as usize));
         for side in [Side::A, Side::B] {
             if self.runs(side) && died[side as usize] {
                 self.journal.push(format!("{} {side:?} died writing", self.now_us));
@@ -415,8 +415,8 @@ impl World {
     fn check_beginning(&mut self, side: Side) {
         let Directive { epoch, role, .. } = self.node(side).directive;
         let mut began = Epoch::default();
-        if let Some(keepers) = &self.keepers {
-            let held = keepers.view_before(epoch).is_some_and(|view| {
+        if let Some(store) = &self.store {
+            let held = store.view_before(epoch).is_some_and(|view| {
                 self.nodes[side.other() as usize].as_ref().is_some_and(|node| {
                     // An empty state is as good as another one.
                     let role = node.directive.role;
@@ -442,14 +442,14 @@ impl World {
     /// unless it was handed all there is. Who gives the service away serves, and waits for its
     /// successor, in the view that names that one; until the successor does, which is alone in it.
     fn check_right_to_serve(&self, side: Side, before: Role) {
-        let Some(keepers) = &self.keepers else { return };
+        let Some(store) = &self.store else { return };
         let Node { directive, incarnation, .. } = self.node(side);
         let epoch = directive.epoch;
         let waits = directive.role != Role::Primary(GateMode::Open);
         let is_primary =
             |view: &View| view.primary.map(|node| node.incarnation) == Some(*incarnation);
-        let view_before = keepers.view_before(epoch);
-        if let Some(view) = keepers.view(epoch) {
+        let view_before = store.view_before(epoch);
+        if let Some(view) = store.view(epoch) {
             let gives_away = matches!(before, Role::Primary(_)) && waits;
             let gives_away = gives_away && view_before.is_some_and(is_primary);
             assert!(is_primary(view) || gives_away, "{side:?} serves in epoch {epoch}");
@@ -483,7 +483,7 @@ impl World {
     }
 
     /// One turn of a node's poll loop.
-    fn turn(&mut self, side: Side) {
+    fn poll_once(&mut self, side: Side) {
         let period_us = self.random(50, 4 * self.step_us - 100);
         let now_us = self.now_us;
         let Some(node) = &mut self.nodes[side as usize] else { return };
@@ -510,8 +510,8 @@ impl World {
         let released = node.released;
         node.work(now_us, before, &mut out);
         if self.checks_state && node.released > released {
-            let told = node.state.first(node.released);
-            self.checker.history.tell(told);
+            let released = node.state.first(node.released);
+            self.checker.history.tell(released);
         }
         for (path, payload) in out {
             self.transmit(side, path, payload);

@@ -1,28 +1,28 @@
-//! How the register fares, for operators.
+//! The register's status, for operators.
 
 use admin::{EtcdStatus, RegisterStatus, VoterStatus, VotingStatus};
 use quorum::Role;
 use tokio::sync::watch;
 
-/// Follows a keeper, from any thread.
+/// Reads the register's status from any thread.
 #[derive(Debug)]
 pub enum Health {
-    Raft(watch::Receiver<quorum::thread::KeeperStatus>),
-    Etcd(watch::Receiver<etcd::thread::KeeperStatus>),
+    Raft(watch::Receiver<quorum::thread::Status>),
+    Etcd(watch::Receiver<etcd::thread::Status>),
 }
 
 impl Health {
-    /// How it is now.
+    /// The current status.
     pub fn status(&self) -> RegisterStatus {
         match self {
             Self::Raft(voter) => RegisterStatus::Raft(voting(&voter.borrow())),
-            Self::Etcd(keeper) => RegisterStatus::Etcd(in_etcd(&keeper.borrow())),
+            Self::Etcd(status) => RegisterStatus::Etcd(in_etcd(&status.borrow())),
         }
     }
 }
 
-fn voting(voter: &quorum::thread::KeeperStatus) -> VotingStatus {
-    let state = &voter.standing;
+fn voting(voter: &quorum::thread::Status) -> VotingStatus {
+    let state = &voter.raft_status;
     let role = match state.role {
         Role::Leader => "leader",
         Role::Candidate => "candidate",
@@ -41,15 +41,15 @@ fn voting(voter: &quorum::thread::KeeperStatus) -> VotingStatus {
     }
 }
 
-fn in_etcd(keeper: &etcd::thread::KeeperStatus) -> EtcdStatus {
+fn in_etcd(status: &etcd::thread::Status) -> EtcdStatus {
     EtcdStatus {
-        key: keeper.key.clone(),
-        endpoint: keeper.endpoint.clone(),
-        problem: keeper.problem.clone(),
-        answered_us_ago: keeper.answered.map(|at| at.elapsed().as_micros() as u64),
-        watches: keeper.watches,
-        view: keeper.view.to_json(),
-        requests: keeper.requests,
-        failures: keeper.failures,
+        key: status.key.clone(),
+        endpoint: status.endpoint.clone(),
+        problem: status.problem.clone(),
+        answered_us_ago: status.answered.map(|at| at.elapsed().as_micros() as u64),
+        watches: status.watches,
+        view: status.view.to_json(),
+        requests: status.requests,
+        failures: status.failures,
     }
 }

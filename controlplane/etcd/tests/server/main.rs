@@ -34,14 +34,14 @@ fn setup(ports: &[u16], key: &str) -> Setup {
 struct Node {
     me: NodeId,
     register: QuorumRegister,
-    keeper: RegisterThread,
+    thread: RegisterThread,
 }
 
 impl Node {
     fn start(name: &str, setup: Setup) -> Node {
-        let (register, lines) = QuorumRegister::new(View::default());
+        let (register, channels) = QuorumRegister::new(View::default());
         let me = NodeId { name: NodeName::new(name).unwrap(), incarnation: Incarnation(7) };
-        Node { me, register, keeper: setup.start(lines).unwrap() }
+        Node { me, register, thread: setup.start(channels).unwrap() }
     }
 
     fn ask(&mut self, next: &View) -> Proposal {
@@ -69,11 +69,11 @@ impl Node {
     }
 
     fn problem(&self) -> String {
-        self.keeper.status().borrow().problem.clone().unwrap_or_default()
+        self.thread.status().borrow().problem.clone().unwrap_or_default()
     }
 
     fn is_well(&self) -> bool {
-        let status = self.keeper.status();
+        let status = self.thread.status();
         let status = status.borrow();
         status.answered.is_some() && status.problem.is_none()
     }
@@ -97,7 +97,7 @@ fn two_nodes_agree_and_others_changes_are_heard_of_at_once() {
     let outcomes = [a.ask(&ours), b.ask(&theirs), a.change(&ours), b.change(&theirs)];
     let won = outcomes.iter().filter(|outcome| **outcome == Proposal::Won).count();
     assert_eq!(won, 1, "{outcomes:?}");
-    until("a watch", || b.keeper.status().borrow().watches);
+    until("a watch", || b.thread.status().borrow().watches);
     // By looks at the clock ten changes would take as many seconds.
     let began = Instant::now();
     for _ in 0..10 {
@@ -233,8 +233,8 @@ fn user_and_password_are_asked_for_and_a_lost_token_is_renewed() {
     let login = etcd::Login { user: "root".into(), password: "secret".into() };
     let with = Setup { login: Some(login), ..without.clone() };
     thread::make(&with).unwrap();
-    let stranger = Node::start("s", without);
-    until("a refusal", || stranger.problem().contains("refused"));
+    let outsider = Node::start("s", without);
+    until("a refusal", || outsider.problem().contains("refused"));
     let mut a = Node::start("a", with);
     let next = a.next();
     assert_eq!(a.change(&next), Proposal::Won);
@@ -244,7 +244,7 @@ fn user_and_password_are_asked_for_and_a_lost_token_is_renewed() {
     let next = a.next();
     assert_eq!(a.change(&next), Proposal::Won);
     // etcd tells a watch of that with status 200.
-    until("a watch with a new token", || a.keeper.status().borrow().watches);
+    until("a watch with a new token", || a.thread.status().borrow().watches);
 }
 
 /// How a node reaches an etcd with these certificates, as somebody of those.
@@ -265,13 +265,13 @@ fn both_ends_prove_who_they_are_and_a_renewed_certificate_counts() {
     let others = Certificates::make(&folder.path().join("others"));
     let mut etcd = Etcd::start_with(Some(ours.clone()));
     let right = secure(etcd.port, &ours, Some((&ours, "node")));
-    let stranger = secure(etcd.port, &others, Some((&ours, "node")));
+    let outsider = secure(etcd.port, &others, Some((&ours, "node")));
     let unknown = secure(etcd.port, &ours, Some((&others, "node")));
     let nobody = secure(etcd.port, &ours, None);
     let (by_us, by_etcd) = ("invalid peer certificate", "received fatal alert");
-    for (setup, why) in [(stranger, by_us), (unknown, by_etcd), (nobody, by_etcd)] {
-        let said = thread::survey(&setup).unwrap().remove(0).is_there.unwrap_err();
-        assert!(said.contains(why), "{said}");
+    for (setup, why) in [(outsider, by_us), (unknown, by_etcd), (nobody, by_etcd)] {
+        let error = thread::survey(&setup).unwrap().remove(0).is_there.unwrap_err();
+        assert!(error.contains(why), "{error}");
     }
     thread::make(&right).unwrap();
     assert_eq!(thread::survey(&right).unwrap().remove(0).is_there, Ok(true));
@@ -279,7 +279,7 @@ fn both_ends_prove_who_they_are_and_a_renewed_certificate_counts() {
     let mut a = Node::start("a", right);
     let next = a.next();
     assert_eq!(a.change(&next), Proposal::Won);
-    until("a watch", || a.keeper.status().borrow().watches);
+    until("a watch", || a.thread.status().borrow().watches);
     // Another authority from now on, in the same files.
     etcd.kill();
     for file in ["ca.pem", "etcd.pem", "etcd.key", "node.pem", "node.key"] {

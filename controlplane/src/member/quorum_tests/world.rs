@@ -19,7 +19,7 @@ pub fn id(side: usize, run: u64) -> NodeId {
 
 pub struct Node {
     pub member: Member<QuorumRegister>,
-    pub lines: QuorumChannels,
+    pub channels: QuorumChannels,
     pub waiting: Vec<Change>,
     pub directive: Directive,
     pub report: Report,
@@ -74,11 +74,11 @@ impl World {
         let identity = Identity::sample(NAMES[side], run, peers);
         let (lone_start_us, by_majority) = (LONE_START_MS * 1_000, self.by_majority);
         let config = MemberConfig { lone_start_us, by_majority, ..MemberConfig::default() };
-        let (register, lines) = QuorumRegister::new(View::default());
+        let (register, channels) = QuorumRegister::new(View::default());
         let member = Member::with_register(config, identity, register, self.now_us).unwrap();
         let directive = member.directive();
         let (waiting, report, events) = (Vec::new(), Report::default(), Vec::new());
-        let node = Node { member, lines, waiting, directive, report, events };
+        let node = Node { member, channels, waiting, directive, report, events };
         self.nodes[side] = Some(node);
     }
 
@@ -114,13 +114,13 @@ impl World {
             }
             (0..self.size).for_each(|side| self.decide(side));
             (0..self.size).for_each(|side| self.ask_neighbours(side));
-            (0..self.size).for_each(|side| self.turn(side));
+            (0..self.size).for_each(|side| self.poll_once(side));
         }
     }
 
     fn decide(&mut self, side: usize) {
         let Some(node) = &mut self.nodes[side] else { return };
-        node.waiting.extend(node.lines.changes.try_recv());
+        node.waiting.extend(node.channels.changes.try_recv());
         if self.unreached[side] {
             return;
         }
@@ -130,7 +130,7 @@ impl World {
             }
         }
         if !self.unheard[side] {
-            node.lines.views.send_if_modified(|view| {
+            node.channels.views.send_if_modified(|view| {
                 let news = view.epoch < self.decided.epoch;
                 view.clone_from(&self.decided);
                 news
@@ -144,11 +144,11 @@ impl World {
         let Some(node) = self.nodes[side].as_mut() else { return };
         let before = node.report.lan.and_then(|lan| lan.unanswered_since_us);
         let unanswered_since_us = (!answered).then_some(before.unwrap_or(now_us));
-        let told = LanAnswers { neighbours: 3, answered, unanswered_since_us };
-        node.report.lan = node.directive.probe_lan.then_some(told);
+        let answers = LanAnswers { neighbours: 3, answered, unanswered_since_us };
+        node.report.lan = node.directive.probe_lan.then_some(answers);
     }
 
-    fn turn(&mut self, side: usize) {
+    fn poll_once(&mut self, side: usize) {
         let Some(node) = &mut self.nodes[side] else { return };
         let (sent, size) = (&mut self.sent, self.size);
         let mut emit = |path, to: PeerIndex, bytes: &[u8]| {

@@ -41,10 +41,10 @@ impl World {
     }
 
     fn run_ms(&mut self, ms: u64) {
-        (0..ms).for_each(|_| self.turn());
+        (0..ms).for_each(|_| self.poll_once());
     }
 
-    fn turn(&mut self) {
+    fn poll_once(&mut self) {
         for side in [A, B] {
             self.pair.unheard[side] = !(self.out[side] && self.into[1 - side]);
             let directive = self.pair.directives[side].unwrap();
@@ -52,13 +52,13 @@ impl World {
             let asks = directive.probe_lan && self.neighbours[side] > 0;
             let since_us = self.unanswered_since_us[side].unwrap_or(self.pair.now_us);
             self.unanswered_since_us[side] = (asks && !works).then_some(since_us);
-            let told = LanAnswers {
+            let answers = LanAnswers {
                 neighbours: self.neighbours[side],
                 answered: asks && works,
                 unanswered_since_us: self.unanswered_since_us[side],
             };
             let report = &mut self.pair.reports[side];
-            report.lan = directive.probe_lan.then_some(told);
+            report.lan = directive.probe_lan.then_some(answers);
             report.quiet = directive.quiesce != 0;
             if self.cards_tell && (self.pair.now_us / 1_000).is_multiple_of(10) {
                 let carrier = self.out[side] || self.into[side];
@@ -76,7 +76,7 @@ impl World {
             if self.pair.role(side) == SERVING {
                 return ms;
             }
-            self.turn();
+            self.poll_once();
         }
         panic!("it never serves");
     }
@@ -140,7 +140,7 @@ fn primary_that_clients_cannot_reach_gives_the_service_to_a_backup_that_they_can
 fn nobody_is_asked_while_the_lan_is_heard() {
     let mut world = World::formed();
     for _ in 0..3_000 {
-        world.turn();
+        world.poll_once();
         assert_eq!(world.probe_lan(), [false; 2]);
     }
     world.assert_untouched();
@@ -204,8 +204,8 @@ fn backup_whose_word_does_not_come_over_the_link_is_given_nothing() {
 fn service_does_not_go_to_and_fro() {
     let mut world = World::formed();
     let mut moves = 0;
-    for turn in 0..120 {
-        let (bad, good) = if turn % 2 == 0 { (A, B) } else { (B, A) };
+    for round in 0..120 {
+        let (bad, good) = if round % 2 == 0 { (A, B) } else { (B, A) };
         world.plug_in(good);
         world.unplug(bad);
         world.run_ms(500);
@@ -258,7 +258,7 @@ fn nothing_is_asked_or_moved_where_the_watch_is_off() {
     let mut world = World { pair, out, into, neighbours, unanswered_since_us, cards_tell: true };
     world.unplug(A);
     for _ in 0..5_000 {
-        world.turn();
+        world.poll_once();
         assert_eq!(world.probe_lan(), [false; 2]);
     }
     world.assert_untouched();

@@ -10,7 +10,7 @@ use crate::member::Member;
 use crate::message::MessageError;
 
 const CONFIG: &str = "service[web].port = 80\nshards = 4\n";
-const TURN_US: u64 = 1_000;
+const POLL_US: u64 = 1_000;
 
 pub fn identity(name: &str, run: u64) -> Identity {
     let peer = if name == "a" { "b" } else { "a" };
@@ -61,12 +61,12 @@ impl Pair {
 
     pub fn run_ms(&mut self, ms: u64) {
         for _ in 0..ms {
-            self.now_us += TURN_US;
-            self.turn();
+            self.now_us += POLL_US;
+            self.poll_once();
         }
     }
 
-    pub fn turn(&mut self) {
+    pub fn poll_once(&mut self) {
         for (from, path, bytes) in std::mem::take(&mut self.sent) {
             if let Some(member) = &mut self.members[1 - from]
                 && !self.cut[path.place()]

@@ -1,7 +1,7 @@
 //! Decides what to ask etcd next, and what its answer means.
 //!
 //! A request without an answer may take effect at any time, or never. So it proves nothing and
-//! needs no memory: the scribe asks the same again, of the next endpoint. Epochs grow, so no value
+//! needs no memory: the proposer asks the same again, of the next endpoint. Epochs grow, so no value
 //! comes twice, and a transaction that etcd makes late can only be the one that follows the present
 //! view. If the first attempt was made after all, the second one is not, and etcd answers with the
 //! very view that was wanted.
@@ -58,9 +58,9 @@ pub enum Trouble {
     Rewritten(Epoch),
 }
 
-/// One node's way to the register in etcd.
+/// Proposes one node's changes to etcd, and learns the decided views.
 #[derive(Debug)]
-pub struct Scribe {
+pub struct Proposer {
     /// The newest view that is known to be decided.
     view: View,
     /// The same as the key holds it, unless there is trouble.
@@ -74,10 +74,10 @@ pub struct Scribe {
     trouble: Option<Trouble>,
 }
 
-impl Default for Scribe {
-    /// A scribe that knows nothing yet.
+impl Default for Proposer {
+    /// A proposer that knows nothing yet.
     fn default() -> Self {
-        Scribe {
+        Proposer {
             view: View::default(),
             held: None,
             wanted: None,
@@ -88,14 +88,14 @@ impl Default for Scribe {
     }
 }
 
-impl Scribe {
+impl Proposer {
     /// The newest view that is known to be decided.
     #[must_use]
     pub fn view(&self) -> &View {
         &self.view
     }
 
-    /// What is in the way, by the last answer.
+    /// What blocks changes, according to the last answer.
     #[must_use]
     pub fn trouble(&self) -> Option<&Trouble> {
         self.trouble.as_ref()
@@ -103,7 +103,7 @@ impl Scribe {
 
     /// A change is asked for and has no outcome yet.
     #[must_use]
-    pub fn is_pressed(&self) -> bool {
+    pub fn is_pending(&self) -> bool {
         self.wanted.is_some()
     }
 
@@ -130,7 +130,7 @@ impl Scribe {
         self.looks.then_some(Ask::Read)
     }
 
-    /// Takes up the answer to `ask`.
+    /// Handles the answer to `ask`.
     pub fn learn(&mut self, ask: &Ask, answer: Answer) {
         self.looks = false;
         match (ask, answer) {
