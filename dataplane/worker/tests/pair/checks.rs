@@ -10,7 +10,7 @@ use worker::checks::{CheckKind, Fault, Findings, PoolCheck};
 use worker::{Event, Query, Settings};
 
 use crate::cluster::assert_no_fault;
-use crate::steward::RELOAD;
+use crate::control::RELOAD;
 use crate::world::{World, shard_config};
 
 /// The pool that is checked.
@@ -59,7 +59,7 @@ fn down(world: &mut World, node: usize) -> Vec<bool> {
 }
 
 /// What a node has told of its servers.
-fn told(world: &World, node: usize) -> Vec<Event> {
+fn reported(world: &World, node: usize) -> Vec<Event> {
     let of_servers = |event: &&Event| {
         matches!(
             event,
@@ -78,22 +78,22 @@ fn both_nodes_believe_what_the_serving_one_finds() {
     world.clients.iter_mut().for_each(|client| client.serve(Some(9001)));
     world.run_for(SOON_US);
     assert_eq!((down(&mut world, 0), down(&mut world, 1)), (vec![false; 2], vec![false; 2]));
-    let before = told(&world, 0).len();
+    let before = reported(&world, 0).len();
 
     world.clients[0].serve(None);
     world.run_for(SOON_US);
     assert_eq!((down(&mut world, 0), down(&mut world, 1)), (vec![true, false], vec![true, false]));
-    assert_eq!(told(&world, 0)[before..], [REFUSED]);
-    assert_eq!(told(&world, 1), [], "it serves nobody");
+    assert_eq!(reported(&world, 0)[before..], [REFUSED]);
+    assert_eq!(reported(&world, 1), [], "it serves nobody");
 
     world.kill(0);
     world.run(1_000_000, |world| world.is_serving(1));
     assert_eq!(down(&mut world, 1), [true, false], "it goes on from the log");
     world.run_for(SOON_US);
-    assert_eq!(told(&world, 1), [], "nothing has changed");
+    assert_eq!(reported(&world, 1), [], "nothing has changed");
     world.clients[0].serve(Some(9001));
     world.run_for(SOON_US);
-    assert_eq!((down(&mut world, 1), told(&world, 1)), (vec![false; 2], vec![BACK]));
+    assert_eq!((down(&mut world, 1), reported(&world, 1)), (vec![false; 2], vec![BACK]));
     assert_no_fault(&world);
 }
 
@@ -105,15 +105,15 @@ fn pool_without_a_server_is_told_once_and_a_backup_tells_what_it_misses() {
     world.clients.iter_mut().for_each(|client| client.serve(None));
     world.run_for(10 * SOON_US);
     let gone = |event: &&Event| matches!(event, Event::PoolDown { pool: 0 });
-    assert_eq!(told(&world, 0).iter().filter(gone).count(), 1, "{:?}", told(&world, 0));
-    assert_eq!(told(&world, 1), [], "the primary finds none either");
+    assert_eq!(reported(&world, 0).iter().filter(gone).count(), 1, "{:?}", reported(&world, 0));
+    assert_eq!(reported(&world, 1), [], "the primary finds none either");
     world.clients.iter_mut().for_each(|client| client.serve(Some(9001)));
     world.run_for(SOON_US);
     assert_eq!(down(&mut world, 0), [false; 2]);
 
     world.network.deaf = Some(1);
     world.run_for(10 * SOON_US);
-    assert_eq!(told(&world, 1), [Event::BackendsUnreachable { pool: 0 }]);
+    assert_eq!(reported(&world, 1), [Event::BackendsUnreachable { pool: 0 }]);
     assert_eq!(down(&mut world, 1), [false; 2], "what it finds itself is not logged");
     assert_no_fault(&world);
 }

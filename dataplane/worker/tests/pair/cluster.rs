@@ -5,9 +5,9 @@ use replication::{Directive, Epoch, GateMode, Incarnation, Link, PeerIndex, Peer
 use worker::Event;
 
 use crate::client::Work;
+use crate::manual::Manual;
 use crate::network::Weather;
 use crate::start_all;
-use crate::told::Told;
 use crate::world::{World, shard_config};
 
 pub const FIRST: Epoch = Epoch(1);
@@ -62,21 +62,21 @@ pub fn cluster_of(
         _ => directive(Role::Spare),
     };
     let nodes: Vec<_> = workers.iter().copied().zip((0..workers.len()).map(directive)).collect();
-    let mut world = World::told(seed, clients, 1, shard, &nodes);
+    let mut world = World::manual(seed, clients, 1, shard, &nodes);
     world.run(100_000, |world| world.is_serving(0));
     world.run_for(5_000);
     world
 }
 
-pub fn told(world: &World, node: usize) -> &Told {
-    world.nodes[node].told.as_ref().unwrap()
+pub fn manual(world: &World, node: usize) -> &Manual {
+    world.nodes[node].manual.as_ref().unwrap()
 }
 
 /// Changes what a node is told.
 pub fn tell(world: &World, node: usize, change: impl FnOnce(&mut Directive)) {
-    let mut directive = told(world, node).directive();
+    let mut directive = manual(world, node).directive();
     change(&mut directive);
-    told(world, node).say(directive);
+    manual(world, node).set(directive);
 }
 
 /// Changes what node 0 is told of its log with `backup`.
@@ -91,20 +91,13 @@ pub fn gate(world: &mut World) -> (usize, u64) {
     (waiting, summaries.iter().map(|summary| summary.gate.released).sum())
 }
 
-pub fn digests(world: &mut World, node: usize) -> Vec<(u16, u64)> {
-    let shards = world.summaries(node).into_iter().flat_map(|summary| summary.shards);
-    let mut digests: Vec<_> = shards.map(|shard| (shard.index, shard.digest)).collect();
-    digests.sort_unstable();
-    digests
-}
-
 /// Once clients and timers are at rest, all nodes hold the same.
 #[track_caller]
 pub fn assert_equal_state(world: &mut World, nodes: &[usize]) {
     world.run_for(3_000_000);
-    let expected = digests(world, nodes[0]);
+    let expected = world.digests(nodes[0]);
     for &node in &nodes[1..] {
-        assert_eq!(digests(world, node), expected, "node {node}");
+        assert_eq!(world.digests(node), expected, "node {node}");
     }
     assert_no_fault(world);
 }

@@ -69,11 +69,6 @@ fn log_bytes(world: &mut World) -> u64 {
     world.summaries(0)[0].sessions[0].counters.bytes_sent
 }
 
-fn digests(world: &mut World, node: usize) -> Vec<(u16, u64)> {
-    let shards = world.summaries(node).into_iter().flat_map(|summary| summary.shards);
-    shards.map(|shard| (shard.index, shard.digest)).collect()
-}
-
 fn services(summaries: &[Summary]) -> impl Iterator<Item = &ServiceSummary> {
     summaries.iter().flat_map(|summary| &summary.shards).flat_map(|shard| &shard.services)
 }
@@ -104,7 +99,7 @@ fn forged_syns_cost_neither_log_nor_memory() {
     assert_eq!(summaries[0].counters.drop_back_pressure, 0);
     // The half-open connections come to their end.
     world.run_for(70_000_000);
-    assert_eq!(digests(&mut world, 0), digests(&mut world, 1));
+    assert_eq!(world.digests(0), world.digests(1));
 }
 
 #[test]
@@ -120,7 +115,7 @@ fn clients_work_and_come_during_a_flood() {
     assert!(cookies_accepted(&mut world, 0) >= 6, "the late ones came by cookie");
     world.run_clients();
     world.run_for(20_000);
-    assert_eq!(digests(&mut world, 0), digests(&mut world, 1));
+    assert_eq!(world.digests(0), world.digests(1));
     assert_eq!(cookies_accepted(&mut world, 0), cookies_accepted(&mut world, 1));
 }
 
@@ -223,7 +218,7 @@ fn guesses_on_a_connection_are_logged_up_to_the_limit_of_challenges() {
         world.clients[0].wake();
         world.run_clients();
         world.run_for(20_000);
-        assert_eq!(digests(&mut world, 0), digests(&mut world, 1));
+        assert_eq!(world.digests(0), world.digests(1));
     }
 }
 

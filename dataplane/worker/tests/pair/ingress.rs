@@ -10,12 +10,13 @@ use replication::{GateMode, Incarnation, Role};
 use worker::{Event, Ingress, Keep};
 
 use crate::client::Work;
-use crate::network::{Place, Weather};
-use crate::steward::{DETECTION_US, TestSteward};
-use crate::told::AnySteward;
+use crate::control::{DETECTION_US, TestControl};
+use crate::manual::AnyControl;
+use crate::network::Place;
 use crate::world::{self, VIP, VMAC, World, shard_config};
 use crate::{
-    OPEN, STRANGER, STRANGER_MAC, echo_request, frame, kill_in_the_middle, start_all, syn, syn_from,
+    OPEN, STRANGER, STRANGER_MAC, echo_request, frame, kill_in_the_middle, start_all, survive_kill,
+    syn, syn_from,
 };
 
 const KEEP: Keep = Keep { for_us: 200_000, frames: 4096 };
@@ -45,12 +46,7 @@ fn clients_of_a_quiet_pair_get_every_byte_and_hear_one_node() {
 fn clients_get_every_byte_when_the_primary_dies_at_any_moment() {
     for seed in 0..30 {
         let mut world = flooded(seed, 2, [1, 1]);
-        start_all(&mut world);
-        let moment_us = world.random.below(20_000);
-        world.run_for(moment_us);
-        kill_in_the_middle(&mut world, 0);
-        world.run_clients();
-        assert_eq!(world.role(1), OPEN, "seed {seed}");
+        survive_kill(&mut world, 0, 20_000, seed);
     }
 }
 
@@ -58,19 +54,8 @@ fn clients_get_every_byte_when_the_primary_dies_at_any_moment() {
 fn clients_get_every_byte_when_the_primary_dies_in_bad_weather() {
     for seed in 1000..1025 {
         let mut world = flooded(seed, 1, [1, 1]);
-        let weather = Weather {
-            lan_loss: 10 + world.random.below(40),
-            link_loss: 10 + world.random.below(200),
-            link_reorder: 100,
-            link_duplicate: 20,
-        };
-        world.weather(weather);
-        start_all(&mut world);
-        let moment_us = world.random.below(300_000);
-        world.run_for(moment_us);
-        kill_in_the_middle(&mut world, 0);
-        world.run_clients();
-        assert_eq!(world.role(1), OPEN, "seed {seed}");
+        world.bad_weather();
+        survive_kill(&mut world, 0, 300_000, seed);
     }
 }
 
@@ -154,8 +139,8 @@ fn what_the_log_has_is_not_taken_in_again() {
     world.run_for(2_000);
     let heir = world.counters(1);
     assert!(heir.replayed > 0 && heir.drop_kept_logged > heir.replayed, "{heir:?}");
-    let told = |event: &Event| matches!(event, Event::Replayed { .. });
-    assert_eq!(world.nodes[1].happened.iter().filter(|event| told(event)).count(), 1);
+    let is_wanted = |event: &Event| matches!(event, Event::Replayed { .. });
+    assert_eq!(world.nodes[1].happened.iter().filter(|event| is_wanted(event)).count(), 1);
     world.run_clients();
 }
 
@@ -178,8 +163,7 @@ fn clients_get_every_byte_when_both_nodes_die_one_after_the_other() {
     for seed in 6000..6010 {
         let mut world = flooded(seed, 2, [1, 1]);
         start_all(&mut world);
-        let moment_us = world.random.below(20_000);
-        world.run_for(moment_us);
+        world.run_up_to(20_000);
         kill_in_the_middle(&mut world, 0);
         world.run(1_000_000, |world| world.role(1) == OPEN);
         world.revive(0, 1);
@@ -199,8 +183,7 @@ fn frozen_primary_steps_back_and_disturbs_nobody() {
     for seed in 7000..7010 {
         let mut world = flooded(seed, 1, [1, 1]);
         start_all(&mut world);
-        let moment_us = world.random.below(20_000);
-        world.run_for(moment_us);
+        world.run_up_to(20_000);
         world.freeze(0, 200_000);
         world.run_for(60_000);
         let before = world.network.spoken[0].frames;
@@ -252,7 +235,7 @@ fn serving_from(vmac: impl Fn(usize) -> Mac, ingress: Ingress) -> World {
             config,
             index,
             1,
-            AnySteward::Own(TestSteward::new(index, 1, incarnation, Default::default())),
+            AnyControl::Own(TestControl::new(index, 1, incarnation, Default::default())),
         )
     }))
 }

@@ -12,8 +12,8 @@ use engine::wire::{Checksums, checksum, icmpv6, ipv6, mld, tcp, udp};
 use replication::Role;
 
 use crate::client::{Client, Work};
+use crate::control::DETECTION_US;
 use crate::network::{Place, Weather};
-use crate::steward::DETECTION_US;
 use crate::world::{self, VIP_V6, VMAC, World, own_v6};
 use crate::{OPEN, STRANGER_MAC, frame};
 
@@ -44,8 +44,7 @@ fn clients_get_every_byte_when_the_primary_dies_at_any_moment() {
     for seed in 100..160 {
         let mut world = World::new(seed, 2);
         start_all(&mut world);
-        let moment_us = world.random.below(20_000);
-        world.run_for(moment_us);
+        world.run_up_to(20_000);
         assert!(!world.clients.iter().any(Client::is_done), "there is something to lose");
         world.kill(0);
         world.run_clients();
@@ -57,16 +56,9 @@ fn clients_get_every_byte_when_the_primary_dies_at_any_moment() {
 fn clients_get_every_byte_when_the_primary_dies_in_bad_weather() {
     for seed in 1100..1140 {
         let mut world = World::new(seed, 1);
-        let weather = Weather {
-            lan_loss: 10 + world.random.below(40),
-            link_loss: 10 + world.random.below(200),
-            link_reorder: 100,
-            link_duplicate: 20,
-        };
-        world.weather(weather);
+        world.bad_weather();
         start_all(&mut world);
-        let moment_us = world.random.below(300_000);
-        world.run_for(moment_us);
+        world.run_up_to(300_000);
         world.kill(0);
         world.run_clients();
         assert_eq!(world.role(1), OPEN, "seed {seed}");
@@ -137,8 +129,7 @@ fn log_goes_over_ipv6_also_in_bad_weather() {
         for work in [Work::Echo(400_000), Work::Download(1_500_000), Work::Upload(2_000_000)] {
             world.start_over_ipv6(0, work);
         }
-        let moment_us = world.random.below(100_000);
-        world.run_for(moment_us);
+        world.run_up_to(100_000);
         world.kill(0);
         world.run_clients();
         assert_eq!(world.role(1), OPEN, "seed {seed}");
@@ -305,10 +296,10 @@ fn who_wants_to_take_the_service_address_is_told_together_with_all() {
     world.network.watch(&Mac::of_group(ipv6::ALL_NODES).0);
     world.inject(Place::Lan(0), probe);
     world.run_for(2_000);
-    let told = messages(&world.network.watched());
+    let found = messages(&world.network.watched());
     let target_mac = Some(VMAC);
     let taken = Advertisement { target: VIP_V6, target_mac, solicited: false, replaces: true };
-    assert!(told.contains(&(VMAC, Message::Advertisement(taken))), "{told:?}");
+    assert!(found.contains(&(VMAC, Message::Advertisement(taken))), "{found:?}");
 }
 
 #[test]
@@ -321,10 +312,10 @@ fn takeover_is_announced_in_both_versions_and_the_groups_are_reported() {
     world.run(100_000, |world| world.is_serving(1));
     let before = world.counters(1);
     world.run_for(1_000);
-    let told = messages(&world.network.watched());
+    let found = messages(&world.network.watched());
     let expected =
         Advertisement { target: VIP_V6, target_mac: Some(VMAC), solicited: false, replaces: true };
-    assert_eq!(told.last(), Some(&(VMAC, Message::Advertisement(expected))));
+    assert_eq!(found.last(), Some(&(VMAC, Message::Advertisement(expected))));
     assert!(before.unsolicited_advertisements >= 1 && before.gratuitous_arps >= 1);
     let first = world.network.spoken[1].first.clone().expect("it serves");
     let (link, _) = Header::parse(&first).unwrap();
@@ -443,10 +434,10 @@ fn advertisements_replace_what_is_known_only_if_they_say_so() {
         world.inject(Place::Lan(0), frame(VMAC, ETHERTYPE_IPV6, &syn(7)));
         world.run_for(2_000);
         let (target_mac, solicited) = (Some(OTHER), true);
-        let told = Advertisement { target: STRANGER, target_mac, solicited, replaces };
+        let found = Advertisement { target: STRANGER, target_mac, solicited, replaces };
         let header =
             Header { destination: world::mac(0, 1), source: OTHER, ethertype: ETHERTYPE_IPV6 };
-        let packet = told.to_bytes(own_v6(0));
+        let packet = found.to_bytes(own_v6(0));
         world.inject(Place::Lan(0), [&header.to_bytes()[..], &packet].concat());
         world.network.watch(&OTHER.0);
         // Nobody acknowledges the SYN-ACK, so it is sent again.

@@ -9,7 +9,7 @@ use engine::wire::{Checksums, arp, ipv6};
 use replication::{Directive, Epoch, GateMode, Incarnation, LanAnswers, Role};
 use worker::{At, MemoryNic, Shares, Wire, Workers, build};
 
-use crate::told::{AnySteward, Told};
+use crate::manual::{AnyControl, Manual};
 use crate::world::{VIP, VMAC, build_from, config_of, mac, own_v6, shard_config};
 use crate::{STRANGER, STRANGER_MAC, frame, syn};
 
@@ -21,23 +21,23 @@ const IN_DOUBT: Directive = Directive { probe_lan: true, ..CALM };
 
 /// One node, and the wire of its LAN.
 struct Node {
-    built: Workers<MemoryNic, AnySteward>,
+    built: Workers<MemoryNic, AnyControl>,
     lan: Wire,
-    told: Told,
+    manual: Manual,
     now_us: u64,
 }
 
 impl Node {
     /// With a gateway of that address, if any.
     fn new(gateway: Option<IpAddr>) -> Node {
-        let told = Told::new(CALM);
+        let manual = Manual::new(CALM);
         let mut config = config_of(0, Incarnation(100), shard_config());
         for own in &mut config.lan.addresses {
             let gateway = gateway.map(Addr::from);
             own.gateway = gateway.filter(|gateway| gateway.is_same_version(&own.address));
         }
-        let (built, lan, _links) = build_from(config, 0, 1, AnySteward::Told(told.clone()));
-        let mut node = Node { built, lan, told, now_us: 0 };
+        let (built, lan, _links) = build_from(config, 0, 1, manual.plane());
+        let mut node = Node { built, lan, manual, now_us: 0 };
         node.run_ms(10);
         node
     }
@@ -60,7 +60,7 @@ impl Node {
     }
 
     fn lan(&self) -> Option<LanAnswers> {
-        self.told.report().lan
+        self.manual.report().lan
     }
 
     fn waits(&self) -> bool {
@@ -98,8 +98,8 @@ fn answer(of: IpAddr, from: Mac) -> Vec<u8> {
         }
         IpAddr::V6(target) => {
             let (target_mac, solicited, replaces) = (Some(from), true, true);
-            let told = Advertisement { target, target_mac, solicited, replaces };
-            frame(mac(0, 1), ETHERTYPE_IPV6, &told.to_bytes(own_v6(0)))
+            let advert = Advertisement { target, target_mac, solicited, replaces };
+            frame(mac(0, 1), ETHERTYPE_IPV6, &advert.to_bytes(own_v6(0)))
         }
     };
     [&bytes[..6], &from.0, &bytes[12..]].concat()
@@ -128,12 +128,12 @@ fn answer_to_an_own_question_proves_that_the_lan_works_over_both_versions() {
         let mut node = Node::new(Some(gateway));
         assert_eq!(node.run_ms(1_000), [], "nothing is asked without need");
         assert_eq!(node.lan(), None);
-        node.told.say(IN_DOUBT);
+        node.manual.set(IN_DOUBT);
         let since_us = node.now_us + 1_000;
         assert_eq!(asks(&node.run_ms(100)), 10);
-        let told = node.lan().unwrap();
-        assert_eq!((told.answered, told.unanswered_since_us), (false, Some(since_us)));
-        assert_eq!(told.neighbours, 2, "the peer is asked, too");
+        let report = node.lan().unwrap();
+        assert_eq!((report.answered, report.unanswered_since_us), (false, Some(since_us)));
+        assert_eq!(report.neighbours, 2, "the peer is asked, too");
         node.hear(question_of(gateway));
         assert!(node.waits(), "that it is heard says nothing of whom it hears");
         let other: IpAddr = match gateway {
@@ -158,7 +158,7 @@ fn answer_to_an_own_question_proves_that_the_lan_works_over_both_versions() {
         // And all are asked again, in haste, when it does not answer.
         while node.run_ms(1).is_empty() {}
         assert!(asks(&node.run_ms(100)) >= 9 && node.waits());
-        node.told.say(CALM);
+        node.manual.set(CALM);
         node.run_ms(1);
         assert_eq!(node.run_ms(1_000), []);
         assert_eq!(node.lan(), None);
@@ -170,7 +170,7 @@ fn client_that_was_heard_lately_is_asked() {
     let mut node = Node::new(None);
     let packet = arp::Packet::request(STRANGER_MAC, STRANGER, VIP);
     node.hear(frame(Mac::BROADCAST, ETHERTYPE_ARP, &packet.to_bytes()));
-    node.told.say(IN_DOUBT);
+    node.manual.set(IN_DOUBT);
     let asked = node.run_ms(50);
     assert!(asked.contains(&(STRANGER.into(), Mac::BROADCAST)), "{asked:?}");
     node.hear(answer(STRANGER.into(), STRANGER_MAC));
@@ -180,14 +180,14 @@ fn client_that_was_heard_lately_is_asked() {
 #[test]
 fn silent_node_asks_nobody() {
     let mut node = Node::new(Some(STRANGER.into()));
-    node.told.say(Directive { silent: true, ..IN_DOUBT });
+    node.manual.set(Directive { silent: true, ..IN_DOUBT });
     assert_eq!(node.run_ms(500), []);
     assert_eq!(node.lan(), None);
 }
 
 #[test]
 fn answer_counts_whichever_worker_hears_it() {
-    let told = Told::new(IN_DOUBT);
+    let manual = Manual::new(IN_DOUBT);
     let shares = |lan| {
         let (link, _) = MemoryNic::new(mac(0, 2), 1500);
         Shares { lan, links: [link].into_iter().collect() }
@@ -196,8 +196,8 @@ fn answer_counts_whichever_worker_hears_it() {
     let (second, other_queue) = MemoryNic::new(mac(0, 1), 1500);
     let config = config_of(0, Incarnation(100), shard_config());
     let shares = vec![shares(first), shares(second)];
-    let built = build(config, shares, [AnySteward::Told(told.clone())]).unwrap();
-    let mut node = Node { built, lan, told, now_us: 0 };
+    let built = build(config, shares, [manual.plane()]).unwrap();
+    let mut node = Node { built, lan, manual, now_us: 0 };
     let peer: IpAddr = [10, 77, 0, 2].into();
     assert!(node.run_ms(50).iter().all(|(asked, _)| *asked == peer) && node.waits());
     other_queue.deliver(answer(peer, mac(1, 1)));
@@ -214,9 +214,9 @@ fn card_without_a_cable_does_not_keep_the_service() {
         node.hear(frame(Mac::BROADCAST, ETHERTYPE_ARP, &packet.to_bytes()));
         node.lan.plug_in(false);
         node.hear(frame(VMAC, ETHERTYPE_IPV4, &syn(7)));
-        node.told.say(Directive { quiesce: 1, probe_lan: doubt, ..CALM });
+        node.manual.set(Directive { quiesce: 1, probe_lan: doubt, ..CALM });
         node.run_ms(20);
-        assert_eq!(node.told.report().quiet, doubt);
+        assert_eq!(node.manual.report().quiet, doubt);
         // And what it took in vain does not come out late.
         node.lan.plug_in(true);
         node.built.workers[0].run_once(&mut At(node.now_us + 1));

@@ -48,7 +48,7 @@ fn directives(nodes: usize) -> Vec<Directive> {
 /// Nodes with two links, the first of which serves.
 fn cluster(seed: u64, nodes: usize) -> World {
     let nodes: Vec<_> = directives(nodes).into_iter().map(|directive| (1, directive)).collect();
-    let mut world = World::told(seed, 1, 2, &shard_config(), &nodes);
+    let mut world = World::manual(seed, 1, 2, &shard_config(), &nodes);
     world.run(100_000, |world| world.is_serving(0));
     // Heartbeats would have shown the way on each link.
     for link in [Link::Second, Link::First] {
@@ -61,10 +61,10 @@ fn cluster(seed: u64, nodes: usize) -> World {
 
 /// Lets what `node` sends to its peer at `place` take `link`.
 fn take(world: &World, node: usize, place: PeerIndex, link: Link) {
-    let told = world.nodes[node].told.as_ref().unwrap();
-    let mut directive = told.directive();
+    let manual = world.nodes[node].manual.as_ref().unwrap();
+    let mut directive = manual.directive();
     directive.logs[place.place()].as_mut().unwrap().link = link;
-    told.say(directive);
+    manual.set(directive);
 }
 
 /// Both ways between node 0 and one of its backups.
@@ -86,14 +86,8 @@ fn cut(world: &mut World, link: Link, nodes: &[usize]) {
 fn finish(world: &mut World, context: &str) {
     world.run_clients();
     world.run_for(3_000_000);
-    let digests = |world: &mut World, node| {
-        let shards = world.summaries(node).into_iter().flat_map(|summary| summary.shards);
-        let mut digests: Vec<_> = shards.map(|shard| (shard.index, shard.digest)).collect();
-        digests.sort_unstable();
-        digests
-    };
     for node in 1..world.nodes.len() {
-        assert_eq!(digests(world, 0), digests(world, node), "{context}, node {node}");
+        assert_eq!(world.digests(0), world.digests(node), "{context}, node {node}");
     }
     assert!(world.is_serving(0) && world.role(1) == Role::Backup, "{context}");
     let fault =
@@ -123,8 +117,7 @@ fn clients_get_every_byte_when_a_link_is_lost_in_either_way_or_both() {
     for (seed, nodes) in (0..12).flat_map(|seed| [&[0, 1][..], &[0], &[1]].map(|cut| (seed, cut))) {
         let mut world = cluster(seed, 2);
         start_all(&mut world);
-        let moment_us = world.random.below(20_000);
-        world.run_for(moment_us);
+        world.run_up_to(20_000);
         cut(&mut world, Link::First, nodes);
         world.run_for(UNSEEN_US);
         // Each node learns from the other one, at a time of its own.

@@ -7,6 +7,7 @@ mod capture;
 mod checks;
 mod client;
 mod cluster;
+mod control;
 mod direct;
 mod flood;
 mod forwarding;
@@ -18,6 +19,7 @@ mod latency;
 mod links;
 mod listing;
 mod majority;
+mod manual;
 mod neighbours;
 mod network;
 mod queues;
@@ -25,9 +27,7 @@ mod rejoin;
 mod reload;
 mod scripted;
 mod several;
-mod steward;
 mod switchover;
-mod told;
 mod traffic;
 mod unserved;
 mod world;
@@ -48,8 +48,8 @@ use replication::{Directive, Epoch, GateMode, Incarnation, Path, PeerIndex, Repo
 use worker::{ControlPlane, Event, MonotonicClock, spawn};
 
 use client::{Client, Work};
+use control::DETECTION_US;
 use network::{Place, Random, Weather};
-use steward::DETECTION_US;
 use world::{VIP, VMAC, World, shard_config};
 
 const OPEN: Role = Role::Primary(GateMode::Open);
@@ -99,6 +99,15 @@ fn start_all(world: &mut World) {
     }
 }
 
+/// Kills `node` under load, within `within_us`. The other one must serve all clients to their end.
+fn survive_kill(world: &mut World, node: usize, within_us: u64, seed: u64) {
+    start_all(world);
+    world.run_up_to(within_us);
+    kill_in_the_middle(world, node);
+    world.run_clients();
+    assert_eq!(world.role(1 - node), OPEN, "seed {seed}");
+}
+
 fn kill_in_the_middle(world: &mut World, node: usize) {
     assert!(!world.clients.iter().any(Client::is_done), "there is something to lose");
     world.kill(node);
@@ -113,24 +122,15 @@ fn clients_of_a_quiet_pair_get_every_byte() {
     assert!(backup.records_applied > 100 && backup.digests_equal > 100, "{backup:?}");
     assert_eq!(world.role(0), Role::Primary(GateMode::Confirmed));
     assert_eq!(world.network.spoken[1].frames, 0, "the backup is silent");
-    let digests = |world: &mut World, node| {
-        let shards = world.summaries(node).into_iter().flat_map(|summary| summary.shards);
-        shards.map(|shard| (shard.index, shard.digest)).collect::<Vec<_>>()
-    };
     world.run_for(3_000_000);
-    assert_eq!(digests(&mut world, 0), digests(&mut world, 1));
+    assert_eq!(world.digests(0), world.digests(1));
 }
 
 #[test]
 fn clients_get_every_byte_when_the_primary_dies_at_any_moment() {
     for seed in 0..120 {
         let mut world = World::new(seed, 2);
-        start_all(&mut world);
-        let moment_us = world.random.below(20_000);
-        world.run_for(moment_us);
-        kill_in_the_middle(&mut world, 0);
-        world.run_clients();
-        assert_eq!(world.role(1), OPEN, "seed {seed}");
+        survive_kill(&mut world, 0, 20_000, seed);
     }
 }
 
@@ -138,19 +138,8 @@ fn clients_get_every_byte_when_the_primary_dies_at_any_moment() {
 fn clients_get_every_byte_when_the_primary_dies_in_bad_weather() {
     for seed in 1000..1100 {
         let mut world = World::new(seed, 1);
-        let weather = Weather {
-            lan_loss: 10 + world.random.below(40),
-            link_loss: 10 + world.random.below(200),
-            link_reorder: 100,
-            link_duplicate: 20,
-        };
-        world.weather(weather);
-        start_all(&mut world);
-        let moment_us = world.random.below(300_000);
-        world.run_for(moment_us);
-        kill_in_the_middle(&mut world, 0);
-        world.run_clients();
-        assert_eq!(world.role(1), OPEN, "seed {seed}");
+        world.bad_weather();
+        survive_kill(&mut world, 0, 300_000, seed);
     }
 }
 
@@ -158,12 +147,7 @@ fn clients_get_every_byte_when_the_primary_dies_in_bad_weather() {
 fn clients_get_every_byte_when_the_backup_dies() {
     for seed in 2000..2040 {
         let mut world = World::new(seed, 1);
-        start_all(&mut world);
-        let moment_us = world.random.below(20_000);
-        world.run_for(moment_us);
-        kill_in_the_middle(&mut world, 1);
-        world.run_clients();
-        assert_eq!(world.role(0), OPEN, "seed {seed}");
+        survive_kill(&mut world, 1, 20_000, seed);
     }
 }
 
@@ -185,8 +169,7 @@ fn frozen_primary_steps_back_and_disturbs_nobody() {
     for seed in 4000..4040 {
         let mut world = World::new(seed, 1);
         start_all(&mut world);
-        let moment_us = world.random.below(20_000);
-        world.run_for(moment_us);
+        world.run_up_to(20_000);
         world.freeze(0, 200_000);
         world.run_for(60_000);
         let before = world.network.spoken[0].frames;
@@ -264,8 +247,7 @@ fn pause_is_the_detection_timeout_and_little_more() {
     for seed in 5000..5020 {
         let mut world = World::new(seed, 1);
         start_all(&mut world);
-        let moment_us = world.random.below(15_000);
-        world.run_for(moment_us);
+        world.run_up_to(15_000);
         world.kill(0);
         let killed_us = world.now_us;
         world.run(1_000_000, |world| world.is_serving(1));
@@ -281,8 +263,8 @@ fn backup_with_another_state_says_so_and_never_serves() {
     let mut world = World::with(6, 1, [1, 1], [shard_config(), other]);
     start_all(&mut world);
     world.run_clients();
-    let told = |event: &Event| matches!(event, Event::DigestMismatch(_));
-    assert!(world.nodes[1].happened.iter().any(told));
+    let is_wanted = |event: &Event| matches!(event, Event::DigestMismatch(_));
+    assert!(world.nodes[1].happened.iter().any(is_wanted));
     assert_eq!((world.role(0), world.role(1)), (OPEN, Role::Spare));
     world.kill(0);
     world.run_for(500_000);

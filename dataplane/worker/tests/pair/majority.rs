@@ -9,7 +9,7 @@ use replication::{
 use crate::client::Client;
 use crate::cluster::{
     FIRST, ask_much, assert_equal_state, assert_no_fault, cluster_of, directive, gate, log_with,
-    place, tell, tell_of, told,
+    manual, place, tell, tell_of,
 };
 use crate::world::{World, shard_config};
 
@@ -39,7 +39,7 @@ fn seal_both(world: &World, workers: [u16; 3]) {
 }
 
 fn report(world: &World, node: usize) -> Report {
-    told(world, node).report()
+    manual(world, node).report()
 }
 
 fn has_gathered(world: &World, node: usize, from: usize) -> bool {

@@ -90,6 +90,6 @@ fn host_that_has_the_service_address_is_named() {
         world.inject(Place::Lan(0), frame(Mac::BROADCAST, ETHERTYPE_ARP, &answer.to_bytes()));
         world.run_for(2_000);
     }
-    let told = world.nodes[0].happened.iter().filter(|event| **event == conflict);
-    assert_eq!(told.count(), 1);
+    let found = world.nodes[0].happened.iter().filter(|event| **event == conflict);
+    assert_eq!(found.count(), 1);
 }

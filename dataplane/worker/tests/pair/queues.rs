@@ -9,14 +9,14 @@ use replication::Incarnation;
 use worker::{At, MemoryNic, Query, Shares, Workers, build};
 
 use crate::cluster::directive;
-use crate::told::{AnySteward, Told};
+use crate::manual::{AnyControl, Manual};
 use crate::world::{VMAC, config_of, mac, shard_config};
 use crate::{OPEN, frame, syn_from};
 
 /// Entries of the table by which cards choose a queue.
 const TABLE: u32 = 128;
 
-fn run(built: &mut Workers<MemoryNic, AnySteward>, from_us: u64) {
+fn run(built: &mut Workers<MemoryNic, AnyControl>, from_us: u64) {
     for turn in 0..100 {
         for worker in &mut built.workers {
             worker.run_once(&mut At(from_us + turn));
@@ -34,8 +34,8 @@ fn each_queue_brings_segments_of_its_own_worker() {
     let share = |lan| Shares { lan, links: [link.without_queues()].into_iter().collect() };
     let mut shares: Vec<_> = cards.into_iter().map(share).collect();
     shares[0].links = [link].into_iter().collect();
-    let steward = AnySteward::Told(Told::new(directive(OPEN)));
-    let mut built = build(config, shares, [steward]).unwrap();
+    let control = AnyControl::Manual(Manual::new(directive(OPEN)));
+    let mut built = build(config, shares, [control]).unwrap();
     run(&mut built, 1_000_000);
     for port in 4000..4200 {
         let packet = syn_from(port, 7);

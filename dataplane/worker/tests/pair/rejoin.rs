@@ -22,16 +22,13 @@ fn survive_both(seed: u64, workers: [u16; 2], back: u16, weather: Option<Weather
         world.weather(weather);
     }
     start_all(&mut world);
-    let moment_us = world.random.below(20_000);
-    world.run_for(moment_us);
+    world.run_up_to(20_000);
     kill_in_the_middle(&mut world, 0);
     world.run(1_000_000, |world| world.role(1) == OPEN);
-    let moment_us = world.random.below(100_000);
-    world.run_for(moment_us);
+    world.run_up_to(100_000);
     come_back(&mut world, back);
     start_all(&mut world);
-    let moment_us = world.random.below(20_000);
-    world.run_for(moment_us);
+    world.run_up_to(20_000);
     world.kill(1);
     world.run_clients();
     assert_eq!(world.role(0), OPEN, "seed {seed}");
@@ -71,13 +68,7 @@ fn digests_are_equal_after_a_handover() {
     come_back(&mut world, 1);
     world.run_clients();
     world.run_for(3_000_000);
-    let digests = |world: &mut World, node| {
-        let shards = world.summaries(node).into_iter().flat_map(|summary| summary.shards);
-        let mut digests: Vec<_> = shards.map(|shard| (shard.index, shard.digest)).collect();
-        digests.sort_unstable();
-        digests
-    };
-    assert_eq!(digests(&mut world, 0), digests(&mut world, 1));
+    assert_eq!(world.digests(0), world.digests(1));
     assert!(world.counters(0).digests_equal > 100);
 }
 
@@ -90,8 +81,7 @@ fn node_that_dies_while_it_joins_costs_nothing() {
         kill_in_the_middle(&mut world, 0);
         world.run(1_000_000, |world| world.role(1) == OPEN);
         world.revive(0, 1);
-        let moment_us = world.random.below(40_000);
-        world.run_for(moment_us);
+        world.run_up_to(40_000);
         world.kill(0);
         world.run_clients();
         come_back(&mut world, 1);

@@ -9,8 +9,8 @@ use replication::Role;
 use worker::{Query, Settings};
 
 use crate::client::Work;
+use crate::control::{RELOAD, SWITCH_OVER};
 use crate::start_all;
-use crate::steward::{RELOAD, SWITCH_OVER};
 use crate::world::{World, shard_config};
 
 const NUMBER: u8 = RELOAD + 7;

@@ -1,6 +1,6 @@
 //! One node under a directive that the test changes: what must not happen within one loop.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use engine::content::Content;
 use engine::egress::CountingEgress;
@@ -10,11 +10,12 @@ use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, Header, Mac};
 use engine::wire::segment::Segment;
 use engine::wire::{Checksums, arp, ipv4, udp};
 use replication::{
-    Directive, Epoch, GateMode, Incarnation, Link, Nonces, Path, PeerIndex, PeerLog, ReceivedLog,
-    RecordKind, Report, Role, Session, SessionConfig, Votes,
+    Directive, Epoch, GateMode, Incarnation, Link, Nonces, PeerLog, ReceivedLog, RecordKind, Role,
+    Session, SessionConfig, Votes,
 };
-use worker::{At, ControlPlane, Event};
+use worker::{At, Event};
 
+use crate::manual::Manual;
 use crate::world::{VIP, VMAC, build_of, mac, protection, shard_config};
 use crate::{STRANGER, STRANGER_MAC, frame, syn_from};
 
@@ -38,37 +39,6 @@ const FOLLOWED: PeerLog = PeerLog {
     votes: Votes::NONE,
 };
 
-/// Says what the test says.
-#[derive(Clone)]
-struct Scripted(Arc<Mutex<Directive>>);
-
-impl Scripted {
-    fn new(directive: Directive) -> Scripted {
-        Scripted(Arc::new(Mutex::new(directive)))
-    }
-
-    fn say(&self, directive: Directive) {
-        *self.0.lock().unwrap() = directive;
-    }
-}
-
-impl ControlPlane for Scripted {
-    fn receive(&mut self, _now_us: u64, _path: Path, _datagram: &[u8]) {}
-
-    fn poll(
-        &mut self,
-        _now_us: u64,
-        _report: &Report,
-        _emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
-    ) -> Directive {
-        *self.0.lock().unwrap()
-    }
-
-    fn next_deadline_us(&self) -> Option<u64> {
-        None
-    }
-}
-
 /// The datagrams of a primary that logged so many steps without segments, and its state's proof.
 fn log_of(steps: u64) -> Vec<Vec<u8>> {
     let config = Arc::new(shard_config());
@@ -81,6 +51,10 @@ fn log_of(steps: u64) -> Vec<Vec<u8>> {
         session.append(0, RecordKind::Input, &[&step.to_le_bytes()]).unwrap();
     }
     session.append(0, RecordKind::Digest, &[&shard.digest().to_le_bytes()]).unwrap();
+    datagrams_of(session)
+}
+
+fn datagrams_of(mut session: Session) -> Vec<Vec<u8>> {
     session.close_batch();
     let mut datagrams = Vec::new();
     let nothing = ReceivedLog::new(1 << 18, 1 << 10);
@@ -105,14 +79,7 @@ fn log_of_syns(times_us: &[[u64; 4]]) -> Vec<Vec<u8>> {
             source_port += 1;
         }
     }
-    session.close_batch();
-    let mut datagrams = Vec::new();
-    let nothing = ReceivedLog::new(1 << 18, 1 << 10);
-    session.poll_transmit(0, true, &nothing, &mut Nonces::default(), &mut |sending| {
-        datagrams.push(sending.to_vec());
-        true
-    });
-    datagrams
+    datagrams_of(session)
 }
 
 const FIRST_PORT: u16 = 4000;
@@ -134,8 +101,8 @@ fn speaks_for_the_service(frame: &[u8]) -> bool {
 #[test]
 fn takeover_applies_the_rest_of_the_log_before_it_announces() {
     const STEPS: u64 = 6000;
-    let steward = Scripted::new(FOLLOWING);
-    let (mut built, lan, link) = build_of(1, Incarnation(101), 1, shard_config(), steward.clone());
+    let control = Manual::new(FOLLOWING);
+    let (mut built, lan, link) = build_of(1, Incarnation(101), 1, shard_config(), control.plane());
     let worker = &mut built.workers[0];
     worker.run_once(&mut At(0));
     for datagram in log_of(STEPS) {
@@ -149,18 +116,18 @@ fn takeover_applies_the_rest_of_the_log_before_it_announces() {
     assert!(worker.groups()[0].pending_log_bytes() > 0);
     assert!(worker.groups()[0].shards().next().is_some_and(|shard| shard.now() < end));
     assert!(worker.groups()[0].foresee().is_some_and(|shards| shards[0].now() == end));
-    steward.say(SERVING);
+    control.set(SERVING);
     let mut loops = 0;
     let records = loop {
         worker.run_once(&mut At(100 + loops));
         loops += 1;
         let spoken = std::iter::from_fn(|| lan.take()).any(|frame| speaks_for_the_service(&frame));
-        let told = built.events.try_iter().find_map(|(_, _, event)| match event {
+        let found = built.events.try_iter().find_map(|(_, _, event)| match event {
             Event::LogApplied { records, .. } => Some(records),
             _ => None,
         });
-        assert_eq!(spoken, told.is_some(), "announced before the log was applied");
-        if let Some(records) = told {
+        assert_eq!(spoken, found.is_some(), "announced before the log was applied");
+        if let Some(records) = found {
             break records;
         }
     };
@@ -170,8 +137,8 @@ fn takeover_applies_the_rest_of_the_log_before_it_announces() {
 
 #[test]
 fn loop_that_stood_still_answers_nothing_for_the_service_before_it_has_asked() {
-    let steward = Scripted::new(SERVING);
-    let (mut built, lan, _link) = build_of(0, Incarnation(100), 1, shard_config(), steward.clone());
+    let control = Manual::new(SERVING);
+    let (mut built, lan, _link) = build_of(0, Incarnation(100), 1, shard_config(), control.plane());
     let worker = &mut built.workers[0];
     let mut answers = |now_us| {
         let request = arp::Packet::request(STRANGER_MAC, STRANGER, VIP);
@@ -182,8 +149,8 @@ fn loop_that_stood_still_answers_nothing_for_the_service_before_it_has_asked() {
     };
     assert_eq!((answers(0), answers(1)), (0, 1), "it serves from the first loop's end on");
     assert_eq!(answers(200_000), 0, "it has just woken up");
-    assert_eq!(answers(200_001), 1, "the steward had nothing against it");
-    steward.say(Directive { silent: true, ..SERVING });
+    assert_eq!(answers(200_001), 1, "the control plane had nothing against it");
+    control.set(Directive { silent: true, ..SERVING });
     answers(200_002);
     assert_eq!(answers(200_003), 0);
 }
@@ -194,8 +161,8 @@ fn takeover_kicks_active_connections_of_all_shards_before_idle_ones_of_any() {
     // all.
     let times =
         [[1; 4], [900_000, 900_001, 900_002, 900_003], [999_000, 999_990, 999_900, 999_500]];
-    let steward = Scripted::new(FOLLOWING);
-    let (mut built, lan, link) = build_of(1, Incarnation(101), 1, shard_config(), steward.clone());
+    let control = Manual::new(FOLLOWING);
+    let (mut built, lan, link) = build_of(1, Incarnation(101), 1, shard_config(), control.plane());
     let worker = &mut built.workers[0];
     worker.run_once(&mut At(0));
     for datagram in log_of_syns(&times) {
@@ -205,7 +172,7 @@ fn takeover_kicks_active_connections_of_all_shards_before_idle_ones_of_any() {
     let question = arp::Packet::request(mac(1, 1), [10, 77, 0, 2].into(), STRANGER);
     lan.deliver(frame(mac(1, 1), ETHERTYPE_ARP, &question.reply(STRANGER_MAC).to_bytes()));
     worker.run_once(&mut At(2));
-    steward.say(SERVING);
+    control.set(SERVING);
     let mut order = Vec::new();
     for loops in 0..40 {
         worker.run_once(&mut At(3 + loops));

@@ -7,7 +7,7 @@ use worker::Counters;
 use crate::client::{Client, Work};
 use crate::cluster::{
     CONFIRMED, WEATHER, ask_much, assert_equal_state, assert_no_fault, cluster, directive, gate,
-    log_with, place, tell, tell_of, told,
+    log_with, manual, place, tell, tell_of,
 };
 use crate::start_all;
 use crate::world::World;
@@ -28,7 +28,7 @@ fn packets_wait_for_the_slower_of_two_backups() {
         world.run_for(10_000);
         let (_, later) = gate(&mut world);
         assert_eq!(later, left, "node {slow} has not confirmed it");
-        let unconfirmed = told(&world, 0).report().unconfirmed_since_us;
+        let unconfirmed = manual(&world, 0).report().unconfirmed_since_us;
         let quick = 3 - slow;
         assert!(unconfirmed[place(slow, 0).place()].is_some());
         assert_eq!(unconfirmed[place(quick, 0).place()], None);
@@ -107,7 +107,7 @@ fn begin_to_join(world: &World, workers: &[u16], epoch: Epoch) {
 }
 
 fn transfer(world: &World, node: usize) -> Transfer {
-    told(world, node).report().transfer
+    manual(world, node).report().transfer
 }
 
 /// Counts node 2 in once it has all.
@@ -152,12 +152,10 @@ fn node_that_joined_beside_a_backup_takes_over() {
             world.weather(WEATHER);
         }
         ask_much(&mut world);
-        let moment_us = world.random.below(5_000);
-        world.run_for(moment_us);
+        world.run_up_to(5_000);
         begin_to_join(&world, &workers, Epoch(2));
         finish_joining(&mut world);
-        let moment_us = world.random.below(10_000);
-        world.run_for(moment_us);
+        world.run_up_to(10_000);
         assert!(world.counters(2).digests_equal > 0, "seed {seed}");
         assert!(!world.clients.iter().all(Client::is_done), "there is something to lose");
         world.kill(0);
@@ -202,8 +200,7 @@ fn node_that_dies_while_it_joins_holds_nobody_up() {
         ask_much(&mut world);
         world.run_for(5_000);
         begin_to_join(&world, &[1, 1, 1], Epoch(2));
-        let moment_us = world.random.below(2_000);
-        world.run_for(moment_us);
+        world.run_up_to(2_000);
         world.kill(2);
         let (_, before) = gate(&mut world);
         world.run_for(20_000);
@@ -228,7 +225,7 @@ fn joiner_that_stands_still_fails_alone() {
     }
     world.run_clients();
     assert_eq!(transfer(&world, 0), Transfer::Failed);
-    assert_eq!(told(&world, 0).report().unconfirmed_since_us[place(1, 0).place()], None);
+    assert_eq!(manual(&world, 0).report().unconfirmed_since_us[place(1, 0).place()], None);
     assert_equal_state(&mut world, &[0, 1]);
 }
 
@@ -242,7 +239,7 @@ fn service_goes_to_one_of_two_backups_and_what_comes_late_is_passed_on_to_it() {
         let moment_us = 600 + world.random.below(8_000);
         world.run_for(moment_us);
         tell(&world, 0, |primary| primary.quiesce = 1);
-        world.run(200_000, |world| told(world, 0).report().quiet);
+        world.run(200_000, |world| manual(world, 0).report().quiet);
         let epoch = Epoch(2);
         tell(&world, 1, |other| *other = directive(Role::Spare));
         tell(&world, 0, |old| {

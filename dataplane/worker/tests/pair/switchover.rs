@@ -4,8 +4,8 @@ use replication::{GateMode, Role};
 use worker::Event;
 
 use crate::client::Work;
+use crate::control::{SWITCH_OVER, SWITCH_OVER_BY_SNAPSHOT};
 use crate::network::Weather;
-use crate::steward::{SWITCH_OVER, SWITCH_OVER_BY_SNAPSHOT};
 use crate::world::{World, shard_config};
 use crate::{OPEN, kill_in_the_middle, start_all};
 
@@ -17,13 +17,6 @@ fn switch_over(world: &mut World, from: usize) {
     world.run(200_000, |world| world.role(from) == Role::Backup);
     world.run(200_000, |world| world.is_serving(1 - from));
     assert_eq!(world.role(1 - from), PAIRED);
-}
-
-fn digests(world: &mut World, node: usize) -> Vec<(u16, u64)> {
-    let shards = world.summaries(node).into_iter().flat_map(|summary| summary.shards);
-    let mut digests: Vec<_> = shards.map(|shard| (shard.index, shard.digest)).collect();
-    digests.sort_unstable();
-    digests
 }
 
 fn go_to_and_fro(seed: u64, workers: [u16; 2], weather: Option<Weather>) -> World {
@@ -41,9 +34,9 @@ fn go_to_and_fro(seed: u64, workers: [u16; 2], weather: Option<Weather>) -> Worl
     assert!(!world.clients.iter().all(crate::Client::is_done), "there was something to lose");
     world.run_clients();
     world.run_for(3_000_000);
-    assert_eq!(digests(&mut world, 0), digests(&mut world, 1), "seed {seed}");
-    let told = |event: &Event| matches!(event, Event::DigestMismatch(_));
-    assert!(!world.nodes.iter().any(|node| node.happened.iter().any(told)), "seed {seed}");
+    assert_eq!(world.digests(0), world.digests(1), "seed {seed}");
+    let is_wanted = |event: &Event| matches!(event, Event::DigestMismatch(_));
+    assert!(!world.nodes.iter().any(|node| node.happened.iter().any(is_wanted)), "seed {seed}");
     world
 }
 
@@ -86,8 +79,7 @@ fn pause_is_a_few_ways_over_the_link() {
     for seed in 300..320 {
         let mut world = World::new(seed, 2);
         start_all(&mut world);
-        let moment_us = world.random.below(8_000);
-        world.run_for(moment_us);
+        world.run_up_to(8_000);
         let begin_us = world.now_us;
         switch_over(&mut world, 0);
         let paused_us = world.now_us - begin_us;
@@ -101,11 +93,9 @@ fn clients_get_every_byte_when_a_node_dies_at_any_moment_of_it() {
     for seed in 400..460 {
         let mut world = World::new(seed, 2);
         start_all(&mut world);
-        let moment_us = world.random.below(8_000);
-        world.run_for(moment_us);
+        world.run_up_to(8_000);
         world.order(0, SWITCH_OVER);
-        let moment_us = world.random.below(600);
-        world.run_for(moment_us);
+        world.run_up_to(600);
         let dead = world.random.below(2) as usize;
         world.kill(dead);
         world.run_clients();
@@ -118,11 +108,9 @@ fn node_that_gave_the_service_away_takes_over_when_the_other_one_dies() {
     for seed in 600..620 {
         let mut world = World::new(seed, 2);
         start_all(&mut world);
-        let moment_us = world.random.below(8_000);
-        world.run_for(moment_us);
+        world.run_up_to(8_000);
         switch_over(&mut world, 0);
-        let moment_us = world.random.below(8_000);
-        world.run_for(moment_us);
+        world.run_up_to(8_000);
         world.kill(1);
         world.run_clients();
         assert_eq!(world.role(0), Role::Primary(GateMode::Open), "seed {seed}");
@@ -134,8 +122,7 @@ fn clients_that_come_during_a_switchover_get_in_at_once() {
     for seed in 700..720 {
         let mut world = World::new(seed, 2);
         world.order(0, SWITCH_OVER);
-        let moment_us = world.random.below(300);
-        world.run_for(moment_us);
+        world.run_up_to(300);
         for client in 0..2 {
             world.start(client, Work::Echo(2_000));
         }
@@ -154,8 +141,7 @@ fn connections_go_with_the_state_to_a_node_that_cannot_follow() {
         world.run_for(5_000);
         kill_in_the_middle(&mut world, 1);
         world.run(1_000_000, |world| world.role(0) == OPEN);
-        let moment_us = world.random.below(60_000);
-        world.run_for(moment_us);
+        world.run_up_to(60_000);
         world.order(0, SWITCH_OVER_BY_SNAPSHOT);
         world.revive(1, workers);
         world.run(3_000_000, |world| world.is_serving(1));

@@ -19,7 +19,7 @@ fn relay() -> Config {
 }
 
 /// Clients in each event of a node.
-fn told(world: &World, node: usize) -> Vec<u64> {
+fn reported(world: &World, node: usize) -> Vec<u64> {
     let clients = |event: &Event| match *event {
         Event::NoBackend { pool: 0, clients } => Some(clients),
         _ => None,
@@ -36,17 +36,17 @@ fn refuse(world: &mut World, clients: usize) {
 fn one_event_tells_of_many_refused_clients() {
     let mut world = World::with(5, 2, [2, 1], [relay(), relay()]);
     refuse(&mut world, 1);
-    world.run(500_000, |world| told(world, 0) == [1]);
+    world.run(500_000, |world| reported(world, 0) == [1]);
     for _ in 0..8 {
         refuse(&mut world, 5);
     }
-    assert_eq!(told(&world, 0), [1], "the next one has to wait");
-    world.run(6_000_000, |world| told(world, 0) == [1, 40]);
+    assert_eq!(reported(&world, 0), [1], "the next one has to wait");
+    world.run(6_000_000, |world| reported(world, 0) == [1, 40]);
     world.run_for(6_000_000);
-    assert_eq!(told(&world, 0), [1, 40], "it is over");
-    assert_eq!(told(&world, 1), [0; 0], "it serves nobody");
+    assert_eq!(reported(&world, 0), [1, 40], "it is over");
+    assert_eq!(reported(&world, 1), [0; 0], "it serves nobody");
     world.kill(0);
     world.run(1_000_000, |world| world.is_serving(1));
     refuse(&mut world, 3);
-    world.run(500_000, |world| told(world, 1) == [3]);
+    world.run(500_000, |world| reported(world, 1) == [3]);
 }

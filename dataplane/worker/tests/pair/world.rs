@@ -21,9 +21,9 @@ use worker::{
 };
 
 use crate::client::{Client, Work};
+use crate::control::{DETECTION_US, TestControl};
+use crate::manual::{AnyControl, Manual};
 use crate::network::{Network, Place, Random, Weather};
-use crate::steward::{DETECTION_US, TestSteward};
-use crate::told::{AnySteward, Told};
 
 /// The numbers of the links' cards in their MAC addresses.
 pub const LINK_CARDS: [u8; 2] = [2, 3];
@@ -37,7 +37,7 @@ const BUSY_LOOP_US: u64 = 10;
 const LONGEST_STEP_US: u64 = 1_000;
 
 pub struct Node {
-    pub workers: Vec<Worker<MemoryNic, AnySteward>>,
+    pub workers: Vec<Worker<MemoryNic, AnyControl>>,
     queries: Vec<Sender<Query>>,
     pub events: Receiver<(u16, u64, Event)>,
     /// Connections that are over, for the log.
@@ -48,10 +48,10 @@ pub struct Node {
     pub alive: bool,
     frozen_until_us: u64,
     pub happened: Vec<Event>,
-    /// To its steward.
+    /// To its control plane.
     order: Arc<AtomicU8>,
     /// By which the test decides for it.
-    pub told: Option<Told>,
+    pub manual: Option<Manual>,
 }
 
 pub struct World {
@@ -169,10 +169,10 @@ pub fn build_of<S: ControlPlane>(
     incarnation: Incarnation,
     workers: u16,
     shard: Config,
-    steward: S,
+    control: S,
 ) -> (Workers<MemoryNic, S>, Wire, Wire) {
     let config = config_of(index, incarnation, shard);
-    let (built, lan, mut links) = build_from(config, index, workers, steward);
+    let (built, lan, mut links) = build_from(config, index, workers, control);
     (built, lan, links.remove(0))
 }
 
@@ -181,7 +181,7 @@ pub fn build_from<S: ControlPlane>(
     config: WorkerConfig,
     index: usize,
     workers: u16,
-    steward: S,
+    control: S,
 ) -> (Workers<MemoryNic, S>, Wire, Vec<Wire>) {
     let (lan, lan_wire) = MemoryNic::new(mac(index, 1), 1500);
     let cards = LINK_CARDS.iter().take(config.links.len());
@@ -193,7 +193,7 @@ pub fn build_from<S: ControlPlane>(
     };
     let mut shares: Vec<_> = (1..workers).map(|_| without_queues()).collect();
     shares.insert(0, Shares { lan, links: links.into_iter().collect() });
-    (build(config, shares, [steward]).unwrap(), lan_wire, link_wires)
+    (build(config, shares, [control]).unwrap(), lan_wire, link_wires)
 }
 
 fn run_of(
@@ -204,13 +204,13 @@ fn run_of(
     ingress: Ingress,
 ) -> Node {
     let order = Arc::new(AtomicU8::new(0));
-    let steward = TestSteward::new(index, workers, incarnation, Arc::clone(&order));
-    let steward = AnySteward::Own(steward);
+    let control = TestControl::new(index, workers, incarnation, Arc::clone(&order));
+    let control = AnyControl::Own(control);
     let config = WorkerConfig { ingress, ..config_of(index, incarnation, shard) };
-    node_of(build_from(config, index, workers, steward), order)
+    node_of(build_from(config, index, workers, control), order)
 }
 
-type Built = (Workers<MemoryNic, AnySteward>, Wire, Vec<Wire>);
+type Built = (Workers<MemoryNic, AnyControl>, Wire, Vec<Wire>);
 
 fn node_of((built, lan, links): Built, order: Arc<AtomicU8>) -> Node {
     Node {
@@ -224,15 +224,15 @@ fn node_of((built, lan, links): Built, order: Arc<AtomicU8>) -> Node {
         frozen_until_us: 0,
         happened: Vec::new(),
         order,
-        told: None,
+        manual: None,
     }
 }
 
 /// One of several nodes, for which the test decides.
 fn told_node(config: WorkerConfig, index: usize, workers: u16, directive: Directive) -> Node {
-    let told = Told::new(directive);
-    let built = build_from(config, index, workers, AnySteward::Told(told.clone()));
-    Node { told: Some(told), ..node_of(built, Arc::default()) }
+    let manual = Manual::new(directive);
+    let built = build_from(config, index, workers, manual.plane());
+    Node { manual: Some(manual), ..node_of(built, Arc::default()) }
 }
 
 /// The first run of a node.
@@ -278,19 +278,19 @@ impl World {
     }
 
     /// Nodes with so many workers each, and one or two links, for which the test decides.
-    pub fn told(
+    pub fn manual(
         seed: u64,
         clients: usize,
         links: usize,
         shard: &Config,
         nodes: &[(u16, Directive)],
     ) -> World {
-        let told = |(index, (workers, directive)): (usize, &(u16, Directive))| {
+        let manual = |(index, (workers, directive)): (usize, &(u16, Directive))| {
             let config =
                 config_among(nodes.len(), links, index, incarnation_of(index), shard.clone());
             told_node(config, index, *workers, *directive)
         };
-        let nodes = nodes.iter().enumerate().map(told).collect();
+        let nodes = nodes.iter().enumerate().map(manual).collect();
         World::at_start(seed, clients, nodes, Ingress::Switch)
     }
 
@@ -415,7 +415,27 @@ impl World {
         self.nodes[index] = run_of(index, incarnation, workers, shard, self.ingress);
     }
 
-    /// Wants something of a node's steward.
+    /// Runs for a random time below `most_us`.
+    pub fn run_up_to(&mut self, most_us: u64) {
+        let time_us = self.random.below(most_us);
+        self.run_for(time_us);
+    }
+
+    /// Random loss on LAN and link. The link also reorders and duplicates.
+    pub fn bad_weather(&mut self) {
+        let (lan_loss, link_loss) = (10 + self.random.below(40), 10 + self.random.below(200));
+        self.weather(Weather { lan_loss, link_loss, link_reorder: 100, link_duplicate: 20 });
+    }
+
+    /// A node's shards with their digests, in order.
+    pub fn digests(&mut self, node: usize) -> Vec<(u16, u64)> {
+        let shards = self.summaries(node).into_iter().flat_map(|summary| summary.shards);
+        let mut digests: Vec<_> = shards.map(|shard| (shard.index, shard.digest)).collect();
+        digests.sort_unstable();
+        digests
+    }
+
+    /// Gives an order to a node's control plane.
     pub fn order(&mut self, node: usize, order: u8) {
         self.nodes[node].order.store(order, Ordering::Relaxed);
     }

@@ -29,7 +29,7 @@ const MAKES_PRIMARY: u8 = 8;
 
 /// Node 0 begins as the primary, as soon as both nodes have heard each other.
 #[derive(Clone, Debug)]
-pub struct TestSteward {
+pub struct TestControl {
     node: usize,
     incarnation: Incarnation,
     workers: u16,
@@ -55,14 +55,14 @@ pub struct TestSteward {
     sent_us: Option<u64>,
 }
 
-impl TestSteward {
+impl TestControl {
     pub fn new(
         node: usize,
         workers: u16,
         incarnation: Incarnation,
         order: Arc<AtomicU8>,
-    ) -> TestSteward {
-        TestSteward {
+    ) -> TestControl {
+        TestControl {
             node,
             incarnation,
             workers,
@@ -178,7 +178,7 @@ impl TestSteward {
     }
 }
 
-impl ControlPlane for TestSteward {
+impl ControlPlane for TestControl {
     fn receive(&mut self, now_us: u64, _path: Path, datagram: &[u8]) {
         let Ok(datagram) = <[u8; DATAGRAM_LEN]>::try_from(datagram) else { return };
         let epoch = Epoch(u64::from_le_bytes(datagram[..8].try_into().unwrap()));

@@ -1,0 +1,73 @@
+//! A control plane that the test drives: it sets the directive and reads the report.
+
+use std::sync::{Arc, Mutex};
+
+use replication::{Directive, Path, PeerIndex, Report};
+use worker::ControlPlane;
+
+use crate::control::TestControl;
+
+/// Returns the directive that the test has set.
+#[derive(Clone, Debug)]
+pub struct Manual(Arc<Mutex<(Directive, Report)>>);
+
+impl Manual {
+    pub fn new(directive: Directive) -> Manual {
+        Manual(Arc::new(Mutex::new((directive, Report::default()))))
+    }
+
+    pub fn plane(&self) -> AnyControl {
+        AnyControl::Manual(self.clone())
+    }
+
+    pub fn set(&self, directive: Directive) {
+        self.0.lock().unwrap().0 = directive;
+    }
+
+    pub fn directive(&self) -> Directive {
+        self.0.lock().unwrap().0
+    }
+
+    /// What the node reported last.
+    pub fn report(&self) -> Report {
+        self.0.lock().unwrap().1
+    }
+}
+
+/// Who decides for a node.
+#[derive(Clone, Debug)]
+pub enum AnyControl {
+    Own(TestControl),
+    Manual(Manual),
+}
+
+impl ControlPlane for AnyControl {
+    fn receive(&mut self, now_us: u64, path: Path, datagram: &[u8]) {
+        if let AnyControl::Own(own) = self {
+            own.receive(now_us, path, datagram);
+        }
+    }
+
+    fn poll(
+        &mut self,
+        now_us: u64,
+        report: &Report,
+        emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
+    ) -> Directive {
+        match self {
+            AnyControl::Own(own) => own.poll(now_us, report, emit),
+            AnyControl::Manual(manual) => {
+                let mut manual = manual.0.lock().unwrap();
+                manual.1 = *report;
+                manual.0
+            }
+        }
+    }
+
+    fn next_deadline_us(&self) -> Option<u64> {
+        match self {
+            AnyControl::Own(own) => own.next_deadline_us(),
+            AnyControl::Manual(_) => None,
+        }
+    }
+}
