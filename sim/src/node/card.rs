@@ -8,75 +8,24 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use arrayvec::ArrayVec;
 use engine::wire::ethernet::{self, Mac};
-use worker::nic::{BURST, Offloads, RxChecksum, TxChecksum};
-use worker::{Frame, Nic};
+use worker::Nic;
+use worker::nic::memory::MemoryFrame;
+use worker::nic::{BURST, Offloads};
 
 use super::fuse::{Fuse, Point};
 use super::offloads::{self, Abilities};
 use crate::net;
 
 /// A frame of the card's pool. It goes back when it is dropped.
+pub type CardFrame = MemoryFrame<Lease>;
+
+/// Counts a frame as in use.
 #[derive(Debug)]
-pub struct CardFrame {
-    bytes: Vec<u8>,
-    room: usize,
-    /// It came as several segments of this size.
-    mss: Option<u16>,
-    /// What the card is asked to do.
-    work: Option<TxChecksum>,
-    in_use: Arc<AtomicUsize>,
-}
+pub struct Lease(Arc<AtomicUsize>);
 
-impl Drop for CardFrame {
+impl Drop for Lease {
     fn drop(&mut self) {
-        self.in_use.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-impl Frame for CardFrame {
-    fn bytes(&self) -> &[u8] {
-        &self.bytes
-    }
-
-    fn bytes_mut(&mut self) -> &mut [u8] {
-        &mut self.bytes
-    }
-
-    fn append(&mut self, bytes: &[u8]) -> bool {
-        let fits = self.bytes.len() + bytes.len() <= self.room;
-        if fits {
-            self.bytes.extend_from_slice(bytes);
-        }
-        fits
-    }
-
-    fn grow(&mut self, count: usize) -> Option<&mut [u8]> {
-        let old = self.bytes.len();
-        if old + count > self.room {
-            return None;
-        }
-        self.bytes.resize(old + count, 0xaa);
-        Some(&mut self.bytes[old..])
-    }
-
-    fn truncate(&mut self, len: usize) {
-        self.bytes.truncate(len);
-    }
-
-    fn rx_checksum(&self) -> RxChecksum {
-        if self.mss.is_some() { RxChecksum::Good } else { RxChecksum::Unknown }
-    }
-
-    fn rx_mss(&self) -> Option<u16> {
-        self.mss
-    }
-
-    fn reuse(&mut self) {
-        self.mss = None;
-    }
-
-    fn request_tx_checksum(&mut self, work: TxChecksum) {
-        self.work = Some(work);
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -215,8 +164,7 @@ impl Card {
 
     fn frame(&self, bytes: Vec<u8>, room: usize) -> Option<CardFrame> {
         let in_use = self.end.in_use.fetch_add(1, Ordering::Relaxed);
-        let frame =
-            CardFrame { bytes, room, mss: None, work: None, in_use: Arc::clone(&self.end.in_use) };
+        let frame = CardFrame::new(bytes, room, Lease(Arc::clone(&self.end.in_use)));
         (in_use < self.end.state.borrow().limits.pool).then_some(frame)
     }
 }
@@ -278,8 +226,8 @@ impl Nic for Card {
         let room = state.limits.transmit_ring.saturating_sub(state.sent.len());
         let taken = burst.len().min(room);
         // A freeze at this point comes after the card has taken the burst.
-        for mut frame in burst.drain(..taken).take(counted) {
-            let finished = offloads::finish(std::mem::take(&mut frame.bytes), frame.work);
+        for frame in burst.drain(..taken).take(counted) {
+            let finished = offloads::finish(frame.bytes, frame.work);
             state.sent.extend(finished.into_iter().map(|bytes| (was_late_ns, bytes)));
         }
     }

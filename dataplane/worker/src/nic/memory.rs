@@ -8,14 +8,28 @@ use engine::wire::ethernet::{self, Mac};
 
 use super::{BURST, Frame, Nic, Offloads, RxChecksum, TxChecksum};
 
-/// A frame in the heap.
+/// A frame in the heap. It holds a `T` until it is dropped, so that a pool can count its frames.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemoryFrame {
-    bytes: Vec<u8>,
-    room: usize,
+pub struct MemoryFrame<T = ()> {
+    /// From the Ethernet header on.
+    pub bytes: Vec<u8>,
+    /// Its greatest length.
+    pub room: usize,
+    /// It arrived as several segments of this size.
+    pub mss: Option<u16>,
+    /// What the card is asked to do.
+    pub work: Option<TxChecksum>,
+    _lease: T,
 }
 
-impl Frame for MemoryFrame {
+impl<T> MemoryFrame<T> {
+    /// A frame that may grow to `room` bytes.
+    pub fn new(bytes: Vec<u8>, room: usize, lease: T) -> Self {
+        MemoryFrame { bytes, room, mss: None, work: None, _lease: lease }
+    }
+}
+
+impl<T: Send> Frame for MemoryFrame<T> {
     fn bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -46,13 +60,19 @@ impl Frame for MemoryFrame {
     }
 
     fn rx_checksum(&self) -> RxChecksum {
-        RxChecksum::Unknown
+        if self.mss.is_some() { RxChecksum::Good } else { RxChecksum::Unknown }
     }
 
-    fn reuse(&mut self) {}
+    fn rx_mss(&self) -> Option<u16> {
+        self.mss
+    }
 
-    fn request_tx_checksum(&mut self, _work: TxChecksum) {
-        unreachable!("this card offers no offloads")
+    fn reuse(&mut self) {
+        self.mss = None;
+    }
+
+    fn request_tx_checksum(&mut self, work: TxChecksum) {
+        self.work = Some(work);
     }
 }
 
@@ -147,17 +167,18 @@ impl Nic for MemoryNic {
         while !into.is_full() {
             let Some(bytes) = queues.to_nic.pop_front() else { break };
             let room = bytes.len();
-            into.push(MemoryFrame { bytes, room });
+            into.push(MemoryFrame::new(bytes, room, ()));
         }
     }
 
     fn allocate(&mut self) -> Option<MemoryFrame> {
         let room = ethernet::HEADER_LEN + usize::from(self.mtu);
-        Some(MemoryFrame { bytes: Vec::with_capacity(room), room })
+        Some(MemoryFrame::new(Vec::with_capacity(room), room, ()))
     }
 
     fn transmit(&mut self, burst: &mut ArrayVec<MemoryFrame, BURST>) {
         assert!(self.has_queues, "a share without queues is asked to transmit");
+        assert!(burst.iter().all(|frame| frame.work.is_none()), "this card offers no offloads");
         let mut queues = self.wire.lock();
         if !queues.unplugged {
             queues.from_nic.extend(burst.drain(..).map(|frame| frame.bytes));
