@@ -129,7 +129,7 @@ impl Node for Engine {
     }
 }
 
-/// A steward that is told what to say.
+/// A control plane whose directive the benchmark sets.
 #[derive(Clone, Debug)]
 pub struct Fixed(Rc<Cell<Directive>>);
 
@@ -155,7 +155,7 @@ impl ControlPlane for Fixed {
 struct Station {
     worker: Worker<PoolNic, Fixed>,
     queries: Sender<Query>,
-    steward: Fixed,
+    control: Fixed,
     to_lan: Queue,
     from_lan: Queue,
     to_link: Queue,
@@ -187,15 +187,15 @@ impl Station {
         let logs = [peer.map(Incarnation).map(log), None, None];
         let directive = Directive { epoch, role, logs, ..Directive::SPARE };
         let config = node_config(index, size, protection);
-        let steward = Fixed(Rc::new(Cell::new(directive)));
+        let control = Fixed(Rc::new(Cell::new(directive)));
         let built = build(
             config,
             vec![Shares { lan, links: [link].into_iter().collect() }],
-            [steward.clone()],
+            [control.clone()],
         );
         let mut built = built.expect("one worker with queues");
         let (worker, queries) = (built.workers.remove(0), built.queries.remove(0));
-        Station { worker, queries, steward, to_lan, from_lan, to_link, from_link }
+        Station { worker, queries, control, to_lan, from_lan, to_link, from_link }
     }
 }
 
@@ -322,12 +322,12 @@ impl Serving {
         assert!(!output.iter().any(clients::is_packet), "nothing is due on idle connections");
     }
 
-    /// The primary is heard of no more, and its backup is told to take its place.
+    /// Stops the primary and promotes its backup.
     pub(crate) fn kill_primary(&mut self) {
         let Some(backup) = &mut self.backup else { return };
         let role = Role::Primary(GateMode::Open);
-        let steward = &backup.steward.0;
-        steward.set(Directive { epoch: Epoch(2), role, logs: [None; MAX_PEERS], ..steward.get() });
+        let control = &backup.control.0;
+        control.set(Directive { epoch: Epoch(2), role, logs: [None; MAX_PEERS], ..control.get() });
     }
 
     /// One loop of the backup alone.
@@ -345,7 +345,7 @@ impl Serving {
     }
 }
 
-/// Answers in the clients' name where they are.
+/// Answers ARP requests for the clients.
 fn answer_arp(station: &Station) {
     let mut to_lan = station.to_lan.borrow_mut();
     station.from_lan.borrow_mut().retain(|frame| {

@@ -49,7 +49,7 @@ impl Takeover {
         let since_us = pair.now_us();
         clients.run(active.into(), &mut pair, &mut Meter::default());
         clients.wait(&mut pair);
-        let mut seen = Seen::new(clients, since_us);
+        let mut seen = Kicked::new(clients, since_us);
         pair.kill_primary();
         let mut takeover = Takeover::default();
         let mut output: Vec<PoolFrame> = Vec::new();
@@ -78,17 +78,17 @@ impl Takeover {
 }
 
 /// Who was kicked.
-struct Seen {
+struct Kicked {
     clients: Clients,
     since_us: u64,
     kicked: Vec<bool>,
     idle: u32,
 }
 
-impl Seen {
-    fn new(clients: Clients, since_us: u64) -> Seen {
+impl Kicked {
+    fn new(clients: Clients, since_us: u64) -> Kicked {
         let kicked = vec![false; clients.len()];
-        Seen { clients, since_us, kicked, idle: 0 }
+        Kicked { clients, since_us, kicked, idle: 0 }
     }
 
     /// Notes a frame; says whether it was a kick.

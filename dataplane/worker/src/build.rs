@@ -64,19 +64,19 @@ pub struct Workers<N: Nic, S: ControlPlane> {
 /// Why no workers can be made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BuildError {
-    /// Nobody to work.
+    /// The number of workers is out of range.
     #[error("{workers} workers were asked for, expected 1 to 1024: set `cores` to that many")]
     Workers {
         /// How many.
         workers: usize,
     },
-    /// The log could not leave.
+    /// The number of links is out of range.
     #[error("the node has {links} replication links and not a share of each for every worker")]
     Links {
         /// How many.
         links: usize,
     },
-    /// Nobody could receive.
+    /// A port has no queue.
     #[error("worker 0 has no queue of the {port}: give the first queue pair to the first worker")]
     NoQueue {
         /// Which port.
@@ -88,7 +88,7 @@ pub enum BuildError {
         /// How many.
         vips: usize,
     },
-    /// Nobody could be asked for the way to its clients, or to another node.
+    /// The port has no address of the IP version that a service or peer uses.
     #[error(
         "{address} is of an IP version of which the node has no address on its {port}: add one"
     )]

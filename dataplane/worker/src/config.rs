@@ -103,14 +103,13 @@ const MAPPED_PREFIX_LEN: u32 = 96;
 pub struct WorkerConfig {
     /// This run of the process.
     pub incarnation: Incarnation,
-    /// How what clients send gets to the node that serves.
+    /// How client frames reach the primary.
     pub ingress: Ingress,
     /// The service LAN.
     pub lan: NetworkConfig,
     /// The replication links, at least one.
     pub links: ArrayVec<NetworkConfig, MAX_LINKS>,
-    /// UDP port of the control plane; session channel `c` is at the links' port
-    /// `control_port + 1 + c`.
+    /// UDP port of the control plane; session channel `c` is at the links' port `control_port + 1 + c`.
     pub control_port: u16,
     /// What lets a packet leave, and how the log is confirmed.
     pub commit: ConfirmLimits,
@@ -148,8 +147,7 @@ pub struct GroupConfig {
 /// these limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConfirmLimits {
-    /// Packets wait for confirmation; else a crash loses what clients were told last. For measuring what
-    /// waiting costs.
+    /// Packets wait for confirmation. Turn it off only to measure the cost: a crash then loses data.
     pub waits: bool,
     /// So many bytes of the log are not confirmed.
     pub confirm_every_bytes: usize,
@@ -163,17 +161,17 @@ impl Default for ConfirmLimits {
     }
 }
 
-/// How what clients send gets to the node that serves.
+/// How client frames reach the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ingress {
-    /// The switch learns from what is sent from the service's MAC address where that is.
+    /// The switch learns the port of the service's MAC address from the frames that have it as source.
     Switch,
-    /// The switch floods: nothing is ever sent from the service's MAC address, or it is a group's.
-    /// So both nodes hear the clients, and who does not serve keeps what it hears for a while.
+    /// The switch floods, because the service's MAC address is never a source, or is multicast. Both nodes receive
+    /// client frames, and the backup buffers them for replay.
     Flood(Keep),
 }
 
-/// How much of what it hears a node keeps while it does not serve.
+/// Limits of the replay buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keep {
     /// Each frame for so long, in microseconds: longer than a takeover takes.

@@ -53,7 +53,7 @@ pub enum Event {
         /// Connections that were kicked.
         kicked: u64,
     },
-    /// What clients had sent around the takeover, and what was kept of it, is taken in.
+    /// The replay after a takeover is complete.
     Replayed {
         /// So many frames were taken in.
         frames: u64,
@@ -62,8 +62,7 @@ pub enum Event {
         /// Time since this worker began to serve.
         took_us: u64,
     },
-    /// The primary hears clients, and this node does not: the switch sends what is for the service
-    /// to one port.
+    /// The primary receives client frames and this node does not: the switch does not flood them.
     NotFlooded,
     /// Another host says that it has a service address.
     AddressConflict {

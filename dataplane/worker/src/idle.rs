@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use hw_profiles::{Idle, IdleStrategy};
 
-/// Even with a deadline that has come, a loop that found nothing sleeps rather than yields: who
-/// yields gives up a whole slice to Linux's fair scheduler, again and again, and is then kept
-/// waiting for tens of milliseconds on a busy core; who wakes from a sleep runs at once.
+/// An idle loop sleeps rather than yields, even past a deadline. Under Linux's fair scheduler a thread that yields
+/// waits tens of milliseconds on a busy core, while one that wakes runs at once.
 const SHORTEST_SLEEP_US: u64 = 1;
 
 #[derive(Clone, Copy, Debug)]

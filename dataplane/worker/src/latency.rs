@@ -1,5 +1,4 @@
-//! Latency histograms of a worker. Allocated at the start, filled by the poll loop, and copied out
-//! on request.
+//! Latency histograms of a worker. Allocated at the start, filled by the poll loop, and copied out on request.
 //!
 //! Filling them costs the packet path no heap, lock or system call, and nothing per packet: the
 //! packets of one step share their times, so a poll records runs of them (see `recorder`).
@@ -11,15 +10,14 @@ use hdrhistogram::Histogram;
 
 pub(crate) use recorder::Recorder;
 
-/// Longest time that is told from longer ones: 10 s.
+/// Longer times count as this one: 10 s.
 const MAX_NS: u64 = 10_000_000_000;
-/// The largest batch that is told from larger ones.
+/// Larger batches count as this one.
 const MAX_BATCH_SEGMENTS: u64 = 1 << 16;
 /// Values within one per cent of each other may share a bucket.
 const DIGITS: u8 = 2;
 
-/// The histograms of one worker, or of several added up. Times are in nanoseconds of the
-/// monotonic clock.
+/// The histograms of one worker, or of several added up. Times are in nanoseconds of the monotonic clock.
 #[derive(Clone, Debug)]
 pub struct Latency {
     /// From the beginning of the poll that took a segment in to the end of the poll that gave the
@@ -34,8 +32,7 @@ pub struct Latency {
     pub link_rtt_ns: Histogram<u64>,
     /// Duration of a poll that found something to do, up to its last packet's way out.
     pub poll_ns: Histogram<u64>,
-    /// Segments that one poll gave to its shards, received or out of the log; polls without any
-    /// do not count.
+    /// Segments that one poll gave to its shards, received or out of the log; polls without any do not count.
     pub batch_segments: Histogram<u64>,
 }
 

@@ -2,12 +2,11 @@
 //! holds its packets in the gate until the log is confirmed.
 //!
 //! A [`Worker`] owns its queues, its shards, its session channels and its gate; workers of a node
-//! share nothing but bounded rings and a board of atomics. It is compiled for a [`Nic`], a
+//! share nothing but bounded rings and a wait-free board. It is compiled for a [`Nic`], a
 //! [`Clock`] and a [`ControlPlane`], so a simulation runs the very same loop.
 //!
 //! On the packet path it must never allocate from the heap, take a lock, make a system call or
-//! format a string. It knows nothing of TCP's states (`engine`) nor of how batches cross the link
-//! (`replication`).
+//! format a string. It knows nothing of TCP's states (`engine`) nor of how batches cross the link (`replication`).
 //!
 //! Start reading at `worker`, which is the loop. `io` has frames in and out, `replica` the shards
 //! in their role, `replica/log` the log.

@@ -27,7 +27,7 @@ pub const CONNECTIONS_PER_PIECE: usize = 256;
 /// A question, with the channel for its answer.
 #[derive(Debug)]
 pub enum Query {
-    /// How the worker fares.
+    /// The worker's status.
     Summary(Sender<Summary>),
     /// Its connections from a place on, [`CONNECTIONS_PER_PIECE`] at most.
     Connections(Place, Sender<ConnectionsPiece>),
@@ -37,8 +37,7 @@ pub enum Query {
     Keys(KeyRing, Sender<()>),
     /// Settings that may come in the log from now on.
     Settings(Arc<Settings>, Sender<()>),
-    /// An operator's order about a server behind a relay. The answer says whether the worker serves and
-    /// will follow it.
+    /// An operator's order about a server behind a relay. The answer says whether the worker serves and will follow it.
     Server(ServerOrder, Sender<bool>),
     /// Copy frames of the service LAN from now on, or no more. The answer is what did so until now: the
     /// worker must not free it.
@@ -105,7 +104,7 @@ pub struct Listed {
 pub struct ListedForwarded {
     /// The connection, with all bytes that this node knows of.
     pub info: ForwardedInfo,
-    /// What its ends have said. A node that does not serve knows only whether it is half-open.
+    /// Its TCP state. A node that does not serve knows only whether it is half-open.
     pub state: State,
     /// Since data came last, in microseconds; only the node that serves knows it.
     pub idle_us: Option<u64>,
@@ -158,7 +157,7 @@ pub struct SessionSummary {
     pub counters: SessionCounters,
 }
 
-/// How a worker fares.
+/// A worker's status.
 #[derive(Clone, Debug)]
 pub struct Summary {
     /// The worker's number.

@@ -27,7 +27,7 @@ pub struct PoolCheck {
     pub fall: u8,
     /// The connections to a server that went down are reset.
     pub resets: bool,
-    /// Those to backups are when another server comes up.
+    /// Connections to backup servers are reset when another server comes up.
     #[serde(skip_serializing_if = "is_false")]
     pub resets_backups: bool,
 }
@@ -55,7 +55,7 @@ pub enum CheckKind {
         method: String,
         /// What is asked for.
         path: String,
-        /// Whom the request names; the server's address when absent.
+        /// The `Host` header; the server's address when absent.
         host: Option<String>,
         /// Good answers, from the first to the last of each range.
         status: Vec<(u16, u16)>,
@@ -68,9 +68,9 @@ pub enum CheckKind {
         /// The server name in it.
         host: Option<String>,
     },
-    /// It says something.
+    /// Its answer contains given bytes.
     Expect {
-        /// What it is told first.
+        /// What the check sends first.
         send: Bytes,
         /// What has to be in its answer.
         expect: Bytes,

@@ -37,7 +37,7 @@ pub enum Fault {
     Unexpected(Excerpt),
 }
 
-/// The beginning of what a server said. It has a size of its own, as it travels between threads.
+/// The start of a server's answer. Its size is fixed, since it travels between threads.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Excerpt {
     len: u8,
@@ -63,7 +63,7 @@ impl Excerpt {
     }
 }
 
-/// Nothing in it does anything to a terminal or a log.
+/// Safe to print to a terminal or a log.
 impl fmt::Display for Excerpt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for part in self.bytes[..usize::from(self.len)].utf8_chunks() {

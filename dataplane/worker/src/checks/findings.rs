@@ -12,7 +12,7 @@ use super::https::TlsThread;
 
 /// Local ports of checks: those from here on (RFC 6335 6: for whoever opens a connection).
 pub(super) const FIRST_PORT: u16 = 49_152;
-/// So many.
+/// Their number.
 pub(super) const PORTS: u16 = u16::MAX - FIRST_PORT;
 
 const UP: u8 = 1;
@@ -39,7 +39,7 @@ pub(super) struct Remote {
     pub host: String,
     /// As clients know it.
     server: BackendConfig,
-    /// With which its connections begin.
+    /// The header that its connections begin with.
     proxy_header: ProxyHeader,
     port: u16,
     /// Both halves of its address. One that goes by a name may move.
@@ -53,7 +53,7 @@ impl Remote {
             "" => Endpoint { port, ..server.endpoint }.to_string(),
             host => format!("{host}:{port}"),
         };
-        // Another port is somebody else's, who does not hear of clients.
+        // A separate check port expects no PROXY header.
         let proxied = check.port.is_none() && check.kind != CheckKind::Connect;
         let proxy_header = if proxied { pool.proxy_header } else { ProxyHeader::None };
         let (server, addr) = (server.clone(), [AtomicU64::new(0), AtomicU64::new(0)]);

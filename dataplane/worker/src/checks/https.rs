@@ -21,7 +21,7 @@ use super::fault::{Excerpt, Fault};
 /// Received bytes that a session takes at once: as much as the connection's own buffer has.
 const MOST_RECEIVED: usize = 2 * MOST_READ;
 
-/// A session, and where it goes when its turn is over.
+/// A session, and the channel that returns it.
 type Job = (Box<Session>, Sender<Box<Session>>);
 
 /// The thread that does the arithmetic. It ends with this.
@@ -52,7 +52,7 @@ impl TlsThread {
         Some(TlsThread { jobs, configs })
     }
 
-    /// A session with a server of that check, which is told `request`. `host` is its name, maybe with a port.
+    /// A session that sends `request` to a server of that check. `host` is its name, maybe with a port.
     pub fn session(
         &self,
         check: usize,
@@ -136,7 +136,7 @@ pub(super) struct Session {
     received: Vec<u8>,
     /// What the server is to get.
     pub to_send: Vec<u8>,
-    /// What it has said, in clear.
+    /// Its decrypted answer.
     pub answer: Vec<u8>,
     /// Why nothing more comes of it.
     pub fault: Option<Fault>,
@@ -152,7 +152,7 @@ impl Session {
         self.fault = None;
     }
 
-    /// Takes received bytes by `read`, which is told how many there is room for, and says how many came.
+    /// Calls `read` with the free room; it returns the number of bytes read.
     pub fn receive(&mut self, len: usize, read: impl FnOnce(&mut [u8]) -> usize) -> usize {
         let before = self.received.len();
         self.received.resize(before + len.min(MOST_RECEIVED - before), 0);
@@ -230,12 +230,12 @@ fn client_config(kind: &CheckKind) -> Option<Arc<ClientConfig>> {
         }
     };
     let mut config = config.with_no_client_auth();
-    // Each check is to see the whole way that a client goes.
+    // Each check makes a full handshake, as a new client does.
     config.resumption = rustls::client::Resumption::disabled();
     Some(Arc::new(config))
 }
 
-/// Takes any certificate. What is not believed need not be proven either.
+/// Accepts any certificate, so it need not verify signatures either.
 #[derive(Debug)]
 struct Anyone(Arc<CryptoProvider>);
 

@@ -14,7 +14,7 @@ use engine::time::Instant;
 use engine::wire::segment::Segment;
 
 use super::config::{CheckKind, PoolCheck};
-use super::dialog::{self, MOST_READ, Turn};
+use super::dialog::{self, MOST_READ, Verdict};
 use super::fault::{Excerpt, Fault};
 use super::findings::{FIRST_PORT, Findings, PORTS, Remote};
 use super::health::Health;
@@ -60,7 +60,7 @@ struct Target {
     check: usize,
     /// Its place in the pool.
     server: usize,
-    /// What it is told, one line after the other.
+    /// The lines to send, in order.
     lines: Box<[Vec<u8>]>,
     /// Where it was checked last: what is known of it is of that address.
     addr: Addr,
@@ -151,8 +151,8 @@ impl Prober {
         }
     }
 
-    /// Takes over what another one knows of the same servers. One that is down for another question than today's
-    /// has to answer that first.
+    /// Copies another prober's results for the same servers. A server that failed a different check must first pass the
+    /// new one.
     pub fn learn_from(&mut self, other: &Prober) {
         self.next_port = other.next_port;
         for (place, target) in self.targets.iter_mut().enumerate() {
@@ -185,7 +185,7 @@ impl Prober {
         loop {
             self.shard.take_in(shard_time(now_us), part, egress);
             while let Some(ready) = self.shard.next_ready() {
-                self.heed(now_us, ready);
+                self.handle_ready(now_us, ready);
             }
             let Some(next) = parts.next() else { break };
             self.shard.flush(egress);
@@ -216,7 +216,7 @@ impl Prober {
         self.due_us.min(shard_us).min(self.look_us)
     }
 
-    /// Forgets the checks that run: this node may not speak, so they say nothing of the servers.
+    /// Abandons the running checks: this node may not send, so they prove nothing.
     pub fn pause(&mut self, now_us: u64) {
         for place in 0..self.targets.len() {
             let Some(Running { id, end, .. }) = self.targets[place].running.take() else {
@@ -230,7 +230,7 @@ impl Prober {
         }
     }
 
-    /// Ends all checks at once. The servers hear of it.
+    /// Ends all checks at once, and notifies the servers.
     pub fn stop<E: Egress>(&mut self, now_us: u64, egress: &mut E) {
         self.pause(now_us);
         self.shard.flush(egress);
@@ -267,7 +267,7 @@ impl Prober {
         }
     }
 
-    /// Gives the checks that run their time anew: nobody was there to read the answers.
+    /// Restarts the timeouts of running checks after a stall.
     fn extend(&mut self, now_us: u64) {
         for target in self.targets.iter_mut().filter(|target| target.running.is_some()) {
             target.due_us = now_us + self.findings.checks[target.check].timeout_us;
@@ -278,7 +278,7 @@ impl Prober {
         &self.findings.checks[self.targets[place].check]
     }
 
-    /// The part of `round_us` that passes before the turn of a target: all have turns of their own.
+    /// A target's offset within `round_us`, which spreads the checks.
     fn share_of(&self, place: usize, round_us: u64) -> u64 {
         round_us * place as u64 / self.targets.len() as u64
     }
@@ -338,12 +338,12 @@ impl Prober {
         }
     }
 
-    /// Ends a check whose time is over. Whoever has answered and does not close gets a RST.
+    /// Ends a check that timed out. A server that answered but does not close gets a RST.
     fn end(&mut self, now_us: u64, place: usize) {
         let target = &mut self.targets[place];
         let Some(running) = target.running.take() else { return };
         target.due_us = running.next_us;
-        let mut said = match &target.session {
+        let mut excerpt = match &target.session {
             Some(session) => Excerpt::new(&session.answer),
             None => Excerpt::default(),
         };
@@ -352,14 +352,14 @@ impl Prober {
             if let Some(mut stream) = self.shard.stream(running.id) {
                 if !target.is_secure {
                     let len = stream.peek(0, &mut self.answer);
-                    said = Excerpt::new(&self.answer[..len]);
+                    excerpt = Excerpt::new(&self.answer[..len]);
                 }
                 stream.abort();
             }
         }
         if !running.is_judged {
-            let nothing = said == Excerpt::default();
-            let fault = if nothing { Fault::NoAnswer } else { Fault::Unexpected(said) };
+            let nothing = excerpt == Excerpt::default();
+            let fault = if nothing { Fault::NoAnswer } else { Fault::Unexpected(excerpt) };
             self.conclude(now_us, place, Err(fault));
         }
     }
@@ -373,8 +373,8 @@ impl Prober {
         self.findings.note(target.check, target.server, target.health.is_up);
     }
 
-    /// Something has happened on a connection.
-    fn heed(&mut self, now_us: u64, ready: Ready) {
+    /// Handles an event of a connection.
+    fn handle_ready(&mut self, now_us: u64, ready: Ready) {
         let Ready { id, events, end } = ready;
         let place = self.owners[id.0 as usize] as usize;
         let Some(Target { running: Some(running), .. }) = self.targets.get_mut(place) else {
@@ -416,7 +416,7 @@ impl Prober {
         }
     }
 
-    /// Goes by what has come on a connection.
+    /// Processes what a connection has received.
     fn go_on(&mut self, now_us: u64, place: usize) {
         if self.targets[place].is_secure && !self.exchange(now_us, place) {
             return;
@@ -467,7 +467,7 @@ impl Prober {
         self.look_us = if self.tls_jobs.pending > 0 { now_us + LOOK_US } else { u64::MAX };
     }
 
-    /// Judges what a server has said. True: it is told something more, and may have answered that already.
+    /// Judges a server's answer. True: another line was sent, whose answer may be here already.
     fn listen(&mut self, now_us: u64, place: usize) -> bool {
         let target = &mut self.targets[place];
         let Some(running) = target.running.as_mut().filter(|running| !running.is_judged) else {
@@ -487,13 +487,13 @@ impl Prober {
         };
         let kind = &self.findings.checks[target.check].kind;
         match dialog::judge(kind, running.line, answer) {
-            Turn::Wait => {
+            Verdict::Wait => {
                 let cut_off = || closed.then(|| dialog::cut_off(answer));
                 let fault = failed.or_else(|| running.fault()).or_else(cut_off);
                 fault.into_iter().for_each(|fault| self.conclude(now_us, place, Err(fault)));
                 false
             }
-            Turn::Next(len) => {
+            Verdict::Next(len) => {
                 running.line += 1;
                 if let Some(stream) = &mut stream {
                     stream.consume(len);
@@ -501,7 +501,7 @@ impl Prober {
                 }
                 true
             }
-            Turn::Over(result, goodbye) => {
+            Verdict::Over(result, goodbye) => {
                 if let Some(stream) = &mut stream {
                     stream.write(goodbye);
                 }

@@ -1,5 +1,4 @@
-//! Answers questions about a worker: from the admin thread, and from tests that run the loop
-//! themselves.
+//! Answers questions about a worker: from the admin thread, and from tests that run the loop themselves.
 
 mod forwarded;
 

@@ -90,8 +90,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         }
     }
 
-    /// Takes in some of what was kept while another node served, or drops what is too old. Says whether
-    /// there was any to take in.
+    /// Replays some buffered frames, or drops expired ones. Returns whether there were any to replay.
     pub(crate) fn replay(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
         if !self.replica.presence.serves() {
             self.replica.expire_kept(now_us);
@@ -113,7 +112,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         true
     }
 
-    /// Has the cache fetch the connections of a burst side by side: each is needed, and far away.
+    /// Prefetches the connections of a burst, so that their cache misses overlap.
     fn fetch_connections(&self, frames: &[N::Frame]) {
         let shards = &self.replica.shards;
         let mut places: ArrayVec<(&Shard, Place), BURST> = ArrayVec::new();
@@ -183,7 +182,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         None
     }
 
-    /// Gives a frame to whom it is for.
+    /// Dispatches a frame by its class.
     pub(crate) fn take(
         &mut self,
         now_us: u64,

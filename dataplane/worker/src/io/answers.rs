@@ -1,9 +1,8 @@
 //! What a node answers by itself: ARP, ICMP echo, and a reset where no service listens; neighbour
 //! discovery is in `discovery`. None of it is logged or gated: it depends on no shard.
 //!
-//! An answer to a stranger goes to the neighbour that ARP or neighbour discovery named, or, if none
-//! is known, back to the MAC address that the frame came from. Strangers are never learned as
-//! neighbours.
+//! An answer goes to the neighbour that ARP or neighbour discovery named, or, if none
+//! is known, back to the MAC address that the frame came from. Such senders are never learned as neighbours.
 
 use std::ops::Range;
 
@@ -23,8 +22,7 @@ use super::{Io, Ports, Presence};
 use crate::nic::{Frame, Nic};
 
 impl<N: Nic> Io<N> {
-    /// Learns from an ARP packet and answers it if it asks for an address that we own at the
-    /// moment.
+    /// Learns from an ARP packet and answers it if it asks for an address that we own at the moment.
     pub(crate) fn answer_arp(
         &mut self,
         presence: &mut Presence,
@@ -43,9 +41,8 @@ impl<N: Nic> Io<N> {
         let silent = path == Path::Lan && self.silent;
         let port = self.ports.at(path);
         let for_node = port.local.own.contains(&target);
-        // RFC 826 learns from what is for us, and renews what it knows from all others: a gateway's
-        // address may have moved. A backup also learns from who asks for the service, so that it
-        // knows the clients when it takes over.
+        // RFC 826: learn from packets for us, and refresh known entries from all others, since a gateway may move. A
+        // backup also learns from requests for the service, so it knows the clients at a takeover.
         let neighbour = port.net.on_link(sender) && !ours && !port.local.own.contains(&sender);
         let known = port.neighbours.known_mac(sender).is_some();
         if (for_node || for_service || known) && neighbour {
@@ -166,9 +163,8 @@ impl<N: Nic> Io<N> {
     }
 }
 
-/// Answers `frame` with a packet. It goes where its receiver is known to be, else to the MAC address that
-/// `frame` came from. Nobody is asked for the way: who sent `frame` may not exist. One that the peer
-/// passed on came from elsewhere.
+/// Answers `frame`: to the known neighbour, else to the frame's source MAC, unless the peer passed it on. It never
+/// resolves the address, which may be forged.
 pub(crate) fn return_to_sender<N: Nic>(
     lan: &mut Port<N>,
     presence: &Presence,

@@ -8,7 +8,7 @@ use engine::wire::ethernet::Mac;
 /// Time between two questions of a node that does not serve, and of one that does.
 const ASK_US: u64 = 3_000_000;
 const ASK_SERVING_US: u64 = 10_000_000;
-/// Who was not heard for so long is not there any more.
+/// A rival counts as gone after this much silence.
 const GONE_US: u64 = 30_000_000;
 
 /// Another host with a service address.
@@ -36,7 +36,7 @@ impl Conflict {
         self.rival.filter(|rival| now_us.saturating_sub(rival.heard_us) < GONE_US)
     }
 
-    /// Notes that `address` is said to be at `mac`; says whether that is news.
+    /// Records a claim that `address` is at `mac`. Returns whether it is new.
     pub fn note(&mut self, now_us: u64, address: Addr, mac: Mac) -> bool {
         let known = self.rival(now_us).is_some_and(|rival| rival.mac == mac);
         self.rival = Some(Rival { address, mac, heard_us: now_us });

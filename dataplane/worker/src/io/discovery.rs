@@ -3,8 +3,7 @@
 //!
 //! The service address is claimed without asking whether it is free: RFC 4862 5.4 would make
 //! clients wait for a second. By configuration no other host has it, and the claim belongs to the
-//! node that won the epoch. A host that asks before it takes one of our addresses gets the answer
-//! that it is taken.
+//! node that won the epoch. A host that asks before it takes one of our addresses gets the answer that it is taken.
 
 use std::net::Ipv6Addr;
 
@@ -35,15 +34,15 @@ impl<N: Nic> Io<N> {
             Message::Solicitation(asked) => {
                 self.answer_solicitation(presence, now_us, path, from, service, asked);
             }
-            Message::Advertisement(told) if service => {
-                if let (Path::Lan, Some(mac)) = (path, told.target_mac) {
-                    self.hear_claim(presence, now_us, told.target.into(), mac);
+            Message::Advertisement(advert) if service => {
+                if let (Path::Lan, Some(mac)) = (path, advert.target_mac) {
+                    self.hear_claim(presence, now_us, advert.target.into(), mac);
                 }
             }
-            Message::Advertisement(told) => {
-                self.hear_advertisement(now_us, path, told);
-                if path == Path::Lan && told.solicited {
-                    self.hear_answer(told.target.into());
+            Message::Advertisement(advert) => {
+                self.hear_advertisement(now_us, path, advert);
+                if path == Path::Lan && advert.solicited {
+                    self.hear_answer(advert.target.into());
                 }
             }
         }
@@ -63,8 +62,7 @@ impl<N: Nic> Io<N> {
         let source = Addr::from(asked.source);
         let probe = asked.source.is_unspecified();
         let port = self.ports.at(path);
-        // Like ARP, a backup learns from who asks for the service, so that it knows the clients
-        // when it takes over.
+        // As with ARP, a backup learns from solicitations for the service, so it knows the clients at a takeover.
         if let Some(mac) = asked.source_mac
             && port.net.on_link(source)
         {
@@ -85,7 +83,7 @@ impl<N: Nic> Io<N> {
             solicited: !probe,
             replaces: true,
         };
-        // RFC 4861 7.2.4: who has no address yet is answered together with everybody else.
+        // RFC 4861 7.2.4: the answer to a sender without an address goes to all nodes.
         let (destination, link) = match probe {
             true => (ipv6::ALL_NODES, Mac::of_group(ipv6::ALL_NODES)),
             false => (asked.source, asked.source_mac.unwrap_or(from)),
@@ -97,12 +95,12 @@ impl<N: Nic> Io<N> {
     }
 
     /// RFC 4861 7.2.5. Any worker may have asked, so an answer counts for all of them.
-    fn hear_advertisement(&mut self, now_us: u64, path: Path, told: &Advertisement) {
-        let (Some(mac), address) = (told.target_mac, Addr::from(told.target)) else { return };
+    fn hear_advertisement(&mut self, now_us: u64, path: Path, advert: &Advertisement) {
+        let (Some(mac), address) = (advert.target_mac, Addr::from(advert.target)) else { return };
         let port = self.ports.at(path);
         let heeded = match port.neighbours.known_mac(address) {
-            Some(known) => told.replaces || known == mac,
-            None => told.solicited,
+            Some(known) => advert.replaces || known == mac,
+            None => advert.solicited,
         };
         if heeded && port.net.on_link(address) {
             port.learn(now_us, address, mac, &mut self.counters);
@@ -113,13 +111,13 @@ impl<N: Nic> Io<N> {
     /// Tells all nodes of the LAN that a service address is at our VMAC (RFC 4861 7.2.6).
     pub(crate) fn advertise(&mut self, presence: &Presence, vip: Addr, from: Mac) {
         let vmac = presence.vmac;
-        let told = Advertisement {
+        let advert = Advertisement {
             target: vip.octets().into(),
             target_mac: Some(vmac),
             solicited: false,
             replaces: true,
         };
-        let packet = told.to_bytes(ipv6::ALL_NODES);
+        let packet = advert.to_bytes(ipv6::ALL_NODES);
         let group = Mac::of_group(ipv6::ALL_NODES);
         if self.ports.lan.send_packet(from, group, ETHERTYPE_IPV6, &packet, &mut self.counters) {
             self.counters.unsolicited_advertisements += 1;

@@ -28,8 +28,7 @@ pub(crate) struct LanProbe {
 }
 
 impl LanProbe {
-    /// Notes that `neighbours` are asked now, or one alone of them that has just answered; says
-    /// whether it is that one.
+    /// Notes that `neighbours` are asked now, or one alone of them that has just answered; says whether it is that one.
     pub fn ask(&mut self, now_us: u64, neighbours: &ArrayVec<Addr, MOST_ASKED>) -> bool {
         let proven = self.answered_by.filter(|_| self.unanswered_since_us.is_none());
         let proven = proven.filter(|by| neighbours.contains(by));

@@ -1,4 +1,4 @@
-//! Limits how much strangers can make a node send.
+//! Limits how much unknown hosts can make a node send.
 
 const WINDOW_US: u64 = 100_000;
 

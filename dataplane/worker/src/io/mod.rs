@@ -38,8 +38,8 @@ pub(crate) const LEAD: u16 = 0;
 const ECHO_REPLIES_PER_SECOND: u32 = 50_000;
 /// Stateless resets of a worker.
 const RESETS_PER_SECOND: u32 = 10_000;
-/// ICMP errors that a worker's shards are given: all their connections may meet a narrower path at
-/// once, but who guesses numbers in flight must not fill the log.
+/// ICMP errors for a worker's shards. All connections may meet a smaller MTU at once, but forged errors must not fill
+/// the log.
 const ICMP_ERRORS_PER_SECOND: u32 = 1_000;
 
 /// What a worker reaches the world through.
@@ -72,7 +72,7 @@ pub(crate) struct Ports<N: Nic> {
     pub links_idle: bool,
 }
 
-/// What strangers can make a worker do.
+/// Rate limits on the work that unknown hosts can cause.
 pub(crate) struct Limits {
     pub echo: RateLimit,
     pub resets: RateLimit,

@@ -31,8 +31,8 @@ const STALE_US: u64 = 30_000_000;
 const EXPIRE_US: u64 = 300_000_000;
 /// Time between two questions about a stale neighbour that is still in use.
 const REFRESH_US: u64 = 1_000_000;
-/// Time between two questions about neighbours of which only frames were seen. A flood of invented
-/// senders shall not become one of questions.
+/// Interval between requests for neighbours known only from their frames. A flood of forged senders must not cause a
+/// flood of requests.
 const DOUBT_US: u64 = 10_000;
 /// When an unknown neighbour is asked for again, counted from the question before. Dense at the
 /// start: after a takeover clients wait for exactly this.
@@ -55,7 +55,7 @@ struct Entry {
     address: Addr,
     mac: Mac,
     /// ARP or neighbour discovery named the MAC; else it is the source of a frame.
-    told: bool,
+    resolved: bool,
     /// Another MAC that frames came from, and for which the neighbour was asked again.
     other: Mac,
     heard_us: u64,
@@ -68,7 +68,7 @@ const NO_MAC: Mac = Mac([0; 6]);
 const FREE: Entry = Entry {
     address: FREE_ADDRESS,
     mac: NO_MAC,
-    told: false,
+    resolved: false,
     other: NO_MAC,
     heard_us: 0,
     asked_us: 0,
@@ -122,8 +122,7 @@ impl<F> Default for Neighbours<F> {
 }
 
 impl<F> Neighbours<F> {
-    /// What is known of `address`. A stale answer counts as asked, so that it is given once in
-    /// a while only.
+    /// What is known of `address`. A stale answer counts as asked, so that it is given once in a while only.
     pub fn lookup(&mut self, now_us: u64, address: Addr) -> Lookup {
         let set = &mut self.sets[set_of(address)];
         let Some(entry) = set.iter_mut().find(|entry| entry.address == address) else {
@@ -144,7 +143,7 @@ impl<F> Neighbours<F> {
     /// Notes that `address` has `mac` by ARP or neighbour discovery, and hands packets that waited for it
     /// to `ready`. Addresses and MACs that can't be a single host's are ignored.
     pub fn learn(&mut self, now_us: u64, address: Addr, mac: Mac, ready: impl FnMut(F)) {
-        self.enter(Entry { address, mac, told: true, heard_us: now_us, ..FREE }, ready);
+        self.enter(Entry { address, mac, resolved: true, heard_us: now_us, ..FREE }, ready);
     }
 
     /// Notes that a frame of `address` came from `mac`, as [`learn`](Self::learn) does if nothing better is
@@ -154,11 +153,11 @@ impl<F> Neighbours<F> {
         let set = &mut self.sets[set_of(address)];
         let known = set.iter_mut().find(|entry| entry.address == address);
         let asks = match known {
-            Some(entry) if entry.told && entry.mac == mac => {
+            Some(entry) if entry.resolved && entry.mac == mac => {
                 (entry.heard_us, entry.asked_us) = (now_us, 0);
                 return false;
             }
-            Some(entry) if entry.told && now_us.saturating_sub(entry.heard_us) < EXPIRE_US => {
+            Some(entry) if entry.resolved && now_us.saturating_sub(entry.heard_us) < EXPIRE_US => {
                 let asks = may_ask && entry.other != mac;
                 if asks {
                     entry.other = mac;

@@ -184,7 +184,7 @@ impl<N: Nic> Port<N> {
         let mac = match self.neighbours.lookup(now_us, hop) {
             Lookup::Known(mac) => mac,
             Lookup::Stale(mac) => {
-                // A neighbour over IPv4 that has moved hears only what all hear.
+                // An IPv4 neighbour that has moved receives only broadcasts.
                 self.ask(hop, Some(mac).filter(|_| !hop.is_ipv4()), counters);
                 mac
             }
@@ -285,8 +285,7 @@ impl<N: Nic> Port<N> {
     }
 
     /// Sends a datagram that `fill` appends, `most` bytes long at most. False, and nothing sent,
-    /// when there is no frame for it, it does not fit into one, or there is no address to send it
-    /// from or to.
+    /// when there is no frame for it, it does not fit into one, or there is no address to send it from or to.
     fn build_datagram(
         &mut self,
         now_us: u64,
@@ -385,8 +384,7 @@ impl<N: Nic> Port<N> {
         })
     }
 
-    /// Drops frames in the service's name that wait for the card or for a neighbour: this node may not
-    /// speak for it any more. Those of checks go, too: it says nothing but to its peers.
+    /// Drops the queued frames of the service and of checks: this node may now send only to its peers.
     pub fn forget_service(&mut self) {
         let vips = &self.local.vips;
         let is_other = |frame: &N::Frame| !is_of(vips, frame.bytes()) && !is_tcp(frame.bytes());
@@ -396,7 +394,7 @@ impl<N: Nic> Port<N> {
         self.neighbours.keep_waiting(is_other);
     }
 
-    /// Tells who captures that a frame will not be sent.
+    /// Records in the capture that a frame was dropped.
     #[cold]
     pub fn note_dropped(&mut self, frame: &[u8], why: Counter) {
         if let Some(tap) = &mut self.tap {
@@ -499,7 +497,7 @@ fn is_tcp(frame: &[u8]) -> bool {
     protocol == Some(&ipv4::PROTOCOL_TCP)
 }
 
-/// Where a packet says who sends it: RFC 791 3.1, RFC 826, RFC 8200 3.
+/// Offsets of the source address: RFC 791 3.1, RFC 826, RFC 8200 3.
 const IPV4_SOURCE: usize = 12;
 const ARP_SENDER: usize = 14;
 const IPV6_SOURCE: usize = 8;

@@ -11,7 +11,7 @@ use super::conflict::Conflict;
 use super::rings::Handoff;
 use super::{Io, LEAD, Ports};
 
-/// How long after the claim a switch that learned the service's address is told where that is.
+/// How long after the claim the node corrects a switch that has learned the service's address.
 const TEACHING_US: u64 = 1_000_000;
 
 #[derive(Debug, Default)]
@@ -44,8 +44,7 @@ pub(crate) struct Claim {
 
 impl Presence {
     /// The source of an announcement. Where the switch is to flood it must not learn the service's
-    /// address, unless it did already: then it has to learn where that is now, and may forget it in
-    /// time.
+    /// address, unless it did already: then it has to learn where that is now, and may forget it in time.
     pub fn announces_from(&self, now_us: u64) -> Mac {
         let teaches = self.claim.is_some_and(|claim| {
             claim.learned && now_us.saturating_sub(claim.since_us) <= TEACHING_US
@@ -66,8 +65,7 @@ impl Presence {
 }
 
 impl<N: Nic> Io<N> {
-    /// Asks in the node's own name who has the service addresses, now and then. Whoever serves answers
-    /// other nodes.
+    /// Asks in the node's own name who has the service addresses, now and then. Whoever serves answers other nodes.
     pub fn ask_for_rivals(&mut self, presence: &mut Presence, now_us: u64) {
         let Io { ports: Ports { lan, .. }, counters, .. } = self;
         let (serves, silent) = (presence.serves(), presence.is_silent());
@@ -86,7 +84,7 @@ impl<N: Nic> Io<N> {
     /// Somebody on the service LAN says that `address`, one of the service's, is at `mac`.
     pub fn hear_claim(&mut self, presence: &mut Presence, now_us: u64, address: Addr, mac: Mac) {
         let Some(conflict) = &mut presence.conflict else {
-            // A full ring means a busy lead; it will be said again.
+            // A full ring means a busy lead. The claim will be repeated.
             return drop(self.rings.hand(LEAD, Handoff::Claimed(address, mac)));
         };
         if mac == presence.vmac {

@@ -52,8 +52,7 @@ impl<F> Rings<F> {
         mesh
     }
 
-    /// Hands `handoff` to worker `to`; gives it back when the ring is full or there is no such
-    /// worker.
+    /// Hands `handoff` to worker `to`; gives it back when the ring is full or there is no such worker.
     pub fn hand(&mut self, to: u16, handoff: Handoff<F>) -> Result<(), Handoff<F>> {
         match self.to.get_mut(usize::from(to)) {
             Some(Some(ring)) => ring.push(handoff).map_err(|PushError::Full(handoff)| handoff),

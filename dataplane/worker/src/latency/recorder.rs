@@ -125,8 +125,7 @@ impl Recorder {
         });
     }
 
-    /// A busy poll ends. The card took `frames` of the LAN port's queue, in which nothing is left
-    /// if `drained`.
+    /// A busy poll ends. The card took `frames` of the LAN port's queue, in which nothing is left if `drained`.
     pub fn end(&mut self, now_ns: u64, frames: usize, drained: bool) {
         let Recorder { latency, to_card, began_ns, .. } = self;
         to_card.take(frames as u64, |run| {

@@ -63,7 +63,7 @@ impl<F: Frame> Monitor<F> {
         Monitor { findings, leads, lead, next_look_us: 0 }
     }
 
-    /// Goes on by the node's configuration of now, with what is known of servers that were there before.
+    /// Switches to the current configuration, and keeps the results of servers that remain.
     fn renew<N: Nic<Frame = F>>(&mut self, now_us: u64, findings: &Arc<Findings>, io: &mut Io<N>) {
         let old = std::mem::replace(self, Monitor::new(self.leads, &io.node, findings));
         let Some(mut old) = old.lead else { return };
@@ -76,7 +76,7 @@ impl<F: Frame> Monitor<F> {
         }
     }
 
-    /// A segment for the node itself. Only checks have such connections, so any other is dropped without a word.
+    /// Takes a segment for the node itself. Drops it silently unless it belongs to a check.
     pub fn receive<N: Nic<Frame = F>>(
         &mut self,
         flow: &Flow,
@@ -111,7 +111,7 @@ impl<F: Frame> Monitor<F> {
         received.clear();
     }
 
-    /// Has the shards of a node that serves think of the servers what the checks have found.
+    /// Passes the results of the checks to the shards, while this node serves.
     pub fn follow<N: Nic<Frame = F>>(
         &mut self,
         now_us: u64,
@@ -134,9 +134,9 @@ impl<F: Frame> Monitor<F> {
                 Some(server.addr.unwrap_or(Addr::UNSPECIFIED_IPV4))
             });
         }
-        let all = replica.heed_checks(findings, io, |order, io| {
+        let all = replica.apply_findings(findings, io, |order, io| {
             if let Some(Lead { prober, .. }) = lead {
-                watch::tell(now_us, order, prober, io);
+                watch::report(now_us, order, prober, io);
             }
         });
         *next_look_us = if all { now_us + LOOK_EVERY_US } else { now_us };

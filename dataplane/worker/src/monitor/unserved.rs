@@ -18,8 +18,8 @@ const EVENT_EVERY_US: u64 = 5_000_000;
 
 /// One worker's part.
 pub(crate) struct Unserved {
-    /// Clients of each pool that no event has told of. All workers of the node add to it.
-    untold: Arc<[AtomicU64]>,
+    /// Refused clients of each pool since its last event. All workers add to it.
+    unreported: Arc<[AtomicU64]>,
     pools: [Pool; POOLS],
     /// The number of the settings at the last look: others have other pools.
     settings: u64,
@@ -32,16 +32,16 @@ struct Pool {
     counted: u64,
     /// The same at the look before.
     before: u64,
-    /// The lead's: when it may tell the next event.
+    /// At the lead: the earliest time of the next event.
     next_event_us: u64,
 }
 
 impl Unserved {
     /// For each of `workers`.
     pub fn shared(workers: usize) -> impl Iterator<Item = Unserved> {
-        let untold: Arc<[AtomicU64]> = (0..POOLS).map(|_| AtomicU64::new(0)).collect();
+        let unreported: Arc<[AtomicU64]> = (0..POOLS).map(|_| AtomicU64::new(0)).collect();
         let one = move |_| Unserved {
-            untold: Arc::clone(&untold),
+            unreported: Arc::clone(&unreported),
             pools: [Pool::default(); POOLS],
             settings: 0,
             next_look_us: 0,
@@ -70,14 +70,14 @@ impl Unserved {
             self.pools.iter_mut().for_each(|pool| pool.before = pool.counted);
         }
         let (serves, leads) = (replica.presence.serves(), io.index == LEAD);
-        for ((index, pool), untold) in (0..).zip(&mut self.pools).zip(self.untold.iter()) {
+        for ((index, pool), unreported) in (0..).zip(&mut self.pools).zip(self.unreported.iter()) {
             if serves {
                 // Shards that this worker gave up took their counts along.
                 let more = pool.counted.saturating_sub(pool.before);
-                untold.fetch_add(more, Ordering::Relaxed);
+                unreported.fetch_add(more, Ordering::Relaxed);
             }
             if leads && now_us >= pool.next_event_us {
-                let clients = untold.swap(0, Ordering::Relaxed);
+                let clients = unreported.swap(0, Ordering::Relaxed);
                 if serves && clients > 0 {
                     pool.next_event_us = now_us + EVENT_EVERY_US;
                     io.events.emit(now_us, Event::NoBackend { pool: index, clients });

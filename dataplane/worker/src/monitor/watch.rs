@@ -1,4 +1,4 @@
-//! What operators hear of the checks: from the lead, for all workers.
+//! Events about health checks. The lead emits them for all workers.
 
 use engine::shard::{ServerChange, ServerOrder};
 
@@ -8,7 +8,7 @@ use crate::io::Io;
 use crate::nic::Nic;
 use crate::replica::{Replica, State};
 
-/// Whom operators have been told of.
+/// What was reported of each pool.
 pub(super) struct Watch {
     pools: Box<[Pool]>,
 }
@@ -19,12 +19,12 @@ struct Pool {
     is_down: bool,
     /// As a backup: since when none can be reached from here, although the primary has found some.
     unreachable_since_us: Option<u64>,
-    /// That was told.
-    is_told: bool,
+    /// That was reported.
+    is_reported: bool,
 }
 
-/// Tells of an order that the checks of the serving node have given.
-pub(super) fn tell<N: Nic>(now_us: u64, order: &ServerOrder, prober: &Prober, io: &mut Io<N>) {
+/// Emits the event for an order that the primary's checks gave.
+pub(super) fn report<N: Nic>(now_us: u64, order: &ServerOrder, prober: &Prober, io: &mut Io<N>) {
     let ServerOrder { pool, server, change, .. } = *order;
     let mut findings = prober.findings(now_us);
     let finding = findings.find(|finding| (finding.pool, finding.server) == (pool, server));
@@ -58,20 +58,20 @@ impl Watch {
         io: &mut Io<N>,
     ) {
         let (serves, follows) = (replica.presence.serves(), replica.state == State::Following);
-        for ((place, check), told) in findings.checks.iter().enumerate().zip(&mut self.pools) {
+        for ((place, check), watched) in findings.checks.iter().enumerate().zip(&mut self.pools) {
             let pool = check.pool;
             let none_is_up = findings.all_are_down(place);
-            if serves && none_is_up && !told.is_down {
+            if serves && none_is_up && !watched.is_down {
                 io.events.emit(now_us, Event::PoolDown { pool });
             }
-            told.is_down = serves && none_is_up;
+            watched.is_down = serves && none_is_up;
             if !(follows && none_is_up && replica.has_server_up(pool)) {
-                (told.unreachable_since_us, told.is_told) = (None, false);
+                (watched.unreachable_since_us, watched.is_reported) = (None, false);
                 continue;
             }
-            let since_us = *told.unreachable_since_us.get_or_insert(now_us);
-            if !told.is_told && now_us - since_us >= patience_us(check) {
-                told.is_told = true;
+            let since_us = *watched.unreachable_since_us.get_or_insert(now_us);
+            if !watched.is_reported && now_us - since_us >= patience_us(check) {
+                watched.is_reported = true;
                 io.events.emit(now_us, Event::BackendsUnreachable { pool });
             }
         }

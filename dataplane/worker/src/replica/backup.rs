@@ -26,7 +26,7 @@ impl<N: Nic> Replica<N> {
             return 0;
         }
         let mut applied = 0;
-        // A backup may ask in its own name for those whom it would have to answer after a takeover.
+        // A backup resolves, in its own name, the clients that it would answer after a takeover.
         let silent = self.presence.is_silent();
         let segments_before = io.counters.segments_applied;
         let (channels, shards) = (&mut self.log.channels, &mut self.shards);
@@ -61,7 +61,7 @@ impl<N: Nic> Replica<N> {
         let (config, counters) = (&self.config, &mut io.counters);
         let made = Made { config: &config.shard, content: &config.content, board: &self.board };
         let admitted =
-            self.arrivals.admit(&mut self.log.channels, &mut self.shards, &made, counters);
+            self.incoming.admit(&mut self.log.channels, &mut self.shards, &made, counters);
         admitted.unwrap_or_else(|fault| {
             self.fail(now_us, fault, io);
             true

@@ -14,13 +14,13 @@ use crate::nic::{Frame, Nic, Offloads};
 
 use super::early::{Amendment, LastSent, Leave, PacketNote};
 
-/// A finished frame, all but its destination MAC: who is next is looked up when it leaves.
+/// A frame that lacks only its destination MAC, which is looked up when it leaves.
 #[derive(Debug)]
 pub(crate) struct Held<F> {
     pub frame: F,
     pub remote: Addr,
-    /// What it tells its client, where that counts.
-    pub word: Option<PacketNote>,
+    /// Its numbers, under the rule *early*.
+    pub note: Option<PacketNote>,
 }
 
 /// Where a step's packets go.
@@ -33,7 +33,7 @@ pub(crate) enum Way<'a, F> {
 }
 
 impl<F: Frame> Held<F> {
-    /// Changes what the time has overtaken that the packet waited.
+    /// Updates the fields that became stale while the packet waited.
     pub fn amend(&mut self, amendment: Amendment, offloads: Offloads) {
         let packet = self.frame.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
         let (ip_len, tcp_len) = edit::header_lens(packet);
@@ -42,7 +42,7 @@ impl<F: Frame> Held<F> {
         if let Some(clock) = amendment.clock {
             edit::set_clock(header, ip_len, clock);
         }
-        // What the card finishes has neither in it yet.
+        // A checksum that the card finishes covers neither field yet.
         if !offloads.tx_tcp_checksum {
             edit::clear_checksums(header, ip_len);
             checksum::finish_tcp(header, ip_len, &[payload]);
@@ -55,7 +55,7 @@ pub(crate) struct FrameEgress<'a, N: Nic> {
     pub lan: &'a mut Port<N>,
     pub source: Mac,
     pub way: Way<'a, N::Frame>,
-    /// The place of the shard among the worker's, and what its clients were told.
+    /// The shard's place among the worker's, and what it sent last.
     pub shard: usize,
     pub last_sent: &'a mut LastSent,
     pub now_us: u64,
@@ -67,15 +67,15 @@ impl<N: Nic> Egress for FrameEgress<'_, N> {
 
     fn emit(&mut self, packet: &Outgoing<'_>) {
         self.counters.packets += 1;
-        let word = if self.last_sent.is_on() { PacketNote::of(packet, self.shard) } else { None };
-        match (&self.way, word) {
-            (Way::Gate(..), Some(word)) => match self.last_sent.decide(packet, word) {
-                Leave::Later(word) => self.hold(packet, Some(word)),
-                Leave::Now { said, news } => self.send_early(packet, said, news),
+        let note = if self.last_sent.is_on() { PacketNote::of(packet, self.shard) } else { None };
+        match (&self.way, note) {
+            (Way::Gate(..), Some(note)) => match self.last_sent.decide(packet, note) {
+                Leave::Later(note) => self.hold(packet, Some(note)),
+                Leave::Now { acked, news } => self.send_early(packet, acked, news),
             },
             (Way::Gate(..), None) => self.hold(packet, None),
-            (Way::Port, word) => {
-                word.map(|word| self.last_sent.left(&word));
+            (Way::Port, note) => {
+                note.map(|note| self.last_sent.left(&note));
                 self.send(packet);
             }
         }
@@ -121,7 +121,7 @@ impl<N: Nic> FrameEgress<'_, N> {
         match &mut self.way {
             Way::Gate(gate, lsn) => {
                 let lane = if quorum { Lane::Majority } else { Lane::All };
-                if gate.hold(lane, *lsn, Held { frame, remote, word: None }).is_err() {
+                if gate.hold(lane, *lsn, Held { frame, remote, note: None }).is_err() {
                     self.counters.drop_tx_full += 1;
                 }
             }
@@ -129,11 +129,11 @@ impl<N: Nic> FrameEgress<'_, N> {
         }
     }
 
-    fn hold(&mut self, packet: &Outgoing<'_>, word: Option<PacketNote>) {
+    fn hold(&mut self, packet: &Outgoing<'_>, note: Option<PacketNote>) {
         let Some(frame) = self.frame(packet) else { return };
         let Way::Gate(gate, lsn) = &mut self.way else { return };
         let lane = if packet.quorum { Lane::Majority } else { Lane::All };
-        if gate.hold(lane, *lsn, Held { frame, remote: packet.remote, word }).is_err() {
+        if gate.hold(lane, *lsn, Held { frame, remote: packet.remote, note }).is_err() {
             self.counters.drop_tx_full += 1;
         }
     }
@@ -143,19 +143,18 @@ impl<N: Nic> FrameEgress<'_, N> {
         self.lan.send_ip(self.now_us, frame, packet.remote, self.counters);
     }
 
-    /// The payload now, with what the client was told before. What is new to it follows when the log
-    /// is safe.
+    /// Sends the payload now, with the previous acknowledgment. The new one follows when the log is safe.
     fn send_early(
         &mut self,
         packet: &Outgoing<'_>,
-        said: Acknowledgment,
+        acked: Acknowledgment,
         news: Option<PacketNote>,
     ) {
         let ip_len = usize::from(packet.ip_header_len);
         let mut buffer = [0; segment::MAX_HEADER_LEN];
         let header = &mut buffer[..packet.header.len()];
         header.copy_from_slice(packet.header);
-        edit::set_acknowledgment(header, ip_len, said);
+        edit::set_acknowledgment(header, ip_len, acked);
         self.send(&Outgoing { header, ..*packet });
         self.counters.packets_early += 1;
         if news.is_some() {

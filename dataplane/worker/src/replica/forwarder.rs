@@ -5,7 +5,7 @@
 //! know what it was. It probes both: the answer says what an end has got, and goes on to the other one, which may
 //! send again, or more, if that is news.
 //!
-//! The ends of a silent connection are probed, too. Who does not answer is gone.
+//! The ends of a silent connection are probed, too. An end that does not answer is gone.
 
 mod direct;
 mod packets;
@@ -34,7 +34,7 @@ use direct::forward_unchanged;
 pub(super) use packets::forward_error;
 use packets::{forward, introduce, probe, reset};
 pub(crate) use tracker::Tracker;
-use tracker::{Fate, TOLD_PER_LOOP, Telling, Word};
+use tracker::{Fate, NOTICES_PER_LOOP, Notice, Observed};
 
 /// Loops between two looks for silent connections.
 const LOOK_LOOPS: u64 = 64;
@@ -117,8 +117,7 @@ impl<N: Nic> Replica<N> {
         None
     }
 
-    /// Forwards any other segment; `packet` is where it stands in the frame. A SYN that needs a step comes back,
-    /// too.
+    /// Forwards any other segment; `packet` is where it stands in the frame. A SYN that needs a step comes back, too.
     pub fn forward_any(
         &mut self,
         now_us: u64,
@@ -142,8 +141,8 @@ impl<N: Nic> Replica<N> {
             return Some(frame);
         }
         let Segment { seq, ack, flags, .. } = segment;
-        let word = Word { origin, seq, end: seq + segment.len_seq(), ack, flags };
-        let fate = tracker.note(now_us, word, shard);
+        let observed = Observed { origin, seq, end: seq + segment.len_seq(), ack, flags };
+        let fate = tracker.note(now_us, observed, shard);
         if fate == Fate::Ends {
             io.counters.drop_forwarded_answer += 1;
             return None;
@@ -170,23 +169,22 @@ impl<N: Nic> Replica<N> {
         None
     }
 
-    /// Tells the ends of some connections what they have to know: of a takeover, or that one is over.
-    /// Says whether some are left.
-    pub(super) fn tell_ends_of_forwarded(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
-        let (mut turns, from) = (0..TOLD_PER_LOOP, self.presence.source);
+    /// Probes or resets the ends of some connections. Returns whether more are due.
+    pub(super) fn notify_forwarded(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
+        let (mut budget, from) = (0..NOTICES_PER_LOOP, self.presence.source);
         for slot in &mut self.shards.slots {
             // Probes for many connections must not crowd the clients' packets out of the port.
-            while slot.tracker.has_telling() {
-                if turns.next().is_none() || io.ports.lan.backlog() >= 4 * BURST {
+            while slot.tracker.has_notices() {
+                if budget.next().is_none() || io.ports.lan.backlog() >= 4 * BURST {
                     return true;
                 }
-                let Some((id, what)) = slot.tracker.next_telling() else { break };
+                let Some((id, what)) = slot.tracker.next_notice() else { break };
                 let Some(connection) = slot.shard.forwarded(id) else { continue };
                 if connection.is_direct() {
-                    slot.tell_ends_of_direct(now_us, from, id, what, io);
+                    slot.notify_direct(now_us, from, id, what, io);
                     continue;
                 }
-                if what == Telling::Reset {
+                if what == Notice::Reset {
                     io.counters.forwarded_silent += 1;
                     slot.reset_ends(id, now_us, from, io);
                     slot.tracker.blame_silence(now_us, id, &slot.shard);
@@ -275,8 +273,7 @@ impl<N: Nic> Replica<N> {
 }
 
 impl<F: Frame> Slot<F> {
-    /// Notes the connections that a step has forwarded of the first `count` waiting frames, but for the refused
-    /// ones.
+    /// Notes the connections that a step has forwarded of the first `count` waiting frames, but for the refused ones.
     pub(super) fn note_forwarded(&mut self, now_us: u64, count: usize, refused: u64) {
         let Self { tracker, shard, waiting, .. } = self;
         let strangers = waiting[..count]

@@ -1,6 +1,5 @@
 //! Joining: takes in the primary's shards as snapshots while that node serves, and the log of each
-//! behind its snapshot. Restores a snapshot in portions, so that confirmations and heartbeats never
-//! wait.
+//! behind its snapshot. Restores a snapshot in portions, so that confirmations and heartbeats never wait.
 //!
 //! A snapshot that is damaged, of another version or of another configuration ends the attempt. The
 //! digests in the log behind it prove that the restored shard equals the primary's.
@@ -34,7 +33,7 @@ const MOST_BYTES: usize = 1 << 30;
 
 /// A shard on its way to this node.
 #[derive(Debug)]
-struct Arrival {
+struct IncomingShard {
     shard: u16,
     /// When its first piece was taken, soon after the primary's shard had been saved.
     begun_us: u64,
@@ -58,9 +57,9 @@ enum State {
 
 /// The shards that are on their way to one worker.
 #[derive(Debug, Default)]
-pub(crate) struct Arrivals(Vec<Arrival>);
+pub(crate) struct IncomingShards(Vec<IncomingShard>);
 
-impl Arrivals {
+impl IncomingShards {
     /// Nothing is on its way.
     pub fn is_idle(&self) -> bool {
         self.0.is_empty()
@@ -98,14 +97,14 @@ impl Arrivals {
         counters: &mut Counters,
     ) -> Result<(), Fault> {
         let refuse = |reason| Fault::Refused { shard: record.shard, reason };
-        let arrival = self.0.iter_mut().find(|arrival| arrival.shard == record.shard);
-        match (record.kind, arrival) {
+        let incoming = self.0.iter_mut().find(|incoming| incoming.shard == record.shard);
+        match (record.kind, incoming) {
             (RecordKind::SnapshotPiece, None) if shards.slot(record.shard).is_none() => {
                 let mut collected = Box::<Collected>::default();
                 collected
                     .piece(record.body, MOST_BYTES)
                     .map_err(|why| refuse(RefusedRecord::Arrived(why)))?;
-                self.0.push(Arrival {
+                self.0.push(IncomingShard {
                     shard: record.shard,
                     begun_us: shards.applied_us,
                     state: State::Collecting(collected),
@@ -114,14 +113,14 @@ impl Arrivals {
                 });
                 Ok(())
             }
-            (RecordKind::SnapshotPiece | RecordKind::SnapshotEnd, Some(arrival)) => {
-                arrival.extend(record, made).map_err(refuse)
+            (RecordKind::SnapshotPiece | RecordKind::SnapshotEnd, Some(incoming)) => {
+                incoming.extend(record, made).map_err(refuse)
             }
             (RecordKind::SnapshotPiece | RecordKind::SnapshotEnd, None) => {
                 Err(refuse(RefusedRecord::Snapshot))
             }
             (RecordKind::Milestone, _) => Ok(()),
-            (_, Some(arrival)) => arrival.keep(record).map_err(refuse),
+            (_, Some(incoming)) => incoming.keep(record).map_err(refuse),
             (_, None) => apply_record(position, record, shards, counters).map(|_| ()),
         }
     }
@@ -133,9 +132,9 @@ impl Arrivals {
         shards: &mut Shards<F>,
         counters: &mut Counters,
     ) -> Result<(), Fault> {
-        for arrival in &mut self.0 {
-            let shard = arrival.shard;
-            let restored = arrival.restore();
+        for incoming in &mut self.0 {
+            let shard = incoming.shard;
+            let restored = incoming.restore();
             let refuse =
                 |why: SnapshotError| Fault::Refused { shard, reason: RefusedRecord::State(why) };
             if let Some(restored) = restored.map_err(refuse)? {
@@ -146,13 +145,13 @@ impl Arrivals {
                 let saved_at = restored.now();
                 shards.insert(restored, made.config);
                 if let Some(slot) = shards.slot_mut(shard) {
-                    slot.clock_offset.note(arrival.begun_us, saved_at);
+                    slot.clock_offset.note(incoming.begun_us, saved_at);
                 }
                 counters.shards_taken += 1;
             }
-            arrival.catch_up(shards, counters)?;
+            incoming.catch_up(shards, counters)?;
         }
-        self.0.retain(|arrival| !arrival.is_over());
+        self.0.retain(|incoming| !incoming.is_over());
         Ok(())
     }
 }
@@ -164,7 +163,7 @@ pub(crate) struct Made<'a> {
     pub board: &'a Board,
 }
 
-impl Arrival {
+impl IncomingShard {
     fn extend(&mut self, record: &Record<'_>, made: &Made<'_>) -> Result<(), RefusedRecord> {
         let State::Collecting(collected) = &mut self.state else {
             return Err(RefusedRecord::Snapshot);

@@ -15,7 +15,7 @@ pub(crate) struct LoggedPackets {
 }
 
 /// Bytes of a packet that tell it from all others: both headers, which have the checksum of the rest.
-const TELLING_BYTES: usize = 80;
+const PREFIX_BYTES: usize = 80;
 
 impl LoggedPackets {
     /// Remembers `most` packets; none if that is zero.
@@ -49,9 +49,9 @@ impl LoggedPackets {
 }
 
 fn fingerprint(packet: &[u8]) -> u64 {
-    let telling = &packet[..packet.len().min(TELLING_BYTES)];
+    let prefix = &packet[..packet.len().min(PREFIX_BYTES)];
     let mix = |mixed: u64, word: u64| (mixed.rotate_left(23) ^ word).wrapping_mul(GOLDEN);
-    let (words, rest) = telling.as_chunks::<8>();
+    let (words, rest) = prefix.as_chunks::<8>();
     let mixed = words.iter().fold(0, |mixed, word| mix(mixed, u64::from_le_bytes(*word)));
     let mut last = [0; 8];
     last[..rest.len()].copy_from_slice(rest);
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn each_byte_of_the_headers_tells() {
-        let packet = [5; TELLING_BYTES - 3];
+        let packet = [5; PREFIX_BYTES - 3];
         let mut seen = LoggedPackets::new(1);
         seen.note(&packet);
         for at in 0..packet.len() {

@@ -20,7 +20,7 @@ use crate::io::classify::{Class, classify};
 use crate::io::rings::Handoff;
 use crate::nic::{Frame, Nic, RxChecksum};
 
-/// ReplayBuffer frames that one loop takes in: more than come in meanwhile.
+/// Frames that one loop replays: more than arrive meanwhile.
 pub(crate) const FRAMES_PER_LOOP: usize = MAX_SEGMENTS;
 
 /// What becomes of the next frame that was kept.
@@ -34,8 +34,7 @@ pub(crate) enum Replayed<F> {
 }
 
 impl<N: Nic> Replica<N> {
-    /// Whether what comes for the service waits: for this node to serve, or behind what waits
-    /// already.
+    /// Whether what comes for the service waits: for this node to serve, or behind what waits already.
     pub fn keeps(&self) -> bool {
         self.replay_buffer.is_on()
             && match self.state {
@@ -82,7 +81,7 @@ impl<N: Nic> Replica<N> {
         }
     }
 
-    /// All that was kept is taken in.
+    /// The replay is complete.
     pub fn end_replay(&mut self, now_us: u64, io: &mut Io<N>) {
         let Replay { frames, logged, since_us } = std::mem::take(&mut self.replay_buffer.replay);
         if let Some(since_us) = since_us.filter(|_| frames + logged > 0) {

@@ -7,8 +7,7 @@
 //! and its arrival, since a backlog only makes the difference larger. 200 ppm are allowed for
 //! drift, and after a long gap between two loops a leap of the clock.
 //!
-//! Also detects a switch that does not flood: the log has segments of clients, and this node
-//! receives none.
+//! Also detects a switch that does not flood: the log has segments of clients, and this node receives none.
 
 use std::collections::VecDeque;
 
@@ -22,8 +21,7 @@ const DRIFT_PART: u64 = 5_000;
 /// was logged: so much before the last record's time, it may be that the log lacks it. What it
 /// does have of that is known by itself (`logged_packets.rs`).
 pub(crate) const SLACK_US: u64 = 10_000;
-/// Loops and the sleep between them are shorter than this. After a longer gap, the clock may have
-/// leapt.
+/// Loops and the sleep between them are shorter than this. After a longer gap, the clock may have leapt.
 pub(crate) const LONG_GAP_US: u64 = 2_000;
 /// The log had segments for so long while none of them was heard: the switch does not flood.
 const PATIENCE_US: u64 = 1_000_000;
@@ -50,7 +48,7 @@ pub(crate) struct Replay {
     pub frames: u64,
     /// In the log already.
     pub logged: u64,
-    /// When the first of them was looked at; nothing before that, and once it was told.
+    /// When the replay began; `None` before that, and once it is reported.
     pub since_us: Option<u64>,
 }
 
@@ -129,8 +127,7 @@ impl<F> ReplayBuffer<F> {
     }
 }
 
-/// What turns a shard's time, as the log has it, into the local clock's: how far the one is behind
-/// the other. The record that was applied soonest after it was made knows best.
+/// The offset from a shard's logged time to the local clock. The least delayed record gives the best estimate.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ClockOffset {
     /// Local time less the shard's, in wrapping arithmetic, and when that was seen.
@@ -142,13 +139,13 @@ pub(crate) struct ClockOffset {
 impl ClockOffset {
     /// A record of shard time `logged` is applied at `local_us`.
     pub fn note(&mut self, local_us: u64, logged: Instant) {
-        let lag_us = local_us.wrapping_sub(logged.as_micros());
+        let offset_us = local_us.wrapping_sub(logged.as_micros());
         let is_less = self.least.is_none_or(|(least_us, seen_us)| {
             let drift_us = local_us.saturating_sub(seen_us) / DRIFT_PART;
-            is_before(lag_us, least_us.wrapping_add(drift_us).wrapping_add(self.leap_us))
+            is_before(offset_us, least_us.wrapping_add(drift_us).wrapping_add(self.leap_us))
         });
         if is_less {
-            *self = ClockOffset { least: Some((lag_us, local_us)), leap_us: 0 };
+            *self = ClockOffset { least: Some((offset_us, local_us)), leap_us: 0 };
         }
     }
 
@@ -158,19 +155,18 @@ impl ClockOffset {
         self.leap_us = self.leap_us.saturating_add(gap_us);
     }
 
-    /// What the clock by which the log was written shows at `local_us`, at least. Nothing where no
-    /// record has told.
+    /// A lower bound of the primary's shard time at `local_us`. `None` before the first record.
     pub fn shard_time(&self, local_us: u64) -> Option<Instant> {
-        let (lag_us, _) = self.least?;
-        let time_us = local_us.wrapping_sub(lag_us);
+        let (offset_us, _) = self.least?;
+        let time_us = local_us.wrapping_sub(offset_us);
         (!is_before(time_us, 0)).then(|| Instant::from_micros(time_us))
     }
 
     /// The end of a log whose last record has time `last`, on the local clock: the latest that it
     /// can be. Zero where no record has told.
     pub fn log_end_us(&self, last: Instant) -> u64 {
-        let Some((lag_us, _)) = self.least else { return 0 };
-        let local_us = last.as_micros().wrapping_add(lag_us).wrapping_add(self.leap_us);
+        let Some((offset_us, _)) = self.least else { return 0 };
+        let local_us = last.as_micros().wrapping_add(offset_us).wrapping_add(self.leap_us);
         if is_before(local_us, 0) { 0 } else { local_us }
     }
 }
@@ -252,42 +248,42 @@ mod tests {
     }
 
     #[test]
-    fn lag_is_that_of_the_record_that_came_soonest() {
+    fn offset_is_that_of_the_record_that_came_soonest() {
         // The local clock is 1 s ahead; records take 30 µs at best.
-        let mut lag = ClockOffset::default();
+        let mut offset = ClockOffset::default();
         let logged = Instant::from_micros;
-        assert_eq!(lag.log_end_us(logged(5_000_000)), 0);
+        assert_eq!(offset.log_end_us(logged(5_000_000)), 0);
         for (late_us, at_us) in [(90, 2_000_000), (30, 2_000_100), (700, 2_000_200)] {
-            lag.note(1_000_000 + at_us + late_us, logged(at_us));
+            offset.note(1_000_000 + at_us + late_us, logged(at_us));
         }
-        assert_eq!(lag.log_end_us(logged(3_000_000)), 4_000_030);
+        assert_eq!(offset.log_end_us(logged(3_000_000)), 4_000_030);
         // A backlog tells nothing; a difference that clocks may come to have does.
-        lag.note(3_500_000 + 250, logged(2_500_000));
-        assert_eq!(lag.log_end_us(logged(2_500_000)), 3_500_030);
-        lag.note(12_000_000 + 600, logged(11_000_000));
-        assert_eq!(lag.log_end_us(logged(11_000_000)), 12_000_600);
+        offset.note(3_500_000 + 250, logged(2_500_000));
+        assert_eq!(offset.log_end_us(logged(2_500_000)), 3_500_030);
+        offset.note(12_000_000 + 600, logged(11_000_000));
+        assert_eq!(offset.log_end_us(logged(11_000_000)), 12_000_600);
     }
 
     #[test]
-    fn lag_grows_when_the_local_clock_leaps() {
+    fn offset_grows_when_the_local_clock_leaps() {
         let logged = Instant::from_micros;
-        let mut lag = ClockOffset::default();
-        lag.note(1_000_030, logged(0));
-        lag.doubt(50_000);
-        assert_eq!(lag.log_end_us(logged(10)), 1_050_040, "it may have leapt");
-        lag.note(1_045_090, logged(5_000));
-        assert_eq!(lag.log_end_us(logged(5_000)), 1_045_090, "it has, by 40 ms");
+        let mut offset = ClockOffset::default();
+        offset.note(1_000_030, logged(0));
+        offset.doubt(50_000);
+        assert_eq!(offset.log_end_us(logged(10)), 1_050_040, "it may have leapt");
+        offset.note(1_045_090, logged(5_000));
+        assert_eq!(offset.log_end_us(logged(5_000)), 1_045_090, "it has, by 40 ms");
         // A backlog tells nothing again.
-        lag.note(1_070_000, logged(6_000));
-        assert_eq!(lag.log_end_us(logged(6_000)), 1_046_090);
+        offset.note(1_070_000, logged(6_000));
+        assert_eq!(offset.log_end_us(logged(6_000)), 1_046_090);
     }
 
     #[test]
-    fn lag_may_be_negative() {
-        let mut lag = ClockOffset::default();
-        lag.note(20_000, Instant::from_micros(9_000_000_000));
-        assert_eq!(lag.log_end_us(Instant::from_micros(9_000_000_000)), 20_000);
-        assert_eq!(lag.log_end_us(Instant::from_micros(8_000_000_000)), 0);
+    fn offset_may_be_negative() {
+        let mut offset = ClockOffset::default();
+        offset.note(20_000, Instant::from_micros(9_000_000_000));
+        assert_eq!(offset.log_end_us(Instant::from_micros(9_000_000_000)), 20_000);
+        assert_eq!(offset.log_end_us(Instant::from_micros(8_000_000_000)), 0);
     }
 
     #[test]

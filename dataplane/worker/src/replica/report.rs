@@ -4,7 +4,7 @@ use replication::MAX_PEERS;
 
 use super::apply::Fault;
 use super::log::channel::Channel;
-use super::transfer::StateTransfer;
+use super::log::transfer::StateTransfer;
 use super::{Replica, State};
 use crate::board::WorkerReport;
 use crate::io::Io;
@@ -14,7 +14,7 @@ impl<N: Nic> Replica<N> {
     pub fn report(&self, io: &Io<N>) -> WorkerReport {
         let log = &self.log;
         let open = log.channels.iter().all(|channel| channel.session.is_open());
-        let held = if self.arrivals.is_idle() { self.shards.slots.len() } else { 0 };
+        let held = if self.incoming.is_idle() { self.shards.slots.len() } else { 0 };
         let refused = matches!(self.fault, Some(Fault::Refused { .. }))
             || log.channels.iter().any(|channel| channel.session.refused_log());
         let joiner = log.joiner();
@@ -28,8 +28,8 @@ impl<N: Nic> Replica<N> {
         let sealed = self.state == State::Following && majority.sealed && self.fault.is_none();
         let parts = match self.state {
             State::Serving => log.may_part(),
-            // Nothing has left that a backup's word let go. Who is silent after a stall serves only
-            // when its dead backup is left out.
+            // No confirmation has released a packet yet. A node that is silent after a stall serves only once its dead
+            // backup is removed.
             State::Ready => true,
             _ => false,
         };

@@ -1,4 +1,4 @@
-//! Keeps strangers out of the shards. Asks the guard (`engine::guard`) about each segment without a
+//! Keeps stray segments out of the shards. Asks the guard (`engine::guard`) about each segment without a
 //! connection before it is logged, and in a flood also about those of connections; sends its
 //! answers. The counters `strangers` and `suspects` show how many of either were kept out.
 //!
@@ -24,7 +24,7 @@ use super::shards::Waiting;
 
 const _: () = assert!(MAX_SEGMENTS <= u64::BITS as usize && segment::RESET_LEN <= MAX_ANSWER_LEN);
 
-/// Looks at what waits for a shard, and answers strangers.
+/// Filters a shard's waiting segments, and answers those without a connection.
 pub(crate) struct Screen<'a, N: Nic> {
     pub lan: &'a mut Port<N>,
     pub presence: &'a Presence,
@@ -45,9 +45,9 @@ impl<N: Nic> Screen<'_, N> {
         first: usize,
     ) -> u64 {
         let mut refused = 0;
-        let beset = shard.is_beset(now);
+        let flooded = shard.is_beset(now);
         for number in first..waiting.len() {
-            if waiting[number].slot != NO_SLOT && !beset {
+            if waiting[number].slot != NO_SLOT && !flooded {
                 continue;
             }
             let frame = &waiting[number].frame;
@@ -56,7 +56,7 @@ impl<N: Nic> Screen<'_, N> {
             let mut answer = [0; MAX_ANSWER_LEN];
             let verdict = if stranger {
                 guard.screen(shard, now, &segment, &mut answer)
-            } else if beset {
+            } else if flooded {
                 let before = waiting[..number].iter().enumerate();
                 let first = before
                     .filter(|(other, _)| refused >> other & 1 == 0)

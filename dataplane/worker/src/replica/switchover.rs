@@ -18,13 +18,13 @@ use crate::io::{Io, Ports};
 use crate::nic::Nic;
 
 impl<N: Nic> Replica<N> {
-    /// Makes no more steps. Kicks and settings come before: their shards' next ones have to be this node's.
+    /// Whether it has stopped stepping. Pending kicks and settings finish first, on this node.
     pub(super) fn is_quiescing(&self) -> bool {
         let settled = self.kicks.shards >= self.shards.slots.len() && !self.settings_due;
         self.directive.quiesce != 0 && settled
     }
 
-    /// A loop without a step: what was stepped before is proven, what comes waits.
+    /// A loop without a step: earlier steps get their digests, and new input waits.
     pub(super) fn rest(&mut self, now_us: u64, io: &mut Io<N>) {
         self.blocked = true;
         // A card without a cable takes nothing: what waits for it is lost as on the wire.
@@ -42,8 +42,7 @@ impl<N: Nic> Replica<N> {
         if quiet && left && !io.handoffs_left { self.directive.quiesce } else { 0 }
     }
 
-    /// From serving to following, with the same shards: the other node goes on where this one
-    /// stopped, and logs that.
+    /// From serving to following, with the same shards: the other node goes on where this one stopped, and logs that.
     pub(super) fn change_sides(&mut self, io: &mut Io<N>) {
         self.leave_service(io);
         for slot in &mut self.shards.slots {
@@ -96,8 +95,7 @@ impl<N: Nic> Replica<N> {
     }
 }
 
-/// Sends a segment on to the peer's own MAC address. One that came to ours was passed on
-/// already.
+/// Sends a segment on to the peer's own MAC address. One that came to ours was passed on already.
 fn pass_on<N: Nic>(now_us: u64, vmac: Mac, peer: PeerIndex, frame: N::Frame, io: &mut Io<N>) {
     let Io { ports: Ports { lan, .. }, counters, .. } = io;
     let to = lan.net.peers.get(peer.place()).copied();

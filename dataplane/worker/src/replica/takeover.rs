@@ -74,7 +74,7 @@ impl<N: Nic> Replica<N> {
         self.begin_replay(now_us);
         // The announcement leads, so that the switch knows the way back when answers come.
         self.announce(now_us, io);
-        // Who is handed the service by a node that follows has missed nothing: nobody waits.
+        // After a switchover no segment was missed, so no client waits.
         let missed = mode == GateMode::Open || !self.follows_a_log;
         self.shards.slots.iter_mut().for_each(|slot| slot.kick_due = missed);
         let through = self.shards.slots.iter().filter(|slot| slot.kicks_next().is_none()).count();

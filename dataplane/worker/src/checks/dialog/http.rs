@@ -1,6 +1,6 @@
 //! HTTP: one request, and the status of its answer.
 
-use super::Turn;
+use super::Verdict;
 use crate::checks::fault::Fault;
 
 pub fn request(method: &str, path: &str, host: &str) -> Vec<u8> {
@@ -15,7 +15,7 @@ pub fn request(method: &str, path: &str, host: &str) -> Vec<u8> {
 const SWITCHING_PROTOCOLS: u16 = 101;
 
 /// RFC 9112 4: `HTTP/1.1 200`.
-pub fn judge(mut bytes: &[u8], good: &[(u16, u16)]) -> Turn {
+pub fn judge(mut bytes: &[u8], good: &[(u16, u16)]) -> Verdict {
     const PATTERN: &[u8] = b"HTTP/1.d ddd";
     let fits = |(byte, pattern): (&u8, &u8)| match pattern {
         b'd' => byte.is_ascii_digit(),
@@ -23,18 +23,20 @@ pub fn judge(mut bytes: &[u8], good: &[(u16, u16)]) -> Turn {
     };
     loop {
         if !bytes.iter().zip(PATTERN).all(fits) {
-            return Turn::unexpected(bytes);
+            return Verdict::unexpected(bytes);
         }
-        let Some(digits) = bytes.get(PATTERN.len() - 3..PATTERN.len()) else { return Turn::Wait };
+        let Some(digits) = bytes.get(PATTERN.len() - 3..PATTERN.len()) else {
+            return Verdict::Wait;
+        };
         let status = digits.iter().fold(0, |sum, digit| sum * 10 + u16::from(digit - b'0'));
         if good.iter().any(|(first, last)| (*first..=*last).contains(&status)) {
-            return Turn::Over(Ok(()), b"");
+            return Verdict::Over(Ok(()), b"");
         }
         if status == SWITCHING_PROTOCOLS || !(100..200).contains(&status) {
-            return Turn::Over(Err(Fault::Status(status)), b"");
+            return Verdict::Over(Err(Fault::Status(status)), b"");
         }
         let Some(end) = bytes.windows(4).position(|four| four == b"\r\n\r\n") else {
-            return Turn::Wait;
+            return Verdict::Wait;
         };
         bytes = &bytes[end + 4..];
     }
@@ -54,29 +56,32 @@ mod tests {
 
     #[test]
     fn status_decides() {
-        let passed = Turn::Over(Ok(()), b"");
-        let failed = |status| Turn::Over(Err(Fault::Status(status)), b"");
+        let passed = Verdict::Over(Ok(()), b"");
+        let failed = |status| Verdict::Over(Err(Fault::Status(status)), b"");
         let usual = http(None, &[(200, 399)]);
         assert_eq!(turn(&usual, 0, b"HTTP/1.1 200 OK\r\n"), passed);
         assert_eq!(turn(&usual, 0, b"HTTP/1.0 399"), passed);
         assert_eq!(turn(&usual, 0, b"HTTP/1.1 503 Service Unavailable"), failed(503));
         assert_eq!(turn(&http(None, &[(200, 200), (500, 599)]), 0, b"HTTP/1.1 503 "), passed);
-        assert_eq!(turn(&usual, 0, b"SSH-2.0-x"), Turn::unexpected(b"SSH-2.0-x"));
-        assert_eq!(turn(&usual, 0, b"HTTP/1.1 20"), Turn::Wait);
+        assert_eq!(turn(&usual, 0, b"SSH-2.0-x"), Verdict::unexpected(b"SSH-2.0-x"));
+        assert_eq!(turn(&usual, 0, b"HTTP/1.1 20"), Verdict::Wait);
     }
 
     #[test]
     fn interim_answers_decide_nothing() {
         let usual = http(None, &[(200, 399)]);
         let hints = b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\n".to_vec();
-        assert_eq!(turn(&usual, 0, &hints), Turn::Wait);
+        assert_eq!(turn(&usual, 0, &hints), Verdict::Wait);
         let whole = [&hints[..], b"HTTP/1.1 100 Continue\r\n\r\n", b"HTTP/1.1 200 OK"].concat();
-        assert_eq!(turn(&usual, 0, &whole), Turn::Over(Ok(()), b""));
+        assert_eq!(turn(&usual, 0, &whole), Verdict::Over(Ok(()), b""));
         let whole = [&hints[..], b"HTTP/1.1 500 No"].concat();
-        assert_eq!(turn(&usual, 0, &whole), Turn::Over(Err(Fault::Status(500)), b""));
-        let switching = Turn::Over(Err(Fault::Status(101)), b"");
+        assert_eq!(turn(&usual, 0, &whole), Verdict::Over(Err(Fault::Status(500)), b""));
+        let switching = Verdict::Over(Err(Fault::Status(101)), b"");
         assert_eq!(turn(&usual, 0, b"HTTP/1.1 101 Switching Protocols\r\n"), switching);
-        assert_eq!(turn(&http(None, &[(101, 101)]), 0, b"HTTP/1.1 101 "), Turn::Over(Ok(()), b""));
+        assert_eq!(
+            turn(&http(None, &[(101, 101)]), 0, b"HTTP/1.1 101 "),
+            Verdict::Over(Ok(()), b"")
+        );
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! LDAP: an anonymous bind (RFC 4511 4.2), and an unbind.
 
-use super::Turn;
+use super::Verdict;
 use crate::checks::fault::{Excerpt, Fault};
 
 /// Message 1: version 3, no name, no password.
@@ -10,19 +10,19 @@ const UNBIND: &[u8] = b"\x30\x05\x02\x01\x02\x42\x00";
 const SEQUENCE: u8 = 0x30;
 const BIND_RESPONSE: u8 = 0x61;
 
-pub fn judge(bytes: &[u8]) -> Turn {
+pub fn judge(bytes: &[u8]) -> Verdict {
     if bytes.first().is_some_and(|first| *first != SEQUENCE) {
-        return Turn::unexpected(bytes);
+        return Verdict::unexpected(bytes);
     }
-    let Some((_, message, _)) = element(bytes) else { return Turn::Wait };
-    let Some((code, text)) = bind_response(message) else { return Turn::unexpected(bytes) };
+    let Some((_, message, _)) = element(bytes) else { return Verdict::Wait };
+    let Some((code, text)) = bind_response(message) else { return Verdict::unexpected(bytes) };
     match (code, text) {
-        (0, _) => Turn::Over(Ok(()), UNBIND),
+        (0, _) => Verdict::Over(Ok(()), UNBIND),
         (_, b"") => {
             let code = format!("LDAP result {code}");
-            Turn::Over(Err(Fault::Refuses(Excerpt::new(code.as_bytes()))), UNBIND)
+            Verdict::Over(Err(Fault::Refuses(Excerpt::new(code.as_bytes()))), UNBIND)
         }
-        (_, text) => Turn::refuses(text, UNBIND),
+        (_, text) => Verdict::refuses(text, UNBIND),
     }
 }
 
@@ -76,8 +76,8 @@ mod tests {
     #[test]
     fn anything_else_is_no_directory() {
         for answer in [&b"220 mail"[..], b"\x30\x03\x02\x01\x01", b"\x30\x00"] {
-            assert_eq!(turn(&CheckKind::Ldap, 0, answer), Turn::unexpected(answer));
+            assert_eq!(turn(&CheckKind::Ldap, 0, answer), Verdict::unexpected(answer));
         }
-        assert_eq!(turn(&CheckKind::Ldap, 0, b"\x30\xff\xff\xff"), Turn::Wait);
+        assert_eq!(turn(&CheckKind::Ldap, 0, b"\x30\xff\xff\xff"), Verdict::Wait);
     }
 }

@@ -1,44 +1,44 @@
 //! Protocols of text lines: Redis, and mail servers.
 
-use super::Turn;
+use super::Verdict;
 
 /// As an array, which proxies for Redis want.
 pub const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 pub const HELO: &[u8] = b"HELO localhost\r\n";
 const QUIT: &[u8] = b"QUIT\r\n";
 
-pub fn judge_redis(bytes: &[u8]) -> Turn {
+pub fn judge_redis(bytes: &[u8]) -> Verdict {
     const PONG: &[u8] = b"+PONG\r\n";
     match bytes {
-        [] => Turn::Wait,
-        _ if bytes.starts_with(PONG) => Turn::Over(Ok(()), QUIT),
-        _ if PONG.starts_with(bytes) => Turn::Wait,
+        [] => Verdict::Wait,
+        _ if bytes.starts_with(PONG) => Verdict::Over(Ok(()), QUIT),
+        _ if PONG.starts_with(bytes) => Verdict::Wait,
         [b'-', text @ ..] => match text.iter().position(|byte| *byte == b'\n') {
-            Some(end) => Turn::refuses(&text[..end], QUIT),
-            None => Turn::Wait,
+            Some(end) => Verdict::refuses(&text[..end], QUIT),
+            None => Verdict::Wait,
         },
-        _ => Turn::unexpected(bytes),
+        _ => Verdict::unexpected(bytes),
     }
 }
 
 /// RFC 5321 4.2.1: each line of a reply begins with its code, and all but the last one go on with a hyphen.
-pub fn judge_smtp(line: usize, bytes: &[u8]) -> Turn {
+pub fn judge_smtp(line: usize, bytes: &[u8]) -> Verdict {
     let mut end = 0;
     loop {
         let rest = &bytes[end..];
         if !rest.iter().take(3).all(u8::is_ascii_digit) {
-            return Turn::unexpected(bytes);
+            return Verdict::unexpected(bytes);
         }
-        let Some(len) = rest.iter().position(|byte| *byte == b'\n') else { return Turn::Wait };
+        let Some(len) = rest.iter().position(|byte| *byte == b'\n') else { return Verdict::Wait };
         end += len + 1;
         if rest.get(3) != Some(&b'-') {
             break;
         }
     }
     match (bytes[0], line) {
-        (b'2', 0) => Turn::Next(end),
-        (b'2', _) => Turn::Over(Ok(()), QUIT),
-        _ => Turn::refuses(&bytes[..end], QUIT),
+        (b'2', 0) => Verdict::Next(end),
+        (b'2', _) => Verdict::Over(Ok(()), QUIT),
+        _ => Verdict::refuses(&bytes[..end], QUIT),
     }
 }
 
@@ -55,7 +55,7 @@ mod tests {
         let refused = Err(Fault::Refuses(Excerpt::new(b"NOAUTH Authentication required.")));
         let denied = b"-NOAUTH Authentication required.\r\n";
         assert_eq!(result(&CheckKind::Redis, &[denied]), (refused, QUIT));
-        assert_eq!(turn(&CheckKind::Redis, 0, b"SSH-2.0"), Turn::unexpected(b"SSH-2.0"));
+        assert_eq!(turn(&CheckKind::Redis, 0, b"SSH-2.0"), Verdict::unexpected(b"SSH-2.0"));
     }
 
     #[test]
@@ -66,7 +66,10 @@ mod tests {
         let refused = Err(Fault::Refuses(Excerpt::new(busy)));
         assert_eq!(result(&CheckKind::Smtp, &[busy]), (refused, QUIT));
         assert_eq!(result(&CheckKind::Smtp, &[greeting, busy]), (refused, QUIT));
-        assert_eq!(turn(&CheckKind::Smtp, 0, b"+OK POP3\r\n"), Turn::unexpected(b"+OK POP3\r\n"));
-        assert_eq!(turn(&CheckKind::Smtp, 0, b"220"), Turn::Wait);
+        assert_eq!(
+            turn(&CheckKind::Smtp, 0, b"+OK POP3\r\n"),
+            Verdict::unexpected(b"+OK POP3\r\n")
+        );
+        assert_eq!(turn(&CheckKind::Smtp, 0, b"220"), Verdict::Wait);
     }
 }

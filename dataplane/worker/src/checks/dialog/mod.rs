@@ -14,29 +14,29 @@ use super::fault::{Excerpt, Fault};
 /// Bytes of an answer that are looked at.
 pub(super) const MOST_READ: usize = 16 << 10;
 
-/// What follows from what a server has said.
+/// The verdict on a server's answer so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Turn {
+pub(super) enum Verdict {
     /// More has to come.
     Wait,
-    /// So many bytes are dealt with, and it is told our next line.
+    /// Consume this many bytes and send the next line.
     Next(usize),
-    /// It has passed or not, and is told this for goodbye.
+    /// The result, and the goodbye to send.
     Over(Result<(), Fault>, &'static [u8]),
 }
 
-impl Turn {
+impl Verdict {
     /// The server speaks another protocol, so it gets no goodbye.
-    fn unexpected(bytes: &[u8]) -> Turn {
-        Turn::Over(Err(Fault::Unexpected(Excerpt::new(bytes))), b"")
+    fn unexpected(bytes: &[u8]) -> Verdict {
+        Verdict::Over(Err(Fault::Unexpected(Excerpt::new(bytes))), b"")
     }
 
-    fn refuses(words: &[u8], goodbye: &'static [u8]) -> Turn {
-        Turn::Over(Err(Fault::Refuses(Excerpt::new(words))), goodbye)
+    fn refuses(reason: &[u8], goodbye: &'static [u8]) -> Verdict {
+        Verdict::Over(Err(Fault::Refuses(Excerpt::new(reason))), goodbye)
     }
 }
 
-/// What a server is told: the first line as soon as the connection is open. `address` is its own.
+/// The lines for the server at `address`. The first is sent as soon as the connection is open.
 pub(super) fn lines(kind: &CheckKind, address: &str) -> Vec<Vec<u8>> {
     match kind {
         CheckKind::Connect => vec![],
@@ -53,17 +53,17 @@ pub(super) fn lines(kind: &CheckKind, address: &str) -> Vec<Vec<u8>> {
     }
 }
 
-/// What follows from the answer to the line of this number, of which `bytes` have come.
-pub(super) fn judge(kind: &CheckKind, line: usize, bytes: &[u8]) -> Turn {
+/// Judges `bytes`, the answer so far to line number `line`.
+pub(super) fn judge(kind: &CheckKind, line: usize, bytes: &[u8]) -> Verdict {
     let turn = match kind {
         // It has nothing to say.
-        CheckKind::Connect => Turn::Wait,
+        CheckKind::Connect => Verdict::Wait,
         CheckKind::Http { status, .. } => http::judge(bytes, status),
         CheckKind::Tls { .. } => tls::judge(bytes),
         CheckKind::Expect { expect, .. } => {
             let expect = &expect.0;
             let found = bytes.windows(expect.len().max(1)).any(|part| part == expect);
-            if found { Turn::Over(Ok(()), b"") } else { Turn::Wait }
+            if found { Verdict::Over(Ok(()), b"") } else { Verdict::Wait }
         }
         CheckKind::MySql { .. } => mysql::judge(line, bytes),
         CheckKind::Postgres { .. } => postgres::judge(bytes),
@@ -72,7 +72,7 @@ pub(super) fn judge(kind: &CheckKind, line: usize, bytes: &[u8]) -> Turn {
         CheckKind::Ldap => ldap::judge(bytes),
     };
     match turn {
-        Turn::Wait if bytes.len() >= MOST_READ => Turn::unexpected(bytes),
+        Verdict::Wait if bytes.len() >= MOST_READ => Verdict::unexpected(bytes),
         turn => turn,
     }
 }
@@ -89,12 +89,12 @@ mod tests {
     use super::*;
 
     /// What follows after each byte more, and at the end.
-    pub(super) fn turn(kind: &CheckKind, line: usize, answer: &[u8]) -> Turn {
+    pub(super) fn turn(kind: &CheckKind, line: usize, answer: &[u8]) -> Verdict {
         let parts = (0..answer.len()).map(|len| judge(kind, line, &answer[..len]));
-        let early = parts.into_iter().find(|turn| *turn != Turn::Wait);
+        let early = parts.into_iter().find(|turn| *turn != Verdict::Wait);
         let whole = judge(kind, line, answer);
         // What is shown of an answer grows with it.
-        let shown = |turn| matches!(turn, Turn::Over(Err(Fault::Unexpected(_)), _));
+        let shown = |turn| matches!(turn, Verdict::Over(Err(Fault::Unexpected(_)), _));
         let same = early.is_none_or(|early| early == whole || shown(early) && shown(whole));
         assert!(same, "{early:?} became {whole:?}");
         whole
@@ -108,10 +108,10 @@ mod tests {
         assert!(answers.len() <= lines(kind, "").len());
         for (line, answer) in answers.iter().enumerate() {
             match turn(kind, line, answer) {
-                Turn::Over(result, goodbye) if line + 1 == answers.len() => {
+                Verdict::Over(result, goodbye) if line + 1 == answers.len() => {
                     return (result, goodbye);
                 }
-                Turn::Next(len) if len == answer.len() => {}
+                Verdict::Next(len) if len == answer.len() => {}
                 other => panic!("{other:?} after answer {line}"),
             }
         }
@@ -122,12 +122,12 @@ mod tests {
     fn expected_words_may_stand_anywhere_in_the_first_bytes() {
         let redis = CheckKind::Expect { send: "PING\r\n".into(), expect: "+PONG".into() };
         assert_eq!(lines(&redis, ""), [b"PING\r\n"]);
-        assert_eq!(turn(&redis, 0, b"hello\r\n+PONG"), Turn::Over(Ok(()), b""));
-        assert_eq!(turn(&redis, 0, b"-NOAUTH"), Turn::Wait, "more may come");
+        assert_eq!(turn(&redis, 0, b"hello\r\n+PONG"), Verdict::Over(Ok(()), b""));
+        assert_eq!(turn(&redis, 0, b"-NOAUTH"), Verdict::Wait, "more may come");
         assert_eq!(cut_off(b"-NOAUTH").to_string(), "unexpected answer \"-NOAUTH\"");
         assert_eq!(cut_off(b""), Fault::Closed);
         let long = [b'x'; MOST_READ];
-        assert_eq!(judge(&redis, 0, &long), Turn::unexpected(&long));
+        assert_eq!(judge(&redis, 0, &long), Verdict::unexpected(&long));
     }
 
     proptest! {
@@ -150,7 +150,7 @@ mod tests {
             ] {
                 for (begin, line) in beginnings.iter().flat_map(|begin| [(begin, 0), (begin, 1)]) {
                     let answer = [begin, &bytes[..]].concat();
-                    if let Turn::Next(len) = judge(&kind, line, &answer) {
+                    if let Verdict::Next(len) = judge(&kind, line, &answer) {
                         assert!((1..=answer.len()).contains(&len));
                     }
                 }

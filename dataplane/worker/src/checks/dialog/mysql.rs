@@ -1,7 +1,7 @@
 //! MySQL and MariaDB: a user logs in without a password, and leaves. A greeting alone that is not answered counts
 //! as a broken connection, and after `max_connect_errors` of these the server lets nobody in from here.
 
-use super::{MOST_READ, Turn};
+use super::{MOST_READ, Verdict};
 
 /// `CLIENT_LONG_PASSWORD`, `_PROTOCOL_41`, `_SECURE_CONNECTION` and `_PLUGIN_AUTH`.
 const CAPABILITIES: u32 = 0x0008_8201;
@@ -30,22 +30,22 @@ pub fn lines(user: &str) -> Vec<Vec<u8>> {
     vec![vec![], login, vec![0, 0, 0, 3]]
 }
 
-pub fn judge(line: usize, bytes: &[u8]) -> Turn {
-    let Some(&[a, b, c, _]) = bytes.first_chunk::<HEADER>() else { return Turn::Wait };
+pub fn judge(line: usize, bytes: &[u8]) -> Verdict {
+    let Some(&[a, b, c, _]) = bytes.first_chunk::<HEADER>() else { return Verdict::Wait };
     let end = HEADER + u32::from_le_bytes([a, b, c, 0]) as usize;
     if end > MOST_READ {
-        return Turn::unexpected(bytes);
+        return Verdict::unexpected(bytes);
     }
-    let Some(packet) = bytes.get(HEADER..end) else { return Turn::Wait };
+    let Some(packet) = bytes.get(HEADER..end) else { return Verdict::Wait };
     match (line, packet) {
         (_, [ERROR, _, _, text @ ..]) => {
             // A mark and a state of SQL may stand before the text.
             let text = if text.first() == Some(&b'#') { text.get(6..) } else { Some(text) };
-            Turn::refuses(text.unwrap_or_default(), b"")
+            Verdict::refuses(text.unwrap_or_default(), b"")
         }
-        (0, [9 | 10, ..]) | (1, [SWITCH, ..]) => Turn::Next(end),
-        (1.., [OK, ..]) => Turn::Over(Ok(()), QUIT),
-        _ => Turn::unexpected(bytes),
+        (0, [9 | 10, ..]) | (1, [SWITCH, ..]) => Verdict::Next(end),
+        (1.., [OK, ..]) => Verdict::Over(Ok(()), QUIT),
+        _ => Verdict::unexpected(bytes),
     }
 }
 
@@ -78,6 +78,6 @@ mod tests {
         let denied = b"\x16\0\0\x02\xff\x15\x04#28000Access denied";
         assert_eq!(result(&check, &[GREETING, denied]), says("Access denied"));
         let ssh = b"SSH-2.0-OpenSSH";
-        assert_eq!(turn(&check, 0, ssh), Turn::unexpected(ssh));
+        assert_eq!(turn(&check, 0, ssh), Verdict::unexpected(ssh));
     }
 }

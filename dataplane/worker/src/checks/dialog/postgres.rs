@@ -1,6 +1,6 @@
 //! PostgreSQL: a user begins to log in. Whether the server lets it in at once or asks for the password, it serves.
 
-use super::{MOST_READ, Turn};
+use super::{MOST_READ, Verdict};
 
 /// Protocol version 3.0.
 const VERSION: [u8; 4] = [0, 3, 0, 0];
@@ -14,31 +14,35 @@ pub fn startup(user: &str) -> Vec<u8> {
     [&len.to_be_bytes()[..], &message].concat()
 }
 
-pub fn judge(bytes: &[u8]) -> Turn {
+pub fn judge(bytes: &[u8]) -> Verdict {
     match *bytes {
-        [] => Turn::Wait,
-        [b'R', _, _, _, _, 0, 0, 0, 0, ..] => Turn::Over(Ok(()), TERMINATE),
-        // While it waits for a password it takes any message for a mistake, and only a silent end for none.
-        [b'R', _, _, _, _, _, _, _, _, ..] => Turn::Over(Ok(()), b""),
+        [] => Verdict::Wait,
+        [b'R', _, _, _, _, 0, 0, 0, 0, ..] => Verdict::Over(Ok(()), TERMINATE),
+        // A server that waits for a password logs any other message as an error, but not a silent close.
+        [b'R', _, _, _, _, _, _, _, _, ..] => Verdict::Over(Ok(()), b""),
         [b'E', a, b, c, d, ..] => {
             let end = 1 + u32::from_be_bytes([a, b, c, d]) as usize;
             if end > MOST_READ {
                 // A server that cannot even start a process for us sends plain text.
                 let whole = bytes.contains(&0);
-                return if whole { Turn::refuses(field(&bytes[1..]), b"") } else { Turn::Wait };
+                return if whole {
+                    Verdict::refuses(field(&bytes[1..]), b"")
+                } else {
+                    Verdict::Wait
+                };
             }
-            let Some(mut fields) = bytes.get(HEADER..end) else { return Turn::Wait };
+            let Some(mut fields) = bytes.get(HEADER..end) else { return Verdict::Wait };
             while let [kind, rest @ ..] = fields {
                 let value = field(rest);
                 if *kind == b'M' {
-                    return Turn::refuses(value, b"");
+                    return Verdict::refuses(value, b"");
                 }
                 fields = rest.get(value.len() + 1..).unwrap_or_default();
             }
-            Turn::unexpected(bytes)
+            Verdict::unexpected(bytes)
         }
-        [b'R' | b'E', ..] => Turn::Wait,
-        _ => Turn::unexpected(bytes),
+        [b'R' | b'E', ..] => Verdict::Wait,
+        _ => Verdict::unexpected(bytes),
     }
 }
 
@@ -69,6 +73,6 @@ mod tests {
         let error = b"E\0\0\0\x17SFATAL\0C57P03\0Mno\0\0";
         assert_eq!(result(&check, &[error]), says("no"));
         assert_eq!(result(&check, &[b"Ecould not fork\n\0"]), says("could not fork"));
-        assert_eq!(turn(&check, 0, b"HTTP/1.1"), Turn::unexpected(b"HTTP/1.1"));
+        assert_eq!(turn(&check, 0, b"HTTP/1.1"), Verdict::unexpected(b"HTTP/1.1"));
     }
 }

@@ -1,6 +1,6 @@
-//! The first words of a TLS handshake.
+//! The first messages of a TLS handshake.
 
-use super::Turn;
+use super::Verdict;
 use crate::checks::fault::Fault;
 
 const ALERT: u8 = 21;
@@ -10,26 +10,26 @@ const SERVER_HELLO: u8 = 2;
 const RECORD_HEADER: usize = 5;
 const WARNING: u8 = 1;
 const CLOSE_NOTIFY: u8 = 0;
-/// RFC 8446 6.1: whoever has nothing more to say says so.
+/// RFC 8446 6.1: each side sends an alert before it closes.
 const GOODBYE: &[u8] = &[ALERT, 3, 3, 0, 2, WARNING, CLOSE_NOTIFY];
 
 /// A record has an alert, or a message of the handshake.
-pub fn judge(mut bytes: &[u8]) -> Turn {
+pub fn judge(mut bytes: &[u8]) -> Verdict {
     loop {
         return match *bytes {
-            [] | [ALERT | HANDSHAKE] => Turn::Wait,
-            [ALERT | HANDSHAKE, major, ..] if major != 3 => Turn::unexpected(bytes),
-            [HANDSHAKE, _, _, _, _, SERVER_HELLO, ..] => Turn::Over(Ok(()), GOODBYE),
-            [HANDSHAKE, _, _, _, _, _, ..] => Turn::unexpected(bytes),
+            [] | [ALERT | HANDSHAKE] => Verdict::Wait,
+            [ALERT | HANDSHAKE, major, ..] if major != 3 => Verdict::unexpected(bytes),
+            [HANDSHAKE, _, _, _, _, SERVER_HELLO, ..] => Verdict::Over(Ok(()), GOODBYE),
+            [HANDSHAKE, _, _, _, _, _, ..] => Verdict::unexpected(bytes),
             // Such as an unknown server name (RFC 6066 3); the handshake goes on.
             [ALERT, _, _, high, low, WARNING, reason, ..] if reason != CLOSE_NOTIFY => {
                 let record = RECORD_HEADER + usize::from(u16::from_be_bytes([high, low]));
                 bytes = bytes.get(record..).unwrap_or_default();
                 continue;
             }
-            [ALERT, _, _, _, _, _, reason, ..] => Turn::Over(Err(Fault::Alert(reason)), b""),
-            [ALERT | HANDSHAKE, ..] => Turn::Wait,
-            _ => Turn::unexpected(bytes),
+            [ALERT, _, _, _, _, _, reason, ..] => Verdict::Over(Err(Fault::Alert(reason)), b""),
+            [ALERT | HANDSHAKE, ..] => Verdict::Wait,
+            _ => Verdict::unexpected(bytes),
         };
     }
 }
@@ -75,12 +75,12 @@ pub fn client_hello(host: Option<&str>) -> Vec<u8> {
     [&[HANDSHAKE, 3, 1][..], &long(&message)].concat()
 }
 
-/// Bytes behind their number, which has one byte.
+/// Prefixes a one-byte length.
 fn short(bytes: &[u8]) -> Vec<u8> {
     [&[bytes.len() as u8][..], bytes].concat()
 }
 
-/// Bytes behind their number, which has two.
+/// Prefixes a two-byte length.
 fn long(bytes: &[u8]) -> Vec<u8> {
     [&(bytes.len() as u16).to_be_bytes()[..], bytes].concat()
 }
@@ -95,14 +95,14 @@ mod tests {
     fn server_hello_is_good_and_a_fatal_alert_is_not() {
         let turn = |answer: &[u8]| turn(&CheckKind::Tls { host: None }, 0, answer);
         let hello = [22, 3, 3, 0, 90, 2, 0, 0, 86];
-        assert_eq!(turn(&hello), Turn::Over(Ok(()), GOODBYE));
-        assert_eq!(turn(&[21, 3, 3, 0, 2, 2, 40]), Turn::Over(Err(Fault::Alert(40)), b""));
-        assert_eq!(turn(&[21, 3, 3, 0, 2, 1, 0]), Turn::Over(Err(Fault::Alert(0)), b""));
+        assert_eq!(turn(&hello), Verdict::Over(Ok(()), GOODBYE));
+        assert_eq!(turn(&[21, 3, 3, 0, 2, 2, 40]), Verdict::Over(Err(Fault::Alert(40)), b""));
+        assert_eq!(turn(&[21, 3, 3, 0, 2, 1, 0]), Verdict::Over(Err(Fault::Alert(0)), b""));
         let unknown_name = [21, 3, 3, 0, 2, 1, 112];
-        assert_eq!(turn(&unknown_name), Turn::Wait);
-        assert_eq!(turn(&[&unknown_name[..], &hello].concat()), Turn::Over(Ok(()), GOODBYE));
-        assert_eq!(turn(b"HTTP/1.1 400 Bad"), Turn::unexpected(b"HTTP/1.1 400 Bad"));
-        assert_eq!(turn(&[22, 3, 3, 0, 90]), Turn::Wait);
+        assert_eq!(turn(&unknown_name), Verdict::Wait);
+        assert_eq!(turn(&[&unknown_name[..], &hello].concat()), Verdict::Over(Ok(()), GOODBYE));
+        assert_eq!(turn(b"HTTP/1.1 400 Bad"), Verdict::unexpected(b"HTTP/1.1 400 Bad"));
+        assert_eq!(turn(&[22, 3, 3, 0, 90]), Verdict::Wait);
     }
 
     #[test]

@@ -20,8 +20,8 @@ pub(super) fn piece<N: Nic>(
     let Some(slot) = slots.get(place.shard) else { return piece };
     let connections = slot.shard.forwarded_connections(place.from).take(CONNECTIONS_PER_PIECE);
     piece.forwarded.extend(connections.map(|mut info| {
-        let seen = slot.tracker.standing(now_us, info.id).filter(|_| serves);
-        let [bytes_in, bytes_out] = seen.map_or([0; 2], |seen| seen.bytes);
+        let status = slot.tracker.status(now_us, info.id).filter(|_| serves);
+        let [bytes_in, bytes_out] = status.map_or([0; 2], |status| status.bytes);
         info.age_us += late_us;
         info.reported.bytes_in += bytes_in;
         info.reported.bytes_out += bytes_out;
@@ -30,8 +30,8 @@ pub(super) fn piece<N: Nic>(
             (_, true) => State::SynReceived,
             _ => State::Established,
         };
-        let state = seen.map_or(known, |seen| seen.state);
-        let idle_us = seen.map(|seen| seen.idle_us);
+        let state = status.map_or(known, |status| status.state);
+        let idle_us = status.map(|status| status.idle_us);
         (slot.index, ListedForwarded { info, state, idle_us })
     }));
     let last = piece.forwarded.last().filter(|_| piece.forwarded.len() == CONNECTIONS_PER_PIECE);

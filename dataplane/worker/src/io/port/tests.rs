@@ -63,14 +63,14 @@ fn what_speaks_for_the_service_is_known_by_its_address() {
         is_of(&vips, &framed(ethernet::ETHERTYPE_ARP, &packet))
     };
     assert!(announced(VIP) && !announced(NODE));
-    let told = |target: &str| {
+    let advert = |target: &str| {
         let target = target.parse().unwrap();
         let (target_mac, solicited, replaces) = (Some(OWN), false, true);
-        let told = ndp::Advertisement { target, target_mac, solicited, replaces };
-        let packet = told.to_bytes(ipv6::ALL_NODES);
+        let advert = ndp::Advertisement { target, target_mac, solicited, replaces };
+        let packet = advert.to_bytes(ipv6::ALL_NODES);
         is_of(&vips, &framed(ethernet::ETHERTYPE_IPV6, &packet))
     };
-    assert!(told("fd77::64") && !told("fd77::1"));
+    assert!(advert("fd77::64") && !advert("fd77::1"));
     assert!(!is_of(&vips, &framed(ethernet::ETHERTYPE_IPV6, &[0x60; 20])));
 }
 
@@ -106,8 +106,8 @@ fn server_is_told_where_the_service_is_before_it_gets_what_waited() {
         port.burst.clear();
         port.learn(1, CLIENT, Mac([2, 0, 0, 0, 0, 9]), &mut Counters::default());
         let first = port.burst.remove(0);
-        let told = arp::Packet::parse(&first.bytes()[ethernet::HEADER_LEN..]).ok();
-        let named = told.map(|packet| (packet.sender_ip, packet.sender_mac));
+        let advert = arp::Packet::parse(&first.bytes()[ethernet::HEADER_LEN..]).ok();
+        let named = advert.map(|packet| (packet.sender_ip, packet.sender_mac));
         assert_eq!(named, (source == VIP).then_some((VIP.into(), port.local.vmac)));
         port.neighbours = Neighbours::default();
         port.last = None;

@@ -1,5 +1,4 @@
-//! Where a port's neighbours are: what it learns of them, whom it asks for, and whom it tells where the
-//! service is.
+//! Address resolution on a port: learns and solicits neighbours, and announces the service to them.
 
 use arrayvec::ArrayVec;
 use engine::addr::Addr;
@@ -34,7 +33,7 @@ impl<N: Nic> Port<N> {
         }
         let asks = self.neighbours.see(now_us, address, mac, |frame| self.ready.push(frame));
         self.send_ready(address, mac, counters);
-        // Who is on another network, with no gateway configured, cannot answer.
+        // Without a gateway, a host on another network cannot answer.
         if asks && self.net.on_link(address) {
             self.ask(address, None, counters);
         }
@@ -85,8 +84,7 @@ impl<N: Nic> Port<N> {
         }
     }
 
-    /// Neighbours that should answer if this port works: gateways, other nodes, and some that were
-    /// heard lately.
+    /// Neighbours that should answer if this port works: gateways, other nodes, and some that were heard lately.
     pub fn worth_asking(&mut self, now_us: u64) -> ArrayVec<Addr, MOST_ASKED> {
         let mut found = ArrayVec::new();
         let gateways = self.net.addresses.iter().filter_map(|own| own.gateway);
@@ -108,8 +106,7 @@ impl<N: Nic> Port<N> {
         found
     }
 
-    /// Asks for a neighbour, whatever is known of it; `directly` without troubling others if its MAC
-    /// address is known.
+    /// Asks for a neighbour, whatever is known of it; `directly` without troubling others if its MAC address is known.
     pub fn solicit(&mut self, address: Addr, directly: bool, counters: &mut Counters) {
         let known = self.neighbours.known_mac(address).filter(|_| directly);
         self.ask(address, known, counters);
@@ -140,7 +137,7 @@ impl<N: Nic> Port<N> {
         }
     }
 
-    /// Sees to it that the way to `destination` is known before it is needed.
+    /// Resolves the next hop to `destination` ahead of time.
     pub fn warm_up(&mut self, now_us: u64, destination: Addr, counters: &mut Counters) {
         let hop = self.net.next_hop(destination);
         if self.neighbours.want(now_us, hop) {
@@ -148,9 +145,9 @@ impl<N: Nic> Port<N> {
         }
     }
 
-    /// Tells the neighbour on the way to `destination` where the service is, by asking in its name: hosts
-    /// heed announcements only of addresses that they know. Until it knows, Linux keeps some 250
-    /// packets for the service, and a thousand clients of a server may come at once.
+    /// Teaches the next hop to `destination` the service's MAC, by a request in the service's name: hosts ignore
+    /// announcements of unknown addresses. Linux queues only some 250 packets while it resolves, and a thousand clients
+    /// may come at once.
     pub fn introduce(&mut self, from: Mac, destination: Addr, counters: &mut Counters) {
         let hop = self.net.next_hop(destination);
         let Some(known) = self.neighbours.known_mac(hop) else { return };

@@ -7,7 +7,7 @@ use engine::wire::ethernet::Mac;
 use engine::wire::tcp::Flags;
 
 use super::packets::{probe, reset, send_bare};
-use super::tracker::Telling;
+use super::tracker::Notice;
 use crate::io::{Io, Ports};
 use crate::nic::{Frame, Nic};
 use crate::replica::shards::Slot;
@@ -26,7 +26,7 @@ pub(super) fn forward_unchanged<N: Nic>(
     lan.send_on(now_us, frame, from, to, counters);
 }
 
-/// Gives a server a router's error about what it has sent to its client: the router has told the service's address.
+/// Passes a server the ICMP error about its packet, which the router sent to the service address.
 #[cold]
 pub(in crate::replica) fn forward_error_unchanged<N: Nic>(
     now_us: u64,
@@ -76,19 +76,19 @@ impl<F: Frame> Slot<F> {
     /// Probes or resets the ends of a connection. What the server answers goes to the client: that it has
     /// vanished, or what it has got.
     #[cold]
-    pub(super) fn tell_ends_of_direct<N: Nic>(
+    pub(super) fn notify_direct<N: Nic>(
         &mut self,
         now_us: u64,
         from: Mac,
         id: u32,
-        what: Telling,
+        what: Notice,
         io: &mut Io<N>,
     ) {
         let Some(connection) = self.shard.forwarded(id) else { return };
         match what {
             // A client that waits for its server knows of no connection yet.
-            Telling::Probe if connection.is_half_open() => {}
-            Telling::Probe => {
+            Notice::Probe if connection.is_half_open() => {}
+            Notice::Probe => {
                 let is_closing = self.tracker.is_closing(id);
                 let [client, server] = self.tracker.probe(now_us, id, &self.shard);
                 probe(now_us, from, &connection.client, client, io);
@@ -96,13 +96,13 @@ impl<F: Frame> Slot<F> {
                     send_to_server(now_us, from, connection, server, Flags::ACK, io);
                 }
             }
-            Telling::Reset => {
+            Notice::Reset => {
                 io.counters.forwarded_silent += 1;
                 reset_ends(now_us, from, connection, self.tracker.expected(id), io);
                 self.tracker.blame_silence(now_us, id, &self.shard);
                 self.tracker.report(id, ForwardChange::Ended);
             }
-            Telling::Nothing => self.tracker.report(id, ForwardChange::Ended),
+            Notice::Nothing => self.tracker.report(id, ForwardChange::Ended),
         }
     }
 }

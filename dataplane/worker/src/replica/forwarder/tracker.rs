@@ -37,27 +37,25 @@ const LINGER_US: u64 = 1_000_000;
 const HANDSHAKE_US: u64 = 65_000_000;
 /// For so long the end of a closed connection may answer probes: Linux is in TIME-WAIT for 60 s, anew with each.
 const TIME_WAIT_US: u64 = 65_000_000;
-/// A number is believed if it lies so far at most from what is expected: as much may be on its way. Few guesses
-/// hit that.
+/// A number is accepted within this distance of the expected one. That much may be in flight; few guesses hit it.
 const REACH: u32 = 1 << 24;
-/// Connections that one look is for.
+/// Connections in one scan.
 const LOOKED_AT: usize = 256;
-/// Connections whose ends hear of this node in one loop.
-pub(super) const TOLD_PER_LOOP: usize = 16;
-/// The number in a probe of a connection whose numbers are unknown. Next to none expects it, and who does ignores
-/// an ACK like this.
+/// Connections that one loop probes or resets.
+pub(super) const NOTICES_PER_LOOP: usize = 16;
+/// The sequence number of a probe when the real ones are unknown. The rare end that expects it ignores the ACK.
 const PROBE: SeqNumber = SeqNumber(0x8000_5a5a);
 
 /// There is such a connection.
 const KNOWN: u16 = 1;
-/// Its server has not said anything yet.
+/// Its server has not answered yet.
 const AWAITED: u16 = 1 << 1;
 /// Its client has not answered the server yet.
 const HALF_OPEN: u16 = 1 << 2;
 /// It is over.
 const DONE: u16 = 1 << 3;
-/// Its server may not know yet who the client is.
-const STRANGE: u16 = 1 << 4;
+/// Its server may still lack the PROXY header.
+const NEEDS_HEADER: u16 = 1 << 4;
 /// A FIN has come from the client; one place higher: from the server.
 const FIN: u16 = 1 << 5;
 /// The client was asked whether it is there, and has not answered; one place higher: the server.
@@ -72,7 +70,7 @@ const INHERITED: u16 = 1 << 11;
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(align(64))]
 struct Track {
-    marks: u16,
+    flags: u16,
     /// Probes since an end has answered none.
     probes: u8,
     /// When the last data came, in units of 1024 µs.
@@ -86,9 +84,9 @@ struct Track {
     traffic: Traffic,
 }
 
-/// What a segment says, as far as it matters here.
+/// The fields of a segment that the tracker needs.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Word {
+pub(crate) struct Observed {
     pub origin: Origin,
     pub seq: SeqNumber,
     /// The number behind it.
@@ -97,12 +95,12 @@ pub(crate) struct Word {
     pub flags: Flags,
 }
 
-impl Word {
+impl Observed {
     #[inline(always)]
-    fn of_plain(origin: Origin, segment: &Plain<'_>) -> Word {
+    fn of_plain(origin: Origin, segment: &Plain<'_>) -> Observed {
         let flags = if segment.fin() { Flags::ACK | Flags::FIN } else { Flags::ACK };
         let (seq, len) = (segment.seq(), segment.payload.len() as u32 + u32::from(segment.fin()));
-        Word { origin, seq, end: seq + len, ack: segment.ack(), flags }
+        Observed { origin, seq, end: seq + len, ack: segment.ack(), flags }
     }
 }
 
@@ -118,12 +116,12 @@ pub(crate) enum Fate {
     Lacks,
 }
 
-/// What the ends of a connection have to be told.
+/// What to send to the ends of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Telling {
+pub(crate) enum Notice {
     /// An ACK that they have to answer.
     Probe,
-    /// That it is over.
+    /// A RST.
     Reset,
     /// Nothing: they know that it is over.
     Nothing,
@@ -145,16 +143,16 @@ pub(crate) struct Tracker {
     next: usize,
     /// Of the connections that there were at a takeover: those whose ends were not probed yet.
     inherited: Range<usize>,
-    /// Who has to be told something.
-    telling: ArrayVec<(u32, Telling), TOLD_PER_LOOP>,
+    /// Probes and resets that are due.
+    notices: ArrayVec<(u32, Notice), NOTICES_PER_LOOP>,
     /// What they have carried is to be logged.
     carriers: ArrayVec<u32, MAX_CHANGES>,
 }
 
-fn marks_of(connection: &Forwarded) -> u16 {
-    let strange = if connection.introduced_at().is_some() { STRANGE } else { 0 };
+fn flags_of(connection: &Forwarded) -> u16 {
+    let needs_header = if connection.introduced_at().is_some() { NEEDS_HEADER } else { 0 };
     let done = if connection.is_closed() { DONE } else { 0 };
-    KNOWN | strange | done | if connection.is_half_open() { HALF_OPEN } else { 0 }
+    KNOWN | needs_header | done | if connection.is_half_open() { HALF_OPEN } else { 0 }
 }
 
 fn clock(now_us: u64) -> u32 {
@@ -162,14 +160,14 @@ fn clock(now_us: u64) -> u32 {
 }
 
 impl Track {
-    fn new(now_us: u64, marks: u16) -> Track {
-        Track { marks, used: clock(now_us), probed: clock(now_us), ..Track::default() }
+    fn new(now_us: u64, flags: u16) -> Track {
+        Track { flags, used: clock(now_us), probed: clock(now_us), ..Track::default() }
     }
 
     /// How long after one probe the next may come, if both ends have answered.
     fn silence_us(&self, keepalive: &Keepalive) -> u64 {
         // Another node may have seen one FIN or both, and each probe would keep an end in TIME-WAIT.
-        let least = if self.marks & (INHERITED | FIN | FIN << 1) == 0 { 0 } else { TIME_WAIT_US };
+        let least = if self.flags & (INHERITED | FIN | FIN << 1) == 0 { 0 } else { TIME_WAIT_US };
         keepalive.idle_us.max(least)
     }
 
@@ -186,10 +184,10 @@ impl Tracker {
         *self = Tracker { inherited: 0..if missed { places.0 } else { 0 }, ..Tracker::default() };
         self.make_room(shard);
         for id in 0..places.0 as u32 {
-            let marks =
-                shard.forwarded(id).map_or(0, |connection| marks_of(connection) | INHERITED);
-            self.tracks.push(Track::new(now_us, marks));
-            if marks & DONE != 0 {
+            let flags =
+                shard.forwarded(id).map_or(0, |connection| flags_of(connection) | INHERITED);
+            self.tracks.push(Track::new(now_us, flags));
+            if flags & DONE != 0 {
                 self.leaving.push_back((id, now_us));
             }
         }
@@ -224,11 +222,11 @@ impl Tracker {
         shard: &Shard,
     ) -> bool {
         let Some(track) = self.tracks.get_mut(origin.id as usize) else { return false };
-        if track.marks != KNOWN || segment.fin() {
+        if track.flags != KNOWN || segment.fin() {
             return false;
         }
         if connection.is_direct() {
-            track.hear(now_us, &Word::of_plain(origin, segment), shard);
+            track.hear(now_us, &Observed::of_plain(origin, segment), shard);
         } else {
             if !segment.payload.is_empty() {
                 track.used = clock(now_us);
@@ -252,7 +250,7 @@ impl Tracker {
             Some(segment)
                 if !segment.fin() || checksum == RxChecksum::Good || segment.is_sound() =>
             {
-                self.note(now_us, Word::of_plain(origin, &segment), shard)
+                self.note(now_us, Observed::of_plain(origin, &segment), shard)
             }
             _ => Fate::Passes,
         }
@@ -260,87 +258,87 @@ impl Tracker {
 
     /// Notes any segment.
     #[inline(never)]
-    pub fn note(&mut self, now_us: u64, word: Word, shard: &Shard) -> Fate {
-        let Origin { id, from_server } = word.origin;
+    pub fn note(&mut self, now_us: u64, observed: Observed, shard: &Shard) -> Fate {
+        let Origin { id, from_server } = observed.origin;
         if shard.forwarded(id).is_some_and(Forwarded::is_direct) {
-            return self.note_direct(now_us, word, shard);
+            return self.note_direct(now_us, observed, shard);
         }
-        if word.flags.rst() && word.seq == PROBE {
-            // Who waits for a SYN-ACK answers a probe like this, and waits on. So does who knows of no
-            // connection: that counts as no answer.
+        if observed.flags.rst() && observed.seq == PROBE {
+            // An end answers a probe like this in SYN-SENT, or without a connection. That counts as no answer.
             return Fate::Ends;
         }
         let introduced_at = shard.forwarded(id).and_then(Forwarded::introduced_at);
-        let known = self.tracks.get_mut(id as usize).filter(|track| track.marks != 0);
-        // Without marks its end waits to be logged.
+        let known = self.tracks.get_mut(id as usize).filter(|track| track.flags != 0);
+        // Without flags, its end waits to be logged.
         let Some(track) = known else { return Fate::Passes };
         let (from, to) = (usize::from(from_server), usize::from(!from_server));
-        track.marks &= !(PROBED << from);
-        if word.end != word.seq {
+        track.flags &= !(PROBED << from);
+        if observed.end != observed.seq {
             track.used = clock(now_us);
-            if !word.flags.fin() {
-                track.marks &= !INHERITED;
+            if !observed.flags.fin() {
+                track.flags &= !INHERITED;
             }
         }
-        if track.marks & AWAITED != 0 && from_server {
-            if word.flags.rst() {
+        if track.flags & AWAITED != 0 && from_server {
+            if observed.flags.rst() {
                 return self.note_refusal(now_us, id, shard);
             }
-            if !word.flags.syn() {
+            if !observed.flags.syn() {
                 self.report(id, ForwardChange::PortInUse);
                 return Fate::Ends;
             }
-            track.marks &= !AWAITED;
+            track.flags &= !AWAITED;
             // The client hears of this server, so it gets no other one.
             self.changes.retain(|(other, change)| *other != id || !change.is_retry());
             // What the client is about to acknowledge.
-            track.acked[to] = word.end;
+            track.acked[to] = observed.end;
         }
         // After a takeover this node does not know what is expected.
         let is_near = |number: SeqNumber, expected: SeqNumber| {
             expected == SeqNumber::default() || number.distance(expected).unsigned_abs() < REACH
         };
-        // Who has forged the SYN does not know the server's number.
+        // The sender of a forged SYN does not know the server's number.
         let answers = !from_server
-            && track.marks & (AWAITED | HALF_OPEN) == HALF_OPEN
-            && word.flags.ack()
-            && !word.flags.rst()
-            && is_near(word.ack, track.acked[from]);
+            && track.flags & (AWAITED | HALF_OPEN) == HALF_OPEN
+            && observed.flags.ack()
+            && !observed.flags.rst()
+            && is_near(observed.ack, track.acked[from]);
         if answers && self.changes.try_push((id, ForwardChange::Established)).is_ok() {
-            track.marks &= !HALF_OPEN;
+            track.flags &= !HALF_OPEN;
         }
-        if word.flags.ack() {
-            track.acknowledge_any(&word, shard);
-            if track.acked[to] == SeqNumber::default() && !word.flags.rst() {
-                track.acked[to] = word.seq;
-                track.marks |= GUESSED << to;
+        if observed.flags.ack() {
+            track.acknowledge_any(&observed, shard);
+            if track.acked[to] == SeqNumber::default() && !observed.flags.rst() {
+                track.acked[to] = observed.seq;
+                track.flags |= GUESSED << to;
             }
         }
-        if word.flags.fin() {
-            track.fins[from] = word.end;
-            track.marks |= FIN << from;
-            track.blame(&word);
+        if observed.flags.fin() {
+            track.fins[from] = observed.end;
+            track.flags |= FIN << from;
+            track.blame(&observed);
         }
-        let closed = track.marks & (FIN | FIN << 1 | GUESSED | GUESSED << 1) == FIN | FIN << 1
+        let closed = track.flags & (FIN | FIN << 1 | GUESSED | GUESSED << 1) == FIN | FIN << 1
             && track.acked[0].ge(track.fins[1])
             && track.acked[1].ge(track.fins[0]);
-        let reset = word.flags.rst() && is_near(word.seq, track.acked[to]);
-        let first = introduced_at.filter(|_| track.marks & STRANGE != 0 && word.flags.ack());
-        if (closed || reset) && track.marks & DONE == 0 {
+        let reset = observed.flags.rst() && is_near(observed.seq, track.acked[to]);
+        let first =
+            introduced_at.filter(|_| track.flags & NEEDS_HEADER != 0 && observed.flags.ack());
+        if (closed || reset) && track.flags & DONE == 0 {
             if reset {
-                track.blame(&word);
+                track.blame(&observed);
             }
             self.close(now_us, id);
         }
         match first {
             None => Fate::Passes,
             // If the header is lost, the client sends its first byte again: it misses the acknowledgment.
-            Some(first) if !from_server && word.seq.le(first) => Fate::Follows,
+            Some(first) if !from_server && observed.seq.le(first) => Fate::Follows,
             Some(_) if !from_server => Fate::Passes,
-            Some(first) if word.ack.lt(first) => Fate::Lacks,
+            Some(first) if observed.ack.lt(first) => Fate::Lacks,
             Some(_) => {
                 if self.changes.try_push((id, ForwardChange::HeaderTaken)).is_ok() {
-                    self.tracks[id as usize].marks &= !STRANGE;
+                    self.tracks[id as usize].flags &= !NEEDS_HEADER;
                 }
                 Fate::Passes
             }
@@ -350,7 +348,7 @@ impl Tracker {
     /// A connection is over. If that finds no room in the log now, its removal says so.
     fn close(&mut self, now_us: u64, id: u32) {
         let track = &mut self.tracks[id as usize];
-        track.marks = track.marks & !AWAITED | DONE;
+        track.flags = track.flags & !AWAITED | DONE;
         self.leaving.push_back((id, now_us));
         self.report(id, ForwardChange::Closed);
     }
@@ -358,14 +356,14 @@ impl Tracker {
     /// Whether a client's SYN is for the next step, as all are whose server has not answered. Where the old
     /// connection is over the client gets a new one.
     pub fn leaves_to_step(&mut self, id: u32) -> bool {
-        let marks = self.tracks.get(id as usize).map_or(0, |track| track.marks);
-        if marks & DONE != 0 {
+        let flags = self.tracks.get(id as usize).map_or(0, |track| track.flags);
+        if flags & DONE != 0 {
             self.report(id, ForwardChange::Ended);
         }
-        marks == 0 || marks & (AWAITED | STRANGE | DONE) != 0
+        flags == 0 || flags & (AWAITED | NEEDS_HEADER | DONE) != 0
     }
 
-    /// Has something about a connection logged. Without room it is seen again.
+    /// Queues a change for the log. Without room it is detected again later.
     pub fn report(&mut self, id: u32, what: ForwardChange) {
         let is_new = !self.changes.contains(&(id, what));
         let ends = matches!(what, ForwardChange::Ended | ForwardChange::Unanswered);
@@ -376,19 +374,18 @@ impl Tracker {
 
     fn forget(&mut self, id: u32) {
         if let Some(track) = self.tracks.get_mut(id as usize) {
-            track.marks = 0;
+            track.flags = 0;
         }
-        self.telling.retain(|(other, _)| *other != id);
+        self.notices.retain(|(other, _)| *other != id);
     }
 
-    /// The shard has ended a connection by itself: what waits to be logged is not about the next one with its
-    /// number.
+    /// The shard has ended a connection by itself: what waits to be logged is not about the next one with its number.
     pub fn drop_connection(&mut self, id: u32) {
         self.forget(id);
         self.changes.retain(|(other, _)| *other != id);
     }
 
-    /// Looks for what time brings. `all`: at those too that may be silent.
+    /// Handles timeouts. `all`: also scans for silent connections.
     pub fn look(&mut self, now_us: u64, shard: &Shard, all: bool) {
         while let Some(&(id, since_us)) = self.leaving.front() {
             let stays = now_us < since_us + LINGER_US && self.leaving.len() <= shard.most_closed();
@@ -396,33 +393,33 @@ impl Tracker {
                 break;
             }
             self.leaving.pop_front();
-            if self.tracks[id as usize].marks & DONE != 0 {
+            if self.tracks[id as usize].flags & DONE != 0 {
                 self.report(id, ForwardChange::Ended);
             }
         }
         self.look_at_copies(now_us, shard);
         self.end_pauses(now_us);
-        if !all || !self.telling.is_empty() {
+        if !all || !self.notices.is_empty() {
             return;
         }
         for _ in 0..LOOKED_AT.min(self.tracks.len()) {
-            if self.telling.is_full() {
+            if self.notices.is_full() {
                 return;
             }
             self.next = (self.next + 1) % self.tracks.len();
             let id = self.next as u32;
             self.note_carrier(now_us, id);
             if let Some(what) = self.due(now_us, id, shard) {
-                self.telling.push((id, what));
+                self.notices.push((id, what));
             }
         }
     }
 
-    /// What the ends of a silent connection have to be told now.
-    fn due(&self, now_us: u64, id: u32, shard: &Shard) -> Option<Telling> {
+    /// The notice that is due for a silent connection.
+    fn due(&self, now_us: u64, id: u32, shard: &Shard) -> Option<Notice> {
         let track = &self.tracks[id as usize];
         let silent_us = Track::since_us(now_us, track.used);
-        if track.marks == 0 || track.marks & DONE != 0 || silent_us < LINGER_US {
+        if track.flags == 0 || track.flags & DONE != 0 || silent_us < LINGER_US {
             return None;
         }
         if shard.forwarded(id).is_some_and(Forwarded::is_direct) {
@@ -430,35 +427,35 @@ impl Tracker {
         }
         let (idle_us, keepalive) = shard.forwarded_patience(id);
         let probed_us = Track::since_us(now_us, track.probed);
-        if track.marks & HALF_OPEN != 0 {
+        if track.flags & HALF_OPEN != 0 {
             // A client that waits for its server knows of no connection yet: it is not probed.
             let patience_us = shard.prospects(id).map_or(0, |(patience_us, _)| patience_us);
-            return (probed_us > patience_us.max(HANDSHAKE_US)).then_some(Telling::Reset);
+            return (probed_us > patience_us.max(HANDSHAKE_US)).then_some(Notice::Reset);
         }
         if idle_us.is_some_and(|most| silent_us > most) {
-            return Some(Telling::Reset);
+            return Some(Notice::Reset);
         }
         // The probe at a takeover may have outdated numbers, which some ends ignore.
-        if track.marks & (PROBED | PROBED << 1) == 0 || track.marks & INHERITED != 0 {
+        if track.flags & (PROBED | PROBED << 1) == 0 || track.flags & INHERITED != 0 {
             return (silent_us >= keepalive.idle_us && probed_us >= track.silence_us(&keepalive))
-                .then_some(Telling::Probe);
+                .then_some(Notice::Probe);
         }
         let gone = track.probes >= keepalive.probes;
-        let what = if gone { Telling::Reset } else { Telling::Probe };
+        let what = if gone { Notice::Reset } else { Notice::Probe };
         (probed_us >= keepalive.interval_us).then_some(what)
     }
 
-    /// Whether the ends of any connection have to be told something.
+    /// Whether any notice is due.
     #[inline]
-    pub fn has_telling(&self) -> bool {
-        !self.telling.is_empty() || !self.inherited.is_empty()
+    pub fn has_notices(&self) -> bool {
+        !self.notices.is_empty() || !self.inherited.is_empty()
     }
 
-    /// The next connection whose ends have to be told something.
-    pub fn next_telling(&mut self) -> Option<(u32, Telling)> {
-        let due = self.telling.pop();
-        let is_open = |id: &usize| self.tracks[*id].marks & (KNOWN | AWAITED | DONE) == KNOWN;
-        due.or_else(|| Some((self.inherited.find(is_open)? as u32, Telling::Probe)))
+    /// The next notice, and its connection.
+    pub fn next_notice(&mut self) -> Option<(u32, Notice)> {
+        let due = self.notices.pop();
+        let is_open = |id: &usize| self.tracks[*id].flags & (KNOWN | AWAITED | DONE) == KNOWN;
+        due.or_else(|| Some((self.inherited.find(is_open)? as u32, Notice::Probe)))
     }
 
     /// The ends of a connection are being probed. Returns the number and the acknowledgment for each, the client
@@ -466,14 +463,14 @@ impl Tracker {
     pub fn probe(&mut self, now_us: u64, id: u32, shard: &Shard) -> [(SeqNumber, SeqNumber); 2] {
         let unknown = [(PROBE, PROBE); 2];
         let Some(track) = self.tracks.get_mut(id as usize) else { return unknown };
-        if track.marks & (PROBED | PROBED << 1) == 0 {
+        if track.flags & (PROBED | PROBED << 1) == 0 {
             track.probes = 0;
         }
         track.probes += 1;
         if Track::since_us(now_us, track.probed) >= TIME_WAIT_US {
-            track.marks &= !INHERITED;
+            track.flags &= !INHERITED;
         }
-        track.marks |= PROBED | PROBED << 1;
+        track.flags |= PROBED | PROBED << 1;
         track.probed = clock(now_us);
         // Firewalls drop made-up numbers, so those that the last primary has reported come before them.
         let known = [track.acked, shard.forwarded_acked(id)]
@@ -488,7 +485,7 @@ impl Tracker {
         let Some(track) = self.tracks.get(id as usize) else { return [None; 2] };
         let [client, server] =
             track.acked.map(|acked| Some(acked).filter(|&acked| acked != SeqNumber::default()));
-        [client.filter(|_| track.marks & HALF_OPEN == 0), server]
+        [client.filter(|_| track.flags & HALF_OPEN == 0), server]
     }
 }
 
@@ -501,10 +498,10 @@ mod tests {
 
     use super::*;
 
-    fn says(from_server: bool, seq: u32, ack: u32, flags: Flags) -> Word {
+    fn segment_from(from_server: bool, seq: u32, ack: u32, flags: Flags) -> Observed {
         let (seq, ack) = (SeqNumber(seq), SeqNumber(ack));
         let end = seq + u32::from(flags.fin());
-        Word { origin: Origin { id: 0, from_server }, seq, end, ack, flags }
+        Observed { origin: Origin { id: 0, from_server }, seq, end, ack, flags }
     }
 
     /// After a takeover, of which both ends were told.
@@ -520,7 +517,7 @@ mod tests {
     #[test]
     fn what_one_end_says_is_enough_to_ask_the_other_with_its_numbers() {
         let (mut tracker, shard) = inherited();
-        tracker.note(0, says(false, 1000, 7000, Flags::ACK), &shard);
+        tracker.note(0, segment_from(false, 1000, 7000, Flags::ACK), &shard);
         let expected =
             [(6999, 1000), (999, 7000)].map(|(seq, ack)| (SeqNumber(seq), SeqNumber(ack)));
         assert_eq!(tracker.probe(0, 0, &shard), expected);
@@ -530,11 +527,11 @@ mod tests {
     fn a_fin_from_before_a_takeover_is_not_taken_for_acknowledged() {
         let (mut tracker, shard) = inherited();
         let fin = Flags::ACK | Flags::FIN;
-        tracker.note(0, says(false, 1001, 7001, Flags::ACK), &shard);
-        tracker.note(0, says(false, 1000, 7001, fin), &shard);
-        tracker.note(0, says(true, 7000, 1000, fin), &shard);
+        tracker.note(0, segment_from(false, 1001, 7001, Flags::ACK), &shard);
+        tracker.note(0, segment_from(false, 1000, 7001, fin), &shard);
+        tracker.note(0, segment_from(true, 7000, 1000, fin), &shard);
         assert!(tracker.leaving.is_empty());
-        tracker.note(0, says(true, 7001, 1001, Flags::ACK), &shard);
+        tracker.note(0, segment_from(true, 7001, 1001, Flags::ACK), &shard);
         assert_eq!(tracker.leaving.len(), 1);
     }
 
@@ -543,7 +540,7 @@ mod tests {
     fn after_a_takeover_one_silence_outlasts_time_wait() {
         let (mut tracker, shard) = inherited();
         let keepalive = Keepalive { idle_us: 3_000_000, interval_us: 1_000_000, probes: 6 };
-        tracker.tracks[0].marks |= INHERITED;
+        tracker.tracks[0].flags |= INHERITED;
         tracker.probe(1_000_000, 0, &shard);
         assert_eq!(tracker.tracks[0].silence_us(&keepalive), TIME_WAIT_US);
         tracker.probe(67_000_000, 0, &shard);

@@ -53,8 +53,7 @@ impl Channel {
         Channel { peer, number, link, session, log, counts: false, progress, tail, exchange }
     }
 
-    /// One of those that are not in use, or a new one: taking its memory takes longer than clients
-    /// should wait when roles change.
+    /// Reuses an idle channel if there is one: allocation would delay clients when roles change.
     fn take(
         idle: &mut Vec<Channel>,
         (peer, number): (PeerIndex, u16),

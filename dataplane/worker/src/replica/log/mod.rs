@@ -7,6 +7,7 @@
 pub(crate) mod channel;
 mod milestones;
 mod reader;
+pub(super) mod transfer;
 mod writer;
 
 use replication::{
@@ -23,7 +24,7 @@ use crate::nic::Nic;
 
 use self::channel::{Channel, Opening};
 use self::milestones::Milestones;
-use super::transfer::StateTransfer;
+use self::transfer::StateTransfer;
 
 /// Frames of a link's queue that the log leaves to heartbeats: they tell that the link lives.
 const CONTROL_FRAMES: usize = 16;
@@ -106,8 +107,7 @@ impl<P> WorkerLog<P> {
         }
     }
 
-    /// Takes down what is confirmed, and tells the recorder what the logs and the shards got, at
-    /// `now_ns`.
+    /// Takes down what is confirmed, and tells the recorder what the logs and the shards got, at `now_ns`.
     pub fn note(&mut self, now_ns: u64, counters: &Counters, recorder: &mut Recorder) {
         for Channel { session, progress, .. } in &mut self.channels {
             progress.confirm(session.confirmed());
@@ -122,8 +122,7 @@ impl<P> WorkerLog<P> {
         recorder.confirmed(confirmed);
     }
 
-    /// Moves each log to the link that the directive names. What was sent on the other one may be
-    /// lost.
+    /// Moves each log to the link that the directive names. What was sent on the other one may be lost.
     pub fn change_links(&mut self, directive: &Directive, counters: &mut Counters) {
         for channel in &mut self.channels {
             let logs = match channel.exchange {
@@ -139,8 +138,7 @@ impl<P> WorkerLog<P> {
         }
     }
 
-    /// Sees to it that a log that moves finds the way known: heartbeats, which take every link, are
-    /// the lead's alone.
+    /// Resolves the peers on all links before a log moves. Heartbeats do that only for the lead.
     pub fn learn_ways<N: Nic>(&self, now_us: u64, io: &mut Io<N>) {
         let Io { ports: Ports { links, .. }, counters, .. } = io;
         for channel in &self.channels {

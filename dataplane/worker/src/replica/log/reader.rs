@@ -96,8 +96,7 @@ impl<P> WorkerLog<P> {
         }
     }
 
-    /// Gives the others what this node holds, once all that it received of it is applied: nothing
-    /// follows any more.
+    /// Gives the others what this node holds, once all that it received of it is applied: nothing follows any more.
     pub fn give_tails(&mut self) {
         for place in 0..self.channels.len() {
             let Some((channel, followed)) = exchange_at(&mut self.channels, place) else {

@@ -16,9 +16,9 @@ use replication::{
 
 use crate::io::Io;
 use crate::nic::Nic;
-use crate::replica::transfer::StateTransfer;
 
 use super::channel::Channel;
+use super::transfer::StateTransfer;
 use super::{PeerLogs, WorkerLog, is_same};
 
 /// What a record costs in a batch beside its body, and a digest record as a whole.
@@ -35,7 +35,7 @@ pub(crate) struct Missed {
 }
 
 impl<P> WorkerLog<P> {
-    /// Begins to serve: what was followed is over, and all logs begin. Says what [`change`](Self::change) does.
+    /// Begins to serve: ends the followed log and starts its own. Returns as [`change`](Self::change) does.
     pub fn begin<N: Nic>(
         &mut self,
         now_us: u64,
@@ -49,9 +49,8 @@ impl<P> WorkerLog<P> {
         self.change(now_us, logs, mode, io)
     }
 
-    /// Acts on what has become of each log, and says whether anything has. Open: what waits may leave,
-    /// nobody will confirm it any more. A log that is over is waited for no longer, by what waits already
-    /// neither.
+    /// Applies changes to the logs, and returns whether there were any. An open gate releases all packets. No packet
+    /// waits for a log that has ended, not even those already in the gate.
     pub fn change<N: Nic>(
         &mut self,
         now_us: u64,
@@ -94,20 +93,18 @@ impl<P> WorkerLog<P> {
             let rate = io.node.handover_bytes_per_second;
             self.transfer = Some(StateTransfer::new(peer, now_us, rate));
         }
-        // Open is open, whatever is said of a log.
+        // With an open gate no log counts.
         self.count(peer, log.counts && mode == GateMode::Confirmed, io);
     }
 
-    /// From here on nothing leaves that this log has not confirmed; or it is not waited for any
-    /// more.
+    /// From here on nothing leaves that this log has not confirmed; or it is not waited for any more.
     fn count<N: Nic>(&mut self, peer: PeerIndex, counts: bool, io: &mut Io<N>) {
         let WorkerLog { channels, transfer, milestones, lsn, .. } = self;
         let channel = channels.iter_mut().find(|channel| channel.peer == peer);
         let Some(channel) = channel.filter(|channel| channel.counts != counts) else { return };
         channel.counts = counts;
         milestones.due |= counts;
-        // Who counts with others has to know its place in this log, too, which it is told at the
-        // end of this loop.
+        // With milestones, the node must also know its place in the log. It gets that at the end of this loop.
         let last = if milestones.on { *lsn } else { channel.progress.last_closed() };
         match transfer.as_mut().filter(|transfer| transfer.to == peer) {
             Some(transfer) => transfer.count(counts.then_some(last)),
@@ -129,8 +126,7 @@ impl<P> WorkerLog<P> {
         }
     }
 
-    /// Bytes that a loop's record of `body_len` needs in each log, with all that may follow it in the same
-    /// batch.
+    /// Bytes that a loop's record of `body_len` needs in each log, with all that may follow it in the same batch.
     #[inline]
     pub fn need(&self, body_len: usize, shards: usize) -> usize {
         RECORD_BYTES + body_len + DIGEST_BYTES * shards + self.milestones.need()
@@ -150,7 +146,7 @@ impl<P> WorkerLog<P> {
         required.map(|channel| channel.session.room()).min().unwrap_or(0)
     }
 
-    /// Whether anybody is told of the shard at `place`.
+    /// Whether any log takes records of the shard at `place`.
     #[inline]
     pub fn wants(&self, place: usize) -> bool {
         let has = |transfer: &StateTransfer| transfer.has(place);
@@ -218,8 +214,7 @@ impl<P> WorkerLog<P> {
         confirmed_by_all(counting.map(|channel| &channel.progress))
     }
 
-    /// Up to where a majority holds the logs: of the in-sync set, and of the one that it is about
-    /// to become.
+    /// Up to where a majority holds the logs: of the in-sync set, and of the one that it is about to become.
     pub fn confirmed_by_majority(&self) -> Lsn {
         let mut logs = self.logs.iter().flatten();
         if !logs.any(|log| log.votes != Votes::NONE) {

@@ -14,7 +14,7 @@ use engine::seq::SeqNumber;
 use engine::shard::{ForwardChange, Origin, Shard};
 
 use super::{
-    DONE, FIN, Fate, HALF_OPEN, INHERITED, PROBE, PROBED, REACH, Telling, Track, Tracker, Word,
+    DONE, FIN, Fate, HALF_OPEN, INHERITED, Notice, Observed, PROBE, PROBED, REACH, Track, Tracker,
     clock,
 };
 
@@ -28,16 +28,16 @@ const OPENING_US: u64 = 10_000_000;
 impl Track {
     /// Notes the numbers of a client's segment: what it expects next, and what its server does.
     #[inline(always)]
-    pub(super) fn hear(&mut self, now_us: u64, word: &Word, shard: &Shard) {
-        if word.ack != self.acked[0] || word.end != word.seq {
+    pub(super) fn hear(&mut self, now_us: u64, observed: &Observed, shard: &Shard) {
+        if observed.ack != self.acked[0] || observed.end != observed.seq {
             self.used = clock(now_us);
         }
-        if word.ack != self.acked[0] {
+        if observed.ack != self.acked[0] {
             self.fins[0] = self.acked[0];
-            self.acknowledge(word.origin, word.ack, shard);
+            self.acknowledge(observed.origin, observed.ack, shard);
         }
         // The server's acknowledgments do not come here, so what the client has sent counts.
-        self.acknowledge(Origin { from_server: true, ..word.origin }, word.end, shard);
+        self.acknowledge(Origin { from_server: true, ..observed.origin }, observed.end, shard);
     }
 
     /// Whether the client has acknowledged a single number last. That is a FIN, next to always.
@@ -45,60 +45,60 @@ impl Track {
         self.fins[0] != SeqNumber::default() && self.acked[0].distance(self.fins[0]) == 1
     }
 
-    /// What the ends of a silent connection have to be told now.
+    /// The notice that is due for a silent connection.
     pub(super) fn due_direct(
         &self,
         now_us: u64,
         (idle_us, keepalive): (Option<u64>, Keepalive),
-    ) -> Option<Telling> {
+    ) -> Option<Notice> {
         let silent_us = Track::since_us(now_us, self.used);
         let probed_us = Track::since_us(now_us, self.probed);
-        if self.marks & HALF_OPEN != 0 {
-            return (silent_us.min(probed_us) > OPENING_US).then_some(Telling::Nothing);
+        if self.flags & HALF_OPEN != 0 {
+            return (silent_us.min(probed_us) > OPENING_US).then_some(Notice::Nothing);
         }
         if idle_us.is_some_and(|most| silent_us > most) {
-            return Some(Telling::Reset);
+            return Some(Notice::Reset);
         }
-        let was_probed = self.marks & PROBED != 0;
-        if self.marks & FIN != 0 {
+        let was_probed = self.flags & PROBED != 0;
+        if self.flags & FIN != 0 {
             let most = if self.has_server_closed() { CLOSED_US } else { HALF_CLOSED_US };
             // Asked once: a client in TIME-WAIT stays there for longer each time.
             let was_asked = self.probed.wrapping_sub(self.used).cast_signed() > 0;
             return match silent_us > most {
-                true => Some(Telling::Nothing),
-                false => (!self.has_server_closed() && !was_asked).then_some(Telling::Probe),
+                true => Some(Notice::Nothing),
+                false => (!self.has_server_closed() && !was_asked).then_some(Notice::Probe),
             };
         }
         if !was_probed {
-            return (silent_us.min(probed_us) >= keepalive.idle_us).then_some(Telling::Probe);
+            return (silent_us.min(probed_us) >= keepalive.idle_us).then_some(Notice::Probe);
         }
-        let what = if self.probes >= keepalive.probes { Telling::Reset } else { Telling::Probe };
+        let what = if self.probes >= keepalive.probes { Notice::Reset } else { Notice::Probe };
         (probed_us >= keepalive.interval_us).then_some(what)
     }
 }
 
 impl Tracker {
     /// Notes a client's segment.
-    pub(super) fn note_direct(&mut self, now_us: u64, word: Word, shard: &Shard) -> Fate {
-        let (id, flags) = (word.origin.id, word.flags);
-        let known = self.tracks.get_mut(id as usize).filter(|track| track.marks != 0);
-        // Without marks its end waits to be logged.
+    pub(super) fn note_direct(&mut self, now_us: u64, observed: Observed, shard: &Shard) -> Fate {
+        let (id, flags) = (observed.origin.id, observed.flags);
+        let known = self.tracks.get_mut(id as usize).filter(|track| track.flags != 0);
+        // Without flags, its end waits to be logged.
         let Some(track) = known else { return Fate::Passes };
-        let was_probed = track.marks & PROBED != 0;
-        track.marks &= !(PROBED | PROBED << 1);
+        let was_probed = track.flags & PROBED != 0;
+        track.flags &= !(PROBED | PROBED << 1);
         if flags.rst() {
             let expected = track.acked[1];
             let is_near = expected == SeqNumber::default()
-                || word.seq.distance(expected).unsigned_abs() < REACH;
-            if word.seq == PROBE || was_probed && is_near && track.marks & FIN != 0 {
+                || observed.seq.distance(expected).unsigned_abs() < REACH;
+            if observed.seq == PROBE || was_probed && is_near && track.flags & FIN != 0 {
                 // It knows of no connection: it has closed it, or waits for a SYN-ACK.
-                if track.marks & HALF_OPEN == 0 {
+                if track.flags & HALF_OPEN == 0 {
                     self.report(id, ForwardChange::Ended);
                 }
                 return Fate::Ends;
             }
-            if is_near && track.marks & DONE == 0 {
-                track.blame(&word);
+            if is_near && track.flags & DONE == 0 {
+                track.blame(&observed);
                 self.close(now_us, id);
             }
             return Fate::Passes;
@@ -109,24 +109,24 @@ impl Tracker {
         if !flags.ack() {
             return Fate::Passes;
         }
-        track.hear(now_us, &word, shard);
-        track.marks &= !INHERITED;
-        if flags.fin() && track.marks & FIN == 0 {
-            track.marks |= FIN;
+        track.hear(now_us, &observed, shard);
+        track.flags &= !INHERITED;
+        if flags.fin() && track.flags & FIN == 0 {
+            track.flags |= FIN;
             track.discount_fin();
-            track.blame(&word);
+            track.blame(&observed);
         }
         // Nobody else answers the server's SYN.
-        let answers = track.marks & HALF_OPEN != 0;
+        let answers = track.flags & HALF_OPEN != 0;
         if answers && self.changes.try_push((id, ForwardChange::Established)).is_ok() {
-            track.marks &= !HALF_OPEN;
+            track.flags &= !HALF_OPEN;
         }
         Fate::Passes
     }
 
-    /// Whether the client has said its last word.
+    /// Whether the client has finished sending.
     pub fn is_closing(&self, id: u32) -> bool {
-        self.tracks.get(id as usize).is_some_and(|track| track.marks & FIN != 0)
+        self.tracks.get(id as usize).is_some_and(|track| track.flags & FIN != 0)
     }
 
     /// Whether a client's repeated SYN is for the next step: its old connection is over, or its server has had
@@ -138,7 +138,7 @@ impl Tracker {
         }
         let Some(track) = self.tracks.get_mut(id as usize) else { return false };
         let since_us = Track::since_us(now_us, track.probed);
-        let is_late = track.marks & HALF_OPEN != 0
+        let is_late = track.flags & HALF_OPEN != 0
             && shard
                 .prospects(id)
                 .is_some_and(|(patience_us, has_next)| has_next && since_us >= patience_us);

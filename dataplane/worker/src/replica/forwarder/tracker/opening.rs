@@ -9,7 +9,7 @@ use engine::shard::{ForwardChange, Origin, Shard};
 use engine::wire::segment::Segment;
 use engine::wire::{Checksums, ipv6};
 
-use super::{AWAITED, Fate, KNOWN, Track, Tracker, marks_of};
+use super::{AWAITED, Fate, KNOWN, Track, Tracker, flags_of};
 
 /// SYNs of which there is a copy; others come again by themselves.
 pub(super) const MOST_COPIES: usize = 1024;
@@ -51,18 +51,18 @@ impl Tracker {
                 self.tracks.resize(id as usize + 1, Track::default());
             }
             let track = &mut self.tracks[id as usize];
-            if track.marks != 0 {
+            if track.flags != 0 {
                 continue;
             }
             let connection = shard.forwarded(id);
             if let Some(connection) = connection.filter(|connection| connection.is_direct()) {
                 // Nobody hears its server's answer.
-                *track = Track::new(now_us, marks_of(connection));
+                *track = Track::new(now_us, flags_of(connection));
                 track.acked[1] = segment.seq + 1;
                 continue;
             }
             let next = segment.seq + 1;
-            *track = Track::new(now_us, AWAITED | connection.map_or(KNOWN, marks_of));
+            *track = Track::new(now_us, AWAITED | connection.map_or(KNOWN, flags_of));
             // What the server has to answer.
             track.acked[1] = next;
             let mut packet = ArrayVec::new();
@@ -104,7 +104,7 @@ impl Tracker {
     /// Whether the connection of this SYN still waits for a server.
     fn awaits(&self, copy: &SynCopy) -> bool {
         let track = &self.tracks[copy.id as usize];
-        track.marks & AWAITED != 0 && track.acked[1] == copy.next
+        track.flags & AWAITED != 0 && track.acked[1] == copy.next
     }
 
     fn take_copy(&mut self, id: u32) -> Option<SynCopy> {

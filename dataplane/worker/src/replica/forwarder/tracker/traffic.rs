@@ -9,7 +9,8 @@ use engine::shard::{ForwardChange, ForwardReport, Origin, Shard, Why};
 use engine::tcp::State;
 
 use super::{
-    AWAITED, DONE, FIN, GUESSED, HALF_OPEN, KNOWN, MAX_CHANGES, PROBED, Track, Tracker, Word, clock,
+    AWAITED, DONE, FIN, GUESSED, HALF_OPEN, KNOWN, MAX_CHANGES, Observed, PROBED, Track, Tracker,
+    clock,
 };
 
 /// A connection that goes on is reported so often at most.
@@ -27,7 +28,7 @@ pub(super) struct Traffic {
 
 /// What this node says of a connection in a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct TrackStatus {
     pub state: State,
     /// Since data came last.
     pub idle_us: u64,
@@ -41,23 +42,23 @@ impl Track {
     pub fn acknowledge(&mut self, origin: Origin, ack: SeqNumber, shard: &Shard) {
         let end = usize::from(origin.from_server);
         let known = mem::replace(&mut self.acked[end], ack);
-        let is_known = known != SeqNumber::default() && self.marks & GUESSED << end == 0;
+        let is_known = known != SeqNumber::default() && self.flags & GUESSED << end == 0;
         let known = if is_known { known } else { inherited(origin, ack, shard) };
         self.traffic.acked[end] += i64::from(ack.distance(known));
     }
 
     /// The same if the other end may have closed: a FIN has a number, but is no byte.
-    pub fn acknowledge_any(&mut self, word: &Word, shard: &Shard) {
+    pub fn acknowledge_any(&mut self, observed: &Observed, shard: &Shard) {
         let (from, to) =
-            (usize::from(word.origin.from_server), usize::from(!word.origin.from_server));
+            (usize::from(observed.origin.from_server), usize::from(!observed.origin.from_server));
         let closes = |track: &Track| {
-            track.marks & (FIN << to | GUESSED << from) == FIN << to
+            track.flags & (FIN << to | GUESSED << from) == FIN << to
                 && track.acked[from] != SeqNumber::default()
                 && track.acked[from].ge(track.fins[to])
         };
         let before = closes(self);
-        self.acknowledge(word.origin, word.ack, shard);
-        self.marks &= !(GUESSED << from);
+        self.acknowledge(observed.origin, observed.ack, shard);
+        self.flags &= !(GUESSED << from);
         self.traffic.acked[from] -= i64::from(closes(self)) - i64::from(before);
     }
 
@@ -67,8 +68,8 @@ impl Track {
     }
 
     /// Notes which end closes the connection or resets it.
-    pub fn blame(&mut self, word: &Word) {
-        let why = match (word.flags.rst(), word.origin.from_server) {
+    pub fn blame(&mut self, observed: &Observed) {
+        let why = match (observed.flags.rst(), observed.origin.from_server) {
             (true, false) => Why::ClientReset,
             (true, true) => Why::ServerReset,
             (false, false) => Why::ClientClosed,
@@ -79,7 +80,7 @@ impl Track {
 
     /// Whether it has carried bytes since the last report, or has numbers that the next primary needs for its probes.
     fn has_news(&self) -> bool {
-        self.bytes() != [0; 2] || self.traffic.reported == 0 && self.marks == KNOWN
+        self.bytes() != [0; 2] || self.traffic.reported == 0 && self.flags == KNOWN
     }
 
     /// Bytes from the client and to it since the last report.
@@ -101,8 +102,8 @@ impl Tracker {
     pub(super) fn note_carrier(&mut self, now_us: u64, id: u32) {
         let track = &self.tracks[id as usize];
         let is_due = Track::since_us(now_us, track.traffic.reported) >= REPORT_US;
-        if track.marks != 0 && is_due && track.has_news() {
-            // Who finds no room is seen again.
+        if track.flags != 0 && is_due && track.has_news() {
+            // Without room, a later scan finds it again.
             let _full = self.carriers.try_push(id);
         }
     }
@@ -131,7 +132,7 @@ impl Tracker {
         (track.has_news() || why != Why::Unknown).then_some(report)
     }
 
-    /// The shard has heard of them.
+    /// The reports are logged.
     pub fn note_reported(&mut self, now_us: u64, reports: &[(u32, ForwardReport)]) {
         for (id, report) in reports {
             if let Some(track) = self.tracks.get_mut(*id as usize) {
@@ -148,11 +149,11 @@ impl Tracker {
         let (idle_us, _) = shard.forwarded_patience(id);
         let Some(track) = self.tracks.get_mut(id as usize) else { return };
         let silent_us = Track::since_us(now_us, track.used);
-        let why = if track.marks & HALF_OPEN != 0 {
+        let why = if track.flags & HALF_OPEN != 0 {
             Why::ClientSilent
         } else if idle_us.is_some_and(|most| silent_us > most) {
             Why::Limit
-        } else if track.marks & PROBED != 0 {
+        } else if track.flags & PROBED != 0 {
             Why::ClientSilent
         } else {
             Why::ServerSilent
@@ -160,10 +161,10 @@ impl Tracker {
         track.traffic.why = track.traffic.why.or(why);
     }
 
-    /// How a connection fares, if this node knows it.
-    pub fn standing(&self, now_us: u64, id: u32) -> Option<Standing> {
-        let track = self.tracks.get(id as usize).filter(|track| track.marks != 0)?;
-        let has = |marks| track.marks & marks != 0;
+    /// A connection's status, if this node knows it.
+    pub fn status(&self, now_us: u64, id: u32) -> Option<TrackStatus> {
+        let track = self.tracks.get(id as usize).filter(|track| track.flags != 0)?;
+        let has = |flags| track.flags & flags != 0;
         let state = if has(DONE) {
             State::TimeWait
         } else if has(FIN | FIN << 1) {
@@ -175,7 +176,11 @@ impl Tracker {
         } else {
             State::Established
         };
-        Some(Standing { state, idle_us: Track::since_us(now_us, track.used), bytes: track.bytes() })
+        Some(TrackStatus {
+            state,
+            idle_us: Track::since_us(now_us, track.used),
+            bytes: track.bytes(),
+        })
     }
 }
 

@@ -6,11 +6,10 @@
 //! rate (`node.handover_mbit`) and always leave room for records. If a record finds no room, the
 //! transfer fails, and nothing else does.
 
+use engine::shard::Shard;
 use engine::time::Instant;
 use replication::snapshot::{OFFSET_BYTES, PIECE_BYTES, Pieces};
 use replication::{BatchNumber, Lsn, PeerIndex, RecordKind, Session};
-
-use super::shards::Slot;
 
 /// What a record costs in the log beside its body.
 const RECORD_BYTES: usize = replication::record::HEADER_BYTES;
@@ -65,14 +64,12 @@ impl StateTransfer {
         !self.failed && self.complete && self.last <= confirmed
     }
 
-    /// The loop up to which the peer has to have the log, or it has not all that left before its
-    /// log began to count.
+    /// The LSN that the peer must confirm to cover all packets that left before its log counted.
     pub fn settles_at(&self) -> Option<Lsn> {
         self.counts_after
     }
 
-    /// Its log counts from now on: all that left before is in the log up to the loop `after`. Or it
-    /// counts no more.
+    /// Its log counts from now on: all that left before is in the log up to the loop `after`. Or it counts no more.
     pub fn count(&mut self, after: Option<Lsn>) {
         self.counts_after = after;
     }
@@ -137,15 +134,16 @@ impl Allowance {
 }
 
 impl StateTransfer {
-    /// Hands over as much as rate and log allow. At most one shard is saved in a loop. While nobody
-    /// serves there is nothing to spare the link for: it `hurries`. Returns how many shards were sent to their
-    /// end.
-    pub fn give<F>(
+    /// Sends as much as rate and log allow, and returns how many shards it finished. Saves at most one shard in a loop.
+    /// `hurries`: nobody serves, so the rate does not apply. `parts` gives a slot's number, its shard, and the flag
+    /// that requests a step.
+    pub fn give<S>(
         &mut self,
         now_us: u64,
         now: Instant,
         session: &mut Session,
-        slots: &mut [Slot<F>],
+        slots: &mut [S],
+        parts: impl Fn(&mut S) -> (u16, &Shard, &mut bool),
         hurries: bool,
     ) -> u64 {
         if self.failed || self.complete {
@@ -158,7 +156,7 @@ impl StateTransfer {
             if !allowed || session.room() < RESERVE_BYTES + PIECE_COST {
                 return given;
             }
-            let Some(slot) = slots.get_mut(self.place) else {
+            let Some((index, shard, wants_time)) = slots.get_mut(self.place).map(&parts) else {
                 self.complete = true;
                 return given;
             };
@@ -167,23 +165,22 @@ impl StateTransfer {
                     return given;
                 }
                 // While nobody serves, no shard is stepped.
-                if !hurries && slot.shard.now() < now {
-                    slot.wants_time = true;
+                if !hurries && shard.now() < now {
+                    *wants_time = true;
                     return given;
                 }
                 saved = true;
                 self.saved = true;
-                self.pieces.begin(|out| slot.shard.save(out));
+                self.pieces.begin(|out| shard.save(out));
                 self.under_way = true;
             }
             let appended = match self.pieces.next() {
                 Some((offset, bytes)) => {
-                    let parts = [&offset[..], bytes];
-                    session.append(slot.index, RecordKind::SnapshotPiece, &parts)
+                    session.append(index, RecordKind::SnapshotPiece, &[&offset[..], bytes])
                 }
                 None => {
                     let end = self.pieces.end();
-                    session.append(slot.index, RecordKind::SnapshotEnd, &[&end])
+                    session.append(index, RecordKind::SnapshotEnd, &[&end])
                 }
             };
             let Ok(last) = appended else {
