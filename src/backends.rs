@@ -128,7 +128,7 @@ fn refused(pool: &PoolStatus) -> String {
     pool.counters.iter().filter_map(line).collect()
 }
 
-/// What a pool's counter tells of clients that were not served. A node of another release may have more of
+/// Describes a pool's counter of clients that were not served. A node of another release may have more of
 /// them, whose names have to do.
 fn what_became(counter: &str) -> Option<String> {
     let what = match counter {

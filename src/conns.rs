@@ -53,7 +53,7 @@ pub fn checked(words: &[String]) -> Result<String, Failure> {
 }
 
 fn render(page: &ConnPage) -> String {
-    // Who has no relays needs no column for them.
+    // Without relays their column is left out.
     let relayed = page.rows.iter().any(|row| row.backend.is_some());
     let forwarded = page.rows.iter().any(|row| row.forwarded);
     let ending_here = page.rows.is_empty() || page.rows.iter().any(|row| !row.forwarded);
@@ -75,18 +75,18 @@ fn render(page: &ConnPage) -> String {
         let known = |text: String| if row.forwarded { "-".into() } else { text };
         let cells = [
             both(row.state, leg.map(|leg| leg.state)),
-            known(both(row.recv_queue, leg.map(|leg| leg.recv_queue))),
-            known(both(row.send_queue, leg.map(|leg| leg.send_queue))),
+            known(both(row.stats.recv_queue, leg.map(|leg| leg.stats.recv_queue))),
+            known(both(row.stats.send_queue, leg.map(|leg| leg.stats.send_queue))),
             row.local.to_string(),
             remote(row),
             text::printable(&row.service),
             backend.map_or("-".into(), |backend| text::printable(&backend.name)),
-            text::bytes(row.bytes_in),
-            text::bytes(row.bytes_out),
+            text::bytes(row.stats.bytes_in),
+            text::bytes(row.stats.bytes_out),
             rtt(row),
-            known(text::bytes(row.cwnd)),
-            known(row.retransmissions.to_string()),
-            row.idle_us.map_or("-".into(), text::duration_us),
+            known(text::bytes(row.stats.cwnd)),
+            known(row.stats.retransmissions.to_string()),
+            row.stats.idle_us.map_or("-".into(), text::duration_us),
         ];
         let named = columns.iter().zip(cells);
         table.row(named.filter(|(column, _)| shown(column)).map(|(_, cell)| cell));
@@ -111,7 +111,7 @@ fn both(client: impl Display, backend: Option<impl Display>) -> String {
 }
 
 fn rtt(row: &ConnRow) -> String {
-    match (row.rtt_us, row.rtt_var_us) {
+    match (row.stats.rtt_us, row.stats.rtt_var_us) {
         (Some(rtt_us), Some(var_us)) => format!("{rtt_us}/{var_us} us"),
         (Some(rtt_us), None) => format!("{rtt_us} us"),
         (None, _) => "-".into(),
@@ -120,7 +120,7 @@ fn rtt(row: &ConnRow) -> String {
 
 #[cfg(test)]
 mod tests {
-    use admin::{BackendLeg, TcpState};
+    use admin::{BackendLeg, ConnStats, TcpState};
 
     use super::*;
 
@@ -131,17 +131,19 @@ mod tests {
             local: ([10, 77, 0, 100], 5432).into(),
             remote: ([10, 77, 0, 9], 40_000).into(),
             service: "db".into(),
-            recv_queue: 1,
-            send_queue: 2,
-            rtt_us: Some(120),
-            rtt_var_us: Some(10),
-            rto_us: 200_000,
-            cwnd: 14_336,
-            mss: 1460,
-            retransmissions: 5,
-            bytes_in: 6,
-            bytes_out: 7,
-            idle_us: None,
+            stats: ConnStats {
+                recv_queue: 1,
+                send_queue: 2,
+                rtt_us: Some(120),
+                rtt_var_us: Some(10),
+                rto_us: 200_000,
+                cwnd: 14_336,
+                mss: 1460,
+                retransmissions: 5,
+                bytes_in: 6,
+                bytes_out: 7,
+                idle_us: None,
+            },
             client: None,
             backend: None,
             forwarded: false,
@@ -154,17 +156,19 @@ mod tests {
             state: TcpState::SynSent,
             local: ([10, 77, 0, 100], 2000).into(),
             remote: ([10, 0, 5, 11], 5432).into(),
-            recv_queue: 3,
-            send_queue: 4,
-            rtt_us: None,
-            rtt_var_us: None,
-            rto_us: 1_000_000,
-            cwnd: 14_600,
-            mss: 1460,
-            retransmissions: 0,
-            bytes_in: 8,
-            bytes_out: 9,
-            idle_us: Some(1),
+            stats: ConnStats {
+                recv_queue: 3,
+                send_queue: 4,
+                rtt_us: None,
+                rtt_var_us: None,
+                rto_us: 1_000_000,
+                cwnd: 14_600,
+                mss: 1460,
+                retransmissions: 0,
+                bytes_in: 8,
+                bytes_out: 9,
+                idle_us: Some(1),
+            },
         };
         ConnRow { backend: Some(Box::new(backend)), ..row() }
     }

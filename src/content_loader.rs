@@ -106,11 +106,14 @@ struct Found<'a> {
 }
 
 /// Reads and hashes every file below the folders, on all cores. Symbolic links are followed as long
-/// as they stay within their folder. Gives `tell` what is left out.
+/// as they stay within their folder. Gives `on_left_out` what is left out.
 ///
 /// # Errors
 /// The first file or folder that can't be read, with the reason.
-pub fn load(roots: &[ContentRoot], mut tell: impl FnMut(LeftOut)) -> Result<Content, LoadError> {
+pub fn load(
+    roots: &[ContentRoot],
+    mut on_left_out: impl FnMut(LeftOut),
+) -> Result<Content, LoadError> {
     let mut found = Vec::new();
     let mut left_out = Vec::new();
     for root in roots {
@@ -124,7 +127,7 @@ pub fn load(roots: &[ContentRoot], mut tell: impl FnMut(LeftOut)) -> Result<Cont
         };
         walk.folder(&root.folder, "/")?;
     }
-    left_out.into_iter().for_each(&mut tell);
+    left_out.into_iter().for_each(&mut on_left_out);
     let mut files = read_all(&found)?;
     for root in roots.iter().filter(|root| root.directory_index) {
         let lists = lists(&root.name, &files);

@@ -73,8 +73,8 @@ mod tests {
         EventRecord { seq, unix_ms, severity, name, text }
     }
 
-    fn ask(kept: &[EventRecord]) -> impl Fn(u64) -> Result<Vec<EventRecord>, AdminError> {
-        move |after| Ok(kept.iter().filter(|record| record.seq > after).cloned().collect())
+    fn ask(stored: &[EventRecord]) -> impl Fn(u64) -> Result<Vec<EventRecord>, AdminError> {
+        move |after| Ok(stored.iter().filter(|record| record.seq > after).cloned().collect())
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub fn report(error: &anyhow::Error) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// An error and its causes. Many messages name their cause themselves: it is not told twice.
+/// An error and its causes. Many messages name their cause themselves: it appears only once.
 fn in_words(error: &anyhow::Error) -> String {
     let mut words = String::new();
     for cause in error.chain().map(ToString::to_string) {
@@ -68,8 +68,9 @@ mod tests {
     #[test]
     fn a_cause_is_told_once() {
         let refused = || io::Error::other("disk on fire");
-        let told: anyhow::Result<()> = Err(refused()).context("cannot read it: disk on fire; run");
-        assert_eq!(in_words(&told.unwrap_err()), "cannot read it: disk on fire; run");
+        let repeated: anyhow::Result<()> =
+            Err(refused()).context("cannot read it: disk on fire; run");
+        assert_eq!(in_words(&repeated.unwrap_err()), "cannot read it: disk on fire; run");
         let untold: anyhow::Result<()> = Err(refused()).context("cannot read it");
         assert_eq!(in_words(&untold.unwrap_err()), "cannot read it: disk on fire");
     }

@@ -45,7 +45,7 @@ struct Totals {
 pub struct History(Mutex<(Option<Totals>, VecDeque<Sample>)>);
 
 impl History {
-    /// Adds what the node says now.
+    /// Adds the node's current status.
     pub fn add(&self, status: &Status, latency: &LatencyReport) {
         let counter = |name: &str| {
             let counters = status.workers.iter().filter_map(|worker| worker.counters.get(name));

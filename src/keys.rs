@@ -7,8 +7,7 @@ use std::{
     process::ExitCode,
 };
 
-use admin::AdminClient;
-use admin::AdminError;
+use admin::{AdminClient, AdminError};
 use controlplane::{MemberStatus, status::PeerStatus};
 use serde::Serialize;
 

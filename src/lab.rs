@@ -1,4 +1,4 @@
-//! `holdfast lab` and `holdfast try`: the scripts that make a cluster on one machine, for who has no sources.
+//! `holdfast lab` and `holdfast try`: the scripts that make a cluster on one machine, without the sources.
 
 use std::{
     env,
@@ -56,7 +56,7 @@ fn run(name: &str, arguments: &[String]) -> anyhow::Result<ExitCode> {
         .env("HOLDFAST_BIN", programs)
         .spawn()
         .context("cannot run bash")?;
-    // It cleans up, and says how it ended. A terminal tells it of Ctrl-C itself.
+    // It cleans up, and sets the exit code. The terminal sends it Ctrl-C directly.
     let process = Pid::from_child(&script);
     thread::spawn(move || {
         for _ in signals.forever().filter(|signal| *signal == SIGTERM) {

@@ -11,7 +11,7 @@ use crate::{
     exit::{self, Failure},
 };
 
-/// Where nodes put their admin sockets unless told otherwise.
+/// Where nodes put their admin sockets by default.
 const FOLDER: &str = "/run/holdfast";
 
 /// The socket named on the command line or in `HOLDFAST_SOCKET`, or the only one there is.
@@ -28,7 +28,7 @@ pub fn choose(args: &SocketArgs) -> Result<PathBuf, Failure> {
 /// The socket of the node that an order is for.
 ///
 /// # Errors
-/// As [`choose`], or its configuration does not tell.
+/// As [`choose`], or its configuration names none.
 pub fn of(args: &NodeArgs) -> Result<PathBuf, Failure> {
     match &args.config {
         Some(file) => configured(file),
@@ -36,7 +36,7 @@ pub fn of(args: &NodeArgs) -> Result<PathBuf, Failure> {
     }
 }
 
-/// What the configuration says of the socket. Whatever else is wrong in it must not keep a node from
+/// The socket path in the configuration. Whatever else is wrong in it must not keep a node from
 /// handing its service over.
 fn configured(file: &Path) -> Result<PathBuf, Failure> {
     let wrong = |problem: String| {

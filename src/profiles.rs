@@ -17,7 +17,7 @@ use crate::{cli::ProfilesArgs, exit::Failure, text::Table};
 pub struct Card {
     /// Its interfaces in this network namespace; none while DPDK has it.
     pub interfaces: Vec<String>,
-    /// On its bus: what `device` is to be when DPDK drives it.
+    /// On its bus: the value of `device` when DPDK drives it.
     pub address: String,
     pub kernel_driver: Option<String>,
     #[serde(skip)]

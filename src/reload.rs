@@ -9,7 +9,7 @@ use admin::{AdminClient, AdminError, ReloadReport, Status};
 
 use crate::{cli::ReloadArgs, exit, node_socket, roles, status};
 
-/// Has the node read its files again, and says what holds now, or what is in the way.
+/// Has the node read its files again, and prints the result.
 ///
 /// # Errors
 /// No node answers, or its files are wrong, or differ from what another node has read; or with `--wait` the

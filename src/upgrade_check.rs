@@ -40,7 +40,7 @@ struct Verdict {
 /// Compares what the running node understands with what a binary, or the peer, does.
 ///
 /// # Errors
-/// No node answers, or the binary does not say what it understands.
+/// No node answers, or the binary does not print its versions.
 pub fn upgrade_check(args: &UpgradeCheckArgs) -> anyhow::Result<ExitCode> {
     if args.print {
         println!("{}", serde_json::to_string(&versions::own())?);

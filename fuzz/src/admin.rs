@@ -5,9 +5,9 @@
 use std::sync::{Arc, LazyLock};
 
 use admin::{
-    AdminSource, BackendOrder, CaptureRequest, CaptureStream, ConnPage, ConnRow, Declined,
-    EventRecord, Filter, KeyNames, LatencyReport, OrderError, ReloadReport, Status, TcpState,
-    Unavailable, router,
+    AdminSource, BackendOrder, CaptureRequest, CaptureStream, ConnPage, ConnRow, ConnStats,
+    Declined, EventRecord, Filter, KeyNames, LatencyReport, OrderError, ReloadReport, Status,
+    TcpState, Unavailable, router,
 };
 use controlplane::{Accepted, Order, OrderRefused};
 use hyper::server::conn::http1;
@@ -51,17 +51,7 @@ fn rows() -> Vec<ConnRow> {
         local: local.parse().expect("an address"),
         remote: remote.parse().expect("an address"),
         service: "web".to_owned(),
-        recv_queue: 0,
-        send_queue: 17,
-        rtt_us: Some(120),
-        rtt_var_us: Some(10),
-        rto_us: 200_000,
-        cwnd: 14_600,
-        mss: 1_460,
-        retransmissions: 0,
-        bytes_in: 1,
-        bytes_out: 2,
-        idle_us: None,
+        stats: ConnStats::default(),
         client: None,
         backend: None,
         forwarded: false,

@@ -156,7 +156,7 @@ fn of_servers(cluster: &Cluster, node: &Node, peers: &[Peer], check: &mut Checke
     }
 }
 
-/// A peer's addresses on the links, which stand at `key`.
+/// A peer's addresses on the links, configured at `key`.
 fn of_links(node: &Node, peer: &Peer, key: &str, check: &mut Checker) {
     let (links, theirs) = (node.links.len(), peer.links.len());
     let what = format!("\"{}\" has {theirs} addresses for {links} links", peer.name);
@@ -188,7 +188,7 @@ fn links_apart(node: &Node, check: &mut Checker) {
     }
 }
 
-/// Other nodes must differ, and be heard by one IP version.
+/// Other nodes must differ, and share an IP version.
 fn apart(peers: &[Peer], check: &mut Checker) {
     for (index, peer) in peers.iter().enumerate() {
         for other in &peers[..index] {

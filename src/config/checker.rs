@@ -57,7 +57,7 @@ impl Checker {
         value.clamp(min, max)
     }
 
-    /// A name that can stand in file names, logs and labels.
+    /// A name that is safe in file names, logs and labels.
     pub fn name(&mut self, key: &str, text: &str) -> String {
         let fits = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_' || c == '.';
         let good = (1..=32).contains(&text.len()) && text.chars().all(fits);

@@ -178,7 +178,7 @@ fn quoted(words: &[&str], between: &str) -> String {
     words.iter().map(|word| format!("\"{word}\"")).collect::<Vec<_>>().join(between)
 }
 
-/// A key that the pool's check would ignore is a misunderstanding: say so.
+/// A key that the pool's check would ignore is a mistake: report it.
 fn only_where_it_belongs(section: &PoolSection, key: &str, check: &mut Checker) {
     let keys: [(&str, &[&str], bool); 15] = [
         ("check_port", ANY, section.check_port.is_some()),
@@ -266,7 +266,7 @@ fn trust(section: &PoolSection, key: &str, base: &Path, check: &mut Checker) -> 
     }
 }
 
-/// Who logs in to a database. Its name ends with a zero there.
+/// The database user. On the wire a NUL byte ends its name.
 fn user(section: &PoolSection, key: &str, check: &mut Checker) -> String {
     let user = section.check_user.clone().unwrap_or_default();
     let what = match &section.check_user {
@@ -279,7 +279,7 @@ fn user(section: &PoolSection, key: &str, check: &mut Checker) -> String {
     user
 }
 
-/// Something that can stand in a request's head without ending its line, or its word.
+/// Whether `text` is a single token in an HTTP request head.
 fn is_a_word(text: &str) -> bool {
     (1..=MOST_BYTES).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }

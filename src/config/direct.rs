@@ -54,7 +54,7 @@ fn pool_of<'p>(service: &ServiceConfig, pools: &'p [PoolConfig]) -> Option<&'p P
     pools.get(usize::from(pool)).filter(|pool| pool.direct)
 }
 
-/// Who has proved a SYN cookie can only be relayed. Services that can't do that make no cookies.
+/// A client with a SYN cookie can only be relayed. Services that can't do that make no cookies.
 pub fn without_cookies(
     mut services: Vec<ServiceConfig>,
     sections: &[ServiceSection],

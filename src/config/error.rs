@@ -1,4 +1,4 @@
-//! What can be wrong with a configuration, told so that it can be mended.
+//! Configuration errors, each with a hint at the fix.
 
 use std::{
     fmt, io,
@@ -12,7 +12,7 @@ use crate::text;
 /// One wrong value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// Where the key stands, or the nearest table around it.
+    /// The line of the key, or the nearest table around it.
     pub line: usize,
     /// Dotted path of the key, e.g. `cluster.service[2].port`.
     pub key: String,
@@ -55,7 +55,7 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
-    /// Wrong values of a file whose keys stand at `lines`.
+    /// Wrong values of a file whose keys are at `lines`.
     pub fn invalid(path: &Path, lines: &Lines, problems: Vec<Problem>) -> Self {
         let problems = problems.into_iter().map(|problem| problem.located(lines)).collect();
         Self::Invalid { path: path.into(), problems }

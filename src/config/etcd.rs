@@ -9,9 +9,9 @@ use ::etcd::{Endpoint, Identity, Login, Tls, thread::Setup};
 
 use super::{checker::Checker, schema::RegisterSection};
 
-/// What the keys of all clusters begin with unless told otherwise.
+/// The key prefix of all clusters by default.
 const PREFIX: &str = "/holdfast";
-/// How long an answer may take unless told otherwise.
+/// How long an answer may take by default.
 const TIMEOUT_MS: u32 = 1_000;
 
 /// The register in etcd, as a node reaches it.
@@ -28,7 +28,7 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// What its keeper is made with.
+    /// The set-up of the register thread.
     pub fn setup(&self) -> Setup {
         let Etcd { endpoints, key, login, tls, timeout, .. } = self.clone();
         Setup { endpoints, key, login, tls, patience: timeout }
@@ -87,7 +87,7 @@ pub fn etcd(
     Some(Etcd { endpoints: endpoints?, key, login, password_file, tls, timeout })
 }
 
-/// All endpoints are spoken to over TLS, or none: what one of them hears the others hear as well.
+/// All endpoints use TLS, or none does: they all receive the same data.
 fn tls(
     section: &RegisterSection,
     endpoints: &[Endpoint],
@@ -204,8 +204,8 @@ mod tests {
         let login = with_register(&text).unwrap().login.unwrap();
         assert_eq!((login.user.as_str(), login.password.as_str()), ("lab", "secret"));
         assert!(!format!("{login:?}").contains("secret"));
-        let said = with_register(base).unwrap_err();
-        assert!(said.contains("register.password_file: is missing"), "{said}");
+        let message = with_register(base).unwrap_err();
+        assert!(message.contains("register.password_file: is missing"), "{message}");
         std::fs::remove_file(&file).unwrap();
         assert!(with_register(&text).unwrap_err().contains("cannot be read"));
     }
@@ -227,16 +227,16 @@ mod tests {
             (&format!("{some}\nprefix = \"holdfast/\""), "expected a path"),
             (&format!("{some}\ntimeout_ms = 5"), "expected 50 to 60000"),
         ] {
-            let said = with_register(text).unwrap_err();
-            assert!(said.contains(expected), "{text}: {said}");
+            let message = with_register(text).unwrap_err();
+            assert!(message.contains(expected), "{text}: {message}");
         }
     }
 
     #[test]
     fn its_keys_belong_to_no_other_kind() {
         let text = "[register]\nendpoints = [\"http://e:1\"]\nprefix = \"/x\"";
-        let said = read(&format!("{GOOD}\n{text}\n")).unwrap_err().to_string();
-        assert!(said.contains("register.endpoints: is given, but register.kind is \"pair\""));
-        assert!(said.contains("register.prefix"), "{said}");
+        let message = read(&format!("{GOOD}\n{text}\n")).unwrap_err().to_string();
+        assert!(message.contains("register.endpoints: is given, but register.kind is \"pair\""));
+        assert!(message.contains("register.prefix"), "{message}");
     }
 }

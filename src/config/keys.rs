@@ -19,7 +19,7 @@ pub struct KeySource {
     pub file: Option<PathBuf>,
 }
 
-/// Why there are no keys to be had. Never tells a secret, not even a mistyped one.
+/// Why the keys cannot be loaded. Never shows a secret, not even a mistyped one.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     #[error("{}: cannot be read: {source}", path.display())]

@@ -87,7 +87,7 @@ pub struct Cluster {
     #[serde(rename = "vip")]
     pub vips: Vec<Cidr>,
     pub vmac: MacAddress,
-    pub ingress: Ingress,
+    pub ingress: IngressSettings,
     pub detection_timeout_ms: u32,
     pub heartbeat_ms: u32,
     /// A primary whose service LAN fails gives the service to a node whose LAN works.
@@ -114,7 +114,7 @@ pub struct Cluster {
     pub dotfiles: Vec<String>,
 }
 
-/// What lets a packet leave, and when the nodes that hold the log say so.
+/// When packets leave, and when backups confirm the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct CommitSettings {
     pub rule: Rule,
@@ -134,15 +134,15 @@ pub enum Rule {
     None,
 }
 
-/// How what clients send gets to the node that serves.
+/// How client frames reach the primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Ingress {
+pub enum IngressSettings {
     /// The switch learns where the virtual MAC is.
     Switch,
     /// The switch floods what is sent to the virtual MAC.
     Flood {
-        /// For how long the node that does not serve keeps what it hears.
+        /// How long a backup keeps client frames for replay.
         keep_ms: u32,
         /// How many frames each of its workers keeps at most.
         keep_frames: u32,
@@ -174,7 +174,7 @@ pub struct Node {
     pub lan: Lan,
     /// One, or two.
     #[serde(rename = "link")]
-    pub links: Vec<Link>,
+    pub links: Vec<LinkSettings>,
 }
 
 /// The port that clients reach.
@@ -194,7 +194,7 @@ pub struct Lan {
 
 /// The port of a replication link.
 #[derive(Debug, Clone, Serialize)]
-pub struct Link {
+pub struct LinkSettings {
     pub device: String,
     /// As that of [`Lan`].
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -203,7 +203,7 @@ pub struct Link {
     pub mtu: u16,
 }
 
-impl Link {
+impl LinkSettings {
     /// What the link at this place of [`Node::links`] is called.
     pub fn name(place: usize) -> &'static str {
         if place == 0 { "link" } else { "second link" }
@@ -245,7 +245,7 @@ pub fn load(path: &Path) -> Result<NodeConfig, ConfigError> {
     parse(&text, path)
 }
 
-/// [`load`] for whoever is still at the file: what a node would start with in vain is an error, too.
+/// [`load`] for checking a file: settings with which a node would start but not work are errors, too.
 ///
 /// # Errors
 /// As [`load`], and [`NodeConfig::doubts`].

@@ -10,7 +10,7 @@ use worker::{AddressConfig, NetworkConfig, checks::Findings};
 use serde::Serialize;
 
 use super::{
-    Cidr, Cluster, CommitSettings, Encryption, Ingress, NodeConfig, Rule, limits, older,
+    Cidr, Cluster, CommitSettings, Encryption, IngressSettings, NodeConfig, Rule, limits, older,
     register::Common, versions,
 };
 
@@ -87,7 +87,7 @@ impl NodeConfig {
         }
     }
 
-    /// Who the node is in this run, and what it must have in common with its peers.
+    /// The node's identity in this run, and what it must have in common with its peers.
     ///
     /// # Errors
     /// A name that no node can have.
@@ -189,11 +189,11 @@ impl From<CommitSettings> for worker::ConfirmLimits {
     }
 }
 
-impl From<Ingress> for worker::Ingress {
-    fn from(ingress: Ingress) -> Self {
+impl From<IngressSettings> for worker::Ingress {
+    fn from(ingress: IngressSettings) -> Self {
         match ingress {
-            Ingress::Switch => Self::Switch,
-            Ingress::Flood { keep_ms, keep_frames } => Self::Flood(worker::Keep {
+            IngressSettings::Switch => Self::Switch,
+            IngressSettings::Flood { keep_ms, keep_frames } => Self::Flood(worker::Keep {
                 for_us: u64::from(keep_ms) * 1000,
                 frames: keep_frames as usize,
             }),

@@ -26,9 +26,9 @@ fn fixed(text: &str) -> Option<IpAddr> {
     text.parse().or_else(|_| text.parse().map(|address: SocketAddr| address.ip())).ok()
 }
 
-/// Whether a server can be reached, as far as the file tells. What is on the wire answers in any network
-/// that the node or the service has there. What is no host's address or of a version that the node does not
-/// speak is told elsewhere.
+/// Whether a server can be reached, judging by the file. An on-link server answers in any network
+/// that the node or the service has there. Other checks report non-host addresses, and IP versions that
+/// the node lacks.
 fn is_reached(ip: IpAddr, lan: &Lan, vips: &[Cidr]) -> bool {
     let is_same = |other: &IpAddr| other.is_ipv4() == ip.is_ipv4();
     lan.addresses.iter().chain(vips).any(|network| network.contains(ip))

@@ -14,7 +14,7 @@ use super::{
     schema::RegisterSection,
 };
 
-/// Where a voter keeps its memory unless told otherwise.
+/// Where a voter keeps its memory by default.
 const FOLDER: &str = "/var/lib/holdfast";
 
 /// The register that a node works with.
@@ -47,7 +47,7 @@ pub struct Fence {
     pub timeout: Duration,
     /// How long to wait before it is run; by the nodes' ranks when absent.
     pub delay: Option<Duration>,
-    /// How long after its own start a node lets a peer start that it has never heard.
+    /// How long after its own start a node waits for a peer's first heartbeat.
     pub boot: Duration,
 }
 
@@ -209,8 +209,8 @@ mod tests {
         assert_eq!(fence.command, ["/sbin/off", "b"]);
         assert_eq!(fence.timeout, Duration::from_millis(500));
         assert_eq!((fence.delay, fence.boot), (None, Duration::ZERO));
-        let said = with_register("fence = [\"off\"]").unwrap_err();
-        assert!(said.contains("by its path"), "{said}");
+        let message = with_register("fence = [\"off\"]").unwrap_err();
+        assert!(message.contains("by its path"), "{message}");
     }
 
     #[test]
@@ -241,8 +241,8 @@ mod tests {
                 "an address and a port",
             ),
         ] {
-            let said = with_register(text).unwrap_err();
-            assert!(said.contains(expected), "{text}: {said}");
+            let message = with_register(text).unwrap_err();
+            assert!(message.contains(expected), "{text}: {message}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What a running node can take from its file, and what not.
+//! Which settings a reload can change.
 
 use controlplane::{Manifest, manifest::difference};
 use engine::config::SourceLimits;
@@ -14,7 +14,7 @@ struct Fixed<'a> {
     peer: &'a [Peer],
 }
 
-/// The lines that differ in what stays as it is until a node starts anew.
+/// The differences in settings that only a restart can change.
 pub fn what_cannot_change(running: &NodeConfig, new: &NodeConfig) -> String {
     let text = |config: &NodeConfig| {
         let cluster = without_what_reloads(config.cluster.clone());
@@ -35,22 +35,22 @@ fn without_what_reloads(cluster: Cluster) -> Cluster {
         checks: _,
         dotfiles: _,
         // These do not.
-        name,
-        secret,
-        encryption,
-        vips,
-        vmac,
-        ingress,
-        detection_timeout_ms,
-        heartbeat_ms,
-        lan_watch,
-        shards,
-        max_connections,
-        buffer_mib,
-        control_port,
-        mtu,
-        tcp,
-        commit,
+        name: _,
+        secret: _,
+        encryption: _,
+        vips: _,
+        vmac: _,
+        ingress: _,
+        detection_timeout_ms: _,
+        heartbeat_ms: _,
+        lan_watch: _,
+        shards: _,
+        max_connections: _,
+        buffer_mib: _,
+        control_port: _,
+        mtu: _,
+        tcp: _,
+        commit: _,
     } = cluster;
     Cluster {
         sources: SourceLimits::default(),
@@ -58,21 +58,6 @@ fn without_what_reloads(cluster: Cluster) -> Cluster {
         pools: Vec::new(),
         checks: Vec::new(),
         dotfiles: Vec::new(),
-        name,
-        secret,
-        encryption,
-        vips,
-        vmac,
-        ingress,
-        detection_timeout_ms,
-        heartbeat_ms,
-        lan_watch,
-        shards,
-        max_connections,
-        buffer_mib,
-        control_port,
-        mtu,
-        tcp,
-        commit,
+        ..cluster
     }
 }

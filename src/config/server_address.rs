@@ -1,4 +1,4 @@
-//! Where a server of a pool is: an address or a name, with a port or without one. What a name stands for is
+//! Where a server of a pool is: an address or a name, with a port or without one. What a name resolves to is
 //! judged by the same rules as an address in the file.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -54,7 +54,7 @@ impl ServerAddress {
     pub fn misplaced(&self, vips: Option<&[Cidr]>) -> Option<Misplaced> {
         match &*self.host {
             "" => Misplaced::of(self.ip, vips, &[]),
-            // RFC 6761 6.3: these are the loopback address, whoever is asked.
+            // RFC 6761 6.3: these are the loopback address, on any resolver.
             host => (host == "localhost" || host.ends_with(".localhost"))
                 .then_some(Misplaced::Unreachable),
         }
@@ -174,7 +174,7 @@ pub fn of_nodes(node: &Node, peers: &[Peer]) -> Vec<IpAddr> {
 }
 
 impl NodeConfig {
-    /// Why no server can be at an address that a name stands for.
+    /// Why no server can be at an address that a name resolves to.
     pub fn misplaced(&self, ip: IpAddr) -> Option<Misplaced> {
         Misplaced::of(ip, Some(&self.cluster.vips), &of_nodes(&self.node, &self.peers))
     }

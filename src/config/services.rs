@@ -195,7 +195,7 @@ fn stream(section: &ServiceSection, key: &str, check: &mut Checker) -> Option<Se
     Some(ServiceKind::Stream { length, rate_bps: section.rate_bps, seed })
 }
 
-/// A key that the service's kind would ignore is a misunderstanding: say so.
+/// A key that the service's kind would ignore is a mistake: report it.
 fn only_where_it_belongs(section: &ServiceSection, key: &str, check: &mut Checker) {
     let keys = [
         ("root", "http", section.root.is_some()),
@@ -208,7 +208,7 @@ fn only_where_it_belongs(section: &ServiceSection, key: &str, check: &mut Checke
         ("proxy_from", "relay", !section.proxy_from.0.is_empty()),
         ("route", "relay", !section.routes.is_empty()),
     ];
-    // An unknown kind is told by itself.
+    // An unknown kind has its own error.
     let is_kind = ["echo", "discard", "stream", "http", "relay"].contains(&&*section.kind);
     for (name, kind, present) in keys {
         if present && is_kind && section.kind != kind {

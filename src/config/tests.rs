@@ -12,7 +12,7 @@ use engine::content::Content;
 use replication::{Incarnation, Protection};
 
 use super::{
-    ConfigError, Ingress, NodeConfig, Register,
+    ConfigError, IngressSettings, NodeConfig, Register,
     testing::{GOOD, read, with},
 };
 
@@ -251,13 +251,13 @@ fn cluster_may_have_more_than_two_nodes() {
 
 #[test]
 fn more_than_two_nodes_need_a_majority_and_differ() {
-    let said = |more: &[u8], register| with_nodes(more, register).unwrap_err().to_string();
-    assert_says(&said(&[3], ""), &["register.kind", "3 nodes", "\"raft\""]);
-    assert_says(&said(&[3, 4], THREE_VOTERS), &["register.voters", "\"d\""]);
-    assert_says(&said(&[3, 4, 5], THREE_VOTERS), &["peer", "has 4", "1 to 3"]);
-    assert_says(&said(&[2], THREE_VOTERS), &["peer[1].name", "\"b\" is listed twice"]);
+    let error_text = |more: &[u8], register| with_nodes(more, register).unwrap_err().to_string();
+    assert_says(&error_text(&[3], ""), &["register.kind", "3 nodes", "\"raft\""]);
+    assert_says(&error_text(&[3, 4], THREE_VOTERS), &["register.voters", "\"d\""]);
+    assert_says(&error_text(&[3, 4, 5], THREE_VOTERS), &["peer", "has 4", "1 to 3"]);
+    assert_says(&error_text(&[2], THREE_VOTERS), &["peer[1].name", "\"b\" is listed twice"]);
     let witness = THREE_VOTERS.replace(" }", ", w = \"10.79.0.4:7500\" }");
-    assert_says(&said(&[3], &witness), &["register.voters", "are 4", "three or five"]);
+    assert_says(&error_text(&[3], &witness), &["register.voters", "are 4", "three or five"]);
     let unknown = "[[peer]]\nname = \"c\"\nlan = \"10.77.0.3\"\nlink = \"10.78.0.3\"\nlnk = 1\n";
     let message = read(&(GOOD.replace("[peer]", "[[peer]]") + unknown)).unwrap_err().to_string();
     assert_says(&message, &["`peer[1].lnk`", "`link`"]);
@@ -404,14 +404,14 @@ fn with_cluster(lines: &str) -> Result<super::NodeConfig, super::ConfigError> {
 
 #[test]
 fn switch_may_learn_or_flood() {
-    assert_eq!(read(GOOD).unwrap().cluster.ingress, Ingress::Switch);
+    assert_eq!(read(GOOD).unwrap().cluster.ingress, IngressSettings::Switch);
     let flood = |lines: &str| {
         let config = with_cluster(&format!("ingress = \"flood\"\n{lines}")).unwrap();
         config.cluster.ingress
     };
-    assert_eq!(flood(""), Ingress::Flood { keep_ms: 200, keep_frames: 8192 });
+    assert_eq!(flood(""), IngressSettings::Flood { keep_ms: 200, keep_frames: 8192 });
     let lines = "flood_keep_ms = 500\nflood_keep_frames = 100";
-    assert_eq!(flood(lines), Ingress::Flood { keep_ms: 500, keep_frames: 100 });
+    assert_eq!(flood(lines), IngressSettings::Flood { keep_ms: 500, keep_frames: 100 });
     let manifest = |lines: &str| with_cluster(lines).unwrap().manifest();
     assert_ne!(
         manifest("ingress = \"flood\"").digest(),

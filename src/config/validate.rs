@@ -8,8 +8,8 @@ use hw_profiles::Profile;
 use replication::{KeyRing, MAX_LINKS, MAX_PEERS};
 
 use super::{
-    Cluster, CommitSettings, ContentRoot, Ingress, KeySource, Lan, Link, Log, LogFormat, Node,
-    NodeConfig, Peer, Profiles, Rule,
+    Cluster, CommitSettings, ContentRoot, IngressSettings, KeySource, Lan, LinkSettings, Log,
+    LogFormat, Node, NodeConfig, Peer, Profiles, Rule,
     addresses::{self, ADDRESS, link_key, peer_key},
     checker::Checker,
     checks, direct,
@@ -217,7 +217,7 @@ fn ingress(
     detection_timeout_ms: u32,
     lan: &Profile,
     check: &mut Checker,
-) -> Option<Ingress> {
+) -> Option<IngressSettings> {
     let floods =
         check.choice("cluster.ingress", &section.ingress, &[("switch", false), ("flood", true)])?;
     let (keep_ms, keep_frames) = (section.flood_keep_ms, section.flood_keep_frames);
@@ -228,7 +228,7 @@ fn ingress(
         {
             check.require(value.is_none(), key, "has no meaning here", hint);
         }
-        return Some(Ingress::Switch);
+        return Some(IngressSettings::Switch);
     }
     let what = format!("profile \"{}\" is for networks that never flood", lan.name);
     let hint = "expected \"switch\" there: such a network delivers by address alone";
@@ -241,7 +241,7 @@ fn ingress(
     check.require(enough, "cluster.flood_keep_ms", what, hint);
     let keep_frames = keep_frames.unwrap_or(DEFAULT_KEEP_FRAMES);
     let keep_frames = check.range("cluster.flood_keep_frames", keep_frames, 64, 1 << 20);
-    Some(Ingress::Flood { keep_ms, keep_frames })
+    Some(IngressSettings::Flood { keep_ms, keep_frames })
 }
 
 /// Group addresses that mean something to switches: IPv4 and IPv6 multicast, which they forward by
@@ -249,10 +249,10 @@ fn ingress(
 const GROUPS_IN_USE: [&[u8]; 4] =
     [&[0x01, 0x00, 0x5e], &[0x33, 0x33], &[0x01, 0x80, 0xc2], &[0xff, 0xff]];
 
-fn vmac(text: &str, ingress: Option<Ingress>, check: &mut Checker) -> Option<MacAddress> {
+fn vmac(text: &str, ingress: Option<IngressSettings>, check: &mut Checker) -> Option<MacAddress> {
     let expected = "six bytes in hex, e.g. \"02:48:46:00:00:64\"";
     let mac: MacAddress = check.parse("cluster.vmac", text, expected)?;
-    if mac.is_group() && matches!(ingress, Some(Ingress::Flood { .. })) {
+    if mac.is_group() && matches!(ingress, Some(IngressSettings::Flood { .. })) {
         let in_use = GROUPS_IN_USE.iter().any(|prefix| mac.0.starts_with(prefix));
         let what = format!("{mac} is a group address that switches have a use for");
         let hint = "expected one of nobody's, e.g. \"03:48:46:00:00:64\"";
@@ -338,12 +338,16 @@ const ONE_CARD: &str = "a card is opened once. The kernel can divide it: \
     without vlan, and the same for the other one";
 
 /// The replication links; each needs a port of its own.
-fn links(section: &NodeSection, lan_device: &str, check: &mut Checker) -> Option<Vec<Link>> {
+fn links(
+    section: &NodeSection,
+    lan_device: &str,
+    check: &mut Checker,
+) -> Option<Vec<LinkSettings>> {
     let sections = &section.link.0;
     let what = format!("has {}", sections.len());
     let hint = format!("expected 1 to {MAX_LINKS} links");
     check.require((1..=MAX_LINKS).contains(&sections.len()), "node.link", what, &hint);
-    let mut links: Vec<Link> = Vec::new();
+    let mut links: Vec<LinkSettings> = Vec::new();
     for (place, section) in sections.iter().enumerate() {
         let key = link_key(place, sections.len());
         let device_key = format!("{key}.device");
@@ -360,7 +364,7 @@ fn links(section: &NodeSection, lan_device: &str, check: &mut Checker) -> Option
         check.require(fresh, &device_key, what, hint);
         let mtu = check.range(&format!("{key}.mtu"), section.mtu, 1280, 9600);
         let address = addresses::of_link(&key, &section.address, check)?;
-        links.push(Link { device, vlan, address, mtu });
+        links.push(LinkSettings { device, vlan, address, mtu });
     }
     Some(links)
 }

@@ -1,4 +1,4 @@
-//! What this binary understands of what other nodes say.
+//! The format versions that this binary supports.
 
 use controlplane::status::Versions;
 use engine::shard::SNAPSHOT_VERSION;

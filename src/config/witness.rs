@@ -1,4 +1,4 @@
-//! `witness.toml`: what a witness is told.
+//! `witness.toml`: a witness's settings.
 
 use std::path::Path;
 
@@ -89,8 +89,8 @@ name = "w"
             ("kind = \"raft\"", "kind = \"pair\"", "expected \"raft\""),
             ("secret = \"00", "secret = \"", "64 hexadecimal digits"),
         ] {
-            let said = read(&GOOD.replacen(old, new, 1)).unwrap_err().to_string();
-            assert!(said.contains(expected), "{said}");
+            let message = read(&GOOD.replacen(old, new, 1)).unwrap_err().to_string();
+            assert!(message.contains(expected), "{message}");
         }
     }
 }

@@ -188,10 +188,10 @@ fn binding(
         .collect();
     let tied: Vec<String> =
         card.tied_to().into_iter().filter(|other| !own.contains(other)).collect();
-    // What `--fix` could not do is told.
-    let is_told =
+    // `--fix` has reported its failures.
+    let is_reported =
         |finding: &super::Finding| finding.area == area && finding.severity == Severity::Error;
-    if report.findings.iter().any(is_told) {
+    if report.findings.iter().any(is_reported) {
         return;
     }
     if let Some(refusal) = card.needed_by_machine() {

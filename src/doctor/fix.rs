@@ -16,7 +16,7 @@ use crate::{
 
 const AREA: &str = "fix";
 
-/// Changes the machine; gives what was done. What could not be done goes into the report.
+/// Changes the machine; returns the changes. Failures go into the report.
 ///
 /// # Errors
 /// `take` names what is no card of the node.
@@ -29,22 +29,23 @@ pub fn fix(
 ) -> anyhow::Result<Vec<String>> {
     take.iter().try_for_each(|name| give_away(name, config, system))?;
     let mut outcome = Outcome::default();
-    let mut kept = Vec::new();
+    let mut persisted = Vec::new();
     // A node that runs has its pages, and they count as used.
     if !process::runs(config)
         && let Some(count) = pages::reserve(config, system, &mut outcome)
     {
-        kept.push(keep::pages(count, system));
+        persisted.push(keep::pages(count, system));
     }
     machine::ports_ready(config, system, &mut outcome);
     for card in cards(config, system).filter(Card::is_ready) {
         // Drivers of the kernel's own come with the card.
         if !card.wanted.is_empty() && !card.wanted.starts_with("mlx") {
-            kept.push(keep::module(card.wanted, system));
+            persisted.push(keep::module(card.wanted, system));
         }
     }
-    kept.extend(process::key_files(file, config).iter().map(|(path, _)| close_to_others(path)));
-    for result in kept {
+    persisted
+        .extend(process::key_files(file, config).iter().map(|(path, _)| close_to_others(path)));
+    for result in persisted {
         match result {
             Ok(done) => outcome.done.extend(done),
             Err(problem) => outcome.warnings.push(problem),
@@ -75,7 +76,7 @@ fn give_away(name: &str, config: &NodeConfig, system: &System) -> anyhow::Result
 
 fn close_to_others(path: &Path) -> Result<Option<String>, String> {
     let shown = path.display();
-    // What is missing is told by the check that follows.
+    // The next check reports what is missing.
     let Ok(data) = fs::metadata(path) else { return Ok(None) };
     if data.permissions().mode() & 0o077 == 0 {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! A switch that is to flood what is for the service (`ingress = "flood"`): what can be seen of it,
+//! A switch that must flood the service's frames (`ingress = "flood"`): what can be seen of it,
 //! when it is a bridge of this machine.
 
 use super::{
@@ -6,13 +6,13 @@ use super::{
     offloads::{OtherEnd, other_end},
     system::{System, output_of},
 };
-use crate::config::{Ingress, MacAddress, NodeConfig};
+use crate::config::{IngressSettings, MacAddress, NodeConfig};
 
 const AREA: &str = "flooding";
 
 /// Looks at what the LAN port is plugged into.
 pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
-    let Ingress::Flood { .. } = config.cluster.ingress else { return };
+    let IngressSettings::Flood { .. } = config.cluster.ingress else { return };
     let vmac = config.cluster.vmac;
     if vmac.is_group() {
         report.note(
@@ -73,7 +73,7 @@ fn port_floods(details: &str, kind: &str) -> Option<bool> {
     words.windows(2).find(|pair| pair[0] == kind).map(|pair| pair[1] == "on")
 }
 
-/// The port behind which a bridge believes this address to be, by `bridge fdb show`.
+/// The port on which a bridge has learned this address, by `bridge fdb show`.
 fn learned(table: &str, vmac: MacAddress) -> Option<String> {
     let vmac = vmac.to_string();
     table.lines().find_map(|line| {

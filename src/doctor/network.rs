@@ -8,7 +8,7 @@ use super::{
     finding::Report,
     system::{System, output_of},
 };
-use crate::config::{Link, NodeConfig};
+use crate::config::{LinkSettings, NodeConfig};
 
 const ADDRESSES: &str = "addresses";
 const PEER: &str = "peer";
@@ -108,8 +108,8 @@ pub fn peer(config: &NodeConfig, system: &System, report: &mut Report) {
     let (lan, links) = (&config.node.lan.device, &config.node.links);
     let ways = config.peers.iter().flat_map(|peer| {
         let of_links = peer.links.iter().zip(links).enumerate();
-        let of_links =
-            of_links.map(|(place, (theirs, link))| (Link::name(place), *theirs, &link.device));
+        let of_links = of_links
+            .map(|(place, (theirs, link))| (LinkSettings::name(place), *theirs, &link.device));
         [("LAN", peer.lan, lan)].into_iter().chain(of_links)
     });
     let mut unasked = Vec::new();

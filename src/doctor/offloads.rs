@@ -1,4 +1,4 @@
-//! Offloads of whoever sends to an AF_PACKET port.
+//! Offloads of devices that send to an AF_PACKET port.
 //!
 //! A kernel hands frames over a veth as it finds them: checksums not filled in, many segments
 //! glued into one frame larger than the ring takes. Our packet socket takes both. For DPDK's driver they
@@ -57,7 +57,7 @@ pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
     }
 }
 
-/// What this end glues together, the node mends.
+/// The node itself fixes coalescing at this end.
 fn own(config: &NodeConfig, report: &mut Report) {
     let device = &config.node.lan.device;
     let Some(features) = output_of("ethtool", &["-k", device]) else {

@@ -104,18 +104,18 @@ pub fn runs(config: &NodeConfig) -> bool {
     UnixStream::connect(&config.admin_socket).is_ok()
 }
 
-/// Tells of something that a node `mends` at its start: there is nothing to do, unless it has started already.
+/// Reports a problem that the node fixes at its start, by `remedy`. It needs action only if the node runs.
 pub fn left_to_start(
     config: &NodeConfig,
     area: &'static str,
     found: String,
-    mends: &str,
+    remedy: &str,
     report: &mut Report,
 ) {
     if runs(config) {
         report.error(area, found, FIX);
     } else {
-        report.note(area, format!("{found}; the node {mends} when it starts"));
+        report.note(area, format!("{found}; the node {remedy} when it starts"));
     }
 }
 

@@ -91,7 +91,7 @@ fn ports(system: &System) -> Vec<Port> {
         let interfaces = card.interfaces.into_iter().filter(|name| is_ethernet(name, system));
         ports.extend(interfaces.map(|name| Port::of(name, on_card.clone(), system)));
     }
-    // Those on other buses, such as USB. What is virtual has no device.
+    // Those on other buses, such as USB. Virtual interfaces have no device.
     let others = system.names(NET).into_iter().filter(|name| {
         system.exists(&format!("{NET}/{name}/device"))
             && is_ethernet(name, system)

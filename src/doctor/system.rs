@@ -7,7 +7,7 @@ use std::{
     process::Command,
 };
 
-/// Where `/sys` and `/proc` are found, and who runs tools.
+/// Where `/sys` and `/proc` are found, and how tools run.
 #[derive(Debug)]
 pub struct System {
     root: PathBuf,
@@ -42,7 +42,7 @@ impl System {
     }
 
     /// Writes to a file of the kernel, which must be there.
-    pub fn tell(&self, path: &str, text: &str) -> Result<(), String> {
+    pub fn write(&self, path: &str, text: &str) -> Result<(), String> {
         let file = OpenOptions::new().write(true).truncate(true).open(self.path(path));
         let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
         written.map_err(|error| format!("{path}: {error}"))
@@ -113,9 +113,9 @@ fn run(program: &str, args: &[&str]) -> Result<String, String> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    let said: Vec<&str> = said.lines().map(str::trim).collect();
-    Err(format!("`{program} {}` failed: {}", args.join(" "), said.join("; ")))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let stderr: Vec<&str> = stderr.lines().map(str::trim).collect();
+    Err(format!("`{program} {}` failed: {}", args.join(" "), stderr.join("; ")))
 }
 
 /// Numbers of a list such as `0-3,8`, as the kernel writes sets of cores.

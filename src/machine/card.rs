@@ -92,7 +92,7 @@ impl<'a> Card<'a> {
             })
     }
 
-    /// Whether the kernel has the wanted driver, so that no module is to be loaded.
+    /// Whether the kernel has the wanted driver, so that no module needs loading.
     pub fn has_module(&self) -> bool {
         self.system.exists(&format!("{DRIVERS}/{}", self.wanted))
     }
@@ -192,7 +192,7 @@ impl<'a> Card<'a> {
         })
     }
 
-    /// Gives the card to the driver that DPDK needs; says so if anything was to be done.
+    /// Gives the card to the driver that DPDK needs; describes the change, if any.
     pub fn give(&self) -> Result<Option<String>, Refusal> {
         if let Some(refusal) = self.needed_by_machine() {
             return Err(refusal);
@@ -215,8 +215,8 @@ impl<'a> Card<'a> {
         let before = self.driver();
         self.bind(before.is_some()).map_err(|problem| {
             // Better the former driver than none.
-            let _ = self.system.tell(&format!("{}/driver_override", self.folder), "\n");
-            let _ = self.system.tell("/sys/bus/pci/drivers_probe", address);
+            let _ = self.system.write(&format!("{}/driver_override", self.folder), "\n");
+            let _ = self.system.write("/sys/bus/pci/drivers_probe", address);
             refuse(problem, "`dmesg` may say why; as root, /sys must be writable")
         })?;
         let before = before.map_or(String::new(), |driver| format!(", which {driver} had,"));
@@ -225,11 +225,11 @@ impl<'a> Card<'a> {
 
     fn bind(&self, is_bound: bool) -> Result<(), String> {
         let Self { address, wanted, folder, system } = self;
-        system.tell(&format!("{folder}/driver_override"), wanted)?;
+        system.write(&format!("{folder}/driver_override"), wanted)?;
         if is_bound {
-            system.tell(&format!("{folder}/driver/unbind"), address)?;
+            system.write(&format!("{folder}/driver/unbind"), address)?;
         }
-        system.tell("/sys/bus/pci/drivers_probe", address)?;
+        system.write("/sys/bus/pci/drivers_probe", address)?;
         let deadline = Instant::now() + PATIENCE;
         while self.driver().as_deref() != Some(*wanted) {
             if Instant::now() > deadline {

@@ -75,7 +75,7 @@ fn mtu_of(link: &str) -> Option<u16> {
 /// Switches of what glues frames together and can be turned off, by what `ethtool -k` prints.
 pub fn glues(features: &str, gro: bool) -> Vec<&'static str> {
     let on = GLUES.iter().filter(|(_, feature)| can_go_off(features, feature));
-    // With LRO some drivers do not say what they have glued, and a packet socket drops that.
+    // With LRO some drivers do not mark coalesced frames, and a packet socket drops those.
     on.map(|(switch, _)| *switch).filter(|switch| !gro || *switch == "lro").collect()
 }
 

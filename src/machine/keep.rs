@@ -10,7 +10,7 @@ pub const PAGES: &str = "/etc/sysctl.d/80-holdfast.conf";
 /// Cards that the node may take though the machine has addresses there, one a line.
 const TAKEN: &str = "/etc/holdfast/taken-cards";
 
-/// Has a module loaded at each boot; says so if that is new.
+/// Has a module loaded at each boot; describes the change, if any.
 pub fn module(name: &str, system: &System) -> Result<Option<String>, String> {
     let is_new = add_line(MODULES, name, system)?;
     Ok(is_new.then(|| format!("{name} is loaded at each boot: {MODULES}")))

@@ -14,7 +14,7 @@ use hw_profiles::Profile;
 use tracing::{info, warn};
 
 use crate::{
-    config::{Link, NodeConfig},
+    config::{LinkSettings, NodeConfig},
     doctor::system::System,
 };
 use card::Card;
@@ -80,8 +80,8 @@ pub fn ports(config: &NodeConfig) -> impl Iterator<Item = Port<'_>> {
     let lan = Port { area: "lan", device, mtu, profile: &profiles.lan };
     let links = node.links.iter().zip(&profiles.links).enumerate();
     let links = links.map(|(place, (link, profile))| {
-        let Link { device, mtu, .. } = link;
-        Port { area: Link::name(place), device, mtu: *mtu, profile }
+        let LinkSettings { device, mtu, .. } = link;
+        Port { area: LinkSettings::name(place), device, mtu: *mtu, profile }
     });
     [lan].into_iter().chain(links)
 }

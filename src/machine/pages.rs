@@ -62,7 +62,7 @@ pub fn reserve(config: &NodeConfig, system: &System, outcome: &mut Outcome) -> O
         }
     }
     let wanted = wanted(config, system)?;
-    if let Err(problem) = system.tell(COUNT, &wanted.to_string()) {
+    if let Err(problem) = system.write(COUNT, &wanted.to_string()) {
         outcome.warnings.push(format!("hugepages can't be reserved: {problem}. As root: {FIX}"));
         return None;
     }

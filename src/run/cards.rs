@@ -1,8 +1,8 @@
 //! The node's cards: a thread beside the poll loops reads their links and counters, since DPDK's
 //! control calls may sleep, and those of one port must not run at once.
 //!
-//! The member is told of a card on the service LAN whose carrier goes, and comes back. One that has
-//! had none since the start may be slow to find it, or lack a word for it: that is only shown.
+//! The member learns when the service LAN's card loses or regains its carrier. A card that has
+//! had none since the start may be slow to find it, or unable to report it: that is only shown.
 
 mod kernel;
 
@@ -37,9 +37,9 @@ pub struct Cards {
 
 /// What was read last.
 #[derive(Debug, Clone, Default)]
-pub struct Seen(Arc<Mutex<Vec<PortStatus>>>);
+pub struct CardStatus(Arc<Mutex<Vec<PortStatus>>>);
 
-impl Seen {
+impl CardStatus {
     /// The port on the service LAN, then those of the links.
     pub fn ports(&self) -> Vec<PortStatus> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -49,12 +49,12 @@ impl Seen {
 /// Starts the thread.
 ///
 /// # Errors
-/// The system gives no thread.
+/// The thread cannot be spawned.
 pub fn start(
     config: &NodeConfig,
     ports: Ports,
     member: Sender<Question>,
-    seen: Seen,
+    latest: CardStatus,
 ) -> io::Result<Cards> {
     let devices = [&config.node.lan.device].into_iter();
     let devices = devices.chain(config.node.links.iter().map(|link| &link.device));
@@ -66,7 +66,7 @@ pub fn start(
     let every = Duration::from_micros(config.member().detection_timeout_us / 10);
     let every = every.clamp(Duration::from_millis(10), Duration::from_millis(100));
     let (ends, ended) = bounded(0);
-    let watch = move || watch(&mut cards, every, &ended, &member, &seen);
+    let watch = move || watch(&mut cards, every, &ended, &member, &latest);
     let thread = thread::Builder::new().name("cards".into()).spawn(watch)?;
     Ok(Cards { ends, thread })
 }
@@ -84,9 +84,9 @@ fn watch(
     every: Duration,
     ended: &Receiver<()>,
     member: &Sender<Question>,
-    seen: &Seen,
+    latest: &CardStatus,
 ) {
-    let mut told = Told::default();
+    let mut reported = ReportedCarrier::default();
     let mut all_due = Instant::now();
     loop {
         let all = Instant::now() >= all_due;
@@ -97,14 +97,14 @@ fn watch(
             cards.iter_mut().take(1).for_each(Card::read_link);
         }
         let carrier = cards.first().is_some_and(|lan| lan.status.carrier);
-        let changed = told.news(carrier);
+        let changed = reported.news(carrier);
         // If the poll loop has no room for it, it is still news the next time.
         if changed && member.try_send(Question::Carrier(carrier)).is_ok() {
-            told.carrier = carrier;
+            reported.carrier = carrier;
         }
         if all || changed {
             let now = cards.iter().map(|card| card.status.clone()).collect();
-            *seen.0.lock().unwrap_or_else(PoisonError::into_inner) = now;
+            *latest.0.lock().unwrap_or_else(PoisonError::into_inner) = now;
         }
         if ended.recv_timeout(every) != Err(RecvTimeoutError::Timeout) {
             return;
@@ -114,19 +114,19 @@ fn watch(
 
 /// What the member knows of the LAN's carrier.
 #[derive(Debug)]
-struct Told {
+struct ReportedCarrier {
     carrier: bool,
     /// There was one since the start.
     was_there: bool,
 }
 
-impl Default for Told {
+impl Default for ReportedCarrier {
     fn default() -> Self {
-        Told { carrier: true, was_there: false }
+        ReportedCarrier { carrier: true, was_there: false }
     }
 }
 
-impl Told {
+impl ReportedCarrier {
     fn news(&mut self, carrier: bool) -> bool {
         self.was_there |= carrier;
         self.was_there && carrier != self.carrier
@@ -139,29 +139,29 @@ struct Card {
     /// And how it was at the start.
     interface: Option<(Interface, Reading)>,
     status: PortStatus,
-    word: Word,
-    /// It could not be read, which is said once.
+    carrier_check: CarrierCheck,
+    /// A read has failed; this is logged once.
     failed: bool,
 }
 
 /// Whether the card can be believed when it reports no carrier. A `tap` whose interface was moved away cannot.
 #[derive(Debug, Default)]
-struct Word {
+struct CarrierCheck {
     received: u64,
     /// Readings in a row between which frames came although there was no carrier. The first ones may have waited in
     /// the card.
-    against: u8,
+    contradictions: u8,
 }
 
-impl Word {
+impl CarrierCheck {
     fn is_wrong(&self) -> bool {
-        self.against >= 2
+        self.contradictions >= 2
     }
 
     fn compare(&mut self, carrier: bool, received: u64) {
         if !self.is_wrong() {
             let came = received > std::mem::replace(&mut self.received, received);
-            self.against = if came && !carrier { self.against + 1 } else { 0 };
+            self.contradictions = if came && !carrier { self.contradictions + 1 } else { 0 };
         }
     }
 }
@@ -181,7 +181,7 @@ impl Card {
         // Until a reading says otherwise.
         let (name, device, carrier) = (name.to_owned(), device.to_owned(), true);
         let status = PortStatus { name, device, carrier, ..PortStatus::default() };
-        Card { port, interface, status, word: Word::default(), failed: false }
+        Card { port, interface, status, carrier_check: CarrierCheck::default(), failed: false }
     }
 
     /// Whether there is a carrier, and how fast it is.
@@ -193,7 +193,7 @@ impl Card {
                 })
             }
             None => self.port.link().map_err(|error| error.to_string()).map(|link| {
-                self.status.carrier = link.up || self.word.is_wrong();
+                self.status.carrier = link.up || self.carrier_check.is_wrong();
                 self.status.speed_mbit = Some(link.speed_mbps).filter(|speed| *speed > 0);
             }),
         };
@@ -210,7 +210,7 @@ impl Card {
         let stats = self.port.stats()?;
         let counters = self.port.xstats()?;
         let Stats { rx_packets, rx_missed, rx_errors, rx_no_mbuf, tx_errors, .. } = stats;
-        self.word.compare(self.status.carrier, rx_packets);
+        self.carrier_check.compare(self.status.carrier, rx_packets);
         let status = &mut self.status;
         status.missed = rx_missed;
         status.no_buffer = rx_no_mbuf;
@@ -246,9 +246,11 @@ mod tests {
     #[test]
     fn card_that_receives_without_a_carrier_is_not_believed() {
         let after = |readings: &[(bool, u64)]| {
-            let mut word = Word::default();
-            readings.iter().for_each(|(carrier, received)| word.compare(*carrier, *received));
-            word.is_wrong()
+            let mut carrier_check = CarrierCheck::default();
+            readings
+                .iter()
+                .for_each(|(carrier, received)| carrier_check.compare(*carrier, *received));
+            carrier_check.is_wrong()
         };
         assert!(after(&[(false, 10), (false, 20), (false, 20)]));
         assert!(
@@ -259,10 +261,10 @@ mod tests {
 
     #[test]
     fn carrier_is_news_when_it_goes_and_comes_back_but_not_before_it_was_there() {
-        let mut told = Told::default();
+        let mut reported = ReportedCarrier::default();
         let mut news = |carrier| {
-            let news = told.news(carrier);
-            told.carrier = if news { carrier } else { told.carrier };
+            let news = reported.news(carrier);
+            reported.carrier = if news { carrier } else { reported.carrier };
             news
         };
         let found = [false, false, true, true, false, false, true].map(&mut news);

@@ -1,5 +1,5 @@
-//! The command that has the network deliver the service address here. Clouds do not heed what a node
-//! says of its MAC address: there an address is moved by their API.
+//! The command that has the network deliver the service address here. Clouds ignore a node's
+//! MAC announcements: only their API moves an address.
 
 use std::{
     io,
@@ -34,20 +34,20 @@ struct Pauses {
 /// The thread that runs `node.claim`.
 #[derive(Debug)]
 pub struct Claims {
-    tell: Sender<bool>,
+    sender: Sender<bool>,
     thread: JoinHandle<()>,
 }
 
 impl Claims {
-    /// Takes each time whether this node has claimed the service address, or does not serve any more.
-    pub fn line(&self) -> Sender<bool> {
-        self.tell.clone()
+    /// The channel for whether this node has claimed the service address, or does not serve any more.
+    pub fn sender(&self) -> Sender<bool> {
+        self.sender.clone()
     }
 
-    /// Ends the command, and the thread once nobody else can tell it anything.
+    /// Ends the command, and the thread once all other senders are gone.
     pub fn end(self) {
-        let _gone = self.tell.send(false);
-        drop(self.tell);
+        let _gone = self.sender.send(false);
+        drop(self.sender);
         let _panicked = self.thread.join();
     }
 }
@@ -55,38 +55,39 @@ impl Claims {
 /// Starts the thread, if there is such a command.
 ///
 /// # Errors
-/// The system gives no thread.
+/// The thread cannot be spawned.
 pub fn start(config: &NodeConfig) -> io::Result<Option<Claims>> {
     let Some(command) = config.node.claim.clone() else { return Ok(None) };
     let vips: Vec<String> = config.cluster.vips.iter().map(|vip| vip.address.to_string()).collect();
     let (vips, node) = (vips.join(" "), config.node.name.clone());
-    let (tell, told) = unbounded();
+    let (sender, updates) = unbounded();
     let work = move || {
         let variables = [("HOLDFAST_VIPS", vips.as_str()), ("HOLDFAST_NODE", node.as_str())];
-        let run = |again, is_off: &dyn Fn() -> bool| run(&command, &variables, again, is_off);
-        follow(&told, PAUSES, run);
+        let run =
+            |again, is_cancelled: &dyn Fn() -> bool| run(&command, &variables, again, is_cancelled);
+        follow(&updates, PAUSES, run);
     };
     let thread = thread::Builder::new().name("claim".into()).spawn(work)?;
-    Ok(Some(Claims { tell, thread }))
+    Ok(Some(Claims { sender, thread }))
 }
 
 /// Makes the claim for as long as this node serves: until it has succeeded, and then now and then.
-/// `claim` hears whether the last one has succeeded, and may ask whether its own has lost its purpose.
+/// `claim` receives whether the last run succeeded, and can ask whether this run is cancelled.
 fn follow(
-    told: &Receiver<bool>,
+    updates: &Receiver<bool>,
     pauses: Pauses,
     mut claim: impl FnMut(bool, &dyn Fn() -> bool) -> bool,
 ) {
     let (mut serves, mut succeeded, mut pause) = (false, false, pauses.first);
     loop {
         let news = match serves {
-            true => told.recv_timeout(if succeeded { pause } else { pauses.failed }),
-            false => told.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            true => updates.recv_timeout(if succeeded { pause } else { pauses.failed }),
+            false => updates.recv().map_err(|_| RecvTimeoutError::Disconnected),
         };
         match news {
-            Ok(word) => {
-                // Only the last word counts.
-                serves = told.try_iter().last().unwrap_or(word);
+            Ok(update) => {
+                // Only the last update counts.
+                serves = updates.try_iter().last().unwrap_or(update);
                 (succeeded, pause) = (false, pauses.first);
             }
             Err(RecvTimeoutError::Timeout) if succeeded => pause = (pause * 2).min(pauses.longest),
@@ -94,7 +95,7 @@ fn follow(
             Err(RecvTimeoutError::Disconnected) => return,
         }
         if serves {
-            succeeded = claim(succeeded, &|| !told.is_empty());
+            succeeded = claim(succeeded, &|| !updates.is_empty());
         }
     }
 }
@@ -104,10 +105,10 @@ fn run(
     command: &[String],
     variables: &[(&str, &str)],
     again: bool,
-    is_off: &dyn Fn() -> bool,
+    is_cancelled: &dyn Fn() -> bool,
 ) -> bool {
     let shown = command.join(" ");
-    match command::run(command, variables, PATIENCE, is_off) {
+    match command::run(command, variables, PATIENCE, is_cancelled) {
         Ok(Outcome::Ended(status)) if status.success() => {
             match again {
                 true => debug!(event = "claim_done", command = shown, "it is here still"),
@@ -150,15 +151,15 @@ mod tests {
         Pauses { failed: Duration::ZERO, first: Duration::ZERO, longest: Duration::ZERO };
     const NEVER: Duration = Duration::from_secs(3600);
 
-    /// What each claim heard of the one before, if they succeed as listed. Nobody tells any more then.
+    /// The previous result that each claim receives, if they succeed as listed. Then the channel closes.
     fn claims(pauses: Pauses, succeed: &[bool]) -> Vec<bool> {
-        let (tell, told) = unbounded();
-        tell.send(true).unwrap();
-        let (mut tell, mut heard) = (Some(tell), Vec::new());
-        follow(&told, pauses, |again, _| {
+        let (sender, updates) = unbounded();
+        sender.send(true).unwrap();
+        let (mut sender, mut heard) = (Some(sender), Vec::new());
+        follow(&updates, pauses, |again, _| {
             heard.push(again);
             if heard.len() == succeed.len() {
-                drop(tell.take());
+                drop(sender.take());
             }
             succeed[heard.len() - 1]
         });
@@ -186,30 +187,30 @@ mod tests {
 
     #[test]
     fn node_that_serves_no_more_claims_nothing() {
-        let (tell, told) = unbounded();
-        tell.send(true).unwrap();
-        tell.send(false).unwrap();
-        drop(tell);
-        follow(&told, AT_ONCE, |_, _| panic!("another node serves"));
+        let (sender, updates) = unbounded();
+        sender.send(true).unwrap();
+        sender.send(false).unwrap();
+        drop(sender);
+        follow(&updates, AT_ONCE, |_, _| panic!("another node serves"));
     }
 
     #[test]
     fn claim_ends_with_the_role_and_is_made_anew_when_that_comes_back() {
-        let (tell, told) = unbounded();
-        tell.send(true).unwrap();
-        let (mut tell, mut runs) = (Some(tell), 0);
+        let (sender, updates) = unbounded();
+        sender.send(true).unwrap();
+        let (mut sender, mut runs) = (Some(sender), 0);
         let command = ["sleep", "60"].map(String::from);
         let began = Instant::now();
-        follow(&told, AT_ONCE, |_, is_off| {
+        follow(&updates, AT_ONCE, |_, is_cancelled| {
             runs += 1;
             if runs == 2 {
-                drop(tell.take());
+                drop(sender.take());
                 return true;
             }
             for serves in [false, true] {
-                tell.as_ref().unwrap().send(serves).unwrap();
+                sender.as_ref().unwrap().send(serves).unwrap();
             }
-            run(&command, &[], false, is_off)
+            run(&command, &[], false, is_cancelled)
         });
         assert!(runs == 2 && began.elapsed() < Duration::from_secs(30));
     }

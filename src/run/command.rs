@@ -24,7 +24,7 @@ pub enum Outcome {
 }
 
 /// Runs a program with its arguments and these variables, until it has ended, takes too long, or
-/// `is_off` says that it has lost its purpose. What it has started ends with it then.
+/// `is_cancelled` returns true. Its child processes then end with it.
 ///
 /// # Errors
 /// It cannot be started.
@@ -32,7 +32,7 @@ pub fn run(
     command: &[String],
     variables: &[(&str, &str)],
     patience: Duration,
-    is_off: impl Fn() -> bool,
+    is_cancelled: impl Fn() -> bool,
 ) -> io::Result<Outcome> {
     let Some((program, arguments)) = command.split_first() else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "no command is given"));
@@ -48,7 +48,7 @@ pub fn run(
         if let Some(status) = child.try_wait()? {
             return Ok(Outcome::Ended(status));
         }
-        if is_off() {
+        if is_cancelled() {
             end(&mut child)?;
             return Ok(Outcome::CalledOff);
         }

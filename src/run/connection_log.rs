@@ -16,7 +16,7 @@ use crate::config::Cluster;
 /// Starts the thread. It ends when all workers are gone.
 ///
 /// # Errors
-/// The system gives no thread.
+/// The thread cannot be spawned.
 pub fn start(ends: Receiver<Ended>, readings: Arc<Readings>) -> std::io::Result<JoinHandle<()>> {
     let log = move || {
         let mut current = readings.current();

@@ -1,6 +1,4 @@
-//! The log thread: what workers and member say happened, as log lines.
-//!
-//! Neither formats nor writes anything itself: a poll loop must not wait for a terminal.
+//! The log thread: formats the events of member and workers, so that no poll loop waits for a terminal.
 
 use std::{
     sync::Arc,
@@ -11,20 +9,30 @@ use controlplane::Severity;
 use crossbeam::channel::{Receiver, Sender};
 use engine::config::PoolConfig;
 use replication::{GateMode, Role};
-use tracing::{debug, error, info, warn};
+use worker::Event;
 
-use super::{api::EventLog, servers};
+use super::api::EventLog;
 
-/// Starts the thread. It keeps the events that operators ask for in `kept` as well, and ends when all
-/// senders of both channels are gone. `claims` hears whether this node has the service address. `pools`
-/// has the pools of the settings with a number.
+/// Logs with a severity that is known only at run time.
+macro_rules! log_at {
+    ($severity:expr, $($rest:tt)+) => {
+        match $severity {
+            Severity::Info => tracing::info!($($rest)+),
+            Severity::Warning => tracing::warn!($($rest)+),
+            Severity::Error => tracing::error!($($rest)+),
+        }
+    };
+}
+
+/// Starts the thread, which ends when both channels close. `history` gets the events for `holdfast events`.
+/// `claims` receives whether this node has the service address. `pools` maps a settings number to its pools.
 ///
 /// # Errors
-/// The system gives no thread.
+/// The thread cannot be spawned.
 pub fn start(
     member: Receiver<(u64, controlplane::Event)>,
-    workers: Receiver<(u16, u64, worker::Event)>,
-    kept: Arc<EventLog>,
+    workers: Receiver<(u16, u64, Event)>,
+    history: Arc<EventLog>,
     claims: Option<Sender<bool>>,
     pools: impl Fn(u64) -> Vec<PoolConfig> + Send + 'static,
 ) -> std::io::Result<JoinHandle<()>> {
@@ -37,17 +45,17 @@ pub fn start(
             crossbeam::channel::select! {
                 recv(member.as_ref().unwrap_or(&silent_member)) -> event => match event {
                     Ok((at_us, event)) => {
-                        member_event(at_us, &event);
-                        kept.push(event.severity(), event.name(), event.to_string());
+                        log_at!(event.severity(), event = event.name(), at_us, "{event}");
+                        history.push(event.severity(), event.name(), event.to_string());
                     }
                     Err(_) => member = None,
                 },
                 recv(workers.as_ref().unwrap_or(&silent_workers)) -> event => match event {
                     Ok((worker, at_us, event)) => {
-                        if let worker::Event::Directive(directive) = &event {
+                        if let Event::Directive(directive) = &event {
                             names = pools(directive.settings);
                         }
-                        worker_event(worker, at_us, &event, &names, &kept);
+                        worker_event(worker, at_us, event, &names, &history);
                         let serves = claims.as_ref().zip(serves(&event));
                         let _gone = serves.map(|(claims, serves)| claims.send(serves));
                     }
@@ -60,109 +68,85 @@ pub fn start(
 }
 
 /// Whether the node has claimed the service address, or does not serve; nothing if that stays as it was.
-fn serves(event: &worker::Event) -> Option<bool> {
+fn serves(event: &Event) -> Option<bool> {
     match event {
-        worker::Event::Claimed { .. } => Some(true),
-        worker::Event::Directive(directive) if !matches!(directive.role, Role::Primary(_)) => {
-            Some(false)
-        }
+        Event::Claimed { .. } => Some(true),
+        Event::Directive(directive) if !matches!(directive.role, Role::Primary(_)) => Some(false),
         _ => None,
     }
 }
 
-fn member_event(at_us: u64, event: &controlplane::Event) {
-    let name = event.name();
-    match event.severity() {
-        Severity::Info => info!(event = name, at_us, "{event}"),
-        Severity::Warning => warn!(event = name, at_us, "{event}"),
-        Severity::Error => error!(event = name, at_us, "{event}"),
+/// Logs a worker's event. Each arm is a row of the table: severity, name, fields and text.
+fn worker_event(worker: u16, at_us: u64, event: Event, pools: &[PoolConfig], history: &EventLog) {
+    macro_rules! log {
+        ($level:ident $name:literal: $($rest:tt)+) => {
+            tracing::$level!(event = $name, worker, at_us, $($rest)+)
+        };
+    }
+    // Health checks have a log target of their own, and `holdfast events` lists their results.
+    macro_rules! health {
+        ($severity:ident $name:literal: $($text:tt)+) => {{
+            let (severity, text) = (Severity::$severity, format!($($text)+));
+            log_at!(severity, target: "holdfast::run::servers", event = $name, worker, at_us, "{text}");
+            history.push(severity, $name, text);
+        }};
+    }
+    let pool_at = |place: u16| pools.get(usize::from(place));
+    let pool_name = |place| pool_at(place).map_or("?", |pool| &pool.name);
+    let server_name = |place, server: u16| {
+        let server = pool_at(place).and_then(|pool| pool.backends.get(usize::from(server)));
+        format!("{}/{}", pool_name(place), server.map_or("?", |server| &server.name))
+    };
+    match event {
+        Event::Directive(new) => log!(debug "directive":
+            epoch = new.epoch.0, silent = new.silent, "worker is {}", role_name(new.role)),
+        Event::Stalled { for_us } => log!(debug "stalled": for_us, "poll loop stood still"),
+        Event::LogApplied { epoch, records, took_us } => log!(info "log_applied":
+            epoch = epoch.0, records, took_us, "the rest of the log is applied"),
+        Event::Claimed { epoch } => log!(info "claimed":
+            epoch = epoch.0, "service address claimed"),
+        Event::FirstPacket { after_us } => log!(info "first_packet":
+            after_us, "first packet of the service"),
+        Event::LastKick { after_us, kicked } => log!(info "last_kick":
+            after_us, kicked, "all connections kicked"),
+        Event::Replayed { frames, logged, took_us } => log!(info "replayed":
+            frames, logged, took_us, "what clients had sent meanwhile is taken in"),
+        Event::NotFlooded => log!(warn "not_flooded":
+            "the primary hears clients and this node does not: the switch sends what is for the \
+             virtual MAC to one port; see `ingress` in docs/clusters.md"),
+        Event::AddressConflict { address, mac } => log!(warn "address_conflict": %address, %mac,
+            "another host has the service address {address}: clients that believe {mac} do not reach \
+             the service; take the address from that host"),
+        Event::DigestMismatch(mismatch) => log!(error "digest_mismatch": "{mismatch}"),
+        Event::RecordRefused { shard, reason } => log!(error "record_refused": shard,
+            "a record of the log can't be applied: {reason}; run the same release on both nodes"),
+        Event::GateDiscarded { packets } => log!(info "gate_discarded":
+            packets, "packets of an ended role"),
+        Event::NoBackend { pool, clients } => {
+            let text = no_backend(pool_name(pool), clients);
+            log!(warn "no_backend": pool = pool_name(pool), clients, "{text}");
+            history.push(Severity::Warning, "no_backend", text);
+        }
+        Event::BackendUp { pool, server } => health!(Info "backend_up":
+            "{} is up: it gets clients", server_name(pool, server)),
+        Event::BackendDown { pool, server, fault } => health!(Warning "backend_down":
+            "{} is down: {fault}; others get its clients", server_name(pool, server)),
+        Event::PoolDown { pool } => health!(Error "pool_down":
+            "no server of pool \"{}\" is up, so its clients are refused; `holdfast backends` says what is \
+             wrong with each", pool_name(pool)),
+        Event::BackendsUnreachable { pool } => health!(Warning "backends_unreachable":
+            "this backup reaches no server of pool \"{}\", though the primary does: it could take over, but \
+             not serve; see to its way to them: `holdfast backends` says what it finds", pool_name(pool)),
     }
 }
 
-fn worker_event(
-    worker: u16,
-    at_us: u64,
-    event: &worker::Event,
-    pools: &[PoolConfig],
-    kept: &EventLog,
-) {
-    use worker::Event;
-    match event {
-        Event::Directive(directive) => {
-            let role = match directive.role {
-                Role::Spare => "spare",
-                Role::Joining => "joining",
-                Role::Backup => "backup",
-                Role::Primary(GateMode::Confirmed) => "primary, gate confirmed",
-                Role::Primary(GateMode::Open) => "primary, gate open",
-            };
-            let (epoch, silent) = (directive.epoch.0, directive.silent);
-            debug!(event = "directive", worker, at_us, epoch, silent, "worker is {role}");
-        }
-        Event::Stalled { for_us } => {
-            debug!(event = "stalled", worker, at_us, for_us, "poll loop stood still");
-        }
-        Event::LogApplied { epoch, records, took_us } => info!(
-            event = "log_applied",
-            worker,
-            at_us,
-            epoch = epoch.0,
-            records,
-            took_us,
-            "the rest of the log is applied"
-        ),
-        Event::Claimed { epoch } => {
-            info!(event = "claimed", worker, at_us, epoch = epoch.0, "service address claimed");
-        }
-        Event::FirstPacket { after_us } => {
-            info!(event = "first_packet", worker, at_us, after_us, "first packet of the service");
-        }
-        Event::LastKick { after_us, kicked } => {
-            info!(event = "last_kick", worker, at_us, after_us, kicked, "all connections kicked");
-        }
-        Event::Replayed { frames, logged, took_us } => info!(
-            event = "replayed",
-            worker, at_us, frames, logged, took_us, "what clients had sent meanwhile is taken in"
-        ),
-        Event::NotFlooded => warn!(
-            event = "not_flooded",
-            worker,
-            at_us,
-            "the primary hears clients and this node does not: the switch sends what is for the \
-             virtual MAC to one port; see `ingress` in docs/clusters.md"
-        ),
-        Event::AddressConflict { address, mac } => warn!(
-            event = "address_conflict",
-            worker,
-            at_us,
-            %address,
-            %mac,
-            "another host has the service address {address}: clients that believe {mac} do not reach \
-             the service; take the address from that host"
-        ),
-        Event::NoBackend { pool, clients } => {
-            let pool = pools.get(usize::from(*pool)).map_or("?", |pool| &pool.name);
-            let text = no_backend(pool, *clients);
-            warn!(event = "no_backend", worker, at_us, pool, clients, "{text}");
-            kept.push(Severity::Warning, "no_backend", text);
-        }
-        Event::BackendUp { .. }
-        | Event::BackendDown { .. }
-        | Event::PoolDown { .. }
-        | Event::BackendsUnreachable { .. } => servers::tell(worker, at_us, event, pools, kept),
-        Event::DigestMismatch(mismatch) => {
-            error!(event = "digest_mismatch", worker, at_us, "{mismatch}");
-        }
-        Event::RecordRefused { shard, reason } => error!(
-            event = "record_refused",
-            worker,
-            at_us,
-            shard,
-            "a record of the log can't be applied: {reason}; run the same release on both nodes"
-        ),
-        Event::GateDiscarded { packets } => {
-            info!(event = "gate_discarded", worker, at_us, packets, "packets of an ended role");
-        }
+fn role_name(role: Role) -> &'static str {
+    match role {
+        Role::Spare => "spare",
+        Role::Joining => "joining",
+        Role::Backup => "backup",
+        Role::Primary(GateMode::Confirmed) => "primary, gate confirmed",
+        Role::Primary(GateMode::Open) => "primary, gate open",
     }
 }
 
@@ -177,24 +161,54 @@ fn no_backend(pool: &str, clients: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use worker::checks::Fault;
+
     use super::*;
 
     #[test]
     fn refused_clients_are_kept_for_operators_with_their_pool() {
         let (member, members) = crossbeam::channel::unbounded();
         let (worker, workers) = crossbeam::channel::unbounded();
-        let kept = Arc::new(EventLog::default());
+        let history = Arc::new(EventLog::default());
         let pools = |_| ["web", "db"].map(|name| PoolConfig::new(name, &[])).into();
-        let thread = start(members, workers, Arc::clone(&kept), None, pools).unwrap();
-        worker.send((0, 7, worker::Event::NoBackend { pool: 1, clients: 1 })).unwrap();
-        worker.send((0, 8, worker::Event::NoBackend { pool: 1, clients: 20 })).unwrap();
+        let thread = start(members, workers, Arc::clone(&history), None, pools).unwrap();
+        worker.send((0, 7, Event::NoBackend { pool: 1, clients: 1 })).unwrap();
+        worker.send((0, 8, Event::NoBackend { pool: 1, clients: 20 })).unwrap();
         drop((worker, member));
         thread.join().unwrap();
-        let events = kept.after(0, 10);
-        let told = events.iter().map(|event| (event.severity.as_str(), event.name.as_str()));
-        assert_eq!(told.collect::<Vec<_>>(), [("warning", "no_backend"); 2]);
+        let events = history.after(0, 10);
+        let listed = events.iter().map(|event| (event.severity.as_str(), event.name.as_str()));
+        assert_eq!(listed.collect::<Vec<_>>(), [("warning", "no_backend"); 2]);
         assert!(events[0].text.starts_with("1 client was refused"), "{}", events[0].text);
         assert!(events[1].text.starts_with("20 clients were refused"), "{}", events[1].text);
+        assert!(events[1].text.contains("pool \"db\""), "{}", events[1].text);
+    }
+
+    #[test]
+    fn events_name_the_server_and_what_is_wrong() {
+        let server = engine::addr::Endpoint::new(std::net::Ipv4Addr::new(10, 0, 5, 11), 5432);
+        let mut pool = PoolConfig::new("db", &[server]);
+        pool.backends[0].name = "pg1".into();
+        let (pools, history) = ([pool], EventLog::default());
+        let (pool, server, fault) = (0, 0, Fault::Status(503));
+        for event in [
+            Event::BackendDown { pool, server, fault },
+            Event::PoolDown { pool },
+            Event::BackendUp { pool, server },
+            Event::BackendsUnreachable { pool },
+        ] {
+            worker_event(0, 7, event, &pools, &history);
+        }
+        let events = history.after(0, 10);
+        let listed: Vec<_> = events.iter().map(|event| (&*event.severity, &*event.name)).collect();
+        let expected = [
+            ("warning", "backend_down"),
+            ("error", "pool_down"),
+            ("info", "backend_up"),
+            ("warning", "backends_unreachable"),
+        ];
+        assert_eq!(listed, expected);
+        assert!(events[0].text.starts_with("db/pg1 is down: HTTP 503;"), "{}", events[0].text);
         assert!(events[1].text.contains("pool \"db\""), "{}", events[1].text);
     }
 }

@@ -11,7 +11,7 @@ use tracing::{error, info, warn};
 use super::command::{self, CHECK, Outcome};
 use crate::config::Fence;
 
-/// What a node that ranks lower leaves to its peer, unless told otherwise.
+/// The head start that a lower-ranking node gives its peer, by default.
 const DELAY: Duration = Duration::from_secs(2);
 /// A pause after a failure, so that a command that fails at once does not run all the time.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Starts the thread that takes orders. It ends when nobody can give any.
 ///
 /// # Errors
-/// The system gives no thread.
+/// The thread cannot be spawned.
 pub fn start(fence: Fence, peer: String, mut lines: FenceChannels) -> std::io::Result<()> {
     let work = move || {
         let started = Instant::now();

@@ -1,4 +1,4 @@
-//! Lines of the log on their way to standard error. Whoever reads them may hang: that holds up nobody here, and
+//! Lines of the log on their way to standard error. A reader that hangs blocks no thread here, and
 //! what finds no room is dropped and counted.
 
 use std::{
@@ -38,7 +38,7 @@ pub struct Rest {
 /// Starts the thread that writes.
 ///
 /// # Errors
-/// The system gives no thread.
+/// The thread cannot be spawned.
 pub fn start(mut out: impl Write + Send + 'static) -> io::Result<(Lines, Rest)> {
     let (waiting, taken) = channel::bounded::<Box<[u8]>>(WAITING);
     let (done, written) = channel::bounded(0);
@@ -47,7 +47,7 @@ pub fn start(mut out: impl Write + Send + 'static) -> io::Result<(Lines, Rest)> 
     thread::Builder::new().name("log-out".into()).spawn(move || {
         let _done = done;
         for line in taken.iter().take_while(|line| !line.is_empty()) {
-            // Where nobody reads any more there is nobody to tell.
+            // Without a reader the error cannot be reported.
             let _ = out.write_all(&line);
             let lines = dropped.swap(0, Ordering::Relaxed);
             if lines > 0 {

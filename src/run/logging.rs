@@ -9,7 +9,7 @@ use tracing_subscriber::{
 use super::lines;
 use crate::config::{Log, LogFormat};
 
-/// The log of a process. Its last lines are written when this goes.
+/// The log of a process. Its last lines are written on drop.
 #[derive(Debug)]
 pub struct Logging {
     filter: reload::Handle<Targets, Registry>,
@@ -35,7 +35,7 @@ impl Logging {
 /// Installs the process's log. `level` goes before the configuration's.
 ///
 /// # Errors
-/// `level` is neither a level nor a list of directives, or the system gives no thread.
+/// `level` is neither a level nor a list of directives, or the thread cannot be spawned.
 pub fn install(log: &Log, level: Option<&str>) -> anyhow::Result<Logging> {
     let (targets, handle) = reload::Layer::new(parse(level.unwrap_or(&log.level))?);
     let (out, rest) = lines::start(std::io::stderr())?;

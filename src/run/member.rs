@@ -24,7 +24,7 @@ pub struct LocalMember {
 /// What other threads want of the member, each with the channel for its answer.
 #[derive(Debug)]
 pub enum Question {
-    /// How it stands.
+    /// Its status.
     Status(Sender<MemberStatus>),
     /// Whether it follows an order.
     Order(Order, Sender<Result<Accepted, OrderRefused>>),
@@ -70,7 +70,7 @@ impl ControlPlane for LocalMember {
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) -> Directive {
         while let Ok(question) = self.questions.try_recv() {
-            // Who has gone meanwhile wants no answer.
+            // The caller may be gone by now.
             let _gone = match question {
                 Question::Status(answer) => answer.try_send(self.member.status(now_us)).is_err(),
                 Question::Order(order, answer) => {

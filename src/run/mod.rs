@@ -20,7 +20,6 @@ pub mod ports;
 mod process;
 pub mod register;
 mod reload;
-mod servers;
 pub mod supervisor;
 
 use std::{
@@ -76,14 +75,15 @@ pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
 
     let incarnation = incarnation()?;
     // Before EAL, which binds this thread to a core and all that it starts from then on.
-    let (register, keeper) = register::open(&config, incarnation.0, args.init)?;
+    let (register, register_task) = register::open(&config, incarnation.0, args.init)?;
 
     machine::at_start(&config, &args.config)?;
     let eal = Arc::new(ports::start_eal(&config)?);
     let ports = ports::open(&eal, &config)?;
     let assumed_ended = args.assume_ended.clone();
     let readings = Readings::new(args.config.clone(), config.clone(), Arc::clone(&content), &log);
-    let core = Core { incarnation, register, keeper, assumed_ended, content, readings, socket };
+    let core =
+        Core { incarnation, register, register_task, assumed_ended, content, readings, socket };
     let node = start(&config, core, &eal, ports)?;
     info!(
         node = config.node.name,
@@ -96,7 +96,7 @@ pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Does what `holdfast reload` does, and says in the log what comes of it.
+/// Does what `holdfast reload` does, and logs the result.
 fn reload(running: &NodeConfig) {
     match AdminClient::new(&running.admin_socket).reload() {
         Ok(report) if report.differs.is_empty() => info!("{}", in_words(&report).trim_end()),
@@ -109,7 +109,7 @@ fn reload(running: &NodeConfig) {
 struct Core {
     incarnation: Incarnation,
     register: AnyRegister,
-    keeper: Option<RegisterThread>,
+    register_task: Option<RegisterThread>,
     /// Runs that an operator vouches to have ended.
     assumed_ended: Vec<Incarnation>,
     content: Arc<Content>,
@@ -128,7 +128,7 @@ struct Node {
     metrics: Option<metrics::Metrics>,
     claims: Option<claim::Claims>,
     supervisor: Option<supervisor::Reports>,
-    keeper: Option<RegisterThread>,
+    register: Option<RegisterThread>,
 }
 
 fn start(
@@ -137,12 +137,13 @@ fn start(
     eal: &Arc<Eal>,
     mut ports: Ports,
 ) -> anyhow::Result<Node> {
-    let Core { incarnation, register, keeper, assumed_ended, content, readings, socket } = core;
+    let Core { incarnation, register, register_task, assumed_ended, content, readings, socket } =
+        core;
     let mut clock = MonotonicClock::since(Instant::now());
     let identity = config.identity(incarnation, &content)?;
     let mut member = Member::with_register(config.member(), identity, register, clock.now_us())?;
     assumed_ended.into_iter().for_each(|run| member.assume_ended(run));
-    let (member, lines) = LocalMember::new(member);
+    let (member, channels) = LocalMember::new(member);
     let workers = config.node.cores.len();
     let lan = shares(&mut ports.lan, workers)?;
     let links = ports.links.iter_mut().map(|link| shares(link, workers));
@@ -155,23 +156,23 @@ fn start(
     of_workers.groups[0].vmac = Mac(ports.service_mac);
     let built = worker::build(of_workers, shares, [member])?;
 
-    let kept = Arc::new(api::EventLog::default());
+    let history = Arc::new(api::EventLog::default());
     let claims = claim::start(config).context("cannot start the thread for node.claim")?;
     let named = Arc::clone(&readings);
     let pools = move |number| named.go_by(number);
-    let tell = claims.as_ref().map(claim::Claims::line);
-    let log = events::start(lines.events, built.events, Arc::clone(&kept), tell, pools)
+    let serves = claims.as_ref().map(claim::Claims::sender);
+    let log = events::start(channels.events, built.events, Arc::clone(&history), serves, pools)
         .context("cannot start the log thread")?;
     let connections = connection_log::start(built.ends, Arc::clone(&readings))
         .context("cannot start the thread that logs connections")?;
     let names = Names::start(&readings, &built.queries)
         .context("cannot start the thread that looks up names of servers")?;
-    let health = keeper.as_ref().map(RegisterThread::health);
-    let seen = cards::Seen::default();
-    let cards = cards::start(config, ports, lines.questions.clone(), seen.clone())
+    let health = register_task.as_ref().map(RegisterThread::health);
+    let card_status = cards::CardStatus::default();
+    let cards = cards::start(config, ports, channels.questions.clone(), card_status.clone())
         .context("cannot start the thread that reads the cards")?;
-    let asked = (lines.questions, built.queries);
-    let sources = api::Sources::new(config, readings, clock, asked, kept, health, seen);
+    let asked = (channels.questions, built.queries);
+    let sources = api::Sources::new(config, readings, clock, asked, history, health, card_status);
     let sources = Arc::new(sources);
     let metrics = metrics::start(config.metrics, Arc::clone(&sources))?;
     let lone_start = Duration::from_micros(config.member().lone_start_us);
@@ -187,8 +188,8 @@ fn start(
         threads.push(thread.context("cannot start a worker thread")?);
     }
     let logs = [log, connections];
-    let workers = threads;
-    Ok(Node { stop, workers, cards, admin, logs, names, metrics, claims, supervisor, keeper })
+    let (workers, register) = (threads, register_task);
+    Ok(Node { stop, workers, cards, admin, logs, names, metrics, claims, supervisor, register })
 }
 
 /// One share of a port for each worker; the first ones get the queues that there are.
@@ -228,7 +229,7 @@ impl Node {
             let _panicked = log.join();
         }
         self.claims.into_iter().for_each(claim::Claims::end);
-        if let Some(Err(problem)) = self.keeper.map(RegisterThread::end) {
+        if let Some(Err(problem)) = self.register.map(RegisterThread::end) {
             warn!(%problem, "this node's part in the register had ended before");
         }
         info!("node ended");

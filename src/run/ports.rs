@@ -9,7 +9,7 @@ use hw_profiles::{Attach, Profile};
 use replication::MAX_LINKS;
 use tracing::info;
 
-use crate::config::{Ingress, NodeConfig};
+use crate::config::{IngressSettings, NodeConfig};
 use crate::{doctor::system::System, machine::card::is_found_by_address};
 
 /// All ports, opened and started.
@@ -110,7 +110,7 @@ fn keeps_own_address(config: &NodeConfig) -> bool {
     config.node.claim.is_some() && in_cloud
 }
 
-/// What a port is to be.
+/// A port's settings.
 struct Wanted<'a> {
     profile: &'a Profile,
     device: &'a str,
@@ -123,24 +123,24 @@ struct Wanted<'a> {
     /// Bytes.
     mtu: u16,
     /// Frames that each worker may keep, beside those that the profile counts.
-    kept: u32,
+    replay_frames: u32,
 }
 
 /// All ports of a node: that on the service LAN, then the links.
 fn wanted(config: &NodeConfig) -> impl Iterator<Item = Wanted<'_>> {
     let (node, profiles) = (&config.node, &config.profiles);
     let workers = u16::try_from(node.cores.len()).unwrap_or(u16::MAX);
-    let kept = match config.cluster.ingress {
-        Ingress::Switch => 0,
-        Ingress::Flood { keep_frames, .. } => keep_frames,
+    let replay_frames = match config.cluster.ingress {
+        IngressSettings::Switch => 0,
+        IngressSettings::Flood { keep_frames, .. } => keep_frames,
     };
     let (profile, device) = (&profiles.lan, node.lan.device.as_str());
     let (vlan, mtu) = (node.lan.vlan, config.cluster.mtu);
-    let lan = Wanted { profile, device, vlan, index: 0, name: "lan", workers, mtu, kept };
+    let lan = Wanted { profile, device, vlan, index: 0, name: "lan", workers, mtu, replay_frames };
     let links = (1..).zip(node.links.iter().zip(&profiles.links).zip(LINK_NAMES));
     let links = links.map(move |(index, ((link, profile), name))| {
         let (device, vlan, mtu) = (link.device.as_str(), link.vlan, link.mtu);
-        Wanted { profile, device, vlan, index, name, workers, mtu, kept: 0 }
+        Wanted { profile, device, vlan, index, name, workers, mtu, replay_frames: 0 }
     });
     [lan].into_iter().chain(links)
 }
@@ -161,7 +161,7 @@ impl Wanted<'_> {
     fn pool(&self, port: &PortConfig) -> anyhow::Result<MempoolConfig> {
         let mut pool = port.mempool(self.profile).with_context(|| self.too_wide())?;
         // The profile counts frames for each queue, but each worker holds frames, queue or not.
-        let share = pool.mbufs.div_ceil(port.queues.into()) + self.kept;
+        let share = pool.mbufs.div_ceil(port.queues.into()) + self.replay_frames;
         pool.mbufs = share * u32::from(self.workers);
         Ok(pool)
     }

@@ -36,9 +36,9 @@ impl Signals {
         Caught::new(signals).map(Self).context("cannot catch SIGTERM and other signals")
     }
 
-    /// Waits for a while; says whether to end. Calls `reload` at a SIGHUP.
+    /// Waits for a while; returns whether to end. Calls `reload` at a SIGHUP.
     pub fn end_within(&mut self, patience: Duration, reload: impl Fn()) -> bool {
-        let ends = self.0.pending().any(|signal| heed(signal, &reload));
+        let ends = self.0.pending().any(|signal| handle_signal(signal, &reload));
         if !ends {
             thread::sleep(patience);
         }
@@ -47,12 +47,12 @@ impl Signals {
 
     /// Waits until it is time to end. Calls `reload` at each SIGHUP.
     pub fn wait(&mut self, reload: impl Fn()) {
-        self.0.forever().any(|signal| heed(signal, &reload));
+        self.0.forever().any(|signal| handle_signal(signal, &reload));
     }
 }
 
 /// Whether a signal ends the process.
-fn heed(signal: i32, reload: impl Fn()) -> bool {
+fn handle_signal(signal: i32, reload: impl Fn()) -> bool {
     match signal {
         SIGTERM | SIGINT => {
             let name = if signal == SIGINT { "SIGINT" } else { "SIGTERM" };

@@ -51,11 +51,11 @@ pub struct Readings {
     one: Mutex<()>,
     /// A thread frees old files.
     sweeps: AtomicBool,
-    /// Takes its level anew. The process has to end it.
+    /// A reload sets its level. The process has to end it.
     log: Weak<Logging>,
 }
 
-/// How the running node is told.
+/// A reload's access to the node.
 pub trait Running {
     /// Workers and member get to know what was read, the workers first.
     ///
@@ -63,7 +63,7 @@ pub trait Running {
     /// A poll loop did not answer.
     fn offer(&self, settings: &Arc<Settings>, offer: Offer) -> Result<(), Declined>;
 
-    /// How the reload stands, and whether all shards here go by the settings of this number.
+    /// The reload's progress, and whether all shards here use the settings of this number.
     ///
     /// # Errors
     /// A poll loop did not answer.
@@ -141,7 +141,7 @@ impl Readings {
         Ok(report)
     }
 
-    /// What the files say now, if connections can go on by it.
+    /// Reads the files; fails if the changes need a restart.
     fn read_again(&self, current: &Reading) -> Result<Reading, String> {
         let config = config::load(&self.path).map_err(|error| error.to_string())?;
         if let Some(log) = self.log.upgrade() {
@@ -226,9 +226,9 @@ fn wait(node: &impl Running, number: u64, changes: String) -> Result<ReloadRepor
     loop {
         let (view, settled) = node.look(number)?;
         let holds = view.current == number && settled;
-        let told = view.differs.iter().all(|differing| differing.complete);
+        let complete = view.differs.iter().all(|differing| differing.complete);
         let apart = !view.waits_for.is_empty() || !view.differs.is_empty();
-        if holds || apart && told || Instant::now() > until {
+        if holds || apart && complete || Instant::now() > until {
             return Ok(ReloadReport {
                 holds,
                 changes,

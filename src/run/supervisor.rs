@@ -1,9 +1,9 @@
-//! What a supervisor such as systemd is told: when this node has started, how it stands, and that its
-//! poll loops still turn.
+//! Notifies a supervisor such as systemd: when this node has started, its status, and that its
+//! poll loops still run.
 //!
-//! Who restarts nodes one after the other goes on with the next as soon as one has started. So a node
+//! A rolling restart goes on with the next node as soon as one has started. So a node
 //! has started when it holds the state, or serves alone: then the next one may end. A node that cannot
-//! get there has started, too, and its status line says why: to end it would mend nothing. Until then
+//! get there has started, too, and its status line says why: ending it would fix nothing. Until then
 //! it asks for more time.
 
 use std::{
@@ -34,7 +34,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// Signs of life in the time after which the supervisor would end the process.
 const SIGNS: u32 = 4;
 
-/// The thread that tells the supervisor; it ends when this goes. Nobody waits for that, since a supervisor
+/// The thread that notifies the supervisor; it ends on drop. Nobody waits for that, since a supervisor
 /// that is busy does not listen.
 #[derive(Debug)]
 pub struct Reports {
@@ -43,14 +43,14 @@ pub struct Reports {
 
 /// Tells the supervisor that the process has started.
 pub fn ready() {
-    tell(&[NotifyState::Ready]);
+    notify(&[NotifyState::Ready]);
 }
 
-/// Tells the supervisor, if there is one, how the node stands. `lone_start` is the time after which it serves
+/// Reports the node's status to the supervisor, if any. `lone_start` is the time after which it serves
 /// alone.
 ///
 /// # Errors
-/// The system gives no thread.
+/// The thread cannot be spawned.
 pub fn watch<S: AdminSource>(
     source: &Arc<S>,
     lone_start: Duration,
@@ -64,7 +64,7 @@ pub fn watch<S: AdminSource>(
     let report = move || {
         let mut start = Start::new(Instant::now(), lone_start + PATIENCE);
         let look = || source.status().ok().map(|status| status.member);
-        report(&mut start, signs, &stopped, look, tell);
+        report(&mut start, signs, &stopped, look, notify);
     };
     let thread = thread::Builder::new().name("supervisor".into()).spawn(report);
     thread.context("cannot start the thread that tells the supervisor")?;
@@ -77,28 +77,28 @@ fn report(
     signs: Option<Duration>,
     stopped: &Receiver<()>,
     look: impl Fn() -> Option<MemberStatus>,
-    tell: impl Fn(&[NotifyState<'_>]),
+    notify: impl Fn(&[NotifyState<'_>]),
 ) {
-    let (mut told, mut extended) = (String::new(), None);
+    let (mut reported, mut extended) = (String::new(), None);
     loop {
         let (now, member) = (Instant::now(), look());
         if stopped.try_recv() == Err(TryRecvError::Disconnected) {
             return;
         }
         let line = member.as_ref().map_or_else(|| "its poll loops do not answer".into(), in_words);
-        if line != told {
-            tell(&[NotifyState::Status(&line)]);
-            told = line;
+        if line != reported {
+            notify(&[NotifyState::Status(&line)]);
+            reported = line;
         }
         if start.is_over {
             // The supervisor ends a node whose poll loops stand still.
             if signs.is_some() && member.is_some() {
-                tell(&[NotifyState::Watchdog]);
+                notify(&[NotifyState::Watchdog]);
             }
         } else if start.ends(now, member.as_ref()) {
-            tell(&[NotifyState::Ready]);
+            notify(&[NotifyState::Ready]);
         } else if extended.is_none_or(|at| now - at > EXTENSION / SIGNS) {
-            tell(&[NotifyState::ExtendTimeoutUsec(EXTENSION.as_micros() as u32)]);
+            notify(&[NotifyState::ExtendTimeoutUsec(EXTENSION.as_micros() as u32)]);
             extended = Some(now);
         }
         let pause =
@@ -123,7 +123,7 @@ impl Start {
         Self { is_over: false, since: now, patience }
     }
 
-    /// Whether the start is over, now that the node stands so; `None`: its poll loops do not answer.
+    /// Whether the start is over, given the node's status; `None`: its poll loops do not answer.
     fn ends(&mut self, now: Instant, member: Option<&MemberStatus>) -> bool {
         if member.is_some_and(|member| member.state == NodeState::Joining) {
             self.since = now;
@@ -133,7 +133,7 @@ impl Start {
     }
 }
 
-/// Whether the node is what it can be: it has the state, or is kept out until somebody does something.
+/// Whether the node has settled: it has the state, or is kept out until somebody does something.
 fn is_settled(member: &MemberStatus) -> bool {
     let refused = member.reason.as_deref() == Some(SpareReason::Refused.in_words());
     matches!(member.state, NodeState::Primary | NodeState::Backup)
@@ -151,7 +151,7 @@ fn in_words(member: &MemberStatus) -> String {
     }
 }
 
-fn tell(states: &[NotifyState<'_>]) {
+fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         warn!(%error, "the supervisor cannot be told how this process is");
     }
@@ -168,7 +168,7 @@ pub mod tests {
 
     use super::*;
 
-    /// A node that stands so.
+    /// A node in this state.
     pub fn member(state: &str, reason: Option<&str>) -> MemberStatus {
         let mut status = json!({
             "node": "a", "incarnation": "1", "since_us": 0, "silent": false, "epoch": 1, "in_sync": [],
@@ -237,10 +237,10 @@ pub mod tests {
         assert!(start.ends(later, None), "the supervisor shall end a node that does not answer");
     }
 
-    /// What the supervisor hears of a node that looks like this, one look after the other.
-    fn told(looks: Vec<Option<MemberStatus>>) -> Vec<String> {
+    /// The notifications for this sequence of statuses.
+    fn reported(looks: Vec<Option<MemberStatus>>) -> Vec<String> {
         let (stop, stopped) = mpsc::channel();
-        let (stop, told) = (Cell::new(Some(stop)), RefCell::new(Vec::new()));
+        let (stop, reported) = (Cell::new(Some(stop)), RefCell::new(Vec::new()));
         let looks = RefCell::new(VecDeque::from(looks));
         let look = || {
             let mut looks = looks.borrow_mut();
@@ -250,12 +250,12 @@ pub mod tests {
             }
             member
         };
-        let tell = |states: &[NotifyState<'_>]| {
-            told.borrow_mut().extend(states.iter().map(ToString::to_string));
+        let notify = |states: &[NotifyState<'_>]| {
+            reported.borrow_mut().extend(states.iter().map(ToString::to_string));
         };
         let mut start = Start::new(Instant::now(), Duration::from_secs(60));
-        report(&mut start, Some(Duration::ZERO), &stopped, look, tell);
-        told.into_inner()
+        report(&mut start, Some(Duration::ZERO), &stopped, look, notify);
+        reported.into_inner()
     }
 
     #[test]
@@ -263,7 +263,7 @@ pub mod tests {
         let backup = Some(member("backup", None));
         let starting = Some(member("starting", Some("listens for its peer")));
         assert_eq!(
-            told(vec![starting.clone(), starting, backup.clone(), backup, None, None]),
+            reported(vec![starting.clone(), starting, backup.clone(), backup, None, None]),
             [
                 "STATUS=starting: listens for its peer",
                 "EXTEND_TIMEOUT_USEC=60000000",

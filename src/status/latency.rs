@@ -6,7 +6,7 @@ use admin::{Bucket, Distribution, Distributions, LatencyReport};
 
 use crate::text::{self, Table};
 
-/// Length of a bar that stands for everything.
+/// Length of a bar of 100 %.
 const BAR_CHARS: f64 = 50.0;
 
 /// What the node's names mean, in the order in which a packet meets them, and what is counted.
@@ -73,7 +73,7 @@ fn bars(buckets: &[Bucket], all: u64, write: fn(u64) -> String) -> String {
     let mut table = Table::default();
     for (from, count) in steps(buckets) {
         let share = count as f64 / all as f64;
-        // What is rare is what one looks for: it must be seen, too.
+        // Rare values matter most, so they stay visible.
         let bar = "#".repeat((share * BAR_CHARS).ceil() as usize);
         let percent = format!("{:.3} %", share * 100.0);
         table.row([format!("from {}", write(from)), format!("{percent:>9}"), bar]);

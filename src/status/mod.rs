@@ -1,4 +1,4 @@
-//! `holdfast status`: what a running node says about itself.
+//! `holdfast status`: the status of a running node.
 
 mod latency;
 pub mod ports;

@@ -9,7 +9,7 @@ use controlplane::{
 use super::{ports, services, summary::is_serving};
 use crate::text::{self, Table};
 
-/// `before`: an earlier status of the same run, to tell rates from.
+/// `before`: an earlier status of the same run, to compute rates.
 pub fn render(status: &Status, before: Option<&Status>) -> String {
     let mut table = Table::default();
     let mut line = |name: &str, value: String| table.row([name.into(), value]);
@@ -34,7 +34,7 @@ pub fn render(status: &Status, before: Option<&Status>) -> String {
     for (place, text) in ports::lines(&status.ports).into_iter().enumerate() {
         line(if place == 0 { "ports" } else { "" }, text);
     }
-    // What the card says is said above.
+    // The card's state is shown above.
     let carrier = status.ports.first().is_none_or(|lan| lan.carrier);
     if member.lan == LanState::Silent && carrier {
         line("LAN", "NO NEIGHBOUR ANSWERS this node there: check cable, card and port".into());
@@ -145,7 +145,7 @@ fn path(path: &PathStatus) -> String {
     format!("{heard}, counts as silent after {}", text::duration_us(path.timeout_us))
 }
 
-/// What the peer hears of its own neighbours there.
+/// Whether the peer reaches its neighbours there.
 fn lan(state: LanState) -> &'static str {
     match state {
         LanState::Untested => "",
@@ -207,7 +207,7 @@ fn gate(status: &Status) -> String {
     format!("{rule}; {} waiting", text::count(status.link.gate_waiting))
 }
 
-/// The key that seals what this node says, and what was refused of others.
+/// The key that seals this node's messages, and the messages it refused.
 fn keys(status: &Status) -> String {
     let member = &status.member;
     let sealing = member.keys.first().map_or("none", String::as_str);
@@ -269,7 +269,7 @@ fn log(status: &Status, before: Option<&Status>) -> String {
     )
 }
 
-/// Nothing to tell as long as no node has joined.
+/// Nothing until a node has joined.
 fn handover(status: &Status) -> Option<String> {
     let HandoverStatus { shards_given, shards_taken, longest_pause_us } = status.handover;
     (shards_given + shards_taken > 0).then(|| {

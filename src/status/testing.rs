@@ -1,4 +1,4 @@
-//! What a node says of itself, for the tests of whatever shows it.
+//! A sample status, for tests of the code that shows it.
 
 use admin::{ConnectionCounts, HandoverStatus, LinkStatus, MemoryStatus, Status};
 use controlplane::status::MemberCounters;

@@ -31,7 +31,7 @@ use screen::Screen;
 /// How long an answer or a signal waits at most to be seen.
 const TICK: Duration = Duration::from_millis(100);
 
-/// What a node says at one time.
+/// One poll of a node.
 struct Answer {
     status: Status,
     latency: LatencyReport,

@@ -24,12 +24,12 @@ use crate::{
     status::{self, services},
 };
 
-/// Events that are kept for whoever scrolls.
+/// Events that are kept for scrolling.
 const EVENTS: usize = 100;
-/// What a node may take to answer before the screen says that it does not.
+/// How long a node may take to answer before the screen shows it as silent.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// What is known of the node, and which part of it is seen.
+/// What is known of the node, and which part is visible.
 pub struct Screen {
     every: Duration,
     colours: bool,
@@ -108,9 +108,9 @@ impl Screen {
             (0, 0) => "q: end".to_owned(),
             _ => format!("q: end   arrows, page keys: scroll; {below} more lines below"),
         };
-        let seen: Vec<_> = body.into_iter().skip(self.above).take(self.window).collect();
+        let visible: Vec<_> = body.into_iter().skip(self.above).take(self.window).collect();
         frame.render_widget(Text::from(head), top);
-        frame.render_widget(Text::from(seen), middle);
+        frame.render_widget(Text::from(visible), middle);
         frame.render_widget(Line::styled(keys, DIM), bottom);
         if !self.colours {
             frame.buffer_mut().content.iter_mut().for_each(|cell| cell.fg = Color::Reset);

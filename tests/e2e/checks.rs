@@ -110,8 +110,8 @@ fn health(lab: &Lab, node: &str) -> Vec<String> {
     servers.iter().map(of).collect()
 }
 
-/// What a node has told of its servers.
-fn told(lab: &Lab, node: &str) -> Vec<String> {
+/// A node's events about its servers.
+fn server_events(lab: &Lab, node: &str) -> Vec<String> {
     let lines = lab.holdfast("events", node, &["--json"]);
     let events = lines.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
     let names = events.map(|event| event["name"].as_str().expect("a name").to_owned());
@@ -137,7 +137,7 @@ fn servers_that_are_down_get_no_clients_whichever_node_serves() {
 
     one.set_health(503);
     both_say(["downHTTP 503", "up"]);
-    wait_for("node a to tell of it", 5, || told(&lab, "a") == ["backend_down"]);
+    wait_for("node a to tell of it", 5, || server_events(&lab, "a") == ["backend_down"]);
     assert_eq!(servers(&lab), "2");
     for (client, letter) in &mut clients {
         let wait = if *letter == '1' { 5000 } else { 50 };
@@ -149,18 +149,22 @@ fn servers_that_are_down_get_no_clients_whichever_node_serves() {
     }
     one.set_health(200);
     both_say(["up", "up"]);
-    wait_for("node a to tell of it", 5, || told(&lab, "a") == ["backend_down", "backend_up"]);
+    wait_for("node a to tell of it", 5, || {
+        server_events(&lab, "a") == ["backend_down", "backend_up"]
+    });
     assert_eq!(servers(&lab), "12");
 
     one.stop();
     both_say(["downrefused", "up"]);
-    wait_for("node a to tell of it", 5, || told(&lab, "a").len() == 3);
+    wait_for("node a to tell of it", 5, || server_events(&lab, "a").len() == 3);
     lab.run(&["kill", "a"]);
     wait_for("node b to serve", 20, || serving(&lab, "b"));
     assert_eq!(servers(&lab), "2");
-    assert_eq!(told(&lab, "b"), [""; 0], "node b has known it from node a");
+    assert_eq!(server_events(&lab, "b"), [""; 0], "node b has known it from node a");
     two.stop();
-    wait_for("node b to tell of it", 10, || told(&lab, "b") == ["backend_down", "pool_down"]);
+    wait_for("node b to tell of it", 10, || {
+        server_events(&lab, "b") == ["backend_down", "pool_down"]
+    });
 }
 
 #[test]

@@ -43,16 +43,16 @@ fn hello(name: &str) -> Vec<u8> {
 }
 
 /// A client behind the proxy says something, and returns its connection with how much came back of it.
-fn talk(lab: &Lab, client: &str, said: &[u8]) -> (TcpStream, usize) {
+fn talk(lab: &Lab, client: &str, request: &[u8]) -> (TcpStream, usize) {
     let to = format!("{VIP}:8443");
     let mut stream = lab.as_client(|| TcpStream::connect(to).expect("the service listens"));
     let header = format!("PROXY TCP4 {client} 192.0.2.1 4000 443\r\n");
     stream.write_all(header.as_bytes()).unwrap();
-    // A client that is refused may hear of it before it has said all.
-    let _refused = stream.write_all(said);
-    let mut echo = vec![0; said.len()];
-    let all = stream.read_exact(&mut echo).is_ok() && echo == said;
-    (stream, if all { said.len() } else { 0 })
+    // A client that is refused may be reset before it has sent all.
+    let _refused = stream.write_all(request);
+    let mut echo = vec![0; request.len()];
+    let all = stream.read_exact(&mut echo).is_ok() && echo == request;
+    (stream, if all { request.len() } else { 0 })
 }
 
 /// What node b tells monitoring.
@@ -101,7 +101,7 @@ fn server_name_and_proxy_decide_and_the_log_says_so() {
     }
 }
 
-/// How many clients of a service have an answer, and how many are refused. Who has an answer stays.
+/// How many clients of a service have an answer, and how many are refused. Answered clients stay.
 fn outcomes(clients: &mut [TcpStream]) -> (usize, usize) {
     let (mut answered, mut refused) = (0, 0);
     for client in clients {

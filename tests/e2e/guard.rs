@@ -184,7 +184,7 @@ fn connections_of_a_service(lab: &Lab) {
     assert_eq!(count(&lab.service("few")["connections"]), streams.len() as u64);
     streams.iter_mut().for_each(echoes);
     drop(streams);
-    // Who has gone makes room.
+    // A client that leaves makes room.
     wait_for("the connections to end", 10, || lab.service("few")["connections"] == 0);
     assert_eq!(lab.as_client(|| open_many(source, FEW, 5)).len(), 5);
 }
@@ -245,7 +245,7 @@ fn source_and_its_rate(lab: &Lab) {
     assert!(lab.refused("open", "source_rate") > 0);
 }
 
-/// The table of the cluster is full: clients that are there stay, new ones are told.
+/// The table of the cluster is full: clients that are there stay, new ones are refused.
 #[test]
 fn full_table_refuses_the_next_client() {
     let lab = Lab::up();

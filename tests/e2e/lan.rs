@@ -40,7 +40,7 @@ fn cut(lab: &Lab, node: &str, Cut { from_node, to_node }: Cut) {
     nft(lab, &format!("table bridge holdfast_way {{\n{from}{to}}}\n"));
 }
 
-fn mend(lab: &Lab) {
+fn repair(lab: &Lab) {
     nft(lab, "delete table bridge holdfast_way\n");
 }
 
@@ -88,7 +88,7 @@ fn moves_to_b(cut_off: Cut) {
             lose_the_primary(lab, cut_off);
             let_flow(1000);
             assert!(paired(lab, "b"), "both hold the state all the while");
-            mend(lab);
+            repair(lab);
         },
         |lab| paired(lab, "b") && lan(lab, "a") == "untested",
     );
@@ -123,7 +123,7 @@ fn nothing_moves_when_the_backup_loses_its_lan() {
             });
             let_flow(2000);
             assert!(paired(lab, "a"), "the backup holds the state all the while");
-            mend(lab);
+            repair(lab);
         },
         |lab| paired(lab, "a") && lan(lab, "b") == "untested",
     );

@@ -75,9 +75,12 @@ fn histograms_fill_under_load_on_both_nodes_and_begin_anew() {
     assert!(backup["all"]["batch_segments"]["count"].as_u64() >= Some(MESSAGES));
     assert_eq!(backup["all"]["rx_to_tx_ns"]["count"], 0, "a backup sends no packet");
 
-    let anew = histograms_of(&lab, "a", &[]);
-    assert!(anew["since_us"].as_u64() > primary["since_us"].as_u64());
-    assert!(anew["all"]["gate_ns"]["count"].as_u64() < primary["all"]["gate_ns"]["count"].as_u64());
+    let after_reset = histograms_of(&lab, "a", &[]);
+    assert!(after_reset["since_us"].as_u64() > primary["since_us"].as_u64());
+    assert!(
+        after_reset["all"]["gate_ns"]["count"].as_u64()
+            < primary["all"]["gate_ns"]["count"].as_u64()
+    );
     let text = latency_of(&lab, "b", &["--per-core"]);
     assert!(text.contains("segments per poll: ") && text.contains("worker 0 on core"), "{text}");
 }

@@ -46,9 +46,9 @@ fn doctor_changes_an_interface_only_when_told_to() {
     };
     let glues = || run("a", "ethtool -k lan0").contains("generic-receive-offload: on");
     run("a", "ethtool -K lan0 gro on");
-    let told = doctor(&[]);
-    assert!(told["done"].is_null() && glues());
-    assert!(told["findings"].to_string().contains("a.toml --fix"), "{told}");
+    let report = doctor(&[]);
+    assert!(report["done"].is_null() && glues());
+    assert!(report["findings"].to_string().contains("a.toml --fix"), "{report}");
     let done = doctor(&["--fix"])["done"].to_string();
     assert!(done.contains("switched gro of lan0 off") && !glues(), "{done}");
 }

@@ -138,7 +138,7 @@ fn survives(mtu: u64, prepare: impl Fn(&Far<'_>)) -> u64 {
         });
         goes_on(&lab, "a", address);
     }
-    let told = lab.counter("tcp_path_mtu_told");
+    let icmp_errors = lab.counter("tcp_path_mtu_told");
     lab.run(&["kill", "a"]);
     wait_for("b to serve", 20, || lab.status()["primary"] == "b");
     for (address, mss) in &addresses {
@@ -148,7 +148,7 @@ fn survives(mtu: u64, prepare: impl Fn(&Far<'_>)) -> u64 {
     }
     std::fs::write(&stop, "").expect("the stop file");
     clients.into_iter().for_each(|client| drop(client.must_succeed()));
-    told
+    icmp_errors
 }
 
 #[test]

@@ -39,7 +39,7 @@ pub struct Seen {
     pub failures: AtomicU32,
 }
 
-/// Sends back what it gets, until the peer has said all.
+/// Sends back what it gets, until the peer closes.
 fn echo(mut stream: TcpStream) -> std::io::Result<()> {
     let mut buffer = vec![0; 64 << 10];
     loop {
@@ -53,13 +53,13 @@ fn echo(mut stream: TcpStream) -> std::io::Result<()> {
 pub fn serve(lab: &Lab, address: &str) -> Arc<Seen> {
     let listener = lab.as_client(|| TcpListener::bind(address).expect("a free port"));
     let seen = Arc::new(Seen::default());
-    let told = Arc::clone(&seen);
+    let counts = Arc::clone(&seen);
     std::thread::spawn(move || {
         for stream in listener.incoming().map_while(Result::ok) {
-            told.connections.fetch_add(1, Ordering::Relaxed);
-            let told = Arc::clone(&told);
+            counts.connections.fetch_add(1, Ordering::Relaxed);
+            let counts = Arc::clone(&counts);
             std::thread::spawn(move || {
-                told.failures.fetch_add(echo(stream).is_err().into(), Ordering::Relaxed);
+                counts.failures.fetch_add(echo(stream).is_err().into(), Ordering::Relaxed);
             });
         }
     });

@@ -1,4 +1,4 @@
-//! What systemd is told of a node, and what follows for who restarts nodes one after the other.
+//! A node's notifications to systemd, and rolling restarts that rely on them.
 
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
@@ -30,11 +30,11 @@ impl<'a> Unit<'a> {
     fn start(&self, settings: &[(&str, &str)]) -> Vec<String> {
         let notify = [("NOTIFY_SOCKET", self.path.as_str()), ("WATCHDOG_USEC", "400000")];
         self.lab.start_node(self.node, &[settings, &notify].concat());
-        let mut said = Vec::new();
-        while said.last().is_none_or(|last| last != "READY=1") {
-            said.push(self.next());
+        let mut messages = Vec::new();
+        while messages.last().is_none_or(|last| last != "READY=1") {
+            messages.push(self.next());
         }
-        said
+        messages
     }
 
     fn next(&self) -> String {
@@ -52,16 +52,16 @@ impl<'a> Unit<'a> {
         let drain = drain.expect("holdfast runs");
         let pid = std::fs::read_to_string(file("pid")).expect("the node runs");
         let pid = pid.split(' ').next().expect("an id").to_owned();
-        let told = Command::new("kill").args(["-TERM", &pid]).status();
-        assert!(told.expect("kill runs").success());
+        let killed = Command::new("kill").args(["-TERM", &pid]).status();
+        assert!(killed.expect("kill runs").success());
         wait_for("the node to end", 20, || !std::path::Path::new("/proc").join(&pid).exists());
         String::from_utf8_lossy(&[drain.stdout, drain.stderr].concat()).into_owned()
     }
 
     /// `systemctl restart`, after which the node has these settings.
     fn restart(&self, settings: &[(&str, &str)]) {
-        let said = self.stop();
-        assert_eq!(said, "drained: the node can be stopped\n", "node {}", self.node);
+        let messages = self.stop();
+        assert_eq!(messages, "drained: the node can be stopped\n", "node {}", self.node);
         while self.socket.set_nonblocking(true).is_ok() && self.socket.recv(&mut [0; 1024]).is_ok()
         {
         }
@@ -74,12 +74,12 @@ impl<'a> Unit<'a> {
 fn node_has_started_when_it_serves_and_then_gives_signs_of_life() {
     let lab = Lab::up();
     let unit = Unit::new(&lab, "a");
-    let said = unit.start(&[("LAB_LONE_START_MS", "5000")]);
-    assert!(said.contains(&"EXTEND_TIMEOUT_USEC=60000000".to_owned()), "{said:?}");
-    assert!(said.contains(&"STATUS=starting: listens for its peer".to_owned()), "{said:?}");
+    let messages = unit.start(&[("LAB_LONE_START_MS", "5000")]);
+    assert!(messages.contains(&"EXTEND_TIMEOUT_USEC=60000000".to_owned()), "{messages:?}");
+    assert!(messages.contains(&"STATUS=starting: listens for its peer".to_owned()), "{messages:?}");
     assert_eq!(lab.primary(), "a");
-    let said = [unit.next(), unit.next()];
-    assert_eq!(said, ["WATCHDOG=1", "WATCHDOG=1"]);
+    let messages = [unit.next(), unit.next()];
+    assert_eq!(messages, ["WATCHDOG=1", "WATCHDOG=1"]);
 }
 
 /// It must not be ended and started again for ever, nor hold up the start of its machine.
@@ -88,9 +88,9 @@ fn node_that_its_peer_refuses_has_started_and_says_why() {
     let lab = Lab::with_pair();
     lab.run(&["kill", "b"]);
     let pool = "[cluster.per_source]\nmax_connections = 7";
-    let said = Unit::new(&lab, "b").start(&[("LAB_EXTRA", pool)]);
+    let messages = Unit::new(&lab, "b").start(&[("LAB_EXTRA", pool)]);
     let line = "STATUS=spare: it differs from its peer, see the refusal".to_owned();
-    assert!(said.contains(&line), "{said:?}");
+    assert!(messages.contains(&line), "{messages:?}");
 }
 
 #[test]

@@ -53,7 +53,7 @@ impl CaptureRequest {
     }
 }
 
-/// The pieces of a pcapng file, as they are written. Whoever drops it ends the capture.
+/// The pieces of a pcapng file, as they are written. Dropping it ends the capture.
 #[derive(Debug)]
 pub struct CaptureStream(pub Receiver<Vec<u8>>);
 

@@ -92,7 +92,7 @@ impl AdminClient {
         self.get("/v1/latency")
     }
 
-    /// The latencies until now; the recording begins anew.
+    /// The latencies until now; recording restarts.
     ///
     /// # Errors
     /// See [`AdminError`].

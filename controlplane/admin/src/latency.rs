@@ -28,7 +28,7 @@ pub struct WorkerLatency {
     pub distributions: Distributions,
 }
 
-/// How often which values were seen. Values are right to one per cent; all are 0 when `count` is.
+/// A histogram. Values are accurate to one per cent; all are 0 when `count` is.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Distribution {
     pub count: u64,

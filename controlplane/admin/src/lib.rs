@@ -1,5 +1,7 @@
 //! The admin API: HTTP with JSON on a Unix socket that only its owner may open (mode 0600).
 //!
+//! This crate is internal to Holdfast: its Rust API may change in any release.
+//!
 //! | request | answer |
 //! |---|---|
 //! | `GET /v1/status` | [`Status`] |
@@ -7,10 +9,11 @@
 //! | `GET /v1/events?after=SEQ&limit=N` | a list of [`EventRecord`] |
 //! | `GET /v1/latency` | [`LatencyReport`] |
 //! | `GET /v1/capture?filter=EXPRESSION&…` | packets as a pcapng file, while it is written; see [`CaptureRequest`] |
-//! | `POST /v1/switchover?to=NODE`, `/v1/drain`, `/v1/undrain` | [`Accepted`](crate::Accepted) |
-//! | `POST /v1/latency/reset` | the same for the last time: the recording begins anew |
+//! | `POST /v1/switchover?to=NODE`, `/v1/drain`, `/v1/undrain` | [`Accepted`](controlplane::Accepted) |
+//! | `POST /v1/latency/reset` | the [`LatencyReport`] so far; recording restarts |
 //! | `POST /v1/backends?pool=NAME&backend=NAME&weight=N&reset=BOOL` | [`BackendOrder`], which all shards follow from now on |
 //! | `POST /v1/keys/reload?force=BOOL` | [`KeyNames`] of the key file, in use from now on |
+//! | `POST /v1/reload` | [`ReloadReport`] |
 //!
 //! An error is [`ApiError`] with status 400 (the request is wrong), 404 (no such path), 409
 //! (an order that cannot be followed now) or 503 (the poll loops do not answer). The process that
@@ -31,7 +34,7 @@ pub use latency::{Bucket, Distribution, Distributions, LatencyReport, WorkerLate
 pub use server::{AdminSource, Declined, OrderError, Unavailable, router, serve};
 pub use socket::{AdminSocket, BindError};
 pub use types::{
-    ApiError, BackendHealth, BackendLeg, BackendOrder, BackendStatus, ConnPage, ConnRow,
+    ApiError, BackendHealth, BackendLeg, BackendOrder, BackendStatus, ConnPage, ConnRow, ConnStats,
     ConnectionCounts, Counters, EtcdStatus, EventRecord, HandoverStatus, KeyNames, LinkStatus,
     MemoryStatus, PoolStatus, PortStatus, RegisterStatus, ReloadRefusal, ReloadReport,
     ServiceStatus, Status, TcpState, VipStatus, VoterStatus, VotingStatus, WorkerStatus,

@@ -170,7 +170,7 @@ pub async fn serve<S: AdminSource>(
     }
 }
 
-/// The requests that [`serve`] answers, for whoever has a connection of another kind.
+/// The requests that [`serve`] answers, for use on another kind of connection.
 pub fn router<S: AdminSource>(source: Arc<S>) -> Router {
     Router::new()
         .route("/v1/status", get(status::<S>))
@@ -313,7 +313,7 @@ async fn answer<T: Serialize + Send + 'static, E: Into<Declined> + Send + 'stati
     ask(question).await.map_or_else(|refusal| refusal, |found| Json(found).into_response())
 }
 
-/// Asks the source on a thread where it may wait. What went wrong becomes an answer.
+/// Asks the source on a thread where it may wait. An error becomes a response.
 async fn ask<T: Send + 'static, E: Into<Declined> + Send + 'static>(
     question: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, Response> {

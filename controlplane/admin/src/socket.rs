@@ -52,7 +52,7 @@ impl AdminSocket {
     /// replaced; one that somebody answers on is not.
     ///
     /// # Errors
-    /// Says what stands in the way and what to do.
+    /// The error names the obstacle and the fix.
     pub fn bind(path: &Path) -> Result<AdminSocket, BindError> {
         let listener = remove_stale(path).and_then(|()| listen(path))?;
         Ok(AdminSocket { listener, path: path.to_owned() })

@@ -53,7 +53,7 @@ pub struct VipStatus {
     pub mac: String,
     /// This node owns it now.
     pub owned: bool,
-    /// MAC address of another host that says it has this address.
+    /// MAC address of another host that claims this address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conflict: Option<String>,
 }
@@ -193,13 +193,13 @@ pub enum RegisterStatus {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EtcdStatus {
     pub key: String,
-    /// Who was asked last.
+    /// The endpoint used last.
     pub endpoint: String,
     /// Why nothing can change; `None`: all is well.
     pub problem: Option<String>,
     /// `None`: never.
     pub answered_us_ago: Option<u64>,
-    /// Changes are heard of at once.
+    /// A watch reports changes at once.
     pub watches: bool,
     /// The newest view that this node knows, as the key's value.
     pub view: String,
@@ -228,7 +228,7 @@ pub struct VoterStatus {
     pub heard: bool,
 }
 
-/// A network card, or what stands for one. Counts are since the node's start.
+/// A network card, real or virtual. Counts are since the node's start.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortStatus {
     /// `lan`, `link` or `link2`.
@@ -328,30 +328,15 @@ pub struct ConnRow {
     pub remote: SocketAddr,
     /// Name of the service in the configuration.
     pub service: String,
-    /// Bytes received in order that the service has not taken.
-    pub recv_queue: u64,
-    /// Bytes queued for sending or in flight.
-    pub send_queue: u64,
-    /// Smoothed round-trip time and its variation (RFC 6298), once measured.
-    pub rtt_us: Option<u64>,
-    pub rtt_var_us: Option<u64>,
-    pub rto_us: u64,
-    /// In bytes.
-    pub cwnd: u64,
-    pub mss: u32,
-    /// Segments sent again since the connection was opened.
-    pub retransmissions: u64,
-    pub bytes_in: u64,
-    pub bytes_out: u64,
-    /// Since the last segment of either direction.
-    pub idle_us: Option<u64>,
-    /// The client, if `remote` is a proxy that told of it.
+    #[serde(flatten)]
+    pub stats: ConnStats,
+    /// The client, if `remote` is a proxy that named it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<SocketAddr>,
     /// The connection to the server behind the relay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend: Option<Box<BackendLeg>>,
-    /// Client and server speak with each other: what one end keeps of a connection is zero or null here.
+    /// The connection does not end here, so its queues, timers and window are zero or null.
     #[serde(default, skip_serializing_if = "is_false")]
     pub forwarded: bool,
 }
@@ -369,16 +354,29 @@ pub struct BackendLeg {
     pub local: SocketAddr,
     /// The server's address.
     pub remote: SocketAddr,
+    #[serde(flatten)]
+    pub stats: ConnStats,
+}
+
+/// Queues, timers and counters of one TCP connection.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConnStats {
+    /// Bytes received in order that the service has not taken.
     pub recv_queue: u64,
+    /// Bytes queued for sending or in flight.
     pub send_queue: u64,
+    /// Smoothed round-trip time and its variation (RFC 6298), once measured.
     pub rtt_us: Option<u64>,
     pub rtt_var_us: Option<u64>,
     pub rto_us: u64,
+    /// In bytes.
     pub cwnd: u64,
     pub mss: u32,
+    /// Segments sent again since the connection was opened.
     pub retransmissions: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
+    /// Since the last segment of either direction.
     pub idle_us: Option<u64>,
 }
 

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use admin::{
     AdminClient, AdminError, AdminSocket, AdminSource, BackendOrder, CaptureRequest, CaptureStream,
-    ConnPage, ConnRow, Declined, EventRecord, Filter, KeyNames, LatencyReport, OrderError,
-    ReloadReport, Status, TcpState, Unavailable, serve,
+    ConnPage, ConnRow, ConnStats, Declined, EventRecord, Filter, KeyNames, LatencyReport,
+    OrderError, ReloadReport, Status, TcpState, Unavailable, serve,
 };
 use controlplane::{Accepted, NodeName, Order, OrderRefused};
 
@@ -101,17 +101,19 @@ fn row(port: u16, state: TcpState) -> ConnRow {
         local: ([10, 77, 0, 100], port).into(),
         remote: ([10, 77, 0, 9], 40_000).into(),
         service: "web".to_owned(),
-        recv_queue: 0,
-        send_queue: 17,
-        rtt_us: Some(120),
-        rtt_var_us: Some(10),
-        rto_us: 200_000,
-        cwnd: 14_600,
-        mss: 1_460,
-        retransmissions: 0,
-        bytes_in: 1,
-        bytes_out: 2,
-        idle_us: None,
+        stats: ConnStats {
+            recv_queue: 0,
+            send_queue: 17,
+            rtt_us: Some(120),
+            rtt_var_us: Some(10),
+            rto_us: 200_000,
+            cwnd: 14_600,
+            mss: 1_460,
+            retransmissions: 0,
+            bytes_in: 1,
+            bytes_out: 2,
+            idle_us: None,
+        },
         client: None,
         backend: None,
         forwarded: false,

@@ -52,10 +52,10 @@ pub struct PoolSection {
     /// Of `http` and `https`: good answers.
     #[serde(default)]
     pub check_status: OneOrMore<StatusWord>,
-    /// Of `expect`: what a server is told, and what has to be in its answer.
+    /// Of `expect`: what the check sends, and what the answer must contain.
     pub check_send: Option<ByteWords>,
     pub check_expect: Option<ByteWords>,
-    /// Of `mysql` and `postgres`: who logs in.
+    /// Of `mysql` and `postgres`: the user.
     pub check_user: Option<String>,
     /// Of `https`, in PEM: whose certificates are good; all are when absent.
     pub check_ca_file: Option<String>,

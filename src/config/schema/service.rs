@@ -67,7 +67,7 @@ pub struct ServiceSection {
     /// Networks whose clients may not.
     #[serde(default)]
     pub deny: OneOrMore<String>,
-    /// Of `relay`: networks of proxies in front, which tell of their clients by a PROXY header.
+    /// Of `relay`: networks of proxies in front, which name their clients in a PROXY header.
     #[serde(default)]
     pub proxy_from: OneOrMore<String>,
     /// Of `relay`: pools for TLS clients that ask for a certain server.
@@ -114,7 +114,7 @@ pub enum LogConnections {
     #[default]
     None,
     All,
-    /// Not those that a client opens and ends without a word.
+    /// Not those that a client closes without sending data.
     WithBytes,
 }
 

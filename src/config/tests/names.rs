@@ -1,4 +1,4 @@
-//! What may stand in a server's `address`, and several servers of one name.
+//! Valid forms of a server's `address`, and several servers of one name.
 
 use engine::config::BackendConfig;
 

@@ -7,7 +7,7 @@ use hw_profiles::strict::read_text;
 use super::super::{load, load_without_doubt, parse, testing::GOOD, witness};
 use super::{ConfigError, NodeConfig, read};
 
-/// Lines that begin with `#` are places where more keys may stand.
+/// Lines that begin with `#` are places where more keys may go.
 const BASE: &str = r#"[cluster]
 name = "books"
 secret = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff"
@@ -58,7 +58,7 @@ enum Outcome {
 }
 use Outcome::{Either, Says, Taken};
 
-/// What stands in [`BASE`], what someone types in its place, and the outcome.
+/// A text in [`BASE`], what someone types in its place, and the outcome.
 type Form = (&'static str, &'static str, Outcome);
 
 const PORT: &str = "port = 5432";
@@ -326,8 +326,8 @@ fn every_form_is_taken_or_told_in_words_that_help() {
     let forms = [SYNTAX, TABLES, SERVICES, ROUTES, CHECKS, POOLS, SERVERS, NODES];
     let mut wrong = Vec::new();
     for (old, new, outcome) in forms.into_iter().flatten() {
-        let said = read(&typed(old, new)).map_err(|error| error.to_string());
-        let fits = match (&said, outcome) {
+        let result = read(&typed(old, new)).map_err(|error| error.to_string());
+        let fits = match (&result, outcome) {
             (Ok(_), Taken | Either(_)) => true,
             (Ok(_), Says(_)) | (Err(_), Taken) => false,
             (Err(message), Says(words) | Either(words)) => {
@@ -341,7 +341,7 @@ fn every_form_is_taken_or_told_in_words_that_help() {
             }
         };
         if !fits {
-            wrong.push(format!("{new}\n  -> {}", said.map_or_else(|it| it, |_| "taken".into())));
+            wrong.push(format!("{new}\n  -> {}", result.map_or_else(|it| it, |_| "taken".into())));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

@@ -59,7 +59,7 @@ impl Machine {
         }
     }
 
-    /// What is told, and the lines.
+    /// The messages, and the lines.
     fn examine(&self) -> (Vec<String>, Option<String>) {
         let mut report = Report::default();
         let lines = lines(&System::with_tools(self.root(), default_by_eth0), &mut report);
@@ -94,8 +94,8 @@ fn lines_for_a_virtual_machine_name_both_ways() {
     machine.card("0000:00:03.0", VIRTIO, "virtio-pci", "eth0", "1");
     machine.card("0000:00:04.0", VIRTIO, "virtio-pci", "eth1", "1");
     machine.card("0000:00:05.0", VIRTIO, "virtio-pci", "eth2", "1");
-    let (told, lines) = machine.examine();
-    assert_eq!(told, [KEPT, "free for a node: eth1, eth2"]);
+    let (messages, lines) = machine.examine();
+    assert_eq!(messages, [KEPT, "free for a node: eth1, eth2"]);
     let lines = lines.unwrap();
     let expected = r#"[node]
 name = "left"                                    # "right" on the other machine
@@ -126,13 +126,13 @@ fn ports_with_a_carrier_come_first_and_each_card_has_its_profile() {
     machine.card("0000:3b:00.0", X710, "i40e", "ens1f0", "1");
     machine.card("0000:3b:00.1", X710, "i40e", "ens1f1", "1");
     fs::create_dir_all(machine.root().join("sys/class/net/ens1f1/upper_br0")).unwrap();
-    let (told, lines) = machine.examine();
+    let (messages, lines) = machine.examine();
     let expected = [
         KEPT,
         "ens1f1 stays with the machine: br0 uses it",
         "free for a node: eno4, ens1f0, eno3 (down), eno2 (no cable)",
     ];
-    assert_eq!(told, expected);
+    assert_eq!(messages, expected);
     let config = paste(&lines.unwrap());
     assert_eq!((&*config.profiles.lan.name, &*config.profiles.links[0].name), ("igb", "i40e"));
     assert_eq!((config.node.cores[0], &*config.node.links[0].device), (6, "0000:3b:00.0"));
@@ -182,10 +182,10 @@ fn only_what_takes_a_cable_is_a_port() {
     }
     notebook.interface("docker0", "1", "DEVTYPE=bridge\n");
     notebook.interface("veth1", "1", "INTERFACE=veth1\n");
-    let (told, lines) = notebook.examine();
+    let (messages, lines) = notebook.examine();
     let few = "a node needs two free ports, one for clients and one for the cable to the other machine; \
                free here: 1";
-    assert_eq!(told, [KEPT, "free for a node: enx0", few]);
+    assert_eq!(messages, [KEPT, "free for a node: enx0", few]);
     assert_eq!(lines, None);
 }
 
@@ -195,8 +195,8 @@ fn names_of_interfaces_stay_text() {
     let name = "e\"'\\\u{1b}#";
     machine.card("0000:00:04.0", "10ec:8168", "r8169", name, "1");
     machine.card("0000:00:05.0", VIRTIO, "virtio-pci", "eth2", "1");
-    let (told, lines) = machine.examine();
-    assert_eq!(told, [r#"free for a node: e\"\'\\\u{1b}#, eth2"#]);
+    let (messages, lines) = machine.examine();
+    assert_eq!(messages, [r#"free for a node: e\"\'\\\u{1b}#, eth2"#]);
     assert_eq!(paste(&lines.unwrap()).node.lan.device, name);
 }
 
@@ -205,8 +205,8 @@ fn card_that_dpdk_has_already_is_free() {
     let machine = Machine::new("0-1");
     machine.card("0000:00:04.0", VIRTIO, "uio_pci_generic", "", "");
     machine.card("0000:00:05.0", VIRTIO, "virtio-pci", "eth2", "1");
-    let (told, lines) = machine.examine();
-    assert_eq!(told, ["free for a node: eth2, 0000:00:04.0 (the kernel does not drive it)"]);
+    let (messages, lines) = machine.examine();
+    assert_eq!(messages, ["free for a node: eth2, 0000:00:04.0 (the kernel does not drive it)"]);
     assert_eq!(paste(&lines.unwrap()).node.links[0].device, "0000:00:04.0");
 }
 
@@ -265,7 +265,7 @@ fn card_that_shares_its_iommu_group_with_another_is_no_card_for_dpdk() {
             fs::create_dir_all(server.root().join(format!("{group}/0000:01:00.{other}"))).unwrap();
         }
     }
-    let told = errors(&server, "igb", "0000:01:00.1", "0000:01:00.2");
-    assert_eq!(told.len(), 2, "{told:?}");
-    assert!(told[0].0.contains("only together with 0000:01:00.0:"), "{told:?}");
+    let messages = errors(&server, "igb", "0000:01:00.1", "0000:01:00.2");
+    assert_eq!(messages.len(), 2, "{messages:?}");
+    assert!(messages[0].0.contains("only together with 0000:01:00.0:"), "{messages:?}");
 }

@@ -12,7 +12,7 @@ use controlplane::Severity;
 /// Events that are kept.
 const CAPACITY: usize = 1000;
 
-/// Events that are told again and again while something lasts. They are the first to go: how the roles
+/// Events that repeat while a fault lasts. They are the first to go: how the roles
 /// came about is still wanted after a night of them.
 const REPEATED: [&str; 4] = ["no_backend", "backend_up", "backend_down", "pool_down"];
 
@@ -64,11 +64,11 @@ mod tests {
         for after_us in 0..CAPACITY as u64 + 5 {
             log.push(Severity::Info, "doubt_settled", after_us.to_string());
         }
-        let kept = log.after(0, usize::MAX);
-        assert_eq!(kept.len(), CAPACITY);
-        assert_eq!(kept[0].seq, 6);
+        let events = log.after(0, usize::MAX);
+        assert_eq!(events.len(), CAPACITY);
+        assert_eq!(events[0].seq, 6);
         assert_eq!(log.after(CAPACITY as u64 + 3, 10).len(), 2);
-        assert_eq!(log.after(0, 1), kept[..1]);
+        assert_eq!(log.after(0, 1), events[..1]);
     }
 
     #[test]
@@ -78,8 +78,8 @@ mod tests {
         for _ in 0..2 * CAPACITY {
             log.push(Severity::Warning, "no_backend", String::new());
         }
-        let kept = log.after(0, usize::MAX);
-        assert_eq!((kept.len(), kept[0].name.as_str()), (CAPACITY, "took_over"));
-        assert_eq!(kept[CAPACITY - 1].seq, 2 * CAPACITY as u64 + 1);
+        let events = log.after(0, usize::MAX);
+        assert_eq!((events.len(), events[0].name.as_str()), (CAPACITY, "took_over"));
+        assert_eq!(events[CAPACITY - 1].seq, 2 * CAPACITY as u64 + 1);
     }
 }

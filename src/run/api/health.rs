@@ -1,4 +1,4 @@
-//! What a node's checks find of its servers, as the admin API tells it.
+//! The results of a node's health checks, for the admin API.
 
 use admin::{BackendHealth, BackendStatus};
 use worker::{checks::Finding, query::Summary};

@@ -1,4 +1,4 @@
-//! The workers' histograms as the admin API tells them: each worker's, and all added up.
+//! The workers' histograms for the admin API: each worker's, and all added up.
 
 use admin::{Bucket, Distribution, Distributions, LatencyReport, WorkerLatency};
 use worker::{latency::Latency, query::LatencySummary};

@@ -30,7 +30,7 @@ pub struct AdminThread {
 /// Answers on `socket` from a thread of its own.
 ///
 /// # Errors
-/// The system gives no thread.
+/// The thread cannot be spawned.
 pub fn start(socket: AdminSocket, sources: Arc<Sources>) -> anyhow::Result<AdminThread> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

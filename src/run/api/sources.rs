@@ -29,7 +29,7 @@ use super::{EventLog, capture::Captures, health, latency, rows};
 use crate::{
     config::{Cluster, KeySource, NodeConfig, versions},
     run::{
-        cards::Seen,
+        cards::CardStatus,
         member::Question,
         register::Health,
         reload::{Reading, Readings, Running},
@@ -43,7 +43,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// The largest weight of a server.
 const MAX_WEIGHT: u16 = 256;
 
-/// The ends of the channels to everybody who knows something.
+/// The channels to all threads that the admin API queries.
 #[derive(Debug)]
 pub struct Sources {
     readings: Arc<Readings>,
@@ -55,7 +55,7 @@ pub struct Sources {
     events: Arc<EventLog>,
     register: Option<Health>,
     captures: Captures,
-    cards: Seen,
+    cards: CardStatus,
 }
 
 impl Sources {
@@ -67,7 +67,7 @@ impl Sources {
         (member, workers): (Sender<Question>, Vec<Sender<Query>>),
         events: Arc<EventLog>,
         register: Option<Health>,
-        seen: Seen,
+        cards: CardStatus,
     ) -> Self {
         let (keys, cores) = (config.key_source.clone(), config.node.cores.clone());
         Self {
@@ -80,7 +80,7 @@ impl Sources {
             events,
             register,
             captures: Captures::default(),
-            cards: seen,
+            cards,
         }
     }
 
@@ -198,7 +198,7 @@ impl AdminSource for Sources {
     fn reload(&self) -> Result<ReloadReport, Declined> {
         let keys = self.keys.file.as_ref().map(|_| self.reload_keys(false)).transpose();
         let keys = keys.map_err(|error| Declined::Conflict(format!("the keys stay: {error}")));
-        // Neither waits for the other: who mends a file wants it read.
+        // Neither waits for the other: a corrected file must be read.
         match (self.readings.reload(self), keys) {
             (Ok(report), keys) => keys.map(|_| report),
             (Err(error), Ok(_)) => Err(error),
@@ -243,7 +243,7 @@ impl Running for Sources {
         for worker in &self.workers {
             ask(worker, |known| Query::Settings(Arc::clone(settings), known))?;
         }
-        Ok(ask(&self.member, |told| Question::Offer(offer, told))?)
+        Ok(ask(&self.member, |answer| Question::Offer(offer, answer))?)
     }
 
     fn look(&self, number: u64) -> Result<(ReloadView, bool), Declined> {

@@ -1,4 +1,4 @@
-//! What a node tells monitoring over HTTP: Prometheus' text, and a page for people. It only answers, and
+//! Monitoring over HTTP: Prometheus' text, and a page for people. It only answers, and
 //! nothing can be ordered here.
 
 #[cfg(test)]
@@ -56,7 +56,7 @@ struct Node<S> {
 /// clients meanwhile.
 ///
 /// # Errors
-/// The system gives no thread.
+/// The thread cannot be spawned.
 pub fn start<S: AdminSource>(
     listen: Option<SocketAddr>,
     source: Arc<S>,
@@ -89,7 +89,7 @@ pub fn start<S: AdminSource>(
 
 /// Tries until it works: the address may come after the node, by DHCP or with a late VLAN.
 async fn bind(listen: SocketAddr, again: Duration) -> TcpListener {
-    let mut told = None;
+    let mut last_error = None;
     loop {
         let error = match TcpListener::bind(listen).await {
             Ok(listener) => {
@@ -98,7 +98,7 @@ async fn bind(listen: SocketAddr, again: Duration) -> TcpListener {
             }
             Err(error) => error,
         };
-        if told.replace(error.kind()) != Some(error.kind()) {
+        if last_error.replace(error.kind()) != Some(error.kind()) {
             let hint = match error.kind() {
                 ErrorKind::AddrInUse => "another program has this port: end it, or choose another",
                 ErrorKind::AddrNotAvailable => "no interface of this machine has this address yet",
@@ -117,7 +117,7 @@ async fn bind(listen: SocketAddr, again: Duration) -> TcpListener {
 }
 
 impl Metrics {
-    /// Ends the thread, whoever is still reading.
+    /// Ends the thread, even if clients still read.
     pub fn end(self) {
         drop(self.stop);
         let _panicked = self.thread.join();

@@ -1,4 +1,4 @@
-//! The manual's dashboard and alerts fit what a node tells.
+//! The manual's dashboard and alerts match a node's metrics.
 
 use std::collections::BTreeSet;
 

@@ -13,7 +13,7 @@ use admin::Status;
 #[derive(Debug, Default)]
 pub struct Served {
     /// Totals as the node had them at the last look.
-    seen: HashMap<String, u64>,
+    previous: HashMap<String, u64>,
     /// What they have grown by while the node served.
     counted: HashMap<String, u64>,
     shards_taken: u64,
@@ -26,12 +26,12 @@ impl Served {
         // What came with a shard happened elsewhere.
         let shards_taken = mem::replace(&mut self.shards_taken, status.handover.shards_taken);
         let is_ours = serves && shards_taken == self.shards_taken;
-        let before = mem::take(&mut self.seen);
+        let before = mem::take(&mut self.previous);
         for (name, total) in replicated(status) {
             let known = before.get(&name).copied().unwrap_or(0);
             let counted = self.counted.entry(name.clone()).or_default();
             *counted += if is_ours { total.saturating_sub(known) } else { 0 };
-            self.seen.insert(name, mem::replace(total, *counted));
+            self.previous.insert(name, mem::replace(total, *counted));
         }
     }
 }
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn totals_never_fall_when_a_node_loses_its_state() {
-        // It steps down, holds nothing, and begins anew without the other.
+        // It steps down, holds nothing, and starts again without the other.
         let looks = [(true, 0, 50), (false, 0, 0), (true, 0, 8), (true, 0, 9)];
         assert_eq!(read(&looks), [50, 50, 58, 59]);
     }

@@ -25,8 +25,8 @@ const AFTER_FAILURE: Duration = Duration::from_secs(5);
 pub struct Host {
     /// IPv4 comes first where a name has both: a server may listen on IPv4 alone, whatever DNS says.
     halves: Vec<Half>,
-    /// What was wrong since its addresses were last known for sure, and the log says so.
-    told: BTreeSet<String>,
+    /// The faults logged since its addresses were last certain.
+    logged_faults: BTreeSet<String>,
 }
 
 /// Its addresses of one IP version.
@@ -55,7 +55,7 @@ impl Host {
             addresses: None,
             fault: None,
         };
-        Host { halves: kinds.iter().map(half).collect(), told: BTreeSet::new() }
+        Host { halves: kinds.iter().map(half).collect(), logged_faults: BTreeSet::new() }
     }
 
     /// What to ask for now, if one half is due. It counts as asked.
@@ -119,7 +119,7 @@ impl Host {
         BTreeSet::new()
     }
 
-    /// What is wrong with the addresses that count, if the log does not say so yet.
+    /// What is wrong with the addresses that count, unless that is logged already.
     pub fn news(&mut self) -> Option<String> {
         let mut faults = Vec::new();
         for half in &self.halves {
@@ -133,11 +133,11 @@ impl Host {
             }
         }
         if faults.is_empty() {
-            self.told.clear();
+            self.logged_faults.clear();
         }
         faults.dedup();
         let faults = Some(faults.join(", ")).filter(|faults| !faults.is_empty())?;
-        self.told.insert(faults.clone()).then_some(faults)
+        self.logged_faults.insert(faults.clone()).then_some(faults)
     }
 }
 
@@ -161,7 +161,7 @@ impl Half {
         };
         self.fault = fault.map(|fault| format!("the name server {server} {fault}"));
         self.holds = ttl.filter(|_| !good.is_empty()).map(|ttl| ttl.clamp(SHORTEST, LONGEST));
-        // What leads nowhere tells nothing of where the server is.
+        // An unusable address does not locate the server.
         if wrong.is_none() || !good.is_empty() {
             self.addresses = Some(good);
         }

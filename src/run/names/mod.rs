@@ -47,7 +47,7 @@ impl Names {
     /// Starts the thread. `workers` are the poll loops.
     ///
     /// # Errors
-    /// The system gives no thread, or no timer.
+    /// The thread or its timer cannot be created.
     pub fn start(readings: &Arc<Readings>, workers: &[Sender<Query>]) -> std::io::Result<Names> {
         let readings = Arc::clone(readings);
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
@@ -80,10 +80,10 @@ struct Known {
     reading: Arc<Reading>,
     groups: Vec<Group>,
     hosts: BTreeMap<String, Host>,
-    /// Names that have more addresses than servers, and the log says so.
+    /// Names that have more addresses than servers, once logged.
     crowded: BTreeSet<String>,
-    /// The log says that there is no name server.
-    is_guess_told: bool,
+    /// The lack of a name server has been logged.
+    is_guess_logged: bool,
 }
 
 async fn follow(readings: &Readings, workers: &[Sender<Query>]) {
@@ -120,7 +120,7 @@ impl Known {
             groups: Vec::new(),
             hosts: BTreeMap::new(),
             crowded: BTreeSet::new(),
-            is_guess_told: false,
+            is_guess_logged: false,
             reading,
         };
         known.find_names();
@@ -161,14 +161,14 @@ impl Known {
         }
         // The system's configuration is read each time: it may have changed.
         let resolver = Arc::new(Resolver::of_system());
-        if resolver.is_a_guess && !self.is_guess_told {
+        if resolver.is_a_guess && !self.is_guess_logged {
             warn!(
                 event = "no_name_server",
                 "/etc/resolv.conf has no line such as \"nameserver 10.0.0.1\": 127.0.0.1 is asked for the addresses \
                  of servers"
             );
         }
-        self.is_guess_told = resolver.is_a_guess;
+        self.is_guess_logged = resolver.is_a_guess;
         for (name, kind) in due {
             let resolver = Arc::clone(&resolver);
             asked.spawn(async move {
@@ -215,18 +215,18 @@ impl Known {
                     continue;
                 }
                 let order = group.order(place, address);
-                // Whoever does not take it gets it with the next look.
+                // A worker that misses it gets it in the next round.
                 let taken =
                     workers.iter().filter_map(|it| ask(it, |taken| Query::Server(order, taken)));
                 if taken.fold(false, |any, taken| any | taken) && known[place] != address {
-                    tell(group, place, address);
+                    log_address(group, place, address);
                 }
             }
         }
     }
 }
 
-fn tell(group: &Group, place: usize, address: Option<Addr>) {
+fn log_address(group: &Group, place: usize, address: Option<Addr>) {
     let (backend, host) = (&group.labels[place], &group.host);
     match address {
         Some(address) => {

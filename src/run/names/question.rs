@@ -28,12 +28,12 @@ const MOST_BYTES: u16 = 1232;
 /// What a name server knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// Who said so.
+    /// Its source.
     pub server: IpAddr,
     /// `NOERROR`, or `NXDOMAIN`: there is no such name.
     pub code: Rcode,
     pub addresses: BTreeSet<IpAddr>,
-    /// How long that holds. Without an address nothing is said of it.
+    /// How long that holds. Meaningless without an address.
     pub ttl: Option<Duration>,
 }
 
@@ -57,7 +57,7 @@ enum Fault {
 pub async fn ask(resolver: &Resolver, host: &str, kind: Rtype) -> Result<Answer, String> {
     let mut left = Vec::new();
     for round in 0..resolver.rounds {
-        // Some name servers, and what stands before them, do not take EDNS (RFC 6891 6.2.2).
+        // Some name servers, and middleboxes before them, reject EDNS (RFC 6891 6.2.2).
         left.extend(resolver.servers.iter().map(|&server| (server, round == 0)));
     }
     let (mut left, mut asked) = (left.into_iter(), JoinSet::new());
@@ -155,7 +155,7 @@ async fn by_tcp(server: SocketAddr, query: &Message<Vec<u8>>) -> io::Result<Mess
 fn answer_to(query: &Message<Vec<u8>>, bytes: &[u8]) -> Option<Message<Vec<u8>>> {
     let answer = Message::from_octets(bytes.to_vec()).ok()?;
     let (header, count) = (answer.header(), answer.header_counts().qdcount());
-    // Who does not understand a question may not repeat it.
+    // A server that cannot parse a question may not echo it.
     let is_error = header.rcode() != Rcode::NOERROR && count == 0;
     let is_bare = is_error && header.qr() && header.id() == query.header().id();
     (is_bare || answer.is_answer(query)).then_some(answer)

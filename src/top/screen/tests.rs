@@ -16,7 +16,7 @@ use crate::status::testing;
 /// So long that a slow machine does not make the node seem silent.
 const EVERY: Duration = Duration::from_secs(60);
 
-/// What a primary says after so many seconds in which it moved 2 MiB each.
+/// A primary's status after so many seconds in which it moved 2 MiB each.
 fn answer(second: u64) -> Answer {
     let mut status = testing::primary();
     status.now_us = second * 1_000_000;

@@ -1,5 +1,5 @@
 use super::*;
-use crate::BackendLeg;
+use crate::{BackendLeg, ConnStats};
 use proptest::prelude::*;
 
 fn row(local: &str, remote: &str, state: TcpState, service: &str) -> ConnRow {
@@ -9,17 +9,7 @@ fn row(local: &str, remote: &str, state: TcpState, service: &str) -> ConnRow {
         local: local.parse().unwrap(),
         remote: remote.parse().unwrap(),
         service: service.to_owned(),
-        recv_queue: 0,
-        send_queue: 0,
-        rtt_us: None,
-        rtt_var_us: None,
-        rto_us: 1_000_000,
-        cwnd: 14_600,
-        mss: 1460,
-        retransmissions: 0,
-        bytes_in: 0,
-        bytes_out: 0,
-        idle_us: None,
+        stats: ConnStats::default(),
         client: None,
         backend: None,
         forwarded: false,
@@ -33,17 +23,7 @@ fn relayed() -> ConnRow {
         state: TcpState::SynSent,
         local: "10.77.0.100:2000".parse().unwrap(),
         remote: "10.0.5.11:5432".parse().unwrap(),
-        recv_queue: 0,
-        send_queue: 0,
-        rtt_us: None,
-        rtt_var_us: None,
-        rto_us: 1_000_000,
-        cwnd: 14_600,
-        mss: 1460,
-        retransmissions: 0,
-        bytes_in: 0,
-        bytes_out: 0,
-        idle_us: None,
+        stats: ConnStats::default(),
     };
     ConnRow { backend: Some(backend.into()), ..web() }
 }

@@ -77,7 +77,7 @@ fn half_that_never_comes_does_not_hold_up_the_other() {
     let mut asked = Asked::new();
     asked.hear(AAAA, found(&["fd77::21"])).hear(A, failed());
     assert_eq!(asked.has(""), ["fd77::21"]);
-    // A node that was started anew knows less than the shards.
+    // A node that has restarted knows less than the shards.
     assert_eq!(asked.has("10.77.0.21"), ["10.77.0.21"]);
 }
 
