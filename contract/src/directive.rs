@@ -116,6 +116,10 @@ pub struct Directive {
     pub majority: Majority,
     /// The number of the settings in effect; 0 until the first reload.
     pub settings: u64,
+    /// With several groups: the peer that serves this one.
+    pub primary: Option<PeerIndex>,
+    /// With several groups: this node holds nothing, and hears a peer that it differs from.
+    pub differs: bool,
 }
 
 impl Directive {
@@ -130,6 +134,8 @@ impl Directive {
         probe_lan: false,
         majority: Majority::NONE,
         settings: 0,
+        primary: None,
+        differs: false,
     };
 }
 
@@ -218,4 +224,6 @@ pub struct Report {
     pub lan: Option<LanAnswers>,
     /// When another host last used the VIP with the cluster's MAC address, which shows that it serves.
     pub served_elsewhere_us: Option<u64>,
+    /// [`Directive::differs`] of the first group. That peer may serve everything, and know no other group.
+    pub first_group_differs: bool,
 }

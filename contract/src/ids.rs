@@ -155,3 +155,6 @@ impl Address {
 pub fn majority_of(nodes: usize) -> usize {
     nodes / 2 + 1
 }
+
+/// The most groups that a cluster can have: one for each node.
+pub const MAX_GROUPS: usize = MAX_PEERS + 1;

@@ -20,6 +20,7 @@ pub const MAX_KEYS: usize = 4;
 const SHARED: &str = "holdfast 2026 shared key of a cluster v1";
 const NAME: &str = "holdfast 2026 name of a shared key v1";
 const LOG: &[u8; 8] = b"log     ";
+const GROUP: &[u8; 8] = b"group   ";
 const CONTROL: &[u8; 8] = b"control ";
 
 /// Names a shared key and tells nothing about it. The same secret of another cluster has another
@@ -110,6 +111,20 @@ impl KeyRing {
         self.derive(id, &[LOG, &channel, &epoch, &sender, &receiver, &generation])
     }
 
+    /// The keys of a group. Groups share their runs and count their nonces apart, so they must share no key. The
+    /// first group has the cluster's own keys, and the names stay.
+    #[must_use]
+    pub fn of_group(mut self, group: u8) -> KeyRing {
+        for shared in self.0.iter_mut().filter(|_| group > 0) {
+            shared.key = blake3::Hasher::new_keyed(&shared.key)
+                .update(GROUP)
+                .update(&[group])
+                .finalize()
+                .into();
+        }
+        self
+    }
+
     fn derive(&self, id: KeyId, purpose: &[&[u8]]) -> Option<Aead> {
         let shared = self.0.iter().find(|key| key.id == id)?;
         let mut hasher = blake3::Hasher::new_keyed(&shared.key);
@@ -142,6 +157,14 @@ impl fmt::Debug for KeyRing {
 mod tests {
     use super::*;
     use crate::ids::Epoch;
+
+    #[test]
+    fn groups_share_no_key_and_the_first_keeps_its_own() {
+        let ring = KeyRing::single("lab", b"secret");
+        let [first, second, third] = [0, 1, 2].map(|group| ring.clone().of_group(group));
+        assert!(first == ring && second != ring && third != ring && second != third);
+        assert_eq!(second.sealing(), ring.sealing());
+    }
 
     #[test]
     fn cluster_and_secret_both_change_a_key_and_neither_is_shown() {

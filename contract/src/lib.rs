@@ -10,7 +10,7 @@ pub use directive::{
     Directive, GateMode, LanAnswers, Majority, Mismatch, PeerLog, Report, Role, Transfer, Votes,
 };
 pub use ids::{
-    Address, BatchNumber, Epoch, Incarnation, Link, MAX_LINKS, MAX_PEERS, Path, PeerIndex,
-    majority_of,
+    Address, BatchNumber, Epoch, Incarnation, Link, MAX_GROUPS, MAX_LINKS, MAX_PEERS, Path,
+    PeerIndex, majority_of,
 };
 pub use keys::{KeyId, KeyRing, KeyRingError};

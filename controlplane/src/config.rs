@@ -29,6 +29,16 @@ pub struct MemberConfig {
     /// Packets of some service leave as soon as a majority of the in-sync set holds what they
     /// depend on. The same on all nodes.
     pub by_majority: bool,
+    /// This member's group, from 0 on, and how many the cluster has.
+    pub group: u8,
+    pub groups: u8,
+    /// How many nodes hold the group, its primary included; 2 or more. `None`: all.
+    pub copies: Option<u8>,
+    /// With several groups: how long a group's home node is in sync before it gets the group back. `None`: never.
+    pub home_after_us: Option<u64>,
+    /// How long packets wait for a silent backup, if that is less than the detection timeout. Only a binding
+    /// register makes this safe; any other ignores it.
+    pub backup_timeout_us: Option<u64>,
 }
 
 impl Default for MemberConfig {
@@ -42,6 +52,11 @@ impl Default for MemberConfig {
             links: 1,
             lan_watch: true,
             by_majority: false,
+            group: 0,
+            groups: 1,
+            copies: None,
+            home_after_us: Some(60_000_000),
+            backup_timeout_us: None,
         }
     }
 }

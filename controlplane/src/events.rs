@@ -94,6 +94,9 @@ pub enum Event {
     LeavesLan {
         to: NodeName,
     },
+    GoesHome {
+        to: NodeName,
+    },
     HandedOver {
         epoch: Epoch,
         to: NodeName,
@@ -230,8 +233,7 @@ table! {
     BecameBackup { epoch, primary } => "became_backup", Info,
         "backup of {primary} in epoch {epoch}";
     LoneStart { epoch, beside: None } => "lone_start", Warning,
-        "no peer was heard: serving alone in epoch {epoch}; a node that starts from now on stays \
-         spare";
+        "no peer was heard: serving alone in epoch {epoch}; a node that starts later joins it";
     LoneStart { epoch, beside: Some(peer) } => "lone_start", Error,
         "serving alone in epoch {epoch} although {peer} runs, since the two cannot pair; mend \
          what is reported above and restart {peer}, then this node";
@@ -253,6 +255,7 @@ table! {
     LanRegained => "lan_regained", Info, "the service LAN works again at this node";
     LeavesLan { to } => "leaves_lan", Warning,
         "clients cannot reach this node, and the service LAN works at {to}: gives it the service";
+    GoesHome { to } => "goes_home", Info, "{to} has been in sync for a while: gives it its group back";
     HandedOver { epoch, to } => "handed_over", Info,
         "handed the service over to {to} in epoch {epoch}";
     SwitchedOver { epoch, from } => "switched_over", Info,

@@ -64,6 +64,12 @@ pub struct MemberStatus {
     /// A configuration that this node has read but not yet adopted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reload: Option<ReloadStatus>,
+    /// With several groups: the node that serves this one while all are well.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub home: Option<String>,
+    /// This node is spare only because the group has all its `copies`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub standby: bool,
     pub refusals: Vec<Refusal>,
     pub counters: MemberCounters,
 }

@@ -173,8 +173,9 @@ impl World {
             pending_log_bytes: 0,
             handover_bytes_per_second: 1 << 20,
             gate_frames: 64,
+            vmac: VMAC,
+            split: worker::Split::Hash,
             groups: vec![worker::GroupConfig {
-                vmac: VMAC,
                 shard: Arc::new(config),
                 content: Arc::new(Content::default()),
                 checks: Arc::default(),

@@ -28,8 +28,8 @@ pub mod tail;
 
 pub use contract::{
     Address, BatchNumber, Directive, Epoch, GateMode, Incarnation, KeyId, KeyRing, KeyRingError,
-    LanAnswers, Link, MAX_LINKS, MAX_PEERS, Majority, Mismatch, Path, PeerIndex, PeerLog, Report,
-    Role, Transfer, Votes, keys, majority_of,
+    LanAnswers, Link, MAX_GROUPS, MAX_LINKS, MAX_PEERS, Majority, Mismatch, Path, PeerIndex,
+    PeerLog, Report, Role, Transfer, Votes, keys, majority_of,
 };
 pub use gate::{Gate, GateCounters, Lane};
 pub use progress::{Lsn, Progress, confirmed_by_all, held_by_majority};

@@ -84,6 +84,7 @@ impl NodeConfig {
             links: u8::try_from(self.node.links.len()).unwrap_or(u8::MAX),
             lan_watch: self.cluster.lan_watch,
             by_majority: self.cluster.waits_for_majority(),
+            ..MemberConfig::default()
         }
     }
 
@@ -143,8 +144,9 @@ impl NodeConfig {
             pending_log_bytes: worker::WorkerConfig::DEFAULT_PENDING_LOG_BYTES,
             handover_bytes_per_second: self.handover_bytes_per_second(),
             gate_frames: worker::WorkerConfig::DEFAULT_GATE_FRAMES,
+            vmac: Mac(self.cluster.vmac.0),
+            split: worker::Split::Hash,
             groups: vec![worker::GroupConfig {
-                vmac: Mac(self.cluster.vmac.0),
                 shard: Arc::new(self.cluster.engine()),
                 content,
                 checks: Arc::new(Findings::new(&self.cluster.checks, &self.cluster.pools)),

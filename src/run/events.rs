@@ -31,7 +31,7 @@ macro_rules! log_at {
 /// The thread cannot be spawned.
 pub fn start(
     member: Receiver<(u64, controlplane::Event)>,
-    workers: Receiver<(u16, u64, Event)>,
+    workers: Receiver<worker::events::Stamped>,
     history: Arc<EventLog>,
     claims: Option<Sender<bool>>,
     pools: impl Fn(u64) -> Vec<PoolConfig> + Send + 'static,
@@ -55,7 +55,7 @@ pub fn start(
                         if let Event::Directive(directive) = &event {
                             names = pools(directive.settings);
                         }
-                        worker_event(worker, at_us, event, &names, &history);
+                        worker_event(worker.worker, at_us, event, &names, &history);
                         let serves = claims.as_ref().zip(serves(&event));
                         let _gone = serves.map(|(claims, serves)| claims.send(serves));
                     }
@@ -172,8 +172,20 @@ mod tests {
         let history = Arc::new(EventLog::default());
         let pools = |_| ["web", "db"].map(|name| PoolConfig::new(name, &[])).into();
         let thread = start(members, workers, Arc::clone(&history), None, pools).unwrap();
-        worker.send((0, 7, Event::NoBackend { pool: 1, clients: 1 })).unwrap();
-        worker.send((0, 8, Event::NoBackend { pool: 1, clients: 20 })).unwrap();
+        worker
+            .send((
+                worker::events::Origin { worker: 0, group: None },
+                7,
+                Event::NoBackend { pool: 1, clients: 1 },
+            ))
+            .unwrap();
+        worker
+            .send((
+                worker::events::Origin { worker: 0, group: None },
+                8,
+                Event::NoBackend { pool: 1, clients: 20 },
+            ))
+            .unwrap();
         drop((worker, member));
         thread.join().unwrap();
         let events = history.after(0, 10);

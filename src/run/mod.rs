@@ -153,7 +153,7 @@ fn start(
         |lan| Shares { lan, links: links.iter_mut().filter_map(Iterator::next).collect() };
     let shares = lan.into_iter().map(of_links).collect();
     let mut of_workers = config.worker(incarnation, content);
-    of_workers.groups[0].vmac = Mac(ports.service_mac);
+    of_workers.vmac = Mac(ports.service_mac);
     let built = worker::build(of_workers, shares, [member])?;
 
     let history = Arc::new(api::EventLog::default());

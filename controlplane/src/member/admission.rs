@@ -77,8 +77,7 @@ impl Retry {
 impl<R: Register> Member<R> {
     /// The primary, with nothing else to do: admits a peer that can follow.
     pub(super) fn consider_admission(&mut self, now_us: u64, serving: Serving) {
-        let candidate =
-            self.peers.places().find_map(|at| self.candidate(now_us, at, serving.backups));
+        let candidate = self.preferred().find_map(|at| self.candidate(now_us, at, serving.backups));
         if let Some(partner) = candidate {
             self.ask(now_us, &serving.backups.ids(), Intent::Admit(partner));
         }
@@ -90,6 +89,7 @@ impl<R: Register> Member<R> {
         let fit = idle
             && !beat.drained
             && backups.at(at).is_none()
+            && self.has_room_for(at, backups)
             && now_us >= self.joins.retries[at.place()].not_before_us
             && self.peers.differences(beat).is_empty();
         let partner = self.partner_at(at, self.register.view().epoch.next(), now_us)?;

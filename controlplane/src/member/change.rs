@@ -198,7 +198,12 @@ impl<R: Register> Member<R> {
     /// the register has said that it is not.
     pub(super) fn may_be_replaced(&self, now_us: u64) -> bool {
         let replaceable = self.asked.as_ref().is_some_and(|asked| match asked.intent {
-            Intent::Remove { lost } => lost.has_unheard(),
+            Intent::Remove { lost } => {
+                lost.has_unheard()
+                    || lost.iter().any(|(backup, why)| {
+                        !why.is_final() && self.peers[backup.at].is_silent(now_us)
+                    })
+            }
             // One that is heard says itself that it serves; until then clients' segments wait.
             Intent::HandOver(partner) => self.peers[partner.at].is_silent(now_us),
             _ => false,

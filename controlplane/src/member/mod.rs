@@ -37,6 +37,7 @@ mod lan;
 mod link_tests;
 mod majority;
 mod partners;
+mod placement;
 mod primary;
 #[cfg(test)]
 mod quorum_tests;
@@ -298,7 +299,7 @@ impl<R: Register> Member<R> {
     fn is_calm(&mut self, now_us: u64, gap_us: u64, report: &Report) -> bool {
         let overdue = self.peers.iter().zip(report.unconfirmed_since_us).any(|(peer, since_us)| {
             let for_us = since_us.map_or(0, |since_us| now_us.saturating_sub(since_us));
-            for_us > peer.link_timeout_us()
+            for_us > peer.link_timeout_us().min(self.config.backup_timeout_us.unwrap_or(u64::MAX))
         });
         let nothing = [None; MAX_PEERS];
         let news = Report { stalled_for_us: 0, unconfirmed_since_us: nothing, ..*report };
@@ -399,6 +400,8 @@ impl<R: Register> Member<R> {
             probe_lan: self.doubts_lan(now_us),
             majority,
             settings: self.reloads.current,
+            primary: self.serving_peer(now_us),
+            differs: self.differs_from_a_peer(now_us),
         }
     }
 

@@ -27,7 +27,7 @@ impl<R: Register> Member<R> {
             return;
         }
         match serving.act {
-            Act::Nothing if self.leave_lan(now_us, serving) => {}
+            Act::Nothing if self.leave_lan(now_us, serving) || self.go_home(now_us, serving) => {}
             Act::Nothing => self.consider_admission(now_us, serving),
             Act::Admitting { partner, closed } => {
                 self.admit_partner(now_us, serving, partner, closed, report);
@@ -110,6 +110,9 @@ impl<R: Register> Member<R> {
         if peer.is_silent(now_us) {
             return Some(Removal::AllPathsSilent);
         }
+        if let Some(for_us) = self.has_waited_enough(now_us, partner, report) {
+            return Some(Removal::LogUnconfirmed { for_us });
+        }
         // A peer that is about to fall silent on all paths says nothing about the link.
         let since_heard_us = now_us.saturating_sub(peer.last_heard_us()?);
         if since_heard_us > LATELY_HEARTBEATS * self.config.heartbeat_us {
@@ -166,6 +169,16 @@ impl<R: Register> Member<R> {
         let peer = &self.peers[partner.at];
         let holds_state = peer.heartbeat().is_some_and(|beat| beat.state == NodeState::Backup);
         peer.has_ended(partner.id) || peer.is_silent(now_us) || !holds_state
+    }
+
+    /// How long packets have waited for a silent backup, if that is beyond `backup_timeout_us`. A binding register
+    /// refuses the takeover of a removed backup, so a wrong guess costs only a rejoin. In a pair nothing would.
+    fn has_waited_enough(&self, now_us: u64, partner: Partner, report: &Report) -> Option<u64> {
+        let timeout_us = self.config.backup_timeout_us.filter(|_| self.register.is_binding())?;
+        let since_us = report.unconfirmed_since_us[partner.at.place()]?
+            .max(self.peers[partner.at].last_heard_us()?);
+        Some(now_us.saturating_sub(since_us.max(self.peers.stall_end_us())))
+            .filter(|for_us| *for_us > timeout_us)
     }
 
     fn acknowledged_removal(&self, partner: Partner) -> bool {

@@ -22,6 +22,9 @@ impl<R: Register> Member<R> {
             self.become_spare(now_us, if differs { refused } else { SpareReason::PeerServes });
             return;
         }
+        if self.last_poll.report.first_group_differs {
+            return;
+        }
         if self.awaits_holder() {
             self.log_holder(now_us);
             return;
@@ -59,10 +62,10 @@ impl<R: Register> Member<R> {
             if let Some(partner) = partner.filter(|_| fits && self.peers.is_well_heard(at, now_us))
             {
                 ready = ready.with(partner);
-                first &= self.peers.outranks(at, beat);
+                first &= self.starts_before(at, beat);
             }
         }
-        (ready, first)
+        (self.preferred().filter_map(|at| ready.at(at)).take(self.most_backups()).collect(), first)
     }
 
     /// Peers are heard, and with none of them a pair can be formed.

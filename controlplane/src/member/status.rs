@@ -46,6 +46,8 @@ impl<R: Register> Member<R> {
             switchover: self.switchovers.last.clone(),
             drained: self.drained,
             reload: self.reload_status(),
+            home: self.home().map(|name| name.to_string()),
+            standby: self.is_standby(now_us),
             refusals: self.peers.refusals(),
             counters: MemberCounters {
                 events_dropped: self.events.dropped(),
@@ -86,6 +88,9 @@ impl<R: Register> Member<R> {
         }
         let text = match self.phase {
             _ if self.doubt.is_some() => "stood still itself and waits to hear its peer",
+            Phase::Starting { .. } if self.last_poll.report.first_group_differs => {
+                "waits, since this node differs from a peer: see group 0"
+            }
             Phase::Starting { .. } if self.peers.all_are_silent(now_us) => {
                 match self.peers.hears_foreign_key(now_us) {
                     true => "hears somebody on the link whose key it does not have",
@@ -102,6 +107,7 @@ impl<R: Register> Member<R> {
             },
             Phase::Joining(_) => "takes in the state of the primary",
             Phase::Backup(_) => return self.awaits_others(),
+            Phase::Spare(_) if self.is_standby(now_us) => "stands by: the group has all its copies",
             Phase::Spare(reason) => reason.in_words(),
         };
         Some(text.to_owned())

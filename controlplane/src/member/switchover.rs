@@ -35,6 +35,7 @@ use crate::status::{SwitchoverBy, SwitchoverStatus};
 use crate::timeline::Timeline;
 
 use super::change::Intent;
+use super::placement::Homing;
 use super::{Act, Member, Partner, Phase, Serving, Takeover};
 
 /// How long a backup may be behind with the log: what is left of it adds to the pause.
@@ -81,6 +82,7 @@ pub(super) struct Switchovers {
     /// Begun so far: the number of the order that the workers get.
     pub attempts: u32,
     pub last: Option<SwitchoverStatus>,
+    pub homing: Homing,
     /// When this node handed the service over last, and for which epoch.
     handed_over: Option<(u64, Epoch)>,
 }
@@ -158,7 +160,7 @@ impl<R: Register> Member<R> {
         let wanted = |at: &PeerIndex| to.is_none_or(|to| to == self.peers[*at].name);
         let in_sync = |at: &PeerIndex| serving.backups.at(*at).is_some();
         let (backups, others): (Vec<_>, Vec<_>) =
-            self.peers.places().filter(wanted).partition(in_sync);
+            self.preferred().filter(wanted).partition(in_sync);
         let mut refused = None;
         for at in backups.into_iter().chain(others) {
             match self.can_serve(now_us, serving, at) {

@@ -57,7 +57,8 @@ impl Index<PeerIndex> for Peers {
 }
 
 impl Peers {
-    pub fn new(identity: Identity, config: &MemberConfig, now_us: u64) -> Peers {
+    pub fn new(mut identity: Identity, config: &MemberConfig, now_us: u64) -> Peers {
+        identity.keys = identity.keys.of_group(config.group);
         Peers {
             peers: identity.peers.iter().map(|name| Peer::new(*name, config)).collect(),
             config: config.clone(),
@@ -82,7 +83,7 @@ impl Peers {
     }
 
     pub fn change_keys(&mut self, keys: KeyRing) {
-        self.identity.keys = keys;
+        self.identity.keys = keys.of_group(self.config.group);
     }
 
     /// After a reload. A peer that differed may fit now, and the other way round.

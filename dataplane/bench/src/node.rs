@@ -224,8 +224,9 @@ fn node_config(index: u8, size: (u32, u16), protection: Protection) -> WorkerCon
         pending_log_bytes: WorkerConfig::DEFAULT_PENDING_LOG_BYTES,
         handover_bytes_per_second: WorkerConfig::DEFAULT_HANDOVER_BYTES_PER_SECOND,
         gate_frames: WorkerConfig::DEFAULT_GATE_FRAMES,
+        vmac: VMAC,
+        split: worker::Split::Hash,
         groups: vec![worker::GroupConfig {
-            vmac: VMAC,
             shard: Arc::new(shard_config(size.0, size.1)),
             content: content(),
             checks: Arc::default(),

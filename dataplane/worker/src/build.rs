@@ -27,6 +27,7 @@ use crate::io::port::Port;
 use crate::io::rings::Rings;
 use crate::io::{Io, Limits, Ports};
 use crate::latency::Recorder;
+use crate::layout::Layout;
 use crate::monitor::unserved::Unserved;
 use crate::nic::Nic;
 use crate::query::{self, Query};
@@ -125,6 +126,8 @@ pub fn build<N: Nic, S: ControlPlane>(
     // Workers must not keep the files of the start for good.
     let configs = std::mem::take(&mut node.groups);
     let first = &configs[0];
+    let layout =
+        Layout { groups: configs.len() as u8, split: node.split, shards: first.shard.shards };
     let vips: ArrayVec<_, MAX_VIPS> = first.shard.vips.iter().copied().take(MAX_VIPS).collect();
     if vips.len() != first.shard.vips.len() || vips.is_empty() {
         return Err(BuildError::Vips { vips: first.shard.vips.len() });
@@ -146,7 +149,7 @@ pub fn build<N: Nic, S: ControlPlane>(
     let mut parts = Vec::with_capacity(shares.len());
     for ((index, share), rings) in (0..workers).zip(shares).zip(Rings::mesh(workers.into())) {
         let port = |path, nic: N, net: &NetworkConfig, vips, queues: usize, capacity| {
-            let local = local(path, (nic.mac(), first.vmac), net, &node, vips);
+            let local = local(path, nic.mac(), layout, net, &node, vips);
             Port::new(nic, local, net.clone(), index % queues as u16, capacity)
         };
         let links =
@@ -170,22 +173,23 @@ pub fn build<N: Nic, S: ControlPlane>(
             handoffs_left: false,
             silent: true,
             probe: None,
+            dispatches_from: None,
             limits: Limits::default(),
             counters: Counters::default(),
-            recorder: Recorder::new(),
+            recorder: Recorder::new(layout.groups),
             events: Events::new(index, event_sender.clone(), end_sender.clone()),
         };
         parts.push((io, Vec::new()));
     }
     let mut queries = Vec::new();
-    for (config, control_plane) in configs.iter().zip(control_planes) {
+    for ((group, config), control_plane) in (0..).zip(&configs).zip(control_planes) {
         let mut control_plane = Some(control_plane);
         let shared = Board::all(workers, config.shard.shards)
             .into_iter()
             .zip(Unserved::shared(workers.into()));
         for ((io, groups), (board, unserved)) in parts.iter_mut().zip(shared) {
             let (sender, receiver) = query::channel();
-            let replica = Replica::new(config.clone(), board, io);
+            let replica = Replica::new(group, config.clone(), board, io);
             groups.push(Group::new(replica, control_plane.take(), receiver, unserved, io));
             queries.push(sender);
         }
@@ -205,7 +209,8 @@ fn check_versions<'a>(
 
 fn local(
     path: Path,
-    (mac, vmac): (Mac, Mac),
+    mac: Mac,
+    layout: Layout,
     net: &NetworkConfig,
     node: &WorkerConfig,
     vips: ArrayVec<Addr, MAX_VIPS>,
@@ -215,7 +220,7 @@ fn local(
     let link_local = speaks_ipv6.then(|| ipv6::link_local(mac));
     own.extend(link_local.map(Addr::from));
     let (peers, control_port) = (net.peers.clone(), node.control_port);
-    Local { path, mac, vmac, own, link_local, peers, vips, control_port }
+    Local { path, mac, vmac: node.vmac, layout, own, link_local, peers, vips, control_port }
 }
 
 /// How much longer than asked for a worker's sleep may be, in nanoseconds.

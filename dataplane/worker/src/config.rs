@@ -11,6 +11,7 @@ use hw_profiles::Idle;
 use replication::{Incarnation, MAX_LINKS, MAX_PEERS, Protection};
 
 use crate::checks::Findings;
+use crate::layout::{PORTS_PER_GROUP, Split};
 
 /// UDP port of heartbeats and other messages of the control plane, on both ports.
 pub const DEFAULT_CONTROL_PORT: u16 = 7400;
@@ -128,13 +129,15 @@ pub struct WorkerConfig {
     pub gate_frames: usize,
     /// What each group begins with.
     pub groups: Vec<GroupConfig>,
+    /// What decides a connection's group.
+    pub split: Split,
+    /// The first group's MAC address. It moves with the group, unless it is that of this node's card.
+    pub vmac: Mac,
 }
 
 /// The settings of a group: a part of the connections, with a primary and a log of its own.
 #[derive(Clone, Debug)]
 pub struct GroupConfig {
-    /// The service's MAC address. It moves with the service, unless it is that of this node's card.
-    pub vmac: Mac,
     /// What the shards are made with.
     pub shard: Arc<ShardConfig>,
     /// The files that services send.
@@ -192,6 +195,11 @@ impl Ingress {
 }
 
 impl WorkerConfig {
+    /// The UDP port of a group's control messages.
+    pub(crate) fn control_port_of(&self, group: u8) -> u16 {
+        self.control_port.wrapping_add(u16::from(group) * PORTS_PER_GROUP)
+    }
+
     /// Room for received log that keeps a fast primary from waiting for a slow backup.
     pub const DEFAULT_PENDING_LOG_BYTES: usize = 16 << 20;
     /// 800 Mbit/s: takes 4 s for a million idle connections.

@@ -155,8 +155,17 @@ pub enum RefusedRecord {
     Time,
 }
 
-/// An event with its worker and that worker's time in microseconds.
-pub type Stamped = (u16, u64, Event);
+/// Where an event happened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// The worker's number.
+    pub worker: u16,
+    /// `None`: it concerns the node.
+    pub group: Option<u8>,
+}
+
+/// An event with its origin and that worker's time in microseconds.
+pub type Stamped = (Origin, u64, Event);
 
 /// The worker's ends of the channels.
 #[derive(Debug)]
@@ -189,8 +198,15 @@ impl Events {
         self.ends.try_send(ended).is_ok()
     }
 
+    /// Emits an event of the node.
     pub fn emit(&mut self, now_us: u64, event: Event) {
-        if let Err(TrySendError::Full(_)) = self.sender.try_send((self.worker, now_us, event)) {
+        self.emit_of(None, now_us, event);
+    }
+
+    /// Emits an event of a group.
+    pub fn emit_of(&mut self, group: impl Into<Option<u8>>, now_us: u64, event: Event) {
+        let origin = Origin { worker: self.worker, group: group.into() };
+        if let Err(TrySendError::Full(_)) = self.sender.try_send((origin, now_us, event)) {
             self.lost += 1;
         }
     }

@@ -24,6 +24,7 @@ mod group;
 mod idle;
 pub mod io;
 pub mod latency;
+mod layout;
 mod monitor;
 pub mod nic;
 pub mod query;
@@ -43,6 +44,7 @@ pub use group::Group;
 pub use io::classify::MAX_VIPS;
 pub use io::conflict::Rival;
 pub use io::frames;
+pub use layout::{Layout, PORTS_PER_GROUP, Split};
 #[cfg(feature = "dpdk")]
 pub use nic::dpdk::DpdkNic;
 pub use nic::memory::{MemoryNic, Wire};

@@ -160,6 +160,8 @@ pub struct SessionSummary {
 /// A worker's status.
 #[derive(Clone, Debug)]
 pub struct Summary {
+    /// The group that it is about. Only the first one has the worker's `counters`, `events_lost` and `findings`.
+    pub group: u8,
     /// The worker's number.
     pub worker: u16,
     /// The directive it follows.

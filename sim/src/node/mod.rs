@@ -49,7 +49,7 @@ const ANSWER_LOOPS: u32 = 70;
 pub struct Run {
     workers: Vec<Worker<Card, LocalMember>>,
     queries: Vec<Sender<Query>>,
-    events: Receiver<(u16, u64, Event)>,
+    events: Receiver<worker::events::Stamped>,
     member: MemberView,
     /// The world's ends of the cards.
     pub lan: CardEnd,
@@ -453,8 +453,9 @@ fn config(machine: &Machine, incarnation: Incarnation, mistake: Option<Mistake>)
         pending_log_bytes: machine.pending_log_bytes,
         handover_bytes_per_second: WorkerConfig::DEFAULT_HANDOVER_BYTES_PER_SECOND,
         gate_frames: machine.gate_frames,
+        vmac: crate::plan::VMAC,
+        split: worker::Split::Hash,
         groups: vec![worker::GroupConfig {
-            vmac: crate::plan::VMAC,
             shard: Arc::clone(&machine.shard),
             content: Arc::clone(&machine.content),
             checks: Arc::new(Findings::new(&machine.checks, &machine.shard.pools)),

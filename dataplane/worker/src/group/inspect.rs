@@ -98,8 +98,12 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         let mut counters = io.counters;
         counters.drop_vlan +=
             [lan].into_iter().chain(links).map(|port| port.nic.foreign_frames()).sum::<u64>();
+        let group = self.replica.presence.group;
+        let (counters, events_lost) =
+            if group == 0 { (counters, io.events.lost()) } else { Default::default() };
         Summary {
             worker: io.index,
+            group,
             directive: self.replica.directive,
             settings: self.replica.shards.known.current,
             serving: self.replica.presence.serves(),
@@ -112,7 +116,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
             shards: shards.collect(),
             neighbours: io.ports.lan.neighbours.known(),
             handover_pause_ns: self.replica.transfer_pause_ns,
-            events_lost: io.events.lost(),
+            events_lost,
             rival,
             findings: self.monitor.findings(now_us).collect(),
         }

@@ -15,11 +15,12 @@ pub(crate) struct Lead<S> {
     pub control_plane: S,
     /// All workers were quiet when the lead looked last.
     was_quiet: bool,
+    pub first_group_differs: bool,
 }
 
 impl<S: ControlPlane> Lead<S> {
     pub fn new(control_plane: S) -> Lead<S> {
-        Lead { control_plane, was_quiet: false }
+        Lead { control_plane, was_quiet: false, first_group_differs: false }
     }
 
     /// Asks the control plane, and publishes what it says to the other workers.
@@ -36,14 +37,17 @@ impl<S: ControlPlane> Lead<S> {
         let quiet = report.quiet != 0 && report.quiet == replica.directive.quiesce;
         let was_quiet = std::mem::replace(&mut self.was_quiet, quiet);
         let Presence { claim, conflict, .. } = &replica.presence;
+        let group = replica.presence.group;
+        let shards = || io.ports.lan.local.layout.shards_of(group).len() as u16;
         let report = Report {
+            first_group_differs: self.first_group_differs,
             stalled_for_us: gap_us.max(stalled_us),
             unconfirmed_since_us: report.unconfirmed_since_us,
             session_open: report.session_open,
             digest_mismatch: report.mismatch,
             refused_log: report.refused_log,
             log_applied: report.log_applied,
-            transfer: transfer(replica.directive.role, &report, replica.config.shard.shards),
+            transfer: transfer(replica.directive.role, &report, shards),
             quiet: quiet && was_quiet,
             removal_ready: report.removal_ready,
             exchanged: report.exchanged,
@@ -58,7 +62,7 @@ impl<S: ControlPlane> Lead<S> {
         let Io { ports, counters, node, .. } = io;
         let directive =
             self.control_plane.poll(now_us, &report, &mut |path: Path, peer, datagram| {
-                let to = Destination { peer, port: node.control_port };
+                let to = Destination { peer, port: node.control_port_of(group) };
                 ports.at(path).send_datagram(now_us, to, datagram, counters);
             });
         replica.board.publish(now_us, &directive, &replica.directive);
@@ -67,14 +71,13 @@ impl<S: ControlPlane> Lead<S> {
 }
 
 /// What all workers together say of a state transfer.
-fn transfer(role: Role, report: &WorkerReport, shards: u16) -> Transfer {
-    let restored = report.held == shards;
+fn transfer(role: Role, report: &WorkerReport, shards: impl Fn() -> u16) -> Transfer {
     match role {
         Role::Primary(_) if report.handover_failed => Transfer::Failed,
         Role::Joining if report.refused_log || report.mismatch.is_some() => Transfer::Failed,
         Role::Primary(GateMode::Confirmed) if report.settled => Transfer::Settled,
         Role::Primary(_) if report.handed_over => Transfer::Complete,
-        Role::Joining if restored => Transfer::Complete,
+        Role::Joining if report.held == shards() => Transfer::Complete,
         _ => Transfer::Incomplete,
     }
 }

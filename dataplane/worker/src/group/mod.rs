@@ -17,6 +17,7 @@ use crate::query::Query;
 use crate::replica::{Replica, State};
 
 use self::lead::Lead;
+pub(crate) use self::receive::strip_priority;
 
 /// One worker's part of a group.
 pub struct Group<N: Nic, S: ControlPlane> {
@@ -38,7 +39,11 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         unserved: Unserved,
         io: &Io<N>,
     ) -> Group<N, S> {
-        let monitor = Monitor::new(io.index == LEAD, &io.node, &replica.config.checks);
+        let monitor = Monitor::new(
+            io.index == LEAD && replica.presence.group == 0,
+            &io.node,
+            &replica.config.checks,
+        );
         let lead = control_plane.map(Lead::new);
         Group { replica, monitor, lead, queries, unserved, stalled_until_us: 0 }
     }
@@ -94,6 +99,17 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         io.learn_backends(now_us, backends.filter_map(|server| server.addr));
         self.unserved.look(now_us, &self.replica, io);
         self.monitor.follow(now_us, &mut self.replica, io);
+    }
+
+    /// Takes over what only the first group can find out.
+    pub(crate) fn learn_from(&mut self, first: &Replica<N>) {
+        let (Some(lead), presence) = (&mut self.lead, &mut self.replica.presence) else { return };
+        lead.first_group_differs = first.directive.differs;
+        if let (true, Some(own), Some(first)) =
+            (presence.vips.is_empty(), &mut presence.conflict, &first.presence.conflict)
+        {
+            own.served_elsewhere_us = first.served_elsewhere_us;
+        }
     }
 
     pub(crate) fn next_deadline_us(&self, io: &Io<N>) -> Option<u64> {

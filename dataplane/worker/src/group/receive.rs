@@ -10,6 +10,7 @@ use replication::Path;
 use crate::board::worker_of_channel;
 use crate::control_plane::ControlPlane;
 use crate::io::classify::{Class, classify, is_for_service, is_for_us, plain_segment};
+use crate::io::port::came_to;
 use crate::io::{Io, LEAD};
 use crate::nic::{BURST, Frame, Nic, RxChecksum};
 use crate::replica::replay::{FRAMES_PER_LOOP, Replayed};
@@ -27,6 +28,34 @@ struct Ways {
 }
 
 impl<N: Nic, S: ControlPlane> Group<N, S> {
+    /// Passes clients' frames on to the node that serves this group, if the switch sends them all here. That needs
+    /// no state and no log. Other frames stay.
+    pub(crate) fn dispatch(
+        &self,
+        now_us: u64,
+        frames: &mut ArrayVec<N::Frame, BURST>,
+        io: &mut Io<N>,
+    ) {
+        let Some(from) = io.dispatches_from.filter(|_| !self.replica.expects_frames()) else {
+            return;
+        };
+        let lan = &mut io.ports.lan;
+        let Some(&to) =
+            self.replica.directive.primary.and_then(|peer| lan.net.peers.get(peer.place()))
+        else {
+            return;
+        };
+        for frame in frames.take() {
+            if came_to(&frame, self.replica.presence.vmac) {
+                io.counters.lan_rx_bytes += frame.bytes().len() as u64;
+                io.counters.passed_on += 1;
+                lan.send_on(now_us, frame, from, to, &mut io.counters);
+            } else {
+                frames.push(frame);
+            }
+        }
+    }
+
     /// Takes in a burst from the service LAN.
     #[inline(never)]
     pub(crate) fn take_burst(
@@ -139,7 +168,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         for frame in frames.drain(..) {
             let replica = &mut self.replica;
             let len = frame.bytes().len() as u64;
-            let left = match is_for_us(frame.bytes(), &io.ports.lan.local) {
+            let left = match is_for_us(frame.bytes(), &replica.presence.vmac, &io.ports.lan.local) {
                 true => replica.forward_plain(now_us, frame, io),
                 false => Some(frame),
             };
@@ -165,7 +194,9 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         io: &mut Io<N>,
     ) -> Option<N::Frame> {
         let replica = &mut self.replica;
-        let Some(segment) = plain_segment(frame.bytes(), checksum, &io.ports.lan.local) else {
+        let Some(segment) =
+            plain_segment(frame.bytes(), checksum, &replica.presence.vmac, &io.ports.lan.local)
+        else {
             return Some(frame);
         };
         let shard = replica.shards.of_hash(segment.hash());
@@ -204,14 +235,14 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
                 io.answer_icmp(&replica.presence, now_us, path, frame, service)
             }
             Class::IcmpError { packet } => replica.take_icmp_error(now_us, path, frame, packet, io),
-            Class::Control { source, payload } => {
+            Class::Control { source, payload, .. } => {
                 learn_from(now_us, path, source, &frame, io);
                 match lead {
                     Some(lead) => lead.control_plane.receive(now_us, path, &frame.bytes()[payload]),
                     None => io.hand_over(LEAD, path, frame),
                 }
             }
-            Class::Session { peer, channel, payload } => {
+            Class::Session { peer, channel, payload, .. } => {
                 let owner = worker_of_channel(channel, io.workers);
                 if owner != io.index {
                     return io.hand_over(owner, path, frame);
@@ -246,7 +277,8 @@ fn learn_from<N: Nic>(now_us: u64, path: Path, source: Addr, frame: &N::Frame, i
 }
 
 /// Takes off a tag that gives a priority and names no VLAN (IEEE 802.1Q: VLAN 0).
-fn strip_priority(frame: &mut impl Frame) {
+#[inline]
+pub(crate) fn strip_priority(frame: &mut impl Frame) {
     let [.., 0x81, 0x00, control, 0] = frame.bytes().get(..16).unwrap_or_default() else { return };
     if control & 0x0f == 0 {
         let bytes = frame.bytes_mut();

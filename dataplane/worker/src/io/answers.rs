@@ -6,7 +6,6 @@
 
 use std::ops::Range;
 
-use engine::addr::Addr;
 use engine::config::PoolConfig;
 use engine::wire::arp::{Operation, Packet};
 use engine::wire::ethernet::{self, Mac};
@@ -18,6 +17,7 @@ use crate::counters::Counters;
 
 use super::port::{Port, came_to};
 use super::rings::Handoff;
+use super::steer::destination_of;
 use super::{Io, Ports, Presence};
 use crate::nic::{Frame, Nic};
 
@@ -32,7 +32,7 @@ impl<N: Nic> Io<N> {
     ) {
         let (sender, target) = (packet.sender_ip.into(), packet.target_ip.into());
         let vips = &self.ports.lan.local.vips;
-        let for_service = path == Path::Lan && vips.contains(&target);
+        let for_service = path == Path::Lan && presence.vips.contains(&target);
         let ours = path == Path::Lan && vips.contains(&sender);
         if ours {
             self.hear_claim(presence, now_us, sender, packet.sender_mac);
@@ -77,8 +77,7 @@ impl<N: Nic> Io<N> {
         }
         let vmac = presence.vmac;
         let from = presence.announces_from(now_us);
-        for place in 0..self.ports.lan.local.vips.len() {
-            let vip = self.ports.lan.local.vips[place];
+        for &vip in &presence.vips {
             match vip.as_ipv4() {
                 Some(ipv4) => {
                     let packet = Packet::announcement(vmac, ipv4);
@@ -92,7 +91,7 @@ impl<N: Nic> Io<N> {
         let Io { ports: Ports { lan, .. }, counters, .. } = self;
         for backend in pools.iter().flat_map(|pool| &pool.backends) {
             if backend.endpoint.addr.is_host() {
-                lan.introduce(presence.source, backend.endpoint.addr, counters);
+                lan.introduce(presence.group, presence.source, backend.endpoint.addr, counters);
             }
         }
         self.report_groups(presence, Path::Lan);
@@ -184,14 +183,6 @@ pub(crate) fn return_to_sender<N: Nic>(
     }
     answer_link(&mut link, presence.source);
     send(lan, &[&link, packet], counters)
-}
-
-/// Where an IP packet that we made goes to.
-fn destination_of(packet: &[u8]) -> Option<Addr> {
-    match packet.first()? >> 4 {
-        6 => packet.get(24..40)?.try_into().ok().map(Addr::from_octets),
-        _ => packet.get(16..20)?.try_into().ok().map(Addr::from_ipv4_octets),
-    }
 }
 
 /// Turns an Ethernet header around.

@@ -130,7 +130,8 @@ impl<N: Nic> Io<N> {
         if path == Path::Lan && self.silent {
             return;
         }
-        let serving = presence.serves();
+        // Only the first group gets queries, and answers for all.
+        let serving = presence.serves() || self.ports.lan.local.layout.groups > 1;
         let port = self.ports.at(path);
         let local = &port.local;
         let Some(source) = local.link_local else { return };

@@ -13,11 +13,13 @@ pub(crate) mod neighbours;
 pub(crate) mod port;
 mod presence;
 pub(crate) mod rings;
+mod steer;
 
 use std::sync::Arc;
 
 use arrayvec::ArrayVec;
 use engine::addr::Addr;
+use engine::wire::ethernet::Mac;
 use replication::{MAX_LINKS, Path, PeerIndex};
 
 use crate::config::WorkerConfig;
@@ -57,6 +59,8 @@ pub(crate) struct Io<N: Nic> {
     pub silent: bool,
     /// At the lead, while the control plane doubts that the LAN port works.
     pub probe: Option<LanProbe>,
+    /// The switch sends the frames of all groups here, so this node passes them on, from that MAC address.
+    pub dispatches_from: Option<Mac>,
     pub limits: Limits,
     pub counters: Counters,
     pub recorder: Recorder,

@@ -370,10 +370,10 @@ impl<N: Nic> Port<N> {
     }
 
     /// Whether a packet of the service waits for the card; announcements are none.
-    pub fn holds_service_packet(&self) -> bool {
+    pub fn holds_service_packet(&self, group: u8) -> bool {
         self.queue.iter().chain(&self.burst).any(|frame| {
             ethernet::Header::parse(frame.bytes()).is_ok_and(|(header, packet)| {
-                is_of(&self.local.vips, frame.bytes())
+                is_of_group(&self.local, group, frame.bytes())
                     && match header.ethertype {
                         ethernet::ETHERTYPE_IPV4 => true,
                         ethernet::ETHERTYPE_IPV6 => ipv6::Packet::parse(packet)
@@ -384,14 +384,25 @@ impl<N: Nic> Port<N> {
         })
     }
 
-    /// Drops the queued frames of the service and of checks: this node may now send only to its peers.
-    pub fn forget_service(&mut self) {
-        let vips = &self.local.vips;
-        let is_other = |frame: &N::Frame| !is_of(vips, frame.bytes()) && !is_tcp(frame.bytes());
+    /// Drops the waiting frames of a group, which this node may not send for any more. `None`, or the only group: those
+    /// of all groups and of checks.
+    pub fn forget_service(&mut self, group: Option<u8>) {
+        let local = &self.local;
+        let is_other = |frame: &N::Frame| match group.filter(|_| local.layout.groups > 1) {
+            // What the first group has dispatched would draw the VMAC back here.
+            Some(0) if frame.bytes()[6..12] == local.vmac.0 => false,
+            Some(group) => !is_of_group(local, group, frame.bytes()),
+            None => !is_of(&local.vips, frame.bytes()) && !is_tcp(frame.bytes()),
+        };
         self.queue.retain(is_other);
         self.refused = self.burst[..self.refused].iter().filter(|frame| is_other(frame)).count();
         self.burst.retain(|frame| is_other(frame));
         self.neighbours.keep_waiting(is_other);
+    }
+
+    /// Whether frames of this group wait for the card. The only group counts all frames as its own.
+    pub fn has_backlog_of(&self, group: u8) -> bool {
+        self.has_backlog() && (self.local.layout.groups == 1 || self.holds_service_packet(group))
     }
 
     /// Records in the capture that a frame was dropped.
@@ -473,17 +484,25 @@ fn emit_without_checksum(ip: &ipv4::Header, ports: (u16, u16), len: usize, out: 
 
 /// Whether a frame speaks in the name of one of `vips`: a packet from there, or an announcement.
 fn is_of(vips: &[Addr], frame: &[u8]) -> bool {
-    let Ok((header, packet)) = ethernet::Header::parse(frame) else { return false };
+    sender(frame).is_some_and(|from| vips.contains(&from))
+}
+
+fn is_of_group(local: &Local, group: u8, frame: &[u8]) -> bool {
+    sender(frame).and_then(|from| local.sender_of(frame, from)) == Some(group)
+}
+
+/// The IP address in whose name a frame is sent.
+fn sender(frame: &[u8]) -> Option<Addr> {
+    let (header, packet) = ethernet::Header::parse(frame).ok()?;
     let v4 = |at: usize| packet.get(at..)?.first_chunk().map(|v4| Addr::from_ipv4_octets(*v4));
-    let from = match header.ethertype {
+    match header.ethertype {
         ethernet::ETHERTYPE_IPV4 => v4(IPV4_SOURCE),
         ethernet::ETHERTYPE_ARP => v4(ARP_SENDER),
         ethernet::ETHERTYPE_IPV6 => {
             packet.get(IPV6_SOURCE..).and_then(|rest| Some(Addr::from_octets(*rest.first_chunk()?)))
         }
         _ => None,
-    };
-    from.is_some_and(|from| vips.contains(&from))
+    }
 }
 
 /// Whether a frame has a segment, of the service or of a check.

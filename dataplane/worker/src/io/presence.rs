@@ -1,5 +1,6 @@
 //! A group on the service LAN: its MAC addresses, and whether this worker may send for it.
 
+use arrayvec::ArrayVec;
 use engine::addr::Addr;
 use engine::wire::ethernet::Mac;
 
@@ -7,6 +8,7 @@ use crate::events::Event;
 use crate::nic::Nic;
 
 use super::announce::Announcer;
+use super::classify::MAX_VIPS;
 use super::conflict::Conflict;
 use super::rings::Handoff;
 use super::{Io, LEAD, Ports};
@@ -16,6 +18,9 @@ const TEACHING_US: u64 = 1_000_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Presence {
+    pub group: u8,
+    /// The addresses that it announces.
+    pub vips: ArrayVec<Addr, MAX_VIPS>,
     /// Clients send to this address.
     pub vmac: Mac,
     /// The source of its frames. With `ingress = "flood"` that is the node's own address, so that the switch never
@@ -43,6 +48,22 @@ pub(crate) struct Claim {
 }
 
 impl Presence {
+    pub fn new<N: Nic>(group: u8, io: &Io<N>) -> Presence {
+        let local = &io.ports.lan.local;
+        let vips: ArrayVec<_, _> = local
+            .vips
+            .iter()
+            .copied()
+            .filter(|vip| local.of_address(*vip) == Some(group))
+            .collect();
+        let vmac = local.layout.vmac(local.vmac, group);
+        // A group without addresses must not draw the first group's frames here.
+        let source =
+            if io.node.ingress.keep().is_some() || vips.is_empty() { local.mac } else { vmac };
+        let conflict = (io.index == LEAD).then(Conflict::default);
+        Presence { group, vips, vmac, source, conflict, ..Presence::default() }
+    }
+
     /// The source of an announcement. Where the switch is to flood it must not learn the service's
     /// address, unless it did already: then it has to learn where that is now, and may forget it in time.
     pub fn announces_from(&self, now_us: u64) -> Mac {
@@ -76,8 +97,8 @@ impl<N: Nic> Io<N> {
             return;
         }
         conflict.asked(now_us);
-        for place in 0..lan.local.vips.len() {
-            lan.solicit(lan.local.vips[place], false, counters);
+        for &vip in &presence.vips {
+            lan.solicit(vip, false, counters);
         }
     }
 

@@ -24,25 +24,34 @@ pub(crate) struct Recorder {
     ready_ns: u64,
     /// The segments that the shards had been given before this poll.
     segments: u64,
-    in_gate: [Runs; Lane::ALL.len()],
     to_card: Runs,
+    logs: Box<[OfLog]>,
+}
+
+/// What waits for the log of one group.
+#[derive(Debug)]
+struct OfLog {
+    in_gate: [Runs; Lane::ALL.len()],
     /// The polls that handed something to the link, and when they did.
     batches: VecDeque<(Lsn, u64)>,
     last: Lsn,
 }
 
 impl Recorder {
-    pub fn new() -> Recorder {
+    pub fn new(groups: u8) -> Recorder {
+        let log = |_| OfLog {
+            in_gate: Lane::ALL.map(|_| Runs::new(MAX_RUNS)),
+            batches: VecDeque::with_capacity(MAX_BATCHES),
+            last: Lsn::START,
+        };
         Recorder {
             latency: Latency::default(),
             since_us: 0,
             began_ns: 0,
             ready_ns: 0,
             segments: 0,
-            in_gate: Lane::ALL.map(|_| Runs::new(MAX_RUNS)),
             to_card: Runs::new(MAX_RUNS),
-            batches: VecDeque::with_capacity(MAX_BATCHES),
-            last: Lsn::START,
+            logs: (0..groups).map(log).collect(),
         }
     }
 
@@ -72,14 +81,15 @@ impl Recorder {
     }
 
     /// All that count hold what was logged up to the poll with this LSN.
-    pub fn confirmed(&mut self, lsn: Lsn) {
-        while let Some((last, handed_ns)) = self.batches.front() {
+    pub fn confirmed(&mut self, group: u8, lsn: Lsn) {
+        let log = &mut self.logs[usize::from(group)];
+        while let Some((last, handed_ns)) = log.batches.front() {
             if *last > lsn {
                 break;
             }
             let rtt_ns = self.began_ns.saturating_sub(*handed_ns);
             self.latency.link_rtt_ns.saturating_record(rtt_ns);
-            self.batches.pop_front();
+            log.batches.pop_front();
         }
     }
 
@@ -87,12 +97,14 @@ impl Recorder {
     /// when its input had waited.
     pub fn stepped(
         &mut self,
+        group: u8,
         rx_ns: Option<u64>,
         into_gate: [usize; Lane::ALL.len()],
         into_queue: usize,
     ) {
+        let log = &mut self.logs[usize::from(group)];
         let run = |packets: usize| Run { rx_ns, step_ns: self.began_ns, packets: packets as u64 };
-        for (in_lane, packets) in self.in_gate.iter_mut().zip(into_gate) {
+        for (in_lane, packets) in log.in_gate.iter_mut().zip(into_gate) {
             in_lane.push(run(packets));
         }
         self.to_card.push(run(into_queue));
@@ -100,25 +112,27 @@ impl Recorder {
 
     /// What was logged up to the poll with LSN `last` was handed to the link. `segments`: all that
     /// the shards were ever given.
-    pub fn ready(&mut self, now_ns: u64, segments: u64, last: Lsn) {
+    pub fn ready(&mut self, group: u8, now_ns: u64, segments: u64, last: Lsn) {
+        let log = &mut self.logs[usize::from(group)];
         self.ready_ns = now_ns;
         let batch = segments - self.segments;
         self.segments = segments;
         if batch > 0 {
             self.latency.batch_segments.saturating_record(batch);
         }
-        if last > self.last {
-            self.last = last;
-            if self.batches.len() < MAX_BATCHES {
-                self.batches.push_back((last, now_ns));
+        if last > log.last {
+            log.last = last;
+            if log.batches.len() < MAX_BATCHES {
+                log.batches.push_back((last, now_ns));
             }
         }
     }
 
     /// The gate let so many packets of a lane go, to the LAN port's queue.
-    pub fn released(&mut self, lane: Lane, packets: usize) {
-        let Recorder { latency, ready_ns, in_gate, to_card, .. } = self;
-        in_gate[lane.place()].take(packets as u64, |run| {
+    pub fn released(&mut self, group: u8, lane: Lane, packets: usize) {
+        let log = &mut self.logs[usize::from(group)];
+        let Recorder { latency, ready_ns, to_card, .. } = self;
+        log.in_gate[lane.place()].take(packets as u64, |run| {
             let waited_ns = ready_ns.saturating_sub(run.step_ns);
             latency.gate_ns.saturating_record_n(waited_ns, run.packets);
             to_card.push(run);
@@ -142,13 +156,15 @@ impl Recorder {
     }
 
     /// What waited in the gate was dropped.
-    pub fn gate_discarded(&mut self) {
-        self.in_gate.iter_mut().for_each(Runs::clear);
+    pub fn gate_discarded(&mut self, group: u8) {
+        let log = &mut self.logs[usize::from(group)];
+        log.in_gate.iter_mut().for_each(Runs::clear);
     }
 
     /// A log is over: what it was given may never be confirmed.
-    pub fn log_ended(&mut self) {
-        self.batches.clear();
+    pub fn log_ended(&mut self, group: u8) {
+        let log = &mut self.logs[usize::from(group)];
+        log.batches.clear();
     }
 }
 
@@ -169,17 +185,17 @@ mod tests {
     /// One poll with two packets into the gate, a later one that sets them free.
     #[test]
     fn confirmed_packets_are_timed_from_their_input_to_the_card() {
-        let mut recorder = Recorder::new();
+        let mut recorder = Recorder::new(1);
         recorder.begin(1_000);
-        recorder.stepped(Some(400), [2, 0], 0);
-        recorder.ready(3_000, 5, Lsn(1));
-        recorder.released(Lane::All, 0);
+        recorder.stepped(0, Some(400), [2, 0], 0);
+        recorder.ready(0, 3_000, 5, Lsn(1));
+        recorder.released(0, Lane::All, 0);
         recorder.end(4_000, 0, true);
 
         recorder.begin(50_000);
-        recorder.confirmed(Lsn(1));
-        recorder.ready(51_000, 5, Lsn(1));
-        recorder.released(Lane::All, 2);
+        recorder.confirmed(0, Lsn(1));
+        recorder.ready(0, 51_000, 5, Lsn(1));
+        recorder.released(0, Lane::All, 2);
         recorder.end(54_000, 2, true);
 
         let latency = recorder.latency();
@@ -192,24 +208,24 @@ mod tests {
 
     #[test]
     fn packets_that_pass_others_keep_their_own_times() {
-        let mut recorder = Recorder::new();
+        let mut recorder = Recorder::new(1);
         recorder.begin(1_000);
-        recorder.stepped(None, [1, 0], 0);
+        recorder.stepped(0, None, [1, 0], 0);
         recorder.begin(41_000);
-        recorder.stepped(None, [0, 1], 0);
+        recorder.stepped(0, None, [0, 1], 0);
         recorder.begin(50_000);
-        recorder.ready(51_000, 0, Lsn(1));
-        recorder.released(Lane::Majority, 1);
+        recorder.ready(0, 51_000, 0, Lsn(1));
+        recorder.released(0, Lane::Majority, 1);
         assert_about(&recorder.latency().gate_ns, 1, 10_000, 10_000);
-        recorder.released(Lane::All, 1);
+        recorder.released(0, Lane::All, 1);
         assert_about(&recorder.latency().gate_ns, 2, 10_000, 50_000);
     }
 
     #[test]
     fn packets_that_wait_for_the_card_are_timed_when_it_takes_them() {
-        let mut recorder = Recorder::new();
+        let mut recorder = Recorder::new(1);
         recorder.begin(1_000);
-        recorder.stepped(Some(1_000), [0, 0], 3);
+        recorder.stepped(0, Some(1_000), [0, 0], 3);
         recorder.end(2_000, 1, false);
         recorder.begin(9_000);
         recorder.end(11_000, 2, true);
@@ -218,10 +234,10 @@ mod tests {
 
     #[test]
     fn packets_of_timers_have_no_input_and_dropped_ones_no_end() {
-        let mut recorder = Recorder::new();
+        let mut recorder = Recorder::new(1);
         recorder.begin(1_000);
-        recorder.stepped(None, [0, 0], 1);
-        recorder.stepped(Some(1_000), [0, 0], 2);
+        recorder.stepped(0, None, [0, 0], 1);
+        recorder.stepped(0, Some(1_000), [0, 0], 2);
         recorder.end(2_000, 2, true);
         assert_about(&recorder.latency().rx_to_tx_ns, 1, 1_000, 1_000);
         recorder.begin(9_000);
@@ -231,32 +247,32 @@ mod tests {
 
     #[test]
     fn an_ended_log_and_an_emptied_gate_are_forgotten() {
-        let mut recorder = Recorder::new();
+        let mut recorder = Recorder::new(1);
         recorder.begin(1_000);
-        recorder.stepped(Some(1_000), [1, 0], 0);
-        recorder.ready(2_000, 1, Lsn(6));
-        recorder.gate_discarded();
-        recorder.log_ended();
+        recorder.stepped(0, Some(1_000), [1, 0], 0);
+        recorder.ready(0, 2_000, 1, Lsn(6));
+        recorder.gate_discarded(0);
+        recorder.log_ended(0);
         recorder.begin(3_000);
-        recorder.ready(3_500, 1, Lsn(7));
+        recorder.ready(0, 3_500, 1, Lsn(7));
         recorder.begin(5_000);
-        recorder.confirmed(Lsn(7));
-        recorder.released(Lane::All, 1);
+        recorder.confirmed(0, Lsn(7));
+        recorder.released(0, Lane::All, 1);
         assert_about(&recorder.latency().link_rtt_ns, 1, 1_500, 1_500);
         assert!(recorder.latency().gate_ns.is_empty());
     }
 
     #[test]
     fn each_polls_batch_is_timed_once_however_they_are_confirmed() {
-        let mut recorder = Recorder::new();
+        let mut recorder = Recorder::new(1);
         for (began_ns, last) in [(1_000, 1), (2_000, 3), (3_000, 3)] {
             recorder.begin(began_ns);
-            recorder.ready(began_ns, 0, Lsn(last));
+            recorder.ready(0, began_ns, 0, Lsn(last));
         }
         recorder.begin(10_000);
-        recorder.confirmed(Lsn(2));
+        recorder.confirmed(0, Lsn(2));
         assert_about(&recorder.latency().link_rtt_ns, 1, 9_000, 9_000);
-        recorder.confirmed(Lsn(3));
+        recorder.confirmed(0, Lsn(3));
         assert_about(&recorder.latency().link_rtt_ns, 2, 8_000, 9_000);
     }
 }

@@ -128,7 +128,7 @@ impl<F: Frame> Monitor<F> {
         let Shards { slots, known, .. } = &replica.shards;
         // Pools may have other places in settings that it does not go by yet.
         let slot = slots.first().filter(|slot| slot.settings == known.current);
-        if let (Some(_), Some(shard)) = (&lead, slot.map(|slot| &slot.shard)) {
+        if let (LEAD, Some(shard)) = (io.index, slot.map(|slot| &slot.shard)) {
             findings.follow(|check, server| {
                 let server = shard.backends().nth(check.pool.into())?.nth(server)?;
                 Some(server.addr.unwrap_or(Addr::UNSPECIFIED_IPV4))

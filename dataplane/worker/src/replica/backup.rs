@@ -75,7 +75,7 @@ impl<N: Nic> Replica<N> {
             Fault::Mismatch(mismatch) => Event::DigestMismatch(mismatch),
             Fault::Refused { shard, reason } => Event::RecordRefused { shard, reason },
         };
-        io.events.emit(now_us, event);
+        io.events.emit_of(self.presence.group, now_us, event);
     }
 
     /// Whether the switch floods, as far as the lead of a backup can tell.
@@ -88,7 +88,7 @@ impl<N: Nic> Replica<N> {
         if self.directive.probe_lan {
             self.flooding.ignore_until(logged_us);
         } else if self.flooding.look(heard_us, logged_us) {
-            io.events.emit(now_us, Event::NotFlooded);
+            io.events.emit_of(self.presence.group, now_us, Event::NotFlooded);
         }
     }
 }

@@ -86,7 +86,11 @@ impl<N: Nic> Replica<N> {
         let Replay { frames, logged, since_us } = std::mem::take(&mut self.replay_buffer.replay);
         if let Some(since_us) = since_us.filter(|_| frames + logged > 0) {
             let took_us = now_us.saturating_sub(since_us);
-            io.events.emit(now_us, Event::Replayed { frames, logged, took_us });
+            io.events.emit_of(
+                self.presence.group,
+                now_us,
+                Event::Replayed { frames, logged, took_us },
+            );
         }
     }
 

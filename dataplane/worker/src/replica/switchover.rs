@@ -15,9 +15,15 @@ use replication::PeerIndex;
 use super::{Replica, State};
 use crate::io::port::came_to;
 use crate::io::{Io, Ports};
-use crate::nic::Nic;
+use crate::nic::{Frame, Nic};
 
 impl<N: Nic> Replica<N> {
+    /// Whether the clients' frames are meant to come here: this node serves, is about to, or did a moment ago.
+    pub fn expects_frames(&self) -> bool {
+        let follows = matches!(self.state, State::Spare | State::Joining | State::Following);
+        !follows || self.detains || self.directive.forward_to.is_some()
+    }
+
     /// Whether it has stopped stepping. Pending kicks and settings finish first, on this node.
     pub(super) fn is_quiescing(&self) -> bool {
         let settled = self.kicks.shards >= self.shards.slots.len() && !self.settings_due;
@@ -29,7 +35,7 @@ impl<N: Nic> Replica<N> {
         self.blocked = true;
         // A card without a cable takes nothing: what waits for it is lost as on the wire.
         if self.directive.probe_lan {
-            io.ports.lan.forget_service();
+            io.ports.lan.forget_service(Some(self.presence.group));
         }
         self.transfer_some(now_us, io);
         self.end_batch(io);
@@ -38,8 +44,8 @@ impl<N: Nic> Replica<N> {
     /// The order to quiesce that is carried out, 0 for none.
     pub fn quiet(&self, io: &Io<N>) -> u32 {
         let quiet = self.presence.serves() && self.is_quiescing() && self.log.is_settled();
-        let left = self.directive.probe_lan || !io.ports.lan.has_backlog();
-        if quiet && left && !io.handoffs_left { self.directive.quiesce } else { 0 }
+        let left = || self.directive.probe_lan || !io.ports.lan.has_backlog_of(self.presence.group);
+        if quiet && left() && !io.handoffs_left { self.directive.quiesce } else { 0 }
     }
 
     /// From serving to following, with the same shards: the other node goes on where this one stopped, and logs that.
@@ -99,7 +105,9 @@ impl<N: Nic> Replica<N> {
 fn pass_on<N: Nic>(now_us: u64, vmac: Mac, peer: PeerIndex, frame: N::Frame, io: &mut Io<N>) {
     let Io { ports: Ports { lan, .. }, counters, .. } = io;
     let to = lan.net.peers.get(peer.place()).copied();
-    let Some(to) = to.filter(|_| came_to(&frame, vmac)) else {
+    // A frame that the first group has dispatched may take one more hop.
+    let dispatched = lan.local.layout.shares_addresses() && frame.bytes()[6..12] == vmac.0;
+    let Some(to) = to.filter(|_| came_to(&frame, vmac) || dispatched) else {
         counters.drop_not_serving += 1;
         return;
     };

@@ -28,7 +28,11 @@ impl<N: Nic> Replica<N> {
             self.state = State::Ready;
             self.board.applied(epoch);
             let took_us = now_us.saturating_sub(since_us);
-            io.events.emit(now_us, Event::LogApplied { epoch, records, took_us });
+            io.events.emit_of(
+                self.presence.group,
+                now_us,
+                Event::LogApplied { epoch, records, took_us },
+            );
         }
         if self.state == State::Ready && !self.presence.is_silent() {
             self.claim(now_us, io);
@@ -45,9 +49,11 @@ impl<N: Nic> Replica<N> {
             return;
         }
         self.board.serve(Some(epoch));
-        let (announcer, learned) = (Announcer::claimed_at(now_us), self.flooding.missed);
+        // A VMAC that groups share must never be drawn to one node.
+        let learned = self.flooding.missed && !io.ports.lan.local.layout.shares_addresses();
+        let announcer = Announcer::claimed_at(now_us);
         self.presence.claim = Some(Claim { since_us: now_us, announcer, learned });
-        io.events.emit(now_us, Event::Claimed { epoch });
+        io.events.emit_of(self.presence.group, now_us, Event::Claimed { epoch });
     }
 
     fn begin_to_serve(&mut self, now_us: u64, io: &mut Io<N>) {
@@ -94,7 +100,7 @@ impl<N: Nic> Replica<N> {
             let at_us = clock.now_us();
             self.first_packet_us = Some(at_us);
             let after_us = at_us.saturating_sub(since_us);
-            io.events.emit(at_us, Event::FirstPacket { after_us });
+            io.events.emit_of(self.presence.group, at_us, Event::FirstPacket { after_us });
         }
         if self.kicks.last_us.is_none() {
             self.note_last_kick(since_us, clock, io);
@@ -116,7 +122,7 @@ impl<N: Nic> Replica<N> {
         let kicked = self.kicks_sent() - self.kicks.before;
         if kicked > 0 {
             let after_us = at_us.saturating_sub(since_us);
-            io.events.emit(at_us, Event::LastKick { after_us, kicked });
+            io.events.emit_of(self.presence.group, at_us, Event::LastKick { after_us, kicked });
         }
     }
 

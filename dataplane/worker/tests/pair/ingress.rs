@@ -230,7 +230,7 @@ fn serving_from(vmac: impl Fn(usize) -> Mac, ingress: Ingress) -> World {
     World::of_crews([0, 1].map(|index| {
         let incarnation = Incarnation(100 + index as u64);
         let mut config = world::config_of(index, incarnation, shard_config());
-        (config.groups[0].vmac, config.ingress) = (vmac(index), ingress);
+        (config.vmac, config.ingress) = (vmac(index), ingress);
         world::build_from(
             config,
             index,

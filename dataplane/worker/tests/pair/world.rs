@@ -39,7 +39,7 @@ const LONGEST_STEP_US: u64 = 1_000;
 pub struct Node {
     pub workers: Vec<Worker<MemoryNic, AnyControl>>,
     queries: Vec<Sender<Query>>,
-    pub events: Receiver<(u16, u64, Event)>,
+    pub events: Receiver<worker::events::Stamped>,
     /// Connections that are over, for the log.
     pub ends: Receiver<Ended>,
     lan: Wire,
@@ -154,8 +154,9 @@ fn config_among(
         pending_log_bytes: 0,
         handover_bytes_per_second: 20 << 20,
         gate_frames: 1024,
+        vmac: VMAC,
+        split: worker::Split::Hash,
         groups: vec![worker::GroupConfig {
-            vmac: VMAC,
             checks: Arc::new(Findings::new(&crate::checks::of(&shard), &shard.pools)),
             shard: Arc::new(shard),
             content: Arc::new(Content::new([]).unwrap()),

@@ -20,8 +20,17 @@ fn port() -> (Port<MemoryNic>, Wire) {
     let (path, own) = (Path::Lan, ArrayVec::from_iter([address]));
     let vips = ArrayVec::from_iter([Addr::from_ipv4_octets(VIP)]);
     let peers = net.peers.clone();
-    let local =
-        Local { path, mac: OWN, vmac: OWN, own, link_local: None, peers, vips, control_port: 7400 };
+    let local = Local {
+        path,
+        mac: OWN,
+        vmac: OWN,
+        layout: crate::Layout { groups: 1, split: crate::Split::Hash, shards: 1 },
+        own,
+        link_local: None,
+        peers,
+        vips,
+        control_port: 7400,
+    };
     (Port::new(nic, local, net, 0, 64), wire)
 }
 
@@ -121,7 +130,7 @@ fn what_waits_for_a_neighbour_is_forgotten_with_the_rest() {
     wait_for(&mut port, NODE, CLIENT);
     send(&mut port, NODE, ipv4::PROTOCOL_TCP, CLIENT);
     port.burst.clear();
-    port.forget_service();
+    port.forget_service(None);
     port.learn(1, CLIENT, Mac([2, 0, 0, 0, 0, 9]), &mut Counters::default());
     let sources: Vec<_> = port.burst.iter().map(|frame| frame.bytes()[26..30].to_vec()).collect();
     assert_eq!(sources, [NODE]);

@@ -5,7 +5,7 @@ use engine::addr::Addr;
 use engine::wire::ethernet::{self, Mac};
 use engine::wire::{arp, ipv6, ndp};
 
-use super::{MOST_ASKED, Port, is_of, set_destination};
+use super::{MOST_ASKED, Port, sender, set_destination};
 use crate::capture::Direction;
 use crate::counters::{Counter, Counters};
 use crate::io::neighbours::{Lookup, Neighbours};
@@ -55,10 +55,11 @@ impl<N: Nic> Port<N> {
 
     fn send_ready(&mut self, address: Addr, mac: Mac, counters: &mut Counters) {
         let Some(first) = self.ready.first() else { return };
-        if is_of(&self.local.vips, first.bytes())
+        if let Some(group) =
+            sender(first.bytes()).and_then(|vip| self.local.sender_of(first.bytes(), vip))
             && let Ok((link, _)) = ethernet::Header::parse(first.bytes())
         {
-            self.introduce(link.source, address, counters);
+            self.introduce(group, link.source, address, counters);
         }
         let mut ready = std::mem::take(&mut self.ready);
         for mut frame in ready.drain(..) {
@@ -148,13 +149,13 @@ impl<N: Nic> Port<N> {
     /// Teaches the next hop to `destination` the service's MAC, by a request in the service's name: hosts ignore
     /// announcements of unknown addresses. Linux queues only some 250 packets while it resolves, and a thousand clients
     /// may come at once.
-    pub fn introduce(&mut self, from: Mac, destination: Addr, counters: &mut Counters) {
+    pub fn introduce(&mut self, group: u8, from: Mac, destination: Addr, counters: &mut Counters) {
         let hop = self.net.next_hop(destination);
         let Some(known) = self.neighbours.known_mac(hop) else { return };
-        let mac = self.local.vmac;
+        let mac = self.local.layout.vmac(self.local.vmac, group);
         for place in 0..self.local.vips.len() {
             let vip = self.local.vips[place];
-            if vip.is_same_version(&hop) {
+            if vip.is_same_version(&hop) && self.local.of_address(vip) == Some(group) {
                 self.ask_as((vip, mac), from, hop, Some(known), counters);
             }
         }

@@ -34,6 +34,7 @@ pub(crate) type PeerLogs = [Option<PeerLog>; MAX_PEERS];
 
 /// What a worker logs, or follows, and the packets `P` that wait for its confirmation.
 pub(crate) struct WorkerLog<P> {
+    group: u8,
     pub channels: Vec<Channel>,
     /// Those of logs that are over: their memory serves for the next.
     idle: Vec<Channel>,
@@ -70,17 +71,21 @@ pub(crate) fn only(logs: &PeerLogs) -> Option<(PeerIndex, PeerLog)> {
 }
 
 impl<P> WorkerLog<P> {
-    pub fn new(node: &WorkerConfig, group: &GroupConfig) -> WorkerLog<P> {
+    pub fn new(node: &WorkerConfig, group: u8, config: &GroupConfig) -> WorkerLog<P> {
         WorkerLog {
+            group,
             channels: Vec::new(),
             idle: Vec::new(),
-            protection: node.protection.clone(),
+            protection: match node.protection.clone() {
+                Protection::Sealed(keys) => Protection::Sealed(keys.of_group(group)),
+                plain => plain,
+            },
             numbers: Nonces::default(),
-            gate: Gate::new(group.gate_packets(node), node.commit.waits),
+            gate: Gate::new(config.gate_packets(node), node.commit.waits),
             logs: PeerLogs::default(),
             tails: PeerLogs::default(),
             lsn: Lsn::START.next(),
-            milestones: Milestones::new(group.waits_for_majority()),
+            milestones: Milestones::new(config.waits_for_majority()),
             transfer: None,
         }
     }
@@ -95,7 +100,7 @@ impl<P> WorkerLog<P> {
         let Io { ports: Ports { links, links_idle, .. }, counters, node, rings, .. } = io;
         for Channel { peer, number, link, session, log, .. } in &mut self.channels {
             let link = &mut links[link.place()];
-            let port = node.control_port.wrapping_add(1).wrapping_add(*number);
+            let port = node.control_port_of(self.group).wrapping_add(1).wrapping_add(*number);
             let to = Destination { peer: *peer, port };
             session.poll_transmit(now_us, *links_idle, log, &mut self.numbers, &mut |sending| {
                 link.room() > CONTROL_FRAMES && link.send_sealed(now_us, to, sending, counters)
@@ -118,8 +123,8 @@ impl<P> WorkerLog<P> {
         let logged = timed().map(|channel| channel.progress.last_closed()).min();
         let confirmed = confirmed_by_all(timed().map(|channel| &channel.progress));
         let segments = counters.segments + counters.segments_applied;
-        recorder.ready(now_ns, segments, logged.unwrap_or(Lsn::START));
-        recorder.confirmed(confirmed);
+        recorder.ready(self.group, now_ns, segments, logged.unwrap_or(Lsn::START));
+        recorder.confirmed(self.group, confirmed);
     }
 
     /// Moves each log to the link that the directive names. What was sent on the other one may be lost.
@@ -152,7 +157,7 @@ impl<P> WorkerLog<P> {
     /// Seals what is sent from now on with other keys.
     pub fn change_keys(&mut self, keys: KeyRing) {
         if let Protection::Sealed(ring) = &mut self.protection {
-            *ring = keys;
+            *ring = keys.of_group(self.group);
         }
         for channel in &mut self.channels {
             channel.session.protect(&self.protection);
@@ -163,7 +168,7 @@ impl<P> WorkerLog<P> {
     pub fn retire(&mut self, recorder: &mut Recorder) {
         self.logs = PeerLogs::default();
         self.tails = PeerLogs::default();
-        recorder.log_ended();
+        recorder.log_ended(self.group);
         for channel in self.channels.drain(..) {
             channel.retire(&mut self.idle);
         }
@@ -183,7 +188,7 @@ impl<P> WorkerLog<P> {
     /// Drops the packets that wait; returns how many those were.
     pub fn discard(&mut self, counters: &mut Counters, recorder: &mut Recorder) -> usize {
         let packets = self.gate.discard();
-        recorder.gate_discarded();
+        recorder.gate_discarded(self.group);
         counters.drop_gate_discarded += packets as u64;
         packets
     }

@@ -122,7 +122,7 @@ impl<P> WorkerLog<P> {
         }
         if let Some(place) = self.channels.iter().position(|channel| channel.peer == peer) {
             self.channels.swap_remove(place).retire(&mut self.idle);
-            io.recorder.log_ended();
+            io.recorder.log_ended(self.group);
         }
     }
 

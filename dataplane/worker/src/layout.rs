@@ -1,0 +1,99 @@
+//! How a cluster's connections, addresses and shards are divided among its groups.
+
+use std::ops::Range;
+
+use engine::addr::Addr;
+use engine::hash::Division;
+use engine::wire::ethernet::Mac;
+
+/// UDP ports from one group's control port to the next one's. Its session channels lie between.
+pub const PORTS_PER_GROUP: u16 = 1025;
+
+/// What decides a connection's group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Split {
+    /// Its service address. Each group has a VMAC, and a shard for every hash.
+    Address,
+    /// Its flow hash. The first group has all addresses and the VMAC, and each group a range of the shards.
+    #[default]
+    Hash,
+}
+
+/// The groups of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Layout {
+    /// 1 to [`MAX_GROUPS`](replication::MAX_GROUPS).
+    pub groups: u8,
+    /// Makes no difference with one group.
+    pub split: Split,
+    /// As in the engine's configuration. With [`Split::Hash`] a multiple of `groups`.
+    pub shards: u16,
+}
+
+impl Layout {
+    /// The group that announces `vip`. Those of each IP version go to the groups in turn.
+    #[must_use]
+    pub fn of_address(self, vips: &[Addr], vip: Addr) -> Option<u8> {
+        let position = vips
+            .iter()
+            .filter(|other| other.is_same_version(&vip))
+            .position(|other| *other == vip)?;
+        Some(if self.split == Split::Address { position as u8 % self.groups } else { 0 })
+    }
+
+    /// With [`Split::Hash`]: the group of a flow.
+    #[inline]
+    #[must_use]
+    pub fn of_hash(self, hash: u32) -> u8 {
+        let shard = u32::from(Division::Remainder.shard_of(hash, self.shards));
+        (shard * u32::from(self.groups) / u32::from(self.shards)) as u8
+    }
+
+    /// The shards that a group has.
+    #[must_use]
+    pub fn shards_of(self, group: u8) -> Range<u16> {
+        let (each, group) = (self.shards / u16::from(self.groups), u16::from(group));
+        if self.split == Split::Hash { group * each..(group + 1) * each } else { 0..self.shards }
+    }
+
+    /// Where the clients of a group send to; `first` is that of the first group.
+    #[must_use]
+    pub fn vmac(self, mut first: Mac, group: u8) -> Mac {
+        // People number their clusters in the last byte.
+        first.0[3] ^= if self.split == Split::Address { group } else { 0 };
+        first
+    }
+
+    /// Whether several groups share the service addresses.
+    pub(crate) fn shares_addresses(self) -> bool {
+        self.groups > 1 && self.split == Split::Hash
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_group_gets_addresses_of_each_version() {
+        let vips = ["10.0.0.1", "fd00::1", "10.0.0.2", "fd00::2", "10.0.0.3"]
+            .map(|text| text.parse().unwrap());
+        let layout = Layout { groups: 2, split: Split::Address, shards: 4 };
+        assert_eq!(vips.map(|vip| layout.of_address(&vips, vip).unwrap()), [0, 0, 1, 1, 0]);
+        assert_eq!(layout.of_address(&vips[1..], vips[0]), None);
+    }
+
+    #[test]
+    fn group_of_a_hash_has_its_shard() {
+        for (groups, shards) in [(1, 7), (2, 8), (3, 21), (4, 4096)] {
+            let layout = Layout { groups, split: Split::Hash, shards };
+            for hash in 0..1 << 16 {
+                assert!(
+                    layout
+                        .shards_of(layout.of_hash(hash))
+                        .contains(&Division::Remainder.shard_of(hash, shards))
+                );
+            }
+        }
+    }
+}
