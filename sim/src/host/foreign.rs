@@ -46,7 +46,7 @@ impl ForeignHost {
     pub fn start(&mut self, now_ns: u64, plan: JobPlan) {
         let mut socket = self.manner.socket();
         let local = self.settings.port(self.jobs.len());
-        let remote = (IpAddress::from(self.settings.version.vip()), plan.work.port());
+        let remote = (IpAddress::from(self.settings.vip), plan.work.port());
         let connected = socket.connect(self.interface.context(), remote, local);
         connected.expect("a new socket can connect");
         let handle = self.sockets.add(socket);

@@ -50,6 +50,8 @@ pub struct Settings {
     pub address: Address,
     /// Its IP version.
     pub version: Version,
+    /// The service address that it connects to.
+    pub vip: IpAddr,
     /// MTU of its card.
     pub mtu: u16,
     /// It asks for ECN.
@@ -88,7 +90,14 @@ impl Host {
     #[must_use]
     pub fn new(index: usize, seed: u64, plan: &HostPlan) -> Host {
         let HostPlan { version, mtu, ecn, .. } = *plan;
-        let settings = Settings { address: Address::of(index, version), version, mtu, ecn, seed };
+        let settings = Settings {
+            address: Address::of(index, version),
+            version,
+            vip: version.nth_vip(plan.vip),
+            mtu,
+            ecn,
+            seed,
+        };
         match plan.stack {
             Stack::Foreign(manner) => Host::Foreign(Box::new(ForeignHost::new(settings, manner))),
             Stack::Own { buffer } => Host::Own(Box::new(OwnHost::new(settings, buffer))),

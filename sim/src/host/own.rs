@@ -83,7 +83,7 @@ impl OwnHost {
     /// Opens a connection and begins its work.
     pub fn start(&mut self, now_ns: u64, plan: JobPlan) {
         let local = Endpoint::new(self.settings.address.ip, self.settings.port(self.jobs.len()));
-        let remote = Endpoint::new(self.settings.version.vip(), plan.work.port());
+        let remote = Endpoint::new(self.settings.vip, plan.work.port());
         let id = self.shard.open(shard_time(now_ns), local, remote, 0);
         let id = id.expect("a new flow can be opened");
         self.jobs.push(OwnJob { job: Job::new(plan, now_ns), id, opened: false, end: None });
@@ -148,7 +148,7 @@ impl OwnHost {
 
     /// What neighbours say.
     fn listen(&mut self, header: &ethernet::Header, packet: &[u8]) {
-        let vip = self.settings.version.vip();
+        let vip = self.settings.vip;
         match neighbour::hear(self.settings.address, vip, header, packet) {
             Some(Heard::Service(mac)) => self.wire.resolve(mac),
             Some(Heard::Question(answer)) => self.wire.sent.push(answer),
@@ -161,7 +161,7 @@ impl OwnHost {
         let due = self.asked_ns.is_none_or(|at_ns| now_ns >= at_ns + ASK_NS);
         if self.wire.hop.is_none() && !self.wire.waiting.is_empty() && due {
             self.asked_ns = Some(now_ns);
-            let question = neighbour::ask(self.settings.address, self.settings.version.vip());
+            let question = neighbour::ask(self.settings.address, self.settings.vip);
             self.wire.sent.push(question);
         }
     }

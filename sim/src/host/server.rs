@@ -4,7 +4,6 @@ use std::net::IpAddr;
 
 use smoltcp::iface::{Interface, SocketHandle, SocketSet};
 use smoltcp::socket::tcp::{Socket, State};
-use smoltcp::wire::IpAddress;
 
 use super::stack::{Queues, instant, interface, set_clock};
 use super::talk::{HEAD, SERVER_PORT, Talk};
@@ -68,7 +67,8 @@ impl Server {
     pub fn new(index: usize, seed: u64, plan: ServerPlan) -> Server {
         let version = plan.version;
         let address = Address::of_server(index, version);
-        let settings = Settings { address, version, mtu: 1500, ecn: false, seed };
+        let settings =
+            Settings { address, version, vip: version.vip(), mtu: 1500, ecn: false, seed };
         let mut device = Queues::new(settings.mtu);
         let interface = interface(&settings, &mut device);
         let mut server = Server {
@@ -184,10 +184,10 @@ impl Server {
             !matches!(state, State::Listen | State::SynReceived)
         };
         let opened: Vec<_> = self.listening.extract_if(.., is_open).collect();
-        let vip = IpAddress::from(self.settings.version.vip());
+
         for handle in opened {
             let remote = self.sockets.get::<Socket<'static>>(handle).remote_endpoint();
-            if remote.is_some_and(|remote| remote.addr != vip) {
+            if remote.is_some_and(|remote| !crate::plan::is_vip(remote.addr.into())) {
                 self.checks.push(handle);
             } else {
                 self.served.push((Served::default(), Some(handle)));

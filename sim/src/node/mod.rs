@@ -14,7 +14,7 @@ use controlplane::{AnyRegister, Identity, Manifest, Member, MemberConfig, NodeNa
 use crossbeam::channel::{Receiver, Sender, TryRecvError, bounded};
 use engine::shard::{SNAPSHOT_VERSION, ServerOrder, ServiceUse, Shard};
 use engine::wire::ethernet::Mac;
-use replication::{Directive, Incarnation, KeyRing, Link, Protection, Role, frame};
+use replication::{Directive, Incarnation, KeyRing, Link, MAX_GROUPS, Protection, Role, frame};
 use worker::checks::Findings;
 use worker::query::{Place, Summary};
 use worker::{
@@ -50,7 +50,8 @@ pub struct Run {
     workers: Vec<Worker<Card, LocalMember>>,
     queries: Vec<Sender<Query>>,
     events: Receiver<worker::events::Stamped>,
-    member: MemberView,
+    /// Of each group.
+    members: Vec<MemberView>,
     /// The world's ends of the cards.
     pub lan: CardEnd,
     /// As above, by the places of the links.
@@ -69,7 +70,7 @@ pub struct Run {
     busy_until_ns: u64,
     last_local_ns: u64,
     /// Its shards as they would be if it took over after its last loop, once somebody has asked.
-    foreseen: OnceCell<Vec<Shard>>,
+    foreseen: [OnceCell<Vec<Shard>>; MAX_GROUPS],
     /// What a loop costs.
     pub loop_ns: u64,
     /// Nothing has happened for a while, and its machine wakes it at the next tick at the earliest.
@@ -118,7 +119,7 @@ impl Run {
     pub fn start(
         now_ns: u64,
         machine: &Machine,
-        register: AnyRegister,
+        registers: Vec<AnyRegister>,
         clock: DriftingClock,
         run: u64,
         mistake: Option<Mistake>,
@@ -138,21 +139,25 @@ impl Run {
         };
         let mut shares: Vec<_> = (1..machine.workers).map(without_queues).collect();
         shares.insert(0, Shares { lan, links: links.into_iter().collect() });
-        let member = Member::with_register(
-            machine.member.clone(),
-            identity(machine, incarnation, mistake),
-            register,
-            clock_us(clock, now_ns),
-        )
-        .expect("a plan's timing can work");
-        let (member, view) = LocalMember::new(member, Rc::clone(&fuse));
-        let built = build(config(machine, incarnation, mistake), shares, [member])
+        let (planes, members): (Vec<_>, _) = (0..)
+            .zip(registers)
+            .map(|(group, register)| {
+                let (config, identity) = (
+                    MemberConfig { group, ..machine.member.clone() },
+                    identity(machine, incarnation, mistake),
+                );
+                let member =
+                    Member::with_register(config, identity, register, clock_us(clock, now_ns));
+                LocalMember::new(member.expect("a plan's timing can work"), Rc::clone(&fuse))
+            })
+            .unzip();
+        let built = build(config(machine, incarnation, mistake), shares, planes)
             .expect("a plan's node can work");
         Run {
             workers: built.workers,
             queries: built.queries,
             events: built.events,
-            member: view,
+            members,
             lan: lan_end,
             links: link_ends,
             fuse,
@@ -162,7 +167,7 @@ impl Run {
             wake_ns: now_ns,
             busy_until_ns: now_ns,
             last_local_ns: 0,
-            foreseen: OnceCell::new(),
+            foreseen: Default::default(),
             loop_ns: machine.loop_ns,
             drowsy: false,
         }
@@ -170,26 +175,26 @@ impl Run {
 
     /// The node's current directive.
     #[must_use]
-    pub fn directive(&self) -> Ref<'_, Directive> {
-        self.member.directive.borrow()
+    pub fn directive(&self, group: usize) -> Ref<'_, Directive> {
+        self.members[group].directive.borrow()
     }
 
     /// The role in that directive.
     #[must_use]
-    pub fn role(&self) -> Role {
-        self.directive().role
+    pub fn role(&self, group: usize) -> Role {
+        self.directive(group).role
     }
 
     /// Whether it speaks for the service.
     #[must_use]
-    pub fn serves(&self) -> bool {
-        let directive = self.directive();
+    pub fn serves(&self, group: usize) -> bool {
+        let directive = self.directive(group);
         matches!(directive.role, Role::Primary(_)) && !directive.silent
     }
 
     /// Queues an operator's order for the next loop.
-    pub fn order(&self, order: Order) {
-        self.member.orders.borrow_mut().push_back(order);
+    pub fn order(&self, group: usize, order: Order) {
+        self.members[group].orders.borrow_mut().push_back(order);
     }
 
     /// An operator wants something of a server behind the relay.
@@ -203,14 +208,14 @@ impl Run {
 
     /// Whether it holds the state of the service, as far as it knows.
     #[must_use]
-    pub fn holds_state(&self) -> bool {
-        self.role() != Role::Spare
+    pub fn holds_state(&self, group: usize) -> bool {
+        self.role(group) != Role::Spare
     }
 
     /// Whether it serves, and has the means to: what a router says then must not be lost on it.
     #[must_use]
-    pub fn obeys_routers(&self) -> bool {
-        self.serves() && self.lan.is_usual()
+    pub fn obeys_routers(&self, group: usize) -> bool {
+        self.serves(group) && self.lan.is_usual()
     }
 
     /// When its next loop begins.
@@ -223,7 +228,7 @@ impl Run {
 
     /// One loop of each worker.
     pub fn turn(&mut self, now_ns: u64, index: usize) -> Outcome {
-        self.foreseen.take();
+        self.foreseen = Default::default();
         let mut outcome = Outcome::default();
         let mut wake_ns = now_ns + LONGEST_SLEEP_NS;
         self.fuse.awake();
@@ -256,7 +261,9 @@ impl Run {
         }
         if !self.fuse.dead() {
             outcome.events.extend(self.events.try_iter().map(|(_, _, event)| event));
-            outcome.decisions.extend(self.member.events.take().into_iter().map(|(_, event)| event));
+            outcome.decisions.extend(
+                self.members.iter().flat_map(|member| member.events.take()).map(|(_, event)| event),
+            );
         }
         self.frozen_until_ns = self.frozen_until_ns.max(now_ns + self.fuse.late_ns());
         let oversleeps = self.drowsy && wake_ns > now_ns + WAITING_LOOK_NS;
@@ -287,6 +294,11 @@ impl Run {
         (found, outcomes)
     }
 
+    /// The shards that it holds of a group.
+    pub fn shards_of(&self, group: usize) -> impl Iterator<Item = &Shard> {
+        self.workers.iter().flat_map(move |worker| worker.groups()[group].shards())
+    }
+
     fn parts(&self) -> impl Iterator<Item = &Group<Card, LocalMember>> {
         self.workers.iter().flat_map(Worker::groups)
     }
@@ -297,9 +309,15 @@ impl Run {
     }
 
     /// Its shards as they would be if it took over now: with all that it has received applied.
-    pub fn foreseen(&self) -> impl Iterator<Item = &Shard> {
-        let copies = || self.parts().filter_map(Group::foresee).flatten().collect();
-        self.foreseen.get_or_init(copies).iter()
+    pub fn foreseen(&self, group: usize) -> impl Iterator<Item = &Shard> {
+        let copies = || {
+            self.workers
+                .iter()
+                .filter_map(|worker| worker.groups()[group].foresee())
+                .flatten()
+                .collect()
+        };
+        self.foreseen[group].get_or_init(copies).iter()
     }
 
     /// Whether its lists, timers and memory are what its connections account for.
@@ -434,6 +452,12 @@ fn config(machine: &Machine, incarnation: Incarnation, mistake: Option<Mistake>)
             peers: machine.others().map(|other| own(versions[0], net, other).into()).collect(),
         }
     };
+    let checks = Arc::new(Findings::new(&machine.checks, &machine.shard.pools));
+    let group = |group| worker::GroupConfig {
+        shard: machine.shard_of(group),
+        content: Arc::clone(&machine.content),
+        checks: Arc::clone(&checks),
+    };
     WorkerConfig {
         incarnation,
         ingress: machine.keep.map_or(Ingress::Switch, Ingress::Flood),
@@ -454,12 +478,8 @@ fn config(machine: &Machine, incarnation: Incarnation, mistake: Option<Mistake>)
         handover_bytes_per_second: WorkerConfig::DEFAULT_HANDOVER_BYTES_PER_SECOND,
         gate_frames: machine.gate_frames,
         vmac: crate::plan::VMAC,
-        split: worker::Split::Hash,
-        groups: vec![worker::GroupConfig {
-            shard: Arc::clone(&machine.shard),
-            content: Arc::clone(&machine.content),
-            checks: Arc::new(Findings::new(&machine.checks, &machine.shard.pools)),
-        }],
+        split: machine.split,
+        groups: (0..machine.member.groups).map(group).collect(),
     }
 }
 

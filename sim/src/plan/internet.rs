@@ -49,7 +49,13 @@ impl Version {
     /// The service's address.
     #[must_use]
     pub fn vip(self) -> IpAddr {
-        self.address(LAN, VIP)
+        self.nth_vip(0)
+    }
+
+    /// One of the service's addresses, where groups have one each.
+    #[must_use]
+    pub fn nth_vip(self, nth: u8) -> IpAddr {
+        self.address(LAN, VIP + nth)
     }
 
     /// Length of the prefix of our networks.
@@ -65,7 +71,8 @@ impl Version {
 /// Whether `address` is one of the service's.
 #[must_use]
 pub fn is_vip(address: IpAddr) -> bool {
-    [Version::V4, Version::V6].iter().any(|version| version.vip() == address)
+    let version = if address.is_ipv4() { Version::V4 } else { Version::V6 };
+    (0..replication::MAX_GROUPS as u8).any(|nth| version.nth_vip(nth) == address)
 }
 
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
@@ -109,6 +116,10 @@ pub fn features(plan: &Plan) -> Vec<&'static str> {
     }];
     features.extend((machine.link == V6).then_some("IPv6 on the link"));
     features.extend((machine.links() == MAX_LINKS).then_some("a second link"));
+    features
+        .push(["one group", "two groups", "three groups", "four groups"][plan.groups().len() - 1]);
+    features
+        .extend((machine.split == worker::Split::Address).then_some("an address for each group"));
     features.extend(plan.floods().then_some("a switch that floods"));
     features.push(match (plan.register, plan.machines.len()) {
         (Register::Pair, _) => "a register of the pair's own",

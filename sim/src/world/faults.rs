@@ -70,15 +70,16 @@ impl World {
                 }
             }
             Fault::Switchover => {
-                let serves = |run: &&Run| matches!(run.role(), Role::Primary(_));
+                let group = now_ns as usize / 1000 % self.plan.groups().len();
+                let serves = |run: &&Run| matches!(run.role(group), Role::Primary(_));
                 let runs = self.nodes.iter().filter_map(|node| node.run.as_ref());
                 if let Some(run) = runs.into_iter().find(serves) {
-                    run.order(Order::Switchover { to: None });
+                    run.order(group, Order::Switchover { to: None });
                 }
             }
             Fault::Drain { node, for_ns } => {
                 if let Some(run) = &self.nodes[node].run {
-                    run.order(Order::Drain);
+                    self.plan.groups().for_each(|group| run.order(group, Order::Drain));
                     self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Drain));
                 }
             }
@@ -87,7 +88,9 @@ impl World {
                 self.coverage.add("frames", "lost at a tail", lost as u64);
             }
             Fault::Deaf { node, to, for_ns } => self.network.deafen(node, to, now_ns + for_ns),
-            Fault::Mute { node, for_ns } => self.register.mute(node, now_ns + for_ns),
+            Fault::Mute { node, for_ns } => {
+                self.registers.iter_mut().for_each(|register| register.mute(node, now_ns + for_ns))
+            }
             Fault::Unplug { host, for_ns } => {
                 for way in [Way::Out, Way::In] {
                     let line = (Place::Host(host), way);
@@ -171,7 +174,7 @@ impl World {
         let Some(run) = &mut self.nodes[index].run else { return };
         match repair {
             Repair::Speed => run.loop_ns = self.plan.machines[index].loop_ns,
-            Repair::Drain => run.order(Order::Undrain),
+            Repair::Drain => self.plan.groups().for_each(|group| run.order(group, Order::Undrain)),
             Repair::Cards => {
                 let cards = [&run.lan].into_iter().chain(&run.links);
                 cards.for_each(|card| card.limit(Limits::USUAL));
@@ -188,7 +191,7 @@ impl World {
     pub(super) fn calm_down(&mut self) {
         self.trace.note(self.now_ns, "calm: nothing fails from here on");
         self.clearing.clear();
-        self.register.unmute();
+        self.registers.iter_mut().for_each(|register| register.unmute());
         self.servers.recover(self.now_ns);
         self.network.lines().for_each(|(_, line)| line.clear_up());
         for index in 0..self.nodes.len() {

@@ -38,12 +38,12 @@ pub(super) struct Seen {
 impl World {
     /// A node has just made a promise in the name of all that are in sync. If it died now, could
     /// each of the others keep it?
-    pub(super) fn keep_safe(&mut self, sender: usize, promise: &Promise) -> Verdict {
+    pub(super) fn keep_safe(&mut self, group: usize, sender: usize, promise: &Promise) -> Verdict {
         if self.plan.diverges.is_some() {
             return Ok(());
         }
         let others: Vec<usize> =
-            (0..self.nodes.len()).filter(|other| self.may_follow(*other, sender)).collect();
+            (0..self.nodes.len()).filter(|other| self.may_follow(group, *other, sender)).collect();
         if others.is_empty() {
             self.coverage.count("promises", "made where no other node holds the state");
         }
@@ -51,25 +51,26 @@ impl World {
         let local = promise.flow.local.port;
         let service = if promise.flow.remote.port == SERVER_PORT { RELAY_PORT } else { local };
         if self.plan.majority_ports().any(|port| port == service) {
-            return self.keep_safe_by_majority(&others, sender, promise);
+            return self.keep_safe_by_majority(group, &others, sender, promise);
         }
-        others.into_iter().try_for_each(|other| self.keep_safe_at(other, sender, promise))
+        others.into_iter().try_for_each(|other| self.keep_safe_at(group, other, sender, promise))
     }
 
     /// Every group that suffices for a takeover must include a node that can keep the promise. A dead node counts as
     /// one, since it may have confirmed.
     fn keep_safe_by_majority(
         &mut self,
+        group: usize,
         others: &[usize],
         sender: usize,
         promise: &Promise,
     ) -> Verdict {
-        let nodes = self.register.decided().in_sync.len();
-        let in_sync = |other: &&usize| self.is_in_sync(**other);
+        let nodes = self.registers[group].decided().in_sync.len();
+        let in_sync = |other: &&usize| self.is_in_sync(group, **other);
         let in_sync: Vec<usize> = others.iter().filter(in_sync).copied().collect();
         let (mut lacking, mut verdict) = (0, Ok(()));
         for other in in_sync {
-            if let Err(wrong) = self.keep_safe_at(other, sender, promise) {
+            if let Err(wrong) = self.keep_safe_at(group, other, sender, promise) {
                 self.coverage.count("promises", "beyond one other node, and held by a majority");
                 (lacking, verdict) = (lacking + 1, Err(wrong));
             }
@@ -78,18 +79,18 @@ impl World {
     }
 
     /// Whether the register has this node's present run as one that holds the state.
-    fn is_in_sync(&self, node: usize) -> bool {
+    fn is_in_sync(&self, group: usize, node: usize) -> bool {
         let run = self.nodes[node].run.as_ref().map(|run| run.incarnation);
-        let view = self.register.decided();
+        let view = self.registers[group].decided();
         view.in_sync.iter().any(|known| Some(known.incarnation) == run)
     }
 
     /// Whether the rule *majority* may have lost data: the primary is gone, and too few nodes in sync remain.
-    pub(super) fn majority_is_gone(&self) -> bool {
-        let view = self.register.decided();
+    pub(super) fn majority_is_gone(&self, group: usize) -> bool {
+        let view = self.registers[group].decided();
         let holds = |node: &NodeId| {
             let runs = self.nodes.iter().filter_map(|node| node.run.as_ref());
-            let mut runs = runs.filter(|run| run.holds_state());
+            let mut runs = runs.filter(|run| run.holds_state(group));
             runs.any(|run| run.incarnation == node.incarnation)
         };
         let (nodes, left) = (view.in_sync.len(), view.in_sync.iter().filter(|node| holds(node)));
@@ -100,54 +101,60 @@ impl World {
     }
 
     /// Whether `other` may have to keep what `sender` promises.
-    fn may_follow(&self, other: usize, sender: usize) -> bool {
-        let run = self.nodes[other].run.as_ref().filter(|run| run.holds_state());
+    fn may_follow(&self, group: usize, other: usize, sender: usize) -> bool {
+        let run = self.nodes[other].run.as_ref().filter(|run| run.holds_state(group));
         let (Some(run), Some(sending)) = (run, &self.nodes[sender].run) else { return false };
         let counts = sending
-            .directive()
+            .directive(group)
             .logs
             .into_iter()
             .flatten()
             .any(|log| log.counts && log.run == run.incarnation);
         // One that joins has what left before its log began to count only when it is counted in.
-        let joined = run.role() != Role::Joining || self.is_in_sync(other);
-        other != sender && joined && (counts || !self.register.is_binding())
+        let joined = run.role(group) != Role::Joining || self.is_in_sync(group, other);
+        other != sender && joined && (counts || !self.registers[0].is_binding())
     }
 
-    fn keep_safe_at(&mut self, other: usize, sender: usize, promise: &Promise) -> Verdict {
+    fn keep_safe_at(
+        &mut self,
+        group: usize,
+        other: usize,
+        sender: usize,
+        promise: &Promise,
+    ) -> Verdict {
         let Some(other) = &self.nodes[other].run else { return Ok(()) };
         let keeps = |shard| promise.is_kept_by(shard);
-        if other.shards().find_map(keeps) == Some(true) {
+        if other.shards_of(group).find_map(keeps) == Some(true) {
             self.coverage.count("promises", "applied on the other node");
             return Ok(());
         }
-        let foreseen = other.foreseen().find_map(keeps);
+        let foreseen = other.foreseen(group).find_map(keeps);
         if foreseen == Some(true) {
             self.coverage.count("promises", "received by the other node");
             return Ok(());
         }
         let sender = self.nodes[sender].run.as_ref();
-        let is_over = sender.is_none_or(|run| run.shards().find_map(keeps).is_none());
-        let may_be_over = matches!(other.role(), Role::Primary(_));
+        let is_over = sender.is_none_or(|run| run.shards_of(group).find_map(keeps).is_none());
+        let may_be_over = matches!(other.role(group), Role::Primary(_));
         if foreseen.is_none() && (is_over || may_be_over) {
             self.coverage.count("promises", "to a connection that is over");
             return Ok(());
         }
-        let foreseen = other.foreseen().find_map(|shard| shard.standing(&promise.flow));
+        let foreseen = other.foreseen(group).find_map(|shard| shard.standing(&promise.flow));
         Err(format!("if it died now, {promise:?} would be broken: the other has {foreseen:?}"))
     }
 
     /// Counts how a node and its connections have changed since the last look.
-    pub(super) fn note_states(&mut self, index: usize) {
+    pub(super) fn note_states(&mut self, group: usize, index: usize) {
         let node = &mut self.nodes[index];
         let Some(run) = node.run.as_ref().filter(|run| !run.fuse.dead()) else { return };
-        let (seen, role) = (&mut node.seen, run.role());
+        let (seen, role) = (&mut node.seen[group], run.role(group));
         if seen.role != Some(role) {
             let change = format!("{} -> {}", seen.role.map_or("start", name_of), name_of(role));
             self.coverage.count("roles", &change);
             seen.role = Some(role);
         }
-        let digests = || run.shards().map(|shard| shard.digest());
+        let digests = || run.shards_of(group).map(|shard| shard.digest());
         if digests().eq(seen.digests.iter().copied()) {
             return;
         }
@@ -158,7 +165,7 @@ impl World {
             Role::Primary(GateMode::Confirmed) => WITH_A_BACKUP,
             Role::Primary(GateMode::Open) => ALONE,
         };
-        let states = run.shards().flat_map(|shard| shard.states());
+        let states = run.shards_of(group).flat_map(|shard| shard.states());
         seen.states.look(kind, "LISTEN", states, &mut self.coverage);
     }
 }

@@ -2,6 +2,7 @@
 
 use controlplane::Event as Decision;
 use controlplane::events::{Removal, Suspicion};
+use replication::{GateMode, Role};
 use worker::Event;
 
 use super::{DARK_NS, OVERLAP_NS, Verdict, World};
@@ -17,9 +18,30 @@ impl World {
             self.lose("a node does not know whether it is the last one");
         }
         // In a pair, an isolated node may start afresh. If its peer lives, both serve until the cut heals.
-        let alone = matches!(decision, Decision::LoneStart { .. }) && !self.register.is_binding();
+        let alone =
+            matches!(decision, Decision::LoneStart { .. }) && !self.registers[0].is_binding();
         if alone && self.is_unheard(1 - index, index) {
             self.lose("a node that hears nobody began afresh");
+        }
+    }
+
+    pub(super) fn note_crash(&mut self, group: usize, run: &Run) {
+        let role = match run.role(group) {
+            Role::Spare => "crash of a spare",
+            Role::Joining => "crash of a joining node",
+            Role::Backup => "crash of the backup",
+            Role::Primary(GateMode::Confirmed) => "crash of a primary with backup",
+            Role::Primary(GateMode::Open) => "crash of a primary alone",
+        };
+        self.coverage.count("faults", role);
+        // If the other one hears of that takeover, it gives up its state. If not, both have served.
+        let is_former = |other: &Run| {
+            matches!(other.role(group), Role::Primary(_))
+                && other.directive(group).epoch < run.directive(group).epoch
+        };
+        let mut others = self.nodes.iter().filter_map(|node| node.run.as_ref());
+        if !self.registers[0].is_binding() && run.serves(group) && others.any(is_former) {
+            self.lose("a node took over and died before the other one knew");
         }
     }
 
@@ -59,27 +81,27 @@ impl World {
     }
 
     /// Tracks which nodes hold the state, and detects two primaries.
-    pub(super) fn watch_roles(&mut self) -> Verdict {
+    pub(super) fn watch_roles(&mut self, group: usize) -> Verdict {
         if self.formed_ns.is_none() || self.void.is_some() {
             return Ok(());
         }
         let runs = || self.nodes.iter().filter_map(|node| node.run.as_ref());
-        if !runs().any(Run::holds_state) {
+        if !runs().any(|run| run.holds_state(group)) {
             self.lose("nobody holds the state");
             return Ok(());
         }
-        if self.majority_is_gone() {
+        if self.majority_is_gone(group) {
             self.lose("most of those that held the state are gone");
             return Ok(());
         }
-        let serving = |run: &&Run| run.frozen_until_ns <= self.now_ns && run.serves();
+        let serving = |run: &&Run| run.frozen_until_ns <= self.now_ns && run.serves(group);
         let both = runs().filter(serving).count() > 1;
-        if !self.register.is_binding() && runs().count() == self.nodes.len() && self.is_dark() {
+        if !self.registers[0].is_binding() && runs().count() == self.nodes.len() && self.is_dark() {
             self.lose("the nodes were cut off from each other");
             return Ok(());
         }
-        let since_ns = both.then_some(self.overlap_since_ns.unwrap_or(self.now_ns));
-        self.overlap_since_ns = since_ns;
+        let since_ns = both.then_some(self.overlap_since_ns[group].unwrap_or(self.now_ns));
+        self.overlap_since_ns[group] = since_ns;
         if both {
             self.coverage.count("moments", "two primaries");
         }

@@ -140,7 +140,8 @@ impl World {
         let runs = self.nodes.iter().filter_map(|node| node.run.as_ref());
         let change = ServerChange::Weight(weight);
         let order = ServerOrder { pool: 0, server: server as u16, change, ends };
-        let serving: Vec<_> = runs.filter(|run| run.serves()).collect();
+        let serving: Vec<_> =
+            runs.filter(|run| self.plan.groups().any(|group| run.serves(group))).collect();
         if serving.is_empty() {
             return;
         }

@@ -21,7 +21,10 @@ impl World {
                 let sound = node.run.as_ref().map_or(Ok(()), Run::check);
                 sound.map_err(|what| format!("node {index}: {what}"))?;
             }
-            match self.leftover(&looks).or_else(|| self.difference(&looks)) {
+            match self
+                .leftover(&looks)
+                .or_else(|| self.plan.groups().find_map(|group| self.difference(group)))
+            {
                 None => {
                     self.judge_talks()?;
                     self.judge_last_words()?;
@@ -40,7 +43,8 @@ impl World {
     pub(super) fn look(&mut self) -> Result<Vec<(usize, Vec<Summary>)>, String> {
         let mut looks = Vec::new();
         for index in 0..self.nodes.len() {
-            let Some(run) = self.nodes[index].run.as_mut().filter(|run| run.holds_state()) else {
+            let holds = |run: &&mut Run| self.plan.groups().any(|group| run.holds_state(group));
+            let Some(run) = self.nodes[index].run.as_mut().filter(holds) else {
                 continue;
             };
             let (summaries, outcomes) = run.summaries(self.now_ns, index);
@@ -73,18 +77,22 @@ impl World {
         })
     }
 
-    pub(super) fn difference(&self, looks: &[(usize, Vec<Summary>)]) -> Option<String> {
+    fn difference(&self, group: usize) -> Option<String> {
         // Of all that would be in a snapshot.
-        let digests = |node: usize| {
-            let shards = self.nodes[node].run.iter().flat_map(Run::shards);
+        let digests = |run: &Run| {
             let mut digests: Vec<_> =
-                shards.map(|shard| (shard.index(), shard.full_digest())).collect();
+                run.shards_of(group).map(|shard| (shard.index(), shard.full_digest())).collect();
             digests.sort_unstable();
             digests
         };
-        let equal = looks.windows(2).all(|two| digests(two[0].0) == digests(two[1].0));
-        let differ = self.plan.diverges.is_none() && !equal;
-        differ.then(|| "the replicas differ at rest".to_owned())
+        let runs = self.nodes.iter().filter_map(|node| node.run.as_ref());
+        let all: Vec<_> = runs.filter(|run| run.holds_state(group)).map(digests).collect();
+        if self.plan.diverges.is_none() && all.windows(2).any(|two| two[0] != two[1]) {
+            return Some("the replicas differ at rest".to_owned());
+        }
+        let home = self.nodes[group].run.as_ref().filter(|_| self.plan.groups().len() > 1);
+        home.filter(|run| run.holds_state(group) && !run.serves(group))
+            .map(|_| format!("group {group} does not come home"))
     }
 
     pub(super) fn note_summaries(&mut self, looks: &[(usize, Vec<Summary>)]) {

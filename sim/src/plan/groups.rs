@@ -1,0 +1,131 @@
+//! Clusters with several groups.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use engine::addr::{Addr, Endpoint, Flow};
+use engine::config::Config;
+use engine::hash::flow_hash;
+use worker::{Layout, Split};
+
+use super::{Fault, Machine, Plan, Register, is_vip};
+use crate::random::Random;
+use crate::time::MS;
+use crate::wire::{LINK_HEADER, TCP, be16};
+
+/// Two groups, or up to as many as there are nodes.
+pub(super) fn add(plan: &mut Plan, random: &mut Random) {
+    if plan.diverges.take().is_some() {
+        plan.machines[1].shard = Arc::clone(&plan.machines[0].shard);
+    }
+    let (nodes, binds) = (plan.machines.len() as u8, plan.register != Register::Pair);
+    let groups = random.pick(&[2, 3, 3, 4]).min(nodes);
+    let split = random.pick(&[Split::Address, Split::Hash, Split::Hash]);
+    let shards =
+        random.pick(&[1, 1, 2, 3]) * if split == Split::Hash { u16::from(groups) } else { 1 };
+    let copies = random.permille(400).then_some(2);
+    let home_after_us = Some(random.magnitude(5_000, 1_000_000));
+    let backup_timeout_us = (binds && random.permille(300)).then(|| random.between(10_000, 30_000));
+    let addresses = if split == Split::Address { groups } else { 1 };
+    for machine in &mut plan.machines {
+        let (member, config) = (&mut machine.member, Arc::make_mut(&mut machine.shard));
+        (member.groups, member.copies, machine.split) = (groups, copies, split);
+        (member.home_after_us, member.backup_timeout_us) = (home_after_us, backup_timeout_us);
+        (config.shards, config.pool_blocks) = (shards, config.pool_blocks.min(1024));
+        let vips =
+            machine.lan.iter().flat_map(|version| (0..addresses).map(|nth| version.nth_vip(nth)));
+        config.vips = vips.map(Addr::from).collect();
+    }
+    // Long waits of single clients take most of a world's time, and do not concern groups.
+    plan.faults.retain(|timed| !matches!(timed.fault, Fault::Vanish { .. }));
+    for (host, nth) in plan.hosts.iter_mut().zip(random.below(4) as u8..) {
+        host.vip = nth % addresses;
+        for job in &mut host.jobs {
+            job.habits.silence_ns = job.habits.silence_ns.min(500 * MS);
+            job.habits.pause_ns = job.habits.pause_ns.min(20 * MS);
+            job.habits.read_pause_ns = job.habits.read_pause_ns.min(20 * MS);
+        }
+    }
+}
+
+impl Machine {
+    /// Its cluster's groups.
+    #[must_use]
+    pub fn layout(&self) -> Layout {
+        Layout { groups: self.member.groups, split: self.split, shards: self.shard.shards }
+    }
+
+    /// The configuration of a group's shards. Relays connect only from addresses that lead back to it.
+    #[must_use]
+    pub fn shard_of(&self, group: u8) -> Arc<Config> {
+        let (mut config, vips) = (Arc::clone(&self.shard), &self.shard.vips);
+        if self.split == Split::Address {
+            let own = || {
+                vips.iter()
+                    .copied()
+                    .filter(|vip| self.layout().of_address(vips, *vip) == Some(group))
+            };
+            Arc::make_mut(&mut config)
+                .pools
+                .iter_mut()
+                .for_each(|pool| pool.sources = own().collect());
+        }
+        config
+    }
+}
+
+impl Plan {
+    /// The numbers of its groups.
+    #[must_use]
+    pub fn groups(&self) -> std::ops::Range<usize> {
+        0..self.machines[0].member.groups.into()
+    }
+
+    /// The group that a frame on the LAN concerns, in either direction; 0 if none.
+    #[must_use]
+    pub fn group_of(&self, frame: &[u8]) -> usize {
+        let (layout, vips) = (self.machines[0].layout(), &self.machines[0].shard.vips);
+        let group = || {
+            let packet = frame.get(LINK_HEADER..).filter(|_| layout.groups > 1)?;
+            if frame[12..14] == [8, 6] {
+                return layout
+                    .of_address(vips, Addr::from_ipv4_octets(*packet.get(14..)?.first_chunk()?));
+            }
+            let (mut ends, mut protocol, mut rest) = split_ip(packet)?;
+            // An ICMP error quotes a segment.
+            if matches!((protocol, rest.first()?), (1, 3) | (58, 1..=4)) {
+                (ends, protocol, rest) = split_ip(rest.get(8..)?)?;
+            }
+            let of_address =
+                layout.of_address(vips, ends.into_iter().find(|end| is_vip(*end))?.into());
+            if layout.split == Split::Address || protocol != TCP || rest.len() < 4 {
+                return of_address;
+            }
+            let [local, remote] = [0, 1].map(|end| Endpoint::new(ends[end], be16(rest, 2 * end)));
+            Some(layout.of_hash(flow_hash(&Flow { local, remote })))
+        };
+        group().unwrap_or(0).into()
+    }
+
+    /// Whether a node that sends this frame passes it on for a group that another node serves.
+    #[must_use]
+    pub fn is_dispatched(&self, frame: &[u8]) -> bool {
+        let to_service =
+            || frame.get(LINK_HEADER..).and_then(split_ip).is_some_and(|([_, to], ..)| is_vip(to));
+        self.machines[0].split == Split::Hash
+            && !self.floods()
+            && self.groups().len() > 1
+            && to_service()
+    }
+}
+
+/// Source and destination of an IP packet, its protocol and its payload.
+fn split_ip(packet: &[u8]) -> Option<([IpAddr; 2], u8, &[u8])> {
+    let v4 = |at: usize| packet.get(at..)?.first_chunk::<4>().copied().map(IpAddr::from);
+    let v6 = |at: usize| packet.get(at..)?.first_chunk::<16>().copied().map(IpAddr::from);
+    match packet.first()? >> 4 {
+        4 => Some(([v4(12)?, v4(16)?], packet[9], &packet[20..])),
+        6 => Some(([v6(8)?, v6(24)?], packet[6], &packet[40..])),
+        _ => None,
+    }
+}
