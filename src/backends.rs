@@ -5,7 +5,9 @@ use std::{
     process::ExitCode,
 };
 
-use admin::{AdminClient, BackendHealth, BackendOrder, BackendStatus, PoolStatus};
+use admin::{
+    AdminClient, BackendHealth, BackendOrder, BackendStatus, Elsewhere, GroupStatus, PoolStatus,
+};
 use anyhow::{Context, bail, ensure};
 
 use crate::{
@@ -27,8 +29,13 @@ pub fn backends(args: &BackendsArgs) -> anyhow::Result<ExitCode> {
         writeln!(io::stdout(), "{text}")?;
         return Ok(ExitCode::SUCCESS);
     }
-    let pools = client.status().map_err(|error| status::failure(&error))?.pools;
-    let text = if args.json { serde_json::to_string(&pools)? + "\n" } else { render(&pools) };
+    let admin::Status { pools, groups, .. } =
+        client.status().map_err(|error| status::failure(&error))?;
+    let text = if args.json {
+        serde_json::to_string(&pools)? + "\n"
+    } else {
+        render(&pools) + &other_weights(&pools, &groups)
+    };
     io::stdout().write_all(text.as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }
@@ -51,17 +58,46 @@ fn order(args: &BackendsArgs) -> anyhow::Result<Option<BackendOrder>> {
     let (pool, backend) =
         name.context("which server? Name it as POOL/BACKEND, such as postgres/pg1")?;
     let reset = args.action == Disable;
-    Ok(Some(BackendOrder { pool: pool.to_owned(), backend: backend.to_owned(), weight, reset }))
+    Ok(Some(BackendOrder {
+        pool: pool.to_owned(),
+        backend: backend.to_owned(),
+        weight,
+        reset,
+        elsewhere: Vec::new(),
+    }))
 }
 
 fn describe(order: &BackendOrder) -> String {
-    let BackendOrder { pool, backend, weight, reset } = order;
+    let BackendOrder { pool, backend, weight, reset, elsewhere } = order;
     let clients = match weight.unwrap_or_default() {
         0 => "gets no new clients".to_owned(),
         weight => format!("gets new clients by weight {weight}"),
     };
     let connections = if *reset { "; its connections were reset" } else { "" };
+    let missed = |Elsewhere { group, primary }: &Elsewhere| {
+        let node = primary.as_deref().unwrap_or("its primary");
+        format!("\nNOT in group {group}, which is not served here: run the same command on {node}")
+    };
     format!("{pool}/{backend} {clients}{connections}")
+        + &elsewhere.iter().map(missed).collect::<String>()
+}
+
+/// A line for each server whose weight in a group is not the one in the table.
+fn other_weights(pools: &[PoolStatus], groups: &[GroupStatus]) -> String {
+    let mut text = String::new();
+    for group in groups.iter().filter(|group| group.member.pair_in_sync || group.serving) {
+        for (pool, own) in pools.iter().zip(&group.pools) {
+            for (shown, server) in pool.backends.iter().zip(&own.backends) {
+                if shown.weight != server.weight {
+                    text += &format!(
+                        "{}/{} has weight {} in group {}: give orders on each node that serves\n",
+                        own.name, server.name, server.weight, group.group
+                    );
+                }
+            }
+        }
+    }
+    text
 }
 
 fn render(pools: &[PoolStatus]) -> String {

@@ -462,6 +462,7 @@ pub struct WaitArgs {
 Examples:
   holdfast switchover --wait
   holdfast switchover --to right --wait=5
+  holdfast switchover --group 1 --wait
   holdfast status --json | jq .details.member.switchover
 
 Exit code 1 when the node refuses, or with --wait when the service stays where it is.")]
@@ -471,6 +472,9 @@ pub struct SwitchoverArgs {
     /// The node that shall serve; nothing happens if it does already
     #[arg(long, value_name = "NODE")]
     pub to: Option<NodeName>,
+    /// Move only this group, counted from 0 [default: all that the node serves]
+    #[arg(long, value_name = "N")]
+    pub group: Option<u8>,
     #[command(flatten)]
     pub wait: WaitArgs,
 }

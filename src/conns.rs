@@ -57,12 +57,14 @@ fn render(page: &ConnPage) -> String {
     let relayed = page.rows.iter().any(|row| row.backend.is_some());
     let forwarded = page.rows.iter().any(|row| row.forwarded);
     let ending_here = page.rows.is_empty() || page.rows.iter().any(|row| !row.forwarded);
+    let grouped = page.rows.iter().any(|row| row.group.is_some());
     let columns = [
         "STATE", "RECV-Q", "SEND-Q", "LOCAL", "REMOTE", "SERVICE", "BACKEND", "IN", "OUT", "RTT",
-        "CWND", "RETRANS", "IDLE",
+        "CWND", "RETRANS", "IDLE", "GROUP",
     ];
     let shown = |column: &&str| match *column {
         "BACKEND" => relayed,
+        "GROUP" => grouped,
         "IN" | "OUT" => forwarded,
         "RECV-Q" | "SEND-Q" | "RTT" | "CWND" | "RETRANS" => ending_here,
         _ => true,
@@ -87,6 +89,7 @@ fn render(page: &ConnPage) -> String {
             known(text::bytes(row.stats.cwnd)),
             known(row.stats.retransmissions.to_string()),
             row.stats.idle_us.map_or("-".into(), text::duration_us),
+            row.group.unwrap_or(0).to_string(),
         ];
         let named = columns.iter().zip(cells);
         table.row(named.filter(|(column, _)| shown(column)).map(|(_, cell)| cell));
@@ -126,6 +129,7 @@ mod tests {
 
     fn row() -> ConnRow {
         ConnRow {
+            group: None,
             shard: 0,
             state: TcpState::Established,
             local: ([10, 77, 0, 100], 5432).into(),

@@ -61,7 +61,16 @@ pub fn news(
 
 fn line(record: &EventRecord) -> String {
     let time = text::utc_ms(record.unix_ms);
-    format!("{time}  {:19}  {}", text::printable(&record.name), text::printable(&record.text))
+    format!(
+        "{time}  {:19}  {}",
+        text::printable(&record.name),
+        text::printable(&with_group(record))
+    )
+}
+
+/// An event's text, behind its group if it has one.
+pub fn with_group(record: &EventRecord) -> String {
+    record.group.map(|group| format!("group {group}: ")).unwrap_or_default() + &record.text
 }
 
 #[cfg(test)]
@@ -70,7 +79,7 @@ mod tests {
 
     fn record(seq: u64, unix_ms: u64) -> EventRecord {
         let (severity, name, text) = ("info".into(), "took_over".into(), "it\x1b[2Jdied".into());
-        EventRecord { seq, unix_ms, severity, name, text }
+        EventRecord { group: None, seq, unix_ms, severity, name, text }
     }
 
     fn ask(stored: &[EventRecord]) -> impl Fn(u64) -> Result<Vec<EventRecord>, AdminError> {

@@ -7,8 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use admin::{AdminClient, AdminError, Status};
-use anyhow::bail;
+use admin::{AdminClient, AdminError, Declined, GroupStatus, Status};
+use anyhow::{Context, bail};
 use controlplane::{
     Accepted, MemberStatus, NodeName, NodeState, Order, OrderRefused,
     status::{PeerStatus, SwitchoverStatus},
@@ -36,29 +36,59 @@ const RESTART: Duration = Duration::from_secs(5);
 pub fn switchover(args: &SwitchoverArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::of(&args.node)?);
     let patience = args.wait.patience()?;
-    match order_within(&client, Order::Switchover { to: args.to }, patience)? {
+    let status = client.status().map_err(|error| status::failure(&error))?;
+    // A node of an older release would ignore the group.
+    let count = status.members().count();
+    if let Some(group) = args.group.filter(|group| usize::from(*group) >= count) {
+        bail!(crate::exit::Failure::usage(Declined::no_group(group, count).to_string()));
+    }
+    let moves = |it: &&GroupStatus| {
+        args.group.map_or(it.member.state == NodeState::Primary, |group| group == it.group)
+    };
+    let groups: Vec<u8> = status.groups.iter().filter(moves).map(|it| it.group).collect();
+    if groups.is_empty() {
+        return say(&switch(&client, None, args.to, patience)?);
+    }
+    let began = Instant::now();
+    for group in groups {
+        let left = patience.map(|patience| patience.saturating_sub(began.elapsed()));
+        let outcome = switch(&client, Some(group), args.to, left)
+            .with_context(|| format!("group {group}"))?;
+        say(&format!("group {group}: {outcome}"))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Moves one group, or the whole service. Returns the outcome in words.
+fn switch(
+    client: &AdminClient,
+    group: Option<u8>,
+    to: Option<NodeName>,
+    patience: Option<Duration>,
+) -> anyhow::Result<String> {
+    match order_within(client, group, Order::Switchover { to }, patience)? {
         Accepted::Began { attempt } => {
             let Some(patience) = patience else {
-                return say("the switchover has begun; `holdfast status` tells how it goes");
+                return Ok("the switchover has begun; `holdfast status` tells how it goes".into());
             };
             let done = |status: &Status| {
-                let last = status.member.switchover.as_ref()?;
+                let last = status.members().nth(group.unwrap_or(0).into())?.switchover.as_ref()?;
                 let over = last.peer_serves_us.is_some() || last.failed.is_some();
                 (last.attempt == attempt && over).then(|| last.clone())
             };
-            report(&until(&client, patience, "the other node serves", done)?)
+            report(&until(client, patience, "the other node serves", done)?)
         }
-        Accepted::Done | Accepted::NothingToDo => say("it serves already"),
+        Accepted::Done | Accepted::NothingToDo => Ok("it serves already".into()),
     }
 }
 
-fn report(switchover: &SwitchoverStatus) -> anyhow::Result<ExitCode> {
+fn report(switchover: &SwitchoverStatus) -> anyhow::Result<String> {
     let to = &switchover.to;
     if let Some(why) = &switchover.failed {
         bail!("the service stays here: {why}");
     }
     let pause_us = switchover.steps()[3].1.unwrap_or(0);
-    say(&format!("{to} serves; nobody served for {} us", text::count(pause_us)))
+    Ok(format!("{to} serves; nobody served for {} us", text::count(pause_us)))
 }
 
 /// Takes a node out of the pair.
@@ -67,8 +97,19 @@ fn report(switchover: &SwitchoverStatus) -> anyhow::Result<ExitCode> {
 /// No node answers, it refuses, or with `--wait` it does not leave in time.
 pub fn drain(args: &DrainArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::of(&args.node)?);
+    leave(&client, args).map_err(|error| {
+        let partly =
+            |status: Status| !status.member.drained && status.members().any(|it| it.drained);
+        match client.status().is_ok_and(partly) {
+            true => error.context("only some groups are drained; drain again, or undrain"),
+            false => error,
+        }
+    })
+}
+
+fn leave(client: &AdminClient, args: &DrainArgs) -> anyhow::Result<ExitCode> {
     let Some(patience) = args.wait.patience()? else {
-        return match order(&client, Order::Drain)? {
+        return match order(client, None, Order::Drain)? {
             Accepted::NothingToDo => say("it is drained already"),
             _ => say("the node leaves the pair; `holdfast status` tells when it has"),
         };
@@ -77,7 +118,7 @@ pub fn drain(args: &DrainArgs) -> anyhow::Result<ExitCode> {
     let mut gave_up = false;
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
-        let accepted = match order_within(&client, Order::Drain, Some(left)) {
+        let accepted = match order_within(client, None, Order::Drain, Some(left)) {
             _ if gave_up && left.is_zero() => bail!(GAVE_UP),
             Err(_) if gave_up => bail!(GAVE_UP),
             accepted => accepted?,
@@ -89,7 +130,7 @@ pub fn drain(args: &DrainArgs) -> anyhow::Result<ExitCode> {
             let gave_up = !status.member.drained;
             (gave_up || status.member.state == NodeState::Spare).then_some(gave_up)
         };
-        gave_up = until(&client, left, "the node has left the pair", done)?;
+        gave_up = until(client, left, "the node has left the pair", done)?;
         if !gave_up {
             return say("drained: the node can be stopped");
         }
@@ -103,13 +144,13 @@ pub fn drain(args: &DrainArgs) -> anyhow::Result<ExitCode> {
 /// No node answers, or with `--wait` it is not in sync in time.
 pub fn undrain(args: &UndrainArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::of(&args.node)?);
-    if order(&client, Order::Undrain)? == Accepted::NothingToDo {
+    if order(&client, None, Order::Undrain)? == Accepted::NothingToDo {
         return say("it is not drained");
     }
     let Some(patience) = args.wait.patience()? else {
         return say("the node may join again; `holdfast status` tells when it is in sync");
     };
-    let done = |status: &Status| status.member.pair_in_sync.then_some(());
+    let done = |status: &Status| status::is_well(status).then_some(());
     until(&client, patience, "the pair is in sync", done)?;
     say("the pair is in sync")
 }
@@ -117,19 +158,23 @@ pub fn undrain(args: &UndrainArgs) -> anyhow::Result<ExitCode> {
 /// Orders again and again while the reason of a refusal may pass by itself, for so long at most.
 fn order_within(
     client: &AdminClient,
+    group: Option<u8>,
     what: Order,
     patience: Option<Duration>,
 ) -> anyhow::Result<Accepted> {
     let began = Instant::now();
     loop {
-        let refusal = match order(client, what) {
+        let refusal = match order(client, group, what) {
             Err(refusal) if patience.is_some_and(|patience| began.elapsed() < patience) => refusal,
             outcome => return outcome,
         };
-        let Ok(Status { member, .. }) = client.status() else { return Err(refusal) };
+        let Ok(status) = client.status() else { return Err(refusal) };
         let why = refusal.to_string();
-        let restarts = what == Order::Drain && awaits_restart(&why, &member, began.elapsed());
-        if member.state != NodeState::Primary || !restarts && !passes(&why, &member) {
+        let may_pass = |member: &MemberStatus| {
+            let restarts = what == Order::Drain && awaits_restart(&why, member, began.elapsed());
+            member.state == NodeState::Primary && (restarts || passes(&why, member))
+        };
+        if !status.members().any(may_pass) {
             return Err(refusal);
         }
         thread::sleep(AGAIN);
@@ -169,8 +214,12 @@ fn is_about(why: &str, peer: &PeerStatus, reason: impl Fn(NodeName) -> OrderRefu
     peer.name.parse().is_ok_and(|name| reason(name).to_string() == why)
 }
 
-fn order(client: &AdminClient, order: Order) -> anyhow::Result<Accepted> {
-    client.order(&order).map_err(|error| match error {
+fn order(client: &AdminClient, group: Option<u8>, order: Order) -> anyhow::Result<Accepted> {
+    let answer = match (group, order) {
+        (Some(group), Order::Switchover { to }) => client.switch_group(group, to),
+        _ => client.order(&order),
+    };
+    answer.map_err(|error| match error {
         AdminError::Refused { status: 409, message, .. } => anyhow::anyhow!(message),
         other => status::failure(&other).into(),
     })

@@ -177,22 +177,22 @@ tests:
       - {series: 'holdfast_backend_up{job="shop",instance="a",pool="db",backend="pg1"}', values: '0x8 stale'}
       - {series: 'holdfast_backend_up{job="shop",instance="b",pool="db",backend="pg1"}', values: '1x20'}
     promql_expr_test:
-      - expr: max by (job, service) (holdfast_service_connections)
+      - expr: sum by (job, service) (max by (job, group, service) (holdfast_group_service_connections)) or max by (job, service) (holdfast_service_connections)
         eval_time: 2m
         exp_samples: [{labels: '{job="shop",service="web"}', value: 20}]
-      - expr: max by (job, service) (holdfast_service_connections)
+      - expr: sum by (job, service) (max by (job, group, service) (holdfast_group_service_connections)) or max by (job, service) (holdfast_service_connections)
         eval_time: 135s
         exp_samples: [{labels: '{job="shop",service="web"}', value: 20}]
-      - expr: max by (job, service) (holdfast_service_connections)
+      - expr: sum by (job, service) (max by (job, group, service) (holdfast_group_service_connections)) or max by (job, service) (holdfast_service_connections)
         eval_time: 4m
         exp_samples: [{labels: '{job="shop",service="web"}', value: 20}]
-      - expr: max by (job, pool, backend) (holdfast_backend_connections)
+      - expr: sum by (job, pool, backend) (max by (job, group, pool, backend) (holdfast_group_backend_connections)) or max by (job, pool, backend) (holdfast_backend_connections)
         eval_time: 2m
         exp_samples: [{labels: '{job="shop",pool="db",backend="pg1"}', value: 20}]
-      - expr: max by (job, pool, backend) (holdfast_backend_connections)
+      - expr: sum by (job, pool, backend) (max by (job, group, pool, backend) (holdfast_group_backend_connections)) or max by (job, pool, backend) (holdfast_backend_connections)
         eval_time: 135s
         exp_samples: [{labels: '{job="shop",pool="db",backend="pg1"}', value: 20}]
-      - expr: max by (job, pool, backend) (holdfast_backend_connections)
+      - expr: sum by (job, pool, backend) (max by (job, group, pool, backend) (holdfast_group_backend_connections)) or max by (job, pool, backend) (holdfast_backend_connections)
         eval_time: 4m
         exp_samples: [{labels: '{job="shop",pool="db",backend="pg1"}', value: 20}]
       - expr: max by (job, pool, backend) (holdfast_backend_up and on (job, instance) holdfast_serving == 1) or max by (job, pool, backend) (holdfast_backend_up)
@@ -204,3 +204,32 @@ tests:
       - expr: max by (job, pool, backend) (holdfast_backend_up and on (job, instance) holdfast_serving == 1) or max by (job, pool, backend) (holdfast_backend_up)
         eval_time: 4m
         exp_samples: [{labels: '{job="shop",pool="db",backend="pg1"}', value: 1}]
+  - name: each group has its own primary
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_group_serving{job="shop",instance="a",group="0"}', values: '1x60'}
+      - {series: 'holdfast_group_serving{job="shop",instance="b",group="0"}', values: '0x60'}
+      - {series: 'holdfast_group_serving{job="shop",instance="a",group="1"}', values: '0x60'}
+      - {series: 'holdfast_group_serving{job="shop",instance="b",group="1"}', values: '1x24 0x36'}
+      - {series: 'holdfast_group_in_sync{job="shop",instance="a",group="0"}', values: '1x60'}
+      - {series: 'holdfast_group_in_sync{job="shop",instance="b",group="1"}', values: '1x24 0x36'}
+      - {series: 'holdfast_group_service_connections{job="shop",instance="a",group="0",service="web"}', values: '5x60'}
+      - {series: 'holdfast_group_service_connections{job="shop",instance="b",group="0",service="web"}', values: '5x60'}
+      - {series: 'holdfast_group_service_connections{job="shop",instance="c",group="1",service="web"}', values: '7x60'}
+    alert_rule_test:
+      - {alertname: HoldfastGroupUnserved, eval_time: 2m, exp_alerts: []}
+      - alertname: HoldfastGroupUnserved
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: shop, group: "1"}
+            exp_annotations: {summary: No node of shop serves group 1.}
+      - {alertname: HoldfastGroupNotInSync, eval_time: 2m, exp_alerts: []}
+      - alertname: HoldfastGroupNotInSync
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: shop, group: "1"}
+            exp_annotations: {summary: Group 1 of shop has no backup in sync.}
+    promql_expr_test:
+      - expr: sum by (job, service) (max by (job, group, service) (holdfast_group_service_connections)) or max by (job, service) (holdfast_service_connections)
+        eval_time: 2m
+        exp_samples: [{labels: '{job="shop",service="web"}', value: 12}]

@@ -30,6 +30,19 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: No backup of {{ $labels.job }} is in sync. The next failure ends all connections.
+      - alert: HoldfastGroupUnserved
+        # With several groups it is normal that several nodes serve. Each group needs one.
+        expr: max by (job, group) (holdfast_group_serving) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: No node of {{ $labels.job }} serves group {{ $labels.group }}.
+      - alert: HoldfastGroupNotInSync
+        expr: max by (job, group) (holdfast_group_in_sync) == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Group {{ $labels.group }} of {{ $labels.job }} has no backup in sync.
       - alert: HoldfastNodeDown
         expr: |
           up{job=~".*holdfast.*"} == 0

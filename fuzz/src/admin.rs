@@ -46,6 +46,7 @@ fn filter(bytes: &[u8]) {
 
 fn rows() -> Vec<ConnRow> {
     let row = |local: &str, remote: &str, state| ConnRow {
+        group: None,
         shard: 0,
         state,
         local: local.parse().expect("an address"),
@@ -86,6 +87,7 @@ impl AdminSource for Source {
 
     fn events(&self, after: u64, limit: usize) -> Vec<EventRecord> {
         let event = |seq| EventRecord {
+            group: None,
             seq,
             unix_ms: 1_000,
             severity: "info".to_owned(),

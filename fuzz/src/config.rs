@@ -30,8 +30,14 @@ fn node_file(text: &str) {
         Ok(config) => config,
         Err(error) => return assert!(!error.to_string().trim().is_empty(), "refused in silence"),
     };
-    let shard = config.cluster.engine();
-    assert_eq!(shard.validate(), Ok(()), "a node with this file would not start");
+    let shard = config.cluster.engine(0);
+    for group in 0..config.cluster.groups {
+        assert_eq!(
+            config.cluster.engine(group).validate(),
+            Ok(()),
+            "a node with this file would not start"
+        );
+    }
     assert_eq!(config.member().validate(), Ok(()));
     let content = Arc::new(Content::default());
     let identity = config.identity(Incarnation(1), &content).expect("its names are names");

@@ -10,6 +10,7 @@ mod clients;
 mod direct;
 mod error;
 mod etcd;
+mod groups;
 mod keys;
 mod limits;
 mod older;
@@ -45,6 +46,7 @@ use worker::checks::PoolCheck;
 
 pub use error::{ConfigError, Problem};
 pub use etcd::Etcd;
+pub use groups::GroupBy;
 pub use keys::KeySource;
 pub use parts::content_manifest;
 pub use profiles::Profiles;
@@ -92,6 +94,16 @@ pub struct Cluster {
     pub heartbeat_ms: u32,
     /// A primary whose service LAN fails gives the service to a node whose LAN works.
     pub lan_watch: bool,
+    /// Parts of the connections, each with a primary of its own.
+    #[serde(skip_serializing_if = "is_one")]
+    pub groups: u8,
+    /// `None` with one group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group_by: Option<GroupBy>,
+    /// Nodes that hold each group. `None`: all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copies: Option<u8>,
+    /// Of each group.
     pub shards: u16,
     pub max_connections: u32,
     pub buffer_mib: u32,
@@ -112,6 +124,10 @@ pub struct Cluster {
     /// `http` services that serve files whose names begin with a dot.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dotfiles: Vec<String>,
+}
+
+fn is_one(groups: &u8) -> bool {
+    *groups == 1
 }
 
 /// When packets leave, and when backups confirm the log.
@@ -168,6 +184,11 @@ pub struct Node {
     pub priority: u16,
     pub lone_start_ms: u32,
     pub handover_mbit: u32,
+    /// 0: groups stay where they are.
+    #[serde(skip_serializing_if = "is_usual_home_after")]
+    pub home_after_s: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_timeout_ms: Option<u32>,
     /// The program and its arguments that have the network deliver the service address here.
     pub claim: Option<Vec<String>>,
     pub cores: Vec<u16>,
@@ -175,6 +196,10 @@ pub struct Node {
     /// One, or two.
     #[serde(rename = "link")]
     pub links: Vec<LinkSettings>,
+}
+
+fn is_usual_home_after(seconds: &u32) -> bool {
+    *seconds == groups::HOME_AFTER_S
 }
 
 /// The port that clients reach.

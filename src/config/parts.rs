@@ -31,27 +31,28 @@ impl Cluster {
         self.services.iter().any(|service| service.commit == engine::config::CommitRule::Majority)
     }
 
-    /// The shards' configuration. It follows from the cluster's alone: equal on all nodes.
-    pub fn engine(&self) -> engine::config::Config {
-        let shards = u32::from(self.shards);
+    /// The configuration of a group's shards. It follows from the cluster's alone: equal on all nodes.
+    pub fn engine(&self, group: u8) -> engine::config::Config {
+        let shards = u32::from(self.shards) * u32::from(self.groups);
+        let shards_of = |groups: Vec<u8>| u32::from(self.shards) * groups.len().max(1) as u32;
+        let service = |service: &engine::config::ServiceConfig| {
+            let groups = self.groups_with(|other| other.name == service.name);
+            limits::service_of_shard(service, shards_of(groups))
+        };
         let mut isn_key = [0; 16];
         isn_key.copy_from_slice(&self.secret.derive("initial sequence numbers")[..16]);
         let blocks_per_mib = (1 << 20) / BLOCK_BYTES as u32;
         engine::config::Config {
             vips: self.vips.iter().map(|vip| vip.address.into()).collect(),
-            shards: self.shards,
+            shards: self.layout().shards,
             max_connections: shard_connections(self.max_connections, shards),
             pool_blocks: self.buffer_mib * blocks_per_mib / shards,
             mtu: self.mtu,
             isn_key,
             tcp: self.tcp.clone(),
-            services: self
-                .services
-                .iter()
-                .map(|service| limits::service_of_shard(service, shards))
-                .collect(),
-            sources: limits::sources_of_shard(&self.sources, shards),
-            pools: self.pools.clone(),
+            services: self.services.iter().map(service).collect(),
+            sources: limits::sources_of_shard(&self.sources, shards_of(self.groups_with(|_| true))),
+            pools: (0..self.pools.len()).map(|pool| self.pool_of(group, pool)).collect(),
             ..Default::default()
         }
     }
@@ -71,7 +72,7 @@ impl NodeConfig {
         Manifest::of(&compared).expect("plain data with string keys")
     }
 
-    /// How the node decides about its role.
+    /// How the node decides about its role in the first group. The others differ only in `group`.
     pub fn member(&self) -> MemberConfig {
         let us = |ms: u32| u64::from(ms) * 1000;
         let detection_timeout_us = us(self.cluster.detection_timeout_ms);
@@ -84,7 +85,11 @@ impl NodeConfig {
             links: u8::try_from(self.node.links.len()).unwrap_or(u8::MAX),
             lan_watch: self.cluster.lan_watch,
             by_majority: self.cluster.waits_for_majority(),
-            ..MemberConfig::default()
+            group: 0,
+            groups: self.cluster.groups,
+            copies: self.cluster.copies,
+            home_after_us: Some(us(self.node.home_after_s) * 1000).filter(|after| *after > 0),
+            backup_timeout_us: self.node.backup_timeout_ms.map(us),
         }
     }
 
@@ -128,6 +133,12 @@ impl NodeConfig {
 
     /// What the workers are made with.
     pub fn worker(&self, incarnation: Incarnation, content: Arc<Content>) -> worker::WorkerConfig {
+        let checks = Arc::new(Findings::new(&self.cluster.checks, &self.cluster.pools));
+        let group = |group| worker::GroupConfig {
+            shard: Arc::new(self.cluster.engine(group)),
+            content: Arc::clone(&content),
+            checks: Arc::clone(&checks),
+        };
         worker::WorkerConfig {
             incarnation,
             ingress: self.cluster.ingress.into(),
@@ -145,18 +156,15 @@ impl NodeConfig {
             handover_bytes_per_second: self.handover_bytes_per_second(),
             gate_frames: worker::WorkerConfig::DEFAULT_GATE_FRAMES,
             vmac: Mac(self.cluster.vmac.0),
-            split: worker::Split::Hash,
-            groups: vec![worker::GroupConfig {
-                shard: Arc::new(self.cluster.engine()),
-                content,
-                checks: Arc::new(Findings::new(&self.cluster.checks, &self.cluster.pools)),
-            }],
+            split: self.cluster.layout().split,
+            groups: (0..self.cluster.groups).map(group).collect(),
         }
     }
 
-    /// Each worker's share: they hand over side by side.
+    /// The share of each worker and group: they hand over side by side.
     fn handover_bytes_per_second(&self) -> u64 {
-        u64::from(self.node.handover_mbit) * 1_000_000 / 8 / self.node.cores.len().max(1) as u64
+        let shares = self.node.cores.len().max(1) as u64 * u64::from(self.cluster.groups);
+        u64::from(self.node.handover_mbit) * 1_000_000 / 8 / shares
     }
 
     /// The node's addresses on the service LAN.

@@ -1,5 +1,6 @@
 mod checks;
 mod direct;
+mod groups;
 mod manual;
 mod names;
 mod relays;
@@ -37,7 +38,7 @@ fn defaults_come_from_the_profile() {
     assert_eq!(config.admin_socket.to_str(), Some("/run/holdfast/a.sock"));
     assert_eq!(config.cluster.vmac.0[..3], [0x02, 0x48, 0x46]);
     assert_eq!(config.member().validate(), Ok(()));
-    assert_eq!(config.cluster.engine().validate(), Ok(()));
+    assert_eq!(config.cluster.engine(0).validate(), Ok(()));
 }
 
 #[test]
@@ -330,7 +331,7 @@ fn log_is_encrypted_unless_it_is_switched_off() {
 
 #[test]
 fn shards_share_what_the_cluster_has() {
-    let engine = read(GOOD).unwrap().cluster.engine();
+    let engine = read(GOOD).unwrap().cluster.engine(0);
     assert_eq!(engine.shards, 4);
     assert!(engine.max_connections * 4 >= 20_000);
     assert_eq!(engine.pool_blocks * 4 * 2048, 256 << 20);
@@ -342,7 +343,7 @@ fn limits_are_shared_out_among_the_shards() {
     let keys = "port = 7\nbacklog = 1000\nmax_connections = 8000\nmax_buffer_mib = 8\n\
                 connections_per_s = 400\nat_limit = \"reset\"\n";
     let config = with("port = 7", keys).unwrap();
-    let engine = config.cluster.engine();
+    let engine = config.cluster.engine(0);
     assert_eq!(engine.validate(), Ok(()));
     let service = &engine.services[0];
     let burst = 100 + 4 * 10 + 1;
@@ -353,9 +354,9 @@ fn limits_are_shared_out_among_the_shards() {
     assert_eq!(engine.services[1].limits, ServiceLimits::default());
     assert!(engine.services[1].uses_cookies());
     let off = with("port = 7", "port = 7\nbacklog = 100\nsyn_cookies_above = 100").unwrap();
-    assert!(!off.cluster.engine().services[0].uses_cookies());
+    assert!(!off.cluster.engine(0).services[0].uses_cookies());
     let always = with("port = 7", "port = 7\nsyn_cookies_above = 0").unwrap();
-    assert_eq!(always.cluster.engine().services[0].cookies_above, 0);
+    assert_eq!(always.cluster.engine(0).services[0].cookies_above, 0);
 }
 
 #[test]
@@ -365,7 +366,7 @@ fn limits_per_source_are_checked_by_name() {
         with(head, &format!("[cluster.per_source]\n{keys}\n{head}"))
     };
     let config = section("ipv4_prefix = 24\nmax_connections = 10\nconnections_per_s = 8").unwrap();
-    let sources = config.cluster.engine().sources;
+    let sources = config.cluster.engine(0).sources;
     assert_eq!((sources.ipv4_prefix, sources.ipv6_prefix), (24, 64));
     assert_eq!(sources.max_connections, Some(8));
     assert_eq!(sources.rate, Some(Rate { per_second: 2, burst: 7 }));

@@ -9,12 +9,12 @@ use replication::{KeyRing, MAX_LINKS, MAX_PEERS};
 
 use super::{
     Cluster, CommitSettings, ContentRoot, IngressSettings, KeySource, Lan, LinkSettings, Log,
-    LogFormat, Node, NodeConfig, Peer, Profiles, Rule,
+    LogFormat, Node, NodeConfig, Peer, Profiles, Register, Rule,
     addresses::{self, ADDRESS, link_key, peer_key},
     checker::Checker,
     checks, direct,
     error::Problem,
-    limits, older, pools, reachable, register,
+    groups, limits, older, pools, reachable, register,
     schema::{
         ClusterSection, CommitSection, LogSection, NodeFile, NodeSection, PeerSection, TcpSection,
     },
@@ -35,7 +35,7 @@ pub fn validate(
     profiles: Profiles,
 ) -> Result<NodeConfig, Vec<Problem>> {
     let mut check = Checker::default();
-    let cluster = cluster(&file.cluster, base, &profiles, &mut check);
+    let cluster = cluster(&file.cluster, file.peer.0.len(), base, &profiles, &mut check);
     let node = node(&file.node, &mut check);
     let peers = peers(&file.peer.0, &mut check);
     let metrics = file.metrics.listen.as_ref().and_then(|text| {
@@ -69,6 +69,8 @@ pub fn validate(
     let patient = lone_start_ms >= cluster.detection_timeout_ms * 10;
     check.require(patient, "node.lone_start_ms", what, hint);
     workers(&cluster, &node, &mut check);
+    groups::together(&cluster, &node, &mut check);
+    backup_timeout(&cluster, &node, &register, &mut check);
     frames("cluster.mtu", cluster.mtu, &profiles.lan, &mut check);
     for (place, (link, profile)) in node.links.iter().zip(&profiles.links).enumerate() {
         let key = format!("{}.mtu", link_key(place, node.links.len()));
@@ -115,6 +117,7 @@ fn keys(
 
 fn cluster(
     section: &ClusterSection,
+    peers: usize,
     base: &Path,
     profiles: &Profiles,
     check: &mut Checker,
@@ -139,11 +142,12 @@ fn cluster(
     let what = format!("{heartbeat_ms} ms: two lost heartbeats would look like a crash");
     let hint = "expected at most a quarter of cluster.detection_timeout_ms";
     check.require(heartbeat_ms * 4 <= detection_timeout_ms, "cluster.heartbeat_ms", what, hint);
+    let (groups, group_by, copies) = groups::keys(section, vips.as_deref(), peers, check);
     let shards = check.range("cluster.shards", section.shards, 1, 4096);
     let max_connections =
         check.range("cluster.max_connections", section.max_connections, 1, 16_000_000);
     let buffer_mib = check.range("cluster.buffer_mib", section.buffer_mib, 1, 1 << 20);
-    memory(buffer_mib, shards, check);
+    memory(buffer_mib, shards * u16::from(groups), check);
     let control_port = check.range("cluster.control_port", section.control_port, 1, 65_000);
     let mtu = check.range("cluster.mtu", section.mtu, 576, 9216);
     let ipv6 = vips.iter().flatten().any(|vip| vip.address.is_ipv6());
@@ -170,6 +174,9 @@ fn cluster(
         detection_timeout_ms,
         heartbeat_ms,
         lan_watch: section.lan_watch,
+        groups,
+        group_by,
+        copies,
         shards,
         max_connections,
         buffer_mib,
@@ -300,6 +307,8 @@ fn node(section: &NodeSection, check: &mut Checker) -> Option<Node> {
     let name = check.name("node.name", &section.name);
     let lone_start_ms = check.range("node.lone_start_ms", section.lone_start_ms, 100, 3_600_000);
     let handover_mbit = check.range("node.handover_mbit", section.handover_mbit, 1, 1_000_000);
+    let home_after_s = section.home_after_s.unwrap_or(groups::HOME_AFTER_S);
+    let home_after_s = check.range("node.home_after_s", home_after_s, 0, 86_400);
     let lan_device = device(&section.lan.device, "node.lan.device", check);
     let vlan = vlan(section.lan.vlan, &lan_device, "node.lan", check);
     let addresses = addresses::of_lan(&section.lan.address.0, check);
@@ -311,7 +320,31 @@ fn node(section: &NodeSection, check: &mut Checker) -> Option<Node> {
     let by_path = section.claim.first().is_none_or(|program| program.starts_with('/'));
     check.require(by_path, "node.claim", format!("{:?}", section.claim), hint);
     let claim = Some(section.claim.clone()).filter(|claim| !claim.is_empty());
-    Some(Node { name, priority, lone_start_ms, handover_mbit, claim, cores, lan, links: links? })
+    Some(Node {
+        name,
+        priority,
+        lone_start_ms,
+        handover_mbit,
+        home_after_s,
+        backup_timeout_ms: section.backup_timeout_ms,
+        claim,
+        cores,
+        lan,
+        links: links?,
+    })
+}
+
+fn backup_timeout(cluster: &Cluster, node: &Node, register: &Register, check: &mut Checker) {
+    let Some(ms) = node.backup_timeout_ms else { return };
+    let key = "node.backup_timeout_ms";
+    let what = "is not safe in a pair that decides alone";
+    let hint = "remove it, or set register.kind to \"raft\" or \"etcd\"";
+    check.require(!matches!(register, Register::Pair(_)), key, what, hint);
+    let (least, limit) = (2 * cluster.heartbeat_ms, cluster.detection_timeout_ms);
+    let hint = format!(
+        "expected at least {least} ms (two heartbeats), and less than {limit} ms (the detection timeout)"
+    );
+    check.require((least..limit).contains(&ms), key, format!("{ms} is out of range"), &hint);
 }
 
 fn device(device: &str, key: &str, check: &mut Checker) -> String {

@@ -26,7 +26,7 @@ pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
     let device = &config.node.lan.device;
     let is_interface = config.profiles.lan.device.is_interface();
     match other_end(device, system).filter(|_| is_interface) {
-        Some(end) => bridge_port(&end, vmac, report),
+        Some(end) => config.cluster.vmacs().for_each(|vmac| bridge_port(&end, vmac, report)),
         None => report.note(
             AREA,
             "the switch can't be checked from here; a backup that does not receive its primary's \

@@ -53,7 +53,7 @@ impl CardStatus {
 pub fn start(
     config: &NodeConfig,
     ports: Ports,
-    member: Sender<Question>,
+    members: Vec<Sender<Question>>,
     latest: CardStatus,
 ) -> io::Result<Cards> {
     let devices = [&config.node.lan.device].into_iter();
@@ -66,7 +66,7 @@ pub fn start(
     let every = Duration::from_micros(config.member().detection_timeout_us / 10);
     let every = every.clamp(Duration::from_millis(10), Duration::from_millis(100));
     let (ends, ended) = bounded(0);
-    let watch = move || watch(&mut cards, every, &ended, &member, &latest);
+    let watch = move || watch(&mut cards, every, &ended, &members, &latest);
     let thread = thread::Builder::new().name("cards".into()).spawn(watch)?;
     Ok(Cards { ends, thread })
 }
@@ -83,7 +83,7 @@ fn watch(
     cards: &mut [Card],
     every: Duration,
     ended: &Receiver<()>,
-    member: &Sender<Question>,
+    members: &[Sender<Question>],
     latest: &CardStatus,
 ) {
     let mut reported = ReportedCarrier::default();
@@ -99,7 +99,8 @@ fn watch(
         let carrier = cards.first().is_some_and(|lan| lan.status.carrier);
         let changed = reported.news(carrier);
         // If the poll loop has no room for it, it is still news the next time.
-        if changed && member.try_send(Question::Carrier(carrier)).is_ok() {
+        let takes = |member: &Sender<_>| member.try_send(Question::Carrier(carrier)).is_ok();
+        if changed && members.iter().all(takes) {
             reported.carrier = carrier;
         }
         if all || changed {

@@ -9,7 +9,7 @@ use controlplane::Severity;
 use crossbeam::channel::{Receiver, Sender};
 use engine::config::PoolConfig;
 use replication::{GateMode, Role};
-use worker::Event;
+use worker::{Event, events::Origin};
 
 use super::api::EventLog;
 
@@ -30,7 +30,8 @@ macro_rules! log_at {
 /// # Errors
 /// The thread cannot be spawned.
 pub fn start(
-    member: Receiver<(u64, controlplane::Event)>,
+    groups: u8,
+    member: Receiver<super::member::Stamped>,
     workers: Receiver<worker::events::Stamped>,
     history: Arc<EventLog>,
     claims: Option<Sender<bool>>,
@@ -38,24 +39,27 @@ pub fn start(
 ) -> std::io::Result<JoinHandle<()>> {
     let log = move || {
         let (mut member, mut workers) = (Some(member), Some(workers));
-        let mut names = pools(0);
+        let mut names = vec![pools(0); groups.into()];
         let silent_member = crossbeam::channel::never();
         let silent_workers = crossbeam::channel::never();
         while member.is_some() || workers.is_some() {
             crossbeam::channel::select! {
                 recv(member.as_ref().unwrap_or(&silent_member)) -> event => match event {
-                    Ok((at_us, event)) => {
-                        log_at!(event.severity(), event = event.name(), at_us, "{event}");
-                        history.push(event.severity(), event.name(), event.to_string());
+                    Ok((group, at_us, event)) => {
+                        let group = (groups > 1).then_some(group);
+                        log_at!(event.severity(), event = event.name(), group, at_us, "{event}");
+                        history.push(group, event.severity(), event.name(), event.to_string());
                     }
                     Err(_) => member = None,
                 },
                 recv(workers.as_ref().unwrap_or(&silent_workers)) -> event => match event {
-                    Ok((worker, at_us, event)) => {
+                    Ok((Origin { worker, group }, at_us, event)) => {
+                        let names = &mut names[usize::from(group.unwrap_or(0))];
+                        let group = group.filter(|_| groups > 1);
                         if let Event::Directive(directive) = &event {
-                            names = pools(directive.settings);
+                            *names = pools(directive.settings);
                         }
-                        worker_event(worker.worker, at_us, event, &names, &history);
+                        worker_event(Origin { worker, group }, at_us, event, names, &history);
                         let serves = claims.as_ref().zip(serves(&event));
                         let _gone = serves.map(|(claims, serves)| claims.send(serves));
                     }
@@ -77,18 +81,24 @@ fn serves(event: &Event) -> Option<bool> {
 }
 
 /// Logs a worker's event. Each arm is a row of the table: severity, name, fields and text.
-fn worker_event(worker: u16, at_us: u64, event: Event, pools: &[PoolConfig], history: &EventLog) {
+fn worker_event(
+    Origin { worker, group }: Origin,
+    at_us: u64,
+    event: Event,
+    pools: &[PoolConfig],
+    history: &EventLog,
+) {
     macro_rules! log {
         ($level:ident $name:literal: $($rest:tt)+) => {
-            tracing::$level!(event = $name, worker, at_us, $($rest)+)
+            tracing::$level!(event = $name, group, worker, at_us, $($rest)+)
         };
     }
     // Health checks have a log target of their own, and `holdfast events` lists their results.
     macro_rules! health {
         ($severity:ident $name:literal: $($text:tt)+) => {{
             let (severity, text) = (Severity::$severity, format!($($text)+));
-            log_at!(severity, target: "holdfast::run::servers", event = $name, worker, at_us, "{text}");
-            history.push(severity, $name, text);
+            log_at!(severity, target: "holdfast::run::servers", event = $name, group, worker, at_us, "{text}");
+            history.push(group, severity, $name, text);
         }};
     }
     let pool_at = |place: u16| pools.get(usize::from(place));
@@ -125,7 +135,7 @@ fn worker_event(worker: u16, at_us: u64, event: Event, pools: &[PoolConfig], his
         Event::NoBackend { pool, clients } => {
             let text = no_backend(pool_name(pool), clients);
             log!(warn "no_backend": pool = pool_name(pool), clients, "{text}");
-            history.push(Severity::Warning, "no_backend", text);
+            history.push(group, Severity::Warning, "no_backend", text);
         }
         Event::BackendUp { pool, server } => health!(Info "backend_up":
             "{} is up: it gets clients", server_name(pool, server)),
@@ -171,20 +181,12 @@ mod tests {
         let (worker, workers) = crossbeam::channel::unbounded();
         let history = Arc::new(EventLog::default());
         let pools = |_| ["web", "db"].map(|name| PoolConfig::new(name, &[])).into();
-        let thread = start(members, workers, Arc::clone(&history), None, pools).unwrap();
+        let thread = start(1, members, workers, Arc::clone(&history), None, pools).unwrap();
         worker
-            .send((
-                worker::events::Origin { worker: 0, group: None },
-                7,
-                Event::NoBackend { pool: 1, clients: 1 },
-            ))
+            .send((Origin { worker: 0, group: None }, 7, Event::NoBackend { pool: 1, clients: 1 }))
             .unwrap();
         worker
-            .send((
-                worker::events::Origin { worker: 0, group: None },
-                8,
-                Event::NoBackend { pool: 1, clients: 20 },
-            ))
+            .send((Origin { worker: 0, group: None }, 8, Event::NoBackend { pool: 1, clients: 20 }))
             .unwrap();
         drop((worker, member));
         thread.join().unwrap();
@@ -209,7 +211,7 @@ mod tests {
             Event::BackendUp { pool, server },
             Event::BackendsUnreachable { pool },
         ] {
-            worker_event(0, 7, event, &pools, &history);
+            worker_event(Origin { worker: 0, group: None }, 7, event, &pools, &history);
         }
         let events = history.after(0, 10);
         let listed: Vec<_> = events.iter().map(|event| (&*event.severity, &*event.name)).collect();

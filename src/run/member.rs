@@ -12,12 +12,16 @@ const EVENTS: usize = 256;
 /// Questions about the member that wait for an answer.
 const QUESTIONS: usize = 16;
 
+/// An event with its group and the node's time in microseconds.
+pub type Stamped = (u8, u64, Event);
+
 /// What the poll loop asks about the node's role: a [`Member`] with its ways to other threads.
 /// Nothing here waits for anybody.
 #[derive(Debug)]
 pub struct LocalMember {
     member: Member<AnyRegister>,
-    events: Sender<(u64, Event)>,
+    events: Sender<Stamped>,
+    group: u8,
     questions: Receiver<Question>,
 }
 
@@ -38,22 +42,25 @@ pub enum Question {
     Reload(Sender<ReloadView>),
 }
 
-/// The other threads' ends of a [`LocalMember`].
+/// The other threads' ends of all [`LocalMember`]s.
 #[derive(Debug)]
 pub struct MemberChannels {
-    /// What happened, with the node's time in microseconds.
-    pub events: Receiver<(u64, Event)>,
-    /// Takes what the member is asked.
-    pub questions: Sender<Question>,
+    /// What happened.
+    pub events: Receiver<Stamped>,
+    /// Takes what each group's member is asked.
+    pub questions: Vec<Sender<Question>>,
 }
 
 impl LocalMember {
-    /// Puts `member` to work.
-    pub fn new(member: Member<AnyRegister>) -> (Self, MemberChannels) {
-        let (events, their_events) = bounded(EVENTS);
-        let (their_questions, questions) = bounded(QUESTIONS);
-        let lines = MemberChannels { events: their_events, questions: their_questions };
-        (Self { member, events, questions }, lines)
+    /// Puts each group's member to work.
+    pub fn all(members: Vec<Member<AnyRegister>>) -> (Vec<Self>, MemberChannels) {
+        let (events, their_events) = bounded(EVENTS * members.len());
+        let local = |(group, member)| {
+            let (their_questions, questions) = bounded(QUESTIONS);
+            (Self { member, group, events: events.clone(), questions }, their_questions)
+        };
+        let (members, questions) = (0..).zip(members).map(local).unzip();
+        (members, MemberChannels { events: their_events, questions })
     }
 }
 
@@ -93,10 +100,10 @@ impl ControlPlane for LocalMember {
         }
         let directive = self.member.poll(now_us, report, emit);
         while !self.events.is_full()
-            && let Some(event) = self.member.next_event()
+            && let Some((at_us, event)) = self.member.next_event()
         {
             // The log thread ends after this one: there is somebody to take it.
-            let _ended = self.events.try_send(event);
+            let _ended = self.events.try_send((self.group, at_us, event));
         }
         directive
     }

@@ -34,7 +34,7 @@ use std::{
 
 use admin::{AdminClient, AdminSocket};
 use anyhow::Context;
-use controlplane::{AnyRegister, Member};
+use controlplane::{AnyRegister, Member, MemberConfig};
 use dpdk::{Eal, ThreadRegistration};
 use engine::{content::Content, wire::ethernet::Mac};
 use replication::Incarnation;
@@ -75,7 +75,7 @@ pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
 
     let incarnation = incarnation()?;
     // Before EAL, which binds this thread to a core and all that it starts from then on.
-    let (register, register_task) = register::open(&config, incarnation.0, args.init)?;
+    let (registers, register_task) = register::open(&config, incarnation.0, args.init)?;
 
     machine::at_start(&config, &args.config)?;
     let eal = Arc::new(ports::start_eal(&config)?);
@@ -83,7 +83,7 @@ pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
     let assumed_ended = args.assume_ended.clone();
     let readings = Readings::new(args.config.clone(), config.clone(), Arc::clone(&content), &log);
     let core =
-        Core { incarnation, register, register_task, assumed_ended, content, readings, socket };
+        Core { incarnation, registers, register_task, assumed_ended, content, readings, socket };
     let node = start(&config, core, &eal, ports)?;
     info!(
         node = config.node.name,
@@ -108,7 +108,8 @@ fn reload(running: &NodeConfig) {
 /// What a node is made of, apart from its devices.
 struct Core {
     incarnation: Incarnation,
-    register: AnyRegister,
+    /// One for each group.
+    registers: Vec<AnyRegister>,
     register_task: Option<RegisterThread>,
     /// Runs that an operator vouches to have ended.
     assumed_ended: Vec<Incarnation>,
@@ -137,13 +138,18 @@ fn start(
     eal: &Arc<Eal>,
     mut ports: Ports,
 ) -> anyhow::Result<Node> {
-    let Core { incarnation, register, register_task, assumed_ended, content, readings, socket } =
+    let Core { incarnation, registers, register_task, assumed_ended, content, readings, socket } =
         core;
     let mut clock = MonotonicClock::since(Instant::now());
-    let identity = config.identity(incarnation, &content)?;
-    let mut member = Member::with_register(config.member(), identity, register, clock.now_us())?;
-    assumed_ended.into_iter().for_each(|run| member.assume_ended(run));
-    let (member, channels) = LocalMember::new(member);
+    let mut members = Vec::new();
+    for (group, register) in (0..).zip(registers) {
+        let identity = config.identity(incarnation, &content)?;
+        let of_group = MemberConfig { group, ..config.member() };
+        let mut member = Member::with_register(of_group, identity, register, clock.now_us())?;
+        assumed_ended.iter().for_each(|run| member.assume_ended(*run));
+        members.push(member);
+    }
+    let (members, channels) = LocalMember::all(members);
     let workers = config.node.cores.len();
     let lan = shares(&mut ports.lan, workers)?;
     let links = ports.links.iter_mut().map(|link| shares(link, workers));
@@ -154,15 +160,22 @@ fn start(
     let shares = lan.into_iter().map(of_links).collect();
     let mut of_workers = config.worker(incarnation, content);
     of_workers.vmac = Mac(ports.service_mac);
-    let built = worker::build(of_workers, shares, [member])?;
+    let built = worker::build(of_workers, shares, members)?;
 
     let history = Arc::new(api::EventLog::default());
     let claims = claim::start(config).context("cannot start the thread for node.claim")?;
     let named = Arc::clone(&readings);
     let pools = move |number| named.go_by(number);
     let serves = claims.as_ref().map(claim::Claims::sender);
-    let log = events::start(channels.events, built.events, Arc::clone(&history), serves, pools)
-        .context("cannot start the log thread")?;
+    let log = events::start(
+        config.cluster.groups,
+        channels.events,
+        built.events,
+        Arc::clone(&history),
+        serves,
+        pools,
+    )
+    .context("cannot start the log thread")?;
     let connections = connection_log::start(built.ends, Arc::clone(&readings))
         .context("cannot start the thread that logs connections")?;
     let names = Names::start(&readings, &built.queries)

@@ -94,12 +94,19 @@ pub fn open(eal: &Eal, config: &NodeConfig) -> anyhow::Result<Ports> {
         // Then the network sends what is for the service to the port's own address.
         Err(PortError::OneAddress { .. }) if config.node.claim.is_some() => lan.port.mac()?,
         Ok(MacFilter::Promiscuous) if keeps_own_address(config) => lan.port.mac()?,
+        Err(error @ PortError::OneAddress { .. }) if config.cluster.groups > 1 => {
+            return Err(error).context("this card needs node.claim: remove cluster.groups");
+        }
         Err(error @ PortError::OneAddress { .. }) => {
             let advice = "name the command that moves the service address to this node: node.claim";
             return Err(error).context(advice);
         }
         added => added.map(|_| vmac)?,
     };
+    for vmac in config.cluster.vmacs().skip(1) {
+        let advice = || format!("the card does not take {vmac}: set cluster.group_by = \"hash\"");
+        lan.port.add_mac(vmac.0).with_context(advice)?;
+    }
     Ok(Ports { lan, links: ports.collect::<anyhow::Result<_>>()?, service_mac })
 }
 
@@ -123,24 +130,28 @@ struct Wanted<'a> {
     /// Bytes.
     mtu: u16,
     /// Frames that each worker may keep, beside those that the profile counts.
-    replay_frames: u32,
+    extra_frames: u32,
 }
 
 /// All ports of a node: that on the service LAN, then the links.
 fn wanted(config: &NodeConfig) -> impl Iterator<Item = Wanted<'_>> {
     let (node, profiles) = (&config.node, &config.profiles);
     let workers = u16::try_from(node.cores.len()).unwrap_or(u16::MAX);
-    let replay_frames = match config.cluster.ingress {
+    let kept = match config.cluster.ingress {
         IngressSettings::Switch => 0,
         IngressSettings::Flood { keep_frames, .. } => keep_frames,
     };
+    // The profile counts one gate.
+    let (groups, gate) =
+        (u32::from(config.cluster.groups), worker::WorkerConfig::DEFAULT_GATE_FRAMES as u32);
+    let extra_frames = groups * kept + (groups - 1) * gate;
     let (profile, device) = (&profiles.lan, node.lan.device.as_str());
     let (vlan, mtu) = (node.lan.vlan, config.cluster.mtu);
-    let lan = Wanted { profile, device, vlan, index: 0, name: "lan", workers, mtu, replay_frames };
+    let lan = Wanted { profile, device, vlan, index: 0, name: "lan", workers, mtu, extra_frames };
     let links = (1..).zip(node.links.iter().zip(&profiles.links).zip(LINK_NAMES));
     let links = links.map(move |(index, ((link, profile), name))| {
         let (device, vlan, mtu) = (link.device.as_str(), link.vlan, link.mtu);
-        Wanted { profile, device, vlan, index, name, workers, mtu, replay_frames: 0 }
+        Wanted { profile, device, vlan, index, name, workers, mtu, extra_frames: 0 }
     });
     [lan].into_iter().chain(links)
 }
@@ -161,7 +172,7 @@ impl Wanted<'_> {
     fn pool(&self, port: &PortConfig) -> anyhow::Result<MempoolConfig> {
         let mut pool = port.mempool(self.profile).with_context(|| self.too_wide())?;
         // The profile counts frames for each queue, but each worker holds frames, queue or not.
-        let share = pool.mbufs.div_ceil(port.queues.into()) + self.replay_frames;
+        let share = pool.mbufs.div_ceil(port.queues.into()) + self.extra_frames;
         pool.mbufs = share * u32::from(self.workers);
         Ok(pool)
     }

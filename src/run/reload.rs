@@ -57,11 +57,11 @@ pub struct Readings {
 
 /// A reload's access to the node.
 pub trait Running {
-    /// Workers and member get to know what was read, the workers first.
+    /// Workers and members get to know what was read, the workers first. Each group has its settings.
     ///
     /// # Errors
     /// A poll loop did not answer.
-    fn offer(&self, settings: &Arc<Settings>, offer: Offer) -> Result<(), Declined>;
+    fn offer(&self, settings: &[Arc<Settings>], offer: Offer) -> Result<(), Declined>;
 
     /// The reload's progress, and whether all shards here use the settings of this number.
     ///
@@ -126,10 +126,15 @@ impl Readings {
         let held = [current.config.manifest(), content_manifest(&current.content)];
         let holds = offer.digests() == held.map(|manifest| *manifest.digest());
         let number = offer.number();
-        let (shard, content) = (Arc::new(config.cluster.engine()), Arc::clone(content));
         let checks = Findings::new(&config.cluster.checks, &config.cluster.pools);
         let checks = Arc::new(checks);
-        let settings = Arc::new(Settings { number, config: shard, content, checks });
+        let of_group = |group| Settings {
+            number,
+            config: Arc::new(config.cluster.engine(group)),
+            content: Arc::clone(content),
+            checks: Arc::clone(&checks),
+        };
+        let settings: Vec<_> = (0..config.cluster.groups).map(of_group).map(Arc::new).collect();
         self.keep(Reading { number, ..new }, current.number);
         // Also what holds already: it takes back what was read before.
         node.offer(&settings, offer)?;
@@ -156,8 +161,10 @@ impl Readings {
             ));
         }
         config.doubts.iter().for_each(|doubt| warn!("{}:{doubt}", self.path.display()));
-        let running = current.config.cluster.engine();
-        running.may_become(&config.cluster.engine()).map_err(|error| error.to_string())?;
+        for group in 0..config.cluster.groups {
+            let running = current.config.cluster.engine(group);
+            running.may_become(&config.cluster.engine(group)).map_err(|error| error.to_string())?;
+        }
         let content = content_loader::load(&config.content_roots, |left_out| warn!("{left_out}"));
         let content = content.map_err(|error| error.to_string())?;
         info!(

@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use admin::AdminSource;
+use admin::{AdminSource, Status};
 use anyhow::Context;
 use controlplane::{MemberStatus, NodeState, events::SpareReason};
 use sd_notify::NotifyState;
@@ -63,7 +63,7 @@ pub fn watch<S: AdminSource>(
     let (stop, stopped) = mpsc::channel();
     let report = move || {
         let mut start = Start::new(Instant::now(), lone_start + PATIENCE);
-        let look = || source.status().ok().map(|status| status.member);
+        let look = || source.status().ok().map(least_settled);
         report(&mut start, signs, &stopped, look, notify);
     };
     let thread = thread::Builder::new().name("supervisor".into()).spawn(report);
@@ -133,11 +133,19 @@ impl Start {
     }
 }
 
+/// A node has started when all its groups have.
+fn least_settled(status: Status) -> MemberStatus {
+    let unsettled = status.members().filter(|member| !is_settled(member));
+    let least = unsettled.min_by_key(|member| member.state != NodeState::Joining).cloned();
+    least.unwrap_or(status.member)
+}
+
 /// Whether the node has settled: it has the state, or is kept out until somebody does something.
 fn is_settled(member: &MemberStatus) -> bool {
     let refused = member.reason.as_deref() == Some(SpareReason::Refused.in_words());
     matches!(member.state, NodeState::Primary | NodeState::Backup)
         || member.drained
+        || member.standby
         || member.state == NodeState::Spare && refused
 }
 

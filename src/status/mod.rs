@@ -1,5 +1,6 @@
 //! `holdfast status`: the status of a running node.
 
+pub mod groups;
 mod latency;
 pub mod ports;
 mod render;
@@ -24,7 +25,7 @@ use crate::{
 };
 pub use render::role;
 use summary::Summary;
-pub use summary::is_serving;
+pub use summary::{is_serving, is_well};
 
 /// Home and clear: what `watch` does between two pictures.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
@@ -41,7 +42,7 @@ pub fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     };
     let Some(seconds) = args.watch else {
         print(&picture()?)?;
-        let in_sync = before.is_some_and(|status| status.member.pair_in_sync);
+        let in_sync = before.is_some_and(|status| is_well(&status));
         let passes = in_sync || !args.check;
         return Ok(if passes { ExitCode::SUCCESS } else { ExitCode::from(PROBLEM) });
     };

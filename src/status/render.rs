@@ -6,7 +6,7 @@ use controlplane::{
     status::{Gate, LanState, PathStatus, PeerStatus, ReloadStatus},
 };
 
-use super::{ports, services, summary::is_serving};
+use super::{groups, ports, services};
 use crate::text::{self, Table};
 
 /// `before`: an earlier status of the same run, to compute rates.
@@ -23,9 +23,11 @@ pub fn render(status: &Status, before: Option<&Status>) -> String {
     if let Some(reload) = &status.member.reload {
         line("reload", waits(reload));
     }
-    line("epoch", epoch(status));
-    let owner = if is_serving(status) { "owned here" } else { "not here" };
+    if status.groups.is_empty() {
+        line("epoch", epoch(status));
+    }
     for vip in &status.vips {
+        let owner = if vip.owned { "owned here" } else { "not here" };
         line("service", format!("{} at {}, {owner}", vip.address, vip.mac));
         if let Some(mac) = &vip.conflict {
             line("", format!("ANOTHER HOST HAS THIS ADDRESS: {mac}; take it from that host"));
@@ -67,6 +69,7 @@ pub fn render(status: &Status, before: Option<&Status>) -> String {
     line("dropped", dropped(status));
     line("uptime", text::duration_us(status.uptime_us));
     let mut text = table.render(0);
+    text.push_str(&groups::render(status));
     text.push_str(&services::render(status));
     text.push_str(&takeover(status));
     text.push_str(&switchover(status));
@@ -109,6 +112,8 @@ fn waits(reload: &ReloadStatus) -> String {
 fn in_sync(status: &Status) -> String {
     let member = &status.member;
     match (member.pair_in_sync, member.state) {
+        (true, _) if !status.groups.is_empty() => "yes: all groups".into(),
+        (false, _) if !status.groups.is_empty() => "NO: see the groups below".into(),
         (true, _) => format!("yes: {} hold the same state", member.in_sync.join(" and ")),
         (false, NodeState::Primary) => "NO: this node's end would end all connections".into(),
         (false, _) => "no".into(),

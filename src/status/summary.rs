@@ -1,6 +1,6 @@
 //! What `--json` prints: the questions that scripts ask at the top, everything below `details`.
 
-use admin::{MemoryStatus, Status};
+use admin::{GroupStatus, MemoryStatus, Status};
 use controlplane::{
     NodeState, Timeline,
     status::{Gate, PeerStatus},
@@ -27,7 +27,20 @@ pub struct Summary<'a> {
     memory: MemoryStatus,
     /// This node's last takeover: steps in microseconds after the last heartbeat.
     takeover: Option<Takeover>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    groups: Vec<Group<'a>>,
     details: &'a Status,
+}
+
+#[derive(Debug, Serialize)]
+struct Group<'a> {
+    group: u8,
+    role: NodeState,
+    primary: Option<&'a str>,
+    home: Option<&'a str>,
+    in_sync: bool,
+    epoch: u64,
+    connections: u64,
 }
 
 #[derive(Debug, Serialize)]
@@ -59,7 +72,23 @@ impl<'a> Summary<'a> {
             connections: status.connections.open,
             memory: status.memory,
             takeover: member.takeover.as_ref().map(Takeover::of),
+            groups: status.groups.iter().map(Group::of).collect(),
             details: status,
+        }
+    }
+}
+
+impl<'a> Group<'a> {
+    fn of(status: &'a GroupStatus) -> Self {
+        let member = &status.member;
+        Self {
+            group: status.group,
+            role: member.state,
+            primary: member.primary.as_deref(),
+            home: member.home.as_deref(),
+            in_sync: status.is_well(),
+            epoch: member.epoch,
+            connections: status.connections,
         }
     }
 }
@@ -81,7 +110,12 @@ impl Takeover {
     }
 }
 
-/// Whether the node owns the service addresses.
+/// Whether the node answers clients, of any group.
 pub fn is_serving(status: &Status) -> bool {
-    !status.vips.is_empty() && status.vips.iter().all(|vip| vip.owned)
+    status.vips.iter().any(|vip| vip.owned) || status.groups.iter().any(|group| group.serving)
+}
+
+/// Whether the node is in sync wherever it is needed.
+pub fn is_well(status: &Status) -> bool {
+    status.member.pair_in_sync || status.member.standby
 }

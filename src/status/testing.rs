@@ -43,3 +43,25 @@ pub fn primary() -> Status {
     });
     serde_json::from_value(status).expect("a whole status")
 }
+
+/// A node that follows for group 0, which has the address, and serves group 1.
+pub fn two_groups() -> Status {
+    use controlplane::{MemberStatus, NodeState};
+    let mut status = primary();
+    status.vips[0].owned = false;
+    for (group, state, node) in [(0, NodeState::Backup, "b"), (1, NodeState::Primary, "a")] {
+        let Status { member, services, pools, workers, .. } = primary();
+        let member =
+            MemberStatus { state, primary: Some(node.into()), home: Some(node.into()), ..member };
+        status.groups.push(admin::GroupStatus {
+            group,
+            serving: group == 1,
+            connections: 4,
+            member,
+            services,
+            pools,
+            workers,
+        });
+    }
+    status
+}

@@ -122,8 +122,9 @@ pub fn events(events: &[EventRecord], width: usize) -> Vec<Line<'static>> {
         };
         let date = text::utc_ms(event.unix_ms);
         let time = date.get(11..19).unwrap_or_default();
+        let what = crate::events::with_group(event);
         let parts =
-            [(time, DIM), ("  ", PLAIN), (&event.name, style), ("  ", PLAIN), (&event.text, PLAIN)];
+            [(time, DIM), ("  ", PLAIN), (&event.name, style), ("  ", PLAIN), (&what, PLAIN)];
         lines::flow(&parts, width, time.len() + 2)
     };
     let heading = lines::with_heading("last events, times in UTC", Vec::new());

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     history::History,
-    status::{self, services},
+    status::{self, groups, services},
 };
 
 /// Events that are kept for scrolling.
@@ -139,6 +139,7 @@ impl Screen {
             None => ("nobody serves  ".into(), BAD),
         };
         let sync = match member.pair_in_sync {
+            true if !status.groups.is_empty() => ("all groups in sync".into(), GOOD),
             true => (format!("in sync: {}", member.in_sync.join(", ")), GOOD),
             false => ("not in sync".into(), BAD),
         };
@@ -153,9 +154,14 @@ impl Screen {
     /// Everything else, one part below the other.
     fn body(&self, width: usize) -> Vec<Line<'static>> {
         let Some(status) = &self.status else { return Vec::new() };
+        let look = |group: &admin::GroupStatus| if group.is_well() { PLAIN } else { BAD };
         [
             parts::measures(status, &self.history.samples(), self.every, width),
             parts::ports(&status.ports, width),
+            lines::with_heading(
+                groups::render(status).trim_start(),
+                status.groups.iter().map(look).collect(),
+            ),
             parts::peers(&status.member.peers),
             lines::with_heading(services::render(status).trim_start(), Vec::new()),
             parts::servers(&status.pools),

@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use thiserror::Error;
 use tokio::net::UnixStream;
 
+use controlplane::identity::NodeName;
 use controlplane::order::{Accepted, Order};
 
 use super::capture::CaptureRequest;
@@ -114,12 +115,21 @@ impl AdminClient {
         self.request(Method::POST, &path)
     }
 
+    /// Orders the switchover of one group.
+    ///
+    /// # Errors
+    /// As [`Self::order`]; status 400 if there is no such group.
+    pub fn switch_group(&self, group: u8, to: Option<NodeName>) -> Result<Accepted, AdminError> {
+        let to = to.map(|node| format!("&to={node}")).unwrap_or_default();
+        self.request(Method::POST, &format!("/v1/switchover?group={group}{to}"))
+    }
+
     /// Changes a server's share of new clients, or ends its connections, too.
     ///
     /// # Errors
     /// See [`AdminError`]; refused with status 409 by a node that does not serve, or has no such server.
     pub fn order_backend(&self, order: &BackendOrder) -> Result<BackendOrder, AdminError> {
-        let BackendOrder { pool, backend, weight, reset } = order;
+        let BackendOrder { pool, backend, weight, reset, .. } = order;
         let (pool, backend) = (percent_encoded(pool), percent_encoded(backend));
         let weight = weight.map(|weight| format!("&weight={weight}")).unwrap_or_default();
         let path = format!("/v1/backends?pool={pool}&backend={backend}{weight}&reset={reset}");

@@ -9,7 +9,7 @@
 //! | `GET /v1/events?after=SEQ&limit=N` | a list of [`EventRecord`] |
 //! | `GET /v1/latency` | [`LatencyReport`] |
 //! | `GET /v1/capture?filter=EXPRESSION&…` | packets as a pcapng file, while it is written; see [`CaptureRequest`] |
-//! | `POST /v1/switchover?to=NODE`, `/v1/drain`, `/v1/undrain` | [`Accepted`](controlplane::Accepted) |
+//! | `POST /v1/switchover?to=NODE&group=N`, `/v1/drain`, `/v1/undrain` | [`Accepted`](controlplane::Accepted) |
 //! | `POST /v1/latency/reset` | the [`LatencyReport`] so far; recording restarts |
 //! | `POST /v1/backends?pool=NAME&backend=NAME&weight=N&reset=BOOL` | [`BackendOrder`], which all shards follow from now on |
 //! | `POST /v1/keys/reload?force=BOOL` | [`KeyNames`] of the key file, in use from now on |
@@ -35,7 +35,8 @@ pub use server::{AdminSource, Declined, OrderError, Unavailable, router, serve};
 pub use socket::{AdminSocket, BindError};
 pub use types::{
     ApiError, BackendHealth, BackendLeg, BackendOrder, BackendStatus, ConnPage, ConnRow, ConnStats,
-    ConnectionCounts, Counters, EtcdStatus, EventRecord, HandoverStatus, KeyNames, LinkStatus,
-    MemoryStatus, PoolStatus, PortStatus, RegisterStatus, ReloadRefusal, ReloadReport,
-    ServiceStatus, Status, TcpState, VipStatus, VoterStatus, VotingStatus, WorkerStatus,
+    ConnectionCounts, Counters, Elsewhere, EtcdStatus, EventRecord, GroupStatus, HandoverStatus,
+    KeyNames, LinkStatus, MemoryStatus, PoolStatus, PortStatus, RegisterStatus, ReloadRefusal,
+    ReloadReport, ServiceStatus, Status, TcpState, VipStatus, VoterStatus, VotingStatus,
+    WorkerStatus,
 };

@@ -50,6 +50,16 @@ pub enum Declined {
     Unavailable(#[from] Unavailable),
 }
 
+impl Declined {
+    /// A request names a group beyond the cluster's `groups`.
+    #[must_use]
+    pub fn no_group(group: u8, groups: usize) -> Declined {
+        Declined::Wrong(format!(
+            "there is no group {group}: the cluster has {groups}, counted from 0"
+        ))
+    }
+}
+
 /// Where the data come from. Methods may block: each call has a thread of its own.
 pub trait AdminSource: Send + Sync + 'static {
     /// # Errors
@@ -70,6 +80,17 @@ pub trait AdminSource: Send + Sync + 'static {
     /// # Errors
     /// The order is refused, or the poll loop did not answer.
     fn order(&self, order: Order) -> Result<Accepted, OrderError>;
+
+    /// Orders the switchover of one group. As provided, it suits a node with a single group.
+    ///
+    /// # Errors
+    /// There is no such group, or as [`Self::order`].
+    fn switch_group(&self, group: u8, to: Option<NodeName>) -> Result<Accepted, Declined> {
+        if group > 0 {
+            return Err(Declined::no_group(group, 1));
+        }
+        Ok(self.order(Order::Switchover { to })?)
+    }
 
     /// How long things took since the recording began, which with `reset` is now.
     ///
@@ -123,6 +144,7 @@ impl From<OrderError> for Declined {
 
 #[derive(Debug, Deserialize)]
 struct SwitchoverQuery {
+    group: Option<u8>,
     to: Option<NodeName>,
 }
 
@@ -262,7 +284,12 @@ async fn switchover<S: AdminSource>(
     query: Result<Query<SwitchoverQuery>, axum::extract::rejection::QueryRejection>,
 ) -> Response {
     match query {
-        Ok(Query(SwitchoverQuery { to })) => give(source, Order::Switchover { to }).await,
+        Ok(Query(SwitchoverQuery { to, group: Some(group) })) => {
+            answer(move || source.switch_group(group, to)).await
+        }
+        Ok(Query(SwitchoverQuery { to, group: None })) => {
+            give(source, Order::Switchover { to }).await
+        }
         Err(rejection) => wrong(rejection.body_text(), None),
     }
 }

@@ -24,7 +24,11 @@ pub struct Status {
     /// The node's monotonic clock; every other time of it is on this clock.
     pub now_us: u64,
     pub uptime_us: u64,
+    /// With several groups it sums them up.
     pub member: MemberStatus,
+    /// Empty with one group.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<GroupStatus>,
     pub vips: Vec<VipStatus>,
     pub connections: ConnectionCounts,
     pub memory: MemoryStatus,
@@ -44,6 +48,43 @@ pub struct Status {
     #[serde(default)]
     pub ports: Vec<PortStatus>,
     pub workers: Vec<WorkerStatus>,
+}
+
+impl Status {
+    /// The node's role in each group, also if there is only one.
+    pub fn members(&self) -> impl Iterator<Item = &MemberStatus> {
+        let single = self.groups.is_empty().then_some(&self.member);
+        self.groups.iter().map(|group| &group.member).chain(single)
+    }
+}
+
+/// A node's part in one of several groups.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupStatus {
+    pub group: u8,
+    /// This node answers the group's clients.
+    pub serving: bool,
+    pub connections: u64,
+    pub member: MemberStatus,
+    pub services: Vec<ServiceStatus>,
+    pub pools: Vec<PoolStatus>,
+    /// Only with the counters of TCP.
+    pub workers: Vec<WorkerStatus>,
+}
+
+impl GroupStatus {
+    /// The group is in sync, or has all its copies without this node.
+    #[must_use]
+    pub fn is_well(&self) -> bool {
+        self.member.pair_in_sync || self.member.standby
+    }
+}
+
+/// A group that an order did not reach, because this node does not serve it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Elsewhere {
+    pub group: u8,
+    pub primary: Option<String>,
 }
 
 /// A service address.
@@ -153,6 +194,9 @@ pub struct BackendOrder {
     /// Its connections are reset.
     #[serde(default)]
     pub reset: bool,
+    /// In an answer: groups that need the same order at their primary.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub elsewhere: Vec<Elsewhere>,
 }
 
 /// Replication over the link, all workers together.
@@ -321,6 +365,9 @@ impl fmt::Display for TcpState {
 /// One connection; if a relay passes it on, the client's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConnRow {
+    /// Absent with one group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<u8>,
     pub shard: u16,
     pub state: TcpState,
     /// The appliance's side.
@@ -396,6 +443,9 @@ pub struct EventRecord {
     /// Grows by one with each event of a run.
     pub seq: u64,
     pub unix_ms: u64,
+    /// Absent with one group, and if it concerns the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<u8>,
     /// `info`, `warning` or `error`.
     pub severity: String,
     pub name: String,

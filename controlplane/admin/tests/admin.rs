@@ -34,6 +34,7 @@ impl AdminSource for Source {
 
     fn events(&self, after: u64, limit: usize) -> Vec<EventRecord> {
         let event = |seq| EventRecord {
+            group: None,
             seq,
             unix_ms: 1_000,
             severity: "info".to_owned(),
@@ -96,6 +97,7 @@ static CAPTURES_ENDED: AtomicU32 = AtomicU32::new(0);
 
 fn row(port: u16, state: TcpState) -> ConnRow {
     ConnRow {
+        group: None,
         shard: 0,
         state,
         local: ([10, 77, 0, 100], port).into(),

@@ -10,7 +10,7 @@ fn with_direct(service: &str, pool: &str, servers: &str) -> Result<NodeConfig, C
 #[test]
 fn servers_on_the_lan_may_answer_clients_themselves() {
     let servers = server("pg1", "10.77.0.11:5432", "") + &server("pg2", "10.77.0.12", "");
-    let config = with_direct("", "", &servers).unwrap().cluster.engine();
+    let config = with_direct("", "", &servers).unwrap().cluster.engine(0);
     let pool = &config.pools[0];
     assert_eq!((pool.forward, pool.direct, pool.can_relay()), (true, true, false));
     let service = config.services.iter().find(|service| service.name == "db").unwrap();

@@ -24,7 +24,7 @@ pub struct EventLog {
 
 impl EventLog {
     /// Keeps an event that happened just now.
-    pub fn push(&self, severity: Severity, name: &str, text: String) {
+    pub fn push(&self, group: Option<u8>, severity: Severity, name: &str, text: String) {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let severity = match severity {
             Severity::Info => "info",
@@ -40,6 +40,7 @@ impl EventLog {
         }
         records.push_back(EventRecord {
             seq,
+            group,
             unix_ms: u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX),
             severity: severity.into(),
             name: name.into(),
@@ -62,7 +63,7 @@ mod tests {
     fn keeps_the_newest_and_numbers_all() {
         let log = EventLog::default();
         for after_us in 0..CAPACITY as u64 + 5 {
-            log.push(Severity::Info, "doubt_settled", after_us.to_string());
+            log.push(None, Severity::Info, "doubt_settled", after_us.to_string());
         }
         let events = log.after(0, usize::MAX);
         assert_eq!(events.len(), CAPACITY);
@@ -74,9 +75,9 @@ mod tests {
     #[test]
     fn what_is_repeated_pushes_nothing_else_out() {
         let log = EventLog::default();
-        log.push(Severity::Warning, "took_over", String::new());
+        log.push(None, Severity::Warning, "took_over", String::new());
         for _ in 0..2 * CAPACITY {
-            log.push(Severity::Warning, "no_backend", String::new());
+            log.push(None, Severity::Warning, "no_backend", String::new());
         }
         let events = log.after(0, usize::MAX);
         assert_eq!((events.len(), events[0].name.as_str()), (CAPACITY, "took_over"));

@@ -12,6 +12,7 @@ use crate::config::Cluster;
 pub fn row(shard: u16, listed: &Listed, cluster: &Cluster) -> ConnRow {
     let info = &listed.client;
     ConnRow {
+        group: None,
         shard,
         state: state(info.state),
         local: socket_address(&info.flow.local),
@@ -41,6 +42,7 @@ pub fn forwarded_row(shard: u16, listed: &ListedForwarded, cluster: &Cluster) ->
         stats: ConnStats { bytes_in: bytes_out, bytes_out: bytes_in, ..stats },
     };
     ConnRow {
+        group: None,
         shard,
         state: state(*known),
         local: socket_address(&info.client.local),

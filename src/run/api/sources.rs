@@ -9,12 +9,14 @@ use std::{
 };
 
 use admin::{
-    AdminSource, BackendOrder, BackendStatus, CaptureRequest, CaptureStream, ConnPage,
-    ConnectionCounts, Declined, EventRecord, Filter, HandoverStatus, KeyNames, LatencyReport,
-    LinkStatus, MemoryStatus, OrderError, PoolStatus, ReloadReport, ServiceStatus, Status,
-    Unavailable, VipStatus, WorkerStatus, types::Counters,
+    AdminSource, BackendOrder, BackendStatus, CaptureRequest, CaptureStream, ConnPage, ConnRow,
+    ConnectionCounts, Declined, Elsewhere, EventRecord, Filter, GroupStatus, HandoverStatus,
+    KeyNames, LatencyReport, LinkStatus, MemoryStatus, OrderError, PoolStatus, ReloadReport,
+    ServiceStatus, Status, Unavailable, VipStatus, WorkerStatus, types::Counters,
 };
-use controlplane::{Accepted, Offer, Order, ReloadView, status::PeerStatus};
+use controlplane::{
+    Accepted, MemberStatus, NodeName, Offer, Order, ReloadView, status::PeerStatus,
+};
 use crossbeam::channel::{Sender, bounded};
 use engine::addr::Endpoint;
 use engine::config::{BackendConfig, PoolConfig, ServiceConfig};
@@ -25,7 +27,7 @@ use worker::{
     query::{AfterReading, Place, Summary},
 };
 
-use super::{EventLog, capture::Captures, health, latency, rows};
+use super::{EventLog, capture::Captures, groups, health, latency, rows};
 use crate::{
     config::{Cluster, KeySource, NodeConfig, versions},
     run::{
@@ -50,7 +52,9 @@ pub struct Sources {
     keys: KeySource,
     cores: Vec<u16>,
     clock: MonotonicClock,
-    member: Sender<Question>,
+    /// One for each group.
+    members: Vec<Sender<Question>>,
+    /// Those of the first group, then those of the next.
     workers: Vec<Sender<Query>>,
     events: Arc<EventLog>,
     register: Option<Health>,
@@ -64,7 +68,7 @@ impl Sources {
         config: &NodeConfig,
         readings: Arc<Readings>,
         clock: MonotonicClock,
-        (member, workers): (Sender<Question>, Vec<Sender<Query>>),
+        (members, workers): (Vec<Sender<Question>>, Vec<Sender<Query>>),
         events: Arc<EventLog>,
         register: Option<Health>,
         cards: CardStatus,
@@ -75,13 +79,26 @@ impl Sources {
             keys,
             cores,
             clock,
-            member,
+            members,
             workers,
             events,
             register,
             captures: Captures::default(),
             cards,
         }
+    }
+
+    /// The first group's also answer for the poll loop as a whole.
+    fn workers_of(&self, group: usize) -> &[Sender<Query>] {
+        &self.workers[group * self.cores.len()..][..self.cores.len()]
+    }
+
+    fn members(&self) -> Result<Vec<MemberStatus>, Unavailable> {
+        self.members.iter().map(|member| ask(member, Question::Status)).collect()
+    }
+
+    fn summaries_of(&self, group: usize) -> Result<Vec<Summary>, Unavailable> {
+        self.workers_of(group).iter().map(|worker| ask(worker, Query::Summary)).collect()
     }
 
     fn summaries(&self) -> Result<Vec<Summary>, Unavailable> {
@@ -91,24 +108,26 @@ impl Sources {
 
 impl AdminSource for Sources {
     fn status(&self) -> Result<Status, Unavailable> {
-        let member = ask(&self.member, Question::Status)?;
+        let members = self.members()?;
         let summaries = self.summaries()?;
         let reading = self.reading_of(&summaries);
         let cluster = &reading.config.cluster;
         // The clock starts with the node.
         let now_us = self.clock.clone().now_us();
-        // The lead claims the addresses for all.
-        let owned = summaries.first().is_some_and(|lead| lead.serving);
-        let rival = summaries.first().and_then(|lead| lead.rival);
-        let mac = cluster.vmac.to_string();
-        let vip = |vip: &crate::config::Cidr| VipStatus {
-            address: vip.to_string(),
-            mac: mac.clone(),
-            owned,
-            conflict: rival
-                .filter(|rival| rival.address == vip.address.into())
-                .map(|rival| rival.mac.to_string()),
+        let cores = self.cores.len();
+        let vip = |vip: &crate::config::Cidr| {
+            // The lead claims a group's addresses for all workers.
+            let group = cluster.announcer(vip.address.into());
+            let lead = &summaries[usize::from(group) * cores];
+            let rival = lead.rival.filter(|rival| rival.address == vip.address.into());
+            VipStatus {
+                address: vip.to_string(),
+                mac: cluster.vmac_of(group).to_string(),
+                owned: lead.serving,
+                conflict: rival.map(|rival| rival.mac.to_string()),
+            }
         };
+        let several = members.iter().zip(summaries.chunks(cores)).filter(|_| members.len() > 1);
         Ok(Status {
             version: env!("CARGO_PKG_VERSION").into(),
             versions: versions::own(),
@@ -116,7 +135,8 @@ impl AdminSource for Sources {
             pid: process::id(),
             now_us,
             uptime_us: now_us,
-            member,
+            member: groups::sum_up(&members),
+            groups: several.map(|(member, own)| self.group_status(member, own)).collect(),
             vips: cluster.vips.iter().map(vip).collect(),
             connections: connection_counts(&summaries, cluster.max_connections),
             memory: memory(&summaries),
@@ -126,14 +146,18 @@ impl AdminSource for Sources {
             handover: handover(&summaries),
             register: self.register.as_ref().map(Health::status),
             ports: self.cards.ports(),
-            workers: summaries.iter().map(|summary| self.worker_status(summary)).collect(),
+            workers: summaries[..cores]
+                .iter()
+                .map(|first| self.worker_status(first, &summaries))
+                .collect(),
         })
     }
 
     fn connections(&self, filter: &Filter, limit: usize) -> Result<ConnPage, Unavailable> {
         let mut page = ConnPage::default();
-        let reading = self.reading_of(&self.summaries()?);
-        for worker in &self.workers {
+        for (worker, summary) in self.workers.iter().zip(self.summaries()?) {
+            let reading = self.readings.of(summary.settings);
+            let group = (self.members.len() > 1).then_some(summary.group);
             let mut next = Some(Place::default());
             while let Some(place) = next {
                 let piece = ask(worker, |answer| Query::Connections(place, answer))?;
@@ -148,7 +172,7 @@ impl AdminSource for Sources {
                     if filter.selects(&row) {
                         page.matched += 1;
                         if page.rows.len() < limit {
-                            page.rows.push(row);
+                            page.rows.push(ConnRow { group, ..row });
                         }
                     }
                 }
@@ -163,13 +187,20 @@ impl AdminSource for Sources {
     }
 
     fn order(&self, order: Order) -> Result<Accepted, OrderError> {
-        Ok(ask(&self.member, |answer| Question::Order(order, answer))??)
+        groups::order(order, &self.members()?, |group| self.give(group, order))
+    }
+
+    fn switch_group(&self, group: u8, to: Option<NodeName>) -> Result<Accepted, Declined> {
+        if usize::from(group) >= self.members.len() {
+            return Err(Declined::no_group(group, self.members.len()));
+        }
+        Ok(self.give(group.into(), Order::Switchover { to })?)
     }
 
     fn latency(&self, reset: bool) -> Result<LatencyReport, Unavailable> {
         let after = if reset { AfterReading::Reset } else { AfterReading::GoOn };
         let ask_one = |worker| ask(worker, |answer| Query::Latency(after, answer));
-        let summaries = self.workers.iter().map(ask_one).collect::<Result<Vec<_>, _>>()?;
+        let summaries = self.workers_of(0).iter().map(ask_one).collect::<Result<Vec<_>, _>>()?;
         Ok(latency::report(&summaries, &self.cores, self.clock.clone().now_us()))
     }
 
@@ -182,12 +213,14 @@ impl AdminSource for Sources {
         let ring = self.keys.read().map_err(|error| Declined::Conflict(error.to_string()))?;
         let keys: Vec<String> = ring.ids().map(|key| key.to_string()).collect();
         if !force {
-            let member = ask(&self.member, Question::Status)?;
+            let member = ask(&self.members[0], Question::Status)?;
             for peer in &member.peers {
                 fits_peer(&keys, peer).map_err(Declined::Conflict)?;
             }
         }
-        ask(&self.member, |done| Question::Keys(ring.clone(), done))?;
+        for member in &self.members {
+            ask(member, |done| Question::Keys(ring.clone(), done))?;
+        }
         for worker in &self.workers {
             ask(worker, |done| Query::Keys(ring.clone(), done))?;
         }
@@ -207,20 +240,18 @@ impl AdminSource for Sources {
     }
 
     fn order_backend(&self, order: BackendOrder) -> Result<BackendOrder, Declined> {
-        let reading = self.reading_of(&self.summaries()?);
-        let found = server(&reading.config.cluster, &order);
-        let (pool, server, configured) = found.map_err(Declined::Conflict)?;
-        let weight = order.weight.unwrap_or(configured);
-        let change = ServerChange::Weight(weight);
-        let found = ServerOrder { pool, server, change, ends: order.reset };
-        for worker in &self.workers {
-            if !ask(worker, |taken| Query::Server(found, taken))? {
-                let message = "this node does not serve: give the order to the one that does, which \
-                               'holdfast status' names";
-                return Err(Declined::Conflict(message.into()));
+        let (mut weight, mut elsewhere) = (None, Vec::new());
+        for (group, MemberStatus { primary, .. }) in (0_u8..).zip(self.members()?) {
+            match self.order_server(group.into(), &order)? {
+                None => elsewhere.push(Elsewhere { group, primary }),
+                holds => weight = holds,
             }
         }
-        self.wait_for(pool, server, weight)?;
+        let Some(weight) = weight else {
+            let message = "this node does not serve: give the order to the one that does, which \
+                           'holdfast status' names";
+            return Err(Declined::Conflict(message.into()));
+        };
         info!(
             pool = order.pool,
             backend = order.backend,
@@ -228,26 +259,42 @@ impl AdminSource for Sources {
             reset = order.reset,
             "server ordered"
         );
-        Ok(BackendOrder { weight: Some(weight), ..order })
+        Ok(BackendOrder { weight: Some(weight), elsewhere, ..order })
     }
 
     fn capture(&self, filter: &Filter, request: CaptureRequest) -> Result<CaptureStream, Declined> {
         let config = &self.readings.current().config;
         let about = (config.node.lan.device.as_str(), &config.cluster.services[..]);
-        self.captures.begin((filter, request), about, self.workers.clone(), self.clock)
+        self.captures.begin((filter, request), about, self.workers_of(0).to_vec(), self.clock)
     }
 }
 
 impl Running for Sources {
-    fn offer(&self, settings: &Arc<Settings>, offer: Offer) -> Result<(), Declined> {
-        for worker in &self.workers {
-            ask(worker, |known| Query::Settings(Arc::clone(settings), known))?;
+    fn offer(&self, settings: &[Arc<Settings>], offer: Offer) -> Result<(), Declined> {
+        for (group, settings) in settings.iter().enumerate() {
+            for worker in self.workers_of(group) {
+                ask(worker, |known| Query::Settings(Arc::clone(settings), known))?;
+            }
         }
-        Ok(ask(&self.member, |answer| Question::Offer(offer, answer))?)
+        for member in &self.members {
+            ask(member, |answer| Question::Offer(offer.clone(), answer))?;
+        }
+        Ok(())
     }
 
     fn look(&self, number: u64) -> Result<(ReloadView, bool), Declined> {
-        let view = ask(&self.member, Question::Reload)?;
+        let views = self.members.iter().map(|member| ask(member, Question::Reload));
+        let mut views = views.collect::<Result<Vec<_>, _>>()?;
+        // The group that is furthest behind speaks for the node.
+        views.sort_by_key(|view| {
+            (view.differs.is_empty(), view.waits_for.is_empty(), view.current == number)
+        });
+        let mut view = views.remove(0);
+        for node in views.into_iter().flat_map(|other| other.waits_for) {
+            if !view.waits_for.contains(&node) {
+                view.waits_for.push(node);
+            }
+        }
         let summaries = self.summaries()?;
         let mut shards = summaries.iter().flat_map(|summary| &summary.shards);
         let settled = shards.all(|shard| shard.settings == number);
@@ -262,8 +309,35 @@ impl Sources {
         self.readings.of(summaries.first().map_or(0, |lead| lead.settings))
     }
 
-    /// Waits until a server has this weight in all shards.
-    fn wait_for(&self, pool: u16, server: u16, weight: u16) -> Result<(), Unavailable> {
+    fn give(&self, group: usize, order: Order) -> Result<Accepted, OrderError> {
+        Ok(ask(&self.members[group], |answer| Question::Order(order, answer))??)
+    }
+
+    /// Returns the weight that holds in the group from now on; `None`: this node does not serve it.
+    fn order_server(&self, group: usize, order: &BackendOrder) -> Result<Option<u16>, Declined> {
+        let reading = self.reading_of(&self.summaries_of(group)?);
+        let found = server(&reading.config.cluster, order);
+        let (pool, server, configured) = found.map_err(Declined::Conflict)?;
+        let weight = order.weight.unwrap_or(configured);
+        let change = ServerChange::Weight(weight);
+        let found = ServerOrder { pool, server, change, ends: order.reset };
+        for worker in self.workers_of(group) {
+            if !ask(worker, |taken| Query::Server(found, taken))? {
+                return Ok(None);
+            }
+        }
+        self.wait_for(group, pool, server, weight)?;
+        Ok(Some(weight))
+    }
+
+    /// Waits until a server has this weight in all shards of a group.
+    fn wait_for(
+        &self,
+        group: usize,
+        pool: u16,
+        server: u16,
+        weight: u16,
+    ) -> Result<(), Unavailable> {
         let until = Instant::now() + PATIENCE;
         let (pool, server) = (usize::from(pool), usize::from(server));
         let follows = |summary: &Summary| {
@@ -271,7 +345,7 @@ impl Sources {
                 summary.shards.iter().filter_map(|shard| shard.pools.get(pool)?.1.get(server));
             servers.all(|counts| counts.weight == weight)
         };
-        while !self.summaries()?.iter().all(follows) {
+        while !self.summaries_of(group)?.iter().all(follows) {
             if Instant::now() > until {
                 let message = "the order waits for the replication link: see 'holdfast status'";
                 return Err(Unavailable(message.into()));
@@ -281,9 +355,31 @@ impl Sources {
         Ok(())
     }
 
-    fn worker_status(&self, summary: &Summary) -> WorkerStatus {
+    fn group_status(&self, member: &MemberStatus, own: &[Summary]) -> GroupStatus {
+        let cluster = &self.reading_of(own).config.cluster;
+        let worker = |summary| {
+            let mut worker = self.worker_status(summary, own);
+            worker.counters.retain(|name, _| name.starts_with("tcp_"));
+            worker.gauges.clear();
+            worker
+        };
+        GroupStatus {
+            group: own[0].group,
+            serving: own[0].serving,
+            connections: connection_counts(own, cluster.max_connections).open,
+            member: member.clone(),
+            services: services(own, cluster),
+            pools: pools(own, cluster),
+            workers: own.iter().map(worker).collect(),
+        }
+    }
+
+    /// The worker of `summary`, with its shards in `all`.
+    fn worker_status(&self, summary: &Summary, all: &[Summary]) -> WorkerStatus {
+        let shards =
+            || all.iter().filter(|it| it.worker == summary.worker).flat_map(|it| &it.shards);
         let mut counters = named(summary.counters.iter());
-        for shard in &summary.shards {
+        for shard in shards() {
             add(&mut counters, "tcp_", shard.counters.iter());
         }
         counters.insert("events_lost".into(), summary.events_lost);
@@ -292,12 +388,8 @@ impl Sources {
         WorkerStatus {
             index: summary.worker,
             core: self.cores.get(usize::from(summary.worker)).copied().map(u32::from),
-            shards: summary.shards.iter().map(|shard| shard.index).collect(),
-            connections: summary
-                .shards
-                .iter()
-                .map(|shard| u64::from(shard.memory.connections))
-                .sum(),
+            shards: shards().map(|shard| shard.index).collect(),
+            connections: shards().map(|shard| u64::from(shard.memory.connections)).sum(),
             counters,
             gauges,
         }
@@ -414,6 +506,9 @@ fn address(backend: &BackendConfig) -> String {
 }
 
 fn pools(summaries: &[Summary], cluster: &Cluster) -> Vec<PoolStatus> {
+    // Groups may differ in weights and addresses: those of a group that is served here are shown.
+    let mut served_last: Vec<_> = summaries.iter().collect();
+    served_last.sort_by_key(|summary| summary.serving);
     let status = |(index, config): (usize, &PoolConfig)| {
         let backend = |backend: &BackendConfig| BackendStatus {
             name: backend.name.clone(),
@@ -424,7 +519,7 @@ fn pools(summaries: &[Summary], cluster: &Cluster) -> Vec<PoolStatus> {
         };
         let backends = config.backends.iter().map(backend).collect();
         let mut all = PoolStatus { name: config.name.clone(), backends, ..PoolStatus::default() };
-        for shard in summaries.iter().flat_map(|summary| &summary.shards) {
+        for shard in served_last.iter().flat_map(|summary| &summary.shards) {
             let Some((counts, backends)) = shard.pools.get(index) else { continue };
             add(&mut all.counters, "", counts.iter());
             for (place, (sum, counts)) in all.backends.iter_mut().zip(backends).enumerate() {

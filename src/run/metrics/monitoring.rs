@@ -35,7 +35,7 @@ fn dashboard_fits_any_scrape_interval_and_what_it_takes_from_several_nodes_is_tr
 
 #[test]
 fn dashboard_and_alerts_ask_for_what_there_is() {
-    let mut status = testing::primary();
+    let mut status = testing::two_groups();
     status.register = Some(RegisterStatus::Etcd(Default::default()));
     let counters = Counters::default();
     let counters = counters.iter().map(|(name, value)| (name.to_owned(), value)).collect();

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
-use admin::{Bucket, Counters, Distribution, LatencyReport, RegisterStatus, Status};
+use admin::{Bucket, Counters, Distribution, GroupStatus, LatencyReport, RegisterStatus, Status};
 use controlplane::{NodeState, status::PathStatus};
 
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -154,6 +154,7 @@ fn seconds(us: u64) -> f64 {
 pub fn text(status: &Status, latency: &LatencyReport) -> String {
     let mut all = Metrics::default();
     node(status, &mut all);
+    status.groups.iter().for_each(|one| group(one, &mut all));
     peers(status, &mut all);
     register(status, &mut all);
     ports(status, &mut all);
@@ -185,7 +186,7 @@ fn node(status: &Status, all: &mut Metrics) {
     let labels =
         [("cluster", &*status.cluster), ("node", &member.node), ("version", &status.version)];
     all.gauge("info", "The node.", &labels, 1.0);
-    let serves = status.vips.iter().any(|vip| vip.owned);
+    let serves = crate::status::is_serving(status);
     all.gauge("serving", "Whether this node owns the service address.", &[], number(serves));
     let help = "Whether there is a backup, and all that are in sync agree on that.";
     all.gauge("in_sync", help, &[], number(member.pair_in_sync));
@@ -210,6 +211,33 @@ fn node(status: &Status, all: &mut Metrics) {
     let stalls = member.counters.own_stalls as f64;
     let help = "Times that the poll loop stood still for longer than the detection timeout.";
     all.add("counter", "own_stalls_total", help, &[], stalls);
+}
+
+fn group(group: &GroupStatus, all: &mut Metrics) {
+    let (member, index) = (&group.member, group.group.to_string());
+    let label = ("group", &*index);
+    let at_home = member.primary == member.home;
+    for (name, help, value) in [
+        ("serving", "Whether this node serves the group.", number(group.serving)),
+        ("in_sync", "Whether the group is in sync, or has its copies.", number(group.is_well())),
+        ("at_home", "Whether the group's home serves it.", number(at_home)),
+        ("epoch", "Grows at each change of the group's roles.", member.epoch as f64),
+        ("connections", "The group's connections in any state.", group.connections as f64),
+    ] {
+        all.gauge(&format!("group_{name}"), help, &[label], value);
+    }
+    for service in &group.services {
+        let (help, labels) =
+            ("The group's connections of a service.", [label, ("service", &service.name)]);
+        all.gauge("group_service_connections", help, &labels, service.connections as f64);
+    }
+    for pool in &group.pools {
+        for server in &pool.backends {
+            let labels = [label, ("pool", &pool.name), ("backend", &server.name)];
+            let help = "The group's clients of a server.";
+            all.gauge("group_backend_connections", help, &labels, server.connections as f64);
+        }
+    }
 }
 
 fn role_of(state: &NodeState) -> String {

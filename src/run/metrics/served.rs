@@ -6,14 +6,16 @@
 
 use std::{collections::HashMap, mem};
 
-use admin::Status;
+use admin::{PoolStatus, ServiceStatus, Status, WorkerStatus};
 
 /// What was counted so far. What happens between two looks counts as a whole or not at all, so look every few
 /// seconds: a change of roles may be in between.
 #[derive(Debug, Default)]
 pub struct Served {
-    /// Totals as the node had them at the last look.
-    previous: HashMap<String, u64>,
+    /// Totals as each group had them at the last look.
+    previous: HashMap<(u8, String), u64>,
+    /// The groups that it served then, and since when.
+    served: Vec<(u8, u64)>,
     /// What they have grown by while the node served.
     counted: HashMap<String, u64>,
     shards_taken: u64,
@@ -25,31 +27,61 @@ impl Served {
         let serves = status.vips.iter().any(|vip| vip.owned);
         // What came with a shard happened elsewhere.
         let shards_taken = mem::replace(&mut self.shards_taken, status.handover.shards_taken);
-        let is_ours = serves && shards_taken == self.shards_taken;
-        let before = mem::take(&mut self.previous);
+        let took_none = shards_taken == self.shards_taken;
+        let (before, served) = (mem::take(&mut self.previous), mem::take(&mut self.served));
+        let mut add = |group: u8, is_ours: bool, totals: Totals<'_>| {
+            for (name, total) in totals {
+                let key = (group, name.clone());
+                let known = before.get(&key).copied().unwrap_or(0);
+                *self.counted.entry(name).or_default() +=
+                    if is_ours { total.saturating_sub(known) } else { 0 };
+                self.previous.insert(key, *total);
+            }
+        };
+        if status.groups.is_empty() {
+            add(0, serves && took_none, replicated(status));
+        }
+        for group in &mut status.groups {
+            // If it has served all along, the shards were another group's.
+            let term = (group.group, group.member.since_us);
+            let is_ours = group.serving && (took_none || served.contains(&term));
+            self.served.extend(group.serving.then_some(term));
+            add(
+                group.group,
+                is_ours,
+                totals(&mut group.workers, &mut group.services, &mut group.pools),
+            );
+        }
         for (name, total) in replicated(status) {
-            let known = before.get(&name).copied().unwrap_or(0);
-            let counted = self.counted.entry(name.clone()).or_default();
-            *counted += if is_ours { total.saturating_sub(known) } else { 0 };
-            self.previous.insert(name, mem::replace(total, *counted));
+            *total = self.counted.get(&name).copied().unwrap_or(0);
         }
     }
 }
 
 /// Each total of the replicated state, with a name of its own.
-fn replicated(status: &mut Status) -> Vec<(String, &mut u64)> {
+type Totals<'a> = Vec<(String, &'a mut u64)>;
+
+fn replicated(status: &mut Status) -> Totals<'_> {
+    totals(&mut status.workers, &mut status.services, &mut status.pools)
+}
+
+fn totals<'a>(
+    workers: &'a mut [WorkerStatus],
+    services: &'a mut [ServiceStatus],
+    pools: &'a mut [PoolStatus],
+) -> Totals<'a> {
     let mut all = Vec::new();
-    for worker in &mut status.workers {
+    for worker in workers {
         let totals = worker.counters.iter_mut().filter(|(name, _)| name.starts_with("tcp_"));
         all.extend(totals.map(|(name, total)| (format!("worker {} {name}", worker.index), total)));
     }
-    for service in &mut status.services {
+    for service in services {
         let totals = service.counters.iter_mut();
         all.extend(
             totals.map(|(name, total)| (format!("service {:?} {name}", service.name), total)),
         );
     }
-    for pool in &mut status.pools {
+    for pool in pools {
         let totals = pool.counters.iter_mut();
         all.extend(totals.map(|(name, total)| (format!("pool {:?} {name}", pool.name), total)));
         for backend in &mut pool.backends {
@@ -67,8 +99,6 @@ fn replicated(status: &mut Status) -> Vec<(String, &mut u64)> {
 
 #[cfg(test)]
 mod tests {
-    use admin::WorkerStatus;
-
     use super::*;
     use crate::status::testing;
 
@@ -97,6 +127,20 @@ mod tests {
             found[0]
         };
         looks.iter().map(look).collect()
+    }
+
+    #[test]
+    fn only_served_groups_count_even_while_another_joins() {
+        let mut served = Served::default();
+        let counted = [(0, 0, 5), (4, 900, 8)].map(|(shards_taken, followed, own)| {
+            let mut status = testing::two_groups();
+            status.handover.shards_taken = shards_taken;
+            status.groups[0].pools[0].backends[0].opened = followed;
+            status.groups[1].pools[0].backends[0].opened = own;
+            served.count(&mut status);
+            status.pools[0].backends[0].opened
+        });
+        assert_eq!(counted, [5, 8]);
     }
 
     #[test]

@@ -94,12 +94,18 @@ async fn follow(readings: &Readings, workers: &[Sender<Query>]) {
             true => Vec::new(),
             false => workers.iter().filter_map(|worker| ask(worker, Query::Summary)).collect(),
         };
-        // The shards number their servers by the same configuration as the lead.
-        let current = summaries.first().map(|lead: &Summary| readings.of(lead.settings));
+        // The shards number their servers by the same configuration as the lead of a group that is served here.
+        let current = summaries
+            .iter()
+            .min_by_key(|it: &&Summary| !it.serving)
+            .map(|lead| readings.of(lead.settings));
         known.renew(current.unwrap_or_else(|| readings.current()));
         known.ask(&mut asked);
         if summaries.len() == workers.len() {
-            known.give_orders(&summaries, workers);
+            let cores = known.reading.config.node.cores.len();
+            for (summaries, workers) in summaries.chunks(cores).zip(workers.chunks(cores)) {
+                known.give_orders(summaries, workers);
+            }
         }
         let look = sleep(LOOK_EVERY);
         tokio::pin!(look);
@@ -194,7 +200,7 @@ impl Known {
         );
     }
 
-    /// Has the shards of a serving node go on with what they do not know yet.
+    /// Has the shards of one group, if it is served here, go on with what they do not know yet.
     fn give_orders(&mut self, summaries: &[Summary], workers: &[Sender<Query>]) {
         let shards: Vec<&ShardSummary> = summaries.iter().flat_map(|it| &it.shards).collect();
         let number = self.reading.number;

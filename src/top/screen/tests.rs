@@ -33,7 +33,7 @@ fn answer(second: u64) -> Answer {
 
 fn event(seq: u64, text: &str) -> EventRecord {
     let (severity, name) = ("warning".into(), "took_over".into());
-    EventRecord { seq, unix_ms: 3_723_000, severity, name, text: text.into() }
+    EventRecord { group: None, seq, unix_ms: 3_723_000, severity, name, text: text.into() }
 }
 
 /// A screen that has had two answers.

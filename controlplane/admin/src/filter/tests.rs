@@ -4,6 +4,7 @@ use proptest::prelude::*;
 
 fn row(local: &str, remote: &str, state: TcpState, service: &str) -> ConnRow {
     ConnRow {
+        group: None,
         shard: 0,
         state,
         local: local.parse().unwrap(),

@@ -1,0 +1,184 @@
+//! `cluster.groups`: its keys, and each group's part of the addresses, services and pools.
+
+use engine::{
+    addr::Addr,
+    config::{PoolConfig, ServiceConfig, ServiceKind},
+    wire::ethernet::Mac,
+};
+use replication::MAX_PEERS;
+use serde::Serialize;
+use worker::{Layout, PORTS_PER_GROUP, Split};
+
+use super::{Cidr, Cluster, MacAddress, Node, checker::Checker, schema::ClusterSection};
+
+/// The default of `node.home_after_s`.
+pub const HOME_AFTER_S: u32 = 60;
+/// Of all groups together.
+const MAX_SHARDS: u16 = 4096;
+
+/// What decides a connection's group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum GroupBy {
+    Address,
+    Hash,
+}
+
+impl Cluster {
+    /// How connections, addresses and shards are divided.
+    pub fn layout(&self) -> Layout {
+        let (groups, shards) = (self.groups, self.shards);
+        match self.group_by {
+            Some(GroupBy::Address) => Layout { groups, split: Split::Address, shards },
+            _ => Layout { groups, split: Split::Hash, shards: shards * u16::from(groups) },
+        }
+    }
+
+    /// The group that announces a service address.
+    pub fn announcer(&self, vip: Addr) -> u8 {
+        let vips: Vec<Addr> = self.vips.iter().map(|vip| vip.address.into()).collect();
+        self.layout().of_address(&vips, vip).unwrap_or(0)
+    }
+
+    /// Where a group's clients send to.
+    pub fn vmac_of(&self, group: u8) -> MacAddress {
+        MacAddress(self.layout().vmac(Mac(self.vmac.0), group).0)
+    }
+
+    /// Each virtual MAC once, the first group's first.
+    pub fn vmacs(&self) -> impl Iterator<Item = MacAddress> {
+        let count = if self.group_by == Some(GroupBy::Address) { self.groups } else { 1 };
+        (0..count).map(|group| self.vmac_of(group))
+    }
+
+    /// The service addresses at which a group has connections.
+    pub fn vips_of(&self, group: u8) -> impl Iterator<Item = Addr> {
+        let shared = self.group_by != Some(GroupBy::Address);
+        let vips = self.vips.iter().map(|vip| Addr::from(vip.address));
+        vips.filter(move |vip| shared || self.announcer(*vip) == group)
+    }
+
+    /// The groups that get clients of any such service.
+    pub(super) fn groups_with(&self, such: impl Fn(&ServiceConfig) -> bool) -> Vec<u8> {
+        (0..self.groups)
+            .filter(|group| self.vips_of(*group).any(|vip| self.listens(vip, &such)))
+            .collect()
+    }
+
+    fn listens(&self, vip: Addr, such: impl Fn(&ServiceConfig) -> bool) -> bool {
+        self.services.iter().any(|service| such(service) && service.has_vip(vip))
+    }
+
+    /// A group's part of a pool. By hash the engine divides it among all shards.
+    pub(super) fn pool_of(&self, group: u8, index: usize) -> PoolConfig {
+        let mut pool = self.pools[index].clone();
+        if self.group_by != Some(GroupBy::Address) {
+            return pool;
+        }
+        // A server's answers go to the group of the source address.
+        pool.sources.retain(|source| self.announcer(*source) == group);
+        let users = self.groups_with(|service| uses(service, index));
+        if let Some(place) = users.iter().position(|user| *user == group) {
+            // The parts add up to the limit exactly.
+            for most in
+                pool.backends.iter_mut().filter_map(|server| server.max_connections.as_mut())
+            {
+                *most = (*most + place as u32) / users.len() as u32;
+            }
+        }
+        pool
+    }
+}
+
+fn uses(service: &ServiceConfig, index: usize) -> bool {
+    let ServiceKind::Relay { pool } = service.kind else { return false };
+    let routed = service.clients.routes.iter().any(|route| usize::from(route.pool) == index);
+    routed || usize::from(pool) == index && !service.clients.routes_only
+}
+
+/// `groups`, `group_by` and `copies`.
+pub fn keys(
+    section: &ClusterSection,
+    vips: Option<&[Cidr]>,
+    peers: usize,
+    check: &mut Checker,
+) -> (u8, Option<GroupBy>, Option<u8>) {
+    let nodes = peers.clamp(1, MAX_PEERS) as u8 + 1;
+    let mut up_to_nodes = |key, value: u8, least| {
+        let hint = format!("expected {least} to {nodes}, the number of nodes");
+        check.require(
+            (least..=nodes).contains(&value),
+            key,
+            format!("{value} is out of range"),
+            &hint,
+        );
+        value.clamp(least, nodes)
+    };
+    let groups = up_to_nodes("cluster.groups", section.groups.unwrap_or(1), 1);
+    let copies = section.copies.map(|copies| up_to_nodes("cluster.copies", copies, 2));
+    let vips = vips.unwrap_or_default();
+    let ipv4 = vips.iter().filter(|vip| vip.address.is_ipv4()).count();
+    let enough =
+        [ipv4, vips.len() - ipv4].iter().all(|&count| count == 0 || count >= groups.into());
+    let choices = [("address", GroupBy::Address), ("hash", GroupBy::Hash)];
+    let asked =
+        section.group_by.as_ref().and_then(|word| check.choice("cluster.group_by", word, &choices));
+    let by = asked.unwrap_or(if enough { GroupBy::Address } else { GroupBy::Hash });
+    (groups, (groups > 1).then_some(by), copies)
+}
+
+/// Refuses what can't work with several groups.
+pub fn together(cluster: &Cluster, node: &Node, check: &mut Checker) {
+    let (groups, shards) = (u16::from(cluster.groups), cluster.shards);
+    if groups == 1 {
+        return;
+    }
+    let what = "moves all service addresses to one node, and several nodes serve";
+    check.require(node.claim.is_none(), "node.claim", what, "remove it, or cluster.groups");
+    let what = format!("{shards} for each of {groups} groups are more than {MAX_SHARDS}");
+    let hint = format!("expected at most {}", MAX_SHARDS / groups);
+    check.require(shards * groups <= MAX_SHARDS, "cluster.shards", what, &hint);
+    let highest = u16::MAX - groups * PORTS_PER_GROUP + 1;
+    let what = format!("each of {groups} groups needs {PORTS_PER_GROUP} ports from there on");
+    let hint = format!("expected at most {highest}");
+    check.require(cluster.control_port <= highest, "cluster.control_port", what, &hint);
+    for group in (0..cluster.groups).filter(|group| cluster.vips_of(*group).next().is_none()) {
+        let hint =
+            format!("expected {groups} addresses of one IP version in cluster.vip, or \"hash\"");
+        check.fail("cluster.group_by", format!("group {group} would have no address"), hint);
+    }
+    for (index, pool) in cluster.pools.iter().enumerate() {
+        let users = cluster.groups_with(|service| uses(service, index));
+        users.iter().for_each(|group| sources(cluster, *group, index, check));
+        let least = (u32::from(shards) * users.len() as u32).max(cluster.layout().shards.into());
+        let lowest = pool.backends.iter().filter_map(|server| server.max_connections).min();
+        if let Some(most) = lowest.filter(|most| *most < least) {
+            let what = format!("{most} is less than one for each of the groups' {least} shards");
+            let hint =
+                format!("expected {least} at least for each server, or a smaller cluster.shards");
+            check.fail(&format!("cluster.pool[{index}].max_connections"), what, hint);
+        }
+    }
+}
+
+/// A group needs a source of its own where the client's service address will not do.
+fn sources(cluster: &Cluster, group: u8, index: usize, check: &mut Checker) {
+    let (pool, own) = (&cluster.pools[index], cluster.pool_of(group, index).sources);
+    let is_missed = |source: &&Addr| {
+        let like = |other: &Addr| other.is_same_version(source);
+        let mut vips = cluster
+            .vips_of(group)
+            .filter(|vip| cluster.listens(*vip, |service| uses(service, index)));
+        // A name may lead to either IP version.
+        pool.backends.iter().any(|server| !server.host.is_empty() || like(&server.endpoint.addr))
+            && (pool.direct || vips.any(|vip| !like(&vip)))
+            && !own.iter().any(like)
+    };
+    if let Some(source) = pool.sources.iter().find(is_missed) {
+        let what =
+            format!("group {group} can't connect from {source}, an address of another group");
+        let hint =
+            "give each group a source of that IP version, or set cluster.group_by = \"hash\"";
+        check.fail(&format!("cluster.pool[{index}].source"), what, hint);
+    }
+}

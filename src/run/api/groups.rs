@@ -1,0 +1,110 @@
+//! A node's groups as one: their status summed up, and orders for all of them.
+
+use admin::OrderError;
+use controlplane::{Accepted, MemberStatus, NodeState, Order};
+
+/// The node's status, from that in each group.
+pub fn sum_up(members: &[MemberStatus]) -> MemberStatus {
+    use NodeState::{Backup, Forming, Joining, Primary, Starting};
+    if let [only] = members {
+        return only.clone();
+    }
+    let all = || members.iter();
+    let highest = [Primary, Backup, Joining, Forming, Starting]
+        .into_iter()
+        .find_map(|state| all().find(|member| member.state == state));
+    let mut node = highest.unwrap_or(&members[0]).clone();
+    let mut needed = all().enumerate().filter(|(_, member)| !member.standby);
+    node.reason = needed
+        .find_map(|(group, member)| Some(format!("group {group}: {}", member.reason.as_ref()?)));
+    node.pair_in_sync = all().all(|member| member.pair_in_sync || member.standby);
+    node.drained = all().all(|member| member.drained);
+    node.standby = all().all(|member| member.standby);
+    node.silent = all().any(|member| member.silent);
+    node.epoch = all().map(|member| member.epoch).sum();
+    node.home = None;
+    node.reload = all().find_map(|member| member.reload.clone());
+    node.switchover =
+        all().filter_map(|member| member.switchover.clone()).max_by_key(|last| last.began_us);
+    let took_over = all().filter(|member| member.takeover.is_some());
+    let last = took_over.max_by_key(|member| (member.state == Primary, member.since_us));
+    node.takeover = last.and_then(|member| member.takeover);
+    // Stalls and strangers are the node's: each group would count them again.
+    node.counters = members[0].counters;
+    for member in members {
+        if member.in_sync.len() < node.in_sync.len() {
+            node.in_sync.clone_from(&member.in_sync);
+        }
+        if node.refusals.is_empty() {
+            node.refusals.clone_from(&member.refusals);
+        }
+        for (sum, peer) in node.peers.iter_mut().zip(&member.peers) {
+            // With `copies` no peer is in all groups.
+            sum.in_sync |= peer.in_sync && node.pair_in_sync;
+            if peer.state.as_deref() == Some("primary") {
+                sum.state.clone_from(&peer.state);
+            }
+        }
+    }
+    node
+}
+
+/// Has `give` pass an order to each group that it concerns, up to the first refusal. Served groups come first: a
+/// node that cannot hand them over stays a backup of the others.
+pub fn order(
+    order: Order,
+    members: &[MemberStatus],
+    mut give: impl FnMut(usize) -> Result<Accepted, OrderError>,
+) -> Result<Accepted, OrderError> {
+    let (mut groups, others): (Vec<_>, Vec<_>) =
+        (0..members.len()).partition(|group| members[*group].state == NodeState::Primary);
+    if groups.is_empty() || !matches!(order, Order::Switchover { .. }) {
+        groups.extend(others);
+    }
+    let mut outcome = Accepted::NothingToDo;
+    for group in groups {
+        let accepted = give(group)?;
+        if outcome == Accepted::NothingToDo {
+            outcome = accepted;
+        }
+    }
+    Ok(outcome)
+}
+
+#[cfg(test)]
+mod tests {
+    use controlplane::OrderRefused;
+
+    use super::*;
+    use crate::status::testing;
+
+    fn members() -> Vec<MemberStatus> {
+        testing::two_groups().members().cloned().collect()
+    }
+
+    #[test]
+    fn node_is_primary_with_any_group_and_in_sync_with_all() {
+        let mut members = members();
+        members[0].pair_in_sync = false;
+        let node = sum_up(&members);
+        assert_eq!((node.state, node.pair_in_sync), (NodeState::Primary, false));
+        members[0].standby = true;
+        assert!(sum_up(&members).pair_in_sync);
+    }
+
+    #[test]
+    fn orders_go_to_served_groups_first() {
+        let reached = |what, answer: Result<Accepted, OrderError>| {
+            let mut reached = Vec::new();
+            let outcome = order(what, &members(), |group| {
+                reached.push(group);
+                answer.clone()
+            });
+            assert_eq!(outcome, answer);
+            reached
+        };
+        assert_eq!(reached(Order::Switchover { to: None }, Ok(Accepted::Done)), [1]);
+        assert_eq!(reached(Order::Drain, Ok(Accepted::Done)), [1, 0]);
+        assert_eq!(reached(Order::Drain, Err(OrderRefused::Busy.into())), [1]);
+    }
+}

@@ -1,0 +1,72 @@
+//! The groups of a node, a line for each.
+
+use admin::{GroupStatus, Status};
+
+use crate::text::{self, Table};
+
+/// Who serves each group, and who follows. Nothing with one group.
+pub fn render(status: &Status) -> String {
+    if status.groups.is_empty() {
+        return String::new();
+    }
+    let mut table = Table::with_headings(&[
+        "group",
+        "here",
+        "primary",
+        "home",
+        "in sync",
+        "epoch",
+        "connections",
+    ]);
+    for group in &status.groups {
+        let member = &group.member;
+        let name = |node: &Option<String>| text::printable(node.as_deref().unwrap_or("nobody"));
+        let in_sync = if group.is_well() { member.in_sync.join(", ") } else { "NO".into() };
+        table.row([
+            group.group.to_string(),
+            role(group),
+            name(&member.primary),
+            name(&member.home),
+            text::printable(&in_sync),
+            member.epoch.to_string(),
+            text::count(group.connections),
+        ]);
+    }
+    format!("\n{}", table.render(0))
+}
+
+fn role(GroupStatus { member, .. }: &GroupStatus) -> String {
+    if member.standby {
+        return "standby".into();
+    }
+    format!("{:?}{}", member.state, if member.drained { ", drained" } else { "" }).to_lowercase()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{json, to_value};
+
+    use super::*;
+    use crate::status::{Summary, testing};
+
+    #[test]
+    fn each_group_has_a_line_and_an_entry() {
+        let mut status = testing::two_groups();
+        status.groups[0].member.pair_in_sync = false;
+        let words = render(&status).split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(words.ends_with("0 backup b b NO 7 4 1 primary a a a, b 7 4"), "{words}");
+        let json = to_value(Summary::of(&status)).unwrap();
+        let served = json!({
+            "group": 1, "role": "primary", "primary": "a", "home": "a", "in_sync": true, "epoch": 7,
+            "connections": 4,
+        });
+        assert_eq!((&json["groups"][1], &json["serving"]), (&served, &json!(true)));
+    }
+
+    #[test]
+    fn one_group_is_not_mentioned() {
+        let status = testing::primary();
+        assert_eq!(render(&status), "");
+        assert!(!to_value(Summary::of(&status)).unwrap().to_string().contains("group"));
+    }
+}
