@@ -93,6 +93,10 @@ pub struct Common {
     /// Print rate and longest stall five times a second, to standard error
     #[arg(long)]
     pub live: bool,
+    /// List each connection's stalls of at least this length in the JSON
+    #[arg(long, value_name = "MS", requires = "json",
+          value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
+    pub list_gaps: Option<u64>,
     /// Seed of the bytes that are sent
     #[arg(long, default_value_t = 1)]
     pub seed: u64,

@@ -96,7 +96,7 @@ fn drive<C: Client>(
     plan: Plan,
     client: impl Fn(u32) -> C,
 ) -> anyhow::Result<ExitCode> {
-    let Common { target, connections, json, .. } = plan.common;
+    let Common { target, connections, json, list_gaps, .. } = plan.common;
     let needed = u64::from(connections) + SPARE_DESCRIPTORS;
     if let Err((limit, error)) = system::allow_files(needed) {
         anyhow::bail!(
@@ -106,6 +106,9 @@ fn drive<C: Client>(
     }
     let mut clients: Vec<_> =
         (0..connections).map(|index| (client(index), Connection::new(target))).collect();
+    for (_, connection) in &mut clients {
+        connection.record.stall.list_from_us = list_gaps.map(|ms| ms * 1000);
+    }
     let mut tools = C::tools()?;
     let clock = Clock::start();
     event_loop::run(&mut clients, &mut tools, clock, &plan).context("the run was broken off")?;

@@ -14,6 +14,10 @@ pub struct Gap {
 pub struct Stall {
     waiting_since_us: Option<u64>,
     longest: Gap,
+    /// Gaps of at least this length are listed.
+    pub list_from_us: Option<u64>,
+    /// Those that have ended, oldest first.
+    pub listed: Vec<Gap>,
 }
 
 impl Stall {
@@ -50,12 +54,26 @@ impl Stall {
 
     fn end_gap(&mut self, now_us: u64) {
         self.longest = self.longest(now_us);
+        let gap = self.current(now_us);
+        if self.list_from_us.is_some_and(|from_us| gap.length_us >= from_us) {
+            self.listed.push(gap);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_long_gaps_are_listed() {
+        let mut stall = Stall { list_from_us: Some(50), ..Stall::default() };
+        for now_us in [100, 160, 209, 259] {
+            stall.progress(now_us);
+        }
+        let long = [Gap { length_us: 60, began_us: 100 }, Gap { length_us: 50, began_us: 209 }];
+        assert_eq!(stall.listed, long);
+    }
 
     #[test]
     fn longest_gap_is_kept_with_its_begin() {

@@ -64,6 +64,9 @@ pub struct ConnectionVerdict {
     pub longest_gap_us: u64,
     /// When that began.
     pub longest_gap_at_unix_us: u64,
+    /// With `--list-gaps`: when each long stall began, and its length.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub gaps_us: Vec<(u64, u64)>,
     /// When it was opened.
     pub opened_unix_us: Option<u64>,
     /// When it was over.
@@ -157,6 +160,7 @@ impl ConnectionVerdict {
         let gap = longest(record, now_us);
         let reset = record.failure == Some(Failure::Reset);
         let unix = |at_us: Option<u64>| at_us.map(|at_us| clock.unix_us(at_us));
+        let listed = record.stall.listed.iter();
         ConnectionVerdict {
             local: record.local.map(|local| local.to_string()),
             bytes: record.bytes,
@@ -164,6 +168,7 @@ impl ConnectionVerdict {
             errors: (record.failure.is_some() && !reset).into(),
             longest_gap_us: gap.length_us,
             longest_gap_at_unix_us: clock.unix_us(gap.began_us),
+            gaps_us: listed.map(|gap| (clock.unix_us(gap.began_us), gap.length_us)).collect(),
             opened_unix_us: unix(record.opened_us),
             ended_unix_us: unix(record.ended_us),
             failure: record.failure.as_ref().map(ToString::to_string),
