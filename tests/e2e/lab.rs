@@ -101,6 +101,13 @@ impl Lab {
         lab_with(&self.settings, arguments)
     }
 
+    /// The same with further settings.
+    pub fn run_with(&self, settings: &[(&'static str, &str)], arguments: &[&str]) -> String {
+        let mut all = self.settings.clone();
+        all.extend(settings.iter().map(|&(name, value)| (name, value.into())));
+        lab_with(&all, arguments)
+    }
+
     pub fn primary(&self) -> String {
         lab(&["primary"])
     }
@@ -187,7 +194,7 @@ impl Lab {
 impl Drop for Lab {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            for node in ["a", "b", "c", "etcd"] {
+            for node in ["a", "b", "c", "d", "etcd"] {
                 let log = Path::new("/var/tmp/holdfast-lab").join(format!("{node}.log"));
                 let Ok(text) = std::fs::read_to_string(log) else { continue };
                 let tail: Vec<_> = text.lines().rev().take(30).collect();
@@ -262,12 +269,14 @@ pub fn in_namespace(namespace: &str, program: &str) -> Command {
     command
 }
 
+/// The binary under test: cargo's, or like the scripts' the one in `HOLDFAST_BIN`.
 pub fn holdfast_path() -> String {
-    env!("CARGO_BIN_EXE_holdfast").into()
+    let chosen = std::env::var("HOLDFAST_BIN").map(|folder| folder + "/holdfast");
+    chosen.unwrap_or_else(|_| env!("CARGO_BIN_EXE_holdfast").into())
 }
 
 fn tool_path(name: &str) -> String {
-    let beside = Path::new(env!("CARGO_BIN_EXE_holdfast")).with_file_name(name);
+    let beside = Path::new(&holdfast_path()).with_file_name(name);
     assert!(beside.exists(), "{} is not built: run scripts/setup", beside.display());
     beside.to_str().expect("path is UTF-8").into()
 }

@@ -1,4 +1,4 @@
-//! End to end: two or three nodes and unmodified kernel clients in the namespaces of `scripts/lab`.
+//! End to end: two to four nodes and unmodified kernel clients in the namespaces of `scripts/lab`.
 //!
 //! These tests need root, and share one lab: `scripts/test` runs them one after the other, the ignored
 //! ones with `--all` only. What a client must see (every byte right, no reset) is judged by
@@ -11,6 +11,7 @@ mod direct;
 mod etcd;
 mod flood;
 mod forwarding;
+mod groups;
 mod guard;
 mod ingress;
 mod input;

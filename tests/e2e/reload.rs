@@ -9,11 +9,11 @@ use crate::lab::{
     Client, DISCARD, ECHO, Lab, RATE, STREAM, VIP, holdfast_path, let_flow, wait_for,
 };
 
-const SERVICE: &str = "[[cluster.service]]\nname = \"late\"\nkind = \"echo\"\nport = 8007\n";
+pub const SERVICE: &str = "[[cluster.service]]\nname = \"late\"\nkind = \"echo\"\nport = 8007\n";
 const LEN: usize = 6_000_000;
 
 /// Adds lines to a node's file.
-fn write(lab: &Lab, node: &str, lines: &str) {
+pub fn write(lab: &Lab, node: &str, lines: &str) {
     let path = lab.www().with_file_name(format!("{node}.toml"));
     let mut file = OpenOptions::new().append(true).open(path).expect("the node's file");
     write!(file, "\n{lines}\n").expect("it can be written");

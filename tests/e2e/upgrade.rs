@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::lab::{Lab, holdfast_path, wait_for};
+use crate::groups::{assert_all_answer, groups_at, wait_for_roles};
+use crate::lab::{Lab, holdfast_path, let_flow, wait_for};
 use crate::switchover::{in_sync, order};
 use crate::takeover::{serving, standing, survives, survives_in};
 
@@ -45,12 +46,34 @@ fn connections_survive_the_upgrade_of_the_last_release() {
     let last = build("last-release");
     let lab = Lab::up().set("LAB_OFFLOADS", "off");
     lab.run(&["up"]);
-    survives_in(
+    let lab = survives_in(
         lab.running(&last),
         &[],
         |lab| upgrade(lab, &[]),
         |lab| serving(lab, "b") && in_sync(lab),
     );
+    step_to_two_groups(lab.running(&holdfast_path()));
+}
+
+/// Both files change and both nodes restart, which ends all connections. Node b serves at first.
+fn step_to_two_groups(lab: Lab) {
+    let lab = lab.set("LAB_HOME_AFTER_S", "1").set("LAB_LONE_START_MS", "5000");
+    lab.run(&["up", "--groups", "2", "--group-by", "hash"]);
+    lab.run(&["kill", "a"]);
+    lab.run_with(&[("LAB_NO_WAIT", "1")], &["start", "a"]);
+    // Its second group hears no peer, and by now would have started alone.
+    let_flow(6_000);
+    assert_all_answer(&lab, 7);
+    let status = lab.status();
+    assert_eq!((&status["a"]["role"], &status["b"]["role"]), (&"spare".into(), &"primary".into()));
+    assert_eq!(groups_at(&status, "a").len(), 2);
+    for group in groups_at(&status, "a") {
+        assert!(group["role"] != "primary" && group["connections"] == 0, "{group}");
+    }
+    lab.run(&["kill", "b"]);
+    lab.run(&["start", "b"]);
+    wait_for_roles(&lab, "a:b b:a");
+    assert_all_answer(&lab, 7);
 }
 
 /// To a release of which this one knows nothing.

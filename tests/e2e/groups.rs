@@ -1,0 +1,226 @@
+//! Several groups: each node serves one, and each group moves by itself.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use serde_json::Value;
+
+use crate::lab::{Client, Lab, count, let_flow, wait_for};
+use crate::relay::{relay, serve};
+use crate::reload::{SERVICE, reload, write};
+use crate::switchover::order;
+
+const SERVER: &str = "10.77.0.10:9000";
+const NODES: [&str; 4] = ["a", "b", "c", "d"];
+
+/// A relay at port 1007, and forwarded connections at 1008.
+fn relays() -> String {
+    let forward = relay(1008, "swmu", &[SERVER])
+        .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");
+    relay(1007, "swmu", &[SERVER]) + &forward
+}
+
+fn lab(arguments: &str) -> Lab {
+    let arguments: Vec<_> = arguments.split(' ').collect();
+    Lab::up_with(&arguments).patient().set("LAB_HOME_AFTER_S", "1").set("LAB_EXTRA", relays())
+}
+
+/// The groups in a node's status; none if it is down.
+pub fn groups_at<'a>(status: &'a Value, node: &str) -> &'a [Value] {
+    status[node]["groups"].as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The nodes that have this role in a group, a letter each.
+fn with_role(status: &Value, group: usize, role: &str) -> String {
+    let has = |node: &&str| status[node]["groups"][group]["role"] == role;
+    NODES.into_iter().filter(has).collect()
+}
+
+/// Waits for each group's primary and backups, such as `"a:bc b:ac"`. `?` is any one primary, `*` any backups.
+pub fn wait_for_roles(lab: &Lab, roles: &str) {
+    wait_for(&format!("the roles {roles}"), 30, || {
+        let status = lab.status();
+        roles.split(' ').enumerate().all(|(group, wanted)| {
+            let (primary, backups) = wanted.split_once(':').expect("primary:backups");
+            let serving = with_role(&status, group, "primary");
+            (serving == primary || primary == "?" && serving.len() == 1)
+                && (backups == "*" || with_role(&status, group, "backup") == backups)
+        })
+    });
+}
+
+/// Starts the nodes and clients of all groups, makes the trouble, and collects every verdict.
+fn survives(lab: &Lab, roles: &str, trouble: impl FnOnce()) {
+    serve(lab, SERVER);
+    lab.run(&["start"]);
+    wait_for_roles(lab, roles);
+    let stop = lab.scratch("stop");
+    let until = ["--duration", "80", "--until-file", stop.to_str().expect("UTF-8")];
+    let echo = [&["echo", "-n", "16", "--interval", "50"][..], &until].concat();
+    let download = [&["download", "-n", "16", "--endless", "--rate", "1"][..], &until].concat();
+    let kinds = [(7, &echo), (1007, &echo), (1008, &echo), (19, &download)];
+    let clients: Vec<_> = kinds.iter().flat_map(|(port, how)| probes(lab, *port, how)).collect();
+    wait_for("all connections, and some in each group", 10, || {
+        let status = lab.status();
+        let groups = NODES.into_iter().flat_map(|node| groups_at(&status, node));
+        let served = groups.filter(|group| group["role"] == "primary");
+        let counts: Vec<_> = served.map(|group| count(&group["connections"])).collect();
+        !counts.contains(&0) && counts.iter().sum::<u64>() >= 16 * clients.len() as u64
+    });
+    trouble();
+    let_flow(300);
+    fs::write(&stop, "").expect("the stop file");
+    clients.into_iter().for_each(|client| drop(client.must_succeed()));
+}
+
+/// A client for this port of each service address.
+fn probes(lab: &Lab, port: u16, how: &[&str]) -> Vec<Client> {
+    let env = lab.run(&["env"]);
+    let vips = env.lines().find_map(|line| line.strip_prefix("VIPS=")).expect("VIPS in lab env");
+    let probe = |vip| lab.probe(&[how, &["--target", &format!("{vip}:{port}")]].concat());
+    vips.split(',').map(probe).collect()
+}
+
+/// New connections get their echo at this port. They are enough to reach all groups.
+pub fn assert_all_answer(lab: &Lab, port: u16) {
+    for client in probes(lab, port, &["connect", "-n", "40", "--interval", "2"]) {
+        client.must_succeed();
+    }
+}
+
+/// How often a node has logged this event.
+fn logged(lab: &Lab, node: &str, event: &str) -> usize {
+    let log = fs::read_to_string(lab.www().with_file_name(format!("{node}.log")));
+    log.expect("the node's log").matches(&format!("event=\"{event}\"")).count()
+}
+
+fn kill_and_restart(lab: &Lab, node: &str, without: &str, with: &str) {
+    lab.run(&["kill", node]);
+    wait_for_roles(lab, without);
+    assert_all_answer(lab, 1007);
+    lab.run(&["start", node]);
+    wait_for_roles(lab, with);
+}
+
+#[test]
+fn two_groups_survive_takeover_switchover_drain_and_reload() {
+    let lab = lab("--groups 2").set("LAB_HOME_AFTER_S", "0");
+    survives(&lab, "a:b b:a", || {
+        lab.holdfast("switchover", "b", &["--group", "1", "--wait=30"]);
+        wait_for_roles(&lab, "a:b a:b");
+        lab.run(&["switchover", "--group", "0"]);
+        wait_for_roles(&lab, "b:a a:b");
+
+        lab.run(&["kill", "a"]);
+        wait_for_roles(&lab, "b: b:");
+        // From here on node a sends groups home, and node b still keeps them.
+        lab.run_with(&[("LAB_HOME_AFTER_S", "1")], &["start", "a"]);
+        wait_for_roles(&lab, "b:a b:a");
+        order(&lab, "b", "drain");
+        wait_for_roles(&lab, "a: a:");
+        order(&lab, "b", "undrain");
+        wait_for_roles(&lab, "a:b b:a");
+
+        for node in ["a", "b"] {
+            write(&lab, node, SERVICE);
+            let (code, text) = reload(&lab, node);
+            assert_eq!(code, Some(0), "{text}");
+        }
+        assert_all_answer(&lab, 8007);
+        assert_eq!(["a", "b"].map(|node| logged(&lab, node, "goes_home")), [1, 0]);
+    });
+}
+
+/// Each node dies once. Then one dies while `keeper`, which the register needs, is down.
+fn register_decides_for_each_group(lab: &Lab, keeper: &str) {
+    survives(lab, "a:b b:a", || {
+        kill_and_restart(lab, "a", "b: b:", "a:b b:a");
+        kill_and_restart(lab, "b", "a: a:", "a:b b:a");
+        lab.run(&["kill", keeper]);
+        assert_all_answer(lab, 7);
+        lab.run(&["kill", "a"]);
+        let_flow(1_500);
+        assert_eq!(with_role(&lab.status(), 0, "primary"), "", "nobody decides alone");
+        lab.run(&["start", keeper]);
+        wait_for_roles(lab, "b: b:");
+    });
+}
+
+#[test]
+#[ignore = "long: scripts/test --all"]
+fn witness_decides_for_each_group() {
+    let lab = lab("--groups 2 --group-by hash --register raft");
+    register_decides_for_each_group(&lab.set("LAB_BACKUP_TIMEOUT_MS", "400"), "w");
+}
+
+#[test]
+#[ignore = "long: scripts/test --all"]
+fn etcd_decides_for_each_group() {
+    register_decides_for_each_group(&lab("--groups 2 --register etcd"), "etcd");
+}
+
+#[test]
+#[ignore = "long: scripts/test --all"]
+fn fence_runs_once_for_all_groups() {
+    let lab = lab("--groups 2 --group-by hash --ingress flood");
+    let (fence, calls) = (lab.scratch("fence"), lab.scratch("calls"));
+    let script = format!(
+        "#!/bin/sh\nread -r pid _ <{}\nsleep 0.5\nkill -KILL \"$pid\"\necho $HOLDFAST_FENCE_NODE >>{}\n",
+        lab.www().with_file_name("$HOLDFAST_FENCE_NODE.pid").display(),
+        calls.display()
+    );
+    fs::write(&fence, script).unwrap();
+    fs::set_permissions(&fence, PermissionsExt::from_mode(0o755)).unwrap();
+    let extra = format!("{}[register]\nfence = [\"{}\"]", relays(), fence.display());
+    let lab = lab.set("LAB_EXTRA", extra);
+    let fenced = || fs::read_to_string(&calls).unwrap_or_default();
+    survives(&lab, "a:b b:a", || {
+        // The answer about one run of a node must not count for its next one.
+        for expected in ["b\n", "b\nb\n"] {
+            lab.run(&["freeze", "b"]);
+            wait_for_roles(&lab, "a: a:");
+            assert_eq!(fenced(), expected);
+            assert_all_answer(&lab, 7);
+            lab.run(&["kill", "b"]);
+            lab.run(&["start", "b"]);
+            wait_for_roles(&lab, "a:b b:a");
+        }
+    });
+    assert_eq!(fenced(), "b\nb\n");
+}
+
+#[test]
+#[ignore = "long: scripts/test --all"]
+fn three_nodes_keep_two_copies_of_each_group() {
+    let lab = lab("--nodes 3 --groups 3 --copies 2");
+    // Which node is the backup depends on which one was there first.
+    let at_home = "a:* b:* c:*";
+    let two_copies = || {
+        wait_for("one backup in each group", 30, || {
+            let status = lab.status();
+            (0..3).all(|group| with_role(&status, group, "backup").len() == 1)
+        });
+    };
+    survives(&lab, at_home, || {
+        two_copies();
+        for (node, without) in [("a", "?:* b:c c:b"), ("b", "a:c ?:* c:a")] {
+            lab.run(&["kill", node]);
+            wait_for_roles(&lab, without);
+            two_copies();
+            lab.run(&["start", node]);
+            wait_for_roles(&lab, at_home);
+            two_copies();
+        }
+    });
+}
+
+#[test]
+#[ignore = "long: scripts/test --all"]
+fn four_nodes_serve_four_groups_at_one_address() {
+    let lab = lab("--nodes 4 --groups 4 --group-by hash");
+    let at_home = "a:bcd b:acd c:abd d:abc";
+    survives(&lab, at_home, || {
+        kill_and_restart(&lab, "a", "?:* b:cd c:bd d:bc", at_home);
+        kill_and_restart(&lab, "d", "a:bc b:ac c:ab ?:*", at_home);
+    });
+}
