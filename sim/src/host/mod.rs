@@ -100,7 +100,9 @@ impl Host {
         };
         match plan.stack {
             Stack::Foreign(manner) => Host::Foreign(Box::new(ForeignHost::new(settings, manner))),
-            Stack::Own { buffer } => Host::Own(Box::new(OwnHost::new(settings, buffer))),
+            Stack::Own { buffer } => {
+                Host::Own(Box::new(OwnHost::new(settings, buffer, plan.msl_us)))
+            }
         }
     }
 

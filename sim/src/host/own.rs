@@ -50,7 +50,7 @@ struct OwnJob {
 impl OwnHost {
     /// A machine on the LAN, with receive buffers up to `buffer` bytes.
     #[must_use]
-    pub fn new(settings: Settings, buffer: u32) -> OwnHost {
+    pub fn new(settings: Settings, buffer: u32, msl_us: Option<u64>) -> OwnHost {
         let mut service = ServiceConfig::new("client", 1, ServiceKind::External);
         service.recv_buffer_bytes = buffer;
         let isn_key = std::array::from_fn(|i| (settings.seed >> (i % 8 * 8)) as u8);
@@ -66,6 +66,7 @@ impl OwnHost {
         };
         // A half-closed client must outlast black hole detection.
         config.tcp.fin_wait_2_us = 400_000_000;
+        config.tcp.msl_us = msl_us.map_or(config.tcp.msl_us, |us| us as _);
         if settings.ecn {
             config.tcp.ecn = Ecn::Ask;
         }

@@ -50,6 +50,8 @@ pub struct HostPlan {
     pub version: Version,
     /// Which of the service's addresses of that version it uses.
     pub vip: u8,
+    /// Its maximum segment lifetime, if our engine is its TCP. `None`: the default.
+    pub msl_us: Option<u64>,
     /// MTU of its card.
     pub mtu: u16,
     /// It asks for ECN.
@@ -75,7 +77,15 @@ pub(super) fn plan(random: &mut Random) -> Vec<HostPlan> {
         .map(|_| {
             let stack = stack(random);
             let jobs = (0..random.between(1, 6)).map(|_| job(random)).collect();
-            HostPlan { stack, version: Version::V4, vip: 0, mtu: 1500, ecn: false, jobs }
+            HostPlan {
+                stack,
+                version: Version::V4,
+                vip: 0,
+                msl_us: None,
+                mtu: 1500,
+                ecn: false,
+                jobs,
+            }
         })
         .collect()
 }

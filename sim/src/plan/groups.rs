@@ -9,9 +9,13 @@ use engine::hash::flow_hash;
 use worker::{Layout, Split};
 
 use super::{Fault, Machine, Plan, Register, is_vip};
+use crate::host::work::{Ending, Work};
 use crate::random::Random;
 use crate::time::MS;
 use crate::wire::{LINK_HEADER, TCP, be16};
+
+/// Of one transfer.
+const MOST_BYTES: u64 = 150_000;
 
 /// Two groups, or up to as many as there are nodes.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
@@ -36,11 +40,18 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
             machine.lan.iter().flat_map(|version| (0..addresses).map(|nth| version.nth_vip(nth)));
         config.vips = vips.map(Addr::from).collect();
     }
-    // Long waits of single clients take most of a world's time, and do not concern groups.
+    // Long waits and transfers of single clients take most of a world's time, and do not concern groups.
     plan.faults.retain(|timed| !matches!(timed.fault, Fault::Vanish { .. }));
     for (host, nth) in plan.hosts.iter_mut().zip(random.below(4) as u8..) {
-        host.vip = nth % addresses;
+        (host.vip, host.msl_us) = (nth % addresses, Some(500_000));
         for job in &mut host.jobs {
+            if let Work::Echo { bytes } | Work::Upload { bytes } | Work::Download { bytes, .. } =
+                &mut job.work
+                && job.habits.ending == Ending::Orderly
+            {
+                *bytes = MOST_BYTES.min(*bytes);
+            }
+            job.habits.chunk = job.habits.chunk.max(job.work.sends() / 100);
             job.habits.silence_ns = job.habits.silence_ns.min(500 * MS);
             job.habits.pause_ns = job.habits.pause_ns.min(20 * MS);
             job.habits.read_pause_ns = job.habits.read_pause_ns.min(20 * MS);

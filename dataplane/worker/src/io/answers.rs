@@ -156,7 +156,7 @@ impl<N: Nic> Io<N> {
             return;
         }
         let Io { ports: Ports { lan, .. }, counters, .. } = self;
-        if return_to_sender(lan, presence, frame, &reset[..len], counters) {
+        if return_to_sender(now_us, lan, presence, frame, &reset[..len], counters) {
             counters.resets += 1;
         }
     }
@@ -165,6 +165,7 @@ impl<N: Nic> Io<N> {
 /// Answers `frame`: to the known neighbour, else to the frame's source MAC, unless the peer passed it on. It never
 /// resolves the address, which may be forged.
 pub(crate) fn return_to_sender<N: Nic>(
+    now_us: u64,
     lan: &mut Port<N>,
     presence: &Presence,
     frame: &N::Frame,
@@ -176,6 +177,11 @@ pub(crate) fn return_to_sender<N: Nic>(
     match destination_of(packet).and_then(|destination| lan.way_to(destination)) {
         Some(mac) => link[6..12].copy_from_slice(&mac.0),
         None if came_to(frame, lan.local.mac) => {
+            // All frames of a group may come that way. Then the sender's next try must succeed.
+            if let Some(to) = destination_of(packet).filter(|_| lan.local.layout.shares_addresses())
+            {
+                lan.ask_once(now_us, to, counters);
+            }
             counters.drop_neighbour_silent += 1;
             return false;
         }

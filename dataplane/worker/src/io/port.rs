@@ -22,6 +22,7 @@ use crate::counters::{Counter, Counters};
 
 use super::classify::Local;
 use super::frames::segment_frame;
+use super::limit::RateLimit;
 use super::neighbours::{Lookup, MOST_WAITING, Neighbours, Waiting};
 use super::rings::{Handoff, Rings};
 use crate::nic::{BURST, Frame, Nic};
@@ -55,6 +56,7 @@ pub(crate) struct Port<N: Nic> {
     last: Option<Recipient>,
     /// Who was learned last, and when.
     heard: Option<(u64, Addr, Mac)>,
+    single_requests: RateLimit,
     pub neighbours: Neighbours<N::Frame>,
     /// Empty. Packets that waited for a neighbour are in here on their way to the queue.
     ready: Vec<N::Frame>,
@@ -77,6 +79,8 @@ struct Recipient {
 const BACKLOG_FRAMES: usize = 256;
 /// Neighbours that are remembered for having been heard last.
 const RECENT: usize = 4;
+/// Requests for senders that may be forged. Each one is a broadcast.
+const SINGLE_REQUESTS_PER_SECOND: u32 = 200;
 /// Those that are worth asking at once: gateways, other nodes, and the above.
 pub(crate) const MOST_ASKED: usize = 2 + MAX_PEERS + RECENT;
 
@@ -94,6 +98,7 @@ impl<N: Nic> Port<N> {
             refused: 0,
             last: None,
             heard: None,
+            single_requests: RateLimit::per_second(SINGLE_REQUESTS_PER_SECOND),
             neighbours: Neighbours::default(),
             ready: Vec::with_capacity(MOST_WAITING),
             recent: ArrayVec::new(),

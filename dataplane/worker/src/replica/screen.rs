@@ -73,6 +73,7 @@ impl<N: Nic> Screen<'_, N> {
             };
             if len > 0 {
                 answers::return_to_sender(
+                    self.now_us,
                     self.lan,
                     self.presence,
                     frame,

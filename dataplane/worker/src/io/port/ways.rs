@@ -74,6 +74,13 @@ impl<N: Nic> Port<N> {
         self.neighbours.known_mac(self.net.next_hop(destination))
     }
 
+    /// Asks for the way to a sender that may not exist. Nothing waits for the answer, and nothing is remembered.
+    pub fn ask_once(&mut self, now_us: u64, destination: Addr, counters: &mut Counters) {
+        if self.single_requests.allows(now_us) {
+            self.ask(self.net.next_hop(destination), None, counters);
+        }
+    }
+
     fn remember(&mut self, address: Addr) {
         let place = self.recent.iter().position(|known| *known == address);
         if place.is_none() && self.recent.is_full() {
