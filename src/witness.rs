@@ -25,7 +25,7 @@ pub fn witness(args: &WitnessArgs) -> anyhow::Result<ExitCode> {
     let log = install_log(&config.log, args.log_level.as_deref())?;
     let cluster = (config.cluster.as_str(), &config.secret);
     let setup = register::setup(&config.raft, cluster, incarnation()?.0, args.init)?;
-    let voter = Prepared::new(setup)?.start(None)?;
+    let voter = Prepared::new(setup)?.start(Vec::new())?;
     info!(
         witness = config.raft.name,
         cluster = config.cluster,

@@ -38,9 +38,15 @@ fn judge_disk(folder: &Path, kind: u32, report: &mut Report) {
 /// Asks etcd, member by member.
 pub fn etcd(config: &NodeConfig, report: &mut Report) {
     let Register::Etcd(etcd) = &config.register else { return };
-    match thread::survey(&etcd.setup()) {
-        Ok(answers) => judge(&etcd.key, &answers, report),
-        Err(problem) => report.note(REGISTER, format!("etcd was not asked: {problem}")),
+    for group in 0..config.cluster.groups {
+        let setup = etcd.setup().of_group(group);
+        let mut answers = match thread::survey(&setup) {
+            Ok(answers) => answers,
+            Err(problem) => return report.note(REGISTER, format!("etcd was not asked: {problem}")),
+        };
+        // A silent member is reported once.
+        answers.retain(|found| group == 0 || found.is_there.is_ok());
+        judge(&setup.key, &answers, report);
     }
 }
 

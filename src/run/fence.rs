@@ -1,4 +1,5 @@
-//! Fencing: a command that switches the peer off, before this node goes on without it.
+//! Fencing: a command that switches the peer off, before this node goes on without it. One command
+//! serves all groups.
 
 use std::{
     thread,
@@ -6,6 +7,7 @@ use std::{
 };
 
 use controlplane::{FenceChannels, FenceOrder};
+use replication::Incarnation;
 use tracing::{error, info, warn};
 
 use super::command::{self, CHECK, Outcome};
@@ -15,6 +17,25 @@ use crate::config::Fence;
 const DELAY: Duration = Duration::from_secs(2);
 /// A pause after a failure, so that a command that fails at once does not run all the time.
 const PAUSE: Duration = Duration::from_secs(1);
+/// How long an outcome holds for other groups. Their detectors fire a little apart, and no machine starts so fast.
+const SHARED_FOR: Duration = Duration::from_millis(250);
+
+/// The outcome of a command.
+struct Fenced {
+    is_off: bool,
+    run: Option<Incarnation>,
+    at: Instant,
+    /// The groups that have it. One that asks again has met the peer since, or wants another try.
+    told: Vec<u8>,
+}
+
+impl Fenced {
+    fn answers(&self, order: &FenceOrder) -> bool {
+        self.run == order.urgency.run
+            && !self.told.contains(&order.group)
+            && self.at.elapsed() < SHARED_FOR
+    }
+}
 
 /// Starts the thread that takes orders. It ends when nobody can give any.
 ///
@@ -23,16 +44,26 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub fn start(fence: Fence, peer: String, mut lines: FenceChannels) -> std::io::Result<()> {
     let work = move || {
         let started = Instant::now();
+        let mut last: Option<Fenced> = None;
         while let Some(order) = lines.orders.blocking_recv() {
-            if !wait_for_turn(&fence, &order, started) {
+            let is_answered = last.as_ref().is_some_and(|last| last.answers(&order));
+            let holds =
+                if is_answered { order.begin() } else { wait_for_turn(&fence, &order, started) };
+            if !holds {
                 info!(event = "fence_called_off", peer, "{peer} is heard again: it is not fenced");
+                last = None;
                 continue;
             }
-            let is_off = run(&fence, &peer);
-            if !is_off {
-                thread::sleep(PAUSE);
-            }
-            if lines.outcomes.blocking_send(is_off).is_err() {
+            last.take_if(|_| !is_answered);
+            let fenced = last.get_or_insert_with(|| {
+                let is_off = run(&fence, &peer);
+                if !is_off {
+                    thread::sleep(PAUSE);
+                }
+                Fenced { is_off, run: order.urgency.run, at: Instant::now(), told: Vec::new() }
+            });
+            fenced.told.push(order.group);
+            if lines.outcomes[usize::from(order.group)].blocking_send(fenced.is_off).is_err() {
                 return;
             }
         }
@@ -45,7 +76,7 @@ pub fn start(fence: Fence, peer: String, mut lines: FenceChannels) -> std::io::R
 fn wait_for_turn(fence: &Fence, order: &FenceOrder, started: Instant) -> bool {
     let own = if order.urgency.first { Duration::ZERO } else { DELAY };
     let mut at = Instant::now() + fence.delay.unwrap_or(own);
-    if !order.urgency.was_heard {
+    if order.urgency.run.is_none() {
         at = at.max(started + fence.boot);
     }
     while Instant::now() < at && !order.is_off() {
@@ -85,7 +116,7 @@ fn run(fence: &Fence, peer: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use controlplane::register::{FencedRegister, Register, Urgency};
+    use controlplane::register::{Assurance, FencedRegister, Register, Urgency};
 
     use super::*;
 
@@ -95,8 +126,9 @@ mod tests {
 
     /// How long an order waits for its turn, in milliseconds.
     fn waits_ms(delay: Option<u64>, boot_ms: u64, first: bool, was_heard: bool) -> u128 {
-        let (mut register, mut lines) = FencedRegister::new();
-        register.assure(Urgency { first, was_heard });
+        let (mut registers, mut lines) = FencedRegister::for_groups(1);
+        let mut register = registers.remove(0);
+        register.assure(Urgency { first, run: was_heard.then_some(Incarnation(1)) });
         let order = lines.orders.blocking_recv().unwrap();
         let fence = Fence {
             delay: delay.map(Duration::from_millis),
@@ -116,6 +148,31 @@ mod tests {
         // What is not waited for: these would take an hour.
         waits_ms(None, 0, true, true);
         waits_ms(Some(0), 3_600_000, false, true);
+    }
+
+    #[test]
+    fn groups_share_a_command_unless_the_peer_may_be_back() {
+        let calls = tempfile::NamedTempFile::new().unwrap();
+        let command = ["sh", "-c", "echo >> \"$0\"", calls.path().to_str().unwrap()];
+        let (mut registers, lines) = FencedRegister::for_groups(3);
+        let patience = Duration::from_secs(30);
+        start(fence(command.map(String::from).to_vec(), patience), "b".into(), lines).unwrap();
+        let mut calls_after = |groups: &[usize], run| {
+            let urgency = Urgency { first: true, run: Some(Incarnation(run)) };
+            let (mut waiting, began) = (groups.to_vec(), Instant::now());
+            while !waiting.is_empty() {
+                assert!(began.elapsed() < patience);
+                waiting.retain(|group| registers[*group].assure(urgency) != Assurance::Given);
+                thread::sleep(Duration::from_millis(1));
+            }
+            calls.as_file().metadata().unwrap().len()
+        };
+        assert_eq!(calls_after(&[0, 1], 1), 1);
+        assert_eq!(calls_after(&[2], 1), 1, "an instant later");
+        assert_eq!(calls_after(&[0], 1), 2, "the same group again");
+        assert_eq!(calls_after(&[1], 2), 3, "another run");
+        thread::sleep(SHARED_FOR);
+        assert_eq!(calls_after(&[2], 2), 4, "too late");
     }
 
     fn outcome(script: &str) -> bool {

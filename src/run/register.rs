@@ -3,7 +3,9 @@
 mod health;
 
 use anyhow::Context;
-use controlplane::{AnyRegister, FencedRegister, NodeName, PairRegister, QuorumRegister, View};
+use controlplane::{
+    AnyRegister, FencedRegister, NodeName, PairRegister, QuorumChannels, QuorumRegister, View,
+};
 use quorum::{
     Key,
     thread::{Prepared, Setup},
@@ -17,7 +19,8 @@ pub use health::Health;
 #[derive(Debug)]
 pub enum RegisterThread {
     Raft(quorum::thread::RegisterThread),
-    Etcd(etcd::thread::RegisterThread),
+    /// One for each group.
+    Etcd(Vec<etcd::thread::RegisterThread>),
 }
 
 impl RegisterThread {
@@ -25,7 +28,9 @@ impl RegisterThread {
     pub fn health(&self) -> Health {
         match self {
             Self::Raft(thread) => Health::Raft(thread.status()),
-            Self::Etcd(thread) => Health::Etcd(thread.status()),
+            Self::Etcd(threads) => {
+                Health::Etcd(threads.iter().map(|thread| thread.status()).collect())
+            }
         }
     }
 
@@ -36,12 +41,12 @@ impl RegisterThread {
     pub fn end(self) -> anyhow::Result<()> {
         match self {
             Self::Raft(thread) => Ok(thread.end()?),
-            Self::Etcd(thread) => Ok(thread.end()?),
+            Self::Etcd(threads) => threads.into_iter().try_for_each(|thread| Ok(thread.end()?)),
         }
     }
 }
 
-/// Opens the register of a node. The thread runs until it is dropped. `init` creates its state.
+/// Opens a register for each group. The thread runs until it is dropped. `init` creates its state.
 ///
 /// # Errors
 /// Its memory or its socket cannot be had.
@@ -49,7 +54,8 @@ pub fn open(
     config: &NodeConfig,
     run: u64,
     init: bool,
-) -> anyhow::Result<(AnyRegister, Option<RegisterThread>)> {
+) -> anyhow::Result<(Vec<AnyRegister>, Option<RegisterThread>)> {
+    let groups = config.cluster.groups;
     match &config.register {
         Register::Pair(fence) => {
             anyhow::ensure!(
@@ -57,42 +63,54 @@ pub fn open(
                 "--init makes a register's memory, but register.kind is \"pair\""
             );
             let peer = config.peers.first().map_or("", |peer| &peer.name);
-            Ok((pair(fence.as_ref(), peer)?, None))
+            Ok((pair(fence.as_ref(), peer, groups)?, None))
         }
         Register::Raft(raft) => {
             let cluster = (config.cluster.name.as_str(), &config.cluster.secret);
             let voter = Prepared::new(setup(raft, cluster, run, init)?)
                 .context("cannot take part in the register")?;
-            let (register, channels) = QuorumRegister::new(voter.view().clone());
-            let thread = voter.start(Some(channels))?;
-            Ok((AnyRegister::Quorum(register), Some(RegisterThread::Raft(thread))))
+            let (registers, channels) =
+                (0..groups).map(|group| binding(voter.view(group).clone())).unzip();
+            Ok((registers, Some(RegisterThread::Raft(voter.start(channels)?))))
         }
         Register::Etcd(etcd) => {
-            let (register, thread) = in_etcd(etcd, init).context("cannot use the register")?;
-            Ok((AnyRegister::Quorum(register), Some(RegisterThread::Etcd(thread))))
+            let (registers, threads) =
+                in_etcd(etcd, groups, init).context("cannot use the register")?;
+            Ok((registers, Some(RegisterThread::Etcd(threads))))
         }
     }
+}
+
+fn binding(view: View) -> (AnyRegister, QuorumChannels) {
+    let (register, channels) = QuorumRegister::new(view);
+    (AnyRegister::Quorum(register), channels)
 }
 
 /// Does not wait for etcd. Until it answers, the node knows of no view, and can change none.
 fn in_etcd(
     config: &Etcd,
+    groups: u8,
     init: bool,
-) -> Result<(QuorumRegister, etcd::thread::RegisterThread), etcd::thread::RegisterError> {
+) -> Result<(Vec<AnyRegister>, Vec<etcd::thread::RegisterThread>), etcd::thread::RegisterError> {
     let setup = config.setup();
     if init {
-        etcd::thread::make(&setup)?;
+        etcd::thread::make_groups(&setup, groups)?;
     }
-    let (register, channels) = QuorumRegister::new(View::default());
-    Ok((register, setup.start(channels)?))
+    let start = |group| {
+        let (register, channels) = binding(View::default());
+        Ok((register, setup.of_group(group).start(channels)?))
+    };
+    (0..groups).map(start).collect()
 }
 
-fn pair(fence: Option<&Fence>, peer: &str) -> anyhow::Result<AnyRegister> {
-    let Some(fence) = fence else { return Ok(AnyRegister::Pair(PairRegister::default())) };
-    let (register, channels) = FencedRegister::new();
+fn pair(fence: Option<&Fence>, peer: &str, groups: u8) -> anyhow::Result<Vec<AnyRegister>> {
+    let Some(fence) = fence else {
+        return Ok((0..groups).map(|_| AnyRegister::Pair(PairRegister::default())).collect());
+    };
+    let (registers, channels) = FencedRegister::for_groups(groups);
     fence::start(fence.clone(), peer.to_owned(), channels)
         .context("cannot start the fence thread")?;
-    Ok(AnyRegister::Fenced(register))
+    Ok(registers.into_iter().map(AnyRegister::Fenced).collect())
 }
 
 /// The settings of a voter of this cluster.

@@ -6,7 +6,8 @@
 //!
 //! The key is `<prefix>/<cluster>/view`, its value the view as JSON. It changes by a transaction
 //! only, which etcd makes only if the key still holds, byte for byte, the view before. So every
-//! value that the key ever had was decided, and there is one for each epoch.
+//! value that the key ever had was decided, and there is one for each epoch. Each further
+//! group has a key of its own, `<prefix>/<cluster>/view.<group>`, and a thread.
 //!
 //! What this crate must never do: assume that a write was made, or was not made, before etcd has
 //! confirmed it; create a key again that is gone; go back to an older view; touch a poll loop,

@@ -115,6 +115,21 @@ pub fn make(setup: &Setup) -> Result<(), RegisterError> {
     outcome
 }
 
+/// Makes the keys of a new cluster, or of the groups that were added to one. It goes from the last group to the first,
+/// and stops at a key that is in use: one that is missing before that was lost, and is not new.
+///
+/// # Errors
+/// A key cannot be made, or no group is new.
+pub fn make_groups(setup: &Setup, groups: u8) -> Result<(), RegisterError> {
+    for group in (0..groups).rev() {
+        match make(&setup.of_group(group)) {
+            Err(RegisterError::Exists { .. }) if group + 1 < groups => break,
+            outcome => outcome?,
+        }
+    }
+    Ok(())
+}
+
 /// Asks each endpoint once whether the key is there. Blocks until all have answered, or failed to.
 ///
 /// # Errors
@@ -145,6 +160,15 @@ fn is_new(value: Option<&[u8]>) -> bool {
 }
 
 impl Setup {
+    /// The cluster's settings with the key of one group.
+    #[must_use]
+    pub fn of_group(&self, group: u8) -> Setup {
+        match group {
+            0 => self.clone(),
+            _ => Setup { key: format!("{}.{group}", self.key), ..self.clone() },
+        }
+    }
+
     fn access(&self) -> Arc<Access> {
         Arc::new(Access {
             endpoints: self.endpoints.clone(),

@@ -16,6 +16,8 @@ use thiserror::Error;
 
 const MAGIC: [u8; 4] = *b"HFRV";
 const VERSION: u16 = 1;
+/// The same format. Releases without groups refuse it.
+const VERSION_WITH_GROUPS: u16 = 2;
 const TAG_BYTES: usize = 16;
 /// Runs of a voter that have ended and may still have datagrams on the way.
 const FORMER_RUNS: usize = 16;
@@ -25,7 +27,9 @@ const FORMER_RUNS: usize = 16;
 pub enum DatagramError {
     #[error("register datagram is none, or is cut short")]
     Malformed,
-    #[error("register datagram has version {0}, this release speaks version {VERSION}")]
+    #[error(
+        "register datagram has version {0}, this release speaks up to version {VERSION_WITH_GROUPS}"
+    )]
     Version(u16),
     #[error(
         "register datagram has a wrong authentication tag; compare [cluster] name and secret of \
@@ -63,6 +67,7 @@ impl Key {
 /// The datagrams between this voter and another one.
 #[derive(Debug)]
 pub(crate) struct Channel {
+    version: u16,
     key: Key,
     me: NodeName,
     other: NodeName,
@@ -82,6 +87,7 @@ impl Channel {
     /// `run`: of this process, random and never zero.
     pub fn new(key: Key, me: NodeName, other: NodeName, run: u64) -> Channel {
         Channel {
+            version: VERSION,
             key,
             me,
             other,
@@ -100,11 +106,21 @@ impl Channel {
         self.other
     }
 
+    /// From now on only a voter that knows of groups can read what this one sends.
+    pub fn require_groups(&mut self) {
+        self.version = VERSION_WITH_GROUPS;
+    }
+
+    /// False as long as the other voter may be too old to read this one.
+    pub fn is_understood(&self) -> bool {
+        self.version == VERSION || self.run != 0
+    }
+
     pub fn seal(&mut self, message: &[u8]) -> Vec<u8> {
         self.sent += 1;
         let mut out = Vec::with_capacity(message.len() + 128);
         out.extend(MAGIC);
-        out.extend(VERSION.to_le_bytes());
+        out.extend(self.version.to_le_bytes());
         for name in [self.me, self.other] {
             out.push(name.as_str().len() as u8);
             out.extend(name.as_str().as_bytes());
@@ -130,7 +146,7 @@ impl Channel {
         }
         let version = datagram.get(4..6).ok_or(Malformed)?;
         let version = u16::from_le_bytes([version[0], version[1]]);
-        if version != VERSION {
+        if version != VERSION && version != VERSION_WITH_GROUPS {
             return Err(DatagramError::Version(version));
         }
         let signed = datagram.len().checked_sub(TAG_BYTES).ok_or(Malformed)?;
@@ -228,6 +244,20 @@ mod tests {
         assert_eq!(right.open(&left.seal(b"one")), Ok(&[][..]));
         assert_eq!(left.open(&right.seal(b"two")), Ok(&b"two"[..]));
         assert_eq!(right.open(&left.seal(b"three")), Ok(&b"three"[..]));
+    }
+
+    #[test]
+    fn voter_with_groups_counts_only_one_that_reads_version_2() {
+        let (mut left, mut right) = channels();
+        assert_eq!(left.seal(b"")[4], 1);
+        left.require_groups();
+        left.open(&right.seal(b"")).unwrap();
+        assert!(!left.is_understood());
+        let greeting = left.seal(b"");
+        assert_eq!(greeting[4], 2);
+        right.open(&greeting).unwrap();
+        left.open(&right.seal(b"")).unwrap();
+        assert!(left.is_understood());
     }
 
     #[test]

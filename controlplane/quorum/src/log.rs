@@ -4,13 +4,18 @@
 //! are kept, for a voter that lags. Little-endian: version (u16), the owner of the memory (32
 //! bytes), term, vote, commit, index and term of the view (u64 each), the view as JSON (length
 //! u16), the number of entries (u16), and each with term, index (u64) and data (length u16).
+//!
+//! Version 2 is written once a second group has used the register. It has a line of JSON for each
+//! group's view, and an entry of any group but the first begins with the group's number (u8).
 
+use contract::MAX_GROUPS;
 use controlplane::{NodeName, View, register::ViewError};
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 use thiserror::Error as ThisError;
 
 const VERSION: u16 = 1;
+const VERSION_WITH_GROUPS: u16 = 2;
 /// Decided entries that are kept for voters that lag; one further behind gets the view itself.
 const RETAINED: u64 = 16;
 
@@ -28,7 +33,7 @@ pub struct Voters {
 pub enum LogError {
     #[error("it is cut short, or says what cannot be")]
     Malformed,
-    #[error("it has version {0}, this release reads version {VERSION}")]
+    #[error("it has version {0}, this release reads up to version {VERSION_WITH_GROUPS}")]
     Version(u16),
     #[error(
         "it belongs to another voter, another cluster or another set of voters; compare \
@@ -51,12 +56,13 @@ impl Voters {
         Voters { cluster: cluster.to_owned(), me, others, witness }
     }
 
-    /// The preferred leader: the witness, or a node other than the primary. So the leader survives the primary.
+    /// The preferred leader: the witness, or the node that serves the fewest groups. So the leader survives a primary.
     #[must_use]
-    pub fn chair(&self, view: &View) -> Option<NodeName> {
-        let primary = view.primary_name();
-        let another = || self.sorted().into_iter().find(|name| Some(*name) != primary);
-        self.witness.or_else(|| primary.and_then(|_| another()))
+    pub fn chair(&self, views: &[View]) -> Option<NodeName> {
+        let primaries = || views.iter().filter_map(View::primary_name);
+        let served = |name: &NodeName| primaries().filter(|primary| primary == name).count();
+        self.witness
+            .or_else(|| primaries().next().and(self.sorted().into_iter().min_by_key(served)))
     }
 
     #[must_use]
@@ -88,6 +94,11 @@ impl Voters {
         self.sorted().iter().position(|name| *name == self.me).unwrap_or_default()
     }
 
+    /// The nodes whose names come before this voter's.
+    pub(crate) fn nodes_before(&self) -> impl Iterator<Item = NodeName> {
+        self.others.iter().copied().filter(|name| *name < self.me && Some(*name) != self.witness)
+    }
+
     fn sorted(&self) -> Vec<NodeName> {
         let mut all: Vec<NodeName> = self.others.iter().copied().chain([self.me]).collect();
         all.sort();
@@ -108,8 +119,8 @@ impl Voters {
 pub(crate) struct Log {
     voters: Voters,
     pub hard_state: HardState,
-    /// The decided view, and the entry that decided it.
-    view: View,
+    /// Each group's decided view, and the last decided entry.
+    views: [View; MAX_GROUPS],
     view_index: u64,
     view_term: u64,
     /// The entry before the first one kept.
@@ -123,7 +134,7 @@ impl Log {
         Log {
             voters,
             hard_state: HardState::default(),
-            view: View::default(),
+            views: Default::default(),
             view_index: 0,
             view_term: 0,
             base_index: 0,
@@ -136,8 +147,23 @@ impl Log {
         &self.voters
     }
 
-    pub fn view(&self) -> &View {
-        &self.view
+    pub fn view(&self, group: u8) -> &View {
+        &self.views[usize::from(group)]
+    }
+
+    /// The views up to the last group that ever had one; at least the first group's.
+    pub fn views(&self) -> &[View] {
+        let last = self.views.iter().rposition(|view| *view != View::default());
+        &self.views[..=last.unwrap_or(0)]
+    }
+
+    /// Whether it holds anything of a group other than the first.
+    pub fn has_groups(&self) -> bool {
+        self.views().len() > 1 || self.entries.iter().any(|entry| split_entry(&entry.data).0 > 0)
+    }
+
+    fn views_as_text(&self) -> String {
+        self.views().iter().map(View::to_json).collect::<Vec<_>>().join("\n")
     }
 
     pub fn view_index(&self) -> u64 {
@@ -152,12 +178,15 @@ impl Log {
         self.entries.extend_from_slice(entries);
     }
 
-    /// Folds a decided entry into the view. `next` is what it changes the view to, if it does.
-    pub fn fold(&mut self, entry: &Entry, next: Option<View>) {
+    /// Folds a decided entry into its group's view, if it follows that: the compare of compare-and-set.
+    pub fn fold(&mut self, entry: &Entry) {
         self.view_index = entry.index;
         self.view_term = entry.term;
-        if let Some(next) = next {
-            self.view = next;
+        let (group, json) = split_entry(&entry.data);
+        if let Ok(next) = View::from_json(json)
+            && next.epoch == self.view(group).epoch.next()
+        {
+            self.views[usize::from(group)] = next;
         }
         let surplus = self.view_index.saturating_sub(self.base_index + RETAINED) as usize;
         let surplus = surplus.min(self.entries.len());
@@ -169,7 +198,7 @@ impl Log {
 
     /// Replaces the log with a leader's snapshot.
     pub fn restore(&mut self, snapshot: &Snapshot) -> Result<(), LogError> {
-        self.view = View::from_json(&snapshot.data)?;
+        self.views = read_views(&snapshot.data)?;
         let metadata = snapshot.get_metadata();
         (self.view_index, self.view_term) = (metadata.index, metadata.term);
         (self.base_index, self.base_term) = (metadata.index, metadata.term);
@@ -181,13 +210,14 @@ impl Log {
 
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(1024);
-        out.extend(VERSION.to_le_bytes());
+        let version = if self.has_groups() { VERSION_WITH_GROUPS } else { VERSION };
+        out.extend(version.to_le_bytes());
         out.extend(self.voters.digest());
         let HardState { term, vote, commit, .. } = self.hard_state;
         let numbers = [term, vote, commit, self.view_index, self.view_term];
         let base = [self.base_index, self.base_term];
         numbers.iter().chain(&base).for_each(|number| out.extend(number.to_le_bytes()));
-        put_bytes(&mut out, self.view.to_json().as_bytes());
+        put_bytes(&mut out, self.views_as_text().as_bytes());
         out.extend((self.entries.len() as u16).to_le_bytes());
         for entry in &self.entries {
             out.extend(entry.term.to_le_bytes());
@@ -200,7 +230,7 @@ impl Log {
     pub fn decode(bytes: &[u8], voters: Voters) -> Result<Log, LogError> {
         let mut reader = Reader(bytes);
         let version = reader.u16().ok_or(LogError::Malformed)?;
-        if version != VERSION {
+        if version != VERSION && version != VERSION_WITH_GROUPS {
             return Err(LogError::Version(version));
         }
         if reader.take(32).ok_or(LogError::Malformed)? != voters.digest() {
@@ -208,7 +238,7 @@ impl Log {
         }
         let mut log = Log::new(voters);
         log.read(&mut reader).ok_or(LogError::Malformed)?;
-        log.view = View::from_json(reader.bytes().ok_or(LogError::Malformed)?)?;
+        log.views = read_views(reader.bytes().ok_or(LogError::Malformed)?)?;
         log.entries = reader.entries(log.base_index).ok_or(LogError::Malformed)?;
         let last = log.base_index + log.entries.len() as u64;
         let possible = (log.base_index..=last).contains(&log.view_index)
@@ -272,7 +302,7 @@ impl Storage for Log {
         if self.view_index < request_index {
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
-        let data = self.view.to_json().into_bytes().into();
+        let data = self.views_as_text().into_bytes().into();
         let mut snapshot = Snapshot { data, ..Snapshot::default() };
         let conf_state = self.initial_state()?.conf_state;
         let metadata = snapshot.mut_metadata();
@@ -281,6 +311,27 @@ impl Storage for Log {
         metadata.term = self.view_term;
         Ok(snapshot)
     }
+}
+
+/// The data of the entry that proposes `next` for a group.
+pub(crate) fn entry_data(group: u8, next: &View) -> Vec<u8> {
+    (group > 0).then_some(group).into_iter().chain(next.to_json().into_bytes()).collect()
+}
+
+/// An entry's group and its view as JSON.
+fn split_entry(data: &[u8]) -> (u8, &[u8]) {
+    match data {
+        [group, json @ ..] if usize::from(*group) < MAX_GROUPS => (*group, json),
+        json => (0, json),
+    }
+}
+
+fn read_views(text: &[u8]) -> Result<[View; MAX_GROUPS], LogError> {
+    let mut views: [View; MAX_GROUPS] = Default::default();
+    for (group, line) in text.split(|byte| *byte == b'\n').enumerate() {
+        *views.get_mut(group).ok_or(LogError::Malformed)? = View::from_json(line)?;
+    }
+    Ok(views)
 }
 
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
@@ -345,7 +396,7 @@ mod tests {
     fn filled() -> Log {
         let mut log = Log::new(voters("a"));
         (1..=40).for_each(|index| log.append(&[entry(index, 2)]));
-        (1..=30).for_each(|index| log.fold(&entry(index, 2), None));
+        (1..=30).for_each(|index| log.fold(&entry(index, 2)));
         log.hard_state.term = 3;
         log.hard_state.commit = 30;
         log
@@ -360,6 +411,24 @@ mod tests {
         let some = log.entries(15, 18, None, GetEntriesContext::empty(false)).unwrap();
         assert_eq!(some.iter().map(|entry| entry.index).collect::<Vec<_>>(), [15, 16, 17]);
         assert!(log.entries(14, 18, None, GetEntriesContext::empty(false)).is_err());
+    }
+
+    #[test]
+    fn first_format_stays_until_a_second_group_writes() {
+        let json = br#"{"version":1,"epoch":1,"primary":null,"in_sync":[]}"#;
+        let view = View::from_json(json).unwrap();
+        assert_eq!(entry_data(0, &view), json);
+        let length = [json.len() as u8, 0];
+        let old = [&[1, 0][..], &voters("a").digest(), &[0; 56], &length, json, &[0, 0]].concat();
+        let mut log = Log::decode(&old, voters("a")).unwrap();
+        assert_eq!(log.encode(), old);
+        let third = Entry { data: entry_data(2, &view).into(), ..entry(1, 1) };
+        log.append(std::slice::from_ref(&third));
+        assert_eq!(log.encode()[0], 2, "an older release would skip the entry");
+        log.fold(&third);
+        log.hard_state.commit = 1;
+        let read = Log::decode(&log.encode(), voters("a")).unwrap();
+        assert_eq!(read.views(), [view.clone(), View::default(), view]);
     }
 
     #[test]
@@ -381,7 +450,7 @@ mod tests {
         for length in 0..bytes.len() {
             assert!(Log::decode(&bytes[..length], voters("a")).is_err(), "{length} bytes");
         }
-        let newer = [&2u16.to_le_bytes(), &bytes[2..]].concat();
-        assert!(matches!(Log::decode(&newer, voters("a")), Err(LogError::Version(2))));
+        let newer = [&3u16.to_le_bytes(), &bytes[2..]].concat();
+        assert!(matches!(Log::decode(&newer, voters("a")), Err(LogError::Version(3))));
     }
 }

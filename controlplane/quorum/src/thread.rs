@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::task::Poll;
 use std::time::Duration;
 
 use controlplane::register::thread::{Handle, ThreadError, publish, runtime};
@@ -10,7 +11,7 @@ use controlplane::register::{Change, QuorumChannels};
 use controlplane::{NodeName, View};
 use thiserror::Error;
 use tokio::net::UdpSocket;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::time::MissedTickBehavior;
 use tracing::{error, info, warn};
 
@@ -101,17 +102,17 @@ impl Prepared {
         Ok(Prepared { setup, voter, file, socket })
     }
 
-    /// The newest view in the memory.
+    /// A group's newest view in the memory.
     #[must_use]
-    pub fn view(&self) -> &View {
-        self.voter.view()
+    pub fn view(&self, group: u8) -> &View {
+        self.voter.view(group)
     }
 
-    /// Starts the thread. `channels` lead to the own node's member; a witness has none.
+    /// Starts the thread. `channels` lead to the own node's members, one for each group; a witness has none.
     ///
     /// # Errors
     /// The system refuses a thread.
-    pub fn start(self, channels: Option<QuorumChannels>) -> Result<RegisterThread, RegisterError> {
+    pub fn start(self, channels: Vec<QuorumChannels>) -> Result<RegisterThread, RegisterError> {
         let Prepared { setup, voter, file, socket } = self;
         let mut work = Work::new(&setup, voter, file, channels);
         let status = work.status.subscribe();
@@ -137,8 +138,7 @@ struct Work {
     voter: Voter,
     file: StateFile,
     others: Vec<Other>,
-    views: Option<watch::Sender<View>>,
-    changes: Option<mpsc::Receiver<Change>>,
+    channels: Vec<QuorumChannels>,
     status: watch::Sender<Status>,
     ticks: u64,
     refused: u64,
@@ -146,7 +146,7 @@ struct Work {
 }
 
 impl Work {
-    fn new(setup: &Setup, voter: Voter, file: StateFile, channels: Option<QuorumChannels>) -> Work {
+    fn new(setup: &Setup, voter: Voter, file: StateFile, channels: Vec<QuorumChannels>) -> Work {
         let other = |(name, address): &(NodeName, SocketAddr)| Other {
             channel: Channel::new(setup.key.clone(), setup.me, *name, setup.run),
             address: *address,
@@ -154,7 +154,6 @@ impl Work {
             reported_heard: false,
         };
         let others: Vec<Other> = setup.others.iter().map(other).collect();
-        let (views, changes) = channels.map(|channels| (channels.views, channels.changes)).unzip();
         let status = Status {
             raft_status: voter.raft_status(),
             others: setup.others.iter().map(|(name, _)| (*name, false)).collect(),
@@ -164,8 +163,7 @@ impl Work {
             voter,
             file,
             others,
-            views,
-            changes,
+            channels,
             status: watch::Sender::new(status),
             ticks: 0,
             refused: 0,
@@ -181,12 +179,13 @@ impl Work {
         let mut clock = tokio::time::interval(TICK);
         clock.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut buffer = vec![0; MOST_BYTES];
+        self.choose_version();
         self.greet(socket).await;
         loop {
             tokio::select! {
                 biased;
                 _ = &mut stopped => return Ok(()),
-                change = next_change(&mut self.changes) => self.voter.want(change),
+                (group, change) = next_change(&mut self.channels) => self.voter.want(group, change),
                 received = socket.recv_from(&mut buffer) => match received {
                     Ok((length, from)) => self.receive(from, &buffer[..length]),
                     // An ICMP error of a voter that is down.
@@ -252,16 +251,24 @@ impl Work {
     async fn act(&mut self, socket: &UdpSocket) -> Result<(), VoterError> {
         let out = &mut self.out;
         self.voter.act(&mut self.file, &mut |to, bytes| out.push((to, bytes.to_vec())))?;
+        self.choose_version();
         for (to, bytes) in self.out.drain(..) {
             if let Some(other) = self.others.iter_mut().find(|other| other.channel.other() == to) {
                 let _lost = socket.send_to(&other.channel.seal(&bytes), other.address).await;
             }
         }
-        if let Some(views) = &self.views {
-            publish(views, self.voter.view());
+        for (group, channels) in (0..).zip(&self.channels) {
+            publish(&channels.views, self.voter.view(group));
         }
         self.publish_status();
         Ok(())
+    }
+
+    /// A voter of a release without groups would vote for their entries and then forget them. Keep it out.
+    fn choose_version(&mut self) {
+        if self.channels.len() > 1 || self.voter.has_groups() {
+            self.others.iter_mut().for_each(|other| other.channel.require_groups());
+        }
     }
 
     fn publish_status(&self) {
@@ -287,16 +294,19 @@ impl Work {
 
 impl Other {
     fn is_heard(&self, now: u64) -> bool {
-        self.heard_at.is_some_and(|at| now - at <= SILENT_TICKS)
+        self.channel.is_understood() && self.heard_at.is_some_and(|at| now - at <= SILENT_TICKS)
     }
 }
 
-/// The next change that this node asks for. At a witness it never comes.
-async fn next_change(changes: &mut Option<mpsc::Receiver<Change>>) -> Change {
-    if let Some(changes) = changes
-        && let Some(change) = changes.recv().await
-    {
-        return change;
-    }
-    std::future::pending().await
+/// The next change that this node asks for, and its group. At a witness it never comes.
+async fn next_change(channels: &mut [QuorumChannels]) -> (u8, Change) {
+    std::future::poll_fn(|context| {
+        for (group, channels) in (0..).zip(&mut *channels) {
+            if let Poll::Ready(Some(change)) = channels.changes.poll_recv(context) {
+                return Poll::Ready((group, change));
+            }
+        }
+        Poll::Pending
+    })
+    .await
 }

@@ -8,18 +8,22 @@
 //! leader is known, or the leader is the very backup that a primary removes, the node that wants
 //! the change stands for election at once. It does not wait for Raft's election timeout, since its
 //! failure detector has already decided who is gone.
+//!
+//! All groups share the log, and each may have a change pending. Then several nodes want changes at
+//! once, so they use any leader that is not gone, and do not depose each other.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
+use contract::MAX_GROUPS;
 use controlplane::{NodeName, View, register::Change};
 use protobuf::Message as _;
-use raft::eraftpb::{Entry, Message, MessageType};
+use raft::eraftpb::{Message, MessageType};
 use raft::{Config, RawNode, SnapshotStatus, StateRole};
 use slog::Logger;
 use thiserror::Error;
 
-use crate::log::{Log, LogError, Voters};
+use crate::log::{Log, LogError, Voters, entry_data};
 
 /// Ticks between a leader's heartbeats.
 const HEARTBEAT_TICKS: usize = 10;
@@ -29,6 +33,8 @@ const ELECTION_STEP: usize = 15;
 /// How long a voter that wants a change waits before it stands again.
 const INSIST_TICKS: u64 = 4;
 const INSIST_STEP: u64 = 3;
+/// With groups all survivors need a leader at once. They stand so far apart, or they would split the vote.
+const TURN_TICKS: u64 = 2;
 /// How often a leader tries to hand over to the preferred one, and how recently it must have heard that one.
 const HAND_BACK_TICKS: u64 = 100;
 const LATELY_TICKS: u64 = 15;
@@ -73,13 +79,14 @@ pub struct RaftStatus {
     pub term: u64,
     /// Entries that are decided.
     pub commit: u64,
-    pub view: View,
 }
 
 /// One voter. Its clock is [`Voter::tick`], 10 ms each.
 pub struct Voter {
     raft: RawNode<Log>,
-    wanted: Option<Wanted>,
+    wanted: [Option<Wanted>; MAX_GROUPS],
+    /// For which group this voter stood for election last, and when.
+    stood: Option<(u8, u64)>,
     ticks: u64,
     insist_ticks: u64,
     /// When each other voter was heard last.
@@ -89,7 +96,7 @@ pub struct Voter {
 /// A change that the own node asked for and that has no outcome yet.
 struct Wanted {
     change: Change,
-    /// The term in which this voter, as its leader, proposed it.
+    /// The term in which it was last given to a leader, be it this voter.
     proposed_in: Option<u64>,
     /// When to try again.
     next_at: u64,
@@ -132,7 +139,14 @@ impl Voter {
         };
         let raft = RawNode::new(&config, log, &Logger::root(slog::Discard, slog::o!()))?;
         let insist_ticks = INSIST_TICKS + rank as u64 * INSIST_STEP;
-        Ok(Voter { raft, wanted: None, ticks: 0, insist_ticks, heard_at: BTreeMap::new() })
+        Ok(Voter {
+            raft,
+            wanted: Default::default(),
+            stood: None,
+            ticks: 0,
+            insist_ticks,
+            heard_at: BTreeMap::new(),
+        })
     }
 
     /// What this voter remembers, as it would be saved.
@@ -141,10 +155,15 @@ impl Voter {
         self.raft.store().encode()
     }
 
-    /// The newest view that this voter knows to be decided.
+    /// The newest view of a group (below [`MAX_GROUPS`]) that this voter knows to be decided.
     #[must_use]
-    pub fn view(&self) -> &View {
-        self.raft.store().view()
+    pub fn view(&self, group: u8) -> &View {
+        self.raft.store().view(group)
+    }
+
+    /// Whether it remembers anything of a group other than the first.
+    pub(crate) fn has_groups(&self) -> bool {
+        self.raft.store().has_groups()
     }
 
     #[must_use]
@@ -159,7 +178,6 @@ impl Voter {
             leader: self.raft.store().voters().name_of(raft.leader_id),
             term: raft.term,
             commit: raft.raft_log.committed,
-            view: self.view().clone(),
         }
     }
 
@@ -214,52 +232,70 @@ impl Voter {
 
     /// The own node asks for a change. It is pursued until a view of its epoch is decided, this
     /// one or another.
-    pub fn want(&mut self, change: Change) {
-        let next_at = self.ticks;
+    pub fn want(&mut self, group: u8, change: Change) {
+        let log = self.raft.store();
+        let is_rival = |node: &NodeName| {
+            log.has_groups() && !is_given_up(*node, log.view(group), &change.next)
+        };
+        let rivals = log.voters().nodes_before().filter(is_rival).count() as u64;
+        let next_at = self.ticks + rivals * TURN_TICKS;
         let (proposed_in, passed_on, fresh) = (None, false, true);
-        self.wanted = Some(Wanted { change, proposed_in, next_at, passed_on, fresh });
+        self.wanted[usize::from(group)] =
+            Some(Wanted { change, proposed_in, next_at, passed_on, fresh });
         self.pursue();
     }
 
     fn pursue(&mut self) {
-        let Some(wanted) = &mut self.wanted else { return };
-        if self.raft.store().view().epoch >= wanted.change.next.epoch {
-            self.wanted = None;
-            return;
-        }
-        let raft = &self.raft.raft;
-        let entry = || wanted.change.next.to_json().into_bytes();
+        (0..MAX_GROUPS as u8).for_each(|group| self.pursue_for(group));
+    }
+
+    fn pursue_for(&mut self, group: u8) {
+        let (raft, log) = (&self.raft.raft, self.raft.store());
+        let wanted = &mut self.wanted[usize::from(group)];
+        wanted.take_if(|wanted| log.view(group).epoch >= wanted.change.next.epoch);
+        let Some(wanted) = wanted else { return };
+        let entry = || entry_data(group, &wanted.change.next);
+        let term = raft.term;
+        let is_new_term = wanted.proposed_in != Some(term);
         if raft.state == StateRole::Leader {
-            let term = raft.term;
-            if wanted.proposed_in != Some(term) {
+            if is_new_term {
                 let proposed = self.raft.propose(Vec::new(), entry());
                 wanted.proposed_in = proposed.is_ok().then_some(term);
             }
-        } else if self.ticks >= wanted.next_at {
-            let log = self.raft.store();
-            let leader = log.voters().name_of(raft.leader_id);
-            let passed_on = leader.is_some_and(|leader| may_lead(leader, log, &wanted.change.next))
-                && !wanted.passed_on
-                && self.raft.propose(Vec::new(), entry()).is_ok();
-            wanted.passed_on = passed_on;
-            wanted.next_at = self.ticks + self.insist_ticks;
-            let fresh = std::mem::take(&mut wanted.fresh);
-            if !passed_on {
-                self.stand(fresh);
-            }
+            return;
+        }
+        let leader = log.voters().name_of(raft.leader_id);
+        let leader =
+            leader.filter(|leader| !is_given_up(*leader, log.view(group), &wanted.change.next));
+        let is_untried = leader.is_some() && is_new_term && (group > 0 || log.has_groups());
+        if self.ticks < wanted.next_at && !is_untried {
+            return;
+        }
+        let is_chair = leader.is_some() && leader == log.voters().chair(log.views());
+        wanted.passed_on = (is_untried || is_chair && !wanted.passed_on)
+            && self.raft.propose(Vec::new(), entry()).is_ok();
+        wanted.next_at = self.ticks + self.insist_ticks;
+        let fresh = std::mem::take(&mut wanted.fresh);
+        // A second election would end the one that runs for another group.
+        let runs = |(other, at)| other != group && self.ticks < at + self.insist_ticks;
+        if wanted.passed_on {
+            wanted.proposed_in = Some(term);
+        } else if !self.stood.is_some_and(runs) {
+            self.stood = Some((group, self.ticks));
+            self.stand(fresh);
         }
     }
 
     /// Transfers leadership to the preferred leader, once that is able.
     fn hand_back(&mut self) {
         let log = self.raft.store();
-        let Some(chair) = log.voters().chair(log.view()) else { return };
+        let Some(chair) = log.voters().chair(log.views()) else { return };
         let (id, raft) = (Voters::id(chair), &self.raft.raft);
         let leads = raft.state == StateRole::Leader && raft.id != id;
         let heard = self.heard_at.get(&chair).is_some_and(|at| self.ticks - at <= LATELY_TICKS);
         let last = raft.raft_log.last_index();
         let follows = raft.prs().get(id).is_some_and(|progress| progress.matched == last);
-        if leads && heard && follows && self.wanted.is_none() {
+        if leads && heard && follows && self.wanted.iter().all(Option::is_none) {
             self.raft.transfer_leader(id);
         }
     }
@@ -300,7 +336,7 @@ impl Voter {
             if let Some(hard_state) = ready.hs() {
                 log.hard_state = hard_state.clone();
             }
-            decided.iter().for_each(|entry| fold(log, entry));
+            decided.iter().for_each(|entry| log.fold(entry));
             if ready.must_sync() || !ready.snapshot().is_empty() {
                 disk.save(&log.encode())?;
             }
@@ -310,7 +346,7 @@ impl Voter {
             if let Some(commit) = light.commit_index() {
                 log.hard_state.commit = commit;
             }
-            light.take_committed_entries().iter().for_each(|entry| fold(log, entry));
+            light.take_committed_entries().iter().for_each(|entry| log.fold(entry));
             self.send(light.take_messages(), send);
             self.raft.advance_apply();
             self.pursue();
@@ -332,19 +368,10 @@ impl Voter {
     }
 }
 
-/// Whether to send the change to `leader`: it is the preferred leader, and not a backup that its primary removes. A
-/// node that a new primary leaves out may well be alive.
-fn may_lead(leader: NodeName, log: &Log, next: &View) -> bool {
-    let names = |view: &View| view.in_sync.iter().any(|node| node.name == leader);
-    let same_primary = next.primary_name() == log.view().primary_name();
-    let removed = same_primary && names(log.view()) && !names(next);
-    log.voters().chair(log.view()) == Some(leader) && !removed
-}
-
-/// A change counts only if it follows the view that is decided when its turn comes: this is the
-/// compare of compare-and-set, the same on every voter.
-fn fold(log: &mut Log, entry: &Entry) {
-    let next = View::from_json(&entry.data).ok();
-    let next = next.filter(|next| next.epoch == log.view().epoch.next());
-    log.fold(entry, next);
+/// Whether the change takes `node` to be gone: a primary that is replaced, or a backup that its primary removes. A
+/// backup that a new primary leaves out may well be alive.
+fn is_given_up(node: NodeName, view: &View, next: &View) -> bool {
+    let names = |view: &View| view.in_sync.iter().any(|other| other.name == node);
+    let primary = view.primary_name();
+    names(view) && !names(next) && (primary == next.primary_name() || primary == Some(node))
 }

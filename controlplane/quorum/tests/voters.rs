@@ -60,7 +60,9 @@ struct World {
     wire: BTreeMap<(u64, u64), (usize, usize, Vec<u8>)>,
     sent: u64,
     /// Every view that was ever said to be decided.
-    decided: BTreeMap<Epoch, View>,
+    decided: BTreeMap<(u8, Epoch), View>,
+    /// The group that `want` and `knows` are about.
+    group: u8,
 }
 
 impl World {
@@ -80,6 +82,7 @@ impl World {
             wire: BTreeMap::new(),
             sent: 0,
             decided: BTreeMap::new(),
+            group: 0,
         };
         (0..3).for_each(|index| world.start(index));
         world
@@ -142,9 +145,11 @@ impl World {
         let mut send = |to: NodeName, bytes: &[u8]| out.push((to, bytes.to_vec()));
         let survived = voter.act(&mut self.disks[index], &mut send).is_ok();
         if survived {
-            let view = voter.view().clone();
-            let first = self.decided.entry(view.epoch).or_insert_with(|| view.clone());
-            assert_eq!(*first, view, "two views of one epoch");
+            for group in 0..3 {
+                let view = voter.view(group);
+                let first = self.decided.entry((group, view.epoch)).or_insert_with(|| view.clone());
+                assert_eq!(first, view, "two views of one epoch");
+            }
         } else {
             self.voters[index] = None;
         }
@@ -181,9 +186,9 @@ impl World {
         let node = run(index);
         let others: Vec<NodeId> = others.iter().copied().map(run).collect();
         let voter = self.voters[index].as_mut()?;
-        let expected = voter.view().epoch;
-        let next = voter.view().next(node, &others);
-        voter.want(Change { expected, next: next.clone() });
+        let expected = voter.view(self.group).epoch;
+        let next = voter.view(self.group).next(node, &others);
+        voter.want(self.group, Change { expected, next: next.clone() });
         self.act(index);
         Some(next)
     }
@@ -197,7 +202,7 @@ impl World {
     }
 
     fn knows(&self, index: usize, view: &View) -> bool {
-        self.voters[index].as_ref().is_some_and(|voter| voter.view() == view)
+        self.voters[index].as_ref().is_some_and(|voter| voter.view(self.group) == view)
     }
 
     fn heal(&mut self) {
@@ -346,7 +351,7 @@ fn nothing_is_decided_without_a_majority_and_nothing_is_forgotten() {
         world.crash(B);
         let view = world.want(A).unwrap();
         world.run_ms(3_000);
-        assert!(!world.decided.contains_key(&view.epoch));
+        assert!(!world.decided.contains_key(&(0, view.epoch)));
         world.start(WITNESS);
         world.run_ms(2_000);
         assert!(world.knows(A, &view) && world.knows(WITNESS, &view));
@@ -367,7 +372,7 @@ fn voter_that_was_away_for_long_gets_the_view_itself() {
             world.want(A).unwrap();
             world.run_ms(200);
         }
-        let view = world.voters[A].as_ref().unwrap().view().clone();
+        let view = world.voters[A].as_ref().unwrap().view(0).clone();
         assert!(view.epoch >= Epoch(30), "{view:?}");
         world.start(WITNESS);
         world.run_ms(2_000);
@@ -385,8 +390,8 @@ fn one_view_of_each_epoch_is_decided_whatever_fails() {
         world.run_ms(3_000);
         let view = world.want(B).unwrap();
         world.run_ms(2_000);
-        assert!(world.decided.contains_key(&view.epoch), "they decide again");
-        let newest = world.decided.last_key_value().unwrap().1.clone();
+        assert!(world.decided.contains_key(&(0, view.epoch)), "they decide again");
+        let newest = world.decided.range(..(1, Epoch(0))).next_back().unwrap().1.clone();
         assert!((0..3).all(|index| world.knows(index, &newest)));
     });
 }
@@ -403,4 +408,61 @@ fn disk_that_forgets_is_found_out() {
         outcome.is_err()
     };
     assert!((0..2_000).any(|seed| decided_twice(&seed)));
+}
+
+#[test]
+fn groups_agree_whatever_fails_and_a_snapshot_has_them_all() {
+    for_seeds(30, |world| {
+        for round in 0..30 {
+            world.group = round % 3;
+            world.live_through_faults(2);
+        }
+        world.heal();
+        world.run_ms(3_000);
+        world.crash(WITNESS);
+        let mut views = Vec::new();
+        for round in 0..21 {
+            world.group = round % 3;
+            views.push((world.group, world.want(A).unwrap()));
+            world.run_ms(500);
+        }
+        world.start(WITNESS);
+        world.run_ms(2_000);
+        for (group, view) in &views[18..] {
+            world.group = *group;
+            assert!((0..3).all(|index| world.knows(index, view)), "group {group}");
+        }
+    });
+}
+
+/// Each of three nodes serves a group, so the leader is a primary too.
+#[test]
+fn all_groups_change_at_once_when_the_leader_dies() {
+    let mut times_ms = Vec::new();
+    for seed in 0..30 {
+        let mut world = World::with(seed, None);
+        for node in 0..3 {
+            world.group = node as u8;
+            world.want_with(node, &[(node + 1) % 3, (node + 2) % 3]);
+        }
+        world.run_ms(3_500);
+        assert_eq!(world.leader(), Some(A));
+        world.crash(A);
+        let started_ms = world.now_ms;
+        let apart_ms = seed % 3;
+        for (group, node, others, pause_ms) in
+            [(0, B, &[][..], 0), (1, B, &[2], apart_ms), (2, 2, &[B], 0)]
+        {
+            world.group = group;
+            world.want_with(node, others);
+            world.run_ms(pause_ms);
+        }
+        while !(0..3).all(|group| world.decided.contains_key(&(group, Epoch(2)))) {
+            world.run_ms(1);
+            assert!(world.now_ms - started_ms < 400, "seed {seed}");
+        }
+        times_ms.push(world.now_ms - started_ms);
+    }
+    times_ms.sort_unstable();
+    assert!(times_ms[15] < 20, "one election serves all: {times_ms:?}");
 }

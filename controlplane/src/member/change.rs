@@ -145,13 +145,13 @@ impl<R: Register> Member<R> {
     /// How soon this node may switch its peer off, beside one that is about to do the same.
     fn urgency(&self) -> Urgency {
         let Some((at, peer)) = self.peers.places().next().map(|at| (at, &self.peers[at])) else {
-            return Urgency { first: true, was_heard: true };
+            return Urgency { first: true, run: None };
         };
         let first = match peer.heartbeat() {
             Some(beat) => self.peers.outranks(at, beat),
             None => self.me.name < peer.name,
         };
-        Urgency { first, was_heard: peer.id().is_some() }
+        Urgency { first, run: peer.id().map(|id| id.incarnation) }
     }
 
     fn log_fencing(&mut self, now_us: u64, asked: &mut Asked) {

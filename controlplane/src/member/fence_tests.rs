@@ -1,6 +1,6 @@
 //! A pair whose nodes can switch each other off: what waits for that, and what does not.
 
-use contract::{GateMode, Path, Report, Role};
+use contract::{GateMode, Incarnation, Path, Report, Role};
 
 use super::Member;
 use crate::config::MemberConfig;
@@ -18,7 +18,8 @@ struct Node {
 fn node(side: usize, run: u64, now_us: u64) -> Node {
     let names = ["a", "b"];
     let identity = Identity::sample(names[side], run, [names[1 - side]]);
-    let (register, fence) = FencedRegister::new();
+    let (mut registers, fence) = FencedRegister::for_groups(1);
+    let register = registers.remove(0);
     let config = MemberConfig::default();
     let member = Member::with_register(config, identity, register, now_us).unwrap();
     Node { member, fence, role: Role::Spare, events: Vec::new() }
@@ -78,13 +79,13 @@ fn takeover_from_a_silent_primary_waits_until_it_is_off() {
     assert_eq!(pair.node(1).role, Role::Backup);
     assert!(pair.happened(1, |event| matches!(event, Event::Fencing { .. })));
     let order = pair.node(1).fence.orders.try_recv().unwrap();
-    assert!(order.begin() && order.urgency == Urgency { first: false, was_heard: true });
-    pair.node(1).fence.outcomes.try_send(false).unwrap();
+    assert!(order.begin() && order.urgency == Urgency { first: false, run: Some(Incarnation(1)) });
+    pair.node(1).fence.outcomes[0].try_send(false).unwrap();
     pair.run_ms(2);
     assert_eq!(pair.node(1).role, Role::Backup);
     assert!(pair.happened(1, |event| matches!(event, Event::FenceFailed { .. })));
     assert!(pair.node(1).fence.orders.try_recv().unwrap().begin(), "it is tried again");
-    pair.node(1).fence.outcomes.try_send(true).unwrap();
+    pair.node(1).fence.outcomes[0].try_send(true).unwrap();
     pair.run_ms(2);
     assert_eq!(pair.node(1).role, Role::Primary(GateMode::Open));
 }
@@ -98,7 +99,7 @@ fn gate_stays_closed_until_a_silent_backup_is_off() {
     assert_eq!(pair.node(1).role, Role::Backup, "neither goes on before the other one is off");
     let order = pair.node(0).fence.orders.try_recv().unwrap();
     assert!(order.begin() && order.urgency.first);
-    pair.node(0).fence.outcomes.try_send(true).unwrap();
+    pair.node(0).fence.outcomes[0].try_send(true).unwrap();
     pair.nodes[1] = None;
     pair.run_ms(2);
     assert_eq!(pair.node(0).role, Role::Primary(GateMode::Open));

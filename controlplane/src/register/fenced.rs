@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use contract::Epoch;
+use contract::{Epoch, Incarnation};
 use tokio::sync::mpsc;
 
 use super::{Assurance, Observation, PairRegister, Proposal, Register, View};
@@ -14,13 +14,14 @@ use super::{Assurance, Observation, PairRegister, Proposal, Register, View};
 pub struct Urgency {
     /// This node outranks its peer. Both may fence at once, and one must survive.
     pub first: bool,
-    /// The peer was heard in this run of the node. Else it may be about to start.
-    pub was_heard: bool,
+    /// The peer's last run that this node heard. Without one it may be about to start.
+    pub run: Option<Incarnation>,
 }
 
 /// The order to switch the peer off.
 #[derive(Debug)]
 pub struct FenceOrder {
+    pub group: u8,
     pub urgency: Urgency,
     /// It was begun, or called off: whichever came first.
     settled: Arc<AtomicBool>,
@@ -43,6 +44,7 @@ impl FenceOrder {
 /// A [`PairRegister`] whose node can switch its peer off before it goes on without it.
 #[derive(Debug)]
 pub struct FencedRegister {
+    group: u8,
     pair: PairRegister,
     orders: mpsc::Sender<FenceOrder>,
     outcomes: mpsc::Receiver<bool>,
@@ -50,23 +52,27 @@ pub struct FencedRegister {
     ordered: Option<Arc<AtomicBool>>,
 }
 
-/// The other end of a [`FencedRegister`], for whoever switches peers off.
+/// The other end of a node's [`FencedRegister`]s, for whoever switches peers off.
 #[derive(Debug)]
 pub struct FenceChannels {
     /// An order for each time that the peer is to be switched off.
     pub orders: mpsc::Receiver<FenceOrder>,
-    /// Takes one outcome for each order that was begun: whether the peer is known to be off.
-    pub outcomes: mpsc::Sender<bool>,
+    /// By group. Takes one outcome for each order that was begun: whether the peer is known to be off.
+    pub outcomes: Vec<mpsc::Sender<bool>>,
 }
 
 impl FencedRegister {
+    /// A register for each of a node's groups (at least one). They share the fence.
     #[must_use]
-    pub fn new() -> (FencedRegister, FenceChannels) {
-        let (orders, their_orders) = mpsc::channel(1);
-        let (their_outcomes, outcomes) = mpsc::channel(1);
-        let pair = PairRegister::default();
-        let register = FencedRegister { pair, orders, outcomes, ordered: None };
-        (register, FenceChannels { orders: their_orders, outcomes: their_outcomes })
+    pub fn for_groups(groups: u8) -> (Vec<FencedRegister>, FenceChannels) {
+        let (orders, their_orders) = mpsc::channel(groups.into());
+        let register = |group| {
+            let (their_outcomes, outcomes) = mpsc::channel(1);
+            let (pair, orders) = (PairRegister::default(), orders.clone());
+            (FencedRegister { group, pair, orders, outcomes, ordered: None }, their_outcomes)
+        };
+        let (registers, outcomes) = (0..groups).map(register).unzip();
+        (registers, FenceChannels { orders: their_orders, outcomes })
     }
 }
 
@@ -82,7 +88,7 @@ impl Register for FencedRegister {
     fn assure(&mut self, urgency: Urgency) -> Assurance {
         if self.ordered.is_none() {
             let settled = Arc::new(AtomicBool::new(false));
-            let order = FenceOrder { urgency, settled: Arc::clone(&settled) };
+            let order = FenceOrder { group: self.group, urgency, settled: Arc::clone(&settled) };
             // Nobody takes orders when the node is about to end.
             self.ordered = self.orders.try_send(order).is_ok().then_some(settled);
             return Assurance::Pending;
@@ -126,11 +132,12 @@ impl Register for FencedRegister {
 mod tests {
     use super::*;
 
-    const SOON: Urgency = Urgency { first: true, was_heard: true };
+    const SOON: Urgency = Urgency { first: true, run: None };
 
     #[test]
     fn order_that_was_called_off_is_not_begun() {
-        let (mut register, mut channels) = FencedRegister::new();
+        let (mut registers, mut channels) = FencedRegister::for_groups(1);
+        let mut register = registers.remove(0);
         assert_eq!(register.assure(SOON), Assurance::Pending);
         let order = channels.orders.try_recv().unwrap();
         assert!(!order.is_off() && register.call_off());
@@ -141,14 +148,15 @@ mod tests {
 
     #[test]
     fn each_order_has_one_outcome() {
-        let (mut register, mut channels) = FencedRegister::new();
+        let (mut registers, mut channels) = FencedRegister::for_groups(1);
+        let mut register = registers.remove(0);
         for outcome in [false, true] {
             assert_eq!(register.assure(SOON), Assurance::Pending);
             assert_eq!(register.assure(SOON), Assurance::Pending);
             assert!(channels.orders.try_recv().unwrap().begin());
             assert!(!register.call_off(), "it is too late");
             assert!(channels.orders.try_recv().is_err() && !register.refresh());
-            channels.outcomes.try_send(outcome).unwrap();
+            channels.outcomes[0].try_send(outcome).unwrap();
             assert!(register.refresh());
             let expected = if outcome { Assurance::Given } else { Assurance::Failed };
             assert_eq!(register.assure(SOON), expected);

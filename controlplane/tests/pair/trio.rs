@@ -110,7 +110,7 @@ impl Trio {
     /// Starts the voter of a node; its member's end of the register.
     pub fn start_node(&mut self, index: usize) -> QuorumRegister {
         self.start(index);
-        let view = self.voters[index].as_ref().unwrap().view().clone();
+        let view = self.voters[index].as_ref().unwrap().view(0).clone();
         let (register, channels) = QuorumRegister::new(view);
         self.channels[index] = Some(channels);
         register
@@ -190,7 +190,7 @@ impl Trio {
         let channels = self.channels.get_mut(index).and_then(Option::as_mut);
         if let Some(channels) = channels {
             while let Ok(change) = channels.changes.try_recv() {
-                voter.want(change);
+                voter.want(0, change);
                 self.has_work[index] = true;
             }
         }
@@ -203,15 +203,15 @@ impl Trio {
             self.crash(index);
         } else if let Some(Some(channels)) = self.channels.get_mut(index) {
             channels.views.send_if_modified(|view| {
-                let is_news = voter.view().epoch > view.epoch;
+                let is_news = voter.view(0).epoch > view.epoch;
                 if is_news {
-                    view.clone_from(voter.view());
+                    view.clone_from(voter.view(0));
                 }
                 is_news
             });
         }
         if let Some(voter) = &self.voters[index] {
-            let view = voter.view();
+            let view = voter.view(0);
             let first = self.decided.entry(view.epoch).or_insert_with(|| view.clone());
             assert_eq!(*first, *view, "two views of one epoch");
         }

@@ -8,15 +8,19 @@ use tokio::sync::watch;
 #[derive(Debug)]
 pub enum Health {
     Raft(watch::Receiver<quorum::thread::Status>),
-    Etcd(watch::Receiver<etcd::thread::Status>),
+    /// One for each group.
+    Etcd(Vec<watch::Receiver<etcd::thread::Status>>),
 }
 
 impl Health {
-    /// The current status.
+    /// The current status. Of several keys in etcd it shows the first with a problem, if any has one.
     pub fn status(&self) -> RegisterStatus {
         match self {
             Self::Raft(voter) => RegisterStatus::Raft(voting(&voter.borrow())),
-            Self::Etcd(status) => RegisterStatus::Etcd(in_etcd(&status.borrow())),
+            Self::Etcd(keys) => {
+                let troubled = keys.iter().find(|key| key.borrow().problem.is_some());
+                RegisterStatus::Etcd(in_etcd(&troubled.unwrap_or(&keys[0]).borrow()))
+            }
         }
     }
 }

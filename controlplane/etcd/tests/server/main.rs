@@ -226,6 +226,24 @@ fn key_is_made_once_and_never_again() {
 }
 
 #[test]
+fn added_group_gets_a_key_once_and_the_first_keeps_its_view() {
+    let etcd = Etcd::start();
+    let setup = setup(&[etcd.port], KEY);
+    thread::make_groups(&setup, 1).unwrap();
+    let mut first = Node::start("a", setup.clone());
+    assert_eq!(first.change(&first.next()), Proposal::Won);
+    let mut second = Node::start("b", setup.of_group(1));
+    until("a word about the key", || second.problem().contains("--init"));
+    thread::make_groups(&setup, 2).unwrap();
+    assert_eq!((second.change(&second.next()), second.epoch()), (Proposal::Won, 1));
+    assert_eq!((first.change(&first.next()), first.epoch()), (Proposal::Won, 2));
+    etcd.request("/v3/kv/deleterange", KEY_BYTES);
+    assert!(matches!(thread::make_groups(&setup, 2), Err(RegisterError::Exists { .. })));
+    thread::make_groups(&setup, 3).unwrap();
+    assert_eq!(thread::survey(&setup).unwrap()[0].is_there, Ok(false), "a lost key is not new");
+}
+
+#[test]
 fn user_and_password_are_asked_for_and_a_lost_token_is_renewed() {
     let mut etcd = Etcd::start();
     etcd.require_login();
