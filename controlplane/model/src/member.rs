@@ -194,6 +194,7 @@ impl Cluster {
         if !self.is_quorum() {
             return self.remove_in_pair(world, at, backup);
         }
+        // At any moment, so also after any `backup_timeout_us` (`Member::has_waited_enough`).
         self.propose(world, at, None, Why::Remove)?;
         if self.planted(Plant::OpensBeforeCommit) {
             self.edit(world, at, |node| node.phase = Phase::Alone)?;

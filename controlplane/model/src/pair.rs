@@ -156,7 +156,8 @@ impl Cluster {
         };
         let stays = |peer: Heartbeat| peer.status == Status::Backup || unaware(peer);
         let left = node.peer.is_some_and(|peer| !stays(peer));
-        let gone = node.knows_another_than(backup) || left || is_silent(world, at);
+        let early = self.planted(Plant::RemovesEarly);
+        let gone = node.knows_another_than(backup) || left || early || is_silent(world, at);
         let link_is_cut = world.cut.iter().any(|cut| cut.link);
         (gone || link_is_cut).then_some(())?;
         let opens = gone || self.planted(Plant::OpensUnacknowledged);

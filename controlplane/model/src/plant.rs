@@ -46,4 +46,6 @@ pub enum Plant {
     NeverDoubts,
     /// Pair: the gate opens before a reachable backup has acknowledged its removal.
     OpensUnacknowledged,
+    /// Pair: a primary goes on without its backup before the detection timeout.
+    RemovesEarly,
 }

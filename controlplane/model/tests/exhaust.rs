@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use controlplane_model::{Begin, Cluster, Faults, Kind, Plant};
+use controlplane_model::{Action, Begin, Cluster, Decision, Faults, Kind, Plant};
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
 const FRESH: Faults = Faults {
@@ -74,6 +74,8 @@ const PAIR_PLANTS: [(Plant, Faults); 7] = [
     (Plant::FormerRunReturns, Faults { begin: Begin::Fresh, crashes: 1, cuts: 1, ..PAIR }),
 ];
 
+const LOSS: &str = "nothing that a client was told is lost";
+
 struct Outcome {
     broken: Option<&'static str>,
     reached: Vec<&'static str>,
@@ -140,4 +142,34 @@ fn planted_errors_are_found_with_a_quorum() {
 #[test]
 fn planted_errors_are_found_in_a_pair() {
     are_found(Kind::Pair, &PAIR_PLANTS);
+}
+
+/// `backup_timeout_us`: the backup that is removed may be well, and take over later.
+#[test]
+fn early_removal_is_safe_only_when_a_binding_register_has_decided_it() {
+    let faults = Faults { crashes: 1, epochs: 2, ..FORMED };
+    for (kind, plant, is_early, is_safe) in [
+        (Kind::Quorum, None, true, true),
+        (Kind::Quorum, Some(Plant::OpensBeforeCommit), true, false),
+        (Kind::Pair, None, false, true),
+        (Kind::Pair, Some(Plant::RemovesEarly), true, false),
+    ] {
+        let faults = Faults { losses: (kind == Kind::Pair).into(), ..faults };
+        let cluster = Cluster { kind, faults, plant };
+        let healthy = cluster.init_states()[0];
+        let removal = cluster.next_state(&healthy, Action::Decide(0, Decision::Remove));
+        assert_eq!(removal.is_some(), is_early, "{cluster:?}");
+        let only_loss = HasDiscoveries::AnyOf([LOSS].into());
+        match is_safe {
+            true => assert_eq!(check(kind, faults, plant).broken, None),
+            false => drop(
+                cluster
+                    .checker()
+                    .finish_when(only_loss)
+                    .spawn_bfs()
+                    .join()
+                    .assert_any_discovery(LOSS),
+            ),
+        }
+    }
 }

@@ -1,7 +1,9 @@
 //! The rules over a register that others keep: what waits for its answer, and what it decides.
 
+mod backup_timeout;
 mod majority;
 mod many;
+mod placement;
 mod world;
 
 use contract::{Epoch, GateMode, Incarnation, Role, Transfer};

@@ -405,3 +405,16 @@ fn keys_change_one_node_after_the_other_and_nobody_falls_silent() {
         assert!(!pair.happened(node, |e| matches!(e, Event::PathSilent { .. })));
     }
 }
+
+#[test]
+fn pair_ignores_the_backup_timeout() {
+    let mut pair = Pair::new(None, Some(identity("b", 2)));
+    let config = MemberConfig { backup_timeout_us: Some(10_000), ..MemberConfig::default() };
+    pair.members[0] = Some(Member::new(config, identity("a", 1), 0).unwrap());
+    pair.run_ms(50);
+    pair.members[1] = None;
+    pair.reports[0].unconfirmed_since_us[0] = Some(pair.now_us);
+    pair.run_ms(35);
+    assert_eq!(pair.role(0), Role::Primary(GateMode::Confirmed));
+    assert!(!pair.happened(0, |event| matches!(event, Event::BackupRemoved { .. })));
+}

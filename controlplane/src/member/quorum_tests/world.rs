@@ -42,6 +42,8 @@ pub struct World {
     pub unplugged: [bool; MOST],
     /// Packets wait for a majority.
     pub by_majority: bool,
+    /// The other settings of all members.
+    pub config: MemberConfig,
     /// From, to.
     pub sent: Vec<(usize, usize, Path, Vec<u8>)>,
 }
@@ -58,6 +60,7 @@ impl Default for World {
             cut: false,
             unplugged: [false; MOST],
             by_majority: false,
+            config: MemberConfig::default(),
             sent: Vec::new(),
         }
     }
@@ -73,7 +76,7 @@ impl World {
         let peers = others(side, self.size).map(|other| NAMES[other]);
         let identity = Identity::sample(NAMES[side], run, peers);
         let (lone_start_us, by_majority) = (LONE_START_MS * 1_000, self.by_majority);
-        let config = MemberConfig { lone_start_us, by_majority, ..MemberConfig::default() };
+        let config = MemberConfig { lone_start_us, by_majority, ..self.config.clone() };
         let (register, channels) = QuorumRegister::new(View::default());
         let member = Member::with_register(config, identity, register, self.now_us).unwrap();
         let directive = member.directive();

@@ -1,0 +1,52 @@
+//! A backup is removed before the detection timeout, if packets wait for it.
+
+use contract::{GateMode, Role};
+
+use crate::config::MemberConfig;
+
+use super::world::World;
+use super::{A, B};
+
+const CONFIRMED: Role = Role::Primary(GateMode::Confirmed);
+const OPEN: Role = Role::Primary(GateMode::Open);
+
+fn with_waiting_packets(backup_timeout_us: Option<u64>) -> World {
+    let config = MemberConfig { backup_timeout_us, ..MemberConfig::default() };
+    let mut world = World::formed_with(World { config, ..World::default() });
+    world.report(A).unconfirmed_since_us[0] = Some(world.now_us);
+    world
+}
+
+#[test]
+fn silent_backup_is_removed_after_the_timeout_and_cannot_take_over() {
+    let mut world = with_waiting_packets(Some(10_000));
+    world.cut = true;
+    world.run_ms(10);
+    assert_eq!(world.role(A), CONFIRMED);
+    world.run_ms(3);
+    assert_eq!(world.role(A), OPEN);
+    world.run_ms(300);
+    assert_eq!((world.role(A), world.role(B)), (OPEN, Role::Spare));
+}
+
+#[test]
+fn it_takes_the_setting_and_silence_and_waiting_packets() {
+    for (timeout_us, cut, waits) in
+        [(None, true, true), (Some(10_000), false, true), (Some(10_000), true, false)]
+    {
+        let mut world = with_waiting_packets(timeout_us);
+        world.cut = cut;
+        world.report(A).unconfirmed_since_us[0].take_if(|_| !waits);
+        world.run_ms(35);
+        assert_eq!(world.role(A), CONFIRMED, "{timeout_us:?} {cut} {waits}");
+    }
+}
+
+#[test]
+fn primary_without_the_register_releases_nothing_and_falls_silent() {
+    let mut world = with_waiting_packets(Some(10_000));
+    (world.cut, world.unreached[A]) = (true, true);
+    world.run_ms(300);
+    assert_eq!((world.role(A), world.role(B)), (CONFIRMED, OPEN));
+    assert!(world.node(A).directive.silent);
+}

@@ -1,0 +1,168 @@
+//! Homes and copies.
+
+use contract::{Role, Transfer};
+
+use crate::config::MemberConfig;
+use crate::events::Event;
+use crate::order::Order;
+
+use super::world::{LONE_START_MS, World, id};
+use super::{A, B};
+
+const C: usize = 2;
+const WAIT_MS: u64 = 500;
+
+/// One group of as many as there are nodes.
+fn unstarted(nodes: u8, group: u8, copies: Option<u8>) -> World {
+    let home_after_us = Some(WAIT_MS * 1_000);
+    let config =
+        MemberConfig { group, groups: nodes, copies, home_after_us, ..MemberConfig::default() };
+    World { size: nodes.into(), config, ..World::default() }
+}
+
+fn started(mut world: World) -> World {
+    (0..world.size).for_each(|side| world.start(side, side as u64 + 1));
+    run_ms(&mut world, 50);
+    world
+}
+
+/// With workers that do at once what they are told.
+fn run_ms(world: &mut World, ms: u64) {
+    for _ in 0..ms {
+        for node in world.nodes.iter_mut().flatten() {
+            let is_closed = node.directive.logs.iter().flatten().all(|log| log.counts);
+            node.report.transfer = match node.directive.role {
+                Role::Primary(_) if is_closed => Transfer::Settled,
+                Role::Primary(_) | Role::Joining => Transfer::Complete,
+                _ => Transfer::Incomplete,
+            };
+            node.report.quiet = node.directive.quiesce != 0;
+            node.report.log_applied = true;
+        }
+        world.run_ms(1);
+    }
+}
+
+#[track_caller]
+fn ms_until(world: &mut World, holds: impl Fn(&World) -> bool) -> u64 {
+    (1..5_000)
+        .find(|_| {
+            run_ms(world, 1);
+            holds(world)
+        })
+        .expect("it happens within 5 s")
+}
+
+fn serves(world: &World, side: usize) -> bool {
+    matches!(world.role(side), Role::Primary(_))
+}
+
+/// The in-sync set, the primary first.
+fn holders(world: &World) -> String {
+    world.decided.in_sync.iter().map(|node| node.name.as_str()).collect()
+}
+
+fn order(world: &mut World, side: usize, order: &Order) {
+    world.nodes[side].as_mut().unwrap().member.order(world.now_us, order).unwrap();
+}
+
+fn move_from_b_to_a(world: &mut World) {
+    order(world, B, &Order::Switchover { to: None });
+    ms_until(world, |world| serves(world, A));
+}
+
+#[track_caller]
+fn stays_at_a(world: &mut World) {
+    run_ms(world, 3 * WAIT_MS);
+    assert!(serves(world, A) && !world.happened(A, |e| matches!(e, Event::GoesHome { .. })));
+}
+
+#[test]
+fn each_group_forms_at_its_home() {
+    for (nodes, group) in [(2, 0), (2, 1), (3, 0), (3, 1), (3, 2)] {
+        let (world, home) = (started(unstarted(nodes, group, None)), usize::from(group));
+        assert!(serves(&world, home), "group {group} of {nodes}");
+        assert_eq!(holders(&world).len(), world.size);
+        let status = world.node(A).member.status(world.now_us);
+        assert_eq!(status.home, Some(id(home, 1).name.to_string()));
+    }
+}
+
+#[test]
+fn group_comes_home_after_a_wait_that_doubles_until_it_has_stayed() {
+    let mut world = started(unstarted(2, 1, None));
+    for (stay_ms, times) in [(0, 1), (50, 2), (32 * WAIT_MS, 1), (50, 2), (50, 4)] {
+        run_ms(&mut world, stay_ms);
+        move_from_b_to_a(&mut world);
+        let took_ms = ms_until(&mut world, |world| serves(world, B));
+        assert!((times * WAIT_MS..times * WAIT_MS + 30).contains(&took_ms), "{times}: {took_ms}");
+    }
+}
+
+#[test]
+fn group_stays_away_without_a_wait_and_from_a_drained_home() {
+    let mut never = unstarted(2, 1, None);
+    never.config.home_after_us = None;
+    let mut world = started(never);
+    move_from_b_to_a(&mut world);
+    stays_at_a(&mut world);
+
+    let mut world = started(unstarted(2, 1, None));
+    order(&mut world, B, &Order::Drain);
+    stays_at_a(&mut world);
+}
+
+#[test]
+fn wait_begins_anew_when_a_badly_heard_home_recovers() {
+    let mut world = started(unstarted(2, 1, None));
+    move_from_b_to_a(&mut world);
+    world.unplugged[B] = true;
+    stays_at_a(&mut world);
+    assert_eq!(world.role(B), Role::Backup);
+    world.unplugged[B] = false;
+    assert!(ms_until(&mut world, |world| serves(world, B)) >= WAIT_MS);
+}
+
+#[test]
+fn standby_replaces_a_holder_and_only_the_home_gets_its_place_back() {
+    for (dies, meanwhile, at_last, standby) in [(B, "ca", "bc", A), (C, "ba", "ba", C)] {
+        let mut world = started(unstarted(3, 1, Some(2)));
+        let stands_by = |world: &World, side| world.node(side).member.status(world.now_us).standby;
+        run_ms(&mut world, WAIT_MS);
+        assert_eq!(holders(&world), "bc");
+        assert!(stands_by(&world, A) && !stands_by(&world, C));
+        world.nodes[dies] = None;
+        ms_until(&mut world, |world| holders(world) == meanwhile);
+        world.start(dies, 9);
+        for _ in 0..3_000 {
+            run_ms(&mut world, 1);
+            assert!(holders(&world).len() >= 2, "never fewer copies on the way");
+        }
+        assert_eq!(holders(&world), at_last);
+        assert!(serves(&world, B) && stands_by(&world, standby));
+    }
+}
+
+#[test]
+fn message_opens_only_in_its_own_group() {
+    for (from, to) in [(0, 1), (1, 0), (1, 2), (1, 1)] {
+        let [mut sender, mut receiver] = [from, to].map(|group| unstarted(3, group, None));
+        sender.start(A, 1);
+        receiver.start(B, 2);
+        ms_until(&mut sender, |world| !world.sent.is_empty());
+        let (.., path, bytes) = sender.sent.iter().find(|sent| sent.1 == B).unwrap();
+        let taken = receiver.nodes[B].as_mut().unwrap().member.receive(1_000, *path, bytes);
+        assert_eq!(taken.is_ok(), from == to, "{from} to {to}: {taken:?}");
+    }
+}
+
+#[test]
+fn no_lone_start_while_the_first_group_differs_from_a_peer() {
+    let mut world = unstarted(2, 1, None);
+    world.start(B, 2);
+    world.report(B).first_group_differs = true;
+    world.run_ms(2 * LONE_START_MS);
+    assert!(!serves(&world, B) && world.reason(B).contains("see group 0"));
+    world.report(B).first_group_differs = false;
+    ms_until(&mut world, |world| serves(world, B));
+}
