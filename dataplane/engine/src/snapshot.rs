@@ -256,6 +256,16 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Reads one byte as an index into `all`.
+    pub(crate) fn one_of<T: Copy>(
+        &mut self,
+        all: &[T],
+        what: &'static str,
+    ) -> Result<T, SnapshotError> {
+        let index = self.u8(what)?;
+        all.get(usize::from(index)).copied().ok_or_else(|| self.invalid(what, index.into()))
+    }
+
     /// A list of distinct numbers below `slots`.
     pub(crate) fn ids(&mut self, slots: usize) -> Result<Vec<u32>, SnapshotError> {
         let (mut ids, mut unused) = (Vec::new(), vec![true; slots]);

@@ -31,6 +31,8 @@ pub const BLOCKS: Bounds<u32> = between!(16, 67_108_864);
 pub const BACKENDS: Bounds<u64> = between!(1, 1024);
 /// The weight of a server.
 pub const WEIGHT: Bounds<u16> = between!(0, 256);
+/// The unanswered bytes of a client that are kept for a replay, in KiB.
+pub const REPLAY_KIB: Bounds<u32> = between!(1, 1024);
 /// A Differentiated Services codepoint.
 pub const DSCP: Bounds<u8> = between!(0, 63);
 /// A send or receive buffer, up to what a window scale of 14 can advertise (RFC 7323 2.3).

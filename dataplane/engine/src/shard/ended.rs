@@ -1,5 +1,6 @@
 //! How connections end, and the log of those that have.
 
+use super::Coverage;
 use crate::addr::{Endpoint, Flow};
 use crate::config::Config;
 use crate::service::relay::Why;
@@ -32,6 +33,8 @@ pub struct Ended {
     pub waited_ms: u32,
     /// Why it ended.
     pub why: Why,
+    /// What replay did for it, if its pool had that.
+    pub coverage: Option<Coverage>,
 }
 
 /// Entries that have not been fetched yet.

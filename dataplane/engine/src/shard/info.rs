@@ -251,6 +251,7 @@ impl Shard {
                 + shared.buffers.memory_bytes()
                 + shared.sent.memory_bytes()
                 + self.forwarding.memory_bytes()
+                + self.replays.memory_bytes()
                 + self.usage.memory_bytes(),
         }
     }

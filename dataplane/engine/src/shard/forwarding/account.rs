@@ -101,6 +101,7 @@ impl Shard {
         };
         let lasted_us = self.now.as_micros().saturating_sub(opened_us);
         let ended = Ended {
+            coverage: None,
             flow: old.client,
             behind: None,
             service: old.service,

@@ -1,0 +1,91 @@
+//! A running hash that does not depend on how its bytes were split. It uses the rounds of XXH64,
+//! and finds servers that differ by accident, not by design.
+
+use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
+
+const STRIPE_BYTES: usize = 32;
+const PRIME_1: u64 = 0x9e37_79b1_85eb_ca87;
+const PRIME_2: u64 = 0xc2b2_ae3d_27d4_eb4f;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct StreamHash {
+    lanes: [u64; 4],
+    /// The incomplete last stripe, padded with zeros.
+    tail: [u8; STRIPE_BYTES],
+    len: u64,
+}
+
+impl StreamHash {
+    pub fn len(&self) -> u64 {
+        self.len
+    }
+
+    pub fn update(&mut self, mut bytes: &[u8]) {
+        let filled = (self.len % STRIPE_BYTES as u64) as usize;
+        self.len += bytes.len() as u64;
+        if filled > 0 {
+            let n = bytes.len().min(STRIPE_BYTES - filled);
+            self.tail[filled..filled + n].copy_from_slice(&bytes[..n]);
+            if filled + n < STRIPE_BYTES {
+                return;
+            }
+            self.lanes = absorb(self.lanes, &std::mem::take(&mut self.tail));
+            bytes = &bytes[n..];
+        }
+        let (stripes, rest) = bytes.as_chunks();
+        self.lanes = stripes.iter().fold(self.lanes, absorb);
+        self.tail[..rest.len()].copy_from_slice(rest);
+    }
+
+    pub fn value(&self) -> u64 {
+        absorb(self.lanes, &self.tail).into_iter().fold(round(0, self.len), round)
+    }
+}
+
+#[inline(always)]
+fn absorb(lanes: [u64; 4], stripe: &[u8; STRIPE_BYTES]) -> [u64; 4] {
+    let (words, _) = stripe.as_chunks();
+    std::array::from_fn(|lane| round(lanes[lane], u64::from_le_bytes(words[lane])))
+}
+
+#[inline(always)]
+fn round(lane: u64, word: u64) -> u64 {
+    // The XOR makes leading zeros count.
+    let word = (word ^ PRIME_1).wrapping_mul(PRIME_2);
+    lane.wrapping_add(word).rotate_left(31).wrapping_mul(PRIME_1)
+}
+
+impl Snapshot for StreamHash {
+    fn save(&self, out: &mut Writer<'_>) {
+        self.lanes.iter().for_each(|&lane| out.u64(lane));
+        out.raw(&self.tail);
+        out.u64(self.len);
+    }
+
+    fn restore(input: &mut Reader<'_>) -> Result<StreamHash, SnapshotError> {
+        let what = "hash of an answer";
+        let lanes = [input.u64(what)?, input.u64(what)?, input.u64(what)?, input.u64(what)?];
+        Ok(StreamHash { lanes, tail: input.array(what)?, len: input.total(what)? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_byte_matters_and_no_split_does() {
+        let of = |bytes: &[u8], piece| {
+            let mut hash = StreamHash::default();
+            bytes.chunks(piece).for_each(|piece| hash.update(piece));
+            hash.value()
+        };
+        let bytes: [u8; 150] = std::array::from_fn(|at| at as u8);
+        for at in 0..bytes.len() {
+            assert_eq!(of(&bytes, at + 1), of(&bytes, 150));
+            let mut other = bytes;
+            other[at] ^= 0x80;
+            assert_ne!(of(&other, 150), of(&bytes, 150));
+        }
+    }
+}

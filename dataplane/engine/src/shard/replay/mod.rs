@@ -1,0 +1,135 @@
+//! Replay: a relay that changes its server in mid-connection.
+//!
+//! A *covered* client has a `journal` of its unanswered requests, and a hash of what it got of the
+//! current answer. When its server is lost, another one gets the journal. That one's answer is
+//! dropped up to the same point, and the client gets the rest only if the hashes are equal.
+//!
+//! Whatever is not understood or does not fit makes the relay an ordinary one for good. That must
+//! never happen while a new server is behind the client: then the connection ends instead.
+//!
+//! `moving` moves the bytes, and `changing` decides when a server is lost and what follows.
+
+mod body;
+mod changing;
+mod hash;
+mod head;
+mod journal;
+mod moving;
+mod table;
+
+pub(super) use table::Replays;
+
+use super::{ConnectionId, Shard};
+use crate::config::PoolConfig;
+use crate::service::relay::{Relay, Side};
+
+/// What replay does, or did, for a client.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Coverage {
+    /// It would survive the loss of its server.
+    #[default]
+    Covered,
+    /// It has survived that, and is still covered.
+    Replayed,
+    /// It is an ordinary relay now, or no other server went on.
+    Uncovered,
+    /// Another server's answer differed, so it was ended.
+    Diverged,
+}
+
+impl Coverage {
+    /// All values, in the order of their numbers.
+    pub const ALL: [Coverage; 4] =
+        [Coverage::Covered, Coverage::Replayed, Coverage::Uncovered, Coverage::Diverged];
+
+    /// Its name in listings and logs.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Coverage::Covered => "covered",
+            Coverage::Replayed => "replayed",
+            Coverage::Uncovered => "uncovered",
+            Coverage::Diverged => "diverged",
+        }
+    }
+}
+
+impl Shard {
+    /// What replay does for a relay's client. `None` if it began without replay, or has not been
+    /// given a server yet.
+    #[must_use]
+    pub fn coverage(&self, client: ConnectionId) -> Option<Coverage> {
+        self.replays.coverage(client.0)
+    }
+
+    /// Begins a client's journal, or queues it on a new server leg. False if memory is short.
+    pub(super) fn queue_journal(&mut self, client: u32, server: u32, pool: &PoolConfig) -> bool {
+        if let (Some(covered), Some(tcb)) =
+            (self.replays.covered(client), self.slots.tcb_mut(server))
+        {
+            self.shared.buffers.blocks.bill(tcb.service);
+            return covered.journal.repeat(
+                &mut tcb.send,
+                &mut self.shared.buffers,
+                covered.scratch,
+            );
+        }
+        if !pool.replay.is_off() && self.replays.coverage(client).is_none() {
+            self.replays.begin(client, pool.replay);
+            self.set_coverage(client, Coverage::Covered);
+        }
+        true
+    }
+
+    /// After a reload, wakes the clients whose pool no longer wants their journal.
+    pub(super) fn review_journals(&mut self) {
+        self.replays.reserve(&self.config);
+        for id in 0..self.slots.all().len() as u32 {
+            if self.replays.covers(id) && self.journal_limit(id).is_none() {
+                self.enqueue(id);
+            }
+        }
+    }
+
+    /// Client and server of the relay that has this leg, if it is covered.
+    fn covered_legs(&self, id: u32) -> Option<(u32, u32)> {
+        let relay = self.slots.relay(id)?;
+        let other = relay.other()?;
+        let (client, server) = if relay.side == Side::Server { (other, id) } else { (id, other) };
+        self.replays.covers(client).then_some((client, server))
+    }
+
+    /// Bytes that a journal may hold. `None` if a reload has changed the pool's `replay`.
+    fn journal_limit(&self, client: u32) -> Option<usize> {
+        let pool = self.config.pools.get(self.slots.relay(client)?.pool()?)?;
+        let wanted = pool.replay == self.replays.journal(client)?.protocol();
+        wanted.then_some(pool.replay_kib as usize * 1024)
+    }
+
+    /// Records and counts what has happened to a covered client.
+    fn set_coverage(&mut self, client: u32, coverage: Coverage) {
+        let Some(covered) = self.replays.covered(client) else { return };
+        (covered.status.coverage, covered.status.changing) = (coverage, false);
+        let pool = self.slots.relay(client).and_then(Relay::pool);
+        if let Some(pool) = pool.and_then(|pool| self.pools.get_mut(pool)) {
+            let counts = &mut pool.counts.replay;
+            *match coverage {
+                Coverage::Covered => &mut counts.covered,
+                Coverage::Replayed => &mut counts.replayed,
+                Coverage::Uncovered => &mut counts.uncovered,
+                Coverage::Diverged => &mut counts.diverged,
+            } += 1;
+        }
+        if matches!(coverage, Coverage::Uncovered | Coverage::Diverged) {
+            self.drop_journal(client);
+        }
+    }
+
+    /// Makes the relay an ordinary one.
+    fn drop_journal(&mut self, client: u32) {
+        let Some(tcb) = self.slots.tcb(client) else { return };
+        self.shared.buffers.blocks.bill(tcb.service);
+        self.replays.release(client, &mut self.shared.buffers.blocks);
+        self.replays.summarize(client, &mut self.shared.digest);
+    }
+}

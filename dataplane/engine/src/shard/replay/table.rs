@@ -1,0 +1,210 @@
+//! The replay state of a shard's clients, by slot.
+
+use super::journal::Journal;
+use super::{Coverage, head};
+use crate::buffer::{Held, Pool};
+use crate::config::{Config, Replay};
+use crate::digest::Digest;
+use crate::shard::slots::Slots;
+use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
+use crate::tcp::tcb::TcbFlags;
+
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Replays {
+    entries: Vec<Option<Entry>>,
+    /// Room for one head.
+    scratch: Vec<u8>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    status: Status,
+    /// `None` once the relay is an ordinary one.
+    journal: Option<Journal>,
+}
+
+/// Where a client stands with its servers.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Status {
+    pub coverage: Coverage,
+    /// Servers lost since the client last got new bytes.
+    pub losses: u8,
+    /// Probes that the server has not answered.
+    pub probes: u8,
+    /// A server was lost, and the change is not yet counted as a replay.
+    pub changing: bool,
+    /// A server sent a FIN at this point, which may be the regular end.
+    pub saw_fin: bool,
+    /// It has no server, and needs none before its next request.
+    pub parked: bool,
+    /// How long it waited for its first server; set when that one is lost.
+    pub waited_ms: Option<u32>,
+}
+
+/// A client that has a journal.
+pub(super) struct Covered<'a> {
+    pub status: &'a mut Status,
+    pub journal: &'a mut Journal,
+    pub scratch: &'a mut [u8],
+}
+
+impl Replays {
+    pub fn new(config: &Config) -> Replays {
+        let mut replays = Replays::default();
+        replays.reserve(config);
+        replays
+    }
+
+    /// Reserves memory if replay is in use.
+    pub fn reserve(&mut self, config: &Config) {
+        if self.was_used() || config.pools.iter().any(|pool| !pool.replay.is_off()) {
+            self.entries.reserve_exact(config.max_connections as usize - self.entries.len());
+            self.scratch.resize(head::MAX_BYTES, 0);
+        }
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.entries.capacity() * size_of::<Option<Entry>>() + self.scratch.len()
+    }
+
+    /// False only if there are no entries. A shortcut: replicas may differ in it.
+    #[inline(always)]
+    pub fn was_used(&self) -> bool {
+        !self.entries.is_empty()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.live().next().is_none()
+    }
+
+    #[inline]
+    pub fn covers(&self, client: u32) -> bool {
+        self.journal(client).is_some()
+    }
+
+    /// Whether the client has lost a server, and no other has taken its place yet.
+    #[inline]
+    pub fn is_changing(&self, client: u32) -> bool {
+        self.entry(client).is_some_and(|entry| entry.status.changing)
+    }
+
+    pub fn coverage(&self, client: u32) -> Option<Coverage> {
+        Some(self.entry(client)?.status.coverage)
+    }
+
+    /// How long a client waited for its first server, if it has lost that one.
+    pub fn waited_ms(&self, client: u32) -> Option<u32> {
+        self.entry(client)?.status.waited_ms
+    }
+
+    #[inline]
+    fn entry(&self, client: u32) -> Option<&Entry> {
+        self.entries.get(client as usize)?.as_ref()
+    }
+
+    fn live(&self) -> impl Iterator<Item = (u32, &Entry)> {
+        (0..).zip(&self.entries).filter_map(|(id, entry)| Some((id, entry.as_ref()?)))
+    }
+
+    #[inline]
+    pub(super) fn journal(&self, client: u32) -> Option<&Journal> {
+        self.entry(client)?.journal.as_ref()
+    }
+
+    pub(super) fn covered(&mut self, client: u32) -> Option<Covered<'_>> {
+        let Entry { status, journal } = self.entries.get_mut(client as usize)?.as_mut()?;
+        Some(Covered { status, journal: journal.as_mut()?, scratch: &mut self.scratch })
+    }
+
+    pub(super) fn begin(&mut self, client: u32, protocol: Replay) {
+        self.put(
+            client,
+            Entry { status: Status::default(), journal: Some(Journal::new(protocol)) },
+        );
+    }
+
+    fn put(&mut self, client: u32, entry: Entry) {
+        self.entries.resize_with(self.entries.len().max(client as usize + 1), || None);
+        self.entries[client as usize] = Some(entry);
+    }
+
+    /// Frees a client's journal. Its service's account must be selected.
+    pub(super) fn release(&mut self, client: u32, pool: &mut Pool) {
+        if let Some(Some(entry)) = self.entries.get_mut(client as usize) {
+            entry.journal.take().into_iter().for_each(|journal| journal.release(pool));
+        }
+    }
+
+    /// Forgets a connection. Its service's account must be selected.
+    #[inline]
+    pub fn remove(&mut self, id: u32, pool: &mut Pool) {
+        if self.entry(id).is_some() {
+            self.release(id, pool);
+            self.entries[id as usize] = None;
+        }
+    }
+
+    pub(super) fn summarize(&self, client: u32, digest: &mut Digest) {
+        let Some(Entry { status, journal }) = self.entry(client) else { return };
+        digest.fold_bytes(&status.bytes());
+        journal.iter().for_each(|journal| journal.summarize(digest));
+    }
+
+    /// Adds the blocks of a connection's journal.
+    pub fn count(&self, id: u32, pool: &Pool, held: &mut Held) {
+        self.journal(id).into_iter().for_each(|journal| journal.kept().count(pool, held));
+    }
+
+    pub fn check(&self, slots: &Slots) -> Result<(), &'static str> {
+        self.live().try_for_each(|(id, Entry { status, journal })| {
+            let is_client = slots.relay(id).is_some() && !slots.has(id, TcbFlags::ACTIVE);
+            ensure(is_client, "journal without a client")?;
+            let covered = matches!(status.coverage, Coverage::Covered | Coverage::Replayed);
+            ensure(journal.iter().all(|one| covered && one.is_valid()), "journal of a relay")
+        })
+    }
+
+    pub fn save(&self, pool: &Pool, out: &mut Writer<'_>) {
+        out.u32(self.live().count() as u32);
+        self.live().for_each(|(id, _)| out.u32(id));
+        for (_, Entry { status, journal }) in self.live() {
+            out.raw(&status.bytes());
+            out.bool(status.waited_ms.is_some());
+            status.waited_ms.into_iter().for_each(|ms| out.u32(ms));
+            out.bool(journal.is_some());
+            journal.iter().for_each(|journal| journal.save(pool, out));
+        }
+    }
+
+    /// The connections must be restored first.
+    pub fn restore(
+        &mut self,
+        slots: &Slots,
+        pool: &mut Pool,
+        input: &mut Reader<'_>,
+    ) -> Result<(), SnapshotError> {
+        let what = "covered client";
+        for id in input.ids(slots.all().len())? {
+            pool.bill(slots.tcb(id).ok_or_else(|| input.invalid(what, id.into()))?.service);
+            let status = Status {
+                coverage: input.one_of(&Coverage::ALL, what)?,
+                losses: input.u8(what)?,
+                probes: input.u8(what)?,
+                changing: input.bool(what)?,
+                saw_fin: input.bool(what)?,
+                parked: input.bool(what)?,
+                waited_ms: input.bool(what)?.then(|| input.u32(what)).transpose()?,
+            };
+            let journal = input.bool(what)?.then(|| Journal::restore(pool, input)).transpose()?;
+            self.put(id, Entry { status, journal });
+        }
+        Ok(())
+    }
+}
+
+impl Status {
+    fn bytes(&self) -> [u8; 6] {
+        let Status { coverage, losses, probes, changing, saw_fin, parked, .. } = *self;
+        [coverage as u8, losses, probes, changing.into(), saw_fin.into(), parked.into()]
+    }
+}
