@@ -6,6 +6,7 @@ mod ends;
 mod net;
 mod orders;
 mod reload;
+mod replay;
 mod snapshots;
 
 use std::sync::Arc;

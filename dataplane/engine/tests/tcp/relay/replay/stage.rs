@@ -1,0 +1,213 @@
+//! One client, a relay with a backup, and servers that follow scripts.
+
+use std::sync::Arc;
+
+use engine::addr::{Addr, Endpoint};
+use engine::config::{Config, Replay, ServiceConfig, ServiceKind};
+use engine::service::ByteStream;
+use engine::shard::{ConnectionId, Coverage, End, Shard};
+use engine::time::Instant;
+
+use crate::relay::net::{BACK, FRONT, relay_config};
+use crate::support::link::{Link, Quality};
+use crate::support::{CLIENT, Recorder, client, config, parse, server};
+
+/// What a program does after it has sent its bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Then {
+    #[default]
+    Stay,
+    Fin,
+    Reset,
+    Vanish,
+}
+
+/// One end of a connection.
+#[derive(Debug, Default)]
+pub struct Program {
+    pub unsent: Vec<u8>,
+    pub then: Then,
+    /// It sends nothing before it has received so many bytes.
+    pub awaits: usize,
+    pub got: Vec<u8>,
+    pub got_fin: bool,
+    pub end: Option<End>,
+    pub addr: Option<Addr>,
+    id: Option<ConnectionId>,
+    peer: Option<Endpoint>,
+    vanished: bool,
+}
+
+/// A server that answers when it is asked.
+pub fn serves(bytes: impl AsRef<[u8]>, then: Then) -> Program {
+    Program { unsent: bytes.as_ref().to_vec(), then, awaits: 1, ..Program::default() }
+}
+
+impl Program {
+    fn act(&mut self, shard: &mut Shard, piece: usize) {
+        let Some(mut stream) = self.id.and_then(|id| shard.stream(id)) else { return };
+        while stream.readable() > 0 {
+            self.got.extend(stream.read_slice());
+            stream.consume(stream.read_slice().len());
+        }
+        self.got_fin |= stream.peer_closed();
+        if self.got.len() < self.awaits {
+            return;
+        }
+        let written = stream.write(&self.unsent[..piece.min(self.unsent.len())]);
+        self.unsent.drain(..written);
+        match self.then {
+            _ if !self.unsent.is_empty() => {}
+            Then::Fin => stream.close(),
+            Then::Stay if self.got_fin => stream.close(),
+            Then::Reset if stream.queued() == 0 => stream.abort(),
+            Then::Vanish if stream.queued() == 0 => self.vanished = true,
+            _ => {}
+        }
+    }
+}
+
+pub fn replaying(replay: Replay) -> Config {
+    let mut config = Config { pool_blocks: 256, ..relay_config(2) };
+    config.pools[0].replay = replay;
+    config.services[0].clients.log = true;
+    config
+}
+
+pub struct Stage {
+    pub client: Program,
+    /// In the order in which the relay connects.
+    pub servers: Vec<Program>,
+    pub config: Config,
+    pub link: Link,
+    /// Most bytes of one write.
+    pub piece: usize,
+    /// The relay, and a backup that is restored from a snapshot every few steps.
+    relays: [Shard; 2],
+    programs: Shard,
+    now_us: u64,
+    steps: u64,
+}
+
+impl Stage {
+    pub fn new(config: Config, request: &str, servers: impl Into<Vec<Program>>) -> Stage {
+        let shard = |config: &Config| Shard::new(0, Arc::new(config.clone()), Arc::default());
+        let services = vec![ServiceConfig::new("program", BACK, ServiceKind::External)];
+        let mut programs = shard(&Config { services, pool_blocks: 1024, ..self::config() });
+        let id = programs.open(Instant::ZERO, client(20_000), server(FRONT), 0).ok();
+        Stage {
+            client: Program { id, unsent: request.into(), ..Program::default() },
+            servers: servers.into(),
+            relays: [shard(&config), shard(&config)],
+            config,
+            link: Link::new(Quality::perfect(1_000), 1),
+            piece: usize::MAX,
+            programs,
+            now_us: 0,
+            steps: 0,
+        }
+    }
+
+    /// Gives an input to relay and backup.
+    pub fn input(&mut self, input: impl Fn(&mut Shard, Instant, &mut Recorder)) {
+        let [sent, dropped] = self.relays.each_mut().map(|shard| {
+            let mut out = Recorder::default();
+            input(shard, Instant::from_micros(self.now_us), &mut out);
+            out.packets
+        });
+        let [relay, backup] = &mut self.relays;
+        assert!(sent == dropped && relay.digest() == backup.digest());
+        assert_eq!(relay.check(), Ok(()));
+        self.steps += 1;
+        if self.steps.is_multiple_of(3) {
+            let mut bytes = Vec::new();
+            backup.save(&mut bytes);
+            let restored = Shard::restore(Arc::new(self.config.clone()), Arc::default(), &bytes);
+            *backup = restored.expect("its own snapshot");
+            assert_eq!(relay.full_digest(), backup.full_digest());
+        }
+        sent.into_iter().for_each(|packet| self.link.send(self.now_us, false, packet));
+    }
+
+    pub fn reload(&mut self, config: Config) {
+        self.config = config.clone();
+        self.input(|shard, now, out| {
+            shard.reload(now, &config, &Arc::default(), out).expect("it fits")
+        });
+    }
+
+    pub fn run_ms(&mut self, ms: u64) {
+        let until = self.now_us + ms * 1000;
+        while self.now_us < until {
+            self.step();
+            let timers = [&self.programs, &self.relays[0]].map(Shard::next_deadline);
+            let timers = timers.into_iter().flatten().map(Instant::as_micros);
+            let next = timers.chain(self.link.next_arrival_us()).fold(until, u64::min);
+            self.now_us = next.max(self.now_us + 1);
+        }
+    }
+
+    fn step(&mut self) {
+        let packets = self.link.arrivals(self.now_us);
+        let [mut outer, inner] = [false, true].map(|to_relay| {
+            let own = packets.iter().filter(|(way, _)| *way == to_relay);
+            own.map(|(_, packet)| parse(packet)).collect::<Vec<_>>()
+        });
+        self.input(|shard, now, out| shard.step(now, &inner, out));
+        for gone in self.servers.iter().filter(|server| server.vanished) {
+            outer.retain(|it| {
+                (Some(it.flow.remote), Some(it.flow.local.addr)) != (gone.peer, gone.addr)
+            });
+        }
+        let (shard, mut out) = (&mut self.programs, Recorder::default());
+        shard.take_in(Instant::from_micros(self.now_us), &outer, &mut out);
+        while let Some(ready) = shard.next_ready() {
+            let flow = shard.connection_info(ready.id).expect("it has events").flow;
+            let mut all = self.servers.iter_mut();
+            let is_it = |it: &&mut Program| {
+                it.peer.is_none()
+                    || (it.peer, it.addr) == (Some(flow.remote), Some(flow.local.addr))
+            };
+            let program = if flow.local.addr == CLIENT.into() {
+                &mut self.client
+            } else {
+                all.find(is_it).expect("no more connections than scripts")
+            };
+            (program.peer, program.addr) = (Some(flow.remote), Some(flow.local.addr));
+            (program.id, program.end) = (Some(ready.id), ready.end);
+        }
+        for program in self.servers.iter_mut().chain([&mut self.client]) {
+            let flow = program.id.and_then(|id| shard.connection_info(id)).map(|info| info.flow);
+            if flow.map(|flow| (flow.remote, flow.local.addr)) == program.peer.zip(program.addr) {
+                program.act(shard, self.piece);
+            }
+        }
+        shard.flush(&mut out);
+        out.packets.into_iter().for_each(|packet| self.link.send(self.now_us, true, packet));
+    }
+
+    pub fn got(&self) -> &str {
+        str::from_utf8(&self.client.got).expect("scripts are text")
+    }
+
+    pub fn coverage(&self) -> Option<Coverage> {
+        self.relays[0].coverage(ConnectionId(0))
+    }
+
+    /// Replayed, uncovered and diverged.
+    pub fn counts(&self) -> [u64; 3] {
+        let counts = self.relays[0].pools().next().expect("one pool").replay;
+        [counts.replayed, counts.uncovered, counts.diverged]
+    }
+
+    /// Closes the client, checks that nothing is left, and returns the coverage in the log.
+    pub fn finish(mut self) -> Option<Coverage> {
+        self.client.then = Then::Fin;
+        self.run_ms(100_000);
+        let memory = self.relays[0].memory();
+        assert_eq!((memory.connections, memory.pool_used), (0, 0));
+        let mut coverage = None;
+        self.relays[0].take_ended(|ended| coverage = ended.coverage);
+        coverage
+    }
+}
