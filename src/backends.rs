@@ -134,7 +134,15 @@ fn render(pools: &[PoolStatus]) -> String {
             text::bytes(backend.bytes_from),
         ]);
     }
-    table.render(0) + &pools.iter().map(refused).collect::<String>()
+    table.render(0) + &pools.iter().map(|pool| replays(pool) + &refused(pool)).collect::<String>()
+}
+
+/// A line with the totals of a pool that has replay.
+fn replays(pool: &PoolStatus) -> String {
+    let total = |name| Some(format!("{} {name}", text::count(*pool.counters.get(name)?)));
+    let totals: Option<Vec<_>> =
+        ["covered", "replayed", "uncovered", "diverged"].into_iter().map(total).collect();
+    totals.map_or_else(String::new, |all| format!("replay of {}: {}\n", pool.name, all.join(", ")))
 }
 
 fn weight(backend: &BackendStatus) -> String {
@@ -168,7 +176,8 @@ fn refused(pool: &PoolStatus) -> String {
 /// them, whose names have to do.
 fn what_became(counter: &str) -> Option<String> {
     let what = match counter {
-        "opened" | "retried" | "queued" => return None,
+        "opened" | "retried" | "queued" | "covered" | "replayed" | "uncovered" => return None,
+        "diverged" => "ended: the next server's answer differed. Give all servers the same content",
         "no_backend" => "refused: no server took the connection. See HEALTH and FAILED above",
         "no_port" => {
             "refused: no port towards the servers was free, or no connection of the node. Name more \
@@ -194,7 +203,7 @@ fn what_became(counter: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use clap::{Args as _, FromArgMatches as _};
-    use engine::pool::PoolCounts;
+    use engine::pool::{PoolCounts, ReplayCounts};
 
     use super::*;
 
@@ -260,6 +269,16 @@ mod tests {
         ];
         assert_eq!(text.lines().skip(3).collect::<Vec<_>>(), expected);
         assert!(render(&[]).starts_with("no pools"));
+    }
+
+    #[test]
+    fn replay_has_a_line_and_only_divergence_a_hint() {
+        let counts = ReplayCounts { covered: 4000, replayed: 3, uncovered: 2, diverged: 1 };
+        let counters = counts.iter().map(|(name, count)| (name.to_owned(), count)).collect();
+        let text = render(&[PoolStatus { name: "web".into(), counters, ..PoolStatus::default() }]);
+        let totals = "\nreplay of web: 4,000 covered, 3 replayed, 2 uncovered, 1 diverged\n";
+        assert!(text.contains(totals) && text.contains("clients of web: 1 ended"), "{text}");
+        assert_eq!(text.matches("clients of").count(), 1, "{text}");
     }
 
     #[test]

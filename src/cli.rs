@@ -61,7 +61,11 @@ pub enum Command {
     ///
     /// Makes two nodes and clients in network namespaces, kills the node that serves while they are busy, and
     /// shows what they noticed. Takes two minutes, and leaves nothing behind. Needs root.
-    Try,
+    Try {
+        /// Give each node's machine a web server, and lose a whole machine during a download
+        #[arg(long)]
+        replay: bool,
+    },
     Lab(LabArgs),
     Completions(CompletionsArgs),
     Man(ManArgs),

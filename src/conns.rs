@@ -6,7 +6,7 @@ use std::{
     process::ExitCode,
 };
 
-use admin::{AdminClient, ConnPage, ConnRow, Filter};
+use admin::{AdminClient, ConnPage, ConnRow, Coverage, Filter};
 
 use crate::{
     cli::ConnsArgs,
@@ -58,13 +58,15 @@ fn render(page: &ConnPage) -> String {
     let forwarded = page.rows.iter().any(|row| row.forwarded);
     let ending_here = page.rows.is_empty() || page.rows.iter().any(|row| !row.forwarded);
     let grouped = page.rows.iter().any(|row| row.group.is_some());
+    let replays = page.rows.iter().any(|row| row.stats.replay.is_some());
     let columns = [
         "STATE", "RECV-Q", "SEND-Q", "LOCAL", "REMOTE", "SERVICE", "BACKEND", "IN", "OUT", "RTT",
-        "CWND", "RETRANS", "IDLE", "GROUP",
+        "CWND", "RETRANS", "IDLE", "GROUP", "REPLAY",
     ];
     let shown = |column: &&str| match *column {
         "BACKEND" => relayed,
         "GROUP" => grouped,
+        "REPLAY" => replays,
         "IN" | "OUT" => forwarded,
         "RECV-Q" | "SEND-Q" | "RTT" | "CWND" | "RETRANS" => ending_here,
         _ => true,
@@ -90,6 +92,7 @@ fn render(page: &ConnPage) -> String {
             known(row.stats.retransmissions.to_string()),
             row.stats.idle_us.map_or("-".into(), text::duration_us),
             row.group.unwrap_or(0).to_string(),
+            row.stats.replay.map_or("-", coverage).into(),
         ];
         let named = columns.iter().zip(cells);
         table.row(named.filter(|(column, _)| shown(column)).map(|(_, cell)| cell));
@@ -111,6 +114,15 @@ fn remote(row: &ConnRow) -> String {
 /// What is true of the client's connection, and behind a slash of the one to the server.
 fn both(client: impl Display, backend: Option<impl Display>) -> String {
     backend.map_or_else(|| client.to_string(), |backend| format!("{client}/{backend}"))
+}
+
+fn coverage(coverage: Coverage) -> &'static str {
+    match coverage {
+        Coverage::Covered => "covered",
+        Coverage::Replayed => "replayed",
+        Coverage::Uncovered => "uncovered",
+        Coverage::Diverged => "diverged",
+    }
 }
 
 fn rtt(row: &ConnRow) -> String {
@@ -147,6 +159,7 @@ mod tests {
                 bytes_in: 6,
                 bytes_out: 7,
                 idle_us: None,
+                replay: None,
             },
             client: None,
             backend: None,
@@ -172,6 +185,7 @@ mod tests {
                 bytes_in: 8,
                 bytes_out: 9,
                 idle_us: Some(1),
+                replay: None,
             },
         };
         ConnRow { backend: Some(Box::new(backend)), ..row() }
@@ -215,6 +229,16 @@ mod tests {
         assert_eq!(lines[0], "STATE RECV-Q SEND-Q LOCAL REMOTE SERVICE RTT CWND RETRANS IDLE");
         let row = "established 1 2 10.77.0.100:5432 10.77.0.9:40000 db 120/10 us 14.0 KiB 5 -";
         assert_eq!(lines[1], row);
+    }
+
+    #[test]
+    fn replay_has_a_column_and_a_field() {
+        let mut replayed = relayed();
+        replayed.stats.replay = Some(Coverage::Replayed);
+        assert_eq!(serde_json::to_value(&replayed).unwrap()["replay"], "replayed");
+        let lines = lines(vec![replayed, row()]);
+        let last: Vec<_> = lines.iter().filter_map(|line| line.rsplit(' ').next()).collect();
+        assert_eq!(last[..3], ["REPLAY", "replayed", "-"]);
     }
 
     /// Programs read these since before there were relays.

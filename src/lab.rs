@@ -19,13 +19,16 @@ use signal_hook::{
 use crate::cli::LabArgs;
 
 /// The scripts that run, and what they read.
-const SCRIPTS: [(&str, &str); 6] = [
+const SCRIPTS: [(&str, &str); 9] = [
     ("lab", include_str!("../scripts/lab")),
     ("demo", include_str!("../scripts/demo")),
     ("lib.sh", include_str!("../scripts/lib.sh")),
     ("clients.sh", include_str!("../scripts/clients.sh")),
     ("servers.sh", include_str!("../scripts/servers.sh")),
     ("lab.d/trouble.sh", include_str!("../scripts/lab.d/trouble.sh")),
+    ("lab.d/trunk.sh", include_str!("../scripts/lab.d/trunk.sh")),
+    ("replay-drill.d/demo.sh", include_str!("../scripts/replay-drill.d/demo.sh")),
+    ("replay-drill.d/machines.sh", include_str!("../scripts/replay-drill.d/machines.sh")),
 ];
 
 /// `holdfast lab`
@@ -40,8 +43,8 @@ pub fn lab(args: &LabArgs) -> anyhow::Result<ExitCode> {
 ///
 /// # Errors
 /// The scripts can't be written or run.
-pub fn demo() -> anyhow::Result<ExitCode> {
-    run("demo", &[])
+pub fn demo(replay: bool) -> anyhow::Result<ExitCode> {
+    run("demo", replay.then(|| "--replay".to_owned()).as_slice())
 }
 
 /// Runs a script with the programs that lie beside this one.
@@ -78,9 +81,9 @@ impl Scripts {
         // Nobody else can have made it, nor write into it.
         DirBuilder::new().mode(0o700).create(&folder).with_context(cannot)?;
         let scripts = Scripts(folder.clone());
-        fs::create_dir_all(folder.join("scripts/lab.d")).with_context(cannot)?;
         for (name, text) in SCRIPTS {
             let path = folder.join("scripts").join(name);
+            fs::create_dir_all(path.parent().unwrap_or(&folder)).with_context(cannot)?;
             fs::write(&path, text).with_context(cannot)?;
             fs::set_permissions(&path, Permissions::from_mode(0o700)).with_context(cannot)?;
         }
@@ -91,5 +94,18 @@ impl Scripts {
 impl Drop for Scripts {
     fn drop(&mut self) {
         let _left_behind = fs::remove_dir_all(&self.0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::SCRIPTS;
+
+    #[test]
+    fn every_file_that_a_script_sources_is_embedded() {
+        let lines = SCRIPTS.iter().flat_map(|(_, text)| text.lines()).map(str::trim);
+        for line in lines.filter(|line| line.starts_with(". ")) {
+            assert!(SCRIPTS.iter().any(|(name, _)| line.contains(name)), "{line}");
+        }
     }
 }

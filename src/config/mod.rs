@@ -20,6 +20,7 @@ mod profiles;
 mod reachable;
 mod register;
 pub mod reload;
+mod replay;
 mod schema;
 mod server_address;
 mod services;

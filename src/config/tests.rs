@@ -5,6 +5,7 @@ mod manual;
 mod names;
 mod relays;
 mod reload;
+mod replay;
 mod services;
 mod typing;
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use crossbeam::channel::Receiver;
-use engine::shard::Ended;
+use engine::shard::{Coverage, Ended};
 use tracing::info;
 
 use super::reload::Readings;
@@ -74,5 +74,6 @@ fn write(ended: &Ended, names: &Names) {
         waited_ms,
         lasted_ms = ended.lasted_us / 1000,
         reason = ended.why.name(),
+        replay = ended.coverage.map(Coverage::name),
     );
 }

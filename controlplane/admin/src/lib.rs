@@ -35,8 +35,8 @@ pub use server::{AdminSource, Declined, OrderError, Unavailable, router, serve};
 pub use socket::{AdminSocket, BindError};
 pub use types::{
     ApiError, BackendHealth, BackendLeg, BackendOrder, BackendStatus, ConnPage, ConnRow, ConnStats,
-    ConnectionCounts, Counters, Elsewhere, EtcdStatus, EventRecord, GroupStatus, HandoverStatus,
-    KeyNames, LinkStatus, MemoryStatus, PoolStatus, PortStatus, RegisterStatus, ReloadRefusal,
-    ReloadReport, ServiceStatus, Status, TcpState, VipStatus, VoterStatus, VotingStatus,
-    WorkerStatus,
+    ConnectionCounts, Counters, Coverage, Elsewhere, EtcdStatus, EventRecord, GroupStatus,
+    HandoverStatus, KeyNames, LinkStatus, MemoryStatus, PoolStatus, PortStatus, RegisterStatus,
+    ReloadRefusal, ReloadReport, ServiceStatus, Status, TcpState, VipStatus, VoterStatus,
+    VotingStatus, WorkerStatus,
 };

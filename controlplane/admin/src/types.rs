@@ -145,7 +145,8 @@ pub struct ServiceStatus {
 pub struct PoolStatus {
     pub name: String,
     pub backends: Vec<BackendStatus>,
-    /// `no_backend` and `no_port` count clients that were reset.
+    /// `no_backend` and `no_port` count clients that were reset. With replay there is also a total
+    /// for each [`Coverage`].
     pub counters: Counters,
 }
 
@@ -425,6 +426,23 @@ pub struct ConnStats {
     pub bytes_out: u64,
     /// Since the last segment of either direction.
     pub idle_us: Option<u64>,
+    /// Only of a client whose pool has replay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay: Option<Coverage>,
+}
+
+/// Whether a client's connection would outlive its server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Coverage {
+    /// It would.
+    Covered,
+    /// It has, and would again.
+    Replayed,
+    /// It has become an ordinary relay.
+    Uncovered,
+    /// It ends, because another server's answer differed.
+    Diverged,
 }
 
 /// Connections that a filter selects.

@@ -115,6 +115,7 @@ fn row(port: u16, state: TcpState) -> ConnRow {
             bytes_in: 1,
             bytes_out: 2,
             idle_us: None,
+            replay: None,
         },
         client: None,
         backend: None,

@@ -8,7 +8,7 @@ use engine::addr::Endpoint;
 use engine::counters::Counters as ShardCounters;
 use engine::guard::GuardCounters;
 use engine::pool::{BackendCounts, PoolCounts};
-use engine::shard::{ConnectionInfo, ForwardedInfo, MemoryUse, ServerOrder};
+use engine::shard::{ConnectionInfo, Coverage, ForwardedInfo, MemoryUse, ServerOrder};
 use engine::tcp::State;
 use replication::{Directive, GateCounters, KeyRing, PeerIndex, SessionCounters};
 
@@ -97,6 +97,8 @@ pub struct Listed {
     pub server: Option<ConnectionInfo>,
     /// Places of that server's pool, and of the server in it.
     pub server_place: Option<(u16, u16)>,
+    /// Whether it would outlive its server; `None` without replay.
+    pub coverage: Option<Coverage>,
 }
 
 /// A forwarded connection in a listing.

@@ -5,6 +5,7 @@ use serde::Deserialize;
 
 use super::super::checks::{ByteWords, StatusWord};
 use super::super::direct::Forward;
+use super::super::replay::ReplayWord;
 
 /// `[[cluster.pool]]`: servers to which `relay` services pass connections on.
 #[derive(Debug, Clone, Deserialize)]
@@ -22,6 +23,11 @@ pub struct PoolSection {
     /// servers answer clients themselves.
     #[serde(default)]
     pub forward: Forward,
+    /// `true`, `http` or `plain`: whether another server goes on when a client's is lost.
+    #[serde(default)]
+    pub replay: ReplayWord,
+    /// The unanswered bytes of a client that are kept for that.
+    pub replay_kib: Option<u32>,
     /// How long a server may take to accept a connection before the next one is tried.
     pub connect_timeout_ms: Option<u32>,
     /// Connections that each server may have at once; more wait.

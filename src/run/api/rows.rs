@@ -2,8 +2,12 @@
 
 use std::net::SocketAddr;
 
-use admin::{BackendLeg, ConnRow, ConnStats, TcpState};
-use engine::{addr::Endpoint, shard::ConnectionInfo, tcp::State};
+use admin::{BackendLeg, ConnRow, ConnStats, Coverage, TcpState};
+use engine::{
+    addr::Endpoint,
+    shard::{self, ConnectionInfo},
+    tcp::State,
+};
 use worker::query::{Listed, ListedForwarded};
 
 use crate::config::Cluster;
@@ -18,7 +22,7 @@ pub fn row(shard: u16, listed: &Listed, cluster: &Cluster) -> ConnRow {
         local: socket_address(&info.flow.local),
         remote: socket_address(&info.flow.remote),
         service: info.service_name.clone(),
-        stats: stats(info),
+        stats: ConnStats { replay: listed.coverage.map(coverage), ..stats(info) },
         client: listed.behind.as_ref().map(socket_address),
         backend: listed.server.as_ref().map(|info| {
             let name = listed.server_place.and_then(|place| backend_name(place, cluster));
@@ -85,6 +89,16 @@ fn stats(info: &ConnectionInfo) -> ConnStats {
         bytes_in: info.bytes_in,
         bytes_out: info.bytes_out,
         idle_us: Some(info.idle_us),
+        replay: None,
+    }
+}
+
+fn coverage(coverage: shard::Coverage) -> Coverage {
+    match coverage {
+        shard::Coverage::Covered => Coverage::Covered,
+        shard::Coverage::Replayed => Coverage::Replayed,
+        shard::Coverage::Uncovered => Coverage::Uncovered,
+        shard::Coverage::Diverged => Coverage::Diverged,
     }
 }
 

@@ -522,6 +522,9 @@ fn pools(summaries: &[Summary], cluster: &Cluster) -> Vec<PoolStatus> {
         for shard in served_last.iter().flat_map(|summary| &summary.shards) {
             let Some((counts, backends)) = shard.pools.get(index) else { continue };
             add(&mut all.counters, "", counts.iter());
+            if !config.replay.is_off() {
+                add(&mut all.counters, "", counts.replay.iter());
+            }
             for (place, (sum, counts)) in all.backends.iter_mut().zip(backends).enumerate() {
                 sum.weight = counts.weight;
                 if let Some(addr) = counts.addr {

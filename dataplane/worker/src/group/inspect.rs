@@ -149,7 +149,9 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
                 let behind = slot.shard.client_behind(id);
                 let server_place = slot.shard.server_place(id);
                 let client = late(client);
-                connections.push((slot.index, Listed { client, behind, server, server_place }));
+                let coverage = slot.shard.coverage(id);
+                let listed = Listed { client, behind, server, server_place, coverage };
+                connections.push((slot.index, listed));
             }
         }
         if looked_at < CONNECTIONS_PER_PIECE {

@@ -1,0 +1,47 @@
+# `demo --replay`; sourced by it.
+# shellcheck shell=bash
+. "$REPO/scripts/replay-drill.d/machines.sh"
+
+ask() { "$HOLDFAST" "${@:2}" -s "$LAB_DIR/$1.sock"; }
+has_server() { ip netns exec "hf-$1" ss -Hltn 'sport = :8080' | grep -q .; }
+has_received() { [ "$(bytes_of_lan rx)" -gt "$1" ]; }
+was_replayed() { [ "$(ask "$1" backends --json | jq '.[0].counters.replayed')" -gt 0 ]; }
+
+title "The lab: machines a and b, each with a node and Python's web server"
+"$LAB" down
+"$LAB" up
+eval "$("$LAB" env)"
+head -c 256M /dev/urandom >"$WORK/demo.bin"
+declare -A server_pid
+trap 'kill "${server_pid[@]}" 2>/dev/null || true; end' EXIT
+for node in a b; do
+    add_web_port "$node"
+    ip netns exec "hf-$node" python3 -m http.server --directory "$WORK" 8080 >"$WORK/$node.err" 2>&1 &
+    server_pid[$node]=$!
+    disown
+    until_true 30 "the web server of $node to listen" has_server "$node"
+done
+LAB_EXTRA=$(machines_pool) "$LAB" start
+
+title "curl downloads 256 MiB"
+HTTP_PORT=8080 http_download curl demo.bin --max-time "$DEADLINE_S" --limit-rate 30M
+until_true 30 "the download to begin" has_received 30000000
+lost=$(ask a conns --json | jq -r '.[0].backend.name')
+survivor=$(peer_of "$lost")
+# The worst case: the node that serves and the download's server share a machine.
+[ "$("$LAB" primary)" = "$lost" ] || "$LAB" switchover >/dev/null
+ask "$lost" conns
+
+title "Machine $lost falls silent, with the node that serves and the download's server"
+lose_machine "$lost" "${server_pid[$lost]}"
+unset "server_pid[$lost]"
+until_true 30 "the other server to go on" was_replayed "$survivor"
+ask "$survivor" conns
+echo
+ask "$survivor" backends
+
+title "Summary"
+check "curl ended without an error" collect_clients
+check "SHA-256 of what curl got is that of the file" same_sha256 curl "$WORK/demo.bin"
+check "the other node serves" test "$("$LAB" primary)" = "$survivor"
+printf '\n  longest gap of curl  %s\n' "$(readable_us "$(gap_us curl)")"

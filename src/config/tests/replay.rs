@@ -1,0 +1,38 @@
+//! Pools with replay.
+
+use engine::config::Replay;
+
+use super::relays::{server, with_relay};
+use super::{ConfigError, NodeConfig, assert_says};
+
+fn with_keys(keys: &str) -> Result<NodeConfig, ConfigError> {
+    with_relay("", &format!("{keys}\n{}", server("web1", "10.77.0.11:5432", "")))
+}
+
+#[test]
+fn keys_reach_the_engine_and_only_then_the_manifest() {
+    for (keys, replay, kib) in [
+        ("", Replay::Off, 64),
+        ("replay = false", Replay::Off, 64),
+        ("replay = true", Replay::Http, 64),
+        ("replay = \"http\"", Replay::Http, 64),
+        ("replay = \"plain\"\nreplay_kib = 8", Replay::Plain, 8),
+    ] {
+        let config = with_keys(keys).unwrap();
+        let pool = &config.cluster.engine(0).pools[0];
+        assert_eq!((pool.replay, pool.replay_kib), (replay, kib), "{keys}");
+        assert_eq!(config.manifest().text().contains("replay"), !replay.is_off(), "{keys}");
+    }
+}
+
+#[test]
+fn replay_that_cannot_work_is_refused() {
+    for (keys, words) in [
+        ("replay = \"tls\"", ["\"tls\"", "true, false, \"http\" or \"plain\""]),
+        ("replay = true\nforward = true", ["not kept", "remove forward or replay"]),
+        ("replay_kib = 8", ["no effect", "add replay = true"]),
+        ("replay = true\nreplay_kib = 0", ["replay_kib", "1024"]),
+    ] {
+        assert_says(&with_keys(keys).unwrap_err().to_string(), &words);
+    }
+}

@@ -1,0 +1,85 @@
+//! A server ends in the middle of an answer: what the client gets, and what operators see.
+
+use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::lab::{Lab, VIP, count, wait_for};
+use crate::relay::relay;
+
+const SERVER: &str = "10.77.0.10:9000";
+const PATIENCE: Option<Duration> = Some(Duration::from_secs(10));
+const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n0123456789";
+const OTHER: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n0x23456789";
+const CUT: usize = ANSWER.len() - 5;
+
+fn accept(listener: &TcpListener) -> TcpStream {
+    let mut accepted = None;
+    wait_for("the relay to connect", 10, || {
+        accepted = listener.accept().ok();
+        accepted.is_some()
+    });
+    accepted.unwrap().0
+}
+
+fn answer(mut server: &TcpStream, bytes: &[u8]) {
+    server.set_read_timeout(PATIENCE).unwrap();
+    let lines = BufReader::new(server).lines().map(Result::unwrap);
+    let request: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+    assert_eq!(request, ["GET / HTTP/1.1", "Host: lab"]);
+    server.write_all(bytes).unwrap();
+}
+
+fn expect(mut client: &TcpStream, bytes: &[u8]) {
+    let mut received = vec![0; bytes.len()];
+    client.read_exact(&mut received).unwrap();
+    assert_eq!(received, bytes);
+}
+
+fn begin_answer(mut client: &TcpStream, server: &TcpStream) {
+    client.write_all(b"GET / HTTP/1.1\r\nHost: lab\r\n\r\n").unwrap();
+    answer(server, &ANSWER[..CUT]);
+    expect(client, &ANSWER[..CUT]);
+}
+
+#[test]
+fn equal_answer_goes_on_and_another_one_is_found_out() {
+    let table = relay(8080, "swmu", &[SERVER])
+        .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nreplay = true\n")
+        .replace("kind = \"relay\"\n", "kind = \"relay\"\nlog_connections = true\n");
+    let lab = Lab::up().patient().set("LAB_EXTRA", table);
+    let listener = lab.as_client(|| TcpListener::bind(SERVER).expect("a free port"));
+    listener.set_nonblocking(true).unwrap();
+    lab.run(&["start"]);
+    let first_of = |command: &str, node: &str| {
+        serde_json::from_str::<Value>(&lab.holdfast(command, node, &["--json"])).unwrap()[0].clone()
+    };
+    let mut client = lab.as_client(|| TcpStream::connect((VIP, 8080)).unwrap());
+    client.set_read_timeout(PATIENCE).unwrap();
+
+    let first = accept(&listener);
+    begin_answer(&client, &first);
+    assert_eq!(first_of("conns", "a")["replay"], "covered");
+    lab.run(&["kill", "a"]);
+    drop(first);
+    let second = accept(&listener);
+    answer(&second, ANSWER);
+    expect(&client, &ANSWER[CUT..]);
+    assert_eq!(first_of("conns", "b")["replay"], "replayed");
+
+    begin_answer(&client, &second);
+    drop(second);
+    let third = accept(&listener);
+    answer(&third, OTHER);
+    assert_eq!(client.read(&mut [0]).unwrap_err().kind(), ErrorKind::ConnectionReset);
+
+    let pool = first_of("backends", "b");
+    let counts = ["covered", "replayed", "diverged"].map(|name| count(&pool["counters"][name]));
+    assert_eq!(counts, [1; 3], "{pool}");
+    wait_for("the log to have the end", 10, || {
+        let log = std::fs::read_to_string(lab.www().with_file_name("b.log")).unwrap();
+        log.replace('"', "").contains("replay=diverged")
+    });
+}
