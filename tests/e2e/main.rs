@@ -28,6 +28,7 @@ mod names;
 mod page;
 mod relay;
 mod reload;
+mod replay;
 mod scale;
 mod services;
 mod supervisor;
