@@ -117,5 +117,9 @@ def goal($number; $part; $what; $unit; value; judgement; $names):
     | goal(15; $way; "one stream \($way) over af_packet to echo-server"; "ratio"; ratio("veth_" + $way; "echo_" + $way);
         at_least(1); ["veth_" + $way, "echo_" + $way])),
     goal(15; "rpc"; "RPC over af_packet to DPDK's driver for it"; "ratio"; ratio("veth_rpc"; "dpdk_rpc");
-        at_least(1); ["veth_rpc", "dpdk_rpc"])
+        at_least(1); ["veth_rpc", "dpdk_rpc"]),
+    ((["memif", "memif"], ["veth", "af_packet"]) as [$over, $device] | ("forward", "relay", "http", "echo") as $load
+    | ["\($over)_g\(1, 2)_\($load)"] as $names
+    | goal(16; "\($over)_\($load)"; "two groups to a pair by core time: \($load) over \($device)"; "ratio";
+        ratio($names[0]; $names[1]); if $load == "forward" then at_least(1.8) else unjudged end; $names))
 ]
