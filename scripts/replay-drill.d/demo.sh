@@ -13,7 +13,6 @@ title "The lab: machines a and b, each with a node and Python's web server"
 eval "$("$LAB" env)"
 head -c 256M /dev/urandom >"$WORK/demo.bin"
 declare -A server_pid
-trap 'kill "${server_pid[@]}" 2>/dev/null || true; end' EXIT
 for node in a b; do
     add_web_port "$node"
     ip netns exec "hf-$node" python3 -m http.server --directory "$WORK" 8080 >"$WORK/$node.err" 2>&1 &
@@ -21,7 +20,7 @@ for node in a b; do
     disown
     until_true 30 "the web server of $node to listen" has_server "$node"
 done
-LAB_EXTRA=$(machines_pool) "$LAB" start
+LAB_EXTRA=$(replay_pool files 8080 true "$CHECKS") "$LAB" start
 
 title "curl downloads 256 MiB"
 HTTP_PORT=8080 http_download curl demo.bin --max-time "$DEADLINE_S" --limit-rate 30M
@@ -33,8 +32,10 @@ survivor=$(peer_of "$lost")
 ask "$lost" conns
 
 title "Machine $lost falls silent, with the node that serves and the download's server"
-lose_machine "$lost" "${server_pid[$lost]}"
-unset "server_pid[$lost]"
+# The cable goes first, so that the kernel's FIN or RST reaches nobody.
+ip -n hf-client link set "web-$lost" nomaster
+signal_process "$lost" KILL
+kill -KILL "${server_pid[$lost]}"
 until_true 30 "the other server to go on" was_replayed "$survivor"
 ask "$survivor" conns
 echo
