@@ -64,6 +64,17 @@ load_group() {
     esac
 }
 
+# keep_lan_of GROUP: an idle client at its home. A serving node whose memif has no other end spins on its unsent heartbeats.
+keep_lan_of() {
+    local node=${GROUP_HOMES[$1]} address=10.77.0.12 port=$((10000 + RANDOM))
+    write_idle nap "$WORK/keeper.profile.toml"
+    spawn keeper "$PERF" idle --target "${GROUP_VIPS[$1]}:$ECHO" -n 1 --hold 3600 --address $address/24 --ports $port-$port \
+        --device "$(memif_device client "lan-$node")" --profile memif --profile-file "$WORK/keeper.profile.toml" \
+        --core "${GROUP_CORES[$1]}" --file-prefix hf-bench-keeper --quiet
+    until_true 10 "an idle client at node $node (see $WORK/keeper.log)" has_client "$node" $address:$port
+}
+has_client() { "$HOLDFAST" conns --json -s "$WORK/$1.sock" | grep -F "$2"; }
+
 busier_node() { # busier_node memif|kernel GROUPS
     local sockets=$WORK RESULT=$WORK/turn.json load group epochs
     [ "$1" = memif ] || sockets=$LAB_DIR
@@ -71,9 +82,11 @@ busier_node() { # busier_node memif|kernel GROUPS
         until_true 10 "all groups to be at home and in sync" settled_epochs "$sockets"
         epochs=$(settled_epochs "$sockets")
         for ((group = 0; group < $2; group++)); do
+            [ "$1 $2" != "memif 2" ] || keep_lan_of $((1 - group))
             ask_both "$sockets" --latency --reset >/dev/null
             load_group "$1" $load $group >/dev/null
             ask_both "$sockets" --latency | jq -cs "map($BUSY_NS / $(jq .requests "$RESULT"))"
+            finish keeper
         done >"$WORK/turns"
         [ "$(settled_epochs "$sockets")" = "$epochs" ] || die "roles changed under the $load load: run it on a quiet machine"
         jq -cs --arg name "${NAME}_$load" '{name: $name, value: (transpose | map(add / length) | max), unit: "ns/request",
