@@ -233,3 +233,14 @@ tests:
       - expr: sum by (job, service) (max by (job, group, service) (holdfast_group_service_connections)) or max by (job, service) (holdfast_service_connections)
         eval_time: 2m
         exp_samples: [{labels: '{job="shop",service="web"}', value: 12}]
+  - name: a replay diverges
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_pool_diverged_total{job="shop",instance="left",pool="files"}', values: '0x12 1x12'}
+      - {series: 'holdfast_pool_diverged_total{job="shop",instance="left",pool="media"}', values: '3x25'}
+    alert_rule_test:
+      - alertname: HoldfastAnswersDiffer
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: shop, pool: files}
+            exp_annotations: {summary: "A replay failed: the servers of files give different answers."}

@@ -106,3 +106,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} finds {{ $labels.pool }}/{{ $labels.backend }} down."
+      - alert: HoldfastAnswersDiffer
+        expr: sum by (job, pool) (increase(holdfast_pool_diverged_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A replay failed: the servers of {{ $labels.pool }} give different answers."

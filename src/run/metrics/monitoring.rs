@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use admin::{RegisterStatus, WorkerStatus};
+use engine::pool::ReplayCounts;
 use serde_json::Value;
 use worker::{Counters, latency::Latency, query::LatencySummary};
 
@@ -37,6 +38,8 @@ fn dashboard_fits_any_scrape_interval_and_what_it_takes_from_several_nodes_is_tr
 fn dashboard_and_alerts_ask_for_what_there_is() {
     let mut status = testing::two_groups();
     status.register = Some(RegisterStatus::Etcd(Default::default()));
+    let replays = ReplayCounts::default();
+    status.pools[0].counters.extend(replays.iter().map(|(name, count)| (name.to_owned(), count)));
     let counters = Counters::default();
     let counters = counters.iter().map(|(name, value)| (name.to_owned(), value)).collect();
     status.workers.push(WorkerStatus { counters, ..WorkerStatus::default() });
