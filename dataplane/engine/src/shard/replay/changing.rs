@@ -11,6 +11,7 @@
 use super::Coverage;
 use super::moving::is_over;
 use super::table::Covered;
+use crate::config::Replay;
 use crate::pool::Choice;
 use crate::service::relay::{Relay, Side};
 use crate::shard::opening::age_ms;
@@ -98,7 +99,9 @@ impl Shard {
         if is_over(tcb) {
             return;
         }
-        if tcb.has(TcbFlags::FIN_RECEIVED) {
+        // Without HTTP's framing, a FIN would make a part of the client's bytes look like all.
+        let framed = self.replays.journal(client).is_some_and(|it| it.protocol() == Replay::Http);
+        if tcb.has(TcbFlags::FIN_RECEIVED) && (framed || tcb.has(TcbFlags::CLOSING)) {
             tcb.set(TcbFlags::CLOSING);
             self.enqueue(server);
         } else {

@@ -150,6 +150,7 @@ fn plain_conversation_is_repeated_behind_its_proxy_header() {
     stage.servers[0].then = Fin;
     stage.run_ms(100);
     assert_eq!(stage.got(), "hello you");
+    assert!(!stage.servers[0].got_fin, "the client has sent none");
     let got = &stage.servers[1].got;
     assert!(got.starts_with(b"PROXY") && got.ends_with(b"\nask") && *got == stage.servers[0].got);
 }
