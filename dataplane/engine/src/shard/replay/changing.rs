@@ -51,6 +51,10 @@ impl Shard {
         let client_done = front.has(TcbFlags::FIN_RECEIVED) && front.recv.is_empty();
         let idle_timeout = back.has(TcbFlags::CLOSING) && !client_done;
         let (may_end, idle) = (fin && journal.may_end_here(), journal.is_idle());
+        if idle && client_done && !fin {
+            self.dismiss(client, server);
+            return self.end_client(client, true, Why::ClientClosed);
+        }
         if may_end && status.saw_fin || idle && client_done || idle_timeout && !journal.is_behind()
         {
             return self.drop_journal(client);
@@ -161,10 +165,12 @@ impl Shard {
         self.end_alone(client);
     }
 
-    /// Starts the timer of a server that owes an answer. In a download nothing is in flight to it,
-    /// so no retransmission would find that its machine is gone.
+    /// Starts the timer of a server that owes an answer or a FIN. In a download nothing is in
+    /// flight to it, so no retransmission would find that its machine is gone.
     pub(super) fn arm_watch(&mut self, client: u32, server: u32) {
-        let owes = self.replays.journal(client).is_some_and(|journal| !journal.is_idle());
+        let closing = self.slots.has(server, TcbFlags::CLOSING);
+        let owes =
+            self.replays.journal(client).is_some_and(|journal| closing || !journal.is_idle());
         let Some((tcb, relay)) = self.slots.leg(server) else { return };
         let sends = relay.side == Side::Server && !tcb.has(TcbFlags::FIN_RECEIVED);
         if owes && sends && tcb.deadlines.service == NEVER {
