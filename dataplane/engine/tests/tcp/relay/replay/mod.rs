@@ -120,6 +120,17 @@ fn idle_client_outlives_its_server_for_a_while() {
 }
 
 #[test]
+fn client_that_never_closes_is_reset_long_after_its_fin() {
+    let mut stage = http(GET, [serves(WHOLE, Fin)]);
+    // It waits for more, whatever comes.
+    stage.client.awaits = usize::MAX;
+    stage.run_ms(12_000);
+    assert_eq!((stage.client.got_fin, stage.client.end), (true, None));
+    stage.run_ms(stage.config.tcp.fin_wait_2_us / 1000);
+    assert_eq!(stage.client.end, Some(End::Reset));
+}
+
+#[test]
 fn announced_close_follows_the_answer() {
     let [half, whole] = [HALF, WHOLE].map(|it| it.replace("ETag: a", "Connection: close"));
     for servers in [vec![serves(&whole, Fin)], vec![serves(half, Fin), serves(OTHER, Stay)]] {
