@@ -7,6 +7,7 @@ mod own;
 pub mod server;
 mod stack;
 pub mod talk;
+pub mod visit;
 pub mod work;
 
 use std::net::IpAddr;

@@ -1,5 +1,6 @@
 //! Servers behind relays, with smoltcp's TCP.
 
+use std::collections::VecDeque;
 use std::net::IpAddr;
 
 use smoltcp::iface::{Interface, SocketHandle, SocketSet};
@@ -7,10 +8,11 @@ use smoltcp::socket::tcp::{Socket, State};
 
 use super::stack::{Queues, instant, interface, set_clock};
 use super::talk::{HEAD, SERVER_PORT, Talk};
-use super::work::{Phase, Pipe, pattern};
+use super::visit::{Form, Request};
+use super::work::{Phase, Pipe};
 use super::{Address, Settings};
 use crate::check::segment::{Segment, flags};
-use crate::plan::{ServerPlan, Version};
+use crate::plan::{Death, ServerPlan, Sign, Version};
 use crate::time::US;
 
 /// Connections that may come at one moment.
@@ -38,6 +40,12 @@ pub struct Server {
     refuses: bool,
     /// Programs stand still.
     stalls: bool,
+    index: usize,
+    /// Bytes that programs write before they hang.
+    budget: u64,
+    /// When the hanging programs die.
+    dies_ns: Option<u64>,
+    died: Option<Death>,
 }
 
 /// A connection, as the program at the server's end sees it.
@@ -59,6 +67,14 @@ pub struct Served {
     sent: u64,
     closed: bool,
     read_at_ns: u64,
+    /// The HTTP requests that have come.
+    pub requests: Vec<Request>,
+    /// How many of them have an answer that was begun.
+    answered: usize,
+    /// The rest of the current answer.
+    unsent: VecDeque<u8>,
+    /// Its program is dead.
+    orphaned: bool,
 }
 
 impl Server {
@@ -82,6 +98,10 @@ impl Server {
             served: Vec::new(),
             refuses: false,
             stalls: false,
+            index,
+            budget: plan.death.map_or(u64::MAX, |death| death.after_bytes),
+            dies_ns: None,
+            died: None,
         };
         server.listen();
         server
@@ -114,6 +134,25 @@ impl Server {
             }
         }
         self.listen();
+    }
+
+    /// Kills the programs, if their time has come.
+    pub fn die(&mut self, now_ns: u64) -> Option<Death> {
+        self.dies_ns.take_if(|at_ns| *at_ns <= now_ns)?;
+        (self.died, self.budget) = (self.plan.death, u64::MAX);
+        for (served, handle) in &mut self.served {
+            let Some(handle) = *handle else { continue };
+            let socket = self.sockets.get_mut::<Socket<'static>>(handle);
+            served.orphaned = true;
+            if self.died?.sign == Sign::Fin { socket.close() } else { socket.abort() }
+        }
+        self.died
+    }
+
+    /// Its planned death, once that has happened.
+    #[must_use]
+    pub fn died(&self) -> Option<Death> {
+        self.died
     }
 
     /// From now on connections are refused, or not.
@@ -149,7 +188,19 @@ impl Server {
             for (served, handle) in &mut self.served {
                 let Some(at) = *handle else { continue };
                 let socket = self.sockets.get_mut::<Socket<'static>>(at);
-                moved |= !self.stalls && served.run(now_ns, &self.plan, socket);
+                if served.orphaned && socket.can_recv() && socket.is_open() {
+                    // The socket stays until it has sent the RST.
+                    socket.abort();
+                    continue;
+                }
+                if !self.stalls && !served.orphaned {
+                    let (plan, budget) = (&self.plan, &mut self.budget);
+                    moved |= if plan.http {
+                        served.run_http(now_ns, plan, self.index, budget, socket)
+                    } else {
+                        served.run(now_ns, plan, budget, socket)
+                    };
+                }
                 if socket.state() == State::Closed && !self.stalls {
                     self.sockets.remove(at);
                     *handle = None;
@@ -160,6 +211,9 @@ impl Server {
             }
         }
         self.interface.poll(now, &mut self.device, &mut self.sockets);
+        if let (0, Some(death)) = (self.budget, self.plan.death) {
+            self.dies_ns.get_or_insert(now_ns + death.delay_ns);
+        }
         std::mem::take(&mut self.device.sent)
     }
 
@@ -219,7 +273,7 @@ impl Server {
         let stack = at.and_then(|at| u64::try_from(at.total_micros()).ok()).map(|us| us * US);
         let there = self.served.iter().filter(|(_, handle)| handle.is_some());
         let programs = there.map(|(served, _)| served.read_at_ns).filter(|at_ns| *at_ns > now_ns);
-        stack.into_iter().chain(programs).min()
+        stack.into_iter().chain(programs).chain(self.dies_ns).min()
     }
 
     /// All connections that there were.
@@ -230,7 +284,13 @@ impl Server {
 
 impl Served {
     /// Goes on as far as it can; says whether anything moved.
-    fn run(&mut self, now_ns: u64, plan: &ServerPlan, pipe: &mut Socket<'static>) -> bool {
+    fn run(
+        &mut self,
+        now_ns: u64,
+        plan: &ServerPlan,
+        budget: &mut u64,
+        pipe: &mut Socket<'static>,
+    ) -> bool {
         let before = (self.head.len(), self.received, self.sent, self.closed, self.heard_out);
         // What came before a RST can still be read.
         if now_ns >= self.read_at_ns || pipe.phase() == Phase::Over {
@@ -239,7 +299,7 @@ impl Served {
         if let Some(talk) = self.talk {
             let all_heard = self.received == talk.sends();
             if all_heard || !plan.listens_first {
-                self.write(&talk, pipe);
+                self.write(&talk, plan, budget, pipe);
             }
             if self.sent == talk.down && (self.heard_out || plan.closes_first) && !self.closed {
                 self.closed = true;
@@ -255,6 +315,43 @@ impl Served {
         before != (self.head.len(), self.received, self.sent, self.closed, self.heard_out)
     }
 
+    /// The same for an HTTP server.
+    fn run_http(
+        &mut self,
+        now_ns: u64,
+        plan: &ServerPlan,
+        server: usize,
+        budget: &mut u64,
+        pipe: &mut Socket<'static>,
+    ) -> bool {
+        let before = (self.received, self.sent, self.closed);
+        if now_ns >= self.read_at_ns {
+            self.read(now_ns, plan, pipe);
+        }
+        while !self.closed {
+            let (bytes, _) = self.unsent.as_slices();
+            let taken = Pipe::send(pipe, &bytes[..bytes.len().min(*budget as usize)]);
+            self.unsent.drain(..taken);
+            self.sent += taken as u64;
+            *budget -= taken as u64;
+            if !self.unsent.is_empty() {
+                break;
+            }
+            let (answered, open) = self.requests.split_at(self.answered);
+            let ends = |last: &Request| {
+                plan.closes_first || matches!(last.form, Form::Last | Form::Unsized)
+            };
+            if answered.last().is_some_and(ends) || open.is_empty() && self.heard_out {
+                self.closed = true;
+                pipe.close();
+            }
+            let Some(request) = open.first() else { break };
+            self.unsent = [request.head(server), request.body(plan.differs)].concat().into();
+            self.answered += 1;
+        }
+        before != (self.received, self.sent, self.closed)
+    }
+
     fn read(&mut self, now_ns: u64, plan: &ServerPlan, pipe: &mut Socket<'static>) {
         let before = self.received;
         pipe.receive(&mut |bytes| {
@@ -267,7 +364,7 @@ impl Served {
         }
         if pipe.ended() && !self.heard_out {
             self.heard_out = true;
-            if self.talk.is_none_or(|talk| self.received != talk.sends()) {
+            if !plan.http && self.talk.is_none_or(|talk| self.received != talk.sends()) {
                 let received = self.received;
                 let talk = self.talk;
                 self.wrong.get_or_insert(format!("{talk:?} ended after {received} bytes"));
@@ -292,6 +389,14 @@ impl Served {
                 }
                 continue;
             }
+            if plan.http {
+                self.head.extend(bytes);
+                self.received += 1 + bytes.len() as u64;
+                while let Some(request) = Request::take(&mut self.head)? {
+                    self.requests.push(request);
+                }
+                break;
+            }
             if let Ok(head) = self.head[..].try_into() {
                 let talk = Talk::of_head(head);
                 self.talk = Some(talk);
@@ -314,12 +419,19 @@ impl Served {
         }
     }
 
-    fn write(&mut self, talk: &Talk, pipe: &mut Socket<'static>) {
+    fn write(
+        &mut self,
+        talk: &Talk,
+        plan: &ServerPlan,
+        budget: &mut u64,
+        pipe: &mut Socket<'static>,
+    ) {
         while self.sent < talk.down && !self.closed {
-            let end = talk.down.min(self.sent + PIECE);
-            let reply = (self.sent..end).map(|at| pattern(at + talk.server_begins_at()));
+            let end = talk.down.min(self.sent + PIECE.min(*budget));
+            let reply = (self.sent..end).map(|at| talk.server_says(at, plan.differs));
             let taken = Pipe::send(pipe, &reply.collect::<Vec<_>>()) as u64;
             self.sent += taken;
+            *budget -= taken;
             if taken == 0 {
                 return;
             }

@@ -68,6 +68,12 @@ impl Talk {
         }
     }
 
+    /// Byte `at` of what the server says. One that `differs` begins like the others.
+    #[must_use]
+    pub fn server_says(&self, at: u64, differs: bool) -> u8 {
+        pattern(at + self.server_begins_at()) ^ u8::from(differs && at >= self.down / 16)
+    }
+
     /// Where in the pattern the server's bytes begin.
     #[must_use]
     pub fn server_begins_at(&self) -> u64 {

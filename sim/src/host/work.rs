@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::talk::{RELAY_PORT, Talk};
+use super::visit::{Form, Reader, Request, Visit};
 use crate::plan::JobPlan;
 
 /// RFC 862.
@@ -22,6 +23,9 @@ pub const HTTP_PORT: u16 = 80;
 /// Path and length of each file that is served.
 pub const FILES: [(&str, u64); 4] =
     [("/empty", 0), ("/note.txt", 37), ("/page.html", 5_000), ("/image.bin", 200_001)];
+
+/// How a visit is lost that gets a FIN too early.
+pub const CUT_SHORT: &str = "cut short";
 
 /// The longest response head that a client accepts.
 const MAX_HEAD: usize = 2048;
@@ -43,6 +47,8 @@ pub enum Work {
     Fetch { files: Vec<(&'static str, u64)> },
     /// Talks with a server behind a relay.
     Talk(Talk),
+    /// Asks servers behind a relay with replay.
+    Visit(Visit),
 }
 
 /// The manner in which it is done.
@@ -83,7 +89,7 @@ impl Work {
             Work::Download { paced: false, .. } => STREAM_PORT,
             Work::Download { paced: true, .. } => PACED_PORT,
             Work::Fetch { .. } => HTTP_PORT,
-            Work::Talk(_) => RELAY_PORT,
+            Work::Talk(_) | Work::Visit(_) => RELAY_PORT,
         }
     }
 
@@ -96,6 +102,7 @@ impl Work {
             Work::Download { bytes, .. } => u64::from(bytes.max(&1).ilog10()) + 2,
             Work::Fetch { files } => files.iter().map(|file| request(file.0).len() as u64).sum(),
             Work::Talk(talk) => talk.sends(),
+            Work::Visit(visit) => visit.len_of(usize::MAX),
         }
     }
 
@@ -105,6 +112,7 @@ impl Work {
             Work::Fetch { files } => {
                 files.iter().take(answers + 1).map(|file| request(file.0).len() as u64).sum()
             }
+            Work::Visit(visit) if !visit.pipelined => visit.len_of(answers + 1),
             _ => self.sends(),
         }
     }
@@ -116,6 +124,7 @@ impl Work {
                 return (from..from + len).map(pattern).collect();
             }
             Work::Talk(talk) => return (from..from + len).map(|at| talk.client_says(at)).collect(),
+            Work::Visit(visit) => visit.requests.iter().flat_map(Request::bytes).collect(),
             Work::Download { bytes, .. } => request_line(*bytes).into_bytes(),
             Work::Fetch { files } => {
                 files.iter().flat_map(|file| request(file.0).into_bytes()).collect()
@@ -193,6 +202,7 @@ pub struct Job {
     sent: u64,
     received: u64,
     answers: Answers,
+    reader: Reader,
     closed: bool,
     opened: bool,
     write_at_ns: u64,
@@ -215,6 +225,7 @@ impl Job {
             sent: 0,
             received: 0,
             answers: Answers::default(),
+            reader: Reader::default(),
             closed: false,
             opened: false,
             write_at_ns: 0,
@@ -231,6 +242,12 @@ impl Job {
     #[must_use]
     pub fn plan(&self) -> &JobPlan {
         &self.plan
+    }
+
+    /// Of a visit: bytes sent, complete answers, and whether a part of the next one has come.
+    #[must_use]
+    pub fn progress(&self) -> (u64, usize, bool) {
+        (self.sent, self.reader.done, self.reader.at > 0)
     }
 
     /// The client's program vanished silently, and its machine forgot the connection.
@@ -299,6 +316,7 @@ impl Job {
             Work::Download { bytes, paced: false } => (*bytes, 0),
             Work::Download { bytes, paced: true } => (*bytes, PACED_OFFSET),
             Work::Fetch { files } => return self.answers.take(files, bytes),
+            Work::Visit(visit) => return self.reader.take(visit, bytes),
             Work::Talk(talk) => (talk.down, talk.server_begins_at()),
         };
         if self.received > total {
@@ -323,7 +341,7 @@ impl Job {
                 self.write_at_ns = now_ns + silence_ns;
                 return;
             }
-            let allowed = self.plan.work.may_send(self.answers.done);
+            let allowed = self.plan.work.may_send(self.answers.done.max(self.reader.done));
             let len = (allowed - self.sent).min(PIECE).min(chunk - self.sent % chunk);
             if len == 0 {
                 break;
@@ -347,6 +365,10 @@ impl Job {
             Work::Echo { .. } | Work::Upload { .. } => true,
             Work::Download { .. } => half_close_ns.is_some(),
             Work::Fetch { ref files } => self.answers.done == files.len(),
+            Work::Visit(ref visit) => {
+                let needs_fin = visit.requests.iter().any(|request| request.form == Form::Unsized);
+                half_close_ns.is_some() || self.is_heard() && !needs_fin
+            }
             Work::Talk(talk) => half_close_ns.is_some() || self.received == talk.down,
         };
         if is_all && hangs_up && !self.closed {
@@ -379,13 +401,17 @@ impl Job {
                 Work::Upload { .. } => true,
                 Work::Download { bytes, .. } => self.received == *bytes,
                 Work::Fetch { files } => self.answers.done == files.len(),
-                Work::Talk(talk) => self.received == talk.down,
+                Work::Talk(_) | Work::Visit(_) => self.is_heard(),
             }
     }
 
     /// The service has closed its side, and still listens.
     fn is_heard(&self) -> bool {
-        matches!(self.plan.work, Work::Talk(talk) if self.received == talk.down)
+        match &self.plan.work {
+            Work::Talk(talk) => self.received == talk.down,
+            Work::Visit(visit) => self.reader.done == visit.requests.len(),
+            _ => false,
+        }
     }
 
     fn conclude(&mut self, pipe: &mut impl Pipe, was_over: bool) {
@@ -399,6 +425,9 @@ impl Job {
                     pipe.close();
                 }
                 self.end = Some(End::Done);
+            } else if !self.is_heard() && matches!(self.plan.work, Work::Visit(_)) {
+                pipe.abort();
+                self.end = Some(End::Lost(CUT_SHORT));
             } else if !self.is_heard() {
                 self.end = Some(End::Wrong(format!(
                     "the stream ended after {} bytes sent and {} received",

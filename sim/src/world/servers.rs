@@ -1,5 +1,7 @@
 //! The servers behind relays: what fails there, and whether both ends of each talk got all of it.
 
+mod replay;
+
 use std::collections::BTreeMap;
 
 use engine::shard::{ServerChange, ServerOrder};
@@ -62,9 +64,11 @@ impl Servers {
         self.settle(now_ns);
     }
 
-    /// Every trouble is over.
+    /// Every trouble is over, except planned deaths.
     pub fn recover(&mut self, now_ns: u64) {
-        let ends = |spell: &&mut Spell| spell.trouble != Trouble::Drained;
+        let ends = |spell: &&mut Spell| {
+            spell.trouble != Trouble::Drained && self.machines[spell.server].died().is_none()
+        };
         let over = self.troubles.iter_mut().filter(ends);
         over.for_each(|spell| spell.until_ns = spell.until_ns.min(now_ns));
         self.settle(now_ns);
@@ -174,6 +178,9 @@ impl World {
 
     /// A server works, with a frame that has come.
     pub(super) fn poll_server(&mut self, index: usize, frame: Option<Vec<u8>>) -> Verdict {
+        if let Some(death) = self.servers.machines[index].die(self.now_ns) {
+            self.kill_server(index, death);
+        }
         if self.servers.has(self.now_ns, index, Trouble::Dies) {
             self.servers.due_ns[index] = u64::MAX;
             return Ok(());
@@ -195,6 +202,9 @@ impl World {
 
     /// Whether a client's connection may be lost: its server was.
     pub(super) fn is_excused(&self, job: &Job) -> bool {
+        if let Work::Visit(visit) = &job.plan().work {
+            return self.excuse_visit(job, visit).is_some();
+        }
         let begun_ns = self.formed_ns.unwrap_or(0) + job.plan().start_ns;
         let Work::Talk(talk) = &job.plan().work else { return false };
         let unreached = self.servers.unreachable_until_ns > begun_ns;
@@ -254,6 +264,9 @@ impl World {
     /// At the end: each talk was with one server, and who was not cut off by its client has heard it
     /// out.
     pub(super) fn judge_talks(&mut self) -> Verdict {
+        if self.plan.replays() {
+            return self.judge_visits();
+        }
         let mut jobs = BTreeMap::new();
         for (index, host) in self.hosts.iter().enumerate() {
             for job in host.jobs() {

@@ -1,0 +1,96 @@
+//! What replay promises: a covered client outlives its server, and no POST is repeated. The ends
+//! check the bytes themselves.
+
+use std::collections::BTreeSet;
+
+use super::{Verdict, World};
+use crate::host::visit::{Form, Visit};
+use crate::host::work::{CUT_SHORT, End, Job, Work};
+use crate::node::fuse::Blow;
+use crate::plan::{AMPLE_BLOCKS, Death, Fault, Sign, Trouble};
+use crate::time::S;
+
+/// How long an idle client outlives its server.
+const PARKED_NS: u64 = 10 * S;
+
+impl World {
+    pub(super) fn kill_server(&mut self, server: usize, death: Death) {
+        self.trace.note(self.now_ns, format_args!("server {server}: {death:?}"));
+        self.coverage.count("servers die by", &format!("{:?}", death.sign));
+        let trouble = if death.sign == Sign::Silence { Trouble::Dies } else { Trouble::Refuses };
+        self.servers.fail(self.now_ns, server, trouble, death.for_ns);
+        let serving = self.nodes.iter().position(|node| node.run.iter().any(|run| run.serves(0)));
+        let is_calm = self.drowsy_ns != u64::MAX;
+        if let Some(node) = serving.filter(|_| death.with_node && !is_calm) {
+            self.coverage.count("servers die by", "any of these, with the serving node");
+            let (calls, part) = (self.random.below(40), self.random.below(64));
+            let blow = Blow::Crash;
+            self.inflict(&Fault::Blow { node, aim: None, calls, blow, part, card_dies: true });
+        }
+    }
+
+    /// Why a visit may be lost, if it may.
+    pub(super) fn excuse_visit(&self, job: &Job, visit: &Visit) -> Option<&'static str> {
+        let begun_ns = self.formed_ns.unwrap_or(0) + job.plan().start_ns;
+        if self.servers.unreachable_until_ns > begun_ns {
+            return Some("lost: no server was reached");
+        }
+        let (config, plans) = (&self.plan.machines[0].shard, &self.plan.servers);
+        let (sent, answers, partial) = job.progress();
+        let request = visit.requests[answers.min(visit.requests.len() - 1)];
+        let deaths = self.servers.machines.iter().filter_map(|machine| machine.died());
+        let fins = deaths.filter(|death| death.sign == Sign::Fin).count();
+        let hangs_up = plans.iter().any(|server| server.http && server.closes_first);
+        // A plain server's FIN is checked at another one, which then gets the client's last bytes
+        // as from an ordinary relay.
+        let half_closed = request.form == Form::Plain && answers == 1;
+        if !hangs_up && !half_closed && !self.servers.has_failed(begun_ns) {
+            return None;
+        }
+        if job.end == Some(End::Lost(CUT_SHORT)) {
+            if request.form != Form::Plain && !partial && job.moved_ns > begun_ns + PARKED_NS {
+                return Some("lost: idle without a server");
+            }
+            // A FIN makes a part look whole, so it must come from a server.
+            if fins == 0 && (partial || !hangs_up) {
+                return None;
+            }
+            if fins > 1 && request.form == Form::Plain && !partial {
+                return Some("lost: two servers closed at the same byte");
+            }
+        }
+        let post = visit.requests.iter().position(|request| request.form == Form::Post);
+        if post.is_some_and(|post| sent > visit.len_of(post))
+            || sent > u64::from(config.pools[0].replay_kib) * 1024
+            || config.pool_blocks < AMPLE_BLOCKS
+            || half_closed && self.servers.has_failed(begun_ns)
+        {
+            return Some("lost: uncovered");
+        }
+        let asked = self.servers.served().filter(|(_, served)| {
+            served.talk == Some(request.talk) || served.requests.contains(&request)
+        });
+        let kinds: BTreeSet<bool> = asked.map(|(server, _)| plans[server].differs).collect();
+        (kinds.len() > 1).then_some("lost: its servers differ")
+    }
+
+    /// At the end: no POST has reached servers twice.
+    pub(super) fn judge_visits(&mut self) -> Verdict {
+        let mut posts = BTreeSet::new();
+        for request in self.servers.served().flat_map(|(_, served)| &served.requests) {
+            if request.form == Form::Post && !posts.insert(request.talk.number) {
+                return Err(format!("{request:?} came twice"));
+            }
+        }
+        for job in self.hosts.iter().flat_map(|host| host.jobs()) {
+            let Work::Visit(visit) = &job.plan().work else { continue };
+            let lost = self.excuse_visit(job, visit).filter(|_| job.end != Some(End::Done));
+            self.coverage.count("visits", lost.unwrap_or("done"));
+        }
+        let serving = self.nodes.iter().flat_map(|node| &node.run).filter(|run| run.serves(0));
+        for pool in serving.flat_map(|run| run.shards()).flat_map(|shard| shard.pools()) {
+            pool.replay.iter().for_each(|(name, count)| self.coverage.add("replay", name, count));
+        }
+        Ok(())
+    }
+}
