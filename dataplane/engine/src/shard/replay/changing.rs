@@ -157,10 +157,7 @@ impl Shard {
         let Some((tcb, relay)) = self.slots.leg(client) else { return };
         tcb.deadlines.service = NEVER;
         if fin {
-            // Its time to read and close: a RST could discard the end of its answer.
-            tcb.deadlines.service = self.now.plus_us(self.config.tcp.fin_wait_2_us);
-            // With this the timer only wakes the leg, which may still be sending.
-            relay.tries = 1;
+            relay.late = false;
             tcb.set(TcbFlags::CLOSING);
             relay.part();
         } else {
