@@ -304,6 +304,7 @@ fn snapshots() -> io::Result<()> {
         put("snapshot", &format!("scenario-{scenario}"), &[&[scenario, 1, low, high, 3], &after])?;
     }
     put("snapshot", "forwarded", &[&[snapshot::FORWARDED, 1, 0, 3, 1], &after])?;
+    put("snapshot", "replayed", &[&[snapshot::REPLAYED, 0], &fuzz::replay::seed()])?;
     put("snapshot", "unchanged", &[&[0, 0], &after])
 }
 

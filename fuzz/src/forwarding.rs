@@ -93,10 +93,15 @@ pub fn snapshot() -> Vec<u8> {
 
 /// Restores a shard, unless the snapshot is refused. It stays sound, whatever `happens` then.
 pub fn go_on(snapshot: &[u8], happens: &[u8]) {
-    let restore = |bytes: &[u8]| Shard::restore(Arc::clone(&CONFIG), Arc::default(), bytes);
-    let Ok(mut shard) = restore(snapshot) else { return };
+    let Ok(mut shard) = Shard::restore(Arc::clone(&CONFIG), Arc::default(), snapshot) else {
+        return;
+    };
     happens.as_chunks().0.iter().for_each(|action| act(&mut shard, *action));
-    match restore(&save(&shard)) {
+    assert_restorable(&shard, &CONFIG);
+}
+
+pub(crate) fn assert_restorable(shard: &Shard, config: &Arc<Config>) {
+    match Shard::restore(Arc::clone(config), Arc::default(), &save(shard)) {
         Ok(twin) => assert_eq!(twin.full_digest(), shard.full_digest()),
         Err(error) => {
             assert!(crate::snapshot::has_outgrown(&error), "it was saved just now: {error}")
@@ -104,7 +109,7 @@ pub fn go_on(snapshot: &[u8], happens: &[u8]) {
     }
 }
 
-fn save(shard: &Shard) -> Vec<u8> {
+pub(crate) fn save(shard: &Shard) -> Vec<u8> {
     let mut bytes = Vec::new();
     shard.save(&mut bytes);
     bytes

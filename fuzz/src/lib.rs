@@ -17,6 +17,7 @@ pub mod link;
 pub mod node;
 pub mod options;
 pub mod packets;
+pub mod replay;
 pub mod snapshot;
 
 /// What the command's configuration prints its messages with.

@@ -8,12 +8,14 @@ use engine::snapshot::SnapshotError;
 
 use crate::engine::action::{Action, Kind};
 use crate::engine::{World, actions};
-use crate::forwarding;
+use crate::{forwarding, replay};
 
 /// Says that the bytes behind the first two are the snapshot itself.
 const RAW: u8 = 0xff;
 /// Scenarios from this one on have forwarded connections.
 pub const FORWARDED: u8 = 0x80;
+/// Those from this one on have relays with replay instead.
+pub const REPLAYED: u8 = 0xc0;
 /// Changes at most.
 const MAX_CHANGES: usize = 16;
 
@@ -23,9 +25,13 @@ pub fn run(input: &[u8]) {
     let (variant, bytes) = if *scenario == RAW {
         (*count, rest.to_vec())
     } else {
-        let forwards = *scenario >= FORWARDED;
+        let kind = *scenario;
         let scenario = &SCENARIOS[usize::from(*scenario) % SCENARIOS.len()];
-        let mut bytes = if forwards { FORWARDING.clone() } else { scenario.1.clone() };
+        let mut bytes = match kind {
+            REPLAYED.. => REPLAYING.clone(),
+            FORWARDED.. => FORWARDING.clone(),
+            _ => scenario.1.clone(),
+        };
         let (changes, after) = rest
             .as_chunks::<3>()
             .0
@@ -35,10 +41,11 @@ pub fn run(input: &[u8]) {
             bytes[place] = *value;
         }
         happens = after.as_flattened();
-        if forwards {
-            return forwarding::go_on(&bytes, happens);
+        match kind {
+            REPLAYED.. => return replay::go_on(&bytes, happens),
+            FORWARDED.. => return forwarding::go_on(&bytes, happens),
+            _ => (scenario.0, bytes),
         }
-        (scenario.0, bytes)
     };
     let Some(mut world) = World::restored(variant, &bytes) else { return };
     actions(happens).for_each(|action| world.act(&action));
@@ -51,6 +58,7 @@ pub(crate) fn has_outgrown(error: &SnapshotError) -> bool {
 }
 
 static FORWARDING: LazyLock<Vec<u8>> = LazyLock::new(forwarding::snapshot);
+static REPLAYING: LazyLock<Vec<u8>> = LazyLock::new(replay::snapshot);
 
 /// Variants of the configuration, and snapshots of shards under them.
 static SCENARIOS: LazyLock<Vec<(u8, Vec<u8>)>> = LazyLock::new(|| {

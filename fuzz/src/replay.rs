@@ -1,0 +1,146 @@
+//! Relays with replay for the target `snapshot`: a shard with journals in several states, whose
+//! clients and servers then send any bytes. An action is a kind, a peer, a length and those bytes.
+
+use std::sync::{Arc, LazyLock};
+
+use engine::addr::{Endpoint, Flow};
+use engine::config::{Config, PoolConfig, Replay, ServiceConfig, ServiceKind};
+use engine::egress::CountingEgress;
+use engine::seq::SeqNumber;
+use engine::shard::{Arrival, ConnectionId, NO_SLOT, Shard};
+use engine::tcp::State;
+use engine::wire::tcp::{Flags, Options};
+
+use crate::forwarding::{CLIENT, VIP, assert_restorable, order, save};
+use crate::packets::Segment;
+
+/// Clients are the even peers, each followed by its server. The last client is a plain one.
+const CLIENTS: u8 = 5;
+const DATA: u8 = 0;
+const FIN: u8 = 1;
+const RST: u8 = 2;
+const SYN: u8 = 3;
+const WAIT: u8 = 4;
+const ORDER: u8 = 5;
+
+const GET: &str = "GET / HTTP/1.1\r\nHost: h\r\n\r\n";
+const SIZED: &str = "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nabc";
+/// Leaves a new server behind, a chunk open, a head half read, a client parked, and a FIN in doubt.
+const BEFORE: &[(u8, u8, &str)] = &[
+    (DATA, 0, GET),
+    (DATA, 1, SIZED),
+    (RST, 1, ""),
+    (DATA, 2, GET),
+    (DATA, 3, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nab"),
+    (DATA, 4, "HEAD / HTTP/1.1\r\n\r\nOPTIONS * HT"),
+    (DATA, 5, "HTTP/1.1 103 Hints\r\n\r\nHTTP/1.1 2"),
+    (FIN, 7, ""),
+    (DATA, 8, "ask"),
+    (FIN, 9, "answer"),
+];
+/// Goes on with each of these.
+const AFTER: &[(u8, u8, &str)] = &[
+    (DATA, 1, SIZED),
+    (DATA, 1, "def"),
+    (DATA, 3, "cd\r\n0;x\r\nDigest: d\r\n\r\n"),
+    (DATA, 4, "TP/1.0\r\nConnection: keep-alive\r\nAuthorization: x\r\n\r\n"),
+    (DATA, 5, "04 None\r\nConnection: close\r\n\r\n"),
+    (DATA, 6, "POST / HTTP/1.1\r\nUpgrade: x\r\n\r\n"),
+    (DATA, 9, "answer, and more"),
+    (WAIT, 20, ""),
+];
+
+static CONFIG: LazyLock<Arc<Config>> = LazyLock::new(|| {
+    let servers = [8001, 8002].map(|port| Endpoint::new(CLIENT, port));
+    let pool =
+        |name, replay| PoolConfig { replay, replay_kib: 1, ..PoolConfig::new(name, &servers) };
+    let service = |name, pool| ServiceConfig::new(name, 80 + pool, ServiceKind::Relay { pool });
+    Arc::new(Config {
+        vips: vec![VIP.into()],
+        max_connections: 14,
+        pool_blocks: 64,
+        tx_segments: 64,
+        services: vec![service("http", 0), service("plain", 1)],
+        pools: vec![pool("http", Replay::Http), pool("plain", Replay::Plain)],
+        ..Config::default()
+    })
+});
+
+/// A snapshot with journals.
+#[must_use]
+pub fn snapshot() -> Vec<u8> {
+    let mut shard = Shard::new(0, Arc::clone(&CONFIG), Arc::default());
+    for kind in [SYN, DATA] {
+        (0..CLIENTS).for_each(|client| act(&mut shard, kind, 2 * client, &[]));
+    }
+    BEFORE.iter().for_each(|&(kind, who, text)| act(&mut shard, kind, who, text.as_bytes()));
+    let covered = shard.pools().map(|pool| pool.replay.covered - pool.replay.uncovered);
+    assert_eq!(covered.sum::<u64>(), u64::from(CLIENTS));
+    save(&shard)
+}
+
+/// Actions for the corpus.
+#[must_use]
+pub fn seed() -> Vec<u8> {
+    let bytes = |&(kind, who, text): &(u8, u8, &str)| {
+        [&[kind, who, text.len() as u8], text.as_bytes()].concat()
+    };
+    AFTER.iter().flat_map(bytes).collect()
+}
+
+/// Restores a shard, unless the snapshot is refused. It stays sound, whatever `happens` then.
+pub fn go_on(snapshot: &[u8], mut happens: &[u8]) {
+    let Ok(mut shard) = Shard::restore(Arc::clone(&CONFIG), Arc::default(), snapshot) else {
+        return;
+    };
+    while let [kind, who, len, rest @ ..] = happens {
+        let payload;
+        (payload, happens) = rest.split_at(rest.len().min(usize::from(*len)));
+        act(&mut shard, kind % (ORDER + 1), *who, payload);
+    }
+    assert_restorable(&shard, &CONFIG);
+}
+
+fn act(shard: &mut Shard, kind: u8, who: u8, payload: &[u8]) {
+    let egress = &mut CountingEgress::default();
+    match (kind, flow_of(shard, who)) {
+        (WAIT, _) => shard.step(shard.now().plus_us(u64::from(who) * 100_000), &[], egress),
+        (ORDER, _) => shard.take_order(shard.now(), &order(who), egress),
+        (_, Some(flow)) => {
+            let flags = [Flags::ACK, Flags::FIN | Flags::ACK, Flags::RST, Flags::SYN];
+            send(shard, flow, flags[usize::from(kind)], payload);
+        }
+        (_, None) => {}
+    }
+    // Servers accept at once.
+    let opening: Vec<_> = shard.states().filter(|(_, state)| *state == State::SynSent).collect();
+    opening.into_iter().for_each(|(flow, _)| send(shard, flow, Flags::SYN | Flags::ACK, &[]));
+    assert_eq!(shard.check(), Ok(()));
+}
+
+fn flow_of(shard: &Shard, who: u8) -> Option<Flow> {
+    let client = who / 2 % CLIENTS;
+    let local = Endpoint::new(VIP, 80 + u16::from(client == CLIENTS - 1));
+    let flow = Flow { local, remote: Endpoint::new(CLIENT, 40_000 + u16::from(client)) };
+    if who.is_multiple_of(2) {
+        return Some(flow);
+    }
+    let id = shard.connections(0).find(|info| info.flow == flow)?.id;
+    Some(shard.server_leg(ConnectionId(id))?.flow)
+}
+
+/// A peer's next segment, which acknowledges everything.
+fn send(shard: &mut Shard, flow: Flow, flags: Flags, payload: &[u8]) {
+    let (from, to) = (flow.remote, flow.local);
+    // A changed snapshot may have connections that no packet can belong to.
+    if !from.addr.is_same_version(&to.addr) {
+        return;
+    }
+    let numbers = shard.standing(&flow).map(|it| (it.rcv_nxt, it.snd_nxt));
+    let (seq, ack) = numbers.unwrap_or((SeqNumber(1000), SeqNumber(0)));
+    let (options, payload) = (Options::default(), payload.to_vec());
+    let packet = Segment { from, to, seq, ack, flags, window: 4000, options, payload }.to_bytes();
+    let arrivals = [Arrival { packet: &packet, slot: NO_SLOT }].into_iter();
+    let _refused =
+        shard.step_packets(shard.now().plus_us(1000), arrivals, &mut CountingEgress::default());
+}
