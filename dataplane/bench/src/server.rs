@@ -1,4 +1,4 @@
-//! Servers behind a relay: they send back what they are sent, at once.
+//! Servers behind a relay: they answer a GET with the small file, and send back all else, at once.
 
 use engine::addr::Flow;
 use engine::seq::SeqNumber;
@@ -10,7 +10,13 @@ use worker::nic::Frame;
 
 use crate::nic::PoolFrame;
 use crate::node::Node;
-use crate::{Meter, SERVER, VMAC, clients};
+use crate::{Meter, SERVER, SMALL_FILE, VMAC, clients};
+
+/// What nginx sends before the small file.
+const HEAD: &[u8] = b"HTTP/1.1 200 OK\r\nServer: nginx/1.26.3\r\n\
+    Date: Tue, 14 Nov 2023 22:13:20 GMT\r\nContent-Type: text/plain\r\nContent-Length: 100\r\n\
+    Last-Modified: Tue, 14 Nov 2023 22:13:20 GMT\r\nConnection: keep-alive\r\n\
+    ETag: \"6553f100-64\"\r\nAccept-Ranges: bytes\r\n\r\n";
 
 /// A node whose relay has servers to talk to. Their own work does not count.
 #[derive(Debug)]
@@ -71,14 +77,16 @@ impl<N> WithServers<N> {
             window: 65_000,
             options,
         };
-        *next += segment.len_seq();
+        let answer = segment.payload.starts_with(b"GET ").then(|| [HEAD, SMALL_FILE].concat());
+        let payload = answer.as_deref().unwrap_or(segment.payload);
+        *next += payload.len() as u32 + u32::from(flags.syn());
         let mut bytes = [0; MAX_HEADER_LEN];
-        let len = header.emit(segment.payload.len() as u16, &mut bytes);
-        checksum::finish_tcp(&mut bytes[..len], ipv4::HEADER_LEN, &[segment.payload]);
+        let len = header.emit(payload.len() as u16, &mut bytes);
+        checksum::finish_tcp(&mut bytes[..len], ipv4::HEADER_LEN, &[payload]);
         let source = clients::mac_of(SERVER.octets()[3]);
         let link = Header { destination: VMAC, source, ethertype: ETHERTYPE_IPV4 };
         let mut frame = PoolFrame::take();
-        let parts = [&link.to_bytes()[..], &bytes[..len], segment.payload];
+        let parts = [&link.to_bytes()[..], &bytes[..len], payload];
         assert!(parts.iter().all(|part| frame.append(part)), "a packet within the MTU");
         frame
     }
