@@ -88,6 +88,14 @@ impl<N: Nic> Replica<N> {
         self.kicks = Kicks { before: self.kicks_sent(), shards: through, ..Kicks::default() };
     }
 
+    /// Kicks all connections of a group that this node serves, since frames for it were lost.
+    pub fn kick_again(&mut self) {
+        if self.state == State::Serving && self.directive.quiesce == 0 {
+            self.shards.slots.iter_mut().for_each(|slot| slot.kick_due = true);
+            self.kicks.shards = 0;
+        }
+    }
+
     fn kicks_sent(&self) -> u64 {
         self.shards.slots.iter().map(|slot| slot.shard.counters().kicks).sum()
     }
