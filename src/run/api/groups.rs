@@ -5,12 +5,12 @@ use controlplane::{Accepted, MemberStatus, NodeState, Order};
 
 /// The node's status, from that in each group.
 pub fn sum_up(members: &[MemberStatus]) -> MemberStatus {
-    use NodeState::{Backup, Forming, Joining, Primary, Starting};
+    use NodeState::{Backup, Forming, Joining, Primary, Spare};
     if let [only] = members {
         return only.clone();
     }
     let all = || members.iter();
-    let highest = [Primary, Backup, Joining, Forming, Starting]
+    let highest = [Primary, Backup, Joining, Forming, Spare]
         .into_iter()
         .find_map(|state| all().find(|member| member.state == state));
     let mut node = highest.unwrap_or(&members[0]).clone();
