@@ -12,9 +12,10 @@ use smoltcp::wire::{EthernetAddress, HardwareAddress, IpCidr};
 use super::work::{Phase, Pipe};
 use super::{Address, Settings};
 use crate::check::segment::{Segment, flags};
+use crate::node;
 use crate::plan::{Congestion, Manner};
 use crate::time::{MS, US};
-use crate::wire::{LINK_HEADER, be16, be32, fix_tcp};
+use crate::wire::{LINK_HEADER, Packet, TCP, be16, be32, fix_tcp};
 
 thread_local! {
     /// smoltcp asks a function without arguments for the clock of timestamps.
@@ -110,6 +111,8 @@ pub(super) struct Queues {
     pub sent: Vec<Vec<u8>>,
     /// Numbers of the FINs that were sent, and the window that last came with an ACK of all before each.
     fins: Vec<(u32, u16)>,
+    /// The MAC address to which the last segment went.
+    next_hop: Option<[u8; 6]>,
 }
 
 pub(super) struct Received(Vec<u8>);
@@ -118,7 +121,23 @@ pub(super) struct Sent<'a>(&'a mut Queues);
 impl Queues {
     pub fn new(mtu: u16) -> Queues {
         let longest = usize::from(mtu) + LINK_HEADER;
-        Queues { longest, received: VecDeque::new(), sent: Vec::new(), fins: Vec::new() }
+        Queues {
+            longest,
+            received: VecDeque::new(),
+            sent: Vec::new(),
+            fins: Vec::new(),
+            next_hop: None,
+        }
+    }
+
+    /// `smoltcp` drops an ACK for which it must ask the way, and only frames from the same MAC address keep its entry
+    /// alive. So segments from a node's own address seem to come from there.
+    fn renew_next_hop(&self, frame: &mut [u8]) {
+        if let Some(mac) =
+            self.next_hop.filter(|_| is_tcp(frame) && frame[6..11] == node::mac(0, 1).0[..5])
+        {
+            frame[6..12].copy_from_slice(&mac);
+        }
     }
 
     /// After three duplicate ACKs `smoltcp` never repeats a FIN without data. So these become window updates.
@@ -141,6 +160,10 @@ fn tcp_at(frame: &[u8]) -> Option<usize> {
     Some(LINK_HEADER + ip_len).filter(|at| at + 20 <= frame.len())
 }
 
+fn is_tcp(frame: &[u8]) -> bool {
+    matches!(Packet::parse(frame), Ok(Some(packet)) if packet.protocol == TCP)
+}
+
 impl Device for Queues {
     type RxToken<'a> = Received;
     type TxToken<'a> = Sent<'a>;
@@ -148,6 +171,7 @@ impl Device for Queues {
     fn receive(&mut self, _now: Instant) -> Option<(Received, Sent<'_>)> {
         let mut frame = self.received.pop_front()?;
         self.hide_duplicate(&mut frame);
+        self.renew_next_hop(&mut frame);
         Some((Received(frame), Sent(self)))
     }
 
@@ -177,6 +201,9 @@ impl TxToken for Sent<'_> {
             && let Ok(Some(fin)) = Segment::parse(&frame)
         {
             self.0.fins.push((fin.seq.wrapping_add(fin.payload.len() as u32), 0));
+        }
+        if is_tcp(&frame) {
+            self.0.next_hop = frame.first_chunk().copied();
         }
         self.0.sent.push(frame);
         result

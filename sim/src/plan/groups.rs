@@ -123,10 +123,13 @@ impl Plan {
     pub fn is_dispatched(&self, frame: &[u8]) -> bool {
         let to_service =
             || frame.get(LINK_HEADER..).and_then(split_ip).is_some_and(|([_, to], ..)| is_vip(to));
-        self.machines[0].split == Split::Hash
-            && !self.floods()
-            && self.groups().len() > 1
-            && to_service()
+        self.dispatches() && to_service()
+    }
+
+    /// Whether the first group passes on the frames of the others.
+    #[must_use]
+    pub fn dispatches(&self) -> bool {
+        self.groups().len() > 1 && self.machines[0].split == Split::Hash && !self.floods()
     }
 }
 

@@ -31,7 +31,10 @@ impl World {
                     self.note_summaries(&looks);
                     return self.divergence(&looks);
                 }
-                Some(what) if self.now_ns > end_ns => return Err(what),
+                // The ends of a forwarded connection may still repair one segment at a time.
+                Some(what) if self.now_ns > end_ns.max(self.checker.progress_ns() + SWEPT_NS) => {
+                    return Err(what);
+                }
                 Some(_) => {}
             }
             // Only timers are left, and each look takes many loops.
