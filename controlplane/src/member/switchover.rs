@@ -269,7 +269,10 @@ impl<R: Register> Member<R> {
     }
 
     fn ask_to_hand_over(&mut self, now_us: u64, partner: Partner, by: SwitchoverBy) {
-        let follows = by == SwitchoverBy::Log && self.can_follow(partner);
+        // Without this node the view would equal that of the partner's takeover. A register that answers late would let
+        // both believe that they won, and this node could take the service back with an old state.
+        let follows =
+            by == SwitchoverBy::Log && (self.can_follow(partner) || self.register.is_binding());
         let others = [self.me];
         let next = self.register.view().next(partner.id, if follows { &others } else { &[] });
         self.ask_for(now_us, next, Intent::HandOver(partner));
@@ -368,7 +371,7 @@ impl<R: Register> Member<R> {
     /// This node has quiesced, and the register names the peer as primary: follow it, or start anew.
     pub(super) fn note_handed_over(&mut self, now_us: u64, to: Partner) {
         let view = self.register.view();
-        let (epoch, follows) = (view.epoch, view.has(self.me));
+        let (epoch, follows) = (view.epoch, view.has(self.me) && self.can_follow(to));
         self.doubt = None;
         self.switchovers.handed_over = Some((now_us, epoch));
         if let Some(last) = &mut self.switchovers.last {
