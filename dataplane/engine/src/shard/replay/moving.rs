@@ -4,6 +4,7 @@ use super::Coverage;
 use super::journal::Piece;
 use super::table::Covered;
 use crate::buffer::{BLOCK_BYTES, Buffers};
+use crate::config::Replay;
 use crate::shard::{Shard, Why, context};
 use crate::tcp::State;
 use crate::tcp::stream::{Stream, blocks_for};
@@ -111,15 +112,20 @@ impl Shard {
         let Some(Covered { journal, scratch, .. }) = self.replays.covered(client) else { return };
         let Some((source, target)) = self.slots.pair_mut(client, server) else { return };
         if !source.recv.is_empty() {
-            // New bytes could end the coverage, so they wait until the server has caught up.
-            if journal.is_behind() || !takes_bytes(target) {
+            // Coverage must not end while the backend is behind, and any HTTP request could end it.
+            // Other bytes pass if they fit: the backend may wait for them before it responds.
+            let behind = journal.is_behind();
+            if behind && journal.protocol() == Replay::Http || !takes_bytes(target) {
                 return;
             }
             let mut context = context!(self);
             context.charge_to(source);
             let buffers = &mut context.shared.buffers;
             if !journal.keep(&source.recv, limit, &mut buffers.blocks, scratch) {
-                return self.set_coverage(client, Coverage::Uncovered);
+                if !behind {
+                    self.set_coverage(client, Coverage::Uncovered);
+                }
+                return;
             }
             // The journal's limit bounds this.
             let moved = target.send.take_blocks(buffers, &mut source.recv, u64::MAX);

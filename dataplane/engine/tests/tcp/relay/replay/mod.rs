@@ -167,6 +167,25 @@ fn plain_conversation_is_repeated_behind_its_proxy_header() {
 }
 
 #[test]
+fn plain_backend_that_is_behind_gets_new_bytes_that_fit_the_journal() {
+    for (len, passes) in [(5, true), (2000, false)] {
+        let mut config = replaying(Replay::Plain);
+        config.pools[0].replay_kib = 1;
+        let mut stage =
+            Stage::new(config, "ask", [serves("hello", Fin), serves("hello you", Stay)]);
+        stage.servers[1].awaits = "ask".len() + len;
+        stage.run_ms(100);
+        stage.client.unsent = vec![b'x'; len];
+        stage.run_ms(100);
+        assert_eq!(stage.got(), if passes { "hello you" } else { "hello" });
+        // The bytes that end the coverage follow as soon as the backend has caught up.
+        stage.servers[1].awaits = 0;
+        stage.run_ms(100);
+        assert_eq!((stage.got(), stage.servers[1].got.len()), ("hello you", "ask".len() + len));
+    }
+}
+
+#[test]
 fn request_that_kills_servers_is_repeated_three_times() {
     let stage = http(GET, [HALF, "", "HT", ""].map(|answer| serves(answer, Fin)));
     assert_eq!((stage.got(), stage.client.end), (HALF, Some(End::Reset)));
