@@ -31,7 +31,7 @@ pub enum Removal {
 }
 
 impl Removal {
-    /// The removed node can take over no more, so its acknowledgement need not be awaited.
+    /// Whether the removed node has left, restarted or fallen silent. Otherwise it is still a running backup.
     #[must_use]
     pub fn is_final(self) -> bool {
         matches!(self, Removal::AllPathsSilent | Removal::RunEnded | Removal::Left)

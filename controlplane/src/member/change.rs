@@ -3,6 +3,9 @@
 //! No call waits for the register. A change that was asked for may be decided at any time until its
 //! outcome is known. Until then this node keeps its role and decides nothing else. A change that
 //! was won is carried out even if its reason has passed: all other nodes act on it already.
+//!
+//! Every decision that rests on a peer's silence is such a change (`Intent::leaves_out_unheard`), so
+//! a pair's fence runs in one place, before the compare-and-set.
 
 use crate::events::{Event, Suspicion};
 use crate::identity::{NodeId, NodeName};
@@ -37,6 +40,8 @@ pub(super) enum Intent {
     Remove {
         lost: Lost,
     },
+    /// Continue without a removed backup that fell silent before it acknowledged its removal.
+    OpenGate,
     /// Its log begins with the change.
     Admit(Partner),
     CountIn(Partner),
@@ -56,6 +61,7 @@ impl Intent {
         match self {
             Intent::TakeOver(suspicion) => suspicion == Suspicion::AllPathsSilent,
             Intent::Remove { lost } => lost.has_unheard(),
+            Intent::OpenGate => true,
             Intent::StartAlone { beside } => beside.is_none(),
             Intent::Form(_)
             | Intent::Admit(_)
@@ -73,6 +79,7 @@ impl Intent {
             Intent::Form(_) => "to form a pair",
             Intent::TakeOver(_) => "to take over",
             Intent::Remove { .. } => "to remove a backup from the in-sync set",
+            Intent::OpenGate => "to continue without the removed backup",
             Intent::Admit(_) => "to admit a peer",
             Intent::CountIn(_) => "to count a peer as in sync",
             Intent::HandOver(_) | Intent::Yield(_) => "to hand the service over",
@@ -180,6 +187,7 @@ impl<R: Register> Member<R> {
                 self.end_parting();
                 lost.iter().for_each(|(partner, why)| self.part_with(now_us, partner, why));
             }
+            Intent::OpenGate => self.stop_waiting(now_us),
             Intent::Admit(partner) => {
                 let partner = Partner { since_us: now_us, ..partner };
                 self.set_act(now_us, Act::Admitting { partner, closed: false });

@@ -122,6 +122,10 @@ impl<R: Register> Member<R> {
                 let others = self.register.view().in_sync.iter().filter(|node| **node != self.me);
                 others.copied().take(MAX_PEERS).collect()
             }
+            // The primary may have counted this node in, and removed it again.
+            Phase::Joining(primary) if self.joins.is_restored() => {
+                [primary.id].into_iter().collect()
+            }
             Phase::Starting { .. } | Phase::Joining(_) | Phase::Spare(_) => ArrayVec::new(),
         }
     }

@@ -1,6 +1,6 @@
 //! A pair whose nodes can switch each other off: what waits for that, and what does not.
 
-use contract::{GateMode, Incarnation, Path, Report, Role};
+use contract::{GateMode, Incarnation, Path, Report, Role, Transfer};
 
 use super::Member;
 use crate::config::MemberConfig;
@@ -12,6 +12,7 @@ struct Node {
     member: Member<FencedRegister>,
     fence: FenceChannels,
     role: Role,
+    report: Report,
     events: Vec<Event>,
 }
 
@@ -22,31 +23,71 @@ fn node(side: usize, run: u64, now_us: u64) -> Node {
     let register = registers.remove(0);
     let config = MemberConfig::default();
     let member = Member::with_register(config, identity, register, now_us).unwrap();
-    Node { member, fence, role: Role::Spare, events: Vec::new() }
+    Node { member, fence, role: Role::Spare, report: Report::default(), events: Vec::new() }
 }
+
+/// The paths of one direction that are down.
+#[derive(Clone, Copy)]
+struct Cut {
+    link: bool,
+    lan: bool,
+}
+
+const NONE: Cut = Cut { link: false, lan: false };
+const LINK: Cut = Cut { link: true, lan: false };
+const ALL: Cut = Cut { link: true, lan: true };
 
 struct Pair {
     now_us: u64,
     nodes: [Option<Node>; 2],
-    cut: bool,
+    /// Indexed by sender.
+    cut: [Cut; 2],
     sent: Vec<(usize, Path, Vec<u8>)>,
 }
 
 impl Pair {
     fn formed() -> Pair {
         let nodes = [Some(node(0, 1, 0)), Some(node(1, 2, 0))];
-        let mut pair = Pair { now_us: 0, nodes, cut: false, sent: Vec::new() };
+        let mut pair = Pair { now_us: 0, nodes, cut: [NONE; 2], sent: Vec::new() };
         pair.run_ms(50);
         assert_eq!(pair.node(0).role, Role::Primary(GateMode::Confirmed));
         assert_eq!(pair.node(1).role, Role::Backup);
         pair
     }
 
+    /// Node a has just added a restarted b to the in-sync set. The heartbeat that reports this is still in flight.
+    fn counting_in() -> Pair {
+        let mut pair = Pair::formed();
+        pair.nodes[1] = Some(node(1, 3, pair.now_us));
+        pair.run_ms(1_100);
+        (0..2).for_each(|side| pair.node(side).report.transfer = Transfer::Complete);
+        pair.run_ms(20);
+        pair.node(0).report.transfer = Transfer::Settled;
+        pair.run_ms(1);
+        assert_eq!(pair.node(0).member.status(0).in_sync.len(), 2);
+        assert_eq!(pair.node(1).role, Role::Joining);
+        pair
+    }
+
+    /// Starts the fence command that `side` has requested.
+    #[track_caller]
+    fn begin_fence(&mut self, side: usize) {
+        assert!(self.node(side).fence.orders.try_recv().expect("a fence request").begin());
+    }
+
+    /// Ends that command. If it succeeds, the peer is off.
+    fn end_fence(&mut self, side: usize, succeeds: bool) {
+        self.nodes[1 - side].take_if(|_| succeeds);
+        self.node(side).fence.outcomes[0].try_send(succeeds).unwrap();
+        self.run_ms(2);
+    }
+
     fn run_ms(&mut self, ms: u64) {
         for _ in 0..ms {
             self.now_us += 1_000;
             for (from, path, bytes) in std::mem::take(&mut self.sent) {
-                if let Some(node) = self.nodes[1 - from].as_mut().filter(|_| !self.cut) {
+                let lost = if path == Path::Lan { self.cut[from].lan } else { self.cut[from].link };
+                if let Some(node) = self.nodes[1 - from].as_mut().filter(|_| !lost) {
                     let _refused = node.member.receive(self.now_us, path, &bytes);
                 }
             }
@@ -54,7 +95,7 @@ impl Pair {
                 let Some(node) = &mut self.nodes[side] else { continue };
                 let sent = &mut self.sent;
                 let mut emit = |path, _, bytes: &[u8]| sent.push((side, path, bytes.to_vec()));
-                node.role = node.member.poll(self.now_us, &Report::default(), &mut emit).role;
+                node.role = node.member.poll(self.now_us, &node.report, &mut emit).role;
                 let events = std::iter::from_fn(|| node.member.next_event());
                 node.events.extend(events.map(|(_, event)| event));
             }
@@ -93,7 +134,7 @@ fn takeover_from_a_silent_primary_waits_until_it_is_off() {
 #[test]
 fn gate_stays_closed_until_a_silent_backup_is_off() {
     let mut pair = Pair::formed();
-    pair.cut = true;
+    pair.cut = [ALL; 2];
     pair.run_ms(500);
     assert_eq!(pair.node(0).role, Role::Primary(GateMode::Confirmed));
     assert_eq!(pair.node(1).role, Role::Backup, "neither goes on before the other one is off");
@@ -108,10 +149,10 @@ fn gate_stays_closed_until_a_silent_backup_is_off() {
 #[test]
 fn peer_that_is_heard_again_in_time_is_not_switched_off() {
     let mut pair = Pair::formed();
-    pair.cut = true;
+    pair.cut = [ALL; 2];
     pair.run_ms(500);
     let orders = [0, 1].map(|side| pair.node(side).fence.orders.try_recv().unwrap());
-    pair.cut = false;
+    pair.cut = [NONE; 2];
     pair.run_ms(50);
     assert!(orders.iter().all(FenceOrder::is_off));
     assert_eq!(pair.node(0).role, Role::Primary(GateMode::Confirmed));
@@ -126,4 +167,86 @@ fn nobody_is_switched_off_who_is_known_to_have_ended() {
     pair.run_ms(20);
     assert_eq!(pair.node(1).role, Role::Primary(GateMode::Open));
     assert!(pair.node(1).fence.orders.try_recv().is_err());
+}
+
+#[test]
+fn gate_stays_closed_when_the_lan_fails_shortly_after_the_link() {
+    for lag_ms in (0..50).step_by(5) {
+        let mut pair = Pair::formed();
+        pair.cut = [LINK; 2];
+        pair.run_ms(lag_ms);
+        pair.cut = [ALL; 2];
+        pair.run_ms(500);
+        assert_eq!(pair.node(1).role, Role::Backup, "lag of {lag_ms} ms");
+        for succeeds in [false, true] {
+            assert_eq!(pair.node(0).role, Role::Primary(GateMode::Confirmed), "lag of {lag_ms} ms");
+            pair.begin_fence(0);
+            pair.end_fence(0, succeeds);
+        }
+        assert_eq!(pair.node(0).role, Role::Primary(GateMode::Open));
+    }
+}
+
+#[test]
+fn gate_stays_closed_for_a_backup_that_was_last_seen_joining() {
+    for lag_ms in [0, 40] {
+        let mut pair = Pair::counting_in();
+        // Node b learns late that it is in sync, and a never receives its reply.
+        let count_in = std::mem::take(&mut pair.sent);
+        pair.cut = [ALL, LINK];
+        pair.run_ms(lag_ms);
+        pair.cut = [NONE, ALL];
+        pair.sent = count_in;
+        pair.run_ms(1);
+        pair.cut = [ALL; 2];
+        pair.run_ms(500);
+        assert_eq!(pair.node(1).role, Role::Backup);
+        pair.begin_fence(0);
+        pair.end_fence(0, false);
+        assert_eq!(pair.node(0).role, Role::Primary(GateMode::Confirmed), "lag of {lag_ms} ms");
+    }
+}
+
+#[test]
+fn backup_does_not_acknowledge_its_removal_while_it_fences_the_primary() {
+    for succeeds in [true, false] {
+        let mut pair = Pair::formed();
+        pair.cut = [ALL, NONE];
+        pair.run_ms(500);
+        pair.begin_fence(1);
+        pair.cut = [LINK; 2];
+        pair.run_ms(500);
+        assert_eq!(pair.node(0).role, Role::Primary(GateMode::Confirmed));
+        pair.end_fence(1, succeeds);
+        pair.run_ms(20);
+        assert_eq!(pair.node(usize::from(succeeds)).role, Role::Primary(GateMode::Open));
+    }
+}
+
+#[test]
+fn node_does_not_start_alone_beside_a_peer_that_fences_it() {
+    let nodes = [Some(node(0, 1, 0)), Some(node(1, 2, 0))];
+    let mut pair = Pair { now_us: 0, nodes, cut: [LINK; 2], sent: Vec::new() };
+    pair.run_ms(50);
+    pair.nodes[0] = None;
+    pair.run_ms(3_200);
+    pair.begin_fence(1);
+    // The command has found a off, and has not exited yet.
+    pair.nodes[0] = Some(node(0, 3, pair.now_us));
+    pair.run_ms(3_200);
+    assert_eq!(pair.node(0).role, Role::Spare);
+}
+
+#[test]
+fn node_that_dropped_its_state_is_not_made_backup_by_an_old_view() {
+    let mut pair = Pair::formed();
+    pair.cut = [ALL; 2];
+    pair.node(1).report.refused_log = true;
+    pair.run_ms(10);
+    pair.node(1).report.refused_log = false;
+    pair.run_ms(3_200);
+    assert!(pair.happened(1, |event| matches!(event, Event::StartsAfresh { .. })));
+    pair.cut = [NONE, ALL];
+    pair.run_ms(50);
+    assert_eq!(pair.node(1).role, Role::Spare);
 }

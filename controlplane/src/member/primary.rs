@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use contract::Report;
 
 use crate::events::{Event, Removal, SpareReason};
+use crate::message::Heartbeat;
 use crate::node_state::NodeState;
 use crate::register::Register;
 use crate::status::SwitchoverBy;
@@ -12,7 +13,7 @@ use crate::status::SwitchoverBy;
 use super::change::Intent;
 use super::partners::Lost;
 use super::switchover::{Stage, Yielding};
-use super::{Act, Member, Partner, Partners, Phase, Serving};
+use super::{Act, Member, Partner, Phase, Serving};
 
 /// A peer that was heard within so many heartbeat intervals is alive.
 const LATELY_HEARTBEATS: u64 = 4;
@@ -33,11 +34,13 @@ impl<R: Register> Member<R> {
                 self.admit_partner(now_us, serving, partner, closed, report);
             }
             Act::Yielding(yielding) => self.yield_service(now_us, serving, yielding, report),
-            Act::Removing { partner, since_us } => {
-                if self.is_gone(now_us, partner) || self.acknowledged_removal(partner) {
-                    self.stop_waiting(now_us, serving.backups, since_us);
-                }
+            Act::Removing { partner, .. } if self.cannot_take_over(partner) => {
+                self.stop_waiting(now_us);
             }
+            Act::Removing { partner, .. } if self.peers[partner.at].is_silent(now_us) => {
+                self.ask(now_us, &serving.backups.ids(), Intent::OpenGate);
+            }
+            Act::Removing { .. } => {}
         }
     }
 
@@ -153,9 +156,12 @@ impl<R: Register> Member<R> {
             _ => return,
         };
         let backups = serving.backups.without(partner);
-        let acknowledges = !self.register.is_binding() && !removal.is_final();
+        // A silent peer was fenced before this change, if there is a fence.
+        let is_out = self.register.is_binding()
+            || removal == Removal::AllPathsSilent
+            || self.cannot_take_over(partner);
         let act = match serving.act {
-            _ if acknowledges => Act::Removing { partner, since_us: now_us },
+            _ if !is_out => Act::Removing { partner, since_us: now_us },
             Act::Yielding(yielding) if yielding.partner.at == partner.at => Act::Nothing,
             Act::Yielding(yielding) => Act::Yielding(Yielding { since_us: now_us, ..yielding }),
             act => act,
@@ -164,11 +170,13 @@ impl<R: Register> Member<R> {
         self.log_open_gate(now_us, now_us);
     }
 
-    /// The partner can no longer take over, or is silent on all paths.
-    fn is_gone(&self, now_us: u64, partner: Partner) -> bool {
+    /// Whether the removed backup has provably restarted, dropped its state or learned of its removal. Any other state
+    /// in its last heartbeat proves nothing: a joining node may have become a backup since.
+    fn cannot_take_over(&self, partner: Partner) -> bool {
         let peer = &self.peers[partner.at];
-        let holds_state = peer.heartbeat().is_some_and(|beat| beat.state == NodeState::Backup);
-        peer.has_ended(partner.id) || peer.is_silent(now_us) || !holds_state
+        let epoch = self.register.view().epoch;
+        let is_out = |beat: &Heartbeat| beat.state.holds_nothing() || beat.view.epoch >= epoch;
+        peer.has_ended(partner.id) || peer.heartbeat().is_some_and(is_out)
     }
 
     /// How long packets have waited for a silent backup, if that is beyond `backup_timeout_us`. A binding register
@@ -181,14 +189,13 @@ impl<R: Register> Member<R> {
             .filter(|for_us| *for_us > timeout_us)
     }
 
-    fn acknowledged_removal(&self, partner: Partner) -> bool {
-        let peer = &self.peers[partner.at];
-        peer.id() == Some(partner.id)
-            && peer.heartbeat().is_some_and(|beat| beat.view.epoch >= self.register.view().epoch)
-    }
-
-    fn stop_waiting(&mut self, now_us: u64, backups: Partners, since_us: u64) {
-        self.enter(now_us, Phase::Primary(Serving { backups, act: Act::Nothing }));
+    /// Stops waiting for the removed backup.
+    pub(super) fn stop_waiting(&mut self, now_us: u64) {
+        let Phase::Primary(Serving { act: Act::Removing { since_us, .. }, .. }) = self.phase else {
+            return;
+        };
+        self.doubt = None;
+        self.set_act(now_us, Act::Nothing);
         self.log_open_gate(now_us, since_us);
     }
 
@@ -222,7 +229,7 @@ impl<R: Register> Member<R> {
             self.register.yield_to(&theirs);
             return;
         }
-        if self.doubt.is_some() {
+        if self.doubt.is_some() || self.asked.is_some() {
             return;
         }
         let (epoch, peer) = (ours.epoch, self.peers[at].name);

@@ -77,7 +77,9 @@ impl<R: Register> Member<R> {
         self.peers.explain(now_us, &mut self.events);
         // A peer that is spare for good leaves the service to us, whatever our rank.
         let next = |at, beat: &Heartbeat| {
-            beat.state != NodeState::Starting || self.peers.outranks(at, beat)
+            // In a pair, a peer with a pending lone start is fencing this node, and serves afterwards.
+            let fences = beat.pending && !self.register.is_binding();
+            beat.state != NodeState::Starting || self.peers.outranks(at, beat) && !fences
         };
         let next = self.peers.heard(now_us).all(|(at, beat)| next(at, beat));
         if !next || now_us.saturating_sub(since_us) <= self.config.lone_start_us {
@@ -136,9 +138,7 @@ impl<R: Register> Member<R> {
         let at = self.peers.place_of(primary.name)?;
         let forming = |beat: &Heartbeat| beat.state == NodeState::Forming && beat.view == *view;
         let beat = self.peers[at].heartbeat().filter(|beat| beat.log.is_some())?;
-        let invites =
-            self.peers[at].id() == Some(primary) && (!self.register.is_binding() || forming(beat));
-        invites.then_some(at)
+        (self.peers[at].id() == Some(primary) && forming(beat)).then_some(at)
     }
 
     /// The peer proposed a view with this run in it. That both hold the same (empty) state is

@@ -1,8 +1,12 @@
 //! The pair's register with a fence: switches a silent peer off before this node continues without
 //! it.
+//!
+//! A fence command that has started cannot be canceled. Until its outcome is known, the node ignores
+//! the peer's views in all groups. Otherwise it could acknowledge its own removal and drop its state,
+//! and the command would then switch off the only node that has it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use contract::{Epoch, Incarnation};
 use tokio::sync::mpsc;
@@ -25,6 +29,7 @@ pub struct FenceOrder {
     pub urgency: Urgency,
     /// It was begun, or called off: whichever came first.
     settled: Arc<AtomicBool>,
+    running: Arc<AtomicU8>,
 }
 
 impl FenceOrder {
@@ -37,7 +42,11 @@ impl FenceOrder {
     /// Says whether it still holds. From then on it cannot be called off, and needs an outcome.
     #[must_use]
     pub fn begin(&self) -> bool {
-        !self.settled.swap(true, Ordering::AcqRel)
+        // Counted first, so that a register that fails to call it off sees it running.
+        self.running.fetch_add(1, Ordering::AcqRel);
+        let is_off = self.settled.swap(true, Ordering::AcqRel);
+        self.running.fetch_sub(is_off.into(), Ordering::AcqRel);
+        !is_off
     }
 }
 
@@ -50,6 +59,8 @@ pub struct FencedRegister {
     outcomes: mpsc::Receiver<bool>,
     /// The order without an outcome.
     ordered: Option<Arc<AtomicBool>>,
+    /// The number of orders, of all groups, that have begun and whose outcome has not been read.
+    running: Arc<AtomicU8>,
 }
 
 /// The other end of a node's [`FencedRegister`]s, for whoever switches peers off.
@@ -66,10 +77,15 @@ impl FencedRegister {
     #[must_use]
     pub fn for_groups(groups: u8) -> (Vec<FencedRegister>, FenceChannels) {
         let (orders, their_orders) = mpsc::channel(groups.into());
+        let running = Arc::new(AtomicU8::new(0));
         let register = |group| {
             let (their_outcomes, outcomes) = mpsc::channel(1);
-            let (pair, orders) = (PairRegister::default(), orders.clone());
-            (FencedRegister { group, pair, orders, outcomes, ordered: None }, their_outcomes)
+            let (pair, orders, running) =
+                (PairRegister::default(), orders.clone(), running.clone());
+            (
+                FencedRegister { group, pair, orders, outcomes, ordered: None, running },
+                their_outcomes,
+            )
         };
         let (registers, outcomes) = (0..groups).map(register).unzip();
         (registers, FenceChannels { orders: their_orders, outcomes })
@@ -88,7 +104,8 @@ impl Register for FencedRegister {
     fn assure(&mut self, urgency: Urgency) -> Assurance {
         if self.ordered.is_none() {
             let settled = Arc::new(AtomicBool::new(false));
-            let order = FenceOrder { group: self.group, urgency, settled: Arc::clone(&settled) };
+            let (group, running) = (self.group, Arc::clone(&self.running));
+            let order = FenceOrder { group, urgency, settled: Arc::clone(&settled), running };
             // Nobody takes orders when the node is about to end.
             self.ordered = self.orders.try_send(order).is_ok().then_some(settled);
             return Assurance::Pending;
@@ -96,6 +113,7 @@ impl Register for FencedRegister {
         match self.outcomes.try_recv() {
             Ok(is_off) => {
                 self.ordered = None;
+                self.running.fetch_sub(1, Ordering::AcqRel);
                 if is_off { Assurance::Given } else { Assurance::Failed }
             }
             Err(_) => Assurance::Pending,
@@ -116,6 +134,10 @@ impl Register for FencedRegister {
     }
 
     fn observe(&mut self, peer: &View) -> Observation {
+        self.call_off();
+        if self.running.load(Ordering::Acquire) > 0 {
+            return Observation::Ignored;
+        }
         self.pair.observe(peer)
     }
 
@@ -144,6 +166,23 @@ mod tests {
         assert!(order.is_off() && !order.begin());
         assert_eq!(register.assure(SOON), Assurance::Pending);
         assert!(channels.orders.try_recv().unwrap().begin(), "the next one counts");
+    }
+
+    #[test]
+    fn no_group_adopts_a_view_while_the_command_runs() {
+        let (mut registers, mut channels) = FencedRegister::for_groups(2);
+        let newer = View { epoch: Epoch(1), ..View::default() };
+        registers[0].assure(SOON);
+        assert!(channels.orders.try_recv().unwrap().begin());
+        for register in &mut registers {
+            assert_eq!(register.observe(&newer), Observation::Ignored);
+        }
+        channels.outcomes[0].try_send(false).unwrap();
+        assert_eq!(registers[0].assure(SOON), Assurance::Failed);
+        registers[1].assure(SOON);
+        assert_eq!(registers[1].observe(&newer), Observation::Adopted);
+        assert!(!channels.orders.try_recv().unwrap().begin(), "adopting a view cancels the order");
+        assert_eq!(registers[0].observe(&newer), Observation::Adopted);
     }
 
     #[test]

@@ -52,6 +52,8 @@ pub enum Observation {
     Adopted,
     /// The same epoch with another content: both sides of a partition changed their copy.
     Conflict,
+    /// This node is fencing the peer.
+    Ignored,
 }
 
 /// A register as one member sees it. No call blocks.

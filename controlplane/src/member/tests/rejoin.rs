@@ -54,6 +54,23 @@ fn joining_node_never_takes_over() {
 }
 
 #[test]
+fn node_that_stalled_while_it_was_counted_in_does_not_take_over() {
+    let mut pair = came_back();
+    pair.reports = [Transfer::Complete; 2].map(|transfer| Report { transfer, ..Report::default() });
+    pair.run_ms(20);
+    // Its receive queue keeps the heartbeat that counts it in, and drops those that remove it.
+    let stalled = pair.members[0].take();
+    pair.reports[1].transfer = Transfer::Settled;
+    pair.run_ms(1);
+    let queued = pair.sent.clone();
+    pair.run_ms(500);
+    assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
+    (pair.members, pair.sent) = ([stalled, None], queued);
+    pair.run_ms(500);
+    assert_eq!(pair.role(0), Role::Backup, "its state is outdated");
+}
+
+#[test]
 fn spare_that_is_left_alone_serves_afresh_and_gives_way_to_who_has_the_state() {
     let mut pair = came_back();
     let serving = pair.directives[1].unwrap().epoch;
