@@ -47,6 +47,7 @@ pub struct MemberStatus {
     /// The register.
     pub epoch: u64,
     pub primary: Option<String>,
+    /// The primary comes first.
     pub in_sync: Vec<String>,
     /// There is a backup, and all that are in sync are heard and agree on that.
     pub pair_in_sync: bool,

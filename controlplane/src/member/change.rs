@@ -47,6 +47,8 @@ pub(super) enum Intent {
     CountIn(Partner),
     /// Give the service to the partner, which holds the state or will when this node has quiesced.
     HandOver(Partner),
+    /// Serve alone after a switchover from that node, which cannot follow this node's log.
+    Succeed(Partner),
     /// Serve on after all.
     TakeBack,
     /// Begin to give the service away, by snapshots.
@@ -67,6 +69,7 @@ impl Intent {
             | Intent::Admit(_)
             | Intent::CountIn(_)
             | Intent::HandOver(_)
+            | Intent::Succeed(_)
             | Intent::TakeBack
             | Intent::Yield(_)
             | Intent::Outvote => false,
@@ -77,7 +80,7 @@ impl Intent {
         match self {
             Intent::StartAlone { .. } => "to serve alone",
             Intent::Form(_) => "to form a pair",
-            Intent::TakeOver(_) => "to take over",
+            Intent::TakeOver(_) | Intent::Succeed(_) => "to take over",
             Intent::Remove { .. } => "to remove a backup from the in-sync set",
             Intent::OpenGate => "to continue without the removed backup",
             Intent::Admit(_) => "to admit a peer",
@@ -89,13 +92,12 @@ impl Intent {
 }
 
 impl<R: Register> Member<R> {
-    /// Asks for the view after the present one, with this node as primary and `others` in sync.
+    /// Proposes the next view, with this node and `others` in sync. This node is its primary, except in a switchover.
     pub(super) fn ask(&mut self, now_us: u64, others: &[NodeId], intent: Intent) {
-        self.ask_for(now_us, self.register.view().next(self.me, others), intent);
-    }
-
-    /// Asks for `next`, which is the view after the present one.
-    pub(super) fn ask_for(&mut self, now_us: u64, next: View, intent: Intent) {
+        let mut next = self.register.view().next(self.me, others);
+        if let Intent::HandOver(successor) = intent {
+            next.primary = Some(successor.id);
+        }
         let assured = !intent.leaves_out_unheard();
         self.asked = Some(Asked { next, intent, since_us: now_us, reported: false, assured });
         self.pursue(now_us);
@@ -195,7 +197,10 @@ impl<R: Register> Member<R> {
                 self.events.push(now_us, Event::AdmissionBegan { epoch, peer });
             }
             Intent::CountIn(partner) => self.has_counted_in(now_us, partner),
-            Intent::HandOver(partner) => self.hand_over(now_us, partner),
+            Intent::HandOver(_) => self.hand_over(now_us),
+            // A node that has withdrawn meanwhile holds no state.
+            Intent::Succeed(_) if matches!(self.phase, Phase::Spare(_)) => {}
+            Intent::Succeed(from) => self.receive_service(now_us, from),
             Intent::TakeBack => self.set_act(now_us, Act::Nothing),
             Intent::Yield(partner) => self.begin_to_yield(now_us, partner, SwitchoverBy::Snapshot),
             Intent::Outvote => self.enter(now_us, Phase::Primary(Serving::default())),

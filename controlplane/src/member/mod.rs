@@ -321,7 +321,7 @@ impl<R: Register> Member<R> {
             Phase::Primary(Serving { act: Act::Yielding(yielding), .. })
                 if yielding.rests() && view.primary == Some(yielding.partner.id) =>
             {
-                self.note_handed_over(now_us, yielding.partner);
+                self.note_handed_over(now_us, yielding);
             }
             Phase::Backup(from) if to_me && self.has_rested(from) => {
                 self.receive_service(now_us, from);

@@ -4,6 +4,7 @@ mod backup_timeout;
 mod majority;
 mod many;
 mod placement;
+mod successor;
 mod world;
 
 use contract::{Epoch, GateMode, Incarnation, Role, Transfer};
@@ -314,7 +315,8 @@ fn primary_serves_until_the_register_has_decided_a_switchover() {
     assert_ne!(world.node(A).directive.quiesce, 0);
     world.rest();
     assert_eq!((world.role(A), world.role(B)), (Role::Backup, Role::Primary(GateMode::Confirmed)));
-    assert_eq!(world.decided.in_sync.as_slice(), [id(B, 2), id(A, 1)]);
+    assert_eq!(world.decided.in_sync.as_slice(), [id(A, 1), id(B, 2)], "the proposer is first");
+    assert_eq!(world.decided.primary, Some(id(B, 2)));
     assert_eq!(world.decided.epoch, Epoch(2), "one change");
 }
 

@@ -27,6 +27,8 @@ impl<R: Register> Member<R> {
             Role::Primary(GateMode::Open) => Some(Gate::Open),
             Role::Joining | Role::Backup | Role::Spare => None,
         };
+        let mut in_sync = view.in_sync.clone();
+        in_sync.sort_by_key(|node| view.primary != Some(*node));
         MemberStatus {
             node: self.me.name.to_string(),
             incarnation: self.me.incarnation.to_string(),
@@ -38,7 +40,7 @@ impl<R: Register> Member<R> {
             lan: self.lan.state,
             epoch: view.epoch.0,
             primary: view.primary.map(|node| node.to_string()),
-            in_sync: view.in_sync.iter().map(ToString::to_string).collect(),
+            in_sync: in_sync.iter().map(ToString::to_string).collect(),
             pair_in_sync: self.pair_in_sync(now_us),
             peers: self.peers.places().map(|at| self.peer_status(now_us, at)).collect(),
             keys: self.peers.identity().keys.ids().map(|key| key.to_string()).collect(),

@@ -20,8 +20,10 @@
 //! that stands still before that has an older view than the peer that takes over from it.
 //!
 //! A peer with another log version cannot follow. It gets the state as snapshots while nobody
-//! serves, and is then the only node in sync. Until it is, the state is on one node alone, as it
-//! was before. So connections survive an upgrade between releases that read each other's snapshots.
+//! serves, so connections survive an upgrade between releases that read each other's snapshots.
+//!
+//! The new view always contains the former primary, as its proposer. If that node cannot follow the
+//! successor's log, it becomes spare, and the successor removes it with a second change before it serves.
 
 use contract::{Epoch, PeerIndex, Report, Transfer};
 
@@ -263,28 +265,18 @@ impl<R: Register> Member<R> {
         }
         match stage {
             Stage::CatchesUp if !self.register.is_binding() => self.rest(now_us, yielding),
-            Stage::Rests if decided.is_some() => self.note_handed_over(now_us, partner),
-            _ => self.ask_to_hand_over(now_us, partner, by),
+            Stage::Rests if decided.is_some() => self.note_handed_over(now_us, yielding),
+            _ => self.ask(now_us, &[partner.id], Intent::HandOver(partner)),
         }
     }
 
-    fn ask_to_hand_over(&mut self, now_us: u64, partner: Partner, by: SwitchoverBy) {
-        // Without this node the view would equal that of the partner's takeover. A register that answers late would let
-        // both believe that they won, and this node could take the service back with an old state.
-        let follows =
-            by == SwitchoverBy::Log && (self.can_follow(partner) || self.register.is_binding());
-        let others = [self.me];
-        let next = self.register.view().next(partner.id, if follows { &others } else { &[] });
-        self.ask_for(now_us, next, Intent::HandOver(partner));
-    }
-
     /// The register names the partner as primary. This node follows it once it has quiesced.
-    pub(super) fn hand_over(&mut self, now_us: u64, partner: Partner) {
+    pub(super) fn hand_over(&mut self, now_us: u64) {
         let Phase::Primary(Serving { act: Act::Yielding(yielding), .. }) = self.phase else {
             return;
         };
         match yielding.stage {
-            Stage::Rests => self.note_handed_over(now_us, partner),
+            Stage::Rests => self.note_handed_over(now_us, yielding),
             Stage::CatchesUp | Stage::Returns => {
                 let decided = Some(self.register.view().epoch);
                 self.rest(now_us, Yielding { decided, ..yielding });
@@ -300,9 +292,11 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// Each log of the partner must map to one worker here. A node with more workers joins again instead.
-    fn can_follow(&self, partner: Partner) -> bool {
-        self.peers.identity().workers <= partner.workers
+    /// Whether this node can follow the successor's log. That requires the same log version, and each log of the
+    /// successor must map to one worker here.
+    fn can_follow(&self, yielding: Yielding) -> bool {
+        yielding.by == SwitchoverBy::Log
+            && self.peers.identity().workers <= yielding.partner.workers
     }
 
     /// Whether the switchover has failed. Then this node keeps serving.
@@ -369,9 +363,9 @@ impl<R: Register> Member<R> {
     }
 
     /// This node has quiesced, and the register names the peer as primary: follow it, or start anew.
-    pub(super) fn note_handed_over(&mut self, now_us: u64, to: Partner) {
-        let view = self.register.view();
-        let (epoch, follows) = (view.epoch, view.has(self.me) && self.can_follow(to));
+    pub(super) fn note_handed_over(&mut self, now_us: u64, yielding: Yielding) {
+        let (view, to) = (self.register.view(), yielding.partner);
+        let (epoch, follows) = (view.epoch, view.has(self.me) && self.can_follow(yielding));
         self.doubt = None;
         self.switchovers.handed_over = Some((now_us, epoch));
         if let Some(last) = &mut self.switchovers.last {
@@ -411,6 +405,13 @@ impl<R: Register> Member<R> {
     /// The register says that this node, which holds the state, is the primary, after `from`.
     pub(super) fn receive_service(&mut self, now_us: u64, from: Partner) {
         let view = self.register.view();
+        let beat = self.peers[from.at].heartbeat();
+        if view.has(from.id) && beat.is_none_or(|beat| beat.state != NodeState::Backup) {
+            if self.asked.is_none() {
+                self.ask(now_us, &[], Intent::Succeed(from));
+            }
+            return;
+        }
         let epoch = view.epoch;
         // Include runs that have ended: one may have taken over in a view that this node missed. Only a change of the
         // register may drop it.

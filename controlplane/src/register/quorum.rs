@@ -67,6 +67,7 @@ impl Register for QuorumRegister {
     }
 
     fn compare_and_set(&mut self, expected: Epoch, next: &View) -> Proposal {
+        // A view identifies its proposer, so an equal view is this node's own proposal.
         if self.view == *next {
             return Proposal::Won;
         }

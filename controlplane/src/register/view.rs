@@ -14,11 +14,14 @@ pub const MAX_IN_SYNC: usize = 4;
 const VERSION: u16 = 1;
 
 /// The register's value. The default is a cluster that was never formed.
+///
+/// A view identifies the node that proposed it: the first member of the in-sync set. So two nodes never propose equal
+/// views, and a node that finds its proposal in the register knows that its own compare-and-set succeeded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct View {
     pub epoch: Epoch,
     pub primary: Option<NodeId>,
-    /// The nodes that hold the state, the primary included.
+    /// The nodes that hold the state, the primary included. The proposer comes first; every format keeps the order.
     pub in_sync: ArrayVec<NodeId, MAX_IN_SYNC>,
 }
 
@@ -53,13 +56,13 @@ struct WrittenNode {
 }
 
 impl View {
-    /// The view after this one.
+    /// The view after this one, with `proposer` as primary.
     #[must_use]
-    pub fn next(&self, primary: NodeId, others: &[NodeId]) -> View {
-        let members = [primary].into_iter().chain(others.iter().copied());
+    pub fn next(&self, proposer: NodeId, others: &[NodeId]) -> View {
+        let members = [proposer].into_iter().chain(others.iter().copied());
         View {
             epoch: self.epoch.next(),
-            primary: Some(primary),
+            primary: Some(proposer),
             in_sync: members.take(MAX_IN_SYNC).collect(),
         }
     }

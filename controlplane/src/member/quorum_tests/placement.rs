@@ -59,7 +59,9 @@ fn serves(world: &World, side: usize) -> bool {
 
 /// The in-sync set, the primary first.
 fn holders(world: &World) -> String {
-    world.decided.in_sync.iter().map(|node| node.name.as_str()).collect()
+    let mut in_sync = world.decided.in_sync.clone();
+    in_sync.sort_by_key(|node| world.decided.primary != Some(*node));
+    in_sync.iter().map(|node| node.name.as_str()).collect()
 }
 
 fn order(world: &mut World, side: usize, order: &Order) {

@@ -44,6 +44,8 @@ pub struct World {
     pub by_majority: bool,
     /// The other settings of all members.
     pub config: MemberConfig,
+    pub workers: [u16; MOST],
+    pub log_versions: [u16; MOST],
     /// From, to.
     pub sent: Vec<(usize, usize, Path, Vec<u8>)>,
 }
@@ -61,6 +63,8 @@ impl Default for World {
             unplugged: [false; MOST],
             by_majority: false,
             config: MemberConfig::default(),
+            workers: [1; MOST],
+            log_versions: [1; MOST],
             sent: Vec::new(),
         }
     }
@@ -74,7 +78,9 @@ fn others(side: usize, size: usize) -> impl Iterator<Item = usize> {
 impl World {
     pub fn start(&mut self, side: usize, run: u64) {
         let peers = others(side, self.size).map(|other| NAMES[other]);
-        let identity = Identity::sample(NAMES[side], run, peers);
+        let (workers, log_version) = (self.workers[side], self.log_versions[side]);
+        let identity =
+            Identity { workers, log_version, ..Identity::sample(NAMES[side], run, peers) };
         let (lone_start_us, by_majority) = (LONE_START_MS * 1_000, self.by_majority);
         let config = MemberConfig { lone_start_us, by_majority, ..self.config.clone() };
         let (register, channels) = QuorumRegister::new(View::default());

@@ -1,0 +1,91 @@
+//! Switchovers to a successor that the primary cannot follow: it has fewer workers, or another log version.
+
+use contract::{GateMode, Report, Role, Transfer};
+
+use super::world::{World, id};
+use super::{A, B, SWITCHOVER};
+use crate::events::Event;
+use crate::register::View;
+
+/// Node a has proposed b as primary, and the register has not received the proposal.
+fn proposed_by_log(workers: [u16; 3]) -> World {
+    let mut world = World::formed_with(World { workers, ..World::default() });
+    world.report(B).log_applied = true;
+    world.run_ms(20);
+    world.unreached[A] = true;
+    world.order(A, &SWITCHOVER).unwrap();
+    world.run_ms(5);
+    assert_eq!(world.node(A).waiting.len(), 1);
+    world
+}
+
+/// The same after b has restored the snapshots of a.
+fn proposed_by_snapshots() -> World {
+    let mut world = World { log_versions: [1, 2, 2], ..World::default() };
+    world.start(A, 1);
+    world.run_ms(3_100);
+    world.start(B, 2);
+    world.run_ms(100);
+    world.order(A, &SWITCHOVER).unwrap();
+    world.run_ms(20);
+    world.unreached[A] = true;
+    *world.report(A) = Report { quiet: true, transfer: Transfer::Complete, ..Report::default() };
+    world.report(B).transfer = Transfer::Complete;
+    world.run_ms(20);
+    assert_eq!((world.node(A).waiting.len(), world.role(B)), (1, Role::Joining));
+    world
+}
+
+#[test]
+fn view_that_the_successor_proposed_is_not_a_win_for_the_primary() {
+    let cases: [fn() -> World; 3] =
+        [|| proposed_by_log([1; 3]), || proposed_by_log([2, 1, 1]), proposed_by_snapshots];
+    for (case, proposed) in cases.iter().enumerate() {
+        for others in [&[][..], &[id(A, 1)]] {
+            let mut world = proposed();
+            world.decided = world.decided.next(id(B, 2), others);
+            (world.unreached[A], world.cut) = (false, true);
+            world.run_ms(5);
+            let lost = world.happened(A, |event| matches!(event, Event::SwitchoverFailed { .. }));
+            assert!(lost, "case {case} with {others:?}");
+            assert_eq!(world.role(A), Role::Spare);
+        }
+    }
+}
+
+#[test]
+fn successor_serves_when_the_register_has_removed_a_primary_that_cannot_follow() {
+    for mut world in [proposed_by_log([2, 1, 1]), proposed_by_snapshots()] {
+        world.report(A).quiet = true;
+        world.unreached = [false, true, true];
+        world.run_ms(30);
+        assert_eq!(world.role(A), Role::Spare);
+        assert!(matches!(world.role(B), Role::Backup | Role::Joining));
+        world.unreached[B] = false;
+        world.run_ms(2);
+        assert_eq!(world.role(B), Role::Primary(GateMode::Open));
+        assert_eq!(world.decided.in_sync.as_slice(), [id(B, 2)]);
+        assert!(world.happened(B, |event| matches!(event, Event::SwitchedOver { .. })));
+    }
+}
+
+/// An older primary leaves itself out of the view in a switchover by snapshots.
+#[test]
+fn successor_accepts_the_view_of_an_older_primary() {
+    let mut world = proposed_by_snapshots();
+    world.nodes[A] = None;
+    world.decided = world.decided.next(id(B, 2), &[]);
+    world.run_ms(2);
+    assert_eq!(world.role(B), Role::Primary(GateMode::Open));
+}
+
+#[test]
+fn stored_view_of_version_1_identifies_the_proposer() {
+    let world = proposed_by_log([1; 3]);
+    let proposed = &world.node(A).waiting[0].next;
+    let (a, b) =
+        (r#"{"name":"a","run":"0000000000000001"}"#, r#"{"name":"b","run":"0000000000000002"}"#);
+    let stored = format!(r#"{{"version":1,"epoch":2,"primary":{b},"in_sync":[{a},{b}]}}"#);
+    assert_eq!(proposed.to_json(), stored);
+    assert_eq!(View::from_json(stored.as_bytes()).unwrap(), *proposed);
+}
