@@ -13,7 +13,8 @@
 //!
 //! Packets wait for the new log before its node is in sync, and as long as the register may still
 //! decide that. So the node holds the input of everything that ever left. If the attempt fails, its
-//! log ends, and with the last required log the gate opens.
+//! log ends, and with the last required log the gate opens. A node that has restored the state keeps
+//! it for as long as the register may still name it.
 
 use contract::{Epoch, MAX_PEERS, PeerIndex, Report, Transfer};
 
@@ -223,19 +224,27 @@ impl<R: Register> Member<R> {
         let admitted =
             peer.heartbeat().is_some_and(|beat| admits_me(beat) && beat.log == Some(primary.log));
         let unheard = peer.has_ended(primary.id) || peer.is_silent(now_us);
-        let over = match unheard {
-            // It may be in sync without knowing it yet, and others may need what it holds.
-            true if self.config.by_majority && self.joins.restored => {
-                view.primary != Some(primary.id)
-            }
-            true => true,
-            false => !admitted,
-        };
+        let over = if unheard { !self.may_be_named(now_us, primary) } else { !admitted };
         if report.transfer == Transfer::Failed {
             self.become_spare(now_us, SpareReason::RefusedLog);
         } else if over {
             self.become_spare(now_us, SpareReason::NotAdmitted);
         }
+    }
+
+    /// Whether a view that this joining node has not seen yet may rely on its state. If so, it keeps the state although
+    /// the primary is silent or has restarted.
+    fn may_be_named(&self, now_us: u64, primary: Partner) -> bool {
+        if !self.joins.restored {
+            return false;
+        }
+        // The primary's proposal can be decided until the register names another primary.
+        if self.register.is_binding() {
+            return self.register.view().primary == Some(primary.id);
+        }
+        // In a pair only the primary's heartbeats carry that view, and only in a switchover does it drop its own state.
+        let yields = self.peers[primary.at].heartbeat().is_some_and(|beat| beat.yields);
+        yields && !self.is_left_alone(now_us)
     }
 
     /// The register has this node, which joins `primary`, in the in-sync set.

@@ -26,8 +26,7 @@
 //!   ones may lack something.
 //! - *Counting in.* The joining node holds everything that has left, so it adds to any majority. It
 //!   is counted in only when the others have confirmed the log up to its first milestone: it does
-//!   not keep earlier steps, and could not give them to others. If it stops receiving the primary,
-//!   it keeps what it has restored until the register shows that it is not in sync.
+//!   not keep earlier steps, and could not give them to others.
 //! - *Drain.* A backup keeps its state until the primary has removed it.
 
 use arrayvec::ArrayVec;

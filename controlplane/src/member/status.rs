@@ -82,7 +82,7 @@ impl<R: Register> Member<R> {
             let whom = if asked.assured { "asked the register" } else { "fences its peer" };
             return Some(format!("{whom} {what}, since {for_ms} ms: no answer yet"));
         }
-        if matches!(self.phase, Phase::Starting { .. } | Phase::Spare(_))
+        if matches!(self.phase, Phase::Starting { .. } | Phase::Spare(_) | Phase::Joining(_))
             && self.awaits_holder()
             && self.peers.all_are_silent(now_us)
         {

@@ -89,3 +89,27 @@ fn stored_view_of_version_1_identifies_the_proposer() {
     assert_eq!(proposed.to_json(), stored);
     assert_eq!(View::from_json(stored.as_bytes()).unwrap(), *proposed);
 }
+
+#[test]
+fn restored_successor_keeps_its_state_until_the_register_has_decided() {
+    for primary_dies in [false, true] {
+        let mut world = proposed_by_snapshots();
+        world.cut = true;
+        world.run_ms(5_000);
+        world.unreached[A] = false;
+        world.run_ms(1);
+        world.nodes[A].take_if(|_| primary_dies);
+        world.run_ms(20);
+        assert_eq!(world.role(B), Role::Primary(GateMode::Open));
+        assert!(world.happened(B, |event| matches!(event, Event::SwitchedOver { .. })));
+    }
+}
+
+#[test]
+fn restored_successor_drops_its_state_when_a_restarted_primary_starts_afresh() {
+    let mut world = proposed_by_snapshots();
+    world.unreached[A] = false;
+    world.start(A, 7);
+    world.run_ms(3_200);
+    assert_eq!((world.role(A), world.role(B)), (Role::Primary(GateMode::Open), Role::Spare));
+}

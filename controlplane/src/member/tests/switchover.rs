@@ -207,6 +207,22 @@ fn peer_with_another_log_is_given_snapshots_while_nobody_serves() {
 }
 
 #[test]
+fn restored_successor_keeps_its_state_while_the_primary_is_silent() {
+    let mut pair = upgraded(1);
+    order(&mut pair, 0, SWITCHOVER).unwrap();
+    pair.run_ms(20);
+    pair.reports[1].transfer = Transfer::Complete;
+    pair.run_ms(20);
+    pair.cut = [true; 3];
+    pair.reports[0] = Report { quiet: true, transfer: Transfer::Complete, ..Report::default() };
+    pair.run_ms(1_000);
+    assert_eq!((pair.role(0), pair.role(1)), (Role::Spare, Role::Joining));
+    pair.cut = [false; 3];
+    pair.run_ms(20);
+    assert_eq!((pair.role(0), pair.role(1)), (Role::Spare, Role::Primary(GateMode::Open)));
+}
+
+#[test]
 fn nodes_of_two_releases_compare_the_defaults_of_the_older_one() {
     let a = identity("a", 1);
     let newer = Identity {
