@@ -150,6 +150,58 @@ impl<'a> Packet<'a> {
     }
 }
 
+/// The fixed fields of a TCP header. Reading them costs less than parsing a whole segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Header {
+    pub source: (IpAddr, u16),
+    pub destination: (IpAddr, u16),
+    pub seq: u32,
+    pub ack: u32,
+    pub flags: u8,
+    pub window: u16,
+    pub payload_len: usize,
+    /// Its offset in the frame.
+    pub at: usize,
+}
+
+impl Header {
+    /// The header in a frame that has no damage.
+    #[must_use]
+    pub fn read(frame: &[u8]) -> Option<Header> {
+        let packet = Packet::parse(frame).ok()??;
+        let tcp = Some(packet.payload).filter(|tcp| packet.protocol == TCP && tcp.len() >= 20)?;
+        Some(Header {
+            source: (packet.source, be16(tcp, 0)),
+            destination: (packet.destination, be16(tcp, 2)),
+            seq: be32(tcp, 4),
+            ack: be32(tcp, 8),
+            flags: tcp[13],
+            window: be16(tcp, 14),
+            payload_len: tcp.len().checked_sub(usize::from(tcp[12] >> 4) * 4)?,
+            at: LINK_HEADER + packet.bytes.len() - tcp.len(),
+        })
+    }
+
+    /// The header in any frame, if its checksums are right.
+    #[must_use]
+    pub fn verified(frame: &[u8]) -> Option<Header> {
+        let header = Header::read(frame)?;
+        Packet::parse(frame).ok()??.check_sum().ok().map(|()| header)
+    }
+
+    /// Whether any of these flags is set.
+    #[must_use]
+    pub fn has(&self, flags: u8) -> bool {
+        self.flags & flags != 0
+    }
+
+    /// The sequence number after the segment. SYN and FIN are the two lowest flags.
+    #[must_use]
+    pub fn end(&self) -> u32 {
+        self.seq.wrapping_add(self.payload_len as u32 + (self.flags & 0b11).count_ones())
+    }
+}
+
 /// Puts the right checksum into the TCP segment of a frame that was changed.
 pub fn fix_tcp(frame: &mut [u8]) {
     let Ok(Some(packet)) = Packet::parse(frame) else { return };

@@ -5,6 +5,7 @@ use smoltcp::socket::tcp::{Socket, State};
 use smoltcp::wire::IpAddress;
 
 use super::Settings;
+use super::corrections::Corrections;
 use super::ecn::Ecn;
 use super::stack::{Queues, instant, interface, set_clock};
 use super::work::Job;
@@ -21,6 +22,7 @@ pub struct ForeignHost {
     device: Queues,
     /// What this stack lacks.
     ecn: Option<Ecn>,
+    corrections: Corrections,
     interface: Interface,
     sockets: SocketSet<'static>,
     jobs: Vec<(Job, Option<SocketHandle>)>,
@@ -34,7 +36,8 @@ impl ForeignHost {
         let interface = interface(&settings, &mut device);
         let (sockets, jobs) = (SocketSet::new(Vec::new()), Vec::new());
         let ecn = settings.ecn.then(Ecn::default);
-        ForeignHost { settings, manner, device, ecn, interface, sockets, jobs }
+        let corrections = Corrections::default();
+        ForeignHost { settings, manner, device, ecn, corrections, interface, sockets, jobs }
     }
 
     /// What it was made with.
@@ -56,6 +59,7 @@ impl ForeignHost {
     /// A frame comes in.
     pub fn deliver(&mut self, mut frame: Vec<u8>) {
         self.ecn.iter_mut().for_each(|ecn| ecn.received(&mut frame));
+        self.corrections.receive(&mut frame);
         self.device.received.push_back(frame);
     }
 
@@ -79,6 +83,7 @@ impl ForeignHost {
         }
         self.interface.poll(now, &mut self.device, &mut self.sockets);
         let mut sent = std::mem::take(&mut self.device.sent);
+        sent.iter_mut().for_each(|frame| self.corrections.send(frame));
         if let Some(ecn) = &mut self.ecn {
             sent.iter_mut().for_each(|frame| ecn.sent(frame));
         }

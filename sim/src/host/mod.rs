@@ -1,5 +1,6 @@
 //! Clients' machines.
 
+mod corrections;
 mod ecn;
 mod foreign;
 mod neighbour;

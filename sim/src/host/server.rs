@@ -6,12 +6,12 @@ use std::net::IpAddr;
 use smoltcp::iface::{Interface, SocketHandle, SocketSet};
 use smoltcp::socket::tcp::{Socket, State};
 
+use super::corrections::{Corrections, is_duplicate_syn};
 use super::stack::{Queues, instant, interface, set_clock};
 use super::talk::{HEAD, SERVER_PORT, Talk};
 use super::visit::{Form, Request};
 use super::work::{Phase, Pipe};
 use super::{Address, Settings};
-use crate::check::segment::{Segment, flags};
 use crate::plan::{Death, ServerPlan, Sign, Version};
 use crate::time::US;
 
@@ -29,6 +29,7 @@ pub struct Server {
     plan: ServerPlan,
     settings: Settings,
     device: Queues,
+    corrections: Corrections,
     interface: Interface,
     sockets: SocketSet<'static>,
     listening: Vec<SocketHandle>,
@@ -91,6 +92,7 @@ impl Server {
             plan,
             settings,
             device,
+            corrections: Corrections::default(),
             interface,
             sockets: SocketSet::new(Vec::new()),
             listening: Vec::new(),
@@ -127,6 +129,7 @@ impl Server {
         self.checks.clear();
         self.sockets = SocketSet::new(Vec::new());
         self.device = Queues::new(self.settings.mtu);
+        self.corrections = Corrections::default();
         self.interface = interface(&self.settings, &mut self.device);
         for (served, handle) in &mut self.served {
             if handle.take().is_some() && !served.heard_out {
@@ -180,7 +183,10 @@ impl Server {
     /// Lets time and a frame work, and returns what the machine sends.
     pub fn poll(&mut self, now_ns: u64, frame: Option<Vec<u8>>) -> Vec<Vec<u8>> {
         let now = set_clock(now_ns);
-        self.device.received.extend(frame.filter(|frame| !self.has_answered(frame)));
+        if let Some(mut frame) = frame.filter(|frame| !is_duplicate_syn(frame, &self.sockets)) {
+            self.corrections.receive(&mut frame);
+            self.device.received.push_back(frame);
+        }
         for _ in 0..TURNS {
             self.interface.poll(now, &mut self.device, &mut self.sockets);
             self.accept();
@@ -214,21 +220,9 @@ impl Server {
         if let (0, Some(death)) = (self.budget, self.plan.death) {
             self.dies_ns.get_or_insert(now_ns + death.delay_ns);
         }
-        std::mem::take(&mut self.device.sent)
-    }
-
-    /// A repeated SYN, at which `smoltcp` would have another socket answer with a number of its own.
-    fn has_answered(&self, frame: &[u8]) -> bool {
-        let Ok(Some(segment)) = Segment::parse(frame) else { return false };
-        let (addr, port) = segment.source;
-        let has_sent_syn = |handle: &SocketHandle| {
-            let socket = self.sockets.get::<Socket<'static>>(*handle);
-            socket.state() == State::SynReceived
-                && socket.remote_endpoint() == Some((addr, port).into())
-        };
-        segment.has(flags::SYN)
-            && !segment.has(flags::ACK)
-            && self.listening.iter().any(has_sent_syn)
+        let mut sent = std::mem::take(&mut self.device.sent);
+        sent.iter_mut().for_each(|frame| self.corrections.send(frame));
+        sent
     }
 
     fn accept(&mut self) {

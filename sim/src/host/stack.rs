@@ -11,11 +11,9 @@ use smoltcp::wire::{EthernetAddress, HardwareAddress, IpCidr};
 
 use super::work::{Phase, Pipe};
 use super::{Address, Settings};
-use crate::check::segment::{Segment, flags};
-use crate::node;
 use crate::plan::{Congestion, Manner};
 use crate::time::{MS, US};
-use crate::wire::{LINK_HEADER, Packet, TCP, be16, be32, fix_tcp};
+use crate::wire::LINK_HEADER;
 
 thread_local! {
     /// smoltcp asks a function without arguments for the clock of timestamps.
@@ -103,16 +101,12 @@ impl Pipe for Socket<'static> {
     }
 }
 
-/// The card.
+/// The NIC.
 pub(super) struct Queues {
     /// With the Ethernet header.
     longest: usize,
     pub received: VecDeque<Vec<u8>>,
     pub sent: Vec<Vec<u8>>,
-    /// Numbers of the FINs that were sent, and the window that last came with an ACK of all before each.
-    fins: Vec<(u32, u16)>,
-    /// The MAC address to which the last segment went.
-    next_hop: Option<[u8; 6]>,
 }
 
 pub(super) struct Received(Vec<u8>);
@@ -121,47 +115,8 @@ pub(super) struct Sent<'a>(&'a mut Queues);
 impl Queues {
     pub fn new(mtu: u16) -> Queues {
         let longest = usize::from(mtu) + LINK_HEADER;
-        Queues {
-            longest,
-            received: VecDeque::new(),
-            sent: Vec::new(),
-            fins: Vec::new(),
-            next_hop: None,
-        }
+        Queues { longest, received: VecDeque::new(), sent: Vec::new() }
     }
-
-    /// `smoltcp` drops an ACK for which it must ask the way, and only frames from the same MAC address keep its entry
-    /// alive. So segments from a node's own address seem to come from there.
-    fn renew_next_hop(&self, frame: &mut [u8]) {
-        if let Some(mac) =
-            self.next_hop.filter(|_| is_tcp(frame) && frame[6..11] == node::mac(0, 1).0[..5])
-        {
-            frame[6..12].copy_from_slice(&mac);
-        }
-    }
-
-    /// After three duplicate ACKs `smoltcp` never repeats a FIN without data. So these become window updates.
-    fn hide_duplicate(&mut self, frame: &mut [u8]) -> Option<()> {
-        let tcp = tcp_at(frame)?;
-        let (_, window) = self.fins.iter_mut().find(|(fin, _)| *fin == be32(frame, tcp + 8))?;
-        Segment::parse(frame).ok()??;
-        if be16(frame, tcp + 14) == *window && *window > 1 {
-            frame[tcp + 14..][..2].copy_from_slice(&(*window - 1).to_be_bytes());
-            fix_tcp(frame);
-        }
-        *window = be16(frame, tcp + 14);
-        Some(())
-    }
-}
-
-/// Where a frame has its TCP header, if it is a segment.
-fn tcp_at(frame: &[u8]) -> Option<usize> {
-    let ip_len = if frame.get(LINK_HEADER)? >> 4 == 6 { 40 } else { 20 };
-    Some(LINK_HEADER + ip_len).filter(|at| at + 20 <= frame.len())
-}
-
-fn is_tcp(frame: &[u8]) -> bool {
-    matches!(Packet::parse(frame), Ok(Some(packet)) if packet.protocol == TCP)
 }
 
 impl Device for Queues {
@@ -169,9 +124,7 @@ impl Device for Queues {
     type TxToken<'a> = Sent<'a>;
 
     fn receive(&mut self, _now: Instant) -> Option<(Received, Sent<'_>)> {
-        let mut frame = self.received.pop_front()?;
-        self.hide_duplicate(&mut frame);
-        self.renew_next_hop(&mut frame);
+        let frame = self.received.pop_front()?;
         Some((Received(frame), Sent(self)))
     }
 
@@ -197,14 +150,6 @@ impl TxToken for Sent<'_> {
     fn consume<R, F: FnOnce(&mut [u8]) -> R>(self, len: usize, f: F) -> R {
         let mut frame = vec![0; len];
         let result = f(&mut frame);
-        if tcp_at(&frame).is_some_and(|tcp| frame[tcp + 13] & flags::FIN != 0)
-            && let Ok(Some(fin)) = Segment::parse(&frame)
-        {
-            self.0.fins.push((fin.seq.wrapping_add(fin.payload.len() as u32), 0));
-        }
-        if is_tcp(&frame) {
-            self.0.next_hop = frame.first_chunk().copied();
-        }
         self.0.sent.push(frame);
         result
     }

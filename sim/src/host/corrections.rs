@@ -1,0 +1,116 @@
+//! Corrections of smoltcp, made on the frames that a host receives and sends.
+//!
+//! Each one removes a stall or reset that smoltcp causes by itself. The tests show that with two
+//! hosts and no node between them. Nodes and checkers see only corrected frames from a host, and
+//! a received frame is corrected after the checkers have seen it.
+
+use std::net::IpAddr;
+
+use smoltcp::iface::SocketSet;
+use smoltcp::socket::tcp::{Socket, State};
+use smoltcp::socket::{AnySocket, Socket as Any};
+
+use crate::check::segment::{End, flags};
+use crate::node;
+use crate::wire::{Header, fix_tcp};
+
+/// The state that the corrections need, for one host.
+#[derive(Debug, Default)]
+pub(super) struct Corrections {
+    connections: Vec<Sender>,
+    /// The MAC address to which the last segment went.
+    next_hop: Option<[u8; 6]>,
+}
+
+/// The sending direction of one connection.
+#[derive(Debug)]
+struct Sender {
+    /// The local and the remote end.
+    ends: (End, End),
+    /// The number after the highest one that was sent.
+    sent: u32,
+    /// The highest acknowledgment that arrived.
+    acked: u32,
+    /// The number of the FIN, and the window of the last ACK of everything before it.
+    fin: Option<(u32, u16)>,
+}
+
+fn is_before(a: u32, b: u32) -> bool {
+    a.wrapping_sub(b).cast_signed() < 0
+}
+
+impl Corrections {
+    /// Corrects a frame before smoltcp receives it.
+    pub fn receive(&mut self, frame: &mut [u8]) {
+        let Some(header) = Header::verified(frame) else { return };
+        self.refresh_next_hop(frame);
+        let ends = (header.destination, header.source);
+        let Some(sender) = self.connections.iter_mut().find(|it| it.ends == ends) else { return };
+        if !header.has(flags::ACK) {
+            return;
+        }
+        if is_before(sender.acked, header.ack) && !is_before(sender.sent, header.ack) {
+            sender.acked = header.ack;
+        }
+        // After three duplicate ACKs smoltcp never retransmits a FIN without data. So these become
+        // window updates.
+        if let Some((_, window)) = sender.fin.as_mut().filter(|(fin, _)| *fin == header.ack) {
+            let repeats = header.window == *window && *window > 1;
+            *window = header.window - u16::from(repeats);
+            frame[header.at + 14..][..2].copy_from_slice(&window.to_be_bytes());
+            fix_tcp(frame);
+        }
+    }
+
+    /// smoltcp drops an ACK if it must resolve the next hop first, and only frames from the same MAC
+    /// address refresh its entry. With flooding, nodes send from their own addresses.
+    fn refresh_next_hop(&self, frame: &mut [u8]) {
+        if let Some(mac) = self.next_hop.filter(|_| frame[6..11] == node::mac(0, 1).0[..5]) {
+            frame[6..12].copy_from_slice(&mac);
+        }
+    }
+
+    /// Corrects a frame that smoltcp has sent.
+    pub fn send(&mut self, frame: &mut [u8]) {
+        let Some(header) = Header::read(frame) else { return };
+        self.next_hop = frame.first_chunk().copied();
+        let (ends, end) = ((header.source, header.destination), header.end());
+        if header.has(flags::SYN) {
+            self.connections.retain(|sender| sender.ends != ends);
+            self.connections.push(Sender { ends, sent: end, acked: header.seq, fin: None });
+        }
+        let Some(sender) = self.connections.iter_mut().find(|it| it.ends == ends) else { return };
+        if header.has(flags::RST) {
+            return;
+        }
+        if is_before(sender.sent, end) {
+            sender.sent = end;
+        }
+        if header.has(flags::FIN) {
+            sender.fin.get_or_insert((end.wrapping_sub(1), 0));
+        }
+        // After a timeout smoltcp rewinds SND.NXT, and sends its ACKs with that number. Its peer
+        // discards them as old (RFC 9293 3.10.7.4). If both ends do so, neither ever advances.
+        if end == header.seq && is_before(header.seq, sender.acked) {
+            frame[header.at + 4..][..4].copy_from_slice(&sender.acked.to_be_bytes());
+            fix_tcp(frame);
+        }
+    }
+}
+
+/// Whether a frame is a SYN for a connection that exists. smoltcp would give it to the first
+/// listening socket, which then resets that connection. RFC 9293 3.10.7.4 leaves it unchanged.
+pub(super) fn is_duplicate_syn(frame: &[u8], sockets: &SocketSet<'static>) -> bool {
+    let opens = |header: &Header| header.has(flags::SYN) && !header.has(flags::ACK);
+    let Some(syn) = Header::read(frame).filter(opens) else { return false };
+    let has_connection = |socket: &Any<'static>| {
+        Socket::downcast(socket).is_some_and(|socket| {
+            let remote = socket.remote_endpoint().map(|end| (IpAddr::from(end.addr), end.port));
+            remote == Some(syn.source) && !matches!(socket.state(), State::Closed | State::TimeWait)
+        })
+    };
+    sockets.iter().any(|(_, socket)| has_connection(socket))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,125 @@
+//! Minimal traces of smoltcp's faults, with and without the corrections.
+
+use smoltcp::iface::{Interface, SocketHandle};
+use smoltcp::wire::IpAddress;
+
+use super::*;
+use crate::host::stack::{Queues, interface, set_clock};
+use crate::host::{Address, Settings};
+use crate::plan::{Congestion, Manner, Version};
+use crate::time::{MS, S};
+
+const PORT: u16 = 80;
+const MANNER: Manner =
+    Manner { timestamps: false, buffer: 8192, delays_acks: false, congestion: Congestion::Reno };
+
+struct Host {
+    device: Queues,
+    interface: Interface,
+    sockets: SocketSet<'static>,
+    corrections: Corrections,
+}
+
+/// Two hosts on one cable. The first has connected to the second.
+struct Cable {
+    hosts: [Host; 2],
+    handles: [SocketHandle; 2],
+    corrected: bool,
+    now_ns: u64,
+    /// All frames that each host has sent.
+    sent: [Vec<Vec<u8>>; 2],
+}
+
+impl Cable {
+    fn connected(corrected: bool) -> Cable {
+        let version = Version::V4;
+        let mut hosts = [0, 1].map(|index| {
+            let (address, vip) = (Address::of(index, version), version.vip());
+            let settings = Settings { address, version, vip, mtu: 1500, ecn: false, seed: 7 };
+            let mut device = Queues::new(settings.mtu);
+            let interface = interface(&settings, &mut device);
+            let (sockets, corrections) = (SocketSet::new(Vec::new()), Corrections::default());
+            Host { device, interface, sockets, corrections }
+        });
+        let (mut client, mut server) = (MANNER.socket(), MANNER.socket());
+        let remote = (IpAddress::from(Address::of(1, version).ip), PORT);
+        client.connect(hosts[0].interface.context(), remote, 40_000).unwrap();
+        server.listen(PORT).unwrap();
+        // A later socket reuses the first index, as it does after a connection has ended.
+        let earlier = hosts[1].sockets.add(MANNER.socket());
+        let handles = [hosts[0].sockets.add(client), hosts[1].sockets.add(server)];
+        hosts[1].sockets.remove(earlier);
+        let mut cable = Cable { hosts, handles, corrected, now_ns: 0, sent: Default::default() };
+        cable.run(S, |_| false);
+        assert_eq!(cable.socket(1).state(), State::Established);
+        cable
+    }
+
+    fn socket(&mut self, host: usize) -> &mut Socket<'static> {
+        self.hosts[host].sockets.get_mut(self.handles[host])
+    }
+
+    fn deliver(&mut self, to: usize, mut frame: Vec<u8>) {
+        let host = &mut self.hosts[to];
+        if self.corrected {
+            if is_duplicate_syn(&frame, &host.sockets) {
+                return;
+            }
+            host.corrections.receive(&mut frame);
+        }
+        host.device.received.push_back(frame);
+    }
+
+    /// Runs both hosts. The cable has a delay of 10 ms.
+    fn run(&mut self, for_ns: u64, mut loses: impl FnMut(&Header) -> bool) {
+        for _ in 0..for_ns / (10 * MS) {
+            self.now_ns += 10 * MS;
+            let sent = self.hosts.each_mut().map(|host| {
+                host.interface.poll(set_clock(self.now_ns), &mut host.device, &mut host.sockets);
+                std::mem::take(&mut host.device.sent)
+            });
+            for (from, frames) in sent.into_iter().enumerate() {
+                for mut frame in frames {
+                    if self.corrected {
+                        self.hosts[from].corrections.send(&mut frame);
+                    }
+                    self.sent[from].push(frame.clone());
+                    if !Header::read(&frame).is_some_and(|header| loses(&header)) {
+                        self.deliver(1 - from, frame);
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Both ends send two segments, all ACKs are lost, and both time out together.
+#[test]
+fn both_ends_advance_after_a_simultaneous_timeout() {
+    for corrected in [false, true] {
+        let mut cable = Cable::connected(corrected);
+        for host in 0..2 {
+            cable.socket(host).set_nagle_enabled(false);
+            cable.socket(host).send_slice(&[0; 2000]).unwrap();
+        }
+        cable.run(100 * MS, |header| header.payload_len == 0);
+        cable.run(200 * S, |_| false);
+        assert_eq!(cable.socket(0).send_queue() == 0, corrected);
+    }
+}
+
+#[test]
+fn duplicate_syn_does_not_reset_its_connection() {
+    for corrected in [false, true] {
+        let mut cable = Cable::connected(corrected);
+        let mut listener = MANNER.socket();
+        listener.listen(PORT).unwrap();
+        cable.hosts[1].sockets.add(listener);
+        let is_syn = |frame: &&Vec<u8>| Header::read(frame).is_some_and(|it| it.has(flags::SYN));
+        let syn = cable.sent[0].iter().find(is_syn).unwrap().clone();
+        cable.deliver(1, syn);
+        cable.socket(0).send_slice(b"request").unwrap();
+        cable.run(S, |_| false);
+        assert_eq!(cable.socket(0).state() == State::Established, corrected);
+    }
+}
