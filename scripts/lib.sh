@@ -42,7 +42,12 @@ install_missing() {
     need_root
     say "installing: ${missing[*]}"
     apt-get update -qq
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
+    apt_install "${missing[@]}"
+}
+
+# apt_install ARGUMENT…: fails if a conflict would make apt remove an installed package.
+apt_install() {
+    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends --no-remove "$@" >/dev/null
 }
 
 # need_programs PROGRAM:PACKAGE…: dies with the command that installs those that the machine lacks.

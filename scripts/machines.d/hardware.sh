@@ -110,6 +110,16 @@ monitor() { # monitor NODE COMMAND…: QEMU's answer
 }
 is_saved() { monitor "$1" info snapshots | grep -q "$2"; }
 
+# A newer qemu-utils, such as the one from backports, conflicts with the emulator. Install the same version of both.
+install_qemu() {
+    ! { command -v qemu-system-x86_64 && command -v qemu-img; } >/dev/null || return 0
+    local version
+    apt-get update -qq
+    version=$(LC_ALL=C apt-cache policy qemu-system-x86 | awk '$1 == "Candidate:" { print $2 }')
+    say "installing: qemu-system-x86 and qemu-utils $version, replacing any other version"
+    apt_install --allow-downgrades "qemu-system-x86=$version" "qemu-utils=$version"
+}
+
 up() {
     local kind=iommu package= node
     for argument; do
@@ -119,7 +129,8 @@ up() {
         *) die "unknown argument '$argument' (expected --no-iommu or a package)" ;;
         esac
     done
-    install_missing qemu-system-x86 qemu-utils openssh-client socat
+    install_qemu
+    install_missing openssh-client socat
     package=${package:-$("$REPO/scripts/package" | tail -n 1)}
     [ ! -e "$MACHINES_DIR/kind" ] || down
     image "$package"
