@@ -73,10 +73,21 @@ pub fn for_card(id: PciId) -> Option<&'static str> {
 
 /// The profile `name`, with each key that `override_file` holds replaced by the file's.
 pub fn load(name: &str, override_file: Option<&Path>) -> Result<Profile, ProfileError> {
+    load_with_warnings(name, override_file, &mut Vec::new())
+}
+
+/// Like [`load`], and appends the file's [warnings](strict::warnings), also if it is invalid.
+pub fn load_with_warnings(
+    name: &str,
+    override_file: Option<&Path>,
+    warnings: &mut Vec<String>,
+) -> Result<Profile, ProfileError> {
     let Some(path) = override_file else { return load_text(name, None) };
     let text = strict::read_text(path)
         .map_err(|source| ProfileError::Unreadable { path: path.to_owned(), source })?;
-    load_text(name, Some((&text, &path.display().to_string())))
+    let source_name = path.display().to_string();
+    warnings.extend(strict::warnings::<Profile>(&text, &source_name, |_| None));
+    load_text(name, Some((&text, &source_name)))
 }
 
 /// Like [`load`], with the overriding TOML text and the name to call it by in messages.

@@ -13,7 +13,7 @@ mod pci;
 mod profile;
 pub mod strict;
 
-pub use builtin::{ProfileError, builtin, for_card, load, load_text, names};
+pub use builtin::{ProfileError, builtin, for_card, load, load_text, load_with_warnings, names};
 pub use pci::{NotAPciId, PciId};
 pub use profile::{
     Attach, Device, Eal, Frames, Idle, IdleStrategy, LongSegments, Mempool, Offloads,

@@ -2,33 +2,47 @@
 //! error names the source, the line and the path of the key.
 //!
 //! The reader accepts any unambiguous spelling: `"5432"` for a number, `"2s"` for a key that ends
-//! in `_ms`, a single value for a list. It also cleans up text from editors and web pages.
+//! in `_ms`, a single value for a list. It also cleans up text from editors and web pages;
+//! show the user the [`warnings`] about input that this ignores.
 //!
 //! The known keys are the fields that the type itself hands to serde, so there is no list to keep.
 //! Serde does not show them for flattened structs and for untagged or internally tagged enums: give
 //! a type that is read here plain structs.
 
 mod clean;
+mod file;
+mod known_keys;
+mod line_index;
 mod lines;
 mod node;
 mod number;
 mod one_or_more;
 mod problem;
 mod syntax;
+mod warnings;
 
 use serde::de::DeserializeOwned;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use clean::{Cleaned, clean};
 use node::Table;
 use problem::Problems;
 
-pub use clean::read_text;
+pub use file::{MAX_FILE_BYTES, read_bytes, read_text};
 pub use lines::Lines;
 pub use number::unit_of;
 pub use one_or_more::OneOrMore;
+pub use problem::MAX_MESSAGES;
+pub use warnings::warnings;
 
-/// All problems found in a TOML text.
+/// The limit on keys, tables and lists in a text. The parser needs about 1 KiB for each table, which
+/// may be only two bytes of text.
+const MAX_ITEMS: usize = 500_000;
+/// A longer text reports only its first syntax error, because the parser would store all of them.
+const MAX_RECOVERED_BYTES: usize = 256 << 10;
+
+/// The problems found in a TOML text, up to about [`MAX_MESSAGES`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", problems.join("\n"))]
 pub struct StrictError {
@@ -51,10 +65,23 @@ pub fn from_toml_with<T: DeserializeOwned>(
     source_name: &str,
     advice: Advice,
 ) -> Result<(T, Lines), StrictError> {
-    let text = clean::clean(text);
-    let table = parse(&text, source_name, advice)?;
-    let value = read(&table, &text, source_name, advice)?;
-    Ok((value, Lines::new(table.get_ref(), &text)))
+    let cleaned = clean(text);
+    let table = parse(&cleaned, source_name, advice)?;
+    let value = read(&table, &cleaned.text, source_name, advice)?;
+    Ok((value, Lines::new(table.get_ref(), &cleaned.text)))
+}
+
+/// The string value of `key` in `table`, without validating the other keys.
+pub fn lookup(
+    text: &str,
+    source_name: &str,
+    table: &str,
+    key: &str,
+) -> Result<Option<String>, StrictError> {
+    let cleaned = clean(text);
+    let root = parse(&cleaned, source_name, |_| None)?;
+    let value = root.get_ref().get(table).and_then(|table| table.get_ref().get(key));
+    Ok(value.and_then(|value| value.get_ref().as_str()).map(str::to_owned))
 }
 
 /// Reads a `T` from `base` with each key that `over` holds replaced, tables one key at a time.
@@ -64,10 +91,10 @@ pub fn from_toml_over<T: DeserializeOwned>(
     over: &str,
     source_name: &str,
 ) -> Result<T, StrictError> {
-    let over = clean::clean(over);
-    let mut merged = parse(base, "base", |_| None)?;
+    let (base, over) = (clean(base), clean(over));
+    let mut merged = parse(&base, "base", |_| None)?;
     merge(merged.get_mut(), parse(&over, source_name, |_| None)?.into_inner());
-    read(&merged, &over, source_name, |_| None)
+    read(&merged, &over.text, source_name, |_| None)
 }
 
 /// `"; did you mean `x`?"` for the nearest of the known names, or nothing if none is near.
@@ -82,11 +109,24 @@ pub fn did_you_mean<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) ->
 }
 
 fn parse<'t>(
-    text: &'t str,
+    Cleaned { text, items }: &'t Cleaned,
     source_name: &str,
     advice: Advice,
 ) -> Result<Spanned<DeTable<'t>>, StrictError> {
-    let (table, errors) = DeTable::parse_recoverable(text);
+    if *items > MAX_ITEMS {
+        let message = format!(
+            "the file exceeds the limit of {MAX_ITEMS} keys, tables and lists; make it smaller"
+        );
+        return Err(problem::report(vec![(0, message)], text, source_name));
+    }
+    let (table, errors) = if text.len() <= MAX_RECOVERED_BYTES {
+        DeTable::parse_recoverable(text)
+    } else {
+        match DeTable::parse(text) {
+            Ok(table) => (table, Vec::new()),
+            Err(error) => (Spanned::new(0..0, DeTable::new()), vec![error]),
+        }
+    };
     let problems = syntax::problems(text, table.get_ref(), &errors, advice);
     if problems.is_empty() { Ok(table) } else { Err(problem::report(problems, text, source_name)) }
 }
@@ -120,10 +160,6 @@ fn read<T: DeserializeOwned>(
     let root = Table { table: table.get_ref(), span: table.span(), path: "", problems: &problems };
     let result = T::deserialize(root);
     problems.of(result).map_err(|problems| problem::report(problems, text, source_name))
-}
-
-fn line_of(text: &str, offset: usize) -> usize {
-    1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count()
 }
 
 #[cfg(test)]

@@ -3,96 +3,103 @@
 //! Line numbers do not change, so messages can cite them. Neither does the content of valid
 //! strings.
 
-use std::{fs, io, path::Path};
+use super::file::{UNREADABLE, line_ends};
 
-/// Replaces bytes that cannot be decoded. It is a Unicode noncharacter, so no text contains it.
-pub(super) const UNREADABLE: char = '\u{ffff}';
-
-/// Reads a text file in UTF-8, or in UTF-16 as Windows may save it. Drops a byte order mark. Lines
-/// of the result end in LF or CRLF.
-///
-/// # Errors
-/// The file can't be read. Undecodable bytes are not an error here, since they may be in a comment.
-pub fn read_text(path: &Path) -> io::Result<String> {
-    fs::read(path).map(|bytes| decode(&bytes))
+/// Input that is left out of the TOML text.
+pub(super) enum Ignored<'t> {
+    /// A title or a Markdown code fence.
+    Line(&'t str),
+    /// The first control or invisible character of a line, outside of strings and comments.
+    Character { column: usize },
 }
 
-pub(super) fn decode(bytes: &[u8]) -> String {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
-        char::decode_utf16(units).map(|letter| letter.unwrap_or(UNREADABLE)).collect::<String>()
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        // These files begin with ASCII, so a zero there is half a character.
-        [1..=0xff, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0, 1..=0xff, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => {
-            let mut text = String::with_capacity(bytes.len());
-            for chunk in bytes.utf8_chunks() {
-                text.push_str(chunk.valid());
-                text.extend((!chunk.invalid().is_empty()).then_some(UNREADABLE));
-            }
-            text
-        }
-    };
-    line_ends(text.strip_prefix('\u{feff}').unwrap_or(&text))
+/// Text for the TOML parser.
+pub(super) struct Cleaned {
+    pub text: String,
+    /// An upper bound on its keys, tables and lists: the `=`, `.`, `{` and `[` outside of strings
+    /// and comments.
+    pub items: usize,
 }
 
-/// A CR alone ends a line, too. TOML allows none inside of a string.
-fn line_ends(text: &str) -> String {
-    let mut lines = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some(at) = rest.find('\r') {
-        lines.push_str(&rest[..at]);
-        rest = &rest[at..];
-        let others = rest.trim_start_matches('\r');
-        if others.starts_with('\n') {
-            lines.push('\r');
-            rest = others;
-        } else {
-            lines.push('\n');
-            rest = &rest[1..];
-        }
-    }
-    lines + rest
+/// The text with ASCII quotes and spaces, and without the markup that was copied with it.
+pub(super) fn clean(text: &str) -> Cleaned {
+    clean_with(text, |_, _| {})
 }
 
-/// The text with plain quotes and spaces, and without the markup that was copied with it.
-pub(super) fn clean(text: &str) -> String {
+/// [`clean`] that passes ignored input and its line number to `on_ignored`.
+pub(super) fn clean_with(text: &str, mut on_ignored: impl FnMut(usize, Ignored<'_>)) -> Cleaned {
     let text = line_ends(text);
     let mut clean = String::with_capacity(text.len());
-    let mut rest = text.as_str();
-    let (mut at_start, mut title_may_come) = (true, true);
-    while let Some(letter) = rest.chars().next() {
-        if at_start {
-            let line = line(rest);
-            let is_title = title_may_come && is_title(line);
-            title_may_come &= is_title || is_nothing(line);
-            if is_title || is_fence(line) {
-                rest = &rest[line.len()..];
-                at_start = false;
+    let (mut at, mut line) = (0, Line::around(&text, 0, 1));
+    let (mut title_may_come, mut items) = (true, 0);
+    while let Some(letter) = text[at..].chars().next() {
+        if at > line.end {
+            line = Line::around(&text, at, line.number + text[line.end..at].matches('\n').count());
+        }
+        if at == line.start {
+            let content = &text[at..line.end];
+            let is_title = title_may_come && is_title(content);
+            title_may_come &= is_title || is_nothing(content);
+            if is_title || is_fence(content) {
+                on_ignored(line.number, Ignored::Line(content));
+                at = line.end;
                 continue;
             }
         }
-        at_start = letter == '\n';
-        let taken = match letter {
+        let rest = &text[at..];
+        at += match letter {
             '#' => comment(rest, &mut clean),
-            _ if quote(letter).is_some() => string(rest, &mut clean),
+            _ if quote(letter).is_some() => multiline_string(rest, &mut clean)
+                .unwrap_or_else(|| string(&text[at..line.end], &mut line.unclosed, &mut clean)),
             _ => {
+                if is_hidden(letter) && !std::mem::replace(&mut line.has_hidden, true) {
+                    let column = text[line.start..at].chars().count() + 1;
+                    on_ignored(line.number, Ignored::Character { column });
+                }
+                items += usize::from(matches!(letter, '=' | '.' | '{' | '['));
                 clean.extend(plain(letter));
                 letter.len_utf8()
             }
         };
-        rest = &rest[taken..];
     }
-    clean
+    Cleaned { text: clean, items }
 }
 
-/// The text up to the next line end.
-fn line(text: &str) -> &str {
-    text.split('\n').next().unwrap_or_default()
+/// The line that is being cleaned.
+struct Line {
+    number: usize,
+    start: usize,
+    /// The offset of its LF, or the length of the text.
+    end: usize,
+    has_hidden: bool,
+    /// Searches that failed on this line. They would fail again further right, so skipping them
+    /// keeps the time linear.
+    unclosed: Vec<Closing>,
+}
+
+impl Line {
+    fn around(text: &str, at: usize, number: usize) -> Self {
+        let start = text[..at].rfind('\n').map_or(0, |end| end + 1);
+        let end = text[at..].find('\n').map_or(text.len(), |end| at + end);
+        Self { number, start, end, has_hidden: false, unclosed: Vec::new() }
+    }
+}
+
+/// The quotation mark that ends a string.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Closing {
+    Ascii(char),
+    /// The ASCII mark or one of its typographic forms.
+    AnyForm(char),
+}
+
+impl Closing {
+    fn matches(self, letter: char) -> bool {
+        match self {
+            Self::Ascii(mark) => letter == mark,
+            Self::AnyForm(mark) => quote(letter) == Some(mark),
+        }
+    }
 }
 
 fn is_nothing(line: &str) -> bool {
@@ -123,12 +130,20 @@ fn quote(letter: char) -> Option<char> {
     }
 }
 
+/// Zero-width spaces and joiners, direction marks and soft hyphens.
+fn is_invisible(letter: char) -> bool {
+    matches!(letter, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
+}
+
+fn is_hidden(letter: char) -> bool {
+    is_invisible(letter) || letter.is_control() && !letter.is_whitespace()
+}
+
 /// A character outside of strings and comments.
 fn plain(letter: char) -> Option<char> {
     match letter {
         '\n' | '\r' | '\t' => Some(letter),
-        // Invisible: zero-width spaces and joiners, marks of direction, soft hyphens.
-        '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => None,
+        _ if is_invisible(letter) => None,
         _ if letter.is_whitespace() || letter.is_control() => Some(' '),
         _ => Some(letter),
     }
@@ -142,29 +157,36 @@ fn comment(text: &str, clean: &mut String) -> usize {
     comment.len()
 }
 
-/// Copies the string with which `text` begins, in plain quotes, and returns its length.
-fn string(text: &str, clean: &mut String) -> usize {
-    for fence in ["\"\"\"", "'''"] {
-        if let Some(body) = text.strip_prefix(fence) {
-            let end = end_of(body, |rest| rest.starts_with(fence), fence.starts_with('"'));
-            // Two more quotes at the end belong to the string, and would begin an empty one here.
-            let end = end.map_or(text.len(), |end| {
-                let close = 2 * fence.len() + end;
-                let more =
-                    text[close..].bytes().take(2).take_while(|byte| *byte == fence.as_bytes()[0]);
-                close + more.count()
-            });
-            clean.push_str(&text[..end]);
-            return end;
-        }
-    }
-    let Some(open) = text.chars().next() else { return 0 };
+/// Copies the multiline string at the start of `text`, if there is one, and returns its length.
+fn multiline_string(text: &str, clean: &mut String) -> Option<usize> {
+    let fence = ["\"\"\"", "'''"].into_iter().find(|fence| text.starts_with(fence))?;
+    let end = end_of(&text[fence.len()..], |rest| rest.starts_with(fence), fence.starts_with('"'));
+    // Two more quotes at the end belong to the string, and would begin an empty one here.
+    let end = end.map_or(text.len(), |end| {
+        let close = 2 * fence.len() + end;
+        let more = text[close..].bytes().take(2).take_while(|byte| *byte == fence.as_bytes()[0]);
+        close + more.count()
+    });
+    clean.push_str(&text[..end]);
+    Some(end)
+}
+
+/// Copies the string at the start of `line` in ASCII quotes, and returns its length.
+fn string(line: &str, unclosed: &mut Vec<Closing>, clean: &mut String) -> usize {
+    let Some(open) = line.chars().next() else { return 0 };
     let mark = quote(open).unwrap_or(open);
-    let body = line(&text[open.len_utf8()..]);
-    let plain_end = |rest: &str| rest.starts_with(mark);
-    let any_end = |rest: &str| rest.chars().next().and_then(quote) == Some(mark);
-    let proper = if open == mark { end_of(body, plain_end, mark == '"') } else { None };
-    let Some(end) = proper.or_else(|| end_of(body, any_end, mark == '"')) else {
+    let body = &line[open.len_utf8()..];
+    let mut find = |closing: Closing| {
+        if unclosed.contains(&closing) {
+            return None;
+        }
+        let is_end = |rest: &str| rest.starts_with(|letter| closing.matches(letter));
+        let end = end_of(body, is_end, mark == '"');
+        unclosed.extend(end.is_none().then_some(closing));
+        end
+    };
+    let proper = if open == mark { find(Closing::Ascii(mark)) } else { None };
+    let Some(end) = proper.or_else(|| find(Closing::AnyForm(mark))) else {
         clean.push(open);
         return open.len_utf8();
     };
@@ -190,7 +212,9 @@ fn end_of(body: &str, is_end: impl Fn(&str) -> bool, escapes: bool) -> Option<us
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    fn clean(text: &str) -> String {
+        super::clean(text).text
+    }
 
     #[test]
     fn what_stands_in_proper_strings_stays() {
@@ -227,20 +251,5 @@ mod tests {
             assert_eq!(clean(line), line);
         }
         assert_eq!(clean("node.toml\n\nThe first machine:\n[a]\nb"), "\n\n\n[a]\nb");
-    }
-
-    #[test]
-    fn every_encoding_of_windows_is_read() {
-        let text = "a = 'ü'\n";
-        let of = |unit: fn(u16) -> [u8; 2], text: &str| -> Vec<u8> {
-            text.encode_utf16().flat_map(unit).collect()
-        };
-        let marked = format!("\u{feff}{text}");
-        assert_eq!(decode(&of(u16::to_le_bytes, &marked)), text);
-        assert_eq!(decode(&of(u16::to_be_bytes, &marked)), text);
-        assert_eq!(decode(&of(u16::to_le_bytes, text)), text);
-        assert_eq!(decode(marked.as_bytes()), text);
-        assert_eq!(decode(b"a = '\xfc'"), format!("a = '{UNREADABLE}'"));
-        assert_eq!(decode(b""), "");
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::line_of;
+use super::line_index::LineIndex;
 
 /// The lines of a text's keys, by their paths.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub struct Lines {
 
 impl Lines {
     pub(super) fn new(table: &DeTable<'_>, text: &str) -> Self {
-        Self { line: 1, keys: keys(table, text), elements: Vec::new() }
+        Self { line: 1, keys: keys(table, &LineIndex::new(text)), elements: Vec::new() }
     }
 
     /// The line of a key such as `cluster.pool[0].name`, or of the nearest enclosing table if the
@@ -44,21 +44,21 @@ impl Lines {
     }
 }
 
-fn keys(table: &DeTable<'_>, text: &str) -> BTreeMap<String, Lines> {
+fn keys(table: &DeTable<'_>, index: &LineIndex<'_>) -> BTreeMap<String, Lines> {
     let of_key = |(key, value): (&Spanned<_>, _)| {
         let key: &Spanned<std::borrow::Cow<'_, str>> = key;
-        let line = line_of(text, key.span().start);
-        (key.get_ref().to_string(), of_value(value, line, text))
+        let line = index.number(key.span().start);
+        (key.get_ref().to_string(), of_value(value, line, index))
     };
     table.iter().map(of_key).collect()
 }
 
-fn of_value(value: &Spanned<DeValue<'_>>, line: usize, text: &str) -> Lines {
+fn of_value(value: &Spanned<DeValue<'_>>, line: usize, index: &LineIndex<'_>) -> Lines {
     match value.get_ref() {
-        DeValue::Table(table) => Lines { line, keys: keys(table, text), elements: Vec::new() },
+        DeValue::Table(table) => Lines { line, keys: keys(table, index), elements: Vec::new() },
         DeValue::Array(array) => {
             let element = |value: &Spanned<DeValue<'_>>| {
-                of_value(value, line_of(text, value.span().start), text)
+                of_value(value, index.number(value.span().start), index)
             };
             Lines { line, keys: BTreeMap::new(), elements: array.iter().map(element).collect() }
         }

@@ -6,7 +6,10 @@ use std::ops::Range;
 
 use serde::de::{Expected, Unexpected};
 
-use super::{Advice, StrictError, line_of};
+use super::{Advice, StrictError, line_index::LineIndex};
+
+/// The number of errors or warnings that are listed individually for one file.
+pub const MAX_MESSAGES: usize = 1000;
 
 /// The problems found so far, with their offsets into the text, and the advice for keys.
 pub(super) struct Problems {
@@ -24,12 +27,22 @@ impl Problems {
     /// Notes what is wrong with the value of a key; reading goes on, to find the rest.
     pub(super) fn value(&self, path: &str, at: usize, what: &str) {
         let advice = self.advice(path).map_or(String::new(), |advice| format!("; {advice}"));
-        self.list.borrow_mut().push((at, format!("`{path}`: {what}{advice}")));
+        self.push(at, format!("`{path}`: {what}{advice}"));
     }
 
     pub(super) fn unknown_key(&self, path: &str, at: usize, hint: &str) {
         self.unknown_key.set(true);
-        self.list.borrow_mut().push((at, format!("unknown key `{path}`{hint}")));
+        self.push(at, format!("unknown key `{path}`{hint}"));
+    }
+
+    fn push(&self, at: usize, message: String) {
+        let mut list = self.list.borrow_mut();
+        if list.len() < MAX_MESSAGES {
+            list.push((at, message));
+        } else if list.len() == MAX_MESSAGES {
+            // It sorts last.
+            list.push((usize::MAX, "too many errors; fix the ones above to see the rest".into()));
+        }
     }
 
     /// The advice for a key, by its path with or without indices.
@@ -60,15 +73,20 @@ impl Problems {
 
 /// The problems with their lines. Control characters are escaped.
 pub(super) fn report(problems: Vec<(usize, String)>, text: &str, source_name: &str) -> StrictError {
+    let index = LineIndex::new(text);
     let line = |(at, message): (usize, String)| {
-        let escape = |letter: char| match letter {
-            '"' | '\'' | '\\' => letter.to_string(),
-            _ => letter.escape_debug().to_string(),
-        };
-        let message: String = message.chars().map(escape).collect();
-        format!("{source_name}:{}: {message}", line_of(text, at))
+        format!("{source_name}:{}: {}", index.number(at), escape(&message))
     };
     StrictError { problems: problems.into_iter().map(line).collect() }
+}
+
+/// Escapes control and invisible characters, so that a terminal displays them as text.
+pub(super) fn escape(text: &str) -> String {
+    let escape = |letter: char| match letter {
+        '"' | '\'' | '\\' => letter.to_string(),
+        _ => letter.escape_debug().to_string(),
+    };
+    text.chars().map(escape).collect()
 }
 
 /// An error that propagates upward. The innermost node adds its position.

@@ -3,7 +3,7 @@
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Error};
 
-use super::{Advice, clean::UNREADABLE, line_of};
+use super::{Advice, file::UNREADABLE, line_index::LineIndex};
 
 /// A file with more wrong lines is probably not TOML.
 const MOST: usize = 10;
@@ -31,34 +31,27 @@ pub(super) fn problems(
     {
         return vec![(begin, "this list has no end; write ] behind it".to_owned())];
     }
-    let mut problems: Vec<(usize, String)> = Vec::new();
+    let index = LineIndex::new(text);
+    // The first error of each line.
+    let mut wrong: Vec<(usize, &str)> = Vec::new();
     let mut begun_twice = false;
-    for (at, message) in errors {
-        let line = line_at(text, at);
-        let is_header = line.trim_start().starts_with('[');
+    for errors in errors.chunk_by(|(a, _), (b, _)| index.number(*a) == index.number(*b)) {
+        let is_header = index.line(errors[0].0).trim_start().starts_with('[');
+        let is_duplicate = |(_, message): &(usize, &str)| *message == "duplicate key";
         // Keys below a repeated header may repeat those below the first.
-        if message == "duplicate key" && begun_twice && !is_header {
-            continue;
-        }
-        begun_twice |= message == "duplicate key" && is_header;
-        let known = problems.last().map(|(at, _)| line_of(text, *at));
-        if known != Some(line_of(text, at)) {
-            problems
-                .push((at, explain(message, line, &text[text.floor_char_boundary(at)..], advice)));
-        }
+        let is_consequence = |error| begun_twice && !is_header && is_duplicate(error);
+        wrong.extend(errors.iter().find(|error| !is_consequence(error)));
+        begun_twice |= is_header && errors.iter().any(is_duplicate);
     }
-    let more = problems.len().saturating_sub(MOST);
-    problems.truncate(MOST);
+    let more = wrong.len().saturating_sub(MOST);
+    let explained = |&(at, message): &(usize, &str)| {
+        (at, explain(message, index.line(at), &text[text.floor_char_boundary(at)..], advice))
+    };
+    let mut problems: Vec<_> = wrong.iter().take(MOST).map(explained).collect();
     if let Some((_, last)) = problems.last_mut().filter(|_| more > 0) {
         last.push_str(&format!("; {more} more lines are wrong"));
     }
     problems
-}
-
-/// The line around an offset.
-fn line_at(text: &str, at: usize) -> &str {
-    let begin = text[..text.floor_char_boundary(at)].rfind('\n').map_or(0, |end| end + 1);
-    text[begin..].lines().next().unwrap_or_default()
 }
 
 /// `rest` is the text from where the parser stopped.

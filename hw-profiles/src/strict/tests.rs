@@ -234,3 +234,88 @@ fn an_override_reports_lines_of_its_own_text() {
     let error = from_toml_over::<Node>(base, "\nport = 'x'\n", "o.toml").unwrap_err().to_string();
     assert!(error.starts_with("o.toml:2: `port`"), "{error}");
 }
+
+fn warnings_of(text: &str) -> Vec<String> {
+    warnings::<Node>(text, "x", |key| (key == "bind").then_some("write port"))
+}
+
+#[test]
+fn ignored_line_is_reported_with_its_toml_form() {
+    for (line, remedy) in [
+        ("My node", "remove it, or start it with #"),
+        ("bind any", "write port"),
+        ("name left # comment", "write name = \"left\" above the first table"),
+        ("Mode: fast;", "write mode = \"fast\" above the first table"),
+        ("on off", "write on = false above the first table"),
+        ("on", "write on = true or false above the first table"),
+        ("rate_bps high", "write rate_bps = … in [[service]]"),
+        ("```service.rate_bps = 5```", "write rate_bps = 5 in [[service]]"),
+        ("service web", "write [[service]]"),
+    ] {
+        let text = format!("# comment\n\n{line}\r\nname = 'a'\nport = 1\n");
+        assert!(from_toml::<Node>(&text, "x").is_ok(), "{line}");
+        let expected =
+            format!("x:3: ignored the line \"{line}\", which is not valid TOML; {remedy}");
+        assert_eq!(warnings_of(&text), [expected]);
+    }
+}
+
+#[test]
+fn all_ignored_input_is_reported_and_valid_toml_is_not() {
+    let valid = "# a\u{200b}\nname = \"\"\"\n```\n\u{200b}\"\"\"\nport = 1\n";
+    assert_eq!(warnings_of(valid), [""; 0]);
+    let warnings =
+        warnings_of(&format!("Title\r~~~\r{valid}~~~ on = true\non\u{200b} = true\0\n\0\0"));
+    let lines: Vec<_> = warnings.iter().filter_map(|warning| warning.split(':').nth(1)).collect();
+    assert_eq!(lines, ["1", "2", "8", "9", "10"]);
+    assert!(warnings[3].ends_with("character in column 3; remove it"), "{warnings:?}");
+}
+
+#[test]
+fn warnings_are_short_printable_and_free_of_secrets() {
+    let long = "é".repeat(100_000);
+    let text =
+        format!("name \x1bc\u{9b}\u{202e}\nname {long}\nSecret hunter\n```auth_pass='hunter'");
+    let warnings = warnings_of(&text);
+    assert_eq!(warnings.len(), 4);
+    assert!(warnings[0].contains(r"name \u{1b}c\u{9b}\u{202e}"), "{warnings:?}");
+    for warning in warnings {
+        assert!(warning.len() < 300 && !warning.contains(char::is_control), "{warning}");
+        assert!(!warning.contains("hunter"), "{warning}");
+    }
+}
+
+#[test]
+fn number_of_messages_is_bounded() {
+    let warnings = warnings_of(&"title\n".repeat(MAX_MESSAGES + 500));
+    assert_eq!(
+        warnings[MAX_MESSAGES..],
+        ["x:1001: ignored input on 500 more lines, up to line 1500"]
+    );
+    let keys: String = (0..2 * MAX_MESSAGES).map(|number| format!("k{number} = 1\n")).collect();
+    let problems = from_toml::<Node>(&keys, "x").unwrap_err().problems;
+    assert_eq!(problems.len(), MAX_MESSAGES + 1);
+    assert!(problems[MAX_MESSAGES].contains("too many errors"));
+}
+
+/// Rescanning the text or the line for each item would take hours on these inputs.
+#[test]
+fn long_lines_and_many_lines_are_read() {
+    for item in ["\r", "'' ", "\\\"", "\\\"”", "\0"] {
+        assert!(!clean(&format!("a = {}", item.repeat(500_000))).text.is_empty());
+    }
+    let text = format!("name = 'a'\nport = 1\n{}", "[[service]]\n".repeat(100_000));
+    let (_, lines) = from_toml_with::<Node>(&text, "x", |_| None).unwrap();
+    assert_eq!(lines.of("service[99999]"), 100_002);
+    assert!(message(&"a = b\n".repeat(40_000)).ends_with("39990 more lines are wrong"));
+}
+
+#[test]
+fn texts_that_would_exhaust_memory_are_refused() {
+    let tables = format!("k{} = 1\n", ".a".repeat(50)).repeat(MAX_ITEMS / 50);
+    assert!(message(&tables).contains("exceeds the limit of 500000 keys"));
+    let dots = ".".repeat(MAX_ITEMS);
+    assert!(from_toml::<Node>(&format!("name = '{dots}' # {dots}\nport = 1"), "x").is_ok());
+    let errors = format!("port = 1\n{}", "a = b\n".repeat(MAX_RECOVERED_BYTES / 6));
+    assert_eq!(message(&errors), "node.toml:2: text needs quotes, e.g. a = \"…\"");
+}

@@ -1,0 +1,26 @@
+//! Finds the line of a byte offset without scanning the text again.
+
+/// A text and the offsets at which its lines start.
+pub(super) struct LineIndex<'t> {
+    text: &'t str,
+    starts: Vec<usize>,
+}
+
+impl<'t> LineIndex<'t> {
+    pub(super) fn new(text: &'t str) -> Self {
+        let later = text.match_indices('\n').map(|(at, _)| at + 1);
+        Self { text, starts: std::iter::once(0).chain(later).collect() }
+    }
+
+    /// The number of the line that contains `offset`, counted from 1.
+    pub(super) fn number(&self, offset: usize) -> usize {
+        self.starts.partition_point(|start| *start <= offset)
+    }
+
+    /// The line that contains `offset`, with its line ending.
+    pub(super) fn line(&self, offset: usize) -> &'t str {
+        let number = self.number(offset);
+        let end = self.starts.get(number).copied().unwrap_or(self.text.len());
+        &self.text[self.starts[number - 1]..end]
+    }
+}
