@@ -3,7 +3,7 @@
 //! name, or may not lead to, is left out.
 
 use std::{
-    collections::HashSet,
+    collections::{HashMap, HashSet},
     fs::{self, File},
     io::{self, Read as _},
     num::NonZero,
@@ -129,17 +129,20 @@ pub fn load(
     }
     left_out.into_iter().for_each(&mut on_left_out);
     let mut files = read_all(&found)?;
-    for root in roots.iter().filter(|root| root.directory_index) {
-        let lists = lists(&root.name, &files);
-        files.extend(lists);
-    }
+    let mut by_root: HashMap<&str, Vec<&SourceFile>> = HashMap::new();
+    files.iter().for_each(|file| by_root.entry(file.root()).or_default().push(file));
+    let indexed = roots.iter().filter(|root| root.directory_index);
+    let of_root =
+        |root: &ContentRoot| lists(&root.name, &by_root.remove(&*root.name).unwrap_or_default());
+    let pages: Vec<SourceFile> = indexed.flat_map(of_root).collect();
+    files.extend(pages);
     Ok(Content::new(files)?)
 }
 
 /// The pages that folders of `root` answer with. The release before this one lists hidden files, too,
 /// and its pages keep their numbers.
-fn lists(root: &str, files: &[SourceFile]) -> Vec<SourceFile> {
-    let files = || files.iter().filter(|file| file.root() == root);
+fn lists(root: &str, files: &[&SourceFile]) -> Vec<SourceFile> {
+    let files = || files.iter().copied();
     let all = listings(root, files());
     if !files().any(SourceFile::is_hidden) {
         return all;

@@ -6,6 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use hw_profiles::strict;
+
 use crate::{
     cli::{NodeArgs, SocketArgs},
     exit::{self, Failure},
@@ -43,16 +45,16 @@ fn configured(file: &Path) -> Result<PathBuf, Failure> {
         let message = format!("{}: {problem}; name the node's socket with -s", file.display());
         Failure { code: exit::PROBLEM, message }
     };
-    let text = fs::read_to_string(file).map_err(|error| wrong(error.to_string()))?;
-    let table: toml::Table = text
-        .parse()
-        .map_err(|error: toml::de::Error| wrong(format!("it is no TOML: {}", error.message())))?;
-    let value = |section: &str, key| table.get(section)?.get(key)?.as_str();
-    match (value("admin", "socket"), value("node", "name")) {
-        (Some(socket), _) => Ok(file.parent().unwrap_or(Path::new("")).join(socket)),
-        (None, Some(name)) => Ok(Path::new(FOLDER).join(format!("{name}.sock"))),
-        (None, None) => Err(wrong("it has no node.name".into())),
+    let text = strict::read_text(file).map_err(|error| wrong(error.to_string()))?;
+    let value = |table, key| {
+        let value = strict::lookup(&text, "line", table, key);
+        value.map_err(|error| wrong(format!("invalid TOML: {error}")))
+    };
+    if let Some(socket) = value("admin", "socket")? {
+        return Ok(file.parent().unwrap_or(Path::new("")).join(socket));
     }
+    let name = value("node", "name")?.ok_or_else(|| wrong("it has no node.name".into()))?;
+    Ok(Path::new(FOLDER).join(format!("{name}.sock")))
 }
 
 fn only_one(folder: &Path) -> Result<PathBuf, Failure> {
@@ -103,8 +105,10 @@ mod tests {
         assert_eq!(found(named).unwrap(), Path::new("/run/holdfast/left.sock"));
         let beside = format!("{named}[admin]\nsocket = \"left.sock\"\n");
         assert_eq!(found(&beside).unwrap(), folder.path().join("left.sock"));
+        let titled = format!("encryption none\n{named}");
+        assert_eq!(found(&titled).unwrap(), Path::new("/run/holdfast/left.sock"));
         assert!(found("[node]\n").unwrap_err().contains("node.name"));
-        assert!(found("[node\n").unwrap_err().contains("no TOML"));
+        assert!(found("[node\n").unwrap_err().contains("invalid TOML: line:1: "));
         fs::remove_file(&file).unwrap();
         assert!(configured(&file).unwrap_err().message.contains("node.toml"));
     }

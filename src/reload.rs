@@ -7,7 +7,7 @@ use std::{
 
 use admin::{AdminClient, AdminError, ReloadReport, Status};
 
-use crate::{cli::ReloadArgs, exit, node_socket, roles, status};
+use crate::{cli::ReloadArgs, exit, node_socket, roles, status, warnings};
 
 /// Has the node read its files again, and prints the result.
 ///
@@ -23,6 +23,7 @@ pub fn reload(args: &ReloadArgs) -> anyhow::Result<ExitCode> {
         ),
         other => status::failure(&other).into(),
     })?;
+    warnings::print(&report.warnings);
     let waits = !report.holds && report.differs.is_empty();
     if let Some(patience) = args.wait.patience()?.filter(|_| waits) {
         let agreed = |status: &Status| status.member.reload.is_none().then_some(());
@@ -36,7 +37,7 @@ pub fn reload(args: &ReloadArgs) -> anyhow::Result<ExitCode> {
 
 /// What was read, and what becomes of it.
 pub fn in_words(report: &ReloadReport) -> String {
-    let ReloadReport { holds, changes, waits_for, differs } = report;
+    let ReloadReport { holds, changes, waits_for, differs, .. } = report;
     let mut text = match changes.is_empty() {
         true => "the files say what holds already\n".to_owned(),
         false => format!("changes (- before, + new):\n{changes}"),

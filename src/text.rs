@@ -2,6 +2,9 @@
 
 use std::fmt::Write;
 
+/// A longer cell overflows its column instead of padding every other row.
+const MAX_COLUMN_WIDTH: usize = 256;
+
 /// Lines of cells, aligned in columns as wide as their widest cell.
 #[derive(Debug, Default)]
 pub struct Table {
@@ -24,7 +27,7 @@ impl Table {
         let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
         let width = |column: usize| {
             let cells = self.rows.iter().filter_map(|row| row.get(column));
-            cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+            cells.map(|cell| cell.chars().count()).max().unwrap_or(0).min(MAX_COLUMN_WIDTH)
         };
         let widths: Vec<usize> = (0..columns).map(width).collect();
         let mut text = String::new();
@@ -162,6 +165,13 @@ mod tests {
         assert_eq!(utc_ms(1_709_251_199_999), "2024-02-29T23:59:59.999Z");
         assert_eq!(utc_ms(1_709_251_200_000), "2024-03-01T00:00:00.000Z");
         assert_eq!(utc_ms(4_107_542_400_000), "2100-03-01T00:00:00.000Z");
+    }
+
+    #[test]
+    fn very_long_cell_overflows_its_column() {
+        let mut table = Table::with_headings(&["a", "b"]);
+        table.row(["x".repeat(70_000), "y".into()]);
+        assert_eq!(table.render(0).lines().next().unwrap().len(), MAX_COLUMN_WIDTH + 3);
     }
 
     #[test]

@@ -101,6 +101,40 @@ fn check_prints_json_that_knows_the_content() {
 }
 
 #[test]
+fn check_warns_of_ignored_lines_and_succeeds() {
+    let output = check(&format!("encryption none\n{NODE}"), &["--json"]);
+    assert_code(&output, 0);
+    assert!(serde_json::from_str::<serde_json::Value>(&stdout(&output)).is_ok());
+    let text = stderr(&output);
+    assert!(text.starts_with("warning: ") && text.contains("node.toml:1: ignored"), "{text}");
+    assert!(text.ends_with("write encryption = \"none\" in [cluster]\n"), "{text}");
+    assert_eq!(stderr(&check(NODE, &[])), "");
+}
+
+#[test]
+fn ignored_lines_of_an_invalid_file_are_reported() {
+    let (_directory, file) = site("cluster\n");
+    for command in ["check", "run", "witness", "doctor"] {
+        let output = holdfast(&[command, "-c", file.to_str().unwrap()]);
+        assert_code(&output, 1);
+        assert!(stderr(&output).contains("node.toml:1: ignored the line"), "{command}");
+    }
+}
+
+#[test]
+fn oversized_file_is_refused() {
+    let padded = |bytes: usize| format!("{NODE}#{}", "-".repeat(bytes - NODE.len() - 1));
+    assert_code(&check(&padded(4 << 20), &[]), 0);
+    assert_code(&check(&padded((4 << 20) + 1), &[]), 1);
+    for command in ["check", "run", "witness", "reload"] {
+        let output = holdfast(&[command, "-c", "/dev/zero"]);
+        assert_code(&output, 1);
+        let text = stderr(&output);
+        assert!(text.contains("/dev/zero: the file exceeds the limit of 4 MiB; check"), "{text}");
+    }
+}
+
+#[test]
 fn check_says_what_is_wrong_and_ends_with_1() {
     let output = check(&NODE.replace("vip =", "vipp ="), &[]);
     assert_code(&output, 1);

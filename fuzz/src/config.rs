@@ -26,7 +26,10 @@ pub fn run(input: &[u8]) {
 
 fn node_file(text: &str) {
     // Relative paths lead nowhere, so that no file of the machine decides anything.
-    let config = match node::parse(text, Path::new("/nonexistent/node.toml")) {
+    let mut warnings = Vec::new();
+    let config = node::parse(text, Path::new("/nonexistent/node.toml"), &mut warnings);
+    assert!(!warnings.concat().contains(char::is_control), "a warning is not printable");
+    let config = match config {
         Ok(config) => config,
         Err(error) => return assert!(!error.to_string().trim().is_empty(), "refused in silence"),
     };

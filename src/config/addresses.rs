@@ -2,8 +2,6 @@
 
 use std::net::IpAddr;
 
-use worker::MAX_VIPS;
-
 use super::{
     Cluster, Node, Peer,
     checker::Checker,
@@ -23,9 +21,6 @@ pub fn vips(texts: &[String], check: &mut Checker) -> Option<Vec<Cidr>> {
         check.fail("cluster.vip", "is empty", hint);
         return None;
     }
-    let what = format!("has {} addresses", texts.len());
-    let hint = format!("expected at most {MAX_VIPS}");
-    check.require(texts.len() <= MAX_VIPS, "cluster.vip", what, &hint);
     let mut vips: Vec<Cidr> = Vec::new();
     for (index, text) in texts.iter().enumerate() {
         let key = format!("cluster.vip[{index}]");
@@ -46,8 +41,7 @@ pub fn of_lan(texts: &[String], check: &mut Checker) -> Option<Vec<Cidr>> {
     let parsed = texts.iter().map(|text| check.parse::<Cidr>(key, text, ADDRESS_AND_PREFIX));
     let addresses: Vec<Cidr> = parsed.collect::<Option<_>>()?;
     let versions: Vec<IpAddr> = addresses.iter().map(|address| address.address).collect();
-    one_of_each_version(key, &versions, check);
-    (!addresses.is_empty()).then_some(addresses)
+    (one_of_each_version(key, &versions, check) && !addresses.is_empty()).then_some(addresses)
 }
 
 /// The LAN's routers, one of each IP version at most.
@@ -55,8 +49,7 @@ pub fn gateways(texts: &[String], check: &mut Checker) -> Option<Vec<IpAddr>> {
     let key = "node.lan.gateway";
     let parsed = texts.iter().map(|text| check.parse(key, text, ADDRESS));
     let gateways: Vec<IpAddr> = parsed.collect::<Option<_>>()?;
-    one_of_each_version(key, &gateways, check);
-    Some(gateways)
+    one_of_each_version(key, &gateways, check).then_some(gateways)
 }
 
 /// What the table of a link is called, of so many.
@@ -74,11 +67,12 @@ pub fn of_link(key: &str, text: &str, check: &mut Checker) -> Option<Cidr> {
     check.parse(&format!("{key}.address"), text, ADDRESS_AND_PREFIX)
 }
 
-fn one_of_each_version(key: &str, addresses: &[IpAddr], check: &mut Checker) {
+fn one_of_each_version(key: &str, addresses: &[IpAddr], check: &mut Checker) -> bool {
     let ipv4 = addresses.iter().filter(|address| address.is_ipv4()).count();
     let good = ipv4 <= 1 && addresses.len() - ipv4 <= 1;
     let what = format!("{} addresses of one IP version", ipv4.max(addresses.len() - ipv4));
     check.require(good, key, what, "expected one of each version at most");
+    good
 }
 
 fn usable(key: &str, address: IpAddr, check: &mut Checker) {

@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, str::FromStr};
 
-use hw_profiles::strict::unit_of;
+use hw_profiles::strict::{MAX_MESSAGES, unit_of};
 
 use super::error::Problem;
 
@@ -17,12 +17,12 @@ pub struct Checker {
 impl Checker {
     /// Notes a problem with `key`.
     pub fn fail(&mut self, key: &str, what: impl Into<String>, hint: impl Into<String>) {
-        self.problems.push(Problem::new(key, what, hint));
+        push(&mut self.problems, Problem::new(key, what, hint));
     }
 
     /// Notes something that can't work, and that files of running nodes may have.
     pub fn doubt(&mut self, key: &str, what: impl Into<String>, hint: impl Into<String>) {
-        self.doubts.push(Problem::new(key, what, hint));
+        push(&mut self.doubts, Problem::new(key, what, hint));
     }
 
     /// All that was noted, for a file that is refused.
@@ -57,13 +57,14 @@ impl Checker {
         value.clamp(min, max)
     }
 
-    /// A name that is safe in file names, logs and labels.
+    /// A name that is safe in file names, logs and labels. An overlong name is truncated, because
+    /// many later messages may quote it.
     pub fn name(&mut self, key: &str, text: &str) -> String {
         let fits = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_' || c == '.';
         let good = (1..=32).contains(&text.len()) && text.chars().all(fits);
         let what = format!("\"{text}\" is not a usable name");
         self.require(good, key, what, "expected 1 to 32 letters, digits, `-`, `_` or `.`");
-        text.into()
+        text.chars().take(64).collect()
     }
 
     /// One word out of a list. `roundrobin` and `Round-Robin` are `round_robin`, too.
@@ -78,5 +79,14 @@ impl Checker {
             self.fail(key, format!("\"{word}\" is unknown"), hint);
         }
         found
+    }
+}
+
+fn push(problems: &mut Vec<Problem>, problem: Problem) {
+    if problems.len() < MAX_MESSAGES {
+        problems.push(problem);
+    } else if problems.len() == MAX_MESSAGES {
+        let hint = "fix the ones above to see the rest";
+        problems.push(Problem::new(&problem.key, "too many errors", hint));
     }
 }

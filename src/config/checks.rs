@@ -3,6 +3,7 @@
 use std::{fmt, path::Path};
 
 use engine::config::PoolConfig;
+use hw_profiles::strict::read_bytes;
 use serde::{Deserialize, Deserializer, de};
 use worker::checks::{Authorities, Bytes, CheckKind, PoolCheck, Trust};
 
@@ -253,7 +254,7 @@ fn http(section: &PoolSection, key: &str, tls: Option<Trust>, check: &mut Checke
 fn trust(section: &PoolSection, key: &str, base: &Path, check: &mut Checker) -> Trust {
     let Some(file) = &section.check_ca_file else { return Trust::Anyone };
     let path = base.join(file);
-    let pem = std::fs::read(&path).map_err(|error| error.to_string());
+    let pem = read_bytes(&path).map_err(|error| error.to_string());
     match pem.and_then(|pem| Authorities::from_pem(&pem)) {
         Ok(authorities) => Trust::Authorities(authorities),
         Err(error) => {

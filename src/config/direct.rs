@@ -1,11 +1,11 @@
 //! `forward = "direct"` of a pool: its servers have the service's address, too, and answer clients themselves. The
 //! nodes only choose a server, and give each packet its MAC address.
 
-use std::{fmt, net::IpAddr};
+use std::{collections::HashMap, fmt, net::IpAddr};
 
 use engine::{
     addr::Addr,
-    config::{PoolConfig, ProxyHeader, ServiceConfig, ServiceKind},
+    config::{PoolConfig, PortRange, ProxyHeader, ServiceConfig, ServiceKind},
 };
 use serde::{Deserialize, Deserializer, de};
 
@@ -61,9 +61,11 @@ pub fn without_cookies(
     pools: &[PoolConfig],
     check: &mut Checker,
 ) -> Vec<ServiceConfig> {
+    let indices: HashMap<&str, usize> =
+        sections.iter().map(|section| &*section.name).zip(0..).collect();
     for service in &mut services {
         let Some(pool) = pool_of(service, pools).filter(|pool| !pool.can_relay()) else { continue };
-        let place = sections.iter().position(|section| section.name == service.name);
+        let place = indices.get(&*service.name).copied();
         let asked = place.filter(|&place| sections[place].syn_cookies_above.is_some());
         if let Some(place) = asked.filter(|_| service.uses_cookies()) {
             let key = format!("cluster.service[{place}].syn_cookies_above");
@@ -79,6 +81,12 @@ pub fn without_cookies(
 
 /// Refuses what can't work with pools whose servers answer clients themselves.
 pub fn pools(cluster: &Cluster, lan: &Lan, check: &mut Checker) {
+    let mut services_by_pool: HashMap<usize, Vec<&ServiceConfig>> = HashMap::new();
+    for service in &cluster.services {
+        if let ServiceKind::Relay { pool } = service.kind {
+            services_by_pool.entry(pool.into()).or_default().push(service);
+        }
+    }
     for (index, pool) in cluster.pools.iter().enumerate().filter(|(_, pool)| pool.direct) {
         let key = format!("cluster.pool[{index}]");
         let what = "servers that answer clients themselves get the clients' own packets";
@@ -86,12 +94,9 @@ pub fn pools(cluster: &Cluster, lan: &Lan, check: &mut Checker) {
         let has_header = pool.proxy_header != ProxyHeader::None;
         check.require(!has_header, &format!("{key}.proxy_header"), what, hint);
         servers(pool, &key, (lan, &cluster.vips), check);
-        let own = cluster.services.iter().filter(|service| {
-            pool_of(service, &cluster.pools).is_some_and(|other| other.name == pool.name)
-        });
-        for service in own {
-            meets(service, pool, &key, cluster, check);
-        }
+        let services = services_by_pool.remove(&index).unwrap_or_default();
+        ports(&services, pool, &key, check);
+        addresses(&services, pool, &key, &cluster.vips, check);
     }
 }
 
@@ -112,33 +117,52 @@ fn servers(pool: &PoolConfig, key: &str, (lan, vips): (&Lan, &[Cidr]), check: &m
     }
 }
 
-/// A server gets what clients have sent to the service, with the same addresses and ports.
-fn meets(
-    service: &ServiceConfig,
+/// Forwarded packets keep their port, so a backend cannot have another port than its services.
+fn ports(services: &[&ServiceConfig], pool: &PoolConfig, key: &str, check: &mut Checker) {
+    let single_port = |service: &ServiceConfig| {
+        let is_single =
+            |range: PortRange| (range.first(), range.last()) == (service.port, service.port);
+        service.port_ranges().all(is_single).then_some(service.port)
+    };
+    // Port 0 marks a service with an error. If the others disagree, two of them cover every backend.
+    let valid = services.iter().filter(|service| service.port != 0);
+    let mut samples: Vec<_> = valid.map(|service| (&service.name, single_port(service))).collect();
+    samples.dedup_by_key(|(_, port)| *port);
+    samples.truncate(2);
+    for server in pool.backends.iter().filter(|server| server.endpoint.port != 0) {
+        let port = server.endpoint.port;
+        if let Some((service, _)) = samples.iter().find(|(_, single)| *single != Some(port)) {
+            let what = format!(
+                "\"{}\" has port {port}, and packets keep that of their service",
+                server.name
+            );
+            let hint =
+                format!("write its address without a port; {service} then gets the same ones");
+            check.fail(&format!("{key}.backend"), what, hint);
+        }
+    }
+}
+
+/// Forwarded packets keep their destination address, so the backends own the VIPs of their services.
+fn addresses(
+    services: &[&ServiceConfig],
     pool: &PoolConfig,
     key: &str,
-    cluster: &Cluster,
+    vips: &[Cidr],
     check: &mut Checker,
 ) {
-    let vips = cluster.vips.iter().map(|vip| Addr::from(vip.address));
-    let vips: Vec<Addr> = vips.filter(|&vip| service.has_vip(vip)).collect();
-    for server in &pool.backends {
-        let (addr, port) = (server.endpoint.addr, server.endpoint.port);
-        let mut ports = service.port_ranges();
-        let same = port == 0 || ports.all(|range| range.first() == port && range.last() == port);
-        let what =
-            format!("\"{}\" has port {port}, and packets keep that of their service", server.name);
-        let hint =
-            format!("write its address without a port; {} then gets the same ones", service.name);
-        check.require(same, &format!("{key}.backend"), what, &hint);
-        let other = vips.iter().find(|vip| !vip.is_same_version(&addr) && server.host.is_empty());
-        let what = other
-            .map(|vip| format!("clients of {vip} can't get to {addr}, of the other IP version"));
-        let hint =
-            "give the addresses of each IP version a service with vip, and a pool, of their own";
-        check.require(other.is_none(), &format!("{key}.backend"), what.unwrap_or_default(), hint);
+    let with_service =
+        |vip: Addr| Some((vip, services.iter().find(|service| service.has_vip(vip))?));
+    let used: Vec<_> = vips.iter().filter_map(|vip| with_service(vip.address.into())).collect();
+    for server in pool.backends.iter().filter(|server| server.host.is_empty()) {
+        let addr = server.endpoint.addr;
+        if let Some((vip, _)) = used.iter().find(|(vip, _)| !vip.is_same_version(&addr)) {
+            let what = format!("clients of {vip} can't get to {addr}, of the other IP version");
+            let hint = "give the addresses of each IP version a service with vip, and a pool, of their own";
+            check.fail(&format!("{key}.backend"), what, hint);
+        }
     }
-    for source in pool.sources.iter().filter(|source| vips.contains(source)) {
+    for (source, service) in used.iter().filter(|(vip, _)| pool.sources.contains(vip)) {
         let what =
             format!("service \"{}\" is at {source}: its servers have that address", service.name);
         let hint =

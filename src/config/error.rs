@@ -47,6 +47,8 @@ impl fmt::Display for Problem {
 pub enum ConfigError {
     #[error("{}: cannot be read: {source}; give a node.toml with -c FILE", path.display())]
     Read { path: PathBuf, source: io::Error },
+    #[error("{}: {source}", path.display())]
+    TooLarge { path: PathBuf, source: io::Error },
     /// No TOML, or keys that don't belong there; the message names file and line.
     #[error(transparent)]
     Parse(#[from] hw_profiles::strict::StrictError),

@@ -1,11 +1,13 @@
 //! `[register]` of kind `etcd`: where it is, and which key is the cluster's.
 
 use std::{
+    io,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use ::etcd::{Endpoint, Identity, Login, Tls, thread::Setup};
+use hw_profiles::strict::read_bytes;
 
 use super::{checker::Checker, schema::RegisterSection};
 
@@ -142,7 +144,7 @@ fn login(section: &RegisterSection, base: &Path, check: &mut Checker) -> Option<
             return None;
         }
     };
-    match std::fs::read_to_string(&file) {
+    match read_bytes(&file).and_then(|bytes| io::read_to_string(&bytes[..])) {
         Ok(text) => {
             let password = text.strip_prefix('\u{feff}').unwrap_or(&text);
             Some(Login { user, password: password.trim_end_matches(['\r', '\n']).into() })

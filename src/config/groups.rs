@@ -1,5 +1,7 @@
 //! `cluster.groups`: its keys, and each group's part of the addresses, services and pools.
 
+use std::collections::BTreeSet;
+
 use engine::{
     addr::Addr,
     config::{PoolConfig, ServiceConfig, ServiceKind},
@@ -58,26 +60,40 @@ impl Cluster {
         vips.filter(move |vip| shared || self.announcer(*vip) == group)
     }
 
-    /// The groups that get clients of any such service.
-    pub(super) fn groups_with(&self, such: impl Fn(&ServiceConfig) -> bool) -> Vec<u8> {
-        (0..self.groups)
-            .filter(|group| self.vips_of(*group).any(|vip| self.listens(vip, &such)))
-            .collect()
+    /// The groups that have connections at any VIP that matches `is_used`.
+    pub(super) fn groups_at(&self, is_used: impl Fn(Addr) -> bool) -> Vec<u8> {
+        (0..self.groups).filter(|group| self.vips_of(*group).any(&is_used)).collect()
     }
 
-    fn listens(&self, vip: Addr, such: impl Fn(&ServiceConfig) -> bool) -> bool {
-        self.services.iter().any(|service| such(service) && service.has_vip(vip))
+    /// Each pool with the VIPs of the services that use it.
+    pub(super) fn pools_with_vips(&self) -> impl Iterator<Item = (&PoolConfig, BTreeSet<Addr>)> {
+        let mut by_pool = vec![BTreeSet::new(); self.pools.len()];
+        for service in &self.services {
+            let vips = self.vips.iter().map(|vip| Addr::from(vip.address));
+            let vips: Vec<Addr> = vips.filter(|vip| service.has_vip(*vip)).collect();
+            for pool in pools_of(service) {
+                if let Some(used) = by_pool.get_mut(usize::from(pool)) {
+                    used.extend(vips.iter().copied());
+                }
+            }
+        }
+        self.pools.iter().zip(by_pool)
     }
 
     /// A group's part of a pool. By hash the engine divides it among all shards.
-    pub(super) fn pool_of(&self, group: u8, index: usize) -> PoolConfig {
-        let mut pool = self.pools[index].clone();
+    pub(super) fn pool_of(
+        &self,
+        group: u8,
+        pool: &PoolConfig,
+        vips: &BTreeSet<Addr>,
+    ) -> PoolConfig {
+        let mut pool = pool.clone();
         if self.group_by != Some(GroupBy::Address) {
             return pool;
         }
         // A server's answers go to the group of the source address.
         pool.sources.retain(|source| self.announcer(*source) == group);
-        let users = self.groups_with(|service| uses(service, index));
+        let users = self.groups_at(|vip| vips.contains(&vip));
         if let Some(place) = users.iter().position(|user| *user == group) {
             // The parts add up to the limit exactly.
             for most in
@@ -90,10 +106,11 @@ impl Cluster {
     }
 }
 
-fn uses(service: &ServiceConfig, index: usize) -> bool {
-    let ServiceKind::Relay { pool } = service.kind else { return false };
-    let routed = service.clients.routes.iter().any(|route| usize::from(route.pool) == index);
-    routed || usize::from(pool) == index && !service.clients.routes_only
+/// The indices of the pools to which a service sends clients.
+fn pools_of(service: &ServiceConfig) -> Vec<u16> {
+    let ServiceKind::Relay { pool } = service.kind else { return Vec::new() };
+    let routed = service.clients.routes.iter().map(|route| route.pool);
+    routed.chain((!service.clients.routes_only).then_some(pool)).collect()
 }
 
 /// `groups`, `group_by` and `copies`.
@@ -147,9 +164,9 @@ pub fn together(cluster: &Cluster, node: &Node, check: &mut Checker) {
             format!("expected {groups} addresses of one IP version in cluster.vip, or \"hash\"");
         check.fail("cluster.group_by", format!("group {group} would have no address"), hint);
     }
-    for (index, pool) in cluster.pools.iter().enumerate() {
-        let users = cluster.groups_with(|service| uses(service, index));
-        users.iter().for_each(|group| sources(cluster, *group, index, check));
+    for (index, (pool, vips)) in cluster.pools_with_vips().enumerate() {
+        let users = cluster.groups_at(|vip| vips.contains(&vip));
+        users.iter().for_each(|group| sources(cluster, *group, index, &vips, check));
         let least = (u32::from(shards) * users.len() as u32).max(cluster.layout().shards.into());
         let lowest = pool.backends.iter().filter_map(|server| server.max_connections).min();
         if let Some(most) = lowest.filter(|most| *most < least) {
@@ -162,19 +179,19 @@ pub fn together(cluster: &Cluster, node: &Node, check: &mut Checker) {
 }
 
 /// A group needs a source of its own where the client's service address will not do.
-fn sources(cluster: &Cluster, group: u8, index: usize, check: &mut Checker) {
-    let (pool, own) = (&cluster.pools[index], cluster.pool_of(group, index).sources);
+fn sources(cluster: &Cluster, group: u8, index: usize, used: &BTreeSet<Addr>, check: &mut Checker) {
+    let pool = &cluster.pools[index];
+    let own = cluster.pool_of(group, pool, used).sources;
     let is_missed = |source: &&Addr| {
         let like = |other: &Addr| other.is_same_version(source);
-        let mut vips = cluster
-            .vips_of(group)
-            .filter(|vip| cluster.listens(*vip, |service| uses(service, index)));
+        let mut vips = cluster.vips_of(group).filter(|vip| used.contains(vip));
         // A name may lead to either IP version.
         pool.backends.iter().any(|server| !server.host.is_empty() || like(&server.endpoint.addr))
             && (pool.direct || vips.any(|vip| !like(&vip)))
             && !own.iter().any(like)
     };
-    if let Some(source) = pool.sources.iter().find(is_missed) {
+    let first_of_version = |ipv4| pool.sources.iter().find(|source| source.is_ipv4() == ipv4);
+    if let Some(source) = [true, false].into_iter().filter_map(first_of_version).find(is_missed) {
         let what =
             format!("group {group} can't connect from {source}, an address of another group");
         let hint =

@@ -7,6 +7,7 @@ mod addresses;
 mod checker;
 mod checks;
 mod clients;
+mod counts;
 mod direct;
 mod error;
 mod etcd;
@@ -35,14 +36,15 @@ pub mod witness;
 mod words;
 
 use std::{
+    io,
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
 };
 
 use engine::config::{PoolConfig, ServiceConfig, SourceLimits, TcpConfig};
-use hw_profiles::strict::{from_toml_with, read_text};
+use hw_profiles::strict::{self, Lines};
 use replication::KeyRing;
-use serde::Serialize;
+use serde::{Serialize, de::DeserializeOwned};
 use worker::checks::PoolCheck;
 
 pub use error::{ConfigError, Problem};
@@ -261,22 +263,25 @@ pub enum LogFormat {
     Json,
 }
 
-/// Reads and checks the file at `path`.
+/// Reads and checks the file at `path`. Appends a message to `warnings` for each ignored line of the
+/// file and its profile files, even if it returns an error.
 ///
 /// # Errors
 /// The file can't be read, is no TOML, has unknown or missing keys, or holds wrong values; all
 /// wrong values of a file are reported at once.
-pub fn load(path: &Path) -> Result<NodeConfig, ConfigError> {
-    let text = read_text(path).map_err(|source| ConfigError::Read { path: path.into(), source })?;
-    parse(&text, path)
+pub fn load(path: &Path, warnings: &mut Vec<String>) -> Result<NodeConfig, ConfigError> {
+    parse(&read_file(path)?, path, warnings)
 }
 
 /// [`load`] for checking a file: settings with which a node would start but not work are errors, too.
 ///
 /// # Errors
 /// As [`load`], and [`NodeConfig::doubts`].
-pub fn load_without_doubt(path: &Path) -> Result<NodeConfig, ConfigError> {
-    let config = load(path)?;
+pub fn load_without_doubt(
+    path: &Path,
+    warnings: &mut Vec<String>,
+) -> Result<NodeConfig, ConfigError> {
+    let config = load(path, warnings)?;
     match config.doubts.is_empty() {
         true => Ok(config),
         false => Err(ConfigError::Invalid { path: path.into(), problems: config.doubts }),
@@ -287,14 +292,35 @@ pub fn load_without_doubt(path: &Path) -> Result<NodeConfig, ConfigError> {
 ///
 /// # Errors
 /// As [`load`].
-pub fn parse(text: &str, path: &Path) -> Result<NodeConfig, ConfigError> {
-    let (file, lines) =
-        from_toml_with::<schema::NodeFile>(text, &path.display().to_string(), words::of_key)?;
+pub fn parse(
+    text: &str,
+    path: &Path,
+    warnings: &mut Vec<String>,
+) -> Result<NodeConfig, ConfigError> {
+    let (file, lines) = deserialize::<schema::NodeFile>(text, path, warnings)?;
+    counts::validate(&file).map_err(|problems| ConfigError::invalid(path, &lines, problems))?;
     let base = path.parent().unwrap_or(Path::new(""));
-    let profiles = Profiles::load(&file.node, base)
+    let profiles = Profiles::load(&file.node, base, warnings)
         .map_err(|problems| ConfigError::invalid(path, &lines, problems))?;
     let config = validate::validate(&file, base, profiles)
         .map_err(|problems| ConfigError::invalid(path, &lines, problems))?;
     let doubts = config.doubts.into_iter().map(|doubt| doubt.located(&lines)).collect();
     Ok(NodeConfig { doubts, ..config })
+}
+
+fn read_file(path: &Path) -> Result<String, ConfigError> {
+    strict::read_text(path).map_err(|source| match source.kind() {
+        io::ErrorKind::FileTooLarge => ConfigError::TooLarge { path: path.into(), source },
+        _ => ConfigError::Read { path: path.into(), source },
+    })
+}
+
+fn deserialize<T: DeserializeOwned>(
+    text: &str,
+    path: &Path,
+    warnings: &mut Vec<String>,
+) -> Result<(T, Lines), ConfigError> {
+    let name = path.display().to_string();
+    warnings.extend(strict::warnings::<T>(text, &name, words::of_key));
+    Ok(strict::from_toml_with(text, &name, words::of_key)?)
 }

@@ -36,9 +36,10 @@ impl Cluster {
         let shards = u32::from(self.shards) * u32::from(self.groups);
         let shards_of = |groups: Vec<u8>| u32::from(self.shards) * groups.len().max(1) as u32;
         let service = |service: &engine::config::ServiceConfig| {
-            let groups = self.groups_with(|other| other.name == service.name);
+            let groups = self.groups_at(|vip| service.has_vip(vip));
             limits::service_of_shard(service, shards_of(groups))
         };
+        let has_service = |vip| self.services.iter().any(|service| service.has_vip(vip));
         let mut isn_key = [0; 16];
         isn_key.copy_from_slice(&self.secret.derive("initial sequence numbers")[..16]);
         let blocks_per_mib = (1 << 20) / BLOCK_BYTES as u32;
@@ -51,8 +52,14 @@ impl Cluster {
             isn_key,
             tcp: self.tcp.clone(),
             services: self.services.iter().map(service).collect(),
-            sources: limits::sources_of_shard(&self.sources, shards_of(self.groups_with(|_| true))),
-            pools: (0..self.pools.len()).map(|pool| self.pool_of(group, pool)).collect(),
+            sources: limits::sources_of_shard(
+                &self.sources,
+                shards_of(self.groups_at(has_service)),
+            ),
+            pools: self
+                .pools_with_vips()
+                .map(|(pool, vips)| self.pool_of(group, pool, &vips))
+                .collect(),
             ..Default::default()
         }
     }

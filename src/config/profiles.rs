@@ -23,8 +23,12 @@ impl Profiles {
     ///
     /// # Errors
     /// No profile of that name, or a file that can't be used.
-    pub fn load(section: &NodeSection, base: &Path) -> Result<Self, Vec<Problem>> {
-        let lan = load("node", &section.profile, section.profile_file.as_deref(), base)?;
+    pub fn load(
+        section: &NodeSection,
+        base: &Path,
+        warnings: &mut Vec<String>,
+    ) -> Result<Self, Vec<Problem>> {
+        let lan = load("node", &section.profile, section.profile_file.as_deref(), base, warnings)?;
         let link = |(place, link): (usize, &LinkSection)| match (
             &link.profile,
             link.profile_file.as_deref(),
@@ -32,7 +36,7 @@ impl Profiles {
             (None, None) => Ok(lan.clone()),
             (name, file) => {
                 let key = link_key(place, section.link.0.len());
-                load(&key, name.as_ref().unwrap_or(&section.profile), file, base)
+                load(&key, name.as_ref().unwrap_or(&section.profile), file, base, warnings)
             }
         };
         let links = section.link.0.iter().enumerate().map(link).collect::<Result<_, _>>()?;
@@ -50,9 +54,16 @@ fn load(
     name: &str,
     file: Option<&str>,
     base: &Path,
+    warnings: &mut Vec<String>,
 ) -> Result<Profile, Vec<Problem>> {
     let path = file.map(|file| base.join(file));
-    hw_profiles::load(name, path.as_deref()).map_err(|error| {
+    let mut of_file = Vec::new();
+    let profile = hw_profiles::load_with_warnings(name, path.as_deref(), &mut of_file);
+    // Several ports may use the same file.
+    if of_file.first().is_some_and(|first| !warnings.contains(first)) {
+        warnings.append(&mut of_file);
+    }
+    profile.map_err(|error| {
         let (key, hint) = match (file, &error) {
             (Some(_), ProfileError::UnknownName { .. }) | (None, _) => {
                 ("profile", "`holdfast profiles` lists what there is".to_owned())

@@ -1,6 +1,7 @@
 //! `[[cluster.service]]`: from the file's words to the engine's service configuration.
 
 use std::{
+    collections::HashSet,
     net::IpAddr,
     path::{Path, PathBuf},
 };
@@ -8,8 +9,8 @@ use std::{
 use engine::{
     addr::Addr,
     config::{
-        CommitRule, CongestionControl, Keepalive, PoolConfig, PortRange, ServiceConfig,
-        ServiceKind, StreamLength, bounds,
+        CommitRule, CongestionControl, Keepalive, PortMap, PortRange, ServiceConfig, ServiceKind,
+        StreamLength, bounds,
     },
 };
 
@@ -17,6 +18,7 @@ use super::{
     Cidr, ContentRoot, Rule,
     checker::Checker,
     clients, limits,
+    pools::PoolIndex,
     schema::{Ports, ServiceSection},
 };
 
@@ -28,7 +30,7 @@ const HTTP_IDLE_US: u64 = 75_000_000;
 /// Silence after which a relay probes client and server.
 const RELAY_KEEPALIVE_US: u64 = 300_000_000;
 /// Ports of an address that services may take where there are relays: half of all.
-const MOST_PORTS: u32 = 1 << 15;
+const MOST_PORTS: u64 = 1 << 15;
 /// Connections for each client of a relay.
 const LEGS: u32 = 2;
 /// Probes without an answer before a connection is given up.
@@ -38,7 +40,7 @@ const KEEPALIVE_PROBES: u8 = 5;
 /// addresses, if these are right, and `rule` is its rule.
 pub fn services(
     sections: &[ServiceSection],
-    (vips, pools): (Option<&[Cidr]>, &[PoolConfig]),
+    (vips, pools): (Option<&[Cidr]>, &PoolIndex<'_>),
     rule: Rule,
     base: &Path,
     check: &mut Checker,
@@ -47,19 +49,18 @@ pub fn services(
     let mut services: Vec<ServiceConfig> = Vec::new();
     // One that is wrong in itself takes its name and ports, too.
     let mut listeners: Vec<ServiceConfig> = Vec::new();
+    let (mut names, mut ports) = (HashSet::new(), PortMap::default());
     for (index, section) in sections.iter().enumerate() {
         let key = format!("cluster.service[{index}]");
         let listener = listener(section, &key, vips, check);
-        for earlier in &listeners {
-            if let Some(port) = earlier.clash(&listener) {
-                let names = format!("\"{}\" and \"{}\"", earlier.name, listener.name);
-                let hint = "give each its own port, or its own vip";
-                check.fail(&format!("{key}.port"), format!("{names} both use port {port}"), hint);
-            }
-            let what = format!("\"{}\" is already the name of another service", section.name);
-            let hint = "give each its own name";
-            check.require(earlier.name != section.name, &format!("{key}.name"), what, hint);
+        if let Some((earlier, port)) = ports.insert(index, &listener) {
+            let both = format!("\"{}\" and \"{}\"", listeners[earlier].name, listener.name);
+            let hint = "give each its own port, or its own vip";
+            check.fail(&format!("{key}.port"), format!("{both} both use port {port}"), hint);
         }
+        let what = format!("\"{}\" is already the name of another service", section.name);
+        let hint = "give each its own name";
+        check.require(names.insert(&section.name), &format!("{key}.name"), what, hint);
         listeners.push(listener.clone());
         services.extend(service(section, listener, &key, (pools, rule), base, check, &mut roots));
     }
@@ -77,8 +78,8 @@ pub fn services(
 fn leave_ports(services: &[ServiceConfig], vips: &[Cidr], check: &mut Checker) {
     for vip in vips {
         let there = services.iter().filter(|service| service.has_vip(vip.address.into()));
-        let size = |range: PortRange| u32::from(range.last() - range.first()) + 1;
-        let count: u32 = there.flat_map(ServiceConfig::port_ranges).map(size).sum();
+        let size = |range: PortRange| u64::from(range.last() - range.first()) + 1;
+        let count: u64 = there.flat_map(ServiceConfig::port_ranges).map(size).sum();
         let what = format!("services listen on {count} ports of {}", vip.address);
         let hint =
             "expected at most 32768 if there is a relay, which needs ports to reach its servers";
@@ -114,7 +115,7 @@ fn listener(
         let what = format!("\"{text}\" is no address of the cluster");
         let hint = "name one of cluster.vip, without prefix length";
         check.require(vips.is_none_or(is_known), &format!("{key}.vip"), what, hint);
-        config.vips.extend(address.map(Addr::from));
+        config.vips.extend(address.filter(|_| vips.is_some_and(is_known)).map(Addr::from));
     }
     if config.vips.len() < section.vip.0.len() {
         // Nobody knows what it would be in the way of.
@@ -127,7 +128,7 @@ fn service(
     section: &ServiceSection,
     mut config: ServiceConfig,
     key: &str,
-    (pools, rule): (&[PoolConfig], Rule),
+    (pools, rule): (&PoolIndex<'_>, Rule),
     base: &Path,
     check: &mut Checker,
     roots: &mut Vec<ContentRoot>,

@@ -43,7 +43,7 @@ link = "10.78.0.2"
 
 /// Reads `text` as if it were `/etc/holdfast/node.toml`.
 pub fn read(text: &str) -> Result<NodeConfig, ConfigError> {
-    parse(text, Path::new("/etc/holdfast/node.toml"))
+    parse(text, Path::new("/etc/holdfast/node.toml"), &mut Vec::new())
 }
 
 /// [`GOOD`] with `old` replaced by `new`.

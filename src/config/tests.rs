@@ -7,7 +7,9 @@ mod relays;
 mod reload;
 mod replay;
 mod services;
+mod size;
 mod typing;
+mod warnings;
 
 use engine::config::{AtLimit, Rate, ServiceLimits};
 use engine::content::Content;

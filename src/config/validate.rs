@@ -1,11 +1,14 @@
 //! From what is written to what is meant: every value checked, every problem of a file reported
 //! at once.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::HashSet,
+    path::{Path, PathBuf},
+};
 
 use engine::config::{Ecn, TcpConfig};
 use hw_profiles::Profile;
-use replication::{KeyRing, MAX_LINKS, MAX_PEERS};
+use replication::KeyRing;
 
 use super::{
     Cluster, CommitSettings, ContentRoot, IngressSettings, KeySource, Lan, LinkSettings, Log,
@@ -160,7 +163,7 @@ fn cluster(
     let rule = commit.map_or(Rule::Swmu, |commit| commit.rule);
     let pools = pools::pools(&section.pools, vips.as_deref(), shards, check);
     let checks = checks::checks(&section.pools, &pools, base, check);
-    let known = (vips.as_deref(), &pools[..]);
+    let known = (vips.as_deref(), &pools::PoolIndex::new(&pools));
     let (services, roots) = services::services(&section.services, known, rule, base, check);
     services::relays(&section.services, max_connections, check);
     let services = direct::without_cookies(services, &section.services, &pools, check);
@@ -377,9 +380,6 @@ fn links(
     check: &mut Checker,
 ) -> Option<Vec<LinkSettings>> {
     let sections = &section.link.0;
-    let what = format!("has {}", sections.len());
-    let hint = format!("expected 1 to {MAX_LINKS} links");
-    check.require((1..=MAX_LINKS).contains(&sections.len()), "node.link", what, &hint);
     let mut links: Vec<LinkSettings> = Vec::new();
     for (place, section) in sections.iter().enumerate() {
         let key = link_key(place, sections.len());
@@ -422,9 +422,6 @@ fn commit(section: &CommitSection, check: &mut Checker) -> Option<CommitSettings
 }
 
 fn peers(sections: &[PeerSection], check: &mut Checker) -> Option<Vec<Peer>> {
-    let what = format!("has {}", sections.len());
-    let hint = format!("expected 1 to {MAX_PEERS} other nodes");
-    check.require((1..=MAX_PEERS).contains(&sections.len()), "peer", what, &hint);
     let peer = |(place, section)| peer(section, &peer_key(place, sections.len()), check);
     sections.iter().enumerate().map(peer).collect()
 }
@@ -460,10 +457,10 @@ fn frames(key: &str, mtu: u16, profile: &Profile, check: &mut Checker) {
 fn workers(cluster: &Cluster, node: &Node, check: &mut Checker) {
     let hint = "expected at least one core number, e.g. cores = [1]";
     check.require(!node.cores.is_empty(), "node.cores", "is empty", hint);
-    for (index, core) in node.cores.iter().enumerate() {
+    let mut seen = HashSet::new();
+    for core in &node.cores {
         let what = format!("core {core} is listed twice");
-        let fresh = !node.cores[..index].contains(core);
-        check.require(fresh, "node.cores", what, "give every worker a core of its own");
+        check.require(seen.insert(core), "node.cores", what, "give every worker a core of its own");
     }
     let what = format!("{} cores but only {} shards", node.cores.len(), cluster.shards);
     let hint = "raise cluster.shards (on both nodes) or list fewer cores";

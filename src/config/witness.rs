@@ -2,15 +2,14 @@
 
 use std::path::Path;
 
-use hw_profiles::strict::{from_toml_with, read_text};
-
 use super::{
     ConfigError, Log,
     checker::Checker,
+    deserialize, read_file,
     register::{self, Raft},
     schema::WitnessFile,
     types::Secret,
-    validate, words,
+    validate,
 };
 
 /// A checked `witness.toml`.
@@ -22,18 +21,20 @@ pub struct WitnessConfig {
     pub log: Log,
 }
 
-/// Reads and checks the file at `path`.
+/// Reads and checks the file at `path`, with the same warnings as [`super::load`].
 ///
 /// # Errors
 /// As [`super::load`].
-pub fn load(path: &Path) -> Result<WitnessConfig, ConfigError> {
-    let text = read_text(path).map_err(|source| ConfigError::Read { path: path.into(), source })?;
-    parse(&text, path)
+pub fn load(path: &Path, warnings: &mut Vec<String>) -> Result<WitnessConfig, ConfigError> {
+    parse(&read_file(path)?, path, warnings)
 }
 
-fn parse(text: &str, path: &Path) -> Result<WitnessConfig, ConfigError> {
-    let (file, lines) =
-        from_toml_with::<WitnessFile>(text, &path.display().to_string(), words::of_key)?;
+fn parse(
+    text: &str,
+    path: &Path,
+    warnings: &mut Vec<String>,
+) -> Result<WitnessConfig, ConfigError> {
+    let (file, lines) = deserialize::<WitnessFile>(text, path, warnings)?;
     let base = path.parent().unwrap_or(Path::new(""));
     let mut check = Checker::default();
     let cluster = check.name("cluster.name", &file.cluster.name);
@@ -70,7 +71,7 @@ name = "w"
 "#;
 
     fn read(text: &str) -> Result<WitnessConfig, ConfigError> {
-        parse(text, Path::new("/etc/holdfast/witness.toml"))
+        parse(text, Path::new("/etc/holdfast/witness.toml"), &mut Vec::new())
     }
 
     #[test]

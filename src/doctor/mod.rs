@@ -38,10 +38,10 @@ use system::System;
 /// # Errors
 /// The configuration can't be used, or standard output can't be written.
 pub fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
-    let config = match &args.config {
-        Some(path) => Some(config::load(path).context("the configuration is wrong")?),
-        None => None,
-    };
+    let mut ignored = Vec::new();
+    let config = args.config.as_ref().map(|path| config::load(path, &mut ignored)).transpose();
+    crate::warnings::print(&ignored);
+    let config = config.context("the configuration is wrong")?;
     let system = System::default();
     let mut report = Report::default();
     let done = match (&args.config, &config) {

@@ -46,6 +46,7 @@ use crate::{
     config::{self, NodeConfig},
     content_loader, machine,
     reload::in_words,
+    warnings,
 };
 pub use logging::install as install_log;
 use member::LocalMember;
@@ -60,11 +61,15 @@ use reload::Readings;
 /// # Errors
 /// The configuration is wrong, the content can't be loaded, or a device can't be had.
 pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
-    let config = config::load(&args.config).context("the configuration is wrong")?;
+    let mut ignored = Vec::new();
+    let config = config::load(&args.config, &mut ignored)
+        .inspect_err(|_| warnings::print(&ignored))
+        .context("the configuration is wrong")?;
     // Before any other thread: all of them must leave these signals to the one that waits.
     let mut signals = Signals::catch()?;
     let log = Arc::new(logging::install(&config.log, args.log_level.as_deref())?);
     process::abort_on_panic();
+    warnings::log(&ignored);
     // First of all: a second run of the same node ends here, before it touches a device. Questions
     // wait until the node can answer.
     let socket = AdminSocket::bind(&config.admin_socket)?;

@@ -107,23 +107,28 @@ impl Readings {
         self.of(number).config.cluster.pools.clone()
     }
 
-    /// Reads the files again, checks them, and offers them to the other nodes.
+    /// Reads the files again, checks them, and offers them to the other nodes. Appends the warnings
+    /// about them to `warnings`, even if it returns an error.
     ///
     /// # Errors
     /// They are wrong, or change what cannot change; or a poll loop did not answer.
-    pub fn reload(self: &Arc<Self>, node: &impl Running) -> Result<ReloadReport, Declined> {
+    pub fn reload(
+        self: &Arc<Self>,
+        node: &impl Running,
+        warnings: &mut Vec<String>,
+    ) -> Result<ReloadReport, Declined> {
         let _one = self.one.lock().unwrap_or_else(PoisonError::into_inner);
         let current = self.of(node.look(0)?.0.current);
-        let new = self.read_again(&current).map_err(Declined::Conflict)?;
+        let new = self.read_again(&current, warnings).map_err(Declined::Conflict)?;
         let (config, content) = (&new.config, &new.content);
         let offer = Offer {
             config: config.manifest(),
             content: content_manifest(content),
             older: config.older(content),
         };
-        let changes = difference(current.config.manifest().text(), offer.config.text())
-            + &difference(content_manifest(&current.content).text(), offer.content.text());
         let held = [current.config.manifest(), content_manifest(&current.content)];
+        let changes = difference(held[0].text(), offer.config.text())
+            + &difference(held[1].text(), offer.content.text());
         let holds = offer.digests() == held.map(|manifest| *manifest.digest());
         let number = offer.number();
         let checks = Findings::new(&config.cluster.checks, &config.cluster.pools);
@@ -147,8 +152,8 @@ impl Readings {
     }
 
     /// Reads the files; fails if the changes need a restart.
-    fn read_again(&self, current: &Reading) -> Result<Reading, String> {
-        let config = config::load(&self.path).map_err(|error| error.to_string())?;
+    fn read_again(&self, current: &Reading, warnings: &mut Vec<String>) -> Result<Reading, String> {
+        let config = config::load(&self.path, warnings).map_err(|error| error.to_string())?;
         if let Some(log) = self.log.upgrade() {
             log.change_level(&config.log);
         }
@@ -160,7 +165,8 @@ impl Readings {
                 fixed.trim_end()
             ));
         }
-        config.doubts.iter().for_each(|doubt| warn!("{}:{doubt}", self.path.display()));
+        warnings
+            .extend(config.doubts.iter().map(|doubt| format!("{}:{doubt}", self.path.display())));
         for group in 0..config.cluster.groups {
             let running = current.config.cluster.engine(group);
             running.may_become(&config.cluster.engine(group)).map_err(|error| error.to_string())?;
@@ -241,6 +247,7 @@ fn wait(node: &impl Running, number: u64, changes: String) -> Result<ReloadRepor
                 changes,
                 waits_for: view.waits_for.iter().map(ToString::to_string).collect(),
                 differs: view.differs.iter().map(refusal).collect(),
+                ..ReloadReport::default()
             });
         }
         thread::sleep(LOOK);

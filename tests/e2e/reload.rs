@@ -96,3 +96,17 @@ fn services_and_files_change_and_no_connection_ends() {
     std::fs::write(stop, "").unwrap();
     clients.into_iter().for_each(|client| drop(client.must_succeed()));
 }
+
+#[test]
+fn reload_reports_ignored_lines() {
+    let lab = Lab::up().patient();
+    lab.run(&["start"]);
+    let path = lab.www().with_file_name("a.toml");
+    let titled = format!("encryption none\n{}", std::fs::read_to_string(&path).unwrap());
+    for (more, expected) in [("", 0), ("\n[unknown]\n", 1)] {
+        std::fs::write(&path, titled.clone() + more).unwrap();
+        let (code, text) = reload(&lab, "a");
+        assert_eq!(code, Some(expected), "{text}");
+        assert!(text.contains("a.toml:1: ignored the line \"encryption none\""), "{text}");
+    }
+}

@@ -481,6 +481,9 @@ pub struct ReloadReport {
     pub waits_for: Vec<String>,
     /// Nodes in sync that have read something else.
     pub differs: Vec<ReloadRefusal>,
+    /// Warnings about the configuration, such as ignored lines. Each starts with the file and line.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// What another node has read instead.

@@ -372,7 +372,7 @@ fn files_are_read_as_editors_and_pages_leave_them() {
     let path = folder.path().join("node.toml");
     let read = |bytes: &[u8]| -> Result<NodeConfig, ConfigError> {
         fs::write(&path, bytes).unwrap();
-        load(&path)
+        load(&path, &mut Vec::new())
     };
     let meant = read(BASE.as_bytes()).unwrap().manifest();
     let utf16 = |unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
@@ -433,7 +433,8 @@ fn a_profile_file_has_a_line_for_each_problem() {
     let node = typed("#node", "profile_file = \"site.toml\"");
     let read = |text: &str| {
         fs::write(folder.path().join("site.toml"), text).unwrap();
-        parse(&node, &folder.path().join("node.toml")).map_err(|error| error.to_string())
+        parse(&node, &folder.path().join("node.toml"), &mut Vec::new())
+            .map_err(|error| error.to_string())
     };
     let config =
         read("\u{feff}Our cards\r\n\r\nburst_size = “16”\r\n[idle]\r\nsleep_us = \"1ms\"\r\n");
@@ -454,8 +455,9 @@ fn a_server_that_no_router_leads_to_is_refused_at_the_check_alone() {
     let path = folder.path().join("node.toml");
     let refused = |text: &str| {
         fs::write(&path, text).unwrap();
-        let starts = load(&path).unwrap();
-        let refused = load_without_doubt(&path).err().map(|error| error.to_string());
+        let starts = load(&path, &mut Vec::new()).unwrap();
+        let refused =
+            load_without_doubt(&path, &mut Vec::new()).err().map(|error| error.to_string());
         assert_eq!(starts.doubts.len(), usize::from(refused.is_some()));
         refused
     };
@@ -482,9 +484,9 @@ fn witness_and_keys_are_read_like_the_node() {
         "ab".repeat(32)
     );
     fs::write(&path, text.replace('\n', "\r\n")).unwrap();
-    assert_eq!(witness::load(&path).unwrap().raft.others.len(), 2);
+    assert_eq!(witness::load(&path, &mut Vec::new()).unwrap().raft.others.len(), 2);
     fs::write(&path, text.replace("“raft”", "“pair”")).unwrap();
-    let message = witness::load(&path).unwrap_err().to_string();
+    let message = witness::load(&path, &mut Vec::new()).unwrap_err().to_string();
     assert!(message.contains("witness.toml:6: register.kind: "), "{message}");
 
     let two = format!("{}\n\n{}\n", "cd".repeat(32), "ab".repeat(32));
@@ -500,7 +502,7 @@ fn witness_and_keys_are_read_like_the_node() {
     for form in forms {
         fs::write(&keys, form).unwrap();
         assert_eq!(read_text(&keys).unwrap().matches("cd").count(), 32);
-        let config = parse(&node, &folder.path().join("node.toml")).unwrap();
+        let config = parse(&node, &folder.path().join("node.toml"), &mut Vec::new()).unwrap();
         assert_eq!(config.keys.ids().count(), 2);
     }
 }

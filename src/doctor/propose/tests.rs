@@ -81,7 +81,7 @@ fn paste(lines: &str) -> NodeConfig {
     let (_, peer) = own.split_once("[peer]").unwrap();
     let secret = format!("secret = \"{}\"", "0f".repeat(32));
     let text = format!("{}{lines}\n[peer]{peer}", shared.replace("secret = \"\"", &secret));
-    parse(&text, Path::new("/etc/holdfast/node.toml"))
+    parse(&text, Path::new("/etc/holdfast/node.toml"), &mut Vec::new())
         .unwrap_or_else(|error| panic!("{error}\n{text}"))
 }
 

@@ -232,10 +232,19 @@ impl AdminSource for Sources {
         let keys = self.keys.file.as_ref().map(|_| self.reload_keys(false)).transpose();
         let keys = keys.map_err(|error| Declined::Conflict(format!("the keys stay: {error}")));
         // Neither waits for the other: a corrected file must be read.
-        match (self.readings.reload(self), keys) {
+        let mut warnings = Vec::new();
+        let result = match (self.readings.reload(self, &mut warnings), keys) {
             (Ok(report), keys) => keys.map(|_| report),
             (Err(error), Ok(_)) => Err(error),
             (Err(error), Err(keys)) => Err(Declined::Conflict(format!("{error}\n{keys}"))),
+        };
+        crate::warnings::log(&warnings);
+        match result {
+            Ok(report) => Ok(ReloadReport { warnings, ..report }),
+            Err(Declined::Conflict(error)) => {
+                Err(Declined::Conflict(crate::warnings::appended(&error, &warnings)))
+            }
+            Err(error) => Err(error),
         }
     }
 

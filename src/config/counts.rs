@@ -1,0 +1,37 @@
+//! Limits on the length of lists. They are checked first, because the time and memory that the other
+//! checks need depend on them.
+
+use replication::{MAX_LINKS, MAX_PEERS};
+use worker::MAX_VIPS;
+
+use super::{checker::Checker, error::Problem, pools, schema::NodeFile};
+
+/// The engine indexes services and pools with 16 bits.
+const MAX_INDEXED: usize = u16::MAX as usize;
+/// Backends of all pools together. The file size does not bound them: `servers` multiplies an entry.
+const MAX_BACKENDS: usize = 1 << 17;
+
+/// Checks the length of the lists in `file`.
+///
+/// # Errors
+/// One problem for each list that is too short or too long.
+pub fn validate(file: &NodeFile) -> Result<(), Vec<Problem>> {
+    let cluster = &file.cluster;
+    let backends = cluster.pools.iter().map(pools::backend_count).sum();
+    let mut check = Checker::default();
+    for (key, count, min, max, items) in [
+        ("cluster.vip", cluster.vip.len(), 0, MAX_VIPS, "addresses"),
+        ("cluster.service", cluster.services.len(), 0, MAX_INDEXED, "services"),
+        ("cluster.pool", cluster.pools.len(), 0, MAX_INDEXED, "pools"),
+        ("cluster.pool", backends, 0, MAX_BACKENDS, "backends in all pools"),
+        ("node.link", file.node.link.0.len(), 1, MAX_LINKS, "links"),
+        ("peer", file.peer.0.len(), 1, MAX_PEERS, "other nodes"),
+    ] {
+        let hint = match min {
+            0 => format!("expected at most {max} {items}"),
+            _ => format!("expected {min} to {max} {items}"),
+        };
+        check.require((min..=max).contains(&count), key, format!("has {count} {items}"), &hint);
+    }
+    if check.problems.is_empty() { Ok(()) } else { Err(check.problems) }
+}

@@ -1,0 +1,27 @@
+//! Shows warnings about configuration files to the operator.
+
+use std::io::{self, Write};
+
+use tracing::warn;
+
+/// Prints to standard error, for commands that have no log or have not installed it yet.
+pub fn print(warnings: &[String]) {
+    for warning in warnings {
+        // A closed standard error must not fail the command.
+        let _ = writeln!(io::stderr(), "{}", line(warning));
+    }
+}
+
+/// Writes to the log of a node or witness.
+pub fn log(warnings: &[String]) {
+    warnings.iter().for_each(|warning| warn!("{warning}"));
+}
+
+/// An error message followed by warnings, one on each line.
+pub fn appended(error: &str, warnings: &[String]) -> String {
+    warnings.iter().fold(error.to_owned(), |text, warning| text + "\n" + &line(warning))
+}
+
+fn line(warning: &str) -> String {
+    format!("warning: {warning}")
+}
