@@ -1,6 +1,7 @@
 //! A node comes back and is given the state.
 
 use super::*;
+use crate::order::Order;
 
 /// Node a has died, b serves alone and hears a run of a that has just begun.
 fn came_back() -> Pair {
@@ -90,6 +91,31 @@ fn spare_that_is_left_alone_serves_afresh_and_gives_way_to_who_has_the_state() {
     let role = pair.role(0);
     assert!(matches!(role, Role::Spare | Role::Joining), "what it served was its own: {role:?}");
     assert!(matches!(pair.role(1), Role::Primary(_)));
+}
+
+#[test]
+fn spare_and_restarted_primary_form_a_pair_in_a_later_epoch() {
+    let mut pair = came_back();
+    let before = pair.directives[0].unwrap().epoch;
+    pair.members[0].as_mut().unwrap().order(pair.now_us, &Order::Drain).unwrap();
+    pair.run_ms(20);
+    pair.members[1] =
+        Some(Member::new(MemberConfig::default(), identity("b", 8), pair.now_us).unwrap());
+    pair.run_ms(50);
+    pair.members[0].as_mut().unwrap().order(pair.now_us, &Order::Undrain).unwrap();
+    for _ in 0..50 {
+        pair.run_ms(1);
+        // A poll loop runs more often than heartbeats arrive.
+        let in_flight = std::mem::take(&mut pair.sent);
+        pair.poll_once();
+        pair.sent.splice(..0, in_flight);
+    }
+    assert_eq!((pair.role(0), pair.role(1)), (Role::Primary(GateMode::Confirmed), Role::Backup));
+    assert_eq!(pair.directives[0].unwrap().epoch, before.next());
+    let reason = SpareReason::Superseded;
+    assert!(
+        !pair.happened(0, |e| matches!(e, Event::BecameSpare { reason: r, .. } if *r == reason))
+    );
 }
 
 #[test]
