@@ -14,6 +14,8 @@ pub struct Checker {
     pub history: History,
     /// The highest epoch that was served in.
     epoch: Epoch,
+    /// Clients rely on the state, and no fault has happened since that could have destroyed it.
+    pub state_must_survive: bool,
     was_spare_for_good: [bool; 2],
     was: [Option<Role>; 2],
     overlap_since_us: Option<u64>,
@@ -49,6 +51,15 @@ impl Checker {
             role == Role::Primary(GateMode::Open) && !silent && quiesce == 0
         };
         assert!(nodes.iter().flatten().filter(|node| is_open(node)).count() < 2, "two open gates");
+    }
+
+    /// With a fence, a gate is open only if the peer is off or has no role.
+    pub fn open_gate_is_alone(&self, nodes: [Option<&Node>; 2]) {
+        let [Some(a), Some(b)] = nodes else { return };
+        for (one, other) in [(a, b), (b, a)] {
+            let is_open = one.directive.role == Role::Primary(GateMode::Open);
+            assert!(!is_open || !other.is_holder(), "a gate is open beside an unfenced peer");
+        }
     }
 
     /// A node that held a role and lost it gets one again only by joining: it is backup then, or

@@ -46,6 +46,13 @@ impl History {
         State { branch: root, count: 0 }
     }
 
+    /// An empty state that shares nothing with any other.
+    pub fn begin_apart(&mut self) -> State {
+        let root = self.branches.len();
+        self.branches.push(Branch { parent: None, root });
+        State { branch: root, count: 0 }
+    }
+
     /// The same state, whose further inputs are its own.
     pub fn fork(&mut self, state: State) -> State {
         let root = self.branches[state.branch].root;

@@ -7,6 +7,8 @@
 mod checker;
 mod clock;
 mod etcd;
+mod fence;
+mod fenced;
 mod history;
 mod in_etcd;
 mod quorum;

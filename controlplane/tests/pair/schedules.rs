@@ -1,4 +1,4 @@
-//! Short schedules, dense with faults, over voters and over etcd: the many that a claim of safety needs.
+//! Short schedules, dense with faults, over voters, etcd and a fence: the many that a claim of safety needs.
 //!
 //! `PAIR_SCHEDULES=1000000 cargo test --release -p controlplane --test pair schedules` runs so many, on all
 //! cores; `PAIR_BASE=n` says which seed is the first.
@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use contract::{GateMode, Role};
 use controlplane::{MemberConfig, Order};
 
+use crate::fence::Behavior;
 use crate::switchover::SWITCHOVER;
 use crate::world::{Fault, Side, Tally, World};
 
@@ -29,6 +30,12 @@ const REGRESSIONS_OVER_ETCD: [u64; 1] = [
     // The same.
     11_521,
 ];
+const REGRESSIONS_WITH_A_FENCE: [u64; 1] = [
+    // Started afresh in epoch 1, and was superseded by the old view of a peer that held nothing.
+    7_791,
+];
+/// The worker counts of both nodes. A primary with more workers cannot follow its successor.
+const WORKERS: [[u16; 2]; 5] = [[1, 1], [1, 1], [2, 1], [1, 1], [1, 2]];
 const SIDES: [Side; 2] = [Side::A, Side::B];
 
 #[test]
@@ -39,6 +46,11 @@ fn dense_faults_break_no_promise() {
 #[test]
 fn dense_faults_over_etcd_break_no_promise() {
     run_many(World::with_etcd, &REGRESSIONS_OVER_ETCD);
+}
+
+#[test]
+fn dense_faults_with_a_fence_break_no_promise() {
+    run_many(World::with_fence, &REGRESSIONS_WITH_A_FENCE);
 }
 
 fn run_many(make: fn(u64) -> World, regressions: &[u64]) {
@@ -95,6 +107,7 @@ fn schedule(seed: u64, world: &mut World) {
         lone_start_us: 40 * heartbeat_us,
         ..MemberConfig::default()
     };
+    world.workers = WORKERS[seed as usize % WORKERS.len()];
     world.step_us = 500;
     world.checks_overlap = false;
     world.drift_ppm = [0, 200, 50_000, 300_000][world.random(0, 3) as usize];
@@ -106,7 +119,9 @@ fn schedule(seed: u64, world: &mut World) {
         world.latest_us = latest_us;
     }
     let loss_percent = world.loss_percent * 3;
-    world.store().lose(loss_percent, latest_us);
+    if world.has_store() {
+        world.store().lose(loss_percent, latest_us);
+    }
     // Most are short. Some faults show only after a time.
     let (faults, pauses_us) = match world.random(0, 7) {
         0 => (12, [300, 8_000, 60_000, 180_000]),
@@ -157,6 +172,12 @@ fn disturb(world: &mut World) {
     let a_to_b = world.random(0, 1) == 0;
     let b_to_a = !a_to_b || world.random(0, 2) > 0;
     match world.random(0, 25) {
+        3 | 11..=13 if world.has_fence() => change_fence(world, side),
+        8..=10 if world.has_fence() => {
+            world.inflict(Fault::LinkDown { a_to_b, b_to_a });
+            world.run_random_us(0, 2 * world.config.detection_timeout_us);
+            world.inflict(Fault::LanDown { a_to_b: from > 0, b_to_a: to > 0 });
+        }
         0 | 1 => world.inflict(Fault::Freeze(side, length_us)),
         2 => world.inflict(Fault::FreezeLoop(side, length_us)),
         3 => {
@@ -193,6 +214,20 @@ fn disturb(world: &mut World) {
     }
 }
 
+/// The node's fence command becomes slow, fails, or starts too early.
+fn change_fence(world: &mut World, side: Side) {
+    let mut duration_us = || {
+        let most_us = [2_000, 40_000, 400_000][world.random(0, 2) as usize];
+        world.random(0, most_us)
+    };
+    let (delay_us, off_after_us, exits_after_us) = (duration_us(), duration_us(), duration_us());
+    let off_after_us = (world.random(0, 2) > 0).then_some(off_after_us);
+    let times_out = world.random(0, 7) == 0;
+    let behavior = Behavior { delay_us, off_after_us, exits_after_us, times_out };
+    world.note(format!("fence of {side:?}: {behavior:?}"));
+    world.fences().behavior[side as usize] = behavior;
+}
+
 /// Some of what is broken works again.
 fn mend(world: &mut World) {
     for side in SIDES {
@@ -200,13 +235,13 @@ fn mend(world: &mut World) {
             world.start(side);
         }
     }
-    if !world.store().other_runs() && world.random(0, 1) == 0 {
+    if world.has_store() && !world.store().other_runs() && world.random(0, 1) == 0 {
         world.note("the witness, or etcd, starts");
         world.store().run_other(true);
     }
     match world.random(0, 15) {
         0..=2 => world.inflict(Fault::Heal),
-        3 | 4 => world.store().heal(),
+        3 | 4 if world.has_store() => world.store().heal(),
         5 => world.recover(),
         _ => {}
     }
@@ -216,8 +251,13 @@ fn recover(world: &mut World) {
     world.recover();
     world.latest_us = 0;
     world.loss_percent = 0;
-    world.store().lose(0, USUAL_LATEST_US);
+    if world.has_store() {
+        world.store().lose(0, USUAL_LATEST_US);
+    }
     world.run_us(500_000);
+    if world.has_fence() {
+        restart_after_fencing(world);
+    }
     SIDES.iter().for_each(|side| world.order(*side, Order::Undrain));
     let serves = |world: &World| {
         let is_primary =
@@ -225,6 +265,18 @@ fn recover(world: &mut World) {
         SIDES.iter().filter(is_primary).count() == 1
     };
     assert!(world.run_until(10_000_000, serves), "somebody serves again");
+}
+
+/// An operator restarts the nodes that were switched off, or that a long stall has left in quarantine.
+fn restart_after_fencing(world: &mut World) {
+    world.fences().behavior = [Behavior::WORKING; 2];
+    world.run_us(1_500_000);
+    for side in SIDES {
+        if world.runs(side) && world.silent(side) {
+            world.inflict(Fault::Crash(side));
+        }
+    }
+    world.recover();
 }
 
 fn is_pair(world: &World) -> bool {

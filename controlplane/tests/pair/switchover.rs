@@ -4,7 +4,7 @@ use contract::{GateMode, Role};
 use controlplane::Order;
 
 use crate::world::{Fault, Side, World};
-use crate::{assert_solo, for_seeds, formed};
+use crate::{assert_solo, for_seeds, for_worlds, formed};
 
 const PAIRED: Role = Role::Primary(GateMode::Confirmed);
 pub const SWITCHOVER: Order = Order::Switchover { to: None };
@@ -117,4 +117,57 @@ fn a_peer_with_another_log_may_fail_while_it_takes_the_state() {
         world.run_us(400_000);
         assert_solo(world, a);
     });
+}
+
+/// Cuts the primary off from its peer and from the register.
+fn isolate_primary(world: &mut World) {
+    world.inflict(Fault::LinkDown { a_to_b: true, b_to_a: true });
+    world.inflict(Fault::LanDown { a_to_b: true, b_to_a: true });
+    if world.has_store() {
+        world.store().isolate(Side::A as usize);
+    }
+}
+
+fn serves_alone(world: &World, side: Side) -> bool {
+    world.role(side) == Role::Primary(GateMode::Open)
+}
+
+#[test]
+fn primary_never_mistakes_a_takeover_for_its_switchover() {
+    for make in [World::with_witness, World::with_etcd] {
+        for_worlds(24, make, |world| {
+            world.workers = [world.random(1, 3) as u16, 1];
+            let (a, b) = formed(world);
+            world.order(a, SWITCHOVER);
+            isolate_primary(world);
+            assert!(world.run_until(2_000_000, |world| serves_alone(world, b)));
+            // It learns the new view from the register, and nothing from its peer.
+            world.recover_register();
+            assert!(world.run_until(2_000_000, |world| world.role(a) == Role::Spare));
+            assert_solo(world, b);
+        });
+    }
+}
+
+#[test]
+fn partition_during_a_switchover_by_snapshots_loses_nothing() {
+    for make in [World::new, World::with_fence, World::with_witness, World::with_etcd] {
+        for_worlds(40, make, |world| {
+            let (a, b) = (Side::A, Side::B);
+            world.log_versions = [1, 2];
+            world.start(a);
+            world.start(b);
+            assert!(world.run_until(3_000_000, |world| serves_alone(world, a)));
+            world.run_us(50_000);
+            world.order(a, SWITCHOVER);
+            assert!(world.run_until(500_000, |world| world.has_restored(b)));
+            world.run_random_us(0, 1_500);
+            isolate_primary(world);
+            world.run_random_us(100_000, 400_000);
+            world.recover();
+            world.run_us(1_500_000);
+            assert!(serves_alone(world, a) != serves_alone(world, b));
+            assert_eq!(world.tally.fresh_starts, 1, "the connections survive");
+        });
+    }
 }

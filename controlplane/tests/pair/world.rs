@@ -14,6 +14,7 @@ use controlplane::{
 use crate::checker::Checker;
 use crate::clock::Clock;
 use crate::etcd::Etcd;
+use crate::fence::{Fences, PowerOff};
 use crate::history::State;
 use crate::store::Store;
 use crate::trio::Trio;
@@ -101,6 +102,7 @@ pub struct Tally {
     pub handovers: u64,
     pub rejoins: u64,
     pub fresh_starts: u64,
+    pub power_offs: u64,
     pub simulated_ms: u64,
 }
 
@@ -110,6 +112,7 @@ impl Tally {
         self.handovers += other.handovers;
         self.rejoins += other.rejoins;
         self.fresh_starts += other.fresh_starts;
+        self.power_offs += other.power_offs;
         self.simulated_ms += other.simulated_ms;
     }
 }
@@ -134,6 +137,7 @@ pub struct World {
     pub tally: Tally,
     /// Of the runs that start from now on.
     pub log_versions: [u16; 2],
+    pub workers: [u16; 2],
     random: u64,
     runs: u64,
     nodes: [Option<Node>; 2],
@@ -145,6 +149,7 @@ pub struct World {
     checker: Checker,
     /// Who keeps the register, if not the pair.
     store: Option<Store>,
+    fences: Option<Fences>,
 }
 
 impl World {
@@ -162,6 +167,7 @@ impl World {
             journal: Vec::new(),
             tally: Tally::default(),
             log_versions: [1; 2],
+            workers: [1; 2],
             random: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5bd1_e995,
             runs: 0,
             nodes: [None, None],
@@ -170,6 +176,7 @@ impl World {
             down: [[false; 2]; 2],
             checker: Checker::default(),
             store: None,
+            fences: None,
         }
     }
 
@@ -181,6 +188,19 @@ impl World {
     /// A world whose register is in etcd.
     pub fn with_etcd(seed: u64) -> World {
         World { store: Some(Store::Etcd(Etcd::new(seed))), ..World::new(seed) }
+    }
+
+    /// A world whose nodes can switch each other off.
+    pub fn with_fence(seed: u64) -> World {
+        World { fences: Some(Fences::new()), ..World::new(seed) }
+    }
+
+    pub fn has_fence(&self) -> bool {
+        self.fences.is_some()
+    }
+
+    pub fn fences(&mut self) -> &mut Fences {
+        self.fences.as_mut().expect("a world with a fence")
     }
 
     pub fn has_store(&self) -> bool {
@@ -234,12 +254,13 @@ impl World {
             log_version: self.log_versions[side as usize],
             link_version: 1,
             snapshot_version: 1,
-            workers: 1,
+            workers: self.workers[side as usize],
             older: None,
         };
-        let register = match &mut self.store {
-            Some(store) => AnyRegister::Quorum(store.start_node(side as usize)),
-            None => AnyRegister::Pair(PairRegister::default()),
+        let register = match (&mut self.store, &mut self.fences) {
+            (Some(store), _) => AnyRegister::Quorum(store.start_node(side as usize)),
+            (None, Some(fences)) => AnyRegister::Fenced(fences.start_node(side)),
+            (None, None) => AnyRegister::Pair(PairRegister::default()),
         };
         if let Some(store) = &mut self.store {
             store.drift(side as usize, drift_ppm);
@@ -304,7 +325,17 @@ impl World {
     }
 
     fn crash(&mut self, side: Side) {
+        if self.runs(side) && self.role(side) != Role::Spare {
+            self.checker.state_must_survive = false;
+        }
+        self.stop(side);
+    }
+
+    fn stop(&mut self, side: Side) {
         self.nodes[side as usize] = None;
+        if let Some(fences) = &mut self.fences {
+            fences.crash(side);
+        }
         if let Some(store) = &mut self.store {
             store.crash(side as usize);
         }
@@ -345,6 +376,11 @@ impl World {
         self.node(side).directive.silent
     }
 
+    /// Whether the node is joining and has restored the snapshots.
+    pub fn has_restored(&self, side: Side) -> bool {
+        self.role(side) == Role::Joining && self.node(side).restored
+    }
+
     /// An operator's order, which may be refused.
     pub fn order(&mut self, side: Side, order: Order) {
         let now_us = self.now_us;
@@ -368,6 +404,7 @@ impl World {
             self.now_us += self.step_us;
             self.deliver();
             self.vote();
+            self.fence();
             for side in [Side::A, Side::B] {
                 self.poll_once(side);
             }
@@ -394,8 +431,33 @@ impl World {
             self.checker.one_primary(self.now_us, awake, works);
         }
         self.checker.no_spares_rise(awake);
+        let nodes = self.nodes.each_ref().map(Option::as_ref);
         if self.has_store() {
-            self.checker.one_open_gate(self.nodes.each_ref().map(Option::as_ref));
+            self.checker.one_open_gate(nodes);
+        }
+        if self.has_fence() {
+            self.checker.open_gate_is_alone(nodes);
+        }
+    }
+
+    fn fence(&mut self) {
+        if !self.has_fence() {
+            return;
+        }
+        let now_us = self.now_us;
+        while let Some(PowerOff { target, by_holder, .. }) = self.fences().next_power_off(now_us) {
+            self.note(format!("{target:?} is switched off"));
+            self.tally.power_offs += 1;
+            // A node that holds the state must keep it when it switches its peer off.
+            if by_holder && self.runs(target.other()) {
+                self.stop(target);
+            } else {
+                self.crash(target);
+            }
+        }
+        for side in [Side::A, Side::B] {
+            let is_holder = self.nodes[side as usize].as_ref().is_some_and(Node::is_holder);
+            self.fences().step(now_us, side, is_holder);
         }
     }
 
@@ -431,7 +493,16 @@ impl World {
             self.checker.started(side);
             began = epoch;
         }
-        let state = self.checker.history.begin(began);
+        if self.has_store() || self.has_fence() {
+            assert!(!self.checker.state_must_survive, "the state was dropped without a crash");
+        }
+        let state = if self.has_fence() {
+            // The epochs of a pair start again.
+            self.checker.started(side);
+            self.checker.history.begin_apart()
+        } else {
+            self.checker.history.begin(began)
+        };
         if let Some(node) = &mut self.nodes[side as usize] {
             (node.state, node.released) = (state, 0);
         }
@@ -512,6 +583,9 @@ impl World {
         if self.checks_state && node.released > released {
             let released = node.state.first(node.released);
             self.checker.history.tell(released);
+            let is_open = node.directive.role == Role::Primary(GateMode::Open);
+            let has_backup = self.runs(side.other()) && self.role(side.other()) == Role::Backup;
+            self.checker.state_must_survive |= is_open || has_backup;
         }
         for (path, payload) in out {
             self.transmit(side, path, payload);
@@ -536,7 +610,7 @@ impl World {
         self.check_right_to_serve(side, before);
         if !matches!(before, Role::Primary(_)) {
             let Node { state, directive, .. } = *self.node(side);
-            if self.checker.is_newest(directive.epoch) && self.checks_state {
+            if (self.checker.is_newest(directive.epoch) || self.has_fence()) && self.checks_state {
                 self.checker.history.check_successor(state);
             }
             let state = self.checker.history.fork(state);
@@ -567,6 +641,10 @@ impl World {
 }
 
 impl Node {
+    pub fn is_holder(&self) -> bool {
+        matches!(self.directive.role, Role::Primary(_) | Role::Backup)
+    }
+
     fn take(&mut self, now_us: u64, path: Path, payload: Payload, out: &mut Vec<(Path, Payload)>) {
         match payload {
             Payload::Control(bytes) => {

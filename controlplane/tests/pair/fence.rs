@@ -1,0 +1,100 @@
+//! The fence commands of both nodes. They may be slow, fail, or race each other.
+
+use controlplane::{FenceChannels, FenceOrder, FencedRegister};
+
+use crate::world::Side;
+
+/// How a node's next command behaves.
+#[derive(Debug, Clone, Copy)]
+pub struct Behavior {
+    /// How long the lower-ranking node waits before it starts the command.
+    pub delay_us: u64,
+    /// When the command switches the peer off, counted from its start. `None`: never.
+    pub off_after_us: Option<u64>,
+    /// How much later it exits.
+    pub exits_after_us: u64,
+    /// It reports failure even if the peer is off.
+    pub times_out: bool,
+}
+
+impl Behavior {
+    pub const WORKING: Behavior = Behavior {
+        delay_us: 40_000,
+        off_after_us: Some(5_000),
+        exits_after_us: 5_000,
+        times_out: false,
+    };
+    pub const FAILING: Behavior = Behavior { off_after_us: None, ..Behavior::WORKING };
+}
+
+enum Stage {
+    Idle,
+    Waiting { order: FenceOrder, until_us: u64 },
+    Running { until_us: u64, succeeds: bool },
+}
+
+/// A power-off that is under way. It takes effect even if the node that requested it has died.
+pub struct PowerOff {
+    pub target: Side,
+    at_us: u64,
+    /// The requesting node was primary or backup when the command started.
+    pub by_holder: bool,
+}
+
+pub struct Fences {
+    pub behavior: [Behavior; 2],
+    threads: [Option<(FenceChannels, Stage)>; 2],
+    power_offs: Vec<PowerOff>,
+}
+
+impl Fences {
+    pub fn new() -> Fences {
+        Fences { behavior: [Behavior::WORKING; 2], threads: [None, None], power_offs: Vec::new() }
+    }
+
+    pub fn start_node(&mut self, side: Side) -> FencedRegister {
+        let (mut registers, channels) = FencedRegister::for_groups(1);
+        self.threads[side as usize] = Some((channels, Stage::Idle));
+        registers.remove(0)
+    }
+
+    pub fn crash(&mut self, side: Side) {
+        self.threads[side as usize] = None;
+    }
+
+    /// Takes one power-off that is due. Call it until there is none, before [`Self::step`].
+    pub fn next_power_off(&mut self, now_us: u64) -> Option<PowerOff> {
+        let due = self.power_offs.iter().position(|off| off.at_us <= now_us)?;
+        Some(self.power_offs.remove(due))
+    }
+
+    /// Does the work of a node's fence thread.
+    pub fn step(&mut self, now_us: u64, side: Side, is_holder: bool) {
+        let Some((channels, stage)) = &mut self.threads[side as usize] else { return };
+        let Behavior { delay_us, off_after_us, exits_after_us, times_out } =
+            self.behavior[side as usize];
+        match stage {
+            Stage::Idle => {
+                let Ok(order) = channels.orders.try_recv() else { return };
+                let until_us = now_us + if order.urgency.first { 0 } else { delay_us };
+                *stage = Stage::Waiting { order, until_us };
+            }
+            Stage::Waiting { order, until_us } if order.is_off() || *until_us <= now_us => {
+                if !order.begin() {
+                    *stage = Stage::Idle;
+                    return;
+                }
+                let off_at_us = off_after_us.map(|after_us| now_us + after_us);
+                let off = |at_us| PowerOff { target: side.other(), at_us, by_holder: is_holder };
+                self.power_offs.extend(off_at_us.map(off));
+                let until_us = off_at_us.unwrap_or(now_us) + exits_after_us;
+                *stage = Stage::Running { until_us, succeeds: off_at_us.is_some() && !times_out };
+            }
+            Stage::Running { until_us, succeeds } if *until_us <= now_us => {
+                channels.outcomes[0].try_send(*succeeds).unwrap();
+                *stage = Stage::Idle;
+            }
+            Stage::Waiting { .. } | Stage::Running { .. } => {}
+        }
+    }
+}
