@@ -14,6 +14,8 @@ use crate::state::{Heartbeat, Left, Node, Phase, Run, Stall, Status, View, World
 pub enum Kind {
     /// Each node keeps a copy, and heartbeats exchange the copies.
     Pair,
+    /// A pair that switches a silent peer off before it continues alone.
+    Fenced,
     /// One shared register, which answers late or never.
     Quorum,
 }
@@ -27,12 +29,25 @@ pub enum Begin {
     Formed,
     /// One serves alone, the other one is spare.
     Alone,
+    /// One serves alone, the other one has restored its snapshots and is not in sync yet.
+    Joining,
+}
+
+/// How the nodes differ.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum)]
+pub enum Mismatch {
+    None,
+    /// Node a has more workers than b, so it cannot follow b after a switchover.
+    Workers,
+    /// Neither can follow the other's log, so a switchover uses snapshots.
+    LogVersion,
 }
 
 /// Bounds on the faults and the inputs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Faults {
     pub begin: Begin,
+    pub mismatch: Mismatch,
     pub crashes: u8,
     /// Pair: how often a node stalls until its peer suspects it.
     pub stalls: u8,
@@ -45,6 +60,8 @@ pub struct Faults {
     pub withdrawals: u8,
     /// How often an operator asks for a switchover.
     pub switchovers: u8,
+    /// Fence: how often a command switches a node off. Any number of commands may fail.
+    pub fences: u8,
     /// Inputs that clients send; at most 4.
     pub inputs: u8,
     /// No change of the register goes beyond this epoch.
@@ -76,6 +93,10 @@ pub enum Action {
         from: usize,
     },
     Heal,
+    /// The node's fence command switches the peer off.
+    PowerOff(usize),
+    /// The node reads the outcome of its fence command.
+    EndFence(usize),
     /// The node sends a heartbeat.
     SendHeartbeat(usize),
     /// The heartbeat of the node arrives at the other one.
@@ -112,6 +133,8 @@ impl fmt::Debug for Action {
             Action::CutLink { from } => write!(f, "link from {} is cut", name(from)),
             Action::CutLan { from } => write!(f, "LAN from {} is cut", name(from)),
             Action::Heal => write!(f, "all paths work again"),
+            Action::PowerOff(node) => write!(f, "{} switches its peer off", name(node)),
+            Action::EndFence(node) => write!(f, "fence command of {} ends", name(node)),
             Action::SendHeartbeat(node) => write!(f, "{} sends a heartbeat", name(node)),
             Action::ReceiveHeartbeat(from) => write!(f, "heartbeat of {} arrives", name(from)),
             Action::ReceiveLateHeartbeat(from) => {
@@ -138,6 +161,15 @@ impl Cluster {
         self.plant == Some(plant)
     }
 
+    /// `Member::can_follow`, in a switchover by log.
+    pub(crate) fn can_follow(&self, at: usize) -> bool {
+        self.faults.mismatch != Mismatch::Workers || at == 1
+    }
+
+    pub(crate) fn uses_snapshots(&self) -> bool {
+        self.faults.mismatch == Mismatch::LogVersion
+    }
+
     fn actions_of(&self, world: &World, at: usize, actions: &mut Vec<Action>) {
         let Some(node) = &world.nodes[at] else {
             actions.push(Action::Start(at));
@@ -145,6 +177,9 @@ impl Cluster {
         };
         if world.left.crashes > 0 {
             actions.push(Action::Crash(at));
+        }
+        if node.fence.is_some_and(|fence| !fence.peer_is_off) {
+            actions.push(Action::PowerOff(at));
         }
         if !node.awake() {
             let short = node.stall == Some(Stall::Short);
@@ -158,8 +193,8 @@ impl Cluster {
         if world.left.withdrawals > 0 && matches!(node.phase, Phase::Backup { .. }) {
             actions.push(Action::Withdraw(at));
         }
-        let rests = matches!(node.phase, Phase::Yielding { .. });
-        if node.serves() && !rests && world.left.inputs > 0 {
+        actions.extend(node.fence.map(|_| Action::EndFence(at)));
+        if node.serves() && !node.phase.rests() && world.left.inputs > 0 {
             actions.push(Action::Input(at));
         }
         actions.push(Action::SendHeartbeat(at));
@@ -174,9 +209,9 @@ impl Cluster {
     fn apply(&self, world: &mut World, action: Action) -> Option<()> {
         match action {
             Action::Crash(at) => {
-                world.nodes[at] = None;
+                world.crash(at);
                 world.left.crashes -= 1;
-                world.heartbeats[at].late = world.heartbeats[at].now.take();
+                world.loss_is_excused = true;
             }
             Action::Start(at) => {
                 let run = Run::new(at, world.started[at]);
@@ -185,6 +220,7 @@ impl Cluster {
             }
             Action::Withdraw(at) => {
                 world.left.withdrawals -= 1;
+                world.loss_is_excused = true;
                 // `Member::withdraw`: even while its proposal is undecided.
                 self.edit(world, at, Node::become_spare)?;
             }
@@ -202,6 +238,8 @@ impl Cluster {
                 world.left.cuts -= 1;
             }
             Action::Heal => world.cut = Default::default(),
+            Action::PowerOff(at) => self.power_off(world, at)?,
+            Action::EndFence(at) => self.end_fence(world, at)?,
             Action::SendHeartbeat(at) => self.send_heartbeat(world, at)?,
             Action::ReceiveHeartbeat(from) => {
                 let heartbeat = world.heartbeats[from].now.take()?;
@@ -241,10 +279,17 @@ impl Cluster {
         if cut.link && cut.lan {
             return None;
         }
+        // The full queue of a stalled node keeps what came first.
+        if receiver.stall == Some(Stall::Long) && world.heartbeats[at].now.is_some() {
+            return None;
+        }
         let quorum = self.is_quorum();
         let status = node.status();
         // With a quorum a newer view may be learned at any time anyway.
-        let matters = !quorum || matches!(status, Status::Forming | Status::Backup);
+        let ends_join = matches!(receiver.phase, Phase::Joining { .. })
+            && node.view.has(receiver.run)
+            && !matches!(status, Status::Admits { .. });
+        let matters = !quorum || ends_join || matches!(status, Status::Forming | Status::Backup);
         let of_that_run = node.peer.filter(|peer| peer.from == receiver.run);
         let heartbeat = Heartbeat {
             from: node.run,
@@ -291,14 +336,14 @@ impl Model for Cluster {
     type Action = Action;
 
     fn init_states(&self) -> Vec<World> {
-        let Faults {
-            begin, crashes, stalls, cuts, losses, withdrawals, switchovers, inputs, ..
-        } = self.faults;
-        let left = Left { crashes, stalls, cuts, losses, withdrawals, switchovers, inputs };
+        let Faults { begin, crashes, stalls, cuts, losses, .. } = self.faults;
+        let Faults { withdrawals, switchovers, fences, inputs, .. } = self.faults;
+        let left = Left { crashes, stalls, cuts, losses, withdrawals, switchovers, fences, inputs };
         vec![match begin {
             Begin::Fresh => World::fresh(left),
             Begin::Formed => World::formed(left),
             Begin::Alone => World::alone(left),
+            Begin::Joining => World::joining(left),
         }]
     }
 

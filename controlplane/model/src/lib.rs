@@ -5,10 +5,11 @@
 //! none of the product's code. Its comments name the method of `Member` or of a register that a
 //! function represents: change both together.
 //!
-//! There are two registers. [`Kind::Quorum`] is asynchronous: a message may be late, lost, repeated
+//! There are three registers. [`Kind::Quorum`] is asynchronous: a message may be late, lost, repeated
 //! or reordered, a timeout may fire at any moment, and a frozen node is never scheduled.
 //! [`Kind::Pair`] assumes more: a node suspects only a peer that is dead, frozen or cut off on
-//! every path, and whose earlier messages have arrived.
+//! every path, and whose earlier messages have arrived. [`Kind::Fenced`] is a pair that
+//! switches a silent peer off first, and so also tolerates partitions.
 //!
 //! Left out:
 //!
@@ -18,12 +19,12 @@
 //! - a second shard or worker, and the bytes of a connection: an input stands for what a client
 //!   sent, an answer for all that follows from it;
 //! - in-sync sets of more than two nodes, except in [`Majority`];
-//! - other configurations, manifests, drains, switchovers by snapshot, an operator's statement that
-//!   a run has ended, and fences. With a fence a silent peer is a dead one.
+//! - other configurations, manifests, drains, and an operator's statement that a run has ended.
 //!
 //! Start reading at `cluster.rs`, then `member.rs` (rules of the phases) and `log.rs` (the gate).
 
 mod cluster;
+mod fence;
 mod log;
 mod majority;
 mod member;
@@ -33,7 +34,7 @@ mod properties;
 mod quorum;
 mod state;
 
-pub use cluster::{Action, Begin, Cluster, Faults, Kind};
+pub use cluster::{Action, Begin, Cluster, Faults, Kind, Mismatch};
 pub use majority::{Majority, MajorityPlant};
 pub use member::Decision;
 pub use plant::Plant;

@@ -5,7 +5,7 @@ use std::hash::Hash;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
-use controlplane_model::{Begin, Cluster, Faults, Kind, Majority, MajorityPlant, Plant};
+use controlplane_model::{Begin, Cluster, Faults, Kind, Majority, MajorityPlant, Mismatch, Plant};
 use stateright::{Checker, Expectation, HasDiscoveries, Model, Path};
 
 /// Visit every state of a model of register, roles and gate.
@@ -26,6 +26,8 @@ enum What {
     Quorum(Bounds),
     /// Two nodes that decide between themselves.
     Pair(Bounds),
+    /// Two nodes that switch a silent peer off.
+    Fenced(Bounds),
     /// Three or four nodes; packets wait for a majority.
     Majority(MajorityBounds),
 }
@@ -34,6 +36,9 @@ enum What {
 struct Bounds {
     #[arg(long, default_value = "fresh")]
     begin: Begin,
+    /// How the nodes differ.
+    #[arg(long, default_value = "none")]
+    mismatch: Mismatch,
     /// A rule to break.
     #[arg(long)]
     plant: Option<Plant>,
@@ -56,6 +61,9 @@ struct Bounds {
     withdrawals: u8,
     #[arg(long, default_value_t = 0)]
     switchovers: u8,
+    /// How often a fence switches a node off (fenced).
+    #[arg(long, default_value_t = 1)]
+    fences: u8,
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=4))]
     inputs: u8,
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=5))]
@@ -85,6 +93,7 @@ fn main() {
     match what {
         What::Quorum(bounds) => visit(cluster(Kind::Quorum, &bounds), threads, seconds),
         What::Pair(bounds) => visit(cluster(Kind::Pair, &bounds), threads, seconds),
+        What::Fenced(bounds) => visit(cluster(Kind::Fenced, &bounds), threads, seconds),
         What::Majority(bounds) => {
             let MajorityBounds { nodes, in_sync, plant, crashes, inputs, epochs } = bounds;
             let (nodes, in_sync) = (nodes.into(), in_sync.min(nodes).into());
@@ -94,10 +103,11 @@ fn main() {
 }
 
 fn cluster(kind: Kind, bounds: &Bounds) -> Cluster {
-    let Bounds { begin, plant, crashes, stalls, cuts, lan, .. } = *bounds;
-    let Bounds { losses, withdrawals, switchovers, inputs, epochs, .. } = *bounds;
+    let Bounds { begin, mismatch, plant, crashes, stalls, cuts, lan, .. } = *bounds;
+    let Bounds { losses, withdrawals, switchovers, fences, inputs, epochs, .. } = *bounds;
     let faults = Faults {
         begin,
+        mismatch,
         crashes,
         stalls,
         cuts,
@@ -105,6 +115,7 @@ fn cluster(kind: Kind, bounds: &Bounds) -> Cluster {
         losses,
         withdrawals,
         switchovers,
+        fences,
         inputs,
         epochs,
     };

@@ -19,7 +19,7 @@
 use crate::cluster::Cluster;
 use crate::log;
 use crate::plant::Plant;
-use crate::state::{Node, Phase, Run, Status, View, Why, World};
+use crate::state::{Heartbeat, Node, Phase, Run, Status, View, Why, World};
 
 /// A decision that a node may take. Most need only a timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -65,11 +65,12 @@ impl Decision {
             Phase::Starting => &[Form, StartAlone, StandBy],
             Phase::Forming { .. } => &[Formed, NotFormed, Remove, LapseDoubt],
             Phase::Spare => &[Join, StartAfresh, StartAlone, TakeOver],
-            Phase::Joining { .. } => &[LeaveOff],
+            Phase::Joining { .. } => &[LeaveOff, LapseDoubt],
             Phase::Backup { .. } => &[TakeOver, LapseDoubt],
             Phase::With { .. } => &[Remove, Yield, LapseDoubt],
             Phase::Removing { .. } => &[OpenGate, LapseDoubt],
             Phase::Yielding { .. } => &[HandOver, SetBack, Remove, LapseDoubt],
+            Phase::Giving { .. } => &[HandOver, Abandon],
             Phase::Alone => &[Admit],
             Phase::Admitting { .. } => &[CloseGate, CountIn, Abandon],
         }
@@ -89,7 +90,7 @@ impl Cluster {
         let node = world.nodes[at].as_ref().filter(|node| node.awake())?;
         // `Member::pursue`: a proposal may take effect at any time.
         let hasty = decision == Decision::Abandon && self.planted(Plant::AbandonsWhileCountingIn);
-        if node.proposal.is_some() && !hasty {
+        if node.proposal.is_some() && !hasty || node.fence.is_some() {
             return None;
         }
         // A node in doubt decides nothing against its peer.
@@ -107,6 +108,9 @@ impl Cluster {
                 let hasty = self.planted(Plant::AsksAsSpare) && node.phase == Phase::Spare;
                 let starting = node.phase == Phase::Starting || hasty;
                 (starting && self.may_start_alone(world, at)).then_some(())?;
+                if self.is_left_alone(world, at) {
+                    return self.leave_out_silent(world, at, decision);
+                }
                 self.propose(world, at, None, Why::Afresh)
             }
             Decision::StandBy => {
@@ -122,6 +126,9 @@ impl Cluster {
                 let idle =
                     node.peer_status() == Some(Status::Spare) && self.is_well_heard(world, at);
                 let peer = node.peer.filter(|_| node.phase == Phase::Alone && idle)?;
+                if self.uses_snapshots() {
+                    world.left.switchovers = world.left.switchovers.checked_sub(1)?;
+                }
                 self.propose(world, at, None, Why::Admit(peer.from))
             }
             Decision::CloseGate => self.close_gate(world, at),
@@ -162,7 +169,8 @@ impl Cluster {
         let fresh =
             node.phase == Phase::Starting && node.peer_status().is_some_and(Status::is_starting);
         let free = !self.is_quorum() || self.nobody_is_left(node);
-        (at == 0 && fresh && free && self.is_well_heard(world, at)).then_some(())?;
+        let fits = !self.uses_snapshots();
+        (at == 0 && fresh && free && fits && self.is_well_heard(world, at)).then_some(())?;
         node.peer.map(|peer| peer.from)
     }
 
@@ -174,9 +182,13 @@ impl Cluster {
             return self.propose(world, at, None, Why::TakeOver);
         }
         let backup = matches!(node.phase, Phase::Backup { .. });
-        (backup && in_sync && self.suspects_primary(world, at)).then_some(())?;
+        let gave_up = node.primary_gave_up();
+        (backup && in_sync && (may || gave_up)).then_some(())?;
         if self.is_quorum() && self.planted(Plant::TakesOverWithoutRegister) {
             return self.edit(world, at, |node| node.phase = Phase::Alone);
+        }
+        if !gave_up {
+            return self.leave_out_silent(world, at, Decision::TakeOver);
         }
         self.propose(world, at, None, Why::TakeOver)
     }
@@ -201,6 +213,15 @@ impl Cluster {
             log::release(world, at);
         }
         Some(())
+    }
+
+    /// The phase that begins when the register has decided an admission.
+    pub(crate) fn admission(&self, partner: Run, log: u8) -> Phase {
+        if self.uses_snapshots() {
+            Phase::Giving { partner, log }
+        } else {
+            Phase::Admitting { partner, log, closed_at: None }
+        }
     }
 
     /// `Member::admit_partner`: the partner has restored the snapshot.
@@ -228,7 +249,9 @@ impl Cluster {
     /// `Member::abandonment`.
     fn abandon(&self, world: &mut World, at: usize) -> Option<()> {
         let node = world.nodes[at].as_ref()?;
-        let Phase::Admitting { partner, .. } = node.phase else { return None };
+        let (Phase::Admitting { partner, .. } | Phase::Giving { partner, .. }) = node.phase else {
+            return None;
+        };
         if !self.is_quorum() && !self.has_left_admission(world, at, partner) {
             return None;
         }
@@ -251,15 +274,24 @@ impl Cluster {
     }
 
     /// `Member::join_primary`: the attempt is over.
-    fn leave_off(&self, world: &mut World, at: usize) -> Option<()> {
+    pub(crate) fn leave_off(&self, world: &mut World, at: usize) -> Option<()> {
         let node = world.nodes[at].as_ref()?;
-        let Phase::Joining { primary, .. } = node.phase else { return None };
+        let Phase::Joining { primary, restored, .. } = node.phase else { return None };
         let admits =
             |status| matches!(status, Status::Admits { partner, .. } if partner == node.run);
-        let over = node.knows_another_than(primary)
-            || self.may_suspect(world, at)
-            || !node.peer_status().is_some_and(admits);
-        over.then_some(())?;
+        let ended = node.knows_another_than(primary);
+        // `Member::receive` adopts the view of a heartbeat before anything else is decided.
+        let dismisses =
+            |peer: Heartbeat| !admits(peer.status) && peer.view.epoch <= node.view.epoch;
+        let dismissed = !ended && node.peer.is_some_and(dismisses);
+        // `Member::may_be_named`.
+        let may_be_named = if self.is_quorum() {
+            node.view.primary == Some(primary)
+        } else {
+            self.uses_snapshots() && !ended && !self.is_left_alone(world, at)
+        };
+        let keeps = restored && may_be_named && !self.planted(Plant::DropsRestoredState);
+        (dismissed || (ended || self.may_suspect(world, at)) && !keeps).then_some(())?;
         self.edit(world, at, Node::become_spare)
     }
 
@@ -295,12 +327,17 @@ impl Cluster {
     /// `Member::yield_service`: the whole log is confirmed, so the gate is empty.
     fn hand_over(&self, world: &mut World, at: usize) -> Option<()> {
         let node = world.nodes[at].as_ref()?;
+        if let Phase::Giving { partner, .. } = node.phase {
+            let restored = node.peer_status() == Some(Status::Joining { restored: true });
+            (restored && node.peer?.from == partner).then_some(())?;
+            return self.propose(world, at, Some(partner), Why::Give);
+        }
         let Phase::Yielding { backup, .. } = node.phase else { return None };
         let hasty = self.planted(Plant::HandsOverUnsettled);
         (node.confirmed == node.state.len() || hasty).then_some(())?;
         if self.is_quorum() {
             let view = node.view;
-            return self.edit(world, at, |node| node.stand_back(view, backup));
+            return self.edit(world, at, |node| node.stand_back(view, backup, self.can_follow(at)));
         }
         self.propose(world, at, Some(backup), Why::HandOver)
     }

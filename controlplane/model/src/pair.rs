@@ -4,8 +4,8 @@
 //!
 //! The model relies on these rules of the code:
 //!
-//! - the gate opens when the removed backup has acknowledged its removal, has ended, holds no
-//!   state, or is silent on all paths (`Member::is_gone`, `Member::acknowledged_removal`);
+//! - the gate opens when the removed backup has acknowledged its removal, has ended or holds no
+//!   state (`Member::cannot_take_over`), or by another change if it is silent on all paths;
 //! - a node that forms a pair serves when the peer has reported the same view (`Member::form`);
 //! - of two views of one epoch the one that still waits for an acknowledgement yields, then the one
 //!   of the lower rank (`Member::settle_rivalry`);
@@ -30,21 +30,6 @@ impl Cluster {
         self.is_quorum() || is_silent(world, at)
     }
 
-    /// `Member::suspicion`.
-    pub(crate) fn suspects_primary(&self, world: &World, at: usize) -> bool {
-        if self.is_quorum() {
-            return true;
-        }
-        let Some(node) = &world.nodes[at] else { return false };
-        let ended = node.view.primary.is_some_and(|primary| node.knows_another_than(primary));
-        let serves = |status: Status| {
-            status.is_primary() || matches!(status, Status::Forming | Status::Backup)
-        };
-        // A peer that has not learned of its switchover yet has not given up the service.
-        let gave_up = |peer: Heartbeat| !serves(peer.status) && peer.view.epoch >= node.view.epoch;
-        ended || is_silent(world, at) || node.peer.is_some_and(gave_up)
-    }
-
     /// `Peers::is_well_heard`.
     pub(crate) fn is_well_heard(&self, world: &World, at: usize) -> bool {
         let peer_runs = world.nodes[1 - at].as_ref().is_some_and(Node::awake);
@@ -60,7 +45,7 @@ impl Cluster {
         let unpaired = match node.peer_status() {
             Some(Status::Spare) => true,
             // The peer has reported this for a long time.
-            Some(Status::Starting { .. }) => {
+            Some(Status::Starting { pending: false }) => {
                 let reachable = world.nodes[1 - at].as_ref().filter(|peer| peer.awake());
                 let stays = reachable.is_some_and(|peer| peer.status().is_starting());
                 at == 0 && stays && world.is_cut() && nothing_is_on_its_way(world, at)
@@ -98,12 +83,13 @@ impl Cluster {
             node.phase = match (change.why, node.phase, view.backup) {
                 (Why::Afresh, _, Some(partner)) => Phase::Forming { partner, log: view.epoch },
                 (Why::HandOver, _, Some(_)) => {
-                    node.stand_back(view, view.primary.unwrap_or(node.run));
+                    node.stand_back(view, view.primary.unwrap_or(node.run), self.can_follow(at));
                     return;
                 }
+                (Why::Give, ..) => return node.become_spare(),
                 (Why::Admit(partner), ..) => {
                     node.confirmed = 0;
-                    Phase::Admitting { partner, log: view.epoch, closed_at: None }
+                    self.admission(partner, view.epoch)
                 }
                 (Why::CountIn, Phase::Admitting { partner, log, .. }, _) => {
                     Phase::With { backup: partner, log }
@@ -156,11 +142,16 @@ impl Cluster {
         };
         let stays = |peer: Heartbeat| peer.status == Status::Backup || unaware(peer);
         let left = node.peer.is_some_and(|peer| !stays(peer));
+        // `Removal::Left`: it has not learned in time that it was counted in.
+        let late = matches!(node.peer_status(), Some(Status::Joining { .. }));
+        let is_out = self.cannot_take_over(node, backup, node.view.epoch + 1);
+        if !is_out && is_silent(world, at) {
+            return self.leave_out_silent(world, at, Decision::Remove);
+        }
         let early = self.planted(Plant::RemovesEarly);
-        let gone = node.knows_another_than(backup) || left || early || is_silent(world, at);
         let link_is_cut = world.cut.iter().any(|cut| cut.link);
-        (gone || link_is_cut).then_some(())?;
-        let opens = gone || self.planted(Plant::OpensUnacknowledged);
+        (is_out || left || late || early || link_is_cut).then_some(())?;
+        let opens = is_out || early || self.planted(Plant::OpensUnacknowledged);
         self.edit(world, at, |node| {
             node.view = node.view.next(node.run, None);
             let Phase::With { backup, log } = node.phase else { return };
@@ -170,15 +161,24 @@ impl Cluster {
         Some(())
     }
 
-    /// `Member::is_gone`, `Member::acknowledged_removal`.
+    /// `Member::cannot_take_over`, for a removal in `epoch`.
+    fn cannot_take_over(&self, node: &Node, backup: Run, epoch: u8) -> bool {
+        let trusts = self.planted(Plant::TrustsJoiningHeartbeat);
+        let is_out = |peer: Heartbeat| {
+            let joining = matches!(peer.status, Status::Joining { .. });
+            peer.status.holds_nothing() || peer.view.epoch >= epoch || trusts && joining
+        };
+        node.knows_another_than(backup) || node.peer.is_some_and(is_out)
+    }
+
+    /// `Member::serve`, in `Act::Removing`.
     pub(crate) fn open_gate(&self, world: &mut World, at: usize) -> Option<()> {
         let node = world.nodes[at].as_ref()?;
         let Phase::Removing { backup, .. } = node.phase else { return None };
-        let gone = node.knows_another_than(backup)
-            || is_silent(world, at)
-            || node.peer_status() != Some(Status::Backup);
-        let knows = |peer: Heartbeat| peer.from == backup && peer.view.epoch >= node.view.epoch;
-        (gone || node.peer.is_some_and(knows)).then_some(())?;
+        if !self.cannot_take_over(node, backup, node.view.epoch) {
+            is_silent(world, at).then_some(())?;
+            return self.leave_out_silent(world, at, Decision::OpenGate);
+        }
         self.edit(world, at, |node| node.phase = Phase::Alone);
         log::release(world, at);
         Some(())
@@ -188,7 +188,8 @@ impl Cluster {
     pub(crate) fn observe(&self, world: &mut World, at: usize) {
         let Some(node) = &mut world.nodes[at] else { return };
         let Some(peer) = node.peer else { return };
-        if peer.view.epoch > node.view.epoch {
+        let ignores = node.fence.is_some() && !self.planted(Plant::AcknowledgesWhileFencing);
+        if peer.view.epoch > node.view.epoch && !ignores {
             node.view = peer.view;
         }
         self.reconcile(world, at);
@@ -204,18 +205,26 @@ impl Cluster {
             node.settle_rivalry(at == 0);
         }
         let (me, view) = (node.run, node.view);
+        let forming = |peer: Heartbeat| peer.status == Status::Forming && peer.view == view;
+        let invited = node.fence.is_none() && node.peer.is_some_and(forming);
         match (node.phase, view.primary) {
             (Phase::Yielding { backup, .. }, Some(primary)) if backup == primary => {
-                node.stand_back(view, primary);
+                node.stand_back(view, primary, self.can_follow(at));
             }
-            (Phase::Backup { .. }, primary) if primary == Some(me) => {
-                node.receive_service(view);
+            (Phase::Backup { .. } | Phase::Joining { restored: true, .. }, primary)
+                if primary == Some(me) =>
+            {
+                // `Intent::Succeed`: the former primary does not follow.
+                if node.peer_status() != Some(Status::Backup) {
+                    node.view = view.next(me, None);
+                }
+                node.receive_service(node.view);
                 world.handed_over = true;
             }
             (Phase::Forming { .. }, primary) if primary != Some(me) => node.become_spare(),
             (phase, primary) if phase.is_primary() && primary != Some(me) => node.become_spare(),
             (Phase::Backup { .. }, _) if !view.has(me) => node.become_spare(),
-            (Phase::Starting, Some(primary)) if view.has(me) && primary != me => {
+            (Phase::Starting, Some(primary)) if view.has(me) && primary != me && invited => {
                 node.phase = Phase::Backup { primary, log: view.epoch };
             }
             (Phase::Joining { primary: ours, log, .. }, Some(primary))
@@ -248,7 +257,9 @@ impl Cluster {
 
     /// `Member::note_stall`.
     pub(crate) fn wake_up(&self, world: &mut World, at: usize) -> Option<()> {
-        let stays_sure = self.planted(Plant::NeverDoubts);
+        let joining = matches!(world.nodes[at]?.phase, Phase::Joining { .. });
+        let stays_sure = self.planted(Plant::NeverDoubts)
+            || joining && self.planted(Plant::JoinsWithoutQuarantine);
         self.edit(world, at, |node| {
             let long = node.stall.take() == Some(Stall::Long);
             node.stalls += 1;
@@ -264,7 +275,10 @@ impl Cluster {
         at: usize,
         decision: Decision,
     ) -> Option<()> {
-        self.settle_forming(world, at, decision)
+        match decision {
+            Decision::LeaveOff => self.leave_off(world, at),
+            _ => self.settle_forming(world, at, decision),
+        }
     }
 
     /// `Member::settle_doubt`: the peer never answers, and this node has read all its messages.
@@ -298,6 +312,17 @@ fn nothing_is_on_its_way(world: &World, at: usize) -> bool {
 }
 
 impl Node {
+    /// `Member::suspicion`, other than silence: the primary has restarted or stopped serving.
+    pub(crate) fn primary_gave_up(&self) -> bool {
+        let ended = self.view.primary.is_some_and(|primary| self.knows_another_than(primary));
+        let serves = |status: Status| {
+            status.is_primary() || matches!(status, Status::Forming | Status::Backup)
+        };
+        // A peer that has not learned of its switchover yet has not given up the service.
+        let gave_up = |peer: Heartbeat| !serves(peer.status) && peer.view.epoch >= self.view.epoch;
+        ended || self.peer.is_some_and(gave_up)
+    }
+
     /// `member/doubt.rs`: the run that could have changed the register during this node's stall.
     fn partner(&self) -> Option<Run> {
         match self.phase {
@@ -306,6 +331,7 @@ impl Node {
             | Phase::Removing { backup, .. }
             | Phase::Yielding { backup, .. } => Some(backup),
             Phase::Backup { .. } => self.view.primary,
+            Phase::Joining { primary, restored: true, .. } => Some(primary),
             _ => None,
         }
     }
@@ -332,7 +358,7 @@ impl Node {
             self.view = theirs;
             return;
         }
-        if self.doubt.is_some() {
+        if self.doubt.is_some() || self.fence.is_some() {
             return;
         }
         if (!self.phase_is_pending(), outranks) > (!peer.pending, !outranks) {

@@ -42,10 +42,23 @@ pub enum Plant {
     ServesBesideTheFormer,
     /// A joining node that missed its admission and a switchover to it serves at once.
     ServesWhenCountedInUnheard,
+    /// A primary with more workers than its successor leaves itself out of the view that it proposes, which then equals
+    /// the view of the successor's takeover.
+    ViewOmitsProposer,
+    /// A successor drops the snapshots that it has restored when the primary falls silent.
+    DropsRestoredState,
     /// Pair: a node ignores its own stall.
     NeverDoubts,
     /// Pair: the gate opens before a reachable backup has acknowledged its removal.
     OpensUnacknowledged,
     /// Pair: a primary goes on without its backup before the detection timeout.
     RemovesEarly,
+    /// Pair: a joining node ignores its own stall.
+    JoinsWithoutQuarantine,
+    /// Pair: the gate opens for a removed backup whose last heartbeat reported that it was joining.
+    TrustsJoiningHeartbeat,
+    /// Fence: the gate opens without the fence when a removed backup falls silent.
+    FenceSkipped,
+    /// Fence: a backup acknowledges its removal while its command is running.
+    AcknowledgesWhileFencing,
 }

@@ -14,6 +14,10 @@ pub fn all() -> Vec<Property<Cluster>> {
         Property::always("nothing that a client was told is lost", |_, world: &World| {
             !world.lost && holders(world).all(|node| node.state.begins_with(&world.answered))
         }),
+        Property::always("the state is never dropped without a fault", |_, world: &World| {
+            let holds = |node: &Node| node.state.begins_with(&world.answered);
+            world.loss_is_excused || world.nodes.iter().flatten().any(holds)
+        }),
         Property::always("only one gate is open", |_, world: &World| {
             let reachable = |node: &&Node| node.serves() && node.phase.gate_is_open();
             world.nodes.iter().flatten().filter(reachable).count() < 2

@@ -3,7 +3,8 @@
 //!
 //! The model relies on these rules of the code:
 //!
-//! - a proposal is won only if that very view is in the history (`Register::compare_and_set`);
+//! - a proposal is won only if that very view is in the history (`Register::compare_and_set`),
+//!   and every view contains its proposer (`Member::ask`);
 //! - a suspicion may be wrong at any time. The detectors decide when a node asks, never whether the
 //!   change is safe;
 //! - the gate opens when the removal is decided, not when it is asked for;
@@ -29,8 +30,9 @@ impl Cluster {
         if node.view.epoch >= self.faults.epochs {
             return None;
         }
-        let view = match backup.filter(|_| why == Why::HandOver) {
-            Some(successor) => node.view.next(successor, Some(node.run)),
+        let omits = self.planted(Plant::ViewOmitsProposer) && !self.can_follow(at);
+        let view = match backup.filter(|_| matches!(why, Why::HandOver | Why::Give)) {
+            Some(successor) => node.view.next(successor, (!omits).then_some(node.run)),
             None => node.view.next(node.run, backup),
         };
         let proposal = Proposal { view, why };
@@ -97,7 +99,8 @@ impl Cluster {
             (Phase::Starting | Phase::Spare, Some(backup)) if afresh => {
                 Phase::Forming { partner: backup, log: view.epoch }
             }
-            // `Member::succeed`: the node missed that it was counted in.
+            // `Member::succeed`: the node missed that it was counted in, or has restored snapshots.
+            // A takeover stands for `Intent::Succeed`, which proposes the same view.
             (Phase::Joining { primary, log, restored: true }, Some(former))
                 if former == primary =>
             {
@@ -109,6 +112,8 @@ impl Cluster {
                 }
             }
             (Phase::Starting | Phase::Spare, None) if afresh || stateless => Phase::Alone,
+            // A successor waits until the former primary has quiesced.
+            (Phase::Backup { .. }, None) if won.is_none() => node.phase,
             (
                 Phase::Backup { .. }
                 | Phase::With { .. }
@@ -126,7 +131,7 @@ impl Cluster {
             (Phase::Alone, None) => match won.map(|proposal| proposal.why) {
                 Some(Why::Admit(partner)) => {
                     node.confirmed = 0;
-                    Phase::Admitting { partner, log: view.epoch, closed_at: None }
+                    self.admission(partner, view.epoch)
                 }
                 _ => Phase::Alone,
             },
@@ -240,6 +245,6 @@ pub fn judge(world: &mut World, held: View, change: Proposal) {
         Why::TakeOver | Why::HandOver => {
             world.usurped |= change.view.primary.is_some_and(|primary| !held.has(primary));
         }
-        Why::Remove | Why::Admit(_) | Why::CountIn | Why::TakeBack => {}
+        Why::Remove | Why::Admit(_) | Why::CountIn | Why::Give | Why::TakeBack => {}
     }
 }

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::member::Decision;
+
 /// One run of a node: `2 * count + node`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Run(pub u8);
@@ -139,6 +141,11 @@ pub enum Phase {
         backup: Run,
         log: u8,
     },
+    /// Takes no input, and sends snapshots to a successor with another log version.
+    Giving {
+        partner: Run,
+        log: u8,
+    },
     Alone,
     Admitting {
         partner: Run,
@@ -149,8 +156,13 @@ pub enum Phase {
 
 impl Phase {
     pub fn is_primary(self) -> bool {
-        use Phase::{Admitting, Alone, Removing, With, Yielding};
-        matches!(self, With { .. } | Removing { .. } | Yielding { .. } | Alone | Admitting { .. })
+        use Phase::{Admitting, Alone, Removing, With};
+        self.rests() || matches!(self, With { .. } | Removing { .. } | Alone | Admitting { .. })
+    }
+
+    /// Whether the primary has quiesced.
+    pub fn rests(self) -> bool {
+        matches!(self, Phase::Yielding { .. } | Phase::Giving { .. })
     }
 
     pub fn gate_is_open(self) -> bool {
@@ -170,6 +182,7 @@ impl Phase {
             Phase::With { backup, log }
             | Phase::Removing { backup, log }
             | Phase::Yielding { backup, log }
+            | Phase::Giving { partner: backup, log }
             | Phase::Admitting { partner: backup, log, .. } => {
                 Some(LogId { epoch: log, primary: me, backup })
             }
@@ -202,6 +215,11 @@ pub enum Status {
 impl Status {
     pub fn is_primary(self) -> bool {
         matches!(self, Status::Primary | Status::Admits { .. })
+    }
+
+    /// `NodeState::holds_nothing`.
+    pub fn holds_nothing(self) -> bool {
+        matches!(self, Status::Starting { .. } | Status::Spare)
     }
 
     pub fn is_starting(self) -> bool {
@@ -238,6 +256,8 @@ pub enum Why {
     CountIn,
     /// The backup becomes primary: in a pair at once, with a quorum when this node has quiesced.
     HandOver,
+    /// The joining node, which has restored the snapshots, becomes primary.
+    Give,
     /// The switchover was cancelled.
     TakeBack,
 }
@@ -263,6 +283,14 @@ pub struct Doubt {
     pub can_lapse: bool,
 }
 
+/// A fence command that has started, and whose outcome the node has not read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Fence {
+    /// The decision that waits for it.
+    pub decision: Decision,
+    pub peer_is_off: bool,
+}
+
 /// A process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Node {
@@ -282,6 +310,7 @@ pub struct Node {
     pub stall: Option<Stall>,
     pub stalls: u8,
     pub doubt: Option<Doubt>,
+    pub fence: Option<Fence>,
 }
 
 impl Node {
@@ -298,6 +327,7 @@ impl Node {
             stall: None,
             stalls: 0,
             doubt: None,
+            fence: None,
         }
     }
 
@@ -315,7 +345,9 @@ impl Node {
         match self.phase {
             Phase::Starting => {
                 let alone = |proposal: Proposal| proposal.view.backup.is_none();
-                Status::Starting { pending: self.proposal.is_some_and(alone) }
+                Status::Starting {
+                    pending: self.proposal.is_some_and(alone) || self.fence.is_some(),
+                }
             }
             Phase::Forming { .. } => Status::Forming,
             Phase::Spare => Status::Spare,
@@ -324,7 +356,9 @@ impl Node {
             Phase::With { .. } | Phase::Removing { .. } | Phase::Yielding { .. } | Phase::Alone => {
                 Status::Primary
             }
-            Phase::Admitting { partner, log, .. } => Status::Admits { partner, log },
+            Phase::Admitting { partner, log, .. } | Phase::Giving { partner, log } => {
+                Status::Admits { partner, log }
+            }
         }
     }
 
@@ -338,8 +372,8 @@ impl Node {
     }
 
     /// `Member::note_handed_over`: the register has `primary` in this node's place.
-    pub fn stand_back(&mut self, view: View, primary: Run) {
-        if view.has(self.run) {
+    pub fn stand_back(&mut self, view: View, primary: Run, can_follow: bool) {
+        if view.has(self.run) && can_follow {
             self.phase = Phase::Backup { primary, log: view.epoch };
             self.doubt = None;
         } else {
@@ -382,6 +416,7 @@ pub struct Left {
     pub losses: u8,
     pub withdrawals: u8,
     pub switchovers: u8,
+    pub fences: u8,
     pub inputs: u8,
 }
 
@@ -423,6 +458,8 @@ pub struct World {
     /// A node began to serve without an input that clients know, while a node that held it was
     /// alive.
     pub lost: bool,
+    /// A fault that can destroy the state has happened: a crash, a withdrawal, or the fence of a lone start.
+    pub loss_is_excused: bool,
     /// A node outside the in-sync set took over.
     pub usurped: bool,
     /// A switchover completed.
@@ -447,6 +484,7 @@ impl World {
             began: 0,
             conflict: false,
             lost: false,
+            loss_is_excused: false,
             usurped: false,
             handed_over: false,
             left,
@@ -467,6 +505,18 @@ impl World {
         World::fresh(left).begun(view, [Phase::Alone, Phase::Spare])
     }
 
+    /// One node is about to count the other one in.
+    pub fn joining(left: Left) -> World {
+        let (a, b) = (Run::new(0, 0), Run::new(1, 0));
+        let phases = [
+            Phase::Admitting { partner: b, log: 1, closed_at: Some(0) },
+            Phase::Joining { primary: a, log: 1, restored: true },
+        ];
+        let mut world = World::fresh(left).begun(View::default().next(a, None), phases);
+        world.nodes[1].iter_mut().for_each(|node| node.tried = 1);
+        world
+    }
+
     fn begun(mut self, view: View, phases: [Phase; 2]) -> World {
         (self.history[1], self.epoch, self.began) = (view, 1, 1);
         let runs = [Run::new(0, 0), Run::new(1, 0)];
@@ -480,6 +530,12 @@ impl World {
             node.peer = Some(Heartbeat { from, to, status, view, pending, stalls, echo, stale });
         }
         self
+    }
+
+    pub fn crash(&mut self, at: usize) {
+        if self.nodes[at].take().is_some() {
+            self.heartbeats[at].late = self.heartbeats[at].now.take();
+        }
     }
 
     pub fn is_cut(&self) -> bool {

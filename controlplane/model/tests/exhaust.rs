@@ -6,11 +6,12 @@
 
 use std::collections::BTreeSet;
 
-use controlplane_model::{Action, Begin, Cluster, Decision, Faults, Kind, Plant};
+use controlplane_model::{Action, Begin, Cluster, Decision, Faults, Kind, Mismatch, Plant};
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
 const FRESH: Faults = Faults {
     begin: Begin::Fresh,
+    mismatch: Mismatch::None,
     crashes: 0,
     stalls: 0,
     cuts: 0,
@@ -18,33 +19,53 @@ const FRESH: Faults = Faults {
     losses: 0,
     withdrawals: 0,
     switchovers: 0,
+    fences: 0,
     inputs: 1,
     epochs: 3,
 };
 const FORMED: Faults = Faults { begin: Begin::Formed, ..FRESH };
 const ALONE: Faults = Faults { begin: Begin::Alone, inputs: 2, epochs: 4, ..FRESH };
 const PAIR: Faults = Faults { inputs: 2, epochs: 4, ..FORMED };
+const WORKERS: Faults = Faults { mismatch: Mismatch::Workers, switchovers: 1, ..FORMED };
+const SNAPSHOTS: Faults =
+    Faults { mismatch: Mismatch::LogVersion, switchovers: 1, inputs: 1, ..ALONE };
+const JOINING: Faults = Faults { begin: Begin::Joining, ..FRESH };
+/// Each direction of each path fails at its own time.
+const PARTITION: Faults = Faults { cuts: 4, lan: true, fences: 1, ..FORMED };
 
 /// Every state of these is visited.
-const QUORUM_BOUNDS: [Faults; 6] = [
+const QUORUM_BOUNDS: [Faults; 8] = [
     FRESH,
     Faults { crashes: 1, ..FORMED },
     ALONE,
     Faults { switchovers: 1, epochs: 4, ..FORMED },
     Faults { switchovers: 1, inputs: 1, ..ALONE },
     Faults { withdrawals: 1, ..FORMED },
+    WORKERS,
+    SNAPSHOTS,
 ];
-const PAIR_BOUNDS: [Faults; 6] = [
+const PAIR_BOUNDS: [Faults; 9] = [
     Faults { begin: Begin::Fresh, crashes: 1, cuts: 1, epochs: 3, ..PAIR },
     Faults { begin: Begin::Fresh, crashes: 1, stalls: 1, epochs: 3, inputs: 1, ..PAIR },
     Faults { stalls: 1, cuts: 1, switchovers: 1, ..PAIR },
     Faults { crashes: 1, switchovers: 1, ..PAIR },
     Faults { crashes: 1, cuts: 1, losses: 1, epochs: 3, ..PAIR },
     Faults { crashes: 1, withdrawals: 1, ..PAIR },
+    Faults { crashes: 1, stalls: 1, ..JOINING },
+    Faults { stalls: 1, cuts: 1, ..WORKERS },
+    Faults { stalls: 1, ..SNAPSHOTS },
+];
+const FENCED_BOUNDS: [Faults; 6] = [
+    PARTITION,
+    Faults { cuts: 2, crashes: 1, epochs: 2, ..PARTITION },
+    Faults { cuts: 2, stalls: 1, epochs: 2, ..PARTITION },
+    Faults { cuts: 2, mismatch: Mismatch::Workers, switchovers: 1, ..PARTITION },
+    Faults { cuts: 3, begin: Begin::Joining, ..PARTITION },
+    Faults { cuts: 3, begin: Begin::Fresh, fences: 2, epochs: 2, ..PARTITION },
 ];
 
 /// Each rule that is broken on purpose, and the bounds that show it.
-const QUORUM_PLANTS: [(Plant, Faults); 18] = [
+const QUORUM_PLANTS: [(Plant, Faults); 20] = [
     (Plant::ReleasesBeforeConfirmation, FORMED),
     (Plant::OpensBeforeCommit, FORMED),
     (Plant::TakesOverWithoutRegister, FORMED),
@@ -63,8 +84,10 @@ const QUORUM_PLANTS: [(Plant, Faults); 18] = [
     (Plant::JoinsWhileAsking, FRESH),
     (Plant::AnotherRunMeansEnded, Faults { crashes: 1, epochs: 2, ..FRESH }),
     (Plant::ConfirmsAnyLog, Faults { inputs: 1, epochs: 5, ..ALONE }),
+    (Plant::ViewOmitsProposer, WORKERS),
+    (Plant::DropsRestoredState, SNAPSHOTS),
 ];
-const PAIR_PLANTS: [(Plant, Faults); 7] = [
+const PAIR_PLANTS: [(Plant, Faults); 9] = [
     (Plant::ReleasesBeforeConfirmation, Faults { crashes: 1, ..PAIR }),
     (Plant::NeverDoubts, Faults { stalls: 1, cuts: 1, ..PAIR }),
     (Plant::RemovedTakesOver, Faults { stalls: 1, cuts: 1, ..PAIR }),
@@ -72,6 +95,13 @@ const PAIR_PLANTS: [(Plant, Faults); 7] = [
     (Plant::HandsOverUnsettled, Faults { crashes: 1, switchovers: 1, ..PAIR }),
     (Plant::CountsInUnsettled, Faults { crashes: 1, cuts: 1, ..ALONE }),
     (Plant::FormerRunReturns, Faults { begin: Begin::Fresh, crashes: 1, cuts: 1, ..PAIR }),
+    (Plant::JoinsWithoutQuarantine, Faults { crashes: 1, stalls: 1, ..JOINING }),
+    (Plant::DropsRestoredState, Faults { stalls: 1, ..SNAPSHOTS }),
+];
+const FENCED_PLANTS: [(Plant, Faults); 3] = [
+    (Plant::FenceSkipped, PARTITION),
+    (Plant::AcknowledgesWhileFencing, PARTITION),
+    (Plant::TrustsJoiningHeartbeat, Faults { begin: Begin::Joining, ..PARTITION }),
 ];
 
 const LOSS: &str = "nothing that a client was told is lost";
@@ -127,6 +157,11 @@ fn pair_keeps_every_promise_while_the_nodes_hear_each_other_on_one_path() {
     keeps_every_promise(Kind::Pair, &PAIR_BOUNDS);
 }
 
+#[test]
+fn fenced_pair_keeps_every_promise_in_a_partition() {
+    keeps_every_promise(Kind::Fenced, &FENCED_BOUNDS);
+}
+
 /// The known limit of two nodes without a third vote.
 #[test]
 fn pair_that_is_cut_in_two_serves_twice() {
@@ -142,6 +177,11 @@ fn planted_errors_are_found_with_a_quorum() {
 #[test]
 fn planted_errors_are_found_in_a_pair() {
     are_found(Kind::Pair, &PAIR_PLANTS);
+}
+
+#[test]
+fn planted_errors_are_found_with_a_fence() {
+    are_found(Kind::Fenced, &FENCED_PLANTS);
 }
 
 /// `backup_timeout_us`: the backup that is removed may be well, and take over later.
