@@ -121,6 +121,14 @@ impl Files {
         &self.current
     }
 
+    /// A shard's configuration without the retired services and their pools.
+    pub fn without_retired(&self, config: &Config) -> Config {
+        let mut config = config.clone();
+        config.services.truncate(self.first.into());
+        config.pools.truncate(self.first_pool.into());
+        config
+    }
+
     /// The numbers of the services that the configuration file has.
     pub fn configured(&self) -> std::ops::Range<u16> {
         0..self.first

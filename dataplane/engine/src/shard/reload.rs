@@ -88,6 +88,12 @@ impl Shard {
         Ok(())
     }
 
+    /// The configuration and files of the last reload, or of the start. A snapshot of this shard is restored with them.
+    #[must_use]
+    pub fn settings(&self) -> (Arc<Config>, Arc<Content>) {
+        (Arc::new(self.files.without_retired(&self.config)), Arc::clone(self.files.current()))
+    }
+
     /// Gives all connections the new numbers of their services, and counts them again.
     fn renumber(&mut self, old: &Config, numbers: &[Option<u16>]) {
         let config = &*self.config;

@@ -187,17 +187,14 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
     /// applied. None if the log cannot be followed. Slow.
     #[must_use]
     pub fn foresee(&self) -> Option<Vec<Shard>> {
-        let known = &self.replica.shards.known;
         let mut copies: Shards<N::Frame> = Shards::none(self.replica.config.shard.shards);
-        copies.known = known.clone();
+        copies.known = self.replica.shards.known.clone();
         for slot in &self.replica.shards.slots {
-            let now = (&self.replica.config.shard, &self.replica.config.content);
-            let own = known.find(slot.settings).map(|own| (&own.config, &own.content));
-            let (config, content) = own.unwrap_or(now);
+            let (config, content) = slot.shard.settings();
             let mut bytes = Vec::new();
             slot.shard.save(&mut bytes);
-            let copy = Shard::restore(config.clone(), content.clone(), &bytes).ok()?;
-            copies.insert(copy, config);
+            let copy = Shard::restore(config.clone(), content, &bytes).ok()?;
+            copies.insert(copy, &config);
         }
         self.apply_to(&mut copies).ok()?;
         Some(copies.slots.into_iter().map(|slot| slot.shard).collect())
