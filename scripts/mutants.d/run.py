@@ -1,0 +1,139 @@
+"""Builds the simulation with all mutants of sim/mutants.toml, and runs it once for each."""
+
+import argparse
+import os
+import re
+import subprocess
+import sys
+import tomllib
+from collections import defaultdict
+from dataclasses import dataclass
+from pathlib import Path
+
+REPO = Path(__file__).resolve().parents[2]
+CATALOG = REPO / "sim" / "mutants.toml"
+# A Rust expression that is true if the environment selects this mutant.
+SWITCH = (
+    "{{ static ON: std::sync::LazyLock<bool> = std::sync::LazyLock::new("
+    '|| std::env::var("HOLDFAST_MUTANT").is_ok_and(|name| name == "{name}")); *ON }}'
+)
+FAILURE = re.compile(r"^seed (.+?) fails after [^:]*: (.*)", re.MULTILINE)
+
+
+@dataclass(frozen=True)
+class Edit:
+    mutant: str
+    file: str
+    old: str
+    new: str
+    after: str = ""
+
+    def span(self, source: str) -> tuple[int, int]:
+        """Returns the offsets of the code that this edit replaces."""
+        anchor = source.find(self.after)
+        start = source.find(self.old, anchor + len(self.after))
+        if anchor < 0 or start < 0 or not self.after and source.count(self.old) > 1:
+            sys.exit(
+                f"mutant {self.mutant} does not apply: expected one match of {self.old!r} "
+                f"in {self.file}; update it in {CATALOG.relative_to(REPO)}"
+            )
+        return start, start + len(self.old)
+
+    def wrap(self, otherwise: str) -> str:
+        """Returns code that runs the mutant if it is selected."""
+        switch = SWITCH.format(name=self.mutant)
+        new = self.new.replace("$old", self.old)
+        code = f"if {switch} {{ {new} }} else {{ {otherwise} }}"
+        return code if self.old.endswith(";") else f"({code})"
+
+
+def mutate(file: str, edits: list[Edit]) -> str:
+    """Returns a source file with all its edits. Edits of the same code are nested."""
+    source = (REPO / file).read_text()
+    spans: dict[tuple[int, int], str] = {}
+    for edit in edits:
+        span = edit.span(source)
+        spans[span] = edit.wrap(spans.get(span, edit.old))
+    limit = len(source)
+    for (start, end), code in sorted(spans.items(), reverse=True):
+        if end > limit:
+            sys.exit(f"two mutants overlap in {file}: give them equal or separate code")
+        source, limit = source[:start] + code + source[end:], start
+    return source
+
+
+def build(work: Path, mutated: dict[str, str]) -> Path:
+    """Builds a copy of the working tree. Unchanged files keep their times, so it is incremental."""
+    listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+    files = subprocess.check_output(listing, cwd=REPO, text=True).split("\0")
+    tree = work / "source"
+    wanted = {tree / file: file for file in files if (REPO / file).is_file()}
+    for stale in tree.rglob("*"):
+        if stale.is_file() and stale not in wanted:
+            stale.unlink()
+    for copy, file in wanted.items():
+        content = mutated[file].encode() if file in mutated else (REPO / file).read_bytes()
+        if not copy.exists() or copy.read_bytes() != content:
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            copy.write_bytes(content)
+    cargo = ["cargo", "build", "--locked", "-p", "sim", "--target-dir", str(work / "target")]
+    built = subprocess.run(cargo, cwd=tree, capture_output=True, text=True, check=False)
+    if built.returncode != 0:
+        sys.exit(f"{built.stderr}\ncannot build the mutants: see the errors above")
+    return work / "target" / "debug" / "sim"
+
+
+def failure(sim: Path, mutant: str, arguments: list[str]) -> tuple[str, str] | None:
+    """Runs worlds until one fails. Returns its seed, and the check that failed."""
+    environment = os.environ | {"HOLDFAST_MUTANT": mutant}
+    command = [str(sim), "--fail-fast", *arguments]
+    run = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    found = FAILURE.search(run.stdout)
+    return (found[1], found[2]) if found else None
+
+
+def is_caught(sim: Path, mutant: str, seed: str, worlds: int) -> bool:
+    """Tries the known world first, and then those of scripts/test."""
+    found = failure(sim, mutant, ["--seed", *seed.split()])
+    found = found or failure(sim, mutant, ["--seeds", str(worlds)])
+    if found is None:
+        print(f"{mutant:32} SURVIVES", flush=True)
+        return False
+    world, check = found
+    if failure(sim, "", ["--seed", *world.split()]):
+        sys.exit(f"seed {world} fails without a mutant: fix that first")
+    print(f"{mutant:32} {world:28} {check[:100]}", flush=True)
+    return True
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="scripts/mutants", description=__doc__)
+    parser.add_argument("--work", type=Path, required=True, help="directory of the build")
+    parser.add_argument("--worlds", type=int, required=True, help="--seeds of a search")
+    parser.add_argument("--check", action="store_true", help="only apply the edits")
+    parser.add_argument("names", nargs="*", help="mutants to run; all by default")
+    args = parser.parse_args()
+
+    catalog = tomllib.loads(CATALOG.read_text())
+    for name in args.names:
+        if name not in catalog:
+            parser.error(f"unknown mutant {name!r}: see {CATALOG.relative_to(REPO)}")
+    edits: dict[str, list[Edit]] = defaultdict(list)
+    for name, mutant in catalog.items():
+        for edit in mutant["edit"]:
+            edits[edit["file"]].append(Edit(name, **edit))
+    mutated = {file: mutate(file, of_file) for file, of_file in edits.items()}
+    if args.check:
+        print(f"all {len(catalog)} mutants apply")
+        return
+
+    sim = build(args.work.resolve(), mutated)
+    names = args.names or list(catalog)
+    print(f"{'mutant':32} {'seed':28} caught by")
+    caught = sum(is_caught(sim, name, catalog[name]["seed"], args.worlds) for name in names)
+    print(f"{caught} of {len(names)} mutants were caught")
+    sys.exit(caught != len(names))
+
+
+if __name__ == "__main__":
+    main()
