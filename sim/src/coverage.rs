@@ -39,6 +39,13 @@ impl Coverage {
         self.0.entry(kind).or_default().entry(name.to_owned()).or_default();
     }
 
+    /// What was expected and never happened.
+    pub fn missed(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().flat_map(|(kind, names)| {
+            names.iter().filter(|(_, times)| **times == 0).map(|(name, _)| (*kind, name.as_str()))
+        })
+    }
+
     /// How often `name` happened.
     #[must_use]
     pub fn get(&self, kind: &str, name: &str) -> u64 {
@@ -82,7 +89,9 @@ mod tests {
         let mut coverage = Coverage::default();
         coverage.expect("faults", "crash");
         assert_eq!(coverage.to_string(), "faults\n  crash         never\n");
+        assert!(coverage.missed().eq([("faults", "crash")]));
         coverage.count("faults", "crash");
+        assert_eq!(coverage.missed().count(), 0);
         coverage.expect("faults", "crash");
         assert_eq!(coverage.to_string(), "faults\n  crash             1\n");
     }

@@ -114,12 +114,17 @@ fn kind(bytes: &[u8]) -> &'static str {
     };
     let neighbours = |kind| matches!(kind, NEIGHBOUR_SOLICITATION | NEIGHBOUR_ADVERTISEMENT);
     match (packet.protocol, packet.payload) {
-        (UDP, [0x1c, 0xe8, ..]) => HEARTBEAT,
-        (UDP, [0x1c, ..]) => "log",
+        (UDP, [high, low, ..]) if is_control_port(u16::from_be_bytes([*high, *low])) => HEARTBEAT,
+        (UDP, _) => "log",
         (ICMPV6, [kind, ..]) if neighbours(*kind) => "neighbour discovery",
         (ICMP | ICMPV6, _) => "ICMP",
         _ => "other",
     }
+}
+
+/// Each group has 1025 ports, and its heartbeats use the first.
+fn is_control_port(port: u16) -> bool {
+    port.checked_sub(7400).is_some_and(|offset| offset.is_multiple_of(1025))
 }
 
 impl Story {

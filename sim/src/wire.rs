@@ -215,6 +215,32 @@ pub fn fix_tcp(frame: &mut [u8]) {
     frame[at..at + 2].copy_from_slice(&checksum.to_be_bytes());
 }
 
+/// Gives the TCP segment in a frame other ends, of the same IP version.
+pub fn readdress(frame: &mut [u8], header: &Header, ends: [(IpAddr, u16); 2]) {
+    for (nth, (address, port)) in ends.into_iter().enumerate() {
+        match address {
+            IpAddr::V4(v4) => {
+                frame[LINK_HEADER + 12 + 4 * nth..][..4].copy_from_slice(&v4.octets())
+            }
+            IpAddr::V6(v6) => {
+                frame[LINK_HEADER + 8 + 16 * nth..][..16].copy_from_slice(&v6.octets());
+            }
+        }
+        frame[header.at + 2 * nth..][..2].copy_from_slice(&port.to_be_bytes());
+    }
+    if ends[0].0.is_ipv4() {
+        fix_ipv4(frame);
+    }
+    fix_tcp(frame);
+}
+
+fn fix_ipv4(frame: &mut [u8]) {
+    let header = &mut frame[LINK_HEADER..LINK_HEADER + 20];
+    header[10..12].fill(0);
+    let checksum = !sum(header);
+    header[10..12].copy_from_slice(&checksum.to_be_bytes());
+}
+
 /// The codepoint of ECN of an IP packet in a frame.
 #[must_use]
 pub fn ecn(frame: &[u8]) -> Option<u8> {
@@ -231,10 +257,7 @@ pub fn set_ecn(frame: &mut [u8], codepoint: u8) {
     match frame.get(12..14).and_then(|kind| kind.try_into().ok()) {
         Some(IPV4) if frame.len() >= LINK_HEADER + 20 => {
             frame[CLASS_AT] = frame[CLASS_AT] & !CE | codepoint;
-            let header = &mut frame[LINK_HEADER..LINK_HEADER + 20];
-            header[10..12].fill(0);
-            let checksum = !sum(header);
-            header[10..12].copy_from_slice(&checksum.to_be_bytes());
+            fix_ipv4(frame);
         }
         Some(IPV6) if frame.len() > CLASS_AT => {
             frame[CLASS_AT] = frame[CLASS_AT] & !(CE << 4) | codepoint << 4;

@@ -518,6 +518,12 @@ impl<R: Register> Member<R> {
         self.events.pop()
     }
 
+    /// The newest view that this node knows.
+    #[must_use]
+    pub fn view(&self) -> &crate::View {
+        self.register.view()
+    }
+
     /// The directive of the last poll.
     #[must_use]
     pub fn directive(&self) -> Directive {

@@ -120,8 +120,6 @@ pub struct Connection {
     pub state: State,
     /// A RST has ended it.
     pub reset: bool,
-    /// When either side last acknowledged something new.
-    pub progress_ns: u64,
 }
 
 /// Unwraps `number`, which lies near `near`.
@@ -142,7 +140,7 @@ const FAR_BEHIND: u64 = u32::MAX as u64 * 1024;
 impl Connection {
     /// A connection that the client's SYN begins.
     #[must_use]
-    pub fn new(now_ns: u64, syn: &Segment, speaker: Speaker) -> Connection {
+    pub fn new(syn: &Segment, speaker: Speaker) -> Connection {
         let mut connection = Connection {
             irs: syn.seq,
             client_scale: syn.scale,
@@ -173,9 +171,8 @@ impl Connection {
             haunted: false,
             state: State::SynReceived,
             reset: false,
-            progress_ns: now_ns,
         };
-        connection.client_heard(now_ns, syn);
+        connection.client_heard(syn);
         connection
     }
 
@@ -186,9 +183,9 @@ impl Connection {
     }
 
     /// A node's card has received a segment of the client.
-    pub fn client_heard(&mut self, now_ns: u64, segment: &Segment) {
+    pub fn client_heard(&mut self, segment: &Segment) {
         if self.state == State::Closed && segment.has(flags::SYN) {
-            self.again = Some(Box::new(Connection::new(now_ns, segment, self.speaker)));
+            self.again = Some(Box::new(Connection::new(segment, self.speaker)));
         }
         let start = offset(segment.seq, self.irs, self.delivered_top);
         let end = start.wrapping_add(segment.len_seq());
@@ -218,10 +215,7 @@ impl Connection {
                 return;
             }
             let shift = if offer.scaled { self.client_scale.unwrap_or(0) } else { 0 };
-            if ack > self.acked {
-                self.acked = ack;
-                self.progress_ns = now_ns;
-            }
+            self.acked = self.acked.max(ack);
             self.edge = self.edge.max(ack + (u64::from(segment.window) << shift));
             self.note_state_of_ack();
         }
@@ -297,9 +291,6 @@ impl Connection {
         };
         let before = (self.ack_top, self.sent_top);
         self.check_ack(segment, current, coverage)?;
-        if self.ack_top > before.0 {
-            self.progress_ns = now_ns;
-        }
         self.check_clock(segment, current)?;
         let near = self.known.reach(0);
         let start = offset(segment.seq, iss, near);

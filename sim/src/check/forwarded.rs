@@ -12,123 +12,10 @@
 //! Some clients are relayed instead. For these the rules for all connections hold.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::segment::{End, Segment, flags};
+use super::raw::{Ends, Raw};
+use super::segment::{Segment, flags};
 use crate::plan::is_vip;
-use crate::wire::{LINK_HEADER, Packet, TCP, be16, be32};
-
-/// Source and destination.
-type Ends = (End, End);
-
-const ACK_AT: usize = 8;
-const MSS: u8 = 2;
-
-/// A TCP packet, which may be broken.
-#[derive(Clone, Debug)]
-struct Raw<'a> {
-    ends: Ends,
-    ip: &'a [u8],
-    tcp: &'a [u8],
-    /// Its checksums are right.
-    sound: bool,
-}
-
-impl<'a> Raw<'a> {
-    fn read(frame: &'a [u8]) -> Option<Raw<'a>> {
-        let packet = frame.get(LINK_HEADER..)?;
-        let (ip_len, len, protocol) = match packet.first()? {
-            0x45 if packet.len() >= 20 => (20, be16(packet, 2).into(), packet[9]),
-            0x60..0x70 if packet.len() >= 40 => (40, 40 + usize::from(be16(packet, 4)), packet[6]),
-            _ => return None,
-        };
-        let (ip, tcp) = packet.get(..len)?.split_at_checked(ip_len)?;
-        if protocol != TCP || tcp.len() < 20 {
-            return None;
-        }
-        let address = |part: usize| match ip_len {
-            20 => IpAddr::from(Ipv4Addr::from(be32(ip, 12 + 4 * part))),
-            _ => IpAddr::from(Ipv6Addr::from(std::array::from_fn::<u16, 8, _>(|word| {
-                be16(ip, 8 + 16 * part + 2 * word)
-            }))),
-        };
-        let ends = ((address(0), be16(tcp, 0)), (address(1), be16(tcp, 2)));
-        let sound = matches!(Packet::parse(frame), Ok(Some(packet)) if packet.check_sum().is_ok());
-        Some(Raw { ends, ip, tcp, sound })
-    }
-
-    fn seq(&self) -> u32 {
-        be32(self.tcp, 4)
-    }
-
-    fn ack(&self) -> u32 {
-        be32(self.tcp, ACK_AT)
-    }
-
-    fn has(&self, flag: u8) -> bool {
-        self.tcp[13] & flag != 0
-    }
-
-    fn opens(&self) -> bool {
-        self.has(flags::SYN) && !self.has(flags::ACK)
-    }
-
-    fn payload(&self) -> &'a [u8] {
-        self.tcp.get(usize::from(self.tcp[12] >> 4) * 4..).unwrap_or_default()
-    }
-
-    /// Time to live, or hop limit.
-    fn hops(&self) -> u8 {
-        if self.ip.len() == 20 { self.ip[8] } else { self.ip[7] }
-    }
-
-    /// A digest of what forwarding must preserve, given `hops` and `ack`. `largest` limits the MSS of a SYN.
-    fn content(&self, hops: u8, ack: u32, largest: u16) -> u64 {
-        let (mut ip, mut tcp) = (self.ip.to_vec(), self.tcp.to_vec());
-        tcp[..4].fill(0);
-        tcp[ACK_AT..ACK_AT + 4].copy_from_slice(&ack.to_be_bytes());
-        tcp[16..18].fill(0);
-        if self.has(flags::SYN) {
-            limit_segments(&mut tcp, largest);
-        }
-        if self.opens() {
-            // A step rebuilds the IP header, and a PROXY header shifts the sequence number.
-            ip.clear();
-            tcp[4..8].fill(0);
-        } else if ip.len() == 20 {
-            // Cutting a long segment changes the IP identification.
-            ip[4..6].fill(0);
-            ip[8] = hops;
-            ip[10..].fill(0);
-        } else {
-            ip[7] = hops;
-            ip[8..].fill(0);
-        }
-        let mut hasher = DefaultHasher::new();
-        (ip, tcp, self.sound).hash(&mut hasher);
-        hasher.finish()
-    }
-
-    /// Whether a node may say this by itself: a question whether somebody is there, or a RST.
-    fn is_own(&self) -> bool {
-        let asks =
-            self.tcp[13] == flags::ACK && self.tcp.len() == 20 && be16(self.tcp, 14) == u16::MAX;
-        self.sound && self.payload().is_empty() && (asks || self.has(flags::RST))
-    }
-}
-
-fn limit_segments(tcp: &mut [u8], largest: u16) {
-    let end = (usize::from(tcp[12] >> 4) * 4).min(tcp.len());
-    let mut at = 20;
-    while at + 4 <= end && tcp[at] != 0 {
-        if tcp[at] == MSS {
-            let mss = be16(tcp, at + 2).min(largest);
-            tcp[at + 2..at + 4].copy_from_slice(&mss.to_be_bytes());
-        }
-        at += if tcp[at] == 1 { 1 } else { usize::from(tcp[at + 1]).max(2) };
-    }
-}
 
 /// A forwarded connection.
 #[derive(Clone, Debug)]
@@ -333,19 +220,22 @@ impl Forwarded {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::plan::Version;
-    use crate::wire::{fix_tcp, sum};
+pub(super) mod tests {
+    use std::net::{IpAddr, Ipv4Addr};
 
-    const CLIENT: End = (IpAddr::V4(Ipv4Addr::new(198, 51, 100, 7)), 40_000);
+    use super::*;
+    use crate::check::segment::End;
+    use crate::plan::Version;
+    use crate::wire::{LINK_HEADER, TCP, fix_tcp, sum};
+
+    pub const CLIENT: End = (IpAddr::V4(Ipv4Addr::new(198, 51, 100, 7)), 40_000);
     const SERVER: End = (IpAddr::V4(Ipv4Addr::new(10, 0, 0, 9)), 8443);
 
-    fn vip(port: u16) -> End {
+    pub fn vip(port: u16) -> End {
         (Version::V4.vip(), port)
     }
 
-    fn frame(
+    pub fn frame(
         (from, to): Ends,
         hops: u8,
         (seq, ack, flags): (u32, u32, u8),

@@ -29,7 +29,7 @@ impl Opened {
         }
         let key = (segment.destination, segment.source);
         if let Some(connection) = self.connections.get_mut(&key) {
-            connection.client_heard(now_ns, segment);
+            connection.client_heard(segment);
             return;
         }
         let Some(syn) = self.asked.get(&key) else { return };
@@ -37,7 +37,7 @@ impl Opened {
         if !answers {
             return;
         }
-        let mut connection = Connection::new(now_ns, segment, speaker);
+        let mut connection = Connection::new(segment, speaker);
         let as_answer = Segment {
             flags: syn.flags | flags::ACK,
             ack: segment.seq.wrapping_add(1),
@@ -48,7 +48,7 @@ impl Opened {
         };
         let uncounted = &mut Coverage::default();
         if connection.service_spoke(now_ns, &as_answer, speaker, uncounted).is_ok() {
-            connection.client_heard(now_ns, segment);
+            connection.client_heard(segment);
             self.connections.insert(key, connection);
         }
     }
@@ -80,11 +80,5 @@ impl Opened {
             Some(connection) => connection.service_spoke(now_ns, segment, speaker, coverage),
             None => Ok(News::default()),
         }
-    }
-
-    /// When any connection last went forward.
-    #[must_use]
-    pub fn progress_ns(&self) -> u64 {
-        self.connections.values().map(|connection| connection.progress_ns).max().unwrap_or(0)
     }
 }

@@ -7,6 +7,7 @@ use engine::addr::{Endpoint, Flow};
 use engine::seq::SeqNumber;
 
 use super::Promise;
+use crate::plan::is_vip;
 use crate::wire::{CE, Packet, TCP, be16, be32};
 
 /// Control bits.
@@ -156,7 +157,12 @@ impl Segment {
     #[must_use]
     pub fn promise(&self, early: bool) -> Promise {
         let end = |(addr, port): End| Endpoint::new(addr, port);
-        let flow = Flow { local: end(self.source), remote: end(self.destination) };
+        // The SYN of a direct connection keeps the client's addresses.
+        let (local, remote) = match is_vip(self.destination.0) {
+            true => (self.destination, self.source),
+            false => (self.source, self.destination),
+        };
+        let flow = Flow { local: end(local), remote: end(remote) };
         let holds = !early || self.has(flags::SYN | flags::FIN);
         let end = holds.then(|| SeqNumber(self.seq.wrapping_add(self.len_seq() as u32)));
         Promise { flow, ack: self.has(flags::ACK).then_some(SeqNumber(self.ack)), end }

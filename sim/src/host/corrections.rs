@@ -11,7 +11,7 @@ use smoltcp::socket::tcp::{Socket, State};
 use smoltcp::socket::{AnySocket, Socket as Any};
 
 use crate::check::segment::{End, flags};
-use crate::node;
+use crate::plan::{VMAC, is_vip};
 use crate::wire::{Header, fix_tcp};
 
 /// The state that the corrections need, for one host.
@@ -43,7 +43,7 @@ impl Corrections {
     /// Corrects a frame before smoltcp receives it.
     pub fn receive(&mut self, frame: &mut [u8]) {
         let Some(header) = Header::verified(frame) else { return };
-        self.refresh_next_hop(frame);
+        self.refresh_next_hop(frame, &header);
         let ends = (header.destination, header.source);
         let Some(sender) = self.connections.iter_mut().find(|it| it.ends == ends) else { return };
         if !header.has(flags::ACK) {
@@ -63,9 +63,11 @@ impl Corrections {
     }
 
     /// smoltcp drops an ACK if it must resolve the next hop first, and only frames from the same MAC
-    /// address refresh its entry. With flooding, nodes send from their own addresses.
-    fn refresh_next_hop(&self, frame: &mut [u8]) {
-        if let Some(mac) = self.next_hop.filter(|_| frame[6..11] == node::mac(0, 1).0[..5]) {
+    /// address refresh its entry. Direct backends, and nodes behind a flooding switch, send for the
+    /// VIP from their own addresses. Frames from a VMAC stay as they are.
+    fn refresh_next_hop(&self, frame: &mut [u8], header: &Header) {
+        let is_vmac = frame[6..9] == VMAC.0[..3];
+        if let Some(mac) = self.next_hop.filter(|_| is_vip(header.source.0) && !is_vmac) {
             frame[6..12].copy_from_slice(&mac);
         }
     }
@@ -73,7 +75,9 @@ impl Corrections {
     /// Corrects a frame that smoltcp has sent.
     pub fn send(&mut self, frame: &mut [u8]) {
         let Some(header) = Header::read(frame) else { return };
-        self.next_hop = frame.first_chunk().copied();
+        if is_vip(header.destination.0) {
+            self.next_hop = frame.first_chunk().copied();
+        }
         let (ends, end) = ((header.source, header.destination), header.end());
         if header.has(flags::SYN) {
             self.connections.retain(|sender| sender.ends != ends);

@@ -103,6 +103,11 @@ impl ForeignHost {
         self.jobs.iter().map(|(job, _)| job)
     }
 
+    /// The work of one connection.
+    pub fn job_mut(&mut self, job: usize) -> &mut Job {
+        &mut self.jobs[job].0
+    }
+
     /// The state of each connection, by the local port.
     pub fn states(&self) -> impl Iterator<Item = (u16, engine::tcp::State)> {
         let there =

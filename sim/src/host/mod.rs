@@ -3,6 +3,7 @@
 mod corrections;
 mod ecn;
 mod foreign;
+mod loopback;
 mod neighbour;
 mod own;
 pub mod server;
@@ -138,6 +139,17 @@ impl Host {
     #[must_use]
     pub fn jobs(&self) -> Vec<&Job> {
         either!(self, host => host.jobs().collect())
+    }
+
+    /// Resets a connection that has not ended, as a program does after its own timeout.
+    pub fn give_up(&mut self, job: usize) {
+        either!(self, host => host.job_mut(job).give_up());
+    }
+
+    /// The service's end of a connection.
+    #[must_use]
+    pub fn peer_of(&self, job: &Job) -> (IpAddr, u16) {
+        (either!(self, host => host.settings()).vip, job.plan().work.port())
     }
 
     /// The machine's end of a connection.

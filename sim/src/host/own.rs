@@ -183,6 +183,11 @@ impl OwnHost {
         self.jobs.iter().map(|own| &own.job)
     }
 
+    /// The work of one connection.
+    pub fn job_mut(&mut self, job: usize) -> &mut Job {
+        &mut self.jobs[job].job
+    }
+
     /// The state of each connection, by the local port.
     pub fn states(&self) -> impl Iterator<Item = (u16, State)> {
         self.shard.states().map(|(flow, state)| (flow.local.port, state))

@@ -7,12 +7,13 @@ use smoltcp::iface::{Interface, SocketHandle, SocketSet};
 use smoltcp::socket::tcp::{Socket, State};
 
 use super::corrections::{Corrections, is_duplicate_syn};
+use super::loopback::Loopback;
 use super::stack::{Queues, instant, interface, set_clock};
 use super::talk::{HEAD, SERVER_PORT, Talk};
 use super::visit::{Form, Request};
 use super::work::{Phase, Pipe};
 use super::{Address, Settings};
-use crate::plan::{Death, ServerPlan, Sign, Version};
+use crate::plan::{Death, MAX_SERVERS, ServerPlan, Sign, Version, is_node};
 use crate::time::US;
 
 /// Connections that may come at one moment.
@@ -30,6 +31,7 @@ pub struct Server {
     settings: Settings,
     device: Queues,
     corrections: Corrections,
+    loopback: Option<Loopback>,
     interface: Interface,
     sockets: SocketSet<'static>,
     listening: Vec<SocketHandle>,
@@ -41,6 +43,7 @@ pub struct Server {
     refuses: bool,
     /// Programs stand still.
     stalls: bool,
+    /// Differs between the backends of a pool.
     index: usize,
     /// Bytes that programs write before they hang.
     budget: u64,
@@ -93,6 +96,7 @@ impl Server {
             settings,
             device,
             corrections: Corrections::default(),
+            loopback: plan.direct.then(Loopback::default),
             interface,
             sockets: SocketSet::new(Vec::new()),
             listening: Vec::new(),
@@ -100,7 +104,7 @@ impl Server {
             served: Vec::new(),
             refuses: false,
             stalls: false,
-            index,
+            index: index % MAX_SERVERS,
             budget: plan.death.map_or(u64::MAX, |death| death.after_bytes),
             dies_ns: None,
             died: None,
@@ -181,8 +185,11 @@ impl Server {
     }
 
     /// Lets time and a frame work, and returns what the machine sends.
-    pub fn poll(&mut self, now_ns: u64, frame: Option<Vec<u8>>) -> Vec<Vec<u8>> {
+    pub fn poll(&mut self, now_ns: u64, mut frame: Option<Vec<u8>>) -> Vec<Vec<u8>> {
         let now = set_clock(now_ns);
+        if let (Some(loopback), Some(frame)) = (&mut self.loopback, &mut frame) {
+            loopback.receive(frame, self.settings.address.ip);
+        }
         if let Some(mut frame) = frame.filter(|frame| !is_duplicate_syn(frame, &self.sockets)) {
             self.corrections.receive(&mut frame);
             self.device.received.push_back(frame);
@@ -221,7 +228,10 @@ impl Server {
             self.dies_ns.get_or_insert(now_ns + death.delay_ns);
         }
         let mut sent = std::mem::take(&mut self.device.sent);
-        sent.iter_mut().for_each(|frame| self.corrections.send(frame));
+        for frame in &mut sent {
+            self.corrections.send(frame);
+            self.loopback.iter().for_each(|loopback| loopback.send(frame));
+        }
         sent
     }
 
@@ -235,7 +245,7 @@ impl Server {
 
         for handle in opened {
             let remote = self.sockets.get::<Socket<'static>>(handle).remote_endpoint();
-            if remote.is_some_and(|remote| !crate::plan::is_vip(remote.addr.into())) {
+            if remote.is_some_and(|remote| is_node(remote.addr.into())) {
                 self.checks.push(handle);
             } else {
                 self.served.push((Served::default(), Some(handle)));

@@ -5,7 +5,9 @@ use super::work::pattern;
 
 /// Where the relay listens.
 pub const RELAY_PORT: u16 = 443;
-/// Where the servers do.
+/// The port of the relay to each pool.
+pub const RELAY_PORTS: [u16; 2] = [RELAY_PORT, 444];
+/// Where the backends listen.
 pub const SERVER_PORT: u16 = 8443;
 /// Bytes of what the client says first: three numbers.
 pub const HEAD: u64 = 24;

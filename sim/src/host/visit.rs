@@ -108,6 +108,8 @@ impl Request {
 /// The requests of one connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Visit {
+    /// The port of the service.
+    pub port: u16,
     /// In order.
     pub requests: Vec<Request>,
     /// The client does not wait for an answer before its next request.

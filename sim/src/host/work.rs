@@ -89,7 +89,8 @@ impl Work {
             Work::Download { paced: false, .. } => STREAM_PORT,
             Work::Download { paced: true, .. } => PACED_PORT,
             Work::Fetch { .. } => HTTP_PORT,
-            Work::Talk(_) | Work::Visit(_) => RELAY_PORT,
+            Work::Talk(_) => RELAY_PORT,
+            Work::Visit(visit) => visit.port,
         }
     }
 
@@ -191,6 +192,8 @@ pub enum End {
     Done,
     /// The connection was lost. What had come by then was right.
     Lost(&'static str),
+    /// The client stopped waiting, and reset it.
+    GivenUp,
     /// What came is wrong.
     Wrong(String),
 }
@@ -209,6 +212,7 @@ pub struct Job {
     read_at_ns: u64,
     was_silent: bool,
     has_asked: bool,
+    gives_up: bool,
     read_pauses: u64,
     /// How it came out.
     pub end: Option<End>,
@@ -232,6 +236,7 @@ impl Job {
             read_at_ns: 0,
             was_silent: false,
             has_asked: false,
+            gives_up: false,
             read_pauses: 0,
             end: None,
             moved_ns: now_ns,
@@ -256,10 +261,20 @@ impl Job {
         self.end.is_some() && matches!(self.plan.habits.ending, Ending::AbandonAfter(_))
     }
 
+    /// Resets the connection at its next turn, unless it has ended.
+    pub fn give_up(&mut self) {
+        self.gives_up = true;
+    }
+
     /// Goes on as far as it can; says whether anything moved.
     pub fn run(&mut self, now_ns: u64, pipe: &mut impl Pipe) -> bool {
         if self.end.is_some() {
             return false;
+        }
+        if self.gives_up {
+            pipe.abort();
+            self.end = Some(End::GivenUp);
+            return true;
         }
         if pipe.phase() == Phase::Opening {
             return false;

@@ -97,8 +97,6 @@ pub struct Line {
     /// Arrival of the last frame that kept its place.
     last_ns: u64,
     in_burst: bool,
-    /// When a frame last passed.
-    pub passed_ns: u64,
     /// When its queue last had no room.
     pub full_ns: u64,
 }
@@ -108,7 +106,7 @@ impl Line {
     #[must_use]
     pub fn new(base: Weather, random: Random) -> Line {
         let (free_ns, last_ns, in_burst) = (0, 0, false);
-        Line { base, weather: base, random, free_ns, last_ns, in_burst, passed_ns: 0, full_ns: 0 }
+        Line { base, weather: base, random, free_ns, last_ns, in_burst, full_ns: 0 }
     }
 
     /// Another weather, from now on.
@@ -169,7 +167,6 @@ impl Line {
             self.last_ns = self.last_ns.max(at_ns);
             passage.arrives.push((self.last_ns, frame));
         }
-        self.passed_ns = now_ns;
         passage
     }
 

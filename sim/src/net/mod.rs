@@ -12,7 +12,7 @@ use replication::Link;
 
 use crate::coverage::Coverage;
 use crate::node;
-use crate::plan::{MAX_NODES, MAX_SERVERS};
+use crate::plan::{MAX_NODES, MAX_POOLS, MAX_SERVERS};
 use crate::random::Random;
 
 /// Where a frame can come out, and go in.
@@ -131,7 +131,7 @@ fn place_of((place, way): LineId) -> usize {
         Place::Link(node) => MAX_NODES + node,
         Place::SecondLink(node) => 2 * MAX_NODES + node,
         Place::Server(server) => 3 * MAX_NODES + server,
-        Place::Host(host) => 3 * MAX_NODES + MAX_SERVERS + host,
+        Place::Host(host) => 3 * MAX_NODES + MAX_POOLS * MAX_SERVERS + host,
     };
     2 * station + usize::from(way == Way::In)
 }
@@ -176,6 +176,12 @@ impl Network {
     /// The line itself, to change its weather.
     pub fn line(&mut self, id: LineId) -> Option<&mut Line> {
         self.lines.get_mut(place_of(id))?.as_mut().map(|(_, line)| line)
+    }
+
+    /// When a line's queue last had no room.
+    #[must_use]
+    pub fn full_ns(&self, id: LineId) -> u64 {
+        self.lines[place_of(id)].as_ref().map_or(0, |(_, line)| line.full_ns)
     }
 
     /// Blocks link traffic from one node to another until `until_ns`.

@@ -79,6 +79,7 @@ struct Lit {
 #[derive(Debug, Default)]
 pub struct Fuse {
     lit: Cell<Option<Lit>>,
+    is_held: Cell<bool>,
     dead: Cell<bool>,
     late_ns: Cell<u64>,
     blown_at: Cell<Option<Point>>,
@@ -89,6 +90,17 @@ impl Fuse {
     /// only calls of that kind count.
     pub fn light(&self, aim: Option<Point>, calls: u64, blow: Blow, part: u64) {
         self.lit.set(Some(Lit { aim, calls, blow, part }));
+    }
+
+    /// What is about to happen, if anything.
+    #[must_use]
+    pub fn pending(&self) -> Option<Blow> {
+        self.lit.get().map(|lit| lit.blow)
+    }
+
+    /// Pauses or resumes the count of calls.
+    pub fn hold(&self, is_held: bool) {
+        self.is_held.set(is_held);
     }
 
     /// Whether the node is dead.
@@ -124,7 +136,7 @@ impl Fuse {
             return 0;
         }
         let Some(lit) = self.lit.get() else { return frames };
-        if lit.aim.is_some_and(|aim| aim != point) {
+        if self.is_held.get() || lit.aim.is_some_and(|aim| aim != point) {
             return frames;
         }
         if lit.calls > 0 {

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use controlplane::{AnyRegister, Event, Member, Order};
+use controlplane::{AnyRegister, Event, Member, Offer, Order, View};
 use replication::{Directive, Path, PeerIndex, Report};
 use worker::ControlPlane;
 
@@ -17,8 +17,12 @@ pub struct MemberView {
     pub events: Rc<RefCell<Vec<(u64, Event)>>>,
     /// Its last directive to the workers.
     pub directive: Rc<RefCell<Directive>>,
+    /// Its copy of the register.
+    pub register: Rc<RefCell<View>>,
     /// What an operator wants of it.
     pub orders: Rc<RefCell<VecDeque<Order>>>,
+    /// A configuration that the node has read, and that its workers know.
+    pub offer: Rc<RefCell<Option<Offer>>>,
 }
 
 /// A member, with a window for the world.
@@ -34,7 +38,13 @@ impl LocalMember {
     #[must_use]
     pub fn new(member: Member<AnyRegister>, fuse: Rc<Fuse>) -> (LocalMember, MemberView) {
         let directive = Rc::new(RefCell::new(member.directive()));
-        let view = MemberView { events: Rc::default(), directive, orders: Rc::default() };
+        let view = MemberView {
+            events: Rc::default(),
+            directive,
+            register: Rc::default(),
+            orders: Rc::default(),
+            offer: Rc::default(),
+        };
         (LocalMember { member, view: view.clone(), fuse }, view)
     }
 }
@@ -56,11 +66,15 @@ impl ControlPlane for LocalMember {
             // One that makes no sense at the moment changes nothing.
             let _answer = self.member.order(now_us, &order);
         }
+        if let Some(offer) = self.view.offer.take() {
+            self.member.offer(now_us, offer);
+        }
         let directive = self.member.poll(now_us, report, emit);
         if !self.fuse.dead() {
             let mut events = self.view.events.borrow_mut();
             events.extend(std::iter::from_fn(|| self.member.next_event()));
             *self.view.directive.borrow_mut() = directive;
+            self.view.register.borrow_mut().clone_from(self.member.view());
         }
         directive
     }

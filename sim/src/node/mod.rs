@@ -2,6 +2,7 @@
 //! ship, behind cards and a clock of the world.
 
 pub mod card;
+mod config;
 pub mod fuse;
 mod member;
 pub mod offloads;
@@ -10,23 +11,21 @@ use std::cell::{OnceCell, Ref};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use controlplane::{AnyRegister, Identity, Manifest, Member, MemberConfig, NodeName, Order};
+use controlplane::{AnyRegister, Member, MemberConfig, Offer, Order, View};
 use crossbeam::channel::{Receiver, Sender, TryRecvError, bounded};
-use engine::shard::{SNAPSHOT_VERSION, ServerOrder, ServiceUse, Shard};
+use engine::shard::{ServerOrder, ServiceUse, Shard};
 use engine::wire::ethernet::Mac;
-use replication::{Directive, Incarnation, KeyRing, Link, MAX_GROUPS, Protection, Role, frame};
-use worker::checks::Findings;
+use replication::{Directive, Incarnation, Link, MAX_GROUPS, Role};
 use worker::query::{Place, Summary};
-use worker::{
-    AddressConfig, Clock, Event, Group, Ingress, LOG_VERSION, NetworkConfig, Query, Shares, Worker,
-    WorkerConfig, build,
-};
+use worker::{Clock, Event, Group, Query, Settings, Shares, Worker, build};
 
 use crate::net;
 use crate::plan::mistakes::Mistake;
-use crate::plan::{LAN, LINKS, MAX_NODES, Machine, Version};
+use crate::plan::{MAX_NODES, Machine};
 use crate::time::{DriftingClock, MS, US};
 use card::{Card, CardEnd};
+pub use config::member_config;
+use config::{config, identity};
 use fuse::{Fuse, Point};
 use member::{LocalMember, MemberView};
 
@@ -52,6 +51,8 @@ pub struct Run {
     events: Receiver<worker::events::Stamped>,
     /// Of each group.
     members: Vec<MemberView>,
+    /// A reload whose settings these workers have not received yet.
+    reload: Option<(Offer, Vec<Receiver<()>>)>,
     /// The world's ends of the cards.
     pub lan: CardEnd,
     /// As above, by the places of the links.
@@ -158,6 +159,7 @@ impl Run {
             queries: built.queries,
             events: built.events,
             members,
+            reload: None,
             lan: lan_end,
             links: link_ends,
             fuse,
@@ -177,6 +179,12 @@ impl Run {
     #[must_use]
     pub fn directive(&self, group: usize) -> Ref<'_, Directive> {
         self.members[group].directive.borrow()
+    }
+
+    /// The node's copy of a group's register.
+    #[must_use]
+    pub fn view(&self, group: usize) -> Ref<'_, View> {
+        self.members[group].register.borrow()
     }
 
     /// The role in that directive.
@@ -206,6 +214,33 @@ impl Run {
         }
     }
 
+    /// Reads the machine's configuration again. As in `holdfast reload`, the workers receive it before the members.
+    pub fn reload(&mut self, machine: &Machine, mistake: Option<Mistake>) {
+        let identity = identity(machine, self.incarnation, mistake);
+        let offer = Offer { config: identity.config, content: identity.content, older: None };
+        let groups = config(machine, self.incarnation, mistake).groups;
+        let mut receipts = Vec::new();
+        for (group, workers) in groups.into_iter().zip(self.queries.chunks(self.workers.len())) {
+            let (number, config) = (offer.number(), group.shard);
+            let settings =
+                Arc::new(Settings { number, config, content: group.content, checks: group.checks });
+            for worker in workers {
+                let (sender, receipt) = bounded(1);
+                let sent = worker.try_send(Query::Settings(Arc::clone(&settings), sender));
+                sent.expect("a plan has fewer commands than a worker's queue holds");
+                receipts.push(receipt);
+            }
+        }
+        self.reload = Some((offer, receipts));
+    }
+
+    fn offer_reload(&mut self) {
+        let is_known = |receipts: &[Receiver<()>]| receipts.iter().all(Receiver::is_full);
+        if let Some((offer, _)) = self.reload.take_if(|(_, receipts)| is_known(receipts)) {
+            self.members.iter().for_each(|member| drop(member.offer.replace(Some(offer.clone()))));
+        }
+    }
+
     /// Whether it holds the state of the service, as far as it knows.
     #[must_use]
     pub fn holds_state(&self, group: usize) -> bool {
@@ -232,6 +267,7 @@ impl Run {
         let mut outcome = Outcome::default();
         let mut wake_ns = now_ns + LONGEST_SLEEP_NS;
         self.fuse.awake();
+        self.offer_reload();
         for worker in &mut self.workers {
             let mut clock = LoopClock {
                 begin_ns: now_ns,
@@ -346,21 +382,21 @@ impl Run {
         Ok(())
     }
 
-    /// What the node has leaked after all connections ended. Allows for `dead` peers and flooded `answers` of servers.
+    /// The frames that the node has leaked after all connections ended. Allows for `dead` peers and flooded `answers`
+    /// of backends.
     #[must_use]
-    pub fn leftover(&self, dead: usize, answers: usize) -> Option<String> {
+    pub fn leaked_frames(&self, dead: usize, answers: usize) -> Option<String> {
         let rest = dead * WAITING_FRAMES + answers;
         let links = self.links.iter().map(|card| (card, "link"));
-        for (card, name) in [(&self.lan, "LAN")].into_iter().chain(links) {
-            if card.in_use() > rest {
-                return Some(format!("{} frames of the {name} card", card.in_use()));
-            }
-        }
-        let log: usize = self.parts().map(Group::pending_log_bytes).sum();
-        if log > 0 {
-            return Some(format!("{log} bytes of log that it has not applied"));
-        }
-        self.shards().find_map(leftover)
+        let mut cards = [(&self.lan, "LAN")].into_iter().chain(links);
+        let (card, name) = cards.find(|(card, _)| card.in_use() > rest)?;
+        Some(format!("{} frames of the {name} NIC", card.in_use()))
+    }
+
+    /// The bytes of a group's log that it has received and not applied.
+    #[must_use]
+    pub fn pending_log_bytes(&self, group: usize) -> usize {
+        self.workers.iter().map(|worker| worker.groups()[group].pending_log_bytes()).sum()
     }
 
     /// Each connection that it holds, as the appliance lists them, and the memory of its shards.
@@ -414,77 +450,4 @@ pub fn mac(node: usize, port: u8) -> Mac {
 #[must_use]
 pub fn link_mac(link: Link, node: usize) -> Mac {
     mac(node, 2 + link as u8)
-}
-
-fn keys(mistake: Option<Mistake>) -> KeyRing {
-    KeyRing::single("sim", if mistake == Some(Mistake::Key) { b"another" } else { b"sim" })
-}
-
-fn identity(machine: &Machine, incarnation: Incarnation, mistake: Option<Mistake>) -> Identity {
-    let name = |index: usize| NodeName::new(NAMES[index]).expect("a letter is a name");
-    let manifest =
-        |is: Mistake, usual| Manifest::new(if mistake == Some(is) { "another\n" } else { usual });
-    Identity {
-        name: name(machine.index),
-        incarnation,
-        peers: machine.others().map(name).collect(),
-        keys: keys(mistake),
-        config: manifest(Mistake::Configuration, "the same for both\n"),
-        content: manifest(Mistake::Content, ""),
-        log_version: LOG_VERSION,
-        link_version: frame::VERSION.into(),
-        snapshot_version: SNAPSHOT_VERSION,
-        workers: machine.workers,
-        older: None,
-    }
-}
-
-fn config(machine: &Machine, incarnation: Incarnation, mistake: Option<Mistake>) -> WorkerConfig {
-    let own = |version: Version, net: u8, node: usize| version.address(net, 1 + node as u8);
-    let port = |versions: &[Version], net| {
-        let address = |version: &Version| AddressConfig {
-            address: own(*version, net, machine.index).into(),
-            prefix_len: version.prefix_len(),
-            gateway: None,
-        };
-        NetworkConfig {
-            addresses: versions.iter().map(address).collect(),
-            peers: machine.others().map(|other| own(versions[0], net, other).into()).collect(),
-        }
-    };
-    let checks = Arc::new(Findings::new(&machine.checks, &machine.shard.pools));
-    let group = |group| worker::GroupConfig {
-        shard: machine.shard_of(group),
-        content: Arc::clone(&machine.content),
-        checks: Arc::clone(&checks),
-    };
-    WorkerConfig {
-        incarnation,
-        ingress: machine.keep.map_or(Ingress::Switch, Ingress::Flood),
-        lan: port(&machine.lan, LAN),
-        links: LINKS.iter().take(machine.links()).map(|net| port(&[machine.link], *net)).collect(),
-        control_port: 7400,
-        commit: machine.commit,
-        protection: Protection::Sealed(keys(mistake)),
-        detection_timeout_us: machine.member.self_doubt_us(),
-        idle: hw_profiles::Idle {
-            strategy: hw_profiles::IdleStrategy::Spin,
-            spin_polls: 0,
-            yield_polls: 0,
-            sleep_us: 0,
-            coalesce_us: 0,
-        },
-        pending_log_bytes: machine.pending_log_bytes,
-        handover_bytes_per_second: WorkerConfig::DEFAULT_HANDOVER_BYTES_PER_SECOND,
-        gate_frames: machine.gate_frames,
-        vmac: crate::plan::VMAC,
-        split: machine.split,
-        groups: (0..machine.member.groups).map(group).collect(),
-    }
-}
-
-/// How quickly nodes of the simulation notice that one is dead.
-#[must_use]
-pub fn member_config() -> MemberConfig {
-    MemberConfig { lone_start_us: 600_000, ..MemberConfig::default() }
 }

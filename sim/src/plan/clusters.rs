@@ -1,7 +1,7 @@
 //! Clusters of more than two nodes, and registers that bind.
 
 use super::faults::{blow, restart, trouble};
-use super::{Fault, MAX_NODES, Machine, NODES, Plan, Register, Timed};
+use super::{Fault, MAX_NODES, Machine, NODES, Plan, Register};
 use crate::net::{Place, Way, Weather};
 use crate::node::fuse::Blow;
 use crate::random::Random;
@@ -73,8 +73,6 @@ fn faults(plan: &mut Plan, random: &mut Random) {
         faults.push((at_ns, blow(random, node, Blow::Crash)));
         faults.extend(restart(random, node, at_ns));
     }
-    plan.faults.extend(faults.into_iter().map(|(at_ns, fault)| Timed { at_ns, fault }));
-    plan.faults.sort_by_key(|timed| timed.at_ns);
-    let last_ns = plan.faults.last().map_or(0, |timed| timed.at_ns);
-    plan.calm_ns = plan.calm_ns.max(last_ns + random.between(200, 2500) * MS);
+    plan.add_faults(faults);
+    plan.settle(random);
 }

@@ -41,7 +41,5 @@ fn lead(plan: &mut Plan, random: &mut Random) {
     plan.faults.push(Timed { at_ns, fault: blow(random, node, Blow::Crash) });
     let again = restart(random, node, at_ns).map(|(at_ns, fault)| Timed { at_ns, fault });
     plan.faults.extend(again);
-    plan.faults.sort_by_key(|timed| timed.at_ns);
-    let last_ns = plan.faults.last().map_or(0, |timed| timed.at_ns);
-    plan.calm_ns = plan.calm_ns.max(last_ns + random.between(200, 2500) * MS);
+    plan.settle(random);
 }

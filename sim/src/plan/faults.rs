@@ -51,6 +51,12 @@ pub enum Fault {
     Scarce { node: usize, link: bool, pool: usize, ring: usize, for_ns: u64 },
     /// Blocks all traffic between a node and the register.
     Mute { node: usize, for_ns: u64 },
+    /// The witness crashes, and restarts from its disk.
+    WitnessDown { for_ns: u64 },
+    /// The fence command fails.
+    FenceDown { for_ns: u64 },
+    /// An operator changes a node's configuration file, and reloads it.
+    Reload { node: usize, revision: u8 },
     /// A node receives nothing from one peer on the links.
     Deaf { node: usize, to: usize, for_ns: u64 },
     /// A line passes nothing, one way.
@@ -100,6 +106,9 @@ impl Fault {
             Fault::Scarce { .. } => "scarce frames",
             Fault::Deaf { .. } => "node deaf to one other",
             Fault::Mute { .. } => "node cut off from the register",
+            Fault::WitnessDown { .. } => "witness down",
+            Fault::FenceDown { .. } => "fence command fails",
+            Fault::Reload { .. } => "reload",
             Fault::Cut { line: (Place::Link(_), _), .. } => "link cut one way",
             Fault::Cut { line: (Place::SecondLink(_), _), .. } => "second link cut one way",
             Fault::Cut { .. } => "line cut one way",

@@ -8,8 +8,9 @@ use engine::config::Config;
 use engine::hash::flow_hash;
 use worker::{Layout, Split};
 
-use super::{Fault, Machine, Plan, Register, is_vip};
+use super::{Fault, Machine, Plan, is_vip};
 use crate::host::work::{Ending, Work};
+use crate::node;
 use crate::random::Random;
 use crate::time::MS;
 use crate::wire::{LINK_HEADER, TCP, be16};
@@ -17,12 +18,16 @@ use crate::wire::{LINK_HEADER, TCP, be16};
 /// Of one transfer.
 const MOST_BYTES: u64 = 150_000;
 
-/// Two groups, or up to as many as there are nodes.
+/// Groups with short connections, which makes for many failovers in little processor time.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
-    if plan.diverges.take().is_some() {
-        plan.machines[1].shard = Arc::clone(&plan.machines[0].shard);
-    }
-    let (nodes, binds) = (plan.machines.len() as u8, plan.register != Register::Pair);
+    plan.remove_divergence();
+    divide(plan, random);
+    shorten(plan);
+}
+
+/// Two groups, or up to as many as there are nodes.
+pub(super) fn divide(plan: &mut Plan, random: &mut Random) {
+    let (nodes, binds) = (plan.machines.len() as u8, plan.register.is_binding());
     let groups = random.pick(&[2, 3, 3, 4]).min(nodes);
     let split = random.pick(&[Split::Address, Split::Hash, Split::Hash]);
     let shards =
@@ -40,10 +45,14 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
             machine.lan.iter().flat_map(|version| (0..addresses).map(|nth| version.nth_vip(nth)));
         config.vips = vips.map(Addr::from).collect();
     }
-    // Long waits and transfers of single clients take most of a world's time, and do not concern groups.
-    plan.faults.retain(|timed| !matches!(timed.fault, Fault::Vanish { .. }));
     for (host, nth) in plan.hosts.iter_mut().zip(random.below(4) as u8..) {
         (host.vip, host.msl_us) = (nth % addresses, Some(500_000));
+    }
+}
+
+fn shorten(plan: &mut Plan) {
+    plan.faults.retain(|timed| !matches!(timed.fault, Fault::Vanish { .. }));
+    for host in &mut plan.hosts {
         for job in &mut host.jobs {
             if let Work::Echo { bytes } | Work::Upload { bytes } | Work::Download { bytes, .. } =
                 &mut job.work
@@ -79,6 +88,7 @@ impl Machine {
             Arc::make_mut(&mut config)
                 .pools
                 .iter_mut()
+                .filter(|pool| !pool.direct)
                 .for_each(|pool| pool.sources = own().collect());
         }
         config
@@ -107,15 +117,24 @@ impl Plan {
             if matches!((protocol, rest.first()?), (1, 3) | (58, 1..=4)) {
                 (ends, protocol, rest) = split_ip(rest.get(8..)?)?;
             }
-            let of_address =
-                layout.of_address(vips, ends.into_iter().find(|end| is_vip(*end))?.into());
-            if layout.split == Split::Address || protocol != TCP || rest.len() < 4 {
-                return of_address;
+            if protocol != TCP || rest.len() < 4 {
+                return layout.of_address(vips, ends.into_iter().find(|end| is_vip(*end))?.into());
             }
-            let [local, remote] = [0, 1].map(|end| Endpoint::new(ends[end], be16(rest, 2 * end)));
-            Some(layout.of_hash(flow_hash(&Flow { local, remote })))
+            self.group_between([0, 1].map(|end| (ends[end], be16(rest, 2 * end))))
         };
         group().unwrap_or(0).into()
+    }
+
+    /// The group of the connection between two ends, if one is the service's.
+    #[must_use]
+    pub fn group_between(&self, ends: [(IpAddr, u16); 2]) -> Option<u8> {
+        let (layout, vips) = (self.machines[0].layout(), &self.machines[0].shard.vips);
+        let (vip, _) = ends.into_iter().find(|(address, _)| is_vip(*address))?;
+        if layout.split == Split::Address {
+            return layout.of_address(vips, vip.into());
+        }
+        let [local, remote] = ends.map(|(address, port)| Endpoint::new(address, port));
+        Some(layout.of_hash(flow_hash(&Flow { local, remote })))
     }
 
     /// Whether a node that sends this frame passes it on for a group that another node serves.
@@ -123,7 +142,8 @@ impl Plan {
     pub fn is_dispatched(&self, frame: &[u8]) -> bool {
         let to_service =
             || frame.get(LINK_HEADER..).and_then(split_ip).is_some_and(|([_, to], ..)| is_vip(to));
-        self.dispatches() && to_service()
+        let to_node = || (0..self.machines.len()).any(|node| frame[..6] == node::mac(node, 1).0);
+        self.dispatches() && to_service() && to_node()
     }
 
     /// Whether the first group passes on the frames of the others.

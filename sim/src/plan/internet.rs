@@ -9,7 +9,7 @@ use std::sync::Arc;
 use engine::addr::Addr;
 use replication::MAX_LINKS;
 
-use super::{Fault, HostPlan, NODES, Plan, Register, Stack, Timed};
+use super::{Fault, HostPlan, MAX_NODES, NODES, Plan, Stack, Timed};
 use crate::host::work::{Ending, Habits, Work};
 use crate::net::{LineId, Place, Router, Way, Weather};
 use crate::random::Random;
@@ -75,6 +75,13 @@ pub fn is_vip(address: IpAddr) -> bool {
     (0..replication::MAX_GROUPS as u8).any(|nth| version.nth_vip(nth) == address)
 }
 
+/// Whether `address` is a node's own on the service LAN.
+#[must_use]
+pub fn is_node(address: IpAddr) -> bool {
+    let version = if address.is_ipv4() { Version::V4 } else { Version::V6 };
+    (1..=MAX_NODES as u8).any(|last| version.address(LAN, last) == address)
+}
+
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     versions(plan, random);
     for index in 0..plan.hosts.len() {
@@ -102,53 +109,6 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     if random.permille(80) {
         cluster_fault(plan, random);
     }
-}
-
-/// What of all this a world has, for the coverage table.
-#[must_use]
-pub fn features(plan: &Plan) -> Vec<&'static str> {
-    use Version::{V4, V6};
-    let machine = &plan.machines[0];
-    let mut features = vec![match machine.lan[..] {
-        [V4] => "IPv4 on the LAN",
-        [V6] => "IPv6 on the LAN",
-        _ => "both IP versions on the LAN",
-    }];
-    features.extend((machine.link == V6).then_some("IPv6 on the link"));
-    features.extend((machine.links() == MAX_LINKS).then_some("a second link"));
-    features
-        .push(["one group", "two groups", "three groups", "four groups"][plan.groups().len() - 1]);
-    features
-        .extend((machine.split == worker::Split::Address).then_some("an address for each group"));
-    features.extend(plan.floods().then_some("a switch that floods"));
-    features.push(match (plan.register, plan.machines.len()) {
-        (Register::Pair, _) => "a register of the pair's own",
-        (Register::Binding { .. }, 2) => "a register that binds, two nodes",
-        (Register::Binding { .. }, 3) => "a register that binds, three nodes",
-        (Register::Binding { .. }, _) => "a register that binds, four nodes",
-    });
-    features
-        .extend(plan.machines[0].member.by_majority.then_some("packets that wait for a majority"));
-    features.extend((!plan.servers.is_empty()).then_some("a relay"));
-    features.extend(plan.forwards().then_some("forwarded connections"));
-    for host in &plan.hosts {
-        features.push(match (host.stack, host.ecn) {
-            (Stack::Foreign { .. }, false) => "client with smoltcp",
-            (Stack::Foreign { .. }, true) => "client with smoltcp and ECN",
-            (Stack::Own { .. }, false) => "client with our TCP",
-            (Stack::Own { .. }, true) => "client with our TCP and ECN",
-        });
-        features.extend((host.mtu < machine.mtu).then_some("client with a smaller MTU"));
-    }
-    let to_clients = plan.lines.iter().filter(|((_, way), _)| *way == Way::In);
-    for (_, weather) in to_clients.filter(|(_, weather)| weather.mtu < machine.mtu) {
-        features.push(match weather.router {
-            Router::Silent => "narrow path, a black hole",
-            Router::Tells => "narrow path, with a router",
-            Router::TellsNoMtu => "narrow path, with an old router",
-        });
-    }
-    features
 }
 
 fn versions(plan: &mut Plan, random: &mut Random) {

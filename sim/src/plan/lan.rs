@@ -1,7 +1,5 @@
 //! The service LAN fails at one node, while its link lives.
 
-use std::sync::Arc;
-
 use super::{Fault, Plan, Timed};
 use crate::net::{Place, Way};
 use crate::random::Random;
@@ -34,9 +32,7 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
 
 /// Nothing fails but the LAN at `node`, while clients are at work.
 pub(super) fn unplug(plan: &mut Plan, random: &mut Random, node: usize) {
-    if plan.diverges.take().is_some() {
-        plan.machines[1].shard = Arc::clone(&plan.machines[0].shard);
-    }
+    plan.remove_divergence();
     plan.faults.clear();
     let (at_ns, for_ns) = (random.between(30, 300) * MS, random.between(1000, 4000) * MS);
     cut(plan, random, node, (at_ns, for_ns));

@@ -1,7 +1,5 @@
 //! A second replication link, and what becomes of either.
 
-use std::sync::Arc;
-
 use replication::Link;
 
 use super::{Fault, Plan, Timed};
@@ -33,14 +31,12 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
         let fault = Fault::Loss { line, permille, for_ns: random.magnitude(10, 2000) * MS };
         plan.faults.push(Timed { at_ns: random.below(span_ns), fault });
     }
-    settle(plan, random);
+    plan.settle(random);
 }
 
 /// Nothing fails but links, one at a time, and the other one is well for long enough in between.
 pub(super) fn spare(plan: &mut Plan, random: &mut Random) {
-    if plan.diverges.take().is_some() {
-        plan.machines[1].shard = Arc::clone(&plan.machines[0].shard);
-    }
+    plan.remove_divergence();
     plan.faults.clear();
     lay(plan, random);
     let mut at_ns = random.below(30 * MS);
@@ -51,7 +47,7 @@ pub(super) fn spare(plan: &mut Plan, random: &mut Random) {
         at_ns += for_ns + random.between(100, 200) * MS;
     }
     plan.calm_ns = at_ns;
-    settle(plan, random);
+    plan.settle(random);
 }
 
 fn lay(plan: &mut Plan, random: &mut Random) {
@@ -71,10 +67,4 @@ fn cut(plan: &mut Plan, random: &mut Random, (at_ns, for_ns): (u64, u64), link: 
         let line = (Place::of_link(link, node), Way::Out);
         Timed { at_ns, fault: Fault::Cut { line, for_ns } }
     }));
-}
-
-fn settle(plan: &mut Plan, random: &mut Random) {
-    plan.faults.sort_by_key(|timed| timed.at_ns);
-    let last_ns = plan.faults.last().map_or(0, |timed| timed.at_ns);
-    plan.calm_ns = plan.calm_ns.max(last_ns + random.between(200, 2500) * MS);
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use engine::config::CommitRule;
 
 use super::faults::{blow, restart};
-use super::{Fault, NODES, Plan, Register, Timed};
+use super::{Fault, NODES, Plan};
 use crate::net::{Place, Way};
 use crate::node::fuse::Blow;
 use crate::random::Random;
@@ -14,7 +14,7 @@ use crate::time::{MS, S, US};
 
 /// In most worlds where it differs from another rule most services have it.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
-    let binds = plan.register != Register::Pair;
+    let binds = plan.register.is_binding();
     if !binds || plan.machines.len() == NODES || !random.permille(800) {
         return;
     }
@@ -48,7 +48,8 @@ fn ahead(plan: &mut Plan, random: &mut Random) {
     let died_ns = at_ns + for_ns;
     let mut faults = vec![(at_ns, deaf), (died_ns, blow(random, 0, Blow::Crash))];
     faults.extend(restart(random, 0, died_ns));
-    add_faults(plan, random, faults);
+    plan.add_faults(faults);
+    plan.settle(random);
 }
 
 /// The backups do not receive the same, one of them confirms late, and then the primary may die.
@@ -79,12 +80,6 @@ fn apart(plan: &mut Plan, random: &mut Random) {
         faults.push((at_ns + for_ns, blow(random, primary, Blow::Crash)));
         faults.extend(restart(random, primary, at_ns + for_ns));
     }
-    add_faults(plan, random, faults);
-}
-
-fn add_faults(plan: &mut Plan, random: &mut Random, faults: Vec<(u64, Fault)>) {
-    plan.faults.extend(faults.into_iter().map(|(at_ns, fault)| Timed { at_ns, fault }));
-    plan.faults.sort_by_key(|timed| timed.at_ns);
-    let last_ns = plan.faults.last().map_or(0, |timed| timed.at_ns);
-    plan.calm_ns = plan.calm_ns.max(last_ns + random.between(200, 2500) * MS);
+    plan.add_faults(faults);
+    plan.settle(random);
 }

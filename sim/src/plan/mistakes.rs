@@ -38,9 +38,7 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
         let fault = Fault::Leap { node, by_ns: random.magnitude(1, 1000) * MS };
         plan.faults.push(Timed { at_ns, fault });
     }
-    plan.faults.sort_by_key(|timed| timed.at_ns);
-    let last_ns = plan.faults.last().map_or(0, |timed| timed.at_ns);
-    plan.calm_ns = plan.calm_ns.max(last_ns + random.between(200, 2500) * MS);
+    plan.settle(random);
 }
 
 /// A node dies, and is started with a mistake. Nobody else may die meanwhile, since it holds nothing.

@@ -3,12 +3,15 @@
 use controlplane::Order;
 use replication::Role;
 
-use super::World;
+use super::record::Harm;
+use super::register::{FenceEvent, Registers};
+use super::{Verdict, World};
 use crate::net::{Place, Way, Weather};
 use crate::node::Run;
 use crate::node::card::Limits;
 use crate::node::fuse::Blow;
 use crate::plan::Fault;
+use crate::plan::mistakes::Mistake;
 
 /// What ends by itself on a node.
 #[derive(Clone, Copy, Debug)]
@@ -24,11 +27,12 @@ impl World {
         self.trace.note(self.now_ns, format_args!("fault: {fault:?}"));
         self.coverage.count("faults", fault.name());
         let now_ns = self.now_ns;
+        self.record.add_network_fault(now_ns, fault);
         match *fault {
             Fault::Blow { node, aim, calls, blow, part, card_dies } => {
                 self.nodes[node].card_dies = card_dies;
                 let Some(run) = &self.nodes[node].run else { return };
-                if blow == Blow::Crash && run.frozen_until_ns > now_ns {
+                if blow == Blow::Crash && run.frozen_until_ns > now_ns && !self.is_spared(node) {
                     self.coverage.count("crash at", "asleep");
                     self.bury(node);
                 } else {
@@ -49,6 +53,8 @@ impl World {
             Fault::Leap { node, by_ns } => {
                 if let Some(run) = &mut self.nodes[node].run {
                     run.clock.leap(now_ns, by_ns);
+                    let harm = Harm::Stall { node, run: run.incarnation };
+                    self.record.add(harm, now_ns.saturating_sub(by_ns)..now_ns);
                 }
             }
             Fault::Slow { node, loop_ns, for_ns } => {
@@ -80,6 +86,9 @@ impl World {
             Fault::Drain { node, for_ns } => {
                 if let Some(run) = &self.nodes[node].run {
                     self.plan.groups().for_each(|group| run.order(group, Order::Drain));
+                    // A frozen node receives the command late.
+                    let until_ns = run.frozen_until_ns.max(now_ns + for_ns);
+                    self.record.add(Harm::Drain { run: run.incarnation }, now_ns..until_ns);
                     self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Drain));
                 }
             }
@@ -88,8 +97,22 @@ impl World {
                 self.coverage.add("frames", "lost at a tail", lost as u64);
             }
             Fault::Deaf { node, to, for_ns } => self.network.deafen(node, to, now_ns + for_ns),
-            Fault::Mute { node, for_ns } => {
-                self.registers.iter_mut().for_each(|register| register.mute(node, now_ns + for_ns))
+            Fault::Mute { node, for_ns } => self.registers.mute(node, now_ns + for_ns),
+            Fault::WitnessDown { for_ns } => {
+                if let Registers::Raft(raft) = &mut self.registers {
+                    raft.stop_witness(now_ns + for_ns);
+                }
+            }
+            Fault::FenceDown { for_ns } => {
+                if let Registers::Fenced(fence) = &mut self.registers {
+                    fence.fail_until(now_ns + for_ns);
+                }
+            }
+            Fault::Reload { node, revision } => {
+                let machine = self.plan.machines[node].revised(revision);
+                let mistake = self.nodes[node].mistake;
+                self.nodes[node].run.iter_mut().for_each(|run| run.reload(&machine, mistake));
+                self.plan.machines[node] = machine;
             }
             Fault::Unplug { host, for_ns } => {
                 for way in [Way::Out, Way::In] {
@@ -131,6 +154,37 @@ impl World {
                 });
             }
         }
+    }
+
+    /// Whether a crash of this node has to wait, because it would end the checks of the world.
+    pub(super) fn is_spared(&self, node: usize) -> bool {
+        let needs_vote =
+            matches!(&self.registers, Registers::Raft(raft) if !raft.can_lose_a_node());
+        needs_vote || !self.plan.reckless && self.is_indispensable(node)
+    }
+
+    /// Carries out what the fence does. A node may fence its peer only if faults have silenced it.
+    pub(super) fn apply_fence(&mut self, event: FenceEvent) -> Verdict {
+        self.trace.note(self.now_ns, format_args!("fence: {event:?}"));
+        match event {
+            FenceEvent::Requested { by } if !self.may_fence(by) => {
+                return Err(format!("node {by} fences a peer that no fault has silenced"));
+            }
+            FenceEvent::PowerOff { node } if self.nodes[node].run.is_some() => {
+                self.coverage.count("faults", "fenced while alive");
+                self.bury(node);
+            }
+            FenceEvent::PowerOn { node } if self.nodes[node].run.is_none() => {
+                self.start_node(node, None)
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn may_fence(&self, node: usize) -> bool {
+        let has_wrong_key = self.nodes[node].mistake == Some(Mistake::Key);
+        has_wrong_key || self.is_silenced(1 - node, node, self.now_ns)
     }
 
     pub(super) fn change(
@@ -191,7 +245,7 @@ impl World {
     pub(super) fn calm_down(&mut self) {
         self.trace.note(self.now_ns, "calm: nothing fails from here on");
         self.clearing.clear();
-        self.registers.iter_mut().for_each(|register| register.unmute());
+        self.registers.recover();
         self.servers.recover(self.now_ns);
         self.network.lines().for_each(|(_, line)| line.clear_up());
         for index in 0..self.nodes.len() {

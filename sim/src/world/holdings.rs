@@ -1,30 +1,16 @@
 //! Checks that whichever node dies next, the others hold all that clients have received.
 
-use controlplane::NodeId;
 use engine::addr::Flow;
 use replication::{GateMode, Role, majority_of};
 
 use super::{Verdict, World};
 use crate::check::Promise;
-use crate::check::states::{OF_SERVICES, States};
-use crate::coverage::Coverage;
-use crate::host::talk::{RELAY_PORT, SERVER_PORT};
-use crate::node::fuse::Point;
+use crate::check::states::States;
+use crate::host::talk::RELAY_PORTS;
 
-const ON_A_BACKUP: &str = "transitions on a backup";
-const WITH_A_BACKUP: &str = "transitions on a primary with a backup";
-const ALONE: &str = "transitions on a primary alone";
-
-/// What many worlds should have seen between them.
-pub fn expect(coverage: &mut Coverage) {
-    for kind in [ON_A_BACKUP, WITH_A_BACKUP, ALONE] {
-        OF_SERVICES.iter().for_each(|name| coverage.expect(kind, name));
-    }
-    for point in Point::ALL {
-        coverage.expect("crash at", &point.to_string());
-        coverage.expect("freeze at", &point.to_string());
-    }
-}
+pub(super) const ON_A_BACKUP: &str = "transitions on a backup";
+pub(super) const WITH_A_BACKUP: &str = "transitions on a primary with a backup";
+pub(super) const ALONE: &str = "transitions on a primary alone";
 
 /// What was last seen of a node.
 #[derive(Debug, Default)]
@@ -48,8 +34,10 @@ impl World {
             self.coverage.count("promises", "made where no other node holds the state");
         }
         // The port of a connection to a server is not the relay's.
-        let local = promise.flow.local.port;
-        let service = if promise.flow.remote.port == SERVER_PORT { RELAY_PORT } else { local };
+        let Flow { local, remote } = promise.flow;
+        let server = self.plan.server_addresses().position(|ip| remote.addr == ip.into());
+        let service =
+            server.map_or(local.port, |server| RELAY_PORTS[self.plan.servers[server].pool]);
         if self.plan.majority_ports().any(|port| port == service) {
             return self.keep_safe_by_majority(group, &others, sender, promise);
         }
@@ -65,7 +53,7 @@ impl World {
         sender: usize,
         promise: &Promise,
     ) -> Verdict {
-        let nodes = self.registers[group].decided().in_sync.len();
+        let nodes = self.groups[group].view.in_sync.len();
         let in_sync = |other: &&usize| self.is_in_sync(group, **other);
         let in_sync: Vec<usize> = others.iter().filter(in_sync).copied().collect();
         let (mut lacking, mut verdict) = (0, Ok(()));
@@ -76,28 +64,6 @@ impl World {
             }
         }
         if lacking > nodes - majority_of(nodes).min(nodes) { verdict } else { Ok(()) }
-    }
-
-    /// Whether the register has this node's present run as one that holds the state.
-    fn is_in_sync(&self, group: usize, node: usize) -> bool {
-        let run = self.nodes[node].run.as_ref().map(|run| run.incarnation);
-        let view = self.registers[group].decided();
-        view.in_sync.iter().any(|known| Some(known.incarnation) == run)
-    }
-
-    /// Whether the rule *majority* may have lost data: the primary is gone, and too few nodes in sync remain.
-    pub(super) fn majority_is_gone(&self, group: usize) -> bool {
-        let view = self.registers[group].decided();
-        let holds = |node: &NodeId| {
-            let runs = self.nodes.iter().filter_map(|node| node.run.as_ref());
-            let mut runs = runs.filter(|run| run.holds_state(group));
-            runs.any(|run| run.incarnation == node.incarnation)
-        };
-        let (nodes, left) = (view.in_sync.len(), view.in_sync.iter().filter(|node| holds(node)));
-        let primary = view.primary.is_some_and(|node| holds(&node));
-        self.plan.machines[0].member.by_majority
-            && !primary
-            && left.count() <= nodes - majority_of(nodes).min(nodes)
     }
 
     /// Whether `other` may have to keep what `sender` promises.
@@ -112,7 +78,7 @@ impl World {
             .any(|log| log.counts && log.run == run.incarnation);
         // One that joins has what left before its log began to count only when it is counted in.
         let joined = run.role(group) != Role::Joining || self.is_in_sync(group, other);
-        other != sender && joined && (counts || !self.registers[0].is_binding())
+        other != sender && joined && (counts || !self.plan.register.is_binding())
     }
 
     fn keep_safe_at(

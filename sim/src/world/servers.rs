@@ -3,6 +3,7 @@
 mod replay;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use engine::shard::{ServerChange, ServerOrder};
 
@@ -98,52 +99,43 @@ impl Servers {
         self.due_ns.iter().copied().chain(ends).min()
     }
 
-    fn served(&self) -> impl Iterator<Item = (usize, &Served)> {
-        let machines = self.machines.iter().enumerate();
-        machines.flat_map(|(index, machine)| machine.served().map(move |served| (index, served)))
+    /// The connections that the backends of a pool have had.
+    fn served(&self, pool: &Range<usize>) -> impl Iterator<Item = (usize, &Served)> {
+        pool.clone()
+            .flat_map(|index| self.machines[index].served().map(move |served| (index, served)))
     }
 
-    /// Whether a server has heard of this talk.
-    fn has_heard(&self, talk: &Talk) -> bool {
-        self.served().any(|(_, served)| served.talk.is_some_and(|known| known == *talk))
+    /// The backend that has received the start of this talk.
+    fn server_of(&self, pool: &Range<usize>, talk: &Talk) -> Option<(usize, &Served)> {
+        self.served(pool).find(|(_, served)| served.talk == Some(*talk))
     }
 
-    /// Whether any server was in trouble since `from_ns`. A client that has left is not passed on to another.
-    fn has_failed(&self, from_ns: u64) -> bool {
-        self.troubles.iter().any(|spell| {
-            spell.until_ns > from_ns && !matches!(spell.trouble, Trouble::Stalls | Trouble::Drained)
-        })
+    /// Whether a backend has had one of these troubles since `from_ns`.
+    fn has_had(&self, server: usize, from_ns: u64, is: impl Fn(Trouble) -> bool) -> bool {
+        let mut spells = self.troubles.iter();
+        spells.any(|spell| spell.server == server && spell.until_ns > from_ns && is(spell.trouble))
     }
 
-    /// Whether a client's talk may have been lost since `from_ns`: its server has died, or all have
-    /// refused it.
-    fn excuse(&self, talk: &Talk, from_ns: u64) -> bool {
-        let since = || self.troubles.iter().filter(|spell| spell.until_ns > from_ns);
-        let ends = |trouble| matches!(trouble, Trouble::Dies | Trouble::Dismissed);
-        let dead = |server| since().any(|spell| spell.server == server && ends(spell.trouble));
-        let turns_away = |server| {
-            since().any(|spell| spell.server == server && spell.trouble != Trouble::Stalls)
-        };
-        let is_known = |served: &Served| served.talk.is_some_and(|known| known == *talk);
-        let all = 0..self.machines.len();
-        match self.served().find(|(_, served)| is_known(served)) {
-            Some((server, _)) => dead(server),
-            None => all.clone().any(dead) || all.clone().all(turns_away),
-        }
+    /// Whether any backend of a pool has failed since `from_ns`. A client that has left is not passed on to another.
+    fn has_failed(&self, pool: &Range<usize>, from_ns: u64) -> bool {
+        let fails = |trouble| !matches!(trouble, Trouble::Stalls | Trouble::Drained);
+        pool.clone().any(|server| self.has_had(server, from_ns, fails))
     }
 }
 
 /// By then all shards follow an order, or the node that was given it serves no more.
 const FOLLOWED_NS: u64 = S;
-/// A relay without a server that is silent for this long stays silent.
-const CUT_OFF_NS: u64 = 60 * S;
+/// Health checks find a backend up again within this time.
+const RECHECKED_NS: u64 = 2 * S;
 
 impl World {
     /// An operator's order reaches whoever serves.
     pub(super) fn order_server(&mut self, server: usize, weight: u16, ends: bool) {
         let runs = self.nodes.iter().filter_map(|node| node.run.as_ref());
         let change = ServerChange::Weight(weight);
-        let order = ServerOrder { pool: 0, server: server as u16, change, ends };
+        let pool = self.plan.servers[server].pool;
+        let index = server - self.plan.servers_of(pool).start;
+        let order = ServerOrder { pool: pool as u16, server: index as u16, change, ends };
         let serving: Vec<_> =
             runs.filter(|run| self.plan.groups().any(|group| run.serves(group))).collect();
         if serving.is_empty() {
@@ -194,46 +186,66 @@ impl World {
         let next_ns = machine.next_ns(self.now_ns).unwrap_or(u64::MAX);
         self.servers.due_ns[index] = next_ns.max(self.now_ns + 1);
         let wrong = machine.served().find_map(|served| served.wrong.as_ref());
-        match wrong {
-            Some(wrong) if self.void.is_none() => Err(format!("server {index}: {wrong}")),
-            _ => Ok(()),
-        }
+        wrong.map_or(Ok(()), |wrong| Err(format!("server {index}: {wrong}")))
     }
 
-    /// Whether a client's connection may be lost: its server was.
-    pub(super) fn is_excused(&self, job: &Job) -> bool {
-        if let Work::Visit(visit) = &job.plan().work {
-            return self.excuse_visit(job, visit).is_some();
-        }
+    /// When a connection began, and since when the failure of a backend can have affected it.
+    fn times_of(&self, job: &Job) -> (u64, u64) {
         let begun_ns = self.formed_ns.unwrap_or(0) + job.plan().start_ns;
-        let Work::Talk(talk) = &job.plan().work else { return false };
-        let unreached = self.servers.unreachable_until_ns > begun_ns;
-        // In bad weather checks may find no server for a while.
-        let may_find_none = unreached || self.plan.is_checked();
-        let unheard = may_find_none && !self.servers.has_heard(talk);
-        unheard || self.servers.excuse(talk, begun_ns) || self.is_drained()
+        (begun_ns, begun_ns.saturating_sub(if self.plan.is_checked() { RECHECKED_NS } else { 0 }))
     }
 
-    /// Whether some shards have no server that gets clients: an order that ends this may get lost when the
-    /// service moves, and this operator does not look.
-    fn is_drained(&self) -> bool {
-        let shards = self.nodes.iter().filter_map(|node| node.run.as_ref());
-        let mut shards = shards.flat_map(|run| run.shards());
-        shards.any(|shard| shard.backends().flatten().all(|server| server.weight == 0))
+    /// Whether faults of the nodes may have left a connection without any backend.
+    fn may_reach_none(&self, job: &Job) -> bool {
+        let (begun_ns, checked_ns) = self.times_of(job);
+        self.servers.unreachable_until_ns > begun_ns
+            || self.plan.is_checked() && self.record.has_disturbed_checks(checked_ns)
     }
 
-    /// Whether a client waits for ever for a dead server, because the relay's only notice got lost.
-    pub(super) fn is_cut_off(&self, job: &Job) -> bool {
-        self.is_excused(job) && self.now_ns > job.moved_ns + CUT_OFF_NS
+    /// Whether a client's connection may be lost because of its backend.
+    pub(super) fn is_excused(&self, job: &Job) -> bool {
+        match &job.plan().work {
+            Work::Visit(visit) => self.excuse_visit(job, visit).is_some(),
+            Work::Talk(talk) => self.excuse_talk(job, talk),
+            _ => false,
+        }
+    }
+
+    /// A talk may be lost if its backend has died, or if no backend would accept it.
+    fn excuse_talk(&self, job: &Job, talk: &Talk) -> bool {
+        let (servers, pool) = (&self.servers, self.plan.servers_of(0));
+        let (begun_ns, checked_ns) = self.times_of(job);
+        let ends = |trouble| matches!(trouble, Trouble::Dies | Trouble::Dismissed);
+        let has_died = |server| servers.has_had(server, begun_ns, ends);
+        if let Some((server, _)) = servers.server_of(&pool, talk) {
+            return has_died(server);
+        }
+        let refuses = |server| {
+            servers.has_had(server, checked_ns, |trouble| trouble != Trouble::Stalls)
+                || self.is_still_drained(server)
+        };
+        // A direct backend's refusal goes to the client, so no other backend is tried.
+        self.may_reach_none(job)
+            || pool.clone().any(has_died)
+            || self.plan.is_direct() && servers.has_failed(&pool, begun_ns)
+            || pool.into_iter().all(refuses)
+    }
+
+    /// Whether a backend was drained, and a shard has missed the command that ends that. A command can be lost in a
+    /// failover, and this operator does not check.
+    fn is_still_drained(&self, server: usize) -> bool {
+        let mut shards = self.runs().flat_map(|(_, run)| run.shards());
+        self.servers.has_had(server, 0, |trouble| trouble == Trouble::Drained)
+            && shards.any(|shard| {
+                shard.backends().flatten().nth(server).is_some_and(|it| it.weight == 0)
+            })
     }
 
     /// At the end: what the service has taken from a client has reached a server, also if the client has
     /// reset its connection since, or vanished.
     pub(super) fn judge_last_words(&mut self) -> Verdict {
-        if self.void.is_some() {
-            return Ok(());
-        }
-        for host in &self.hosts {
+        let pool = self.plan.servers_of(0);
+        for (index, host) in self.hosts.iter().enumerate() {
             for (number, job) in host.jobs().into_iter().enumerate() {
                 let Work::Talk(talk) = job.plan().work else { continue };
                 let (ip, port) = host.end_of(number);
@@ -241,13 +253,12 @@ impl World {
                 let taken = self.checker.taken_from(&(ip, port, RELAY_PORT)).min(talk.sends());
                 if taken < HEAD
                     || self.is_excused(job)
-                    || self.servers.has_failed(job.plan().start_ns)
+                    || self.is_lost(self.group_of_job(index, number, job))
+                    || self.servers.has_failed(&pool, job.plan().start_ns)
                 {
                     continue;
                 }
-                let known = |served: &&Served| served.talk == Some(talk);
-                let heard = self.servers.served().map(|(_, served)| served).find(known);
-                let heard = heard.map_or(0, |served| served.received);
+                let heard = self.servers.server_of(&pool, &talk).map_or(0, |(_, it)| it.received);
                 if heard < taken {
                     return Err(format!(
                         "of {taken} bytes taken from {talk:?} its server heard {heard}"
@@ -264,22 +275,25 @@ impl World {
     /// At the end: each talk was with one server, and who was not cut off by its client has heard it
     /// out.
     pub(super) fn judge_talks(&mut self) -> Verdict {
-        if self.plan.replays() {
-            return self.judge_visits();
+        if self.plan.replay_pool() == Some(0) {
+            return Ok(());
         }
         let mut jobs = BTreeMap::new();
         for (index, host) in self.hosts.iter().enumerate() {
-            for job in host.jobs() {
-                if let Work::Talk(talk) = job.plan().work {
+            for (number, job) in host.jobs().into_iter().enumerate() {
+                let is_checked = !self.is_lost(self.group_of_job(index, number, job));
+                if let (true, Work::Talk(talk)) = (is_checked, &job.plan().work) {
                     let lasts = job.plan().habits.ending == Ending::Orderly && !self.gone[index];
                     let whole = lasts && job.end == Some(End::Done) && !self.is_excused(job);
-                    jobs.insert(talk.number, (talk, whole));
+                    jobs.insert(talk.number, (*talk, whole));
                 }
             }
         }
         let mut heard = BTreeMap::new();
-        for (server, served) in self.servers.served() {
-            let Some(talk) = served.talk else { continue };
+        for (server, served) in self.servers.served(&self.plan.servers_of(0)) {
+            let Some(talk) = served.talk.filter(|it| jobs.contains_key(&it.number)) else {
+                continue;
+            };
             self.coverage.count("talks", served.lost.unwrap_or("heard out"));
             let whole = jobs.get(&talk.number).is_some_and(|(_, whole)| *whole);
             if let (true, Some(how)) = (whole, served.lost) {

@@ -2,17 +2,25 @@
 
 use worker::query::Summary;
 
-use super::{LOOK_NS, SWEPT_NS, Verdict, World};
+use super::{Verdict, World};
 use crate::host::Host;
-use crate::node::Run;
+use crate::node::{self, Run};
+use crate::time::{MS, S};
 
+/// After this no connection is left: lifetimes, FIN-WAIT-2, keepalives, and all timeouts of a segment that nobody
+/// acknowledges.
+const SWEPT_NS: u64 = 2000 * S;
+/// Once the last connection has ended, frames, log and timers must be gone within this time.
+const FREED_NS: u64 = 130 * S;
+/// The first pause between two inspections.
+const LOOK_NS: u64 = 500 * MS;
 /// Confirmed segments of connections, at least, of which one tells of another configuration.
 const ENOUGH_TO_SEE: u32 = 100;
 
 impl World {
     /// Everything is done: nothing of it may be left, and replicas must be equal.
     pub(super) fn sweep(&mut self) -> Verdict {
-        let end_ns = self.now_ns + SWEPT_NS;
+        let (begin_ns, mut connected_ns) = (self.now_ns, self.now_ns);
         let mut pause_ns = LOOK_NS;
         loop {
             self.run_until(self.now_ns + pause_ns)?;
@@ -21,20 +29,22 @@ impl World {
                 let sound = node.run.as_ref().map_or(Ok(()), Run::check);
                 sound.map_err(|what| format!("node {index}: {what}"))?;
             }
-            match self
-                .leftover(&looks)
-                .or_else(|| self.plan.groups().find_map(|group| self.difference(group)))
-            {
+            if self.has_connections() {
+                connected_ns = self.now_ns;
+            }
+            // The ends of a forwarded connection may still repair one segment at a time.
+            let end_ns =
+                (begin_ns.max(self.progress.latest_ns()) + SWEPT_NS).min(connected_ns + FREED_NS);
+            let difference = || self.kept_groups().find_map(|group| self.difference(group));
+            match self.leftover(&looks).or_else(difference) {
                 None => {
                     self.judge_talks()?;
+                    self.judge_visits()?;
                     self.judge_last_words()?;
                     self.note_summaries(&looks);
                     return self.divergence(&looks);
                 }
-                // The ends of a forwarded connection may still repair one segment at a time.
-                Some(what) if self.now_ns > end_ns.max(self.checker.progress_ns() + SWEPT_NS) => {
-                    return Err(what);
-                }
+                Some(what) if self.now_ns > end_ns => return Err(what),
                 Some(_) => {}
             }
             // Only timers are left, and each look takes many loops.
@@ -59,16 +69,42 @@ impl World {
         Ok(looks)
     }
 
+    /// Whether a node or a client with our TCP still has a connection.
+    fn has_connections(&self) -> bool {
+        let mut shards = self
+            .kept_groups()
+            .flat_map(|group| self.runs().flat_map(move |(_, run)| run.shards_of(group)));
+        let mut hosts =
+            self.hosts.iter().zip(&self.gone).filter(|(host, gone)| host.is_own() && !**gone);
+        shards.any(|shard| shard.memory().connections > 0 || shard.has_forwarded())
+            || hosts.any(|(host, _)| !host.states().is_empty())
+    }
+
+    /// What a node still holds of the groups that are checked.
+    fn left_on(&self, run: &Run, summaries: &[Summary]) -> Option<String> {
+        let of_group = |group: usize| {
+            let log = run.pending_log_bytes(group);
+            let log = (log > 0).then(|| format!("{log} bytes of log that it has not applied"));
+            let mut summaries = summaries.iter().filter(|it| usize::from(it.group) == group);
+            summaries
+                .find_map(unsent)
+                .or(log)
+                .or_else(|| run.shards_of(group).find_map(node::leftover))
+        };
+        let dead = self.nodes.len() - self.runs().count();
+        // Each backend gets an ARP request once a second. Two seconds of the replies are buffered at most.
+        let replies = if self.plan.floods() { 3 * self.plan.servers.len() } else { 0 };
+        // Frames do not show their group, and a lost one may keep some.
+        let has_all_groups = self.kept_groups().eq(self.plan.groups());
+        let frames = || run.leaked_frames(dead, replies).filter(|_| has_all_groups);
+        self.kept_groups().find_map(of_group).or_else(frames)
+    }
+
     /// What is left on any machine, of nodes or of clients.
     fn leftover(&self, looks: &[(usize, Vec<Summary>)]) -> Option<String> {
-        let dead = self.nodes.iter().filter(|node| node.run.is_none()).count();
-        // Each server is asked once a second where it is. Two seconds of that are kept at most.
-        let answers = if self.plan.floods() { 3 * self.plan.servers.len() } else { 0 };
-        for (index, node) in self.nodes.iter().enumerate() {
+        for (index, run) in self.runs() {
             let summaries = looks.iter().find(|(looked, _)| *looked == index);
-            let left = summaries.and_then(|(_, summaries)| unsent(summaries));
-            let left = left.or_else(|| node.run.as_ref()?.leftover(dead, answers));
-            if let Some(left) = left {
+            if let Some(left) = self.left_on(run, summaries.map_or(&[], |(_, it)| it)) {
                 return Some(format!("node {index} still holds something: {left}"));
             }
         }
@@ -93,7 +129,8 @@ impl World {
         if self.plan.diverges.is_none() && all.windows(2).any(|two| two[0] != two[1]) {
             return Some("the replicas differ at rest".to_owned());
         }
-        let home = self.nodes[group].run.as_ref().filter(|_| self.plan.groups().len() > 1);
+        let has_home = self.plan.groups().len() > 1 && self.plan.diverges.is_none();
+        let home = self.nodes[group].run.as_ref().filter(|_| has_home);
         home.filter(|run| run.holds_state(group) && !run.serves(group))
             .map(|_| format!("group {group} does not come home"))
     }
@@ -127,10 +164,10 @@ impl World {
 }
 
 /// What a node's workers still hold although everything is over.
-fn unsent(summaries: &[Summary]) -> Option<String> {
-    summaries.iter().find_map(|summary| match (summary.gate_len, summary.unconfirmed_since_us) {
+fn unsent(summary: &Summary) -> Option<String> {
+    match (summary.gate_len, summary.unconfirmed_since_us) {
         (0, None) => None,
         (0, Some(_)) => Some("log that is not confirmed".to_owned()),
         (packets, _) => Some(format!("{packets} packets in its gate")),
-    })
+    }
 }

@@ -55,7 +55,7 @@ fn outgoing(seq: u32, payload: &[u8], ack: u32) -> Segment {
 
 impl Fixture {
     fn new() -> Fixture {
-        let connection = Connection::new(0, &syn(), FIRST);
+        let connection = Connection::new(&syn(), FIRST);
         let mut fixture = Fixture { connection, coverage: Coverage::default(), now_ns: 0 };
         let answer = Segment {
             flags: flags::SYN | flags::ACK,
@@ -73,7 +73,7 @@ impl Fixture {
 
     fn receives(&mut self, segment: &Segment) {
         self.now_ns += MS;
-        self.connection.client_heard(self.now_ns, segment);
+        self.connection.client_heard(segment);
     }
 
     fn sends(&mut self, segment: &Segment) -> Result<bool, String> {
@@ -163,7 +163,7 @@ fn a_repeated_syn_may_lack_what_a_scaled_window_was_rounded_up_by() {
         ..outgoing(0, &[], 1)
     });
     let window = |window| Segment { window, seq: SERVICE_ISN + 1, ..outgoing(0, &[], 1) };
-    let connection = Connection::new(0, &scaled(syn()), FIRST);
+    let connection = Connection::new(&scaled(syn()), FIRST);
     let mut fixture = Fixture { connection, coverage: Coverage::default(), now_ns: 0 };
     for segment in [&answer, &window(512), &answer, &window(513)] {
         assert!(fixture.sends(segment).is_ok());

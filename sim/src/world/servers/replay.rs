@@ -31,11 +31,13 @@ impl World {
 
     /// Why a visit may be lost, if it may.
     pub(super) fn excuse_visit(&self, job: &Job, visit: &Visit) -> Option<&'static str> {
-        let begun_ns = self.formed_ns.unwrap_or(0) + job.plan().start_ns;
-        if self.servers.unreachable_until_ns > begun_ns {
+        if self.may_reach_none(job) {
             return Some("lost: no server was reached");
         }
-        let (config, plans) = (&self.plan.machines[0].shard, &self.plan.servers);
+        let (begun_ns, _) = self.times_of(job);
+        let (index, config) = (self.plan.replay_pool()?, &self.plan.machines[0].shard);
+        let (pool, plans) = (self.plan.servers_of(index), &self.plan.servers);
+        let has_failed = self.servers.has_failed(&pool, begun_ns);
         let (sent, answers, partial) = job.progress();
         let request = visit.requests[answers.min(visit.requests.len() - 1)];
         let deaths = self.servers.machines.iter().filter_map(|machine| machine.died());
@@ -44,7 +46,7 @@ impl World {
         // A plain server's FIN is checked at another one, which then gets the client's last bytes
         // as from an ordinary relay.
         let half_closed = request.form == Form::Plain && answers == 1;
-        if !hangs_up && !half_closed && !self.servers.has_failed(begun_ns) {
+        if !hangs_up && !half_closed && !has_failed {
             return None;
         }
         if job.end == Some(End::Lost(CUT_SHORT)) {
@@ -61,13 +63,13 @@ impl World {
         }
         let post = visit.requests.iter().position(|request| request.form == Form::Post);
         if post.is_some_and(|post| sent > visit.len_of(post))
-            || sent > u64::from(config.pools[0].replay_kib) * 1024
+            || sent > u64::from(config.pools[index].replay_kib) * 1024
             || config.pool_blocks < AMPLE_BLOCKS
-            || half_closed && self.servers.has_failed(begun_ns)
+            || half_closed && has_failed
         {
             return Some("lost: uncovered");
         }
-        let asked = self.servers.served().filter(|(_, served)| {
+        let asked = self.servers.served(&pool).filter(|(_, served)| {
             served.talk == Some(request.talk) || served.requests.contains(&request)
         });
         let kinds: BTreeSet<bool> = asked.map(|(server, _)| plans[server].differs).collect();
@@ -75,9 +77,11 @@ impl World {
     }
 
     /// At the end: no POST has reached servers twice.
-    pub(super) fn judge_visits(&mut self) -> Verdict {
+    pub(in crate::world) fn judge_visits(&mut self) -> Verdict {
+        let Some(index) = self.plan.replay_pool() else { return Ok(()) };
+        let pool = self.plan.servers_of(index);
         let mut posts = BTreeSet::new();
-        for request in self.servers.served().flat_map(|(_, served)| &served.requests) {
+        for request in self.servers.served(&pool).flat_map(|(_, served)| &served.requests) {
             if request.form == Form::Post && !posts.insert(request.talk.number) {
                 return Err(format!("{request:?} came twice"));
             }

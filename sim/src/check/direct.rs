@@ -1,0 +1,92 @@
+//! Direct connections: a client's packet goes to a backend's MAC address, and is otherwise unchanged.
+//!
+//! The nodes add only probes and RSTs. A connection keeps its backend until the client closes or resets it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::raw::{Ends, Raw};
+use super::segment::flags;
+use crate::host::talk::RELAY_PORT;
+use crate::plan::is_vip;
+
+/// All direct connections that the wires have seen.
+#[derive(Clone, Debug, Default)]
+pub struct Direct {
+    /// The ends and the content of each packet that a node has received.
+    received: BTreeSet<(Ends, u64)>,
+    /// The backend of each established connection.
+    backends: BTreeMap<Ends, [u8; 6]>,
+}
+
+impl Direct {
+    /// Whether a packet between these ends belongs to the direct service.
+    #[must_use]
+    pub fn has(ends: Ends) -> bool {
+        [ends.0, ends.1].iter().any(|(address, port)| *port == RELAY_PORT && is_vip(*address))
+    }
+
+    /// A node's NIC has received a frame.
+    pub fn received(&mut self, frame: &[u8]) {
+        if let Some(packet) = Raw::read(frame).filter(|packet| Direct::has(packet.ends)) {
+            self.received.insert((packet.ends, content(&packet)));
+        }
+    }
+
+    /// Checks a frame that a node sends to a client or a backend. Returns whether it belongs to the direct service.
+    ///
+    /// # Errors
+    /// It does, and breaks a rule.
+    pub fn sent(&mut self, frame: &[u8]) -> Result<bool, String> {
+        let Some(packet) = Raw::read(frame).filter(|packet| Direct::has(packet.ends)) else {
+            return Ok(false);
+        };
+        let is_forwarded = self.received.contains(&(packet.ends, content(&packet)));
+        if !is_forwarded && !packet.is_own() {
+            return Err("a packet of a direct connection is not what the client sent".to_owned());
+        }
+        let Some(backend) = frame.first_chunk().filter(|_| is_vip(packet.ends.1.0)) else {
+            return Ok(true);
+        };
+        if self.backends.get(&packet.ends).is_some_and(|known| known != backend) {
+            return Err("a direct connection reaches another backend".to_owned());
+        }
+        if packet.has(flags::FIN | flags::RST) {
+            self.backends.remove(&packet.ends);
+        } else if packet.sound && !packet.payload().is_empty() {
+            self.backends.insert(packet.ends, *backend);
+        }
+        Ok(true)
+    }
+}
+
+fn content(packet: &Raw<'_>) -> u64 {
+    packet.content(packet.hops(), packet.ack(), u16::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::forwarded::tests::{CLIENT, frame, vip};
+
+    fn data(hops: u8, text: &[u8]) -> Vec<u8> {
+        frame((CLIENT, vip(RELAY_PORT)), hops, (1001, 7001, flags::ACK), &[], text)
+    }
+
+    #[test]
+    fn packet_passes_unchanged() {
+        let mut rule = Direct::default();
+        rule.received(&data(60, b"hello"));
+        assert_eq!(rule.sent(&data(60, b"hello")), Ok(true));
+        assert!(rule.sent(&data(60, b"hallo")).is_err());
+        assert!(rule.sent(&data(59, b"hello")).is_err());
+    }
+
+    #[test]
+    fn connection_keeps_its_backend() {
+        let (mut rule, mut packet) = (Direct::default(), data(60, b"hello"));
+        rule.received(&packet);
+        assert_eq!(rule.sent(&packet), Ok(true));
+        packet[5] += 1;
+        assert!(rule.sent(&packet).is_err());
+    }
+}

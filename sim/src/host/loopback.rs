@@ -1,0 +1,35 @@
+//! The VIP on the loopback interface of a direct backend.
+//!
+//! smoltcp would respond to ARP for any address that it has. So it has only the backend's own, and
+//! the segments of clients are translated to and from that.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use super::talk::{RELAY_PORT, SERVER_PORT};
+use crate::check::segment::End;
+use crate::plan::is_vip;
+use crate::wire::{Header, readdress};
+
+/// The VIP to which each client has connected.
+#[derive(Debug, Default)]
+pub(super) struct Loopback(BTreeMap<End, End>);
+
+impl Loopback {
+    /// Translates a frame for the backend at `own`. A damaged one stays addressed to the VIP, and is dropped.
+    pub fn receive(&mut self, frame: &mut [u8], own: IpAddr) {
+        let Some(header) = Header::verified(frame) else { return };
+        if is_vip(header.destination.0) && header.destination.1 == RELAY_PORT {
+            self.0.insert(header.source, header.destination);
+            readdress(frame, &header, [header.source, (own, SERVER_PORT)]);
+        }
+    }
+
+    /// Translates a frame of the backend.
+    pub fn send(&self, frame: &mut [u8]) {
+        let Some(header) = Header::read(frame) else { return };
+        if let Some(vip) = self.0.get(&header.destination) {
+            readdress(frame, &header, [*vip, header.destination]);
+        }
+    }
+}

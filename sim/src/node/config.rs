@@ -1,0 +1,95 @@
+//! The configuration with which a planned machine starts.
+
+use std::sync::Arc;
+
+use controlplane::{Identity, Manifest, MemberConfig, NodeName};
+use engine::shard::SNAPSHOT_VERSION;
+use replication::{Incarnation, KeyRing, Protection, frame};
+use worker::checks::Findings;
+use worker::{AddressConfig, Ingress, LOG_VERSION, NetworkConfig, WorkerConfig};
+
+use super::NAMES;
+use crate::plan::mistakes::Mistake;
+use crate::plan::{LAN, LINKS, Machine, Version};
+
+fn keys(mistake: Option<Mistake>) -> KeyRing {
+    KeyRing::single("sim", if mistake == Some(Mistake::Key) { b"another" } else { b"sim" })
+}
+
+pub(super) fn identity(
+    machine: &Machine,
+    incarnation: Incarnation,
+    mistake: Option<Mistake>,
+) -> Identity {
+    let name = |index: usize| NodeName::new(NAMES[index]).expect("a letter is a name");
+    let manifest = |is: Mistake, usual: &str| {
+        Manifest::new(if mistake == Some(is) { "another\n" } else { usual })
+    };
+    Identity {
+        name: name(machine.index),
+        incarnation,
+        peers: machine.others().map(name).collect(),
+        keys: keys(mistake),
+        config: manifest(Mistake::Configuration, &format!("revision {}\n", machine.revision)),
+        content: manifest(Mistake::Content, ""),
+        log_version: LOG_VERSION,
+        link_version: frame::VERSION.into(),
+        snapshot_version: SNAPSHOT_VERSION,
+        workers: machine.workers,
+        older: None,
+    }
+}
+
+pub(super) fn config(
+    machine: &Machine,
+    incarnation: Incarnation,
+    mistake: Option<Mistake>,
+) -> WorkerConfig {
+    let own = |version: Version, net: u8, node: usize| version.address(net, 1 + node as u8);
+    let port = |versions: &[Version], net| {
+        let address = |version: &Version| AddressConfig {
+            address: own(*version, net, machine.index).into(),
+            prefix_len: version.prefix_len(),
+            gateway: None,
+        };
+        NetworkConfig {
+            addresses: versions.iter().map(address).collect(),
+            peers: machine.others().map(|other| own(versions[0], net, other).into()).collect(),
+        }
+    };
+    let checks = Arc::new(Findings::new(&machine.checks, &machine.shard.pools));
+    let group = |group| worker::GroupConfig {
+        shard: machine.shard_of(group),
+        content: Arc::clone(&machine.content),
+        checks: Arc::clone(&checks),
+    };
+    WorkerConfig {
+        incarnation,
+        ingress: machine.keep.map_or(Ingress::Switch, Ingress::Flood),
+        lan: port(&machine.lan, LAN),
+        links: LINKS.iter().take(machine.links()).map(|net| port(&[machine.link], *net)).collect(),
+        control_port: 7400,
+        commit: machine.commit,
+        protection: Protection::Sealed(keys(mistake)),
+        detection_timeout_us: machine.member.self_doubt_us(),
+        idle: hw_profiles::Idle {
+            strategy: hw_profiles::IdleStrategy::Spin,
+            spin_polls: 0,
+            yield_polls: 0,
+            sleep_us: 0,
+            coalesce_us: 0,
+        },
+        pending_log_bytes: machine.pending_log_bytes,
+        handover_bytes_per_second: WorkerConfig::DEFAULT_HANDOVER_BYTES_PER_SECOND,
+        gate_frames: machine.gate_frames,
+        vmac: crate::plan::VMAC,
+        split: machine.split,
+        groups: (0..machine.member.groups).map(group).collect(),
+    }
+}
+
+/// How quickly nodes of the simulation notice that one is dead.
+#[must_use]
+pub fn member_config() -> MemberConfig {
+    MemberConfig { lone_start_us: 600_000, ..MemberConfig::default() }
+}

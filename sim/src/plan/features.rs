@@ -1,0 +1,84 @@
+//! The features of a world, for the coverage table.
+
+use worker::Split;
+
+use super::Version::{V4, V6};
+use super::{Fault, HostPlan, Plan, Register, Stack};
+use crate::net::{Router, Way};
+
+/// A feature's name, and whether a plan has it.
+pub type Feature = (&'static str, fn(&Plan) -> bool);
+
+/// Every feature. A run of many worlds must reach each one.
+pub const FEATURES: &[Feature] = &[
+    ("IPv4 on the LAN", |plan| plan.machines[0].lan == [V4]),
+    ("IPv6 on the LAN", |plan| plan.machines[0].lan == [V6]),
+    ("both IP versions on the LAN", |plan| plan.machines[0].lan.len() > 1),
+    ("IPv6 on the link", |plan| plan.machines[0].link == V6),
+    ("a second link", |plan| plan.machines[0].links() > 1),
+    ("a switch that floods", Plan::floods),
+    ("one group", |plan| plan.groups().len() == 1),
+    ("two groups", |plan| plan.groups().len() == 2),
+    ("three or four groups", |plan| plan.groups().len() > 2),
+    ("an address for each group", |plan| plan.machines[0].split == Split::Address),
+    ("three nodes", |plan| plan.machines.len() == 3),
+    ("four nodes", |plan| plan.machines.len() == 4),
+    ("register: pair", |plan| plan.register == Register::Pair),
+    ("register: pair with a fence", |plan| matches!(plan.register, Register::Fenced(_))),
+    ("register: model of a binding one", |plan| matches!(plan.register, Register::Binding { .. })),
+    ("register: Raft", is_raft),
+    ("commit rule majority", |plan| plan.machines[0].member.by_majority),
+    ("commit rule early", |plan| plan.early_ports().next().is_some()),
+    ("a relay", |plan| !plan.servers.is_empty()),
+    ("forwarding", Plan::forwards),
+    ("direct forwarding", Plan::is_direct),
+    ("replay", |plan| plan.replay_pool().is_some()),
+    ("health checks", Plan::is_checked),
+    ("a reload", reloads),
+    ("groups and a diverging backup", |plan| plan.groups().len() > 1 && plan.diverges.is_some()),
+    ("groups and a vanishing client", |plan| {
+        plan.groups().len() > 1 && has_fault(plan, |fault| matches!(fault, Fault::Vanish { .. }))
+    }),
+    ("groups, forwarding, replay, health checks, a reload and Raft", |plan| {
+        let has_pools = plan.forwards() && plan.replay_pool().is_some() && plan.is_checked();
+        plan.groups().len() > 1 && has_pools && reloads(plan) && is_raft(plan)
+    }),
+    ("a client with smoltcp", |plan| has_host(plan, |host| !is_own(host) && !host.ecn)),
+    ("a client with smoltcp and ECN", |plan| has_host(plan, |host| !is_own(host) && host.ecn)),
+    ("a client with our TCP", |plan| has_host(plan, |host| is_own(host) && !host.ecn)),
+    ("a client with our TCP and ECN", |plan| has_host(plan, |host| is_own(host) && host.ecn)),
+    ("a client with a smaller MTU", |plan| has_host(plan, |host| host.mtu < plan.machines[0].mtu)),
+    ("a narrow path, a black hole", |plan| has_narrow_path(plan, Router::Silent)),
+    ("a narrow path, with a router", |plan| has_narrow_path(plan, Router::Tells)),
+    ("a narrow path, with an old router", |plan| has_narrow_path(plan, Router::TellsNoMtu)),
+];
+
+/// The names of the features that a plan has.
+pub fn features(plan: &Plan) -> impl Iterator<Item = &'static str> {
+    FEATURES.iter().filter(|(_, has)| has(plan)).map(|(name, _)| *name)
+}
+
+fn is_raft(plan: &Plan) -> bool {
+    matches!(plan.register, Register::Raft { .. })
+}
+
+fn reloads(plan: &Plan) -> bool {
+    has_fault(plan, |fault| matches!(fault, Fault::Reload { .. }))
+}
+
+fn has_fault(plan: &Plan, is: impl Fn(&Fault) -> bool) -> bool {
+    plan.faults.iter().any(|timed| is(&timed.fault))
+}
+
+fn has_host(plan: &Plan, is: impl Fn(&HostPlan) -> bool) -> bool {
+    plan.hosts.iter().any(is)
+}
+
+fn is_own(host: &HostPlan) -> bool {
+    matches!(host.stack, Stack::Own { .. })
+}
+
+fn has_narrow_path(plan: &Plan, router: Router) -> bool {
+    let mut to_clients = plan.lines.iter().filter(|((_, way), _)| *way == Way::In);
+    to_clients.any(|(_, weather)| weather.mtu < plan.machines[0].mtu && weather.router == router)
+}

@@ -1,0 +1,103 @@
+//! Worlds in which all features meet. Each is drawn independently of the others, unless the product refuses the
+//! combination.
+
+use replication::Link;
+
+use super::{Fault, FencePlan, Level, Plan, Register, groups, offload, relays, reload, replay};
+use crate::net::{Place, Way};
+use crate::random::Random;
+use crate::time::{MS, S, US};
+
+pub(super) fn plan(seed: u64) -> Plan {
+    let mut plan = Plan::at(Level::ServedAlone, seed);
+    let stream = |nth: u64| Random::new(seed, 30 + nth);
+    add_register(&mut plan, &mut stream(0));
+    offload(&mut plan, &mut stream(1));
+    if plan.diverges.is_none() {
+        add_pools(&mut plan, &mut stream(2));
+        add_partition(&mut plan, &mut stream(3));
+    }
+    let random = &mut stream(4);
+    if plan.diverges.is_none() && random.permille(600) {
+        reload::add(&mut plan, random);
+    }
+    if random.permille(600) {
+        groups::divide(&mut plan, random);
+    }
+    // Our engine drops unread bytes at the end of TIME-WAIT, so that must outlast a client's pauses.
+    plan.hosts.iter_mut().for_each(|host| host.msl_us = Some(2_000_000));
+    plan.settle(random);
+    plan
+}
+
+fn add_register(plan: &mut Plan, random: &mut Random) {
+    let raft = Register::Raft { delay_ns: random.magnitude(50, 5_000) * US };
+    let fenced = Register::Fenced(FencePlan {
+        delay_ns: random.between(200, 2000) * MS,
+        command_ns: random.magnitude(1, 150) * MS,
+        off_ns: random.permille(600).then(|| random.magnitude(300, 2000) * MS),
+    });
+    plan.register = match plan.register {
+        Register::Pair => random.pick(&[Register::Pair, fenced, fenced, raft, raft]),
+        binding => random.pick(&[binding, raft, raft, raft]),
+    };
+    let (at_ns, for_ns) = (random.below(plan.calm_ns), random.magnitude(10, 2000) * MS);
+    let node = random.below(plan.machines.len() as u64) as usize;
+    let outage = match plan.register {
+        Register::Fenced(_) => Fault::FenceDown { for_ns },
+        Register::Raft { .. } if plan.machines.len().is_multiple_of(2) && random.permille(500) => {
+            Fault::WitnessDown { for_ns }
+        }
+        Register::Raft { .. } | Register::Binding { .. } => Fault::Mute { node, for_ns },
+        Register::Pair => return,
+    };
+    if random.permille(400) {
+        plan.add_faults([(at_ns, outage)]);
+    }
+}
+
+fn add_pools(plan: &mut Plan, random: &mut Random) {
+    if random.permille(800) {
+        relays::add_pool(plan, random);
+        relays::leave(plan, random);
+        match random.below(10) {
+            0..4 if plan.machines[0].lan.len() == 1 => relays::forward_directly(plan),
+            0..7 => relays::forward(plan),
+            _ => {}
+        }
+    }
+    if random.permille(600) {
+        replay::add_pool(plan, random, |job| job % 2 == 1);
+    }
+    if random.permille(600) {
+        relays::check(plan, random);
+    }
+}
+
+/// All paths of a node fail, one after the other. The gaps are of the order of the detection timeout.
+fn add_partition(plan: &mut Plan, random: &mut Random) {
+    let is_guaranteed = plan.register != Register::Pair;
+    if !random.permille(500) || !is_guaranteed && !plan.reckless {
+        return;
+    }
+    let node = random.below(plan.machines.len() as u64) as usize;
+    let span_ns = random.pick(&[30 * MS, 200 * MS, S]);
+    let (at_ns, for_ns) = (random.below(span_ns), random.between(60, 1500) * MS);
+    let both = &[Way::Out, Way::In];
+    let ways: &[Way] = random.pick(&[both, both, &[Way::Out], &[Way::In]]);
+    let (link_ns, lan_ns) = (at_ns + random.below(30 * MS), at_ns + random.below(90 * MS));
+    for way in ways {
+        plan.add_faults([(lan_ns, Fault::Cut { line: (Place::Lan(node), *way), for_ns })]);
+        let on_links: Vec<Fault> = match way {
+            Way::Out => {
+                let links = Link::ALL.into_iter().take(plan.machines[0].links());
+                let lines = links.map(|link| (Place::of_link(link, node), Way::Out));
+                lines.map(|line| Fault::Cut { line, for_ns }).collect()
+            }
+            Way::In => {
+                plan.machines[node].others().map(|to| Fault::Deaf { node, to, for_ns }).collect()
+            }
+        };
+        plan.add_faults(on_links.into_iter().map(|fault| (link_ns, fault)));
+    }
+}

@@ -1,0 +1,54 @@
+//! Reloads: an operator changes the file on one machine after the other.
+
+use std::sync::Arc;
+
+use engine::config::{Balance, CongestionControl, ServiceConfig, ServiceKind};
+
+use super::{Fault, Machine, Plan};
+use crate::random::Random;
+use crate::time::{MS, S, US};
+
+/// Adds one or two reloads of all nodes.
+pub(super) fn add(plan: &mut Plan, random: &mut Random) {
+    let mut at_ns = 0;
+    for revision in 1..=random.pick(&[1, 1, 2]) {
+        let span_ns = random.pick(&[30 * MS, 200 * MS, S]);
+        at_ns += random.below(span_ns);
+        let first = random.below(plan.machines.len() as u64) as usize;
+        for nth in 0..plan.machines.len() {
+            at_ns += random.magnitude(1, 50_000) * US;
+            let node = (first + nth) % plan.machines.len();
+            plan.add_faults([(at_ns, Fault::Reload { node, revision })]);
+        }
+    }
+}
+
+impl Machine {
+    /// The same machine with a later configuration. Each revision renumbers the services, and
+    /// changes the settings of all services and pools. The second one also ends forwarding.
+    #[must_use]
+    pub fn revised(&self, revision: u8) -> Machine {
+        let mut machine = Machine { revision, ..self.clone() };
+        for revision in self.revision + 1..=revision {
+            let config = Arc::make_mut(&mut machine.shard);
+            for service in &mut config.services {
+                service.nagle = !service.nagle;
+                service.send_buffer_bytes += 4096;
+                service.congestion = match service.congestion {
+                    CongestionControl::NewReno => CongestionControl::Cubic,
+                    _ => CongestionControl::NewReno,
+                };
+            }
+            let (name, port) = (format!("added-{revision}"), 100 + u16::from(revision));
+            config.services.insert(0, ServiceConfig::new(&name, port, ServiceKind::Echo));
+            for pool in &mut config.pools {
+                pool.balance = match pool.balance {
+                    Balance::RoundRobin => Balance::Least,
+                    Balance::Least | Balance::Source => Balance::RoundRobin,
+                };
+                pool.forward &= pool.direct || revision < 2;
+            }
+        }
+        machine
+    }
+}

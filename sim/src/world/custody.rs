@@ -1,0 +1,271 @@
+//! Follows which nodes hold each group's state. A world fails, unless an [excuse](super::excuse) applies, if
+//!
+//! - a member of the in-sync set drops the state;
+//! - no node holds it any more;
+//! - a node serves alone with state that another one has left behind, or with none;
+//! - two nodes serve for longer than it takes them to notice.
+//!
+//! Once a group has an excuse, its connections are no longer checked. Those of other groups are.
+
+use controlplane::View;
+use replication::{GateMode, Role};
+
+use super::excuse::Excuse;
+use super::{Verdict, World};
+use crate::node::Run;
+use crate::node::fuse::Blow;
+use crate::plan::MAX_NODES;
+use crate::time::{MS, S};
+
+/// Of two primaries that reach each other, one steps down within this time: heartbeat, delivery, a loop.
+const OVERLAP_NS: u64 = 40 * MS;
+/// A group that no node has served for this long needs an explanation.
+const UNSERVED_NS: u64 = S;
+
+/// The state that a node holds of a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Holding {
+    #[default]
+    Nothing,
+    Current {
+        is_primary: bool,
+    },
+    /// Another node has served without this one since then.
+    Stale {
+        since_ns: u64,
+    },
+}
+
+/// What the world knows about one group's state.
+#[derive(Debug, Default)]
+pub(super) struct Custody {
+    /// The last decided view. In a pair that is the newest copy that any node has had.
+    pub view: View,
+    /// Why the group's connections may be lost, and since when.
+    pub excuse: Option<(Excuse, u64)>,
+    holdings: [Holding; MAX_NODES],
+    /// Why each node last dropped the state.
+    drops: [Option<Excuse>; MAX_NODES],
+    /// Each node's copy of a pair's register, as last read.
+    copies: [View; MAX_NODES],
+    /// When a node last served.
+    served_ns: u64,
+    overlap_since_ns: Option<u64>,
+}
+
+impl Custody {
+    /// A node has died.
+    pub fn forget(&mut self, node: usize) {
+        self.holdings[node] = Holding::Nothing;
+    }
+
+    fn has(&self, run: &Run) -> bool {
+        self.view.in_sync.iter().any(|member| member.incarnation == run.incarnation)
+    }
+}
+
+impl World {
+    /// Whether a group's connections may be lost.
+    pub(super) fn is_lost(&self, group: usize) -> bool {
+        self.groups[group].excuse.is_some()
+    }
+
+    /// Whether the last decided view contains a node's current incarnation.
+    pub(super) fn is_in_sync(&self, group: usize, node: usize) -> bool {
+        self.nodes[node].run.as_ref().is_some_and(|run| self.groups[group].has(run))
+    }
+
+    /// Notes the view of a binding register.
+    pub(super) fn note_decided(&mut self, group: usize) {
+        if let Some(view) =
+            self.registers.decided(group).filter(|it| it.epoch > self.groups[group].view.epoch)
+        {
+            self.groups[group].view.clone_from(view);
+        }
+    }
+
+    /// Checks what a node's last loop has changed.
+    pub(super) fn watch_node(&mut self, group: usize, node: usize) -> Verdict {
+        let Some(run) = self.nodes[node].run.as_ref().filter(|_| !self.is_lost(group)) else {
+            return Ok(());
+        };
+        let custody = &mut self.groups[group];
+        let (role, held) = (run.role(group), custody.holdings[node]);
+        let copy = run.view(group);
+        if !self.plan.register.is_binding() && *copy != custody.copies[node] {
+            custody.copies[node].clone_from(&copy);
+            // A node without state proposes a fresh start, which says nothing about the old state.
+            let is_informed = held != Holding::Nothing || self.formed_ns.is_none();
+            if is_informed && copy.epoch >= custody.view.epoch {
+                custody.view.clone_from(&copy);
+            }
+        }
+        drop(copy);
+        let serves_alone = role == Role::Primary(GateMode::Open) && run.serves(group);
+        let current = Holding::Current { is_primary: matches!(role, Role::Primary(_)) };
+        self.groups[group].holdings[node] = match (held, role) {
+            (_, Role::Spare) => Holding::Nothing,
+            (Holding::Stale { .. }, _) => held,
+            _ => current,
+        };
+        if self.formed_ns.is_none() {
+            return Ok(());
+        }
+        match held {
+            Holding::Current { is_primary } if role == Role::Spare => {
+                self.check_drop(group, node, is_primary)
+            }
+            Holding::Stale { .. } if role == Role::Spare => {
+                self.groups[group].drops[node] = Some(Excuse::Unaware);
+                Ok(())
+            }
+            Holding::Nothing if !matches!(role, Role::Spare | Role::Joining) => {
+                self.demand(group, self.excuse_fork(node, None), || {
+                    format!("node {node} starts afresh although another node holds the state")
+                })
+            }
+            Holding::Stale { since_ns } if serves_alone => {
+                self.demand(group, self.excuse_fork(node, Some(since_ns)), || {
+                    format!("node {node} serves alone with state that another node has left behind")
+                })
+            }
+            Holding::Current { .. } if serves_alone => {
+                self.leave_behind(group, node);
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_drop(&mut self, group: usize, node: usize, was_primary: bool) -> Verdict {
+        let excuse = self.excuse_drop(group, node, was_primary);
+        self.groups[group].drops[node] = excuse;
+        excuse
+            .map(drop)
+            .ok_or_else(|| format!("node {node} is in sync, and drops the state of group {group}"))
+    }
+
+    /// A node serves alone, so the state of all others becomes stale. A joining node still follows it.
+    fn leave_behind(&mut self, group: usize, primary: usize) {
+        for (node, holding) in self.groups[group].holdings.iter_mut().enumerate() {
+            let run = self.nodes.get(node).and_then(|node| node.run.as_ref());
+            let follows =
+                node == primary || run.is_some_and(|run| run.role(group) == Role::Joining);
+            if matches!(holding, Holding::Current { .. }) && !follows {
+                *holding = Holding::Stale { since_ns: self.now_ns };
+            }
+        }
+    }
+
+    /// The nodes that hold the state and could still serve it. In a pair, even one that was removed could.
+    fn holders(&self, group: usize) -> impl Iterator<Item = (usize, &Run)> {
+        let (custody, is_binding) = (&self.groups[group], self.plan.register.is_binding());
+        self.runs().filter(move |(_, run)| match run.role(group) {
+            Role::Spare => false,
+            Role::Joining => custody.has(run),
+            Role::Backup | Role::Primary(_) => custody.has(run) || !is_binding,
+        })
+    }
+
+    /// Checks that the group's state exists, and that one node serves it.
+    pub(super) fn watch_group(&mut self, group: usize) -> Verdict {
+        if self.formed_ns.is_none() {
+            return Ok(());
+        }
+        let is_serving = |run: &Run| run.frozen_until_ns <= self.now_ns && run.serves(group);
+        let serving = self.runs().filter(|(_, run)| is_serving(run)).count();
+        if serving > 0 {
+            self.groups[group].served_ns = self.now_ns;
+        }
+        if self.is_lost(group) {
+            return Ok(());
+        }
+        let (custody, left) = (&self.groups[group], self.holders(group).count());
+        if left == 0 {
+            let excuse = self.excuse_loss(&custody.view, &custody.drops);
+            return self.demand(group, excuse, || {
+                "no node holds the state, and no fault explains it".to_owned()
+            });
+        }
+        if let Some(excuse) = self.excuse_outage(group, left) {
+            self.lose(group, excuse);
+        }
+        self.watch_overlap(group, serving > 1)
+    }
+
+    /// Why a group that has `left` holders may never be served again.
+    fn excuse_outage(&self, group: usize, left: usize) -> Option<Excuse> {
+        let view = &self.groups[group].view;
+        let is_unserved = |group: usize| self.now_ns > self.groups[group].served_ns + UNSERVED_NS;
+        if self.lacks_majority(view, left) && self.record.is_killed(view.primary?.incarnation) {
+            return Some(Excuse::MajorityKilled);
+        }
+        if self.plan.dispatches() && self.is_lost(0) && is_unserved(0) {
+            return Some(Excuse::NoDispatcher);
+        }
+        if left > 1 || !is_unserved(group) {
+            return None;
+        }
+        let (node, run) = self.holders(group).next()?;
+        run.directive(group).silent.then(|| self.excuse_silence(node))?
+    }
+
+    fn watch_overlap(&mut self, group: usize, overlaps: bool) -> Verdict {
+        if !overlaps {
+            self.groups[group].overlap_since_ns = None;
+            return Ok(());
+        }
+        self.coverage.count("moments", "two primaries");
+        // A former primary that cannot receive the new one still has its gate closed.
+        let nodes = 0..self.nodes.len();
+        let is_cut_off = !self.plan.register.is_binding()
+            && nodes.into_iter().any(|node| self.is_silenced(node, 1 - node, self.now_ns));
+        let since_ns = &mut self.groups[group].overlap_since_ns;
+        *since_ns = since_ns.filter(|_| !is_cut_off).or(Some(self.now_ns));
+        match since_ns {
+            Some(since_ns) if self.now_ns - *since_ns > OVERLAP_NS => {
+                Err(format!("two primaries for {} ms", OVERLAP_NS / MS))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The group is lost. That is a failure unless there is an excuse.
+    fn demand(
+        &mut self,
+        group: usize,
+        excuse: Option<Excuse>,
+        what: impl Fn() -> String,
+    ) -> Verdict {
+        self.lose(group, excuse.ok_or_else(|| format!("group {group}: {}", what()))?);
+        Ok(())
+    }
+
+    fn lose(&mut self, group: usize, excuse: Excuse) {
+        self.groups[group].excuse = Some((excuse, self.now_ns));
+        self.trace.note(self.now_ns, format_args!("group {group} may be lost: {}", excuse.name()));
+    }
+
+    /// Whether some group would have no successor if this node died now.
+    pub(super) fn is_indispensable(&self, node: usize) -> bool {
+        let mut groups = self.plan.groups().filter(|group| !self.is_lost(*group));
+        groups.any(|group| {
+            let custody = &self.groups[group];
+            let can_succeed = |(other, run): &(usize, &Run)| {
+                let is_awake = run.frozen_until_ns <= self.now_ns
+                    && !run.directive(group).silent
+                    && !matches!(run.fuse.pending(), Some(Blow::Freeze(_)));
+                *other != node
+                    && matches!(custody.holdings[*other], Holding::Current { .. })
+                    && run.role(group) != Role::Joining
+                    && !self.record.is_drained(run.incarnation, self.now_ns)
+                    && (is_awake || self.plan.register.is_binding())
+            };
+            let left = self.holders(group).filter(can_succeed).count();
+            let primary = custody.view.primary.map(|primary| primary.incarnation);
+            let keeps_primary =
+                self.runs().any(|(other, run)| other != node && Some(run.incarnation) == primary);
+            left == 0 || !keeps_primary && self.lacks_majority(&custody.view, left)
+        })
+    }
+}

@@ -1,0 +1,127 @@
+//! The cases in which connections may be lost. `docs/guarantees.md` explains each one to users.
+//!
+//! `custody.rs` detects a loss, and asks here whether the [record](super::record) of injected faults explains it. What a
+//! node reports can start that question, but never answers it.
+
+use controlplane::View;
+use replication::majority_of;
+
+use super::World;
+use crate::plan::Register;
+use crate::time::MS;
+
+/// A node of a pair that has stalled for longer never serves without a reply from its peer.
+const SHORT_STALL_NS: u64 = 200 * MS;
+/// The difference between a stall in the record, and what the node's own loops measure.
+const STALL_ERROR_NS: u64 = 10 * MS;
+
+/// Why a group's connections may be lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Excuse {
+    AllKilled,
+    MajorityKilled,
+    Drained,
+    Diverged,
+    Unaware,
+    FewerWorkers,
+    Partition,
+    ShortFreeze,
+    Quarantined,
+    NoDispatcher,
+}
+
+impl Excuse {
+    /// Its line in the coverage table.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Excuse::AllKilled => "every member of the in-sync set was killed",
+            Excuse::MajorityKilled => "a majority was killed, with the primary",
+            Excuse::Drained => "the primary was killed while its backup was drained",
+            Excuse::Diverged => "the only backup had another configuration",
+            Excuse::Unaware => "the primary was killed before its new backup knew of its role",
+            Excuse::FewerWorkers => "a successor with fewer workers was killed",
+            Excuse::Partition => "all paths of a pair without a fence failed",
+            Excuse::ShortFreeze => "a short freeze in a pair, then the crash of the other node",
+            Excuse::Quarantined => "a stalled node of a pair lost its peer",
+            Excuse::NoDispatcher => "the group that passes frames on was lost",
+        }
+    }
+}
+
+impl World {
+    /// Why a member of the in-sync set may drop the state. `was_primary`: it served until now.
+    pub(super) fn excuse_drop(
+        &self,
+        group: usize,
+        node: usize,
+        was_primary: bool,
+    ) -> Option<Excuse> {
+        let run = self.nodes[node].run.as_ref()?;
+        let view = run.view(group);
+        let workers = |node: usize| self.plan.machines[node].workers;
+        let successor = view.primary.map(|primary| self.node_of(primary.incarnation));
+        if self.plan.diverges.is_some() {
+            Some(Excuse::Diverged)
+        } else if !view.in_sync.iter().any(|member| member.incarnation == run.incarnation) {
+            // It was removed, or it has not learned that it was added.
+            Some(Excuse::Unaware)
+        } else if was_primary && successor.is_some_and(|next| workers(next) < workers(node)) {
+            Some(Excuse::FewerWorkers)
+        } else {
+            (!was_primary && self.record.is_drained(run.incarnation, self.now_ns))
+                .then_some(Excuse::Drained)
+        }
+    }
+
+    /// Why no member of `view` may hold the state any more. `drops`: why each node last dropped it.
+    pub(super) fn excuse_loss(&self, view: &View, drops: &[Option<Excuse>]) -> Option<Excuse> {
+        if !self.record.is_killed(view.primary?.incarnation) {
+            return self.plan.diverges.map(|_| Excuse::Diverged);
+        }
+        let mut alive = view.in_sync.iter().filter(|it| !self.record.is_killed(it.incarnation));
+        alive.next().map_or(Some(Excuse::AllKilled), |it| drops[self.node_of(it.incarnation)])
+    }
+
+    /// Whether the commit rule *majority* forbids a takeover: the primary was killed, and only `left` members can
+    /// supply the log.
+    pub(super) fn lacks_majority(&self, view: &View, left: usize) -> bool {
+        let nodes = view.in_sync.len();
+        self.plan.machines[0].member.by_majority && left <= nodes - majority_of(nodes).min(nodes)
+    }
+
+    /// Why `node` may serve alone although its peer has served without it, since `stale_ns` if `node` has old state.
+    pub(super) fn excuse_fork(&self, node: usize, stale_ns: Option<u64>) -> Option<Excuse> {
+        let run = self.nodes[node].run.as_ref().filter(|_| self.plan.register == Register::Pair)?;
+        let peer = 1 - node;
+        if !self.is_silenced(peer, node, self.now_ns) {
+            return None;
+        }
+        let Some(stale_ns) = stale_ns else { return Some(Excuse::Partition) };
+        let stall = self.record.stalls(run.incarnation).find(|stall| stall.contains(&stale_ns));
+        match stall {
+            Some(stall) if stall.end - stall.start > SHORT_STALL_NS + STALL_ERROR_NS => None,
+            Some(_) if self.nodes[peer].run.is_none() => Some(Excuse::ShortFreeze),
+            _ => self.is_silenced(node, peer, stale_ns).then_some(Excuse::Partition),
+        }
+    }
+
+    /// Why `node` may hold the state and never serve: it has stalled, cannot know what it missed, and its peer
+    /// was killed.
+    pub(super) fn excuse_silence(&self, node: usize) -> Option<Excuse> {
+        let run = self.nodes[node].run.as_ref().filter(|_| !self.plan.register.is_binding())?;
+        let stalls = || self.record.stalls(run.incarnation);
+        let is_long =
+            stalls().map(|it| it.end - it.start).sum::<u64>() + STALL_ERROR_NS > SHORT_STALL_NS;
+        let is_uncertain = is_long
+            || stalls().any(|stall| {
+                self.record.is_any_path_impaired(stall.start)
+                    || self.is_silenced(1 - node, node, stall.start)
+            });
+        (is_uncertain && self.nodes[1 - node].was_killed()).then_some(Excuse::Quarantined)
+    }
+
+    pub(super) fn is_silenced(&self, from: usize, to: usize, at_ns: u64) -> bool {
+        self.record.is_silenced(from, to, at_ns, self.plan.machines[0].links())
+    }
+}

@@ -1,0 +1,160 @@
+//! The fence of a pair: a model of each node's fence thread (`src/run/fence.rs`), and the power switches.
+
+use controlplane::register::FencedRegister;
+use controlplane::{AnyRegister, FenceChannels, FenceOrder};
+use replication::Incarnation;
+
+use crate::plan::{FencePlan, NODES};
+use crate::time::{MS, S};
+
+/// How long a node waits after its start before it fences a peer that it has never seen.
+const BOOT_NS: u64 = 2 * S;
+/// How long the outcome of a command also applies to other groups.
+const SHARED_NS: u64 = 250 * MS;
+
+/// What a fence does to the world.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FenceEvent {
+    /// A node has requested that its peer be powered off.
+    Requested {
+        by: usize,
+    },
+    PowerOff {
+        node: usize,
+    },
+    PowerOn {
+        node: usize,
+    },
+}
+
+#[derive(Debug)]
+enum Step {
+    /// The command starts at this time, unless the order is canceled.
+    Waits(FenceOrder, u64),
+    /// The command ends at this time, with this outcome.
+    Runs(FenceOrder, u64, bool),
+}
+
+/// The fence thread of one incarnation.
+#[derive(Debug)]
+struct Thread {
+    channels: FenceChannels,
+    started_ns: u64,
+    frozen_until_ns: u64,
+    step: Option<Step>,
+    /// The incarnation that was last powered off, and when.
+    fenced: Option<(Option<Incarnation>, u64)>,
+}
+
+/// The fence threads of both nodes, and their power switches.
+#[derive(Debug)]
+pub struct Fence {
+    plan: FencePlan,
+    groups: u8,
+    threads: [Option<Thread>; NODES],
+    /// What the switches will do, and when. A command takes effect even if its sender has died.
+    switches: Vec<(u64, FenceEvent)>,
+    fails_until_ns: u64,
+}
+
+impl Fence {
+    pub fn new(plan: FencePlan, groups: usize) -> Fence {
+        let (threads, switches) = (Default::default(), Vec::new());
+        Fence { plan, groups: groups as u8, threads, switches, fails_until_ns: 0 }
+    }
+
+    pub fn start(&mut self, now_ns: u64, node: usize) -> Vec<AnyRegister> {
+        let (registers, channels) = FencedRegister::for_groups(self.groups);
+        self.threads[node] = Some(Thread {
+            channels,
+            started_ns: now_ns,
+            frozen_until_ns: 0,
+            step: None,
+            fenced: None,
+        });
+        registers.into_iter().map(AnyRegister::Fenced).collect()
+    }
+
+    pub fn stop(&mut self, node: usize) {
+        self.threads[node] = None;
+    }
+
+    pub fn freeze(&mut self, node: usize, until_ns: u64) {
+        self.threads[node].iter_mut().for_each(|thread| thread.frozen_until_ns = until_ns);
+    }
+
+    /// Commands that start before `until_ns` fail.
+    pub fn fail_until(&mut self, until_ns: u64) {
+        self.fails_until_ns = until_ns;
+    }
+
+    pub fn next_ns(&self) -> Option<u64> {
+        let threads = self.threads.iter().flatten().filter_map(|thread| {
+            let (Step::Waits(_, at_ns) | Step::Runs(_, at_ns, _)) = thread.step.as_ref()?;
+            Some(thread.frozen_until_ns.max(*at_ns))
+        });
+        threads.chain(self.switches.iter().map(|(at_ns, _)| *at_ns)).min()
+    }
+
+    pub fn work(&mut self, now_ns: u64) -> Vec<FenceEvent> {
+        let due = self.switches.extract_if(.., |(at_ns, _)| *at_ns <= now_ns);
+        let mut events: Vec<_> = due.map(|(_, event)| event).collect();
+        events.extend((0..NODES).filter_map(|node| self.run_thread(now_ns, node)));
+        events
+    }
+
+    fn run_thread(&mut self, now_ns: u64, node: usize) -> Option<FenceEvent> {
+        let thread = self.threads[node].as_mut().filter(|it| it.frozen_until_ns <= now_ns)?;
+        thread.step = match thread.step.take() {
+            None => {
+                return thread
+                    .take_order(now_ns, self.plan)
+                    .then_some(FenceEvent::Requested { by: node });
+            }
+            Some(Step::Waits(order, at_ns)) if at_ns <= now_ns || order.is_off() => {
+                order.begin().then(|| {
+                    let (succeeds, end_ns) =
+                        (now_ns >= self.fails_until_ns, now_ns + self.plan.command_ns);
+                    if succeeds {
+                        let node = NODES - 1 - node;
+                        self.switches.push((end_ns, FenceEvent::PowerOff { node }));
+                        let on_ns = self.plan.off_ns.map(|off_ns| end_ns + off_ns);
+                        self.switches
+                            .extend(on_ns.map(|at_ns| (at_ns, FenceEvent::PowerOn { node })));
+                    }
+                    Step::Runs(order, end_ns, succeeds)
+                })
+            }
+            Some(Step::Runs(order, at_ns, is_off)) if at_ns <= now_ns => {
+                thread.fenced = is_off.then_some((order.urgency.run, at_ns));
+                thread.report(&order, is_off);
+                None
+            }
+            step => step,
+        };
+        None
+    }
+}
+
+impl Thread {
+    /// Takes the next order. Returns whether it needs a command.
+    fn take_order(&mut self, now_ns: u64, plan: FencePlan) -> bool {
+        let Ok(order) = self.channels.orders.try_recv() else { return false };
+        let is_shared = |(run, at_ns)| run == order.urgency.run && now_ns < at_ns + SHARED_NS;
+        if order.is_off() || self.fenced.is_some_and(is_shared) {
+            if order.begin() {
+                self.report(&order, true);
+            }
+            return false;
+        }
+        let delay_ns = if order.urgency.first { 0 } else { plan.delay_ns };
+        let boot_ns = if order.urgency.run.is_none() { self.started_ns + BOOT_NS } else { 0 };
+        self.step = Some(Step::Waits(order, boot_ns.max(now_ns + delay_ns)));
+        true
+    }
+
+    fn report(&self, order: &FenceOrder, is_off: bool) {
+        let outcomes = &self.channels.outcomes[usize::from(order.group)];
+        outcomes.try_send(is_off).expect("a group has one order at a time");
+    }
+}

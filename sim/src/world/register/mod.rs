@@ -1,0 +1,122 @@
+//! The registers of a world, as far as they are outside the nodes' poll loops.
+
+mod fence;
+mod model;
+mod raft;
+
+use controlplane::{AnyRegister, PairRegister, View};
+
+use crate::plan::{self, Plan};
+use crate::random::Random;
+pub(super) use fence::{Fence, FenceEvent};
+use model::Model;
+pub(super) use raft::Raft;
+
+/// The registers of all groups.
+#[derive(Debug)]
+pub(super) enum Registers {
+    Pair { groups: usize },
+    Fenced(Box<Fence>),
+    Model(Vec<Model>),
+    Raft(Box<Raft>),
+}
+
+impl Registers {
+    pub fn new(plan: &Plan) -> Registers {
+        let (nodes, groups) = (plan.machines.len(), plan.groups().len());
+        let random = |group| Random::new(plan.seed, 10 + 300 * group as u64);
+        match plan.register {
+            plan::Register::Pair => Registers::Pair { groups },
+            plan::Register::Fenced(timing) => {
+                Registers::Fenced(Box::new(Fence::new(timing, groups)))
+            }
+            plan::Register::Binding { delay_ns } => Registers::Model(
+                plan.groups().map(|group| Model::new(delay_ns, nodes, random(group))).collect(),
+            ),
+            plan::Register::Raft { delay_ns } => {
+                Registers::Raft(Box::new(Raft::new(delay_ns, nodes, groups, random(0))))
+            }
+        }
+    }
+
+    /// Returns the register of each group for a node that starts.
+    pub fn start(&mut self, now_ns: u64, node: usize) -> Vec<AnyRegister> {
+        match self {
+            Registers::Pair { groups } => {
+                (0..*groups).map(|_| AnyRegister::Pair(PairRegister::default())).collect()
+            }
+            Registers::Fenced(fence) => fence.start(now_ns, node),
+            Registers::Model(models) => {
+                models.iter_mut().map(|it| it.start(now_ns, node)).collect()
+            }
+            Registers::Raft(raft) => raft.start(node),
+        }
+    }
+
+    /// Ends the threads of a node that has died.
+    pub fn stop(&mut self, node: usize) {
+        match self {
+            Registers::Pair { .. } | Registers::Model(_) => {}
+            Registers::Fenced(fence) => fence.stop(node),
+            Registers::Raft(raft) => raft.stop(node),
+        }
+    }
+
+    /// Pauses the threads of a node that is frozen.
+    pub fn freeze(&mut self, node: usize, until_ns: u64) {
+        match self {
+            Registers::Pair { .. } | Registers::Model(_) => {}
+            Registers::Fenced(fence) => fence.freeze(node, until_ns),
+            Registers::Raft(raft) => raft.freeze(node, until_ns),
+        }
+    }
+
+    /// Cuts a node off from a binding register.
+    pub fn mute(&mut self, node: usize, until_ns: u64) {
+        match self {
+            Registers::Pair { .. } | Registers::Fenced(_) => {}
+            Registers::Model(models) => models.iter_mut().for_each(|it| it.mute(node, until_ns)),
+            Registers::Raft(raft) => raft.mute(node, until_ns),
+        }
+    }
+
+    /// Ends all outages.
+    pub fn recover(&mut self) {
+        match self {
+            Registers::Pair { .. } => {}
+            Registers::Fenced(fence) => fence.fail_until(0),
+            Registers::Model(models) => models.iter_mut().for_each(Model::unmute),
+            Registers::Raft(raft) => raft.recover(),
+        }
+    }
+
+    /// Does what is due. Only a fence acts on the world.
+    pub fn work(&mut self, now_ns: u64, is_idle: bool) -> Vec<FenceEvent> {
+        match self {
+            Registers::Pair { .. } => {}
+            Registers::Fenced(fence) => return fence.work(now_ns),
+            Registers::Model(models) => models.iter_mut().for_each(|model| model.work(now_ns)),
+            Registers::Raft(raft) => raft.work(now_ns, is_idle),
+        }
+        Vec::new()
+    }
+
+    /// When something is due next.
+    pub fn next_ns(&self) -> Option<u64> {
+        match self {
+            Registers::Pair { .. } => None,
+            Registers::Fenced(fence) => fence.next_ns(),
+            Registers::Model(models) => models.iter().filter_map(Model::next_ns).min(),
+            Registers::Raft(raft) => Some(raft.next_ns()),
+        }
+    }
+
+    /// The newest view of a binding register.
+    pub fn decided(&self, group: usize) -> Option<&View> {
+        match self {
+            Registers::Pair { .. } | Registers::Fenced(_) => None,
+            Registers::Model(models) => Some(models[group].decided()),
+            Registers::Raft(raft) => Some(raft.decided(group)),
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! A model of a binding register such as etcd: it decides one change at a time, and its messages have a delay.
+
+use std::collections::BTreeMap;
+
+use controlplane::register::{Change, QuorumChannels, QuorumRegister};
+use controlplane::{AnyRegister, View};
+
+use crate::random::Random;
+
+/// A message in flight.
+#[derive(Debug)]
+enum Message {
+    Change(Change),
+    View { node: usize, view: View },
+}
+
+/// The register of one group.
+#[derive(Debug)]
+pub struct Model {
+    delay_ns: u64,
+    random: Random,
+    decided: View,
+    /// What the disk of each node has of it, and the node's end.
+    ends: Vec<(View, Option<QuorumChannels>)>,
+    /// Until when nothing passes to and from each node.
+    mute_until_ns: Vec<u64>,
+    /// By arrival.
+    in_flight: BTreeMap<(u64, u64), Message>,
+    sent: u64,
+}
+
+impl Model {
+    pub fn new(delay_ns: u64, nodes: usize, random: Random) -> Model {
+        Model {
+            delay_ns,
+            random,
+            decided: View::default(),
+            ends: (0..nodes).map(|_| (View::default(), None)).collect(),
+            mute_until_ns: vec![0; nodes],
+            in_flight: BTreeMap::new(),
+            sent: 0,
+        }
+    }
+
+    /// What a run that starts on `node` has of it.
+    pub fn start(&mut self, now_ns: u64, node: usize) -> AnyRegister {
+        let (disk, end) = &mut self.ends[node];
+        let (register, lines) = QuorumRegister::new(disk.clone());
+        *end = Some(lines);
+        self.notify(now_ns, node);
+        AnyRegister::Quorum(register)
+    }
+
+    /// The newest view.
+    pub fn decided(&self) -> &View {
+        &self.decided
+    }
+
+    pub fn mute(&mut self, node: usize, until_ns: u64) {
+        self.mute_until_ns[node] = self.mute_until_ns[node].max(until_ns);
+    }
+
+    pub fn unmute(&mut self) {
+        self.mute_until_ns.fill(0);
+    }
+
+    /// What has come to pass by now.
+    pub fn work(&mut self, now_ns: u64) {
+        for node in 0..self.ends.len() {
+            while let Some(change) = self.ends[node].1.as_mut().and_then(next_change) {
+                self.send(now_ns, node, Message::Change(change));
+            }
+        }
+        while let Some(entry) = self.in_flight.first_entry().filter(|entry| entry.key().0 <= now_ns)
+        {
+            match entry.remove() {
+                Message::Change(change) => self.decide(now_ns, change),
+                Message::View { node, view } => {
+                    let (disk, end) = &mut self.ends[node];
+                    let listens = end.as_ref().filter(|lines| !lines.views.is_closed());
+                    if let Some(lines) = listens.filter(|_| disk.epoch < view.epoch) {
+                        *disk = view;
+                        lines.views.send_replace(disk.clone());
+                    }
+                }
+            }
+        }
+    }
+
+    /// When the next message arrives.
+    pub fn next_ns(&self) -> Option<u64> {
+        self.in_flight.first_key_value().map(|((at_ns, _), _)| *at_ns)
+    }
+
+    fn decide(&mut self, now_ns: u64, change: Change) {
+        if change.expected == self.decided.epoch {
+            self.decided = change.next;
+        }
+        // A node whose change failed learns the view now at the latest.
+        (0..self.ends.len()).for_each(|node| self.notify(now_ns, node));
+    }
+
+    fn notify(&mut self, now_ns: u64, node: usize) {
+        let view = self.decided.clone();
+        self.send(now_ns, node, Message::View { node, view });
+    }
+
+    /// Sends a message between the register and `node`. A blocked one arrives later, as a real sender retries.
+    fn send(&mut self, now_ns: u64, node: usize, message: Message) {
+        let from_ns = now_ns.max(self.mute_until_ns[node]);
+        let at_ns = from_ns + self.random.between(self.delay_ns / 2, self.delay_ns * 2);
+        self.sent += 1;
+        self.in_flight.insert((at_ns, self.sent), message);
+    }
+}
+
+fn next_change(lines: &mut QuorumChannels) -> Option<Change> {
+    lines.changes.try_recv().ok()
+}

@@ -1,0 +1,217 @@
+//! The voters that ship, on a management network of their own.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use controlplane::register::thread::publish;
+use controlplane::register::{QuorumChannels, QuorumRegister};
+use controlplane::{AnyRegister, NodeName, View};
+use quorum::{Disk, Voter, Voters};
+
+use crate::node::NAMES;
+use crate::random::Random;
+use crate::time::MS;
+
+const TICK_NS: u64 = 10 * MS;
+/// The tick of an idle world. Raft counts all its time in ticks, so this only saves processor time.
+const IDLE_TICK_NS: u64 = 160 * MS;
+
+/// A disk whose writes take no time.
+#[derive(Debug, Default)]
+struct Memory(Option<Vec<u8>>);
+
+impl Disk for Memory {
+    fn save(&mut self, memory: &[u8]) -> io::Result<()> {
+        self.0 = Some(memory.to_vec());
+        Ok(())
+    }
+}
+
+/// A node or the witness.
+#[derive(Debug)]
+struct Machine {
+    name: NodeName,
+    disk: Memory,
+    voter: Option<Voter>,
+    /// The node's members; a witness has none.
+    channels: Vec<QuorumChannels>,
+    frozen_until_ns: u64,
+    mute_until_ns: u64,
+}
+
+/// All voters, and the messages between them.
+#[derive(Debug)]
+pub struct Raft {
+    /// The nodes, then the witness.
+    machines: Vec<Machine>,
+    nodes: usize,
+    /// When the witness starts, if it is down.
+    witness_ns: u64,
+    /// For each group, the newest view that any voter knows to be decided.
+    decided: Vec<View>,
+    /// Sender, receiver and message, by arrival.
+    in_flight: BTreeMap<(u64, u64), (usize, usize, Vec<u8>)>,
+    sent: u64,
+    tick_ns: u64,
+    delay_ns: u64,
+    random: Random,
+}
+
+impl Raft {
+    pub fn new(delay_ns: u64, nodes: usize, groups: usize, random: Random) -> Raft {
+        let names =
+            NAMES.into_iter().take(nodes).chain(nodes.is_multiple_of(2).then_some("witness"));
+        let machine = |name| Machine {
+            name: NodeName::new(name).expect("these names are valid"),
+            disk: Memory::default(),
+            voter: None,
+            channels: Vec::new(),
+            frozen_until_ns: 0,
+            mute_until_ns: 0,
+        };
+        Raft {
+            machines: names.map(machine).collect(),
+            nodes,
+            witness_ns: 0,
+            decided: vec![View::default(); groups],
+            in_flight: BTreeMap::new(),
+            sent: 0,
+            tick_ns: 0,
+            delay_ns,
+            random,
+        }
+    }
+
+    /// Starts a machine's voter from its disk, and returns the register of each group.
+    pub fn start(&mut self, index: usize) -> Vec<AnyRegister> {
+        let me = self.machines[index].name;
+        let others = self.machines.iter().map(|it| it.name).filter(|name| *name != me).collect();
+        let witness = self.machines.get(self.nodes).map(|witness| witness.name);
+        let machine = &mut self.machines[index];
+        let voter = Voter::new(Voters::new("sim", me, others, witness), machine.disk.0.as_deref());
+        let voter = voter.expect("a voter can read what it has saved");
+        let groups = 0..if index < self.nodes { self.decided.len() as u8 } else { 0 };
+        let (registers, channels): (Vec<_>, _) =
+            groups.map(|group| QuorumRegister::new(voter.view(group).clone())).unzip();
+        (machine.voter, machine.channels, machine.frozen_until_ns) = (Some(voter), channels, 0);
+        registers.into_iter().map(AnyRegister::Quorum).collect()
+    }
+
+    pub fn stop(&mut self, index: usize) {
+        self.machines[index].voter = None;
+    }
+
+    /// Kills the witness, which restarts at `until_ns`.
+    pub fn stop_witness(&mut self, until_ns: u64) {
+        self.stop(self.nodes);
+        self.witness_ns = until_ns;
+    }
+
+    pub fn freeze(&mut self, node: usize, until_ns: u64) {
+        self.machines[node].frozen_until_ns = until_ns;
+    }
+
+    pub fn mute(&mut self, node: usize, until_ns: u64) {
+        let machine = &mut self.machines[node];
+        machine.mute_until_ns = machine.mute_until_ns.max(until_ns);
+    }
+
+    pub fn recover(&mut self) {
+        self.witness_ns = 0;
+        self.machines.iter_mut().for_each(|machine| machine.mute_until_ns = 0);
+    }
+
+    /// Whether a majority of voters remains after one more node has died. The witness always returns.
+    pub fn can_lose_a_node(&self) -> bool {
+        let dead = self.machines[..self.nodes].iter().filter(|it| it.voter.is_none()).count();
+        dead < self.machines.len() / 2
+    }
+
+    pub fn decided(&self, group: usize) -> &View {
+        &self.decided[group]
+    }
+
+    pub fn next_ns(&self) -> u64 {
+        let arrival = self.in_flight.first_key_value();
+        arrival.map_or(self.tick_ns, |((at_ns, _), _)| self.tick_ns.min(*at_ns))
+    }
+
+    /// Delivers changes, messages and ticks.
+    pub fn work(&mut self, now_ns: u64, is_idle: bool) {
+        let witness = self.machines.get(self.nodes);
+        if witness.is_some_and(|witness| witness.voter.is_none()) && now_ns >= self.witness_ns {
+            self.start(self.nodes);
+        }
+        let ticks = now_ns >= self.tick_ns;
+        if ticks {
+            self.tick_ns = now_ns + if is_idle { IDLE_TICK_NS } else { TICK_NS };
+        }
+        for index in 0..self.machines.len() {
+            let machine = &mut self.machines[index];
+            let is_awake = machine.frozen_until_ns <= now_ns;
+            let Some(voter) = machine.voter.as_mut().filter(|_| is_awake) else { continue };
+            let mut has_work = ticks;
+            for (group, channels) in (0..).zip(&mut machine.channels) {
+                while let Ok(change) = channels.changes.try_recv() {
+                    voter.want(group, change);
+                    has_work = true;
+                }
+            }
+            if ticks {
+                voter.tick();
+            }
+            if has_work {
+                self.act(now_ns, index);
+            }
+        }
+        while let Some(entry) = self.in_flight.first_entry().filter(|it| it.key().0 <= now_ns) {
+            let (from, to, message) = entry.remove();
+            self.deliver(now_ns, from, to, message);
+        }
+    }
+
+    fn deliver(&mut self, now_ns: u64, from: usize, to: usize, message: Vec<u8>) {
+        let (name, machine) = (self.machines[from].name, &mut self.machines[to]);
+        if machine.frozen_until_ns > now_ns {
+            // It waits in the socket.
+            let at_ns = machine.frozen_until_ns;
+            self.send(at_ns, from, to, message);
+        } else if let Some(voter) =
+            machine.voter.as_mut().filter(|_| machine.mute_until_ns <= now_ns)
+        {
+            voter.receive(name, &message);
+            self.act(now_ns, to);
+        }
+    }
+
+    fn act(&mut self, now_ns: u64, index: usize) {
+        let machine = &mut self.machines[index];
+        let Some(voter) = &mut machine.voter else { return };
+        let mut out = Vec::new();
+        let acted = voter.act(&mut machine.disk, &mut |to, bytes| out.push((to, bytes.to_vec())));
+        acted.expect("this disk never fails");
+        for (group, decided) in (0..).zip(&mut self.decided) {
+            let view = voter.view(group);
+            assert!(view.epoch != decided.epoch || view == decided, "two views of one epoch");
+            if view.epoch > decided.epoch {
+                decided.clone_from(view);
+            }
+            if let Some(channels) = machine.channels.get(usize::from(group)) {
+                publish(&channels.views, view);
+            }
+        }
+        if machine.mute_until_ns > now_ns {
+            return;
+        }
+        for (name, message) in out {
+            let to = self.machines.iter().position(|it| it.name == name).expect("it is a voter");
+            let at_ns = now_ns + self.random.between(self.delay_ns / 2, self.delay_ns * 2);
+            self.send(at_ns, index, to, message);
+        }
+    }
+
+    fn send(&mut self, at_ns: u64, from: usize, to: usize, message: Vec<u8>) {
+        self.sent += 1;
+        self.in_flight.insert((at_ns, self.sent), (from, to, message));
+    }
+}

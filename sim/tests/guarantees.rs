@@ -1,0 +1,172 @@
+//! The rows of `docs/guarantees.md`: which failures a connection survives with each register, and which it does not.
+
+use sim::host::work::{Ending, Habits, Work};
+use sim::net::{Place, Way};
+use sim::node::fuse::Blow;
+use sim::plan::{Fault, FencePlan, JobPlan, Level, Plan, Register};
+use sim::time::{MS, S};
+use sim::world::{Excuse, World};
+use worker::Split;
+
+const PAIR: Register = Register::Pair;
+const FENCE: Register =
+    Register::Fenced(FencePlan { delay_ns: 300 * MS, command_ns: 20 * MS, off_ns: None });
+const ETCD: Register = Register::Binding { delay_ns: MS };
+const RAFT: Register = Register::Raft { delay_ns: MS };
+const SURVIVES: Option<Excuse> = None;
+
+/// Faults, each with its time in milliseconds. Node 0 is the primary at first.
+type Faults = Vec<(u64, Fault)>;
+
+fn blow(node: usize, blow: Blow) -> Fault {
+    Fault::Blow { node, aim: None, calls: 0, blow, part: 0, card_dies: true }
+}
+
+fn crash(node: usize) -> Fault {
+    blow(node, Blow::Crash)
+}
+
+fn freeze(node: usize, ms: u64) -> Fault {
+    blow(node, Blow::Freeze(ms * MS))
+}
+
+fn cut(place: Place, way: Way) -> Fault {
+    Fault::Cut { line: (place, way), for_ns: S }
+}
+
+fn cut_link(at_ms: u64) -> Faults {
+    (0..2).map(|node| (at_ms, cut(Place::Link(node), Way::Out))).collect()
+}
+
+fn cut_lan(at_ms: u64, node: usize) -> Faults {
+    [Way::In, Way::Out].map(|way| (at_ms, cut(Place::Lan(node), way))).to_vec()
+}
+
+/// Runs a world in which each client sends and receives during all faults. Returns what each group has lost.
+fn run(mut plan: Plan, faults: &Faults) -> Vec<Option<Excuse>> {
+    let habits = Habits {
+        chunk: 100,
+        pause_ns: 30 * MS,
+        read_pause_ns: 0,
+        silence_ns: 0,
+        half_close_ns: None,
+        ending: Ending::Orderly,
+    };
+    for host in &mut plan.hosts {
+        host.jobs = vec![JobPlan { start_ns: 0, work: Work::Echo { bytes: 10_000 }, habits: habits.clone() }];
+        host.msl_us = Some(100_000);
+    }
+    let mut plan = Plan { faults: Vec::new(), calm_ns: 3 * S, reckless: true, ..plan };
+    plan.add_faults(faults.iter().map(|(at_ms, fault)| (at_ms * MS, fault.clone())));
+    let register = plan.register;
+    let report = World::new(plan, false).run();
+    assert_eq!(report.failure, None, "{register:?}, {faults:?}");
+    report.excuses
+}
+
+fn pair(register: Register, workers: [u16; 2]) -> Plan {
+    let mut plan = Plan { register, ..Plan::faultless(1) };
+    plan.machines.iter_mut().zip(workers).for_each(|(machine, workers)| machine.workers = workers);
+    plan
+}
+
+/// The outcome for two nodes with each register: pair, fence, etcd and Raft.
+fn outcomes(faults: &Faults) -> [Option<Excuse>; 4] {
+    [PAIR, FENCE, ETCD, RAFT].map(|register| run(pair(register, [1, 1]), faults)[0])
+}
+
+/// The first world of a level that has these properties.
+fn find(level: Level, has: impl Fn(&Plan) -> bool) -> Plan {
+    let mut plans = (0..10_000).map(|seed| Plan::at(level, seed));
+    plans.find(|plan| plan.servers.is_empty() && has(plan)).expect("some seed has them")
+}
+
+#[test]
+fn crash_of_one_node() {
+    for node in 0..2 {
+        assert_eq!(outcomes(&vec![(500, crash(node))]), [SURVIVES; 4]);
+    }
+}
+
+#[test]
+fn crash_of_the_other_node_after_a_rejoin() {
+    let faults = vec![(200, crash(0)), (700, Fault::Restart { node: 0 }), (2500, crash(1))];
+    assert_eq!(outcomes(&faults), [SURVIVES; 4]);
+}
+
+#[test]
+fn freeze_of_one_node() {
+    for (node, ms) in [(0, 120), (0, 1500), (1, 1500)] {
+        assert_eq!(outcomes(&vec![(500, freeze(node, ms))]), [SURVIVES; 4]);
+    }
+}
+
+#[test]
+fn loss_of_one_path() {
+    for faults in [cut_link(500), cut_lan(500, 0)] {
+        assert_eq!(outcomes(&faults), [SURVIVES; 4]);
+    }
+}
+
+#[test]
+fn loss_of_all_paths() {
+    for gap_ms in [0, 40] {
+        let faults = [cut_link(500), cut_lan(500 + gap_ms, 1)].concat();
+        assert_eq!(outcomes(&faults), [Some(Excuse::Partition), SURVIVES, SURVIVES, SURVIVES]);
+    }
+}
+
+#[test]
+fn loss_of_the_link_then_of_all_paths() {
+    let faults = [cut_link(500), cut_link(1400), cut_lan(800, 1), cut_lan(1700, 1)].concat();
+    let lost = [Some(Excuse::Partition), Some(Excuse::AllKilled)];
+    assert_eq!(outcomes(&faults), [lost[0], lost[1], SURVIVES, SURVIVES]);
+}
+
+#[test]
+fn crash_of_both_nodes() {
+    assert_eq!(outcomes(&vec![(500, crash(0)), (900, crash(1))]), [Some(Excuse::AllKilled); 4]);
+}
+
+#[test]
+fn long_freeze_and_crash_of_the_other_node() {
+    let faults = vec![(500, freeze(0, 400)), (510, crash(1))];
+    let quarantined = Some(Excuse::Quarantined);
+    assert_eq!(outcomes(&faults), [quarantined, quarantined, SURVIVES, SURVIVES]);
+}
+
+/// The new primary's heartbeats are lost, so the frozen node never learns of the takeover.
+#[test]
+fn short_freeze_then_crash_of_the_new_primary() {
+    let mut faults = vec![(500, freeze(0, 150)), (630, crash(1))];
+    faults.extend([Place::Link(1), Place::Lan(1)].map(|place| (510, cut(place, Way::Out))));
+    assert_eq!(run(pair(PAIR, [1, 1]), &faults), [Some(Excuse::ShortFreeze)]);
+    assert_eq!(run(pair(ETCD, [1, 1]), &faults), [Some(Excuse::AllKilled)]);
+}
+
+#[test]
+fn switchover_then_crash_of_the_successor() {
+    let faults = vec![(500, Fault::Switchover), (520, crash(1))];
+    assert_eq!(outcomes(&faults), [SURVIVES; 4]);
+    assert_ne!(run(pair(ETCD, [2, 1]), &faults), [SURVIVES], "the successor has fewer workers");
+}
+
+#[test]
+fn crash_of_two_nodes_of_three() {
+    let faults = vec![(500, crash(0)), (500, crash(1))];
+    for (by_majority, expected) in [(false, SURVIVES), (true, Some(Excuse::MajorityKilled))] {
+        let has = |plan: &Plan| plan.machines.len() == 3 && plan.machines[0].member.by_majority == by_majority;
+        assert_eq!(run(find(Level::Full, has), &faults), [expected]);
+    }
+}
+
+#[test]
+fn loss_of_one_group() {
+    let has = |plan: &Plan| {
+        let machine = &plan.machines[0];
+        let has_two_copies = machine.member.copies == Some(2) && plan.groups().len() == 3;
+        has_two_copies && machine.split == Split::Address && !machine.member.by_majority
+    };
+    let lost = run(find(Level::Groups, has), &vec![(500, crash(0)), (500, crash(1))]);
+    assert_eq!(lost, [Some(Excuse::AllKilled), SURVIVES, SURVIVES]);
+}
