@@ -124,7 +124,7 @@ impl<R: Register> Member<R> {
     /// A spare begins as if it had just been started.
     pub(super) fn start_afresh(&mut self, now_us: u64) {
         let epoch = self.register.view().epoch;
-        // A peer that is heard may have the old view, which would supersede a view of a lower epoch.
+        // A reachable peer may have the old view, which would supersede a view of a lower epoch.
         if self.peers.all_are_silent(now_us) {
             self.register.begin_anew();
         }

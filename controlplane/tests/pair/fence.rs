@@ -1,5 +1,6 @@
 //! The fence commands of both nodes. They may be slow, fail, or race each other.
 
+use contract::Incarnation;
 use controlplane::{FenceChannels, FenceOrder, FencedRegister};
 
 use crate::world::Side;
@@ -37,8 +38,8 @@ enum Stage {
 pub struct PowerOff {
     pub target: Side,
     at_us: u64,
-    /// The requesting node was primary or backup when the command started.
-    pub by_holder: bool,
+    /// The requesting process, if it was primary or backup when the command started.
+    pub holder: Option<Incarnation>,
 }
 
 pub struct Fences {
@@ -69,7 +70,7 @@ impl Fences {
     }
 
     /// Does the work of a node's fence thread.
-    pub fn step(&mut self, now_us: u64, side: Side, is_holder: bool) {
+    pub fn step(&mut self, now_us: u64, side: Side, holder: Option<Incarnation>) {
         let Some((channels, stage)) = &mut self.threads[side as usize] else { return };
         let Behavior { delay_us, off_after_us, exits_after_us, times_out } =
             self.behavior[side as usize];
@@ -85,7 +86,7 @@ impl Fences {
                     return;
                 }
                 let off_at_us = off_after_us.map(|after_us| now_us + after_us);
-                let off = |at_us| PowerOff { target: side.other(), at_us, by_holder: is_holder };
+                let off = |at_us| PowerOff { target: side.other(), at_us, holder };
                 self.power_offs.extend(off_at_us.map(off));
                 let until_us = off_at_us.unwrap_or(now_us) + exits_after_us;
                 *stage = Stage::Running { until_us, succeeds: off_at_us.is_some() && !times_out };

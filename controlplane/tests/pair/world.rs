@@ -445,19 +445,20 @@ impl World {
             return;
         }
         let now_us = self.now_us;
-        while let Some(PowerOff { target, by_holder, .. }) = self.fences().next_power_off(now_us) {
+        while let Some(PowerOff { target, holder, .. }) = self.fences().next_power_off(now_us) {
             self.note(format!("{target:?} is switched off"));
             self.tally.power_offs += 1;
             // A node that holds the state must keep it when it switches its peer off.
-            if by_holder && self.runs(target.other()) {
+            if self.nodes.iter().flatten().any(|node| Some(node.incarnation) == holder) {
                 self.stop(target);
             } else {
                 self.crash(target);
             }
         }
         for side in [Side::A, Side::B] {
-            let is_holder = self.nodes[side as usize].as_ref().is_some_and(Node::is_holder);
-            self.fences().step(now_us, side, is_holder);
+            let holder = self.nodes[side as usize].as_ref().filter(|node| node.is_holder());
+            let holder = holder.map(|node| node.incarnation);
+            self.fences().step(now_us, side, holder);
         }
     }
 
