@@ -131,6 +131,21 @@ fn a_connection_is_over_when_its_client_says_so() {
     }
 }
 
+/// The backend may have missed what the client sent, and only its own ACKs show that.
+#[test]
+fn probe_acknowledges_none_of_the_clients_bytes() {
+    let mut world = world(6, [1, 1], 1);
+    connect(&mut world);
+    world.network.watch(&STRANGER_MAC.0);
+    world.inject(Place::Lan(0), frame(VMAC, ETHERTYPE_IPV4, &says(2, SeqNumber(100), b"lost")));
+    world.run_for(1_400_000);
+    let frames = world.network.watched();
+    let packets = frames.iter().filter_map(|frame| Some(Header::parse(frame).ok()?.1));
+    let probes = packets.filter_map(|packet| Segment::parse(packet, Checksums::Trusted).ok());
+    let acks: Vec<_> = probes.map(|probe| probe.ack).collect();
+    assert!(!acks.is_empty() && acks.iter().all(|ack| ack.distance(SeqNumber(2)) <= 0), "{acks:?}");
+}
+
 #[test]
 fn a_half_closed_connection_waits_for_its_server() {
     let mut world = world(4, [1, 1], 1);

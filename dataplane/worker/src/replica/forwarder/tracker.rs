@@ -45,6 +45,10 @@ const LOOKED_AT: usize = 256;
 pub(super) const NOTICES_PER_LOOP: usize = 16;
 /// The sequence number of a probe when the real ones are unknown. The rare end that expects it ignores the ACK.
 const PROBE: SeqNumber = SeqNumber(0x8000_5a5a);
+/// No sender has more in flight (RFC 7323 2.3), so an ACK that lies this far back acknowledges nothing new.
+const MOST_IN_FLIGHT: u32 = 1 << 30;
+/// How many probes before a reset carry an unconfirmed ACK. Some TCPs and firewalls drop an old one.
+const LAST_PROBES: u8 = 2;
 
 /// There is such a connection.
 const KNOWN: u16 = 1;
@@ -460,6 +464,9 @@ impl Tracker {
 
     /// The ends of a connection are being probed. Returns the number and the acknowledgment for each, the client
     /// first: one byte too old (RFC 9293 3.8.4), if that is known.
+    ///
+    /// Many TCPs accept the ACK of a probe. So it covers only what the other end has acknowledged, except as the last
+    /// resort before a reset.
     pub fn probe(&mut self, now_us: u64, id: u32, shard: &Shard) -> [(SeqNumber, SeqNumber); 2] {
         let unknown = [(PROBE, PROBE); 2];
         let Some(track) = self.tracks.get_mut(id as usize) else { return unknown };
@@ -476,7 +483,16 @@ impl Tracker {
         let known = [track.acked, shard.forwarded_acked(id)]
             .into_iter()
             .find(|acked| !acked.contains(&SeqNumber::default()));
-        known.map_or(unknown, |[client, server]| [(client - 1, server), (server - 1, client)])
+        let Some(acked) = known else { return unknown };
+        let is_direct = shard.forwarded(id).is_some_and(Forwarded::is_direct);
+        let (_, keepalive) = shard.forwarded_patience(id);
+        let is_last = track.probes > keepalive.probes.saturating_sub(LAST_PROBES).max(1);
+        [(0, 1), (1, 0)].map(|(to, other)| {
+            // A direct backend's ACKs do not pass here: only what the client has sent is known.
+            let is_unconfirmed = track.flags & GUESSED << other != 0 || is_direct && to == 0;
+            let back = if is_unconfirmed && !is_last { MOST_IN_FLIGHT } else { 0 };
+            (acked[to] - 1, acked[other] - back)
+        })
     }
 
     /// What each end expects next, the client first, if that is known. A client that has not answered its server
@@ -518,9 +534,23 @@ mod tests {
     fn what_one_end_says_is_enough_to_ask_the_other_with_its_numbers() {
         let (mut tracker, shard) = inherited();
         tracker.note(0, segment_from(false, 1000, 7000, Flags::ACK), &shard);
-        let expected =
-            [(6999, 1000), (999, 7000)].map(|(seq, ack)| (SeqNumber(seq), SeqNumber(ack)));
-        assert_eq!(tracker.probe(0, 0, &shard), expected);
+        assert_eq!(tracker.probe(0, 0, &shard)[1], (SeqNumber(999), SeqNumber(7000)));
+    }
+
+    /// Bytes before the client's segment may have been lost with the former primary.
+    #[test]
+    fn guessed_ack_is_neither_reported_nor_sent_before_the_last_probes() {
+        let (mut tracker, shard) = inherited();
+        tracker.note(0, segment_from(false, 1000, 7000, Flags::ACK), &shard);
+        tracker.note(0, segment_from(false, 1000, 7100, Flags::ACK), &shard);
+        assert_eq!(tracker.report_of(0).unwrap().acked, [SeqNumber(7100), SeqNumber::default()]);
+        let most = shard.forwarded_patience(0).1.probes;
+        let acks: Vec<_> = (1..most).map(|_| tracker.probe(0, 0, &shard)[0].1).collect();
+        let (first, last) = acks.split_at(acks.len() - usize::from(LAST_PROBES));
+        assert!(
+            !first.is_empty() && first.iter().all(|ack| *ack == SeqNumber(1000) - MOST_IN_FLIGHT)
+        );
+        assert_eq!(last, [SeqNumber(1000); 2]);
     }
 
     #[test]

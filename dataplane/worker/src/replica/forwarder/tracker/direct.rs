@@ -14,8 +14,8 @@ use engine::seq::SeqNumber;
 use engine::shard::{ForwardChange, Origin, Shard};
 
 use super::{
-    DONE, FIN, Fate, HALF_OPEN, INHERITED, Notice, Observed, PROBE, PROBED, REACH, Track, Tracker,
-    clock,
+    DONE, FIN, Fate, HALF_OPEN, INHERITED, MOST_IN_FLIGHT, Notice, Observed, PROBE, PROBED, REACH,
+    Track, Tracker, clock,
 };
 
 /// The last ACK may be lost, and the server's FIN come again.
@@ -90,7 +90,8 @@ impl Tracker {
             let expected = track.acked[1];
             let is_near = expected == SeqNumber::default()
                 || observed.seq.distance(expected).unsigned_abs() < REACH;
-            if observed.seq == PROBE || was_probed && is_near && track.flags & FIN != 0 {
+            let answers_probe = observed.seq == PROBE || observed.seq == expected - MOST_IN_FLIGHT;
+            if answers_probe || was_probed && is_near && track.flags & FIN != 0 {
                 // It knows of no connection: it has closed it, or waits for a SYN-ACK.
                 if track.flags & HALF_OPEN == 0 {
                     self.report(id, ForwardChange::Ended);

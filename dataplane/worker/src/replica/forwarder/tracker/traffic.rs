@@ -128,7 +128,11 @@ impl Tracker {
         let track = self.tracks.get(id as usize)?;
         let why = track.traffic.why;
         let [bytes_in, bytes_out] = track.bytes();
-        let report = ForwardReport { bytes_in, bytes_out, acked: track.acked, why };
+        // The next primary would put a guess into its probes, as if it had been acknowledged.
+        let is_guess = |end| track.flags & GUESSED << end != 0;
+        let acked =
+            [0, 1].map(|end| if is_guess(end) { SeqNumber::default() } else { track.acked[end] });
+        let report = ForwardReport { bytes_in, bytes_out, acked, why };
         (track.has_news() || why != Why::Unknown).then_some(report)
     }
 
