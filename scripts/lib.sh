@@ -19,7 +19,7 @@ ETCD=${ETCD:-$(command -v etcd || echo "$FETCHED/etcd")}
 # One place for what the lab leaves on disk; LAB_DIR=… moves it.
 LAB_DIR=${LAB_DIR:-/var/tmp/holdfast-lab}
 
-# Worlds that scripts/test simulates, behind those of sim/regressions.txt. A planted bug must be found in one of either.
+# `--seeds` of the simulation in scripts/test. scripts/mutants searches the same worlds.
 SIM_WORLDS=${SIM_WORLDS:-200}
 
 say() { printf '%s\n' "$*" >&2; }

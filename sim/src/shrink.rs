@@ -39,6 +39,11 @@ pub fn shrink(plan: Plan, failure: Failure, budget: usize) -> Shrunk {
     shrunk
 }
 
+/// The start of a failure's message, without its numbers. A smaller plan must fail for the same reason.
+fn kind(failure: &Failure) -> String {
+    failure.what.chars().filter(|it| it.is_alphabetic()).take(25).collect()
+}
+
 impl Shrunk {
     /// Leaves out parts of a list, large ones first, as long as the plan still fails.
     fn drop_parts(
@@ -55,7 +60,8 @@ impl Shrunk {
                 let mut smaller = self.plan.clone();
                 cut(&mut smaller, from, to);
                 self.tried += 1;
-                if let Some(failure) = World::new(smaller.clone(), false).run().failure {
+                let failure = World::new(smaller.clone(), false).run().failure;
+                if let Some(failure) = failure.filter(|it| kind(it) == kind(&self.failure)) {
                     self.plan = smaller;
                     self.failure = failure;
                 }

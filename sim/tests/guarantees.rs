@@ -31,7 +31,7 @@ fn freeze(node: usize, ms: u64) -> Fault {
 }
 
 fn cut(place: Place, way: Way) -> Fault {
-    Fault::Cut { line: (place, way), for_ns: S }
+    Fault::Cut { line: (place, way), for_ns: 2 * S }
 }
 
 fn cut_link(at_ms: u64) -> Faults {
@@ -52,8 +52,13 @@ fn run(mut plan: Plan, faults: &Faults) -> Vec<Option<Excuse>> {
         half_close_ns: None,
         ending: Ending::Orderly,
     };
+    plan.machines.iter_mut().for_each(|machine| machine.start_ns = 0);
     for host in &mut plan.hosts {
-        host.jobs = vec![JobPlan { start_ns: 0, work: Work::Echo { bytes: 10_000 }, habits: habits.clone() }];
+        host.jobs = vec![JobPlan {
+            start_ns: 0,
+            work: Work::Echo { bytes: 10_000 },
+            habits: habits.clone(),
+        }];
         host.msl_us = Some(100_000);
     }
     let mut plan = Plan { faults: Vec::new(), calm_ns: 3 * S, reckless: true, ..plan };
@@ -118,7 +123,7 @@ fn loss_of_all_paths() {
 
 #[test]
 fn loss_of_the_link_then_of_all_paths() {
-    let faults = [cut_link(500), cut_link(1400), cut_lan(800, 1), cut_lan(1700, 1)].concat();
+    let faults = [cut_link(500), cut_lan(800, 1)].concat();
     let lost = [Some(Excuse::Partition), Some(Excuse::AllKilled)];
     assert_eq!(outcomes(&faults), [lost[0], lost[1], SURVIVES, SURVIVES]);
 }
@@ -148,25 +153,77 @@ fn short_freeze_then_crash_of_the_new_primary() {
 fn switchover_then_crash_of_the_successor() {
     let faults = vec![(500, Fault::Switchover), (520, crash(1))];
     assert_eq!(outcomes(&faults), [SURVIVES; 4]);
-    assert_ne!(run(pair(ETCD, [2, 1]), &faults), [SURVIVES], "the successor has fewer workers");
+    let to_fewer_workers =
+        |ms| run(pair(ETCD, [2, 1]), &vec![(500, Fault::Switchover), (ms, crash(1))]);
+    assert!((501..520).any(|ms| to_fewer_workers(ms) == [Some(Excuse::FewerWorkers)]));
+}
+
+#[test]
+fn crash_of_the_primary_after_a_drain() {
+    let faults =
+        vec![(499, freeze(0, 20)), (500, Fault::Drain { node: 1, for_ns: S }), (510, crash(0))];
+    assert_eq!(outcomes(&faults), [Some(Excuse::Drained); 4]);
+}
+
+/// The restarted node receives the state, and the primary dies at each moment of the following milliseconds.
+#[test]
+fn crash_of_the_primary_before_its_backup_knows() {
+    let outcome = |register, after_ms: u64| {
+        let mut plan = pair(register, [1, 1]);
+        let link = plan
+            .lines
+            .iter_mut()
+            .filter(|((place, _), _)| matches!(place, Place::Link(_) | Place::Lan(_)));
+        link.for_each(|(_, weather)| weather.delay_ns = 2 * MS);
+        let faults =
+            vec![(200, crash(1)), (1500, Fault::Restart { node: 1 }), (1500 + after_ms, crash(0))];
+        run(plan, &faults)[0]
+    };
+    let lost = |register| {
+        (10..70)
+            .step_by(2)
+            .map(|ms| outcome(register, ms))
+            .take_while(Option::is_some)
+            .collect::<Vec<_>>()
+    };
+    assert!(lost(PAIR).contains(&Some(Excuse::Unaware)));
+    assert!(!lost(ETCD).contains(&Some(Excuse::Unaware)));
+}
+
+#[test]
+fn crash_of_the_primary_of_a_diverged_backup() {
+    let plan = find(Level::Plain, |plan| plan.diverges.is_some());
+    assert_ne!(run(plan, &vec![(500, crash(0))]), [SURVIVES]);
 }
 
 #[test]
 fn crash_of_two_nodes_of_three() {
     let faults = vec![(500, crash(0)), (500, crash(1))];
     for (by_majority, expected) in [(false, SURVIVES), (true, Some(Excuse::MajorityKilled))] {
-        let has = |plan: &Plan| plan.machines.len() == 3 && plan.machines[0].member.by_majority == by_majority;
+        let has = |plan: &Plan| {
+            plan.machines.len() == 3 && plan.machines[0].member.by_majority == by_majority
+        };
         assert_eq!(run(find(Level::Full, has), &faults), [expected]);
     }
 }
 
+/// Kills both copies of the first of three groups.
+fn lose_first_group(has: impl Fn(&Plan) -> bool) -> Vec<Option<Excuse>> {
+    let plan = find(Level::Groups, |plan| {
+        let member = &plan.machines[0].member;
+        member.copies == Some(2) && member.groups == 3 && !member.by_majority && has(plan)
+    });
+    run(plan, &vec![(500, crash(0)), (500, crash(1))])
+}
+
 #[test]
 fn loss_of_one_group() {
-    let has = |plan: &Plan| {
-        let machine = &plan.machines[0];
-        let has_two_copies = machine.member.copies == Some(2) && plan.groups().len() == 3;
-        has_two_copies && machine.split == Split::Address && !machine.member.by_majority
-    };
-    let lost = run(find(Level::Groups, has), &vec![(500, crash(0)), (500, crash(1))]);
+    let lost = lose_first_group(|plan| plan.machines[0].split == Split::Address);
     assert_eq!(lost, [Some(Excuse::AllKilled), SURVIVES, SURVIVES]);
+}
+
+#[test]
+fn loss_of_the_group_that_passes_frames_on() {
+    let lost = lose_first_group(Plan::dispatches);
+    assert_eq!((lost[0], lost[2]), (Some(Excuse::AllKilled), Some(Excuse::NoDispatcher)));
 }

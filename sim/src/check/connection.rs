@@ -118,7 +118,7 @@ pub struct Connection {
     haunted: bool,
     /// The service's state.
     pub state: State,
-    /// A RST has ended it.
+    /// Either side has sent a RST.
     pub reset: bool,
 }
 
@@ -184,7 +184,8 @@ impl Connection {
 
     /// A node's card has received a segment of the client.
     pub fn client_heard(&mut self, segment: &Segment) {
-        if self.state == State::Closed && segment.has(flags::SYN) {
+        self.reset |= segment.has(flags::RST);
+        if (self.state == State::Closed || self.reset) && segment.has(flags::SYN) {
             self.again = Some(Box::new(Connection::new(segment, self.speaker)));
         }
         let start = offset(segment.seq, self.irs, self.delivered_top);

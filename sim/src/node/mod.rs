@@ -408,6 +408,7 @@ impl Run {
         let answers: Vec<_> = self.queries.iter().filter_map(ask).collect();
         let (summaries, _) = self.summaries(now_ns, index);
         let shards = summaries.iter().flat_map(|summary| &summary.shards);
+        let shards = shards.filter(|shard| shard.memory.connections > 0);
         let shards = shards.map(|shard| format!("shard {}: {:?}", shard.index, shard.memory));
         let pieces = answers.iter().filter_map(|answer| answer.try_recv().ok());
         let connections = pieces.flat_map(|piece| piece.connections);

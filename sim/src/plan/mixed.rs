@@ -70,7 +70,8 @@ fn add_pools(plan: &mut Plan, random: &mut Random) {
         replay::add_pool(plan, random, |job| job % 2 == 1);
     }
     if random.permille(600) {
-        relays::check(plan, random);
+        // More frequent checks of six backends would take most of the processor time.
+        relays::check(plan, random, &[200_000, 500_000]);
     }
 }
 

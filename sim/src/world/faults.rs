@@ -160,7 +160,7 @@ impl World {
     pub(super) fn is_spared(&self, node: usize) -> bool {
         let needs_vote =
             matches!(&self.registers, Registers::Raft(raft) if !raft.can_lose_a_node());
-        needs_vote || !self.plan.reckless && self.is_indispensable(node)
+        needs_vote && self.runs().count() > 1 || !self.plan.reckless && self.is_indispensable(node)
     }
 
     /// Carries out what the fence does. A node may fence its peer only if faults have silenced it.

@@ -251,8 +251,13 @@ impl World {
         if self.is_lost(group) {
             return Ok(());
         }
-        let directive =
-            Directive { epoch: Epoch(self.epoch_of(index, run, group)), ..*run.directive(group) };
+        // Health checks belong to the node, and stop only if all its groups are silent.
+        let silent = self.plan.groups().all(|group| run.directive(group).silent);
+        let directive = Directive {
+            epoch: Epoch(self.epoch_of(index, run, group)),
+            silent,
+            ..*run.directive(group)
+        };
         let run = run.incarnation.0;
         let promise =
             self.checker.node_sent(at_ns, frame, mtu, &directive, run, &mut self.coverage)?;
