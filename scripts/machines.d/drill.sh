@@ -10,10 +10,12 @@ no-iommu   virtio cards by DPDK in a machine without an IOMMU, power as above
 kernel     cards by the kernel (af_packet); one machine after the other shuts down and boots
 cable      the LAN cable of the node that serves is out for a while
 power      both machines lose power at once; nobody has prepared them by `doctor --fix`
+groups     two groups with forwarding and replay; one machine loses power while an HTTP backend is killed
 package    the package is installed, upgraded and removed while the node serves
 '
 VIP=192.0.2.100 HTTP_PORT=80
 FILE_BYTES=20000000
+SERVERS=() # process IDs of the backends
 
 drill() {
     . "$REPO/scripts/clients.sh"
@@ -187,10 +189,13 @@ install_pair() { # install_pair PROFILE LAN-DEVICE LINK-DEVICE
         if [ "$node" = right ]; then echo 'long_segments.tso = false'; fi >"$WORK/profile.toml"
         put "$node" "$WORK"/{node,profile}.toml /etc/holdfast/
     done
+    # Linux may delay these writes for 30 s, and a power cut would lose them. Flush them before Holdfast first runs, so that
+    # the cases still show whether Holdfast flushes its own files.
+    both 'systemctl enable holdfast && sync'
 }
 prepare() { both holdfast doctor -c /etc/holdfast/node.toml --fix; }
 start_pair() {
-    both systemctl enable --now holdfast
+    both systemctl start holdfast
     until_true 90 "the pair to be in sync" in_sync
     say "in sync after $SECONDS s"
 }
@@ -203,11 +208,11 @@ other() { if [ "$1" = left ]; then echo right; else echo left; fi; }
 # What the relays go to.
 serve() {
     ip netns exec "$CLIENT_SPACE" socat "TCP-LISTEN:$SERVER_PORT,fork,reuseaddr,backlog=128" EXEC:/bin/cat &
-    SERVER=$!
+    SERVERS+=($!)
 }
 end_server() {
-    [ -z "${SERVER:-}" ] || kill "$SERVER" 2>/dev/null || true
-    SERVER=
+    [ ${#SERVERS[@]} -eq 0 ] || kill "${SERVERS[@]}" 2>/dev/null || true
+    SERVERS=()
 }
 
 check_services() {

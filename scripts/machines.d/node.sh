@@ -3,18 +3,10 @@
 
 SERVER_PORT=5432 FORWARD_PORT=5433
 
-# node_toml NODE PROFILE LAN-DEVICE LINK-DEVICE
-node_toml() {
-    local own other peer=right
-    own=$(number "$1") other=$((3 - own))
-    [ "$1" = left ] || peer=left
+# The addresses, services and pools of most cases. A case selects another function with CLUSTER_TOML.
+default_cluster_toml() {
     cat <<END
-[cluster]
-name = "shop"
-secret = "$(printf 'of a test' | sha256sum | cut -d' ' -f1)"
 vip = ["$VIP/24"]
-# Two emulated machines share the processors of one.
-detection_timeout_ms = 1000
 
 [[cluster.service]]
 name = "echo"
@@ -51,12 +43,28 @@ pool = "forwarded"
 name = "forwarded"
 forward = true
 backend = [{ name = "pg1", address = "$CLIENT:$SERVER_PORT" }]
+END
+}
+
+# node_toml NODE PROFILE LAN-DEVICE LINK-DEVICE
+node_toml() {
+    local own other peer=right
+    own=$(number "$1") other=$((3 - own))
+    [ "$1" = left ] || peer=left
+    cat <<END
+[cluster]
+name = "shop"
+secret = "$(printf 'of a test' | sha256sum | cut -d' ' -f1)"
+# Two emulated machines share the processors of one.
+detection_timeout_ms = 1000
+$("${CLUSTER_TOML:-default_cluster_toml}")
 
 [node]
 name = "$1"
 profile = "$2"
 profile_file = "profile.toml"
 cores = [1]
+home_after_s = 5
 
 [node.lan]
 device = "$3"
