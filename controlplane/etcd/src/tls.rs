@@ -1,6 +1,7 @@
 //! TLS to etcd: which certificates a node accepts, and which it shows.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -9,6 +10,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 use thiserror::Error;
 use tokio_rustls::TlsConnector;
+
+/// The size limit of a PEM file. It also stops an endless read from a pipe or a device.
+const MAX_FILE_BYTES: usize = 4 << 20;
 
 /// Files in PEM. They are read for each connection, so that renewed ones count from the next on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,7 +78,18 @@ impl Tls {
 }
 
 fn contents(path: &Path) -> Result<Vec<u8>, TlsError> {
-    std::fs::read(path).map_err(|error| TlsError::Unreadable { path: path.to_owned(), error })
+    let unreadable = |error| TlsError::Unreadable { path: path.to_owned(), error };
+    let mut bytes = Vec::new();
+    let file = File::open(path).map_err(unreadable)?;
+    file.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+    if bytes.len() > MAX_FILE_BYTES {
+        let message = format!(
+            "the file exceeds the limit of {} MiB; check the path, or make the file smaller",
+            MAX_FILE_BYTES >> 20
+        );
+        return Err(unreadable(io::Error::new(io::ErrorKind::FileTooLarge, message)));
+    }
+    Ok(bytes)
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
@@ -90,4 +105,23 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let not_pem =
         |error| TlsError::NotPem { path: path.to_owned(), expected: "a private key", error };
     PrivateKeyDer::from_pem_slice(&contents(path)?).map_err(not_pem)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_above_the_size_limit_are_rejected() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let path = file.path();
+        file.as_file().set_len(MAX_FILE_BYTES as u64).unwrap();
+        assert_eq!(contents(path).unwrap().len(), MAX_FILE_BYTES);
+
+        file.as_file().set_len(MAX_FILE_BYTES as u64 + 1).unwrap();
+        let expected = format!("{}: the file exceeds the limit of 4 MiB", path.display());
+        for error in [certificates(path).unwrap_err(), private_key(path).unwrap_err()] {
+            assert!(error.to_string().starts_with(&expected), "{error}");
+        }
+    }
 }
