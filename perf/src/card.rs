@@ -48,7 +48,13 @@ impl Card {
     /// The request is wrong, or the machine lacks a resource. The message names the fix.
     pub fn open(request: &Request<'_>) -> anyhow::Result<Card> {
         let Request { device, profile: name, mtu, .. } = *request;
-        let profile = hw_profiles::load(name, request.profile_file)?;
+        let mut warnings = Vec::new();
+        let profile = hw_profiles::load_with_warnings(name, request.profile_file, &mut warnings);
+        // Print them first, since they may explain why the profile is invalid.
+        for warning in warnings {
+            eprintln!("warning: {warning}");
+        }
+        let profile = profile?;
         let too_wide = || format!("profile {name} does not carry an MTU of {mtu}");
         let config =
             PortConfig::from_profile(&profile, 0, device, 1, mtu).with_context(too_wide)?;
