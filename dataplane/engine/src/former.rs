@@ -3,6 +3,7 @@
 //!
 //! A shard numbers the configured services first, then the former ones.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -10,6 +11,7 @@ use serde::de::DeserializeOwned;
 
 use crate::config::{Clients, Config, PoolConfig, ServiceConfig, ServiceKind};
 use crate::content::{Content, FileId};
+use crate::renumbering::match_services;
 use crate::snapshot::{Reader, SnapshotError, Writer};
 
 /// More than a packet has.
@@ -140,6 +142,12 @@ impl Files {
         all.filter_map(move |(index, former)| (former.successor == Some(service)).then_some(index))
     }
 
+    /// The index of each retired service that has a successor, and the index of that successor.
+    pub fn successors(&self) -> impl Iterator<Item = (usize, u16)> {
+        let all = (self.first.into()..).zip(&self.former);
+        all.filter_map(|(index, former)| Some((index, former.successor?)))
+    }
+
     /// Former services that have connections, and whose files this node lacks.
     pub fn missing(&self) -> impl Iterator<Item = u16> {
         let all = (self.first..).zip(&self.former);
@@ -157,6 +165,11 @@ impl Files {
         let mut files = Files::new(Arc::clone(content), config);
         let mut new = config.clone();
         let mut numbers = Vec::with_capacity(old.services.len());
+        let successors = match_services(old, config);
+        let mut pool_indices = BTreeMap::new();
+        for (index, pool) in config.pools.iter().enumerate() {
+            pool_indices.entry(pool.name.as_str()).or_insert(index);
+        }
         for ((number, service), &connections) in (0..).zip(&old.services).zip(counts) {
             let now = Former {
                 connections,
@@ -165,7 +178,7 @@ impl Files {
                 successor: None,
             };
             let was = self.former(number).cloned().unwrap_or(now);
-            let successor = config.service_named(&service.name);
+            let successor = successors[usize::from(number)];
             let same_files =
                 !matches!(service.kind, ServiceKind::Http { .. }) || was.digest == content.digest();
             let goes_on = successor.filter(|&successor| {
@@ -177,7 +190,8 @@ impl Files {
                 None => {
                     let kind = match service.kind {
                         ServiceKind::Relay { pool } => {
-                            let pool = keep_pool(&mut new.pools, &old.pools[usize::from(pool)]);
+                            let pool = &old.pools[usize::from(pool)];
+                            let pool = keep_pool(&mut new.pools, &mut pool_indices, pool);
                             ServiceKind::Relay { pool }
                         }
                         _ => service.kind.clone(),
@@ -283,12 +297,17 @@ pub(crate) struct Plan {
 }
 
 /// The index of the pool with this name. Appends the old pool if the reload has removed it.
-fn keep_pool(pools: &mut Vec<PoolConfig>, pool: &PoolConfig) -> u16 {
-    let place = pools.iter().position(|other| other.name == pool.name).unwrap_or_else(|| {
+/// `indices` maps the names in `pools` to their indices.
+fn keep_pool<'a>(
+    pools: &mut Vec<PoolConfig>,
+    indices: &mut BTreeMap<&'a str, usize>,
+    pool: &'a PoolConfig,
+) -> u16 {
+    let index = *indices.entry(&pool.name).or_insert_with(|| {
         pools.push(pool.clone());
         pools.len() - 1
     });
-    u16::try_from(place).unwrap_or(u16::MAX)
+    u16::try_from(index).unwrap_or(u16::MAX)
 }
 
 fn save_settings(settings: &impl Serialize, out: &mut Writer<'_>) {

@@ -24,6 +24,7 @@ pub mod guard;
 pub mod hash;
 pub mod network;
 pub mod pool;
+mod renumbering;
 pub mod seq;
 pub mod service;
 pub mod shard;

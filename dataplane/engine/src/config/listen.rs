@@ -120,10 +120,6 @@ impl Config {
         !self.pools.is_empty() || self.service_on(port).is_some()
     }
 
-    pub(crate) fn service_named(&self, name: &str) -> Option<u16> {
-        self.service_that(|service| service.name == name)
-    }
-
     #[inline]
     fn service_that(&self, listens: impl Fn(&ServiceConfig) -> bool) -> Option<u16> {
         u16::try_from(self.services.iter().position(listens)?).ok()

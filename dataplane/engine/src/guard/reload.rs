@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::Guard;
 use crate::config::Config;
+use crate::renumbering::match_services;
 use crate::time::Instant;
 
 impl Guard {
@@ -11,10 +12,9 @@ impl Guard {
     /// cookies stay valid.
     pub fn reload(&mut self, config: &Arc<Config>, now: Instant) {
         let mut new = Guard::new(config, self.fresh.capacity());
-        for (service, guard) in config.services.iter().zip(&mut new.services) {
-            let before = self.config.services.iter().zip(&self.services);
-            let same = before.clone().find(|(before, _)| before.name == service.name);
-            let Some((_, known)) = same else { continue };
+        for (guard, index) in new.services.iter_mut().zip(match_services(config, &self.config)) {
+            let Some(index) = index else { continue };
+            let known = &self.services[usize::from(index)];
             guard.counters = known.counters;
             if known.cookies.are_out(now) {
                 guard.cookies.may_be_out(now);

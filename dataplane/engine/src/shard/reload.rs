@@ -174,17 +174,16 @@ impl Shard {
 
     /// Usage and buffer blocks of each configured service, including its former versions.
     pub fn services_of_today(&self) -> impl Iterator<Item = (ServiceUse, u32)> {
-        self.files.configured().map(|service| {
-            let mut all = self.usage.services()[usize::from(service)].clone();
-            let mut blocks = self.blocks_of(service.into());
-            for number in self.files.predecessors(service) {
-                let usage = &self.usage.services()[number];
-                all.connections += usage.connections;
-                all.half_open += usage.half_open;
-                blocks += self.blocks_of(number);
-            }
-            (all, blocks)
-        })
+        let usage = self.usage.services();
+        let own = |service: usize| (usage[service].clone(), self.blocks_of(service));
+        let mut totals: Vec<_> = self.files.configured().map(usize::from).map(own).collect();
+        for (retired, successor) in self.files.successors() {
+            let (total, blocks) = &mut totals[usize::from(successor)];
+            total.connections += usage[retired].connections;
+            total.half_open += usage[retired].half_open;
+            *blocks += self.blocks_of(retired);
+        }
+        totals.into_iter()
     }
 
     /// Whether a reload has left former services.

@@ -1,5 +1,7 @@
 //! What the workers of a node share of its checks. Atomics only, written by the lead.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
 
 use arrayvec::ArrayVec;
@@ -26,6 +28,8 @@ pub struct Findings {
     servers: Box<[Box<[AtomicU8]>]>,
     /// Where checks go to, in the same order.
     pub(super) remotes: Box<[Remote]>,
+    /// For each check, the indices of its backends in `remotes`.
+    pub(super) ranges: Box<[Range<usize>]>,
     /// Of each local port, one more than the place in `remotes` to which a check last went from there.
     flows: Box<[AtomicU32]>,
     /// What `https` checks need.
@@ -77,6 +81,11 @@ impl Remote {
         Endpoint { addr: Addr::from_octets(bits.to_be_bytes()), port: self.port }
     }
 
+    /// What identifies the backend across a reload, regardless of its settings.
+    fn key(&self) -> (Endpoint, &str, u16) {
+        (self.server.endpoint, &self.server.host, self.server.place)
+    }
+
     /// The lead alone does this.
     fn move_to(&self, addr: Addr) {
         let bits = u128::from_be_bytes(addr.octets());
@@ -97,7 +106,13 @@ impl Findings {
         let remotes: Box<[_]> = remotes.collect();
         let checks: Box<[_]> = checked().map(|(check, _)| check.clone()).collect();
         let servers = |pool: &PoolConfig| pool.backends.iter().map(|_| AtomicU8::new(0)).collect();
+        let ranges = checked().scan(0, |end, (_, pool)| {
+            let start = *end;
+            *end += pool.backends.len();
+            Some(start..*end)
+        });
         Findings {
+            ranges: ranges.collect(),
             tls_thread: TlsThread::new(&checks, remotes.len()),
             servers: checked().map(|(_, pool)| servers(pool)).collect(),
             remotes,
@@ -122,10 +137,10 @@ impl Findings {
 
     /// Whether no server of a check's pool is up. Places for which a name has no address do not count.
     pub(crate) fn all_are_down(&self, check: usize) -> bool {
-        let first = self.servers[..check].iter().map(|servers| servers.len()).sum::<usize>();
-        let mut servers = self.servers[check].iter().zip(&self.remotes[first..]);
+        let remotes = self.remotes_of(check);
+        let mut servers = self.servers[check].iter().zip(remotes);
         let is_there = |remote: &Remote| remote.endpoint().addr.is_host();
-        self.remotes[first..first + self.servers[check].len()].iter().any(is_there)
+        remotes.iter().any(is_there)
             && servers
                 .all(|(state, remote)| state.load(Ordering::Relaxed) == DOWN || !is_there(remote))
     }
@@ -135,23 +150,32 @@ impl Findings {
         self.servers[check][server].store(state, Ordering::Relaxed);
     }
 
-    /// The place of the same server in `earlier` findings on the same pool.
-    pub(super) fn place_in(&self, earlier: &Findings, check: usize, place: usize) -> Option<usize> {
-        let (pool, server) = (&self.checks[check].name, &self.remotes[place].server);
-        let mut first = 0;
-        for (check, servers) in earlier.checks.iter().zip(&earlier.servers) {
-            let places = first..first + servers.len();
-            first = places.end;
-            if check.name != *pool {
-                continue;
-            }
-            let address =
-                |server: &BackendConfig| (server.endpoint, server.host.clone(), server.place);
-            let same = |place: &usize| address(&earlier.remotes[*place].server) == address(server);
-            let named = |place: &usize| earlier.remotes[*place].server.name == server.name;
-            return places.clone().find(|it| same(it) && named(it)).or(places.clone().find(same));
+    fn remotes_of(&self, check: usize) -> &[Remote] {
+        &self.remotes[self.ranges[check].clone()]
+    }
+
+    /// For each of `remotes`, the index of the same backend of the same pool in `earlier`. If the
+    /// pool listed it several times, the first entry with the same name wins, or else the first.
+    pub(super) fn indices_in(&self, earlier: &Findings) -> Vec<Option<usize>> {
+        let mut checks = BTreeMap::new();
+        for (index, check) in earlier.checks.iter().enumerate() {
+            checks.entry(&check.name).or_insert(index);
         }
-        None
+        let mut indices = Vec::with_capacity(self.remotes.len());
+        for (index, check) in self.checks.iter().enumerate() {
+            let range = checks.get(&check.name).map_or(0..0, |&old| earlier.ranges[old].clone());
+            let (mut by_name, mut by_key) = (BTreeMap::new(), BTreeMap::new());
+            for old in range {
+                let remote = &earlier.remotes[old];
+                by_name.entry((remote.key(), &remote.server.name)).or_insert(old);
+                by_key.entry(remote.key()).or_insert(old);
+            }
+            indices.extend(self.remotes_of(index).iter().map(|remote| {
+                let named = by_name.get(&(remote.key(), &remote.server.name));
+                named.or_else(|| by_key.get(&remote.key())).copied()
+            }));
+        }
+        indices
     }
 
     pub(super) fn open(&self, port: u16, target: usize) {
@@ -167,15 +191,12 @@ impl Findings {
         remote.is_some_and(|remote| remote.endpoint() == flow.remote)
     }
 
-    /// Follows servers that go by a name. `addresses` are those of all pools, as the log has them; one is
-    /// unspecified while its name has none for it.
-    pub(crate) fn follow(&self, mut addresses: impl FnMut(&PoolCheck, usize) -> Option<Addr>) {
-        let mut remotes = self.remotes.iter();
-        for (check, servers) in self.checks.iter().zip(&self.servers) {
-            for (server, remote) in (0..servers.len()).zip(&mut remotes) {
-                if let Some(addr) =
-                    addresses(check, server).filter(|it| *it != remote.endpoint().addr)
-                {
+    /// Updates the addresses of backends that have a host name. `addresses` returns those of a
+    /// pool's backends, as logged. An address is unspecified while the name is unresolved.
+    pub(crate) fn follow<A: IntoIterator<Item = Addr>>(&self, addresses: impl Fn(u16) -> A) {
+        for (index, check) in self.checks.iter().enumerate() {
+            for (remote, addr) in self.remotes_of(index).iter().zip(addresses(check.pool)) {
+                if addr != remote.endpoint().addr {
                     remote.move_to(addr);
                 }
             }

@@ -155,13 +155,13 @@ impl Prober {
     /// new one.
     pub fn learn_from(&mut self, other: &Prober) {
         self.next_port = other.next_port;
-        for (place, target) in self.targets.iter_mut().enumerate() {
-            let earlier = self.findings.place_in(&other.findings, target.check, place);
-            let Some(earlier) = earlier.map(|place| &other.targets[place]) else { continue };
-            let question = |check: &PoolCheck| (check.kind.clone(), check.port);
-            let same = question(&self.findings.checks[target.check])
-                == question(&other.findings.checks[earlier.check]);
-            if same || earlier.health.is_up == Some(true) {
+        let indices = self.findings.indices_in(&other.findings);
+        for (target, index) in self.targets.iter_mut().zip(indices) {
+            let Some(earlier) = index.map(|index| &other.targets[index]) else { continue };
+            let new = &self.findings.checks[target.check];
+            let old = &other.findings.checks[earlier.check];
+            if earlier.health.is_up == Some(true) || (&new.kind, new.port) == (&old.kind, old.port)
+            {
                 (target.health, target.addr) = (earlier.health, earlier.addr);
                 self.findings.note(target.check, target.server, target.health.is_up);
             }
@@ -245,6 +245,12 @@ impl Prober {
             for_us: now_us.saturating_sub(target.health.since_us),
             fault: target.health.fault,
         })
+    }
+
+    /// The last failure of a backend. `check` is the index of its pool's check.
+    pub fn fault(&self, check: usize, backend: u16) -> Option<Fault> {
+        let targets = &self.targets[self.findings.ranges[check].clone()];
+        targets.get(usize::from(backend))?.health.fault
     }
 
     /// Waits until all TLS is computed: in a test, time does not pass by itself.

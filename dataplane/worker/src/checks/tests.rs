@@ -506,6 +506,45 @@ fn what_is_known_outlives_a_change_of_the_pool() {
     assert_eq!(known.collect::<Vec<_>>(), [None, Some(true)]);
 }
 
+#[test]
+fn backends_are_matched_by_pool_then_address_then_name() {
+    let findings = |pools: &[(&str, &[(u8, &str)])]| {
+        let (mut checks, mut configs) = (Vec::new(), Vec::new());
+        for (pool, &(name, backends)) in (0..).zip(pools) {
+            let endpoint = |last| Endpoint::new(Addr::from_ipv4_octets([10, 77, 0, last]), PORT);
+            let endpoints: Vec<_> = backends.iter().map(|&(last, _)| endpoint(last)).collect();
+            let mut config = PoolConfig::new(name, &endpoints);
+            for (backend, &(_, name)) in config.backends.iter_mut().zip(backends) {
+                backend.name = name.into();
+            }
+            configs.push(config);
+            checks.push(PoolCheck { name: name.into(), pool, ..check(CheckKind::Connect) });
+        }
+        Findings::new(&checks, &configs)
+    };
+    let old = findings(&[("a", &[(1, "x")]), ("b", &[(1, "x"), (1, "y"), (1, "y"), (2, "z")])]);
+    let new = findings(&[
+        ("b", &[(2, "x"), (1, "y"), (1, "renamed"), (3, "z")]),
+        ("c", &[(1, "x")]),
+        ("a", &[(1, "x")]),
+    ]);
+    assert_eq!(new.indices_in(&old), [Some(4), Some(2), Some(1), None, None, Some(0)]);
+}
+
+#[test]
+fn results_are_looked_up_in_the_right_pool() {
+    let at = |port| Endpoint { addr: SERVER.parse().unwrap(), port };
+    let pools = [PoolConfig::new("a", &[at(PORT); 2]), PoolConfig::new("b", &[at(PORT + 1)])];
+    let first = check(CheckKind::Connect);
+    let checks = [first.clone(), PoolCheck { name: "b".into(), pool: 1, ..first.clone() }];
+    let mut world = World::new(first, PORT, Script::default());
+    world.findings = Arc::new(Findings::new(&checks, &pools));
+    world.prober = Prober::new(Arc::clone(&world.findings), [NODE.parse().unwrap()], 7);
+    world.run_for(900_000);
+    assert_eq!([0, 1].map(|check| world.findings.all_are_down(check)), [false, true]);
+    assert_eq!([0, 1].map(|check| world.prober.fault(check, 0)), [None, Some(Fault::Refused)]);
+}
+
 /// Of the addresses of a name, one goes and another one comes.
 #[test]
 fn what_is_known_of_a_server_is_of_its_address() {
@@ -518,7 +557,7 @@ fn what_is_known_of_a_server_is_of_its_address() {
     let at = |world: &World, first: Option<&str>| {
         let first = first.map_or(Addr::UNSPECIFIED_IPV4, |addr| addr.parse().unwrap());
         let addresses = [first, Addr::UNSPECIFIED_IPV4];
-        world.findings.follow(|_, server| Some(addresses[server]));
+        world.findings.follow(|_| addresses);
     };
     let known = |world: &World| world.findings.pools().next().unwrap().1.collect::<Vec<_>>();
     world.run_for(900_000);

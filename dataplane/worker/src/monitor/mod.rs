@@ -129,14 +129,16 @@ impl<F: Frame> Monitor<F> {
         // Pools may have other places in settings that it does not go by yet.
         let slot = slots.first().filter(|slot| slot.settings == known.current);
         if let (LEAD, Some(shard)) = (io.index, slot.map(|slot| &slot.shard)) {
-            findings.follow(|check, server| {
-                let server = shard.backends().nth(check.pool.into())?.nth(server)?;
-                Some(server.addr.unwrap_or(Addr::UNSPECIFIED_IPV4))
+            findings.follow(|pool| {
+                shard
+                    .backends_of(pool)
+                    .map(|backend| backend.addr.unwrap_or(Addr::UNSPECIFIED_IPV4))
             });
         }
-        let all = replica.apply_findings(findings, io, |order, io| {
+        let all = replica.apply_findings(findings, io, |order, check, io| {
             if let Some(Lead { prober, .. }) = lead {
-                watch::report(now_us, order, prober, io);
+                let fault = check.and_then(|check| prober.fault(check, order.server));
+                watch::report(now_us, order, fault, io);
             }
         });
         *next_look_us = if all { now_us + LOOK_EVERY_US } else { now_us };

@@ -2,7 +2,7 @@
 
 use engine::shard::{ServerChange, ServerOrder};
 
-use crate::checks::{Fault, Findings, PoolCheck, Prober};
+use crate::checks::{Fault, Findings, PoolCheck};
 use crate::events::Event;
 use crate::io::Io;
 use crate::nic::Nic;
@@ -24,11 +24,14 @@ struct Pool {
 }
 
 /// Emits the event for an order that the primary's checks gave.
-pub(super) fn report<N: Nic>(now_us: u64, order: &ServerOrder, prober: &Prober, io: &mut Io<N>) {
+pub(super) fn report<N: Nic>(
+    now_us: u64,
+    order: &ServerOrder,
+    fault: Option<Fault>,
+    io: &mut Io<N>,
+) {
     let ServerOrder { pool, server, change, .. } = *order;
-    let mut findings = prober.findings(now_us);
-    let finding = findings.find(|finding| (finding.pool, finding.server) == (pool, server));
-    let fault = finding.and_then(|finding| finding.fault).unwrap_or(Fault::NoAnswer);
+    let fault = fault.unwrap_or(Fault::NoAnswer);
     io.events.emit(
         now_us,
         match change {

@@ -6,6 +6,7 @@ use crate::addr::Flow;
 use crate::config::Config;
 use crate::hash::flow_hash;
 use crate::pool::Pool;
+use crate::renumbering::{PoolMap, match_services};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::table::FlowTable;
 use crate::tcp::isn;
@@ -154,9 +155,10 @@ impl ForwardTable {
         if self.most == 0 {
             *self = ForwardTable::new(now);
         }
+        let services = match_services(before, now);
         for connection in self.connections.iter_mut().flatten() {
-            let old = before.services.get(usize::from(connection.service));
-            connection.service = old.and_then(|old| now.service_named(&old.name)).unwrap_or(GONE);
+            let service = services.get(usize::from(connection.service));
+            connection.service = service.copied().flatten().unwrap_or(GONE);
         }
     }
 
@@ -168,19 +170,15 @@ impl ForwardTable {
     }
 
     /// Renumbers the pools and servers of all connections, and counts them at their servers.
-    pub fn find_servers(&mut self, before: &Config, now: &Config, pools: &mut [Pool]) {
+    pub fn renumber_backends(&mut self, old_to_new: &PoolMap, pools: &mut [Pool]) {
         for connection in self.connections.iter_mut().flatten() {
-            let earlier = before.pools.get(usize::from(connection.pool));
-            let pool = earlier
-                .and_then(|earlier| now.pools.iter().position(|pool| pool.name == earlier.name));
-            let find = |server: u16| {
-                let server = earlier?.backends.get(usize::from(server))?;
-                now.pools[pool?].backends.iter().position(|other| other.is_same(server))
-            };
-            connection.first = place_of(find(connection.first));
-            connection.place = place_of(find(connection.place));
-            connection.pool = place_of(pool);
-            if let Some(counts) = pool.and_then(|pool| pools[pool].backend(connection.place)) {
+            let pool = old_to_new.get(connection.pool.into());
+            let renumber = |backend| pool.and_then(|pool| pool.backend(backend)).unwrap_or(GONE);
+            connection.first = renumber(connection.first);
+            connection.place = renumber(connection.place);
+            connection.pool = pool.and_then(|pool| u16::try_from(pool.index).ok()).unwrap_or(GONE);
+            if let Some(counts) = pool.and_then(|pool| pools[pool.index].backend(connection.place))
+            {
                 counts.connections += u32::from(!connection.closed);
             }
         }
@@ -248,8 +246,4 @@ impl ForwardTable {
 #[inline(always)]
 pub(super) fn origin(half: u32) -> Origin {
     Origin { id: half / 2, from_server: half % 2 == 1 }
-}
-
-fn place_of(index: Option<usize>) -> u16 {
-    index.and_then(|index| u16::try_from(index).ok()).unwrap_or(GONE)
 }

@@ -1,0 +1,100 @@
+//! Matches the services, pools and backends of two configurations in O(n log n).
+//!
+//! Keys need not be unique: a retired service has the name of its successor, and a pool may list a
+//! backend twice. The first match wins, so the mapping from old to new is not the inverse of the
+//! mapping from new to old. Connections use the former, and inherited state uses the latter.
+
+use crate::config::{BackendConfig, Config, PoolConfig};
+
+/// For each service of `from`, the index of the first service of `to` with the same name.
+pub(crate) fn match_services(from: &Config, to: &Config) -> Vec<Option<u16>> {
+    let matches = first_matches(&from.services, &to.services, |service| &service.name);
+    matches.map(|index| u16::try_from(index?).ok()).collect()
+}
+
+/// Maps the pool and backend indices of one configuration to those of another.
+pub(crate) struct PoolMap(Vec<Option<PoolMatch>>);
+
+/// The counterpart of a pool in the other configuration.
+pub(crate) struct PoolMatch {
+    /// The index of the first pool with the same name.
+    pub index: usize,
+    backends: Vec<Option<u16>>,
+}
+
+impl PoolMap {
+    pub fn new(from: &[PoolConfig], to: &[PoolConfig]) -> PoolMap {
+        let matches = first_matches(from, to, |pool| &pool.name);
+        let pools = from.iter().zip(matches).map(|(pool, index)| {
+            let index = index?;
+            let backends = first_matches(&pool.backends, &to[index].backends, BackendConfig::key);
+            let backends = backends.map(|index| u16::try_from(index?).ok()).collect();
+            Some(PoolMatch { index, backends })
+        });
+        PoolMap(pools.collect())
+    }
+
+    /// Returns `None` if the pool is missing from either configuration.
+    pub fn get(&self, pool: usize) -> Option<&PoolMatch> {
+        self.0.get(pool)?.as_ref()
+    }
+}
+
+impl PoolMatch {
+    /// Returns `None` if the backend is missing from either pool.
+    pub fn backend(&self, backend: u16) -> Option<u16> {
+        *self.backends.get(usize::from(backend))?
+    }
+}
+
+/// For each item of `from`, the index of the first item of `to` with the same key.
+fn first_matches<'a, T, K: Ord>(
+    from: &'a [T],
+    to: &'a [T],
+    key: impl Fn(&'a T) -> K,
+) -> impl Iterator<Item = Option<usize>> {
+    // Equal keys are ordered by index.
+    let mut sorted: Vec<(K, usize)> = to.iter().map(&key).zip(0..).collect();
+    sorted.sort_unstable();
+    from.iter().map(key).map(move |wanted| {
+        let (found, index) = sorted.get(sorted.partition_point(|(key, _)| *key < wanted))?;
+        (*found == wanted).then_some(*index)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::addr::{Addr, Endpoint};
+
+    #[test]
+    fn finds_the_same_matches_as_a_linear_search() {
+        // All lists of up to four items with three different keys.
+        let list = |len, code: u32| (0..len).map(|at| code / 3u32.pow(at) % 3).collect();
+        let lists = (0..=4).flat_map(|len| (0..3u32.pow(len)).map(move |code| list(len, code)));
+        let lists: Vec<Vec<u32>> = lists.collect();
+        for from in &lists {
+            for to in &lists {
+                let expected = from.iter().map(|item| to.iter().position(|other| other == item));
+                assert!(first_matches(from, to, |item| item).eq(expected), "{from:?} {to:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn backends_are_matched_within_the_pool_of_the_same_name() {
+        let [a, b, c] = [1, 2, 3].map(|n| Endpoint::new(Addr::from_ipv4_octets([10, 0, 0, n]), 80));
+        let old = [PoolConfig::new("removed", &[a]), PoolConfig::new("kept", &[a, b, c, b])];
+        let mut new = [PoolConfig::new("kept", &[c, b, b, a]), PoolConfig::new("added", &[a])];
+        // The name and weight are settings, but the host name is part of the key.
+        (new[0].backends[0].name, new[0].backends[0].weight) = ("renamed".into(), 7);
+        new[0].backends[3].host = "web.example.org".into();
+
+        let map = PoolMap::new(&old, &new);
+        assert!(map.get(0).is_none() && map.get(2).is_none());
+        let kept = map.get(1).unwrap();
+        assert_eq!(kept.index, 0);
+        let backends = [0, 1, 2, 3, u16::MAX].map(|backend| kept.backend(backend));
+        assert_eq!(backends, [None, Some(1), Some(0), Some(1), None]);
+    }
+}
