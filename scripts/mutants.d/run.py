@@ -59,7 +59,7 @@ def mutate(file: str, edits: list[Edit]) -> str:
         if end > limit:
             sys.exit(f"two mutants overlap in {file}: give them equal or separate code")
         source, limit = source[:start] + code + source[end:], start
-    return source
+    return f"#![allow(warnings)] {source}"
 
 
 def build(work: Path, mutated: dict[str, str]) -> Path:
@@ -76,10 +76,9 @@ def build(work: Path, mutated: dict[str, str]) -> Path:
         if not copy.exists() or copy.read_bytes() != content:
             copy.parent.mkdir(parents=True, exist_ok=True)
             copy.write_bytes(content)
-    cargo = ["cargo", "build", "--locked", "-p", "sim", "--target-dir", str(work / "target")]
-    built = subprocess.run(cargo, cwd=tree, capture_output=True, text=True, check=False)
-    if built.returncode != 0:
-        sys.exit(f"{built.stderr}\ncannot build the mutants: see the errors above")
+    cargo = ["cargo", "build", "--locked", "-qp", "sim", "--target-dir", str(work / "target")]
+    if subprocess.run(cargo, cwd=tree, check=False).returncode != 0:
+        sys.exit("cannot build the mutants: see the errors above")
     return work / "target" / "debug" / "sim"
 
 

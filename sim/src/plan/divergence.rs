@@ -40,3 +40,13 @@ pub(super) fn diverge(random: &mut Random, shard: &mut Arc<Config>) -> &'static 
     });
     "timers"
 }
+
+/// Lets a backup with other timers differ in nothing else, so that only their part of the digest can show it.
+pub(super) fn only_in_timers(plan: &mut Plan) {
+    // A connection that begins with a cookie has no timer for its SYN-ACK.
+    if plan.diverges == Some("timers") && !plan.is_stateless() {
+        let tcp = &mut Arc::make_mut(&mut plan.machines[1].shard).tcp;
+        tcp.initial_cwnd -= 1;
+        tcp.initial_rto_us += 1;
+    }
+}

@@ -3,7 +3,9 @@
 
 use replication::Link;
 
-use super::{Fault, FencePlan, Level, Plan, Register, groups, offload, relays, reload, replay};
+use super::{
+    Fault, FencePlan, Level, Plan, Register, divergence, groups, offload, relays, reload, replay,
+};
 use crate::net::{Place, Way};
 use crate::random::Random;
 use crate::time::{MS, S, US};
@@ -13,6 +15,7 @@ pub(super) fn plan(seed: u64) -> Plan {
     let stream = |nth: u64| Random::new(seed, 30 + nth);
     add_register(&mut plan, &mut stream(0));
     offload(&mut plan, &mut stream(1));
+    divergence::only_in_timers(&mut plan);
     if plan.diverges.is_none() {
         add_pools(&mut plan, &mut stream(2));
         add_partition(&mut plan, &mut stream(3));

@@ -92,6 +92,11 @@ impl Servers {
         spells.any(|spell| (spell.server, spell.trouble) == (server, trouble))
     }
 
+    /// How many backends are dead.
+    pub fn count_dead(&self, now_ns: u64) -> usize {
+        (0..self.machines.len()).filter(|server| self.has(now_ns, *server, Trouble::Dies)).count()
+    }
+
     /// When anything happens there by itself.
     pub fn next_ns(&self, now_ns: u64) -> Option<u64> {
         let ends = self.troubles.iter().map(|spell| spell.until_ns);

@@ -91,7 +91,9 @@ impl World {
                 .or(log)
                 .or_else(|| run.shards_of(group).find_map(node::leftover))
         };
-        let dead = self.nodes.len() - self.runs().count();
+        // Heartbeats and health checks wait for neighbors that are dead.
+        let checked = if self.plan.is_checked() { self.servers.count_dead(self.now_ns) } else { 0 };
+        let dead = self.nodes.len() - self.runs().count() + checked;
         // Each backend gets an ARP request once a second. Two seconds of the replies are buffered at most.
         let replies = if self.plan.floods() { 3 * self.plan.servers.len() } else { 0 };
         // Frames do not show their group, and a lost one may keep some.
@@ -116,6 +118,7 @@ impl World {
         })
     }
 
+    /// What keeps a group from being at rest: on all its copies, equal, and at home.
     fn difference(&self, group: usize) -> Option<String> {
         // Of all that would be in a snapshot.
         let digests = |run: &Run| {
@@ -128,6 +131,11 @@ impl World {
         let all: Vec<_> = runs.filter(|run| run.holds_state(group)).map(digests).collect();
         if self.plan.diverges.is_none() && all.windows(2).any(|two| two[0] != two[1]) {
             return Some("the replicas differ at rest".to_owned());
+        }
+        let copies = self.plan.machines[0].member.copies.map_or(usize::MAX, usize::from);
+        let in_sync = self.runs().filter(|(node, _)| self.is_in_sync(group, *node)).count();
+        if self.plan.diverges.is_none() && in_sync < copies.min(self.runs().count()) {
+            return Some(format!("a node does not rejoin group {group}"));
         }
         let has_home = self.plan.groups().len() > 1 && self.plan.diverges.is_none();
         let home = self.nodes[group].run.as_ref().filter(|_| has_home);
