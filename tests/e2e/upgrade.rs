@@ -6,7 +6,7 @@ use std::process::Command;
 use crate::groups::{assert_all_answer, groups_at, wait_for_roles};
 use crate::lab::{Lab, holdfast_path, let_flow, wait_for};
 use crate::switchover::{in_sync, order};
-use crate::takeover::{serving, standing, survives, survives_in};
+use crate::takeover::{paired, serving, standing, survives, survives_in};
 
 /// A build of the command that `scripts/test --all` puts beside the one under test.
 pub fn build(suffix: &str) -> String {
@@ -15,20 +15,46 @@ pub fn build(suffix: &str) -> String {
     path
 }
 
-/// How node a's log would reach the other node's release.
-fn way(lab: &Lab) -> String {
-    let verdict = lab.holdfast("upgrade-check", "a", &["--peer", "--json"]);
+/// The upgrade method from node a's release to `target`, which is a binary or `--peer`.
+fn way(lab: &Lab, target: &str) -> String {
+    let verdict = lab.holdfast("upgrade-check", "a", &[target, "--json"]);
     let verdict: serde_json::Value = serde_json::from_str(&verdict).expect("the verdict is JSON");
     verdict["way"].as_str().expect("the verdict names a way").into()
 }
 
-/// Node b gets another release, takes the service over by snapshots, and a follows it.
-fn upgrade(lab: &Lab, environment: &[(&str, &str)]) {
-    order(lab, "b", "drain");
-    lab.run(&["kill", "b"]);
-    lab.start_node("b", environment);
+/// Drains a node and restarts it with the build under test, or with the one that `environment` names.
+fn restart(lab: &Lab, node: &str, environment: &[(&str, &str)]) {
+    order(lab, node, "drain");
+    lab.run(&["kill", node]);
+    lab.start_node(node, environment);
+}
+
+/// Upgrades both nodes to the build under test, by the method that `upgrade-check` reports.
+fn upgrade(lab: &Lab) {
+    match way(lab, &holdfast_path()).as_str() {
+        "log" => upgrade_by_log(lab),
+        "snapshot" => upgrade_by_snapshots(lab, &[]),
+        other => panic!("the upgrade would end all connections: upgrade-check reports {other:?}"),
+    }
+}
+
+/// Upgrades b, then a. In between, each release follows the log of the other one.
+fn upgrade_by_log(lab: &Lab) {
+    restart(lab, "b", &[]);
+    wait_for("the upgraded node to be in sync", 20, || paired(lab, "a"));
+    assert_eq!(way(lab, "--peer"), "log");
+    let_flow(500);
+    order(lab, "a", "switchover");
+    wait_for("the old node to be in sync", 20, || paired(lab, "b"));
+    let_flow(500);
+    restart(lab, "a", &[]);
+}
+
+/// Upgrades b, transfers the state to it in snapshots, then upgrades a.
+fn upgrade_by_snapshots(lab: &Lab, environment: &[(&str, &str)]) {
+    restart(lab, "b", environment);
     wait_for("b to hear a", 10, || standing(lab, "b") == "spare");
-    assert_eq!(way(lab), "snapshot");
+    assert_eq!(way(lab, "--peer"), "snapshot");
     wait_for("a to hear b", 10, || {
         let socket = lab.www().with_file_name("a.sock");
         let mut switchover = Command::new(holdfast_path());
@@ -44,15 +70,16 @@ fn upgrade(lab: &Lab, environment: &[(&str, &str)]) {
 #[ignore = "long: scripts/test --all"]
 fn connections_survive_the_upgrade_of_the_last_release() {
     let last = build("last-release");
-    let lab = Lab::up().set("LAB_OFFLOADS", "off");
-    lab.run(&["up"]);
-    let lab = survives_in(
-        lab.running(&last),
-        &[],
-        |lab| upgrade(lab, &[]),
-        |lab| serving(lab, "b") && in_sync(lab),
-    );
+    let lab = survives_in(Lab::up().running(&last), &[], upgrade, |lab| paired(lab, "b"));
     step_to_two_groups(lab.running(&holdfast_path()));
+}
+
+#[test]
+#[ignore = "long: scripts/test --all"]
+fn connections_of_two_groups_survive_the_upgrade_of_the_last_release() {
+    let last = build("last-release");
+    let lab = Lab::up_with(&["--groups", "2", "--group-by", "hash"]);
+    survives_in(lab.running(&last), &[], upgrade, |lab| paired(lab, "b"));
 }
 
 /// Both files change and both nodes restart, which ends all connections. Node b serves at first.
@@ -83,7 +110,7 @@ fn connections_survive_an_upgrade_to_another_log() {
     let other = build("other-log");
     survives(
         &[],
-        |lab| upgrade(lab, &[("LAB_HOLDFAST", &other)]),
+        |lab| upgrade_by_snapshots(lab, &[("LAB_HOLDFAST", &other)]),
         |lab| serving(lab, "b") && in_sync(lab),
     );
 }
