@@ -2,6 +2,7 @@
 //!
 //! - a member of the in-sync set drops the state;
 //! - no node holds it any more;
+//! - a node of a pair opens its gate while its peer can still take over;
 //! - a node serves alone with state that another one has left behind, or with none;
 //! - two nodes serve for longer than it takes them to notice.
 //!
@@ -129,10 +130,7 @@ impl World {
                     format!("node {node} serves alone with state that another node has left behind")
                 })
             }
-            Holding::Current { .. } if serves_alone => {
-                self.leave_behind(group, node);
-                Ok(())
-            }
+            Holding::Current { .. } if serves_alone => self.leave_behind(group, node),
             _ => Ok(()),
         }
     }
@@ -146,15 +144,20 @@ impl World {
     }
 
     /// A node serves alone, so the state of all others becomes stale. A joining node still follows it.
-    fn leave_behind(&mut self, group: usize, primary: usize) {
-        for (node, holding) in self.groups[group].holdings.iter_mut().enumerate() {
-            let run = self.nodes.get(node).and_then(|node| node.run.as_ref());
-            let follows =
-                node == primary || run.is_some_and(|run| run.role(group) == Role::Joining);
-            if matches!(holding, Holding::Current { .. }) && !follows {
-                *holding = Holding::Stale { since_ns: self.now_ns };
+    fn leave_behind(&mut self, group: usize, primary: usize) -> Verdict {
+        for node in (0..self.nodes.len()).filter(|node| *node != primary) {
+            let joins = self.nodes[node].run.iter().any(|run| run.role(group) == Role::Joining);
+            if joins || !matches!(self.groups[group].holdings[node], Holding::Current { .. }) {
+                continue;
             }
+            if !self.may_leave_behind(primary, node) {
+                return Err(format!(
+                    "node {primary} serves group {group} alone while node {node} can take over"
+                ));
+            }
+            self.groups[group].holdings[node] = Holding::Stale { since_ns: self.now_ns };
         }
+        Ok(())
     }
 
     /// The nodes that hold the state and could still serve it. In a pair, even one that was removed could.

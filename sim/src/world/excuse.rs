@@ -90,6 +90,15 @@ impl World {
         self.plan.machines[0].member.by_majority && left <= nodes - majority_of(nodes).min(nodes)
     }
 
+    /// Whether `primary` may serve alone while `other` runs and has not dropped the state.
+    pub(super) fn may_leave_behind(&self, primary: usize, other: usize) -> bool {
+        match self.plan.register {
+            Register::Pair => self.is_silenced(other, primary, self.now_ns),
+            Register::Fenced(_) => false,
+            Register::Binding { .. } | Register::Raft { .. } => true,
+        }
+    }
+
     /// Why `node` may serve alone although its peer has served without it, since `stale_ns` if `node` has old state.
     pub(super) fn excuse_fork(&self, node: usize, stale_ns: Option<u64>) -> Option<Excuse> {
         let run = self.nodes[node].run.as_ref().filter(|_| self.plan.register == Register::Pair)?;
