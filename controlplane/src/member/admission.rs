@@ -185,12 +185,12 @@ impl<R: Register> Member<R> {
             let beat = self.peers[at].heartbeat().filter(|beat| admits_me(beat))?;
             let by_log = self.peers.differences(beat).is_empty();
             let able = by_log || beat.yields && self.peers.can_take_snapshots(beat);
-            self.partner_at(at, beat.log?, now_us).filter(|_| able)
+            // One attempt, one log: an epoch that this node has already tried is over, although the
+            // last heartbeat of a dead primary still offers it.
+            let log = beat.log.filter(|&log| able && self.joins.tried < log)?;
+            self.partner_at(at, log, now_us)
         });
-        // One attempt, one log: an epoch that this node has already tried is over.
-        let Some(primary) = primary.filter(|primary| self.joins.tried < primary.log) else {
-            return;
-        };
+        let Some(primary) = primary else { return };
         self.joins.tried = primary.log;
         self.enter(now_us, Phase::Joining(primary));
         let (epoch, primary) = (primary.log, primary.id.name);

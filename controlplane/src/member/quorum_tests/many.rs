@@ -60,6 +60,17 @@ fn all_that_start_together_are_in_sync() {
     }
 }
 
+/// The dead primary's last heartbeat still admits the node.
+#[test]
+fn node_that_was_joining_a_dead_primary_joins_its_successor() {
+    let mut world = World::formed_of(3);
+    world.start(C, 9);
+    run_until_it_joins(&mut world, C);
+    world.nodes[A] = None;
+    world.run_ms(200);
+    run_until_in_sync(&mut world, B, C);
+}
+
 #[test]
 fn backup_that_dies_leaves_the_other_one_in_sync() {
     let mut world = World::formed_of(3);
