@@ -69,8 +69,10 @@ impl Track {
                 false => (!self.has_server_closed() && !was_asked).then_some(Notice::Probe),
             };
         }
-        if !was_probed {
-            return (silent_us.min(probed_us) >= keepalive.idle_us).then_some(Notice::Probe);
+        // The probe at a takeover may have outdated numbers, which some clients ignore.
+        if !was_probed || self.flags & INHERITED != 0 {
+            return (silent_us >= keepalive.idle_us && probed_us >= self.silence_us(&keepalive))
+                .then_some(Notice::Probe);
         }
         let what = if self.probes >= keepalive.probes { Notice::Reset } else { Notice::Probe };
         (probed_us >= keepalive.interval_us).then_some(what)
@@ -110,8 +112,12 @@ impl Tracker {
         if !flags.ack() {
             return Fate::Passes;
         }
+        // A client in TIME-WAIT answers probes too, so only new bytes show that the connection is open.
+        let has_received = track.acked[0] != SeqNumber::default() && observed.ack != track.acked[0];
+        if (has_received || observed.end != observed.seq) && !flags.fin() {
+            track.flags &= !INHERITED;
+        }
         track.hear(now_us, &observed, shard);
-        track.flags &= !INHERITED;
         if flags.fin() && track.flags & FIN == 0 {
             track.flags |= FIN;
             track.discount_fin();
@@ -148,5 +154,23 @@ impl Tracker {
             self.report(id, ForwardChange::Refused);
         }
         is_late
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{KNOWN, TIME_WAIT_US};
+    use super::*;
+
+    /// That probe may have made-up numbers, which some clients ignore.
+    #[test]
+    fn unanswered_probe_of_a_takeover_starts_no_countdown() {
+        let keepalive = Keepalive { idle_us: 3_000_000, interval_us: 1_000_000, probes: 6 };
+        let track = Track::new(0, KNOWN | INHERITED | PROBED);
+        assert_eq!(track.due_direct(TIME_WAIT_US - 1_000_000, (None, keepalive)), None);
+        assert_eq!(
+            track.due_direct(TIME_WAIT_US + 1_000_000, (None, keepalive)),
+            Some(Notice::Probe)
+        );
     }
 }
