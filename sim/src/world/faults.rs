@@ -54,7 +54,9 @@ impl World {
                 if let Some(run) = &mut self.nodes[node].run {
                     run.clock.leap(now_ns, by_ns);
                     let harm = Harm::Stall { node, run: run.incarnation };
-                    self.record.add(harm, now_ns.saturating_sub(by_ns)..now_ns);
+                    // The length matters, and a leap can be longer than the world is old.
+                    let start_ns = now_ns.saturating_sub(by_ns);
+                    self.record.add(harm, start_ns..start_ns + by_ns);
                 }
             }
             Fault::Slow { node, loop_ns, for_ns } => {
