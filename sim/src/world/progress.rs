@@ -26,9 +26,15 @@ pub(super) struct Progress {
     acks: BTreeMap<(usize, u16, Way), (u32, u64)>,
     /// Why the checker has made a client give up, if it has.
     pub excuse: Option<&'static str>,
+    /// Whether connections may be forwarded. They outlive a reload that ends forwarding.
+    forwards: bool,
 }
 
 impl Progress {
+    pub fn new(forwards: bool) -> Progress {
+        Progress { forwards, ..Progress::default() }
+    }
+
     /// An undamaged frame passes a client's NIC.
     pub fn note(&mut self, now_ns: u64, host: usize, client: IpAddr, way: Way, frame: &[u8]) {
         let Some(header) = Header::read(frame) else { return };
@@ -131,7 +137,7 @@ impl World {
     fn overfills_its_queue(&self, host: usize, job: &Job) -> bool {
         let was_full =
             |way| self.network.full_ns((Place::Host(host), way)) > self.now_ns - PATIENCE_NS / 2;
-        self.plan.forwards()
+        self.progress.forwards
             && matches!(job.plan().work, Work::Talk(_))
             && (was_full(Way::In) || was_full(Way::Out))
     }
