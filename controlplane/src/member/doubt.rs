@@ -52,13 +52,16 @@ impl<R: Register> Member<R> {
         self.peers.note_stall(now_us, gap_us);
         let doubtful = !rivals.is_empty();
         if doubtful {
-            let earlier = self.doubt.map_or((0, true), |doubt| (doubt.stalled_us, doubt.can_lapse));
-            let stalled_us = earlier.0.saturating_add(gap_us);
+            // Every worker reports a stall, possibly in several polls. Overlaps count once.
+            let stalled_us = self.doubt.map_or(gap_us, |doubt| {
+                let added_us = gap_us.min(now_us.saturating_sub(doubt.since_us));
+                doubt.stalled_us.saturating_add(added_us).max(gap_us)
+            });
             let short = stalled_us <= SHORT_TIMEOUTS * self.config.detection_timeout_us;
             self.doubt = Some(Doubt {
                 since_us: now_us,
                 stalled_us,
-                can_lapse: short && heard_both && earlier.1,
+                can_lapse: short && heard_both && self.doubt.is_none_or(|doubt| doubt.can_lapse),
                 stranded_reported: false,
             });
             self.peers.hasten(now_us);

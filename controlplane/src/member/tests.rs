@@ -243,6 +243,22 @@ fn spare_that_starts_over_is_no_rival_of_a_peer_that_is_gone() {
 }
 
 #[test]
+fn stall_that_is_reported_in_several_polls_counts_once() {
+    let timeout_us = MemberConfig::default().detection_timeout_us;
+    for (stalled_us, takes_over) in [(3 * timeout_us, true), (5 * timeout_us, false)] {
+        let mut pair = Pair::formed();
+        pair.run_ms(1_000);
+        (pair.members[0], pair.sent) = (None, Default::default());
+        pair.now_us += stalled_us;
+        pair.reports[1].stalled_for_us = stalled_us;
+        pair.run_ms(3);
+        pair.reports[1].stalled_for_us = 0;
+        pair.run_ms(1_000);
+        assert_eq!(matches!(pair.role(1), Role::Primary(_)), takes_over, "{stalled_us} µs");
+    }
+}
+
+#[test]
 fn a_stalled_primary_is_silent_until_its_peer_has_answered() {
     let mut pair = Pair::formed();
     pair.run_ms(100);
