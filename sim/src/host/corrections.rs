@@ -4,22 +4,29 @@
 //! hosts and no node between them. Nodes and checkers see only corrected frames from a host, and
 //! a received frame is corrected after the checkers have seen it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use smoltcp::iface::SocketSet;
 use smoltcp::socket::tcp::{Socket, State};
 use smoltcp::socket::{AnySocket, Socket as Any};
 
+use super::{Address, neighbour};
 use crate::check::segment::{End, flags};
 use crate::plan::{VMAC, is_vip};
 use crate::wire::{Header, fix_tcp};
+
+/// So many requests in a row for one neighbor show that it is unreachable.
+const UNANSWERED_REQUESTS: u32 = 5;
 
 /// The state that the corrections need, for one host.
 #[derive(Debug, Default)]
 pub(super) struct Corrections {
     connections: Vec<Sender>,
-    /// The MAC address to which the last segment went.
-    next_hop: Option<[u8; 6]>,
+    /// The MAC address to which the last segment for each peer went.
+    next_hops: BTreeMap<IpAddr, [u8; 6]>,
+    /// The neighbor that was last requested, and how often in a row.
+    requested: Option<(IpAddr, u32)>,
 }
 
 /// The sending direction of one connection.
@@ -62,22 +69,20 @@ impl Corrections {
         }
     }
 
-    /// smoltcp drops an ACK if it must resolve the next hop first, and only frames from the same MAC
-    /// address refresh its entry. Direct backends, and nodes behind a flooding switch, send for the
-    /// VIP from their own addresses. Frames from a VMAC stay as they are.
+    /// smoltcp drops an ACK, or a fast retransmission and its timer, if it must resolve the next hop
+    /// first. Only frames from the same MAC address refresh its entry, but with direct forwarding or
+    /// a flooding switch, frames return from another. Frames from a VIP at its VMAC stay as they are.
     fn refresh_next_hop(&self, frame: &mut [u8], header: &Header) {
-        let is_vmac = frame[6..9] == VMAC.0[..3];
-        if let Some(mac) = self.next_hop.filter(|_| is_vip(header.source.0) && !is_vmac) {
-            frame[6..12].copy_from_slice(&mac);
+        let is_vmac = is_vip(header.source.0) && frame[6..9] == VMAC.0[..3];
+        if let Some(mac) = self.next_hops.get(&header.source.0).filter(|_| !is_vmac) {
+            frame[6..12].copy_from_slice(mac);
         }
     }
 
     /// Corrects a frame that smoltcp has sent.
     pub fn send(&mut self, frame: &mut [u8]) {
         let Some(header) = Header::read(frame) else { return };
-        if is_vip(header.destination.0) {
-            self.next_hop = frame.first_chunk().copied();
-        }
+        self.next_hops.extend(frame.first_chunk().map(|mac| (header.destination.0, *mac)));
         let (ends, end) = ((header.source, header.destination), header.end());
         if header.has(flags::SYN) {
             self.connections.retain(|sender| sender.ends != ends);
@@ -98,6 +103,28 @@ impl Corrections {
         if end == header.seq && is_before(header.seq, sender.acked) {
             frame[header.at + 4..][..4].copy_from_slice(&sender.acked.to_be_bytes());
             fix_tcp(frame);
+        }
+    }
+
+    /// Adds the neighbor requests that smoltcp withholds. It sends one per second for the whole
+    /// host, and the first socket with an unreachable peer takes them all.
+    pub fn add_requests(
+        &mut self,
+        own: Address,
+        sockets: &SocketSet<'static>,
+        sent: &mut Vec<Vec<u8>>,
+    ) {
+        let Some(target) = sent.iter().find_map(|frame| neighbour::requested(frame)) else {
+            return;
+        };
+        let count = self.requested.filter(|(last, _)| *last == target).map_or(1, |(_, n)| n + 1);
+        self.requested = Some((target, count));
+        if count.is_multiple_of(UNANSWERED_REQUESTS) {
+            let ends =
+                sockets.iter().filter_map(|(_, any)| Socket::downcast(any)?.remote_endpoint());
+            let peers: BTreeSet<_> = ends.map(|end| IpAddr::from(end.addr)).collect();
+            let others = peers.into_iter().filter(|peer| *peer != target);
+            sent.extend(others.map(|peer| neighbour::ask(own, peer)));
         }
     }
 }

@@ -68,6 +68,24 @@ fn hear_neighbour(
     }
 }
 
+/// The address that a frame tries to resolve, if it is an ARP request or a neighbor solicitation.
+pub(super) fn requested(frame: &[u8]) -> Option<IpAddr> {
+    let (header, packet) = ethernet::Header::parse(frame).ok()?;
+    match header.ethertype {
+        ethernet::ETHERTYPE_ARP => {
+            let packet = arp::Packet::parse(packet).ok()?;
+            (packet.operation == arp::Operation::Request).then_some(packet.target_ip.into())
+        }
+        ethernet::ETHERTYPE_IPV6 => {
+            match Message::parse(&ipv6::Packet::parse(packet).ok()?, Checksums::Verify).ok()? {
+                Message::Solicitation(request) => Some(request.target.into()),
+                Message::Advertisement(_) => None,
+            }
+        }
+        _ => None,
+    }
+}
+
 /// The frame in which the machine at `own` asks where `vip` is.
 pub(super) fn ask(own: Address, vip: IpAddr) -> Vec<u8> {
     match (own.ip, vip) {

@@ -232,6 +232,7 @@ impl Server {
             self.corrections.send(frame);
             self.loopback.iter().for_each(|loopback| loopback.send(frame));
         }
+        self.corrections.add_requests(self.settings.address, &self.sockets, &mut sent);
         sent
     }
 

@@ -78,7 +78,11 @@ impl Cable {
                 host.interface.poll(set_clock(self.now_ns), &mut host.device, &mut host.sockets);
                 std::mem::take(&mut host.device.sent)
             });
-            for (from, frames) in sent.into_iter().enumerate() {
+            for (from, mut frames) in sent.into_iter().enumerate() {
+                if self.corrected {
+                    let Host { corrections, sockets, .. } = &mut self.hosts[from];
+                    corrections.add_requests(Address::of(from, Version::V4), sockets, &mut frames);
+                }
                 for mut frame in frames {
                     if self.corrected {
                         self.hosts[from].corrections.send(&mut frame);
@@ -121,5 +125,39 @@ fn duplicate_syn_does_not_reset_its_connection() {
         cable.socket(0).send_slice(b"request").unwrap();
         cable.run(S, |_| false);
         assert_eq!(cable.socket(0).state() == State::Established, corrected);
+    }
+}
+
+/// The neighbor entry of the client expires while an earlier socket waits for an absent host.
+#[test]
+fn unreachable_neighbor_does_not_block_the_others() {
+    for corrected in [false, true] {
+        let mut cable = Cable::connected(corrected);
+        let (mut blocked, host) = (MANNER.socket(), &mut cable.hosts[1]);
+        let absent = (IpAddress::from(Address::of(2, Version::V4).ip), PORT);
+        blocked.connect(host.interface.context(), absent, 40_001).unwrap();
+        host.sockets.add(blocked);
+        cable.run(70 * S, |_| false);
+        cable.socket(1).send_slice(b"response").unwrap();
+        cable.run(100 * S, |_| false);
+        assert_eq!(cable.socket(0).can_recv(), corrected);
+    }
+}
+
+/// The duplicate ACKs come from another MAC address, and after the neighbor entry has expired.
+#[test]
+fn fast_retransmission_survives_an_expired_neighbor_entry() {
+    for corrected in [false, true] {
+        let mut cable = Cable::connected(corrected);
+        let mut ack = cable.sent[0].last().unwrap().clone();
+        ack[11] ^= 0x80;
+        cable.run(59 * S - 500 * MS, |_| false);
+        cable.socket(1).send_slice(b"response").unwrap();
+        cable.run(800 * MS, |header| header.payload_len > 0);
+        for _ in 0..3 {
+            cable.deliver(1, ack.clone());
+        }
+        cable.run(200 * S, |_| false);
+        assert_eq!(cable.socket(0).can_recv(), corrected);
     }
 }
