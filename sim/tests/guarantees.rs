@@ -159,10 +159,10 @@ fn switchover_then_crash_of_the_successor() {
 }
 
 #[test]
-fn crash_of_the_primary_after_a_drain() {
+fn crash_of_the_primary_before_it_removes_a_drained_backup() {
     let faults =
         vec![(499, freeze(0, 20)), (500, Fault::Drain { node: 1, for_ns: S }), (510, crash(0))];
-    assert_eq!(outcomes(&faults), [Some(Excuse::Drained); 4]);
+    assert_eq!(outcomes(&faults), [SURVIVES; 4]);
 }
 
 /// The restarted node receives the state, and the primary dies at each moment of the following milliseconds.

@@ -228,7 +228,8 @@ impl<R: Register> Member<R> {
         if report.transfer == Transfer::Failed {
             self.become_spare(now_us, SpareReason::RefusedLog);
         } else if over {
-            self.become_spare(now_us, SpareReason::NotAdmitted);
+            let reason = if self.drained { SpareReason::Drained } else { SpareReason::NotAdmitted };
+            self.become_spare(now_us, reason);
         }
     }
 

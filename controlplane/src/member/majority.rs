@@ -27,7 +27,6 @@
 //! - *Counting in.* The joining node holds everything that has left, so it adds to any majority. It
 //!   is counted in only when the others have confirmed the log up to its first milestone: it does
 //!   not keep earlier steps, and could not give them to others.
-//! - *Drain.* A backup keeps its state until the primary has removed it.
 
 use arrayvec::ArrayVec;
 use contract::{MAX_PEERS, Majority, PeerLog, Report, Votes, majority_of};
@@ -232,11 +231,5 @@ impl<R: Register> Member<R> {
             (false, true) => Votes { now: removing, next: true },
             (false, false) => Votes::NONE,
         }
-    }
-
-    /// Where a majority decides who holds what, a backup leaves only when the primary has left it
-    /// out: what it holds may be needed until then.
-    pub(super) fn stays_until_left_out(&self) -> bool {
-        self.config.by_majority && matches!(self.phase, Phase::Backup(_))
     }
 }

@@ -235,10 +235,13 @@ impl<R: Register> Member<R> {
     ) -> Result<(), MessageError> {
         let from = self.peers.receive(now_us, path, datagram, &mut self.events)?;
         self.unsettled = true;
-        if let Some(newest) = from.and_then(|at| self.peers[at].heartbeat()) {
+        if let Some(peer) = from.map(|at| &self.peers[at])
+            && let Some(newest) = peer.heartbeat()
+        {
             let [ours, _] = self.peers.identity().manifests_for(Some(newest.log_version));
-            // A peer that is configured otherwise may keep another register.
-            if !self.register.is_binding() || newest.config_digest == *ours.digest() {
+            // A peer with another configuration may use another register, unless it is in our view and has only reloaded.
+            let is_member = peer.id().is_some_and(|id| self.register.view().has(id));
+            if !self.register.is_binding() || is_member || newest.config_digest == *ours.digest() {
                 self.register.observe(&newest.view);
             }
         }
@@ -270,7 +273,6 @@ impl<R: Register> Member<R> {
         self.settle_doubt(now_us);
         self.pursue(now_us);
         self.reconcile(now_us);
-        self.consider_leaving(now_us);
         self.note_peer_serves(now_us);
         match self.phase {
             _ if self.asked.is_some() => {}

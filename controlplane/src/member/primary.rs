@@ -105,7 +105,7 @@ impl<R: Register> Member<R> {
             NodeState::Primary => lately && older,
             _ => false,
         };
-        let wants_to_leave = beat.sealed || beat.drained && self.config.by_majority;
+        let wants_to_leave = beat.sealed || beat.drained;
         let stays = beat.state == NodeState::Backup && !wants_to_leave;
         if !stays && !unaware {
             return Some(Removal::Left);

@@ -11,6 +11,7 @@ use contract::{Epoch, GateMode, Incarnation, Role, Transfer};
 
 use crate::events::{Event, SpareReason};
 use crate::order::{Accepted, Order, OrderRefused};
+use crate::{Manifest, Offer};
 
 use world::{LONE_START_MS, World, id};
 
@@ -103,6 +104,21 @@ fn node_that_the_register_does_not_reach_gives_way_when_it_hears_of_it() {
     assert!(matches!(world.role(A), Role::Spare | Role::Joining));
     let reason = SpareReason::Superseded;
     assert!(world.happened(A, |e| *e == Event::BecameSpare { epoch: Epoch(2), reason }));
+}
+
+#[test]
+fn former_primary_accepts_the_view_of_a_successor_that_has_reloaded() {
+    let mut world = World::formed();
+    (world.cut, world.unreached[A]) = (true, true);
+    world.run_ms(200);
+    let (config, content) = (Manifest::new("reloaded\n"), Manifest::new(""));
+    let offer = Offer { config, content, older: None };
+    world.nodes[B].as_mut().unwrap().member.offer(world.now_us, offer);
+    world.run_ms(10);
+    assert!(world.happened(B, |e| *e == Event::Reloaded));
+    world.cut = false;
+    world.run_ms(10);
+    assert_eq!(world.role(A), Role::Spare);
 }
 
 #[test]

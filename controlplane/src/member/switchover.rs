@@ -434,6 +434,7 @@ impl<R: Register> Member<R> {
         });
 
         self.lan.rest(now_us);
+        self.drained = false;
         self.enter(now_us, Phase::Primary(Serving { backups, act: Act::Nothing }));
         self.events.push(now_us, Event::SwitchedOver { epoch, from: from.id.name });
     }
@@ -459,6 +460,7 @@ impl<R: Register> Member<R> {
         }
     }
 
+    /// A drained node keeps its state until the primary has removed it, since a switchover to it may be under way.
     fn drain(&mut self, now_us: u64) -> Result<Accepted, OrderRefused> {
         if self.drained {
             return Ok(Accepted::NothingToDo);
@@ -482,18 +484,5 @@ impl<R: Register> Member<R> {
             self.become_spare(now_us, SpareReason::PeerServes);
         }
         Accepted::Done
-    }
-
-    /// A drained node leaves as soon as somebody else serves.
-    pub(super) fn consider_leaving(&mut self, now_us: u64) {
-        let follows = matches!(self.phase, Phase::Backup(_) | Phase::Joining(_));
-        let epoch = self.register.view().epoch;
-        let serves =
-            |beat: &Heartbeat| beat.state == NodeState::Primary && beat.view.epoch >= epoch;
-        let served = self.peers.heard(now_us).any(|(_, beat)| serves(beat));
-        let free = self.asked.is_none();
-        if self.drained && free && follows && served && !self.stays_until_left_out() {
-            self.become_spare(now_us, SpareReason::Drained);
-        }
     }
 }

@@ -20,7 +20,6 @@ const STALL_ERROR_NS: u64 = 10 * MS;
 pub enum Excuse {
     AllKilled,
     MajorityKilled,
-    Drained,
     Diverged,
     Unaware,
     FewerWorkers,
@@ -37,7 +36,6 @@ impl Excuse {
         match self {
             Excuse::AllKilled => "every member of the in-sync set was killed",
             Excuse::MajorityKilled => "a majority was killed, with the primary",
-            Excuse::Drained => "the primary was killed while its backup was drained",
             Excuse::Diverged => "the only backup had another configuration",
             Excuse::Unaware => "the primary was killed before its new backup knew of its role",
             Excuse::FewerWorkers => "a successor with fewer workers was killed",
@@ -69,8 +67,7 @@ impl World {
         } else if was_primary && successor.is_some_and(|next| workers(next) < workers(node)) {
             Some(Excuse::FewerWorkers)
         } else {
-            (!was_primary && self.record.is_drained(run.incarnation, self.now_ns))
-                .then_some(Excuse::Drained)
+            None
         }
     }
 

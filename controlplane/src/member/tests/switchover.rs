@@ -140,6 +140,20 @@ fn drained_backup_stays_out_until_it_is_let_in() {
 }
 
 #[test]
+fn successor_that_is_drained_during_a_switchover_keeps_the_state() {
+    let (a, b) = (identity("a", 1), Identity { workers: 1, ..identity("b", 2) });
+    let mut pair = Pair::new(Some(a), Some(b));
+    pair.run_ms(50);
+    assert!(order(&mut pair, 0, SWITCHOVER).is_ok());
+    pair.run_ms(5);
+    pair.reports[0].quiet = true;
+    assert_eq!(order(&mut pair, 1, Order::Drain), Ok(Accepted::Done));
+    pair.run_ms(10);
+    assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
+    assert!(!status(&pair, 1).drained, "`drain --wait` must repeat the command");
+}
+
+#[test]
 fn drained_primary_hands_over_before_it_leaves() {
     let mut pair = Pair::formed();
     assert_eq!(order(&mut pair, 0, Order::Drain), Ok(Accepted::Began { attempt: 1 }));
