@@ -394,8 +394,8 @@ impl<N: Nic> Port<N> {
     pub fn forget_service(&mut self, group: Option<u8>) {
         let local = &self.local;
         let is_other = |frame: &N::Frame| match group.filter(|_| local.layout.groups > 1) {
-            // What the first group has dispatched would draw the VMAC back here.
-            Some(0) if frame.bytes()[6..12] == local.vmac.0 => false,
+            // Dispatched and directly forwarded frames carry a client's address, and would draw the VMAC back here.
+            Some(group) if frame.bytes()[6..12] == local.layout.vmac(local.vmac, group).0 => false,
             Some(group) => !is_of_group(local, group, frame.bytes()),
             None => !is_of(&local.vips, frame.bytes()) && !is_tcp(frame.bytes()),
         };

@@ -134,10 +134,12 @@ impl<N: Nic> Replica<N> {
         let Some(origin) = shard.forwarded_of(&segment) else { return Some(frame) };
         let opens = segment.flags.syn() && !segment.flags.ack() && !origin.from_server;
         let is_direct = shard.forwarded(origin.id).is_some_and(Forwarded::is_direct);
-        if opens
-            && (tracker.leaves_to_step(origin.id)
-                || is_direct && tracker.chooses_again(now_us, origin.id, shard))
-        {
+        if opens && tracker.leaves_to_step(origin.id) {
+            return Some(frame);
+        }
+        // The first SYN may still wait in the gate, and no reply of the backend shows that it has left.
+        if opens && is_direct {
+            tracker.note_repeated_syn(now_us, origin.id, shard);
             return Some(frame);
         }
         let Segment { seq, ack, flags, .. } = segment;

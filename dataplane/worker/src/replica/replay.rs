@@ -120,7 +120,7 @@ impl<N: Nic> Replica<N> {
         if let Some(slot) = self.shards.slot(shard) {
             let (sure_us, end_us) = (slot.logged_until_us, slot.log_end_us);
             let full = slot.waiting.is_full();
-            if at_us < sure_us || self.is_over(frame.bytes(), at_us < end_us) {
+            if at_us < sure_us || self.is_over(frame.bytes(), shard, at_us < end_us) {
                 self.replay_buffer.replay.logged += 1;
                 io.counters.drop_kept_logged += 1;
                 return Replayed::Done;
@@ -144,13 +144,18 @@ impl<N: Nic> Replica<N> {
         Replayed::Frame(frame, checksum)
     }
 
-    /// Whether the log has this frame's segment, or goes on behind it: a SYN that a cookie answered
-    /// is in no log, but what the client said then is.
-    fn is_over(&mut self, frame: &[u8], before_end: bool) -> bool {
-        let parsed = Segment::parse(&frame[ethernet::HEADER_LEN..], Checksums::Trusted);
-        parsed.is_ok_and(|segment| {
-            before_end && segment.flags.syn() && !segment.flags.ack()
-                || self.shards.logged_packets.has(segment.packet)
-        })
+    /// Whether the log has this frame's segment, or may have the end of its connection. A segment from before the end of
+    /// the log must not open that connection again. Its fingerprint cannot always prevent this: a SYN that a cookie
+    /// answered is not logged, and each node's NIC merges data segments differently. The client retransmits both.
+    fn is_over(&mut self, frame: &[u8], shard: u16, before_end: bool) -> bool {
+        let packet = &frame[ethernet::HEADER_LEN..];
+        let Ok(mut segment) = Segment::parse(packet, Checksums::Trusted) else { return false };
+        let is_unmatched = self.shards.slot(shard).is_some_and(|slot| {
+            slot.shard.forwarded_of(&segment).is_none()
+                && slot.shard.look_up(std::slice::from_mut(&mut segment))
+        });
+        let is_syn = segment.flags.syn() && !segment.flags.ack();
+        before_end && (is_syn || is_unmatched && !segment.payload.is_empty())
+            || self.shards.logged_packets.has(segment.packet)
     }
 }

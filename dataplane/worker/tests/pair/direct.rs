@@ -109,6 +109,15 @@ fn a_client_that_asks_again_gets_another_server() {
 }
 
 #[test]
+fn repeated_syn_does_not_overtake_the_first_one_in_the_gate() {
+    let mut world = world(2, [1, 1], 1);
+    world.freeze(1, 45_000);
+    assert!(gets(&mut world, 0, 0, &syn(7)).is_empty());
+    assert!(gets(&mut world, 0, 0, &syn(7)).is_empty());
+    assert_eq!(gets(&mut world, 0, 0, &syn(7)).len(), 3, "the backup has confirmed");
+}
+
+#[test]
 fn a_connection_is_over_when_its_client_says_so() {
     // A RST; a FIN and the answer to the server's; a FIN, and a RST in answer to a probe.
     for way in 0..3 {

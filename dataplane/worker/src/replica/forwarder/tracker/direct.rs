@@ -106,10 +106,7 @@ impl Tracker {
             }
             return Fate::Passes;
         }
-        if flags.syn() {
-            return Fate::Passes;
-        }
-        if !flags.ack() {
+        if flags.syn() || !flags.ack() {
             return Fate::Passes;
         }
         // A client in TIME-WAIT answers probes too, so only new bytes show that the connection is open.
@@ -136,14 +133,13 @@ impl Tracker {
         self.tracks.get(id as usize).is_some_and(|track| track.flags & FIN != 0)
     }
 
-    /// Whether a client's repeated SYN is for the next step: its old connection is over, or its server has had
-    /// time enough to answer and there is another one.
-    pub fn chooses_again(&mut self, now_us: u64, id: u32, shard: &Shard) -> bool {
+    /// A repeated SYN ends a connection that its client has closed. It selects the next backend, if there is one and
+    /// the current one has had enough time to respond.
+    pub fn note_repeated_syn(&mut self, now_us: u64, id: u32, shard: &Shard) {
         if self.is_closing(id) {
-            self.report(id, ForwardChange::Ended);
-            return true;
+            return self.report(id, ForwardChange::Ended);
         }
-        let Some(track) = self.tracks.get_mut(id as usize) else { return false };
+        let Some(track) = self.tracks.get_mut(id as usize) else { return };
         let since_us = Track::since_us(now_us, track.probed);
         let is_late = track.flags & HALF_OPEN != 0
             && shard
@@ -153,7 +149,6 @@ impl Tracker {
             track.probed = clock(now_us);
             self.report(id, ForwardChange::Refused);
         }
-        is_late
     }
 }
 
