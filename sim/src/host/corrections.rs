@@ -18,6 +18,8 @@ use crate::wire::{Header, fix_tcp};
 
 /// So many requests in a row for one neighbor show that it is unreachable.
 const UNANSWERED_REQUESTS: u32 = 5;
+/// Duplicate ACKs cycle through so many windows. Two are too few, since smoltcp skips the probes among them.
+const WINDOW_VARIANTS: u16 = 7;
 
 /// The state that the corrections need, for one host.
 #[derive(Debug, Default)]
@@ -38,7 +40,7 @@ struct Sender {
     sent: u32,
     /// The highest acknowledgment that arrived.
     acked: u32,
-    /// The number of the FIN, and the window of the last ACK of everything before it.
+    /// The number of the FIN, and how many ACKs of everything before it have arrived.
     fin: Option<(u32, u16)>,
 }
 
@@ -56,14 +58,19 @@ impl Corrections {
         if !header.has(flags::ACK) {
             return;
         }
+        let mut window = header.window;
         if is_before(sender.acked, header.ack) && !is_before(sender.sent, header.ack) {
             sender.acked = header.ack;
+            // A zero window stops smoltcp's retransmissions, and in LAST-ACK it ignores the update that follows.
+            window = window.max(u16::from(header.ack != sender.sent));
         }
         // After three duplicate ACKs smoltcp never retransmits a FIN without data. So these become
         // window updates.
-        if let Some((_, window)) = sender.fin.as_mut().filter(|(fin, _)| *fin == header.ack) {
-            let repeats = header.window == *window && *window > 1;
-            *window = header.window - u16::from(repeats);
+        if let Some((_, acks)) = sender.fin.as_mut().filter(|(fin, _)| *fin == header.ack) {
+            window -= (*acks % WINDOW_VARIANTS).min(window / 2);
+            *acks = acks.wrapping_add(1);
+        }
+        if window != header.window {
             frame[header.at + 14..][..2].copy_from_slice(&window.to_be_bytes());
             fix_tcp(frame);
         }

@@ -65,7 +65,7 @@ impl OwnHost {
             ..Config::default()
         };
         // A half-closed client must outlast black hole detection.
-        config.tcp.fin_wait_2_us = 400_000_000;
+        config.tcp.fin_wait_2_us = 700_000_000;
         config.tcp.msl_us = msl_us.map_or(config.tcp.msl_us, |us| us as _);
         if settings.ecn {
             config.tcp.ecn = Ecn::Ask;

@@ -10,6 +10,7 @@
 
 use controlplane::View;
 use replication::{GateMode, Role};
+use worker::Split;
 
 use super::excuse::Excuse;
 use super::{Verdict, World};
@@ -199,18 +200,26 @@ impl World {
     /// Why a group that has `left` holders may never be served again.
     fn excuse_outage(&self, group: usize, left: usize) -> Option<Excuse> {
         let view = &self.groups[group].view;
-        let is_unserved = |group: usize| self.now_ns > self.groups[group].served_ns + UNSERVED_NS;
         if self.lacks_majority(view, left) && self.record.is_killed(view.primary?.incarnation) {
             return Some(Excuse::MajorityKilled);
         }
-        if self.plan.dispatches() && self.is_lost(0) && is_unserved(0) {
+        if self.plan.dispatches() && self.is_vip_unannounced() {
             return Some(Excuse::NoDispatcher);
         }
-        if left > 1 || !is_unserved(group) {
+        if left > 1 || !self.is_unserved(group) {
             return None;
         }
         let (node, run) = self.holders(group).next()?;
         run.directive(group).silent.then(|| self.excuse_silence(node))?
+    }
+
+    /// Whether the groups share a VIP, and the group that answers ARP and NDP for it is lost and not served.
+    pub(super) fn is_vip_unannounced(&self) -> bool {
+        self.plan.machines[0].split == Split::Hash && self.is_lost(0) && self.is_unserved(0)
+    }
+
+    fn is_unserved(&self, group: usize) -> bool {
+        self.now_ns > self.groups[group].served_ns + UNSERVED_NS
     }
 
     fn watch_overlap(&mut self, group: usize, overlaps: bool) -> Verdict {

@@ -57,6 +57,8 @@ impl World {
                     // The length matters, and a leap can be longer than the world is old.
                     let start_ns = now_ns.saturating_sub(by_ns);
                     self.record.add(harm, start_ns..start_ns + by_ns);
+                    // The node judges its paths by their state at this moment.
+                    self.record.add(harm, now_ns..now_ns);
                 }
             }
             Fault::Slow { node, loop_ns, for_ns } => {
@@ -186,7 +188,10 @@ impl World {
 
     fn may_fence(&self, node: usize) -> bool {
         let has_wrong_key = self.nodes[node].mistake == Some(Mistake::Key);
-        has_wrong_key || self.is_silenced(1 - node, node, self.now_ns)
+        let links = self.plan.machines[0].links();
+        has_wrong_key
+            || self.is_silenced(1 - node, node, self.now_ns)
+            || self.record.is_unresolved(1 - node, node, self.now_ns, links)
     }
 
     pub(super) fn change(

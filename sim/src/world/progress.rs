@@ -7,13 +7,15 @@ use super::{Verdict, World};
 use crate::check::segment::flags;
 use crate::host::work::{End, Job, Work};
 use crate::net::{Place, Way};
+use crate::plan::AMPLE_BLOCKS;
 use crate::time::S;
 use crate::wire::Header;
 
 /// Each connection advances within this time: twice the longest retransmission timeout of a client.
 const PATIENCE_NS: u64 = 130 * S;
-/// The same behind a black hole: four timeouts to detect it, and one more to get through.
-const BLACK_HOLE_PATIENCE_NS: u64 = 330 * S;
+/// The same for a connection that waits for five of a node's longest retransmission timeouts. Behind a black hole, four
+/// detect it and one more gets through. If memory is scarce, a vanished client can hold all of it until its own end.
+const LONG_PATIENCE_NS: u64 = 610 * S;
 /// Clients reset the connections that still crawl after this time. Some wait a minute after each loss.
 const LIFE_NS: u64 = 1200 * S;
 /// A client whose backend is lost, and that has received nothing for this long, never will.
@@ -115,14 +117,18 @@ impl World {
     fn check_open(&self, host: usize, number: usize, job: &Job, calm_ns: u64) -> Open {
         let (_, port) = self.hosts[host].end_of(number);
         let idle_ns = self.now_ns - self.progress.of(host, port).max(job.moved_ns).max(calm_ns);
-        let patience_ns =
-            if self.plan.has_black_hole(host) { BLACK_HOLE_PATIENCE_NS } else { PATIENCE_NS };
+        let may_starve =
+            self.gone.contains(&true) && self.plan.machines[0].shard.pool_blocks < AMPLE_BLOCKS;
+        let may_wait_long = may_starve || self.plan.has_black_hole(host);
+        let patience_ns = if may_wait_long { LONG_PATIENCE_NS } else { PATIENCE_NS };
         // A relay's only notice of a lost backend can be lost too.
         let is_cut_off = idle_ns > CUT_OFF_NS && self.is_excused(job);
         if is_cut_off || self.is_lost(self.group_of_job(host, number, job)) {
             Open::Hopeless(None)
         } else if idle_ns > patience_ns && self.overfills_its_queue(host, job) {
             Open::Hopeless(Some("the ends of a forwarded connection overfilled the client's queue"))
+        } else if idle_ns > patience_ns && self.is_vip_unannounced() {
+            Open::Hopeless(Some("the group that announces the shared VIP was lost"))
         } else if idle_ns > patience_ns {
             Open::Stuck
         } else if self.now_ns > calm_ns + LIFE_NS {

@@ -10,6 +10,8 @@ use crate::time::MS;
 
 /// A node acts on a silence within this time: the ceiling of the detection timeout, and some heartbeats.
 const REACTION_NS: u64 = 150 * MS;
+/// The longest interval between a node's requests for one neighbor.
+const NEIGHBOR_RETRY_NS: u64 = 500 * MS;
 
 /// What a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,6 +109,19 @@ impl Record {
     fn is_impaired(&self, from: Place, to: Place, during: &Range<u64>) -> bool {
         self.has(during, |harm| {
             harm == Harm::Line((from, Way::Out)) || harm == Harm::Line((to, Way::In))
+        })
+    }
+
+    /// Whether `node` may not have resolved its peer's MAC addresses by `at_ns`, because it has received nothing from
+    /// that peer between its restart and its last request.
+    pub fn is_unresolved(&self, node: usize, peer: usize, at_ns: u64, links: usize) -> bool {
+        let is_dead = |harm| matches!(harm, Harm::Dead { node: dead, .. } if dead == node);
+        let restarts =
+            self.entries.iter().filter(|(harm, _)| is_dead(*harm)).map(|(_, time)| time.end);
+        restarts.max().filter(|start_ns| *start_ns <= at_ns).is_some_and(|start_ns| {
+            let until_ns = at_ns.saturating_sub(NEIGHBOR_RETRY_NS).max(start_ns);
+            let mut times = (start_ns..until_ns).step_by(REACTION_NS as usize).chain([until_ns]);
+            times.all(|at_ns| self.is_silenced(peer, node, at_ns, links))
         })
     }
 

@@ -161,3 +161,25 @@ fn fast_retransmission_survives_an_expired_neighbor_entry() {
         assert_eq!(cable.socket(0).can_recv(), corrected);
     }
 }
+
+/// The client has closed its direction. Then its window closes although data is still in flight.
+#[test]
+fn data_behind_a_zero_window_is_retransmitted_in_last_ack() {
+    for corrected in [false, true] {
+        let mut cable = Cable::connected(corrected);
+        cable.socket(0).close();
+        cable.run(S, |_| false);
+        cable.socket(1).set_nagle_enabled(false);
+        cable.socket(1).send_slice(&[0; 8000]).unwrap();
+        cable.socket(1).close();
+        let mut segments = 0..;
+        cable.run(100 * MS, |_| segments.next() > Some(0));
+        let mut ack = cable.sent[0].last().unwrap().clone();
+        let at = Header::read(&ack).unwrap().at;
+        ack[at + 14..][..2].fill(0);
+        fix_tcp(&mut ack);
+        cable.deliver(1, ack);
+        cable.run(200 * S, |_| false);
+        assert_eq!(cable.socket(1).send_queue() == 0, corrected);
+    }
+}

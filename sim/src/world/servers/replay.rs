@@ -34,11 +34,16 @@ impl World {
         if self.may_reach_none(job) {
             return Some("lost: no server was reached");
         }
-        let (begun_ns, _) = self.times_of(job);
+        let (begun_ns, checked_ns) = self.times_of(job);
         let (index, config) = (self.plan.replay_pool()?, &self.plan.machines[0].shard);
         let (pool, plans) = (self.plan.servers_of(index), &self.plan.servers);
         let has_failed = self.servers.has_failed(&pool, begun_ns);
         let (sent, answers, partial) = job.progress();
+        // A pool whose backends all fail their health checks refuses new connections.
+        let may_be_down = |server| self.servers.has_failed(&(server..server + 1), checked_ns);
+        if self.plan.is_checked() && answers == 0 && !partial && pool.clone().all(may_be_down) {
+            return Some("lost: no server was reached");
+        }
         let request = visit.requests[answers.min(visit.requests.len() - 1)];
         let deaths = self.servers.machines.iter().filter_map(|machine| machine.died());
         let fins = deaths.filter(|death| death.sign == Sign::Fin).count();
