@@ -23,6 +23,8 @@ use crate::time::{MS, S};
 const OVERLAP_NS: u64 = 40 * MS;
 /// A group that no node has served for this long needs an explanation.
 const UNSERVED_NS: u64 = S;
+/// Behind a flooding switch, the other groups need group 0 only for ARP and NDP. No connection fails sooner without those.
+const UNANNOUNCED_NS: u64 = 5 * S;
 
 /// The state that a node holds of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -200,26 +202,23 @@ impl World {
     /// Why a group that has `left` holders may never be served again.
     fn excuse_outage(&self, group: usize, left: usize) -> Option<Excuse> {
         let view = &self.groups[group].view;
+        let is_unserved =
+            |group: usize, for_ns| self.now_ns > self.groups[group].served_ns + for_ns;
         if self.lacks_majority(view, left) && self.record.is_killed(view.primary?.incarnation) {
             return Some(Excuse::MajorityKilled);
         }
-        if self.plan.dispatches() && self.is_vip_unannounced() {
+        let patience_ns = if self.plan.floods() { UNANNOUNCED_NS } else { UNSERVED_NS };
+        if self.plan.machines[0].split == Split::Hash
+            && self.is_lost(0)
+            && is_unserved(0, patience_ns)
+        {
             return Some(Excuse::NoDispatcher);
         }
-        if left > 1 || !self.is_unserved(group) {
+        if left > 1 || !is_unserved(group, UNSERVED_NS) {
             return None;
         }
         let (node, run) = self.holders(group).next()?;
         run.directive(group).silent.then(|| self.excuse_silence(node))?
-    }
-
-    /// Whether the groups share a VIP, and the group that answers ARP and NDP for it is lost and not served.
-    pub(super) fn is_vip_unannounced(&self) -> bool {
-        self.plan.machines[0].split == Split::Hash && self.is_lost(0) && self.is_unserved(0)
-    }
-
-    fn is_unserved(&self, group: usize) -> bool {
-        self.now_ns > self.groups[group].served_ns + UNSERVED_NS
     }
 
     fn watch_overlap(&mut self, group: usize, overlaps: bool) -> Verdict {

@@ -42,7 +42,7 @@ impl Excuse {
             Excuse::Partition => "all paths of a pair without a fence failed",
             Excuse::ShortFreeze => "a short freeze in a pair, then the crash of the other node",
             Excuse::Quarantined => "a stalled node of a pair lost its peer",
-            Excuse::NoDispatcher => "the group that passes frames on was lost",
+            Excuse::NoDispatcher => "the group that owns the shared VIP was lost",
         }
     }
 }

@@ -127,8 +127,6 @@ impl World {
             Open::Hopeless(None)
         } else if idle_ns > patience_ns && self.overfills_its_queue(host, job) {
             Open::Hopeless(Some("the ends of a forwarded connection overfilled the client's queue"))
-        } else if idle_ns > patience_ns && self.is_vip_unannounced() {
-            Open::Hopeless(Some("the group that announces the shared VIP was lost"))
         } else if idle_ns > patience_ns {
             Open::Stuck
         } else if self.now_ns > calm_ns + LIFE_NS {
