@@ -169,10 +169,12 @@ impl Forwarded {
         if self.heard.contains(&((server, ours), content)) {
             pair.answered = true;
         } else if !packet.is_own() {
-            if pair.answered {
+            // A handshake that was reset starts again when the client repeats its SYN.
+            let starts_again = pair.ending && !pair.established && packet.has(flags::SYN);
+            if pair.answered && !starts_again {
                 return Err("a client gets what its server has not sent".to_owned());
             }
-            // No server has answered, and it is relayed after all.
+            // It is relayed after all.
             self.forget(&(to, from));
             return Ok(false);
         }
