@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::{Verdict, World};
-use crate::host::visit::{Form, Visit};
+use crate::host::visit::{Form, Request, Visit};
 use crate::host::work::{CUT_SHORT, End, Job, Work};
 use crate::node::fuse::Blow;
 use crate::plan::{AMPLE_BLOCKS, Death, Fault, Sign, Trouble};
@@ -74,11 +74,15 @@ impl World {
         {
             return Some("lost: uncovered");
         }
-        let asked = self.servers.served(&pool).filter(|(_, served)| {
-            served.talk == Some(request.talk) || served.requests.contains(&request)
-        });
-        let kinds: BTreeSet<bool> = asked.map(|(server, _)| plans[server].differs).collect();
-        (kinds.len() > 1).then_some("lost: its servers differ")
+        let is_answered_differently = |request: &Request| {
+            let asked = self.servers.served(&pool).filter(|(_, served)| {
+                served.talk == Some(request.talk) || served.requests.contains(request)
+            });
+            asked.map(|(server, _)| plans[server].differs).collect::<BTreeSet<_>>().len() > 1
+        };
+        // The node may be replaying a later request than the one whose response the client is reading.
+        let unread = &visit.requests[answers.min(visit.requests.len() - 1)..];
+        unread.iter().any(is_answered_differently).then_some("lost: its servers differ")
     }
 
     /// At the end: no POST has reached servers twice.
