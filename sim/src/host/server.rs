@@ -69,7 +69,8 @@ pub struct Served {
     /// Bytes of the client.
     pub received: u64,
     sent: u64,
-    closed: bool,
+    /// Whether the whole response is written, and the FIN behind it.
+    pub closed: bool,
     read_at_ns: u64,
     /// The HTTP requests that have come.
     pub requests: Vec<Request>,

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::{Verdict, World};
+use crate::host::server::Served;
 use crate::host::visit::{Form, Request, Visit};
 use crate::host::work::{CUT_SHORT, End, Job, Work};
 use crate::node::fuse::Blow;
@@ -50,7 +51,11 @@ impl World {
         let hangs_up = plans.iter().any(|server| server.http && server.closes_first);
         // A plain server's FIN is checked at another one, which then gets the client's last bytes
         // as from an ordinary relay.
-        let half_closed = request.form == Form::Plain && answers == 1;
+        let has_closed =
+            |(_, served): (usize, &Served)| served.talk == Some(request.talk) && served.closed;
+        let is_unread =
+            job.plan().habits.read_pause_ns > 0 && self.servers.served(&pool).any(has_closed);
+        let half_closed = request.form == Form::Plain && (answers == 1 || is_unread);
         if !hangs_up && !half_closed && !has_failed {
             return None;
         }
