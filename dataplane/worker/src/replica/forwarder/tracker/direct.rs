@@ -109,9 +109,9 @@ impl Tracker {
         if flags.syn() || !flags.ack() {
             return Fate::Passes;
         }
-        // A client in TIME-WAIT answers probes too, so only new bytes show that the connection is open.
-        let has_received = track.acked[0] != SeqNumber::default() && observed.ack != track.acked[0];
-        if (has_received || observed.end != observed.seq) && !flags.fin() {
+        // A client in TIME-WAIT answers probes too, and a half-closed one still receives. Only its own bytes show
+        // that its FIN has not passed an earlier primary.
+        if observed.end != observed.seq && !flags.fin() {
             track.flags &= !INHERITED;
         }
         track.hear(now_us, &observed, shard);
