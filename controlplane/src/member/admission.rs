@@ -188,7 +188,8 @@ impl<R: Register> Member<R> {
             // One attempt, one log: an epoch that this node has already tried is over, although the
             // last heartbeat of a dead primary still offers it.
             let log = beat.log.filter(|&log| able && self.joins.tried < log)?;
-            self.partner_at(at, log, now_us)
+            // Views are ignored while a fence command runs. An older view may still list this node as in sync.
+            self.partner_at(at, log, now_us).filter(|_| self.register.view().epoch >= log)
         });
         let Some(primary) = primary else { return };
         self.joins.tried = primary.log;
