@@ -318,6 +318,17 @@ impl Connection {
         }
     }
 
+    /// Whether a SYN-ACK is another cookie, sent after the client has answered the first but before a node has accepted
+    /// that answer. The client ignores it.
+    pub fn is_late_cookie(&self, syn_ack: &Segment) -> bool {
+        let is_other = self.offer.is_some_and(|offer| offer.iss != syn_ack.seq);
+        is_other
+            && self.again.is_none()
+            && self.acked > 0
+            && self.ack_top <= 1
+            && self.sent_top <= 1
+    }
+
     /// The client has answered one of several SYN-ACKs: that one counts.
     fn settle_offer(&mut self, ack: u32) {
         let answered = |offer: &&Offer| offer.iss.wrapping_add(1) == ack;
