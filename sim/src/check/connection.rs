@@ -318,8 +318,8 @@ impl Connection {
         }
     }
 
-    /// Whether a SYN-ACK is another cookie, sent after the client has answered the first but before a node has accepted
-    /// that answer. The client ignores it.
+    /// Whether a SYN-ACK is another cookie, sent after the client has acknowledged the first but before a node has accepted
+    /// that ACK. The client ignores the second cookie.
     pub fn is_late_cookie(&self, syn_ack: &Segment) -> bool {
         let is_other = self.offer.is_some_and(|offer| offer.iss != syn_ack.seq);
         is_other

@@ -57,7 +57,7 @@ impl World {
                     // The length matters, and a leap can be longer than the world is old.
                     let start_ns = now_ns.saturating_sub(by_ns);
                     self.record.add(harm, start_ns..start_ns + by_ns);
-                    // The node judges its paths by their state at this moment.
+                    // The node checks the state of its paths at this moment.
                     self.record.add(harm, now_ns..now_ns);
                 }
             }

@@ -109,7 +109,7 @@ impl Tracker {
         if flags.syn() || !flags.ack() {
             return Fate::Passes;
         }
-        // A client in TIME-WAIT answers probes too, and a half-closed one still receives. Only its own bytes show
+        // A client in TIME-WAIT replies to probes too, and a half-closed one still receives. Only its own bytes show
         // that its FIN has not passed an earlier primary.
         if observed.end != observed.seq && !flags.fin() {
             track.flags &= !INHERITED;
