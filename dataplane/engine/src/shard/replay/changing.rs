@@ -116,13 +116,13 @@ impl Shard {
     /// Whether a client that has lost its server needs another one now.
     #[cold]
     pub(in crate::shard) fn needs_server(&mut self, client: u32) -> bool {
-        let Some(Covered { status, .. }) = self.replays.covered(client) else {
+        let Some(Covered { status, journal, .. }) = self.replays.covered(client) else {
             // It takes no more bytes.
             self.end_client(client, true, Why::Limit);
             return false;
         };
         let Some((tcb, relay)) = self.slots.leg(client) else { return false };
-        if status.parked && tcb.recv.is_empty() {
+        if status.parked && journal.is_idle() && tcb.recv.is_empty() {
             if relay.late || tcb.has(TcbFlags::FIN_RECEIVED) {
                 self.end_client(client, true, Why::ServerClosed);
             }
@@ -130,6 +130,13 @@ impl Shard {
         }
         if relay.pool().is_none() {
             self.give_up(client, Why::NoBackend);
+            return false;
+        }
+        // A lost backend's bytes are queued beyond the limit. Without this wait, each further
+        // backend could add as much for a client that does not read.
+        let limit = self.config.services[usize::from(tcb.service)].send_buffer_bytes;
+        if tcb.send.len() > u64::from(limit) {
+            (status.parked, relay.side) = (true, Side::Pausing);
             return false;
         }
         if std::mem::take(&mut status.parked) {

@@ -71,9 +71,7 @@ impl Shard {
         let (taken, passed) = (received - source.recv.len(), target.send.len() - queued);
         let Covered { status, journal, .. } = covered;
         if passed > 0 {
-            status.saw_fin = false;
-            // Otherwise each lost server could add a buffer for a client that does not read.
-            status.losses = if queued < limit { 0 } else { status.losses };
+            (status.saw_fin, status.losses) = (false, 0);
         }
         // The client was promised a FIN, which this server will not send.
         if stop == Stop::Finished && !journal.server_closes() {

@@ -35,7 +35,7 @@ pub(super) struct Status {
     pub changing: bool,
     /// A server sent a FIN at this point, which may be the regular end.
     pub saw_fin: bool,
-    /// It has no server, and needs none before its next request.
+    /// It has no backend, and needs none before its next request or while its send queue is overfull.
     pub parked: bool,
     /// How long it waited for its first server; set when that one is lost.
     pub waited_ms: Option<u32>,

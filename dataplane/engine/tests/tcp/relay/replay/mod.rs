@@ -193,6 +193,27 @@ fn request_that_kills_servers_is_repeated_three_times() {
 }
 
 #[test]
+fn stalled_client_outlives_any_number_of_backends_in_bounded_memory() {
+    const REQUESTS: usize = 40;
+    let response =
+        format!("HTTP/1.1 200 OK\r\nContent-Length: 20000\r\n\r\n{}", "a".repeat(20_000));
+    let mut config = replaying(Replay::Http);
+    config.services[0].send_buffer_bytes = 16 * 1024;
+    let backends: Vec<_> = (0..REQUESTS).map(|_| serves(&response, Reset)).collect();
+    let mut stage = Stage::new(config, &GET.repeat(REQUESTS), backends);
+    stage.client.is_stalled = true;
+    stage.run_ms(15_000);
+    assert_eq!(stage.coverage(), Some(Coverage::Replayed));
+    // One send buffer, one response and the journal.
+    assert!(stage.used_blocks() <= 24, "{} blocks", stage.used_blocks());
+
+    stage.client.is_stalled = false;
+    stage.run_ms(2_000);
+    assert!(stage.got() == response.repeat(REQUESTS), "{} bytes", stage.got().len());
+    stage.finish();
+}
+
+#[test]
 fn order_after_a_takeover_moves_the_client_if_a_server_comes_in_time() {
     for (wait_ms, got, end) in [(2_000, WHOLE, None), (6_000, HALF, Some(End::Reset))] {
         let mut stage = http(GET, [serves(HALF, Vanish), serves(OTHER, Stay)]);

@@ -29,6 +29,8 @@ pub struct Program {
     pub then: Then,
     /// It sends nothing before it has received so many bytes.
     pub awaits: usize,
+    /// It leaves received bytes in its receive buffer.
+    pub is_stalled: bool,
     pub got: Vec<u8>,
     pub got_fin: bool,
     pub end: Option<End>,
@@ -46,7 +48,7 @@ pub fn serves(bytes: impl AsRef<[u8]>, then: Then) -> Program {
 impl Program {
     fn act(&mut self, shard: &mut Shard, piece: usize) {
         let Some(mut stream) = self.id.and_then(|id| shard.stream(id)) else { return };
-        while stream.readable() > 0 {
+        while !self.is_stalled && stream.readable() > 0 {
             self.got.extend(stream.read_slice());
             stream.consume(stream.read_slice().len());
         }
@@ -188,6 +190,11 @@ impl Stage {
 
     pub fn got(&self) -> &str {
         str::from_utf8(&self.client.got).expect("scripts are text")
+    }
+
+    /// Buffer blocks that the relay holds.
+    pub fn used_blocks(&self) -> u32 {
+        self.relays[0].memory().pool_used
     }
 
     pub fn coverage(&self) -> Option<Coverage> {
