@@ -110,7 +110,8 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         io.counters.lan_rx_bytes += frame.bytes().len() as u64;
         if ways.keeps && is_for_service(frame.bytes(), self.replica.presence.vmac) {
             self.replica.board.clients_heard(now_us);
-            return self.replica.keep(now_us, frame, io);
+            let at_us = self.replica.replay_buffer.earliest_arrival_us(now_us);
+            return self.replica.keep(at_us, frame, io);
         }
         let checksum = frame.rx_checksum();
         let left = if ways.quick { self.take_plain(frame, checksum, io) } else { Some(frame) };

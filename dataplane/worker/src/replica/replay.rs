@@ -61,8 +61,9 @@ impl<N: Nic> Replica<N> {
     }
 
     /// So much time passed since the last loop.
-    pub fn note_gap(&mut self, gap_us: u64) {
+    pub fn note_gap(&mut self, now_us: u64, gap_us: u64) {
         if gap_us > LONG_GAP_US {
+            self.replay_buffer.note_gap(now_us, gap_us);
             self.shards.slots.iter_mut().for_each(|slot| slot.clock_offset.doubt(gap_us));
         }
     }

@@ -10,6 +10,7 @@
 //! Also detects a switch that does not flood: the log has segments of clients, and this node receives none.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use engine::time::Instant;
 
@@ -23,6 +24,8 @@ const DRIFT_PART: u64 = 5_000;
 pub(crate) const SLACK_US: u64 = 10_000;
 /// Loops and the sleep between them are shorter than this. After a longer gap, the clock may have leapt.
 pub(crate) const LONG_GAP_US: u64 = 2_000;
+/// Time to drain the frames that the NIC has queued during a long gap.
+const DRAIN_US: u64 = 2_000;
 /// The log had segments for so long while none of them was heard: the switch does not flood.
 const PATIENCE_US: u64 = 1_000_000;
 
@@ -37,6 +40,8 @@ pub(crate) struct ReplayBuffer<F> {
     long_us: VecDeque<u64>,
     /// None: nothing is kept.
     keep: Option<Keep>,
+    /// From the start of the last long gap until the NIC's queue has been drained after it.
+    backlog_us: Range<u64>,
     /// Since when, and with what result, what was kept is taken in.
     pub replay: Replay,
 }
@@ -56,7 +61,7 @@ impl<F> ReplayBuffer<F> {
     pub fn new(keep: Option<Keep>) -> ReplayBuffer<F> {
         let frames = VecDeque::with_capacity(keep.map_or(0, |keep| keep.frames));
         let long_us = VecDeque::with_capacity(keep.map_or(0, |_| MOST_LONG));
-        ReplayBuffer { frames, long_us, keep, replay: Replay::default() }
+        ReplayBuffer { frames, long_us, keep, backlog_us: 0..0, replay: Replay::default() }
     }
 
     /// Whether anything is ever kept.
@@ -75,6 +80,17 @@ impl<F> ReplayBuffer<F> {
 
     pub fn is_empty(&self) -> bool {
         self.frames.is_empty()
+    }
+
+    /// Records that the NIC was not polled for `gap_us` before `now_us`.
+    pub fn note_gap(&mut self, now_us: u64, gap_us: u64) {
+        self.backlog_us = self.earliest_arrival_us(now_us - gap_us)..now_us + DRAIN_US;
+    }
+
+    /// The earliest time at which a frame that is read at `now_us` can have arrived. A later estimate
+    /// would make a frame that the log covers look new.
+    pub fn earliest_arrival_us(&self, now_us: u64) -> u64 {
+        if self.backlog_us.contains(&now_us) { self.backlog_us.start } else { now_us }
     }
 
     /// Keeps a frame that came at `at_us`; says whether an older one had to go for it.
@@ -217,6 +233,18 @@ mod tests {
 
     fn all(kept: &mut ReplayBuffer<char>) -> String {
         std::iter::from_fn(|| kept.take()).map(|(_, frame)| frame).collect()
+    }
+
+    #[test]
+    fn frames_read_just_after_a_gap_date_from_its_start() {
+        let mut buffer = ReplayBuffer::<char>::new(Some(KEEP));
+        assert_eq!(buffer.earliest_arrival_us(1_000), 1_000);
+        buffer.note_gap(50_000, 49_000);
+        assert_eq!(buffer.earliest_arrival_us(50_100), 1_000);
+        // A second gap starts before the queue is drained.
+        buffer.note_gap(60_000, 9_800);
+        assert_eq!(buffer.earliest_arrival_us(60_000), 1_000);
+        assert_eq!(buffer.earliest_arrival_us(60_000 + DRAIN_US), 60_000 + DRAIN_US);
     }
 
     #[test]
