@@ -319,10 +319,12 @@ impl Connection {
     }
 
     /// Whether a SYN-ACK is another cookie, sent after the client has acknowledged the first but before a node has accepted
-    /// that ACK. The client ignores the second cookie.
+    /// that ACK. It has another ISN or, from a new primary, an older timestamp. The client ignores it.
     pub fn is_late_cookie(&self, syn_ack: &Segment) -> bool {
         let is_other = self.offer.is_some_and(|offer| offer.iss != syn_ack.seq);
-        is_other
+        let clocks = syn_ack.timestamps.zip(self.clock_top);
+        let is_older = clocks.is_some_and(|((value, _), top)| is_before(value, top));
+        (is_other || is_older)
             && self.again.is_none()
             && self.acked > 0
             && self.ack_top <= 1
