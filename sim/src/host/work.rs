@@ -255,6 +255,12 @@ impl Job {
         (self.sent, self.reader.done, self.reader.at > 0)
     }
 
+    /// Whether no byte has reached the client's program.
+    #[must_use]
+    pub fn has_received_nothing(&self) -> bool {
+        self.received == 0
+    }
+
     /// The client's program vanished silently, and its machine forgot the connection.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {

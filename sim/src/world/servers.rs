@@ -222,18 +222,21 @@ impl World {
         let (begun_ns, checked_ns) = self.times_of(job);
         let ends = |trouble| matches!(trouble, Trouble::Dies | Trouble::Dismissed);
         let has_died = |server| servers.has_had(server, begun_ns, ends);
-        if let Some((server, _)) = servers.server_of(&pool, talk) {
-            return has_died(server);
-        }
         let refuses = |server| {
             servers.has_had(server, checked_ns, |trouble| trouble != Trouble::Stalls)
                 || self.is_still_drained(server)
         };
+        let is_refused = pool.clone().all(refuses);
+        if let Some((server, _)) = servers.server_of(&pool, talk) {
+            // After the reset that refused a client, its next segment in flight can redeem the SYN cookie again.
+            let may_be_reopened = self.plan.is_stateless() && job.has_received_nothing();
+            return has_died(server) || is_refused && may_be_reopened;
+        }
         // A direct backend's refusal goes to the client, so no other backend is tried.
         self.may_reach_none(job)
             || pool.clone().any(has_died)
             || self.plan.is_direct() && servers.has_failed(&pool, begun_ns)
-            || pool.into_iter().all(refuses)
+            || is_refused
     }
 
     /// Whether a backend was drained, and a shard has missed the command that ends that. A command can be lost in a
