@@ -155,6 +155,7 @@ fn echoes(stream: &mut TcpStream) {
 }
 
 #[test]
+#[ignore = "long: scripts/test --all"]
 fn each_limit_holds_is_counted_and_leaves_others_alone() {
     let lab = Lab::with_limits();
     let (others, end) = lab.others(ECHO);
@@ -305,6 +306,7 @@ fn forged_syns_cost_little(echo: &str, source: IpAddr, flood: Flood) {
 }
 
 #[test]
+#[ignore = "long: scripts/test --all"]
 fn forged_syns_cost_neither_log_nor_memory_and_clients_come_by_cookie() {
     forged_syns_cost_little(ECHO, CLIENT, flood);
 }

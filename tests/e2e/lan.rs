@@ -112,6 +112,7 @@ fn clients_survive_a_lan_port_of_the_primary_that_carries_one_way_alone() {
 }
 
 #[test]
+#[ignore = "long: scripts/test --all"]
 fn nothing_moves_when_the_backup_loses_its_lan() {
     let lab = survives_in(
         Lab::up().patient(),
@@ -149,6 +150,7 @@ fn carrier(lab: &Lab, node: &str) -> (bool, bool) {
 }
 
 #[test]
+#[ignore = "long: scripts/test --all"]
 fn service_moves_within_a_detection_timeout_when_the_primarys_cable_is_out() {
     let lab = survives_in(
         Lab::up().patient().set("LAB_EXTRA", "[metrics]\nlisten = \"127.0.0.1:9464\"\n"),

@@ -105,6 +105,7 @@ fn clients_notice_nothing_when_a_link_carries_one_way_alone() {
 }
 
 #[test]
+#[ignore = "long: scripts/test --all"]
 fn loss_of_both_links_makes_the_backup_a_spare_until_one_is_back() {
     survives_in(
         Lab::up_with(&["--links", "2"]).patient(),

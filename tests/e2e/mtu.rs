@@ -152,6 +152,7 @@ fn survives(mtu: u64, prepare: impl Fn(&Far<'_>)) -> u64 {
 }
 
 #[test]
+#[ignore = "long: scripts/test --all"]
 fn downloads_go_on_when_a_router_tells_of_a_narrower_network() {
     assert!(survives(NARROW, |_| ()) >= 2);
 }

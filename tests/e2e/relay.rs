@@ -148,6 +148,7 @@ fn neither_client_nor_server_loses_a_connection() {
 /// Clients come over IPv4, to servers over IPv6 and in networks behind a router. The service moves by
 /// order, and back by a death.
 #[test]
+#[ignore = "long: scripts/test --all"]
 fn servers_may_have_ipv6_and_be_behind_the_gateway() {
     let lab = Lab::up().set("LAB_GATEWAY", r#""10.77.0.10", "fd77::10""#);
     let add = ["exec", "client", "ip", "address", "add", "dev", "lan"];

@@ -94,6 +94,7 @@ fn node_that_its_peer_refuses_has_started_and_says_why() {
 }
 
 #[test]
+#[ignore = "long: scripts/test --all"]
 fn clients_survive_a_restart_of_one_node_after_the_other() {
     survives(
         &[],

@@ -46,6 +46,7 @@ fn a_drained_node_leaves_and_joins_again() {
 }
 
 #[test]
+#[ignore = "long: scripts/test --all"]
 fn the_death_of_either_node_after_a_switchover_is_survived() {
     survives(
         &[],

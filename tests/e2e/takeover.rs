@@ -195,6 +195,7 @@ fn connections_opened_during_the_takeover_are_accepted() {
 }
 
 #[test]
+#[ignore = "long: scripts/test --all"]
 fn clients_survive_the_death_of_both_nodes_in_turn() {
     survives(
         &[],

@@ -19,6 +19,7 @@ fn echo_until(lab: &Lab, stop: &str) -> Client {
 }
 
 #[test]
+#[ignore = "long: scripts/test --all"]
 fn witness_lets_a_survivor_serve_and_its_absence_lets_nobody() {
     let lab = Lab::up_with(&["--register", "raft"]);
     lab.run(&["start"]);
