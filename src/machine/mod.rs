@@ -1,10 +1,11 @@
-//! What a node's ports and memory need of the machine: interfaces that are up, cards with the driver that
-//! DPDK needs, hugepages. None of it outlasts a boot, so the node makes it at each start.
+//! Prepares the machine for a node: interfaces, NIC drivers, hugepages and the priority of soft interrupts. None of these
+//! settings survives a reboot, so the node applies them at each start.
 
 pub mod card;
 pub mod interface;
 pub mod keep;
 pub mod pages;
+mod softirq;
 pub mod user;
 
 use std::path::Path;
@@ -54,6 +55,7 @@ pub fn at_start(config: &NodeConfig, file: &Path) -> anyhow::Result<()> {
     let mut outcome = Outcome::default();
     pages::reserve(config, &system, &mut outcome);
     ports_ready(config, &system, &mut outcome);
+    softirq::match_priority(&config.node.cores, &system, &mut outcome);
     outcome.done.iter().for_each(|done| info!("{done}"));
     outcome.warnings.iter().for_each(|warning| warn!("{}", with_file(warning, file)));
     if let Some((area, Refusal { message, fix })) = outcome.refused.first() {
