@@ -160,7 +160,7 @@ fn partition_during_a_switchover_by_snapshots_loses_nothing() {
             assert!(world.run_until(3_000_000, |world| serves_alone(world, a)));
             world.run_us(50_000);
             world.order(a, SWITCHOVER);
-            assert!(world.run_until(500_000, |world| world.has_restored(b)));
+            assert!(world.step_until(500_000, |world| world.has_restored(b)));
             world.run_random_us(0, 1_500);
             isolate_primary(world);
             world.run_random_us(100_000, 400_000);

@@ -412,11 +412,25 @@ impl World {
         }
     }
 
-    /// Runs until `is_there`, at most for so long; whether it came to be.
+    /// Runs for at most `most_us` until `is_there` holds, and returns whether it does. It checks once per millisecond.
     pub fn run_until(&mut self, most_us: u64, is_there: impl Fn(&World) -> bool) -> bool {
+        self.poll_until(1_000, most_us, is_there)
+    }
+
+    /// Like `run_until`, but checks after every step, for a state that may last less than a millisecond.
+    pub fn step_until(&mut self, most_us: u64, is_there: impl Fn(&World) -> bool) -> bool {
+        self.poll_until(self.step_us, most_us, is_there)
+    }
+
+    fn poll_until(
+        &mut self,
+        every_us: u64,
+        most_us: u64,
+        is_there: impl Fn(&World) -> bool,
+    ) -> bool {
         let end_us = self.now_us + most_us;
         while self.now_us < end_us && !is_there(self) {
-            self.run_us(1_000);
+            self.run_us(every_us);
         }
         is_there(self)
     }
