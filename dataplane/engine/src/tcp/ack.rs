@@ -52,7 +52,11 @@ pub(crate) fn process(
     segment: &Segment<'_>,
 ) {
     let duplicate = is_duplicate(tcb, segment);
+    let was_closed = tcb.snd_wnd == 0;
     update_window(tcb, segment);
+    if was_closed && tcb.snd_wnd > 0 && segment.ack == tcb.snd_una {
+        resend_into_reopened_window(tcb, cx);
+    }
     // In a SYN-ACK, ECE negotiates ECN instead (RFC 3168 6.1.1).
     if tcb.has(TcbFlags::ECN) && segment.flags.contains(Flags::ECE) && !segment.flags.syn() {
         ecn::echoed(tcb, cx);
@@ -108,6 +112,21 @@ fn update_window(tcb: &mut Tcb, segment: &Segment<'_>) {
     tcb.snd_wnd = window;
     tcb.max_window = tcb.max_window.max(window);
     tcb.snd_wl1 = segment.seq;
+}
+
+/// A peer that shrinks its window to zero discards the data in flight (RFC 9293 3.8.6), as Linux does under memory
+/// pressure. The retransmissions that probed the window have backed off the timer, so waiting for it could take a minute.
+#[cold]
+fn resend_into_reopened_window(tcb: &mut Tcb, cx: &mut Context<'_>) {
+    if tcb.sent.count == 0 || tcb.rtt.backoff() == 0 || tcb.has(TcbFlags::SYN_UNACKED) {
+        return;
+    }
+    tcb.sent.mark_lost(&mut cx.shared.sent, |_| Some(true));
+    // The timeout was not spurious, and the duplicate ACKs reported no arrivals.
+    tcb.recovery.forward = Forward::Off;
+    tcb.recovery.dup_acks = 0;
+    tcb.rtt.reset_backoff();
+    tcb.deadlines.retransmit = cx.now.plus_us(tcb.rtt.rto_us(&cx.config.tcp));
 }
 
 /// Whether a segment that acknowledges nothing new updates the window (SND.WL1). Go-back-N stacks
