@@ -3,10 +3,49 @@
 //! packets would do no harm twice, but the SYN of a connection that is over would open another one.
 
 use engine::hash::GOLDEN;
+use engine::wire::Checksums;
+use engine::wire::segment::Segment;
 
-/// Fingerprints of the packets that were applied last, in no particular order.
+/// Fingerprints of the segments that were applied last.
+///
+/// One frame in the replay buffer can hold many data segments that the primary logged separately. Data therefore has its
+/// own ring, so that it cannot evict the fingerprint of a handshake ACK that is still in the buffer.
 #[derive(Debug, Default)]
 pub(crate) struct LoggedPackets {
+    data: Ring,
+    empty: Ring,
+}
+
+impl LoggedPackets {
+    /// Remembers `most` segments with payload and as many without.
+    pub fn new(most: usize) -> LoggedPackets {
+        LoggedPackets { data: Ring::new(most), empty: Ring::new(most) }
+    }
+
+    /// Records an L3 packet, and evicts the oldest of its kind if necessary.
+    #[inline]
+    pub fn note(&mut self, packet: &[u8]) {
+        if self.data.most > 0 {
+            self.ring_for(packet).push(fingerprint(packet));
+        }
+    }
+
+    /// Whether an L3 packet, without Ethernet padding, is among the recorded ones.
+    pub fn has(&mut self, packet: &[u8]) -> bool {
+        self.ring_for(packet).contains(fingerprint(packet))
+    }
+
+    fn ring_for(&mut self, packet: &[u8]) -> &mut Ring {
+        match Segment::parse(packet, Checksums::Trusted) {
+            Ok(segment) if segment.payload.is_empty() => &mut self.empty,
+            _ => &mut self.data,
+        }
+    }
+}
+
+/// The newest `most` fingerprints, in no particular order.
+#[derive(Debug, Default)]
+struct Ring {
     fingerprints: Vec<u64>,
     most: usize,
     /// The oldest, once there are `most`.
@@ -17,19 +56,12 @@ pub(crate) struct LoggedPackets {
 /// Bytes of a packet that tell it from all others: both headers, which have the checksum of the rest.
 const PREFIX_BYTES: usize = 80;
 
-impl LoggedPackets {
-    /// Remembers `most` packets; none if that is zero.
-    pub fn new(most: usize) -> LoggedPackets {
-        LoggedPackets { fingerprints: Vec::with_capacity(most), most, ..LoggedPackets::default() }
+impl Ring {
+    fn new(most: usize) -> Ring {
+        Ring { fingerprints: Vec::with_capacity(most), most, ..Ring::default() }
     }
 
-    /// Notes an L3 packet, in place of the oldest.
-    #[inline]
-    pub fn note(&mut self, packet: &[u8]) {
-        if self.most == 0 {
-            return;
-        }
-        let fingerprint = fingerprint(packet);
+    fn push(&mut self, fingerprint: u64) {
         match self.fingerprints.get_mut(self.next) {
             Some(oldest) => *oldest = fingerprint,
             None => self.fingerprints.push(fingerprint),
@@ -38,13 +70,12 @@ impl LoggedPackets {
         self.sorted = false;
     }
 
-    /// Whether an L3 packet, bytes behind its end not counted, was among them.
-    pub fn has(&mut self, packet: &[u8]) -> bool {
+    fn contains(&mut self, fingerprint: u64) -> bool {
         if !self.sorted {
             self.fingerprints.sort_unstable();
             self.sorted = true;
         }
-        self.fingerprints.binary_search(&fingerprint(packet)).is_ok()
+        self.fingerprints.binary_search(&fingerprint).is_ok()
     }
 }
 
@@ -74,6 +105,21 @@ mod tests {
         let mut nobody = LoggedPackets::default();
         nobody.note(&packet(1));
         assert!(!nobody.has(&packet(1)));
+    }
+
+    #[test]
+    fn data_does_not_evict_an_ack() {
+        let segment = |seq: u8, payload_len: u8| {
+            let ip =
+                [0x45, 0, 0, 40 + payload_len, 0, 0, 0, 0, 64, 6, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2];
+            let tcp = [200, 0, 0, 7, 0, 0, 0, seq, 0, 0, 0, 1, 0x50, 0x10, 1, 0, 0, 0, 0, 0];
+            [&ip[..], &tcp, &vec![0; payload_len.into()]].concat()
+        };
+        let mut seen = LoggedPackets::new(2);
+        seen.note(&segment(1, 0));
+        (1..=3).for_each(|seq| seen.note(&segment(seq, 1)));
+        assert!(seen.has(&segment(1, 0)));
+        assert!(!seen.has(&segment(1, 1)));
     }
 
     #[test]
