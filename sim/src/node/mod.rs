@@ -247,10 +247,11 @@ impl Run {
         self.role(group) != Role::Spare
     }
 
-    /// Whether it serves, and has the means to: what a router says then must not be lost on it.
+    /// Whether this run must act on an ICMP error that arrives now. A frozen node may have lost the group by the time it
+    /// reads the error, which then counts as a lost packet.
     #[must_use]
-    pub fn obeys_routers(&self, group: usize) -> bool {
-        self.serves(group) && self.lan.is_usual()
+    pub fn obeys_routers(&self, group: usize, now_ns: u64) -> bool {
+        self.serves(group) && self.lan.is_usual() && self.frozen_until_ns <= now_ns
     }
 
     /// When its next loop begins.

@@ -124,7 +124,8 @@ impl World {
             let group = self.plan.group_of(&frame.bytes);
             let speaker =
                 Speaker { epoch: self.epoch_of(index, run, group), run: run.incarnation.0 };
-            self.checker.node_received(self.now_ns, frame, speaker, run.obeys_routers(group));
+            let obeys = run.obeys_routers(group, self.now_ns);
+            self.checker.node_received(self.now_ns, frame, speaker, obeys);
         }
         ""
     }
