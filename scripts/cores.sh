@@ -12,14 +12,21 @@ AUTOGROUP=/proc/sys/kernel/sched_autogroup_enabled
 take_cores() {
     local pid
     renice -n -20 -p $$ >/dev/null 2>&1 || true
+    save_ksoftirqd
     for pid in $(pgrep -x 'ksoftirqd/[0-9]+'); do
-        printf '%s %s\n' "$pid" "$(ps -o ni= -p "$pid")" >>"$WORK/ksoftirqd"
         renice -n -20 -p "$pid" >/dev/null 2>&1 || true
     done
     [ ! -w "$AUTOGROUP" ] || {
         cat "$AUTOGROUP" >"$WORK/autogroup"
         echo 0 >"$AUTOGROUP"
     }
+}
+# Records the priorities that give_cores_back restores.
+save_ksoftirqd() {
+    local pid
+    for pid in $(pgrep -x 'ksoftirqd/[0-9]+'); do
+        printf '%s %s\n' "$pid" "$(ps -o ni= -p "$pid")" >>"$WORK/ksoftirqd"
+    done
 }
 give_cores_back() {
     local pid nice
