@@ -79,12 +79,12 @@ mod tests {
             (35, "ksoftirqd/11", KERNEL, 0),
             (900, "ksoftirqd/1", USER, 0),
         ] {
-            let folder = root.path().join(format!("proc/{pid}"));
+            let directory = root.path().join(format!("proc/{pid}"));
             let stat = format!(
                 "{pid} ({name}) S 2 0 0 0 -1 {flags} 0 0 0 0 2 1429 0 0 20 {nice} 1 0 14\n"
             );
-            fs::create_dir_all(&folder).unwrap();
-            fs::write(folder.join("stat"), stat).unwrap();
+            fs::create_dir_all(&directory).unwrap();
+            fs::write(directory.join("stat"), stat).unwrap();
         }
         let system = System::under(root.path());
         let expected = Ksoftirqd { pid: Pid::from_raw(21).unwrap(), core: 1, nice: 0 };

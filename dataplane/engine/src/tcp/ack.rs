@@ -114,7 +114,7 @@ fn update_window(tcb: &mut Tcb, segment: &Segment<'_>) {
     tcb.snd_wl1 = segment.seq;
 }
 
-/// A peer that shrinks its window to zero discards the data in flight (RFC 9293 3.8.6), as Linux does under memory
+/// A peer that shrinks its window to zero (RFC 9293 3.8.6) may discard the data in flight, as Linux does under memory
 /// pressure. The retransmissions that probed the window have backed off the timer, so waiting for it could take a minute.
 #[cold]
 fn resend_into_reopened_window(tcb: &mut Tcb, cx: &mut Context<'_>) {
