@@ -102,9 +102,11 @@ mod tests {
         let (_reader, writer) = io::pipe().unwrap();
         let (mut lines, rest) = start(writer).unwrap();
         let began = Instant::now();
+        // This exceeds the pipe's capacity, so the thread never finishes a write and never resets the count.
+        lines.write_all(&vec![b'x'; 4 << 20]).unwrap();
         let line = [b'x'; 100];
         (0..2 * WAITING).for_each(|_| lines.write_all(&line).unwrap());
-        assert!(lines.dropped.load(Ordering::Relaxed) > 0);
+        assert!(lines.dropped.load(Ordering::Relaxed) >= WAITING as u64);
         drop(rest);
         assert!(began.elapsed() < 10 * PATIENCE);
     }
