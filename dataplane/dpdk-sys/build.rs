@@ -74,7 +74,7 @@ fn bind(cflags: &[String]) {
         .allowlist_function("rte_eth_(dev_.*|(rx|tx)_queue_setup)")
         .allowlist_function("rte_eth_(promiscuous|allmulticast)_(enable|disable)")
         .allowlist_function("rte_eth_(macaddr_get|link_get_nowait|x?stats_get|xstats_get_names)")
-        .allowlist_var("shim_.*|RTE_LOG_.*|RTE_MBUF_F_(RX|TX)_.*")
+        .allowlist_var("shim_.*|RTE_LOG_.*|RTE_MBUF_F_((RX|TX)_.*|EXTERNAL|INDIRECT)")
         .allowlist_var("RTE_ETH_LINK_UP|RTE_ETH_MQ_RX_RSS|RTE_MAX_ETHPORTS")
         .allowlist_type("rte_mbuf|rte_eth_(conf|link|stats|xstat.*|dev_info)|rte_eth_rx_mq_mode")
         // Packed and aligned at once, which Rust cannot express (E0588). None of them is used.

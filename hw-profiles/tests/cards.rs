@@ -85,6 +85,14 @@ fn profiles_of_cards_stay_within_their_drivers_limits() {
     assert_eq!(cards.count(), limits().len(), "each card's profile has its limits here");
 }
 
+/// Each profile gives the reason.
+#[test]
+fn tso_is_off_where_the_driver_breaks_it() {
+    for name in ["netvsc", "gve", "vmxnet3"] {
+        assert!(!load(name, None).unwrap().long_segments.tso, "{name}");
+    }
+}
+
 #[test]
 fn a_card_has_one_profile() {
     let mut owners = HashMap::new();

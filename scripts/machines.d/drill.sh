@@ -186,7 +186,7 @@ install_pair() { # install_pair PROFILE LAN-DEVICE LINK-DEVICE
         node_toml "$node" "$@" >"$WORK/node.toml"
         chmod 600 "$WORK/node.toml"
         put "$node" "$WORK/www" /srv/
-        if [ "$node" = right ]; then echo 'long_segments.tso = false'; fi >"$WORK/profile.toml"
+        if [ "$node" = right ]; then echo 'long_segments.tso = false'; else echo 'long_segments.tso = true'; fi >"$WORK/profile.toml"
         put "$node" "$WORK"/{node,profile}.toml /etc/holdfast/
     done
     # Linux may delay these writes for 30 s, and a power cut would lose them. Flush them before Holdfast first runs, so that

@@ -10,6 +10,9 @@ const GLUES: [(&str, &str); 3] = [
     ("rx-gro-hw", "rx-gro-hw"),
 ];
 
+/// The limit for GRO. The kernel's default of 65,536 bytes excludes the Ethernet header, and a port's buffers are smaller.
+const GRO_MAX_SIZE: u32 = 65_000;
+
 /// Brings an interface up, wide enough, and switches off what the port cannot take. `gro` may stay on.
 pub fn make_ready(name: &str, mtu: u16, gro: bool, system: &System, outcome: &mut Outcome) {
     // Not /sys/class/net: that shows the namespace of whoever mounted /sys.
@@ -22,11 +25,17 @@ pub fn make_ready(name: &str, mtu: u16, gro: bool, system: &System, outcome: &mu
                 let result = system.run("ip", &[&["link", "set", "dev", name], setting].concat());
                 note(result, done, outcome);
             };
-            if mtu_of(&link).is_some_and(|now| now < mtu) {
+            if setting_of(&link, "mtu").is_some_and(|now| now < mtu.into()) {
                 set(
                     &["mtu", &mtu.to_string()],
                     format!("set the MTU of interface {name} to {mtu}"),
                 );
+            }
+            for limit in ["gro_max_size", "gro_ipv4_max_size"] {
+                if gro && setting_of(&link, limit).is_some_and(|now| now > GRO_MAX_SIZE) {
+                    let done = format!("set {limit} of interface {name} to {GRO_MAX_SIZE}");
+                    set(&[limit, &GRO_MAX_SIZE.to_string()], done);
+                }
             }
             if !is_up(&link) {
                 set(&["up"], format!("brought interface {name} up"));
@@ -67,8 +76,8 @@ fn is_up(link: &str) -> bool {
     flags.is_some_and(|(flags, _)| flags.split(',').any(|flag| flag == "UP"))
 }
 
-fn mtu_of(link: &str) -> Option<u16> {
-    let mut words = link.split_whitespace().skip_while(|word| *word != "mtu").skip(1);
+fn setting_of(link: &str, name: &str) -> Option<u32> {
+    let mut words = link.split_whitespace().skip_while(|word| *word != name).skip(1);
     words.next()?.parse().ok()
 }
 
@@ -144,6 +153,23 @@ mod tests {
         let mut outcome = Outcome::default();
         make_ready("eth1.120", 1500, false, &system, &mut outcome);
         assert_eq!(outcome.done, ["brought interface eth1 up", "switched gro of eth1 off"]);
+    }
+
+    #[test]
+    fn gro_is_limited_to_what_a_buffer_holds() {
+        let system =
+            System::with_tools(Path::new("/nowhere"), |program, args| match (program, args) {
+                ("ip", ["-o", "-d", "link", "show", "dev", "eth2"]) => {
+                    Ok("3: eth2: <UP> mtu 1500 gso_max_size 65536 gro_max_size 65536".to_owned())
+                }
+                ("ip", ["link", "set", "dev", "eth2", "gro_max_size", "65000"]) => {
+                    Ok(String::new())
+                }
+                _ => tools(program, args),
+            });
+        let mut outcome = Outcome::default();
+        make_ready("eth2", 1500, true, &system, &mut outcome);
+        assert_eq!(outcome.done, ["set gro_max_size of interface eth2 to 65000"]);
     }
 
     #[test]

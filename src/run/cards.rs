@@ -16,7 +16,7 @@ use std::{
 use admin::PortStatus;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use dpdk::{Port, PortError, Stats};
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::{member::Question, ports::Ports};
 use crate::config::NodeConfig;
@@ -167,18 +167,22 @@ impl CarrierCheck {
     }
 }
 
+/// The kernel interface behind a port, if it has one, with its current state.
+fn kernel_interface(name: &str, device: &str, port: &Port) -> Option<(Interface, Reading)> {
+    let open = || {
+        let mut interface = Interface::new(device)?;
+        let at_start = interface.read()?;
+        io::Result::Ok((interface, at_start))
+    };
+    OF_KERNEL.contains(&port.driver()).then(open).transpose().unwrap_or_else(|error| {
+        warn!(port = name, device, "cannot detect a loss of carrier: {error}");
+        None
+    })
+}
+
 impl Card {
     fn new(name: &str, device: &str, port: Port) -> Card {
-        let ask = || {
-            let mut interface = Interface::new(device)?;
-            let at_start = interface.read()?;
-            io::Result::Ok((interface, at_start))
-        };
-        let asked = OF_KERNEL.contains(&port.driver()).then(ask).transpose();
-        let interface = asked.unwrap_or_else(|error| {
-            warn!(port = name, device, "a cable that is out will not be seen: {error}");
-            None
-        });
+        let interface = kernel_interface(name, device, &port);
         // Until a reading says otherwise.
         let (name, device, carrier) = (name.to_owned(), device.to_owned(), true);
         let status = PortStatus { name, device, carrier, ..PortStatus::default() };
@@ -201,7 +205,21 @@ impl Card {
         self.note(read);
     }
 
+    /// Follows an interface that was deleted and created again, as by a driver reload.
+    fn reattach(&mut self) {
+        let PortStatus { name, device, .. } = &self.status;
+        match self.port.reattach() {
+            Ok(false) => {}
+            Ok(true) => {
+                info!(port = name, device, "reopened the port: its interface was recreated");
+                self.interface = kernel_interface(name, device, &self.port);
+            }
+            Err(error) => self.note(Err(error.to_string())),
+        }
+    }
+
     fn read(&mut self) {
+        self.reattach();
         self.read_link();
         let read = self.read_counters();
         self.note(read.map_err(|error| error.to_string()));

@@ -255,7 +255,8 @@ impl Mbuf {
     /// Clears the receive flags, so that the frame can be sent as it is.
     #[inline]
     pub fn clear_offloads(&mut self) {
-        self.raw_mut().ol_flags = 0;
+        // These two describe who owns the buffer, and freeing the frame depends on them.
+        self.raw_mut().ol_flags &= sys::RTE_MBUF_F_EXTERNAL | sys::RTE_MBUF_F_INDIRECT;
     }
 
     /// Segments of the chain that the driver handed over.
@@ -339,5 +340,22 @@ pub fn free_burst<const N: usize>(frames: &mut ArrayVec<Mbuf, N>) {
     unsafe {
         frames.set_len(0);
         sys::rte_pktmbuf_free_bulk(frames.as_mut_ptr().cast(), count as u32);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::mem::ManuallyDrop;
+
+    use super::*;
+
+    /// `mlx5` with `mprq_en=1` delivers frames whose data is in the driver's own buffer.
+    #[test]
+    fn clearing_offloads_keeps_an_external_buffer_attached() {
+        let ol_flags = sys::RTE_MBUF_F_EXTERNAL | u64::from(L4_GOOD);
+        let mut raw = sys::rte_mbuf { ol_flags, ..Default::default() };
+        let mut frame = ManuallyDrop::new(Mbuf(NonNull::from(&mut raw)));
+        frame.clear_offloads();
+        assert_eq!(frame.raw().ol_flags, sys::RTE_MBUF_F_EXTERNAL);
     }
 }

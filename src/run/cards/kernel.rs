@@ -20,17 +20,23 @@ const ADDRESS: u16 = 1;
 const NAME: u16 = 3;
 const STATS: u16 = 23;
 const CARRIER: u16 = 33;
+const IFF_UP: u32 = 1;
 /// Bytes of the headers before a message's attributes.
 const HEADERS: usize = 32;
+/// Offsets of `ifi_index` and `ifi_flags` in a message.
+const INDEX_AT: usize = 20;
+const FLAGS_AT: usize = 24;
 /// Places among the 64-bit counters.
 const RX_ERRORS: usize = 4;
 const TX_ERRORS: usize = 5;
 const RX_MISSED: usize = 15;
 
-/// An interface of this network namespace.
+/// An interface of this network namespace. Like a packet socket, it follows the index and not the name.
 #[derive(Debug)]
 pub struct Interface {
     name: String,
+    /// 0 until the first reading.
+    index: u32,
     socket: OwnedFd,
     answer: Vec<u8>,
 }
@@ -52,17 +58,19 @@ impl Interface {
     pub fn new(name: &str) -> io::Result<Interface> {
         let flags = SocketFlags::CLOEXEC;
         let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, None)?;
-        Ok(Interface { name: name.to_owned(), socket, answer: vec![0; 32 << 10] })
+        Ok(Interface { name: name.to_owned(), index: 0, socket, answer: vec![0; 32 << 10] })
     }
 
     /// # Errors
     /// The kernel does not answer, or not as expected.
     pub fn read(&mut self) -> io::Result<Reading> {
-        send(&self.socket, &request(&self.name), SendFlags::empty())?;
+        send(&self.socket, &request(self.index, &self.name), SendFlags::empty())?;
         // The kernel has answered before `send` returns.
         let (_, len) = recv(&self.socket, &mut self.answer[..], RecvFlags::DONTWAIT)?;
         let answer = self.answer.get(..len).unwrap_or_default();
-        parse(answer).unwrap_or_else(|| Err(io::ErrorKind::InvalidData.into()))
+        let reading = parse(answer).unwrap_or_else(|| Err(io::ErrorKind::InvalidData.into()))?;
+        self.index = self.index.max(reading.index);
+        Ok(reading)
     }
 
     /// Mbit/s, if the kernel knows.
@@ -75,14 +83,15 @@ impl Interface {
     }
 }
 
-/// Asks for the interface of that name.
-fn request(name: &str) -> Vec<u8> {
+/// A query for the interface with this index. The kernel uses the name only if the index is 0.
+fn request(index: u32, name: &str) -> Vec<u8> {
     let attribute = 4 + name.len() + 1;
     let len = HEADERS + attribute;
     let mut bytes = Vec::with_capacity(len + 3);
     bytes.extend((len as u32).to_ne_bytes());
     bytes.extend([GET_LINK, REQUEST].map(u16::to_ne_bytes).concat());
     bytes.resize(HEADERS, 0);
+    bytes[INDEX_AT..][..4].copy_from_slice(&index.to_ne_bytes());
     bytes.extend([attribute as u16, NAME].map(u16::to_ne_bytes).concat());
     bytes.extend(name.as_bytes());
     bytes.resize(len.next_multiple_of(4), 0);
@@ -101,13 +110,14 @@ fn parse(message: &[u8]) -> Option<io::Result<Reading>> {
         return Some(if gone { Ok(Reading::default()) } else { Err(errno.into()) });
     }
     let mut rest = message.get(HEADERS..len).filter(|_| kind == NEW_LINK)?;
-    let mut reading = Reading { index: long(20)?, ..Reading::default() };
+    let mut reading = Reading { index: long(INDEX_AT)?, ..Reading::default() };
     while let Some([a, b, c, d]) = rest.first_chunk() {
         let len = usize::from(u16::from_ne_bytes([*a, *b]));
         let value = rest.get(4..len)?;
         match u16::from_ne_bytes([*c, *d]) {
             ADDRESS => reading.mac = value.to_vec(),
-            CARRIER => reading.carrier = *value.first()? != 0,
+            // A macvlan that is down still reports the carrier of its parent.
+            CARRIER => reading.carrier = *value.first()? != 0 && long(FLAGS_AT)? & IFF_UP != 0,
             STATS => {
                 let count = |place: usize| {
                     Some(u64::from_ne_bytes(*value.get(8 * place..)?.first_chunk()?))
@@ -147,7 +157,7 @@ mod tests {
         let mut bytes = vec![0; HEADERS];
         bytes[..4].copy_from_slice(&((HEADERS + attributes.len()) as u32).to_ne_bytes());
         bytes[4..6].copy_from_slice(&NEW_LINK.to_ne_bytes());
-        bytes[20] = 3;
+        (bytes[INDEX_AT], bytes[FLAGS_AT]) = (3, IFF_UP as u8);
         bytes.extend(attributes);
         bytes
     }
@@ -165,6 +175,21 @@ mod tests {
         let mut endless = answer();
         endless[HEADERS] = 0;
         assert!(parse(&endless).is_none(), "an attribute without its own header");
+    }
+
+    #[test]
+    fn interface_that_is_down_has_no_carrier() {
+        let mut down = answer();
+        down[FLAGS_AT] = 0;
+        assert!(!parse(&down).unwrap().unwrap().carrier);
+    }
+
+    #[test]
+    fn renamed_interface_is_found_by_its_index() {
+        let mut lo = Interface::new("lo").unwrap();
+        lo.read().unwrap();
+        lo.name = "former-name".into();
+        assert_eq!(lo.read().unwrap().index, 1);
     }
 
     #[test]

@@ -1,9 +1,8 @@
 //! A port's requested settings, and their adjustment to the device.
 
-use std::ffi::CStr;
-
 use dpdk_sys as sys;
 
+use super::quirks::{Quirks, driver_name};
 use super::{ENOTSUP, LongFrames, OpenPort, try_step};
 use crate::error::PortError;
 use crate::mempool::{Mempool, MempoolConfig};
@@ -111,6 +110,7 @@ impl PortConfig {
 }
 
 /// The settings in effect on a port.
+#[derive(Debug, Clone, Copy)]
 pub(super) struct Configured {
     pub offloads: Offloads,
     pub long: LongFrames,
@@ -134,7 +134,8 @@ pub(super) fn configure(
         let (device, asked) = (device.to_owned(), config.queues);
         return Err(PortError::TooFewQueues { device, asked, max: max_queues });
     }
-    let config = &PortConfig { queues: config.queues.min(max_queues), ..config.clone() };
+    let queues = Quirks::of(&driver_name(info)).queues(config.queues.min(max_queues));
+    let config = &PortConfig { queues, ..config.clone() };
 
     let max_mtu = max_mtu(info);
     if config.device_limits_mtu && u32::from(config.mtu) > max_mtu {
@@ -275,9 +276,7 @@ fn ask_for_long_frames(
 /// The flag that makes ethdev pass VLANs to the device's filter. Only virtio needs it: its filter
 /// is always on if the host has one (virtio 1.1, 5.1.6.5.3). Other devices would begin to filter.
 fn vlan_filter(info: &sys::rte_eth_dev_info) -> u64 {
-    // SAFETY: the driver's name, if there is one, is a C string that lives as long as the driver.
-    let is_virtio = !info.driver_name.is_null()
-        && unsafe { CStr::from_ptr(info.driver_name) }.to_bytes().starts_with(b"net_virtio");
+    let is_virtio = driver_name(info).starts_with("net_virtio");
     // SAFETY: a constant of the shim, never written.
     let flag = unsafe { sys::shim_rx_offload_vlan_filter };
     if is_virtio { info.rx_offload_capa & flag } else { 0 }
@@ -299,6 +298,8 @@ fn rss_key(info: &sys::rte_eth_dev_info, config: &PortConfig) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use std::ffi::CStr;
+
     use super::*;
 
     fn config(offloads: Offloads) -> PortConfig {

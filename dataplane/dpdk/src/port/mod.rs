@@ -4,6 +4,7 @@ mod attach;
 mod config;
 mod long;
 mod queue;
+mod quirks;
 mod socket;
 mod stats;
 mod vlan;
@@ -20,6 +21,7 @@ use crate::error::PortError;
 use crate::mempool::Mempool;
 use crate::{log, system};
 use config::Configured;
+use quirks::{Quirks, driver_name};
 use socket::Interface;
 
 pub use config::{Offloads, PortConfig};
@@ -68,7 +70,7 @@ pub struct Link {
 #[derive(Debug)]
 enum Open {
     Ethdev(Arc<OpenPort>),
-    Kernel(Interface),
+    Kernel(Box<Interface>),
 }
 
 /// The device itself; the last holder closes it.
@@ -136,7 +138,7 @@ impl Port {
         let queues =
             ends.into_iter().map(|ends| QueuePair::of_socket(ends, &configured, pool)).collect();
         let driver = hw_profiles::PACKET_SOCKET.to_owned();
-        Ok(Self::new(Open::Kernel(interface), driver, config, &configured, queues))
+        Ok(Self::new(Open::Kernel(Box::new(interface)), driver, config, &configured, queues))
     }
 
     fn of_ethdev(config: &PortConfig, pool: &Mempool, long: LongFrames) -> Result<Self, PortError> {
@@ -161,8 +163,7 @@ impl Port {
         try_step(device, "start", start)?;
         open.started.store(true, Ordering::SeqCst);
 
-        // SAFETY: the driver's name is a C string that lives as long as the driver.
-        let driver = unsafe { CStr::from_ptr(info.driver_name) }.to_string_lossy().into_owned();
+        let driver = driver_name(&info);
         let queues = (0..configured.queues)
             .map(|index| QueuePair::of_ethdev(&open, index, &configured, pool))
             .collect();
@@ -227,6 +228,23 @@ impl Port {
         self.offloads
     }
 
+    /// Whether the transmit offloads apply to IPv6 as well as to IPv4.
+    pub fn offloads_ipv6(&self) -> bool {
+        !Quirks::of(&self.driver).offloads_ipv4_only
+    }
+
+    /// Moves a packet socket and its queues to a new interface of the same name, if its own was deleted. Returns
+    /// whether it did. The port keeps its MAC address.
+    ///
+    /// # Errors
+    /// The new interface cannot be opened. A later call tries again.
+    pub fn reattach(&mut self) -> Result<bool, PortError> {
+        match &mut self.open {
+            Open::Ethdev(_) => Ok(false),
+            Open::Kernel(interface) => interface.reattach(),
+        }
+    }
+
     /// The device's own address.
     pub fn mac(&self) -> Result<[u8; 6], PortError> {
         let id = match &self.open {
@@ -242,24 +260,24 @@ impl Port {
     /// Receives frames to another address, through a filter if the device has one. A multicast
     /// address enables all multicast.
     pub fn add_mac(&mut self, mac: [u8; 6]) -> Result<MacFilter, PortError> {
-        let id = match &self.open {
+        let id = match &mut self.open {
             Open::Ethdev(open) => open.id,
             Open::Kernel(interface) => {
                 return interface.set_promiscuous(true).map(|()| MacFilter::Promiscuous);
             }
         };
-        let is_group = mac[0] & 1 == 1;
+        let filter = Quirks::of(&self.driver).filter_for(mac);
         let mut address = sys::rte_ether_addr { addr_bytes: mac };
         // SAFETY: the port is open; the address is copied by the call.
         let result = unsafe {
-            if is_group {
-                sys::rte_eth_allmulticast_enable(id)
-            } else {
-                sys::rte_eth_dev_mac_addr_add(id, &mut address, 0)
+            match filter {
+                MacFilter::Exact => sys::rte_eth_dev_mac_addr_add(id, &mut address, 0),
+                MacFilter::AllMulticast => sys::rte_eth_allmulticast_enable(id),
+                MacFilter::Promiscuous => -ENOTSUP,
             }
         };
         if result == 0 {
-            return Ok(if is_group { MacFilter::AllMulticast } else { MacFilter::Exact });
+            return Ok(filter);
         }
         match self.set_promiscuous(true) {
             Ok(()) => Ok(MacFilter::Promiscuous),
@@ -270,7 +288,7 @@ impl Port {
 
     /// Turns promiscuous mode on or off.
     pub fn set_promiscuous(&mut self, on: bool) -> Result<(), PortError> {
-        let id = match &self.open {
+        let id = match &mut self.open {
             Open::Ethdev(open) => open.id,
             Open::Kernel(interface) => return interface.set_promiscuous(on),
         };
@@ -287,7 +305,7 @@ impl Port {
     /// Turns the reception of all multicast on or off. A device without that switch uses
     /// promiscuous mode.
     pub fn set_all_multicast(&mut self, on: bool) -> Result<(), PortError> {
-        let id = match &self.open {
+        let id = match &mut self.open {
             Open::Ethdev(open) => open.id,
             Open::Kernel(interface) => return interface.set_all_multicast(on),
         };
@@ -307,8 +325,10 @@ impl Port {
 
     /// Puts the port into a VLAN, 1 to 4094. This affects the queues that
     /// [`take_queues`](Self::take_queues) has not handed out yet. They tag outgoing frames, and
-    /// deliver only that VLAN's frames, untagged.
+    /// deliver only that VLAN's frames, untagged. Some devices lose their transmit offloads.
     pub fn set_vlan(&mut self, vlan: u16) {
+        self.offloads = Quirks::of(&self.driver).offloads_in_vlan(self.offloads);
+        self.long.send = self.long.send.filter(|_| self.offloads.tx_tcp_checksum);
         let passes = match HOST_FILTERS_VLANS.contains(&self.driver.as_str()) {
             true => self.filter_vlans().and_then(|()| self.add_vlan(vlan)),
             false if self.filters_vlans || matches!(self.open, Open::Kernel(_)) => {
@@ -324,7 +344,7 @@ impl Port {
 
     /// Receives tagged frames of this VLAN, too.
     fn add_vlan(&mut self, vlan: u16) -> Result<(), PortError> {
-        let id = match &self.open {
+        let id = match &mut self.open {
             Open::Ethdev(open) => open.id,
             Open::Kernel(interface) => return interface.set_promiscuous(true),
         };

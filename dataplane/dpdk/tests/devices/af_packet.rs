@@ -1,6 +1,8 @@
 //! `net_af_packet` on one end of a veth, the kernel's UDP at the other.
 
+use std::net::UdpSocket;
 use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
 
 use arrayvec::ArrayVec;
 use dpdk::Mbuf;
@@ -10,6 +12,7 @@ use crate::netns::Namespace;
 use crate::{echo, node};
 
 const CLIENT: &str = "10.99.0.1/24";
+const PATIENCE: Duration = Duration::from_secs(10);
 const SERVER: &str = "10.99.0.2";
 const SERVER_AND_PORT: &str = "10.99.0.2:7";
 
@@ -21,20 +24,16 @@ struct Lab {
 impl Lab {
     fn new(mtu: &str) -> Self {
         let lab = Self { server: Namespace::new("srv"), client: Namespace::new("cli") };
-        lab.server.join("srv0", &lab.client, "cli0", mtu);
-        lab.server.run(&["ip", "link", "set", "srv0", "address", "02:00:00:00:00:02"]);
-        lab.client.run(&["ip", "address", "add", CLIENT, "dev", "cli0"]);
-        lab.client.run(&[
-            "ip",
-            "neigh",
-            "add",
-            SERVER,
-            "lladdr",
-            "02:00:00:00:00:02",
-            "dev",
-            "cli0",
-        ]);
+        lab.connect(mtu);
         lab
+    }
+
+    fn connect(&self, mtu: &str) {
+        const MAC: &str = "02:00:00:00:00:02";
+        self.server.join("srv0", &self.client, "cli0", mtu);
+        self.server.run(&["ip", "link", "set", "srv0", "address", MAC]);
+        self.client.run(&["ip", "address", "add", CLIENT, "dev", "cli0"]);
+        self.client.run(&["ip", "neigh", "add", SERVER, "lladdr", MAC, "dev", "cli0"]);
     }
 
     /// Runs client and server in two processes. Stops the server when the client has finished.
@@ -76,6 +75,62 @@ fn each_worker_serves_the_flows_of_its_own_queue() {
             std::thread::scope(|scope| {
                 scope.spawn(move || echo::serve(eal, &mut node.more_queues[0], never));
                 scope.spawn(move || echo::serve(eal, &mut node.queues, never));
+            });
+        }
+        Some(_) => (0..16).for_each(|_flow| echo::talk(SERVER_AND_PORT, &[100])),
+    }
+}
+
+#[test]
+fn queues_do_not_receive_what_the_host_sends() {
+    if !isolate::is_root() {
+        return;
+    }
+    if isolate::role().is_none() {
+        let lab = Lab::new("1500");
+        lab.server.run(&["ip", "address", "add", "10.99.0.3/24", "dev", "srv0"]);
+        let test = "af_packet::queues_do_not_receive_what_the_host_sends";
+        return Player::start(test, "server", &lab.server.exec()).succeed();
+    }
+    let mut node = node::node_of("af_packet", "srv0", 2, 1500);
+    // The host sends an ARP request for the client, and the reply comes in.
+    UdpSocket::bind("10.99.0.3:0").unwrap().send_to(b"hello", "10.99.0.1:9").unwrap();
+    let (mut frames, deadline) = (ArrayVec::<Mbuf, 32>::new(), Instant::now() + PATIENCE);
+    while !frames.iter().any(|frame| frame.data()[12..14] == [0x08, 0x06]) {
+        assert!(Instant::now() < deadline, "no ARP frame was received");
+        node.queues.rx.receive(&mut frames);
+        node.more_queues[0].rx.receive(&mut frames);
+    }
+    let own = node.port.mac().unwrap();
+    assert!(frames.iter().all(|frame| frame.data()[6..12] != own));
+}
+
+#[test]
+fn queues_follow_an_interface_that_is_recreated() {
+    if !isolate::is_root() {
+        return;
+    }
+    let test = "af_packet::queues_follow_an_interface_that_is_recreated";
+    match isolate::role().as_deref() {
+        None => {
+            let lab = Lab::new("1500");
+            let _server = Player::start(test, "server", &lab.server.exec());
+            Player::start(test, "client", &lab.client.exec()).succeed();
+            lab.server.run(&["ip", "link", "delete", "srv0"]);
+            lab.connect("1500");
+            Player::start(test, "client", &lab.client.exec()).succeed();
+        }
+        Some("server") => {
+            let mut node = node::node_of("af_packet", "srv0", 2, 1500);
+            let (eal, never) = (&node.eal, &AtomicBool::new(false));
+            std::thread::scope(|scope| {
+                scope.spawn(move || echo::serve(eal, &mut node.more_queues[0], never));
+                scope.spawn(move || echo::serve(eal, &mut node.queues, never));
+                loop {
+                    // It can fail while the parent still sets the interface up.
+                    let _retried = node.port.reattach();
+                    std::thread::sleep(Duration::from_millis(20));
+                }
             });
         }
         Some(_) => (0..16).for_each(|_flow| echo::talk(SERVER_AND_PORT, &[100])),

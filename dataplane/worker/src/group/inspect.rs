@@ -96,8 +96,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
             self.replica.presence.conflict.as_ref().and_then(|conflict| conflict.rival(now_us));
         let Ports { lan, links, .. } = &io.ports;
         let mut counters = io.counters;
-        counters.drop_vlan +=
-            [lan].into_iter().chain(links).map(|port| port.nic.foreign_frames()).sum::<u64>();
+        [lan].into_iter().chain(links).for_each(|port| port.nic.add_drops(&mut counters));
         let group = self.replica.presence.group;
         let (counters, events_lost) =
             if group == 0 { (counters, io.events.lost()) } else { Default::default() };

@@ -205,6 +205,8 @@ fn send<N: Nic>(port: &mut Port<N>, parts: &[&[u8]], counters: &mut Counters) ->
     let whole = parts.iter().all(|part| frame.append(part));
     if whole {
         port.push(frame, counters);
+    } else {
+        counters.drop_too_long += 1;
     }
     whole
 }

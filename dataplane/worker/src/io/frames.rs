@@ -19,7 +19,7 @@ pub fn plain_frame<N: Nic, const WORDS: usize>(
     address: impl FnOnce(&mut [u8; ethernet::HEADER_LEN]),
 ) -> Option<N::Frame> {
     let [first, second] = packet.payload;
-    let offloads = nic.offloads();
+    let offloads = nic.offloads().for_ip_header(PlainHeader::<WORDS>::IP_LEN);
     let mut frame = nic.allocate()?;
     let len = ethernet::HEADER_LEN + PlainHeader::<WORDS>::LEN + first.len() + second.len();
     let (link, room) = frame.grow(len)?.split_first_chunk_mut::<{ ethernet::HEADER_LEN }>()?;
@@ -54,7 +54,8 @@ pub fn segment_frame<N: Nic>(
     packet: &Outgoing<'_>,
     macs: (Mac, Mac),
 ) -> Option<N::Frame> {
-    fill(nic.allocate()?, nic.offloads(), packet, macs, None)
+    let offloads = nic.offloads().for_ip_header(packet.ip_header_len.into());
+    fill(nic.allocate()?, offloads, packet, macs, None)
 }
 
 /// The same for a long segment. `None`: the card will not cut it, so the caller has to.
@@ -65,10 +66,11 @@ pub fn long_frame<N: Nic>(
     macs: (Mac, Mac),
     mss: u16,
 ) -> Option<N::Frame> {
-    if !cuts(nic.offloads(), mss) {
+    let offloads = nic.offloads().for_ip_header(packet.ip_header_len.into());
+    if !cuts(offloads, mss) {
         return None;
     }
-    fill(nic.allocate_long()?, nic.offloads(), packet, macs, Some(mss))
+    fill(nic.allocate_long()?, offloads, packet, macs, Some(mss))
 }
 
 /// Whether the card cuts long segments into those of this size.

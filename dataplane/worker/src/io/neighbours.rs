@@ -271,9 +271,11 @@ impl<F> Neighbours<F> {
         }
     }
 
-    /// Drops those packets that wait for a neighbour and that `keep` does not want.
-    pub fn keep_waiting(&mut self, mut keep: impl FnMut(&F) -> bool) {
+    /// Drops the waiting packets that `keep` rejects, and returns their number.
+    pub fn keep_waiting(&mut self, mut keep: impl FnMut(&F) -> bool) -> usize {
+        let before = self.waiting.len();
         self.waiting.retain(|waits| keep(&waits.packet));
+        before - self.waiting.len()
     }
 
     /// When [`Neighbours::poll`] has something to do next.

@@ -253,6 +253,8 @@ impl<N: Nic> Port<N> {
         let header = ethernet::Header { destination, source, ethertype };
         if frame.append(&header.to_bytes()) && frame.append(packet) {
             self.push(frame, counters);
+        } else {
+            counters.drop_too_long += 1;
         }
         true
     }
@@ -304,6 +306,7 @@ impl<N: Nic> Port<N> {
         let Some(own) = self.net.address_beside(destination) else { return false };
         let source = own.address;
         if most > self.max_datagram(to.peer) {
+            counters.drop_too_long += 1;
             return false;
         }
         let Some(mut frame) = self.nic.allocate() else {
@@ -313,6 +316,7 @@ impl<N: Nic> Port<N> {
         let mut header = [0; MAX_DATAGRAM_HEADER_LEN];
         let header = &mut header[..ethernet::HEADER_LEN + ip_header_len(source) + udp::HEADER_LEN];
         if !frame.append(header) || !fill(&mut frame) {
+            counters.drop_too_long += 1;
             return false;
         }
         let payload = &frame.bytes()[header.len()..];
@@ -391,8 +395,8 @@ impl<N: Nic> Port<N> {
 
     /// Drops the waiting frames of a group, which this node may not send for any more. `None`, or the only group: those
     /// of all groups and of checks.
-    pub fn forget_service(&mut self, group: Option<u8>) {
-        let local = &self.local;
+    pub fn forget_service(&mut self, group: Option<u8>, counters: &mut Counters) {
+        let (local, before) = (&self.local, self.waiting());
         let is_other = |frame: &N::Frame| match group.filter(|_| local.layout.groups > 1) {
             // Dispatched and directly forwarded frames carry a client's address, and would draw the VMAC back here.
             Some(group) if frame.bytes()[6..12] == local.layout.vmac(local.vmac, group).0 => false,
@@ -402,7 +406,8 @@ impl<N: Nic> Port<N> {
         self.queue.retain(is_other);
         self.refused = self.burst[..self.refused].iter().filter(|frame| is_other(frame)).count();
         self.burst.retain(|frame| is_other(frame));
-        self.neighbours.keep_waiting(is_other);
+        let unresolved = self.neighbours.keep_waiting(is_other);
+        counters.drop_role_ended += (before - self.waiting() + unresolved) as u64;
     }
 
     /// Whether frames of this group wait for the card. The only group counts all frames as its own.

@@ -5,6 +5,7 @@ use dpdk::{ChecksumStatus, Mbuf, Mempool, QueuePair};
 use engine::wire::ethernet::Mac;
 
 use super::{BURST, Frame, Nic, Offloads, RxChecksum, TxChecksum};
+use crate::counters::Counters;
 
 /// One queue pair of a port, or none of a port that has fewer than there are workers, and the
 /// pool that its frames come from.
@@ -27,6 +28,7 @@ impl DpdkNic {
             tx_ipv4_checksum: has.tx_ipv4_checksum,
             tx_tcp_checksum: has.tx_tcp_checksum,
             tso: long.is_some(),
+            ipv4_only: !port.offloads_ipv6(),
         };
         DpdkNic { queues, pool, long, mac, mtu: port.mtu(), offloads }
     }
@@ -51,8 +53,11 @@ impl Nic for DpdkNic {
         self.queues.is_some()
     }
 
-    fn foreign_frames(&self) -> u64 {
-        self.queues.as_ref().map_or(0, |queues| queues.rx.foreign_frames())
+    fn add_drops(&self, counters: &mut Counters) {
+        let Some(QueuePair { rx, tx }) = &self.queues else { return };
+        counters.drop_vlan += rx.foreign_frames();
+        counters.drop_too_long += rx.counters().chains_dropped + tx.counters().too_long;
+        counters.drop_nic_refused += tx.counters().refused;
     }
 
     #[inline]

@@ -123,6 +123,8 @@ pub struct MemoryNic {
     mac: Mac,
     mtu: u16,
     has_queues: bool,
+    /// What it claims to do. It cannot send a frame that requests an offload.
+    pub offloads: Offloads,
 }
 
 impl MemoryNic {
@@ -130,7 +132,8 @@ impl MemoryNic {
     #[must_use]
     pub fn new(mac: Mac, mtu: u16) -> (MemoryNic, Wire) {
         let wire = Wire { queues: Arc::default() };
-        (MemoryNic { wire: wire.clone(), mac, mtu, has_queues: true }, wire)
+        let offloads = Offloads::default();
+        (MemoryNic { wire: wire.clone(), mac, mtu, has_queues: true, offloads }, wire)
     }
 
     /// A share of the same card for a worker for which it has no queues.
@@ -152,7 +155,7 @@ impl Nic for MemoryNic {
     }
 
     fn offloads(&self) -> Offloads {
-        Offloads::default()
+        self.offloads
     }
 
     fn has_queues(&self) -> bool {

@@ -7,6 +7,9 @@ pub mod memory;
 
 use arrayvec::ArrayVec;
 use engine::wire::ethernet::Mac;
+use engine::wire::ipv6;
+
+use crate::counters::Counters;
 
 /// Frames that move in one call, in either direction. Drivers are at their best with 32.
 pub const BURST: usize = 32;
@@ -19,7 +22,7 @@ pub enum RxChecksum {
     Unknown,
     /// Looked at and right.
     Good,
-    /// Looked at and wrong.
+    /// Reported as wrong. Software verifies it: the 82599 reports this for UDP without a checksum.
     Bad,
 }
 
@@ -32,6 +35,17 @@ pub struct Offloads {
     pub tx_tcp_checksum: bool,
     /// Cutting a long segment into those of the wire. Only with `tx_tcp_checksum`.
     pub tso: bool,
+    /// None of these works for IPv6.
+    pub ipv4_only: bool,
+}
+
+impl Offloads {
+    /// The offloads for a packet with an IP header of this length.
+    #[inline(always)]
+    #[must_use]
+    pub fn for_ip_header(self, ip_len: usize) -> Offloads {
+        if self.ipv4_only && ip_len == ipv6::HEADER_LEN { Offloads::default() } else { self }
+    }
 }
 
 /// Which checksums the card shall fill in for one frame, and where they are.
@@ -99,10 +113,8 @@ pub trait Nic {
     /// Whether this share has queues of its own. Without, it only allocates: another worker
     /// receives and transmits for it.
     fn has_queues(&self) -> bool;
-    /// Frames that it received and dropped since they were not of the port's VLAN.
-    fn foreign_frames(&self) -> u64 {
-        0
-    }
+    /// Adds the frames that its queues have dropped.
+    fn add_drops(&self, _counters: &mut Counters) {}
     /// Receives what is there, as far as `into` has room.
     fn receive(&mut self, into: &mut ArrayVec<Self::Frame, BURST>);
     /// An empty frame; nothing when the pool is exhausted.

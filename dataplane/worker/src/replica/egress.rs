@@ -43,7 +43,7 @@ impl<F: Frame> Held<F> {
             edit::set_clock(header, ip_len, clock);
         }
         // A checksum that the card finishes covers neither field yet.
-        if !offloads.tx_tcp_checksum {
+        if !offloads.for_ip_header(ip_len).tx_tcp_checksum {
             edit::clear_checksums(header, ip_len);
             checksum::finish_tcp(header, ip_len, &[payload]);
         }

@@ -35,7 +35,7 @@ impl<N: Nic> Replica<N> {
         self.blocked = true;
         // A card without a cable takes nothing: what waits for it is lost as on the wire.
         if self.directive.probe_lan {
-            io.ports.lan.forget_service(Some(self.presence.group));
+            io.ports.lan.forget_service(Some(self.presence.group), &mut io.counters);
         }
         self.transfer_some(now_us, io);
         self.end_batch(io);

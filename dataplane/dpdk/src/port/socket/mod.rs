@@ -4,27 +4,28 @@
 //! (`PACKET_VNET_HDR`), by which long segments and partial checksums pass in both directions. DPDK's `net_af_packet`
 //! has none.
 
+mod interface;
 mod receive;
 mod send;
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use libc::{SOL_PACKET, SOL_SOCKET, c_int};
 
 use super::config::Configured;
-use super::{Link, LongFrames, Offloads, PortConfig, Stats};
-use crate::error::PortError;
-use crate::mempool::Mempool;
-use crate::system;
+use super::{LongFrames, Offloads, PortConfig};
+pub(super) use interface::Interface;
 pub(super) use receive::Receiver;
 pub(super) use send::Sender;
 
 /// Bytes that may wait in the kernel: long frames to be received, and frames to be sent.
 const RECEIVE_BUFFER: c_int = 8 << 20;
 const SEND_BUFFER: c_int = 512 << 10;
+/// From linux/if_packet.h. Kernels before 6.2 accept the flag and ignore it.
+const PACKET_FANOUT_FLAG_IGNORE_OUTGOING: u32 = 0x4000;
 
 /// `struct virtio_net_hdr`, in the machine's byte order (virtio 1.1, 5.1.6).
 #[derive(Debug, Clone, Copy, Default)]
@@ -45,23 +46,24 @@ impl VnetHeader {
     const GSO_TCPV6: u8 = 4;
 }
 
-/// The sockets of one interface.
-#[derive(Debug)]
-pub(super) struct Interface {
-    name: String,
-    index: c_int,
-    pub mac: [u8; 6],
-    /// At least one.
-    sockets: Vec<Arc<Socket>>,
-}
-
-/// One socket and its counters, as in [`Stats`].
+/// One socket of a queue pair.
 #[derive(Debug)]
 struct Socket {
     fd: OwnedFd,
-    counts: Counts,
+    counts: Arc<Counts>,
+    /// Set when the interface has been replaced. A socket in a fanout group cannot be bound again.
+    successor: OnceLock<Successor>,
 }
 
+/// The socket that a queue pair moves to.
+#[derive(Debug)]
+struct Successor {
+    socket: Arc<Socket>,
+    /// Taken once, by the receive queue.
+    receiver: Mutex<Option<Receiver>>,
+}
+
+/// The counters of a queue pair, as in [`Stats`](super::Stats).
 #[derive(Debug, Default)]
 struct Counts {
     rx_packets: AtomicU64,
@@ -88,131 +90,13 @@ pub(super) fn configure(config: &PortConfig, long: LongFrames) -> Configured {
     }
 }
 
-impl Interface {
-    /// Opens the interface that the option `iface` names, and raises its MTU if that is too small.
-    pub fn open(
-        config: &PortConfig,
-        pool: &Mempool,
-        configured: &Configured,
-    ) -> Result<(Interface, Vec<(Receiver, Sender)>), PortError> {
-        let name = config.option("iface").unwrap_or_default();
-        let ask = |question| {
-            let missing = || PortError::NoSuchInterface { interface: name.to_owned() };
-            system::ask_interface(name, question).ok_or_else(missing)
-        };
-        let (index, address, mut mtu) =
-            (ask(libc::SIOCGIFINDEX)?, ask(libc::SIOCGIFHWADDR)?, ask(libc::SIOCGIFMTU)?);
-        // SAFETY: each field is the one that its ioctl fills in.
-        let (index, address, is_narrow) = unsafe {
-            let is_narrow = mtu.ifr_ifru.ifru_mtu < config.mtu.into();
-            (index.ifr_ifru.ifru_ifindex, address.ifr_ifru.ifru_hwaddr.sa_data, is_narrow)
-        };
-        let mac = std::array::from_fn(|at| address[at].to_ne_bytes()[0]);
-        let mut interface = Interface { name: name.to_owned(), index, mac, sockets: Vec::new() };
-        let mut ends = Vec::new();
-        for _ in 0..configured.queues {
-            let socket = Arc::new(interface.step("opening a packet socket", Socket::new())?);
-            let receiver = Receiver::new(&socket, config, pool, configured);
-            let receiver =
-                interface.step("making a receive ring of framecnt times framesz", receiver)?;
-            interface.step("binding a packet socket", socket.bind(index))?;
-            if configured.queues > 1 {
-                interface
-                    .step("spreading flows over queues", socket.join(interface.sockets.first()))?;
-            }
-            ends.push((receiver, Sender(Arc::clone(&socket))));
-            interface.sockets.push(socket);
-        }
-        if is_narrow {
-            mtu.ifr_ifru.ifru_mtu = config.mtu.into();
-            // SAFETY: the call reads a request with the interface's name and an MTU.
-            let result = unsafe { libc::ioctl(interface.sockets[0].raw(), libc::SIOCSIFMTU, &mtu) };
-            interface.step("setting the MTU", checked(result))?;
-        }
-        Ok((interface, ends))
-    }
-
-    pub fn set_promiscuous(&self, on: bool) -> Result<(), PortError> {
-        self.step("promiscuous mode", self.set_membership(libc::PACKET_MR_PROMISC, on))
-    }
-
-    pub fn set_all_multicast(&self, on: bool) -> Result<(), PortError> {
-        self.step("all-multicast mode", self.set_membership(libc::PACKET_MR_ALLMULTI, on))
-    }
-
-    /// The kernel drops a membership when the process ends, even by a crash.
-    fn set_membership(&self, kind: c_int, on: bool) -> io::Result<()> {
-        let request = libc::packet_mreq {
-            mr_ifindex: self.index,
-            mr_type: kind as u16,
-            mr_alen: 0,
-            mr_address: [0; 8],
-        };
-        // The kernel counts how often a membership was added.
-        self.sockets[0].set(SOL_PACKET, libc::PACKET_DROP_MEMBERSHIP, &request)?;
-        if on {
-            self.sockets[0].set(SOL_PACKET, libc::PACKET_ADD_MEMBERSHIP, &request)
-        } else {
-            Ok(())
-        }
-    }
-
-    pub fn link(&self) -> Link {
-        Link { up: !system::interface_is_down(&self.name), speed_mbps: 0 }
-    }
-
-    pub fn stats(&self) -> Stats {
-        let mut sum = Stats::default();
-        for socket in &self.sockets {
-            let counts = &socket.counts;
-            // Frames and drops since the last call.
-            let [_, drops] = socket.get(libc::PACKET_STATISTICS).unwrap_or_default();
-            counts.rx_missed.fetch_add(drops.into(), Relaxed);
-            sum.rx_packets += counts.rx_packets.load(Relaxed);
-            sum.rx_bytes += counts.rx_bytes.load(Relaxed);
-            sum.rx_missed += counts.rx_missed.load(Relaxed);
-            sum.rx_no_mbuf += counts.rx_no_mbuf.load(Relaxed);
-            sum.tx_packets += counts.tx_packets.load(Relaxed);
-            sum.tx_bytes += counts.tx_bytes.load(Relaxed);
-            sum.tx_errors += counts.tx_errors.load(Relaxed);
-        }
-        sum
-    }
-
-    /// The same counters under DPDK's generic names.
-    pub fn xstats(&self) -> Vec<(String, u64)> {
-        let stats = self.stats();
-        let named = [
-            ("rx_good_packets", stats.rx_packets),
-            ("tx_good_packets", stats.tx_packets),
-            ("rx_good_bytes", stats.rx_bytes),
-            ("tx_good_bytes", stats.tx_bytes),
-            ("rx_missed_errors", stats.rx_missed),
-            ("rx_errors", stats.rx_errors),
-            ("tx_errors", stats.tx_errors),
-            ("rx_mbuf_allocation_errors", stats.rx_no_mbuf),
-        ];
-        named.map(|(name, count)| (name.to_owned(), count)).into()
-    }
-
-    fn step<T>(&self, step: &'static str, result: io::Result<T>) -> Result<T, PortError> {
-        result.map_err(|error| {
-            let (device, reason) = (self.name.clone(), error.to_string());
-            match error.kind() {
-                io::ErrorKind::PermissionDenied => PortError::NotPermitted { device, log: reason },
-                _ => PortError::Refused { device, step, reason, log: String::new() },
-            }
-        })
-    }
-}
-
 impl Socket {
     /// It receives nothing until it is bound.
-    fn new() -> io::Result<Socket> {
+    fn new(counts: Arc<Counts>) -> io::Result<Socket> {
         let kind = libc::SOCK_RAW | libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
         // SAFETY: the descriptor is new, and so ours alone.
         let fd = unsafe { OwnedFd::from_raw_fd(checked(libc::socket(libc::AF_PACKET, kind, 0))?) };
-        let socket = Socket { fd, counts: Counts::default() };
+        let socket = Socket { fd, counts, successor: OnceLock::new() };
         socket.set(SOL_PACKET, libc::PACKET_VNET_HDR, &1)?;
         socket.set(SOL_PACKET, libc::PACKET_IGNORE_OUTGOING, &1)?;
         for (forced, within_limit, bytes) in [
@@ -241,13 +125,49 @@ impl Socket {
         .map(drop)
     }
 
+    /// False once its interface has been deleted or moved to another namespace.
+    fn is_bound(&self) -> bool {
+        // SAFETY: zeros are a valid address, and the call writes at most `len` bytes.
+        unsafe {
+            let mut address: libc::sockaddr_ll = std::mem::zeroed();
+            let mut len = size_of_val(&address) as u32;
+            libc::getsockname(self.raw(), (&raw mut address).cast(), &mut len) != 0
+                || address.sll_ifindex > 0
+        }
+    }
+
+    /// Adds the frames that the kernel has dropped since the last call.
+    fn count_kernel_drops(&self) {
+        let [_frames, drops] = self.get(libc::PACKET_STATISTICS).unwrap_or_default();
+        self.counts.rx_missed.fetch_add(drops.into(), Relaxed);
+    }
+
     /// Joins the fanout group of `first`, which spreads frames by flow, or starts a group.
     fn join(&self, first: Option<&Arc<Socket>>) -> io::Result<()> {
         let [group] = match first {
             Some(first) => first.get(libc::PACKET_FANOUT)?.map(|group| group & 0xffff),
             None => [libc::PACKET_FANOUT_FLAG_UNIQUEID << 16],
         };
-        self.set(SOL_PACKET, libc::PACKET_FANOUT, &(group | libc::PACKET_FANOUT_HASH << 16))
+        // `PACKET_IGNORE_OUTGOING` has no effect in a group. The filter works on all kernels, and the flag also saves
+        // a clone of each frame.
+        self.filter_outgoing()?;
+        let kind = libc::PACKET_FANOUT_HASH | PACKET_FANOUT_FLAG_IGNORE_OUTGOING;
+        self.set(SOL_PACKET, libc::PACKET_FANOUT, &(group | kind << 16))
+    }
+
+    /// Drops the frames that the host sends on the interface.
+    fn filter_outgoing(&self) -> io::Result<()> {
+        use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W};
+        let op = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
+        let packet_type = (libc::SKF_AD_OFF + libc::SKF_AD_PKTTYPE).cast_unsigned();
+        let mut ops = [
+            op(BPF_LD | BPF_W | BPF_ABS, 0, packet_type),
+            op(BPF_JMP | BPF_JEQ | BPF_K, 1, libc::PACKET_OUTGOING.into()),
+            op(BPF_RET | BPF_K, 0, 0),
+            op(BPF_RET | BPF_K, 0, u32::MAX),
+        ];
+        let program = libc::sock_fprog { len: ops.len() as u16, filter: ops.as_mut_ptr() };
+        self.set(SOL_SOCKET, libc::SO_ATTACH_FILTER, &program)
     }
 
     fn set<T>(&self, level: c_int, option: c_int, value: &T) -> io::Result<()> {

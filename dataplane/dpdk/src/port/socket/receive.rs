@@ -116,6 +116,16 @@ impl Receiver {
         if bytes > 0 {
             self.socket.counts.rx_packets.fetch_add((into.len() - before) as u64, Relaxed);
             self.socket.counts.rx_bytes.fetch_add(bytes as u64, Relaxed);
+        } else if self.socket.successor.get().is_some() {
+            self.move_to_successor();
+        }
+    }
+
+    #[cold]
+    fn move_to_successor(&mut self) {
+        let successor = self.socket.successor.get();
+        if let Some(next) = successor.and_then(|it| it.receiver.lock().ok()?.take()) {
+            *self = next;
         }
     }
 
@@ -145,8 +155,11 @@ impl Receiver {
             frame.note_reception(good, partial, (vnet.gso_type != 0).then_some(vnet.gso_size));
         }
         // The kernel has taken the tag off.
-        (!has(libc::TP_STATUS_VLAN_VALID) || vlan::insert(&mut frame, header.tp_vlan_tci))
-            .then_some(frame)
+        if has(libc::TP_STATUS_VLAN_VALID) && !vlan::insert(&mut frame, header.tp_vlan_tci) {
+            self.socket.counts.rx_missed.fetch_add(1, Relaxed);
+            return None;
+        }
+        Some(frame)
     }
 
     /// Reads the first frame of the socket's queue into `room`. Returns the number of bytes copied.

@@ -20,6 +20,9 @@ impl Sender {
     /// Sends frames from the front while the kernel has room. Returns their number.
     #[inline(never)]
     pub fn send<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) -> usize {
+        if let Some(successor) = self.0.successor.get() {
+            self.0 = Arc::clone(&successor.socket);
+        }
         let mut headers: ArrayVec<VnetHeader, N> = frames.iter().map(header).collect();
         let both = headers.iter_mut().zip(frames.iter_mut());
         let mut parts: ArrayVec<_, N> =

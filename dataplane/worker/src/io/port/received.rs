@@ -24,14 +24,20 @@ impl<N: Nic> Port<N> {
         counters: &mut Counters,
     ) {
         frame.bytes_mut()[6..12].copy_from_slice(&source.0);
-        if frame.is_unfinished() {
+        if frame.is_unfinished() || self.exceeds_mtu(&frame) {
             return self.finish(now_us, frame, source, to, counters);
         }
         frame.reuse();
         self.send_ip(now_us, frame, to, counters);
     }
 
-    /// Its data is known to be right, so its checksums are made anew.
+    /// A LAN with jumbo frames can deliver more than `cluster.mtu`.
+    #[inline(always)]
+    fn exceeds_mtu(&self, frame: &N::Frame) -> bool {
+        frame.bytes().len() > ethernet::HEADER_LEN + usize::from(self.nic.mtu())
+    }
+
+    /// Computes a frame's checksums again, and splits it if it exceeds the MTU.
     #[inline(never)]
     fn finish(
         &mut self,
@@ -41,14 +47,18 @@ impl<N: Nic> Port<N> {
         to: Addr,
         counters: &mut Counters,
     ) {
-        let Some((ip_len, headers_len, len)) = layout(&frame.bytes()[ethernet::HEADER_LEN..])
+        // New checksums must not hide damage.
+        let checks = if frame.is_unfinished() { Checksums::Trusted } else { Checksums::Verify };
+        let Some((ip_len, headers_len, len)) =
+            layout(&frame.bytes()[ethernet::HEADER_LEN..], checks)
         else {
             counters.drop_malformed += 1;
             return;
         };
-        let (offloads, payload_len) = (self.nic.offloads(), (len - headers_len) as u16);
-        let most = self.nic.mtu() - headers_len as u16;
-        let mss = frame.rx_mss().map(|mss| mss.clamp(1, most)).filter(|mss| payload_len > *mss);
+        let offloads = self.nic.offloads().for_ip_header(ip_len);
+        let (payload_len, most) = ((len - headers_len) as u16, self.nic.mtu() - headers_len as u16);
+        let mss = frame.rx_mss().map_or(most, |mss| mss.clamp(1, most));
+        let mss = Some(mss).filter(|mss| payload_len > *mss);
         frame.reuse();
         frame.truncate(ethernet::HEADER_LEN + len);
         let (header, payload) = frame.bytes_mut()[ethernet::HEADER_LEN..].split_at_mut(headers_len);
@@ -78,8 +88,8 @@ impl<N: Nic> Port<N> {
 
 /// Bytes of a segment's IP header, of both headers, and of the whole packet. `None`: it is no segment, or has IP
 /// options or extension headers, which cards do not know of.
-fn layout(packet: &[u8]) -> Option<(usize, usize, usize)> {
-    let segment = Segment::parse(packet, Checksums::Trusted).ok()?;
+fn layout(packet: &[u8], checks: Checksums) -> Option<(usize, usize, usize)> {
+    let segment = Segment::parse(packet, checks).ok()?;
     let (ip_len, tcp_len) = edit::header_lens(packet);
     let is_bare = if ip_len == ipv6::HEADER_LEN {
         packet[6] == ipv6::PROTOCOL_TCP

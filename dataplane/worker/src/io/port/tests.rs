@@ -1,11 +1,16 @@
 use std::net::Ipv4Addr;
 
-use engine::wire::ndp;
+use engine::addr::{Endpoint, Flow};
+use engine::seq::SeqNumber;
+use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader};
+use engine::wire::tcp::{Flags, Options};
+use engine::wire::{Checksums, checksum, ndp};
 use replication::Path;
 
 use super::*;
 use crate::config::AddressConfig;
-use crate::nic::memory::{MemoryNic, Wire};
+use crate::nic::Offloads;
+use crate::nic::memory::{MemoryFrame, MemoryNic, Wire};
 
 const OWN: Mac = Mac([2, 0, 0, 0, 0, 1]);
 const CLIENT: Addr = Addr::from_ipv4_octets([10, 77, 0, 9]);
@@ -130,8 +135,69 @@ fn what_waits_for_a_neighbour_is_forgotten_with_the_rest() {
     wait_for(&mut port, NODE, CLIENT);
     send(&mut port, NODE, ipv4::PROTOCOL_TCP, CLIENT);
     port.burst.clear();
-    port.forget_service(None);
+    let mut counters = Counters::default();
+    port.forget_service(None, &mut counters);
+    assert_eq!(counters.drop_role_ended, 2);
     port.learn(1, CLIENT, Mac([2, 0, 0, 0, 0, 9]), &mut Counters::default());
     let sources: Vec<_> = port.burst.iter().map(|frame| frame.bytes()[26..30].to_vec()).collect();
     assert_eq!(sources, [NODE]);
+}
+
+/// A received frame with a valid segment from `from` to itself.
+fn received(from: Addr, payload: &[u8]) -> MemoryFrame {
+    let flow = Flow { local: Endpoint::new(from, 1), remote: Endpoint::new(from, 2) };
+    let (seq, ack, options) = (SeqNumber(1), SeqNumber(2), Options::default());
+    let header = SegmentHeader { flow, seq, ack, flags: Flags::ACK, window: 9, options };
+    let mut bytes = [0; MAX_HEADER_LEN];
+    let len = header.emit(payload.len() as u16, &mut bytes);
+    checksum::finish_tcp(&mut bytes[..len], ip_header_len(from), &[payload]);
+    MemoryFrame::new([&[0; ethernet::HEADER_LEN], &bytes[..len], payload].concat(), 1 << 16, ())
+}
+
+/// Forwards a frame to a known neighbor, and returns what is queued for the NIC.
+fn forwarded(port: &mut Port<MemoryNic>, frame: MemoryFrame) -> (Vec<MemoryFrame>, Counters) {
+    let mut counters = Counters::default();
+    port.learn(0, CLIENT, Mac([2, 0, 0, 0, 0, 9]), &mut counters);
+    port.send_on(0, frame, OWN, CLIENT, &mut counters);
+    (port.burst.drain(..).collect(), counters)
+}
+
+fn verified_payload(frame: &MemoryFrame) -> &[u8] {
+    let packet = &frame.bytes[ethernet::HEADER_LEN..];
+    Segment::parse(packet, Checksums::Verify).expect("its checksums are valid").payload
+}
+
+#[test]
+fn jumbo_frame_is_split_unless_it_is_damaged() {
+    let (mut port, _wire) = port();
+    let data: Vec<u8> = (0..5000).map(|at| at as u8).collect();
+    let (frames, _) = forwarded(&mut port, received(CLIENT, &data));
+    assert!(frames.iter().all(|frame| frame.bytes.len() <= 1514));
+    assert_eq!(frames.iter().map(verified_payload).collect::<Vec<_>>().concat(), data);
+
+    let mut damaged = received(CLIENT, &data);
+    damaged.bytes[4000] ^= 1;
+    let (frames, counters) = forwarded(&mut port, damaged);
+    assert_eq!((frames.len(), counters.drop_malformed), (0, 1));
+}
+
+/// `ena` refuses an IPv6 frame that requests a checksum or segmentation.
+#[test]
+fn nic_with_offloads_for_ipv4_only_gets_finished_ipv6_frames() {
+    let (mut port, _wire) = port();
+    port.nic.offloads =
+        Offloads { tx_ipv4_checksum: true, tx_tcp_checksum: true, tso: true, ipv4_only: true };
+    let merged = |from| {
+        let mut frame = received(from, &[7; 3000]);
+        frame.mss = Some(1000);
+        frame
+    };
+    let (frames, _) = forwarded(&mut port, merged("fd77::9".parse().unwrap()));
+    assert_eq!(frames.len(), 3);
+    assert!(
+        frames.iter().all(|frame| frame.work.is_none() && verified_payload(frame) == [7; 1000])
+    );
+
+    let (frames, _) = forwarded(&mut port, merged(CLIENT));
+    assert!(matches!(&frames[..], [one] if one.work.is_some_and(|work| work.mss == Some(1000))));
 }

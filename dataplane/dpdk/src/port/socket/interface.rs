@@ -1,0 +1,180 @@
+//! The packet sockets of one kernel interface, and their move to a new interface when that one is recreated.
+
+use std::io;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+
+use libc::{SOL_PACKET, c_int};
+
+use super::{Configured, Counts, Receiver, Sender, Socket, Successor, checked};
+use crate::error::PortError;
+use crate::mempool::Mempool;
+use crate::port::{Link, PortConfig, Stats};
+use crate::system;
+
+#[derive(Debug)]
+pub(in crate::port) struct Interface {
+    name: String,
+    index: c_int,
+    pub mac: [u8; 6],
+    /// At least one.
+    sockets: Vec<Arc<Socket>>,
+    /// What a new interface is opened with.
+    config: PortConfig,
+    pool: Mempool,
+    configured: Configured,
+}
+
+type Ends = Vec<(Receiver, Sender)>;
+
+impl Interface {
+    /// Opens the interface that the option `iface` names, and raises its MTU if that is too small.
+    pub fn open(
+        config: &PortConfig,
+        pool: &Mempool,
+        configured: &Configured,
+    ) -> Result<(Interface, Ends), PortError> {
+        Self::open_counting(
+            config,
+            pool,
+            configured,
+            (0..configured.queues).map(|_| Arc::default()),
+        )
+    }
+
+    fn open_counting(
+        config: &PortConfig,
+        pool: &Mempool,
+        configured: &Configured,
+        counts: impl Iterator<Item = Arc<Counts>>,
+    ) -> Result<(Interface, Ends), PortError> {
+        let name = config.option("iface").unwrap_or_default();
+        let ask = |question| {
+            let missing = || PortError::NoSuchInterface { interface: name.to_owned() };
+            system::ask_interface(name, question).ok_or_else(missing)
+        };
+        let (index, address, mut mtu) =
+            (ask(libc::SIOCGIFINDEX)?, ask(libc::SIOCGIFHWADDR)?, ask(libc::SIOCGIFMTU)?);
+        // SAFETY: each field is the one that its ioctl fills in.
+        let (index, address, is_narrow) = unsafe {
+            let is_narrow = mtu.ifr_ifru.ifru_mtu < config.mtu.into();
+            (index.ifr_ifru.ifru_ifindex, address.ifr_ifru.ifru_hwaddr.sa_data, is_narrow)
+        };
+        let mac = std::array::from_fn(|at| address[at].to_ne_bytes()[0]);
+        let (mut sockets, mut ends) = (Vec::new(), Vec::new());
+        for counts in counts {
+            let socket = Arc::new(step(name, "opening a packet socket", Socket::new(counts))?);
+            let receiver = Receiver::new(&socket, config, pool, configured);
+            let receiver = step(name, "making a receive ring of framecnt times framesz", receiver)?;
+            step(name, "binding a packet socket", socket.bind(index))?;
+            if configured.queues > 1 {
+                step(name, "spreading flows over queues", socket.join(sockets.first()))?;
+            }
+            ends.push((receiver, Sender(Arc::clone(&socket))));
+            sockets.push(socket);
+        }
+        if is_narrow {
+            mtu.ifr_ifru.ifru_mtu = config.mtu.into();
+            // SAFETY: the call reads a request with the interface's name and an MTU.
+            let result = unsafe { libc::ioctl(sockets[0].raw(), libc::SIOCSIFMTU, &mtu) };
+            step(name, "setting the MTU", checked(result))?;
+        }
+        let (name, config, pool, configured) =
+            (name.to_owned(), config.clone(), *pool, *configured);
+        Ok((Interface { name, index, mac, sockets, config, pool, configured }, ends))
+    }
+
+    /// See [`Port::reattach`](crate::Port::reattach).
+    pub fn reattach(&mut self) -> Result<bool, PortError> {
+        if self.sockets[0].is_bound() || !system::interface_exists(&self.name) {
+            return Ok(false);
+        }
+        let counts = self.sockets.iter().map(|socket| Arc::clone(&socket.counts));
+        let (mut new, ends) =
+            Self::open_counting(&self.config, &self.pool, &self.configured, counts)?;
+        new.set_all_multicast(self.config.all_multicast)?;
+        // The peers know the old address, which the new interface may filter out.
+        new.set_promiscuous(self.config.promiscuous || new.mac != self.mac)?;
+        new.mac = self.mac;
+        for (old, (receiver, Sender(socket))) in self.sockets.iter().zip(ends) {
+            old.count_kernel_drops();
+            old.successor
+                .get_or_init(|| Successor { socket, receiver: Mutex::new(Some(receiver)) });
+        }
+        *self = new;
+        Ok(true)
+    }
+
+    pub fn set_promiscuous(&mut self, on: bool) -> Result<(), PortError> {
+        self.config.promiscuous = on;
+        step(&self.name, "promiscuous mode", self.set_membership(libc::PACKET_MR_PROMISC, on))
+    }
+
+    pub fn set_all_multicast(&mut self, on: bool) -> Result<(), PortError> {
+        self.config.all_multicast = on;
+        step(&self.name, "all-multicast mode", self.set_membership(libc::PACKET_MR_ALLMULTI, on))
+    }
+
+    /// The kernel drops a membership when the process ends, even by a crash.
+    fn set_membership(&self, kind: c_int, on: bool) -> io::Result<()> {
+        let request = libc::packet_mreq {
+            mr_ifindex: self.index,
+            mr_type: kind as u16,
+            mr_alen: 0,
+            mr_address: [0; 8],
+        };
+        // The kernel counts how often a membership was added.
+        self.sockets[0].set(SOL_PACKET, libc::PACKET_DROP_MEMBERSHIP, &request)?;
+        if on {
+            self.sockets[0].set(SOL_PACKET, libc::PACKET_ADD_MEMBERSHIP, &request)
+        } else {
+            Ok(())
+        }
+    }
+
+    pub fn link(&self) -> Link {
+        Link { up: !system::interface_is_down(&self.name), speed_mbps: 0 }
+    }
+
+    pub fn stats(&self) -> Stats {
+        let mut sum = Stats::default();
+        for socket in &self.sockets {
+            let counts = &socket.counts;
+            socket.count_kernel_drops();
+            sum.rx_packets += counts.rx_packets.load(Relaxed);
+            sum.rx_bytes += counts.rx_bytes.load(Relaxed);
+            sum.rx_missed += counts.rx_missed.load(Relaxed);
+            sum.rx_no_mbuf += counts.rx_no_mbuf.load(Relaxed);
+            sum.tx_packets += counts.tx_packets.load(Relaxed);
+            sum.tx_bytes += counts.tx_bytes.load(Relaxed);
+            sum.tx_errors += counts.tx_errors.load(Relaxed);
+        }
+        sum
+    }
+
+    /// The same counters under DPDK's generic names.
+    pub fn xstats(&self) -> Vec<(String, u64)> {
+        let stats = self.stats();
+        let named = [
+            ("rx_good_packets", stats.rx_packets),
+            ("tx_good_packets", stats.tx_packets),
+            ("rx_good_bytes", stats.rx_bytes),
+            ("tx_good_bytes", stats.tx_bytes),
+            ("rx_missed_errors", stats.rx_missed),
+            ("rx_errors", stats.rx_errors),
+            ("tx_errors", stats.tx_errors),
+            ("rx_mbuf_allocation_errors", stats.rx_no_mbuf),
+        ];
+        named.map(|(name, count)| (name.to_owned(), count)).into()
+    }
+}
+
+fn step<T>(device: &str, step: &'static str, result: io::Result<T>) -> Result<T, PortError> {
+    result.map_err(|error| {
+        let (device, reason) = (device.to_owned(), error.to_string());
+        match error.kind() {
+            io::ErrorKind::PermissionDenied => PortError::NotPermitted { device, log: reason },
+            _ => PortError::Refused { device, step, reason, log: String::new() },
+        }
+    })
+}
