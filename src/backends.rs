@@ -12,7 +12,7 @@ use anyhow::{Context, bail, ensure};
 
 use crate::{
     cli::{BackendsAction, BackendsArgs},
-    node_socket, status,
+    exit, node_socket, status,
     text::{self, Table},
 };
 
@@ -27,7 +27,8 @@ pub fn backends(args: &BackendsArgs) -> anyhow::Result<ExitCode> {
         let followed = client.order_backend(&order).map_err(|error| status::failure(&error))?;
         let text = if args.json { serde_json::to_string(&followed)? } else { describe(&followed) };
         writeln!(io::stdout(), "{text}")?;
-        return Ok(ExitCode::SUCCESS);
+        let is_complete = followed.elsewhere.is_empty();
+        return Ok(if is_complete { ExitCode::SUCCESS } else { exit::PROBLEM.into() });
     }
     let admin::Status { pools, groups, .. } =
         client.status().map_err(|error| status::failure(&error))?;
@@ -76,7 +77,9 @@ fn describe(order: &BackendOrder) -> String {
     let connections = if *reset { "; its connections were reset" } else { "" };
     let missed = |Elsewhere { group, primary }: &Elsewhere| {
         let node = primary.as_deref().unwrap_or("its primary");
-        format!("\nNOT in group {group}, which is not served here: run the same command on {node}")
+        format!(
+            "\nNOT in group {group}, whose primary was not reached: run the same command on {node}"
+        )
     };
     format!("{pool}/{backend} {clients}{connections}")
         + &elsewhere.iter().map(missed).collect::<String>()
@@ -90,7 +93,7 @@ fn other_weights(pools: &[PoolStatus], groups: &[GroupStatus]) -> String {
             for (shown, server) in pool.backends.iter().zip(&own.backends) {
                 if shown.weight != server.weight {
                     text += &format!(
-                        "{}/{} has weight {} in group {}: give orders on each node that serves\n",
+                        "{}/{} has weight {} in group {}: repeat the last command\n",
                         own.name, server.name, server.weight, group.group
                     );
                 }

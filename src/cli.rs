@@ -381,8 +381,8 @@ Examples:
   holdfast backends drain postgres/pg1
   holdfast backends weight postgres/pg1 5
 
-Orders go to the node that serves, and hold until both nodes have stopped. Exit code 1 when an order is
-refused, 3 when no node answers on the socket.")]
+A command reaches all groups from any node, and lasts until all nodes have stopped. Exit code 1 when it is
+refused or misses a group, 3 when no node answers on the socket.")]
 pub struct BackendsArgs {
     /// What to do
     #[arg(value_enum, default_value_t = BackendsAction::List)]

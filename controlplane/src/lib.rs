@@ -32,6 +32,7 @@ pub use member::{Differing, Member, Offer, ReloadView};
 pub use message::MessageError;
 pub use node_state::NodeState;
 pub use order::{Accepted, Order, OrderRefused};
+pub use peers::CommandId;
 pub use register::{
     AnyRegister, FenceChannels, FenceOrder, FencedRegister, PairRegister, QuorumChannels,
     QuorumRegister, Register, View,

@@ -1,4 +1,4 @@
-//! Control messages: heartbeats, and the manifests that explain a refusal.
+//! Control messages: heartbeats, the manifests that explain a refusal, and operators' commands.
 //!
 //! All integers are little-endian:
 //!
@@ -40,7 +40,7 @@ const CLEAR_BYTES: usize = 28;
 
 /// The longest datagram; fits an Ethernet frame of 1500 bytes with IP and UDP headers.
 pub const MAX_DATAGRAM: usize = 1400;
-/// Bytes of a manifest in one chunk.
+/// The most bytes of a manifest chunk or of a command.
 pub const CHUNK_BYTES: usize = 1200;
 
 /// A datagram under construction or ready to send.
@@ -156,6 +156,9 @@ pub enum Body<'a> {
     Heartbeat(Heartbeat),
     ManifestRequest { which: Which, chunk: u32 },
     ManifestChunk { which: Which, chunk: u32, chunks: u32, bytes: &'a [u8] },
+    // Nodes with a log version before 6 know neither of these.
+    Command { number: u64, text: &'a [u8] },
+    CommandOutcome { number: u64, done: bool },
 }
 
 /// One authenticated datagram.
@@ -175,7 +178,7 @@ impl Message<'_> {
     /// Writes the datagram, sealed with the first of `keys`.
     ///
     /// # Panics
-    /// If a manifest chunk is longer than [`CHUNK_BYTES`].
+    /// If a manifest chunk or a command is longer than [`CHUNK_BYTES`].
     #[must_use]
     pub fn encode(&self, keys: &KeyRing) -> Datagram {
         let (id, sender) = (keys.sealing(), self.from.incarnation);
@@ -201,6 +204,15 @@ impl Message<'_> {
                 out.u32(*chunks);
                 out.u16(bytes.len() as u16);
                 out.put(bytes);
+            }
+            Body::Command { number, text } => {
+                assert!(text.len() <= CHUNK_BYTES, "the sender checks a command's length");
+                out.u64(*number);
+                out.put(text);
+            }
+            Body::CommandOutcome { number, done } => {
+                out.u64(*number);
+                out.put(&[u8::from(*done)]);
             }
         }
         let mut datagram = out.0;
@@ -263,6 +275,14 @@ impl Message<'_> {
                 let length = usize::from(reader.u16()?);
                 Body::ManifestChunk { which, chunk, chunks, bytes: reader.take(length)? }
             }
+            4 => {
+                let number = reader.u64()?;
+                Body::Command { number, text: reader.take(reader.0.len().min(CHUNK_BYTES))? }
+            }
+            5 => {
+                let number = reader.u64()?;
+                Body::CommandOutcome { number, done: reader.u8().filter(|done| *done <= 1)? == 1 }
+            }
             _ => return None,
         };
         Some(Message { from, to, seq, sent_us, body })
@@ -275,6 +295,8 @@ impl Body<'_> {
             Body::Heartbeat(_) => 1,
             Body::ManifestRequest { .. } => 2,
             Body::ManifestChunk { .. } => 3,
+            Body::Command { .. } => 4,
+            Body::CommandOutcome { .. } => 5,
         }
     }
 }

@@ -115,10 +115,12 @@ fn listen(bytes: &[u8]) {
                 let text = [b'x'; 1200];
                 let chunks = u32::from(action.view) << (action.state & 31);
                 let bytes = &text[..usize::from(action.wait % 1201)];
-                let body = if action.flags & 2 == 0 {
-                    Body::ManifestChunk { which, chunk, chunks, bytes }
-                } else {
-                    Body::ManifestRequest { which, chunk }
+                let (number, done) = (chunk.into(), which == Which::Config);
+                let body = match action.flags & 6 {
+                    0 => Body::ManifestChunk { which, chunk, chunks, bytes },
+                    2 => Body::ManifestRequest { which, chunk },
+                    4 => Body::Command { number, text: bytes },
+                    _ => Body::CommandOutcome { number, done },
                 };
                 say(&mut member, &action, now_us, seq, path, body);
             }

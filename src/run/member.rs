@@ -1,7 +1,8 @@
 //! The control plane's member, on the lead worker's thread.
 
 use controlplane::{
-    Accepted, AnyRegister, Event, Member, MemberStatus, Offer, Order, OrderRefused, ReloadView,
+    Accepted, AnyRegister, CommandId, Event, Member, MemberStatus, Offer, Order, OrderRefused,
+    ReloadView,
 };
 use crossbeam::channel::{Receiver, Sender, bounded};
 use replication::{Directive, KeyRing, Path, PeerIndex, Report};
@@ -23,6 +24,17 @@ pub struct LocalMember {
     events: Sender<Stamped>,
     group: u8,
     questions: Receiver<Question>,
+    commands: Sender<PeerCommand>,
+    /// Waits for the outcome of this node's command.
+    outcome: Option<Sender<bool>>,
+}
+
+/// An operator's command that another node has sent to this one.
+#[derive(Debug)]
+pub struct PeerCommand {
+    pub group: u8,
+    pub id: CommandId,
+    pub text: Vec<u8>,
 }
 
 /// What other threads want of the member, each with the channel for its answer.
@@ -40,6 +52,10 @@ pub enum Question {
     Offer(Offer, Sender<()>),
     /// What becomes of that.
     Reload(Sender<ReloadView>),
+    /// A command for the group's primary, one at a time. The reply says whether it was executed.
+    Command(Vec<u8>, Sender<bool>),
+    /// Whether a peer's command was executed.
+    CommandOutcome(CommandId, bool),
 }
 
 /// The other threads' ends of all [`LocalMember`]s.
@@ -49,18 +65,35 @@ pub struct MemberChannels {
     pub events: Receiver<Stamped>,
     /// Takes what each group's member is asked.
     pub questions: Vec<Sender<Question>>,
+    pub commands: Receiver<PeerCommand>,
 }
 
 impl LocalMember {
     /// Puts each group's member to work.
     pub fn all(members: Vec<Member<AnyRegister>>) -> (Vec<Self>, MemberChannels) {
         let (events, their_events) = bounded(EVENTS * members.len());
+        let (commands, their_commands) = bounded(QUESTIONS);
         let local = |(group, member)| {
             let (their_questions, questions) = bounded(QUESTIONS);
-            (Self { member, group, events: events.clone(), questions }, their_questions)
+            let (events, commands) = (events.clone(), commands.clone());
+            (Self { member, group, events, questions, commands, outcome: None }, their_questions)
         };
         let (members, questions) = (0..).zip(members).map(local).unzip();
-        (members, MemberChannels { events: their_events, questions })
+        (members, MemberChannels { events: their_events, questions, commands: their_commands })
+    }
+
+    fn exchange_commands(&mut self) {
+        if let Some(waiting) = &self.outcome
+            && let Some(done) = self.member.take_command_outcome()
+        {
+            let _gone = waiting.try_send(done);
+            self.outcome = None;
+        }
+        if let Some((id, text)) = self.member.take_command()
+            && self.commands.try_send(PeerCommand { group: self.group, id, text }).is_err()
+        {
+            self.member.finish_command(id, false);
+        }
     }
 }
 
@@ -88,6 +121,14 @@ impl ControlPlane for LocalMember {
                     answer.try_send(()).is_err()
                 }
                 Question::Reload(answer) => answer.try_send(self.member.reload_view()).is_err(),
+                Question::Command(text, answer) => match self.member.send_command(now_us, text) {
+                    true => self.outcome.replace(answer).is_some(),
+                    false => answer.try_send(false).is_err(),
+                },
+                Question::CommandOutcome(id, done) => {
+                    self.member.finish_command(id, done);
+                    false
+                }
                 Question::Carrier(is_there) => {
                     self.member.note_carrier(now_us, is_there);
                     false
@@ -99,6 +140,7 @@ impl ControlPlane for LocalMember {
             };
         }
         let directive = self.member.poll(now_us, report, emit);
+        self.exchange_commands();
         while !self.events.is_full()
             && let Some((at_us, event)) = self.member.next_event()
         {

@@ -195,6 +195,7 @@ fn start(
     let metrics = metrics::start(config.metrics, Arc::clone(&sources))?;
     let lone_start = Duration::from_micros(config.member().lone_start_us);
     let supervisor = supervisor::watch(&sources, lone_start)?;
+    api::execute_peer_commands(Arc::clone(&sources), channels.commands)?;
     let admin = api::start(socket, sources)?;
     let stop = Arc::new(AtomicBool::new(false));
     let mut threads = Vec::with_capacity(workers);

@@ -131,6 +131,24 @@ fn two_groups_survive_takeover_switchover_drain_and_reload() {
     });
 }
 
+#[test]
+fn backend_commands_reach_every_group_from_any_node() {
+    let lab = lab("--groups 2").set("LAB_HOME_AFTER_S", "0");
+    lab.run(&["start"]);
+    wait_for_roles(&lab, "a:b b:a");
+    let weights = |primaries: [&str; 2]| {
+        let status = lab.status();
+        let of = |group: usize| &status[primaries[group]]["details"]["groups"][group]["pools"][0];
+        [0, 1].map(|group| count(&of(group)["backends"][0]["weight"]))
+    };
+    lab.holdfast("backends", "a", &["drain", "1007/server-0"]);
+    assert_eq!(weights(["a", "b"]), [0, 0]);
+
+    lab.holdfast("switchover", "b", &["--group", "1", "--wait=30"]);
+    lab.holdfast("backends", "b", &["weight", "1007/server-0", "7"]);
+    assert_eq!(weights(["a", "a"]), [7, 7]);
+}
+
 /// Each node dies once. Then one dies while `keeper`, which the register needs, is down.
 fn register_decides_for_each_group(lab: &Lab, keeper: &str) {
     survives(lab, "a:b b:a", || {

@@ -80,7 +80,7 @@ impl GroupStatus {
     }
 }
 
-/// A group that an order did not reach, because this node does not serve it.
+/// A group whose primary a command did not reach.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Elsewhere {
     pub group: u8,
@@ -195,7 +195,7 @@ pub struct BackendOrder {
     /// Its connections are reset.
     #[serde(default)]
     pub reset: bool,
-    /// In an answer: groups that need the same order at their primary.
+    /// In a response: the groups that the command did not reach.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub elsewhere: Vec<Elsewhere>,
 }

@@ -28,6 +28,7 @@
 mod admission;
 mod backup;
 mod change;
+mod commands;
 mod doubt;
 #[cfg(test)]
 mod fence_tests;
@@ -463,6 +464,7 @@ impl<R: Register> Member<R> {
             }
         }
         self.peers.send_manifests(now_us, |which| self.reloads.offered(which), emit);
+        self.peers.send_commands(now_us, emit);
     }
 
     fn heartbeat(&self, now_us: u64, to: PeerIndex) -> Heartbeat {

@@ -16,6 +16,7 @@ use crate::node_state::NodeState;
 use crate::order::{Accepted, Order, OrderRefused};
 use crate::status::{Gate, MemberStatus};
 
+mod commands;
 mod lan;
 mod pair;
 mod rejoin;

@@ -68,6 +68,7 @@ impl Peers {
             Heard::KnownRun => {}
             Heard::NewRun { replaces } => {
                 self.inquiries[at.place()] = Inquiry::default();
+                self.commands.note_restart(at);
                 self.hasten(now_us);
                 let event = if replaces {
                     Event::PeerRestarted { peer }
@@ -91,6 +92,10 @@ impl Peers {
                     Which::OfferedConfig | Which::OfferedContent => &mut self.offer_inquiries,
                 };
                 inquiries[at.place()].receive(now_us, which, chunk, chunks, bytes);
+            }
+            Body::Command { number, text } => self.commands.receive_command(at, number, text),
+            Body::CommandOutcome { number, done } => {
+                self.commands.receive_outcome(at, number, done)
             }
         }
         Ok(None)
@@ -153,6 +158,14 @@ impl Peers {
                 self.transmit(now_us, to, self.config.paths(), body, emit);
             }
         }
+    }
+
+    /// Sends the commands and outcomes that are due.
+    pub fn send_commands(&mut self, now_us: u64, emit: &mut impl FnMut(Path, PeerIndex, &[u8])) {
+        let mut commands = std::mem::take(&mut self.commands);
+        commands
+            .poll(now_us, |to, body| self.transmit(now_us, to, self.config.paths(), body, emit));
+        self.commands = commands;
     }
 
     pub fn transmit(

@@ -1,6 +1,7 @@
 //! The other nodes: their runs, the paths on which they are heard, and the messages to and from them. Knows no role
 //! and no register.
 
+mod commands;
 mod detector;
 mod inquiry;
 mod intrusions;
@@ -20,6 +21,8 @@ use crate::manifest::Manifest;
 use crate::message::{Heartbeat, Which};
 use crate::status::MemberCounters;
 
+pub use commands::CommandId;
+use commands::Commands;
 pub use inquiry::Inquiry;
 use intrusions::Intrusions;
 pub use peer::Peer;
@@ -41,6 +44,7 @@ pub struct Peers {
     inquiries: [Inquiry; MAX_PEERS],
     offer_inquiries: [Inquiry; MAX_PEERS],
     answers: ArrayVec<(PeerIndex, Path, Which, u32), ANSWERS>,
+    pub commands: Commands,
     intrusions: Intrusions,
     seq: u64,
     last_heartbeat_us: u64,
@@ -69,6 +73,7 @@ impl Peers {
             inquiries: Default::default(),
             offer_inquiries: Default::default(),
             answers: ArrayVec::new(),
+            commands: Commands::default(),
             intrusions: Intrusions::default(),
             seq: 0,
             last_heartbeat_us: 0,

@@ -141,7 +141,7 @@ impl Peer {
     fn succeeds(&self, message: &Message<'_>) -> bool {
         let echo_us = match &message.body {
             Body::Heartbeat(heartbeat) => heartbeat.echo_sent_us,
-            Body::ManifestRequest { .. } | Body::ManifestChunk { .. } => 0,
+            _ => 0,
         };
         self.run.as_ref().is_none_or(|run| echo_us > run.since_us)
     }
@@ -151,9 +151,7 @@ impl Peer {
         let sent_us = same.map_or(0, |introduced| introduced.sent_us).max(message.sent_us);
         let log_version = match &message.body {
             Body::Heartbeat(heartbeat) => Some(heartbeat.log_version),
-            Body::ManifestRequest { .. } | Body::ManifestChunk { .. } => {
-                same.and_then(|i| i.log_version)
-            }
+            _ => same.and_then(|i| i.log_version),
         };
         self.introduced = Some(Introduced { incarnation, sent_us, log_version });
     }

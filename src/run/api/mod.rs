@@ -15,9 +15,11 @@ use std::{
 
 use admin::{AdminSocket, serve};
 use anyhow::Context;
+use crossbeam::channel::Receiver;
 use tokio::sync::oneshot;
 use tracing::error;
 
+use super::member::PeerCommand;
 pub use event_log::EventLog;
 pub use sources::Sources;
 
@@ -54,6 +56,19 @@ pub fn start(socket: AdminSocket, sources: Arc<Sources>) -> anyhow::Result<Admin
         .spawn(answer)
         .context("cannot start the admin thread")?;
     Ok(AdminThread { stop, thread })
+}
+
+/// Starts the thread for the commands of other nodes. It ends with the members.
+///
+/// # Errors
+/// The thread cannot be spawned.
+pub fn execute_peer_commands(
+    sources: Arc<Sources>,
+    commands: Receiver<PeerCommand>,
+) -> anyhow::Result<()> {
+    let execute = move || sources.execute_peer_commands(&commands);
+    let thread = thread::Builder::new().name("commands".into()).spawn(execute);
+    thread.map(drop).context("cannot start the thread for the commands of other nodes")
 }
 
 impl AdminThread {

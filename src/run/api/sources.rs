@@ -1,18 +1,19 @@
 //! What the admin API answers with: the poll loops and the member are asked, and their answers put
 //! together.
 
+mod backends;
+
 use std::{
     process,
-    sync::Arc,
-    thread,
-    time::{Duration, Instant},
+    sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use admin::{
     AdminSource, BackendOrder, BackendStatus, CaptureRequest, CaptureStream, ConnPage, ConnRow,
-    ConnectionCounts, Declined, Elsewhere, EventRecord, Filter, GroupStatus, HandoverStatus,
-    KeyNames, LatencyReport, LinkStatus, MemoryStatus, OrderError, PoolStatus, ReloadReport,
-    ServiceStatus, Status, Unavailable, VipStatus, WorkerStatus, types::Counters,
+    ConnectionCounts, Declined, EventRecord, Filter, GroupStatus, HandoverStatus, KeyNames,
+    LatencyReport, LinkStatus, MemoryStatus, OrderError, PoolStatus, ReloadReport, ServiceStatus,
+    Status, Unavailable, VipStatus, WorkerStatus, types::Counters,
 };
 use controlplane::{
     Accepted, MemberStatus, NodeName, Offer, Order, ReloadView, status::PeerStatus,
@@ -20,7 +21,6 @@ use controlplane::{
 use crossbeam::channel::{Sender, bounded};
 use engine::addr::Endpoint;
 use engine::config::{BackendConfig, PoolConfig, ServiceConfig};
-use engine::shard::{ServerChange, ServerOrder};
 use tracing::info;
 use worker::{
     Clock, MonotonicClock, Query, Settings,
@@ -42,9 +42,6 @@ use crate::{
 /// needs this long is stuck.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The largest weight of a server.
-const MAX_WEIGHT: u16 = 256;
-
 /// The channels to all threads that the admin API queries.
 #[derive(Debug)]
 pub struct Sources {
@@ -60,6 +57,8 @@ pub struct Sources {
     register: Option<Health>,
     captures: Captures,
     cards: CardStatus,
+    /// A member carries one command at a time.
+    commanding: Mutex<()>,
 }
 
 impl Sources {
@@ -85,6 +84,7 @@ impl Sources {
             register,
             captures: Captures::default(),
             cards,
+            commanding: Mutex::new(()),
         }
     }
 
@@ -249,26 +249,7 @@ impl AdminSource for Sources {
     }
 
     fn order_backend(&self, order: BackendOrder) -> Result<BackendOrder, Declined> {
-        let (mut weight, mut elsewhere) = (None, Vec::new());
-        for (group, MemberStatus { primary, .. }) in (0_u8..).zip(self.members()?) {
-            match self.order_server(group.into(), &order)? {
-                None => elsewhere.push(Elsewhere { group, primary }),
-                holds => weight = holds,
-            }
-        }
-        let Some(weight) = weight else {
-            let message = "this node does not serve: give the order to the one that does, which \
-                           'holdfast status' names";
-            return Err(Declined::Conflict(message.into()));
-        };
-        info!(
-            pool = order.pool,
-            backend = order.backend,
-            weight,
-            reset = order.reset,
-            "server ordered"
-        );
-        Ok(BackendOrder { weight: Some(weight), elsewhere, ..order })
+        self.command_all_groups(order)
     }
 
     fn capture(&self, filter: &Filter, request: CaptureRequest) -> Result<CaptureStream, Declined> {
@@ -322,48 +303,6 @@ impl Sources {
         Ok(ask(&self.members[group], |answer| Question::Order(order, answer))??)
     }
 
-    /// Returns the weight that holds in the group from now on; `None`: this node does not serve it.
-    fn order_server(&self, group: usize, order: &BackendOrder) -> Result<Option<u16>, Declined> {
-        let reading = self.reading_of(&self.summaries_of(group)?);
-        let found = server(&reading.config.cluster, order);
-        let (pool, server, configured) = found.map_err(Declined::Conflict)?;
-        let weight = order.weight.unwrap_or(configured);
-        let change = ServerChange::Weight(weight);
-        let found = ServerOrder { pool, server, change, ends: order.reset };
-        for worker in self.workers_of(group) {
-            if !ask(worker, |taken| Query::Server(found, taken))? {
-                return Ok(None);
-            }
-        }
-        self.wait_for(group, pool, server, weight)?;
-        Ok(Some(weight))
-    }
-
-    /// Waits until a server has this weight in all shards of a group.
-    fn wait_for(
-        &self,
-        group: usize,
-        pool: u16,
-        server: u16,
-        weight: u16,
-    ) -> Result<(), Unavailable> {
-        let until = Instant::now() + PATIENCE;
-        let (pool, server) = (usize::from(pool), usize::from(server));
-        let follows = |summary: &Summary| {
-            let mut servers =
-                summary.shards.iter().filter_map(|shard| shard.pools.get(pool)?.1.get(server));
-            servers.all(|counts| counts.weight == weight)
-        };
-        while !self.summaries_of(group)?.iter().all(follows) {
-            if Instant::now() > until {
-                let message = "the order waits for the replication link: see 'holdfast status'";
-                return Err(Unavailable(message.into()));
-            }
-            thread::sleep(Duration::from_millis(5));
-        }
-        Ok(())
-    }
-
     fn group_status(&self, member: &MemberStatus, own: &[Summary]) -> GroupStatus {
         let cluster = &self.reading_of(own).config.cluster;
         let worker = |summary| {
@@ -403,23 +342,6 @@ impl Sources {
             gauges,
         }
     }
-}
-
-/// The places of the pool and the server that an order is about, and its weight in the configuration.
-fn server(cluster: &Cluster, order: &BackendOrder) -> Result<(u16, u16, u16), String> {
-    let named = |pool: &PoolConfig| pool.name == order.pool;
-    let pool = cluster.pools.iter().position(named);
-    let pool = pool.ok_or_else(|| format!("there is no pool \"{}\"", order.pool))?;
-    let backends = &cluster.pools[pool].backends;
-    let server = backends.iter().position(|backend| backend.name == order.backend);
-    let server = server.ok_or_else(|| {
-        let known: Vec<_> = backends.iter().map(|backend| backend.name.as_str()).collect();
-        format!("pool \"{}\" has no \"{}\", but {}", order.pool, order.backend, known.join(", "))
-    })?;
-    if order.weight.is_some_and(|weight| weight > MAX_WEIGHT) {
-        return Err(format!("a weight is a number from 0 to {MAX_WEIGHT}"));
-    }
-    Ok((pool as u16, server as u16, backends[server].weight))
 }
 
 /// Whether this node and its peer would go on understanding each other.
