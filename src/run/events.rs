@@ -126,7 +126,8 @@ fn worker_event(
              virtual MAC to one port; see `ingress` in docs/clusters.md"),
         Event::AddressConflict { address, mac } => log!(warn "address_conflict": %address, %mac,
             "another host has the service address {address}: clients that believe {mac} do not reach \
-             the service; take the address from that host"),
+             the service; remove the address from that host, or set net.ipv4.conf.all.arp_ignore=1 there if it \
+             is a backend of a direct pool"),
         Event::DigestMismatch(mismatch) => log!(error "digest_mismatch": "{mismatch}"),
         Event::RecordRefused { shard, reason } => log!(error "record_refused": shard,
             "a record of the log can't be applied: {reason}; run the same release on both nodes"),

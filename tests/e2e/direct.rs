@@ -96,7 +96,7 @@ fn they_do_where_both_nodes_hear_the_clients() {
 }
 
 fn go_on(lab: Lab) {
-    let tables = direct(9004, VIP, "10.77.0.20") + &direct(9006, VIP6, "[fd77::20]:9006");
+    let tables = direct(9004, VIP, "10.77.0.20") + &direct(9006, VIP6, "fd77::20");
     let lab = lab.set("LAB_EXTRA", tables);
     // As docs/relays.md has it.
     let in_backend = |command: &str| {

@@ -17,6 +17,9 @@ use super::raw::{Ends, Raw};
 use super::segment::{Segment, flags};
 use crate::plan::is_vip;
 
+/// The sequence number of a probe for an end whose numbers a node does not know.
+const MADE_UP: u32 = 0x8000_5a5a;
+
 /// A forwarded connection.
 #[derive(Clone, Debug)]
 struct Pair {
@@ -162,8 +165,8 @@ impl Forwarded {
             };
         }
         let Some(pair) = self.pairs.get_mut(&(to, from)) else {
-            // The SYN has died with its node, and the next one asks both ends, knowing no number.
-            return Ok(packet.is_own() && packet.seq() == packet.ack());
+            // The SYN has died with its node. The next one probes the client without knowing the backend's numbers.
+            return Ok(packet.is_own() && [MADE_UP, MADE_UP - 1].contains(&packet.seq()));
         };
         let (ours, server) = pair.server;
         if self.heard.contains(&((server, ours), content)) {

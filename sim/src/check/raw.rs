@@ -11,6 +11,8 @@ pub(super) type Ends = (End, End);
 
 const ACK_AT: usize = 8;
 const MSS: u8 = 2;
+/// The option of a repeated probe.
+const ZERO_TIMESTAMPS: [u8; 12] = [1, 1, 8, 10, 0, 0, 0, 0, 0, 0, 0, 0];
 
 /// A TCP packet, which may be broken.
 #[derive(Clone, Debug)]
@@ -99,8 +101,10 @@ impl<'a> Raw<'a> {
 
     /// Whether a node may say this by itself: a question whether somebody is there, or a RST.
     pub fn is_own(&self) -> bool {
-        let asks =
-            self.tcp[13] == flags::ACK && self.tcp.len() == 20 && be16(self.tcp, 14) == u16::MAX;
+        let options = &self.tcp[20..];
+        let asks = self.tcp[13] == flags::ACK
+            && (options.is_empty() || options == ZERO_TIMESTAMPS)
+            && be16(self.tcp, 14) == u16::MAX;
         self.sound && self.payload().is_empty() && (asks || self.has(flags::RST))
     }
 }

@@ -29,12 +29,12 @@ mod table;
 
 use std::sync::Arc;
 
-use super::opening::MOST_TRIES;
+use super::opening::{MOST_TRIES, port_leap};
 use super::{Refusal, ServerOrder, Shard};
 use crate::addr::{Addr, Endpoint, Flow};
 use crate::config::{Config, Keepalive, ProxyHeader};
 use crate::egress::Egress;
-use crate::pool::Choice;
+use crate::pool::{Choice, Pool};
 use crate::service::relay::Why;
 use crate::tcp::judge::is_opening;
 use crate::time::Instant;
@@ -62,7 +62,7 @@ pub enum ForwardChange {
     HeaderTaken = 4,
     /// The client has answered its server: the handshake is done.
     Established = 5,
-    /// It was closed or reset. As in TIME-WAIT, it counts against no limit.
+    /// It was closed or reset, or it is direct and its client has sent a FIN. It counts against no limit.
     Closed = 6,
     /// All servers tried have refused. One may be restarting, so start over.
     NextRound = 7,
@@ -157,7 +157,9 @@ impl Shard {
         budget: &mut u32,
     ) {
         let is_syn = is_opening(segment) && segment.flow == connection.client;
-        if is_syn && *budget > 0 {
+        // Any other SYN would open a connection at the backend that this entry does not describe.
+        let is_pending = connection.half_open && segment.seq + 1 == connection.first_byte;
+        if is_syn && is_pending && *budget > 0 {
             *budget -= 1;
             self.send_syn(segment, connection, egress);
         } else {
@@ -189,7 +191,9 @@ impl Shard {
         let place = match choice {
             Choice::Server(place) => place,
             Choice::Full if !config.pools[index].can_relay() => {
-                self.pools[index].counts.no_backend += 1;
+                // It cannot wait, like a relayed client of a pool without a queue.
+                self.pools[index].counts.queued += 1;
+                self.pools[index].counts.queue_timeouts += 1;
                 return Err(Obstacle::Limit);
             }
             Choice::Full => return Err(Obstacle::Relayed),
@@ -272,22 +276,32 @@ impl Shard {
             self.shared.digest.fold(u64::from(id) << 8 | change as u64);
             match change {
                 ForwardChange::HeaderTaken => {
+                    self.note_established(id);
                     if let Some(connection) = self.forwarding.get_mut(id) {
                         connection.header = ProxyHeader::None;
                     }
                 }
                 ForwardChange::Established => self.note_established(id),
                 ForwardChange::Closed => self.close_forwarded(id, change),
-                ForwardChange::Ended | ForwardChange::Unanswered => {
-                    self.remove_forwarded(id, change)
-                }
+                ForwardChange::Ended => self.remove_forwarded(id, change),
+                ForwardChange::Unanswered => self.fail_forwarded(id, change),
                 ForwardChange::Refused | ForwardChange::PortInUse | ForwardChange::NextRound => {
                     if self.move_forwarded(id, change).is_none() {
-                        self.remove_forwarded(id, change);
+                        self.fail_forwarded(id, change);
                     }
                 }
             }
         }
+    }
+
+    /// Removes a connection that has found no backend or no port.
+    fn fail_forwarded(&mut self, id: u32, change: ForwardChange) {
+        let pool = self.forwarded(id).filter(|one| !one.closed).map(|one| usize::from(one.pool));
+        if let Some(Pool { counts, .. }) = pool.and_then(|pool| self.pools.get_mut(pool)) {
+            let is_port = change == ForwardChange::PortInUse;
+            *if is_port { &mut counts.no_port } else { &mut counts.no_backend } += 1;
+        }
+        self.remove_forwarded(id, change);
     }
 
     fn note_established(&mut self, id: u32) {
@@ -326,12 +340,21 @@ impl Shard {
         let old = *connection;
         (connection.closed, connection.half_open) = (true, false);
         self.leave_server(&old, change);
-        self.note_forwarded_end(id, &old, change);
+        self.forwarding.account_mut(id).active_at = self.now;
+        // A direct connection can go on receiving, so its end is logged when it is removed.
+        if !(old.direct && change == ForwardChange::Closed) {
+            self.note_forwarded_end(id, &old, change);
+        }
         self.usage.leave(&self.config, old.service, old.client.remote.addr, old.half_open);
     }
 
     fn remove_forwarded(&mut self, id: u32, change: ForwardChange) {
-        self.close_forwarded(id, change);
+        match self.forwarded(id).copied() {
+            Some(old) if old.closed && old.direct => {
+                self.note_forwarded_end(id, &old, ForwardChange::Ended)
+            }
+            _ => self.close_forwarded(id, change),
+        }
         self.forwarding.remove(id);
     }
 
@@ -354,7 +377,13 @@ impl Shard {
             }
             _ => (old.place, old.first, old.tries),
         };
-        self.pools.get(index)?;
+        let pool = self.pools.get_mut(index)?;
+        if change == ForwardChange::PortInUse {
+            // Ports are used in turn, so the next ones are probably in the same state.
+            let ports = self.division.halves_of(self.index, config.shards).count;
+            pool.backend(place)?;
+            pool.next_port(place, ports, port_leap(ports));
+        }
         let server = self.flow_to_server(&config, &old.client, index, place)?;
         let connection = Forwarded { server, place, first, tries, ..old };
         self.leave_server(&old, change);
@@ -370,7 +399,24 @@ impl Shard {
     #[must_use]
     pub fn is_forwarded_to(&self, id: u32, order: &ServerOrder) -> bool {
         let connection = self.forwarded(id);
-        connection.is_some_and(|one| !one.closed && self.ends_at(order, one.pool.into(), one.place))
+        let may_be_open = |one: &&Forwarded| !one.closed || one.direct;
+        connection
+            .filter(may_be_open)
+            .is_some_and(|one| self.ends_at(order, one.pool.into(), one.place))
+    }
+
+    /// Whether a connection's service or backend has reached half of its connection limit.
+    #[must_use]
+    pub fn is_forwarded_near_a_limit(&self, id: u32) -> bool {
+        let Some(&Forwarded { service, pool, place, .. }) = self.forwarded(id) else {
+            return false;
+        };
+        let service = self.config.services.iter().zip(self.usage.services()).nth(service.into());
+        let service_is_near = service.is_some_and(|(config, usage)| {
+            config.limits.max_connections.is_some_and(|most| usage.connections >= most / 2)
+        });
+        service_is_near
+            || self.pools.get(usize::from(pool)).is_some_and(|pool| pool.is_half_full(place))
     }
 
     /// Ends the connections that an order ends.
@@ -378,8 +424,10 @@ impl Shard {
         for id in 0..self.forwarded_places().0 as u32 {
             if self.is_forwarded_to(id, order) {
                 self.shared.digest.fold(u64::from(id) << 8 | ForwardChange::Ended as u64);
-                let sum = &mut self.forwarding.account_mut(id).sum;
-                sum.why = sum.why.or(Why::Ordered);
+                if self.forwarded(id).is_some_and(|one| !one.closed) {
+                    let sum = &mut self.forwarding.account_mut(id).sum;
+                    sum.why = sum.why.or(Why::Ordered);
+                }
                 self.remove_forwarded(id, ForwardChange::Ended);
             }
         }

@@ -185,7 +185,9 @@ fn a_client_that_finds_all_servers_full_asks_again() {
     let mut bench = Bench::new(config);
     (4000..4002).for_each(|port| assert_eq!(bench.step(&syn(v4, port)).len(), 1));
     assert_eq!(bench.step(&syn(v4, 4002)), []);
-    assert_eq!(bench.shard.pools().next().map(|counts| counts.no_backend), Some(1));
+    let refusals =
+        bench.shard.pools().next().map(|counts| (counts.queue_timeouts, counts.no_backend));
+    assert_eq!(refusals, Some((1, 0)), "the counter names the limit");
     bench.see(0, ForwardChange::Ended);
     assert_eq!(bench.step(&syn(v4, 4002)).len(), 1);
 }

@@ -84,7 +84,7 @@ impl<N: Nic> Replica<N> {
         let missed = mode == GateMode::Open || !self.follows_a_log;
         self.shards.slots.iter_mut().for_each(|slot| slot.kick_due = missed);
         let through = self.shards.slots.iter().filter(|slot| slot.kicks_next().is_none()).count();
-        self.begin_to_forward(now_us, missed, io);
+        self.begin_to_forward(now_us, io);
         self.kicks = Kicks { before: self.kicks_sent(), shards: through, ..Kicks::default() };
     }
 

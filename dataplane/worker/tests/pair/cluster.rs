@@ -95,9 +95,8 @@ pub fn gate(world: &mut World) -> (usize, u64) {
 #[track_caller]
 pub fn assert_equal_state(world: &mut World, nodes: &[usize]) {
     world.run_for(3_000_000);
-    let expected = world.digests(nodes[0]);
     for &node in &nodes[1..] {
-        assert_eq!(world.digests(node), expected, "node {node}");
+        assert!(world.converges(nodes[0], node), "node {node}");
     }
     assert_no_fault(world);
 }

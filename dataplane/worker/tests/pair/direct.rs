@@ -118,25 +118,13 @@ fn repeated_syn_does_not_overtake_the_first_one_in_the_gate() {
 }
 
 #[test]
-fn a_connection_is_over_when_its_client_says_so() {
-    // A RST; a FIN and the answer to the server's; a FIN, and a RST in answer to a probe.
-    for way in 0..3 {
+fn connection_stops_counting_when_its_client_closes_or_resets() {
+    for flags in [Flags::RST, Flags::FIN | Flags::ACK] {
         let mut world = world(3, [1, 1], 1);
         connect(&mut world);
-        let flags = if way == 0 { Flags::RST } else { Flags::FIN | Flags::ACK };
         let last = with_flags(says(2, SeqNumber(100), &[]), flags);
         assert_eq!(gets(&mut world, 0, 0, &last), [last]);
-        if way == 1 {
-            gets(&mut world, 0, 0, &says(3, SeqNumber(101), &[]));
-        }
-        assert_eq!(usage(&mut world, 0), (u32::from(way > 0), 0), "only a RST is certain");
-        world.run_for(1_500_000);
-        if way == 2 {
-            let reset = with_flags(says(3, SeqNumber(0), &[]), Flags::RST);
-            assert_eq!(gets(&mut world, 0, 0, &reset).len(), 0, "the probe was ours");
-        }
-        world.run_for(1_500_000);
-        assert_eq!((usage(&mut world, 0), usage(&mut world, 1)), ((0, 0), (0, 0)), "way {way}");
+        assert_eq!((usage(&mut world, 0), usage(&mut world, 1)), ((0, 0), (0, 0)), "{flags:?}");
     }
 }
 
@@ -156,14 +144,15 @@ fn probe_acknowledges_none_of_the_clients_bytes() {
 }
 
 #[test]
-fn a_half_closed_connection_waits_for_its_server() {
+fn half_closed_connection_outlasts_a_response_of_one_byte() {
     let mut world = world(4, [1, 1], 1);
     connect(&mut world);
     gets(&mut world, 0, 0, &with_flags(says(2, SeqNumber(100), &[]), Flags::FIN | Flags::ACK));
-    world.run_for(100_000_000);
-    assert_eq!(usage(&mut world, 0), (1, 0));
-    world.run_for(30_000_000);
-    assert_eq!(usage(&mut world, 0), (0, 0));
+    for ack in [101, 102] {
+        let acknowledgment = says(3, SeqNumber(ack), &[]);
+        assert_eq!(gets(&mut world, 0, 0, &acknowledgment), [acknowledgment]);
+        world.run_for(30_000_000);
+    }
 }
 
 #[test]

@@ -99,7 +99,7 @@ fn forged_syns_cost_neither_log_nor_memory() {
     assert_eq!(summaries[0].counters.drop_back_pressure, 0);
     // The half-open connections come to their end.
     world.run_for(70_000_000);
-    assert_eq!(world.digests(0), world.digests(1));
+    assert!(world.converges(0, 1));
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn clients_work_and_come_during_a_flood() {
     assert!(cookies_accepted(&mut world, 0) >= 6, "the late ones came by cookie");
     world.run_clients();
     world.run_for(20_000);
-    assert_eq!(world.digests(0), world.digests(1));
+    assert!(world.converges(0, 1));
     assert_eq!(cookies_accepted(&mut world, 0), cookies_accepted(&mut world, 1));
 }
 
@@ -218,7 +218,7 @@ fn guesses_on_a_connection_are_logged_up_to_the_limit_of_challenges() {
         world.clients[0].wake();
         world.run_clients();
         world.run_for(20_000);
-        assert_eq!(world.digests(0), world.digests(1));
+        assert!(world.converges(0, 1));
     }
 }
 

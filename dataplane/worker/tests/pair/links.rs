@@ -87,7 +87,7 @@ fn finish(world: &mut World, context: &str) {
     world.run_clients();
     world.run_for(3_000_000);
     for node in 1..world.nodes.len() {
-        assert_eq!(world.digests(0), world.digests(node), "{context}, node {node}");
+        assert!(world.converges(0, node), "{context}, node {node}");
     }
     assert!(world.is_serving(0) && world.role(1) == Role::Backup, "{context}");
     let fault =

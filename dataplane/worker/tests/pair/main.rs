@@ -123,7 +123,7 @@ fn clients_of_a_quiet_pair_get_every_byte() {
     assert_eq!(world.role(0), Role::Primary(GateMode::Confirmed));
     assert_eq!(world.network.spoken[1].frames, 0, "the backup is silent");
     world.run_for(3_000_000);
-    assert_eq!(world.digests(0), world.digests(1));
+    assert!(world.converges(0, 1));
 }
 
 #[test]

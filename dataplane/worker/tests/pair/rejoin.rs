@@ -68,7 +68,7 @@ fn digests_are_equal_after_a_handover() {
     come_back(&mut world, 1);
     world.run_clients();
     world.run_for(3_000_000);
-    assert_eq!(world.digests(0), world.digests(1));
+    assert!(world.converges(0, 1));
     assert!(world.counters(0).digests_equal > 100);
 }
 

@@ -34,7 +34,7 @@ fn go_to_and_fro(seed: u64, workers: [u16; 2], weather: Option<Weather>) -> Worl
     assert!(!world.clients.iter().all(crate::Client::is_done), "there was something to lose");
     world.run_clients();
     world.run_for(3_000_000);
-    assert_eq!(world.digests(0), world.digests(1), "seed {seed}");
+    assert!(world.converges(0, 1), "seed {seed}");
     let is_wanted = |event: &Event| matches!(event, Event::DigestMismatch(_));
     assert!(!world.nodes.iter().any(|node| node.happened.iter().any(is_wanted)), "seed {seed}");
     world

@@ -436,6 +436,14 @@ impl World {
         digests
     }
 
+    /// Whether two nodes have the same state, or reach it once the record that an idle primary logs has arrived.
+    pub fn converges(&mut self, one: usize, other: usize) -> bool {
+        self.digests(one) == self.digests(other) || {
+            self.run_for(100_000);
+            self.digests(one) == self.digests(other)
+        }
+    }
+
     /// Gives an order to a node's control plane.
     pub fn order(&mut self, node: usize, order: u8) {
         self.nodes[node].order.store(order, Ordering::Relaxed);

@@ -47,7 +47,10 @@ impl Shard {
             let numbers = u64::from(acked[0].0) << 32 | u64::from(acked[1].0);
             self.shared.digest.fold_all(&[id.into(), bytes_in, bytes_out, numbers, why as u64]);
             let Some(&Forwarded { pool, place, .. }) = self.forwarded(id) else { continue };
-            let sum = &mut self.forwarding.account_mut(id).sum;
+            let Account { sum, active_at, .. } = self.forwarding.account_mut(id);
+            if bytes_in > 0 || bytes_out > 0 {
+                *active_at = self.now;
+            }
             *sum = ForwardReport {
                 bytes_in: sum.bytes_in.saturating_add(bytes_in),
                 bytes_out: sum.bytes_out.saturating_add(bytes_out),
@@ -66,6 +69,18 @@ impl Shard {
     #[must_use]
     pub fn forwarded_acked(&self, id: u32) -> [SeqNumber; 2] {
         self.forwarding.account(id).sum.acked
+    }
+
+    /// The sum of a connection's reports.
+    #[must_use]
+    pub fn forwarded_total(&self, id: u32) -> ForwardReport {
+        self.forwarding.account(id).sum
+    }
+
+    /// When a connection was last reported to carry data. A restored shard counts from its snapshot.
+    #[must_use]
+    pub fn forwarded_active_at(&self, id: u32) -> Instant {
+        self.forwarding.account(id).active_at
     }
 
     /// Forwarded connections in order of their numbers, starting at `from`.
@@ -91,7 +106,7 @@ impl Shard {
 
     /// Logs the end of a connection, unless its client abandoned the handshake.
     pub(super) fn note_forwarded_end(&mut self, id: u32, old: &Forwarded, change: ForwardChange) {
-        let Account { opened_us, waited_ms, sum } = self.forwarding.account(id);
+        let Account { opened_us, waited_ms, sum, active_at } = self.forwarding.account(id);
         let ForwardReport { bytes_in, bytes_out, .. } = sum;
         let why = match change {
             ForwardChange::Ended | ForwardChange::Closed if old.half_open => return,
@@ -99,7 +114,8 @@ impl Shard {
             ForwardChange::PortInUse => Why::NoPort,
             _ => Why::NoBackend,
         };
-        let lasted_us = self.now.as_micros().saturating_sub(opened_us);
+        let ended_at = if old.closed { active_at } else { self.now };
+        let lasted_us = ended_at.as_micros().saturating_sub(opened_us);
         let ended = Ended {
             coverage: None,
             flow: old.client,

@@ -7,6 +7,7 @@ use crate::config::{Config, ProxyHeader};
 use crate::seq::SeqNumber;
 use crate::service::relay::Why;
 use crate::snapshot::{Reader, SnapshotError, Writer};
+use crate::time::Instant;
 use crate::wire::proxy;
 
 /// A service, pool or server that a reload has removed.
@@ -30,7 +31,8 @@ pub struct Forwarded {
     pub(super) tries: u8,
     /// Its handshake is incomplete.
     pub(super) half_open: bool,
-    /// It is over and counts against no limit. Late packets are still forwarded.
+    /// It counts against no limit, but its packets are still forwarded. It is over, or it is direct and its client has
+    /// sent a FIN.
     pub(super) closed: bool,
     /// Its server answers the client directly.
     pub(super) direct: bool,
@@ -47,7 +49,13 @@ impl Forwarded {
         (self.header != ProxyHeader::None).then_some(self.first_byte)
     }
 
-    /// That header; empty if there is none.
+    /// The sequence number of the client's first byte.
+    #[must_use]
+    pub fn first_byte(&self) -> SeqNumber {
+        self.first_byte
+    }
+
+    /// The unacknowledged PROXY header; empty if there is none.
     #[must_use]
     pub fn header(&self) -> ArrayVec<u8, { proxy::MAX_LEN }> {
         proxy::header(self.header, &self.client)
@@ -161,6 +169,8 @@ pub(super) struct Account {
     pub waited_ms: u32,
     /// All reports together.
     pub sum: ForwardReport,
+    /// When it last carried data or closed. No step depends on it, and snapshots omit it.
+    pub active_at: Instant,
 }
 
 impl Account {
@@ -171,7 +181,7 @@ impl Account {
         out.u8(why as u8);
     }
 
-    pub fn restore(input: &mut Reader<'_>) -> Result<Account, SnapshotError> {
+    pub fn restore(input: &mut Reader<'_>, now: Instant) -> Result<Account, SnapshotError> {
         let opened_us = input.total("start of a forwarded connection")?;
         let bytes_in = input.total("bytes of a forwarded connection")?;
         let bytes_out = input.total("bytes of a forwarded connection")?;
@@ -182,6 +192,6 @@ impl Account {
         let why = Why::from_number(why)
             .ok_or_else(|| input.invalid("end of a forwarded connection", why.into()))?;
         let sum = ForwardReport { bytes_in, bytes_out, acked, why };
-        Ok(Account { opened_us, waited_ms, sum })
+        Ok(Account { opened_us, waited_ms, sum, active_at: now })
     }
 }

@@ -60,6 +60,12 @@ impl Shard {
         self.forwarding.find(segment.hash, &segment.flow)
     }
 
+    /// The same for a flow, whose `local` is an address of the node.
+    #[must_use]
+    pub fn forwarded_of_flow(&self, flow: &Flow) -> Option<Origin> {
+        self.forwarding.find(flow_hash(flow), flow)
+    }
+
     /// Whether a core's cache is too small for the forwarded connections.
     #[inline]
     #[must_use]
@@ -88,19 +94,19 @@ impl Shard {
     /// The flow on which to pass back an ICMP error about a forwarded segment.
     #[must_use]
     pub fn way_back(&self, flow: &Flow) -> Option<&Flow> {
-        let Origin { id, from_server } = self.forwarding.find(flow_hash(flow), flow)?;
+        let Origin { id, from_server } = self.forwarded_of_flow(flow)?;
         let connection = self.forwarded(id)?;
         Some(if from_server { &connection.client } else { &connection.server })
     }
 
     pub(crate) fn is_forwarded(&self, flow: &Flow) -> bool {
-        self.forwarding.find(flow_hash(flow), flow).is_some()
+        self.forwarded_of_flow(flow).is_some()
     }
 
     /// The server of a direct connection, which must get the ICMP errors about its answers.
     #[must_use]
     pub fn direct_server(&self, client: &Flow) -> Option<Addr> {
-        let connection = self.forwarded(self.forwarding.find(flow_hash(client), client)?.id)?;
+        let connection = self.forwarded(self.forwarded_of_flow(client)?.id)?;
         connection.direct.then_some(connection.server.remote.addr)
     }
 }

@@ -9,11 +9,14 @@ use crate::wire::readdress::limit_segments;
 use crate::wire::segment::{
     MAX_HEADER_LEN, Segment, SegmentHeader, set_ttl_and_dscp, ttl_and_dscp,
 };
-use crate::wire::tcp::{self, Options};
+use crate::wire::tcp::{self, Flags, Options};
 use crate::wire::{Checksums, ipv4, ipv6};
 
+/// The offset of the flags in a TCP header.
+const FLAGS_AT: usize = 13;
+
 impl Shard {
-    /// Sends the client's SYN on with its options and data. Translates it and clamps its MSS.
+    /// Sends the client's SYN on with its options. Translates it and clamps its MSS.
     pub(super) fn send_syn<E: Egress>(
         &mut self,
         syn: &Segment<'_>,
@@ -23,22 +26,28 @@ impl Shard {
         let ends = connection.ends_at_server();
         let before = connection.header().len() as u32;
         let Some(header) = tcp_header(syn.packet, syn.payload.len()) else { return };
+        // Data in the SYN (RFC 7413) would take the PROXY header's place. The client sends it again.
+        let (payload, flags) = match before {
+            0 => (syn.payload, syn.flags),
+            _ => (&[][..], syn.flags.without(Flags::FIN)),
+        };
         let mut bytes = [0; MAX_HEADER_LEN];
         let ip_len = SegmentHeader {
             flow: ends,
             seq: syn.seq - before,
             ack: syn.ack,
-            flags: syn.flags,
+            flags,
             window: syn.window,
             options: Options::default(),
         }
-        .emit((header.len() - tcp::HEADER_LEN + syn.payload.len()) as u16, &mut bytes)
+        .emit((header.len() - tcp::HEADER_LEN + payload.len()) as u16, &mut bytes)
             - tcp::HEADER_LEN;
         let len = ip_len + header.len();
         let own = ttl_and_dscp(syn.packet).filter(|_| connection.is_direct());
         let (ttl, dscp) = own.unwrap_or((self.config.tcp.ttl, 0));
         set_ttl_and_dscp(&mut bytes, ttl, dscp);
         bytes[ip_len + 8..len].copy_from_slice(&header[8..]);
+        bytes[ip_len + FLAGS_AT] = flags.0;
         // The server's answers may be any size if they do not come this way.
         if !connection.is_direct() {
             limit_segments(&mut bytes[ip_len..len], self.largest_forwarded(&ends.remote.addr));
@@ -51,8 +60,8 @@ impl Shard {
             remote: connection.server.remote.addr,
             header: &bytes[..len],
             ip_header_len: ip_len as u8,
-            payload: &[syn.payload],
-            payload_len: syn.payload.len() as u16,
+            payload: &[payload],
+            payload_len: payload.len() as u16,
             swfr: None,
             quorum: service.is_some_and(|service| service.commit == CommitRule::Majority),
         });

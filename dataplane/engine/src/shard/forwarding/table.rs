@@ -118,7 +118,8 @@ impl ForwardTable {
                 self.connections.len() as u32 - 1
             }
         };
-        self.accounts[id as usize] = Account { opened_us: now.as_micros(), ..Account::default() };
+        self.accounts[id as usize] =
+            Account { opened_us: now.as_micros(), active_at: now, ..Account::default() };
         self.put(id, connection);
         Some(id)
     }
@@ -213,6 +214,7 @@ impl ForwardTable {
     pub fn restore(
         &mut self,
         config: &Config,
+        now: Instant,
         input: &mut Reader<'_>,
     ) -> Result<(), SnapshotError> {
         let count = input.u32("number of forwarded connections")?;
@@ -236,7 +238,7 @@ impl ForwardTable {
             return Err(input.invalid("places for forwarded connections", self.vacant.len() as u64));
         }
         for one in &self.connections {
-            let account = one.map(|_| Account::restore(input)).transpose()?;
+            let account = one.map(|_| Account::restore(input, now)).transpose()?;
             self.accounts.push(account.unwrap_or_default());
         }
         Ok(())

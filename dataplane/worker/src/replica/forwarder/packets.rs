@@ -10,50 +10,61 @@ use engine::shard::Forwarded;
 use engine::wire::ethernet::Mac;
 use engine::wire::readdress::{acknowledge, readdress, readdress_error};
 use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader, ip_header_len};
-use engine::wire::tcp::{Flags, Options};
+use engine::wire::tcp::{Flags, Options, Timestamps};
 use engine::wire::{Checksums, ethernet};
 
-use super::tracker::Fate;
+use super::tracker::{CLIENT, Fate, Probe};
 use crate::io::{Io, Ports};
 use crate::nic::{Frame, Nic};
 
-/// Asks the remote end of a flow whether it is there, with an ACK out of place: it has to answer that (RFC 9293
-/// 3.10.7.4, first).
-pub(super) fn probe<N: Nic>(
-    now_us: u64,
-    from: Mac,
-    flow: &Flow,
-    numbers: (SeqNumber, SeqNumber),
-    io: &mut Io<N>,
-) {
-    send_bare(now_us, from, flow, flow.remote.addr, numbers, Flags::ACK, io);
+/// Sends the node's own segments to the ends of a connection.
+pub(super) struct Sender<'a, N: Nic> {
+    pub now_us: u64,
+    pub from: Mac,
+    pub connection: &'a Forwarded,
+    pub io: &'a mut Io<N>,
 }
 
-/// Tells it that the connection is over; `number` is the one that it expects.
-pub(super) fn reset<N: Nic>(
-    now_us: u64,
-    from: Mac,
-    flow: &Flow,
-    number: SeqNumber,
-    io: &mut Io<N>,
-) {
-    let numbers = (number, SeqNumber::default());
-    send_bare(now_us, from, flow, flow.remote.addr, numbers, Flags::RST, io);
-}
+impl<N: Nic> Sender<'_, N> {
+    pub fn probe(&mut self, side: usize, probe: Probe) {
+        self.send(side, (probe.seq, probe.ack), Flags::ACK, None);
+        if probe.also_with_timestamps {
+            // Some TCPs accept a segment that is one number too low, and would record its timestamp.
+            self.send(
+                side,
+                (probe.seq - 1, probe.ack),
+                Flags::ACK,
+                Some(Timestamps { value: 0, echo: 0 }),
+            );
+        }
+    }
 
-/// Sends a segment without data to the host with the address `to`.
-pub(super) fn send_bare<N: Nic>(
-    now_us: u64,
-    from: Mac,
-    flow: &Flow,
-    to: Addr,
-    (seq, ack): (SeqNumber, SeqNumber),
-    flags: Flags,
-    io: &mut Io<N>,
-) {
-    let (window, options) = (u16::MAX, Options::default());
-    let header = SegmentHeader { flow: *flow, seq, ack, flags, window, options };
-    send_own(now_us, from, &header, &[], to, io);
+    pub fn reset(&mut self, side: usize, seq: SeqNumber) {
+        self.send(side, (seq, SeqNumber::default()), Flags::RST, None);
+    }
+
+    /// Rejects the client's SYN (RFC 9293 3.10.7.1).
+    pub fn refuse(&mut self) {
+        let numbers = (SeqNumber::default(), self.connection.first_byte());
+        self.send(CLIENT, numbers, Flags::RST | Flags::ACK, None);
+    }
+
+    fn send(
+        &mut self,
+        side: usize,
+        (seq, ack): (SeqNumber, SeqNumber),
+        flags: Flags,
+        timestamps: Option<Timestamps>,
+    ) {
+        let Forwarded { client, server, .. } = *self.connection;
+        let (flow, to) = match side {
+            CLIENT => (client, client.remote.addr),
+            _ => (self.connection.ends_at_server(), server.remote.addr),
+        };
+        let options = Options { timestamps, ..Options::default() };
+        let header = SegmentHeader { flow, seq, ack, flags, window: u16::MAX, options };
+        send_own(self.now_us, self.from, &header, &[], to, self.io);
+    }
 }
 
 /// Sends a segment of our own.
@@ -101,8 +112,21 @@ pub(super) fn forward<N: Nic>(
     lan.send_on(now_us, frame, from, ends.remote.addr, counters);
 }
 
-/// Forwards a packet while the server may lack the PROXY header. That goes before the client's first byte each time
-/// that this comes, and what the server says of it is not for the client.
+/// Sends a direct connection's packet unchanged to the host with the address `to`.
+#[inline(always)]
+pub(super) fn forward_unchanged<N: Nic>(
+    now_us: u64,
+    from: Mac,
+    frame: N::Frame,
+    to: Addr,
+    io: &mut Io<N>,
+) {
+    let Io { ports: Ports { lan, .. }, counters, .. } = io;
+    counters.forwarded += 1;
+    lan.send_on(now_us, frame, from, to, counters);
+}
+
+/// Forwards a packet while the backend may lack the PROXY header.
 #[cold]
 pub(super) fn introduce<N: Nic>(
     now_us: u64,
@@ -113,8 +137,8 @@ pub(super) fn introduce<N: Nic>(
     fate: Fate,
     io: &mut Io<N>,
 ) {
-    let Some(first_byte) = connection.introduced_at() else { return };
-    if fate == Fate::Lacks {
+    let first_byte = connection.first_byte();
+    if fate == Fate::ForwardWithFirstByteAcked {
         let tcp = frame.bytes_mut().get_mut(ethernet::HEADER_LEN + ip_len..);
         tcp.into_iter().for_each(|tcp| acknowledge(tcp, first_byte));
         return forward(now_us, from, frame, ip_len, &connection.client, io);
@@ -138,7 +162,7 @@ pub(super) fn introduce<N: Nic>(
 
 /// Forwards a router's error to the end that it concerns.
 #[cold]
-pub(in crate::replica) fn forward_error<N: Nic>(
+pub(super) fn forward_error<N: Nic>(
     now_us: u64,
     from: Mac,
     mut frame: N::Frame,
@@ -154,4 +178,21 @@ pub(in crate::replica) fn forward_error<N: Nic>(
     }
     counters.icmp_errors += 1;
     lan.send_on(now_us, frame, from, ends.remote.addr, counters);
+}
+
+/// Passes a direct backend the ICMP error about its packet, which the router sent to the service address.
+#[cold]
+pub(super) fn forward_error_unchanged<N: Nic>(
+    now_us: u64,
+    from: Mac,
+    frame: N::Frame,
+    backend: Addr,
+    io: &mut Io<N>,
+) {
+    if io.limits.icmp_errors.allows(now_us) {
+        io.counters.icmp_errors += 1;
+        forward_unchanged(now_us, from, frame, backend, io);
+    } else {
+        io.counters.drop_icmp_error += 1;
+    }
 }

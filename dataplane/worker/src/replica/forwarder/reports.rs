@@ -53,7 +53,7 @@ impl<N: Nic> Replica<N> {
         }
         let logged = self.log_and_step(place, now, Input::ForwardReports(&reports), io);
         if logged {
-            self.shards.slots[place].tracker.note_reported(now.local_us, &reports);
+            self.shards.slots[place].tracker.note_reported(&reports);
         }
         logged
     }

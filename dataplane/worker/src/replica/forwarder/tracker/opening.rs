@@ -1,5 +1,4 @@
-//! Connections whose server has not answered yet. A copy of the client's SYN goes to the next server, so the client
-//! need not repeat it.
+//! Finds a backend that accepts a client's SYN. The node keeps a copy of the SYN, so that the client need not repeat it.
 
 use std::collections::VecDeque;
 
@@ -7,148 +6,262 @@ use arrayvec::ArrayVec;
 use engine::seq::SeqNumber;
 use engine::shard::{ForwardChange, Origin, Shard};
 use engine::wire::segment::Segment;
-use engine::wire::{Checksums, ipv6};
+use engine::wire::tcp::Flags;
+use engine::wire::{Checksums, edit, ipv6};
 
-use super::{AWAITED, Fate, KNOWN, Track, Tracker, flags_of};
+use super::probes::Notice;
+use super::state::State;
+use super::track::{CLIENT, Knowledge, Tick, Track};
+use super::{Fate, Tracker};
 
-/// SYNs of which there is a copy; others come again by themselves.
-pub(super) const MOST_COPIES: usize = 1024;
-/// Longest of them: both headers with all options, and no data.
+/// The most copies in a queue. Clients without one retransmit their SYNs themselves.
+const MOST_COPIES: usize = 1024;
+const MOST_CHALLENGED: usize = 64;
+/// The longest copy: an IP header without options, and a TCP header with all.
 const COPY_BYTES: usize = ipv6::HEADER_LEN + 60;
-/// Times that a copy is used in one round.
-const MOST_REPEATS: u8 = 8;
-/// Time between two rounds of servers, as with relays.
+/// The time between two transmissions of a SYN (RFC 6298 2.1).
+const RETRANSMIT_US: u64 = 1_000_000;
+/// The time between two rounds of backends, as with relays.
 const PAUSE_US: u64 = 250_000;
+/// How long a challenged SYN waits for the end of the older connection.
+const CHALLENGE_US: u64 = 2_000_000;
+/// After so many replies from older connections, a SYN is sent only by its timer.
+const MOST_PORT_CLASHES: u8 = 16;
 
-/// A copy of a SYN whose server has not answered.
+/// A SYN without its data.
+pub(in crate::replica::forwarder) type SynPacket = ArrayVec<u8, COPY_BYTES>;
+
 #[derive(Debug)]
-pub(super) struct SynCopy {
+struct SynCopy {
     id: u32,
-    /// What the server has to acknowledge: a later connection may have the same number.
-    next: SeqNumber,
-    at_us: u64,
-    repeats: u8,
-    packet: ArrayVec<u8, COPY_BYTES>,
+    /// Tells its connection from a later one with the same number.
+    first_byte: SeqNumber,
+    due_us: u64,
+    packet: SynPacket,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Copies {
+    /// SYNs that await a backend's reply, the oldest first.
+    sent: VecDeque<SynCopy>,
+    /// None of these is due before this time.
+    next_due_us: u64,
+    /// SYNs that wait for the end of an older connection from their port.
+    challenged: VecDeque<SynCopy>,
+}
+
+impl SynCopy {
+    fn of(id: u32, syn: &Segment<'_>, due_us: u64) -> Option<SynCopy> {
+        let headers = &syn.packet[..syn.packet.len() - syn.payload.len()];
+        let mut packet = SynPacket::try_from(headers).ok()?;
+        if !syn.payload.is_empty() {
+            let (ip_len, tcp_len) = edit::header_lens(&packet);
+            if ip_len + tcp_len != packet.len() {
+                return None;
+            }
+            edit::set_extent(&mut packet, ip_len, syn.seq, syn.flags.without(Flags::FIN), 0);
+        }
+        Some(SynCopy { id, first_byte: syn.seq + 1, due_us, packet })
+    }
+
+    /// Whether its connection still waits for a backend.
+    fn is_pending(&self, tracks: &[Track], shard: &Shard) -> bool {
+        let track = &tracks[self.id as usize];
+        (track.state.awaits_backend() || track.may_await_backend())
+            && shard.forwarded(self.id).is_some_and(|it| it.first_byte() == self.first_byte)
+    }
+}
+
+impl Copies {
+    pub fn reserve(&mut self) {
+        self.sent.reserve(MOST_COPIES - self.sent.len());
+        self.challenged.reserve(MOST_CHALLENGED - self.challenged.len());
+    }
+
+    fn position(&self, id: u32, first_byte: SeqNumber) -> Option<usize> {
+        self.sent.iter().rposition(|copy| (copy.id, copy.first_byte) == (id, first_byte))
+    }
+
+    /// Sets the timer of a connection's copy, and returns the copy.
+    fn schedule(&mut self, id: u32, shard: &Shard, due_us: u64) -> Option<&SynPacket> {
+        let at = self.position(id, shard.forwarded(id)?.first_byte())?;
+        self.sent[at].due_us = due_us;
+        self.next_due_us = self.next_due_us.min(due_us);
+        Some(&self.sent[at].packet)
+    }
+}
+
+/// Appends a copy. If the queue is full, the oldest one goes.
+fn keep(queue: &mut VecDeque<SynCopy>, most: usize, copy: SynCopy) {
+    if queue.len() == most {
+        queue.pop_front();
+    }
+    queue.push_back(copy);
 }
 
 impl Tracker {
-    /// Notes the connections that a step has made of SYNs, and keeps copies of these.
+    /// Notes the connections that a step has opened for these packets, and keeps copies of their SYNs.
     pub fn note_step<'p>(
         &mut self,
         now_us: u64,
         shard: &Shard,
         packets: impl Iterator<Item = &'p [u8]>,
     ) {
-        for packet in packets {
-            let Ok(segment) = Segment::parse(packet, Checksums::Trusted) else { continue };
-            if !segment.flags.syn() || segment.flags.ack() {
-                continue;
-            }
-            let Some(Origin { id, from_server: false }) = shard.forwarded_of(&segment) else {
-                continue;
-            };
-            if self.tracks.len() <= id as usize {
-                self.tracks.resize(id as usize + 1, Track::default());
-            }
-            let track = &mut self.tracks[id as usize];
-            if track.flags != 0 {
-                continue;
-            }
-            let connection = shard.forwarded(id);
-            if let Some(connection) = connection.filter(|connection| connection.is_direct()) {
-                // Nobody hears its server's answer.
-                *track = Track::new(now_us, flags_of(connection));
-                track.acked[1] = segment.seq + 1;
-                continue;
-            }
-            let next = segment.seq + 1;
-            *track = Track::new(now_us, AWAITED | connection.map_or(KNOWN, flags_of));
-            // What the server has to answer.
-            track.acked[1] = next;
-            let mut packet = ArrayVec::new();
-            if packet.try_extend_from_slice(segment.packet).is_ok() {
-                keep(&mut self.copies, SynCopy { id, next, at_us: now_us, repeats: 0, packet });
+        for syn in packets.filter_map(|packet| Segment::parse(packet, Checksums::Trusted).ok()) {
+            if syn.flags.syn()
+                && !syn.flags.ack()
+                && let Some(Origin { id, from_server: false }) = shard.forwarded_of(&syn)
+            {
+                self.note_syn(now_us, id, &syn, shard);
             }
         }
     }
 
-    /// A server has answered a SYN with a RST. The client only gets that when its time is over.
-    pub(super) fn note_refusal(&mut self, now_us: u64, id: u32, shard: &Shard) -> Fate {
-        let (patience_us, has_next) = shard.prospects(id).unwrap_or_default();
-        if has_next {
-            self.report(id, ForwardChange::Refused);
-            return Fate::Ends;
-        }
-        if Track::since_us(now_us, self.tracks[id as usize].probed) + PAUSE_US > patience_us {
-            self.report(id, ForwardChange::Unanswered);
-            return Fate::Passes;
-        }
-        if let Some(copy) = self.take_copy(id) {
-            keep(&mut self.paused, SynCopy { at_us: now_us, ..copy });
-        }
-        Fate::Ends
-    }
-
-    /// Begins the next round for clients whose pause is over.
-    pub(super) fn end_pauses(&mut self, now_us: u64) {
-        while !self.changes.is_full()
-            && let Some(copy) = self.paused.pop_front_if(|copy| copy.at_us + PAUSE_US <= now_us)
+    fn note_syn(&mut self, now_us: u64, id: u32, syn: &Segment<'_>, shard: &Shard) {
+        let Some(connection) = shard.forwarded(id) else { return };
+        if connection.first_byte() != syn.seq + 1
+            || !connection.is_half_open()
+            || self.is_removed(id)
         {
-            if self.awaits(&copy) {
-                self.report(copy.id, ForwardChange::NextRound);
-                keep(&mut self.copies, SynCopy { at_us: now_us, repeats: 0, ..copy });
-            }
+            return;
+        }
+        if self.tracks.len() <= id as usize {
+            self.tracks.resize(id as usize + 1, Track::default());
+        }
+        let (track, end) = (&mut self.tracks[id as usize], syn.seq + syn.len_seq());
+        let is_new = track.state == State::Vacant;
+        if is_new {
+            *track = Track::opened(now_us, connection, end);
+        } else if track.state.awaits_backend() || track.may_await_backend() {
+            track.ends[CLIENT].sent = track.ends[CLIENT].sent.max(end);
+        } else {
+            return;
+        }
+        if connection.is_direct() || !is_new && self.copies.position(id, syn.seq + 1).is_some() {
+            return;
+        }
+        // Without a copy, the current backend may not have received a SYN before this one.
+        track.probed = Tick::at(now_us);
+        let due_us = self.next_attempt_us(now_us, id, shard);
+        if let Some(copy) = SynCopy::of(id, syn, due_us) {
+            self.copies.next_due_us = self.copies.next_due_us.min(due_us);
+            keep(&mut self.copies.sent, MOST_COPIES, copy);
         }
     }
 
-    /// Whether the connection of this SYN still waits for a server.
-    fn awaits(&self, copy: &SynCopy) -> bool {
-        let track = &self.tracks[copy.id as usize];
-        track.flags & AWAITED != 0 && track.acked[1] == copy.next
+    /// When the SYN is sent again, or its backend times out.
+    fn next_attempt_us(&self, now_us: u64, id: u32, shard: &Shard) -> u64 {
+        let (patience_us, _) = shard.prospects(id).unwrap_or_default();
+        let left_us = patience_us.saturating_sub(self.tracks[id as usize].probed.age_us(now_us));
+        now_us + left_us.min(RETRANSMIT_US)
     }
 
-    fn take_copy(&mut self, id: u32) -> Option<SynCopy> {
-        let place = self.copies.iter().rposition(|copy| copy.id == id && self.awaits(copy))?;
-        self.copies.remove(place)
+    /// The backend has rejected the SYN. One may be restarting, so all are tried again until the connect timeout.
+    pub(super) fn note_refusal(&mut self, now_us: u64, id: u32, shard: &Shard) {
+        let (patience_us, has_next) = shard.prospects(id).unwrap_or_default();
+        let track = &mut self.tracks[id as usize];
+        (track.knowledge, track.quick) = (Knowledge::Complete, 0);
+        if has_next || track.used.age_us(now_us) + PAUSE_US > patience_us {
+            return self.leave_backend(now_us, id, has_next);
+        }
+        track.state = State::Refused;
+        self.copies.schedule(id, shard, now_us + PAUSE_US);
     }
 
-    /// Finds servers that have not answered in time.
+    fn leave_backend(&mut self, now_us: u64, id: u32, has_next: bool) {
+        let change = if has_next { ForwardChange::Refused } else { ForwardChange::Unanswered };
+        if self.report(id, change) {
+            self.tracks[id as usize].probed = Tick::at(now_us);
+        }
+    }
+
+    /// The backend has an older connection from this port, usually in TIME-WAIT. The caller resets that one, which
+    /// frees the port on Linux. If the backend ignores the RST (RFC 1337), the SYN moves to another port.
+    pub(super) fn note_port_in_use(&mut self, id: u32) {
+        let track = &mut self.tracks[id as usize];
+        track.probes = track.probes.saturating_add(1);
+        match track.probes {
+            clashes if clashes > MOST_PORT_CLASHES => {}
+            clashes if clashes % 2 == 1 => self.notify(id, Notice::Syn),
+            _ => drop(self.report(id, ForwardChange::PortInUse)),
+        }
+    }
+
+    /// A direct backend's reply does not pass here. A client that still repeats its SYN after the connect timeout has
+    /// received none.
+    pub(super) fn note_repeated_direct_syn(&mut self, now_us: u64, id: u32, shard: &Shard) -> Fate {
+        let (patience_us, has_next) = shard.prospects(id).unwrap_or_default();
+        let track = &mut self.tracks[id as usize];
+        track.used = Tick::at(now_us);
+        if track.probed.age_us(now_us) < patience_us {
+            return Fate::Step;
+        }
+        self.leave_backend(now_us, id, has_next);
+        if has_next { Fate::Step } else { Fate::Drop }
+    }
+
+    /// Keeps a SYN until the older connection from its port has ended.
+    pub(super) fn hold_syn(&mut self, now_us: u64, id: u32, syn: &Segment<'_>) {
+        let challenged = &mut self.copies.challenged;
+        challenged.retain(|copy| copy.id != id);
+        if let Some(copy) = SynCopy::of(id, syn, now_us + CHALLENGE_US) {
+            keep(challenged, MOST_CHALLENGED, copy);
+        }
+    }
+
+    pub(super) fn holds_syn(&self, id: u32) -> bool {
+        self.copies.challenged.iter().any(|copy| copy.id == id)
+    }
+
+    /// The SYN that has waited for this connection's removal.
+    pub fn take_held_syn(&mut self, id: u32) -> Option<SynPacket> {
+        let at = self.copies.challenged.iter().position(|copy| copy.id == id)?;
+        Some(self.copies.challenged.remove(at)?.packet)
+    }
+
+    /// The copy of a connection's SYN, to be sent again.
+    pub fn repeat_syn(&mut self, now_us: u64, id: u32, shard: &Shard) -> Option<SynPacket> {
+        let due_us = self.next_attempt_us(now_us, id, shard);
+        let is_pending = self.tracks[id as usize].state.is_handshake();
+        self.copies.schedule(id, shard, due_us).filter(|_| is_pending).cloned()
+    }
+
+    /// Runs the timers of the copies.
     pub(super) fn look_at_copies(&mut self, now_us: u64, shard: &Shard) {
-        while let Some(copy) = self.copies.front() {
-            let prospects = self.awaits(copy).then(|| shard.prospects(copy.id)).flatten();
-            let Some((patience_us, has_next)) = prospects else {
-                self.copies.pop_front();
-                continue;
-            };
-            if now_us < copy.at_us + patience_us || self.changes.is_full() {
+        let Tracker { copies, tracks, .. } = self;
+        while copies.challenged.pop_front_if(|copy| copy.due_us <= now_us).is_some() {}
+        while copies.sent.pop_front_if(|copy| !copy.is_pending(tracks, shard)).is_some() {}
+        if now_us < copies.next_due_us {
+            return;
+        }
+        copies.sent.retain(|copy| copy.is_pending(tracks, shard));
+        // A copy stays due until it is sent or obsolete, so one that finds no room is tried again.
+        copies.next_due_us = copies.sent.iter().map(|copy| copy.due_us).min().unwrap_or(u64::MAX);
+        for at in 0..self.copies.sent.len() {
+            let SynCopy { id, due_us, .. } = self.copies.sent[at];
+            if self.changes.is_full() || self.notices.is_full() {
                 return;
             }
-            let id = copy.id;
-            if has_next {
-                return self.report(id, ForwardChange::Refused);
+            if due_us <= now_us {
+                self.time_out_syn(now_us, id, shard);
             }
-            self.report(id, ForwardChange::Unanswered);
-            self.copies.pop_front();
         }
     }
 
-    /// The copy of a connection's SYN, to be used once more.
-    pub fn repeat(&mut self, now_us: u64, id: u32) -> Option<ArrayVec<u8, COPY_BYTES>> {
-        let mut copy = self.take_copy(id)?;
-        copy.repeats += 1;
-        copy.at_us = now_us;
-        let packet = copy.packet.clone();
-        if copy.repeats < MOST_REPEATS {
-            self.copies.push_back(copy);
+    fn time_out_syn(&mut self, now_us: u64, id: u32, shard: &Shard) {
+        let (patience_us, has_next) = shard.prospects(id).unwrap_or_default();
+        if self.changes.iter().any(|(other, _)| *other == id) {
+            return;
         }
-        Some(packet)
+        let track = &mut self.tracks[id as usize];
+        if track.state == State::Refused {
+            (track.state, track.probed) = (State::SynSent, Tick::at(now_us));
+            self.report(id, ForwardChange::NextRound);
+        } else if track.probed.age_us(now_us) >= patience_us {
+            (track.state, track.knowledge, track.quick) = (State::SynSent, Knowledge::Complete, 0);
+            self.leave_backend(now_us, id, has_next);
+        } else {
+            self.notify(id, Notice::Syn);
+        }
     }
-}
-
-/// Appends a copy. Where there are too many the oldest goes: its client repeats the SYN itself.
-fn keep(copies: &mut VecDeque<SynCopy>, copy: SynCopy) {
-    if copies.len() == MOST_COPIES {
-        copies.pop_front();
-    }
-    copies.push_back(copy);
 }

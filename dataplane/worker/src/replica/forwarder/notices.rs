@@ -1,0 +1,165 @@
+//! What the node does for forwarded connections on its own: it probes and resets their ends, repeats their SYNs, and
+//! logs their changes.
+
+use arrayvec::ArrayVec;
+use engine::shard::{ForwardChange, Forwarded, NO_SLOT, ServerOrder};
+use engine::wire::ethernet::{self, Mac};
+
+use super::packets::Sender;
+use super::tracker::{NOTICES_PER_LOOP, Notice, SynPacket};
+use crate::clock::NS_PER_US;
+use crate::io::Io;
+use crate::nic::{BURST, Frame, Nic};
+use crate::replica::Replica;
+use crate::replica::input::{Input, MAX_CHANGES};
+use crate::replica::shards::{Slot, Waiting};
+use crate::replica::step::Now;
+
+/// Loops between two scans of the connections' timers.
+const SCAN_LOOPS: u64 = 64;
+
+impl<N: Nic> Replica<N> {
+    /// Handles some of the notices that are due. Returns whether more are.
+    pub(in crate::replica) fn notify_forwarded(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
+        let (mut budget, from) = (0..NOTICES_PER_LOOP, self.presence.source);
+        for slot in &mut self.shards.slots {
+            while slot.tracker.has_notices() {
+                // Probes for many connections must not crowd the clients' packets out of the port.
+                if budget.next().is_none() || io.ports.lan.backlog() >= 4 * BURST {
+                    return true;
+                }
+                let Some((id, notice)) = slot.tracker.next_notice() else { break };
+                slot.notify(now_us, from, id, notice, io);
+            }
+        }
+        false
+    }
+
+    /// Logs what has changed about forwarded connections. Returns whether something has to wait for room.
+    pub(in crate::replica) fn log_forward_changes(&mut self, now: Now, io: &mut Io<N>) -> bool {
+        let scans = io.counters.loops.is_multiple_of(SCAN_LOOPS);
+        let mut blocked = false;
+        for place in 0..self.shards.slots.len() {
+            let slot = &mut self.shards.slots[place];
+            if !slot.shard.has_forwarded() {
+                continue;
+            }
+            slot.tracker.look(now.local_us, &slot.shard, scans);
+            let reported = self.log_reports(place, now, io);
+            blocked |= !reported;
+            if reported && !self.shards.slots[place].tracker.changes.is_empty() {
+                blocked |= !self.log_some_changes(place, now, io);
+            }
+        }
+        blocked
+    }
+
+    fn log_some_changes(&mut self, place: usize, now: Now, io: &mut Io<N>) -> bool {
+        let Slot { shard, tracker, .. } = &self.shards.slots[place];
+        let changes = tracker.changes.clone();
+        // The step removes those that find no backend, and their clients need a RST.
+        let mut opening: ArrayVec<(u32, Forwarded), MAX_CHANGES> = ArrayVec::new();
+        for &(id, change) in &changes {
+            let is_replaced = changes.contains(&(id, ForwardChange::Ended));
+            let is_listed = opening.iter().any(|(other, _)| *other == id);
+            if (change.is_retry() || change == ForwardChange::Unanswered)
+                && !is_replaced
+                && !is_listed
+            {
+                opening.extend(shard.forwarded(id).map(|connection| (id, *connection)));
+            }
+        }
+        if !self.log_and_step(place, now, Input::ForwardChanges(&changes), io) {
+            return false;
+        }
+        let (slot, now_us, from) =
+            (&mut self.shards.slots[place], now.local_us, self.presence.source);
+        slot.tracker.changes.clear();
+        for (id, connection) in &opening {
+            if slot.shard.forwarded(*id).is_some() {
+                slot.notify(now_us, from, *id, Notice::Syn, io);
+            } else {
+                slot.tracker.drop_connection(*id);
+                Sender { now_us, from, connection, io }.refuse();
+            }
+        }
+        for (id, _) in changes.iter().filter(|(_, change)| *change == ForwardChange::Ended) {
+            if let Some(syn) = slot.tracker.take_held_syn(*id) {
+                slot.queue_syn(now_us, &syn, io);
+            }
+        }
+        true
+    }
+}
+
+impl<F: Frame> Slot<F> {
+    fn notify<N: Nic<Frame = F>>(
+        &mut self,
+        now_us: u64,
+        from: Mac,
+        id: u32,
+        notice: Notice,
+        io: &mut Io<N>,
+    ) {
+        let Some(connection) = self.shard.forwarded(id) else { return };
+        match notice {
+            Notice::QuickProbe | Notice::Keepalive => {
+                let mut sender = Sender { now_us, from, connection, io };
+                let probes = self.tracker.probe(now_us, id, notice, &self.shard);
+                for (side, probe) in probes.into_iter().enumerate() {
+                    probe.into_iter().for_each(|probe| sender.probe(side, probe));
+                }
+            }
+            Notice::Abort => {
+                self.reset_ends(id, now_us, from, io);
+                let was_open = self.tracker.time_out(now_us, id, connection, &self.shard);
+                io.counters.forwarded_silent += u64::from(was_open);
+            }
+            Notice::Expire => drop(self.tracker.report(id, ForwardChange::Ended)),
+            Notice::Syn => {
+                if let Some(syn) = self.tracker.repeat_syn(now_us, id, &self.shard) {
+                    self.queue_syn(now_us, &syn, io);
+                }
+            }
+        }
+    }
+
+    /// Gives a copy of a SYN to the next step. If that fails, a timer repeats it.
+    fn queue_syn<N: Nic<Frame = F>>(&mut self, now_us: u64, syn: &SynPacket, io: &mut Io<N>) {
+        let Some(mut frame) = io.ports.lan.nic.allocate() else {
+            io.counters.drop_no_frame += 1;
+            return;
+        };
+        // An empty Ethernet header keeps the node from learning the client's MAC address from it.
+        let is_queued = frame.append(&[0; ethernet::HEADER_LEN])
+            && frame.append(syn)
+            && self.wait(Waiting { frame, slot: NO_SLOT }, now_us * NS_PER_US);
+        io.counters.drop_back_pressure += u64::from(!is_queued);
+    }
+
+    /// Resets the forwarded connections that a command is about to end.
+    #[cold]
+    pub(in crate::replica) fn reset_forwarded<N: Nic>(
+        &mut self,
+        order: &ServerOrder,
+        now_us: u64,
+        from: Mac,
+        io: &mut Io<N>,
+    ) {
+        for id in 0..self.shard.forwarded_places().0 as u32 {
+            if self.shard.is_forwarded_to(id, order) {
+                self.reset_ends(id, now_us, from, io);
+                self.tracker.drop_connection(id);
+            }
+        }
+    }
+
+    fn reset_ends<N: Nic>(&self, id: u32, now_us: u64, from: Mac, io: &mut Io<N>) {
+        let Some(connection) = self.shard.forwarded(id) else { return };
+        let mut sender = Sender { now_us, from, connection, io };
+        for (side, (seq, probe)) in self.tracker.abort(id, connection).into_iter().enumerate() {
+            seq.into_iter().for_each(|seq| sender.reset(side, seq));
+            probe.into_iter().for_each(|probe| sender.probe(side, probe));
+        }
+    }
+}

@@ -1,0 +1,459 @@
+//! The sequence numbers of one forwarded connection, and the [`Event`] that a segment is by them.
+//!
+//! Every segment is forwarded, and the ends validate it. These numbers only decide what the node believes.
+
+use engine::seq::SeqNumber;
+use engine::shard::{ForwardReport, Forwarded, Why};
+use engine::wire::plain::Plain;
+use engine::wire::segment::Segment;
+use engine::wire::tcp::Flags;
+
+use super::probes::QUICK_PROBES;
+use super::state::{Event, State};
+
+/// Indices of the two ends.
+pub(in crate::replica::forwarder) const CLIENT: usize = 0;
+pub(in crate::replica::forwarder) const BACKEND: usize = 1;
+/// No sender has more in flight (RFC 7323 2.3).
+pub(super) const MAX_WINDOW: u32 = 1 << 30;
+/// How far both numbers of a direct connection may jump at once, when packets were lost before the node.
+const DIRECT_GAP: u32 = 1 << 24;
+/// Stands for a number that is not known.
+pub(super) const UNKNOWN: SeqNumber = SeqNumber(0);
+
+/// The fields of a segment that the tracker needs.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::replica::forwarder) struct Observed {
+    /// [`CLIENT`] or [`BACKEND`].
+    pub from: usize,
+    pub seq: SeqNumber,
+    /// The sequence number after it.
+    pub end: SeqNumber,
+    pub ack: SeqNumber,
+    pub flags: Flags,
+}
+
+impl Observed {
+    pub fn of(from_backend: bool, segment: &Segment<'_>) -> Observed {
+        let Segment { seq, ack, flags, .. } = *segment;
+        Observed { from: from_backend.into(), seq, end: seq + segment.len_seq(), ack, flags }
+    }
+}
+
+/// One end of a connection.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct End {
+    /// The highest number that it has acknowledged. A direct backend is taken to acknowledge all that the client sent.
+    pub acked: SeqNumber,
+    /// The number after the highest that it has sent.
+    pub sent: SeqNumber,
+    /// The number after its FIN. For a direct backend: after what may have been its FIN.
+    fin: SeqNumber,
+    has_fin: bool,
+    /// `acked` and `sent` come from its own segments, not from the log.
+    pub seen: bool,
+    /// It has sent nothing but SYNs and RSTs since it was probed.
+    pub unanswered: bool,
+    pub reset: Reset,
+}
+
+/// An inexact RST from an end that has not been disproved.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Reset {
+    #[default]
+    None,
+    /// It came in reply to a probe.
+    Reply,
+    Spontaneous,
+}
+
+/// How well the numbers are known.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Knowledge {
+    /// They follow from the handshake without a gap.
+    #[default]
+    Complete,
+    /// Each segment replaces them, until the two ends agree.
+    Learning,
+    /// An end may acknowledge data that this node has not seen.
+    Learned,
+}
+
+/// What this node knows of a connection. It fills one cache line.
+#[derive(Clone, Copy, Debug, Default)]
+#[repr(align(64))]
+pub(super) struct Track {
+    pub ends: [End; 2],
+    /// Bytes that each end has acknowledged since the last report. They can be negative while learning.
+    pub bytes: [i64; 2],
+    /// When data last passed. In a handshake: when that began.
+    pub used: Tick,
+    /// When the ends were last probed. In a handshake: when the current attempt began.
+    pub probed: Tick,
+    pub state: State,
+    pub knowledge: Knowledge,
+    /// Fast-path segments need no more than [`Track::advance`].
+    pub fast: bool,
+    /// It began on another node, which may have seen its FINs.
+    pub inherited: bool,
+    /// Unanswered keepalive probes. While it awaits a backend: the ports that were in use.
+    pub probes: u8,
+    /// Quick probes that are left to resolve a doubt.
+    pub quick: u8,
+    /// The last probe was one of the last before a reset.
+    pub is_last_probe: bool,
+    /// Why it ends, until that is reported.
+    pub why: Why,
+}
+
+const _: () = assert!(size_of::<Track>() == 64);
+
+/// A time in units of 1024 µs. It wraps after 50 days.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Tick(u32);
+
+impl Tick {
+    #[inline(always)]
+    pub fn at(now_us: u64) -> Tick {
+        Tick((now_us >> 10) as u32)
+    }
+
+    pub fn ago(now_us: u64, age_us: u64) -> Tick {
+        Tick(Tick::at(now_us).0.wrapping_sub((age_us >> 10).min(1 << 31) as u32))
+    }
+
+    pub fn age_us(self, now_us: u64) -> u64 {
+        u64::from(Tick::at(now_us).0.wrapping_sub(self.0)) << 10
+    }
+}
+
+/// Whether `number` is in the closed range from `first` to `last`.
+#[inline(always)]
+pub(in crate::replica::forwarder) fn between(
+    number: SeqNumber,
+    first: SeqNumber,
+    last: SeqNumber,
+) -> bool {
+    number.0.wrapping_sub(first.0) <= last.0.wrapping_sub(first.0)
+}
+
+impl Track {
+    /// A connection whose SYN, which ends before `sent`, has just gone to a backend.
+    pub fn opened(now_us: u64, connection: &Forwarded, sent: SeqNumber) -> Track {
+        let state = if connection.is_direct() { State::SynReceived } else { State::SynSent };
+        let now = Tick::at(now_us);
+        let mut track = Track { state, used: now, probed: now, ..Track::default() };
+        track.ends[CLIENT].sent = sent;
+        track.ends[BACKEND].acked = connection.first_byte();
+        track
+    }
+
+    /// A connection as the previous primary has logged it.
+    pub fn inherited(
+        now_us: u64,
+        idle_us: u64,
+        connection: &Forwarded,
+        logged: &ForwardReport,
+    ) -> Track {
+        let closer =
+            [Why::ClientClosed, Why::ServerClosed].iter().position(|why| *why == logged.why);
+        let state = match closer {
+            Some(CLIENT) if connection.is_direct() => State::HalfClosed,
+            _ if connection.is_closed() => State::Closed,
+            _ if connection.is_half_open() => State::Unsure,
+            Some(_) => State::HalfClosed,
+            None => State::Established,
+        };
+        let mut ends = [End::default(); 2];
+        let [client, backend] = logged.acked;
+        let backend = if backend == UNKNOWN { connection.first_byte() } else { backend };
+        (ends[CLIENT].acked, ends[CLIENT].sent) = (client, backend);
+        (ends[BACKEND].acked, ends[BACKEND].sent) = (backend, client);
+        if let Some(end) = closer.map(|closer| &mut ends[closer]) {
+            (end.has_fin, end.fin) = (true, end.sent);
+        }
+        Track {
+            ends,
+            state,
+            knowledge: Knowledge::Learning,
+            inherited: true,
+            quick: QUICK_PROBES,
+            used: Tick::ago(now_us, if state.is_open() { idle_us } else { 0 }),
+            probed: Tick::at(now_us),
+            ..Track::default()
+        }
+    }
+
+    /// The fast path: notes a segment that only continues the stream. Returns false, and changes nothing, for any other.
+    ///
+    /// Its checksum is not verified, so where both directions pass, it moves no number beyond the data that has.
+    #[inline(always)]
+    pub fn advance(
+        &mut self,
+        now_us: u64,
+        from_backend: bool,
+        direct: bool,
+        segment: &Plain<'_>,
+    ) -> bool {
+        if !self.fast || segment.fin() {
+            return false;
+        }
+        let (seq, ack, len) = (segment.seq(), segment.ack(), segment.payload.len() as u32);
+        if direct {
+            let (advance, continues) =
+                (ack - self.ends[CLIENT].acked, seq == self.ends[CLIENT].sent);
+            if continues && (advance != 0 || len != 0) {
+                self.used = Tick::at(now_us);
+                self.ends[CLIENT].acked = ack;
+                (self.ends[CLIENT].sent, self.ends[BACKEND].acked) = (seq + len, seq + len);
+                self.bytes[CLIENT] += i64::from(advance);
+                self.bytes[BACKEND] += i64::from(len);
+            }
+            return continues;
+        }
+        let (from, to) = (usize::from(from_backend), usize::from(!from_backend));
+        let (sender, receiver) = (self.ends[from], self.ends[to]);
+        if !between(ack, sender.acked, receiver.sent) || !between(seq, receiver.acked, sender.sent)
+        {
+            return false;
+        }
+        self.bytes[from] += i64::from(ack.0.wrapping_sub(sender.acked.0));
+        self.ends[from].acked = ack;
+        if len != 0 {
+            self.used = Tick::at(now_us);
+            self.ends[from].sent = sender.sent.max(seq + len);
+        }
+        true
+    }
+
+    /// Notes the numbers of a verified segment, and returns what it means.
+    pub fn observe(&mut self, now_us: u64, segment: &Observed, connection: &Forwarded) -> Event {
+        let Observed { from, flags, .. } = *segment;
+        if from == CLIENT && flags.syn() && !flags.ack() && !flags.rst() {
+            let is_same = segment.seq + 1 == connection.first_byte();
+            return if is_same { Event::Syn } else { Event::NewSyn };
+        }
+        if self.state == State::Vacant {
+            return Event::Other;
+        }
+        if let Some(event) = self.observe_handshake(segment, connection) {
+            return event;
+        }
+        if flags.rst() {
+            return self.observe_reset(segment, connection);
+        }
+        if !flags.ack() || flags.syn() || self.state.awaits_backend() {
+            return Event::Other;
+        }
+        self.note_answer(from);
+        let before = (self.fins_acked(), self.ends[CLIENT].acked);
+        let credible = match self.knowledge {
+            _ if connection.is_direct() => self.follow_direct(segment),
+            Knowledge::Learning => self.learn(segment),
+            Knowledge::Complete | Knowledge::Learned => self.follow(segment),
+        };
+        self.note_fins(segment, credible || !connection.is_direct(), before.0);
+        // Only its ACKs show that a direct connection's download goes on.
+        let downloads =
+            connection.is_direct() && (!credible || self.ends[CLIENT].acked != before.1);
+        if self.state.is_handshake() && !(credible && from == CLIENT) {
+            return Event::Other;
+        }
+        if segment.end != segment.seq || downloads || self.state.is_handshake() {
+            self.used = Tick::at(now_us);
+        }
+        match self.fins_acked() {
+            [false, false] => Event::Open,
+            [true, true] => Event::BothFinsAcked,
+            _ => Event::OneFinAcked,
+        }
+    }
+
+    /// The backend's reply to the client's SYN.
+    fn observe_handshake(&mut self, segment: &Observed, connection: &Forwarded) -> Option<Event> {
+        let Observed { from, flags, ack, .. } = *segment;
+        if from != BACKEND || !self.state.is_handshake() {
+            return None;
+        }
+        // RFC 9293 3.10.7.3.
+        let acks_syn = flags.ack() && between(ack, connection.first_byte(), self.ends[CLIENT].sent);
+        let awaited = self.state.awaits_backend();
+        if flags.rst() {
+            return match acks_syn && (awaited || self.may_await_backend()) {
+                true => Some(Event::Refusal),
+                false => awaited.then_some(Event::Other),
+            };
+        }
+        if !(acks_syn && flags.syn()) {
+            return awaited.then_some(if flags.ack() { Event::OldAck } else { Event::Other });
+        }
+        let is_other = !awaited && self.ends[CLIENT].acked != segment.seq + 1;
+        if is_other {
+            // With SYN cookies each SYN gets another reply, and the client may have taken either.
+            self.knowledge = Knowledge::Learning;
+        }
+        if awaited || is_other {
+            self.bytes[BACKEND] += i64::from(ack - self.ends[BACKEND].acked);
+            self.ends[CLIENT].acked = segment.seq + 1;
+            self.ends[BACKEND] =
+                End { acked: ack, sent: segment.end, seen: true, ..End::default() };
+        }
+        Some(if is_other { Event::OtherSynAck } else { Event::SynAck })
+    }
+
+    /// Whether this is an inherited handshake of which neither end has sent more than a SYN.
+    pub fn may_await_backend(&self) -> bool {
+        self.state == State::Unsure && !self.ends[CLIENT].seen && !self.ends[BACKEND].seen
+    }
+
+    fn observe_reset(&mut self, segment: &Observed, connection: &Forwarded) -> Event {
+        let (from, seq) = (segment.from, segment.seq);
+        let (sender, receiver) = (self.ends[from], self.ends[1 - from]);
+        let is_complete = self.knowledge == Knowledge::Complete;
+        let is_proof = if connection.is_direct() {
+            is_complete && seq == receiver.acked
+                || sender.unanswered && seq == self.probe_ack(from, connection)
+        } else {
+            // With data in flight, the receiver may expect a later number and ignore the RST.
+            let is_exact = (is_complete || receiver.seen) && seq == receiver.acked;
+            let is_idle = (is_complete || sender.seen) && sender.sent == seq;
+            // A firewall may reject a probe that has outdated numbers, so one such reply proves nothing.
+            let both_reject = seq == self.probe_ack(from, connection)
+                && receiver.reset != Reset::None
+                && receiver.unanswered;
+            is_exact && is_idle || sender.unanswered && (is_exact || both_reject)
+        };
+        if !is_proof && self.state.awaits_backend() {
+            return Event::Other;
+        }
+        // The second end to send a RST may only have received the first one's.
+        if !sender.unanswered && receiver.reset != Reset::Spontaneous {
+            self.ends[from].reset = Reset::Spontaneous;
+        } else if sender.reset == Reset::None {
+            self.ends[from].reset = Reset::Reply;
+        }
+        if !is_proof {
+            return Event::InexactReset;
+        }
+        let spontaneous = self.ends.iter().position(|end| end.reset == Reset::Spontaneous);
+        let unseen_close =
+            self.inherited || connection.is_direct() && self.state == State::HalfClosed;
+        self.why = self.why.or(match spontaneous {
+            None if unseen_close => Why::Closed,
+            _ => [Why::ClientReset, Why::ServerReset][spontaneous.unwrap_or(from)],
+        });
+        Event::Reset
+    }
+
+    /// Returns whether the segment acknowledges data that the other end has sent, which a blind attacker cannot do.
+    fn follow(&mut self, segment: &Observed) -> bool {
+        let (from, to) = (segment.from, 1 - segment.from);
+        let (sender, receiver) = (self.ends[from], self.ends[to]);
+        if segment.end.in_window(receiver.acked, MAX_WINDOW) {
+            self.ends[from].sent = sender.sent.max(segment.end);
+        }
+        let acks_unseen_data = self.knowledge == Knowledge::Learned
+            && between(segment.seq, receiver.acked, sender.sent)
+            && segment.ack.in_window(sender.acked, MAX_WINDOW);
+        let credible = acks_unseen_data || between(segment.ack, sender.acked, receiver.sent);
+        if credible {
+            self.acknowledge(from, segment.ack);
+            self.ends[to].sent = receiver.sent.max(segment.ack);
+        }
+        credible
+    }
+
+    fn learn(&mut self, segment: &Observed) -> bool {
+        let (from, to) = (segment.from, 1 - segment.from);
+        let receiver = self.ends[to];
+        self.acknowledge(from, segment.ack);
+        self.ends[from].sent = segment.end;
+        if receiver.seen && (segment.seq == receiver.acked || segment.ack == receiver.sent) {
+            self.knowledge = Knowledge::Learned;
+            self.ends[from].sent = segment.end.max(receiver.acked);
+            self.ends[to].sent = receiver.sent.max(segment.ack);
+        }
+        true
+    }
+
+    /// Only the client's segments pass, so one of their two numbers has to continue the last segment.
+    fn follow_direct(&mut self, segment: &Observed) -> bool {
+        let End { acked, sent, .. } = self.ends[CLIENT];
+        let continues = between(segment.seq, self.ends[BACKEND].acked, sent)
+            || segment.end == sent
+            || segment.ack == acked;
+        let is_near = segment.seq.in_window(sent, DIRECT_GAP)
+            && (acked == UNKNOWN || segment.ack.in_window(acked, DIRECT_GAP));
+        let is_learning = self.knowledge == Knowledge::Learning;
+        if !(continues || is_near || is_learning) {
+            return false;
+        }
+        if !continues {
+            self.knowledge = Knowledge::Learned;
+        } else if is_learning {
+            self.knowledge = Knowledge::Complete;
+        }
+        if is_learning && !continues && !self.inherited {
+            // A new connection has taken the place of the one that these numbers belong to.
+            (self.ends[CLIENT].acked, self.ends[BACKEND].acked) = (UNKNOWN, UNKNOWN);
+        }
+        // Nothing can validate the ACK, so the latest one counts.
+        if segment.ack != acked {
+            self.ends[BACKEND].fin = if segment.ack == acked + 1 { segment.ack } else { UNKNOWN };
+        }
+        let delivered = self.ends[BACKEND].acked;
+        self.ends[CLIENT].sent =
+            if is_learning && !continues { segment.end } else { delivered.max(segment.end) };
+        self.acknowledge(CLIENT, segment.ack);
+        self.acknowledge(BACKEND, self.ends[CLIENT].sent);
+        true
+    }
+
+    fn acknowledge(&mut self, side: usize, ack: SeqNumber) {
+        let end = &mut self.ends[side];
+        if end.acked != UNKNOWN {
+            self.bytes[side] += i64::from(ack - end.acked);
+        }
+        (end.acked, end.seen) = (ack, true);
+    }
+
+    /// Whether the FIN of each end has been acknowledged.
+    fn fins_acked(&self) -> [bool; 2] {
+        [CLIENT, BACKEND]
+            .map(|side| self.ends[side].has_fin && self.ends[side].fin == self.ends[1 - side].acked)
+    }
+
+    fn note_fins(&mut self, segment: &Observed, may_close: bool, before: [bool; 2]) {
+        let from = segment.from;
+        if segment.flags.fin() && may_close && !before[from] {
+            (self.ends[from].has_fin, self.ends[from].fin) = (true, segment.end);
+        }
+        let now = self.fins_acked();
+        for (side, why) in [(CLIENT, Why::ClientClosed), (BACKEND, Why::ServerClosed)] {
+            let receiver = self.ends[1 - side];
+            // The stream goes on beyond a FIN that was forged or stale.
+            self.ends[side].has_fin &= !(receiver.seen && receiver.acked.gt(self.ends[side].fin));
+            // A FIN has a sequence number, but is not a byte.
+            self.bytes[1 - side] -= i64::from(now[side]) - i64::from(before[side]);
+            if now[side] && !before[side] {
+                self.why = self.why.or(why);
+            }
+        }
+    }
+
+    /// Whether a direct connection's client has last acknowledged a single number, which is usually a FIN.
+    pub fn backend_seems_closed(&self) -> bool {
+        self.ends[BACKEND].fin == self.ends[CLIENT].acked
+    }
+
+    /// Whether the fast path can follow the connection, as far as the tracker is concerned.
+    pub fn is_steady(&self, direct: bool) -> bool {
+        let acked = self.fins_acked();
+        let is_calm =
+            |side: usize| !self.ends[side].unanswered && self.ends[side].has_fin == acked[side];
+        (self.state == State::Established || self.state == State::HalfClosed && !direct)
+            && self.knowledge != Knowledge::Learning
+            && is_calm(CLIENT)
+            && is_calm(BACKEND)
+    }
+}
