@@ -145,7 +145,14 @@ fn replays(pool: &PoolStatus) -> String {
     let total = |name| Some(format!("{} {name}", text::count(*pool.counters.get(name)?)));
     let totals: Option<Vec<_>> =
         ["covered", "replayed", "uncovered", "diverged"].into_iter().map(total).collect();
-    totals.map_or_else(String::new, |all| format!("replay of {}: {}\n", pool.name, all.join(", ")))
+    let Some(totals) = totals else { return String::new() };
+    let cause = |(cause, count): (&String, &u64)| {
+        format!("{} {}", text::count(*count), text::printable(cause))
+    };
+    let causes: Vec<_> = pool.replay_causes.iter().map(cause).collect();
+    let causes =
+        if causes.is_empty() { String::new() } else { format!("; causes: {}", causes.join(", ")) };
+    format!("replay of {}: {}{causes}\n", pool.name, totals.join(", "))
 }
 
 fn weight(backend: &BackendStatus) -> String {
@@ -180,7 +187,9 @@ fn refused(pool: &PoolStatus) -> String {
 fn what_became(counter: &str) -> Option<String> {
     let what = match counter {
         "opened" | "retried" | "queued" | "covered" | "replayed" | "uncovered" => return None,
-        "diverged" => "ended: the next server's answer differed. Give all servers the same content",
+        "diverged" => {
+            "ended: the next backend's response differed, see the causes above. Give all backends the same content and file times"
+        }
         "no_backend" => "refused: no server took the connection. See HEALTH and FAILED above",
         "no_port" => {
             "refused: no port towards the servers was free, or no connection of the node. Name more \
@@ -278,8 +287,14 @@ mod tests {
     fn replay_has_a_line_and_only_divergence_a_hint() {
         let counts = ReplayCounts { covered: 4000, replayed: 3, uncovered: 2, diverged: 1 };
         let counters = counts.iter().map(|(name, count)| (name.to_owned(), count)).collect();
-        let text = render(&[PoolStatus { name: "web".into(), counters, ..PoolStatus::default() }]);
-        let totals = "\nreplay of web: 4,000 covered, 3 replayed, 2 uncovered, 1 diverged\n";
+        let replay_causes = [("ETag".to_owned(), 1), ("POST".to_owned(), 2)].into();
+        let text = render(&[PoolStatus {
+            name: "web".into(),
+            counters,
+            replay_causes,
+            ..PoolStatus::default()
+        }]);
+        let totals = "\nreplay of web: 4,000 covered, 3 replayed, 2 uncovered, 1 diverged; causes: 1 ETag, 2 POST\n";
         assert!(text.contains(totals) && text.contains("clients of web: 1 ended"), "{text}");
         assert_eq!(text.matches("clients of").count(), 1, "{text}");
     }

@@ -6,7 +6,7 @@ use std::{
     process::ExitCode,
 };
 
-use admin::{AdminClient, ConnPage, ConnRow, Coverage, Filter};
+use admin::{AdminClient, ConnPage, ConnRow, ConnStats, Coverage, Filter};
 
 use crate::{
     cli::ConnsArgs,
@@ -92,7 +92,7 @@ fn render(page: &ConnPage) -> String {
             known(row.stats.retransmissions.to_string()),
             row.stats.idle_us.map_or("-".into(), text::duration_us),
             row.group.unwrap_or(0).to_string(),
-            row.stats.replay.map_or("-", coverage).into(),
+            replay(&row.stats),
         ];
         let named = columns.iter().zip(cells);
         table.row(named.filter(|(column, _)| shown(column)).map(|(_, cell)| cell));
@@ -114,6 +114,14 @@ fn remote(row: &ConnRow) -> String {
 /// What is true of the client's connection, and behind a slash of the one to the server.
 fn both(client: impl Display, backend: Option<impl Display>) -> String {
     backend.map_or_else(|| client.to_string(), |backend| format!("{client}/{backend}"))
+}
+
+fn replay(stats: &ConnStats) -> String {
+    let state = stats.replay.map_or("-", coverage);
+    stats
+        .replay_cause
+        .as_ref()
+        .map_or_else(|| state.into(), |cause| format!("{state}:{}", text::printable(cause)))
 }
 
 fn coverage(coverage: Coverage) -> &'static str {
@@ -160,6 +168,7 @@ mod tests {
                 bytes_out: 7,
                 idle_us: None,
                 replay: None,
+                replay_cause: None,
             },
             client: None,
             backend: None,
@@ -186,6 +195,7 @@ mod tests {
                 bytes_out: 9,
                 idle_us: Some(1),
                 replay: None,
+                replay_cause: None,
             },
         };
         ConnRow { backend: Some(Box::new(backend)), ..row() }

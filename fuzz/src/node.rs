@@ -176,6 +176,7 @@ impl World {
             vmac: VMAC,
             split: worker::Split::Hash,
             groups: vec![worker::GroupConfig {
+                pool_options: Arc::default(),
                 shard: Arc::new(config),
                 content: Arc::new(Content::default()),
                 checks: Arc::default(),

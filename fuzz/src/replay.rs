@@ -24,8 +24,8 @@ const WAIT: u8 = 4;
 const ORDER: u8 = 5;
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: h\r\n\r\n";
-const SIZED: &str = "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nabc";
-/// Leaves a new server behind, a chunk open, a head half read, a client parked, and a FIN in doubt.
+const SIZED: &str = "HTTP/1.1 200 OK\r\nETag: \"a\"\r\nContent-Length: 6\r\n\r\nabc";
+/// Leaves a new server behind, a chunk open, a head half read, a client parked, and a plain one behind.
 const BEFORE: &[(u8, u8, &str)] = &[
     (DATA, 0, GET),
     (DATA, 1, SIZED),
@@ -36,7 +36,8 @@ const BEFORE: &[(u8, u8, &str)] = &[
     (DATA, 5, "HTTP/1.1 103 Hints\r\n\r\nHTTP/1.1 2"),
     (FIN, 7, ""),
     (DATA, 8, "ask"),
-    (FIN, 9, "answer"),
+    (DATA, 9, "answer"),
+    (RST, 9, ""),
 ];
 /// Goes on with each of these.
 const AFTER: &[(u8, u8, &str)] = &[
@@ -143,4 +144,44 @@ fn send(shard: &mut Shard, flow: Flow, flags: Flags, payload: &[u8]) {
     let arrivals = [Arrival { packet: &packet, slot: NO_SLOT }].into_iter();
     let _refused =
         shard.step_packets(shard.now().plus_us(1000), arrivals, &mut CountingEgress::default());
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::shard::Coverage;
+
+    use super::*;
+
+    /// [`snapshot`] in the format of 0.3.0, which compared neither validators nor payload without its framing.
+    const VERSION_10: &[u8] = include_bytes!("../snapshots/replay-10.bin");
+
+    /// Returns a client's coverage after these actions, and the bytes that it has been sent meanwhile.
+    fn continued(who: u8, actions: &[(u8, u8, &str)]) -> (Option<Coverage>, u32) {
+        let mut shard = Shard::restore(Arc::clone(&CONFIG), Arc::default(), VERSION_10).unwrap();
+        assert_restorable(&shard, &CONFIG);
+        let flow = flow_of(&shard, who).unwrap();
+        let id = ConnectionId(shard.connections(0).find(|info| info.flow == flow).unwrap().id);
+        let sent = |shard: &Shard| shard.standing(&flow).unwrap().snd_nxt;
+        let before = sent(&shard);
+        actions.iter().for_each(|&(kind, who, text)| act(&mut shard, kind, who, text.as_bytes()));
+        (shard.coverage(id), sent(&shard).0.wrapping_sub(before.0))
+    }
+
+    #[test]
+    fn responses_of_a_version_10_snapshot_continue() {
+        assert_eq!(VERSION_10[..2], 10u16.to_le_bytes());
+        let replayed = Some(Coverage::Replayed);
+        assert_eq!(continued(0, &[(DATA, 1, SIZED), (DATA, 1, "def")]), (replayed, 3));
+        assert_eq!(continued(8, &[(DATA, 9, "answer, and more")]), (replayed, 10));
+        let chunks = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nabcd\r\n0\r\n\r\n";
+        assert_eq!(continued(2, &[(RST, 3, ""), (DATA, 3, chunks)]), (replayed, 9));
+    }
+
+    #[test]
+    fn responses_of_a_version_10_snapshot_are_still_compared() {
+        let other = "HTTP/1.1 200 OK\r\nETag: \"a\"\r\nContent-Length: 6\r\n\r\nxbcdef";
+        let (coverage, sent) = continued(0, &[(DATA, 1, other)]);
+        assert_ne!(coverage, Some(Coverage::Replayed));
+        assert_eq!(sent, 0);
+    }
 }

@@ -57,6 +57,8 @@ pool = "files"
 [[cluster.pool]]
 name = "files"
 replay = true
+# Emulated NICs are slow, and this backend ignores ranges.
+replay_pause_ms = 120000
 backend = [
     { name = "first", address = "$CLIENT:$FIRST_HTTP_BACKEND_PORT" },
     { name = "backup", address = "$CLIENT:$BACKUP_HTTP_BACKEND_PORT", backup = true },

@@ -175,7 +175,10 @@ def differs():
         first.signal(signal.SIGSTOP)
         written = sum(first.written())
         content[1000] ^= 1
-        (WORK / f"www/differs-{'b' if first.host == 'a' else 'a'}").write_bytes(content)
+        other = WORK / f"www/differs-{'b' if first.host == 'a' else 'a'}"
+        other.write_bytes(content)
+        # nginx makes its ETag of the length and of the file time in seconds.
+        os.utime(other, (0, other.stat().st_mtime + 1))
         first.kill()
         download.reach(download.size)
         is_reset = isinstance(download.error, ConnectionResetError)

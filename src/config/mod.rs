@@ -36,6 +36,7 @@ pub mod witness;
 mod words;
 
 use std::{
+    collections::BTreeMap,
     io,
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
@@ -121,6 +122,9 @@ pub struct Cluster {
     /// Servers behind `relay` services.
     #[serde(rename = "pool", skip_serializing_if = "Vec::is_empty")]
     pub pools: Vec<PoolConfig>,
+    /// By pool name, where they are not the defaults.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub pool_options: BTreeMap<String, engine::config::PoolOptions>,
     /// How these are checked, where they are.
     #[serde(rename = "check", skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<PoolCheck>,

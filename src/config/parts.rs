@@ -31,6 +31,14 @@ impl Cluster {
         self.services.iter().any(|service| service.commit == engine::config::CommitRule::Majority)
     }
 
+    /// The options of all pools, in their order.
+    pub fn options_of_pools(&self) -> Arc<[engine::config::PoolOptions]> {
+        self.pools
+            .iter()
+            .map(|pool| self.pool_options.get(&pool.name).copied().unwrap_or_default())
+            .collect()
+    }
+
     /// The configuration of a group's shards. It follows from the cluster's alone: equal on all nodes.
     pub fn engine(&self, group: u8) -> engine::config::Config {
         let shards = u32::from(self.shards) * u32::from(self.groups);
@@ -143,6 +151,7 @@ impl NodeConfig {
         let checks = Arc::new(Findings::new(&self.cluster.checks, &self.cluster.pools));
         let group = |group| worker::GroupConfig {
             shard: Arc::new(self.cluster.engine(group)),
+            pool_options: self.cluster.options_of_pools(),
             content: Arc::clone(&content),
             checks: Arc::clone(&checks),
         };

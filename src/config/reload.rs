@@ -1,5 +1,7 @@
 //! Which settings a reload can change.
 
+use std::collections::BTreeMap;
+
 use controlplane::{Manifest, manifest::difference};
 use engine::config::SourceLimits;
 use serde::Serialize;
@@ -32,6 +34,7 @@ fn without_what_reloads(cluster: Cluster) -> Cluster {
         sources: _,
         services: _,
         pools: _,
+        pool_options: _,
         checks: _,
         dotfiles: _,
         // These do not.
@@ -59,6 +62,7 @@ fn without_what_reloads(cluster: Cluster) -> Cluster {
         sources: SourceLimits::default(),
         services: Vec::new(),
         pools: Vec::new(),
+        pool_options: BTreeMap::new(),
         checks: Vec::new(),
         dotfiles: Vec::new(),
         ..cluster

@@ -1,8 +1,8 @@
-//! `replay` and `replay_kib` of a pool: another server goes on when a client's is lost.
+//! The `replay` keys of a pool: another backend continues when a client's is lost.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
-use engine::config::{PoolConfig, Replay, bounds};
+use engine::config::{PoolConfig, PoolOptions, Replay, bounds};
 use serde::{Deserialize, Deserializer, de};
 
 use super::{checker::Checker, schema::PoolSection};
@@ -37,7 +37,7 @@ impl<'de> Deserialize<'de> for ReplayWord {
     }
 }
 
-/// Sets both keys of `pool`, whose `forward` is known.
+/// Sets `replay` and `replay_kib` of `pool`, whose `forward` is known.
 pub fn read(section: &PoolSection, key: &str, pool: &mut PoolConfig, check: &mut Checker) {
     pool.replay = section.replay.0;
     let is_on = !pool.replay.is_off();
@@ -49,4 +49,38 @@ pub fn read(section: &PoolSection, key: &str, pool: &mut PoolConfig, check: &mut
     let hint = "add replay = true, or remove replay_kib";
     check.require(is_on, &key, "it has no effect without replay", hint);
     pool.replay_kib = check.range(&key, kib, bounds::REPLAY_KIB.min, bounds::REPLAY_KIB.max);
+}
+
+/// The options of the pools that do not have the defaults, by name.
+pub fn options(sections: &[PoolSection], check: &mut Checker) -> BTreeMap<String, PoolOptions> {
+    let mut all = BTreeMap::new();
+    for (index, section) in sections.iter().enumerate() {
+        let mut options = PoolOptions::default();
+        if let Some(compares) = section.replay_validators {
+            let key = format!("cluster.pool[{index}].replay_validators");
+            let hint = "add replay = true, or remove replay_validators";
+            check.require(
+                section.replay.0 == Replay::Http,
+                &key,
+                "it has no effect without replay of HTTP",
+                hint,
+            );
+            options.replay_validators = compares;
+        }
+        if let Some(ms) = section.replay_pause_ms {
+            let key = format!("cluster.pool[{index}].replay_pause_ms");
+            let hint = "add replay = true, or remove replay_pause_ms";
+            check.require(
+                !section.replay.0.is_off(),
+                &key,
+                "it has no effect without replay",
+                hint,
+            );
+            options.replay_pause_us = u64::from(check.range(&key, ms, 1000, 3_600_000)) * 1000;
+        }
+        if options != PoolOptions::default() {
+            all.insert(section.name.clone(), options);
+        }
+    }
+    all
 }

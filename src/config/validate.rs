@@ -162,6 +162,7 @@ fn cluster(
     let sources = limits::sources(&section.per_source, check);
     let rule = commit.map_or(Rule::Swmu, |commit| commit.rule);
     let pools = pools::pools(&section.pools, vips.as_deref(), shards, check);
+    let pool_options = super::replay::options(&section.pools, check);
     let checks = checks::checks(&section.pools, &pools, base, check);
     let known = (vips.as_deref(), &pools::PoolIndex::new(&pools));
     let (services, roots) = services::services(&section.services, known, rule, base, check);
@@ -190,6 +191,7 @@ fn cluster(
         sources,
         services,
         pools,
+        pool_options,
         checks,
         dotfiles: roots.iter().filter(|root| root.dotfiles).map(|root| root.name.clone()).collect(),
     };

@@ -7,7 +7,7 @@ use std::{
 };
 
 use crossbeam::channel::Receiver;
-use engine::shard::{Coverage, Ended};
+use engine::shard::{Coverage, EndRecord, ReplayCause};
 use tracing::info;
 
 use super::reload::Readings;
@@ -17,7 +17,10 @@ use crate::config::Cluster;
 ///
 /// # Errors
 /// The thread cannot be spawned.
-pub fn start(ends: Receiver<Ended>, readings: Arc<Readings>) -> std::io::Result<JoinHandle<()>> {
+pub fn start(
+    ends: Receiver<EndRecord>,
+    readings: Arc<Readings>,
+) -> std::io::Result<JoinHandle<()>> {
     let log = move || {
         let mut current = readings.current();
         let mut names = Names::of(&current.config.cluster);
@@ -55,7 +58,8 @@ impl Names {
     }
 }
 
-fn write(ended: &Ended, names: &Names) {
+fn write(record: &EndRecord, names: &Names) {
+    let ended = &record.ended;
     let service = names.services.get(usize::from(ended.service)).map_or("-", String::as_str);
     let client = ended.behind.unwrap_or(ended.flow.remote);
     let proxy = ended.behind.map(|_| tracing::field::display(ended.flow.remote));
@@ -75,5 +79,6 @@ fn write(ended: &Ended, names: &Names) {
         lasted_ms = ended.lasted_us / 1000,
         reason = ended.why.name(),
         replay = ended.coverage.map(Coverage::name),
+        replay_cause = record.replay_cause.map(ReplayCause::name),
     );
 }

@@ -136,6 +136,7 @@ impl Readings {
         let of_group = |group| Settings {
             number,
             config: Arc::new(config.cluster.engine(group)),
+            pool_options: config.cluster.options_of_pools(),
             content: Arc::clone(content),
             checks: Arc::clone(&checks),
         };

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::lab::{Lab, VIP, count, wait_for};
 use crate::relay::relay;
+use crate::upgrade::{build, upgrade};
 
 const SERVER: &str = "10.77.0.10:9000";
 const PATIENCE: Option<Duration> = Some(Duration::from_secs(10));
@@ -78,8 +79,45 @@ fn equal_answer_goes_on_and_another_one_is_found_out() {
     let pool = first_of("backends", "b");
     let counts = ["covered", "replayed", "diverged"].map(|name| count(&pool["counters"][name]));
     assert_eq!(counts, [1; 3], "{pool}");
+    assert_eq!(count(&pool["replay_causes"]["body"]), 1, "{pool}");
     wait_for("the log to have the end", 10, || {
         let log = std::fs::read_to_string(lab.www().with_file_name("b.log")).unwrap();
-        log.replace('"', "").contains("replay=diverged")
+        log.replace('"', "").contains("replay=diverged replay_cause=body")
+    });
+}
+
+#[test]
+#[ignore = "long: scripts/test --all"]
+fn replay_and_forwarding_continue_across_the_upgrade_of_the_last_release() {
+    let pool = |port, key: &str| {
+        relay(port, "swmu", &[SERVER])
+            .replace("[[cluster.pool]]\n", &format!("[[cluster.pool]]\n{key} = true\n"))
+    };
+    let tables = pool(8080, "replay") + &pool(8081, "forward");
+    let lab = Lab::up().patient().set("LAB_EXTRA", tables).running(&build("last-release"));
+    let listener = lab.as_client(|| TcpListener::bind(SERVER).expect("a free port"));
+    listener.set_nonblocking(true).unwrap();
+    lab.run(&["start"]);
+    let [(replayed, lost), (forwarded, mut kept)] = [8080, 8081].map(|port| {
+        let client = lab.as_client(|| TcpStream::connect((VIP, port)).unwrap());
+        client.set_read_timeout(PATIENCE).unwrap();
+        let backend = accept(&listener);
+        begin_answer(&client, &backend);
+        (client, backend)
+    });
+
+    upgrade(&lab);
+    drop(lost);
+    let next = accept(&listener);
+    answer(&next, ANSWER);
+    expect(&replayed, &ANSWER[CUT..]);
+    kept.write_all(&ANSWER[CUT..]).unwrap();
+    expect(&forwarded, &ANSWER[CUT..]);
+
+    drop((forwarded, kept));
+    wait_for("the forwarded connection to end", 10, || {
+        let pools: Value =
+            serde_json::from_str(&lab.holdfast("backends", "b", &["--json"])).unwrap();
+        count(&pools[1]["backends"][0]["connections"]) == 0
     });
 }

@@ -30,7 +30,7 @@ fn restart(lab: &Lab, node: &str, environment: &[(&str, &str)]) {
 }
 
 /// Upgrades both nodes to the build under test, by the method that `upgrade-check` reports.
-fn upgrade(lab: &Lab) {
+pub fn upgrade(lab: &Lab) {
     match way(lab, &holdfast_path()).as_str() {
         "log" => upgrade_by_log(lab),
         "snapshot" => upgrade_by_snapshots(lab, &[]),

@@ -148,6 +148,9 @@ pub struct PoolStatus {
     /// `no_backend` and `no_port` count clients that were reset. With replay there is also a total
     /// for each [`Coverage`].
     pub counters: Counters,
+    /// Uncovered and diverged clients, by the method, header field or limit that was the cause.
+    #[serde(default, skip_serializing_if = "Counters::is_empty")]
+    pub replay_causes: Counters,
 }
 
 /// One server. Counts are since the pair began to serve.
@@ -407,7 +410,7 @@ pub struct BackendLeg {
 }
 
 /// Queues, timers and counters of one TCP connection.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConnStats {
     /// Bytes received in order that the service has not taken.
     pub recv_queue: u64,
@@ -429,6 +432,9 @@ pub struct ConnStats {
     /// Only of a client whose pool has replay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay: Option<Coverage>,
+    /// The method, header field or limit that has made it uncovered or diverged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay_cause: Option<String>,
 }
 
 /// Whether a client's connection would outlive its server.

@@ -116,6 +116,7 @@ fn row(port: u16, state: TcpState) -> ConnRow {
             bytes_out: 2,
             idle_us: None,
             replay: None,
+            replay_cause: None,
         },
         client: None,
         backend: None,

@@ -227,6 +227,7 @@ fn node_config(index: u8, size: (u32, u16), protection: Protection) -> WorkerCon
         vmac: VMAC,
         split: worker::Split::Hash,
         groups: vec![worker::GroupConfig {
+            pool_options: Arc::default(),
             shard: Arc::new(shard_config(size.0, size.1)),
             content: content(),
             checks: Arc::default(),

@@ -9,7 +9,7 @@ use std::thread::{Builder, JoinHandle};
 use arrayvec::ArrayVec;
 use crossbeam::channel::{Receiver, Sender};
 use engine::addr::Addr;
-use engine::shard::Ended;
+use engine::shard::EndRecord;
 use engine::wire::ethernet::Mac;
 use engine::wire::ipv6;
 use replication::{Link, MAX_LINKS, Path};
@@ -59,7 +59,7 @@ pub struct Workers<N: Nic, S: ControlPlane> {
     /// What happened.
     pub events: Receiver<Stamped>,
     /// Connections that have ended, of services that have them logged.
-    pub ends: Receiver<Ended>,
+    pub ends: Receiver<EndRecord>,
 }
 
 /// Why no workers can be made.

@@ -140,6 +140,8 @@ pub struct WorkerConfig {
 pub struct GroupConfig {
     /// What the shards are made with.
     pub shard: Arc<ShardConfig>,
+    /// Further settings of its pools.
+    pub pool_options: Arc<[engine::config::PoolOptions]>,
     /// The files that services send.
     pub content: Arc<Content>,
     /// How servers of the shards' pools are checked, and what all workers know of them.

@@ -4,7 +4,7 @@
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
 use engine::addr::Addr;
 use engine::config::Config;
-use engine::shard::Ended;
+use engine::shard::EndRecord;
 use engine::snapshot::SnapshotError;
 use engine::wire::ethernet::Mac;
 use replication::snapshot::SnapshotRefused;
@@ -174,7 +174,7 @@ pub(crate) struct Events {
     sender: Sender<Stamped>,
     lost: u64,
     /// Connections that have ended: a channel of their own, so that many of them push no event out.
-    ends: Sender<Ended>,
+    ends: Sender<EndRecord>,
 }
 
 /// The channel from the workers, which all get a clone of one sender, to the control thread.
@@ -183,18 +183,18 @@ pub(crate) fn channel() -> (Sender<Stamped>, Receiver<Stamped>) {
 }
 
 /// The same for connections that have ended; small unless a service has them logged.
-pub(crate) fn channel_of_ends(config: &Config) -> (Sender<Ended>, Receiver<Ended>) {
+pub(crate) fn channel_of_ends(config: &Config) -> (Sender<EndRecord>, Receiver<EndRecord>) {
     let logs = config.services.iter().any(|service| service.clients.log);
     bounded(if logs { ENDS_CAPACITY } else { 1 })
 }
 
 impl Events {
-    pub fn new(worker: u16, sender: Sender<Stamped>, ends: Sender<Ended>) -> Events {
+    pub fn new(worker: u16, sender: Sender<Stamped>, ends: Sender<EndRecord>) -> Events {
         Events { worker, sender, lost: 0, ends }
     }
 
     /// Has a connection's end logged. False: there is no room for it.
-    pub fn emit_end(&self, ended: Ended) -> bool {
+    pub fn emit_end(&self, ended: EndRecord) -> bool {
         self.ends.try_send(ended).is_ok()
     }
 

@@ -8,7 +8,7 @@ use engine::addr::Endpoint;
 use engine::counters::Counters as ShardCounters;
 use engine::guard::GuardCounters;
 use engine::pool::{BackendCounts, PoolCounts};
-use engine::shard::{ConnectionInfo, Coverage, ForwardedInfo, MemoryUse, ServerOrder};
+use engine::shard::{ConnectionInfo, Coverage, ForwardedInfo, MemoryUse, ReplayCause, ServerOrder};
 use engine::tcp::State;
 use replication::{Directive, GateCounters, KeyRing, PeerIndex, SessionCounters};
 
@@ -99,6 +99,8 @@ pub struct Listed {
     pub server_place: Option<(u16, u16)>,
     /// Whether it would outlive its server; `None` without replay.
     pub coverage: Option<Coverage>,
+    /// Why it would not.
+    pub replay_cause: Option<ReplayCause>,
 }
 
 /// A forwarded connection in a listing.
@@ -131,6 +133,8 @@ pub struct ShardSummary {
     pub services: Vec<ServiceSummary>,
     /// Its pools, in the same order, with their servers.
     pub pools: Vec<(PoolCounts, Vec<BackendCounts>)>,
+    /// For each pool, how many clients were uncovered or diverged for each cause.
+    pub replay_causes: Vec<Vec<(ReplayCause, u64)>>,
 }
 
 /// One service of one shard.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arrayvec::ArrayVec;
-use engine::config::Config;
+use engine::config::{Config, PoolOptions};
 use engine::content::Content;
 
 use crate::checks::Findings;
@@ -18,6 +18,8 @@ pub struct Settings {
     pub number: u64,
     /// For each shard.
     pub config: Arc<Config>,
+    /// Further settings of its pools.
+    pub pool_options: Arc<[PoolOptions]>,
     /// The files that services send.
     pub content: Arc<Content>,
     /// How servers behind relays are checked, and what that finds.

@@ -74,8 +74,10 @@ pub struct Served {
     read_at_ns: u64,
     /// The HTTP requests that have come.
     pub requests: Vec<Request>,
+    /// The range that each of them asks for.
+    pub ranges: Vec<Option<super::visit::Range>>,
     /// How many of them have an answer that was begun.
-    answered: usize,
+    pub answered: usize,
     /// The rest of the current answer.
     unsent: VecDeque<u8>,
     /// Its program is dead.
@@ -352,7 +354,7 @@ impl Served {
                 pipe.close();
             }
             let Some(request) = open.first() else { break };
-            self.unsent = [request.head(server), request.body(plan.differs)].concat().into();
+            self.unsent = request.response(self.ranges[self.answered], server, plan.differs).into();
             self.answered += 1;
         }
         before != (self.received, self.sent, self.closed)
@@ -398,7 +400,8 @@ impl Served {
             if plan.http {
                 self.head.extend(bytes);
                 self.received += 1 + bytes.len() as u64;
-                while let Some(request) = Request::take(&mut self.head)? {
+                while let Some((request, range)) = Request::take(&mut self.head)? {
+                    self.ranges.push(range);
                     self.requests.push(request);
                 }
                 break;

@@ -11,9 +11,11 @@ pub enum Form {
     Plain,
     /// The answer has a length.
     Get,
+    /// It has a length and a strong `ETag`, so a replay asks for a range of it.
+    Tagged,
     /// It has no body.
     Head,
-    /// It comes in chunks.
+    /// It comes in chunks, whose sizes depend on the backend.
     Chunked,
     /// An interim response comes first.
     Hinted,
@@ -54,32 +56,73 @@ impl Request {
     fn of_line(line: &[u8]) -> Option<Request> {
         use Form::*;
         let mut words = std::str::from_utf8(line).ok()?.split([' ', '/']).skip(2);
-        let (name, forms) = (words.next()?, [Get, Head, Chunked, Hinted, Last, Unsized, Post]);
+        let (name, forms) =
+            (words.next()?, [Get, Tagged, Head, Chunked, Hinted, Last, Unsized, Post]);
         let form = forms.into_iter().find(|form| format!("{form:?}") == name)?;
         let mut next = || words.next()?.parse().ok();
         Some(Request { form, talk: Talk { number: next()?, up: next()?, down: next()? } })
     }
 
-    /// Removes the first HTTP request from what a server has read, if it is complete.
-    pub(super) fn take(bytes: &mut Vec<u8>) -> Result<Option<Request>, String> {
+    /// Removes the first HTTP request from what a backend has read, if it is complete.
+    pub(super) fn take(bytes: &mut Vec<u8>) -> Result<Option<(Request, Option<Range>)>, String> {
         let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else { return Ok(None) };
-        let wrong = || format!("a wrong request: {}", bytes[..end].escape_ascii());
+        let wrong = || format!("a wrong request: {}", bytes[..bytes.len().min(200)].escape_ascii());
         let request = Request::of_line(&bytes[..end]).ok_or_else(wrong)?;
-        let right = request.bytes();
+        let mut right = request.bytes();
+        let mut range = None;
+        if request.form == Form::Tagged {
+            let Some(len) = head_len(bytes) else { return Ok(None) };
+            range = Range::of(&bytes[..len]);
+            if let Some(Range { first, differs }) = range {
+                let (last, tag) = (request.talk.down - 1, etag(differs));
+                right.truncate(right.len() - 2);
+                right.extend(
+                    format!("Range: bytes={first}-{last}\r\nIf-Range: {tag}\r\n\r\n").bytes(),
+                );
+            }
+        }
         if bytes.starts_with(&right) {
             bytes.drain(..right.len());
-            return Ok(Some(request));
+            return Ok(Some((request, range)));
         }
         if right.starts_with(bytes) { Ok(None) } else { Err(wrong()) }
     }
 
+    /// What a backend sends. The first one ignores ranges.
+    pub(super) fn response(&self, range: Option<Range>, server: usize, differs: bool) -> Vec<u8> {
+        let payload = self.payload(differs);
+        if let Some(Range { first, .. }) =
+            range.filter(|range| range.differs == differs && server > 0)
+        {
+            let (total, tag) = (self.talk.down, etag(differs));
+            let fields = format!(
+                "Content-Range: bytes {first}-{}/{total}\r\nContent-Length: {}",
+                total - 1,
+                total - first
+            );
+            let head = format!("HTTP/1.1 206 Partial Content\r\nETag: {tag}\r\n{fields}\r\n\r\n");
+            return [head.as_bytes(), &payload[first as usize..]].concat();
+        }
+        let head = self.head(server, differs);
+        if self.form != Form::Chunked {
+            return [head, payload].concat();
+        }
+        let chunks = payload.chunks(1 + payload.len().isqrt() * (4 + server)).chain([&[][..]]);
+        let framed = chunks
+            .map(|chunk| [format!("{:x}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat());
+        head.into_iter().chain(framed.flatten()).collect()
+    }
+
     /// The head of its answer. Each server's has another length.
-    pub(super) fn head(&self, server: usize) -> Vec<u8> {
+    fn head(&self, server: usize, differs: bool) -> Vec<u8> {
         let framing = match self.form {
             Form::Plain => return Vec::new(),
             Form::Chunked => "Transfer-Encoding: chunked".to_owned(),
             Form::Unsized => "Connection: close".to_owned(),
             Form::Last => format!("Connection: close\r\nContent-Length: {}", self.talk.down),
+            Form::Tagged => {
+                format!("ETag: {}\r\nContent-Length: {}", etag(differs), self.talk.down)
+            }
             _ => format!("Content-Length: {}", self.talk.down),
         };
         let cookie = format!("Set-Cookie: {server}={}", "c".repeat(server * server * 600));
@@ -89,20 +132,60 @@ impl Request {
         format!("{hint}HTTP/1.1 200 OK\r\n{}\r\n\r\n", fields.join("\r\n")).into_bytes()
     }
 
-    /// The body of its answer, from a server that `differs` or from the others.
-    pub(super) fn body(&self, differs: bool) -> Vec<u8> {
+    /// The payload of its response, from a backend that `differs` or from the others.
+    fn payload(&self, differs: bool) -> Vec<u8> {
         let len = if self.form == Form::Head { 0 } else { self.talk.down };
-        let body: Vec<u8> = (0..len).map(|at| self.talk.server_says(at, differs)).collect();
-        if self.form != Form::Chunked {
-            return body;
-        }
-        let chunks = body.chunks(1 + body.len().isqrt() * 4).chain([&[][..]]);
-        chunks
-            .flat_map(|chunk| {
-                [format!("{:x}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat()
-            })
-            .collect()
+        (0..len).map(|at| self.talk.server_says(at, differs)).collect()
     }
+}
+
+/// A request for the rest of a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Range {
+    first: u64,
+    /// `If-Range` names the version of a backend that differs.
+    differs: bool,
+}
+
+impl Range {
+    fn of(head: &[u8]) -> Option<Range> {
+        let head = std::str::from_utf8(head).ok()?;
+        let (first, _) = head.split_once("Range: bytes=")?.1.split_once('-')?;
+        Some(Range { first: first.parse().ok()?, differs: head.contains(etag(true)) })
+    }
+}
+
+fn etag(differs: bool) -> &'static str {
+    if differs { "\"other\"" } else { "\"usual\"" }
+}
+
+fn head_len(bytes: &[u8]) -> Option<usize> {
+    Some(bytes.windows(4).position(|window| window == b"\r\n\r\n")? + 4)
+}
+
+/// Removes the framing from the start of a chunked response. Returns its head and payload so far, and its length if it
+/// is complete.
+fn unchunk(bytes: &[u8]) -> Result<(Vec<u8>, Option<usize>), String> {
+    let Some(mut at) = head_len(bytes) else { return Ok((bytes.to_vec(), None)) };
+    let mut content = bytes[..at].to_vec();
+    let malformed = |at| format!("the chunk at byte {at} is malformed");
+    while let Some(line) = bytes[at..].windows(2).position(|window| window == b"\r\n") {
+        let size = std::str::from_utf8(&bytes[at..at + line])
+            .ok()
+            .and_then(|hex| usize::from_str_radix(hex, 16).ok());
+        let size = size.ok_or_else(|| malformed(at))?;
+        let chunk = &bytes[at + line + 2..];
+        content.extend(&chunk[..size.min(chunk.len())]);
+        match chunk.get(size..size + 2) {
+            None => break,
+            Some(b"\r\n") => at += line + size + 4,
+            Some(_) => return Err(malformed(at)),
+        }
+        if size == 0 {
+            return Ok((content, Some(at)));
+        }
+    }
+    Ok((content, None))
 }
 
 /// The requests of one connection.
@@ -137,6 +220,8 @@ pub(super) struct Reader {
     pub at: usize,
     /// The right answers that begin with these bytes.
     candidates: Vec<Vec<u8>>,
+    /// Those bytes, if the response is chunked.
+    chunked: Vec<u8>,
 }
 
 impl Reader {
@@ -144,10 +229,15 @@ impl Reader {
         while !bytes.is_empty() {
             let request = visit.requests.get(self.done).ok_or("bytes behind the last answer")?;
             if self.at == 0 {
-                for body in [false, true].map(|differs| request.body(differs)) {
-                    let answer = |server| [&request.head(server)[..], &body].concat();
+                for differs in [false, true] {
+                    let payload = request.payload(differs);
+                    let answer = |server| [&request.head(server, differs)[..], &payload].concat();
                     self.candidates.extend((0..MAX_SERVERS).map(answer));
                 }
+            }
+            if request.form == Form::Chunked {
+                bytes = self.take_chunked(bytes)?;
+                continue;
             }
             let left = self.candidates.iter().map(|answer| answer.len() - self.at);
             let (piece, rest) = bytes.split_at(left.fold(bytes.len(), usize::min));
@@ -161,6 +251,25 @@ impl Reader {
             }
         }
         Ok(())
+    }
+
+    /// Chunks may be cut anywhere. Returns the bytes after the response.
+    fn take_chunked<'b>(&mut self, bytes: &'b [u8]) -> Result<&'b [u8], String> {
+        self.chunked.extend(bytes);
+        let (content, len) = unchunk(&self.chunked)?;
+        self.candidates.retain(|answer| {
+            if len.is_some() { *answer == content } else { answer.starts_with(&content) }
+        });
+        if self.candidates.is_empty() {
+            return Err(format!("answer {} is wrong behind byte {}", self.done, self.at));
+        }
+        let Some(len) = len else {
+            self.at = self.chunked.len();
+            return Ok(&[]);
+        };
+        let rest = &bytes[len - self.at..];
+        *self = Reader { done: self.done + 1, ..Reader::default() };
+        Ok(rest)
     }
 }
 

@@ -261,6 +261,12 @@ impl Job {
         self.received == 0
     }
 
+    /// Whether the client has closed its side without waiting for the responses.
+    #[must_use]
+    pub fn has_half_closed(&self) -> bool {
+        self.closed && self.plan.habits.half_close_ns.is_some()
+    }
+
     /// The client's program vanished silently, and its machine forgot the connection.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {

@@ -58,8 +58,12 @@ pub(super) fn config(
         }
     };
     let checks = Arc::new(Findings::new(&machine.checks, &machine.shard.pools));
+    // Lossy lines stall a backend for longer than any useful limit, and the checker expects the replay to succeed.
+    let mut options = engine::config::PoolOptions::default();
+    options.replay_pause_us = 3_600_000_000;
     let group = |group| worker::GroupConfig {
         shard: machine.shard_of(group),
+        pool_options: vec![options; machine.shard.pools.len()].into(),
         content: Arc::clone(&machine.content),
         checks: Arc::clone(&checks),
     };

@@ -221,9 +221,14 @@ impl Run {
         let groups = config(machine, self.incarnation, mistake).groups;
         let mut receipts = Vec::new();
         for (group, workers) in groups.into_iter().zip(self.queries.chunks(self.workers.len())) {
-            let (number, config) = (offer.number(), group.shard);
-            let settings =
-                Arc::new(Settings { number, config, content: group.content, checks: group.checks });
+            let worker::GroupConfig { shard: config, pool_options, content, checks } = group;
+            let settings = Arc::new(Settings {
+                number: offer.number(),
+                config,
+                pool_options,
+                content,
+                checks,
+            });
             for worker in workers {
                 let (sender, receipt) = bounded(1);
                 let sent = worker.try_send(Query::Settings(Arc::clone(&settings), sender));

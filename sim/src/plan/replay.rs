@@ -133,6 +133,7 @@ fn visit(random: &mut Random, (http, port): (bool, u16), host: usize, job: usize
         let has_body = !http || form == Form::Post && random.permille(300);
         let up = if has_body { random.magnitude(1, 8_000) } else { 0 };
         let down = if http && random.permille(50) { 0 } else { random.magnitude(30, 60_000) };
+        let form = if form == Form::Get && down % 2 == 1 { Form::Tagged } else { form };
         Request { form, talk: Talk::of(host, job * 8 + nth, up, down) }
     };
     Visit { port, requests: (0..count).map(request).collect(), pipelined }

@@ -24,7 +24,7 @@ const EFFECTS: &[(&str, &[&str])] = &[
     ("faults", &["divergence noticed", "fenced while alive", "client gone for ever"]),
     ("servers", &["found down"]),
     ("service", &["forwarded segment", "segment passed on to the node of its group"]),
-    ("replay", &["replayed", "diverged"]),
+    ("replay", &["replayed", "diverged", "ranges"]),
 ];
 
 /// Adds everything that is expected to the table, which then shows what was never reached.

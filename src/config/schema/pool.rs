@@ -28,6 +28,10 @@ pub struct PoolSection {
     pub replay: ReplayWord,
     /// The unanswered bytes of a client that are kept for that.
     pub replay_kib: Option<u32>,
+    /// Whether the next backend must have the same `ETag` or `Last-Modified`.
+    pub replay_validators: Option<bool>,
+    /// The longest time that it may take to repeat what the client has.
+    pub replay_pause_ms: Option<u32>,
     /// How long a server may take to accept a connection before the next one is tried.
     pub connect_timeout_ms: Option<u32>,
     /// Connections that each server may have at once; more wait.

@@ -26,10 +26,26 @@ fn keys_reach_the_engine_and_only_then_the_manifest() {
 }
 
 #[test]
+fn options_reach_the_workers_and_are_compared_unless_they_are_the_defaults() {
+    let config =
+        with_keys("replay = true\nreplay_validators = false\nreplay_pause_ms = 9000").unwrap();
+    let options = config.cluster.options_of_pools()[0];
+    assert_eq!((options.replay_validators, options.replay_pause_us), (false, 9_000_000));
+    let manifest = |keys| with_keys(keys).unwrap().manifest().text().to_owned();
+    assert_ne!(config.manifest().text(), manifest("replay = true"));
+    assert_eq!(manifest("replay = true\nreplay_validators = true"), manifest("replay = true"));
+}
+
+#[test]
 fn replay_that_cannot_work_is_refused() {
     for (keys, words) in [
         ("replay = \"tls\"", ["\"tls\"", "true, false, \"http\" or \"plain\""]),
         ("replay = true\nforward = true", ["not kept", "remove forward or replay"]),
+        (
+            "replay = \"plain\"\nreplay_validators = false",
+            ["no effect", "remove replay_validators"],
+        ),
+        ("replay = true\nreplay_pause_ms = 5", ["replay_pause_ms", "1000"]),
         ("replay_kib = 8", ["no effect", "add replay = true"]),
         ("replay = true\nreplay_kib = 0", ["replay_kib", "1024"]),
     ] {

@@ -22,7 +22,11 @@ pub fn row(shard: u16, listed: &Listed, cluster: &Cluster) -> ConnRow {
         local: socket_address(&info.flow.local),
         remote: socket_address(&info.flow.remote),
         service: info.service_name.clone(),
-        stats: ConnStats { replay: listed.coverage.map(coverage), ..stats(info) },
+        stats: ConnStats {
+            replay: listed.coverage.map(coverage),
+            replay_cause: listed.replay_cause.map(|cause| cause.name().to_owned()),
+            ..stats(info)
+        },
         client: listed.behind.as_ref().map(socket_address),
         backend: listed.server.as_ref().map(|info| {
             let name = listed.server_place.and_then(|place| backend_name(place, cluster));
@@ -43,7 +47,7 @@ pub fn forwarded_row(shard: u16, listed: &ListedForwarded, cluster: &Cluster) ->
         state: state(*known),
         local: socket_address(&info.server.local),
         remote: socket_address(&info.server.remote),
-        stats: ConnStats { bytes_in: bytes_out, bytes_out: bytes_in, ..stats },
+        stats: ConnStats { bytes_in: bytes_out, bytes_out: bytes_in, ..stats.clone() },
     };
     ConnRow {
         group: None,
@@ -90,6 +94,7 @@ fn stats(info: &ConnectionInfo) -> ConnStats {
         bytes_out: info.bytes_out,
         idle_us: Some(info.idle_us),
         replay: None,
+        replay_cause: None,
     }
 }
 

@@ -455,6 +455,9 @@ fn pools(summaries: &[Summary], cluster: &Cluster) -> Vec<PoolStatus> {
             add(&mut all.counters, "", counts.iter());
             if !config.replay.is_off() {
                 add(&mut all.counters, "", counts.replay.iter());
+                let causes =
+                    shard.replay_causes[index].iter().map(|(cause, count)| (cause.name(), *count));
+                add(&mut all.replay_causes, "", causes);
             }
             for (place, (sum, counts)) in all.backends.iter_mut().zip(backends).enumerate() {
                 sum.weight = counts.weight;

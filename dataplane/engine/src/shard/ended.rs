@@ -1,6 +1,6 @@
 //! How connections end, and the log of those that have.
 
-use super::Coverage;
+use super::{Coverage, ReplayCause};
 use crate::addr::{Endpoint, Flow};
 use crate::config::Config;
 use crate::service::relay::Why;
@@ -37,17 +37,27 @@ pub struct Ended {
     pub coverage: Option<Coverage>,
 }
 
+/// An [`Ended`] with the details that later releases have added.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EndRecord {
+    /// The connection.
+    pub ended: Ended,
+    /// Why it was uncovered or diverged.
+    pub replay_cause: Option<ReplayCause>,
+}
+
 /// Entries that have not been fetched yet.
 #[derive(Debug, Default)]
 pub(super) struct EndLog {
-    entries: Vec<Ended>,
+    entries: Vec<EndRecord>,
     lost: u64,
 }
 
 impl EndLog {
     /// Reports each entry, and returns how many more were dropped.
     #[inline]
-    pub fn drain(&mut self, report: impl FnMut(Ended)) -> u64 {
+    pub fn drain(&mut self, report: impl FnMut(EndRecord)) -> u64 {
         if self.entries.is_empty() {
             return 0;
         }
@@ -56,7 +66,13 @@ impl EndLog {
     }
 
     /// Adds an entry if `service` logs its connections.
-    pub fn record(&mut self, config: &Config, service: u16, ended: Ended) {
+    pub fn record(
+        &mut self,
+        config: &Config,
+        service: u16,
+        ended: Ended,
+        replay_cause: Option<ReplayCause>,
+    ) {
         let service = config.services.get(usize::from(service));
         let Some(clients) = service.map(|service| &service.clients).filter(|one| one.log) else {
             return;
@@ -70,7 +86,7 @@ impl EndLog {
             self.lost += 1;
             return;
         }
-        self.entries.push(ended);
+        self.entries.push(EndRecord { ended, replay_cause });
     }
 }
 

@@ -82,6 +82,10 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
             memory: slot.shard.memory(),
             services: services(slot),
             pools: slot.shard.pools().zip(slot.shard.backends().map(Iterator::collect)).collect(),
+            replay_causes: (0..)
+                .zip(slot.shard.pools())
+                .map(|(pool, _)| slot.shard.replay_causes(pool).collect())
+                .collect(),
         });
         let sessions = self.replica.log.channels.iter().map(|channel| SessionSummary {
             peer: channel.peer,
@@ -148,8 +152,10 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
                 let behind = slot.shard.client_behind(id);
                 let server_place = slot.shard.server_place(id);
                 let client = late(client);
-                let coverage = slot.shard.coverage(id);
-                let listed = Listed { client, behind, server, server_place, coverage };
+                let (coverage, replay_cause) =
+                    (slot.shard.coverage(id), slot.shard.replay_cause(id));
+                let listed =
+                    Listed { client, behind, server, server_place, coverage, replay_cause };
                 connections.push((slot.index, listed));
             }
         }
@@ -193,7 +199,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
             let mut bytes = Vec::new();
             slot.shard.save(&mut bytes);
             let copy = Shard::restore(config.clone(), content, &bytes).ok()?;
-            copies.insert(copy, &config);
+            copies.insert(copy, &config, slot.shard.pool_options());
         }
         self.apply_to(&mut copies).ok()?;
         Some(copies.slots.into_iter().map(|slot| slot.shard).collect())

@@ -59,7 +59,7 @@ impl<N: Nic> Replica<N> {
         }
         self.shards.applied_us = now_us;
         let (config, counters) = (&self.config, &mut io.counters);
-        let made = Made { config: &config.shard, content: &config.content, board: &self.board };
+        let made = Made { config, board: &self.board };
         let admitted =
             self.incoming.admit(&mut self.log.channels, &mut self.shards, &made, counters);
         admitted.unwrap_or_else(|fault| {

@@ -4,10 +4,6 @@
 //! A snapshot that is damaged, of another version or of another configuration ends the attempt. The
 //! digests in the log behind it prove that the restored shard equals the primary's.
 
-use std::sync::Arc;
-
-use engine::config::Config;
-use engine::content::Content;
 use engine::shard::{Restoring, Shard};
 use engine::snapshot::SnapshotError;
 use replication::record::{Records, header};
@@ -15,6 +11,7 @@ use replication::snapshot::Collected;
 use replication::{BatchNumber, Record, RecordKind};
 
 use crate::board::Board;
+use crate::config::GroupConfig;
 use crate::counters::Counters;
 use crate::events::RefusedRecord;
 use crate::nic::Frame;
@@ -143,7 +140,7 @@ impl IncomingShards {
                     made.board.keep_ports();
                 }
                 let saved_at = restored.now();
-                shards.insert(restored, made.config);
+                shards.insert(restored, &made.config.shard, &made.config.pool_options);
                 if let Some(slot) = shards.slot_mut(shard) {
                     slot.clock_offset.note(incoming.begun_us, saved_at);
                 }
@@ -158,8 +155,7 @@ impl IncomingShards {
 
 /// What a restored shard is made with, and whose it is.
 pub(crate) struct Made<'a> {
-    pub config: &'a Arc<Config>,
-    pub content: &'a Arc<Content>,
+    pub config: &'a GroupConfig,
     pub board: &'a Board,
 }
 
@@ -172,7 +168,8 @@ impl IncomingShard {
             return collected.piece(record.body, MOST_BYTES).map_err(RefusedRecord::Arrived);
         }
         let bytes = collected.end(record.body).map_err(RefusedRecord::Arrived)?;
-        let begun = Restoring::begin(made.config.clone(), made.content.clone(), &bytes);
+        let begun =
+            Restoring::begin(made.config.shard.clone(), made.config.content.clone(), &bytes);
         let begun = begun.map_err(RefusedRecord::State)?;
         if begun.index() != self.shard {
             return Err(RefusedRecord::Snapshot);

@@ -54,7 +54,8 @@ impl<N: Nic> Replica<N> {
         let Some(settings) = self.shards.known.find(number) else { return };
         let (shard, content) = (Arc::clone(&settings.config), Arc::clone(&settings.content));
         let checks = Arc::clone(&settings.checks);
-        self.config = GroupConfig { shard, content, checks };
+        let pool_options = Arc::clone(&settings.pool_options);
+        self.config = GroupConfig { shard, pool_options, content, checks };
         // No new service may listen where connections are, of this worker or another.
         self.board.keep_ports();
         self.shards.known.current = number;

@@ -124,7 +124,13 @@ fn reload(world: &mut World, number: u8, checks: &[PoolCheck]) {
         let config = Arc::new(relay());
         let checks = Arc::new(Findings::new(checks, &config.pools));
         let content = Arc::new(Content::new([]).unwrap());
-        let settings = Arc::new(Settings { number: number.into(), config, content, checks });
+        let settings = Arc::new(Settings {
+            number: number.into(),
+            config,
+            pool_options: Arc::default(),
+            content,
+            checks,
+        });
         world.question(node, |done: Sender<()>| Query::Settings(Arc::clone(&settings), done));
     }
     world.order(0, number);

@@ -28,7 +28,13 @@ fn changed() -> Config {
 fn learn(world: &mut World, node: usize, number: u8, config: Config) {
     let content = Arc::new(Content::new([]).unwrap());
     let checks = Arc::default();
-    let settings = Settings { number: number.into(), config: Arc::new(config), content, checks };
+    let settings = Settings {
+        number: number.into(),
+        config: Arc::new(config),
+        pool_options: Arc::default(),
+        content,
+        checks,
+    };
     let settings = Arc::new(settings);
     world.question(node, |done: Sender<()>| Query::Settings(Arc::clone(&settings), done));
 }

@@ -64,7 +64,7 @@ fn to_server(world: &mut World, node: usize) -> u64 {
 
 /// The only connection that a node has told to be over.
 fn end(world: &World, node: usize) -> Ended {
-    let ends: Vec<Ended> = world.nodes[node].ends.try_iter().collect();
+    let ends: Vec<Ended> = world.nodes[node].ends.try_iter().map(|record| record.ended).collect();
     assert_eq!(ends.len(), 1, "{ends:?}");
     ends[0]
 }

@@ -8,7 +8,7 @@ use crossbeam::channel::{Receiver, Sender};
 use engine::addr::Addr;
 use engine::config::{Config, ServiceConfig, ServiceKind, StreamLength};
 use engine::content::Content;
-use engine::shard::Ended;
+use engine::shard::EndRecord;
 use engine::wire::ethernet::Mac;
 use hw_profiles::{Idle, IdleStrategy};
 use replication::{Directive, Incarnation, KeyRing, Protection, Role};
@@ -38,10 +38,10 @@ const LONGEST_STEP_US: u64 = 1_000;
 
 pub struct Node {
     pub workers: Vec<Worker<MemoryNic, AnyControl>>,
-    queries: Vec<Sender<Query>>,
+    pub queries: Vec<Sender<Query>>,
     pub events: Receiver<worker::events::Stamped>,
     /// Connections that are over, for the log.
-    pub ends: Receiver<Ended>,
+    pub ends: Receiver<EndRecord>,
     lan: Wire,
     /// One of each link.
     links: Vec<Wire>,
@@ -157,6 +157,7 @@ fn config_among(
         vmac: VMAC,
         split: worker::Split::Hash,
         groups: vec![worker::GroupConfig {
+            pool_options: Arc::default(),
             checks: Arc::new(Findings::new(&crate::checks::of(&shard), &shard.pools)),
             shard: Arc::new(shard),
             content: Arc::new(Content::new([]).unwrap()),

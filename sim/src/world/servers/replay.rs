@@ -1,5 +1,5 @@
-//! What replay promises: a covered client outlives its server, and no POST is repeated. The ends
-//! check the bytes themselves.
+//! What replay promises: a covered client outlives its server, no POST is repeated, and nothing is while no
+//! backend fails. The ends check the bytes themselves.
 
 use std::collections::BTreeSet;
 
@@ -67,9 +67,15 @@ impl World {
             if fins == 0 && (partial || !hangs_up) {
                 return None;
             }
-            if fins > 1 && request.form == Form::Plain && !partial {
-                return Some("lost: two servers closed at the same byte");
+            if matches!(request.form, Form::Plain | Form::Unsized) && fins > 0 {
+                return Some("lost: a FIN ends a response without a length");
             }
+        }
+        // A backend may close or reset because of the client's FIN.
+        let can_close =
+            |server| self.servers.has_had(server, begun_ns, |trouble| trouble == Trouble::Refuses);
+        if job.has_half_closed() && (hangs_up || pool.clone().any(can_close)) {
+            return Some("lost: half-closed");
         }
         let post = visit.requests.iter().position(|request| request.form == Form::Post);
         if post.is_some_and(|post| sent > visit.len_of(post))
@@ -90,7 +96,7 @@ impl World {
         unread.iter().any(is_answered_differently).then_some("lost: its servers differ")
     }
 
-    /// At the end: no POST has reached servers twice.
+    /// At the end: no POST has reached backends twice, nor has any request been answered twice without a failure.
     pub(in crate::world) fn judge_visits(&mut self) -> Verdict {
         let Some(index) = self.plan.replay_pool() else { return Ok(()) };
         let pool = self.plan.servers_of(index);
@@ -99,6 +105,17 @@ impl World {
             if request.form == Form::Post && !posts.insert(request.talk.number) {
                 return Err(format!("{request:?} came twice"));
             }
+        }
+        let mut answered = BTreeSet::new();
+        for (_, served) in self.servers.served(&pool) {
+            for request in &served.requests[..served.answered] {
+                if !answered.insert(request.talk.number) && !self.servers.has_failed(&pool, 0) {
+                    return Err(format!(
+                        "{request:?} was answered twice, although no backend failed"
+                    ));
+                }
+            }
+            self.coverage.add("replay", "ranges", served.ranges.iter().flatten().count() as u64);
         }
         for job in self.hosts.iter().flat_map(|host| host.jobs()) {
             let Work::Visit(visit) = &job.plan().work else { continue };

@@ -128,6 +128,6 @@ impl Shard {
             waited_ms,
             why,
         };
-        self.ends.record(&self.config, old.service, ended);
+        self.ends.record(&self.config, old.service, ended, None);
     }
 }

@@ -1,4 +1,4 @@
-//! Finds the end of an answer's body (RFC 9112 6.3, 7.1).
+//! Finds the payload and the end of a response's body (RFC 9112 6.3, 7.1).
 
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 
@@ -8,6 +8,10 @@ pub(super) struct Body {
     /// Bytes left of the body or of the chunk.
     left: u64,
 }
+
+/// The framing of chunks is invalid.
+#[derive(Debug)]
+pub(super) struct Malformed;
 
 /// What the next byte belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,9 +36,50 @@ impl Body {
     pub const DONE: Body = Body { at: At::Done, left: 0 };
     pub const UNTIL_CLOSE: Body = Body { at: At::UntilClose, left: 0 };
     pub const CHUNKED: Body = Body { at: At::SizeStart, left: 0 };
+    /// After a chunk's payload, and before its line end.
+    pub const CHUNK_END: Body = Body { at: At::ChunkCr, left: 0 };
 
     pub fn of_length(left: u64) -> Body {
         if left == 0 { Body::DONE } else { Body { at: At::Counted, left } }
+    }
+
+    /// In a chunk with this much payload left.
+    pub fn in_chunk(left: u64) -> Body {
+        Body { at: At::Chunk, left }
+    }
+
+    /// How much payload follows before any framing.
+    pub fn payload_left(&self) -> u64 {
+        match self.at {
+            At::UntilClose => u64::MAX,
+            At::Counted | At::Chunk => self.left,
+            _ => 0,
+        }
+    }
+
+    /// Moves past at most [`Self::payload_left`] bytes.
+    pub fn skip_payload(&mut self, len: u64) {
+        if self.at != At::UntilClose {
+            self.left -= len;
+            if self.left == 0 {
+                self.at = if self.at == At::Chunk { At::ChunkCr } else { At::Done };
+            }
+        }
+    }
+
+    /// Reads one element of framing: the end of a chunk, a size line, or the last chunk with the trailers. Returns its
+    /// length and the state after it, if it is complete.
+    pub fn read_framing<'a>(
+        mut self,
+        bytes: impl Iterator<Item = &'a u8>,
+    ) -> Result<Option<(usize, Body)>, Malformed> {
+        for (len, byte) in (1..).zip(bytes) {
+            self.at = self.after(*byte).ok_or(Malformed)?;
+            if matches!(self.at, At::SizeStart | At::Chunk | At::Done) {
+                return Ok(Some((len, self)));
+            }
+        }
+        Ok(None)
     }
 
     /// Reads on, and returns how many of the bytes belong to the body. `None` if it is malformed.
@@ -42,14 +87,10 @@ impl Body {
         let mut len = 0;
         while len < bytes.len() && *self != Body::DONE {
             match self.at {
-                At::UntilClose => len = bytes.len(),
-                At::Counted | At::Chunk => {
-                    let n = self.left.min((bytes.len() - len) as u64);
-                    self.left -= n;
+                At::UntilClose | At::Counted | At::Chunk => {
+                    let n = self.payload_left().min((bytes.len() - len) as u64);
+                    self.skip_payload(n);
                     len += n as usize;
-                    if self.left == 0 {
-                        self.at = if self.at == At::Chunk { At::ChunkCr } else { At::Done };
-                    }
                 }
                 _ => {
                     self.at = self.after(bytes[len])?;
@@ -109,6 +150,12 @@ impl Snapshot for Body {
             LastLf,
         ];
         let at = input.one_of(&all, "place in a body")?;
-        Ok(Body { at, left: input.u64("rest of a body")? })
+        let left = input.u64("rest of a body")?;
+        let is_valid = match at {
+            Counted | Chunk => left > 0,
+            Size | Extension | SizeLf => true,
+            _ => left == 0,
+        };
+        if is_valid { Ok(Body { at, left }) } else { Err(input.invalid("rest of a body", left)) }
     }
 }

@@ -1,34 +1,37 @@
-//! When the server of a covered relay is lost, and what follows. The kernel of a killed server
-//! sends a FIN, so a FIN alone is no proof of a regular end.
+//! When the backend of a covered relay is lost, and what follows. The kernel of a killed backend
+//! sends a FIN. That counts as a loss only where no living backend would close.
 //!
-//! | the server's leg ends | what follows |
+//! | the backend's leg ends | what follows |
 //! |---|---|
-//! | with a request unanswered | another server, at once |
-//! | between two requests | another server at the next request, or a FIN after [`PARKED_US`] |
-//! | with a FIN, in an answer without a length | another server; a FIN unless that one has more |
-//! | after the last answer | the end of an ordinary relay |
+//! | with a request unanswered | another backend, at once |
+//! | between two requests | another backend at the next request, or a FIN after [`PARKED_US`] |
+//! | with a FIN, in a response without a length | the end of an ordinary relay |
+//! | with a FIN or RST, after the client's FIN | the same: many backends take that FIN as a cancellation |
+//! | after the last response | the same |
 
-use super::Coverage;
 use super::moving::is_over;
 use super::table::Covered;
+use super::{Coverage, ReplayCause};
 use crate::config::Replay;
 use crate::pool::Choice;
 use crate::service::relay::{Relay, Side};
-use crate::shard::opening::age_ms;
+use crate::shard::opening::{MOST_TRIES, age_ms};
 use crate::shard::{NONE, Shard, Why};
 use crate::tcp::tcb::TcbFlags;
 use crate::tcp::timers::NEVER;
 
 /// Changes of server without a new byte for the client. Its request may be what kills them.
 const MOST_LOSSES: u8 = 3;
+/// Changes of backend for one request, whatever its progress.
+const MOST_CHANGES: u8 = 7;
 /// How long an idle client outlives its server's connection.
 const PARKED_US: u64 = 10_000_000;
 /// Silence after which a server that owes an answer is probed. Linux answers two probes a second.
 const PROBE_US: u64 = 1_000_000;
 /// Unanswered probes after which a server is lost. One is enough if it fails its health checks.
 const MOST_PROBES: u8 = 4;
-/// How long a server that is behind the client may send no data.
-const STALL_US: u64 = 60_000_000;
+/// The rate at which a backend catches up is judged after this fraction of the longest pause.
+const JUDGED_AFTER: u64 = 5;
 
 impl Shard {
     /// Handles the end of a leg before it is detached as that of an ordinary relay.
@@ -50,34 +53,48 @@ impl Shard {
         let fin = back.has(TcbFlags::FIN_RECEIVED);
         let client_done = front.has(TcbFlags::FIN_RECEIVED) && front.recv.is_empty();
         let idle_timeout = back.has(TcbFlags::CLOSING) && !client_done;
-        let (may_end, idle) = (fin && journal.may_end_here(), journal.is_idle());
+        let is_cancelled = client_done && (fin || !back.has(TcbFlags::RESET));
+        let (idle, behind) = (journal.is_idle(), journal.is_behind());
         if idle && client_done && !fin {
             self.dismiss(client, server);
             return self.end_client(client, true, Why::ClientClosed);
         }
-        if may_end && status.saw_fin || idle && client_done || idle_timeout && !journal.is_behind()
-        {
+        if !behind && (fin && journal.may_end_here() || is_cancelled || idle_timeout) {
             return self.drop_journal(client);
         }
-        if status.losses >= MOST_LOSSES {
-            if journal.is_behind() || status.saw_fin {
-                return self.give_up(client, Why::ServerReset);
-            }
-            return self.set_coverage(client, Coverage::Uncovered);
+        let differs = std::mem::take(&mut status.differs);
+        if status.losses >= MOST_LOSSES || !idle && journal.changes() >= MOST_CHANGES {
+            return match behind {
+                true => self.give_up(client, Why::ServerReset, ReplayCause::TooManyBackends),
+                false => {
+                    self.end_coverage(client, Coverage::Uncovered, ReplayCause::TooManyBackends)
+                }
+            };
         }
         journal.rewind();
         status.losses += 1;
-        status.saw_fin |= may_end;
-        (status.changing, status.parked, status.probes) = (true, idle, 0);
+        (status.changing, status.parked, status.probes, status.skipping_since) =
+            (true, idle, 0, None);
         status.waited_ms = status.waited_ms.or(self.slots.relay(client).map(|leg| leg.waited_ms));
-        // A server that may have closed regularly is as good as any other.
-        let avoided = self.server_of(client, server).filter(|&(pool, lost)| {
-            !(may_end || fin && idle)
-                && matches!(self.pools[pool].next_after(lost, 1), Choice::Server(_))
-        });
+        let tried = match differs {
+            true => self.slots.relay(client).map(|relay| (relay.first, relay.tries.max(1))),
+            // A backend that may have closed an idle connection is as good as any other.
+            false => {
+                self.server_of(client, server).filter(|_| !(fin && idle)).map(|(_, lost)| (lost, 1))
+            }
+        };
+        let pool = self.server_of(client, server).map(|(pool, _)| &self.pools[pool]);
+        let has_next = |(first, tries): &(u16, u8)| {
+            *tries < MOST_TRIES
+                && pool.is_some_and(|pool| pool.next_after(*first, *tries) != Choice::Nobody)
+        };
+        let tried = tried.filter(has_next);
+        if differs && tried.is_none() {
+            return self.give_up(client, Why::Diverged, ReplayCause::Body);
+        }
         self.dismiss(client, server);
         let Some((tcb, relay)) = self.slots.leg(client) else { return };
-        (relay.first, relay.tries) = avoided.map_or((0, 0), |(_, lost)| (lost, 1));
+        (relay.first, relay.tries) = tried.unwrap_or((0, 0));
         relay.waited_ms = age_ms(tcb, self.now);
         if idle {
             (relay.side, tcb.deadlines.service) = (Side::Pausing, self.now.plus_us(PARKED_US));
@@ -129,7 +146,7 @@ impl Shard {
             return false;
         }
         if relay.pool().is_none() {
-            self.give_up(client, Why::NoBackend);
+            self.give_up(client, Why::NoBackend, ReplayCause::NoBackend);
             return false;
         }
         // A lost backend's bytes are queued beyond the limit. Without this wait, each further
@@ -146,19 +163,24 @@ impl Shard {
         true
     }
 
-    /// Ends a client for which no server goes on. A FIN that may have been regular is passed on.
-    pub(in crate::shard) fn give_up(&mut self, client: u32, why: Why) {
-        let fin = self.replays.covered(client).is_some_and(|covered| covered.status.saw_fin);
-        let coverage = if why == Why::Diverged { Coverage::Diverged } else { Coverage::Uncovered };
-        self.set_coverage(client, coverage);
+    /// Resets a client for which no backend goes on. If a backend's response has differed, that is the cause.
+    pub(in crate::shard) fn give_up(&mut self, client: u32, why: Why, cause: ReplayCause) {
+        let difference = self.replays.covered(client).and_then(|covered| covered.status.cause);
+        let (coverage, why) = if difference.is_some() {
+            (Coverage::Diverged, Why::Diverged)
+        } else {
+            (Coverage::Uncovered, why)
+        };
+        self.end_coverage(client, coverage, difference.unwrap_or(cause));
         if let Some(server) = self.slots.relay(client).and_then(Relay::other) {
             self.dismiss(client, server);
         }
-        self.end_client(client, fin, if fin { Why::ServerClosed } else { why });
+        self.end_client(client, false, why);
     }
 
     /// Sends a FIN or a RST behind what is queued for a client without a server.
     fn end_client(&mut self, client: u32, fin: bool, why: Why) {
+        self.leave_queue(client);
         self.drop_journal(client);
         self.slots.set_end_reason(client, why);
         let Some((tcb, relay)) = self.slots.leg(client) else { return };
@@ -186,11 +208,12 @@ impl Shard {
         }
     }
 
-    /// Probes or resets a silent server, if that timer has fired.
+    /// Probes or resets a silent backend, and gives up on one that catches up too slowly, if that timer has fired.
     pub(super) fn watch_server(&mut self, client: u32, server: u32) {
         if !self.slots.leg(server).is_some_and(|(_, relay)| std::mem::take(&mut relay.late)) {
             return;
         }
+        let longest_us = self.options_of(client).replay_pause_us;
         let down = self.counts_of(client, server).is_some_and(|counts| counts.down);
         let Some(Covered { status, journal, .. }) = self.replays.covered(client) else { return };
         let Some(tcb) = self.slots.tcb_mut(server).filter(|tcb| !is_over(tcb)) else { return };
@@ -199,9 +222,14 @@ impl Shard {
         if silent_us < PROBE_US * (u64::from(status.probes) + 1) {
             status.probes = 0;
         }
-        let stalled = journal.is_behind() && self.now.since_us(tcb.progress_at) >= STALL_US;
-        if stalled || status.probes >= if down { 1 } else { MOST_PROBES } {
+        let skipping_us = status.skipping_since.map_or(0, |since| self.now.since_us(since));
+        let (skipped, len) = journal.catching_up().unwrap_or_default();
+        let would_exceed = u128::from(skipping_us) * u128::from(len)
+            > u128::from(longest_us) * u128::from(skipped);
+        if status.probes >= if down { 1 } else { MOST_PROBES } {
             tcb.reset();
+        } else if skipping_us >= longest_us / JUDGED_AFTER && would_exceed {
+            self.give_up(client, Why::ServerReset, ReplayCause::Pause);
         } else if silent_us >= PROBE_US {
             status.probes += 1;
             tcb.set(TcbFlags::PROBE);

@@ -1,5 +1,6 @@
 //! The heads of HTTP/1 messages (RFC 9112). What two readers might frame differently is refused.
 
+use super::ReplayCause as Cause;
 use super::body::Body;
 use crate::buffer::{Chain, Pool};
 use crate::digest::Digest;
@@ -8,8 +9,26 @@ use crate::digest::Digest;
 pub(super) const MAX_BYTES: usize = 16 * 1024;
 /// How the requests begin that may be sent twice.
 const SAFE: &[&[u8]] = &[b"GET ", b"HEAD ", b"OPTIONS "];
-/// The fields that must be equal at both servers, besides `Content-*`.
-const COMPARED: [&str; 4] = ["transfer-encoding", "location", "digest", "repr-digest"];
+const UNSAFE: [(&[u8], Cause); 5] = [
+    (b"POST ", Cause::Post),
+    (b"PUT ", Cause::Put),
+    (b"PATCH ", Cause::Patch),
+    (b"DELETE ", Cause::Delete),
+    (b"CONNECT ", Cause::Connect),
+];
+/// The classes of fields that must be equal at both backends.
+pub(super) const COMPARED: [Cause; 8] = [
+    Cause::ContentEncoding,
+    Cause::ContentType,
+    Cause::TransferEncoding,
+    Cause::ContentRange,
+    Cause::ContentLength,
+    Cause::OtherContent,
+    Cause::Location,
+    Cause::Digest,
+];
+/// Media types whose content depends on when it is requested.
+const LIVE: [&str; 2] = ["text/event-stream", "multipart/x-mixed-replace"];
 
 /// Copies the head that begins at `start`, if it is complete. Its end is not within the first
 /// `searched` bytes.
@@ -43,6 +62,7 @@ pub(super) fn copy<'a>(
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Request {
     pub len: usize,
+    pub is_get: bool,
     is_head: bool,
     closes: bool,
 }
@@ -52,69 +72,101 @@ impl Request {
         SAFE.iter().any(|method| agree(method, bytes))
     }
 
-    pub fn parse(head: &[u8]) -> Option<Request> {
-        let (line, fields) = Fields::parse(head)?;
+    /// Fails if a request that begins like this must not be sent twice.
+    pub fn check_method(bytes: &[u8]) -> Result<(), Cause> {
+        if Request::may_begin_with(bytes) {
+            return Ok(());
+        }
+        let known = UNSAFE.iter().find(|(method, _)| bytes.starts_with(method));
+        Err(known.map_or(Cause::OtherMethod, |(_, cause)| *cause))
+    }
+
+    pub fn parse(head: &[u8]) -> Result<Request, Cause> {
+        Request::check_method(head)?;
+        let (line, fields) = Fields::parse(head).ok_or(Cause::BadRequest)?;
         let mut words = line.split(|&byte| byte == b' ');
-        let (method, _, version) = (words.next()?, words.next()?, words.next()?);
-        let closes = fields.closes(version)?;
-        let has_body = fields.chunked || fields.length.is_some_and(|length| length > 0);
-        let simple = words.next().is_none() && !has_body && !fields.binds_connection;
-        let request = Request { len: head.len(), is_head: method == b"HEAD", closes };
-        (simple && Request::may_begin_with(line)).then_some(request)
+        let (Some(method), Some(_), Some(version), None) =
+            (words.next(), words.next(), words.next(), words.next())
+        else {
+            return Err(Cause::BadRequest);
+        };
+        let closes = fields.closes(version).ok_or(Cause::BadRequest)?;
+        if fields.chunked || fields.length.is_some_and(|length| length > 0) {
+            return Err(Cause::RequestBody);
+        }
+        if fields.authenticates_connection {
+            return Err(Cause::Authorization);
+        }
+        Ok(Request {
+            len: head.len(),
+            is_get: method == b"GET",
+            is_head: method == b"HEAD",
+            closes,
+        })
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Response {
+pub(super) struct Response<'a> {
+    pub status: u16,
     /// `None` for an interim response (1xx).
     pub body: Option<Body>,
     /// It is the last one of its connection.
     pub closes: bool,
-    /// A hash of the status and of the fields that describe the body.
-    pub fingerprint: u64,
+    pub fields: Fields<'a>,
 }
 
-impl Response {
+impl Response<'_> {
     pub fn may_begin_with(bytes: &[u8]) -> bool {
         agree(b"HTTP/1.", bytes)
     }
 
-    pub fn parse(head: &[u8], request: Request) -> Option<Response> {
-        let (line, fields) = Fields::parse(head)?;
+    pub fn parse(head: &[u8], request: Request) -> Result<Response<'_>, Cause> {
+        let (line, fields) = Fields::parse(head).ok_or(Cause::BadResponse)?;
         let mut words = line.split(|&byte| byte == b' ');
-        let version = words.next()?;
-        let status = number(words.next().filter(|status| status.len() == 3)?)?;
+        let version = words.next().unwrap_or_default();
+        let status = words.next().filter(|status| status.len() == 3).and_then(number);
+        let status = status.ok_or(Cause::BadResponse)? as u16;
         // RFC 9112 6.3.
         let body = match status {
-            ..100 | 101 | 600.. => return None,
+            101 => return Err(Cause::Upgrade),
+            ..100 | 600.. => return Err(Cause::BadResponse),
             100..200 => None,
             204 | 304 => Some(Body::DONE),
             _ if request.is_head => Some(Body::DONE),
             _ if fields.chunked && (fields.length.is_some() || version != b"HTTP/1.1") => {
-                return None;
+                return Err(Cause::BadResponse);
             }
             _ if fields.chunked => Some(Body::CHUNKED),
             _ => Some(fields.length.map_or(Body::UNTIL_CLOSE, Body::of_length)),
         };
-        let closes = fields.closes(version)? || request.closes;
-        Some(Response { body, closes, fingerprint: fields.fingerprint ^ status })
+        let closes = fields.closes(version).ok_or(Cause::BadResponse)? || request.closes;
+        Ok(Response { status, body, closes, fields })
     }
 }
 
-#[derive(Default)]
-struct Fields {
-    length: Option<u64>,
+/// The fields of a head that replay needs. The value of a missing one is empty.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Fields<'a> {
+    pub length: Option<u64>,
     chunked: bool,
     close: bool,
     keep_alive: bool,
-    /// In a request: it leaves state in the connection, which another server would lack.
-    binds_connection: bool,
-    fingerprint: u64,
+    /// Another backend would lack the state that it leaves in the connection.
+    authenticates_connection: bool,
+    pub is_live: bool,
+    pub refuses_ranges: bool,
+    pub etag: &'a [u8],
+    pub last_modified: &'a [u8],
+    pub date: &'a [u8],
+    pub content_range: &'a [u8],
+    /// A hash for each class in [`COMPARED`].
+    pub hashes: [u64; COMPARED.len()],
 }
 
-impl Fields {
+impl<'a> Fields<'a> {
     /// The first line of a head, and its fields.
-    fn parse(head: &[u8]) -> Option<(&[u8], Fields)> {
+    fn parse(head: &'a [u8]) -> Option<(&'a [u8], Fields<'a>)> {
         let lines = head.strip_suffix(b"\n\r\n")?.split(|&byte| byte == b'\n');
         let mut lines =
             lines.map(|line| line.strip_suffix(b"\r").filter(|line| !line.contains(&b'\r')));
@@ -123,38 +175,66 @@ impl Fields {
         Some((first, fields))
     }
 
-    fn add(&mut self, line: &[u8]) -> Option<()> {
+    fn add(&mut self, line: &'a [u8]) -> Option<()> {
         let colon = line.iter().position(|&byte| byte == b':')?;
         let (name, value) = (&line[..colon], line[colon + 1..].trim_ascii());
         if name.is_empty() || !name.iter().all(u8::is_ascii_graphic) {
             return None;
         }
-        if is(name, "content-length") {
+        let class = if is(name, "content-length") {
             if self.length.replace(number(value)?).is_some() {
                 return None;
             }
+            Cause::ContentLength
         } else if is(name, "transfer-encoding") {
             if std::mem::replace(&mut self.chunked, true) || !is(value, "chunked") {
                 return None;
             }
-        } else if is(name, "connection") {
+            Cause::TransferEncoding
+        } else if is(name, "content-type") {
+            self.is_live |= LIVE.iter().any(|live| begins(value, live));
+            Cause::ContentType
+        } else if is(name, "content-range") {
+            self.content_range = value;
+            Cause::ContentRange
+        } else if is(name, "content-encoding") {
+            Cause::ContentEncoding
+        } else if begins(name, "content-") {
+            Cause::OtherContent
+        } else if is(name, "location") {
+            Cause::Location
+        } else if is(name, "digest") || is(name, "repr-digest") {
+            Cause::Digest
+        } else {
+            self.add_uncompared(name, value);
+            return Some(());
+        };
+        let mut digest = Digest::default();
+        name.iter().for_each(|byte| digest.fold(byte.to_ascii_lowercase().into()));
+        digest.fold_bytes(value);
+        // A sum, because the order of fields may differ.
+        let hash = &mut self.hashes[COMPARED.iter().position(|compared| *compared == class)?];
+        *hash = hash.wrapping_add(digest.value());
+        Some(())
+    }
+
+    fn add_uncompared(&mut self, name: &[u8], value: &'a [u8]) {
+        if is(name, "connection") {
             for option in value.split(|&byte| byte == b',').map(<[u8]>::trim_ascii) {
                 self.close |= is(option, "close");
                 self.keep_alive |= is(option, "keep-alive");
             }
         } else if is(name, "authorization") || is(name, "proxy-authorization") {
-            self.binds_connection |= begins(value, "ntlm") || begins(value, "negotiate");
-        } else if is(name, "upgrade") {
-            self.binds_connection = true;
+            self.authenticates_connection |= begins(value, "ntlm") || begins(value, "negotiate");
+        } else if is(name, "accept-ranges") {
+            self.refuses_ranges |= is(value, "none");
+        } else if is(name, "etag") {
+            self.etag = value;
+        } else if is(name, "last-modified") {
+            self.last_modified = value;
+        } else if is(name, "date") {
+            self.date = value;
         }
-        if begins(name, "content-") || COMPARED.iter().any(|compared| is(name, compared)) {
-            let mut digest = Digest::default();
-            name.iter().for_each(|byte| digest.fold(byte.to_ascii_lowercase().into()));
-            digest.fold_bytes(value);
-            // A sum, because the order of fields may differ.
-            self.fingerprint = self.fingerprint.wrapping_add(digest.value());
-        }
-        Some(())
     }
 
     /// RFC 9112 9.3. `None` for an unknown version.
@@ -176,11 +256,11 @@ fn is(bytes: &[u8], word: &str) -> bool {
     bytes.eq_ignore_ascii_case(word.as_bytes())
 }
 
-fn begins(bytes: &[u8], word: &str) -> bool {
+pub(super) fn begins(bytes: &[u8], word: &str) -> bool {
     bytes.get(..word.len()).is_some_and(|start| is(start, word))
 }
 
-fn number(digits: &[u8]) -> Option<u64> {
+pub(super) fn number(digits: &[u8]) -> Option<u64> {
     let valid = (1..=18).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit);
     valid.then(|| digits.iter().fold(0, |sum, digit| sum * 10 + u64::from(digit - b'0')))
 }

@@ -1,9 +1,12 @@
-//! What another server needs in order to go on: the client's unanswered bytes, and how far the
-//! current answer has come. A plain conversation is one request and one answer, without heads.
+//! What another backend needs in order to continue: the client's unanswered bytes, and how far the
+//! current response has come. A plain conversation is one request and one response, without heads.
 
+use super::ReplayCause as Cause;
 use super::body::Body;
+use super::delivery::{CatchUp, Delivery, Piece};
 use super::hash::StreamHash;
 use super::head::{self, Request, Response};
+use super::version::Version;
 use crate::buffer::{Buffers, Chain, Pool, SendQueue};
 use crate::config::Replay;
 use crate::digest::Digest;
@@ -13,58 +16,47 @@ use crate::tcp::stream::blocks_for;
 #[derive(Debug, Default)]
 pub(super) struct Journal {
     plain: bool,
-    /// The client's bytes, from the first request without a complete answer.
+    /// The client's bytes, from the first request without a complete response.
     kept: Chain,
     /// How many of them are complete requests.
     complete: u32,
-    answer: Answer,
-    /// The point that a new server has to reach before the client gets more.
-    goal: Option<Mark>,
+    /// How many of them a lost backend may have received.
+    repeated: u32,
+    /// Backends that were lost since these were last none.
+    changes: u8,
+    reading: Reading,
+    /// `None` until the client has the head of the current response.
+    delivery: Option<Delivery>,
     /// The head that the client got ends the connection.
     last: bool,
     /// The client got an interim response to the current request.
     interim_passed: bool,
-    /// It came from an earlier server, so this one's are dropped.
+    /// It came from an earlier backend, so this one's are dropped.
     drops_interim: bool,
 }
 
-/// The current server's progress in the current answer.
+/// The current backend's progress in the current response.
 #[derive(Debug, Default)]
-struct Answer {
+struct Reading {
     /// Bytes of an incomplete head that were searched for its end.
     searched: u32,
     /// `None` before the head.
     body: Option<Body>,
     request_len: u32,
     closes: bool,
-    fingerprint: u64,
-    hash: StreamHash,
-}
-
-/// A point in a body.
-#[derive(Clone, Copy, Debug)]
-struct Mark {
-    fingerprint: u64,
-    len: u64,
-    hash: u64,
-}
-
-/// What to do with the first bytes from the server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Piece {
-    /// Give so many to the client.
-    Pass(usize),
-    /// Drop so many, which the client has.
-    Skip(usize),
-    /// Wait for the rest of a head. Another server could not complete it.
-    Wait,
 }
 
 impl Journal {
     pub fn new(protocol: Replay) -> Journal {
-        let mut journal = Journal { plain: protocol == Replay::Plain, ..Journal::default() };
-        journal.rewind();
-        journal
+        let plain = protocol == Replay::Plain;
+        let body = plain.then_some(Body::UNTIL_CLOSE);
+        let delivery = body.map(|body| Delivery::new(Version::default(), body));
+        Journal {
+            plain,
+            delivery,
+            reading: Reading { body, ..Reading::default() },
+            ..Journal::default()
+        }
     }
 
     pub fn protocol(&self) -> Replay {
@@ -75,9 +67,25 @@ impl Journal {
         &self.kept
     }
 
-    /// Whether the server has yet to repeat something that the client has.
+    /// An upper bound of the lost backends that any unanswered request has reached.
+    pub fn changes(&self) -> u8 {
+        self.changes
+    }
+
+    /// Whether the backend's bytes cannot go to the client as they are.
     pub fn is_behind(&self) -> bool {
-        self.goal.is_some()
+        self.delivery.as_ref().is_some_and(|delivery| delivery.is_ahead_of(self.reading.body))
+    }
+
+    /// How many bytes that the client has the backend has repeated, and how many it has to.
+    pub fn catching_up(&self) -> Option<(u64, u64)> {
+        self.delivery.as_ref()?.progress()
+    }
+
+    /// Whether the backend has sent the head of its response, or a plain one any byte.
+    pub fn has_begun(&self) -> bool {
+        let is_silent = self.plain && self.catching_up().is_some_and(|(skipped, _)| skipped == 0);
+        self.reading.body.is_some() && !is_silent
     }
 
     /// Whether all requests are answered.
@@ -85,27 +93,40 @@ impl Journal {
         !self.plain && self.kept.is_empty()
     }
 
-    /// Whether a FIN at this point may be the regular end of the answer.
+    /// Whether a FIN at this point may be the regular end of the response.
     pub fn may_end_here(&self) -> bool {
-        !self.is_behind() && self.answer.body == Some(Body::UNTIL_CLOSE)
+        !self.is_behind() && self.reading.body == Some(Body::UNTIL_CLOSE)
     }
 
-    /// Whether the last answer of the connection is complete.
+    /// Whether the last response of the connection is complete.
     pub fn is_finished(&self) -> bool {
-        self.answer.body == Some(Body::DONE)
+        self.reading.body == Some(Body::DONE) && !self.is_behind()
     }
 
-    /// Whether the current server will close after this answer.
+    /// Whether the current backend will close after this response.
     pub fn server_closes(&self) -> bool {
-        self.answer.closes
+        self.reading.closes
     }
 
-    /// Copies bytes of the client. Returns false if they do not fit, or must not be sent twice.
-    pub fn keep(&mut self, new: &Chain, limit: usize, pool: &mut Pool, scratch: &mut [u8]) -> bool {
+    /// Copies bytes of the client. Fails if they do not fit, or must not be sent twice.
+    pub fn keep(
+        &mut self,
+        new: &Chain,
+        limit: usize,
+        pool: &mut Pool,
+        scratch: &mut [u8],
+    ) -> Result<(), Cause> {
+        if !self.plain && self.kept.len() == self.complete as usize {
+            // The method is the better cause for an upload that is too long.
+            let len = new.peek(pool, 0, &mut scratch[..8]);
+            Request::check_method(&scratch[..len])?;
+        }
+        if self.kept.len() + new.len() > limit {
+            return Err(Cause::JournalLimit);
+        }
         // The last quarter of the memory is for bytes that move.
-        let spare = pool.free().saturating_sub(pool.allowance() / 4) as usize;
-        if self.kept.len() + new.len() > limit || spare < blocks_for(new.len()) {
-            return false;
+        if (pool.free().saturating_sub(pool.allowance() / 4) as usize) < blocks_for(new.len()) {
+            return Err(Cause::Memory);
         }
         let mut searched = self.kept.len() - self.complete as usize;
         for offset in (0..new.len()).step_by(scratch.len()) {
@@ -113,95 +134,146 @@ impl Journal {
             self.kept.push(pool, &scratch[..len]);
         }
         if self.plain {
-            return true;
+            return Ok(());
         }
         while let Some(head) =
             head::copy(&self.kept, pool, self.complete as usize, searched, scratch)
         {
-            let Some(request) = Request::parse(head) else { return false };
-            self.complete += request.len as u32;
+            self.complete += Request::parse(head)?.len as u32;
             searched = 0;
         }
         let len = self.kept.peek(pool, self.complete as usize, &mut scratch[..8]);
-        Request::may_begin_with(&scratch[..len])
-            && self.kept.len() - (self.complete as usize) < head::MAX_BYTES
+        Request::check_method(&scratch[..len])?;
+        let is_short = self.kept.len() - (self.complete as usize) < head::MAX_BYTES;
+        if is_short { Ok(()) } else { Err(Cause::BadRequest) }
     }
 
-    /// Queues the kept bytes for a new server. Returns false if memory is short.
+    /// Queues the kept bytes for a new backend. The first request asks only for what the client lacks, if its response
+    /// allows that. Returns false if memory is short.
     pub fn repeat(&self, to: &mut SendQueue, buffers: &mut Buffers, scratch: &mut [u8]) -> bool {
-        (0..self.kept.len()).step_by(scratch.len()).all(|offset| {
+        let mut start = 0;
+        let range = self.delivery.as_ref().and_then(|it| it.version.range_fields(it.sent_len()));
+        if let Some(range) = range
+            && let Some(head) = head::copy(&self.kept, &buffers.blocks, 0, 0, scratch)
+        {
+            start = head.len();
+            let lines =
+                head.strip_suffix(b"\r\n").unwrap_or(head).split_inclusive(|byte| *byte == b'\n');
+            let others = lines
+                .filter(|line| !head::begins(line, "range:") && !head::begins(line, "if-range:"));
+            if !others
+                .chain([&range[..], b"\r\n"])
+                .all(|line| to.push_bytes(buffers, line) == line.len())
+            {
+                return false;
+            }
+        }
+        (start..self.kept.len()).step_by(scratch.len()).all(|offset| {
             let len = self.kept.peek(&buffers.blocks, offset, scratch);
             to.push_bytes(buffers, &scratch[..len]) == len
         })
     }
 
-    /// Expects the current answer from its start, from a new server.
+    /// Expects the current response from its start, from a new backend.
     pub fn rewind(&mut self) {
-        let Answer { body, fingerprint, hash, .. } = std::mem::take(&mut self.answer);
-        let begun = if self.plain { hash.len() > 0 } else { body.is_some() };
-        if begun && self.goal.is_none() {
-            self.goal = Some(Mark { fingerprint, len: hash.len(), hash: hash.value() });
+        self.reading =
+            Reading { body: self.plain.then_some(Body::UNTIL_CLOSE), ..Reading::default() };
+        if let Some(delivery) = self.delivery.as_mut().filter(|it| !self.plain || it.sent_len() > 0)
+        {
+            delivery.rewind();
         }
         self.drops_interim = self.interim_passed;
-        self.answer.body = self.plain.then_some(Body::UNTIL_CLOSE);
+        if !self.is_idle() {
+            (self.repeated, self.changes) =
+                (self.kept.len() as u32, self.changes.saturating_add(1));
+        }
     }
 
-    /// Reads the front of a server's bytes. `None`: they are not understood, or differ from what
-    /// the client has.
-    pub fn read(&mut self, from: &Chain, pool: &mut Pool, scratch: &mut [u8]) -> Option<Piece> {
-        let piece = match &mut self.answer.body {
-            None => self.read_head(from, pool, scratch)?,
-            Some(body) => {
-                let bytes = from.front(pool);
-                let most = self.goal.map_or(u64::MAX, |goal| goal.len - self.answer.hash.len());
-                let len = body.read(&bytes[..most.min(bytes.len() as u64) as usize])?;
-                self.answer.hash.update(&bytes[..len]);
-                if self.is_behind() { Piece::Skip(len) } else { Piece::Pass(len) }
-            }
+    /// Reads the front of a backend's bytes. Fails if they are not understood, or differ from what the client has.
+    pub fn read(
+        &mut self,
+        from: &Chain,
+        compares_validators: bool,
+        pool: &mut Pool,
+        scratch: &mut [u8],
+    ) -> Result<Piece, Cause> {
+        let piece = match (&mut self.reading.body, &mut self.delivery) {
+            (Some(body), Some(delivery)) => delivery.read(body, from, pool)?,
+            _ if from.is_empty() => Piece::Wait,
+            _ => self.read_head(from, compares_validators, pool, scratch)?,
         };
-        let Some(body) = self.answer.body else { return Some(piece) };
-        if let Some(goal) = self.goal {
-            if body == Body::DONE || self.answer.fingerprint != goal.fingerprint {
-                return None;
-            }
-            if self.answer.hash.len() == goal.len {
-                if self.answer.hash.value() != goal.hash {
-                    return None;
-                }
-                self.goal = None;
-            }
-        } else if body == Body::DONE && !self.last {
+        if self.is_finished() && !self.last {
             self.forget_request(pool);
         }
-        Some(piece)
+        Ok(piece)
     }
 
-    fn read_head(&mut self, from: &Chain, pool: &Pool, scratch: &mut [u8]) -> Option<Piece> {
-        let request = Request::parse(head::copy(&self.kept, pool, 0, 0, scratch)?)?;
-        if request.len > self.complete as usize || !Response::may_begin_with(from.front(pool)) {
-            return None;
-        }
-        let searched = std::mem::take(&mut self.answer.searched) as usize;
+    fn read_head(
+        &mut self,
+        from: &Chain,
+        compares_validators: bool,
+        pool: &Pool,
+        scratch: &mut [u8],
+    ) -> Result<Piece, Cause> {
+        let request =
+            head::copy(&self.kept, pool, 0, 0, scratch).and_then(|head| Request::parse(head).ok());
+        let request = request.filter(|request| request.len <= self.complete as usize);
+        let request = request
+            .filter(|_| Response::may_begin_with(from.front(pool)))
+            .ok_or(Cause::BadResponse)?;
+        let searched = std::mem::take(&mut self.reading.searched) as usize;
         let Some(head) = head::copy(from, pool, 0, searched, scratch) else {
-            self.answer.searched = from.len() as u32;
-            return (from.len() < head::MAX_BYTES).then_some(Piece::Wait);
+            self.reading.searched = from.len() as u32;
+            return if from.len() < head::MAX_BYTES {
+                Ok(Piece::Wait)
+            } else {
+                Err(Cause::BadResponse)
+            };
         };
-        let Response { body, closes, fingerprint } = Response::parse(head, request)?;
-        let request_len = request.len as u32;
-        self.answer = Answer { body, request_len, closes, fingerprint, ..Answer::default() };
-        if self.is_behind() || body.is_none() && self.drops_interim {
-            return Some(Piece::Skip(head.len()));
-        }
-        self.interim_passed |= body.is_none();
-        self.last = closes;
-        Some(Piece::Pass(head.len()))
+        let response = Response::parse(head, request)?;
+        let piece = match (response.body, &mut self.delivery) {
+            (None, delivery) if delivery.is_some() || self.drops_interim => Piece::Skip(head.len()),
+            (None, _) => {
+                self.interim_passed = true;
+                Piece::Pass(head.len())
+            }
+            (Some(body), Some(delivery)) => {
+                let has_rest =
+                    delivery.version.check(&response, delivery.sent_len(), compares_validators)?;
+                if body == Body::DONE {
+                    return Err(Cause::Body);
+                }
+                delivery.accept(has_rest);
+                Piece::Skip(head.len())
+            }
+            (Some(body), None) if response.fields.is_live && body != Body::DONE => {
+                return Err(Cause::LiveStream);
+            }
+            (Some(body), delivery) => {
+                *delivery =
+                    Some(Delivery::new(Version::of(&response, request, compares_validators), body));
+                self.last = response.closes;
+                Piece::Pass(head.len())
+            }
+        };
+        self.reading = Reading {
+            searched: 0,
+            body: response.body,
+            request_len: request.len as u32,
+            closes: response.closes,
+        };
+        Ok(piece)
     }
 
     fn forget_request(&mut self, pool: &mut Pool) {
-        let len = std::mem::take(&mut self.answer).request_len;
+        let len = std::mem::take(&mut self.reading).request_len;
         self.kept.consume(pool, len as usize);
         self.complete -= len;
-        (self.interim_passed, self.drops_interim) = (false, false);
+        self.repeated = self.repeated.saturating_sub(len);
+        if self.repeated == 0 {
+            self.changes = 0;
+        }
+        (self.delivery, self.interim_passed, self.drops_interim) = (None, false, false);
     }
 
     pub fn release(mut self, pool: &mut Pool) {
@@ -209,15 +281,14 @@ impl Journal {
     }
 
     pub fn summarize(&self, digest: &mut Digest) {
-        let kept = (self.kept.len() as u64) << 32 | u64::from(self.complete);
-        let goal = self.goal.map_or(0, |goal| goal.hash);
-        digest.fold_all(&[kept, goal, self.answer.fingerprint, self.answer.hash.value()]);
+        digest.fold((self.kept.len() as u64) << 32 | u64::from(self.complete));
+        self.delivery.iter().for_each(|delivery| digest.fold_all(&delivery.summary()));
     }
 
     pub fn is_valid(&self) -> bool {
         self.complete as usize <= self.kept.len()
-            && self.answer.request_len <= self.complete
-            && self.goal.is_none_or(|goal| self.answer.hash.len() <= goal.len)
+            && self.reading.request_len <= self.complete
+            && self.delivery.as_ref().map_or(self.reading.body.is_none(), Delivery::is_valid)
             && !self.is_finished()
     }
 
@@ -225,56 +296,82 @@ impl Journal {
         out.bool(self.plain);
         self.kept.save(pool, out);
         out.u32(self.complete);
-        self.answer.save(out);
-        out.bool(self.goal.is_some());
-        if let Some(Mark { fingerprint, len, hash }) = self.goal {
-            [fingerprint, len, hash].iter().for_each(|&word| out.u64(word));
-        }
+        self.reading.save(out);
+        out.u32(self.repeated);
+        out.u8(self.changes);
+        out.bool(self.delivery.is_some());
+        self.delivery.iter().for_each(|delivery| delivery.save(out));
         [self.last, self.interim_passed, self.drops_interim].iter().for_each(|&on| out.bool(on));
     }
 
-    pub fn restore(pool: &mut Pool, input: &mut Reader<'_>) -> Result<Journal, SnapshotError> {
+    /// `is_legacy`: the snapshot has version 10.
+    pub fn restore(
+        pool: &mut Pool,
+        is_legacy: bool,
+        input: &mut Reader<'_>,
+    ) -> Result<Journal, SnapshotError> {
         let what = "journal of a relay";
-        let mark = |input: &mut Reader<'_>| {
-            Ok(Mark {
-                fingerprint: input.u64(what)?,
-                len: input.u64(what)?,
-                hash: input.u64(what)?,
-            })
+        let (plain, kept) = (input.bool(what)?, Chain::restore(pool, input)?);
+        let (complete, reading) = (input.u32(what)?, Reading::restore(input)?);
+        let (repeated, changes, delivery) = match is_legacy {
+            true => (0, 0, restore_legacy_delivery(&reading, input)?),
+            false => (
+                input.u32(what)?,
+                input.u8(what)?,
+                input.bool(what)?.then(|| Delivery::restore(input)).transpose()?,
+            ),
         };
+        let (last, interim_passed, drops_interim) =
+            (input.bool(what)?, input.bool(what)?, input.bool(what)?);
         Ok(Journal {
-            plain: input.bool(what)?,
-            kept: Chain::restore(pool, input)?,
-            complete: input.u32(what)?,
-            answer: Answer::restore(input)?,
-            goal: input.bool(what)?.then(|| mark(input)).transpose()?,
-            last: input.bool(what)?,
-            interim_passed: input.bool(what)?,
-            drops_interim: input.bool(what)?,
+            plain,
+            kept,
+            complete,
+            repeated,
+            changes,
+            reading,
+            delivery,
+            last,
+            interim_passed,
+            drops_interim,
         })
     }
 }
 
-impl Snapshot for Answer {
+/// Version 10 has the current backend's fingerprint and hash, then those of the client's part if that is longer.
+fn restore_legacy_delivery(
+    reading: &Reading,
+    input: &mut Reader<'_>,
+) -> Result<Option<Delivery>, SnapshotError> {
+    let what = "response of a backend";
+    let (fingerprint, read) = (input.u64(what)?, StreamHash::restore(input)?);
+    if !input.bool(what)? {
+        return Ok(reading.body.map(|_| Delivery::legacy(fingerprint, read, None)));
+    }
+    let (fingerprint, len, hash) = (input.u64(what)?, input.total(what)?, input.u64(what)?);
+    Ok(Some(Delivery::legacy(
+        fingerprint,
+        StreamHash::default(),
+        Some(CatchUp { len, hash, skipped: read }),
+    )))
+}
+
+impl Snapshot for Reading {
     fn save(&self, out: &mut Writer<'_>) {
         out.u32(self.searched);
         out.bool(self.body.is_some());
         self.body.iter().for_each(|body| body.save(out));
         out.u32(self.request_len);
         out.bool(self.closes);
-        out.u64(self.fingerprint);
-        self.hash.save(out);
     }
 
-    fn restore(input: &mut Reader<'_>) -> Result<Answer, SnapshotError> {
-        let what = "answer of a server";
-        Ok(Answer {
+    fn restore(input: &mut Reader<'_>) -> Result<Reading, SnapshotError> {
+        let what = "response of a backend";
+        Ok(Reading {
             searched: input.u32(what)?,
             body: input.bool(what)?.then(|| Body::restore(input)).transpose()?,
             request_len: input.u32(what)?,
             closes: input.bool(what)?,
-            fingerprint: input.u64(what)?,
-            hash: StreamHash::restore(input)?,
         })
     }
 }

@@ -1,8 +1,9 @@
 //! Replay: a relay that changes its server in mid-connection.
 //!
-//! A *covered* client has a `journal` of its unanswered requests, and a hash of what it got of the
-//! current answer. When its server is lost, another one gets the journal. That one's answer is
-//! dropped up to the same point, and the client gets the rest only if the hashes are equal.
+//! A *covered* client has a `journal` of its unanswered requests, and knows the `version` of the
+//! current response. When its backend is lost, another one gets the journal. It sends only the rest
+//! if it can. Otherwise its response is dropped up to the same point, and the client gets the rest
+//! only if the hashes are equal (`delivery`).
 //!
 //! Whatever is not understood or does not fit makes the relay an ordinary one for good. That must
 //! never happen while a new server is behind the client: then the connection ends instead.
@@ -10,17 +11,23 @@
 //! `moving` moves the bytes, and `changing` decides when a server is lost and what follows.
 
 mod body;
+mod cause;
 mod changing;
+mod delivery;
 mod hash;
 mod head;
 mod journal;
 mod moving;
 mod table;
+mod version;
 
+use std::sync::Arc;
+
+pub use cause::ReplayCause;
 pub(super) use table::Replays;
 
 use super::{ConnectionId, Shard};
-use crate::config::PoolConfig;
+use crate::config::{PoolConfig, PoolOptions};
 use crate::service::relay::{Relay, Side};
 
 /// What replay does, or did, for a client.
@@ -62,23 +69,58 @@ impl Shard {
         self.replays.coverage(client.0)
     }
 
-    /// Begins a client's journal, or queues it on a new server leg. False if memory is short.
-    pub(super) fn queue_journal(&mut self, client: u32, server: u32, pool: &PoolConfig) -> bool {
+    /// Why a relay's client is uncovered or diverged.
+    #[must_use]
+    pub fn replay_cause(&self, client: ConnectionId) -> Option<ReplayCause> {
+        self.replays.cause(client.0)
+    }
+
+    /// How many of a pool's clients each cause has affected, for those that have occurred.
+    pub fn replay_causes(&self, pool: u16) -> impl Iterator<Item = (ReplayCause, u64)> {
+        let counts =
+            self.pools.get(usize::from(pool)).into_iter().flat_map(|pool| pool.replay_causes);
+        ReplayCause::ALL.iter().copied().zip(counts).filter(|(_, count)| *count > 0)
+    }
+
+    /// Sets the options of the pools, in the order of the configuration. A pool without an entry has the defaults.
+    ///
+    /// All replicas must have the same: call it for a new or restored shard, and before each [`reload`](Self::reload).
+    pub fn set_pool_options(&mut self, options: Arc<[PoolOptions]>) {
+        self.replays.options = options;
+    }
+
+    /// The options that were last set.
+    #[must_use]
+    pub fn pool_options(&self) -> &Arc<[PoolOptions]> {
+        &self.replays.options
+    }
+
+    fn options_of(&self, client: u32) -> PoolOptions {
+        let pool = self.slots.relay(client).and_then(Relay::pool);
+        pool.and_then(|pool| self.replays.options.get(pool).copied()).unwrap_or_default()
+    }
+
+    /// Begins a client's journal, or queues it on a new backend leg. Returns the queued bytes, or `None` if memory is short.
+    pub(super) fn queue_journal(
+        &mut self,
+        client: u32,
+        server: u32,
+        pool: &PoolConfig,
+    ) -> Option<u64> {
         if let (Some(covered), Some(tcb)) =
             (self.replays.covered(client), self.slots.tcb_mut(server))
         {
             self.shared.buffers.blocks.bill(tcb.service);
-            return covered.journal.repeat(
-                &mut tcb.send,
-                &mut self.shared.buffers,
-                covered.scratch,
-            );
+            let before = tcb.send.len();
+            let fits =
+                covered.journal.repeat(&mut tcb.send, &mut self.shared.buffers, covered.scratch);
+            return fits.then(|| tcb.send.len() - before);
         }
         if !pool.replay.is_off() && self.replays.coverage(client).is_none() {
             self.replays.begin(client, pool.replay);
             self.set_coverage(client, Coverage::Covered);
         }
-        true
+        Some(0)
     }
 
     /// After a reload, wakes the clients whose pool no longer wants their journal.
@@ -106,6 +148,18 @@ impl Shard {
         wanted.then_some(pool.replay_kib as usize * 1024)
     }
 
+    /// Makes the relay an ordinary one, or records its failure.
+    fn end_coverage(&mut self, client: u32, coverage: Coverage, cause: ReplayCause) {
+        let Some(covered) = self.replays.covered(client) else { return };
+        covered.status.cause = Some(cause);
+        let pool = self.slots.relay(client).and_then(Relay::pool);
+        if let Some(pool) = pool.and_then(|pool| self.pools.get_mut(pool)) {
+            pool.replay_causes[cause as usize] += 1;
+        }
+        self.set_coverage(client, coverage);
+        self.drop_journal(client);
+    }
+
     /// Records and counts what has happened to a covered client.
     fn set_coverage(&mut self, client: u32, coverage: Coverage) {
         let Some(covered) = self.replays.covered(client) else { return };
@@ -119,9 +173,6 @@ impl Shard {
                 Coverage::Uncovered => &mut counts.uncovered,
                 Coverage::Diverged => &mut counts.diverged,
             } += 1;
-        }
-        if matches!(coverage, Coverage::Uncovered | Coverage::Diverged) {
-            self.drop_journal(client);
         }
     }
 

@@ -1,8 +1,8 @@
 //! Moves bytes between the legs of a covered relay.
 
-use super::Coverage;
-use super::journal::Piece;
+use super::delivery::Piece;
 use super::table::Covered;
+use super::{Coverage, ReplayCause};
 use crate::buffer::{BLOCK_BYTES, Buffers};
 use crate::config::Replay;
 use crate::shard::{Shard, Why, context};
@@ -20,7 +20,9 @@ enum Stop {
     /// The last answer is complete.
     Finished,
     /// The journal cannot follow them.
-    Doubt,
+    Doubt(ReplayCause),
+    /// The client has received only a part of some framing.
+    Torn,
 }
 
 impl Shard {
@@ -38,7 +40,8 @@ impl Shard {
             return true;
         }
         let drained = self.pass_answers(client, server, false);
-        let closed = drained && self.slots.has(server, TcbFlags::FIN_RECEIVED);
+        let differs = self.replays.covered(client).is_some_and(|covered| covered.status.differs);
+        let closed = differs || drained && self.slots.has(server, TcbFlags::FIN_RECEIVED);
         if !closed && !self.slots.tcb(server).is_none_or(is_over) {
             self.pass_requests(client, server);
         } else if id == server {
@@ -56,48 +59,73 @@ impl Shard {
 
     /// Moves what fits from server to client, or `all`. Returns whether the relay waits for more.
     pub(super) fn pass_answers(&mut self, client: u32, server: u32, all: bool) -> bool {
+        let compares_validators = self.options_of(client).replay_validators;
         let Some((source, target)) = self.slots.pair_mut(server, client) else { return false };
         if !takes_bytes(target) {
             self.drop_journal(client);
             return false;
         }
-        let Some(mut covered) = self.replays.covered(client) else { return false };
+        let Some(mut covered) = self.replays.covered(client).filter(|it| !it.status.differs) else {
+            return false;
+        };
         let mut context = context!(self);
         context.charge_to(source);
         let limit = u64::from(context.service(target).send_buffer_bytes);
         let (received, queued) = (source.recv.len(), target.send.len());
         let most = if all { u64::MAX } else { limit };
-        let stop = pump(&mut covered, source, target, most, &mut context.shared.buffers);
+        let stop = pump(
+            &mut covered,
+            source,
+            target,
+            most,
+            compares_validators,
+            &mut context.shared.buffers,
+        );
         let (taken, passed) = (received - source.recv.len(), target.send.len() - queued);
         let Covered { status, journal, .. } = covered;
         if passed > 0 {
-            (status.saw_fin, status.losses) = (false, 0);
+            status.losses = 0;
         }
         // The client was promised a FIN, which this server will not send.
         if stop == Stop::Finished && !journal.server_closes() {
             target.set(TcbFlags::CLOSING);
         }
-        let behind = journal.is_behind();
-        let replayed = status.changing && !behind && !status.saw_fin && taken > 0;
+        let (behind, is_skipping) = (journal.is_behind(), journal.catching_up().is_some());
+        status.skipping_since =
+            (is_skipping && journal.has_begun()).then(|| status.skipping_since.unwrap_or(self.now));
+        let replayed = status.changing && !is_skipping && taken > 0;
+        match stop {
+            // `lose_server` follows in the backend's turn.
+            Stop::Doubt(cause) if behind && cause != ReplayCause::Memory => {
+                (status.differs, status.cause) = (true, Some(cause))
+            }
+            _ if replayed => status.cause = None,
+            _ => {}
+        }
+        let differs = status.differs;
         if taken > 0 {
             Stream::new(source, context).taken(taken);
+            self.counts_of(client, server).into_iter().for_each(|it| it.bytes_from += taken as u64);
             // A closed leg may be in the middle of removal.
             if !all {
                 self.enqueue(server);
             }
         }
         if passed > 0 {
-            self.counts_of(client, server).into_iter().for_each(|it| it.bytes_from += passed);
             self.enqueue(client);
+        }
+        if differs {
+            return false;
         }
         if replayed {
             self.set_coverage(client, Coverage::Replayed);
         }
         match stop {
-            Stop::Doubt if behind => self.give_up(client, Why::Diverged),
+            Stop::Doubt(cause) if !behind => self.end_coverage(client, Coverage::Uncovered, cause),
+            Stop::Doubt(_) | Stop::Torn => self.give_up(client, Why::Limit, ReplayCause::Memory),
             Stop::Finished => self.drop_journal(client),
-            _ if stop == Stop::Doubt || !behind && self.journal_limit(client).is_none() => {
-                self.set_coverage(client, Coverage::Uncovered);
+            _ if !behind && self.journal_limit(client).is_none() => {
+                self.end_coverage(client, Coverage::Uncovered, ReplayCause::Reload);
             }
             _ => {}
         }
@@ -119,9 +147,9 @@ impl Shard {
             let mut context = context!(self);
             context.charge_to(source);
             let buffers = &mut context.shared.buffers;
-            if !journal.keep(&source.recv, limit, &mut buffers.blocks, scratch) {
+            if let Err(cause) = journal.keep(&source.recv, limit, &mut buffers.blocks, scratch) {
                 if !behind {
-                    self.set_coverage(client, Coverage::Uncovered);
+                    self.end_coverage(client, Coverage::Uncovered, cause);
                 }
                 return;
             }
@@ -151,37 +179,46 @@ fn pump(
     server: &mut Tcb,
     client: &mut Tcb,
     most: u64,
+    compares_validators: bool,
     buffers: &mut Buffers,
 ) -> Stop {
     let Covered { journal, scratch, .. } = covered;
-    while !server.recv.is_empty() {
-        if !journal.is_behind() && client.send.len() + BLOCK_BYTES as u64 > most {
+    while !journal.is_finished() {
+        if server.recv.is_empty() && !journal.is_behind() {
+            return Stop::Drained;
+        }
+        if journal.catching_up().is_none() && client.send.len() + BLOCK_BYTES as u64 > most {
             return Stop::Full;
         }
-        match journal.read(&server.recv, &mut buffers.blocks, scratch) {
-            None => return Stop::Doubt,
-            Some(Piece::Skip(len)) => server.recv.consume(&mut buffers.blocks, len),
-            Some(Piece::Pass(len)) => {
+        match journal.read(&server.recv, compares_validators, &mut buffers.blocks, scratch) {
+            Err(cause) => return Stop::Doubt(cause),
+            Ok(Piece::Skip(len)) => server.recv.consume(&mut buffers.blocks, len),
+            Ok(Piece::Insert(framing)) => {
+                if client.send.push_bytes(buffers, framing.as_bytes()) < framing.len() {
+                    return Stop::Torn;
+                }
+            }
+            Ok(Piece::Pass(len)) => {
                 let rest = len - client.send.take_blocks(buffers, &mut server.recv, len as u64);
                 if rest > 0 {
                     server.recv.peek(&buffers.blocks, 0, &mut scratch[..rest]);
                     let copied = client.send.push_bytes(buffers, &scratch[..rest]);
                     server.recv.consume(&mut buffers.blocks, copied);
                     if copied < rest {
-                        return Stop::Doubt;
+                        return Stop::Doubt(ReplayCause::Memory);
                     }
                 }
             }
-            Some(Piece::Wait) => {
-                // A head that is held back must leave room for its own rest.
-                let blocked = server.recv.len() > server.rcv_limit as usize / 2
-                    || (buffers.blocks.free() as usize) < blocks_for(server.mss.into());
-                return if blocked && !journal.is_behind() { Stop::Doubt } else { Stop::Drained };
+            Ok(Piece::Wait) if journal.is_behind() => return Stop::Drained,
+            // What is held back must leave room for its own rest.
+            Ok(Piece::Wait) if server.recv.len() > server.rcv_limit as usize / 2 => {
+                return Stop::Doubt(ReplayCause::BadResponse);
             }
-        }
-        if journal.is_finished() {
-            return Stop::Finished;
+            Ok(Piece::Wait) if (buffers.blocks.free() as usize) < blocks_for(server.mss.into()) => {
+                return Stop::Doubt(ReplayCause::Memory);
+            }
+            Ok(Piece::Wait) => return Stop::Drained,
         }
     }
-    Stop::Drained
+    Stop::Finished
 }

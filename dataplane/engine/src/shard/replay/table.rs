@@ -1,19 +1,24 @@
 //! The replay state of a shard's clients, by slot.
 
+use std::sync::Arc;
+
 use super::journal::Journal;
-use super::{Coverage, head};
+use super::{Coverage, ReplayCause, head};
 use crate::buffer::{Held, Pool};
-use crate::config::{Config, Replay};
+use crate::config::{Config, PoolOptions, Replay};
 use crate::digest::Digest;
 use crate::shard::slots::Slots;
 use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
 use crate::tcp::tcb::TcbFlags;
+use crate::time::Instant;
 
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Replays {
     entries: Vec<Option<Entry>>,
     /// Room for one head.
     scratch: Vec<u8>,
+    /// By pool. Like the configuration, they are not in the snapshot.
+    pub options: Arc<[PoolOptions]>,
 }
 
 #[derive(Debug)]
@@ -33,8 +38,12 @@ pub(super) struct Status {
     pub probes: u8,
     /// A server was lost, and the change is not yet counted as a replay.
     pub changing: bool,
-    /// A server sent a FIN at this point, which may be the regular end.
-    pub saw_fin: bool,
+    /// The current backend's response differs from what the client has, or is not understood.
+    pub differs: bool,
+    /// Why it is uncovered or diverged. During a change: why a backend's response was rejected.
+    pub cause: Option<ReplayCause>,
+    /// When the current backend began to repeat what the client has.
+    pub skipping_since: Option<Instant>,
     /// It has no backend, and needs none before its next request or while its send queue is overfull.
     pub parked: bool,
     /// How long it waited for its first server; set when that one is lost.
@@ -90,6 +99,11 @@ impl Replays {
 
     pub fn coverage(&self, client: u32) -> Option<Coverage> {
         Some(self.entry(client)?.status.coverage)
+    }
+
+    pub fn cause(&self, client: u32) -> Option<ReplayCause> {
+        let status = self.entry(client)?.status;
+        status.cause.filter(|_| matches!(status.coverage, Coverage::Uncovered | Coverage::Diverged))
     }
 
     /// How long a client waited for its first server, if it has lost that one.
@@ -171,31 +185,43 @@ impl Replays {
             out.raw(&status.bytes());
             out.bool(status.waited_ms.is_some());
             status.waited_ms.into_iter().for_each(|ms| out.u32(ms));
+            out.bool(status.cause.is_some());
+            status.cause.into_iter().for_each(|cause| out.u8(cause as u8));
+            out.option_u64(status.skipping_since.map(Instant::as_micros));
             out.bool(journal.is_some());
             journal.iter().for_each(|journal| journal.save(pool, out));
         }
     }
 
-    /// The connections must be restored first.
+    /// The connections must be restored first. `is_legacy`: the snapshot has version 10.
     pub fn restore(
         &mut self,
         slots: &Slots,
         pool: &mut Pool,
+        is_legacy: bool,
         input: &mut Reader<'_>,
     ) -> Result<(), SnapshotError> {
         let what = "covered client";
         for id in input.ids(slots.all().len())? {
             pool.bill(slots.tcb(id).ok_or_else(|| input.invalid(what, id.into()))?.service);
-            let status = Status {
+            let mut status = Status {
                 coverage: input.one_of(&Coverage::ALL, what)?,
                 losses: input.u8(what)?,
                 probes: input.u8(what)?,
                 changing: input.bool(what)?,
-                saw_fin: input.bool(what)?,
+                // Version 10 has a flag here that is obsolete.
+                differs: input.bool(what)? && !is_legacy,
                 parked: input.bool(what)?,
                 waited_ms: input.bool(what)?.then(|| input.u32(what)).transpose()?,
+                ..Status::default()
             };
-            let journal = input.bool(what)?.then(|| Journal::restore(pool, input)).transpose()?;
+            if !is_legacy {
+                status.cause =
+                    input.bool(what)?.then(|| input.one_of(ReplayCause::ALL, what)).transpose()?;
+                status.skipping_since = input.option_u64(what)?.map(Instant::from_micros);
+            }
+            let journal =
+                input.bool(what)?.then(|| Journal::restore(pool, is_legacy, input)).transpose()?;
             self.put(id, Entry { status, journal });
         }
         Ok(())
@@ -204,7 +230,7 @@ impl Replays {
 
 impl Status {
     fn bytes(&self) -> [u8; 6] {
-        let Status { coverage, losses, probes, changing, saw_fin, parked, .. } = *self;
-        [coverage as u8, losses, probes, changing.into(), saw_fin.into(), parked.into()]
+        let Status { coverage, losses, probes, changing, differs, parked, .. } = *self;
+        [coverage as u8, losses, probes, changing.into(), differs.into(), parked.into()]
     }
 }

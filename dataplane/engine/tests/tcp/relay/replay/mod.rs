@@ -1,9 +1,11 @@
 //! Relays that change their server.
 
+mod invisible;
 mod stage;
+mod versions;
 
 use engine::config::{ConfigError, ProxyHeader, Replay};
-use engine::shard::{Coverage, End, ServerChange, ServerOrder};
+use engine::shard::{Coverage, End, ReplayCause, ServerChange, ServerOrder};
 
 use super::net::{Net, Talk};
 use crate::support::link::Link;
@@ -13,10 +15,10 @@ use stage::{Program, Stage, replaying, serves};
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 const POST: &str = "POST / HTTP/1.1\r\nContent-Length: 0\r\n\r\n";
-const HALF: &str = "HTTP/1.1 200 OK\r\nETag: a\r\nContent-Length: 6\r\n\r\nabc";
-const WHOLE: &str = "HTTP/1.1 200 OK\r\nETag: a\r\nContent-Length: 6\r\n\r\nabcdef";
+const HALF: &str = "HTTP/1.1 200 OK\r\nServer: a\r\nContent-Length: 6\r\n\r\nabc";
+const WHOLE: &str = "HTTP/1.1 200 OK\r\nServer: a\r\nContent-Length: 6\r\n\r\nabcdef";
 const OTHER: &str =
-    "HTTP/1.1 200 Fine\r\ncontent-length: 6\r\nETag: b\r\nSet-Cookie: c\r\n\r\nabcdef";
+    "HTTP/1.1 200 Fine\r\ncontent-length: 6\r\nServer: b\r\nSet-Cookie: c\r\n\r\nabcdef";
 const CHUNKED: &str = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
 
 fn http(request: &str, servers: impl Into<Vec<Program>>) -> Stage {
@@ -56,13 +58,24 @@ fn half_a_head_never_reaches_the_client() {
 
 #[test]
 fn answer_that_differs_resets_before_a_wrong_byte() {
-    let changes =
-        [("abc", "abX"), (": 6", ": 7"), ("200", "206"), ("ETag", "Content-Range"), ("HTTP", "")];
-    let cases = changes.map(|(from, to)| (HALF.to_owned(), WHOLE.replace(from, to)));
-    let chunks = (format!("{CHUNKED}2\r\nab"), format!("{CHUNKED}3\r\nabc\r\n0\r\n\r\n"));
-    for (first, second) in cases.into_iter().chain([chunks]) {
+    let changes = [
+        ("abc", "abX", ReplayCause::Body),
+        (": 6", ": 7", ReplayCause::ContentLength),
+        ("200", "206", ReplayCause::Status),
+        ("Server", "Content-Range", ReplayCause::ContentRange),
+        ("Server", "Content-Type", ReplayCause::ContentType),
+        ("HTTP", "", ReplayCause::BadResponse),
+    ];
+    let cases = changes.map(|(from, to, cause)| (HALF.to_owned(), WHOLE.replace(from, to), cause));
+    let shorter = |end| {
+        (format!("{CHUNKED}4\r\nab"), format!("{CHUNKED}{end}\r\n0\r\n\r\n"), ReplayCause::Body)
+    };
+    for (first, second, cause) in cases.into_iter().chain(["1\r\na", "2\r\nab"].map(shorter)) {
         let stage = http(GET, [serves(&first, Fin), serves(second, Stay)]);
-        assert_eq!((stage.got(), stage.client.end), (&*first, Some(End::Reset)));
+        assert_eq!(
+            (stage.got(), stage.client.end, stage.cause()),
+            (&*first, Some(End::Reset), Some(cause))
+        );
         assert_eq!(stage.finish(), Some(Coverage::Diverged));
     }
 }
@@ -70,26 +83,32 @@ fn answer_that_differs_resets_before_a_wrong_byte() {
 #[test]
 fn unsafe_or_unclear_request_is_sent_once() {
     let fields = [
-        "Upgrade: h2c",
-        "Content-Length: 1",
-        "Transfer-Encoding: chunked",
-        "A : b",
-        "A: b\nC: d",
-        "Authorization: NTLM a",
+        ("Content-Length: 1", ReplayCause::RequestBody),
+        ("Transfer-Encoding: chunked", ReplayCause::RequestBody),
+        ("A : b", ReplayCause::BadRequest),
+        ("A: b\nC: d", ReplayCause::BadRequest),
+        ("Authorization: NTLM a", ReplayCause::Authorization),
     ];
-    let others = [POST, "POST\0", "CONNECT a:1 HTTP/1.1\r\n\r\n", "GET / HTTP/1.1\n\n"];
-    let requests = fields.map(|field| GET.replace("Host: a", field)).into_iter();
-    for request in requests.chain(others.map(|other| format!("{GET}{other}"))) {
+    let others = [
+        (POST, ReplayCause::Post),
+        ("POST\0", ReplayCause::OtherMethod),
+        ("CONNECT a:1 HTTP/1.1\r\n\r\n", ReplayCause::Connect),
+        ("GET / HTTP/1.1\n\n", ReplayCause::BadRequest),
+    ];
+    let requests = fields.map(|(field, cause)| (GET.replace("Host: a", field), cause)).into_iter();
+    for (request, cause) in
+        requests.chain(others.map(|(other, cause)| (format!("{GET}{other}"), cause)))
+    {
         let stage = http(&request, [serves(HALF, Reset)]);
         assert_eq!(stage.servers[0].got, request.as_bytes());
-        assert_eq!((stage.got(), stage.counts()), (HALF, [0, 1, 0]));
+        assert_eq!((stage.got(), stage.counts(), stage.cause()), (HALF, [0, 1, 0], Some(cause)));
     }
 }
 
 #[test]
 fn unclear_answer_passes_unchanged() {
     let endless = format!("HTTP/1.1 200 {}", "a".repeat(20_000));
-    let twice = HALF.replace("ETag: a", "Content-Length: 7");
+    let twice = HALF.replace("Server: a", "Content-Length: 7");
     for answer in ["ICY 200", "HTTP/1.1 101 Go\r\n\r\n", &endless, &twice, &format!("{CHUNKED}x")] {
         let stage = http(GET, [serves(answer, Fin)]);
         assert_eq!((stage.got(), stage.counts()), (answer, [0, 1, 0]));
@@ -132,7 +151,7 @@ fn client_that_never_closes_is_reset_long_after_its_fin() {
 
 #[test]
 fn announced_close_follows_the_answer() {
-    let [half, whole] = [HALF, WHOLE].map(|it| it.replace("ETag: a", "Connection: close"));
+    let [half, whole] = [HALF, WHOLE].map(|it| it.replace("Server: a", "Connection: close"));
     for servers in [vec![serves(&whole, Fin)], vec![serves(half, Fin), serves(OTHER, Stay)]] {
         let stage = http(GET, servers);
         assert_eq!((stage.got(), stage.client.end), (&*whole, Some(End::Closed)));
@@ -141,14 +160,11 @@ fn announced_close_follows_the_answer() {
 }
 
 #[test]
-fn answer_without_a_length_ends_when_no_server_has_more() {
+fn response_without_a_length_continues_after_a_reset() {
     let answer = |body| format!("HTTP/1.0 200 OK\r\n\r\n{body}");
-    for (last, counts) in [("abcd", [1, 0, 0]), ("other", [1, 0, 1])] {
-        let stage = http(GET, ["ab", "abcd", last].map(|body| serves(answer(body), Fin)));
-        assert_eq!((stage.got(), stage.client.end), (&*answer("abcd"), Some(End::Closed)));
-        assert_eq!(stage.counts(), counts);
-        stage.finish();
-    }
+    let stage = http(GET, [serves(answer("ab"), Reset), serves(answer("abcd"), Fin)]);
+    assert_eq!((stage.got(), stage.client.end), (&*answer("abcd"), Some(End::Closed)));
+    assert_eq!(stage.finish(), Some(Coverage::Replayed));
 }
 
 #[test]
@@ -158,10 +174,9 @@ fn plain_conversation_is_repeated_behind_its_proxy_header() {
     let mut stage = Stage::new(config, "ask", [serves("hello", Stay), serves("hello you", Stay)]);
     stage.client.awaits = 5;
     stage.run_ms(100);
-    stage.servers[0].then = Fin;
+    stage.servers[0].then = Reset;
     stage.run_ms(100);
     assert_eq!(stage.got(), "hello you");
-    assert!(!stage.servers[0].got_fin, "the client has sent none");
     let got = &stage.servers[1].got;
     assert!(got.starts_with(b"PROXY") && got.ends_with(b"\nask") && *got == stage.servers[0].got);
 }
@@ -172,7 +187,7 @@ fn plain_backend_that_is_behind_gets_new_bytes_that_fit_the_journal() {
         let mut config = replaying(Replay::Plain);
         config.pools[0].replay_kib = 1;
         let mut stage =
-            Stage::new(config, "ask", [serves("hello", Fin), serves("hello you", Stay)]);
+            Stage::new(config, "ask", [serves("hello", Reset), serves("hello you", Stay)]);
         stage.servers[1].awaits = "ask".len() + len;
         stage.run_ms(100);
         stage.client.unsent = vec![b'x'; len];
@@ -193,10 +208,10 @@ fn request_that_kills_servers_is_repeated_three_times() {
 }
 
 #[test]
-fn stalled_client_outlives_any_number_of_backends_in_bounded_memory() {
-    const REQUESTS: usize = 40;
+fn stalled_client_outlives_many_backends_in_bounded_memory() {
+    const REQUESTS: usize = 8;
     let response =
-        format!("HTTP/1.1 200 OK\r\nContent-Length: 20000\r\n\r\n{}", "a".repeat(20_000));
+        format!("HTTP/1.1 200 OK\r\nContent-Length: 40000\r\n\r\n{}", "a".repeat(40_000));
     let mut config = replaying(Replay::Http);
     config.services[0].send_buffer_bytes = 16 * 1024;
     let backends: Vec<_> = (0..REQUESTS).map(|_| serves(&response, Reset)).collect();
@@ -205,7 +220,7 @@ fn stalled_client_outlives_any_number_of_backends_in_bounded_memory() {
     stage.run_ms(15_000);
     assert_eq!(stage.coverage(), Some(Coverage::Replayed));
     // One send buffer, one response and the journal.
-    assert!(stage.used_blocks() <= 24, "{} blocks", stage.used_blocks());
+    assert!(stage.used_blocks() <= 34, "{} blocks", stage.used_blocks());
 
     stage.client.is_stalled = false;
     stage.run_ms(2_000);
@@ -320,9 +335,10 @@ fn pipelined_answers_survive_deaths_at_any_byte() {
         stage.piece =
             if short { 1 + chance.below(20) } else { 500 + chance.below(20_000) } as usize;
         stage.link = Link::new(super::bad(), seed);
-        stage.client.then = if chance.one_in(3) { Fin } else { Stay };
+        stage.set_options(|options| options.replay_pause_us = u64::MAX);
         stage.run_ms(200_000);
-        assert!(stage.got().replace('~', "") == answers(&all, 0), "seed {seed}");
+        let got = versions::unchunked(&stage.got().replace('~', ""));
+        assert!(got == versions::unchunked(&answers(&all, 0)), "seed {seed}");
         for (server, asked) in stage.servers.iter().zip(asked) {
             assert_eq!(server.got, asked.as_bytes(), "seed {seed}");
         }

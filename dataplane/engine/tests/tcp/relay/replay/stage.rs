@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use engine::addr::{Addr, Endpoint};
-use engine::config::{Config, Replay, ServiceConfig, ServiceKind};
+use engine::config::{Config, PoolOptions, Replay, ServiceConfig, ServiceKind};
 use engine::service::ByteStream;
-use engine::shard::{ConnectionId, Coverage, End, Shard};
+use engine::shard::{ConnectionId, Coverage, End, ReplayCause, Shard};
 use engine::time::Instant;
 
 use crate::relay::net::{BACK, FRONT, relay_config};
@@ -84,6 +84,7 @@ pub struct Stage {
     pub link: Link,
     /// Most bytes of one write.
     pub piece: usize,
+    options: PoolOptions,
     /// The relay, and a backup that is restored from a snapshot every few steps.
     relays: [Shard; 2],
     programs: Shard,
@@ -104,6 +105,7 @@ impl Stage {
             config,
             link: Link::new(Quality::perfect(1_000), 1),
             piece: usize::MAX,
+            options: PoolOptions::default(),
             programs,
             now_us: 0,
             steps: 0,
@@ -126,9 +128,21 @@ impl Stage {
             backup.save(&mut bytes);
             let restored = Shard::restore(Arc::new(self.config.clone()), Arc::default(), &bytes);
             *backup = restored.expect("its own snapshot");
+            backup.set_pool_options([self.options].into());
             assert_eq!(relay.full_digest(), backup.full_digest());
         }
         sent.into_iter().for_each(|packet| self.link.send(self.now_us, false, packet));
+    }
+
+    /// Opens a connection that sends nothing, and takes a place at a backend.
+    pub fn connect_another_client(&mut self) {
+        let now = Instant::from_micros(self.now_us);
+        self.programs.open(now, client(20_001), server(FRONT), 0).expect("a free port");
+    }
+
+    pub fn set_options(&mut self, change: impl FnOnce(&mut PoolOptions)) {
+        change(&mut self.options);
+        self.relays.iter_mut().for_each(|shard| shard.set_pool_options([self.options].into()));
     }
 
     pub fn reload(&mut self, config: Config) {
@@ -165,6 +179,9 @@ impl Stage {
         shard.take_in(Instant::from_micros(self.now_us), &outer, &mut out);
         while let Some(ready) = shard.next_ready() {
             let flow = shard.connection_info(ready.id).expect("it has events").flow;
+            if flow.local == client(20_001) {
+                continue;
+            }
             let mut all = self.servers.iter_mut();
             let is_it = |it: &&mut Program| {
                 it.peer.is_none()
@@ -199,6 +216,20 @@ impl Stage {
 
     pub fn coverage(&self) -> Option<Coverage> {
         self.relays[0].coverage(ConnectionId(0))
+    }
+
+    /// Why the client is uncovered or diverged.
+    pub fn cause(&self) -> Option<ReplayCause> {
+        self.relays[0].replay_causes(0).next().map(|(cause, _)| cause)
+    }
+
+    /// Bytes to and from the backend at this address.
+    pub fn bytes_of(&self, addr: Option<Addr>) -> (u64, u64) {
+        let backend = self.relays[0]
+            .backends_of(0)
+            .find(|backend| backend.addr == addr)
+            .expect("it is in the pool");
+        (backend.bytes_to, backend.bytes_from)
     }
 
     /// Replayed, uncovered and diverged.

@@ -1,0 +1,232 @@
+//! Delivers one response's body to a client, from one backend after another.
+//!
+//! Only payload is compared, since backends cut chunks as their buffers fill. Framing is passed on in whole elements,
+//! so the client is either within a chunk or between two. After a change, the client's open chunk is completed, and one
+//! inserted size line brings it in step with the new backend's chunks.
+
+use std::fmt::Write as _;
+
+use arrayvec::ArrayString;
+
+use super::ReplayCause as Cause;
+use super::body::Body;
+use super::hash::StreamHash;
+use super::head;
+use super::version::Version;
+use crate::buffer::{Chain, Pool};
+use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
+
+/// What to do with the first bytes from the backend.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Piece {
+    /// Give so many to the client.
+    Pass(usize),
+    /// Drop so many.
+    Skip(usize),
+    /// Give the client this framing first.
+    Insert(ArrayString<18>),
+    /// Wait for more. Another backend could not complete half a head or half a line.
+    Wait,
+}
+
+/// A response of which the client has the head.
+#[derive(Debug)]
+pub(super) struct Delivery {
+    pub version: Version,
+    /// Where the client is in the body.
+    body: Body,
+    /// The payload that the client has received.
+    sent: StreamHash,
+    /// Set while the backend has yet to repeat what the client has.
+    catch_up: Option<CatchUp>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CatchUp {
+    /// The length and hash of the client's payload.
+    pub len: u64,
+    pub hash: u64,
+    pub skipped: StreamHash,
+}
+
+impl Delivery {
+    pub fn new(version: Version, body: Body) -> Delivery {
+        Delivery { version, body, sent: StreamHash::default(), catch_up: None }
+    }
+
+    /// One that began before snapshot version 11. Its hashes include the framing, which then has to be equal, too.
+    pub fn legacy(fingerprint: u64, sent: StreamHash, catch_up: Option<CatchUp>) -> Delivery {
+        Delivery { version: Version::legacy(fingerprint), body: Body::UNTIL_CLOSE, sent, catch_up }
+    }
+
+    /// Bytes of payload that the client has received.
+    pub fn sent_len(&self) -> u64 {
+        self.catch_up.map_or(self.sent.len(), |goal| goal.len)
+    }
+
+    /// How many bytes the backend has repeated, and how many it has to.
+    pub fn progress(&self) -> Option<(u64, u64)> {
+        self.catch_up.map(|goal| (goal.skipped.len(), goal.len))
+    }
+
+    /// Whether the bytes of a backend at this point cannot go to the client as they are.
+    pub fn is_ahead_of(&self, backend: Option<Body>) -> bool {
+        self.catch_up.is_some() || !self.version.is_legacy() && backend != Some(self.body)
+    }
+
+    /// Expects the body from its start again.
+    pub fn rewind(&mut self) {
+        let (len, hash) = self
+            .catch_up
+            .map_or((self.sent.len(), self.sent.value()), |goal| (goal.len, goal.hash));
+        self.catch_up = Some(CatchUp { len, hash, skipped: StreamHash::default() });
+    }
+
+    /// The new backend's head is equal. `has_rest`: it sends only what the client lacks.
+    pub fn accept(&mut self, has_rest: bool) {
+        self.catch_up.take_if(|goal| has_rest || goal.len == 0);
+    }
+
+    /// Reads the front of `from`, the bytes of a backend that is at `backend` in the body.
+    pub fn read(&mut self, backend: &mut Body, from: &Chain, pool: &Pool) -> Result<Piece, Cause> {
+        let bytes = from.front(pool);
+        let to_skip = self.progress().map_or(u64::MAX, |(skipped, len)| len - skipped);
+        if self.version.is_legacy() {
+            let len = backend
+                .read(&bytes[..to_skip.min(bytes.len() as u64) as usize])
+                .ok_or(Cause::BadResponse)?;
+            if self.catch_up.is_some() && *backend == Body::DONE {
+                return Err(Cause::Body);
+            }
+            return self.take_payload(&bytes[..len]);
+        }
+        if self.catch_up.is_none()
+            && self.body != *backend
+            && let Some(framing) = self.realign(backend)
+        {
+            return Ok(Piece::Insert(framing));
+        }
+        if backend.payload_left() == 0 {
+            return self.read_framing(backend, from, pool);
+        }
+        let room = if self.catch_up.is_some() { to_skip } else { self.body.payload_left() };
+        let len = room.min(backend.payload_left()).min(bytes.len() as u64);
+        if len > 0 {
+            backend.skip_payload(len);
+            if self.catch_up.is_none() {
+                self.body.skip_payload(len);
+            }
+        }
+        if room == 0 || *backend == Body::DONE && self.is_ahead_of(Some(*backend)) {
+            return Err(Cause::Body);
+        }
+        self.take_payload(&bytes[..len as usize])
+    }
+
+    /// The framing that the client needs before the backend's next byte, if any.
+    fn realign(&mut self, backend: &Body) -> Option<ArrayString<18>> {
+        let mut framing = ArrayString::new();
+        let left = backend.payload_left();
+        if self.body == Body::CHUNKED && left > 0 {
+            write!(framing, "{left:x}").ok()?;
+            self.body = Body::in_chunk(left);
+        } else if self.body == Body::CHUNK_END {
+            self.body = Body::CHUNKED;
+        } else {
+            return None;
+        }
+        framing.push_str("\r\n");
+        Some(framing)
+    }
+
+    fn read_framing(
+        &mut self,
+        backend: &mut Body,
+        from: &Chain,
+        pool: &Pool,
+    ) -> Result<Piece, Cause> {
+        let bytes = from.slices(pool, 0).flatten().take(head::MAX_BYTES);
+        let Some((len, after)) = backend.read_framing(bytes).map_err(|_| Cause::BadResponse)?
+        else {
+            return if from.len() < head::MAX_BYTES {
+                Ok(Piece::Wait)
+            } else {
+                Err(Cause::BadResponse)
+            };
+        };
+        let is_ahead = self.is_ahead_of(Some(*backend));
+        if is_ahead && after == Body::DONE {
+            return Err(Cause::Body);
+        }
+        *backend = after;
+        if is_ahead {
+            return Ok(Piece::Skip(len));
+        }
+        self.body = after;
+        Ok(Piece::Pass(len))
+    }
+
+    fn take_payload(&mut self, bytes: &[u8]) -> Result<Piece, Cause> {
+        if bytes.is_empty() {
+            return Ok(Piece::Wait);
+        }
+        let Some(goal) = &mut self.catch_up else {
+            self.sent.update(bytes);
+            return Ok(Piece::Pass(bytes.len()));
+        };
+        goal.skipped.update(bytes);
+        if goal.skipped.len() == goal.len {
+            if goal.skipped.value() != goal.hash {
+                return Err(Cause::Body);
+            }
+            self.sent = goal.skipped;
+            self.catch_up = None;
+        }
+        Ok(Piece::Skip(bytes.len()))
+    }
+
+    pub fn summary(&self) -> [u64; 3] {
+        [
+            self.version.summary(),
+            self.sent.value(),
+            self.catch_up.map_or(0, |goal| goal.skipped.value()),
+        ]
+    }
+
+    pub fn is_valid(&self) -> bool {
+        self.catch_up.is_none_or(|goal| goal.skipped.len() <= goal.len)
+    }
+}
+
+impl Snapshot for Delivery {
+    fn save(&self, out: &mut Writer<'_>) {
+        self.version.save(out);
+        self.body.save(out);
+        self.sent.save(out);
+        out.bool(self.catch_up.is_some());
+        if let Some(CatchUp { len, hash, skipped }) = self.catch_up {
+            out.u64(len);
+            out.u64(hash);
+            skipped.save(out);
+        }
+    }
+
+    fn restore(input: &mut Reader<'_>) -> Result<Delivery, SnapshotError> {
+        let what = "progress of a replay";
+        let (version, body, sent) =
+            (Version::restore(input)?, Body::restore(input)?, StreamHash::restore(input)?);
+        let catch_up = |input: &mut Reader<'_>| {
+            Ok(CatchUp {
+                len: input.total(what)?,
+                hash: input.u64(what)?,
+                skipped: StreamHash::restore(input)?,
+            })
+        };
+        Ok(Delivery {
+            version,
+            body,
+            sent,
+            catch_up: input.bool(what)?.then(|| catch_up(input)).transpose()?,
+        })
+    }
+}
