@@ -8,6 +8,7 @@ mod checks;
 mod client;
 mod cluster;
 mod control;
+mod conversations;
 mod direct;
 mod flood;
 mod forwarding;

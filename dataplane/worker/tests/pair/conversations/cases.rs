@@ -1,0 +1,239 @@
+//! Single situations that the seeded conversations do not reach.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use engine::addr::Addr;
+use engine::config::{Config, Keepalive};
+use engine::seq::SeqNumber;
+use engine::shard::{End, ServerChange, ServerOrder};
+use engine::wire::segment::Segment;
+use engine::wire::tcp::Flags;
+use engine::wire::{checksum, ipv4};
+use worker::{Event, Query};
+
+use super::rig::{BACKEND, FAULTY, HEADER, Mode, Rig, config, packet};
+use crate::STRANGER;
+use crate::forwarding::usage;
+use crate::world::VIP;
+
+/// A rig whose client and backend have exchanged a few bytes.
+fn connected(config: &Config) -> Rig {
+    let mut rig = Rig::new(1, config);
+    rig.connect();
+    assert!(exchanges(&mut rig, 100));
+    rig
+}
+
+fn exchanges(rig: &mut Rig, limit_ms: u64) -> bool {
+    rig.client.received.clear();
+    rig.client.unsent = b"ping".to_vec();
+    let arrived = rig.run_until(limit_ms, |rig| rig.backend.received.ends_with(b"ping"));
+    rig.backend.received.push(b'.');
+    rig.backend.unsent = b"pong".to_vec();
+    arrived && rig.run_until(limit_ms, |rig| rig.client.received == b"pong")
+}
+
+fn fail_over(rig: &mut Rig, is_planned: bool) {
+    rig.failover = Some((0, is_planned));
+    assert!(rig.run_until(1_000, |rig| rig.primary() == 1));
+}
+
+#[test]
+fn stale_reset_ends_no_connection() {
+    for mode in [Mode::Forwarded, Mode::Direct] {
+        let mut rig = connected(&config(mode, &[BACKEND]));
+        let (seq, _) = rig.client.numbers();
+        rig.forge(Flags::RST, (seq - 100_000, SeqNumber(0)), &[]);
+        rig.run_ms(5_000);
+        assert!(exchanges(&mut rig, 100) && rig.ends().is_empty(), "{mode:?}");
+    }
+}
+
+#[test]
+fn reset_behind_unacknowledged_data_ends_the_connection() {
+    let mut rig = connected(&config(Mode::Forwarded, &[BACKEND]));
+    rig.backend.unsent = b"bye".to_vec();
+    rig.run_ms(1);
+    rig.backend.abort();
+    rig.run_ms(50);
+    assert_eq!(rig.ends().iter().map(|end| end.why.name()).collect::<Vec<_>>(), ["server_reset"]);
+}
+
+#[test]
+fn lost_proxy_header_is_sent_again_to_a_silent_clients_backend() {
+    let mut rig = Rig::new(1, &config(Mode::Forwarded, &[BACKEND]));
+    let mut losses = 0..2;
+    rig.filter = Box::new(move |segment| {
+        (segment.payload == HEADER && losses.next().is_some()).then(Vec::new)
+    });
+    rig.connect();
+    assert!(rig.run_until(3_000, |rig| rig.backend.received == HEADER));
+}
+
+#[test]
+fn client_cannot_write_in_the_place_of_a_lost_proxy_header() {
+    let mut rig = Rig::new(1, &config(Mode::Forwarded, &[BACKEND]));
+    rig.filter = Box::new(|segment| (segment.payload == HEADER).then(Vec::new));
+    rig.connect();
+    rig.run_ms(20);
+    let (seq, ack) = rig.client.numbers();
+    let forged = vec![b'x'; HEADER.len()];
+    rig.forge(Flags::ACK, (seq - HEADER.len() as u32, ack), &forged);
+    rig.run_ms(20);
+    rig.filter = Box::new(|_| None);
+    rig.run_ms(2_000);
+    assert_eq!(rig.backend.received, HEADER);
+}
+
+#[test]
+fn data_in_a_syn_does_not_take_the_place_of_the_proxy_header() {
+    let mut rig = Rig::new(1, &config(Mode::Forwarded, &[BACKEND]));
+    let payload_len = Rc::new(Cell::new(None));
+    let seen = Rc::clone(&payload_len);
+    rig.filter = Box::new(move |segment| {
+        seen.set(Some(segment.payload.len()));
+        Some(Vec::new())
+    });
+    rig.forge(Flags::SYN, (SeqNumber(5), SeqNumber(0)), b"GET /");
+    rig.run_ms(20);
+    assert_eq!(payload_len.get(), Some(0));
+}
+
+/// "Communication administratively prohibited" (RFC 1812 5.2.7.1).
+fn prohibited(segment: &Segment<'_>) -> Vec<u8> {
+    let mut message = [&[3, 13, 0, 0, 0, 0, 0, 0], &segment.packet[..28]].concat();
+    let sum = checksum::checksum(&message);
+    message[2..4].copy_from_slice(&sum.to_be_bytes());
+    let ip =
+        ipv4::Header { source: FAULTY, destination: VIP, protocol: ipv4::PROTOCOL_ICMP, ttl: 64 };
+    [&ip.to_bytes(message.len() as u16)[..], &message].concat()
+}
+
+fn refused(syn: &Segment<'_>) -> Vec<u8> {
+    packet(syn.flow, Flags::RST | Flags::ACK, (SeqNumber(0), syn.seq + 1), &[])
+}
+
+#[test]
+fn failing_backend_looks_the_same_as_when_relayed() {
+    type Fault = Option<fn(&Segment<'_>) -> Vec<u8>>;
+    for fault in [None as Fault, Some(prohibited), Some(refused)] {
+        for backends in [&[FAULTY, BACKEND][..], &[FAULTY]] {
+            let [relayed, forwarded] = [Mode::Relayed, Mode::Forwarded].map(|mode| {
+                let mut config = config(mode, backends);
+                config.pools[0]
+                    .backends
+                    .iter_mut()
+                    .skip(1)
+                    .for_each(|backend| backend.backup = true);
+                let mut rig = Rig::new(1, &config);
+                rig.filter = Box::new(move |segment| {
+                    let reply = fault.filter(|_| segment.flags.syn()).map(|fault| fault(segment));
+                    (segment.flow.local.addr == Addr::from(FAULTY))
+                        .then(|| reply.into_iter().collect())
+                });
+                rig.connect();
+                let is_served = exchanges(&mut rig, 6_000);
+                let summaries = rig.world.summaries(0);
+                let pools = summaries
+                    .iter()
+                    .flat_map(|summary| &summary.shards)
+                    .map(|shard| &shard.pools[0]);
+                let no_backend: u64 = pools.clone().map(|(counts, _)| counts.no_backend).sum();
+                let has_failed = pools.clone().any(|(_, backends)| backends[0].failed > 0);
+                let events = rig.world.nodes[0]
+                    .happened
+                    .iter()
+                    .filter(|event| matches!(event, Event::NoBackend { .. }));
+                let reasons: Vec<_> = rig.ends().iter().map(|end| end.why).collect();
+                let is_reset = matches!(rig.client.end, Some(End::Reset | End::Refused));
+                (is_served, is_reset, no_backend, has_failed, events.count(), reasons)
+            });
+            assert_eq!(forwarded, relayed, "{backends:?}");
+            assert_eq!((forwarded.0, forwarded.1), (backends.len() == 2, backends.len() == 1));
+        }
+    }
+}
+
+/// Linux frees such a port for a RST. A backend that follows RFC 1337 does not.
+#[test]
+fn client_connects_at_once_although_the_backend_has_ports_in_time_wait() {
+    for obeys_resets in [true, false] {
+        let mut rig = Rig::new(1, &config(Mode::Forwarded, &[BACKEND]));
+        let (mut freed, mut first_port) = (None, None);
+        rig.filter = Box::new(move |segment| {
+            let port = Some(segment.flow.remote.port);
+            first_port = first_port.or(port);
+            let is_old = if obeys_resets { port != freed } else { port == first_port };
+            if segment.flags.rst() && segment.seq == SeqNumber(77) {
+                freed = port;
+            }
+            let old_ack = packet(segment.flow, Flags::ACK, (SeqNumber(9), SeqNumber(77)), &[]);
+            (segment.flags == Flags::SYN && is_old).then(|| vec![old_ack])
+        });
+        rig.connect();
+        assert!(exchanges(&mut rig, 100), "{obeys_resets}");
+    }
+}
+
+#[test]
+fn disable_resets_both_ends_after_a_failover() {
+    for mode in [Mode::Forwarded, Mode::Direct] {
+        for is_planned in [true, false] {
+            let mut rig = connected(&config(mode, &[BACKEND]));
+            fail_over(&mut rig, is_planned);
+            rig.run_ms(100);
+            let order =
+                ServerOrder { pool: 0, server: 0, change: ServerChange::Weight(0), ends: true };
+            let (taken, _receiver) = crossbeam::channel::bounded(1);
+            rig.world.nodes[1].queries[0].send(Query::Server(order, taken)).unwrap();
+            rig.run_ms(500);
+            assert_eq!(
+                [rig.client.end, rig.backend.end],
+                [Some(End::Reset); 2],
+                "{mode:?} {is_planned}"
+            );
+        }
+    }
+}
+
+#[test]
+fn idle_time_bytes_and_duration_outlast_a_takeover() {
+    for mode in [Mode::Relayed, Mode::Forwarded] {
+        let mut config = config(mode, &[BACKEND]);
+        config.services[0].idle_timeout_us = Some(20_000_000);
+        let mut rig = connected(&config);
+        rig.run_ms(12_000);
+        fail_over(&mut rig, false);
+        rig.run_ms(12_000);
+        let ends = rig.ends();
+        assert!(matches!(ends[..], [end] if (end.bytes_in, end.bytes_out) == (4, 4)), "{ends:?}");
+        assert!((19_500_000..23_500_000).contains(&ends[0].lasted_us), "{ends:?}");
+    }
+}
+
+/// RFC 7323 3.2.
+#[test]
+fn idle_client_that_drops_segments_without_timestamps_stays() {
+    let mut config = config(Mode::Forwarded, &[BACKEND]);
+    config.services[0].keepalive =
+        Some(Keepalive { idle_us: 1_000_000, interval_us: 1_000_000, probes: 3 });
+    let mut rig = connected(&config);
+    rig.filter = Box::new(|segment| {
+        let is_dropped =
+            segment.flow.local.addr == Addr::from(STRANGER) && segment.options.timestamps.is_none();
+        is_dropped.then(Vec::new)
+    });
+    rig.run_ms(10_000);
+    assert!(exchanges(&mut rig, 100));
+}
+
+#[test]
+fn direct_connection_that_its_backend_has_reset_stops_counting_near_a_limit() {
+    let mut config = config(Mode::Direct, &[BACKEND]);
+    config.pools[0].backends[0].max_connections = Some(config.shards.into());
+    let mut rig = connected(&config);
+    rig.backend.abort();
+    rig.run_ms(2_000);
+    assert_eq!(usage(&mut rig.world, 0), (0, 0));
+}

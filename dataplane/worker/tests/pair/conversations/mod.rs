@@ -1,0 +1,224 @@
+//! Seeded conversations with loss, reordering, forged segments, port reuse and failovers. Forwarding must give the same
+//! outcome as relaying.
+
+mod cases;
+mod rig;
+
+use engine::seq::SeqNumber;
+use engine::shard::End;
+use engine::wire::tcp::Flags;
+
+use crate::forwarding::usage;
+use crate::network::Random;
+use rig::{BACKEND, HEADER, Mode, Rig, config};
+
+/// Retransmissions back off, so this is generous.
+const PATIENCE_MS: u64 = 120_000;
+/// Seeds that have found bugs: a probe's timestamp was recorded, a direct client's late FIN was missed, a probe
+/// completed the backend's handshake, and a late reply to a probe confirmed a forged RST.
+const REGRESSIONS: [u64; 4] = [36, 186, 202, 339];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Ending {
+    /// The client closes first, and the last bytes of the response come later.
+    HalfClose,
+    BackendCloses,
+    ClientAborts,
+    BackendAborts,
+    ClientReboots,
+    BothReboot,
+}
+
+/// One connection. All come from the same port.
+#[derive(Clone, Debug)]
+struct Session {
+    request: Vec<u8>,
+    response: Vec<u8>,
+    backend_speaks_first: bool,
+    forged: Vec<(Flags, u32, u32)>,
+    pause_ms: u64,
+    ending: Ending,
+}
+
+/// What the two programs have seen of a session.
+#[derive(Debug, PartialEq, Eq)]
+struct Outcome {
+    has_request: bool,
+    has_response: bool,
+    /// How it ended for an end that did not end it itself.
+    end: Option<End>,
+}
+
+impl Session {
+    fn draw(random: &mut Random, is_last: bool) -> Session {
+        use Ending::*;
+        let mut bytes = || {
+            let most = [2, 100, 50_000][random.below(3) as usize];
+            (0..=random.below(most)).map(|_| random.next() as u8).collect()
+        };
+        let (request, response) = (bytes(), bytes());
+        let kinds =
+            [Flags::RST, Flags::RST | Flags::ACK, Flags::FIN | Flags::ACK, Flags::ACK, Flags::SYN];
+        let count = random.below(6);
+        // Each is older than the connection's numbers by this much, so the backend rejects it.
+        let mut forge = |_| {
+            (
+                kinds[random.below(5) as usize],
+                2 << random.below(29),
+                1 << 30 | random.below(1 << 29) as u32,
+            )
+        };
+        let forged = (0..count).map(&mut forge).collect();
+        let endings =
+            [HalfClose, BackendCloses, ClientAborts, BackendAborts, ClientReboots, BothReboot];
+        let ending = endings[random.below(if is_last { 3 } else { 6 }) as usize];
+        Session {
+            request,
+            response,
+            backend_speaks_first: random.permille(500),
+            forged,
+            pause_ms: random.below(3_000),
+            ending,
+        }
+    }
+
+    fn play(&self, rig: &mut Rig, header: &[u8]) -> Outcome {
+        let expected = [header, &self.request].concat();
+        let (late, early) = self.response.split_last().unwrap();
+        rig.connect();
+        if self.backend_speaks_first {
+            rig.run_until(PATIENCE_MS, |rig| rig.backend.received.len() >= header.len());
+            rig.backend.unsent = early.to_vec();
+            rig.run_until(PATIENCE_MS, |rig| rig.client.received.len() >= early.len());
+        }
+        rig.client.unsent.clone_from(&self.request);
+        rig.run_until(PATIENCE_MS, |rig| rig.backend.received.len() >= expected.len());
+        let has_request = rig.backend.received == expected;
+        if !has_request || rig.client.end.is_some() {
+            return Outcome { has_request, has_response: false, end: rig.client.end };
+        }
+        if !self.backend_speaks_first {
+            rig.backend.unsent = early.to_vec();
+        }
+        for &(flags, seq_behind, ack_behind) in &self.forged {
+            let (seq, ack) = rig.client.numbers();
+            rig.forge(
+                flags,
+                (
+                    seq - self.request.len() as u32 - 200 - seq_behind,
+                    SeqNumber(ack.0.wrapping_sub(ack_behind)),
+                ),
+                &[],
+            );
+        }
+        if self.ending == Ending::HalfClose {
+            rig.client.close();
+        }
+        rig.run_ms(self.pause_ms);
+        rig.backend.unsent.push(*late);
+        rig.run_until(PATIENCE_MS, |rig| rig.client.received.len() >= self.response.len());
+        let has_response = rig.client.received == self.response;
+        // The last acknowledgments pass, so that the byte counts are complete.
+        let trouble = std::mem::take(&mut rig.trouble);
+        rig.run_ms(self.pause_ms.max(1_500));
+        let end = self.end(rig, trouble);
+        rig.trouble = trouble;
+        Outcome { has_request, has_response, end }
+    }
+
+    fn end(&self, rig: &mut Rig, trouble: u64) -> Option<End> {
+        match self.ending {
+            Ending::HalfClose | Ending::BackendCloses => {
+                rig.trouble = trouble;
+                rig.backend.close();
+                let got_fin = rig.run_until(PATIENCE_MS, |rig| rig.client.got_fin);
+                rig.client.close();
+                let closed = got_fin && rig.run_until(PATIENCE_MS, |rig| rig.backend.got_fin);
+                rig.trouble = 0;
+                rig.run_until(PATIENCE_MS, |rig| rig.backend.end.and(rig.client.end).is_some());
+                closed.then_some(End::Closed)
+            }
+            // Nobody repeats a RST, so it must not meet a failover.
+            Ending::ClientAborts | Ending::BackendAborts if rig.failover.is_some() => {
+                rig.run_until(PATIENCE_MS, |rig| rig.failover.is_none());
+                rig.run_ms(300);
+                self.end(rig, trouble)
+            }
+            Ending::ClientAborts => {
+                rig.client.abort();
+                rig.run_until(3_000, |rig| rig.backend.end.is_some());
+                rig.backend.end
+            }
+            Ending::BackendAborts => {
+                rig.backend.abort();
+                rig.run_until(3_000, |rig| rig.client.end.is_some());
+                rig.client.end
+            }
+            Ending::ClientReboots => None,
+            Ending::BothReboot => {
+                rig.reboot_backend();
+                None
+            }
+        }
+    }
+}
+
+/// Plays the conversation of a seed, and checks the pair's accounts.
+fn converse(seed: u64, mode: Mode) -> Vec<Outcome> {
+    let random = &mut Random(seed);
+    let sessions = [false, false, true].map(|is_last| Session::draw(random, is_last));
+    let mut config = config(mode, &[BACKEND]);
+    config.pools[0].connect_timeout_us = 100_000_000;
+    let mut rig = Rig::new(seed, &config);
+    rig.trouble = [0, 20, 80][random.below(3) as usize];
+    let failover = random.permille(700).then(|| {
+        let most_us = [10_000, 100_000, 3_000_000][random.below(3) as usize];
+        (random.below(3), random.below(most_us), random.permille(500))
+    });
+    let header = if mode == Mode::Direct { &[] } else { HEADER };
+    let mut outcomes = Vec::new();
+    for (number, session) in (0..).zip(&sessions) {
+        if let Some((_, after_us, is_planned)) = failover.filter(|(during, ..)| *during == number) {
+            rig.failover = Some((rig.world.now_us + after_us, is_planned));
+        }
+        outcomes.push(session.play(&mut rig, header));
+    }
+    let context = format!(
+        "seed {seed}, {mode:?}, {failover:?}, {:?}, {outcomes:?}",
+        sessions.each_ref().map(|it| it.ending)
+    );
+    if mode == Mode::Relayed {
+        return outcomes;
+    }
+    rig.trouble = 0;
+    rig.run_ms(3_000);
+    let primary = rig.primary();
+    assert_eq!(usage(&mut rig.world, primary), (0, 0), "{context}: closed connections still count");
+    if mode == Mode::Forwarded && failover.is_none() {
+        let logged: Vec<_> =
+            rig.ends().iter().map(|end| (end.bytes_in as usize, end.bytes_out as usize)).collect();
+        assert_eq!(
+            logged,
+            sessions.each_ref().map(|it| (it.request.len(), it.response.len())),
+            "{context}"
+        );
+    }
+    outcomes
+}
+
+#[test]
+fn forwarded_conversations_end_like_relayed_ones() {
+    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    let first = number("PROPTEST_RNG_SEED").unwrap_or(0);
+    let regressions = REGRESSIONS.into_iter().filter(|_| first == 0);
+    for seed in regressions.chain(first..first + number("PROPTEST_CASES").unwrap_or(24)) {
+        let relayed = converse(seed, Mode::Relayed);
+        assert!(
+            relayed.iter().all(|it| it.has_request && it.has_response),
+            "seed {seed}: {relayed:?}"
+        );
+        for mode in [Mode::Forwarded, Mode::Direct] {
+            assert_eq!(converse(seed, mode), relayed, "seed {seed}, {mode:?}");
+        }
+    }
+}

@@ -1,0 +1,320 @@
+//! A client and a backend with real TCP, on either side of a pair. Both are engines of their own.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use engine::addr::{Endpoint, Flow};
+use engine::config::{Config, PoolConfig, ProxyHeader, ServiceConfig, ServiceKind};
+use engine::egress::{Egress, Outgoing};
+use engine::seq::SeqNumber;
+use engine::service::ByteStream;
+use engine::shard::{ConnectionId, End, Ended, Shard};
+use engine::time::Instant;
+use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, Header, Mac};
+use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader};
+use engine::wire::tcp::{Flags, Options};
+use engine::wire::{Checksums, arp, checksum, ipv4};
+
+use crate::control::SWITCH_OVER;
+use crate::network::{Place, Random};
+use crate::world::{VIP, VMAC, World, shard_config};
+use crate::{STRANGER, STRANGER_MAC, frame};
+
+pub const BACKEND: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 50);
+/// A second backend, which only a [`Filter`] answers for.
+pub const FAULTY: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 51);
+pub const HEADER: &[u8] = b"PROXY TCP4 10.77.0.77 10.77.0.100 4000 7\r\n";
+const STEP_US: u64 = 1_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    Relayed,
+    Forwarded,
+    Direct,
+}
+
+pub fn config(mode: Mode, backends: &[Ipv4Addr]) -> Config {
+    let backends: Vec<_> = backends.iter().map(|address| Endpoint::new(*address, 7)).collect();
+    let mut config = shard_config();
+    let (forward, direct) = (mode != Mode::Relayed, mode == Mode::Direct);
+    let proxy_header = if direct { ProxyHeader::None } else { ProxyHeader::V1 };
+    config.pools = vec![PoolConfig {
+        forward,
+        direct,
+        proxy_header,
+        ..PoolConfig::new("backends", &backends)
+    }];
+    config.services[0].kind = ServiceKind::Relay { pool: 0 };
+    config.services[0].clients.log = true;
+    config
+}
+
+#[derive(Default)]
+struct Packets(Vec<Vec<u8>>);
+
+impl Egress for Packets {
+    const WANTS_PAYLOAD: bool = true;
+
+    fn emit(&mut self, packet: &Outgoing<'_>) {
+        let mut header = packet.header.to_vec();
+        checksum::finish_tcp(&mut header, packet.ip_header_len.into(), packet.payload);
+        self.0.push([header, packet.payload.concat()].concat());
+    }
+}
+
+/// A machine, and its newest connection.
+pub struct Host {
+    shard: Shard,
+    id: Option<ConnectionId>,
+    /// Its older connections that are still open.
+    older: Vec<ConnectionId>,
+    pub unsent: Vec<u8>,
+    pub received: Vec<u8>,
+    pub got_fin: bool,
+    pub end: Option<End>,
+}
+
+impl Host {
+    /// Each boot has other sequence numbers.
+    fn boot(addresses: &[Ipv4Addr], seed: u64) -> Host {
+        let config = Config {
+            vips: addresses.iter().map(|address| (*address).into()).collect(),
+            services: vec![ServiceConfig::new("program", 7, ServiceKind::External)],
+            isn_key: u128::from(seed).to_le_bytes(),
+            shards: 1,
+            pool_blocks: 256,
+            ..shard_config()
+        };
+        let shard = Shard::new(0, Arc::new(config), Arc::default());
+        Host {
+            shard,
+            id: None,
+            older: Vec::new(),
+            unsent: Vec::new(),
+            received: Vec::new(),
+            got_fin: false,
+            end: None,
+        }
+    }
+
+    /// Takes its next connection for the newest one.
+    pub fn listen(&mut self) {
+        self.older.extend(self.id.filter(|_| self.end.is_none()));
+        (self.id, self.got_fin, self.end) = (None, false, None);
+        self.received.clear();
+        self.unsent.clear();
+    }
+
+    pub fn close(&mut self) {
+        self.id
+            .and_then(|id| self.shard.stream(id))
+            .into_iter()
+            .for_each(|mut stream| stream.close());
+    }
+
+    pub fn abort(&mut self) {
+        self.id
+            .and_then(|id| self.shard.stream(id))
+            .into_iter()
+            .for_each(|mut stream| stream.abort());
+    }
+
+    /// The numbers of its next segment.
+    pub fn numbers(&self) -> (SeqNumber, SeqNumber) {
+        let flow = self.shard.connection_info(self.id.unwrap()).unwrap().flow;
+        let standing = self.shard.standing(&flow).unwrap();
+        (standing.snd_nxt, standing.rcv_nxt)
+    }
+
+    fn run(&mut self, now: Instant, segments: &[Segment<'_>]) -> Vec<Vec<u8>> {
+        let mut out = Packets::default();
+        self.shard.take_in(now, segments, &mut out);
+        while let Some(ready) = self.shard.next_ready() {
+            if ready.end.is_some() {
+                self.older.retain(|id| *id != ready.id);
+            } else if self.id.is_none() && !self.older.contains(&ready.id) {
+                self.id = Some(ready.id);
+            }
+            if self.id == Some(ready.id) {
+                self.end = self.end.or(ready.end);
+            }
+        }
+        if let Some(mut stream) = self.id.and_then(|id| self.shard.stream(id)) {
+            while stream.readable() > 0 {
+                self.received.extend(stream.read_slice());
+                stream.consume(stream.read_slice().len());
+            }
+            self.got_fin |= stream.peer_closed();
+            let written = stream.write(&self.unsent);
+            self.unsent.drain(..written);
+        }
+        self.shard.flush(&mut out);
+        out.0
+    }
+}
+
+/// Sees each segment on its way to a host. If it returns packets, they go to the pair, and the segment is lost.
+pub type Filter = Box<dyn FnMut(&Segment<'_>) -> Option<Vec<Vec<u8>>>>;
+
+pub struct Rig {
+    pub world: World,
+    pub client: Host,
+    pub backend: Host,
+    pub filter: Filter,
+    /// The chance in permille that a packet is lost, and that it is delayed, and that it is duplicated.
+    pub trouble: u64,
+    /// When the primary dies, or hands over if the flag is set.
+    pub failover: Option<(u64, bool)>,
+    pub random: Random,
+    /// Arrival time, whether it goes to the pair, and the packet.
+    wire: Vec<(u64, bool, Vec<u8>)>,
+}
+
+impl Rig {
+    pub fn new(seed: u64, config: &Config) -> Rig {
+        let mut rig = Rig {
+            world: World::with(seed, 0, [1, 1], [config.clone(), config.clone()]),
+            client: Host::boot(&[STRANGER], 0),
+            backend: Host::boot(&[BACKEND, VIP], 0),
+            filter: Box::new(|_| None),
+            trouble: 0,
+            failover: None,
+            random: Random(seed),
+            wire: Vec::new(),
+        };
+        rig.announce_hosts();
+        rig.run_ms(5);
+        rig
+    }
+
+    fn announce_hosts(&mut self) {
+        for (address, node) in
+            [STRANGER, BACKEND, FAULTY].into_iter().flat_map(|address| [(address, 0), (address, 1)])
+        {
+            let request = arp::Packet::request(STRANGER_MAC, address, VIP).to_bytes();
+            self.world.inject(Place::Lan(node), frame(Mac::BROADCAST, ETHERTYPE_ARP, &request));
+        }
+    }
+
+    /// Reboots the client, which then connects from its usual port.
+    pub fn connect(&mut self) {
+        self.client = Host::boot(&[STRANGER], self.random.next());
+        let now = Instant::from_micros(self.world.now_us);
+        self.client.id = self
+            .client
+            .shard
+            .open(now, Endpoint::new(STRANGER, 4000), Endpoint::new(VIP, 7), 0)
+            .ok();
+        self.backend.listen();
+    }
+
+    pub fn reboot_backend(&mut self) {
+        self.backend = Host::boot(&[BACKEND, VIP], self.random.next());
+    }
+
+    /// Sends a segment to the service from the client's port.
+    pub fn forge(&mut self, flags: Flags, numbers: (SeqNumber, SeqNumber), payload: &[u8]) {
+        let flow = Flow { local: Endpoint::new(STRANGER, 4000), remote: Endpoint::new(VIP, 7) };
+        self.wire.push((self.world.now_us, true, packet(flow, flags, numbers, payload)));
+    }
+
+    pub fn primary(&self) -> usize {
+        usize::from(self.world.network.learned(VMAC) == Some(Place::Lan(1)))
+    }
+
+    /// The connections that either node has logged since the last call.
+    pub fn ends(&self) -> Vec<Ended> {
+        self.world
+            .nodes
+            .iter()
+            .flat_map(|node| node.ends.try_iter())
+            .map(|record| record.ended)
+            .collect()
+    }
+
+    pub fn run_ms(&mut self, ms: u64) {
+        (0..ms).for_each(|_| self.step());
+    }
+
+    /// Returns whether the condition came true in time.
+    pub fn run_until(&mut self, limit_ms: u64, condition: impl Fn(&Rig) -> bool) -> bool {
+        (0..limit_ms).any(|_| {
+            self.step();
+            condition(self)
+        })
+    }
+
+    fn send(&mut self, to_pair: bool, packet: Vec<u8>) {
+        let copies = 1 + u64::from(self.random.permille(self.trouble));
+        for _ in 0..copies {
+            let delay_us =
+                if self.random.permille(self.trouble) { self.random.below(20_000) } else { 0 };
+            if !self.random.permille(self.trouble) {
+                self.wire.push((self.world.now_us + delay_us, to_pair, packet.clone()));
+            }
+        }
+    }
+
+    fn step(&mut self) {
+        let now_us = self.world.now_us;
+        match self.failover.take_if(|(at_us, _)| *at_us <= now_us) {
+            Some((_, true)) => self.world.order(self.primary(), SWITCH_OVER),
+            Some((_, false)) => self.world.kill(self.primary()),
+            None => {}
+        }
+        if (now_us / STEP_US).is_multiple_of(500) {
+            self.announce_hosts();
+        }
+        let (due, later) =
+            std::mem::take(&mut self.wire).into_iter().partition(|(at_us, ..)| *at_us <= now_us);
+        self.wire = later;
+        self.deliver(due);
+        self.world.network.watch(&STRANGER_MAC.0);
+        self.world.run_for(STEP_US);
+        for bytes in self.world.network.watched() {
+            let (link, packet) = Header::parse(&bytes).unwrap();
+            if link.ethertype == ETHERTYPE_IPV4 && packet[9] == ipv4::PROTOCOL_TCP {
+                self.send(false, packet.to_vec());
+            }
+        }
+    }
+
+    fn deliver(&mut self, packets: Vec<(u64, bool, Vec<u8>)>) {
+        let (mut to_client, mut to_backend) = (Vec::new(), Vec::new());
+        for (_, to_pair, packet) in &packets {
+            if *to_pair {
+                self.world.inject(Place::Lan(self.primary()), frame(VMAC, ETHERTYPE_IPV4, packet));
+                continue;
+            }
+            let segment =
+                Segment::parse(packet, Checksums::Verify).expect("the pair sends valid segments");
+            match (self.filter)(&segment) {
+                Some(replies) => replies.into_iter().for_each(|reply| self.send(true, reply)),
+                None if segment.flow.local.addr == STRANGER.into() => to_client.push(segment),
+                None if segment.flow.local.addr != FAULTY.into() => to_backend.push(segment),
+                None => {}
+            }
+        }
+        let now = Instant::from_micros(self.world.now_us);
+        for packet in
+            [self.client.run(now, &to_client), self.backend.run(now, &to_backend)].concat()
+        {
+            // A direct backend's packets bypass the pair.
+            self.send(packet[16..20] == VIP.octets(), packet);
+        }
+    }
+}
+
+/// A segment from `flow.local` to `flow.remote`.
+pub fn packet(
+    flow: Flow,
+    flags: Flags,
+    (seq, ack): (SeqNumber, SeqNumber),
+    payload: &[u8],
+) -> Vec<u8> {
+    let header = SegmentHeader { flow, seq, ack, flags, window: 1000, options: Options::default() };
+    let mut bytes = [0; MAX_HEADER_LEN];
+    let len = header.emit(payload.len() as u16, &mut bytes);
+    checksum::finish_tcp(&mut bytes[..len], ipv4::HEADER_LEN, &[payload]);
+    [&bytes[..len], payload].concat()
+}
