@@ -237,3 +237,16 @@ fn direct_connection_that_its_backend_has_reset_stops_counting_near_a_limit() {
     rig.run_ms(2_000);
     assert_eq!(usage(&mut rig.world, 0), (0, 0));
 }
+
+#[test]
+fn retransmissions_do_not_keep_the_connection_of_a_vanished_client() {
+    let mut config = config(Mode::Forwarded, &[BACKEND]);
+    config.services[0].keepalive =
+        Some(Keepalive { idle_us: 4_000_000, interval_us: 1_000_000, probes: 2 });
+    let mut rig = connected(&config);
+    rig.filter =
+        Box::new(|segment| (segment.flow.local.addr == Addr::from(STRANGER)).then(Vec::new));
+    rig.backend.unsent = b"lost".to_vec();
+    rig.run_ms(7_000);
+    assert_eq!(rig.ends().iter().map(|end| end.why.name()).collect::<Vec<_>>(), ["client_silent"]);
+}

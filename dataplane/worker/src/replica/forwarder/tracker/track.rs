@@ -86,7 +86,7 @@ pub(super) struct Track {
     pub ends: [End; 2],
     /// Bytes that each end has acknowledged since the last report. They can be negative while learning.
     pub bytes: [i64; 2],
-    /// When data last passed. In a handshake: when that began.
+    /// When new data or a new ACK last passed. In a handshake: when that began.
     pub used: Tick,
     /// When the ends were last probed. In a handshake: when the current attempt began.
     pub probed: Tick,
@@ -217,11 +217,11 @@ impl Track {
         {
             return false;
         }
-        self.bytes[from] += i64::from(ack.0.wrapping_sub(sender.acked.0));
-        self.ends[from].acked = ack;
-        if len != 0 {
+        let sent = sender.sent.max(seq + len);
+        if ack != sender.acked || sent != sender.sent {
             self.used = Tick::at(now_us);
-            self.ends[from].sent = sender.sent.max(seq + len);
+            self.bytes[from] += i64::from(ack.0.wrapping_sub(sender.acked.0));
+            (self.ends[from].acked, self.ends[from].sent) = (ack, sent);
         }
         true
     }
@@ -246,20 +246,21 @@ impl Track {
             return Event::Other;
         }
         self.note_answer(from);
-        let before = (self.fins_acked(), self.ends[CLIENT].acked);
+        let (fins_acked, before) = (self.fins_acked(), self.ends[from]);
         let credible = match self.knowledge {
             _ if connection.is_direct() => self.follow_direct(segment),
             Knowledge::Learning => self.learn(segment),
             Knowledge::Complete | Knowledge::Learned => self.follow(segment),
         };
-        self.note_fins(segment, credible || !connection.is_direct(), before.0);
-        // Only its ACKs show that a direct connection's download goes on.
-        let downloads =
-            connection.is_direct() && (!credible || self.ends[CLIENT].acked != before.1);
+        self.note_fins(segment, credible || !connection.is_direct(), fins_acked);
+        // Retransmissions do not count, since they go on when the other end has vanished.
+        let is_new = segment.end != segment.seq && segment.end.gt(before.sent);
+        let advances =
+            is_new || self.ends[from].acked != before.acked || connection.is_direct() && !credible;
         if self.state.is_handshake() && !(credible && from == CLIENT) {
             return Event::Other;
         }
-        if segment.end != segment.seq || downloads || self.state.is_handshake() {
+        if advances || self.state.is_handshake() {
             self.used = Tick::at(now_us);
         }
         match self.fins_acked() {
