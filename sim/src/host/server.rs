@@ -353,7 +353,7 @@ impl Served {
                 self.closed = true;
                 pipe.close();
             }
-            let Some(request) = open.first() else { break };
+            let Some(request) = open.first().filter(|_| !self.closed) else { break };
             self.unsent = request.response(self.ranges[self.answered], server, plan.differs).into();
             self.answered += 1;
         }

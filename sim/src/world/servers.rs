@@ -115,6 +115,13 @@ impl Servers {
         self.served(pool).find(|(_, served)| served.talk == Some(*talk))
     }
 
+    /// Whether a backend's machine has died and come back within this time.
+    fn has_restarted(&self, server: usize, time_ns: Range<u64>) -> bool {
+        let is_restart =
+            |spell: &Spell| spell.trouble == Trouble::Dies && time_ns.contains(&spell.until_ns);
+        self.troubles.iter().any(|spell| spell.server == server && is_restart(spell))
+    }
+
     /// Whether a backend has had one of these troubles since `from_ns`.
     fn has_had(&self, server: usize, from_ns: u64, is: impl Fn(Trouble) -> bool) -> bool {
         let mut spells = self.troubles.iter();

@@ -71,9 +71,11 @@ impl World {
                 return Some("lost: a FIN ends a response without a length");
             }
         }
-        // A backend may close or reset because of the client's FIN.
-        let can_close =
-            |server| self.servers.has_had(server, begun_ns, |trouble| trouble == Trouble::Refuses);
+        // A backend may close or reset because of the client's FIN. A machine that has restarted resets, too.
+        let can_close = |server| {
+            self.servers.has_had(server, begun_ns, |trouble| trouble == Trouble::Refuses)
+                || self.servers.has_restarted(server, begun_ns..self.now_ns)
+        };
         if job.has_half_closed() && (hangs_up || pool.clone().any(can_close)) {
             return Some("lost: half-closed");
         }
