@@ -94,7 +94,7 @@ fn replay_and_forwarding_continue_across_the_upgrade_of_the_last_release() {
             .replace("[[cluster.pool]]\n", &format!("[[cluster.pool]]\n{key} = true\n"))
     };
     let tables = pool(8080, "replay") + &pool(8081, "forward");
-    let lab = Lab::up().patient().set("LAB_EXTRA", tables).running(&build("last-release"));
+    let lab = Lab::up().set("LAB_EXTRA", &tables).running(&build("last-release"));
     let listener = lab.as_client(|| TcpListener::bind(SERVER).expect("a free port"));
     listener.set_nonblocking(true).unwrap();
     lab.run(&["start"]);
@@ -106,7 +106,7 @@ fn replay_and_forwarding_continue_across_the_upgrade_of_the_last_release() {
         (client, backend)
     });
 
-    upgrade(&lab);
+    upgrade(&lab, &[("LAB_EXTRA", &tables)]);
     drop(lost);
     let next = accept(&listener);
     answer(&next, ANSWER);

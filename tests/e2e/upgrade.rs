@@ -30,24 +30,24 @@ fn restart(lab: &Lab, node: &str, environment: &[(&str, &str)]) {
 }
 
 /// Upgrades both nodes to the build under test, by the method that `upgrade-check` reports.
-pub fn upgrade(lab: &Lab) {
+pub fn upgrade(lab: &Lab, environment: &[(&str, &str)]) {
     match way(lab, &holdfast_path()).as_str() {
-        "log" => upgrade_by_log(lab),
-        "snapshot" => upgrade_by_snapshots(lab, &[]),
+        "log" => upgrade_by_log(lab, environment),
+        "snapshot" => upgrade_by_snapshots(lab, environment),
         other => panic!("the upgrade would end all connections: upgrade-check reports {other:?}"),
     }
 }
 
 /// Upgrades b, then a. In between, each release follows the log of the other one.
-fn upgrade_by_log(lab: &Lab) {
-    restart(lab, "b", &[]);
+fn upgrade_by_log(lab: &Lab, environment: &[(&str, &str)]) {
+    restart(lab, "b", environment);
     wait_for("the upgraded node to be in sync", 20, || paired(lab, "a"));
     assert_eq!(way(lab, "--peer"), "log");
     let_flow(500);
     order(lab, "a", "switchover");
     wait_for("the old node to be in sync", 20, || paired(lab, "b"));
     let_flow(500);
-    restart(lab, "a", &[]);
+    restart(lab, "a", environment);
 }
 
 /// Upgrades b, transfers the state to it in snapshots, then upgrades a.
@@ -70,7 +70,8 @@ fn upgrade_by_snapshots(lab: &Lab, environment: &[(&str, &str)]) {
 #[ignore = "long: scripts/test --all"]
 fn connections_survive_the_upgrade_of_the_last_release() {
     let last = build("last-release");
-    let lab = survives_in(Lab::up().running(&last), &[], upgrade, |lab| paired(lab, "b"));
+    let lab =
+        survives_in(Lab::up().running(&last), &[], |lab| upgrade(lab, &[]), |lab| paired(lab, "b"));
     step_to_two_groups(lab.running(&holdfast_path()));
 }
 
@@ -79,7 +80,7 @@ fn connections_survive_the_upgrade_of_the_last_release() {
 fn connections_of_two_groups_survive_the_upgrade_of_the_last_release() {
     let last = build("last-release");
     let lab = Lab::up_with(&["--groups", "2", "--group-by", "hash"]);
-    survives_in(lab.running(&last), &[], upgrade, |lab| paired(lab, "b"));
+    survives_in(lab.running(&last), &[], |lab| upgrade(lab, &[]), |lab| paired(lab, "b"));
 }
 
 /// Both files change and both nodes restart, which ends all connections. Node b serves at first.
