@@ -429,20 +429,18 @@ impl World {
         self.weather(Weather { lan_loss, link_loss, link_reorder: 100, link_duplicate: 20 });
     }
 
-    /// A node's shards with their digests, in order.
-    pub fn digests(&mut self, node: usize) -> Vec<(u16, u64)> {
-        let shards = self.summaries(node).into_iter().flat_map(|summary| summary.shards);
-        let mut digests: Vec<_> = shards.map(|shard| (shard.index, shard.digest)).collect();
-        digests.sort_unstable();
-        digests
-    }
-
-    /// Whether two nodes have the same state, or reach it once the record that an idle primary logs has arrived.
+    /// Whether two nodes have the same state. An idle primary logs the time, and that record may be in flight once.
     pub fn converges(&mut self, one: usize, other: usize) -> bool {
-        self.digests(one) == self.digests(other) || {
-            self.run_for(100_000);
-            self.digests(one) == self.digests(other)
-        }
+        let digests = |summaries: Vec<Summary>| {
+            let shards = summaries.into_iter().flat_map(|summary| summary.shards);
+            let mut digests: Vec<_> = shards.map(|shard| (shard.index, shard.digest)).collect();
+            digests.sort_unstable();
+            digests
+        };
+        (0..2).any(|_| {
+            let [one, other] = self.query_at_once([one, other], Query::Summary).map(digests);
+            one == other
+        })
     }
 
     /// Gives an order to a node's control plane.
@@ -510,22 +508,27 @@ impl World {
     }
 
     pub fn question<T>(&mut self, node: usize, question: impl Fn(Sender<T>) -> Query) -> Vec<T> {
-        let answers: Vec<_> = self.nodes[node]
-            .queries
-            .iter()
-            .map(|queries| {
-                let (sender, receiver) = crossbeam::channel::bounded(1);
-                queries.send(question(sender)).unwrap();
-                receiver
-            })
-            .collect();
-        let mut found = Vec::new();
-        for _ in 0..200 {
-            self.step();
-            found.extend(answers.iter().flat_map(Receiver::try_iter));
-        }
-        assert_eq!(found.len(), answers.len());
-        found
+        let [responses] = self.query_at_once([node], question);
+        responses
+    }
+
+    /// The responses of each node's workers to a query that all receive at the same time.
+    fn query_at_once<T, const N: usize>(
+        &mut self,
+        nodes: [usize; N],
+        query: impl Fn(Sender<T>) -> Query,
+    ) -> [Vec<T>; N] {
+        let send = |queries: &Sender<Query>| {
+            let (sender, receiver) = crossbeam::channel::bounded(1);
+            queries.send(query(sender)).unwrap();
+            receiver
+        };
+        let pending =
+            nodes.map(|node| self.nodes[node].queries.iter().map(send).collect::<Vec<_>>());
+        (0..200).for_each(|_| self.step());
+        pending.map(|receivers| {
+            receivers.iter().map(|receiver| receiver.try_recv().expect("a response")).collect()
+        })
     }
 
     pub fn counters(&mut self, node: usize) -> Counters {
