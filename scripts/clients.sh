@@ -57,7 +57,7 @@ end_clients() {
 
 same_sha256() { # same_sha256 NAME FILE: what NAME received is FILE
     # The hash is made beside the pipeline, which does not wait for it.
-    until_true 30 "the checksum of what $1 received" test -e "$WORK/$1.sha256"
+    until_true 30 "the checksum of the data that $1 received" test -e "$WORK/$1.sha256"
     [ "$(cut -d' ' -f1 "$WORK/$1.sha256" 2>/dev/null)" = "$(sha256sum <"$2" | cut -d' ' -f1)" ]
 }
 

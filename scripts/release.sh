@@ -1,4 +1,4 @@
-# The last release, which upgrades and the public API are checked against. Source it after lib.sh.
+# The last release: the baseline for upgrade tests and API checks. Source it after lib.sh.
 # shellcheck shell=bash
 
 LAST_RELEASE=${LAST_RELEASE:-88ad61f}

@@ -3,7 +3,7 @@
 
 TOOLS=$TARGET/tools
 
-# need_cargo_tool NAME VERSION: puts this version of the tool on PATH. Another installed version is left untouched.
+# need_cargo_tool NAME VERSION: puts this version of the tool on PATH. Other installed versions are left untouched.
 need_cargo_tool() {
     local name=$1 version=$2
     # shellcheck source=/dev/null

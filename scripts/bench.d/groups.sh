@@ -71,7 +71,7 @@ keep_lan_of() {
     spawn keeper "$PERF" idle --target "${GROUP_VIPS[$1]}:$ECHO" -n 1 --hold 3600 --address $address/24 --ports $port-$port \
         --device "$(memif_device client "lan-$node")" --profile memif --profile-file "$WORK/keeper.profile.toml" \
         --core "${GROUP_CORES[$1]}" --file-prefix hf-bench-keeper --quiet
-    until_true 10 "an idle client at node $node (see $WORK/keeper.log)" has_client "$node" $address:$port
+    until_true 10 "an idle client to connect to node $node (see $WORK/keeper.log)" has_client "$node" $address:$port
 }
 has_client() { "$HOLDFAST" conns --json -s "$WORK/$1.sock" | grep -F "$2"; }
 
@@ -79,7 +79,7 @@ busier_node() { # busier_node memif|kernel GROUPS
     local sockets=$WORK RESULT=$WORK/turn.json load group epochs
     [ "$1" = memif ] || sockets=$LAB_DIR
     for load in echo http relay forward; do
-        until_true 10 "all groups to be at home and in sync" settled_epochs "$sockets"
+        until_true 10 "all groups to be on their home nodes and in sync" settled_epochs "$sockets"
         epochs=$(settled_epochs "$sockets")
         for ((group = 0; group < $2; group++)); do
             [ "$1 $2" != "memif 2" ] || keep_lan_of $((1 - group))
@@ -88,7 +88,7 @@ busier_node() { # busier_node memif|kernel GROUPS
             ask_both "$sockets" --latency | jq -cs "map($BUSY_NS / $(jq .requests "$RESULT"))"
             finish keeper
         done >"$WORK/turns"
-        [ "$(settled_epochs "$sockets")" = "$epochs" ] || die "roles changed under the $load load: run it on a quiet machine"
+        [ "$(settled_epochs "$sockets")" = "$epochs" ] || die "roles changed during the $load load; try again on an idle machine"
         jq -cs --arg name "${NAME}_$load" '{name: $name, value: (transpose | map(add / length) | max), unit: "ns/request",
             turns: map({a: .[0], b: .[1]})}' "$WORK/turns"
     done

@@ -25,7 +25,7 @@ install_yardsticks() {
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null || true
     [ -z "$ours" ] || rm -f "$policy"
     for entry in "${YARDSTICKS[@]}"; do
-        is_there "${entry%:*}" || die "no ${entry%:*}: 'apt-get install ${entry#*:}' did not bring it"
+        is_there "${entry%:*}" || die "cannot find ${entry%:*} after 'apt-get install ${entry#*:}'"
     done
 }
 
@@ -52,11 +52,11 @@ describe_machine() {
 # must_be_comparable FILE: dies unless FILE is of this machine.
 must_be_comparable() {
     local theirs ours
-    theirs=$(jq -er '.machine.fingerprint' "$1" 2>/dev/null) || die "$1 is no file of 'bench --json'"
+    theirs=$(jq -er '.machine.fingerprint' "$1" 2>/dev/null) || die "invalid file $1: expected the output of 'bench --json'"
     ours=$(jq -r .fingerprint "$WORK/machine.json")
-    [ "$theirs" = "$ours" ] || die "not comparable: $1 is of another machine
-  theirs: $theirs
-  ours:   $ours"
+    [ "$theirs" = "$ours" ] || die "cannot compare: $1 was recorded on a different machine
+  recorded on:  $theirs
+  this machine: $ours"
 }
 
 # Others at work on the same cores make every number worse than it is.
@@ -64,5 +64,5 @@ warn_if_busy() {
     local load
     read -r load _ </proc/loadavg
     awk -v busy="$load" 'BEGIN { exit !(busy > 0.5) }' || return 0
-    say "bench: the machine was not idle before the start (load $load): expect worse numbers and wide spreads"
+    say "bench: the machine is not idle (load average $load); expect worse results and higher variance"
 }

@@ -67,6 +67,6 @@ finish_all() {
 must_run() {
     runs "$1" && return 0
     tail -n 5 "$WORK/$1.log" >&2 || true
-    die "$1 died while it was needed; its last words are above"
+    die "$1 exited unexpectedly; the end of its log is shown above"
 }
 

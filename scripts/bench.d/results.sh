@@ -32,7 +32,7 @@ note_run() {
         "$WORK/found" >"$WORK/noted" || error="${error:-the answer was no JSON}"
     if jq -es 'any(.value <= 0)' "$WORK/noted" >/dev/null; then
         jq -c 'select(.value > 0)' "$WORK/noted" >"$WORK/positive" && mv "$WORK/positive" "$WORK/noted"
-        error=${error:-nothing came through}
+        error=${error:-the result was zero or negative}
         say "run $1: $DESCRIPTION: FAILED, $error"
     fi
     if [ -n "$error" ]; then
@@ -93,7 +93,7 @@ print_comparison() {
         | .goals[] | ($old["\(.goal) \(.part)"]) as $was | select($was != null and .value != null)
         | [.goal, .what, ($was | rounded), (.value | rounded), .unit,
            (if $was == 0 then "-" else "\((.value / $was - 1) * 1000 | round / 10) %" end)] | @tsv' "$WORK/document.json" |
-        awk -F'\t' -v file="$1" 'BEGIN { printf "\n%-5s %-58s %12s %12s %-12s %9s\n", "goal", "against " file, "then", "now", "unit", "change" }
+        awk -F'\t' -v file="$1" 'BEGIN { printf "\n%-5s %-58s %12s %12s %-12s %9s\n", "goal", "compared with " file, "before", "after", "unit", "change" }
             { printf "%-5s %-58s %12s %12s %-12s %9s\n", $1, $2, $3, $4, $5, $6 }'
 }
 
@@ -114,6 +114,6 @@ write_up() {
     [ -z "$json" ] || cp "$WORK/document.json" "$json"
     [ -n "$html" ] || return 0
     mapfile -t files < <(median_results)
-    [ ${#files[@]} -gt 0 ] || die "nothing to draw: no run of holdfast-perf came to its end"
+    [ ${#files[@]} -gt 0 ] || die "cannot create the report: no holdfast-perf run completed"
     "$PERF" report --html "$html" "${files[@]}" >/dev/null
 }

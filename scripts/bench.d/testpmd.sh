@@ -46,7 +46,7 @@ packet_rate() {
     local mode=$1 rate socket=$WORK/testpmd.sock
     rm -f "$socket"
     testpmd ceiling "$SERVER_CORE" "$(memif_port 0 server "$socket")" --port-topology=loop --forward-mode="$mode"
-    until_true 10 "testpmd to make its socket" test -S "$socket"
+    until_true 10 "testpmd to create its socket" test -S "$socket"
     testpmd generator "$CLIENT_CORE" "$(memif_port 0 client "$socket")" --port-topology=loop \
         --forward-mode=flowgen --txpkts=64 --flowgen-flows=64
     until_true 10 "testpmd to start" grep -q '^testpmd>' "$WORK/testpmd-generator.log"
@@ -57,6 +57,6 @@ packet_rate() {
     must_run testpmd-ceiling
     end_testpmd generator
     end_testpmd ceiling
-    [ "${rate:-0}" -gt 0 ] || die "testpmd in $mode mode forwarded nothing (see $WORK/testpmd-*.log)"
+    [ "${rate:-0}" -gt 0 ] || die "testpmd in $mode mode forwarded no packets (see $WORK/testpmd-*.log)"
     echo "$rate"
 }

@@ -11,8 +11,8 @@ alternate_round() {
     wait_ms=$((500 + RANDOM % 1000))
     sleep "$(awk -v ms="$wait_ms" 'BEGIN { print ms / 1000 }')"
     "$LAB" kill "$killed"
-    until_true 15 "node $survivor to serve alone" serves "$survivor"
-    until_true 15 "node $survivor to know that it is alone" alone "$survivor"
+    until_true 15 "node $survivor to become primary" serves "$survivor"
+    until_true 15 "node $survivor to report that it has no backup" alone "$survivor"
     began_ms=$(now_ms)
     "$LAB" start "$killed"
     in_sync_ms=$(($(now_ms) - began_ms))
@@ -37,7 +37,7 @@ alternate_round() {
 alternate_row() {
     jq -r '[.round, .killed, .after_ms, (.suspect_us, .first_packet_us
         | if . then (. / 100 | round / 10) else "-" end), .in_sync_ms, .paused_us / 1000,
-        (if .ok then "right" else "WRONG: " + .failed end)] | @tsv' |
+        (if .ok then "ok" else "FAILED: " + .failed end)] | @tsv' |
         awk -F'\t' '{ printf "%5s  %-6s %6s %8s %13s %8s %8s  %s\n", $1, $2, $3, $4, $5, $6, $7, $8 }'
 }
 
@@ -47,7 +47,7 @@ alternate_rounds() {
     "$LAB" loss lan "$loss"
     "$LAB" loss link "$loss"
     start_first_clients busy
-    printf '%5s  %-6s %6s %8s %13s %8s %8s  %s\n' round killed after suspect 'first packet' 'in sync' paused bytes
+    printf '%5s  %-6s %6s %8s %13s %8s %8s  %s\n' round killed after suspect 'first packet' 'in sync' paused result
     : >"$WORK/rounds"
     for number in $(seq "$rounds"); do
         alternate_round "$number" >"$WORK/round"
@@ -60,12 +60,12 @@ alternate_rounds() {
     done
     end_first_clients || {
         ok=false
-        say "wrong: ${FAILED[*]}"
+        say "clients failed: ${FAILED[*]}"
         tail -n 3 "$WORK"/*.err >&2
     }
     echo
     jq -rs "$ALTERNATE_SUMMARY" "$WORK/rounds"
-    printf 'longest pause of the first clients:      download %s ms, echo %s ms\n' \
+    printf 'longest pause of the long-lived clients: download %s ms, echo %s ms\n' \
         $(($(gap_us first-busy) / 1000)) $(($(gap_us first-echo) / 1000))
     [ -z "$json" ] || jq -s . "$WORK/rounds" >"$json"
     [ $ok = true ]
@@ -74,7 +74,7 @@ alternate_rounds() {
 ALTERNATE_SUMMARY='def median: sort | .[length / 2 | floor];
     def line(f; unit): [.[] | f | select(. != null)] | if length == 0 then "-" else
         "median \(median / unit * 10 | round / 10) ms, longest \(max / unit * 10 | round / 10) ms" end;
-    "rounds: \(length), right: \(map(select(.ok)) | length)",
-    "from the last heartbeat to the first packet: " + line(.first_packet_us; 1000),
-    "from the start of a node to in sync:         " + line(.in_sync_ms; 1),
-    "a connection waited for a handover:          " + line(.paused_us; 1000)'
+    "rounds: \(length), passed: \(map(select(.ok)) | length)",
+    "last heartbeat to first packet:  " + line(.first_packet_us; 1000),
+    "node start to in sync:           " + line(.in_sync_ms; 1),
+    "pause during the state transfer: " + line(.paused_us; 1000)'

@@ -4,43 +4,43 @@
 # Name, lab and what happens. The labs: `pair` is two nodes and a witness, `trio` three nodes; those with
 # `alone` behind are not among `all`, or not in a soak.
 CASES='
-crash                  pair  the primary is killed, and started again
-crash-backup           pair  the backup is killed, and started again
-freeze                 pair  the primary stands still until the backup serves, and goes on
-freeze-backup          pair  the backup stands still until the primary serves alone, and goes on
-stall                  pair  the primary stands still for 20 ms
-slow                   pair  the primary stands still for 8 ms of every 12, for 2 s
-slow-backup            pair  the same at the backup
-link-out               pair  what the primary sends on the link is lost, for 1.5 s
-link-back              pair  what the backup sends on the link is lost, for 1.5 s
+crash                  pair  the primary is killed and restarted
+crash-backup           pair  the backup is killed and restarted
+freeze                 pair  the primary is paused until the backup takes over, then resumed
+freeze-backup          pair  the backup is paused until the primary continues without it, then resumed
+stall                  pair  the primary stalls for 20 ms
+slow                   pair  the primary stalls for 8 ms out of every 12 ms, for 2 s
+slow-backup            pair  the backup stalls for 8 ms out of every 12 ms, for 2 s
+link-out               pair  the link drops all packets from the primary for 1.5 s
+link-back              pair  the link drops all packets from the backup for 1.5 s
 link                   pair  the link is cut for 1.5 s
-link-loss              pair  the link loses 5 % at random for 2 s
-lan-loss               pair  the service LAN loses 5 % at random for 2 s
-lan                    pair  the primary is cut off from the service LAN for 3 s
-lan-backup             pair  the backup is cut off from the service LAN for 1 s
-part                   pair  the nodes hear nothing of each other for 2 s; both hear clients and the witness
-part-witness           pair  primary and witness hear nothing of each other for 2 s
-part-witness-backup    pair  backup and witness hear nothing of each other for 2 s
-isolate                pair  the primary is cut off from everything until the backup serves
-witness                pair  the witness is killed, and back after 1.5 s
-witness-crash          pair  the witness is killed, then the primary; the witness comes back, then the node
-disk-full              pair  the witness has no disk space left, and the primary is killed
-clock                  pair  a node'"'"'s wall clock jumps a year ahead, then two back; the service comes to it and goes
-other-key              pair  the backup is started with another shared key; then it is given the right one
-other-config           pair  the backup is started with a service more; then as it was
-switchover             pair  the service goes to the backup, and back
-switchover-crash       pair  the primary is killed while it hands the service over
-switchover-crash-heir  pair  the backup is killed while it is given the service
-switchover-cut         pair  the link is cut for 0.5 s while the service goes over
-drain                  pair  the primary is drained, and back
-rejoin-crash           pair  a node is killed while it joins, three times
-rejoin-cut             pair  the link is cut for 0.5 s while a node joins
-restart-all            pair  all nodes are killed at once and started again: clients get RST (alone)
-trio-crash             trio  the primary of three is killed, and started again
-trio-isolate           trio  the primary of three is cut off from everything until another serves
-trio-part              trio  each two of three hear nothing of each other for 1.5 s, pair by pair
-trio-backups           trio  both backups are killed, and started again
-trio-rejoin-crash      trio  the primary is killed while a third node joins
+link-loss              pair  the link has 5% random packet loss for 2 s
+lan-loss               pair  the service LAN has 5% random packet loss for 2 s
+lan                    pair  the primary is disconnected from the service LAN for 3 s
+lan-backup             pair  the backup is disconnected from the service LAN for 1 s
+part                   pair  the nodes are partitioned from each other for 2 s; both still reach clients and the witness
+part-witness           pair  the primary is partitioned from the witness for 2 s
+part-witness-backup    pair  the backup is partitioned from the witness for 2 s
+isolate                pair  the primary is isolated until the backup takes over
+witness                pair  the witness is killed and restarted after 1.5 s
+witness-crash          pair  the witness and then the primary are killed, and restarted in the same order
+disk-full              pair  the primary is killed while the witness has a full disk
+clock                  pair  a node'"'"'s wall clock jumps forward one year, then back two, with switchovers to and from that node
+other-key              pair  the backup starts with the wrong shared key, then loads the correct one
+other-config           pair  the backup starts with an extra service, then restarts with its original configuration
+switchover             pair  the service is switched over to the backup and back
+switchover-crash       pair  the primary is killed during a switchover
+switchover-crash-heir  pair  the backup is killed during a switchover
+switchover-cut         pair  the link is cut for 0.5 s during a switchover
+drain                  pair  the primary is drained and undrained
+rejoin-crash           pair  a node is killed three times while it is joining
+rejoin-cut             pair  the link is cut for 0.5 s while a node is joining
+restart-all            pair  all nodes are killed simultaneously and restarted; clients receive a RST (alone)
+trio-crash             trio  the primary of three nodes is killed and restarted
+trio-isolate           trio  the primary of three nodes is isolated until another node takes over
+trio-part              trio  each pair of the three nodes is partitioned in turn for 1.5 s
+trio-backups           trio  both backups are killed and restarted
+trio-rejoin-crash      trio  the primary is killed while a third node is joining
 '
 
 case_line() { awk -v name="$1" '$1 == name' <<<"$CASES"; }
@@ -59,7 +59,7 @@ all_cases() {
 
 # While a machine stands still nobody may serve for a moment.
 primary() {
-    until_true 20 "a node to serve" named_primary
+    until_true 20 "a node to become primary" named_primary
     cat "$WORK/primary"
 }
 named_primary() { "$LAB" primary >"$WORK/primary"; }
@@ -88,13 +88,13 @@ all_vote() {
 logged() { grep -q "$2" "$LAB_DIR/$1.log"; }
 settle() {
     until_true 40 "all nodes to be in sync" all_in_sync
-    until_true 20 "all voters to be heard" all_vote
+    until_true 20 "all voters to be reachable" all_vote
 }
 wait_s() { sleep "$1"; }
 wait_ms_at_random() { sleep "$(awk -v ms=$((RANDOM % $1)) 'BEGIN { print ms / 1000 }')"; }
 
-until_another_serves() { until_true 20 "another node than $1 to serve" another_serves "$1"; }
-until_alone() { until_true 20 "node $1 to serve alone" alone "$1"; }
+until_another_serves() { until_true 20 "a node other than $1 to become primary" another_serves "$1"; }
+until_alone() { until_true 20 "node $1 to continue without a backup" alone "$1"; }
 start_unwatched() { LAB_NO_WAIT=1 "$LAB" start "$1"; }
 
 # --- the cases ------------------------------------------------------------------------------------
@@ -171,9 +171,9 @@ case_witness_crash() {
     node=$(primary) heir=$(backup)
     "$LAB" kill w
     "$LAB" kill "$node"
-    until_true 10 "node $heir to ask the register" says "$heir" "to take over"
+    until_true 10 "node $heir to request a takeover from the register" says "$heir" "to take over"
     wait_s 1
-    is_role "$heir" backup || die "node $heir serves without a majority"
+    is_role "$heir" backup || die "node $heir left the backup role without a majority"
     "$LAB" start w
     until_another_serves "$node"
     "$LAB" start "$node"
@@ -183,7 +183,7 @@ case_disk_full() {
     local pid
     read -r pid _ <"$LAB_DIR/w.pid"
     ! dd if=/dev/zero of="/proc/$pid/root$LAB_DIR/w.register/filler" bs=4k 2>/dev/null ||
-        die "the disk of the witness has no end"
+        die "cannot fill the witness's disk"
     case_crash
     rm "/proc/$pid/root$LAB_DIR/w.register/filler"
 }
@@ -201,13 +201,13 @@ case_clock() {
     wait "$pid"
     settle
     order_switchover
-    until_true 20 "node $node to serve" serves "$node"
+    until_true 20 "node $node to become primary" serves "$node"
     settle
     set_clock "$offset" +1y
     wait_s 1
     order_switchover
     until_another_serves "$node"
-    logged "$node" "^$(($(date -u +%Y) + 1))-" || die "node $node did not see its clock jump"
+    logged "$node" "^$(($(date -u +%Y) + 1))-" || die "the log of node $node does not show the clock jump"
     set_clock "$offset" -1y
     settle
     kill_and_start "$node"
@@ -221,7 +221,7 @@ case_other_key() {
     "$LAB" kill "$node"
     head -c 32 /dev/urandom | od -An -tx1 | tr -d ' \n' >"$LAB_DIR/$node.keys"
     start_unwatched "$node"
-    until_true 10 "node $node to hear a stranger" logged "$node" intrusion
+    until_true 10 "node $node to log an intrusion event" logged "$node" intrusion
     wait_s 1
     awk -F'"' '/^secret/ { print $2 }' "$LAB_DIR/$node.toml" >"$LAB_DIR/$node.keys"
     "$HOLDFAST" keys reload -s "$LAB_DIR/$node.sock" >"$WORK/answer"
@@ -231,7 +231,7 @@ case_other_config() {
     node=$(backup)
     "$LAB" kill "$node"
     LAB_EXTRA=$'[[cluster.service]]\nname = "more"\nkind = "echo"\nport = 4000' start_unwatched "$node"
-    until_true 10 "node $node to be refused" logged "$node" refused
+    until_true 10 "node $node to be rejected" logged "$node" refused
     wait_s 1
     "$LAB" kill "$node"
     "$LAB" start "$node"
@@ -242,7 +242,7 @@ case_switchover() {
     for _ in there back; do
         node=$(backup)
         "$LAB" switchover >"$WORK/answer"
-        until_true 10 "node $node to serve" serves "$node"
+        until_true 10 "node $node to become primary" serves "$node"
         settle
     done
 }
@@ -262,7 +262,7 @@ case_switchover_crash_heir() {
     order_switchover
     wait_ms_at_random 8
     "$LAB" kill "$node"
-    until_true 20 "node $other to serve" serves "$other"
+    until_true 20 "node $other to become primary" serves "$other"
     until_alone "$other"
     "$LAB" start "$node"
 }
@@ -277,7 +277,7 @@ case_drain() {
     node=$(primary)
     "$HOLDFAST" drain -s "$LAB_DIR/$node.sock" >"$WORK/answer"
     until_another_serves "$node"
-    until_true 10 "node $node to be out" is_role "$node" spare
+    until_true 10 "node $node to become a spare" is_role "$node" spare
     "$HOLDFAST" undrain -s "$LAB_DIR/$node.sock" >"$WORK/answer"
 }
 
@@ -311,8 +311,8 @@ case_restart_all() {
     for node in "${LAB_NODES[@]}"; do signal_process "$node" KILL; done
     for node in "${LAB_NODES[@]}"; do "$LAB" kill "$node"; done
     "$LAB" start
-    ! collect_clients || die "clients of a cluster that has ended as a whole noticed nothing"
-    [ "$(resets cut)" -gt 0 ] || die "clients wait in silence for what is lost"
+    ! collect_clients || die "expected clients to fail after a restart of the whole cluster, but none did"
+    [ "$(resets cut)" -gt 0 ] || die "expected clients to receive a RST for their lost connections, but none did"
 }
 
 case_trio_crash() { case_crash; }
@@ -373,7 +373,7 @@ use_lab() { # use_lab pair|trio: the lab that stands, or a new one
 # The clients that have stayed all the time end, and are asked what they saw.
 leave_lab() {
     [ -n "$lab_kind" ] || return 0
-    end_first_clients || die "wrong: ${FAILED[*]}"
+    end_first_clients || die "clients failed: ${FAILED[*]}"
     lab_kind=
 }
 
@@ -389,7 +389,7 @@ new_events() { # new_events TIME, as logs have it
 run_case() {
     local name=$1 ok=true direction=download began began_ms took_ms lost
     use_lab "$(lab_of "$name")"
-    [ "$name" != restart-all ] || end_first_clients || die "wrong: ${FAILED[*]}"
+    [ "$name" != restart-all ] || end_first_clients || die "clients failed: ${FAILED[*]}"
     began_ms=$(now_ms) began=$(date -u +%Y-%m-%dT%H:%M:%S.%6NZ)
     if [ "$name" = restart-all ]; then
         case_restart_all
@@ -419,10 +419,10 @@ run_case() {
         '{case: $name, ok: $ok, failed: $failed, took_ms: $took, busy_us: $busy, echo_us: $echo, events: $events}' >"$WORK/case"
 }
 
-case_head() { printf '%-22s %8s %8s %8s  %-6s %s\n' case took busy echo bytes events; }
+case_head() { printf '%-22s %8s %8s %8s  %-6s %s\n' case duration busy echo result events; }
 case_row() {
     jq -r '[.case, .took_ms, (.busy_us, .echo_us | . / 100 | round / 10),
-        (if .ok then "right" else "WRONG: " + .failed end), .events] | @tsv' "$WORK/case" |
+        (if .ok then "ok" else "FAILED: " + .failed end), .events] | @tsv' "$WORK/case" |
         awk -F'\t' '{ printf "%-22s %8s %8s %8s  %-6s %s\n", $1, $2, $3, $4, $5, $6 }'
 }
 case_is_ok() { jq -e .ok "$WORK/case" >/dev/null; }
@@ -443,6 +443,6 @@ run_cases() {
     leave_lab
     [ -z "$json" ] || jq -s . "$WORK/cases" >"$json"
     echo
-    jq -rs '"cases: \(length), right: \(map(select(.ok)) | length)"' "$WORK/cases"
+    jq -rs '"cases: \(length), passed: \(map(select(.ok)) | length)"' "$WORK/cases"
     jq -es 'all(.ok)' "$WORK/cases" >/dev/null
 }

@@ -27,7 +27,7 @@ crosswise_round() {
     for side in east west; do start_clients_of "$side"; done
     sleep "$(awk -v seed="$RANDOM" 'BEGIN { srand(seed); print 0.5 + rand() }')"
     "$LAB" kill "$killed"
-    until_true 15 "the other machine to serve both" serves_both "$(peer_of "$killed")"
+    until_true 15 "the surviving machine to be primary in both clusters" serves_both "$(peer_of "$killed")"
     sleep 1
     touch "$WORK/stop"
     collect_clients || ok=false
@@ -51,20 +51,20 @@ crosswise_rounds() {
     # Answers do not wait for the backup then, whose death is all that the other service's clients could notice.
     "$LAB" up --crosswise --commit swfr
     "$LAB" start
-    printf '%5s  %-6s  %18s  %18s  %s\n' round killed 'its clients paused' 'the others' bytes
+    printf '%5s  %-6s  %18s  %18s  %s\n' round killed 'pause (moved)' 'pause (stayed)' result
     : >"$WORK/rounds"
     for number in $(seq "$rounds"); do
         crosswise_round "$number" >"$WORK/round"
         cat "$WORK/round" >>"$WORK/rounds"
-        jq -r '[.round, .killed, .moved_us / 1000, .stayed_us / 1000, (if .ok then "right" else "WRONG: " + .failed end)] | @tsv' \
+        jq -r '[.round, .killed, .moved_us / 1000, .stayed_us / 1000, (if .ok then "ok" else "FAILED: " + .failed end)] | @tsv' \
             "$WORK/round" | awk -F'\t' '{ printf "%5s  %-6s  %15.1f ms  %15.1f ms  %s\n", $1, $2, $3, $4, $5 }'
         jq -e .ok "$WORK/round" >/dev/null || tail -n 3 "$WORK"/*.err >&2 || true
     done
     echo
     jq -rs 'def line(f): map(f / 1000) | sort | "median \(.[length / 2 | floor]) ms, longest \(last) ms";
-        "rounds: \(length), right: \(map(select(.ok)) | length)",
-        "longest pause where the service moved:  " + line(.moved_us),
-        "longest pause where it stayed:          " + line(.stayed_us)' "$WORK/rounds"
+        "rounds: \(length), passed: \(map(select(.ok)) | length)",
+        "longest pause of the service that moved:  " + line(.moved_us),
+        "longest pause of the service that stayed: " + line(.stayed_us)' "$WORK/rounds"
     [ -z "$json" ] || jq -s . "$WORK/rounds" >"$json"
     jq -es 'all(.ok)' "$WORK/rounds" >/dev/null
 }

@@ -1,13 +1,13 @@
-# What the clients of `drill --groups` saw, by round and group.
+# Summarizes the client results of `drill --groups` by round and group.
 
-# Of connections: their longest pause that overlaps this time.
+# Returns the longest pause of the input connections that overlaps the interval.
 def pause($from; $to): [.[].gaps_us[]? | select(.[0] < $to and .[0] + .[1] > $from) | .[1]] | max // 0;
 def pause_by_service($from; $to): group_by(.service) | map({(.[0].service): pause($from; $to)}) | add;
 
-# Input: the probes' verdicts. $listed: the connections as a node lists them.
+# The input is the probe results. $listed is the output of `holdfast conns --json`.
 def judge($moments; $listed):
     ($listed | map({(.remote + .local): {group, service}}) | add) as $known
-    | [.[] | .target as $target | .per_connection[] | . + ($known[.local + $target] // error("no node has \(.local)"))]
+    | [.[] | .target as $target | .per_connection[] | . + ($known[.local + $target] // error("connection \(.local) is not listed by the node"))]
     | {connections: length, bytes: (map(.bytes) | add),
        lost: map(select(.failure) | {local, group, service, failure, ended_unix_us}),
        rounds: [$moments[] as $at | {
@@ -23,14 +23,14 @@ def beyond: if .removal_us then ([.stayed_us[]] | max) - .removal_us else null e
 def spread(f): map(f | values) | sort | "median \(.[length / 2 | floor] | ms) ms, longest \(last | ms) ms";
 
 def report:
-    "", (["round", "killed", "moved", "stayed", "removal", "beyond", "return", "took"] | columns),
+    "", (["round", "killed", "moved", "stayed", "removal", "excess", "failback", "duration"] | columns),
     (.rounds[] | [.round, .killed, ((.moved_us, .stayed_us | [.[]] | max), .removal_us, beyond, .return_us, .took_us | ms)] | columns),
-    "\(.way): \(.rounds | length) kills, \(.lost | length) of \(.connections) connections lost, \(.bytes) bytes checked: \(if .ok then "right" else "WRONG" end)",
+    "\(.way): \(.rounds | length) kills, \(.lost | length) of \(.connections) connections lost, \(.bytes) bytes checked: \(if .ok then "ok" else "FAILED" end)",
     (.lost[] | "  lost: \(.local) to \(.service) in group \(.group): \(.failure)"),
     (.rounds | group_by(.killed)[]
         | "node \(.[0].killed) killed",
           "  pause of its group:            " + spread([.moved_us[]] | max),
-          "  removal of the other's backup: " + spread(.removal_us),
+          "  backup removal, other group:   " + spread(.removal_us),
           "  pause of the other group:      " + spread([.stayed_us[]] | max),
           ((.[0].stayed_us | keys[]) as $service | "    \($service):\(" " * 28)"[:33] + spread(.stayed_us[$service])),
-          "  beyond the removal:            " + spread(beyond));
+          "  pause excluding the removal:   " + spread(beyond));

@@ -20,7 +20,7 @@ start_group_lab() { # start_group_lab WAY
     LAB_EXTRA=$(relay_to relay $RELAY_PORT && FORWARD=true relay_to forward $FORWARD_PORT)
     export LAB_EXTRA LAB_HOME_AFTER_S=1
     "$LAB" start
-    until_true 30 "both groups to be at home" groups_at_home
+    until_true 30 "both groups to be on their home nodes" groups_at_home
 }
 groups_at_home() { "$LAB" status --json | jq -e '.in_sync and .primaries == ["a", "b"]'; }
 serves_groups_alone() {
@@ -64,17 +64,17 @@ group_round() {
     survivor=$(peer_of $killed)
     sleep "0.$((100 + RANDOM % 100))"
     # A busy machine may have held a backup up, so that it is none just now.
-    until_true 30 "both groups to be at home" groups_at_home
+    until_true 30 "both groups to be on their home nodes" groups_at_home
     killed_us=${EPOCHREALTIME/[.,]/}
     signal_process $killed KILL
     sleep 0.4 # asking at once would take the clients' core
-    until_true 15 "node $survivor to serve both groups" serves_groups_alone "$survivor"
+    until_true 15 "node $survivor to be primary for both groups" serves_groups_alone "$survivor"
     opened_us=$(gate_opened_us "$survivor" $((1 - moves)))
     "$LAB" kill $killed
     restarted_us=${EPOCHREALTIME/[.,]/}
     "$LAB" start $killed
     sleep 0.7
-    until_true 30 "group $moves to come home" groups_at_home
+    until_true 30 "group $moves to return to its home node" groups_at_home
     printf '{"round": %s, "killed": "%s", "moves": %s, "killed_us": %s, "opened_us": %s, "restarted_us": %s, "home_us": %s}\n' \
         "$number" $killed $moves "$killed_us" "$opened_us" "$restarted_us" "${EPOCHREALTIME/[.,]/}"
 }

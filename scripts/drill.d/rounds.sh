@@ -27,10 +27,10 @@ round() {
     wait_ms=$((700 + RANDOM % 1500))
     sleep "$(awk -v ms="$wait_ms" 'BEGIN { print ms / 1000 }')"
     # A busy machine may have held the backup up, so that it is none just now: then nobody can take over.
-    until_true 20 "both nodes to hold the same state" in_sync
+    until_true 20 "both nodes to be in sync" in_sync
     "$LAB" kill "$killed"
-    until_true 15 "node $survivor to serve alone" serves "$survivor"
-    until_true 15 "node $survivor to know that it is alone" alone "$survivor"
+    until_true 15 "node $survivor to be primary" serves "$survivor"
+    until_true 15 "node $survivor to report that it has no backup" alone "$survivor"
     sleep 1
     touch "$WORK/stop"
 
@@ -47,13 +47,13 @@ round() {
 
 row() {
     jq -r '[.round, .killed, .after_ms, .direction, .ingress, (.suspect_us, .first_packet_us, .busy_us, .echo_us
-        | if . then (. / 100 | round / 10) else "-" end), (if .ok then "right" else "WRONG: " + .failed end)] | @tsv' |
+        | if . then (. / 100 | round / 10) else "-" end), (if .ok then "ok" else "FAILED: " + .failed end)] | @tsv' |
         awk -F'\t' '{ printf "%5s  %-6s %6s  %-8s %-7s %8s %13s %8s %8s  %s\n", $1, $2, $3, $4, $5, $6, $7, $8, $9, $10 }'
 }
 
 kill_rounds() {
     local number
-    printf '%5s  %-6s %6s  %-8s %-7s %8s %13s %8s %8s  %s\n' round killed after client ingress suspect 'first packet' busy echo bytes
+    printf '%5s  %-6s %6s  %-8s %-7s %8s %13s %8s %8s  %s\n' round killed after client ingress suspect 'first packet' busy echo result
     : >"$WORK/rounds"
     for number in $(seq "$rounds"); do
         round "$number" >"$WORK/round"
@@ -66,8 +66,8 @@ kill_rounds() {
     done
     echo
     jq -rs "$ROUNDS_SUMMARY" "$WORK/rounds"
-    histogram "pauses of an upload" 'select(.direction == "upload") | .busy_us'
-    histogram "pauses of interactive echo" .echo_us
+    histogram "upload pauses" 'select(.direction == "upload") | .busy_us'
+    histogram "interactive echo pauses" .echo_us
     [ -z "$json" ] || jq -s . "$WORK/rounds" >"$json"
     jq -es 'all(.ok)' "$WORK/rounds" >/dev/null
 }
@@ -76,14 +76,14 @@ ROUNDS_SUMMARY='def beyond(f): f as $f | if .suspect_us and $f then [$f - .suspe
     def median: sort | if length == 0 then null else .[length / 2 | floor] end;
     def line(f): [.[] | f | select(. != null)] | if length == 0 then "-" else
         "median \(median / 100 | round / 10) ms, longest \(max / 100 | round / 10) ms" end;
-    "rounds: \(length), right: \(map(select(.ok)) | length)",
-    "from suspicion to the first packet:      " + line(.takeover_us),
-    "longest pause of the busy client:       " + line(.busy_us),
-    "  of a download:                         " + line(select(.direction == "download").busy_us),
-    "  of an upload:                          " + line(select(.direction == "upload").busy_us),
+    "rounds: \(length), passed: \(map(select(.ok)) | length)",
+    "failure detection to first packet:       " + line(.takeover_us),
+    "longest pause of the busy client:        " + line(.busy_us),
+    "  download:                              " + line(select(.direction == "download").busy_us),
+    "  upload:                                " + line(select(.direction == "upload").busy_us),
     "longest pause of interactive echo:       " + line(.echo_us),
-    (group_by(.ingress)[] | "beyond the suspicion, ingress \(.[0].ingress):",
-    "  an upload:                             " + line(select(.direction == "upload") | beyond(.busy_us)),
+    (group_by(.ingress)[] | "pause excluding failure detection, ingress \(.[0].ingress):",
+    "  upload:                                " + line(select(.direction == "upload") | beyond(.busy_us)),
     "  interactive echo:                      " + line(beyond(.echo_us)))'
 
 # histogram TITLE FILTER: how often a pause was how long, in a column for each kind of ingress.

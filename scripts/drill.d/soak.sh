@@ -34,7 +34,7 @@ soak() { # soak MINUTES
     began_ms=$(now_ms)
     end_ms=$((began_ms + $1 * 60000))
     printf 'minutes\tresident MiB: node a\tresident MiB: node b\tresident MiB: witness\t%s\t%s\n' \
-        'held by the primary: connections' 'held by the primary: blocks of buffers' >"$WORK/samples"
+        'in use on the primary: connections' 'in use on the primary: buffer blocks' >"$WORK/samples"
     sample "$began_ms" &
     sampler=$!
     BESIDE+=("sampler $sampler")
@@ -58,13 +58,13 @@ soak() { # soak MINUTES
     memory_summary
     if [ -n "$plot" ]; then
         cp "$WORK/samples" "${plot%.*}.tsv"
-        "$PERF" draw "$WORK/samples" --plot "$plot" --title "$1 minutes of drills: memory of the nodes"
+        "$PERF" draw "$WORK/samples" --plot "$plot" --title "Node memory during a $1-minute soak test"
     fi
     [ $ok = true ]
 }
 
 SOAK_SUMMARY='def ms: . / 1000 * 10 | round / 10;
-    "cases: \(length), right: \(map(select(.ok)) | length), longest pause of interactive echo: \(map(.echo_us) | max | ms) ms",
+    "cases: \(length), passed: \(map(select(.ok)) | length), longest pause of interactive echo: \(map(.echo_us) | max | ms) ms",
     (group_by(.case)[] | "  \(.[0].case): \(length), longest pause \(map(.echo_us) | max | ms) ms")'
 
 # The most that each process had in the first and in the last quarter of the time.
@@ -77,6 +77,6 @@ memory_summary() {
                     if (k <= n / 4 && value[k, i] + 0 > first) first = value[k, i]
                     if (k > n * 3 / 4 && value[k, i] + 0 > last) last = value[k, i]
                 }
-                printf "resident, %s: at most %s MiB in the first quarter, %s MiB in the last\n", name[i], first, last
+                printf "peak resident memory (%s): %s MiB in the first quarter, %s MiB in the last\n", name[i], first, last
             } }' "$WORK/samples"
 }

@@ -19,9 +19,9 @@ async def talk(connection: int) -> None:
         sent = message(connection, turn)
         writer.write(sent)
         await writer.drain()
-        assert await reader.readexactly(len(sent)) == sent, "the echo differs"
+        assert await reader.readexactly(len(sent)) == sent, "the echoed data does not match"
     writer.write_eof()
-    assert await reader.read() == b"", "there is more than was sent"
+    assert await reader.read() == b"", "received more data than was sent"
     writer.close()
     await writer.wait_closed()
 

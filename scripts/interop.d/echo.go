@@ -1,4 +1,4 @@
-// Go's net and net/http: echo connections that half-close, and a file fetched by many at once.
+// Tests Go's net and net/http clients with half-closed echo connections and concurrent downloads of a file.
 package main
 
 import (
@@ -29,7 +29,7 @@ func echo(address string, number int) error {
 	}()
 	got, err := io.ReadAll(connection)
 	if err == nil && !bytes.Equal(got, sent) {
-		err = fmt.Errorf("connection %d: the echo differs after %d bytes", number, len(got))
+		err = fmt.Errorf("connection %d: the echoed data does not match (%d bytes received)", number, len(got))
 	}
 	return err
 }

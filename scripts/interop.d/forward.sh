@@ -29,4 +29,4 @@ pids+=($!)
 curl -sf --retry 50 --retry-delay 0 --retry-all-errors --retry-max-time 10 -o "$keys/file" http://127.0.0.1:8080/1m.bin
 cmp "$keys/file" "$WWW/1m.bin"
 test "$(echo hello | busybox nc -w 2 127.0.0.1 8007)" = hello
-echo "a file and an echo through a forwarded port"
+echo "download and echo verified through forwarded ports"

@@ -10,20 +10,20 @@ at_random() { [ "$1" -ge 100000 ] || echo "numgen random mod 100000 < $1"; }
 command_loss() {
     need_up
     local where=${1:-} share senders=("${NODES[@]}") node
-    share=$(parts "${2:-}") || die "loss: PERCENT is a number from 0 to 100, got '${2:-nothing}'"
+    share=$(parts "${2:-}") || die "loss: invalid percentage '${2:-}': expected a number from 0 to 100"
     if [ $# -gt 2 ]; then
         is_node "$3" && [ "$where" != lan ] ||
-            die "loss: a NODE is one of '${NODES[*]}' and speaks on a link, got '$3' on '$where'"
+            die "loss: invalid node '$3' for '$where': expected one of '${NODES[*]}', with 'link' or 'link2' only"
         senders=("$3")
     fi
     case $where in
     lan) loss_on_lan "$share" ;;
     link) for node in "${senders[@]}"; do loss_on_link "$node" "${LINKS[0]}" "$share"; done ;;
     link2)
-        [ ${#LINKS[@]} -eq 2 ] || die "loss: there is one link: 'lab up --links 2' makes another"
+        [ ${#LINKS[@]} -eq 2 ] || die "loss: the lab has only one link; 'link2' requires 'lab up --links 2'"
         for node in "${senders[@]}"; do loss_on_link "$node" "${LINKS[1]}" "$share"; done
         ;;
-    *) die "loss: expected 'lan', 'link' or 'link2', got '${where:-nothing}'" ;;
+    *) die "loss: invalid network '$where': expected 'lan', 'link' or 'link2'" ;;
     esac
 }
 
@@ -104,21 +104,21 @@ cut_apart() { # cut_apart NODE NODE|w
 command_cut() {
     need_up
     local node=${1:-} from=${2:-}
-    is_node "$node" || die "cut: expected one of '${NODES[*]}', got '${node:-nothing}'"
+    is_node "$node" || die "cut: invalid node '$node': expected one of '${NODES[*]}'"
     case $from in
     lan) cut_port client "$PORT$node" ;;
     link) cut_link "${LINKS[0]}" "$node" ;;
     link2)
-        [ ${#LINKS[@]} -eq 2 ] || die "cut: there is one link: 'lab up --links 2' makes another"
+        [ ${#LINKS[@]} -eq 2 ] || die "cut: the lab has only one link; 'link2' requires 'lab up --links 2'"
         cut_link "${LINKS[1]}" "$node"
         ;;
     management)
-        [ "$(register)" != pair ] || die "cut: a pair's register needs no management network"
+        [ "$(register)" != pair ] || die "cut: a lab with --register pair has no management network"
         cut_port w "mgmt-$node"
         ;;
     *)
         { is_node "$from" && [ "$from" != "$node" ]; } || { [ "$from" = w ] && has_witness; } ||
-            die "cut: expected 'lan', 'link', 'link2', 'management', another node or the witness, got '${from:-nothing}'"
+            die "cut: invalid target '$from': expected 'lan', 'link', 'link2', 'management', another node or the witness"
         cut_apart "$node" "$from"
         ;;
     esac

@@ -2,16 +2,16 @@
 # shellcheck shell=bash disable=SC2154
 
 CASES='
-e1000e     cards by DPDK, behind an IOMMU; the node that serves loses power, and comes back
-e1000      the same with another card
-vmxnet3    the same; one machine has TSO on, the other one off, and each loses power
-virtio     the same
-no-iommu   virtio cards by DPDK in a machine without an IOMMU, power as above
-kernel     cards by the kernel (af_packet); one machine after the other shuts down and boots
-cable      the LAN cable of the node that serves is out for a while
-power      both machines lose power at once; nobody has prepared them by `doctor --fix`
+e1000e     e1000e NICs with DPDK and an IOMMU; the primary loses power and reboots
+e1000      like e1000e, with e1000 NICs
+vmxnet3    like e1000e, with vmxnet3 NICs; TSO is enabled on only one machine, and each machine loses power in turn
+virtio     like vmxnet3, with virtio NICs
+no-iommu   virtio NICs with DPDK and no IOMMU; the primary loses power and reboots
+kernel     NICs with kernel drivers (af_packet); each machine shuts down and boots in turn
+cable      the LAN cable of the primary is temporarily unplugged
+power      both machines lose power simultaneously, without having been prepared by `doctor --fix`
 groups     two groups with forwarding and replay; one machine loses power while an HTTP backend is killed
-package    the package is installed, upgraded and removed while the node serves
+package    the package is installed, then upgraded and removed while the node is serving clients
 '
 VIP=192.0.2.100 HTTP_PORT=80
 FILE_BYTES=20000000
@@ -24,7 +24,7 @@ drill() {
     [ "${1:-}" != --cases ] || { echo "${CASES:1:-1}" && return; }
     [ $# -gt 0 ] || mapfile -t cases < <(awk 'NF { print $1 }' <<<"$CASES")
     for name in "${cases[@]}"; do
-        grep -q "^$name " <<<"$CASES" || die "no case '$name'; 'machines drill --cases' lists them"
+        grep -q "^$name " <<<"$CASES" || die "unknown case '$name' (see 'machines drill --cases')"
     done
     [ -x "$PROBE" ] || "$REPO/scripts/setup" holdfast holdfast-perf holdfast-probe
     PACKAGE=${PACKAGE:-$("$REPO/scripts/package" | tail -n 1)}
@@ -38,7 +38,7 @@ drill() {
         "case_${name//-/_}"
         took=$SECONDS
         end_server
-        say "$name: all right, in $took s"
+        say "$name: passed in $took s"
     done
 }
 
@@ -63,10 +63,10 @@ case_virtio() { case_card virtio virtio; case_tso; }
 # The machine without TSO serves now. Then the one with it does again.
 case_tso() {
     check_services
-    [ "$(long_segments right)" -eq 0 ] || die "right has used TSO"
+    [ "$(long_segments right)" -eq 0 ] || die "machine 'right' used TSO although it is disabled"
     lose_power
     check_services
-    [ "$(long_segments left)" -gt 0 ] || die "left has not used TSO"
+    [ "$(long_segments left)" -gt 0 ] || die "machine 'left' did not use TSO although it is enabled"
 }
 long_segments() { remote "$1" holdfast status --json | jq '.details.workers[0].counters.long_segments'; }
 case_card() { # case_card PROFILE MODEL
@@ -97,9 +97,9 @@ case_kernel() {
         remote "$node" systemctl poweroff
         until_true 90 "$node to shut down" is_off "$node"
         boot "$node"
-        until_true 90 "the pair to be in sync after $node's boot" in_sync
+        until_true 90 "the pair to be in sync after booting $node" in_sync
         touch "$WORK/stop"
-        check_clients "$node's shutdown and boot"
+        check_clients "shutdown and boot of $node"
     done
 }
 case_cable() {
@@ -111,13 +111,13 @@ case_cable() {
     start_clients
     sleep 3
     unplug "$node" lan-e1000e
-    until_true 20 "$(other "$node") to serve" serves "$(other "$node")"
-    until_true 20 "$node to say that the cable is out" says_no_carrier "$node"
+    until_true 20 "$(other "$node") to become primary" serves "$(other "$node")"
+    until_true 20 "$node to report loss of carrier" says_no_carrier "$node"
     plug "$node" lan-e1000e
-    until_true 20 "$node to see its cable again" has_carrier "$node"
+    until_true 20 "$node to regain carrier" has_carrier "$node"
     until_true 20 "the pair to be in sync" in_sync
     touch "$WORK/stop"
-    check_clients "the cable of $node is out"
+    check_clients "cable unplugged on $node"
 }
 says_no_carrier() { remote "$1" holdfast status --json | jq -e '.details.ports | any(.carrier | not)'; }
 has_carrier() { remote "$1" holdfast status --json | jq -e '.details.ports | all(.carrier)'; }
@@ -146,17 +146,17 @@ case_package() {
     served=$(server)
     for node in "$(other "$served")" "$served"; do
         remote "$node" systemctl restart holdfast
-        until_true 60 "the pair to be in sync after $node's restart" in_sync
+        until_true 60 "the pair to be in sync after restarting $node" in_sync
     done
     touch "$WORK/stop"
-    check_clients "an upgrade"
+    check_clients "package upgrade"
     start_clients
     served=$(server)
-    remote "$served" apt-get remove -y holdfast >"$WORK/removal" 2>&1 || die "removing the package failed: $(tail "$WORK/removal")"
-    ! remote "$served" pgrep -x holdfast || die "the node goes on without its package"
-    until_true 20 "$(other "$served") to serve" serves "$(other "$served")"
+    remote "$served" apt-get remove -y holdfast >"$WORK/removal" 2>&1 || die "cannot remove the package: $(tail "$WORK/removal")"
+    ! remote "$served" pgrep -x holdfast || die "the node is still running after its package was removed"
+    until_true 20 "$(other "$served") to become primary" serves "$(other "$served")"
     touch "$WORK/stop"
-    check_clients "the removal"
+    check_clients "package removal"
 }
 # The same with a higher version.
 newer_package() {
@@ -216,19 +216,19 @@ end_server() {
 }
 
 check_services() {
-    ip netns exec "$CLIENT_SPACE" ping -q -c 2 -i 0.2 "$VIP" >/dev/null || die "the service address does not answer to ping"
+    ip netns exec "$CLIENT_SPACE" ping -q -c 2 -i 0.2 "$VIP" >/dev/null || die "the VIP does not respond to ping"
     http_download file file
     probe echo echo 7 --connections 20 --interval 50 --duration 4
     probe relay upload-echo "$SERVER_PORT" --bytes 2000000
     probe forwarded upload-echo "$FORWARD_PORT" --bytes 10000000
-    check_clients "the first load"
+    check_clients "service check"
 }
 
 # check_clients WHEN: every byte was right
 check_clients() {
-    collect_clients || die "$1: wrong: ${FAILED[*]}: $(cat "$WORK/${FAILED[0]}".{json,err})"
-    same_sha256 file "$WORK/www/file" || die "$1: the file arrived changed"
-    say "$1: every byte right; longest pause: echo $(readable_us "$(gap_us echo)"), relay $(readable_us "$(gap_us relay)")"
+    collect_clients || die "$1: clients failed: ${FAILED[*]}: $(cat "$WORK/${FAILED[0]}".{json,err})"
+    same_sha256 file "$WORK/www/file" || die "$1: the downloaded file is corrupted"
+    say "$1: all bytes verified; longest pause: echo $(readable_us "$(gap_us echo)"), relay $(readable_us "$(gap_us relay)")"
 }
 
 start_clients() {
@@ -245,9 +245,9 @@ lose_power() {
     start_clients
     sleep 3
     cut_power "$node"
-    until_true 20 "$(other "$node") to serve" serves "$(other "$node")"
+    until_true 20 "$(other "$node") to become primary" serves "$(other "$node")"
     boot "$node"
     until_true 90 "$node to be in sync after it lost power" in_sync
     touch "$WORK/stop"
-    check_clients "$node loses power, and comes back"
+    check_clients "power loss and reboot of $node"
 }

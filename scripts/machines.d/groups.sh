@@ -1,7 +1,7 @@
 # The case `groups` of `machines drill`: two groups with forwarding and replay across a power cut. Sourced by machines.
 # shellcheck shell=bash
 
-# One VIP per group. Group 0 is at home on `left`.
+# One VIP per group. The home node of group 0 is `left`.
 GROUP_VIPS=("$VIP" 192.0.2.101)
 FIRST_HTTP_BACKEND_PORT=8081
 BACKUP_HTTP_BACKEND_PORT=8082
@@ -15,7 +15,7 @@ case_groups() {
     CLUSTER_TOML=groups_cluster_toml install_pair e1000 "$(address_of lan e1000e)" "$(address_of link e1000e)"
     prepare
     start_pair
-    until_true 60 "each node to serve one group" groups_are_home
+    until_true 60 "each node to be primary for one group" groups_are_home
 
     start_group_clients
     until_true 20 "all clients to connect" all_clients_are_connected
@@ -23,11 +23,11 @@ case_groups() {
     # Group 0 loses its primary, group 1 loses its backup, and both downloads lose their backend.
     cut_power left
     kill "$first_backend"
-    until_true 20 "right to serve both groups" has_roles right primary primary
+    until_true 20 "machine 'right' to be primary for both groups" has_roles right primary primary
     until_true 60 "a replayed download in each group" both_downloads_are_replayed
 
     boot left
-    until_true 90 "group 0 to return to left" groups_are_home
+    until_true 90 "group 0 to return to machine 'left'" groups_are_home
     touch "$WORK/stop"
     check_group_clients
 }
@@ -69,7 +69,7 @@ END
 start_http_backend() { # start_http_backend PORT
     ip netns exec "$CLIENT_SPACE" python3 -m http.server --bind "$CLIENT" --directory "$WORK/www" "$1" >/dev/null 2>&1 &
     SERVERS+=($!)
-    until_true 30 "the HTTP backend on port $1" ip netns exec "$CLIENT_SPACE" curl --fail --head "http://$CLIENT:$1/file"
+    until_true 30 "the HTTP backend on port $1 to respond" ip netns exec "$CLIENT_SPACE" curl --fail --head "http://$CLIENT:$1/file"
 }
 
 # Each group gets one download that needs replay, one forwarded bulk transfer and five forwarded echo connections.

@@ -7,7 +7,7 @@ MODELS=(e1000e e1000 vmxnet3 virtio)
 declare -A FIRST_SLOT=([lan]=0x11 [link]=0x15)
 
 # What belongs to machines of one kind, `iommu` or `no-iommu`, and which of them are on.
-kind() { cat "$MACHINES_DIR/kind" 2>/dev/null || die "there are no machines: 'machines up' makes them"; }
+kind() { cat "$MACHINES_DIR/kind" 2>/dev/null || die "no machines exist; run 'machines up' first"; }
 own() { echo "$MACHINES_DIR/$(kind)/$1"; }
 
 in_net() { ip netns exec hfm-net "$@"; }
@@ -16,7 +16,7 @@ number() { # number NODE: 1 or 2
     case $1 in
     left) echo 1 ;;
     right) echo 2 ;;
-    *) die "no machine '$1': there are left and right" ;;
+    *) die "unknown machine '$1': expected 'left' or 'right'" ;;
     esac
 }
 management_mac() { echo "52:54:00:00:00:0$1"; }
@@ -140,7 +140,7 @@ up() {
     [ -e "$(own booted)" ] || first_boot
     for node in "${NODES[@]}"; do is_on "$node" || power_on "$node" booted; done
     for node in "${NODES[@]}"; do
-        until_true 60 "$node" remote "$node" true
+        until_true 60 "$node to accept SSH connections" remote "$node" true
         # Its clock stood still since it was saved.
         remote "$node" "date -s @$(date +%s) >/dev/null"
         put "$node" "$package" /root/holdfast.deb
@@ -156,9 +156,9 @@ first_boot() {
     done
     boot "${NODES[@]}"
     for node in "${NODES[@]}"; do
-        until_true 120 "the end of $node's start" remote "$node" 'systemctl is-system-running --wait | grep -q -e running -e degraded'
+        until_true 120 "$node to finish booting" remote "$node" 'systemctl is-system-running --wait | grep -q -e running -e degraded'
         monitor "$node" savevm booted
-        until_true 60 "$node's state on disk" is_saved "$node" booted
+        until_true 60 "the snapshot of $node to be saved" is_saved "$node" booted
     done
     touch "$(own booted)"
 }
@@ -166,7 +166,7 @@ first_boot() {
 boot() { # boot NODE…
     local node
     for node; do is_on "$node" || power_on "$node"; done
-    for node; do until_true 240 "$node, whose console is in $(own "$node.console")," remote "$node" true; done
+    for node; do until_true 240 "$node to boot (see $(own "$node.console"))" remote "$node" true; done
 }
 
 cut_power() { # cut_power NODE…
@@ -175,7 +175,7 @@ cut_power() { # cut_power NODE…
         is_on "$node" || continue
         pid=$(cat "$(own "$node.pid")")
         kill -KILL "$pid"
-        until_true 10 "the end of $node" is_off "$node"
+        until_true 10 "$node to power off" is_off "$node"
         rm -f "$(own "$node.pid")" "$(own "$node.ssh")"
     done
 }
@@ -183,7 +183,7 @@ cut_power() { # cut_power NODE…
 plug() { cable "$1" "$2" on; }
 unplug() { cable "$1" "$2" off; }
 cable() {
-    [[ " $(cables) " == *" $2 "* ]] || die "no cable '$2': there are $(cables)"
+    [[ " $(cables) " == *" $2 "* ]] || die "unknown cable '$2': expected one of $(cables)"
     monitor "$1" set_link "$2" "$3"
 }
 cables() {

@@ -13,7 +13,7 @@ image() {
     local recipe
     recipe=$({ cat "$REPO/scripts/machines.d/image.sh" && dpkg-deb -f "$1" Depends; } | sha256sum)
     [ "$(cat "$DISK/recipe" 2>/dev/null)" != "$recipe" ] || return 0
-    say "making a disk with Debian on it (some minutes, once)"
+    say "building the Debian disk image (needed only once; this takes several minutes)"
     install_missing debootstrap
     rm -rf --one-file-system "$MACHINES_DIR"
     local root=$DISK/root

@@ -1,4 +1,4 @@
-"""Builds the simulation with all mutants of sim/mutants.toml, and runs it once for each."""
+"""Builds the simulation with all mutants of sim/mutants.toml, and runs it once per mutant."""
 
 import argparse
 import os
@@ -57,13 +57,13 @@ def mutate(file: str, edits: list[Edit]) -> str:
     limit = len(source)
     for (start, end), code in sorted(spans.items(), reverse=True):
         if end > limit:
-            sys.exit(f"two mutants overlap in {file}: give them equal or separate code")
+            sys.exit(f"two mutants overlap in {file}: their spans must be identical or disjoint")
         source, limit = source[:start] + code + source[end:], start
     return f"#![allow(warnings)] {source}"
 
 
 def build(work: Path, mutated: dict[str, str]) -> Path:
-    """Builds a copy of the working tree. Unchanged files keep their times, so it is incremental."""
+    """Builds a copy of the working tree. Preserves mtimes for incremental builds."""
     listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
     files = subprocess.check_output(listing, cwd=REPO, text=True).split("\0")
     tree = work / "source"
@@ -83,7 +83,7 @@ def build(work: Path, mutated: dict[str, str]) -> Path:
 
 
 def failure(sim: Path, mutant: str, arguments: list[str]) -> tuple[str, str] | None:
-    """Runs worlds until one fails. Returns its seed, and the check that failed."""
+    """Runs worlds until one fails. Returns its seed and the check that failed."""
     environment = os.environ | {"HOLDFAST_MUTANT": mutant}
     command = [str(sim), "--fail-fast", *arguments]
     run = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
@@ -92,25 +92,25 @@ def failure(sim: Path, mutant: str, arguments: list[str]) -> tuple[str, str] | N
 
 
 def is_caught(sim: Path, mutant: str, seed: str, worlds: int) -> bool:
-    """Tries the known world first, and then those of scripts/test."""
+    """Tries the recorded seed first, then the seeds that scripts/test runs."""
     found = failure(sim, mutant, ["--seed", *seed.split()])
     found = found or failure(sim, mutant, ["--seeds", str(worlds)])
     if found is None:
-        print(f"{mutant:32} SURVIVES", flush=True)
+        print(f"{mutant:32} SURVIVED", flush=True)
         return False
     world, check = found
     if failure(sim, "", ["--seed", *world.split()]):
-        sys.exit(f"seed {world} fails without a mutant: fix that first")
+        sys.exit(f"seed {world} fails even without a mutant; fix that failure first")
     print(f"{mutant:32} {world:28} {check[:100]}", flush=True)
     return True
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="scripts/mutants", description=__doc__)
-    parser.add_argument("--work", type=Path, required=True, help="directory of the build")
-    parser.add_argument("--worlds", type=int, required=True, help="--seeds of a search")
-    parser.add_argument("--check", action="store_true", help="only apply the edits")
-    parser.add_argument("names", nargs="*", help="mutants to run; all by default")
+    parser.add_argument("--work", type=Path, required=True, help="build directory")
+    parser.add_argument("--worlds", type=int, required=True, help="number of seeds to search")
+    parser.add_argument("--check", action="store_true", help="only check that the edits apply")
+    parser.add_argument("names", nargs="*", help="mutants to run (default: all)")
     args = parser.parse_args()
 
     catalog = tomllib.loads(CATALOG.read_text())

@@ -23,7 +23,7 @@ async def client(number, result):
             while True:
                 writer.write(b"INCR picture\r\n")
                 if not (await reader.readuntil(b"\n")).startswith(b":"):
-                    raise ValueError("a wrong answer")
+                    raise ValueError("unexpected response")
                 answers.append(time())
                 await asyncio.sleep((offset_s - monotonic()) % INTERVAL_S)
         except (OSError, EOFError):

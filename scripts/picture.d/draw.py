@@ -20,7 +20,7 @@ def load(side):
     run = json.loads((WORK / f"{side}.json").read_text())
     killed = float((WORK / f"{side}.killed").read_text())
     if not run["original"] or any(at < killed for at in run["reconnected"]):
-        sys.exit(f"{side} failed before the kill: try again on a quiet machine")
+        sys.exit(f"{side} failed before the kill; try again on an idle machine")
     for key in "original", "reconnected":
         counts = Counter((at - killed) // BIN_S for at in run[key])
         run[key] = [counts[number] / BIN_S for number in BINS]
@@ -48,9 +48,9 @@ def panel(title, run, base, scale):
     text(LEFT - 6, base - rate * scale + 4, f"{rate:,.0f}/s", "end")
     text(LEFT - 6, base + 4, "0", "end")
     middle = base - rate * scale / 2 + 4
-    text(x_of(-1), middle, "answers to clients", colour="white")
+    text(x_of(-1), middle, "responses to clients", colour="white")
     if any(run["reconnected"]):
-        text(x_of(1.8), middle, "after an error, on new connections", colour=RED)
+        text(x_of(1.8), middle, "on new connections, after an error", colour=RED)
     elif not lost:
         text(x_of(1.8), middle, "on the same connections", colour="white")
 
@@ -63,13 +63,13 @@ def main():
     panel("Holdfast", ours, 128, scale)
     panel("HAProxy + keepalived", theirs, 248, scale)
     print(f'<path d="M{x_of(0)} 24V252" stroke="black" stroke-dasharray="4 3"/>')
-    text(x_of(0), 18, "the serving node dies", colour="black")
+    text(x_of(0), 18, "active node killed", colour="black")
     for second in range(FROM_S, TO_S + 1):
         text(x_of(second), 266, f"{second} s")
     clients = f"{ours['clients']} Redis clients each send a request every {ours['interval_s'] * 1000:.0f} ms"
-    text(LEFT, 292, f"{clients}, and reconnect at once after an error.", "start")
+    text(LEFT, 292, f"{clients} and reconnect immediately after an error.", "start")
     timers = f"detection timeout {DETECTION_MS} ms, VRRP advertisements every {float(ADVERT_S) * 1000:.0f} ms"
-    text(LEFT, 309, f"One run. The pauses depend on timers: {timers}.", "start")
+    text(LEFT, 309, f"Single run. Pauses depend on timers: {timers}.", "start")
     print("</svg>")
 
 

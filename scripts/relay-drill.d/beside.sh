@@ -65,7 +65,7 @@ beside_round() { # beside_round SIDE
     sleep "$(awk -v seed="$RANDOM" 'BEGIN { srand(seed); print 0.2 + rand() / 2 }')"
     killed=$(serving_"$1")
     kill_"$1" "$killed"
-    until_true 20 "another node to serve" serving_"$1"
+    until_true 20 "another node to take over" serving_"$1"
     kill -KILL "${WEB_PIDS[2]}"
     order_"$1" undrain web/web-2
     sleep 0.5
@@ -74,7 +74,7 @@ beside_round() { # beside_round SIDE
     serve_web 1
     serve_web 2
     revive_"$1" "$killed"
-    say "$1, round $round: node $killed was killed, and is back"
+    say "$1, round $round: node $killed was killed and restarted"
 }
 
 drill_behind() { # drill_behind SIDE: what clients noticed goes to $WORK/SIDE.tally
@@ -88,7 +88,7 @@ drill_behind() { # drill_behind SIDE: what clients noticed goes to $WORK/SIDE.ta
     serve_postgres
     for number in "${WEB[@]}"; do serve_web "$number"; done
     for number in "$REDIS_PORT" 5432 $(for number in "${WEB[@]}"; do web_port "$number"; done); do
-        await_server "port $number" "$number"
+        await_server "the backend on port $number" "$number"
     done
     start_"$side"
     # shellcheck disable=SC2016
@@ -101,7 +101,7 @@ drill_behind() { # drill_behind SIDE: what clients noticed goes to $WORK/SIDE.ta
         sleep $((began + BESIDE_ROUND_S > SECONDS ? began + BESIDE_ROUND_S - SECONDS : 0))
     done
     touch "$WORK/stop"
-    collect_clients || die "the clients broke off: $(tail -n 5 "$WORK/steady.err")"
+    collect_clients || die "the clients failed: $(tail -n 5 "$WORK/steady.err")"
     mv "$WORK/steady.json" "$WORK/$side.tally"
 }
 

@@ -67,14 +67,14 @@ start_haproxy() {
     ip netns exec hf-a ip address replace 10.77.0.1/24 dev lan0
     ip netns exec hf-b ip address replace 10.77.0.2/24 dev lan0
     revive_haproxy a
-    until_true 10 "node a to have the VIP" has_vip a
+    until_true 10 "node a to acquire the VIP" has_vip a
     revive_haproxy b
 }
 
 revive_haproxy() { # revive_haproxy NODE
     ip netns exec "hf-$1" ip link set lan0 up
     run_on "$1" haproxy haproxy -db -f "$WORK/haproxy.cfg"
-    until_true 10 "HAProxy on node $1" order_node "$1" "show info"
+    until_true 10 "HAProxy on node $1 to respond" order_node "$1" "show info"
     run_on "$1" keepalived keepalived --vrrp --dont-fork --log-console --use-file "$WORK/keepalived-$1.conf" \
         --pid "$WORK/keepalived-$1.pid" --vrrp_pid "$WORK/vrrp-$1.pid"
 }
@@ -106,7 +106,7 @@ add_to_haproxy() { # add_to_haproxy NUMBER
     local node server=web/web-$1
     for node in a b; do
         order_node "$node" "add server $server $BACKEND_ADDRESS:$(web_port "$1") check inter 500ms fall 2 rise 1" |
-            grep -q registered || die "HAProxy on node $node does not take $server"
+            grep -q registered || die "cannot add $server to HAProxy on node $node"
         order_node "$node" "enable health $server; set server $server state ready" >>"$WORK/orders.log"
     done
     # Whoever starts later reads it.

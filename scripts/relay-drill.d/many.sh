@@ -43,7 +43,7 @@ nodes_hold() { # nodes_hold COUNT: both, in sync
 
 resident_kib() { awk '/^VmRSS:/ { print $2 }' "/proc/$("$LAB" status --json | jq '.[.primary].details.pid')/status"; }
 
-await_file() { until_true 300 "$1" test -e "$WORK/$1"; }
+await_file() { until_true 300 "the file $1 to be created" test -e "$WORK/$1"; }
 
 hold_many() { # hold_many COUNT
     local count=$1 groups=$((($1 + GROUP - 1) / GROUP)) group node killed legs=2 empty
@@ -56,7 +56,7 @@ hold_many() { # hold_many COUNT
         ip netns exec hf-backend ip address add "$(group_address "$group")/24" dev lan0
         serve "echo-$group" "$ECHO_SERVER" --listen "$(group_address "$group")"
     done
-    until_true 20 "$groups servers to listen" all_listen "$groups"
+    until_true 20 "$groups backends to listen" all_listen "$groups"
     # Nodes that wake for each packet would leave the clients and servers no core.
     for node in a b; do write_idle nap "$LAB_DIR/$node.profile.toml"; done
     # Shards do not share evenly.
@@ -69,17 +69,17 @@ hold_many() { # hold_many COUNT
     done
     for group in $(seq "$groups"); do await_file "ready-$group"; done
     until_true 60 "both nodes to hold $count connections" nodes_hold $((count * legs))
-    say "the primary has grown by $((($(resident_kib) - empty) * 1024 / count)) bytes for each connection"
+    say "the primary's resident memory grew by $((($(resident_kib) - empty) * 1024 / count)) bytes per connection"
     killed=$("$LAB" primary)
     "$LAB" kill "$killed"
-    until_true 20 "the other node to serve" "$LAB" primary
-    say "node $killed was killed, node $("$LAB" primary) serves"
-    check "all clients were there after the kill" all_run
+    until_true 20 "the other node to take over" "$LAB" primary
+    say "node $killed was killed; node $("$LAB" primary) is now the primary"
+    check "all clients were still running after the kill" all_run
     for group in $(seq "$groups"); do
         touch "$WORK/stop-$group"
-        [ "$group" -le $AT_ONCE ] || until_true 130 "a group to be answered" test -s "$WORK/many-$((group - AT_ONCE)).json"
+        [ "$group" -le $AT_ONCE ] || until_true 130 "a batch of connections to be checked" test -s "$WORK/many-$((group - AT_ONCE)).json"
     done
-    check "each of $count connections answered again" collect_clients
-    check "servers accepted $count connections, none anew" test "$(counted_by backend PassiveOpens)" -eq "$count"
-    check "none was reset at either end" test "$(counted_by client EstabResets)$(counted_by backend EstabResets)" = 00
+    check "all $count connections still work" collect_clients
+    check "backends accepted exactly $count connections" test "$(counted_by backend PassiveOpens)" -eq "$count"
+    check "no connection was reset at either end" test "$(counted_by client EstabResets)$(counted_by backend EstabResets)" = 00
 }

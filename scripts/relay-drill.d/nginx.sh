@@ -37,7 +37,7 @@ use_nginx() {
 }
 
 ask_nginx() {
-    check "nginx: the download of 1 GiB is right" cmp "$WORK/got" "$WORK/www/file"
-    check "nginx: the upload of 1 GiB is right" cmp "$WORK/www/up/file" "$WORK/www/file"
-    check "nginx: its log has no error" lacks '\[(warn|error|crit|alert|emerg)\]|reset by peer|prematurely|timed out' "$WORK/nginx.errors"
+    check "nginx: the 1 GiB download is intact" cmp "$WORK/got" "$WORK/www/file"
+    check "nginx: the 1 GiB upload is intact" cmp "$WORK/www/up/file" "$WORK/www/file"
+    check "nginx: no errors in the log" lacks '\[(warn|error|crit|alert|emerg)\]|reset by peer|prematurely|timed out' "$WORK/nginx.errors"
 }

@@ -50,7 +50,7 @@ sums() {
 ask_postgres() {
     check "PostgreSQL: $(awk '/actually/ { print $NF }' "$WORK/pgbench.json") transactions, none failed" \
         grep -q 'failed transactions: 0 ' "$WORK/pgbench.json"
-    check "PostgreSQL: all sums are equal" test "$(sums | wc -l)" -eq 1
-    check "PostgreSQL: $ROWS rows were copied in and out $(wc -l <"$WORK/copy.json") times, and are equal" test -s "$WORK/copy.json"
-    check "PostgreSQL: its log has no error" lacks 'ERROR|FATAL|PANIC|could not|unexpected' "$WORK/postgres.err"
+    check "PostgreSQL: the balances of all tables match" test "$(sums | wc -l)" -eq 1
+    check "PostgreSQL: $ROWS rows were copied in and out $(wc -l <"$WORK/copy.json") times without changes" test -s "$WORK/copy.json"
+    check "PostgreSQL: no errors in the log" lacks 'ERROR|FATAL|PANIC|could not|unexpected' "$WORK/postgres.err"
 }

@@ -35,7 +35,7 @@ use_redis() {
     # They would outlast all others.
     WATCHING=("${CLIENTS[@]: -1}")
     unset 'CLIENTS[-1]'
-    until_true 30 "$WATCHERS subscribers" all_watch
+    until_true 30 "$WATCHERS subscribers to connect" all_watch
     for number in $(seq "$COUNTERS"); do
         client "counter-$number" bash -c 'while [ ! -e "$1/stop" ]; do echo "INCR $2"; sleep 0.01; done |
             redis-cli -h "$3"' - "$WORK" "counter-$number" "$VIP"
@@ -50,11 +50,11 @@ counted() {
     done
 }
 all_told() { [ "$(grep -cx good "$WORK/watchers.json")" -eq "$WATCHERS" ]; }
-watchers_told() (until_true 10 "the subscribers' line" all_told)
+watchers_told() (until_true 10 "the subscribers to receive the final message" all_told)
 
 ask_redis() {
     redis PUBLISH news good >"$WORK/told"
-    check "Redis: $(cat "$WORK"/counter-*.json | wc -l) answers, each the next number" counted
-    check "Redis: $WATCHERS silent subscribers got their line" watchers_told
-    check "Redis: it refused nothing" test "$(redis INFO stats | grep -cE '^(total_error_replies|rejected_connections):0')" -eq 2
+    check "Redis: $(cat "$WORK"/counter-*.json | wc -l) counter replies, all consecutive" counted
+    check "Redis: $WATCHERS idle subscribers received the final message" watchers_told
+    check "Redis: no error replies or rejected connections" test "$(redis INFO stats | grep -cE '^(total_error_replies|rejected_connections):0')" -eq 2
 }

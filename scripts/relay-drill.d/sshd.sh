@@ -37,7 +37,7 @@ use_sshd() {
 }
 
 ask_sshd() {
-    check "sshd: the file that scp took there is right" cmp "$WORK/ssh/there" "$WORK/ssh-file"
-    check "sshd: the file that scp took back is right" cmp "$WORK/ssh-back" "$WORK/ssh-file"
-    check "sshd: its log has no error" lacks 'error|fatal|reset|[Cc]orrupted|timed out|Bad packet' "$WORK/sshd.err"
+    check "sshd: the scp upload is intact" cmp "$WORK/ssh/there" "$WORK/ssh-file"
+    check "sshd: the scp download is intact" cmp "$WORK/ssh-back" "$WORK/ssh-file"
+    check "sshd: no errors in the log" lacks 'error|fatal|reset|[Cc]orrupted|timed out|Bad packet' "$WORK/sshd.err"
 }

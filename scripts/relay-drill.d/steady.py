@@ -88,7 +88,7 @@ class Watch:
 
 def expect(is_right):
     if not is_right:
-        raise ValueError("a wrong answer")
+        raise ValueError("unexpected response")
 
 
 async def connect(kind):

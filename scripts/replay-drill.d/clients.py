@@ -43,7 +43,7 @@ class Download(threading.Thread):
         began = time.monotonic()
         piece = answer.read1(PIECE if self.got < self.goal else PIECE // 8)
         if not piece:
-            raise HTTPException("closed early")
+            raise HTTPException("connection closed before the end of the response")
         self.stall_s = max(self.stall_s, time.monotonic() - began)
         self.is_wrong |= piece != file.read(len(piece))
         self.got += len(piece)

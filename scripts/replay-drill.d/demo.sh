@@ -7,7 +7,7 @@ has_server() { ip netns exec "hf-$1" ss -Hltn 'sport = :8080' | grep -q .; }
 has_received() { [ "$(bytes_of_lan rx)" -gt "$1" ]; }
 was_replayed() { [ "$(ask "$1" backends --json | jq '.[0].counters.replayed')" -gt 0 ]; }
 
-title "The lab: machines a and b, each with a node and Python's web server"
+title "Setting up the lab: machines a and b each run a node and a Python web server as a backend"
 "$LAB" down
 "$LAB" up
 eval "$("$LAB" env)"
@@ -18,11 +18,11 @@ for node in a b; do
     ip netns exec "hf-$node" python3 -m http.server --directory "$WORK" 8080 >"$WORK/$node.err" 2>&1 &
     server_pid[$node]=$!
     disown
-    until_true 30 "the web server of $node to listen" has_server "$node"
+    until_true 30 "the backend on machine $node to listen" has_server "$node"
 done
 LAB_EXTRA=$(replay_pool files 8080 true "$CHECKS") "$LAB" start
 
-title "curl downloads 256 MiB"
+title "Downloading 256 MiB with curl"
 HTTP_PORT=8080 http_download curl demo.bin --max-time "$DEADLINE_S" --limit-rate 30M
 until_true 30 "the download to begin" has_received 30000000
 lost=$(ask a conns --json | jq -r '.[0].backend.name')
@@ -31,18 +31,18 @@ survivor=$(peer_of "$lost")
 [ "$("$LAB" primary)" = "$lost" ] || "$LAB" switchover >/dev/null
 ask "$lost" conns
 
-title "Machine $lost falls silent, with the node that serves and the download's server"
+title "Killing machine $lost, which runs both the primary and the backend serving the download"
 # The cable goes first, so that the kernel's FIN or RST reaches nobody.
 ip -n hf-client link set "web-$lost" nomaster
 signal_process "$lost" KILL
 kill -KILL "${server_pid[$lost]}"
-until_true 30 "the other server to go on" was_replayed "$survivor"
+until_true 30 "the download to resume from the other backend" was_replayed "$survivor"
 ask "$survivor" conns
 echo
 ask "$survivor" backends
 
 title "Summary"
-check "curl ended without an error" collect_clients
-check "SHA-256 of what curl got is that of the file" same_sha256 curl "$WORK/demo.bin"
-check "the other node serves" test "$("$LAB" primary)" = "$survivor"
-printf '\n  longest gap of curl  %s\n' "$(readable_us "$(gap_us curl)")"
+check "curl exited successfully" collect_clients
+check "the SHA-256 of the download matches the original" same_sha256 curl "$WORK/demo.bin"
+check "the surviving node is the primary" test "$("$LAB" primary)" = "$survivor"
+printf '\n  longest pause seen by curl  %s\n' "$(readable_us "$(gap_us curl)")"

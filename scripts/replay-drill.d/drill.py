@@ -17,7 +17,7 @@ MIB = 1 << 20
 # More than all buffers between a server and its client.
 MARGIN = 48 * MIB
 LOADS = {"nginx": ("nginx", "large"), "apache": ("apache", "large"), "paced": ("nginx", "paced")}
-HEADINGS = ["behind", "server", "killed", "kills", "downloads lost", "small requests failed", "bytes",
+HEADINGS = ["proxy", "backend", "killed", "kills", "downloads lost", "small requests failed", "data",
             "median stall", "longest stall"]
 rows, checks = [], []
 
@@ -67,7 +67,7 @@ class Row:
 
     def await_askers(self):
         before = [(asker, asker.answers) for asker in self.askers]
-        wait_for("small requests", lambda: all(asker.answers > count for asker, count in before))
+        wait_for("the small requests to succeed", lambda: all(asker.answers > count for asker, count in before))
 
     def finish(self):
         for download in self.downloads[-1:]:
@@ -130,7 +130,7 @@ class Row:
         if self.killed != "server":
             self.front.start()
         if self.killed == "machine":
-            wait_for("both servers to be up", self.front.finds_all_up)
+            wait_for("both backends to be up", self.front.finds_all_up)
 
     def report(self, replays):
         lost = [(it.got, it.error) for it in self.downloads if it.got != it.size]
@@ -140,10 +140,10 @@ class Row:
         stalls = [f"{of(self.stalls_s):.2f} s" if self.stalls_s else "-" for of in (statistics.median, max)]
         names = [self.front.name, self.load, self.killed]
         rows.append([*names, self.kills, f"{len(lost)} of {len(self.downloads)}", f"{failed} of {asked:,}",
-                     "WRONG" if is_wrong else "right", *stalls])
+                     "CORRUPT" if is_wrong else "intact", *stalls])
         too_few = self.killed != "node" and replays < self.kills
         if self.kills < ROUNDS or self.is_ours and (lost or failed or is_wrong or too_few):
-            checks.append((f"{', '.join(names)}: {self.kills} kills, {replays} replays, lost at {lost}", False))
+            checks.append((f"{', '.join(names)}: {self.kills} kills, {replays} replays, lost downloads (offset, error): {lost}", False))
 
 
 def kills(load, make_front=Pair):
@@ -160,7 +160,7 @@ def proxies():
 
 def machines():
     with serving("nginx", lambda: Pair("checked")) as (pair, servers):
-        wait_for("both servers to be up", pair.finds_all_up)
+        wait_for("both backends to be up", pair.finds_all_up)
         Row(pair, servers, "nginx", "machine").run()
 
 
@@ -182,9 +182,9 @@ def differs():
         first.kill()
         download.reach(download.size)
         is_reset = isinstance(download.error, ConnectionResetError)
-        checks.append(("differs: one other bit is found out, and the client is reset",
+        checks.append(("differs: a one-bit difference is detected and the client connection is reset",
                        is_reset and pair.count("large", "diverged") == 1))
-        checks.append((f"differs: it has {download.got:,} right bytes, of {written:,} from the first server",
+        checks.append((f"differs: received {download.got:,} correct bytes of the {written:,} that the first backend wrote",
                        not download.is_wrong and download.got <= written < download.size))
 
 
@@ -204,7 +204,7 @@ def sftp():
         # A session is a process group of its own.
         os.killpg(os.getpgid(int(re.search(r"pid=(\d+)", first.sockets("established", "p"))[1])), signal.SIGKILL)
         status, got = client.wait(90), copy.read_bytes()
-        checks.append((f"sftp: is not replayed, and ends with exit code {status} after {len(got):,} right bytes",
+        checks.append((f"sftp: not replayed; exited with code {status} after {len(got):,} correct bytes",
                        status != 0 and got == file.read(len(got)) and pair.count("ssh", "replayed") == 0))
 
 

@@ -33,7 +33,7 @@ def wait_for(what, condition, seconds=120):
     deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > deadline:
-            raise SystemExit(f"gave up after {seconds} s waiting for {what}")
+            raise SystemExit(f"timed out after {seconds} s waiting for {what}")
         time.sleep(0.005)
 
 
@@ -50,7 +50,7 @@ class Daemon:
 
     def start(self):
         name = WORK / f"{self.program}-{self.host}"
-        wait_for(f"the port of {name.name}", lambda: not self.sockets("listening"), 20)
+        wait_for(f"the port of {name.name} to be free", lambda: not self.sockets("listening"), 20)
         name.with_suffix(".pid").unlink(missing_ok=True)
         command = ["ip", "netns", "exec", f"hf-{self.host}", *COMMANDS[self.program], f"{name}.conf"]
         with open(f"{name}.err", "a") as log:
