@@ -1,7 +1,7 @@
 rule_files: [alerts.yml]
 evaluation_interval: 5s
 tests:
-  - name: what the living nodes say
+  - name: alerts from the metrics of running nodes
     interval: 5s
     input_series:
       - {series: 'holdfast_serving{job="shop",instance="left"}', values: '1x24 0x48'}
@@ -19,7 +19,7 @@ tests:
       - {series: 'holdfast_backend_up{job="shop",instance="left",pool="db",backend="pg1"}', values: '0x72'}
       - {series: 'holdfast_backend_up{job="shop",instance="left",pool="db",backend="pg2"}', values: '1x72'}
       - {series: 'holdfast_backend_up{job="shop",instance="left",pool="api",backend="one"}', values: '0x72'}
-      # The backup reaches no server, which costs no client.
+      # The backup cannot reach any backend, which does not affect clients.
       - {series: 'holdfast_backend_up{job="shop",instance="right",pool="db",backend="pg2"}', values: '0x72'}
     alert_rule_test:
       - {alertname: HoldfastNobodyServes, eval_time: 3m, exp_alerts: []}
@@ -27,53 +27,53 @@ tests:
         eval_time: 190s
         exp_alerts:
           - exp_labels: {severity: critical, job: shop}
-            exp_annotations: {summary: No node of shop serves its clients.}
+            exp_annotations: {summary: Cluster shop has no primary and is not serving clients.}
       - {alertname: HoldfastNotInSync, eval_time: 90s, exp_alerts: []}
       - alertname: HoldfastNotInSync
         eval_time: 130s
         exp_alerts:
           - exp_labels: {severity: warning, job: shop}
             exp_annotations:
-              summary: No backup of shop is in sync. The next failure ends all connections.
+              summary: Cluster shop has no in-sync backup. Another failure would drop all connections.
       - alertname: HoldfastPathSilent
         eval_time: 1m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: left, peer: right, path: link}
-            exp_annotations: {summary: left does not hear right on the link.}
+            exp_annotations: {summary: Node left is not receiving heartbeats from right on the link path.}
       - alertname: HoldfastNoCarrier
         eval_time: 1m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: left, port: lan, device: eth1}
-            exp_annotations: {summary: 'left has no carrier on its lan, eth1.'}
+            exp_annotations: {summary: 'Node left has no carrier on its lan port (eth1).'}
       - alertname: HoldfastFramesMissed
         eval_time: 6m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: left, port: lan, device: eth1}
-            exp_annotations: {summary: left is too slow for what its lan receives.}
+            exp_annotations: {summary: Node left cannot keep up with traffic on its lan port and is dropping frames.}
       - alertname: HoldfastRefusals
         eval_time: 6m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, service: web, reason: rate}
-            exp_annotations: {summary: 'web refuses clients: limit rate.'}
+            exp_annotations: {summary: 'Service web is refusing connections (limit: rate).'}
       - alertname: HoldfastPoolDown
         eval_time: 90s
         exp_alerts:
           - exp_labels: {severity: critical, job: shop, instance: left, pool: api}
-            exp_annotations: {summary: left finds no server of api that serves.}
+            exp_annotations: {summary: Pool api has no healthy backend on primary left.}
       - alertname: HoldfastBackendDown
         eval_time: 90s
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: left, pool: db, backend: pg1}
-            exp_annotations: {summary: left finds db/pg1 down.}
+            exp_annotations: {summary: Node left reports backend db/pg1 as down.}
           - exp_labels: {severity: warning, job: shop, instance: left, pool: api, backend: one}
-            exp_annotations: {summary: left finds api/one down.}
+            exp_annotations: {summary: Node left reports backend api/one as down.}
           - exp_labels: {severity: warning, job: shop, instance: right, pool: db, backend: pg2}
-            exp_annotations: {summary: right finds db/pg2 down.}
+            exp_annotations: {summary: Node right reports backend db/pg2 as down.}
 
-  - name: dead nodes, of clusters of two and of three, whatever their jobs are called
+  - name: dead nodes in two-node and three-node clusters, with any job name
     interval: 1m
     input_series:
-      # The first one dies, and after ten minutes the others.
+      # Node a fails first, and the others follow at ten-minute intervals.
       - {series: 'up{job="shop",instance="a"}', values: '1x9 0x50'}
       - {series: 'up{job="shop",instance="b"}', values: '1x19 0x40'}
       - {series: 'holdfast_serving{job="shop",instance="a"}', values: '1x9 stale'}
@@ -86,10 +86,10 @@ tests:
       - {series: 'holdfast_serving{job="three",instance="a"}', values: '1x9 stale'}
       - {series: 'holdfast_serving{job="three",instance="b"}', values: '0x9 1x9 stale'}
       - {series: 'holdfast_serving{job="three",instance="c"}', values: '0x19 1x10 stale'}
-      # Prometheus has never seen these two alive.
+      # These two targets have never been up.
       - {series: 'up{job="new-holdfast",instance="a"}', values: '0x60'}
       - {series: 'up{job="new-holdfast",instance="b"}', values: '0x60'}
-      # No nodes.
+      # These targets are not Holdfast nodes.
       - {series: 'up{job="holdfast-disks",instance="a"}', values: '1x60'}
       - {series: 'up{job="printers",instance="a"}', values: '0x60'}
     alert_rule_test:
@@ -97,45 +97,45 @@ tests:
         eval_time: 19m
         exp_alerts:
           - exp_labels: {severity: critical, job: new-holdfast}
-            exp_annotations: {summary: No node of new-holdfast serves its clients.}
+            exp_annotations: {summary: Cluster new-holdfast has no primary and is not serving clients.}
       - alertname: HoldfastNobodyServes
         eval_time: 22m
         exp_alerts:
           - exp_labels: {severity: critical, job: new-holdfast}
-            exp_annotations: {summary: No node of new-holdfast serves its clients.}
+            exp_annotations: {summary: Cluster new-holdfast has no primary and is not serving clients.}
           - exp_labels: {severity: critical, job: shop}
-            exp_annotations: {summary: No node of shop serves its clients.}
+            exp_annotations: {summary: Cluster shop has no primary and is not serving clients.}
       - alertname: HoldfastNobodyServes
         eval_time: 33m
         exp_alerts:
           - exp_labels: {severity: critical, job: new-holdfast}
-            exp_annotations: {summary: No node of new-holdfast serves its clients.}
+            exp_annotations: {summary: Cluster new-holdfast has no primary and is not serving clients.}
           - exp_labels: {severity: critical, job: shop}
-            exp_annotations: {summary: No node of shop serves its clients.}
+            exp_annotations: {summary: Cluster shop has no primary and is not serving clients.}
           - exp_labels: {severity: critical, job: three}
-            exp_annotations: {summary: No node of three serves its clients.}
+            exp_annotations: {summary: Cluster three has no primary and is not serving clients.}
       - alertname: HoldfastNotInSync
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: warning, job: new-holdfast}
             exp_annotations:
-              summary: No backup of new-holdfast is in sync. The next failure ends all connections.
+              summary: Cluster new-holdfast has no in-sync backup. Another failure would drop all connections.
           - exp_labels: {severity: warning, job: shop}
             exp_annotations:
-              summary: No backup of shop is in sync. The next failure ends all connections.
+              summary: Cluster shop has no in-sync backup. Another failure would drop all connections.
       - alertname: HoldfastNodeDown
         eval_time: 15m
         exp_alerts:
           - exp_labels: {severity: warning, job: new-holdfast, instance: a}
-            exp_annotations: {summary: a does not answer.}
+            exp_annotations: {summary: Node a is not responding to scrapes.}
           - exp_labels: {severity: warning, job: new-holdfast, instance: b}
-            exp_annotations: {summary: b does not answer.}
+            exp_annotations: {summary: Node b is not responding to scrapes.}
           - exp_labels: {severity: warning, job: shop, instance: a}
-            exp_annotations: {summary: a does not answer.}
+            exp_annotations: {summary: Node a is not responding to scrapes.}
           - exp_labels: {severity: warning, job: three, instance: a}
-            exp_annotations: {summary: a does not answer.}
+            exp_annotations: {summary: Node a is not responding to scrapes.}
 
-  - name: a takeover between two scrapes a minute apart is no outage
+  - name: a takeover between two scrapes one minute apart is not an outage
     interval: 5s
     input_series:
       - {series: 'holdfast_serving{job="shop",instance="a"}', values: '1 _x11 stale'}
@@ -144,9 +144,9 @@ tests:
       - {alertname: HoldfastNobodyServes, eval_time: 70s, exp_alerts: []}
       - {alertname: HoldfastNobodyServes, eval_time: 110s, exp_alerts: []}
 
-  # Ten events a second. b joins after 5 minutes and serves after 10, a restarts after 15, and b dies after 20. Totals grow on
-  # the node that serves.
-  - name: sums over the nodes count once what happens, whoever serves
+  # Ten events per second. Node b joins at 5 minutes and becomes primary at 10, a restarts at 15, and b fails at 20. Counters
+  # increase only on the primary.
+  - name: sums across nodes count each event once, whichever node is primary
     interval: 15s
     input_series:
       - series: 'holdfast_service_refused_total{job="shop",instance="a",service="web",reason="rate"}'
@@ -157,7 +157,7 @@ tests:
       - expr: sum by (job, service, reason) (rate(holdfast_service_refused_total[1m]))
         eval_time: 4m
         exp_samples: [{labels: '{job="shop",service="web",reason="rate"}', value: 10}]
-      # What a node counts between its last answer and its end is lost, and windows end between answers.
+      # The rate is approximate: events after a node's last scrape are lost, and windows end between scrapes.
       - expr: max_over_time((sum(rate(holdfast_service_refused_total[1m])))[25m:5s]) < bool 13
         eval_time: 28m
         exp_samples: [{labels: '{}', value: 1}]
@@ -165,7 +165,7 @@ tests:
         eval_time: 28m
         exp_samples: [{labels: '{}', value: 1}]
 
-  - name: the dashboard has the serving node's numbers, also after a crash
+  - name: the dashboard shows the primary's values, even after a crash
     interval: 15s
     input_series:
       - {series: 'holdfast_serving{job="shop",instance="a"}', values: '1x8 stale'}
@@ -222,13 +222,13 @@ tests:
         eval_time: 4m
         exp_alerts:
           - exp_labels: {severity: critical, job: shop, group: "1"}
-            exp_annotations: {summary: No node of shop serves group 1.}
+            exp_annotations: {summary: Group 1 of cluster shop has no primary.}
       - {alertname: HoldfastGroupNotInSync, eval_time: 2m, exp_alerts: []}
       - alertname: HoldfastGroupNotInSync
         eval_time: 4m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, group: "1"}
-            exp_annotations: {summary: Group 1 of shop has no backup in sync.}
+            exp_annotations: {summary: Group 1 of cluster shop has no in-sync backup.}
     promql_expr_test:
       - expr: sum by (job, service) (max by (job, group, service) (holdfast_group_service_connections)) or max by (job, service) (holdfast_service_connections)
         eval_time: 2m
@@ -243,4 +243,4 @@ tests:
         eval_time: 2m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, pool: files}
-            exp_annotations: {summary: "A replay failed: the servers of files give different answers."}
+            exp_annotations: {summary: "Backend failover failed: the backends of pool files returned different responses."}

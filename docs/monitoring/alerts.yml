@@ -1,10 +1,10 @@
-# Alert rules for Prometheus. `promtool test rules alerts.test.yml` tries them out.
+# Prometheus alerting rules. Test them with `promtool test rules alerts.test.yml`.
 #
-# Each `for` is a minute at least, so that with a scrape interval of a minute no such alert rests on a single answer. If you
-# scrape more often, make it shorter: two intervals are enough.
+# Every `for` duration is at least one minute, so that a single sample cannot fire the alert at a one-minute scrape interval.
+# If you scrape more often, you can reduce it to two scrape intervals.
 #
-# A dead node has no series. So what it had within the last day counts, too, and tells its job apart from others. A job that
-# you take away needs a silence for that day.
+# A dead node exports no series, so the rules also use series from the last 24 hours to identify Holdfast jobs. When you
+# remove a job, silence its alerts for 24 hours.
 groups:
   - name: holdfast
     rules:
@@ -18,7 +18,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: No node of {{ $labels.job }} serves its clients.
+          summary: Cluster {{ $labels.job }} has no primary and is not serving clients.
       - alert: HoldfastNotInSync
         expr: |
           (
@@ -29,20 +29,20 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: No backup of {{ $labels.job }} is in sync. The next failure ends all connections.
+          summary: Cluster {{ $labels.job }} has no in-sync backup. Another failure would drop all connections.
       - alert: HoldfastGroupUnserved
-        # With several groups it is normal that several nodes serve. Each group needs one.
+        # With multiple groups, several nodes can be active at once. Each group needs a primary.
         expr: max by (job, group) (holdfast_group_serving) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: No node of {{ $labels.job }} serves group {{ $labels.group }}.
+          summary: Group {{ $labels.group }} of cluster {{ $labels.job }} has no primary.
       - alert: HoldfastGroupNotInSync
         expr: max by (job, group) (holdfast_group_in_sync) == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: Group {{ $labels.group }} of {{ $labels.job }} has no backup in sync.
+          summary: Group {{ $labels.group }} of cluster {{ $labels.job }} has no in-sync backup.
       - alert: HoldfastNodeDown
         expr: |
           up{job=~".*holdfast.*"} == 0
@@ -50,64 +50,64 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer."
+          summary: "Node {{ $labels.instance }} is not responding to scrapes."
       - alert: HoldfastPathSilent
         expr: holdfast_path_heard == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not hear {{ $labels.peer }} on the {{ $labels.path }}."
+          summary: "Node {{ $labels.instance }} is not receiving heartbeats from {{ $labels.peer }} on the {{ $labels.path }} path."
       - alert: HoldfastNoCarrier
         expr: holdfast_port_up == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has no carrier on its {{ $labels.port }}, {{ $labels.device }}."
+          summary: "Node {{ $labels.instance }} has no carrier on its {{ $labels.port }} port ({{ $labels.device }})."
       - alert: HoldfastFramesMissed
         expr: rate(holdfast_port_missed_total[5m]) + rate(holdfast_port_no_buffer_total[5m]) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is too slow for what its {{ $labels.port }} receives."
+          summary: "Node {{ $labels.instance }} cannot keep up with traffic on its {{ $labels.port }} port and is dropping frames."
       - alert: HoldfastNothingCanChange
         expr: holdfast_register_answers == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} cannot take over: etcd or the other voters do not answer."
+          summary: "Node {{ $labels.instance }} cannot take over: etcd or the other Raft voters are unreachable."
       - alert: HoldfastStalls
         expr: increase(holdfast_own_stalls_total[10m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: The poll loop of {{ $labels.instance }} loses its core.
+          summary: The poll loop on node {{ $labels.instance }} stalled for longer than the detection timeout.
       - alert: HoldfastAddressConflict
         expr: holdfast_address_conflicts > 0
         labels: {severity: critical}
         annotations:
-          summary: Another host answers for a service address of {{ $labels.instance }}.
+          summary: Another host is using a service address of node {{ $labels.instance }}.
       - alert: HoldfastRefusals
         expr: sum by (job, service, reason) (rate(holdfast_service_refused_total[5m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.service }} refuses clients: limit {{ $labels.reason }}."
+          summary: "Service {{ $labels.service }} is refusing connections (limit: {{ $labels.reason }})."
       - alert: HoldfastPoolDown
-        # What a backup finds costs no client: the alert below tells of it.
+        # Failed health checks on a backup do not affect clients. HoldfastBackendDown reports them.
         expr: |
           max by (job, instance, pool) (holdfast_backend_up) == 0
           and on (job, instance) holdfast_serving == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} finds no server of {{ $labels.pool }} that serves."
+          summary: "Pool {{ $labels.pool }} has no healthy backend on primary {{ $labels.instance }}."
       - alert: HoldfastBackendDown
         expr: holdfast_backend_up == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} finds {{ $labels.pool }}/{{ $labels.backend }} down."
+          summary: "Node {{ $labels.instance }} reports backend {{ $labels.pool }}/{{ $labels.backend }} as down."
       - alert: HoldfastAnswersDiffer
         expr: sum by (job, pool) (increase(holdfast_pool_diverged_total[10m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "A replay failed: the servers of {{ $labels.pool }} give different answers."
+          summary: "Backend failover failed: the backends of pool {{ $labels.pool }} returned different responses."
