@@ -5,7 +5,7 @@
 
 static ssize_t forward_log(void *cookie, const char *text, size_t length)
 {
-	/* rte_vlog flushes after each message, in the thread that logs: the level is still known. */
+	/* rte_vlog flushes each message on the calling thread, so its level is still available here. */
 	int level = rte_log_cur_msg_loglevel();
 
 	((shim_log_sink)cookie)(level < 0 ? RTE_LOG_INFO : (uint32_t)level, text, length);

@@ -1,4 +1,4 @@
-/* What bindgen reads: DPDK's headers, and the shim over what they define inline. */
+/* Input for bindgen: the DPDK headers, and wrappers for their inline functions and macros. */
 #ifndef SHIM_H
 #define SHIM_H
 
@@ -12,10 +12,10 @@
 #include <rte_mempool.h>
 #include <rte_version.h>
 
-/* Receives one message of DPDK's log; not terminated by NUL. */
+/* Callback for one DPDK log message. The text is not NUL-terminated. */
 typedef void (*shim_log_sink)(uint32_t level, const char *text, size_t length);
 
-/* Sends DPDK's log to the sink, for the rest of the process. 0, or a negative errno. */
+/* Redirects the DPDK log to the sink for the lifetime of the process. Returns 0 or a negative errno. */
 int shim_log_to(shim_log_sink sink);
 
 int shim_errno(void);
@@ -28,15 +28,15 @@ struct rte_mbuf *shim_mbuf_alloc(struct rte_mempool *pool);
 int shim_mbuf_alloc_bulk(struct rte_mempool *pool, struct rte_mbuf **frames, unsigned int count);
 void shim_mbuf_free(struct rte_mbuf *frame);
 int shim_mbuf_linearize(struct rte_mbuf *frame);
-/* Copies a chain, and what its device says of it, into an empty mbuf. False if that has no room. */
+/* Copies a chain and its offload metadata into an empty mbuf. Returns false if the data does not fit. */
 bool shim_mbuf_join(const struct rte_mbuf *chain, struct rte_mbuf *whole);
-/* Makes a frame of one segment a chain of pieces of its own buffer. False, and nothing changed, if the pool is empty. */
+/* Splits a single-segment mbuf into a chain that shares its buffer. Returns false, with no change, if the pool is empty. */
 bool shim_mbuf_split(struct rte_mbuf *frame, uint16_t piece, struct rte_mempool *pool);
 
-/* Whether the calling thread has an lcore id, and so a mempool cache. */
+/* Returns true if the calling thread has an lcore ID, and therefore a mempool cache. */
 bool shim_thread_is_registered(void);
 
-/* RTE_BIT64 and shifted-constant macros, which bindgen does not see. */
+/* Values of macros defined with RTE_BIT64 or shifts, which bindgen cannot evaluate. */
 extern const uint64_t shim_rx_offload_ipv4_cksum;
 extern const uint64_t shim_rx_offload_udp_cksum;
 extern const uint64_t shim_rx_offload_tcp_cksum;
