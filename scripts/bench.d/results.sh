@@ -29,7 +29,7 @@ note_run() {
     fi
     jq -c --arg name "$NAME" --argjson run "$1" --arg description "$DESCRIPTION" \
         '{name: (.name // $name), run: $run, description: $description} + . | select(.value != null)' \
-        "$WORK/found" >"$WORK/noted" || error="${error:-the answer was no JSON}"
+        "$WORK/found" >"$WORK/noted" || error="${error:-the result is not valid JSON}"
     if jq -es 'any(.value <= 0)' "$WORK/noted" >/dev/null; then
         jq -c 'select(.value > 0)' "$WORK/noted" >"$WORK/positive" && mv "$WORK/positive" "$WORK/noted"
         error=${error:-the result was zero or negative}
