@@ -6,7 +6,8 @@ use std::{
 };
 
 use admin::{
-    AdminClient, BackendHealth, BackendOrder, BackendStatus, Elsewhere, GroupStatus, PoolStatus,
+    AdminClient, BackendCommand, BackendHealth, BackendStatus, GroupStatus, PoolStatus,
+    UnreachedGroup,
 };
 use anyhow::{Context, bail, ensure};
 
@@ -21,13 +22,13 @@ use crate::{
 /// # Errors
 /// No node answers or it refuses, the arguments don't fit together, or standard output can't be written.
 pub fn backends(args: &BackendsArgs) -> anyhow::Result<ExitCode> {
-    let order = order(args)?;
+    let command = backend_command(args)?;
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
-    if let Some(order) = order {
-        let followed = client.order_backend(&order).map_err(|error| status::failure(&error))?;
-        let text = if args.json { serde_json::to_string(&followed)? } else { describe(&followed) };
+    if let Some(command) = command {
+        let result = client.backend_command(&command).map_err(|error| status::failure(&error))?;
+        let text = if args.json { serde_json::to_string(&result)? } else { describe(&result) };
         writeln!(io::stdout(), "{text}")?;
-        let is_complete = followed.elsewhere.is_empty();
+        let is_complete = result.elsewhere.is_empty();
         return Ok(if is_complete { ExitCode::SUCCESS } else { exit::PROBLEM.into() });
     }
     let admin::Status { pools, groups, .. } =
@@ -35,14 +36,14 @@ pub fn backends(args: &BackendsArgs) -> anyhow::Result<ExitCode> {
     let text = if args.json {
         serde_json::to_string(&pools)? + "\n"
     } else {
-        render(&pools) + &other_weights(&pools, &groups)
+        render(&pools) + &weight_mismatches(&pools, &groups)
     };
     io::stdout().write_all(text.as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// What the arguments want of a server, if anything.
-fn order(args: &BackendsArgs) -> anyhow::Result<Option<BackendOrder>> {
+fn backend_command(args: &BackendsArgs) -> anyhow::Result<Option<BackendCommand>> {
     use BackendsAction::{Disable, Drain, Enable, List, Undrain, Weight};
     let weight = match (args.action, args.weight) {
         (List, _) => {
@@ -59,7 +60,7 @@ fn order(args: &BackendsArgs) -> anyhow::Result<Option<BackendOrder>> {
     let (pool, backend) =
         name.context("which server? Name it as POOL/BACKEND, such as postgres/pg1")?;
     let reset = args.action == Disable;
-    Ok(Some(BackendOrder {
+    Ok(Some(BackendCommand {
         pool: pool.to_owned(),
         backend: backend.to_owned(),
         weight,
@@ -68,14 +69,14 @@ fn order(args: &BackendsArgs) -> anyhow::Result<Option<BackendOrder>> {
     }))
 }
 
-fn describe(order: &BackendOrder) -> String {
-    let BackendOrder { pool, backend, weight, reset, elsewhere } = order;
+fn describe(command: &BackendCommand) -> String {
+    let BackendCommand { pool, backend, weight, reset, elsewhere } = command;
     let clients = match weight.unwrap_or_default() {
         0 => "gets no new clients".to_owned(),
         weight => format!("gets new clients by weight {weight}"),
     };
     let connections = if *reset { "; its connections were reset" } else { "" };
-    let missed = |Elsewhere { group, primary }: &Elsewhere| {
+    let missed = |UnreachedGroup { group, primary }: &UnreachedGroup| {
         let node = primary.as_deref().unwrap_or("its primary");
         format!(
             "\nNOT in group {group}, whose primary was not reached: run the same command on {node}"
@@ -86,15 +87,15 @@ fn describe(order: &BackendOrder) -> String {
 }
 
 /// A line for each server whose weight in a group is not the one in the table.
-fn other_weights(pools: &[PoolStatus], groups: &[GroupStatus]) -> String {
+fn weight_mismatches(pools: &[PoolStatus], groups: &[GroupStatus]) -> String {
     let mut text = String::new();
     for group in groups.iter().filter(|group| group.member.pair_in_sync || group.serving) {
         for (pool, own) in pools.iter().zip(&group.pools) {
-            for (shown, server) in pool.backends.iter().zip(&own.backends) {
-                if shown.weight != server.weight {
+            for (shown, backend) in pool.backends.iter().zip(&own.backends) {
+                if shown.weight != backend.weight {
                     text += &format!(
                         "{}/{} has weight {} in group {}: repeat the last command\n",
-                        own.name, server.name, server.weight, group.group
+                        own.name, backend.name, backend.weight, group.group
                     );
                 }
             }
@@ -176,16 +177,16 @@ fn since(backend: &BackendStatus) -> String {
 /// What clients of a pool were refused for, a line for each reason, and what to do about it.
 fn refused(pool: &PoolStatus) -> String {
     let line = |(name, count): (&String, &u64)| {
-        let what = what_became(name).filter(|_| *count > 0)?;
-        Some(format!("clients of {}: {} {what}\n", pool.name, text::count(*count)))
+        let description = describe_counter(name).filter(|_| *count > 0)?;
+        Some(format!("clients of {}: {} {description}\n", pool.name, text::count(*count)))
     };
     pool.counters.iter().filter_map(line).collect()
 }
 
 /// Describes a pool's counter of clients that were not served. A node of another release may have more of
 /// them, whose names have to do.
-fn what_became(counter: &str) -> Option<String> {
-    let what = match counter {
+fn describe_counter(counter: &str) -> Option<String> {
+    let description = match counter {
         "opened" | "retried" | "queued" | "covered" | "replayed" | "uncovered" => return None,
         "diverged" => {
             "ended: the next backend's response differed, see the causes above. Give all backends the same content and file times"
@@ -209,7 +210,7 @@ fn what_became(counter: &str) -> Option<String> {
         }
         other => return Some(other.replace('_', " ")),
     };
-    Some(what.into())
+    Some(description.into())
 }
 
 #[cfg(test)]
@@ -226,14 +227,14 @@ mod tests {
     }
 
     #[test]
-    fn arguments_make_an_order_or_say_what_they_lack() {
-        let order_of = |line: &str| order(&parse(line));
-        assert_eq!(order_of("").unwrap(), None);
-        let drained = order_of("drain db/pg1").unwrap().unwrap();
+    fn arguments_build_a_command_or_report_an_error() {
+        let command_for = |line: &str| backend_command(&parse(line));
+        assert_eq!(command_for("").unwrap(), None);
+        let drained = command_for("drain db/pg1").unwrap().unwrap();
         assert_eq!((&*drained.pool, &*drained.backend, drained.weight), ("db", "pg1", Some(0)));
-        assert!(!drained.reset && order_of("disable db/pg1").unwrap().unwrap().reset);
-        assert_eq!(order_of("enable db/pg1").unwrap().unwrap().weight, None);
-        assert_eq!(order_of("weight db/pg1 7").unwrap().unwrap().weight, Some(7));
+        assert!(!drained.reset && command_for("disable db/pg1").unwrap().unwrap().reset);
+        assert_eq!(command_for("enable db/pg1").unwrap().unwrap().weight, None);
+        assert_eq!(command_for("weight db/pg1 7").unwrap().unwrap().weight, Some(7));
         for (line, part) in [
             ("drain", "POOL/BACKEND"),
             ("drain pg1", "postgres/pg1"),
@@ -241,13 +242,13 @@ mod tests {
             ("drain db/pg1 7", "weight POOL/BACKEND"),
             ("list db/pg1", "leave"),
         ] {
-            let message = order_of(line).unwrap_err().to_string();
+            let message = command_for(line).unwrap_err().to_string();
             assert!(message.contains(part), "{line}: {message}");
         }
     }
 
     #[test]
-    fn servers_and_refused_clients_are_listed() {
+    fn lists_backends_and_refused_clients() {
         let mut pool = PoolStatus { name: "db".into(), ..PoolStatus::default() };
         pool.backends.push(BackendStatus {
             name: "pg1".into(),
@@ -284,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn replay_has_a_line_and_only_divergence_a_hint() {
+    fn replay_totals_are_shown_with_hint_for_divergence() {
         let counts = ReplayCounts { covered: 4000, replayed: 3, uncovered: 2, diverged: 1 };
         let counters = counts.iter().map(|(name, count)| (name.to_owned(), count)).collect();
         let replay_causes = [("ETag".to_owned(), 1), ("POST".to_owned(), 2)].into();
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn each_reason_for_which_a_pool_refuses_clients_is_shown() {
+    fn every_refusal_reason_is_shown() {
         let counts =
             PoolCounts { queue_timeouts: 1, no_route: 2, proxy_refused: 3, ..Default::default() };
         let counters = counts.iter().map(|(name, count)| (name.to_owned(), count)).collect();

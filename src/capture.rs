@@ -33,15 +33,15 @@ use crate::{
 /// # Errors
 /// The filter makes no sense, no node answers, another capture runs, or the file can't be written.
 pub fn capture(args: &CaptureArgs) -> anyhow::Result<ExitCode> {
-    let filter = conns::checked(&args.filter)?;
+    let filter = conns::validate_filter(&args.filter)?;
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
     if args.write == Path::new("-") && io::stdout().is_terminal() {
         let message = "standard output is a terminal: send it to a program, or name a file with -w";
         return Err(Failure::usage(message).into());
     }
-    let ends = Arc::new(AtomicBool::new(false));
+    let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
-        flag::register(signal, Arc::clone(&ends)).context("cannot catch Ctrl-C")?;
+        flag::register(signal, Arc::clone(&stop)).context("cannot catch Ctrl-C")?;
     }
     let request = CaptureRequest {
         filter,
@@ -50,18 +50,18 @@ pub fn capture(args: &CaptureArgs) -> anyhow::Result<ExitCode> {
         max_packets: args.max_packets,
         snaplen: args.snaplen,
     };
-    let mut file = Blocks {
+    let mut file = BlockWriter {
         path: &args.write,
         out: None,
-        rest: Vec::new(),
+        partial: Vec::new(),
         bytes: 0,
         contents: Contents::default(),
     };
     let mut written = Ok(());
-    let began = Instant::now();
-    let outcome = client.capture(&request, |piece| {
-        written = file.write(piece);
-        written.is_ok() && !ends.load(Ordering::Relaxed)
+    let started = Instant::now();
+    let outcome = client.capture(&request, |chunk| {
+        written = file.write(chunk);
+        written.is_ok() && !stop.load(Ordering::Relaxed)
     });
     if file.out.is_none() {
         outcome.as_ref().map_err(failure)?;
@@ -71,7 +71,7 @@ pub fn capture(args: &CaptureArgs) -> anyhow::Result<ExitCode> {
         "{} packets, {} in {:.1} s; {} more found no room",
         text::count(packets),
         text::bytes(file.bytes),
-        began.elapsed().as_secs_f64(),
+        started.elapsed().as_secs_f64(),
         text::count(lost)
     );
     // A reader that has seen enough is no problem.
@@ -90,19 +90,19 @@ fn failure(error: &AdminError) -> Failure {
 }
 
 /// A file that only ever holds whole blocks.
-struct Blocks<'a> {
+struct BlockWriter<'a> {
     path: &'a Path,
     /// Made when the node has accepted the capture.
     out: Option<Box<dyn Write>>,
     /// The beginning of a block.
-    rest: Vec<u8>,
+    partial: Vec<u8>,
     bytes: u64,
     contents: Contents,
 }
 
-impl Blocks<'_> {
-    fn write(&mut self, piece: &[u8]) -> io::Result<()> {
-        if piece.is_empty() {
+impl BlockWriter<'_> {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        if chunk.is_empty() {
             return Ok(());
         }
         let out = match &mut self.out {
@@ -110,12 +110,12 @@ impl Blocks<'_> {
             None if self.path == Path::new("-") => self.out.insert(Box::new(io::stdout())),
             None => self.out.insert(Box::new(File::create(self.path)?)),
         };
-        self.rest.extend_from_slice(piece);
-        let whole = self.contents.add(&self.rest);
-        out.write_all(&self.rest[..whole])?;
+        self.partial.extend_from_slice(chunk);
+        let complete_len = self.contents.add(&self.partial);
+        out.write_all(&self.partial[..complete_len])?;
         out.flush()?;
-        self.bytes += whole as u64;
-        self.rest.drain(..whole);
+        self.bytes += complete_len as u64;
+        self.partial.drain(..complete_len);
         Ok(())
     }
 }
@@ -126,27 +126,27 @@ mod tests {
     use crate::pcapng;
 
     #[test]
-    fn file_is_whole_at_any_moment() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("out.pcapng");
+    fn file_contains_only_complete_blocks() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("out.pcapng");
         let mut sent = Vec::new();
-        pcapng::begin(&mut sent, "eth1", "", 100);
+        pcapng::header(&mut sent, "eth1", "", 100);
         let head = sent.len();
         pcapng::statistics(&mut sent, std::time::Duration::ZERO, 5);
-        let mut file = Blocks {
+        let mut file = BlockWriter {
             path: &path,
             out: None,
-            rest: Vec::new(),
+            partial: Vec::new(),
             bytes: 0,
             contents: Contents::default(),
         };
         file.write(&[]).unwrap();
         assert!(!path.exists(), "the node has not answered yet");
-        for (place, byte) in sent.iter().enumerate() {
+        for (index, byte) in sent.iter().enumerate() {
             file.write(&[*byte]).unwrap();
             let len = std::fs::read(&path).unwrap().len();
-            assert!(place + 1 < head || len >= head);
-            assert!(len != place + 1 || Contents::default().add(&sent[..len]) == len);
+            assert!(index + 1 < head || len >= head);
+            assert!(len != index + 1 || Contents::default().add(&sent[..len]) == len);
         }
         assert_eq!(std::fs::read(&path).unwrap(), sent);
         assert_eq!((file.contents.lost, file.bytes), (5, sent.len() as u64));

@@ -167,11 +167,11 @@ pub struct RunArgs {
     #[arg(long)]
     pub init: bool,
     /// Treat this run of a node as dead; only if its machine is gone for good. `status` names the run
-    #[arg(long, value_name = "RUN", value_parser = run_number)]
+    #[arg(long, value_name = "RUN", value_parser = parse_incarnation)]
     pub assume_ended: Vec<Incarnation>,
 }
 
-fn run_number(text: &str) -> Result<Incarnation, String> {
+fn parse_incarnation(text: &str) -> Result<Incarnation, String> {
     let number = u64::from_str_radix(text, 16).ok().filter(|number| *number != 0);
     number.map(Incarnation).ok_or_else(|| "expected up to 16 hexadecimal digits".into())
 }

@@ -25,7 +25,7 @@ const ALL_ROWS: usize = 1_000_000;
 /// # Errors
 /// The filter makes no sense, no node answers, or standard output can't be written.
 pub fn conns(args: &ConnsArgs) -> anyhow::Result<ExitCode> {
-    let expression = checked(&args.filter)?;
+    let expression = validate_filter(&args.filter)?;
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
     let limit = args.limit.unwrap_or(if args.json { ALL_ROWS } else { TABLE_ROWS });
     let page = client.connections(&expression, limit).map_err(|error| status::failure(&error))?;
@@ -38,7 +38,7 @@ pub fn conns(args: &ConnsArgs) -> anyhow::Result<ExitCode> {
 ///
 /// # Errors
 /// It is wrong; the message shows where.
-pub fn checked(words: &[String]) -> Result<String, Failure> {
+pub fn validate_filter(words: &[String]) -> Result<String, Failure> {
     let expression = words.join(" ");
     match Filter::parse(&expression) {
         Ok(_) => Ok(expression),
@@ -56,7 +56,7 @@ fn render(page: &ConnPage) -> String {
     // Without relays their column is left out.
     let relayed = page.rows.iter().any(|row| row.backend.is_some());
     let forwarded = page.rows.iter().any(|row| row.forwarded);
-    let ending_here = page.rows.is_empty() || page.rows.iter().any(|row| !row.forwarded);
+    let terminated = page.rows.is_empty() || page.rows.iter().any(|row| !row.forwarded);
     let grouped = page.rows.iter().any(|row| row.group.is_some());
     let replays = page.rows.iter().any(|row| row.stats.replay.is_some());
     let columns = [
@@ -68,7 +68,7 @@ fn render(page: &ConnPage) -> String {
         "GROUP" => grouped,
         "REPLAY" => replays,
         "IN" | "OUT" => forwarded,
-        "RECV-Q" | "SEND-Q" | "RTT" | "CWND" | "RETRANS" => ending_here,
+        "RECV-Q" | "SEND-Q" | "RTT" | "CWND" | "RETRANS" => terminated,
         _ => true,
     };
     let mut table = Table::with_headings(&columns.into_iter().filter(shown).collect::<Vec<_>>());
@@ -99,8 +99,8 @@ fn render(page: &ConnPage) -> String {
     }
     let shown = page.rows.len() as u64;
     let more = page.matched.saturating_sub(shown);
-    let cut = if more > 0 { format!(", {more} more with --limit") } else { String::new() };
-    format!("{}{shown} of {} connections{cut}\n", table.render(0), page.total)
+    let suffix = if more > 0 { format!(", {more} more with --limit") } else { String::new() };
+    format!("{}{shown} of {} connections{suffix}\n", table.render(0), page.total)
 }
 
 /// The client's address, and behind it that of a proxy in front.
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn relayed_connection_is_one_row_with_its_server() {
+    fn relayed_connection_is_one_row_with_its_backend() {
         let lines = lines(vec![relayed(), row()]);
         assert_eq!(
             lines,
@@ -224,17 +224,17 @@ mod tests {
     #[test]
     fn forwarded_connection_has_bytes_instead_of_queues() {
         let forwarded = || ConnRow { forwarded: true, ..relayed() };
-        let alone = lines(vec![forwarded()]);
-        assert_eq!(alone[0], "STATE LOCAL REMOTE SERVICE BACKEND IN OUT IDLE");
+        let only_forwarded = lines(vec![forwarded()]);
+        assert_eq!(only_forwarded[0], "STATE LOCAL REMOTE SERVICE BACKEND IN OUT IDLE");
         let row = "established 10.77.0.100:5432 10.77.0.9:40000 db pg1\\u{1b}[2J 6 B 7 B -";
-        assert_eq!(alone[1], row);
+        assert_eq!(only_forwarded[1], row);
         let mixed = lines(vec![forwarded(), self::row()]);
         assert!(mixed[1].starts_with("established - - 10.77.0.100:5432"), "{mixed:?}");
         assert!(mixed[2].starts_with("established 1 2 10.77.0.100:5432"), "{mixed:?}");
     }
 
     #[test]
-    fn without_relays_there_is_no_column_for_them() {
+    fn backend_column_is_omitted_without_relays() {
         let lines = lines(vec![row()]);
         assert_eq!(lines[0], "STATE RECV-Q SEND-Q LOCAL REMOTE SERVICE RTT CWND RETRANS IDLE");
         let row = "established 1 2 10.77.0.100:5432 10.77.0.9:40000 db 120/10 us 14.0 KiB 5 -";
@@ -253,7 +253,7 @@ mod tests {
 
     /// Programs read these since before there were relays.
     #[test]
-    fn json_of_a_connection_keeps_its_fields() {
+    fn connection_json_fields_are_stable() {
         let json = serde_json::to_value(row()).unwrap();
         let expected = serde_json::json!({
             "shard": 0, "state": "established", "local": "10.77.0.100:5432",

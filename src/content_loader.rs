@@ -54,7 +54,7 @@ pub enum LoadError {
 
 /// Something in a folder that is not served, and why. Names are quoted: they may hold anything.
 #[derive(Debug, thiserror::Error)]
-pub enum LeftOut {
+pub enum Skipped {
     /// URLs can't name it.
     #[error(
         "{path:?} is not served, since its name is not UTF-8 or has control characters; rename it"
@@ -71,7 +71,7 @@ pub enum LeftOut {
     },
     /// An editor's lock file is one.
     #[error("{path:?} is not served, since it is a symbolic link that leads nowhere")]
-    Nowhere {
+    Dangling {
         /// The link.
         path: PathBuf,
     },
@@ -106,42 +106,44 @@ struct Found<'a> {
 }
 
 /// Reads and hashes every file below the folders, on all cores. Symbolic links are followed as long
-/// as they stay within their folder. Gives `on_left_out` what is left out.
+/// as they stay within their folder. Gives `on_skipped` what is left out.
 ///
 /// # Errors
 /// The first file or folder that can't be read, with the reason.
 pub fn load(
     roots: &[ContentRoot],
-    mut on_left_out: impl FnMut(LeftOut),
+    mut on_skipped: impl FnMut(Skipped),
 ) -> Result<Content, LoadError> {
     let mut found = Vec::new();
-    let mut left_out = Vec::new();
+    let mut skipped = Vec::new();
     for root in roots {
-        let real = fs::canonicalize(&root.folder).map_err(|error| refused(&root.folder, error))?;
+        let real =
+            fs::canonicalize(&root.folder).map_err(|error| read_error(&root.folder, error))?;
         let mut walk = Walk {
             root,
             real: &real,
-            around: HashSet::new(),
+            ancestors: HashSet::new(),
             found: &mut found,
-            left_out: &mut left_out,
+            skipped: &mut skipped,
         };
-        walk.folder(&root.folder, "/")?;
+        walk.directory(&root.folder, "/")?;
     }
-    left_out.into_iter().for_each(&mut on_left_out);
+    skipped.into_iter().for_each(&mut on_skipped);
     let mut files = read_all(&found)?;
     let mut by_root: HashMap<&str, Vec<&SourceFile>> = HashMap::new();
     files.iter().for_each(|file| by_root.entry(file.root()).or_default().push(file));
     let indexed = roots.iter().filter(|root| root.directory_index);
-    let of_root =
-        |root: &ContentRoot| lists(&root.name, &by_root.remove(&*root.name).unwrap_or_default());
-    let pages: Vec<SourceFile> = indexed.flat_map(of_root).collect();
+    let root_listings = |root: &ContentRoot| {
+        directory_listings(&root.name, &by_root.remove(&*root.name).unwrap_or_default())
+    };
+    let pages: Vec<SourceFile> = indexed.flat_map(root_listings).collect();
     files.extend(pages);
     Ok(Content::new(files)?)
 }
 
 /// The pages that folders of `root` answer with. The release before this one lists hidden files, too,
 /// and its pages keep their numbers.
-fn lists(root: &str, files: &[&SourceFile]) -> Vec<SourceFile> {
+fn directory_listings(root: &str, files: &[&SourceFile]) -> Vec<SourceFile> {
     let files = || files.iter().copied();
     let all = listings(root, files());
     if !files().any(SourceFile::is_hidden) {
@@ -164,61 +166,61 @@ struct Walk<'a, 'f> {
     /// The root's folder without symbolic links.
     real: &'f Path,
     /// Folders that the walk is in, without symbolic links.
-    around: HashSet<PathBuf>,
+    ancestors: HashSet<PathBuf>,
     found: &'f mut Vec<Found<'a>>,
-    left_out: &'f mut Vec<LeftOut>,
+    skipped: &'f mut Vec<Skipped>,
 }
 
 impl Walk<'_, '_> {
     /// Collects the files below `folder`, whose URL path is `url_path`.
-    fn folder(&mut self, folder: &Path, url_path: &str) -> Result<(), LoadError> {
-        let real = fs::canonicalize(folder).map_err(|error| refused(folder, error))?;
-        if !self.around.insert(real.clone()) {
-            self.left_out.push(LeftOut::Loop { path: folder.into() });
+    fn directory(&mut self, directory: &Path, url_path: &str) -> Result<(), LoadError> {
+        let real = fs::canonicalize(directory).map_err(|error| read_error(directory, error))?;
+        if !self.ancestors.insert(real.clone()) {
+            self.skipped.push(Skipped::Loop { path: directory.into() });
             return Ok(());
         }
-        for entry in fs::read_dir(folder).map_err(|error| refused(folder, error))? {
-            let entry = entry.map_err(|error| refused(folder, error))?;
+        for entry in fs::read_dir(directory).map_err(|error| read_error(directory, error))? {
+            let entry = entry.map_err(|error| read_error(directory, error))?;
             self.entry(&entry, url_path)?;
         }
-        self.around.remove(&real);
+        self.ancestors.remove(&real);
         Ok(())
     }
 
     fn entry(&mut self, entry: &fs::DirEntry, url_path: &str) -> Result<(), LoadError> {
         let path = entry.path();
-        let file_type = entry.file_type().map_err(|error| refused(&path, error))?;
+        let file_type = entry.file_type().map_err(|error| read_error(&path, error))?;
         if file_type.is_symlink() {
             let target = match fs::canonicalize(&path) {
                 Ok(target) => target,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    self.left_out.push(LeftOut::Nowhere { path });
+                    self.skipped.push(Skipped::Dangling { path });
                     return Ok(());
                 }
                 // A link that leads to itself is one, too.
                 Err(error) if error.raw_os_error() == Some(Errno::LOOP.raw_os_error()) => {
-                    self.left_out.push(LeftOut::Loop { path });
+                    self.skipped.push(Skipped::Loop { path });
                     return Ok(());
                 }
-                Err(error) => return Err(refused(&path, error)),
+                Err(error) => return Err(read_error(&path, error)),
             };
             if !target.starts_with(self.real) {
                 let root = self.root.folder.clone();
-                self.left_out.push(LeftOut::Outside { path, target, root });
+                self.skipped.push(Skipped::Outside { path, target, root });
                 return Ok(());
             }
         }
         let name = entry.file_name().into_string().ok();
         let Some(name) = name.filter(|name| !name.contains(char::is_control)) else {
-            self.left_out.push(LeftOut::Name { path });
+            self.skipped.push(Skipped::Name { path });
             return Ok(());
         };
-        let kind = fs::metadata(&path).map_err(|error| refused(&path, error))?;
+        let kind = fs::metadata(&path).map_err(|error| read_error(&path, error))?;
         if kind.is_dir() {
-            return self.folder(&path, &format!("{url_path}{name}/"));
+            return self.directory(&path, &format!("{url_path}{name}/"));
         }
         if !kind.is_file() {
-            self.left_out.push(LeftOut::Kind { path });
+            self.skipped.push(Skipped::Kind { path });
             return Ok(());
         }
         if self.found.len() == MAX_FILES {
@@ -251,17 +253,17 @@ fn read_all(found: &[Found<'_>]) -> Result<Vec<SourceFile>, LoadError> {
 }
 
 fn read(found: &Found<'_>) -> Result<SourceFile, LoadError> {
-    let refused = |error| refused(&found.path, error);
-    let mut file = File::open(&found.path).map_err(refused)?;
-    let before = file.metadata().map_err(refused)?;
+    let read_error = |error| read_error(&found.path, error);
+    let mut file = File::open(&found.path).map_err(read_error)?;
+    let before = file.metadata().map_err(read_error)?;
     // One byte more than the file has, so that the end is seen without growing the buffer.
     let size = usize::try_from(before.len()).unwrap_or(usize::MAX);
     let mut bytes = Vec::new();
-    bytes.try_reserve_exact(size.saturating_add(1)).map_err(|error| refused(error.into()))?;
-    file.read_to_end(&mut bytes).map_err(refused)?;
-    let after = file.metadata().map_err(refused)?;
-    let modified = before.modified().map_err(refused)?;
-    if bytes.len() != size || after.modified().map_err(refused)? != modified {
+    bytes.try_reserve_exact(size.saturating_add(1)).map_err(|error| read_error(error.into()))?;
+    file.read_to_end(&mut bytes).map_err(read_error)?;
+    let after = file.metadata().map_err(read_error)?;
+    let modified = before.modified().map_err(read_error)?;
+    if bytes.len() != size || after.modified().map_err(read_error)? != modified {
         return Err(LoadError::Changed { path: found.path.clone() });
     }
     let since_1970 = modified.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
@@ -271,7 +273,7 @@ fn read(found: &Found<'_>) -> Result<SourceFile, LoadError> {
     Ok(if hides { source.hidden() } else { source })
 }
 
-fn refused(path: &Path, source: io::Error) -> LoadError {
+fn read_error(path: &Path, source: io::Error) -> LoadError {
     LoadError::Read { path: path.into(), source }
 }
 
@@ -284,17 +286,17 @@ mod tests {
 
     use super::*;
 
-    fn root(folder: &Path) -> ContentRoot {
+    fn root(directory: &Path) -> ContentRoot {
         ContentRoot {
             name: "www".into(),
-            folder: folder.into(),
+            folder: directory.into(),
             directory_index: false,
             dotfiles: false,
         }
     }
 
     fn load(roots: &[ContentRoot]) -> Result<Content, LoadError> {
-        super::load(roots, |left_out| panic!("{left_out}"))
+        super::load(roots, |skipped| panic!("{skipped}"))
     }
 
     fn paths(content: &Content) -> Vec<String> {
@@ -302,36 +304,36 @@ mod tests {
     }
 
     #[test]
-    fn loads_every_file_below_the_folder() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir_all(folder.path().join("a/b")).unwrap();
-        fs::write(folder.path().join("a/b/c.bin"), [7; 100_000]).unwrap();
-        fs::write(folder.path().join("d.txt"), "text").unwrap();
-        symlink("a/b/c.bin", folder.path().join("link")).unwrap();
-        let content = load(&[root(folder.path())]).unwrap();
+    fn loads_every_file_below_the_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir_all(directory.path().join("a/b")).unwrap();
+        fs::write(directory.path().join("a/b/c.bin"), [7; 100_000]).unwrap();
+        fs::write(directory.path().join("d.txt"), "text").unwrap();
+        symlink("a/b/c.bin", directory.path().join("link")).unwrap();
+        let content = load(&[root(directory.path())]).unwrap();
         assert_eq!(paths(&content), ["/a/b/c.bin", "/d.txt", "/link"]);
         let file = content.lookup("www", b"/link").unwrap();
         assert_eq!(content.bytes(file), [7; 100_000]);
     }
 
     #[test]
-    fn folders_get_lists_only_if_they_answer() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::write(folder.path().join("d.txt"), "text").unwrap();
-        let with_lists = ContentRoot { directory_index: true, ..root(folder.path()) };
+    fn listings_are_generated_with_directory_index() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("d.txt"), "text").unwrap();
+        let with_lists = ContentRoot { directory_index: true, ..root(directory.path()) };
         assert_eq!(paths(&load(&[with_lists]).unwrap()), ["/", "/d.txt"]);
     }
 
     #[test]
-    fn dotfiles_have_a_url_only_if_asked_for() {
-        let folder = tempfile::tempdir().unwrap();
+    fn dotfiles_are_served_only_if_enabled() {
+        let directory = tempfile::tempdir().unwrap();
         for path in [".git/config", ".well-known/acme-challenge/x", "a/.htaccess", "a/b"] {
-            let path = folder.path().join(path);
+            let path = directory.path().join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, "text").unwrap();
         }
         let with =
-            |dotfiles| ContentRoot { directory_index: true, dotfiles, ..root(folder.path()) };
+            |dotfiles| ContentRoot { directory_index: true, dotfiles, ..root(directory.path()) };
         let (without, all) = (load(&[with(false)]).unwrap(), load(&[with(true)]).unwrap());
         let finds =
             |content: &Content, path: &str| content.lookup("www", path.as_bytes()).is_some();
@@ -346,39 +348,42 @@ mod tests {
     }
 
     #[test]
-    fn loaded_bytes_stay_when_the_file_shrinks() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("f");
+    fn loaded_content_survives_file_truncation() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("f");
         fs::write(&path, "before").unwrap();
-        let content = load(&[root(folder.path())]).unwrap();
+        let content = load(&[root(directory.path())]).unwrap();
         fs::write(&path, "").unwrap();
         assert_eq!(content.bytes(content.lookup("www", b"/f").unwrap()), b"before");
     }
 
     #[test]
-    fn what_cannot_be_served_is_left_out_and_told() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
+    fn unservable_entries_are_skipped_and_reported() {
+        let directory = tempfile::tempdir().unwrap();
+        let at = |name: &str| directory.path().join(name);
         fs::write(at("page"), "text").unwrap();
         symlink("/etc/hostname", at("out")).unwrap();
         symlink("user@host.4711:1", at(".#page")).unwrap();
         symlink(".", at("around")).unwrap();
         symlink("itself", at("itself")).unwrap();
         fs::write(at("Icon\r"), "").unwrap();
-        fs::write(folder.path().join(OsStr::from_bytes(b"caf\xe9")), "").unwrap();
+        fs::write(directory.path().join(OsStr::from_bytes(b"caf\xe9")), "").unwrap();
         let _socket = UnixListener::bind(at("socket")).unwrap();
-        let mut left_out = Vec::new();
-        let content = super::load(&[root(folder.path())], |left| left_out.push(left)).unwrap();
+        let mut skipped = Vec::new();
+        let content = super::load(&[root(directory.path())], |entry| skipped.push(entry)).unwrap();
         assert_eq!(paths(&content), ["/page"]);
-        let of = |kind: fn(&LeftOut) -> bool| left_out.iter().filter(|left| kind(left)).count();
-        assert_eq!(of(|left| matches!(left, LeftOut::Outside { .. })), 1);
-        assert_eq!(of(|left| matches!(left, LeftOut::Nowhere { .. })), 1);
-        assert_eq!(of(|left| matches!(left, LeftOut::Loop { .. })), 2);
-        assert_eq!(of(|left| matches!(left, LeftOut::Name { .. })), 2);
-        assert_eq!(of(|left| matches!(left, LeftOut::Kind { .. })), 1);
-        let words: Vec<String> = left_out.iter().map(ToString::to_string).collect();
-        assert!(words.iter().any(|words| words.contains(".#page\" is not served")), "{words:?}");
-        assert!(!words.concat().contains(char::is_control), "{words:?}");
+        let count = |kind: fn(&Skipped) -> bool| skipped.iter().filter(|entry| kind(entry)).count();
+        assert_eq!(count(|entry| matches!(entry, Skipped::Outside { .. })), 1);
+        assert_eq!(count(|entry| matches!(entry, Skipped::Dangling { .. })), 1);
+        assert_eq!(count(|entry| matches!(entry, Skipped::Loop { .. })), 2);
+        assert_eq!(count(|entry| matches!(entry, Skipped::Name { .. })), 2);
+        assert_eq!(count(|entry| matches!(entry, Skipped::Kind { .. })), 1);
+        let messages: Vec<String> = skipped.iter().map(ToString::to_string).collect();
+        assert!(
+            messages.iter().any(|messages| messages.contains(".#page\" is not served")),
+            "{messages:?}"
+        );
+        assert!(!messages.concat().contains(char::is_control), "{messages:?}");
     }
 
     #[test]

@@ -14,7 +14,7 @@ use crate::{cli::EventsArgs, node_socket, status, text};
 /// More than a node keeps.
 pub const ALL: usize = 1_000_000;
 /// Time between two questions of `--follow`.
-const PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Prints the events that the node keeps, and with `--follow` those that come.
 ///
@@ -22,10 +22,11 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// No node answers, or standard output can't be written.
 pub fn events(args: &EventsArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
-    let ask = |after| client.events(after, ALL);
+    let fetch = |after| client.events(after, ALL);
     let mut last = None;
     loop {
-        let records = news(last.as_ref(), ask).map_err(|error| status::failure(&error))?;
+        let records =
+            events_after(last.as_ref(), fetch).map_err(|error| status::failure(&error))?;
         let mut stdout = io::stdout().lock();
         for record in &records {
             let line = if args.json { serde_json::to_string(record)? } else { line(record) };
@@ -36,18 +37,18 @@ pub fn events(args: &EventsArgs) -> anyhow::Result<ExitCode> {
             return Ok(ExitCode::SUCCESS);
         }
         last = records.into_iter().last().or(last);
-        thread::sleep(PAUSE);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// The events after `last`. `ask` gives those with a number above its argument. Each run of a node
+/// The events after `last`. `fetch` gives those with a number above its argument. Each run of a node
 /// counts from 1, so `last` itself shows whether this is still the same run.
-pub fn news(
+pub fn events_after(
     last: Option<&EventRecord>,
-    ask: impl Fn(u64) -> Result<Vec<EventRecord>, AdminError>,
+    fetch: impl Fn(u64) -> Result<Vec<EventRecord>, AdminError>,
 ) -> Result<Vec<EventRecord>, AdminError> {
-    let Some(last) = last else { return ask(0) };
-    let mut records = ask(last.seq.saturating_sub(1))?;
+    let Some(last) = last else { return fetch(0) };
+    let mut records = fetch(last.seq.saturating_sub(1))?;
     match records.first() {
         Some(first) if first == last => {
             records.remove(0);
@@ -55,7 +56,7 @@ pub fn news(
         }
         // The node does not keep `last` any more: some events are lost.
         Some(first) if first.seq > last.seq => Ok(records),
-        _ => ask(0),
+        _ => fetch(0),
     }
 }
 
@@ -82,25 +83,29 @@ mod tests {
         EventRecord { group: None, seq, unix_ms, severity, name, text }
     }
 
-    fn ask(stored: &[EventRecord]) -> impl Fn(u64) -> Result<Vec<EventRecord>, AdminError> {
+    fn fetch(stored: &[EventRecord]) -> impl Fn(u64) -> Result<Vec<EventRecord>, AdminError> {
         move |after| Ok(stored.iter().filter(|record| record.seq > after).cloned().collect())
     }
 
     #[test]
-    fn an_event_is_a_line_that_does_nothing_to_a_terminal() {
+    fn event_line_escapes_control_characters() {
         let line = line(&record(1, 1_000));
         assert_eq!(line, "1970-01-01T00:00:01.000Z  took_over            it\\u{1b}[2Jdied");
     }
 
     #[test]
-    fn follows_one_run_and_then_the_next() {
+    fn follows_events_across_a_restart() {
         let run = [record(1, 10), record(2, 20), record(3, 30)];
-        assert_eq!(news(None, ask(&run)).unwrap(), run);
-        assert_eq!(news(Some(&run[1]), ask(&run)).unwrap(), run[2..]);
-        assert_eq!(news(Some(&run[2]), ask(&run)).unwrap(), []);
-        assert_eq!(news(Some(&run[0]), ask(&run[2..])).unwrap(), run[2..], "the second is lost");
+        assert_eq!(events_after(None, fetch(&run)).unwrap(), run);
+        assert_eq!(events_after(Some(&run[1]), fetch(&run)).unwrap(), run[2..]);
+        assert_eq!(events_after(Some(&run[2]), fetch(&run)).unwrap(), []);
+        assert_eq!(
+            events_after(Some(&run[0]), fetch(&run[2..])).unwrap(),
+            run[2..],
+            "the second is lost"
+        );
         let next = [record(1, 40), record(2, 50)];
-        assert_eq!(news(Some(&run[1]), ask(&next)).unwrap(), next);
-        assert_eq!(news(Some(&run[2]), ask(&next)).unwrap(), next);
+        assert_eq!(events_after(Some(&run[1]), fetch(&next)).unwrap(), next);
+        assert_eq!(events_after(Some(&run[2]), fetch(&next)).unwrap(), next);
     }
 }

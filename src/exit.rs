@@ -35,23 +35,23 @@ pub fn report(error: &anyhow::Error) -> ExitCode {
         // `holdfast conns | head` has seen enough: that is no problem of ours.
         return ExitCode::SUCCESS;
     }
-    eprintln!("holdfast: {}", in_words(error));
+    eprintln!("holdfast: {}", format_error(error));
     let code = error.downcast_ref::<Failure>().map_or(PROBLEM, |failure| failure.code);
     ExitCode::from(code)
 }
 
 /// An error and its causes. Many messages name their cause themselves: it appears only once.
-fn in_words(error: &anyhow::Error) -> String {
-    let mut words = String::new();
+fn format_error(error: &anyhow::Error) -> String {
+    let mut text = String::new();
     for cause in error.chain().map(ToString::to_string) {
-        if words.is_empty() {
-            words = cause;
-        } else if !words.contains(&cause) {
-            words.push_str(": ");
-            words.push_str(&cause);
+        if text.is_empty() {
+            text = cause;
+        } else if !text.contains(&cause) {
+            text.push_str(": ");
+            text.push_str(&cause);
         }
     }
-    words
+    text
 }
 
 fn is_closed_pipe(error: &anyhow::Error) -> bool {
@@ -66,12 +66,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cause_is_told_once() {
+    fn cause_is_printed_once() {
         let refused = || io::Error::other("disk on fire");
         let repeated: anyhow::Result<()> =
             Err(refused()).context("cannot read it: disk on fire; run");
-        assert_eq!(in_words(&repeated.unwrap_err()), "cannot read it: disk on fire; run");
-        let untold: anyhow::Result<()> = Err(refused()).context("cannot read it");
-        assert_eq!(in_words(&untold.unwrap_err()), "cannot read it: disk on fire");
+        assert_eq!(format_error(&repeated.unwrap_err()), "cannot read it: disk on fire; run");
+        let omitted: anyhow::Result<()> = Err(refused()).context("cannot read it");
+        assert_eq!(format_error(&omitted.unwrap_err()), "cannot read it: disk on fire");
     }
 }

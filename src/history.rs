@@ -51,15 +51,19 @@ impl History {
             let counters = status.workers.iter().filter_map(|worker| worker.counters.get(name));
             counters.sum::<u64>()
         };
-        let none = Distribution::default();
-        let found = latency.all.get("rx_to_tx_ns").unwrap_or(&none);
+        let empty = Distribution::default();
+        let distribution = latency.all.get("rx_to_tx_ns").unwrap_or(&empty);
         let totals = Totals {
             now_us: status.now_us,
             received: counter("lan_rx_bytes"),
             sent: counter("lan_tx_bytes"),
             packets_received: counter("lan_rx_frames"),
             packets_sent: counter("lan_tx_frames"),
-            latencies: found.buckets.iter().map(|bucket| (bucket.to, bucket.count)).collect(),
+            latencies: distribution
+                .buckets
+                .iter()
+                .map(|bucket| (bucket.to, bucket.count))
+                .collect(),
         };
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (last, samples) = &mut *all;
@@ -86,25 +90,25 @@ fn sample(before: &Totals, now: &Totals, connections: u64) -> Sample {
     };
     // Somebody may have reset the histograms since: then all of them is new.
     let is_reset = before.latencies.iter().any(|(end, count)| now.latencies.get(end) < Some(count));
-    let news = now.latencies.iter().map(|(&end, &count)| {
+    let deltas = now.latencies.iter().map(|(&end, &count)| {
         let known = if is_reset { 0 } else { before.latencies.get(&end).copied().unwrap_or(0) };
         (end, count - known)
     });
-    let mut news: Vec<(u64, u64)> = news.filter(|(_, count)| *count > 0).collect();
-    news.sort_unstable();
-    let all: u64 = news.iter().map(|(_, count)| count).sum();
+    let mut deltas: Vec<(u64, u64)> = deltas.filter(|(_, count)| *count > 0).collect();
+    deltas.sort_unstable();
+    let total: u64 = deltas.iter().map(|(_, count)| count).sum();
     let percentile = |percent: u64| {
-        let mut left = (all * percent).div_ceil(100);
-        let mut ends = news.iter();
+        let mut remaining = (total * percent).div_ceil(100);
+        let mut ends = deltas.iter();
         let reaches = |&&(_, count): &&(u64, u64)| {
-            left = left.saturating_sub(count);
-            left == 0
+            remaining = remaining.saturating_sub(count);
+            remaining == 0
         };
         ends.find(reaches).map(|(end, _)| *end)
     };
-    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Sample {
-        unix_ms: u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX),
+        unix_ms: u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX),
         connections,
         received: rate(before.received, now.received),
         sent: rate(before.sent, now.sent),
@@ -134,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn sample_tells_what_is_new() {
+    fn sample_covers_only_the_last_interval() {
         let before = totals(1_000_000, 1000, &[(10, 5), (20, 1)]);
         let now = totals(3_000_000, 5000, &[(10, 95), (20, 10), (900, 2)]);
         let found = sample(&before, &now, 7);
@@ -147,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_samples_are_kept() {
+    fn history_keeps_the_latest_samples() {
         let (history, mut latency) = (History::default(), LatencyReport::default());
         let buckets = vec![Bucket { from: 1, to: 2, count: 1 }];
         let found = Distribution { count: 1, buckets, ..Distribution::default() };

@@ -30,8 +30,11 @@ pub fn keys(args: &KeysArgs) -> anyhow::Result<ExitCode> {
         })?;
     }
     let member = client.status().map_err(|error| status::failure(&error))?.member;
-    let text =
-        if args.json { serde_json::to_string(&Keys::of(&member))? + "\n" } else { render(&member) };
+    let text = if args.json {
+        serde_json::to_string(&Keys::new(&member))? + "\n"
+    } else {
+        render(&member)
+    };
     io::stdout().write_all(text.as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }
@@ -45,7 +48,7 @@ struct Keys<'a> {
 }
 
 impl<'a> Keys<'a> {
-    fn of(member: &'a MemberStatus) -> Self {
+    fn new(member: &'a MemberStatus) -> Self {
         let peer = |peer: &'a PeerStatus| (peer.name.as_str(), peer.keys.as_slice());
         Self { node: &member.keys, peers: member.peers.iter().map(peer).collect() }
     }
@@ -58,12 +61,12 @@ fn render(member: &MemberStatus) -> String {
     let all = || iter::once(&member.keys).chain(member.peers.iter().map(|peer| &peer.keys));
     let mut known = BTreeSet::new();
     for key in all().flatten().filter(|key| known.insert(*key)) {
-        table.row(iter::once(key.clone()).chain(all().map(|keys| part(keys, key))));
+        table.row(iter::once(key.clone()).chain(all().map(|keys| key_usage(keys, key))));
     }
     table.render(0)
 }
 
-fn part(keys: &[String], key: &String) -> String {
+fn key_usage(keys: &[String], key: &String) -> String {
     match keys.iter().position(|other| other == key) {
         Some(0) => "seals and opens".into(),
         Some(_) => "opens".into(),

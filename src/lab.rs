@@ -50,8 +50,8 @@ pub fn demo(replay: bool) -> anyhow::Result<ExitCode> {
 /// Runs a script with the programs that lie beside this one.
 fn run(name: &str, arguments: &[String]) -> anyhow::Result<ExitCode> {
     let mut signals = Signals::new([SIGINT, SIGTERM]).context("cannot catch signals")?;
-    let own = env::current_exe().context("cannot find out where this program is")?;
-    let programs = own.parent().unwrap_or(Path::new("/"));
+    let executable = env::current_exe().context("cannot find out where this program is")?;
+    let programs = executable.parent().unwrap_or(Path::new("/"));
     let scripts = Scripts::unpack()?;
     let mut script = Command::new("bash")
         .arg(scripts.0.join("scripts").join(name))
@@ -76,16 +76,16 @@ struct Scripts(PathBuf);
 impl Scripts {
     fn unpack() -> anyhow::Result<Scripts> {
         // Programs may not be run from each system's /tmp or /run.
-        let folder = PathBuf::from(format!("/var/tmp/holdfast-scripts-{}", std::process::id()));
-        let cannot = || format!("cannot write the lab's scripts to {}", folder.display());
+        let directory = PathBuf::from(format!("/var/tmp/holdfast-scripts-{}", std::process::id()));
+        let context = || format!("cannot write the lab's scripts to {}", directory.display());
         // Nobody else can have made it, nor write into it.
-        DirBuilder::new().mode(0o700).create(&folder).with_context(cannot)?;
-        let scripts = Scripts(folder.clone());
+        DirBuilder::new().mode(0o700).create(&directory).with_context(context)?;
+        let scripts = Scripts(directory.clone());
         for (name, text) in SCRIPTS {
-            let path = folder.join("scripts").join(name);
-            fs::create_dir_all(path.parent().unwrap_or(&folder)).with_context(cannot)?;
-            fs::write(&path, text).with_context(cannot)?;
-            fs::set_permissions(&path, Permissions::from_mode(0o700)).with_context(cannot)?;
+            let path = directory.join("scripts").join(name);
+            fs::create_dir_all(path.parent().unwrap_or(&directory)).with_context(context)?;
+            fs::write(&path, text).with_context(context)?;
+            fs::set_permissions(&path, Permissions::from_mode(0o700)).with_context(context)?;
         }
         Ok(scripts)
     }
@@ -93,7 +93,7 @@ impl Scripts {
 
 impl Drop for Scripts {
     fn drop(&mut self) {
-        let _left_behind = fs::remove_dir_all(&self.0);
+        let _ignored = fs::remove_dir_all(&self.0);
     }
 }
 

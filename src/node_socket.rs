@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Where nodes put their admin sockets by default.
-const FOLDER: &str = "/run/holdfast";
+const DIRECTORY: &str = "/run/holdfast";
 
 /// The socket named on the command line or in `HOLDFAST_SOCKET`, or the only one there is.
 ///
@@ -23,7 +23,7 @@ const FOLDER: &str = "/run/holdfast";
 pub fn choose(args: &SocketArgs) -> Result<PathBuf, Failure> {
     match &args.socket {
         Some(socket) => Ok(socket.clone()),
-        None => only_one(Path::new(FOLDER)),
+        None => find_single_socket(Path::new(DIRECTORY)),
     }
 }
 
@@ -31,7 +31,7 @@ pub fn choose(args: &SocketArgs) -> Result<PathBuf, Failure> {
 ///
 /// # Errors
 /// As [`choose`], or its configuration names none.
-pub fn of(args: &NodeArgs) -> Result<PathBuf, Failure> {
+pub fn for_node(args: &NodeArgs) -> Result<PathBuf, Failure> {
     match &args.config {
         Some(file) => configured(file),
         None => choose(&args.socket),
@@ -41,32 +41,33 @@ pub fn of(args: &NodeArgs) -> Result<PathBuf, Failure> {
 /// The socket path in the configuration. Whatever else is wrong in it must not keep a node from
 /// handing its service over.
 fn configured(file: &Path) -> Result<PathBuf, Failure> {
-    let wrong = |problem: String| {
+    let failure = |problem: String| {
         let message = format!("{}: {problem}; name the node's socket with -s", file.display());
         Failure { code: exit::PROBLEM, message }
     };
-    let text = strict::read_text(file).map_err(|error| wrong(error.to_string()))?;
+    let text = strict::read_text(file).map_err(|error| failure(error.to_string()))?;
     let value = |table, key| {
         let value = strict::lookup(&text, "line", table, key);
-        value.map_err(|error| wrong(format!("invalid TOML: {error}")))
+        value.map_err(|error| failure(format!("invalid TOML: {error}")))
     };
     if let Some(socket) = value("admin", "socket")? {
         return Ok(file.parent().unwrap_or(Path::new("")).join(socket));
     }
-    let name = value("node", "name")?.ok_or_else(|| wrong("it has no node.name".into()))?;
-    Ok(Path::new(FOLDER).join(format!("{name}.sock")))
+    let name = value("node", "name")?.ok_or_else(|| failure("it has no node.name".into()))?;
+    Ok(Path::new(DIRECTORY).join(format!("{name}.sock")))
 }
 
-fn only_one(folder: &Path) -> Result<PathBuf, Failure> {
-    let shown = folder.display();
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+fn find_single_socket(directory: &Path) -> Result<PathBuf, Failure> {
+    let shown = directory.display();
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let is_socket = |path: &PathBuf| path.metadata().is_ok_and(|data| data.file_type().is_socket());
     let mut sockets: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(is_socket).collect();
     sockets.sort();
     if sockets.len() > 1 {
         // A node that was killed leaves its socket behind; it is no choice.
-        let answering = |socket: &PathBuf| UnixStream::connect(socket).is_ok();
-        let alive: Vec<PathBuf> = sockets.iter().filter(|path| answering(path)).cloned().collect();
+        let is_listening = |socket: &PathBuf| UnixStream::connect(socket).is_ok();
+        let alive: Vec<PathBuf> =
+            sockets.iter().filter(|path| is_listening(path)).cloned().collect();
         if !alive.is_empty() {
             sockets = alive;
         }
@@ -94,17 +95,17 @@ mod tests {
     use crate::exit::{UNREACHABLE, USAGE};
 
     #[test]
-    fn finds_the_node_that_runs_by_a_file_even_if_something_else_in_it_is_wrong() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("node.toml");
+    fn finds_socket_despite_other_config_errors() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("node.toml");
         let found = |text: &str| {
             fs::write(&file, text).unwrap();
             configured(&file).map_err(|failure| failure.message)
         };
         let named = "port = \"x\"\n[node]\nname = \"left\"\n";
         assert_eq!(found(named).unwrap(), Path::new("/run/holdfast/left.sock"));
-        let beside = format!("{named}[admin]\nsocket = \"left.sock\"\n");
-        assert_eq!(found(&beside).unwrap(), folder.path().join("left.sock"));
+        let relative = format!("{named}[admin]\nsocket = \"left.sock\"\n");
+        assert_eq!(found(&relative).unwrap(), directory.path().join("left.sock"));
         let titled = format!("encryption none\n{named}");
         assert_eq!(found(&titled).unwrap(), Path::new("/run/holdfast/left.sock"));
         assert!(found("[node]\n").unwrap_err().contains("node.name"));
@@ -114,18 +115,22 @@ mod tests {
     }
 
     #[test]
-    fn takes_the_only_socket_and_asks_when_there_are_two() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(only_one(folder.path()).unwrap_err().code, UNREACHABLE);
-        let a = folder.path().join("a.sock");
+    fn selects_single_socket_and_rejects_ambiguity() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(find_single_socket(directory.path()).unwrap_err().code, UNREACHABLE);
+        let a = directory.path().join("a.sock");
         let _a = UnixListener::bind(&a).unwrap();
-        fs::write(folder.path().join("notes"), "no socket").unwrap();
-        assert_eq!(only_one(folder.path()).unwrap(), a);
-        let b = UnixListener::bind(folder.path().join("b.sock")).unwrap();
-        let failure = only_one(folder.path()).unwrap_err();
+        fs::write(directory.path().join("notes"), "no socket").unwrap();
+        assert_eq!(find_single_socket(directory.path()).unwrap(), a);
+        let b = UnixListener::bind(directory.path().join("b.sock")).unwrap();
+        let failure = find_single_socket(directory.path()).unwrap_err();
         assert_eq!(failure.code, USAGE);
         assert!(failure.message.contains("b.sock"), "{}", failure.message);
         drop(b);
-        assert_eq!(only_one(folder.path()).unwrap(), a, "nobody answers on the other one");
+        assert_eq!(
+            find_single_socket(directory.path()).unwrap(),
+            a,
+            "nobody answers on the other one"
+        );
     }
 }

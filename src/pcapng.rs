@@ -17,7 +17,7 @@ const END_OF_OPTIONS: u16 = 0;
 const COMMENT: u16 = 1;
 const APPLICATION: u16 = 4;
 const INTERFACE_NAME: u16 = 2;
-const INTERFACE_ABOUT: u16 = 3;
+const INTERFACE_DESCRIPTION: u16 = 3;
 const TIME_RESOLUTION: u16 = 9;
 const PACKET_FLAGS: u16 = 2;
 const PACKETS_LOST: u16 = 5;
@@ -35,7 +35,7 @@ pub struct Packet<'a> {
 }
 
 /// The blocks that a file with one Ethernet interface begins with.
-pub fn begin(out: &mut Vec<u8>, interface: &str, about: &str, snaplen: u32) {
+pub fn header(out: &mut Vec<u8>, interface: &str, description: &str, snaplen: u32) {
     block(out, SECTION_HEADER, |out| {
         out.extend(BYTE_ORDER.to_le_bytes());
         // Version 1.0, and a section whose length is not known yet.
@@ -49,7 +49,7 @@ pub fn begin(out: &mut Vec<u8>, interface: &str, about: &str, snaplen: u32) {
         out.extend([0; 2]);
         out.extend(snaplen.to_le_bytes());
         option(out, INTERFACE_NAME, interface.as_bytes());
-        option(out, INTERFACE_ABOUT, about.as_bytes());
+        option(out, INTERFACE_DESCRIPTION, description.as_bytes());
         // Times are in units of 10⁻⁹ s.
         option(out, TIME_RESOLUTION, &[9]);
         option(out, END_OF_OPTIONS, &[]);
@@ -121,22 +121,22 @@ pub struct Contents {
 impl Contents {
     /// Counts the whole blocks at the beginning of `bytes`, and returns their length.
     pub fn add(&mut self, bytes: &[u8]) -> usize {
-        let mut at = 0;
-        let word = |at: usize| {
-            let word = bytes.get(at..).and_then(<[u8]>::first_chunk);
+        let mut offset = 0;
+        let word = |offset: usize| {
+            let word = bytes.get(offset..).and_then(<[u8]>::first_chunk);
             word.map(|word| u32::from_le_bytes(*word))
         };
-        while let (Some(kind), Some(len)) = (word(at), word(at + 4))
-            && let Some(block) = bytes.get(at..at + (len as usize).max(12))
+        while let (Some(kind), Some(len)) = (word(offset), word(offset + 4))
+            && let Some(block) = bytes.get(offset..offset + (len as usize).max(12))
         {
             match (kind, block.get(24..).and_then(<[u8]>::first_chunk)) {
                 (PACKET, _) => self.packets += 1,
                 (STATISTICS, Some(lost)) => self.lost = u64::from_le_bytes(*lost),
                 _ => {}
             }
-            at += block.len();
+            offset += block.len();
         }
-        at
+        offset
     }
 }
 
@@ -151,18 +151,18 @@ mod tests {
     #[test]
     fn file_begins_with_its_section_and_interface() {
         let mut out = Vec::new();
-        begin(&mut out, "eth1", "LAN", 2000);
+        header(&mut out, "eth1", "LAN", 2000);
         let len = out[4] as usize;
         assert_eq!(words(&out[..24])[..], [0x0a0d_0d0a, len as u32, BYTE_ORDER, 1, !0, !0]);
         let interface = words(&out[len..]);
-        let (name, about) = (u32::from_le_bytes(*b"eth1"), u32::from_le_bytes(*b"LAN\0"));
+        let (name, description) = (u32::from_le_bytes(*b"eth1"), u32::from_le_bytes(*b"LAN\0"));
         let expected =
-            [1, 48, 1, 2000, 4 << 16 | 2, name, 3 << 16 | 3, about, 1 << 16 | 9, 9, 0, 48];
+            [1, 48, 1, 2000, 4 << 16 | 2, name, 3 << 16 | 3, description, 1 << 16 | 9, 9, 0, 48];
         assert_eq!(interface, expected);
     }
 
     #[test]
-    fn packet_has_its_time_direction_and_comment() {
+    fn packet_block_has_time_direction_and_comment() {
         let mut out = Vec::new();
         let time = Duration::new(5, 1);
         let bytes = &[1, 0, 0, 0, 2];
@@ -191,20 +191,20 @@ mod tests {
     }
 
     #[test]
-    fn contents_are_whole_blocks() {
+    fn contents_counts_only_complete_blocks() {
         let mut out = Vec::new();
-        begin(&mut out, "eth1", "", 100);
-        let one = Packet {
+        header(&mut out, "eth1", "", 100);
+        let sample = Packet {
             time: Duration::ZERO,
             outbound: false,
             wire_len: 3,
             bytes: &[1, 2, 3],
             comment: None,
         };
-        packet(&mut out, &one);
+        packet(&mut out, &sample);
         statistics(&mut out, Duration::ZERO, 1 << 40);
         let whole = out.len();
-        packet(&mut out, &one);
+        packet(&mut out, &sample);
         for end in whole..out.len() {
             let mut contents = Contents::default();
             assert_eq!(contents.add(&out[..end]), whole);

@@ -14,7 +14,7 @@ use crate::{cli::ProfilesArgs, exit::Failure, text::Table};
 
 /// A network card of this machine.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub struct Card {
+pub struct Nic {
     /// Its interfaces in this network namespace; none while DPDK has it.
     pub interfaces: Vec<String>,
     /// On its bus: the value of `device` when DPDK drives it.
@@ -26,10 +26,10 @@ pub struct Card {
 
 /// A profile, and the cards here that it is for.
 #[derive(Serialize)]
-struct Listed<'a> {
+struct ProfileEntry<'a> {
     #[serde(flatten)]
     profile: &'a Profile,
-    cards: Vec<&'a Card>,
+    cards: Vec<&'a Nic>,
 }
 
 /// Lists all profiles or shows one.
@@ -48,23 +48,23 @@ pub fn profiles(args: &ProfilesArgs) -> anyhow::Result<ExitCode> {
             }
         }
         (None, json) => {
-            let (profiles, cards) = (hw_profiles::builtin(), cards(Path::new("/sys")));
-            if json { list_json(&profiles, &cards)? } else { list(&profiles, &cards) }
+            let (profiles, nics) = (hw_profiles::builtin(), nics(Path::new("/sys")));
+            if json { list_json(&profiles, &nics)? } else { list(&profiles, &nics) }
         }
     };
     io::stdout().write_all(text.as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn list_json(profiles: &[Profile], cards: &[Card]) -> serde_json::Result<String> {
+fn list_json(profiles: &[Profile], nics: &[Nic]) -> serde_json::Result<String> {
     let listed = profiles.iter().map(|profile| {
-        let cards = cards.iter().filter(|card| card.profile == profile.name).collect();
-        Listed { profile, cards }
+        let nics = nics.iter().filter(|nic| nic.profile == profile.name).collect();
+        ProfileEntry { profile, cards: nics }
     });
     Ok(serde_json::to_string_pretty(&listed.collect::<Vec<_>>())? + "\n")
 }
 
-fn list(profiles: &[Profile], cards: &[Card]) -> String {
+fn list(profiles: &[Profile], nics: &[Nic]) -> String {
     let mut table = Table::with_headings(&["NAME", "DETECTION", "MEMORY", "DESCRIPTION"]);
     for profile in profiles {
         table.row([
@@ -75,16 +75,16 @@ fn list(profiles: &[Profile], cards: &[Card]) -> String {
         ]);
     }
     let mut text = table.render(0);
-    if !cards.is_empty() {
+    if !nics.is_empty() {
         text += "\nThe cards of this machine (af_packet works with every interface):\n\n";
         let mut table = Table::with_headings(&["INTERFACE", "ADDRESS", "KERNEL DRIVER", "PROFILE"]);
-        for card in cards {
-            let interfaces = card.interfaces.join(",");
+        for nic in nics {
+            let interfaces = nic.interfaces.join(",");
             table.row([
                 if interfaces.is_empty() { "-".into() } else { interfaces },
-                card.address.clone(),
-                card.kernel_driver.clone().unwrap_or_else(|| "-".into()),
-                card.profile.into(),
+                nic.address.clone(),
+                nic.kernel_driver.clone().unwrap_or_else(|| "-".into()),
+                nic.profile.into(),
             ]);
         }
         text += &table.render(0);
@@ -93,30 +93,30 @@ fn list(profiles: &[Profile], cards: &[Card]) -> String {
 }
 
 /// The network cards on the PCI bus and on Hyper-V's VMBus; `sys` is `/sys`.
-pub fn cards(sys: &Path) -> Vec<Card> {
+pub fn nics(sys: &Path) -> Vec<Nic> {
     let on_bus = |bus: &str, profile_of: fn(&Path) -> Option<&'static str>| {
         let devices = sys.join("bus").join(bus).join("devices");
-        let card = |address: String| {
+        let nic = |address: String| {
             let device = devices.join(&address);
             let profile = profile_of(&device)?;
             let kernel_driver = fs::read_link(device.join("driver")).ok();
             let kernel_driver = kernel_driver
                 .and_then(|driver| Some(driver.file_name()?.to_string_lossy().into_owned()));
-            Some(Card { interfaces: interfaces(&device), address, kernel_driver, profile })
+            Some(Nic { interfaces: interfaces(&device), address, kernel_driver, profile })
         };
-        names(&devices).into_iter().filter_map(card).collect::<Vec<_>>()
+        names(&devices).into_iter().filter_map(nic).collect::<Vec<_>>()
     };
-    let mut cards = on_bus("pci", pci_profile);
-    cards.extend(on_bus("vmbus", vmbus_profile));
-    cards
+    let mut nics = on_bus("pci", pci_profile);
+    nics.extend(on_bus("vmbus", vmbus_profile));
+    nics
 }
 
 /// `None` for what is no Ethernet or InfiniBand card.
 fn pci_profile(device: &Path) -> Option<&'static str> {
     let class = read(device, "class")?;
-    let is_card = class.starts_with("0x0200") || class.starts_with("0x0207");
+    let is_nic = class.starts_with("0x0200") || class.starts_with("0x0207");
     let id = PciId::from_sysfs(&read(device, "vendor")?, &read(device, "device")?)?;
-    is_card.then(|| hw_profiles::for_card(id).unwrap_or(WITHOUT_DPDK))
+    is_nic.then(|| hw_profiles::for_card(id).unwrap_or(WITHOUT_DPDK))
 }
 
 /// `None` for what is no network card.
@@ -127,8 +127,8 @@ fn vmbus_profile(device: &Path) -> Option<&'static str> {
 /// Interfaces are below the device, those of virtio one level further down.
 fn interfaces(device: &Path) -> Vec<String> {
     let virtio = names(device).into_iter().filter(|name| name.starts_with("virtio"));
-    let folders = virtio.map(|name| device.join(name)).chain([device.to_owned()]);
-    folders.flat_map(|folder| names(&folder.join("net"))).collect()
+    let directories = virtio.map(|name| device.join(name)).chain([device.to_owned()]);
+    directories.flat_map(|directory| names(&directory.join("net"))).collect()
 }
 
 fn read(device: &Path, file: &str) -> Option<String> {
@@ -136,8 +136,8 @@ fn read(device: &Path, file: &str) -> Option<String> {
 }
 
 /// Names in a folder, sorted; none when it can't be read.
-fn names(folder: &Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+fn names(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let mut names: Vec<String> =
         entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
     names.sort();
@@ -157,20 +157,21 @@ mod tests {
 
     /// A device in a mock of `/sys`, with files, kernel driver and the folder of its interface.
     fn device(sys: &Path, at: &str, files: &[(&str, &str)], driver: &str, interface: &str) {
-        let folder = sys.join("bus").join(at);
-        fs::create_dir_all(folder.join(interface)).unwrap();
+        let directory = sys.join("bus").join(at);
+        fs::create_dir_all(directory.join(interface)).unwrap();
         for (name, text) in files {
-            fs::write(folder.join(name), format!("{text}\n")).unwrap();
+            fs::write(directory.join(name), format!("{text}\n")).unwrap();
         }
         if !driver.is_empty() {
-            symlink(format!("../../../bus/pci/drivers/{driver}"), folder.join("driver")).unwrap();
+            symlink(format!("../../../bus/pci/drivers/{driver}"), directory.join("driver"))
+                .unwrap();
         }
     }
 
     #[test]
-    fn each_card_of_the_machine_is_shown_with_its_profile() {
+    fn each_nic_is_listed_with_its_profile() {
         let sys = tempfile::tempdir().unwrap();
-        assert_eq!(cards(sys.path()), []);
+        assert_eq!(nics(sys.path()), []);
         let pci = |address: &str, [class, vendor, model]: [&str; 3], driver, interface| {
             let files = [("class", class), ("vendor", vendor), ("device", model)];
             device(sys.path(), &format!("pci/devices/{address}"), &files, driver, interface);
@@ -184,8 +185,8 @@ mod tests {
         device(sys.path(), "vmbus/devices/7ad3", &class, "hv_netvsc", "net/eth1");
 
         let profiles = hw_profiles::builtin();
-        let cards = cards(sys.path());
-        let text = list(&profiles, &cards);
+        let nics = nics(sys.path());
+        let text = list(&profiles, &nics);
         let lines: Vec<String> = text
             .lines()
             .skip_while(|line| !line.starts_with("INTERFACE"))
@@ -203,13 +204,13 @@ mod tests {
             ]
         );
         let json: serde_json::Value =
-            serde_json::from_str(&list_json(&profiles, &cards).unwrap()).unwrap();
-        let of = |name: &str| {
+            serde_json::from_str(&list_json(&profiles, &nics).unwrap()).unwrap();
+        let nics_of = |name: &str| {
             let listed = json.as_array().unwrap().iter().find(|profile| profile["name"] == name);
             listed.unwrap()["cards"].clone()
         };
-        assert_eq!(of("ixgbe")[1]["address"], "0000:3b:00.1");
-        assert_eq!(of("virtio")[0]["interfaces"], serde_json::json!(["eth0"]));
-        assert_eq!(of("tap"), serde_json::json!([]));
+        assert_eq!(nics_of("ixgbe")[1]["address"], "0000:3b:00.1");
+        assert_eq!(nics_of("virtio")[0]["interfaces"], serde_json::json!(["eth0"]));
+        assert_eq!(nics_of("tap"), serde_json::json!([]));
     }
 }

@@ -15,7 +15,7 @@ use crate::{cli::ReloadArgs, exit, node_socket, roles, status, warnings};
 /// No node answers, or its files are wrong, or differ from what another node has read; or with `--wait` the
 /// others have not read theirs in time.
 pub fn reload(args: &ReloadArgs) -> anyhow::Result<ExitCode> {
-    let client = AdminClient::new(&node_socket::of(&args.node)?);
+    let client = AdminClient::new(&node_socket::for_node(&args.node)?);
     let mut report = client.reload().map_err(|error| match error {
         AdminError::Refused { status: 409, message, .. } => anyhow::Error::msg(message),
         AdminError::Timeout(_) => anyhow::Error::msg(
@@ -24,19 +24,19 @@ pub fn reload(args: &ReloadArgs) -> anyhow::Result<ExitCode> {
         other => status::failure(&other).into(),
     })?;
     warnings::print(&report.warnings);
-    let waits = !report.holds && report.differs.is_empty();
-    if let Some(patience) = args.wait.patience()?.filter(|_| waits) {
+    let is_pending = !report.holds && report.differs.is_empty();
+    if let Some(timeout) = args.wait.timeout()?.filter(|_| is_pending) {
         let agreed = |status: &Status| status.member.reload.is_none().then_some(());
-        roles::until(&client, patience, "the other nodes have read the same", agreed)?;
+        roles::wait_until(&client, timeout, "the other nodes have read the same", agreed)?;
         (report.holds, report.waits_for) = (true, Vec::new());
     }
-    let text = if args.json { serde_json::to_string(&report)? + "\n" } else { in_words(&report) };
+    let text = if args.json { serde_json::to_string(&report)? + "\n" } else { describe(&report) };
     io::stdout().write_all(text.as_bytes())?;
     Ok(if report.differs.is_empty() { ExitCode::SUCCESS } else { exit::PROBLEM.into() })
 }
 
 /// What was read, and what becomes of it.
-pub fn in_words(report: &ReloadReport) -> String {
+pub fn describe(report: &ReloadReport) -> String {
     let ReloadReport { holds, changes, waits_for, differs, .. } = report;
     let mut text = match changes.is_empty() {
         true => "the files say what holds already\n".to_owned(),
@@ -66,23 +66,23 @@ pub fn in_words(report: &ReloadReport) -> String {
 
 #[cfg(test)]
 mod tests {
-    use admin::ReloadRefusal;
+    use admin::ReloadMismatch;
 
     use super::*;
 
     #[test]
-    fn each_outcome_says_what_to_do() {
+    fn each_outcome_is_explained() {
         let changes = "- a = 1\n+ a = 2\n".to_owned();
         let done = ReloadReport { holds: true, changes, ..ReloadReport::default() };
         assert!(
-            in_words(&done).ends_with("+ a = 2\nthis holds from now on, for new connections\n")
+            describe(&done).ends_with("+ a = 2\nthis holds from now on, for new connections\n")
         );
         let waits = ReloadReport { holds: false, waits_for: vec!["b".into()], ..done.clone() };
-        assert!(in_words(&waits).contains("as soon as b has read the same"));
-        let refusal = ReloadRefusal { node: "b".into(), diff: "- a = 2\n+ a = 3\n".into() };
+        assert!(describe(&waits).contains("as soon as b has read the same"));
+        let refusal = ReloadMismatch { node: "b".into(), diff: "- a = 2\n+ a = 3\n".into() };
         let differs = ReloadReport { holds: false, differs: vec![refusal], ..done };
-        assert!(in_words(&differs).ends_with("(- here, + there):\n- a = 2\n+ a = 3\n"));
+        assert!(describe(&differs).ends_with("(- here, + there):\n- a = 2\n+ a = 3\n"));
         let same = ReloadReport { holds: true, ..ReloadReport::default() };
-        assert_eq!(in_words(&same), "the files say what holds already\n");
+        assert_eq!(describe(&same), "the files say what holds already\n");
     }
 }

@@ -7,10 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use admin::{AdminClient, AdminError, Declined, GroupStatus, Status};
+use admin::{AdminClient, AdminError, GroupStatus, RequestError, Status};
 use anyhow::{Context, bail};
 use controlplane::{
-    Accepted, MemberStatus, NodeName, NodeState, Order, OrderRefused,
+    Accepted, MemberStatus, NodeName, NodeState, RoleCommand, RoleCommandError,
     status::{PeerStatus, SwitchoverStatus},
 };
 
@@ -20,41 +20,42 @@ use crate::{
 };
 
 /// Between two looks at what became of an order.
-const LOOK: Duration = Duration::from_millis(20);
-const GAVE_UP: &str = "the node could not hand its service over; see its log";
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const SWITCHOVER_FAILED: &str = "the node could not hand its service over; see its log";
 /// Between two orders.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// After a switchover that failed: clients may have waited for it.
-const BREATH: Duration = Duration::from_secs(1);
+const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
 /// How long a node that was drained to be restarted may take until it is heard again.
-const RESTART: Duration = Duration::from_secs(5);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Gives the service to the other node.
 ///
 /// # Errors
 /// No node answers, it refuses, or with `--wait` the switchover comes to nothing.
 pub fn switchover(args: &SwitchoverArgs) -> anyhow::Result<ExitCode> {
-    let client = AdminClient::new(&node_socket::of(&args.node)?);
-    let patience = args.wait.patience()?;
+    let client = AdminClient::new(&node_socket::for_node(&args.node)?);
+    let timeout = args.wait.timeout()?;
     let status = client.status().map_err(|error| status::failure(&error))?;
     // A node of an older release would ignore the group.
     let count = status.members().count();
     if let Some(group) = args.group.filter(|group| usize::from(*group) >= count) {
-        bail!(crate::exit::Failure::usage(Declined::no_group(group, count).to_string()));
+        bail!(crate::exit::Failure::usage(RequestError::unknown_group(group, count).to_string()));
     }
-    let moves = |it: &&GroupStatus| {
-        args.group.map_or(it.member.state == NodeState::Primary, |group| group == it.group)
+    let is_selected = |entry: &&GroupStatus| {
+        args.group.map_or(entry.member.state == NodeState::Primary, |group| group == entry.group)
     };
-    let groups: Vec<u8> = status.groups.iter().filter(moves).map(|it| it.group).collect();
+    let groups: Vec<u8> =
+        status.groups.iter().filter(is_selected).map(|entry| entry.group).collect();
     if groups.is_empty() {
-        return say(&switch(&client, None, args.to, patience)?);
+        return print_result(&switch(&client, None, args.to, timeout)?);
     }
-    let began = Instant::now();
+    let started = Instant::now();
     for group in groups {
-        let left = patience.map(|patience| patience.saturating_sub(began.elapsed()));
-        let outcome = switch(&client, Some(group), args.to, left)
+        let remaining = timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
+        let outcome = switch(&client, Some(group), args.to, remaining)
             .with_context(|| format!("group {group}"))?;
-        say(&format!("group {group}: {outcome}"))?;
+        print_result(&format!("group {group}: {outcome}"))?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -64,19 +65,19 @@ fn switch(
     client: &AdminClient,
     group: Option<u8>,
     to: Option<NodeName>,
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
 ) -> anyhow::Result<String> {
-    match order_within(client, group, Order::Switchover { to }, patience)? {
+    match send_with_retry(client, group, RoleCommand::Switchover { to }, timeout)? {
         Accepted::Began { attempt } => {
-            let Some(patience) = patience else {
+            let Some(timeout) = timeout else {
                 return Ok("the switchover has begun; `holdfast status` tells how it goes".into());
             };
             let done = |status: &Status| {
                 let last = status.members().nth(group.unwrap_or(0).into())?.switchover.as_ref()?;
-                let over = last.peer_serves_us.is_some() || last.failed.is_some();
-                (last.attempt == attempt && over).then(|| last.clone())
+                let finished = last.peer_serves_us.is_some() || last.failed.is_some();
+                (last.attempt == attempt && finished).then(|| last.clone())
             };
-            report(&until(client, patience, "the other node serves", done)?)
+            report(&wait_until(client, timeout, "the other node serves", done)?)
         }
         Accepted::Done | Accepted::NothingToDo => Ok("it serves already".into()),
     }
@@ -84,8 +85,8 @@ fn switch(
 
 fn report(switchover: &SwitchoverStatus) -> anyhow::Result<String> {
     let to = &switchover.to;
-    if let Some(why) = &switchover.failed {
-        bail!("the service stays here: {why}");
+    if let Some(reason) = &switchover.failed {
+        bail!("the service stays here: {reason}");
     }
     let pause_us = switchover.steps()[3].1.unwrap_or(0);
     Ok(format!("{to} serves; nobody served for {} us", text::count(pause_us)))
@@ -96,10 +97,10 @@ fn report(switchover: &SwitchoverStatus) -> anyhow::Result<String> {
 /// # Errors
 /// No node answers, it refuses, or with `--wait` it does not leave in time.
 pub fn drain(args: &DrainArgs) -> anyhow::Result<ExitCode> {
-    let client = AdminClient::new(&node_socket::of(&args.node)?);
+    let client = AdminClient::new(&node_socket::for_node(&args.node)?);
     leave(&client, args).map_err(|error| {
         let partly =
-            |status: Status| !status.member.drained && status.members().any(|it| it.drained);
+            |status: Status| !status.member.drained && status.members().any(|entry| entry.drained);
         match client.status().is_ok_and(partly) {
             true => error.context("only some groups are drained; drain again, or undrain"),
             false => error,
@@ -108,33 +109,33 @@ pub fn drain(args: &DrainArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn leave(client: &AdminClient, args: &DrainArgs) -> anyhow::Result<ExitCode> {
-    let Some(patience) = args.wait.patience()? else {
-        return match order(client, None, Order::Drain)? {
-            Accepted::NothingToDo => say("it is drained already"),
-            _ => say("the node leaves the pair; `holdfast status` tells when it has"),
+    let Some(timeout) = args.wait.timeout()? else {
+        return match send_command(client, None, RoleCommand::Drain)? {
+            Accepted::NothingToDo => print_result("it is drained already"),
+            _ => print_result("the node leaves the pair; `holdfast status` tells when it has"),
         };
     };
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     let mut gave_up = false;
     loop {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let accepted = match order_within(client, None, Order::Drain, Some(left)) {
-            _ if gave_up && left.is_zero() => bail!(GAVE_UP),
-            Err(_) if gave_up => bail!(GAVE_UP),
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let accepted = match send_with_retry(client, None, RoleCommand::Drain, Some(remaining)) {
+            _ if gave_up && remaining.is_zero() => bail!(SWITCHOVER_FAILED),
+            Err(_) if gave_up => bail!(SWITCHOVER_FAILED),
             accepted => accepted?,
         };
         if accepted == Accepted::NothingToDo {
-            return say("it is drained already");
+            return print_result("it is drained already");
         }
         let done = |status: &Status| {
             let gave_up = !status.member.drained;
             (gave_up || status.member.state == NodeState::Spare).then_some(gave_up)
         };
-        gave_up = until(client, left, "the node has left the pair", done)?;
+        gave_up = wait_until(client, remaining, "the node has left the pair", done)?;
         if !gave_up {
-            return say("drained: the node can be stopped");
+            return print_result("drained: the node can be stopped");
         }
-        thread::sleep(BREATH);
+        thread::sleep(FAILURE_BACKOFF);
     }
 }
 
@@ -143,66 +144,68 @@ fn leave(client: &AdminClient, args: &DrainArgs) -> anyhow::Result<ExitCode> {
 /// # Errors
 /// No node answers, or with `--wait` it is not in sync in time.
 pub fn undrain(args: &UndrainArgs) -> anyhow::Result<ExitCode> {
-    let client = AdminClient::new(&node_socket::of(&args.node)?);
-    if order(&client, None, Order::Undrain)? == Accepted::NothingToDo {
-        return say("it is not drained");
+    let client = AdminClient::new(&node_socket::for_node(&args.node)?);
+    if send_command(&client, None, RoleCommand::Undrain)? == Accepted::NothingToDo {
+        return print_result("it is not drained");
     }
-    let Some(patience) = args.wait.patience()? else {
-        return say("the node may join again; `holdfast status` tells when it is in sync");
+    let Some(timeout) = args.wait.timeout()? else {
+        return print_result("the node may join again; `holdfast status` tells when it is in sync");
     };
-    let done = |status: &Status| status::is_well(status).then_some(());
-    until(&client, patience, "the pair is in sync", done)?;
-    say("the pair is in sync")
+    let done = |status: &Status| status::is_healthy(status).then_some(());
+    wait_until(&client, timeout, "the pair is in sync", done)?;
+    print_result("the pair is in sync")
 }
 
 /// Orders again and again while the reason of a refusal may pass by itself, for so long at most.
-fn order_within(
+fn send_with_retry(
     client: &AdminClient,
     group: Option<u8>,
-    what: Order,
-    patience: Option<Duration>,
+    command: RoleCommand,
+    timeout: Option<Duration>,
 ) -> anyhow::Result<Accepted> {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
-        let refusal = match order(client, group, what) {
-            Err(refusal) if patience.is_some_and(|patience| began.elapsed() < patience) => refusal,
+        let refusal = match send_command(client, group, command) {
+            Err(refusal) if timeout.is_some_and(|timeout| started.elapsed() < timeout) => refusal,
             outcome => return outcome,
         };
         let Ok(status) = client.status() else { return Err(refusal) };
-        let why = refusal.to_string();
-        let may_pass = |member: &MemberStatus| {
-            let restarts = what == Order::Drain && awaits_restart(&why, member, began.elapsed());
-            member.state == NodeState::Primary && (restarts || passes(&why, member))
+        let reason = refusal.to_string();
+        let should_retry = |member: &MemberStatus| {
+            let restarts =
+                command == RoleCommand::Drain && awaits_restart(&reason, member, started.elapsed());
+            member.state == NodeState::Primary && (restarts || is_transient(&reason, member))
         };
-        if !status.members().any(may_pass) {
+        if !status.members().any(should_retry) {
             return Err(refusal);
         }
-        thread::sleep(AGAIN);
+        thread::sleep(RETRY_INTERVAL);
     }
 }
 
 /// Whether somebody is still being given the state, or another change of roles comes first.
-fn passes(why: &str, member: &MemberStatus) -> bool {
-    let joins = |peer| OrderRefused::PeerNotInSync { peer };
-    member.peers.iter().any(|peer| is_about(why, peer, joins))
-        || why == OrderRefused::Busy.to_string()
+fn is_transient(reason: &str, member: &MemberStatus) -> bool {
+    let joins = |peer| RoleCommandError::PeerNotInSync { peer };
+    member.peers.iter().any(|peer| is_rejection_for(reason, peer, joins))
+        || reason == RoleCommandError::Busy.to_string()
 }
 
 /// Whether a peer that could take the service over restarts, as when somebody restarts all nodes at once:
 /// it says that it is drained, ends, and is heard again on one path after the other. One that only fell
 /// silent may never come back.
-fn awaits_restart(why: &str, member: &MemberStatus, waited: Duration) -> bool {
+fn awaits_restart(reason: &str, member: &MemberStatus, waited: Duration) -> bool {
     let restarts = |peer: &PeerStatus| {
         let paths = [Some(&peer.link), peer.second_link.as_ref(), Some(&peer.lan)];
         let paths = || paths.into_iter().flatten();
         let ago =
             paths().filter_map(|path| path.last_heard_us_ago).min().map(Duration::from_micros);
-        let concerned = is_about(why, peer, |peer| OrderRefused::PeerNotHeard { peer })
-            || is_about(why, peer, |peer| OrderRefused::PeerDrained { peer });
+        let concerned =
+            is_rejection_for(reason, peer, |peer| RoleCommandError::PeerUnreachable { peer })
+                || is_rejection_for(reason, peer, |peer| RoleCommandError::PeerDrained { peer });
         let may_return = match (peer.drained, paths().any(|path| path.heard)) {
-            (true, true) => waited < RESTART,
-            (true, false) => ago.is_some_and(|ago| ago < RESTART),
-            (false, is_heard) => is_heard && waited < 2 * RESTART,
+            (true, true) => waited < RESTART_TIMEOUT,
+            (true, false) => ago.is_some_and(|ago| ago < RESTART_TIMEOUT),
+            (false, is_reachable) => is_reachable && waited < 2 * RESTART_TIMEOUT,
         };
         concerned && may_return
     };
@@ -210,52 +213,60 @@ fn awaits_restart(why: &str, member: &MemberStatus, waited: Duration) -> bool {
 }
 
 /// Whether a node has refused an order for this reason, which lies with this peer.
-fn is_about(why: &str, peer: &PeerStatus, reason: impl Fn(NodeName) -> OrderRefused) -> bool {
-    peer.name.parse().is_ok_and(|name| reason(name).to_string() == why)
+fn is_rejection_for(
+    reason: &str,
+    peer: &PeerStatus,
+    make_error: impl Fn(NodeName) -> RoleCommandError,
+) -> bool {
+    peer.name.parse().is_ok_and(|name| make_error(name).to_string() == reason)
 }
 
-fn order(client: &AdminClient, group: Option<u8>, order: Order) -> anyhow::Result<Accepted> {
-    let answer = match (group, order) {
-        (Some(group), Order::Switchover { to }) => client.switch_group(group, to),
-        _ => client.order(&order),
+fn send_command(
+    client: &AdminClient,
+    group: Option<u8>,
+    command: RoleCommand,
+) -> anyhow::Result<Accepted> {
+    let response = match (group, command) {
+        (Some(group), RoleCommand::Switchover { to }) => client.switch_group(group, to),
+        _ => client.role_command(&command),
     };
-    answer.map_err(|error| match error {
+    response.map_err(|error| match error {
         AdminError::Refused { status: 409, message, .. } => anyhow::anyhow!(message),
         other => status::failure(&other).into(),
     })
 }
 
 /// Looks at the node's status until `done` finds what it looks for.
-pub fn until<T>(
+pub fn wait_until<T>(
     client: &AdminClient,
-    patience: Duration,
-    what: &str,
+    timeout: Duration,
+    goal: &str,
     done: impl Fn(&Status) -> Option<T>,
 ) -> anyhow::Result<T> {
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     loop {
         let status = client.status().map_err(|error| status::failure(&error))?;
         if let Some(found) = done(&status) {
             return Ok(found);
         }
         if Instant::now() > deadline {
-            bail!("gave up after {:.0} s: not yet {what}", patience.as_secs_f64());
+            bail!("gave up after {:.0} s: not yet {goal}", timeout.as_secs_f64());
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
-fn say(text: &str) -> anyhow::Result<ExitCode> {
+fn print_result(text: &str) -> anyhow::Result<ExitCode> {
     writeln!(io::stdout(), "{text}")?;
     Ok(ExitCode::SUCCESS)
 }
 
 impl WaitArgs {
     /// How long to wait; `None`: not at all.
-    pub fn patience(&self) -> anyhow::Result<Option<Duration>> {
+    pub fn timeout(&self) -> anyhow::Result<Option<Duration>> {
         let seconds = self.wait.map(|seconds| seconds.max(0.0));
-        let patience = seconds.map(Duration::try_from_secs_f64).transpose();
-        patience.map_err(|_| {
+        let timeout = seconds.map(Duration::try_from_secs_f64).transpose();
+        timeout.map_err(|_| {
             crate::exit::Failure::usage("--wait: expected seconds, e.g. --wait=30").into()
         })
     }
@@ -269,9 +280,9 @@ mod tests {
     use crate::run::supervisor::tests::member;
 
     /// A node that serves beside one that was heard so long ago.
-    fn beside(drained: bool, heard: bool, ago_s: u64) -> MemberStatus {
+    fn with_peer(drained: bool, reachable: bool, ago_s: u64) -> MemberStatus {
         let last_heard_us_ago = Some(ago_s * 1_000_000);
-        let path = PathStatus { heard, last_heard_us_ago, timeout_us: 50_000 };
+        let path = PathStatus { heard: reachable, last_heard_us_ago, timeout_us: 50_000 };
         let peer = PeerStatus {
             name: "b".into(),
             incarnation: None,
@@ -290,27 +301,35 @@ mod tests {
     }
 
     #[test]
-    fn only_what_passes_by_itself_is_waited_for() {
+    fn only_transient_rejections_are_retried() {
         let peer = NodeName::new("b").unwrap();
-        let passes = |why: OrderRefused| passes(&why.to_string(), &beside(false, true, 0));
-        assert!(passes(OrderRefused::PeerNotInSync { peer }) && passes(OrderRefused::Busy));
-        assert!(!passes(OrderRefused::PeerNotHeard { peer }));
-        assert!(!passes(OrderRefused::PeerUnfit { peer, differences: Vec::new() }));
+        let is_retried = |reason: RoleCommandError| {
+            is_transient(&reason.to_string(), &with_peer(false, true, 0))
+        };
+        assert!(
+            is_retried(RoleCommandError::PeerNotInSync { peer })
+                && is_retried(RoleCommandError::Busy)
+        );
+        assert!(!is_retried(RoleCommandError::PeerUnreachable { peer }));
+        assert!(!is_retried(RoleCommandError::PeerIncompatible { peer, differences: Vec::new() }));
     }
 
     #[test]
-    fn peer_that_restarts_is_waited_for_and_one_that_died_is_not() {
+    fn waits_for_restarting_peer_but_not_for_dead_peer() {
         let peer = NodeName::new("b").unwrap();
-        let awaits = |why: OrderRefused, peer: &MemberStatus, waited_s| {
-            awaits_restart(&why.to_string(), peer, Duration::from_secs(waited_s))
+        let awaits = |reason: RoleCommandError, peer: &MemberStatus, waited_s| {
+            awaits_restart(&reason.to_string(), peer, Duration::from_secs(waited_s))
         };
-        let unheard = || OrderRefused::PeerNotHeard { peer };
-        assert!(!awaits(unheard(), &beside(false, false, 0), 0), "it fell silent");
-        assert!(awaits(unheard(), &beside(true, false, 1), 1), "it was drained, and has ended");
-        assert!(!awaits(unheard(), &beside(true, false, 60), 0), "for long");
-        assert!(awaits(unheard(), &beside(false, true, 0), 7), "it is back, on one path");
-        let drained = || OrderRefused::PeerDrained { peer };
-        assert!(awaits(drained(), &beside(true, true, 0), 0), "it is about to end");
-        assert!(!awaits(drained(), &beside(true, true, 0), 6), "somebody works on it");
+        let unresponsive = || RoleCommandError::PeerUnreachable { peer };
+        assert!(!awaits(unresponsive(), &with_peer(false, false, 0), 0), "it fell silent");
+        assert!(
+            awaits(unresponsive(), &with_peer(true, false, 1), 1),
+            "it was drained, and has ended"
+        );
+        assert!(!awaits(unresponsive(), &with_peer(true, false, 60), 0), "for long");
+        assert!(awaits(unresponsive(), &with_peer(false, true, 0), 7), "it is back, on one path");
+        let drained = || RoleCommandError::PeerDrained { peer };
+        assert!(awaits(drained(), &with_peer(true, true, 0), 0), "it is about to end");
+        assert!(!awaits(drained(), &with_peer(true, true, 0), 6), "somebody works on it");
     }
 }

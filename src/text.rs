@@ -104,10 +104,10 @@ pub fn duration_us(us: u64) -> String {
 /// `text` for one line on a terminal: what can't be seen, such as a control character, is escaped.
 pub fn printable(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter {
-            '"' | '\'' | '\\' => line.push(letter),
-            _ => line.extend(letter.escape_debug()),
+    for character in text.chars() {
+        match character {
+            '"' | '\'' | '\\' => line.push(character),
+            _ => line.extend(character.escape_debug()),
         }
     }
     line
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_read_well() {
+    fn formats_numbers_and_durations() {
         assert_eq!(count(0), "0");
         assert_eq!(count(123), "123");
         assert_eq!(count(1_234_567), "1,234,567");
@@ -153,13 +153,13 @@ mod tests {
     }
 
     #[test]
-    fn text_of_others_stays_on_its_line() {
+    fn printable_escapes_control_characters() {
         assert_eq!(printable("a peer's \"käse\""), "a peer's \"käse\"");
         assert_eq!(printable("a\nb\x1b[0m\u{9b}\u{202e}"), r"a\nb\u{1b}[0m\u{9b}\u{202e}");
     }
 
     #[test]
-    fn dates_know_leap_years() {
+    fn dates_handle_leap_years() {
         assert_eq!(utc_ms(0), "1970-01-01T00:00:00.000Z");
         assert_eq!(utc_ms(951_782_400_000), "2000-02-29T00:00:00.000Z");
         assert_eq!(utc_ms(1_709_251_199_999), "2024-02-29T23:59:59.999Z");

@@ -21,7 +21,7 @@ use crate::{
 /// How another binary can take over from the running one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Way {
+enum UpgradeMethod {
     /// It follows the log: a switchover as between equals.
     Log,
     /// It is given snapshots while nobody serves.
@@ -32,7 +32,7 @@ enum Way {
 
 #[derive(Debug, Serialize)]
 struct Verdict {
-    way: Way,
+    way: UpgradeMethod,
     running: Versions,
     other: Versions,
 }
@@ -49,28 +49,28 @@ pub fn upgrade_check(args: &UpgradeCheckArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
     let status = client.status().map_err(|error| status::failure(&error))?;
     let (other, name) = match &args.binary {
-        Some(binary) => (ask(binary)?, binary.display().to_string()),
+        Some(binary) => (query_versions(binary)?, binary.display().to_string()),
         None if args.peer => {
-            let heard = |peer: &PeerStatus| Some((peer.versions?, peer.name.clone()));
-            let mut heard = status.member.peers.iter().filter_map(heard);
-            let first = heard.next().context("no peer was ever heard")?;
+            let versions_of = |peer: &PeerStatus| Some((peer.versions?, peer.name.clone()));
+            let mut peers = status.member.peers.iter().filter_map(versions_of);
+            let first = peers.next().context("no peer was ever heard")?;
             // The one that differs says more.
-            heard.find(|(versions, _)| *versions != status.versions).unwrap_or(first)
+            peers.find(|(versions, _)| *versions != status.versions).unwrap_or(first)
         }
         None => (versions::own(), "this binary".to_owned()),
     };
-    let way = way(&status.versions, &other);
+    let method = upgrade_method(&status.versions, &other);
     let mut out = io::stdout().lock();
     if args.json {
-        let verdict = Verdict { way, running: status.versions, other };
+        let verdict = Verdict { way: method, running: status.versions, other };
         writeln!(out, "{}", serde_json::to_string(&verdict)?)?;
     } else {
-        write!(out, "{}", in_words(way, &status.versions, &other, &name))?;
+        write!(out, "{}", describe(method, &status.versions, &other, &name))?;
     }
-    Ok(if way == Way::None { ExitCode::from(PROBLEM) } else { ExitCode::SUCCESS })
+    Ok(if method == UpgradeMethod::None { ExitCode::from(PROBLEM) } else { ExitCode::SUCCESS })
 }
 
-fn ask(binary: &Path) -> anyhow::Result<Versions> {
+fn query_versions(binary: &Path) -> anyhow::Result<Versions> {
     let shown = binary.display();
     let output = Command::new(binary).args(["upgrade-check", "--print"]).output();
     let output = output.map_err(|error| Failure::usage(format!("cannot run {shown}: {error}")))?;
@@ -81,37 +81,37 @@ fn ask(binary: &Path) -> anyhow::Result<Versions> {
         .with_context(|| format!("{shown} does not say what it understands in a way known here"))
 }
 
-fn way(running: &Versions, other: &Versions) -> Way {
-    let hear_each_other = (running.control, running.link) == (other.control, other.link);
+fn upgrade_method(running: &Versions, other: &Versions) -> UpgradeMethod {
+    let can_communicate = (running.control, running.link) == (other.control, other.link);
     // Either way the new release begins with snapshots of the running one.
-    let joins = hear_each_other && running.snapshot == other.snapshot;
+    let joins = can_communicate && running.snapshot == other.snapshot;
     match (joins, running.log == other.log) {
-        (true, true) => Way::Log,
-        (true, false) => Way::Snapshot,
-        (false, _) => Way::None,
+        (true, true) => UpgradeMethod::Log,
+        (true, false) => UpgradeMethod::Snapshot,
+        (false, _) => UpgradeMethod::None,
     }
 }
 
-fn in_words(way: Way, running: &Versions, other: &Versions, name: &str) -> String {
-    let verdict = match way {
-        Way::Log => format!(
+fn describe(method: UpgradeMethod, running: &Versions, other: &Versions, name: &str) -> String {
+    let verdict = match method {
+        UpgradeMethod::Log => format!(
             "{name} can follow the running node's log: connections go on, and nobody notices.\n\
              On each node, the backup first: `holdfast drain --wait`, stop it, start the new release,\n\
              wait until it is in sync. Then `holdfast switchover --wait`, and the other node.\n"
         ),
-        Way::Snapshot => format!(
+        UpgradeMethod::Snapshot => format!(
             "{name} cannot follow the running node's log, but reads its snapshots: connections go on,\n\
              clients wait while the state crosses the link. Drain and stop the backup, start the new\n\
              release there, `holdfast switchover --wait` on the primary, then upgrade that node; in\n\
              between the state is on one node alone.\n"
         ),
-        Way::None => format!(
+        UpgradeMethod::None => format!(
             "{name} can take nothing from the running node: connections end when it takes over.\n"
         ),
     };
-    let line = |what: &str, ours: u16, theirs: u16| {
+    let line = |label: &str, ours: u16, theirs: u16| {
         let differs = if ours == theirs { "" } else { "  differs" };
-        format!("  {what:<9} {ours:>3}  {theirs:>3}{differs}\n")
+        format!("  {label:<9} {ours:>3}  {theirs:>3}{differs}\n")
     };
     let Versions { control, link, log, snapshot } = *running;
     verdict
@@ -128,19 +128,31 @@ mod tests {
     const RUNNING: Versions = Versions { control: 3, link: 3, log: 1, snapshot: 6 };
 
     #[test]
-    fn each_difference_leads_to_its_way() {
-        assert_eq!(way(&RUNNING, &RUNNING), Way::Log);
-        assert_eq!(way(&RUNNING, &Versions { snapshot: 7, ..RUNNING }), Way::None);
-        assert_eq!(way(&RUNNING, &Versions { log: 2, ..RUNNING }), Way::Snapshot);
-        assert_eq!(way(&RUNNING, &Versions { log: 2, snapshot: 7, ..RUNNING }), Way::None);
-        assert_eq!(way(&RUNNING, &Versions { link: 2, ..RUNNING }), Way::None);
-        assert_eq!(way(&RUNNING, &Versions { control: 2, ..RUNNING }), Way::None);
+    fn version_differences_determine_the_method() {
+        assert_eq!(upgrade_method(&RUNNING, &RUNNING), UpgradeMethod::Log);
+        assert_eq!(
+            upgrade_method(&RUNNING, &Versions { snapshot: 7, ..RUNNING }),
+            UpgradeMethod::None
+        );
+        assert_eq!(
+            upgrade_method(&RUNNING, &Versions { log: 2, ..RUNNING }),
+            UpgradeMethod::Snapshot
+        );
+        assert_eq!(
+            upgrade_method(&RUNNING, &Versions { log: 2, snapshot: 7, ..RUNNING }),
+            UpgradeMethod::None
+        );
+        assert_eq!(upgrade_method(&RUNNING, &Versions { link: 2, ..RUNNING }), UpgradeMethod::None);
+        assert_eq!(
+            upgrade_method(&RUNNING, &Versions { control: 2, ..RUNNING }),
+            UpgradeMethod::None
+        );
     }
 
     #[test]
-    fn says_what_differs() {
+    fn output_marks_differing_versions() {
         let other = Versions { log: 2, ..RUNNING };
-        let text = in_words(Way::Snapshot, &RUNNING, &other, "holdfast-2");
+        let text = describe(UpgradeMethod::Snapshot, &RUNNING, &other, "holdfast-2");
         assert!(text.contains("  log         1    2  differs\n"), "{text}");
         assert_eq!(text.matches("differs").count(), 1, "{text}");
     }

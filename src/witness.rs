@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// How often to look whether the voter has ended by itself.
-const CHECK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs a witness until SIGTERM or SIGINT.
 ///
@@ -46,7 +46,7 @@ pub fn witness(args: &WitnessArgs) -> anyhow::Result<ExitCode> {
         }
         warnings::log(&ignored);
     };
-    while !voter.has_ended() && !signals.end_within(CHECK, reload) {}
+    while !voter.has_ended() && !signals.poll_exit(POLL_INTERVAL, reload) {}
     voter.end()?;
     info!("witness ended");
     Ok(ExitCode::SUCCESS)

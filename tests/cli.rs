@@ -64,24 +64,24 @@ link = "10.78.0.2"
 "#;
 
 /// A folder with a node's file and the content it serves.
-fn site(text: &str) -> (TempDir, PathBuf) {
-    let folder = tempfile::tempdir().unwrap();
-    fs::create_dir(folder.path().join("www")).unwrap();
-    fs::write(folder.path().join("www/index.html"), "<p>It holds.").unwrap();
-    let file = folder.path().join("node.toml");
+fn write_config(text: &str) -> (TempDir, PathBuf) {
+    let directory = tempfile::tempdir().unwrap();
+    fs::create_dir(directory.path().join("www")).unwrap();
+    fs::write(directory.path().join("www/index.html"), "<p>It holds.").unwrap();
+    let file = directory.path().join("node.toml");
     fs::write(&file, text).unwrap();
-    (folder, file)
+    (directory, file)
 }
 
-fn check(text: &str, more: &[&str]) -> Output {
-    let (_folder, file) = site(text);
+fn check(text: &str, extra_args: &[&str]) -> Output {
+    let (_directory, file) = write_config(text);
     let mut args = vec!["check", "-c", file.to_str().unwrap()];
-    args.extend(more);
+    args.extend(extra_args);
     holdfast(&args)
 }
 
 #[test]
-fn check_tells_what_would_run() {
+fn check_prints_a_configuration_summary() {
     let output = check(NODE, &[]);
     assert_code(&output, 0);
     let text = stdout(&output);
@@ -91,7 +91,7 @@ fn check_tells_what_would_run() {
 }
 
 #[test]
-fn check_prints_json_that_knows_the_content() {
+fn check_json_reports_content_files_and_digest() {
     let output = check(NODE, &["--json"]);
     assert_code(&output, 0);
     let plan: serde_json::Value = serde_json::from_str(&stdout(&output)).unwrap();
@@ -101,7 +101,7 @@ fn check_prints_json_that_knows_the_content() {
 }
 
 #[test]
-fn check_warns_of_ignored_lines_and_succeeds() {
+fn check_warns_about_ignored_lines_and_succeeds() {
     let output = check(&format!("encryption none\n{NODE}"), &["--json"]);
     assert_code(&output, 0);
     assert!(serde_json::from_str::<serde_json::Value>(&stdout(&output)).is_ok());
@@ -113,7 +113,7 @@ fn check_warns_of_ignored_lines_and_succeeds() {
 
 #[test]
 fn ignored_lines_of_an_invalid_file_are_reported() {
-    let (_directory, file) = site("cluster\n");
+    let (_directory, file) = write_config("cluster\n");
     for command in ["check", "run", "witness", "doctor"] {
         let output = holdfast(&[command, "-c", file.to_str().unwrap()]);
         assert_code(&output, 1);
@@ -122,7 +122,7 @@ fn ignored_lines_of_an_invalid_file_are_reported() {
 }
 
 #[test]
-fn oversized_file_is_refused() {
+fn oversized_file_is_rejected() {
     let padded = |bytes: usize| format!("{NODE}#{}", "-".repeat(bytes - NODE.len() - 1));
     assert_code(&check(&padded(4 << 20), &[]), 0);
     assert_code(&check(&padded((4 << 20) + 1), &[]), 1);
@@ -135,7 +135,7 @@ fn oversized_file_is_refused() {
 }
 
 #[test]
-fn check_says_what_is_wrong_and_ends_with_1() {
+fn check_reports_errors_and_exits_with_1() {
     let output = check(&NODE.replace("vip =", "vipp ="), &[]);
     assert_code(&output, 1);
     let text = stderr(&output);
@@ -163,8 +163,8 @@ fn equal_clusters_have_equal_manifests() {
 }
 
 #[test]
-fn doctor_finds_that_the_interfaces_are_missing() {
-    let (_folder, file) = site(&NODE.replace("lan0", "no-such-lan"));
+fn doctor_reports_missing_interfaces() {
+    let (_directory, file) = write_config(&NODE.replace("lan0", "no-such-lan"));
     let output = holdfast(&["doctor", "--json", "-c", file.to_str().unwrap()]);
     assert_code(&output, 1);
     let summary: serde_json::Value = serde_json::from_str(&stdout(&output)).unwrap();
@@ -177,7 +177,7 @@ fn doctor_finds_that_the_interfaces_are_missing() {
 }
 
 #[test]
-fn wrong_command_lines_end_with_2() {
+fn usage_errors_exit_with_2() {
     assert_code(&holdfast(&["chek"]), 2);
     assert_code(&holdfast(&["run"]), 2);
     assert_code(&holdfast(&["doctor", "--fix"]), 2);
@@ -187,7 +187,7 @@ fn wrong_command_lines_end_with_2() {
 }
 
 #[test]
-fn a_node_that_is_not_there_ends_with_3() {
+fn unreachable_node_exits_with_3() {
     let commands =
         ["status", "conns", "events", "reload", "switchover", "drain", "undrain", "upgrade-check"];
     for command in commands {
@@ -198,7 +198,7 @@ fn a_node_that_is_not_there_ends_with_3() {
 }
 
 #[test]
-fn top_needs_a_terminal_and_names_the_way_for_scripts() {
+fn top_without_a_terminal_suggests_status_json() {
     let output = holdfast(&["top", "-s", "/no/such/node.sock"]);
     assert_code(&output, 2);
     assert!(stderr(&output).contains("`holdfast status --json`"), "{}", stderr(&output));
@@ -206,19 +206,19 @@ fn top_needs_a_terminal_and_names_the_way_for_scripts() {
 
 /// Answers one request after the other on an admin socket, as a node would, and then ends. Gives
 /// what was asked for.
-fn node(socket: &Path, answers: &'static [&str]) -> thread::JoinHandle<Vec<String>> {
+fn mock_node(socket: &Path, responses: &'static [&str]) -> thread::JoinHandle<Vec<String>> {
     let listener = UnixListener::bind(socket).unwrap();
     thread::spawn(move || {
-        let answer = |body: &&str| {
+        let respond = |body: &&str| {
             let (mut stream, _) = listener.accept().unwrap();
             let mut lines = BufReader::new(stream.try_clone().unwrap()).lines();
-            let asked = lines.next().unwrap().unwrap();
+            let request_line = lines.next().unwrap().unwrap();
             while !lines.next().unwrap().unwrap().is_empty() {}
             let length = body.len();
             write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{body}").unwrap();
-            asked
+            request_line
         };
-        answers.iter().map(answer).collect()
+        responses.iter().map(respond).collect()
     })
 }
 
@@ -228,10 +228,10 @@ const EVENTS: &str = r#"[
 ]"#;
 
 #[test]
-fn events_are_lines_of_text_or_json() {
-    let folder = tempfile::tempdir().unwrap();
-    let socket = folder.path().join("a.sock");
-    let asked = node(&socket, &[EVENTS, EVENTS]);
+fn events_are_printed_as_text_or_json_lines() {
+    let directory = tempfile::tempdir().unwrap();
+    let socket = directory.path().join("a.sock");
+    let requests = mock_node(&socket, &[EVENTS, EVENTS]);
     let output = holdfast(&["events", "-s", socket.to_str().unwrap()]);
     assert_code(&output, 0);
     assert_eq!(
@@ -246,25 +246,25 @@ fn events_are_lines_of_text_or_json() {
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(events.len(), 2);
     assert_eq!(events[1]["name"], "refused");
-    assert!(asked.join().unwrap()[0].starts_with("GET /v1/events?after=0&"));
+    assert!(requests.join().unwrap()[0].starts_with("GET /v1/events?after=0&"));
 }
 
 #[test]
-fn events_are_followed_until_the_node_ends() {
+fn events_are_followed_until_the_node_exits() {
     const LATER: &str = r#"[
         {"seq": 5, "unix_ms": 2500, "severity": "error", "name": "refused", "text": "a\n\u001b[2J"},
         {"seq": 6, "unix_ms": 3000, "severity": "info", "name": "drained", "text": "by order"}
     ]"#;
-    let folder = tempfile::tempdir().unwrap();
-    let socket = folder.path().join("a.sock");
-    let asked = node(&socket, &[EVENTS, LATER]);
+    let directory = tempfile::tempdir().unwrap();
+    let socket = directory.path().join("a.sock");
+    let requests = mock_node(&socket, &[EVENTS, LATER]);
     let output = holdfast(&["events", "--follow", "-s", socket.to_str().unwrap()]);
     assert_code(&output, 3);
     let lines = stdout(&output);
     let names: Vec<&str> =
         lines.lines().filter_map(|line| line.split_whitespace().nth(1)).collect();
     assert_eq!(names, ["peer_heard", "refused", "drained"]);
-    assert!(asked.join().unwrap()[1].starts_with("GET /v1/events?after=4&"));
+    assert!(requests.join().unwrap()[1].starts_with("GET /v1/events?after=4&"));
 }
 
 #[test]
@@ -293,8 +293,8 @@ fn every_shell_has_completions() {
 
 #[test]
 fn every_command_has_a_manual_page_and_help_with_examples() {
-    let folder = tempfile::tempdir().unwrap();
-    assert_code(&holdfast(&["man", folder.path().to_str().unwrap()]), 0);
+    let directory = tempfile::tempdir().unwrap();
+    assert_code(&holdfast(&["man", directory.path().to_str().unwrap()]), 0);
     let commands = [
         "doctor",
         "check",
@@ -313,7 +313,8 @@ fn every_command_has_a_manual_page_and_help_with_examples() {
         "man",
     ];
     for command in commands {
-        let page = fs::read_to_string(folder.path().join(format!("holdfast-{command}.1"))).unwrap();
+        let page =
+            fs::read_to_string(directory.path().join(format!("holdfast-{command}.1"))).unwrap();
         assert!(page.contains("Examples:"), "{command}");
         let help = holdfast(&[command, "--help"]);
         assert_code(&help, 0);

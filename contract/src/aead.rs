@@ -19,27 +19,27 @@ impl Aead {
         Aead(LessSafeKey::new(key))
     }
 
-    /// Encrypts `text` in place, and returns the tag over it and `clear`. Never use a `number` twice with one key: that
+    /// Encrypts `text` in place, and returns the tag over it and `aad`. Never use a `counter` twice with one key: that
     /// allows forgery.
     #[must_use]
-    pub fn seal(&self, number: u64, clear: &[u8], text: &mut [u8]) -> [u8; TAG_BYTES] {
-        let tag = self.0.seal_in_place_separate_tag(nonce(number), Aad::from(clear), text);
+    pub fn seal(&self, counter: u64, aad: &[u8], text: &mut [u8]) -> [u8; TAG_BYTES] {
+        let tag = self.0.seal_in_place_separate_tag(nonce(counter), Aad::from(aad), text);
         let tag = tag.expect("a datagram is shorter than the cipher's limit");
         tag.as_ref().try_into().expect("a tag of 16 bytes")
     }
 
-    /// Decrypts `sealed`, which ends in its tag, in place. If the tag does not match it, `clear` and `number`, returns
+    /// Decrypts `sealed`, which ends in its tag, in place. If the tag does not match it, `aad` and `counter`, returns
     /// `None` and leaves garbage in `sealed`.
     #[must_use]
-    pub fn open<'s>(&self, number: u64, clear: &[u8], sealed: &'s mut [u8]) -> Option<&'s [u8]> {
-        let text = self.0.open_in_place(nonce(number), Aad::from(clear), sealed).ok()?;
+    pub fn open<'s>(&self, counter: u64, aad: &[u8], sealed: &'s mut [u8]) -> Option<&'s [u8]> {
+        let text = self.0.open_in_place(nonce(counter), Aad::from(aad), sealed).ok()?;
         Some(text)
     }
 }
 
-fn nonce(number: u64) -> Nonce {
+fn nonce(counter: u64) -> Nonce {
     let mut bytes = [0; 12];
-    bytes[4..].copy_from_slice(&number.to_le_bytes());
+    bytes[4..].copy_from_slice(&counter.to_le_bytes());
     Nonce::assume_unique_for_key(bytes)
 }
 
@@ -54,22 +54,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_sealed_opens_and_any_change_is_seen() {
+    fn round_trips_and_detects_any_modification() {
         let aead = Aead::new(&[7; KEY_BYTES]);
         let mut sealed = b"confidential".to_vec();
         let tag = aead.seal(9, b"header", &mut sealed);
         assert_ne!(sealed, b"confidential");
         sealed.extend_from_slice(&tag);
-        let open = |number, clear: &[u8], mut sealed: Vec<u8>| {
-            aead.open(number, clear, &mut sealed).map(<[u8]>::to_vec)
+        let open = |counter, aad: &[u8], mut sealed: Vec<u8>| {
+            aead.open(counter, aad, &mut sealed).map(<[u8]>::to_vec)
         };
         assert_eq!(open(9, b"header", sealed.clone()).as_deref(), Some(&b"confidential"[..]));
         assert_eq!(open(10, b"header", sealed.clone()), None);
         assert_eq!(open(9, b"Header", sealed.clone()), None);
-        for place in 0..sealed.len() {
+        for index in 0..sealed.len() {
             let mut changed = sealed.clone();
-            changed[place] ^= 1;
-            assert_eq!(open(9, b"header", changed), None, "byte {place}");
+            changed[index] ^= 1;
+            assert_eq!(open(9, b"header", changed), None, "byte {index}");
         }
         assert_eq!(open(9, b"header", sealed[..TAG_BYTES - 1].to_vec()), None);
         assert_eq!(format!("{aead:?}"), "Aead(hidden)");

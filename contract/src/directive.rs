@@ -33,13 +33,13 @@ pub struct PeerLog {
     /// The epoch in which the log began. With the two runs it identifies the log and keys its sessions.
     pub epoch: Epoch,
     /// The other node's run.
-    pub run: Incarnation,
+    pub incarnation: Incarnation,
     /// How many workers the other node has.
     pub workers: u16,
     /// The link on which this node sends batches or confirmations. The other node chooses its own.
     pub link: Link,
     /// At a primary: packets wait for the other node, since it is in sync, may be, or soon will be.
-    pub counts: bool,
+    pub required: bool,
     /// At a primary: this log begins with a state transfer. Stays set when the other node is in sync.
     pub carries_state: bool,
     /// At a primary: in which sets the other node's confirmation helps to make a majority.
@@ -75,22 +75,22 @@ pub struct Majority {
     /// register when a majority of the rest holds the input of all released packets.
     pub removal: u32,
     /// A backup: confirm nothing more. What it holds of the primary's log is final.
-    pub sealed: bool,
+    pub frozen: bool,
     /// At a sealed backup: the logs in which sealed backups exchange their tails. `workers` are the primary's.
     pub tails: [Option<PeerLog>; MAX_PEERS],
 }
 
 impl Majority {
     /// Nothing is about to change.
-    pub const NONE: Majority = Majority { removal: 0, sealed: false, tails: [None; MAX_PEERS] };
+    pub const NONE: Majority = Majority { removal: 0, frozen: false, tails: [None; MAX_PEERS] };
 }
 
 impl PeerLog {
     /// Whether both are the same log, whatever it is used for.
     #[must_use]
     pub fn is_same(&self, other: &PeerLog) -> bool {
-        let names = |log: &PeerLog| (log.epoch, log.run, log.workers);
-        names(self) == names(other)
+        let key = |log: &PeerLog| (log.epoch, log.incarnation, log.workers);
+        key(self) == key(other)
     }
 }
 
@@ -179,11 +179,11 @@ pub enum Transfer {
 
 /// The result of probing neighbours on the service LAN. An answer proves both directions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct LanAnswers {
+pub struct LanResponses {
     /// How many neighbours were asked at once; 0: there is none to ask.
-    pub neighbours: u8,
+    pub neighbors: u8,
     /// A neighbour has answered since probing began.
-    pub answered: bool,
+    pub responded: bool,
     /// Since when probes go unanswered; `None` if the last one was answered, or there is no neighbour.
     pub unanswered_since_us: Option<u64>,
 }
@@ -202,13 +202,13 @@ pub struct Report {
     /// The first difference between the primary's state and ours, if there is one.
     pub digest_mismatch: Option<Mismatch>,
     /// This backup could not take part of the log (a torn or malformed batch): it is out of sync.
-    pub refused_log: bool,
+    pub log_rejected: bool,
     /// Nothing that was received is left to apply.
     pub log_applied: bool,
     /// The progress of the state transfer at this node.
     pub transfer: Transfer,
     /// The worker has quiesced: it makes no step, the whole log is confirmed, and all packets have left.
-    pub quiet: bool,
+    pub quiesced: bool,
     /// A primary: the plan to leave backups out (see [`Majority::removal`]) for which a majority of
     /// the rest holds all that has left; 0 for none.
     pub removal_ready: u32,
@@ -221,7 +221,7 @@ pub struct Report {
     /// When the last connection had its kick after that; `None` while some wait for it.
     pub last_kick_us: Option<u64>,
     /// What neighbours on the service LAN answered; `None` while none is asked.
-    pub lan: Option<LanAnswers>,
+    pub lan: Option<LanResponses>,
     /// When another host last used the VIP with the cluster's MAC address, which shows that it serves.
     pub served_elsewhere_us: Option<u64>,
     /// [`Directive::differs`] of the first group. That peer may serve everything, and know no other group.

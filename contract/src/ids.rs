@@ -76,7 +76,7 @@ impl Link {
 
     /// As an index of an array of all links.
     #[must_use]
-    pub fn place(self) -> usize {
+    pub fn index(self) -> usize {
         self as usize
     }
 
@@ -105,9 +105,9 @@ impl Path {
 
     /// As an index of an array of all paths.
     #[must_use]
-    pub fn place(self) -> usize {
+    pub fn index(self) -> usize {
         match self {
-            Path::Link(link) => link.place(),
+            Path::Link(link) => link.index(),
             Path::Lan => MAX_LINKS,
         }
     }
@@ -128,7 +128,7 @@ impl PeerIndex {
 
     /// As an index of an array of all places.
     #[must_use]
-    pub fn place(self) -> usize {
+    pub fn as_usize(self) -> usize {
         usize::from(self.0)
     }
 }

@@ -17,8 +17,8 @@ use crate::ids::{Address, Incarnation};
 /// Secrets that two nodes may share at once.
 pub const MAX_KEYS: usize = 4;
 
-const SHARED: &str = "holdfast 2026 shared key of a cluster v1";
-const NAME: &str = "holdfast 2026 name of a shared key v1";
+const SHARED_KEY_CONTEXT: &str = "holdfast 2026 shared key of a cluster v1";
+const KEY_ID_CONTEXT: &str = "holdfast 2026 name of a shared key v1";
 const LOG: &[u8; 8] = b"log     ";
 const GROUP: &[u8; 8] = b"group   ";
 const CONTROL: &[u8; 8] = b"control ";
@@ -44,11 +44,11 @@ impl fmt::Debug for KeyId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum KeyRingError {
     #[error("there is no key; expected 1 to {MAX_KEYS}")]
-    None,
+    Empty,
     #[error("there are {0} keys; expected 1 to {MAX_KEYS}")]
     TooMany(usize),
     #[error("key {0} is there twice")]
-    Twice(KeyId),
+    Duplicate(KeyId),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -69,24 +69,24 @@ impl KeyRing {
     pub fn new(cluster: &str, secrets: &[&[u8]]) -> Result<KeyRing, KeyRingError> {
         let mut keys = ArrayVec::<SharedKey, MAX_KEYS>::new();
         for secret in secrets {
-            let key = shared(cluster, secret);
+            let key = derive_shared_key(cluster, secret);
             if keys.iter().any(|other| other.id == key.id) {
-                return Err(KeyRingError::Twice(key.id));
+                return Err(KeyRingError::Duplicate(key.id));
             }
             keys.try_push(key).map_err(|_| KeyRingError::TooMany(secrets.len()))?;
         }
-        if keys.is_empty() { Err(KeyRingError::None) } else { Ok(KeyRing(keys)) }
+        if keys.is_empty() { Err(KeyRingError::Empty) } else { Ok(KeyRing(keys)) }
     }
 
     /// A ring of one secret.
     #[must_use]
     pub fn single(cluster: &str, secret: &[u8]) -> KeyRing {
-        KeyRing(ArrayVec::from_iter([shared(cluster, secret)]))
+        KeyRing(ArrayVec::from_iter([derive_shared_key(cluster, secret)]))
     }
 
     /// The key that seals.
     #[must_use]
-    pub fn sealing(&self) -> KeyId {
+    pub fn sealing_id(&self) -> KeyId {
         self.0[0].id
     }
 
@@ -95,13 +95,13 @@ impl KeyRing {
         self.0.iter().map(|key| key.id)
     }
 
-    /// The cipher for the control messages of `sender`; `None` if the key is unknown.
+    /// The cipher for the control messages of `sender`; `Empty` if the key is unknown.
     #[must_use]
     pub fn control(&self, id: KeyId, sender: Incarnation) -> Option<Aead> {
         self.derive(id, &[CONTROL, &sender.0.to_le_bytes()])
     }
 
-    /// The cipher for the datagrams of a log; `None` if the key is unknown.
+    /// The cipher for the datagrams of a log; `Empty` if the key is unknown.
     #[must_use]
     pub fn log(&self, id: KeyId, address: &Address, generation: u64) -> Option<Aead> {
         let Address { channel, epoch, sender, receiver } = address;
@@ -114,7 +114,7 @@ impl KeyRing {
     /// The keys of a group. Groups share their runs and count their nonces apart, so they must share no key. The
     /// first group has the cluster's own keys, and the names stay.
     #[must_use]
-    pub fn of_group(mut self, group: u8) -> KeyRing {
+    pub fn for_group(mut self, group: u8) -> KeyRing {
         for shared in self.0.iter_mut().filter(|_| group > 0) {
             shared.key = blake3::Hasher::new_keyed(&shared.key)
                 .update(GROUP)
@@ -135,7 +135,7 @@ impl KeyRing {
     }
 }
 
-fn shared(cluster: &str, secret: &[u8]) -> SharedKey {
+fn derive_shared_key(cluster: &str, secret: &[u8]) -> SharedKey {
     let derive = |context| {
         let mut hasher = blake3::Hasher::new_derive_key(context);
         hasher.update(&(cluster.len() as u64).to_le_bytes());
@@ -143,8 +143,8 @@ fn shared(cluster: &str, secret: &[u8]) -> SharedKey {
         hasher.update(secret);
         *hasher.finalize().as_bytes()
     };
-    let [a, b, c, d, ..] = derive(NAME);
-    SharedKey { id: KeyId(u32::from_be_bytes([a, b, c, d])), key: derive(SHARED) }
+    let [a, b, c, d, ..] = derive(KEY_ID_CONTEXT);
+    SharedKey { id: KeyId(u32::from_be_bytes([a, b, c, d])), key: derive(SHARED_KEY_CONTEXT) }
 }
 
 impl fmt::Debug for KeyRing {
@@ -159,32 +159,32 @@ mod tests {
     use crate::ids::Epoch;
 
     #[test]
-    fn groups_share_no_key_and_the_first_keeps_its_own() {
+    fn groups_have_distinct_keys_and_first_is_unchanged() {
         let ring = KeyRing::single("lab", b"secret");
-        let [first, second, third] = [0, 1, 2].map(|group| ring.clone().of_group(group));
+        let [first, second, third] = [0, 1, 2].map(|group| ring.clone().for_group(group));
         assert!(first == ring && second != ring && third != ring && second != third);
-        assert_eq!(second.sealing(), ring.sealing());
+        assert_eq!(second.sealing_id(), ring.sealing_id());
     }
 
     #[test]
-    fn cluster_and_secret_both_change_a_key_and_neither_is_shown() {
+    fn key_depends_on_cluster_and_secret_and_debug_hides_both() {
         let ring = KeyRing::single("lab", b"secret");
         assert_eq!(ring, KeyRing::single("lab", b"secret"));
-        assert_ne!(ring.sealing(), KeyRing::single("labs", b"ecret").sealing());
-        assert_ne!(ring.sealing(), KeyRing::single("lab", b"other").sealing());
-        assert_eq!(format!("{ring:?}"), format!("KeyRing([{}])", ring.sealing()));
+        assert_ne!(ring.sealing_id(), KeyRing::single("labs", b"ecret").sealing_id());
+        assert_ne!(ring.sealing_id(), KeyRing::single("lab", b"other").sealing_id());
+        assert_eq!(format!("{ring:?}"), format!("KeyRing([{}])", ring.sealing_id()));
     }
 
     #[test]
-    fn ring_takes_one_to_four_different_secrets() {
+    fn ring_accepts_one_to_four_distinct_secrets() {
         let ring = |secrets: &[&[u8]]| KeyRing::new("lab", secrets);
-        assert_eq!(ring(&[]), Err(KeyRingError::None));
+        assert_eq!(ring(&[]), Err(KeyRingError::Empty));
         let several = ring(&[b"a", b"b", b"c", b"d"]).unwrap();
         assert_eq!(several.ids().count(), 4);
-        assert_eq!(several.sealing(), KeyRing::single("lab", b"a").sealing());
+        assert_eq!(several.sealing_id(), KeyRing::single("lab", b"a").sealing_id());
         assert_eq!(ring(&[b"a", b"b", b"c", b"d", b"e"]), Err(KeyRingError::TooMany(5)));
-        let twice = KeyRing::single("lab", b"b").sealing();
-        assert_eq!(ring(&[b"a", b"b", b"b"]), Err(KeyRingError::Twice(twice)));
+        let duplicate = KeyRing::single("lab", b"b").sealing_id();
+        assert_eq!(ring(&[b"a", b"b", b"b"]), Err(KeyRingError::Duplicate(duplicate)));
     }
 
     /// Seals with one key and tries to open with another.
@@ -195,9 +195,9 @@ mod tests {
     }
 
     #[test]
-    fn each_name_in_a_derivation_makes_another_key() {
+    fn each_derivation_input_changes_the_key() {
         let ring = KeyRing::single("lab", b"secret");
-        let id = ring.sealing();
+        let id = ring.sealing_id();
         let (sender, receiver) = (Incarnation(1), Incarnation(2));
         let address = Address { channel: 3, epoch: Epoch(4), sender, receiver };
         let log = |address: &Address, generation| ring.log(id, address, generation).unwrap();

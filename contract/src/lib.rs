@@ -7,7 +7,7 @@ pub mod ids;
 pub mod keys;
 
 pub use directive::{
-    Directive, GateMode, LanAnswers, Majority, Mismatch, PeerLog, Report, Role, Transfer, Votes,
+    Directive, GateMode, LanResponses, Majority, Mismatch, PeerLog, Report, Role, Transfer, Votes,
 };
 pub use ids::{
     Address, BatchNumber, Epoch, Incarnation, Link, MAX_GROUPS, MAX_LINKS, MAX_PEERS, Path,

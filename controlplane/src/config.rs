@@ -119,11 +119,11 @@ impl MemberConfig {
     /// The ways on which this node and its peers hear each other.
     pub fn paths(&self) -> impl Iterator<Item = Path> + use<> {
         let links = usize::from(self.links);
-        let is_there = move |path: &Path| match path {
-            Path::Link(link) => link.place() < links,
+        let is_configured = move |path: &Path| match path {
+            Path::Link(link) => link.index() < links,
             Path::Lan => true,
         };
-        Path::ALL.into_iter().filter(is_there)
+        Path::ALL.into_iter().filter(is_configured)
     }
 
     /// How long this node may stand still before it suspects itself, in microseconds.
@@ -131,7 +131,7 @@ impl MemberConfig {
     /// The peer starts counting at our last heartbeat, which may have left one interval before
     /// the stall began and been delayed by another.
     #[must_use]
-    pub fn self_doubt_us(&self) -> u64 {
+    pub fn self_quarantine_us(&self) -> u64 {
         self.detection_timeout_us - 2 * self.heartbeat_us
     }
 }
@@ -141,24 +141,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_is_valid() {
+    fn default_config_is_valid() {
         assert_eq!(MemberConfig::default().validate(), Ok(()));
     }
 
     #[test]
-    fn says_which_setting_cannot_work() {
+    fn validate_reports_the_invalid_setting() {
         let base = MemberConfig::default();
-        let wrong = MemberConfig { heartbeat_us: 20_000, ..base.clone() };
-        assert!(matches!(wrong.validate(), Err(ConfigError::Detection { .. })));
-        let wrong = MemberConfig { heartbeat_us: 0, ..base.clone() };
-        assert_eq!(wrong.validate(), Err(ConfigError::Heartbeat(0)));
-        let wrong = MemberConfig { detection_ceiling_us: 49_999, ..base.clone() };
-        assert!(matches!(wrong.validate(), Err(ConfigError::Ceiling { .. })));
-        let wrong = MemberConfig { lone_start_us: 499_999, ..base.clone() };
-        assert!(matches!(wrong.validate(), Err(ConfigError::LoneStart { .. })));
+        let invalid = MemberConfig { heartbeat_us: 20_000, ..base.clone() };
+        assert!(matches!(invalid.validate(), Err(ConfigError::Detection { .. })));
+        let invalid = MemberConfig { heartbeat_us: 0, ..base.clone() };
+        assert_eq!(invalid.validate(), Err(ConfigError::Heartbeat(0)));
+        let invalid = MemberConfig { detection_ceiling_us: 49_999, ..base.clone() };
+        assert!(matches!(invalid.validate(), Err(ConfigError::Ceiling { .. })));
+        let invalid = MemberConfig { lone_start_us: 499_999, ..base.clone() };
+        assert!(matches!(invalid.validate(), Err(ConfigError::LoneStart { .. })));
         for links in [0, 3] {
-            let wrong = MemberConfig { links, ..base.clone() };
-            assert_eq!(wrong.validate(), Err(ConfigError::Links(links)));
+            let invalid = MemberConfig { links, ..base.clone() };
+            assert_eq!(invalid.validate(), Err(ConfigError::Links(links)));
         }
     }
 }

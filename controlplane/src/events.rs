@@ -10,7 +10,7 @@ use contract::{Epoch, KeyId, Link, Mismatch, Path};
 use crate::identity::{NodeId, NodeName};
 use crate::status::SwitchoverBy;
 use crate::timeline::Timeline;
-pub use reasons::{Abandonment, Difference, LanLoss, Removal, SpareReason, Suspicion};
+pub use reasons::{AbortReason, Difference, LanLoss, Removal, SpareReason, Suspicion};
 
 /// Events kept until the caller drains them.
 const CAPACITY: usize = 256;
@@ -26,26 +26,26 @@ pub enum Severity {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    PeerHeard {
+    PeerDiscovered {
         peer: NodeId,
     },
     PeerRestarted {
         peer: NodeId,
     },
-    PathHeard {
+    PathUp {
         path: Path,
         peer: NodeName,
     },
-    PathSilent {
+    PathDown {
         path: Path,
         peer: NodeName,
         for_us: u64,
-        spared: bool,
+        other_link_up: bool,
     },
     CannotPair {
         peer: NodeName,
-        hears_link: bool,
-        hears_lan: bool,
+        link_up: bool,
+        lan_up: bool,
     },
     Forming {
         epoch: Epoch,
@@ -57,7 +57,7 @@ pub enum Event {
     },
     AdmissionAbandoned {
         peer: NodeName,
-        why: Abandonment,
+        reason: AbortReason,
     },
     Joining {
         epoch: Epoch,
@@ -73,7 +73,7 @@ pub enum Event {
     },
     LoneStart {
         epoch: Epoch,
-        beside: Option<NodeName>,
+        unpaired_peer: Option<NodeName>,
     },
     BecameSpare {
         epoch: Epoch,
@@ -85,16 +85,16 @@ pub enum Event {
     },
     SwitchoverFailed {
         to: NodeName,
-        why: &'static str,
+        reason: &'static str,
     },
     LanLost {
-        why: LanLoss,
+        reason: LanLoss,
     },
     LanRegained,
-    LeavesLan {
+    LanSwitchover {
         to: NodeName,
     },
-    GoesHome {
+    ReturningHome {
         to: NodeName,
     },
     HandedOver {
@@ -107,11 +107,11 @@ pub enum Event {
     },
     Drained,
     Undrained,
-    Sealed {
+    Frozen {
         primary: NodeName,
         suspicion: Suspicion,
     },
-    AwaitsOthers {
+    AwaitingTails {
         needed: usize,
     },
     TookOver {
@@ -131,14 +131,14 @@ pub enum Event {
         epoch: Epoch,
         waited_us: u64,
     },
-    OwnStall {
+    LocalStall {
         for_us: u64,
-        doubtful: bool,
+        quarantined: bool,
     },
-    DoubtSettled {
+    QuarantineLifted {
         after_us: u64,
     },
-    DoubtLapsed {
+    QuarantineExpired {
         stalled_us: u64,
     },
     Stranded {
@@ -164,14 +164,14 @@ pub enum Event {
         key: Option<KeyId>,
         refused: u64,
     },
-    RegisterDelays {
+    RegisterDelayed {
         what: &'static str,
         for_us: u64,
     },
-    AwaitsHolder {
+    AwaitingHolder {
         holder: NodeId,
     },
-    StartsAfresh {
+    FreshStart {
         epoch: Epoch,
     },
     Fencing {
@@ -210,67 +210,67 @@ macro_rules! table {
 }
 
 table! {
-    PeerHeard { peer } => "peer_heard", Info, "peer {peer} is heard (run {})", peer.incarnation;
+    PeerDiscovered { peer } => "peer_heard", Info, "peer {peer} is heard (run {})", peer.incarnation;
     PeerRestarted { peer } => "peer_restarted", Warning,
         "peer {peer} was restarted (run {}) and holds no state", peer.incarnation;
-    PathHeard { path, peer } => "path_heard", Info, "{peer} is heard on the {}", path_name(*path);
-    PathSilent { path, peer, for_us, spared } => "path_silent", Warning,
+    PathUp { path, peer } => "path_heard", Info, "{peer} is heard on the {}", path_name(*path);
+    PathDown { path, peer, for_us, other_link_up: spared } => "path_silent", Warning,
         "{peer} is silent on the {} since {}{}; check cable, port and addresses there",
         path_name(*path), Ms(*for_us),
         if *spared { ", and the other link does its work" } else { "" };
-    CannotPair { peer, hears_link, hears_lan } => "cannot_pair", Error,
+    CannotPair { peer, link_up: hears_link, lan_up: hears_lan } => "cannot_pair", Error,
         "cannot form a pair with {peer}: link {}, service LAN {}; a pair needs both; check \
-         addresses, MTU and firewall of the other path", works(*hears_link), works(*hears_lan);
+         addresses, MTU and firewall of the other path", path_state(*hears_link), path_state(*hears_lan);
     Forming { epoch, peer } => "forming", Info, "proposed epoch {epoch} with {peer} as backup";
     AdmissionBegan { epoch, peer } => "admission_began", Info,
         "gives its state to {peer} in epoch {epoch}; the service goes on";
-    AdmissionAbandoned { peer, why } => "admission_abandoned", Warning,
-        "gave up giving its state to {peer}: {}; tries again later", why.in_words();
+    AdmissionAbandoned { peer, reason: why } => "admission_abandoned", Warning,
+        "gave up giving its state to {peer}: {}; tries again later", why.description();
     Joining { epoch, primary } => "joining", Info,
         "takes in the state of {primary} in epoch {epoch}";
     PairFormed { epoch, backup } => "pair_formed", Info,
         "primary of epoch {epoch}, {backup} is in sync; serving";
     BecameBackup { epoch, primary } => "became_backup", Info,
         "backup of {primary} in epoch {epoch}";
-    LoneStart { epoch, beside: None } => "lone_start", Warning,
+    LoneStart { epoch, unpaired_peer: None } => "lone_start", Warning,
         "no peer was heard: serving alone in epoch {epoch}; a node that starts later joins it";
-    LoneStart { epoch, beside: Some(peer) } => "lone_start", Error,
+    LoneStart { epoch, unpaired_peer: Some(peer) } => "lone_start", Error,
         "serving alone in epoch {epoch} although {peer} runs, since the two cannot pair; mend \
          what is reported above and restart {peer}, then this node";
     BecameSpare { epoch, reason } => "became_spare",
         if reason.is_routine() { Warning } else { Error },
         "spare in epoch {epoch}: {}; this run of the node disturbs nothing and serves nothing",
-        reason.in_words();
+        reason.description();
     SwitchoverBegan { to, by: SwitchoverBy::Log } => "switchover_began", Info,
         "gives the service to {to}, which holds the state";
     SwitchoverBegan { to, by: SwitchoverBy::Snapshot } => "switchover_began", Info,
         "gives the service to {to}, with the state; clients wait meanwhile";
-    SwitchoverFailed { to, why } => "switchover_failed", Warning,
-        "did not give the service to {to} after all: {why}; serving on";
-    LanLost { why: LanLoss::NoCarrier } => "lan_lost", Warning,
+    SwitchoverFailed { to, reason } => "switchover_failed", Warning,
+        "did not give the service to {to} after all: {reason}; serving on";
+    LanLost { reason: LanLoss::NoCarrier } => "lan_lost", Warning,
         "the card on the service LAN has no carrier; check its cable and the switch port";
-    LanLost { why: LanLoss::Unanswered { neighbours } } => "lan_lost", Warning,
-        "none of {neighbours} neighbours on the service LAN answers this node; check its cable, \
+    LanLost { reason: LanLoss::Unanswered { neighbors } } => "lan_lost", Warning,
+        "none of {neighbors} neighbours on the service LAN answers this node; check its cable, \
          card and switch port there";
     LanRegained => "lan_regained", Info, "the service LAN works again at this node";
-    LeavesLan { to } => "leaves_lan", Warning,
+    LanSwitchover { to } => "leaves_lan", Warning,
         "clients cannot reach this node, and the service LAN works at {to}: gives it the service";
-    GoesHome { to } => "goes_home", Info, "{to} has been in sync for a while: gives it its group back";
+    ReturningHome { to } => "goes_home", Info, "{to} has been in sync for a while: gives it its group back";
     HandedOver { epoch, to } => "handed_over", Info,
         "handed the service over to {to} in epoch {epoch}";
     SwitchedOver { epoch, from } => "switched_over", Info,
         "primary of epoch {epoch}: {from} handed the service over";
     Drained => "drained", Warning, "an operator drains this node: it leaves the pair and stays out";
     Undrained => "undrained", Info, "an operator lets this node join the pair again";
-    Sealed { primary, suspicion } => "sealed", Warning,
+    Frozen { primary, suspicion } => "sealed", Warning,
         "{primary} {}: confirms nothing more, and exchanges with the other backups what each \
          holds of its log",
         match suspicion {
             Suspicion::AllPathsSilent => "is silent on all paths",
-            Suspicion::RunEnded => "was restarted",
-            Suspicion::GaveUp => "serves no more",
+            Suspicion::Restarted => "was restarted",
+            Suspicion::SteppedDown => "serves no more",
         };
-    AwaitsOthers { needed } => "awaits_others", Error,
+    AwaitingTails { needed } => "awaits_others", Error,
         "may not take over yet: clients may have been told what this node lacks (commit rule \
          quorum), and {needed} more of the other backups in sync must say what they hold; see to \
          it that they run and are reached on the link";
@@ -278,8 +278,8 @@ table! {
         "took over as primary of epoch {epoch}: {}, last heard {} before",
         match suspicion {
             Suspicion::AllPathsSilent => "the primary was silent on all paths",
-            Suspicion::RunEnded => "the primary's process ended",
-            Suspicion::GaveUp => "the primary gave up its role",
+            Suspicion::Restarted => "the primary's process ended",
+            Suspicion::SteppedDown => "the primary gave up its role",
         }, Ms(*silent_us);
     TakeoverDone { timeline } => "takeover_done", Info,
         "takeover of epoch {} is complete; after the last heartbeat:{} done",
@@ -289,14 +289,14 @@ table! {
         removal_text(*backup, *removal);
     GateOpened { epoch, waited_us } => "gate_opened", Info,
         "serving alone in epoch {epoch}, the gate opened after {}", Ms(*waited_us);
-    OwnStall { for_us, doubtful } => "own_stall", Warning,
+    LocalStall { for_us, quarantined: doubtful } => "own_stall", Warning,
         "this node's poll loop stood still for {}{}; check for CPU contention, a paused VM or \
          SIGSTOP",
         Ms(*for_us),
         if *doubtful { "; it serves nothing until it has heard its peer" } else { "" };
-    DoubtSettled { after_us } => "doubt_settled", Info,
+    QuarantineLifted { after_us } => "doubt_settled", Info,
         "heard the peer {} after the stall; going on", Ms(*after_us);
-    DoubtLapsed { stalled_us } => "doubt_lapsed", Warning,
+    QuarantineExpired { stalled_us } => "doubt_lapsed", Warning,
         "the peer is silent since this node stood still for {}; the stall was too short to miss a \
          change of roles, so this node acts on the silence", Ms(*stalled_us);
     Stranded { stalled_us } => "stranded", Error,
@@ -323,21 +323,21 @@ table! {
     Intrusion { path, key: None, refused } => "intrusion", Warning,
         "refused {refused} control messages, the last on the {}: its seal does not fit; it was \
          damaged on the way, or somebody forges", path_name(*path);
-    RegisterDelays { what, for_us } => "register_delays", Error,
+    RegisterDelayed { what, for_us } => "register_delays", Error,
         "asked the register {what}, and no majority of it has answered for {}; nothing changes \
          until it does; check that a majority of its voters runs and is reached", Ms(*for_us);
-    AwaitsHolder { holder } => "awaits_holder", Error, "{}", awaits_holder(*holder);
+    AwaitingHolder { holder } => "awaits_holder", Error, "{}", awaits_holder(*holder);
     Fencing { peer, what } => "fencing", Warning,
         "{peer} is silent on all paths and may live: fences it first, {what}";
     FenceFailed { peer } => "fence_failed", Error,
         "{peer} could not be fenced, so it may live: nothing is done without it; the log says why \
          the command failed; it is run again";
-    StartsAfresh { epoch } => "starts_afresh", Warning,
+    FreshStart { epoch } => "starts_afresh", Warning,
         "nobody is left that holds the connections of epoch {epoch}: starts afresh, clients' old \
          connections get a RST";
 }
 
-fn works(both_ways: bool) -> &'static str {
+fn path_state(both_ways: bool) -> &'static str {
     if both_ways { "works" } else { "does not work both ways" }
 }
 
@@ -361,10 +361,10 @@ impl fmt::Display for Ms {
 /// Why a node starts nothing, in words.
 #[must_use]
 pub fn awaits_holder(holder: NodeId) -> String {
-    let run = holder.incarnation;
+    let incarnation = holder.incarnation;
     format!(
-        "waits for {holder} (run {run}), which may hold the connections and is not heard; start \
-         {holder}, or, if it is gone for good, restart this node with --assume-ended {run}: \
+        "waits for {holder} (run {incarnation}), which may hold the connections and is not heard; start \
+         {holder}, or, if it is gone for good, restart this node with --assume-ended {incarnation}: \
          connections are lost then"
     )
 }
@@ -372,9 +372,9 @@ pub fn awaits_holder(holder: NodeId) -> String {
 fn removal_text(backup: NodeName, removal: Removal) -> String {
     match removal {
         Removal::AllPathsSilent => "it is silent on all paths".into(),
-        Removal::RunEnded => "its process ended".into(),
+        Removal::Restarted => "its process ended".into(),
         Removal::Left => "it left by itself, see its log".into(),
-        Removal::MakesWay => "another backup is given the service, and it joins that".into(),
+        Removal::Switchover => "another backup is given the service, and it joins that".into(),
         Removal::LinkSilent => "no link is heard both ways; check them".into(),
         Removal::LogUnconfirmed { for_us } => format!(
             "it confirmed nothing for {}; check the link, its MTU and the load of {backup}",
@@ -422,17 +422,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_queue_keeps_the_first_events_and_counts_the_rest() {
+    fn full_queue_keeps_oldest_events_and_counts_drops() {
         let mut queue = EventQueue::default();
         for n in 0..CAPACITY as u64 + 3 {
-            queue.push(n, Event::DoubtSettled { after_us: n });
+            queue.push(n, Event::QuarantineLifted { after_us: n });
         }
         assert_eq!(queue.dropped(), 3);
-        assert_eq!(queue.pop(), Some((0, Event::DoubtSettled { after_us: 0 })));
+        assert_eq!(queue.pop(), Some((0, Event::QuarantineLifted { after_us: 0 })));
     }
 
     #[test]
-    fn a_refusal_reads_as_a_diff() {
+    fn refusal_is_formatted_as_diff() {
         let diff = "- shards = 4\n+ shards = 8\n".to_owned();
         let text = Event::Refused { what: Difference::Config, diff }.to_string();
         assert!(text.contains("cluster configuration"), "{text}");

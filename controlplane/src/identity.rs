@@ -115,12 +115,12 @@ pub struct Identity {
     pub workers: u16,
     /// The manifests for peers of the previous release. Without them, a changed default would make an upgrade end all
     /// connections.
-    pub older: Option<Older>,
+    pub older: Option<LegacyManifests>,
 }
 
 /// Configuration and content as an older release writes them.
 #[derive(Debug, Clone)]
-pub struct Older {
+pub struct LegacyManifests {
     /// That release's log version. Earlier releases use the same manifests.
     pub log_version: u16,
     /// As [`Identity::config`].
@@ -138,7 +138,8 @@ impl Identity {
     /// The configuration and content to compare with a peer of this log version, if that is known.
     #[must_use]
     pub fn manifests_for(&self, log_version: Option<u16>) -> [&Manifest; 2] {
-        let is_old = |older: &&Older| log_version.is_some_and(|log| log <= older.log_version);
+        let is_old =
+            |older: &&LegacyManifests| log_version.is_some_and(|log| log <= older.log_version);
         match self.older.as_ref().filter(is_old) {
             Some(older) => [&older.config, &older.content],
             None => [&self.config, &self.content],
@@ -151,13 +152,13 @@ impl Identity {
     /// A node of the smallest cluster that tests have use for.
     pub(crate) fn sample<'a>(
         name: &str,
-        run: u64,
+        incarnation: u64,
         peers: impl IntoIterator<Item = &'a str>,
     ) -> Identity {
         let name_of = |name: &str| NodeName::new(name).unwrap();
         Identity {
             name: name_of(name),
-            incarnation: Incarnation(run),
+            incarnation: Incarnation(incarnation),
             peers: peers.into_iter().map(name_of).collect(),
             keys: KeyRing::single("lab", b"secret"),
             config: Manifest::new("shards = 4\n"),
@@ -176,12 +177,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accepts_names_of_1_to_32_plain_characters() {
+    fn accepts_names_of_1_to_32_valid_characters() {
         assert!(NodeName::new("a").is_ok());
         assert!(NodeName::new("Rack-3_left.example").is_ok());
         assert!(NodeName::new(&"x".repeat(32)).is_ok());
-        for wrong in ["", "a b", "ä", "a\n", "a/b"] {
-            assert!(NodeName::new(wrong).is_err(), "{wrong:?}");
+        for invalid in ["", "a b", "ä", "a\n", "a/b"] {
+            assert!(NodeName::new(invalid).is_err(), "{invalid:?}");
         }
         assert!(NodeName::new(&"x".repeat(33)).is_err());
     }

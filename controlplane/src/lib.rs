@@ -18,24 +18,24 @@ pub mod manifest;
 pub mod member;
 pub mod message;
 pub mod node_state;
-pub mod order;
 mod peers;
 pub mod register;
+pub mod role_command;
 pub mod status;
 pub mod timeline;
 
 pub use config::{ConfigError, MemberConfig};
 pub use events::{Event, Severity};
-pub use identity::{Identity, NameError, NodeId, NodeName, Older};
+pub use identity::{Identity, LegacyManifests, NameError, NodeId, NodeName};
 pub use manifest::Manifest;
-pub use member::{Differing, Member, Offer, ReloadView};
+pub use member::{Member, Offer, OfferMismatch, ReloadView};
 pub use message::MessageError;
 pub use node_state::NodeState;
-pub use order::{Accepted, Order, OrderRefused};
 pub use peers::CommandId;
 pub use register::{
-    AnyRegister, FenceChannels, FenceOrder, FencedRegister, PairRegister, QuorumChannels,
+    AnyRegister, FenceChannels, FenceRequest, FencedRegister, PairRegister, QuorumChannels,
     QuorumRegister, Register, View,
 };
+pub use role_command::{Accepted, RoleCommand, RoleCommandError};
 pub use status::MemberStatus;
 pub use timeline::Timeline;

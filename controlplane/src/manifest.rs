@@ -32,7 +32,7 @@ impl Manifest {
     ///
     /// # Errors
     /// `settings` cannot be represented as JSON (a map with keys that are no strings).
-    pub fn of(settings: &impl Serialize) -> Result<Manifest, serde_json::Error> {
+    pub fn from_settings(settings: &impl Serialize) -> Result<Manifest, serde_json::Error> {
         let mut text = String::new();
         flatten("", &serde_json::to_value(settings)?, &mut text);
         Ok(Manifest::new(text))
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn flattens_settings_to_one_line_each() {
-        let manifest = Manifest::of(&json!({
+        let manifest = Manifest::from_settings(&json!({
             "shards": 4,
             "vip": ["10.77.0.100/24"],
             "service": [{"name": "web", "port": 80}, {"name": "echo", "port": 7}],
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_get_other_values_by_their_names() {
+    fn with_values_replaces_values_by_key() {
         let manifest = Manifest::new("a = 1\nb[x].c = \"y = z\"\nb = 3\n");
         let other = manifest.with_values([("b", "4"), ("b[x].c", "null"), ("d", "5")].into_iter());
         assert_eq!(other.text(), "a = 1\nb[x].c = null\nb = 4\n");
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn shows_only_what_differs_ours_first() {
+    fn diff_lists_only_changed_lines_ours_first() {
         let diff = difference("a = 1\nb = 2\nc = 3\n", "a = 1\nb = 5\nd = 4\n");
         assert_eq!(diff, "- b = 2\n+ b = 5\n- c = 3\n+ d = 4\n");
         assert_eq!(difference("a\n", "a\n"), "");
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_a_large_difference() {
+    fn large_diff_is_truncated() {
         let many: String = (0..100).map(|n| format!("{n:03}\n")).collect();
         let diff = difference(&many, "");
         assert_eq!(diff.lines().count(), MAX_DIFF_LINES + 1);

@@ -35,8 +35,8 @@ use crate::status::LanState;
 const MAGIC: [u8; 4] = *b"HFCP";
 /// Version of these datagrams.
 pub const VERSION: u8 = 8;
-const LENGTH_AT: usize = 6;
-const CLEAR_BYTES: usize = 28;
+const LENGTH_OFFSET: usize = 6;
+const HEADER_BYTES: usize = 28;
 
 /// The longest datagram; fits an Ethernet frame of 1500 bytes with IP and UDP headers.
 pub const MAX_DATAGRAM: usize = 1400;
@@ -69,27 +69,27 @@ pub enum MessageError {
     #[error("control message is older than one already seen on this path, or a repetition")]
     Replayed,
     #[error("control message comes from a run of the peer that has ended")]
-    FormerRun,
+    StaleIncarnation,
     #[error("control message is this node's own: the network sends it back, or mirrors it")]
-    Own,
+    Reflected,
 }
 
 const SILENT: u16 = 1;
-const ANSWER: u16 = 2;
-const HEARS_LINK: u16 = 4;
-const HEARS_LAN: u16 = 8;
+const REPLY_REQUESTED: u16 = 2;
+const LINK_UP: u16 = 4;
+const LAN_UP: u16 = 8;
 const PENDING: u16 = 16;
 const RESTORED: u16 = 32;
 const DRAINED: u16 = 64;
-const YIELDS: u16 = 128;
-const ADMITS: u16 = 256;
-const LINK_BEHIND: u16 = 512;
-const SECOND_LINK_BEHIND: u16 = 1024;
-const LAN_ANSWERS: u16 = 2048;
+const SWITCHING_OVER: u16 = 128;
+const ADMITTING: u16 = 256;
+const LINK_LAGGING: u16 = 512;
+const SECOND_LINK_LAGGING: u16 = 1024;
+const LAN_RESPONDING: u16 = 2048;
 const LAN_SILENT: u16 = 4096;
-const SEALED: u16 = 8192;
+const FROZEN: u16 = 8192;
 /// All of them.
-const FLAGS: u16 = 2 * SEALED - 1;
+const FLAGS: u16 = 2 * FROZEN - 1;
 
 /// The sender's state, for one receiver. It leaves on every path in each heartbeat interval.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,16 +99,16 @@ pub struct Heartbeat {
     /// The sender suspects itself and serves nothing at the moment.
     pub silent: bool,
     /// The sender waits for proof that it is still heard: answer at once.
-    pub answer: bool,
+    pub reply_requested: bool,
     /// The sender's view awaits the receiver's acknowledgement, and yields to a rival of the same epoch. Or the sender
     /// has asked to serve alone and may already do so, although it reports no state.
     pub pending: bool,
     /// The sender hears the receiver on at least one link.
-    pub hears_link: bool,
-    pub hears_lan: bool,
+    pub link_up: bool,
+    pub lan_up: bool,
     /// On these links the sender hears the receiver later than elsewhere, or not at all, and has a
     /// choice: the receiver should take another one.
-    pub links_behind: [bool; MAX_LINKS],
+    pub lagging_links: [bool; MAX_LINKS],
     /// What neighbours on the service LAN answer the sender.
     pub lan: LanState,
     /// The sender joins, and has restored all that a primary holds; or it is backup, and has
@@ -118,13 +118,13 @@ pub struct Heartbeat {
     pub drained: bool,
     /// The sender, a backup, confirms nothing more: it suspects the primary, and gives the other
     /// backups what it holds. It is in sync no more, as soon as the primary hears of it.
-    pub sealed: bool,
+    pub frozen: bool,
     /// The first epoch of the log that the sender writes for the receiver.
     pub log: Option<Epoch>,
     /// That log carries a state transfer, which the receiver should accept.
-    pub admits: bool,
+    pub admitting: bool,
     /// The receiver gets the service, too, once it holds the state.
-    pub yields: bool,
+    pub switching_over: bool,
     /// The shared keys that the sender has. It seals with the first.
     pub keys: ArrayVec<KeyId, MAX_KEYS>,
     pub log_version: u16,
@@ -142,7 +142,7 @@ pub struct Heartbeat {
 
 /// Which manifest is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Which {
+pub enum ManifestKind {
     Config = 1,
     Content = 2,
     /// Of the sender's offer; the release before knows neither.
@@ -154,8 +154,8 @@ pub enum Which {
 #[expect(clippy::large_enum_variant, reason = "lives on the stack of the poll loop, never boxed")]
 pub enum Body<'a> {
     Heartbeat(Heartbeat),
-    ManifestRequest { which: Which, chunk: u32 },
-    ManifestChunk { which: Which, chunk: u32, chunks: u32, bytes: &'a [u8] },
+    ManifestRequest { which: ManifestKind, chunk: u32 },
+    ManifestChunk { which: ManifestKind, chunk: u32, chunks: u32, bytes: &'a [u8] },
     // Nodes with a log version before 6 know neither of these.
     Command { number: u64, text: &'a [u8] },
     CommandOutcome { number: u64, done: bool },
@@ -181,7 +181,7 @@ impl Message<'_> {
     /// If a manifest chunk or a command is longer than [`CHUNK_BYTES`].
     #[must_use]
     pub fn encode(&self, keys: &KeyRing) -> Datagram {
-        let (id, sender) = (keys.sealing(), self.from.incarnation);
+        let (id, sender) = (keys.sealing_id(), self.from.incarnation);
         let mut out = Writer(Datagram::new());
         out.put(&MAGIC);
         out.put(&[VERSION, self.body.kind(), 0, 0]);
@@ -217,8 +217,8 @@ impl Message<'_> {
         }
         let mut datagram = out.0;
         let length = (datagram.len() + TAG_BYTES) as u16;
-        datagram[LENGTH_AT..LENGTH_AT + 2].copy_from_slice(&length.to_le_bytes());
-        let (clear, text) = datagram.split_at_mut(CLEAR_BYTES);
+        datagram[LENGTH_OFFSET..LENGTH_OFFSET + 2].copy_from_slice(&length.to_le_bytes());
+        let (clear, text) = datagram.split_at_mut(HEADER_BYTES);
         let key = keys.control(id, sender).expect("a ring has the key that seals");
         let tag = key.seal(self.seq, clear, text);
         datagram.extend(tag);
@@ -235,7 +235,7 @@ impl Message<'_> {
         keys: &KeyRing,
         opened: &'a mut Datagram,
     ) -> Result<Message<'a>, MessageError> {
-        let header = datagram.get(..LENGTH_AT + 2).ok_or(MessageError::Malformed)?;
+        let header = datagram.get(..LENGTH_OFFSET + 2).ok_or(MessageError::Malformed)?;
         if header[..4] != MAGIC {
             return Err(MessageError::Malformed);
         }
@@ -247,10 +247,11 @@ impl Message<'_> {
         opened.clear();
         opened.try_extend_from_slice(whole).map_err(|_| MessageError::Malformed)?;
         let (clear, sealed) =
-            opened.split_at_mut_checked(CLEAR_BYTES).ok_or(MessageError::Malformed)?;
+            opened.split_at_mut_checked(HEADER_BYTES).ok_or(MessageError::Malformed)?;
         let kind = clear[5];
-        let mut names = Reader(&clear[LENGTH_AT + 2..]);
-        let (id, incarnation, seq) = names.start().ok_or(MessageError::Malformed)?;
+        let mut header_reader = Reader(&clear[LENGTH_OFFSET + 2..]);
+        let (id, incarnation, seq) =
+            header_reader.header_fields().ok_or(MessageError::Malformed)?;
         let key = keys.control(id, incarnation).ok_or(MessageError::UnknownKey(id))?;
         let text = key.open(seq, clear, sealed).ok_or(MessageError::Unauthentic)?;
         let mut reader = Reader(text);
@@ -269,9 +270,10 @@ impl Message<'_> {
         let from = NodeId { name: reader.name()?, incarnation };
         let body = match kind {
             1 => Body::Heartbeat(Heartbeat::read(reader)?),
-            2 => Body::ManifestRequest { which: reader.which()?, chunk: reader.u32()? },
+            2 => Body::ManifestRequest { which: reader.manifest_kind()?, chunk: reader.u32()? },
             3 => {
-                let (which, chunk, chunks) = (reader.which()?, reader.u32()?, reader.u32()?);
+                let (which, chunk, chunks) =
+                    (reader.manifest_kind()?, reader.u32()?, reader.u32()?);
                 let length = usize::from(reader.u16()?);
                 Body::ManifestChunk { which, chunk, chunks, bytes: reader.take(length)? }
             }
@@ -305,19 +307,19 @@ impl Heartbeat {
     fn write(&self, out: &mut Writer) {
         let flag = |set: bool, bit: u16| if set { bit } else { 0 };
         let flags = flag(self.silent, SILENT)
-            | flag(self.answer, ANSWER)
+            | flag(self.reply_requested, REPLY_REQUESTED)
             | flag(self.pending, PENDING)
-            | flag(self.hears_link, HEARS_LINK)
-            | flag(self.hears_lan, HEARS_LAN)
+            | flag(self.link_up, LINK_UP)
+            | flag(self.lan_up, LAN_UP)
             | flag(self.restored, RESTORED)
             | flag(self.drained, DRAINED)
-            | flag(self.yields, YIELDS)
-            | flag(self.admits, ADMITS)
-            | flag(self.links_behind[0], LINK_BEHIND)
-            | flag(self.links_behind[1], SECOND_LINK_BEHIND)
-            | flag(self.lan == LanState::Answers, LAN_ANSWERS)
+            | flag(self.switching_over, SWITCHING_OVER)
+            | flag(self.admitting, ADMITTING)
+            | flag(self.lagging_links[0], LINK_LAGGING)
+            | flag(self.lagging_links[1], SECOND_LINK_LAGGING)
+            | flag(self.lan == LanState::Answers, LAN_RESPONDING)
             | flag(self.lan == LanState::Silent, LAN_SILENT)
-            | flag(self.sealed, SEALED);
+            | flag(self.frozen, FROZEN);
         out.u16(self.priority);
         out.put(&[self.state as u8]);
         out.u16(flags);
@@ -342,7 +344,7 @@ impl Heartbeat {
         let priority = reader.u16()?;
         let state = NodeState::from_byte(reader.u8()?)?;
         let flags = reader.u16().filter(|flags| flags & !FLAGS == 0)?;
-        let lan = match (flags & LAN_ANSWERS != 0, flags & LAN_SILENT != 0) {
+        let lan = match (flags & LAN_RESPONDING != 0, flags & LAN_SILENT != 0) {
             (false, false) => LanState::Untested,
             (true, false) => LanState::Answers,
             (false, true) => LanState::Silent,
@@ -371,18 +373,18 @@ impl Heartbeat {
             priority,
             state,
             silent: flags & SILENT != 0,
-            answer: flags & ANSWER != 0,
+            reply_requested: flags & REPLY_REQUESTED != 0,
             pending: flags & PENDING != 0,
-            hears_link: flags & HEARS_LINK != 0,
-            hears_lan: flags & HEARS_LAN != 0,
-            links_behind: [LINK_BEHIND, SECOND_LINK_BEHIND].map(|bit| flags & bit != 0),
+            link_up: flags & LINK_UP != 0,
+            lan_up: flags & LAN_UP != 0,
+            lagging_links: [LINK_LAGGING, SECOND_LINK_LAGGING].map(|bit| flags & bit != 0),
             lan,
             restored: flags & RESTORED != 0,
             drained: flags & DRAINED != 0,
-            sealed: flags & SEALED != 0,
+            frozen: flags & FROZEN != 0,
             log,
-            admits: flags & ADMITS != 0,
-            yields: flags & YIELDS != 0,
+            admitting: flags & ADMITTING != 0,
+            switching_over: flags & SWITCHING_OVER != 0,
             keys,
             log_version,
             link_version,
@@ -450,7 +452,7 @@ impl<'a> Reader<'a> {
         self.array().map(u64::from_le_bytes)
     }
     /// What names a message: its key, its sender, its number.
-    fn start(&mut self) -> Option<(KeyId, Incarnation, u64)> {
+    fn header_fields(&mut self) -> Option<(KeyId, Incarnation, u64)> {
         Some((KeyId(self.u32()?), self.incarnation()??, self.u64()?))
     }
     /// Outer `None`: too short. Inner `None`: none was given.
@@ -472,12 +474,12 @@ impl<'a> Reader<'a> {
             Some(incarnation) => Some(Some(NodeId { incarnation, name: self.name()? })),
         }
     }
-    fn which(&mut self) -> Option<Which> {
+    fn manifest_kind(&mut self) -> Option<ManifestKind> {
         match self.u8()? {
-            1 => Some(Which::Config),
-            2 => Some(Which::Content),
-            3 => Some(Which::OfferedConfig),
-            4 => Some(Which::OfferedContent),
+            1 => Some(ManifestKind::Config),
+            2 => Some(ManifestKind::Content),
+            3 => Some(ManifestKind::OfferedConfig),
+            4 => Some(ManifestKind::OfferedContent),
             _ => None,
         }
     }
@@ -492,7 +494,7 @@ mod tests {
         KeyRing::single("lab", b"0123")
     }
 
-    fn refusal(datagram: &[u8], keys: &KeyRing) -> Option<MessageError> {
+    fn decode_error(datagram: &[u8], keys: &KeyRing) -> Option<MessageError> {
         Message::decode(datagram, keys, &mut Datagram::new()).err()
     }
 
@@ -507,8 +509,8 @@ mod tests {
             numbers in any::<(u16, u16, u16, u64, u64, u16, u16)>(),
             state in 1u8..=7,
             flags in any::<(bool, bool, bool, bool, bool, bool, bool)>(),
-            (admits, yields, sealed) in any::<(bool, bool, bool)>(),
-            links_behind in any::<[bool; MAX_LINKS]>(),
+            (admitting, switching_over, frozen) in any::<(bool, bool, bool)>(),
+            lagging_links in any::<[bool; MAX_LINKS]>(),
             lan in prop::sample::select(&[LanState::Untested, LanState::Answers, LanState::Silent]),
             log in prop::option::of((1..u64::MAX).prop_map(Epoch)),
             keys in prop::collection::vec(any::<u32>(), 0..=MAX_KEYS),
@@ -521,18 +523,18 @@ mod tests {
                 priority: numbers.0,
                 state: NodeState::from_byte(state).unwrap(),
                 silent: flags.0,
-                answer: flags.1,
+                reply_requested: flags.1,
                 pending: flags.4,
-                hears_link: flags.2,
-                hears_lan: flags.3,
-                links_behind,
+                link_up: flags.2,
+                lan_up: flags.3,
+                lagging_links,
                 lan,
                 restored: flags.5,
                 drained: flags.6,
-                sealed,
+                frozen,
                 log,
-                admits,
-                yields,
+                admitting,
+                switching_over,
                 keys: keys.into_iter().map(KeyId).collect(),
                 log_version: numbers.1,
                 link_version: numbers.6,
@@ -552,7 +554,7 @@ mod tests {
     }
 
     fn any_body() -> impl Strategy<Value = Body<'static>> {
-        let which = prop_oneof![Just(Which::Config), Just(Which::Content)];
+        let which = prop_oneof![Just(ManifestKind::Config), Just(ManifestKind::Content)];
         let chunk = (which.clone(), any::<u32>(), any::<u32>(), 0..=CHUNK_BYTES);
         prop_oneof![
             any_heartbeat().prop_map(Body::Heartbeat),
@@ -578,7 +580,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn reads_what_it_wrote(message in any_message(), padding in 0usize..64) {
+        fn message_round_trips(message in any_message(), padding in 0usize..64) {
             let mut datagram = message.encode(&keys()).to_vec();
             datagram.resize(datagram.len() + padding, 0);
             let mut opened = Datagram::new();
@@ -586,23 +588,23 @@ mod tests {
         }
 
         #[test]
-        fn any_damage_is_refused(message in any_message(), at in any::<usize>(), bit in 0..8) {
+        fn any_bit_flip_is_rejected(message in any_message(), at in any::<usize>(), bit in 0..8) {
             let mut datagram = message.encode(&keys()).to_vec();
             let at = at % datagram.len();
             datagram[at] ^= 1u8 << bit;
-            prop_assert!(refusal(&datagram, &keys()).is_some());
+            prop_assert!(decode_error(&datagram, &keys()).is_some());
         }
 
         #[test]
-        fn a_cut_message_is_refused(message in any_message(), keep in any::<usize>()) {
+        fn truncated_message_is_rejected(message in any_message(), keep in any::<usize>()) {
             let datagram = message.encode(&keys());
             let keep = keep % datagram.len();
-            prop_assert!(refusal(&datagram[..keep], &keys()).is_some());
+            prop_assert!(decode_error(&datagram[..keep], &keys()).is_some());
         }
 
         #[test]
         fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..1500)) {
-            prop_assert!(refusal(&bytes, &keys()).is_some());
+            prop_assert!(decode_error(&bytes, &keys()).is_some());
         }
 
         /// What stands behind a right seal is untrusted too: a peer may have a fault.
@@ -612,16 +614,16 @@ mod tests {
             text in prop::collection::vec(any::<u8>(), 0..600),
         ) {
             let (keys, sender) = (keys(), Incarnation(sender));
-            let length = (CLEAR_BYTES + text.len() + TAG_BYTES) as u16;
+            let length = (HEADER_BYTES + text.len() + TAG_BYTES) as u16;
             let mut datagram = MAGIC.to_vec();
             datagram.extend([VERSION, kind]);
             datagram.extend(length.to_le_bytes());
-            datagram.extend(keys.sealing().0.to_le_bytes());
+            datagram.extend(keys.sealing_id().0.to_le_bytes());
             datagram.extend(sender.0.to_le_bytes());
             datagram.extend(seq.to_le_bytes());
             datagram.extend(text);
-            let (clear, text) = datagram.split_at_mut(CLEAR_BYTES);
-            let tag = keys.control(keys.sealing(), sender).unwrap().seal(seq, clear, text);
+            let (clear, text) = datagram.split_at_mut(HEADER_BYTES);
+            let tag = keys.control(keys.sealing_id(), sender).unwrap().seal(seq, clear, text);
             datagram.extend(tag);
             if let Ok(message) = Message::decode(&datagram, &keys, &mut Datagram::new()) {
                 prop_assert_eq!(message.encode(&keys).to_vec(), datagram);
@@ -629,31 +631,31 @@ mod tests {
         }
     }
 
-    fn question() -> Message<'static> {
+    fn query() -> Message<'static> {
         let from =
             NodeId { name: NodeName::new("left-node").unwrap(), incarnation: Incarnation(1) };
-        let body = Body::ManifestRequest { which: Which::Config, chunk: 0 };
+        let body = Body::ManifestRequest { which: ManifestKind::Config, chunk: 0 };
         Message { from, to: None, seq: 1, sent_us: 2, body }
     }
 
     #[test]
-    fn another_cluster_secret_or_version_is_refused_in_words() {
-        let mut datagram = question().encode(&keys());
-        let unknown = Some(MessageError::UnknownKey(keys().sealing()));
-        assert_eq!(refusal(&datagram, &KeyRing::single("lab", b"4567")), unknown);
-        assert_eq!(refusal(&datagram, &KeyRing::single("labs", b"0123")), unknown);
-        datagram[CLEAR_BYTES] ^= 1;
-        assert_eq!(refusal(&datagram, &keys()), Some(MessageError::Unauthentic));
+    fn wrong_cluster_secret_or_version_gives_specific_error() {
+        let mut datagram = query().encode(&keys());
+        let unknown = Some(MessageError::UnknownKey(keys().sealing_id()));
+        assert_eq!(decode_error(&datagram, &KeyRing::single("lab", b"4567")), unknown);
+        assert_eq!(decode_error(&datagram, &KeyRing::single("labs", b"0123")), unknown);
+        datagram[HEADER_BYTES] ^= 1;
+        assert_eq!(decode_error(&datagram, &keys()), Some(MessageError::Unauthentic));
         datagram[4] = 9;
-        assert_eq!(refusal(&datagram, &keys()), Some(MessageError::Version(9)));
+        assert_eq!(decode_error(&datagram, &keys()), Some(MessageError::Version(9)));
     }
 
     #[test]
-    fn what_is_said_is_hidden_and_any_shared_key_opens_it() {
-        let datagram = question().encode(&keys());
+    fn body_is_encrypted_and_any_shared_key_decrypts_it() {
+        let datagram = query().encode(&keys());
         assert!(!datagram.windows(4).any(|bytes| bytes == b"left"));
         let several = KeyRing::new("lab", &[b"4567", b"0123"]).unwrap();
-        assert_eq!(refusal(&datagram, &several), None);
-        assert_ne!(question().encode(&several), datagram, "sealed with the first one");
+        assert_eq!(decode_error(&datagram, &several), None);
+        assert_ne!(query().encode(&several), datagram, "sealed with the first one");
     }
 }

@@ -161,7 +161,7 @@ pub struct SwitchoverStatus {
 }
 
 impl SwitchoverStatus {
-    pub(crate) fn begun(
+    pub(crate) fn new(
         attempt: u32,
         to: NodeName,
         by: SwitchoverBy,

@@ -6,7 +6,7 @@ use std::io;
 use std::net::Ipv6Addr;
 use std::path::Path;
 
-use controlplane::message::{Body, Message, Which};
+use controlplane::message::{Body, ManifestKind, Message};
 use controlplane::{NodeId, NodeName};
 use engine::addr::{Addr, Endpoint, Flow};
 use engine::config::ProxyHeader;
@@ -41,8 +41,8 @@ fn main() -> io::Result<()> {
 
 /// What a relay's client may say first. The byte before says where it is cut.
 fn first_bytes() -> io::Result<()> {
-    let end = |last, port| Endpoint::new(Addr::from_ipv4_octets([10, 77, 0, last]), port);
-    let flow = Flow { local: end(100, 443), remote: end(9, 40_000) };
+    let endpoint = |last, port| Endpoint::new(Addr::from_ipv4_octets([10, 77, 0, last]), port);
+    let flow = Flow { local: endpoint(100, 443), remote: endpoint(9, 40_000) };
     let name = b"api.example.org";
     let number = |number: usize| (number as u16).to_be_bytes();
     let entry = [&number(name.len() + 3)[..], &[0], &number(name.len()), name].concat();
@@ -52,16 +52,16 @@ fn first_bytes() -> io::Result<()> {
     let message = [&[1, 0][..], &number(body.len()), &body].concat();
     let record = |part: &[u8]| [&[22, 3, 1][..], &number(part.len()), part].concat();
     let (first, second) = message.split_at(40);
-    put("first_bytes", "proxy-v1", &[&[128], &proxy::header(ProxyHeader::V1, &flow)])?;
-    put("first_bytes", "proxy-v2", &[&[128], &proxy::header(ProxyHeader::V2, &flow)])?;
-    put("first_bytes", "hello", &[&[128], &record(&message)])?;
-    put("first_bytes", "hello-in-two", &[&[64], &record(first), &record(second)])
+    write_seed("first_bytes", "proxy-v1", &[&[128], &proxy::header(ProxyHeader::V1, &flow)])?;
+    write_seed("first_bytes", "proxy-v2", &[&[128], &proxy::header(ProxyHeader::V2, &flow)])?;
+    write_seed("first_bytes", "hello", &[&[128], &record(&message)])?;
+    write_seed("first_bytes", "hello-in-two", &[&[64], &record(first), &record(second)])
 }
 
-fn put(target: &str, name: &str, parts: &[&[u8]]) -> io::Result<()> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target);
-    fs::create_dir_all(&folder)?;
-    fs::write(folder.join(name), parts.concat())
+fn write_seed(target: &str, name: &str, parts: &[&[u8]]) -> io::Result<()> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target);
+    fs::create_dir_all(&directory)?;
+    fs::write(directory.join(name), parts.concat())
 }
 
 const CLIENT_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 9);
@@ -69,8 +69,8 @@ const VIP_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x64);
 
 fn segment(flags: Flags, options: Options, payload: &[u8]) -> Vec<u8> {
     let (client, vip) = ([10, 77, 0, 9], [10, 77, 0, 100]);
-    let ends = [client, vip].map(Addr::from_ipv4_octets);
-    segment_between(ends, flags, options, payload)
+    let addresses = [client, vip].map(Addr::from_ipv4_octets);
+    segment_between(addresses, flags, options, payload)
 }
 
 fn segment_between(
@@ -108,10 +108,11 @@ fn sack_options() -> Options {
 }
 
 fn frames() -> io::Result<()> {
-    let (us, them) = (Mac([2, 0, 0, 0, 0, 1]), Mac([2, 0, 0, 0, 0, 9]));
-    let ethernet = |ethertype| Header { destination: us, source: them, ethertype }.to_bytes();
-    let request = arp::Packet::request(them, [10, 77, 0, 9].into(), [10, 77, 0, 100].into());
-    put("frame", "arp", &[&[0], &ethernet(ETHERTYPE_ARP), &request.to_bytes()])?;
+    let (local_mac, remote_mac) = (Mac([2, 0, 0, 0, 0, 1]), Mac([2, 0, 0, 0, 0, 9]));
+    let ethernet =
+        |ethertype| Header { destination: local_mac, source: remote_mac, ethertype }.to_bytes();
+    let request = arp::Packet::request(remote_mac, [10, 77, 0, 9].into(), [10, 77, 0, 100].into());
+    write_seed("frame", "arp", &[&[0], &ethernet(ETHERTYPE_ARP), &request.to_bytes()])?;
     let ip = |protocol| ipv4::Header {
         source: [10, 77, 0, 9].into(),
         destination: [10, 77, 0, 1].into(),
@@ -120,15 +121,15 @@ fn frames() -> io::Result<()> {
     };
     let mut datagram = vec![0; ipv4::HEADER_LEN + udp::HEADER_LEN];
     udp::emit(&ip(ipv4::PROTOCOL_UDP), (7400, 7401), &[b"hello"], &mut datagram);
-    put("frame", "udp", &[&[0], &ethernet(ETHERTYPE_IPV4), &datagram, b"hello"])?;
+    write_seed("frame", "udp", &[&[0], &ethernet(ETHERTYPE_IPV4), &datagram, b"hello"])?;
     let mut echo = ip(ipv4::PROTOCOL_ICMP).to_bytes(12).to_vec();
     echo.extend_from_slice(&[8, 0, 0, 0, 0, 7, 0, 9, 1, 2, 3, 4]);
     fix(&mut echo);
-    put("frame", "icmp", &[&[1], &ethernet(ETHERTYPE_IPV4), &echo])?;
+    write_seed("frame", "icmp", &[&[1], &ethernet(ETHERTYPE_IPV4), &echo])?;
     let syn = segment(Flags::SYN, syn_options(), b"");
-    put("frame", "syn", &[&[1], &ethernet(ETHERTYPE_IPV4), &syn, &[0; 6]])?;
+    write_seed("frame", "syn", &[&[1], &ethernet(ETHERTYPE_IPV4), &syn, &[0; 6]])?;
     let data = segment(Flags::ACK | Flags::PSH, sack_options(), b"some bytes");
-    put("frame", "data", &[&[0], &ethernet(ETHERTYPE_IPV4), &data])?;
+    write_seed("frame", "data", &[&[0], &ethernet(ETHERTYPE_IPV4), &data])?;
     // What a router says of a segment that we have sent.
     let sent = segment_between(
         [[10, 77, 0, 100], [10, 77, 0, 9]].map(Addr::from_ipv4_octets),
@@ -140,7 +141,7 @@ fn frames() -> io::Result<()> {
     error.extend([3, 4, 0, 0, 0, 0, 5, 0]);
     error.extend(&sent);
     fix(&mut error);
-    put("frame", "icmp-error", &[&[1], &ethernet(ETHERTYPE_IPV4), &error])
+    write_seed("frame", "icmp-error", &[&[1], &ethernet(ETHERTYPE_IPV4), &error])
 }
 
 /// An ICMPv6 message for the service address.
@@ -159,7 +160,7 @@ fn icmpv6_packet(source: Ipv6Addr, hop_limit: u8, message: &[u8]) -> Vec<u8> {
 }
 
 /// `packet` with an extension header of this type in front of what it carries.
-fn extended(packet: &[u8], kind: u8, body: &[u8]) -> Vec<u8> {
+fn with_extension_header(packet: &[u8], kind: u8, body: &[u8]) -> Vec<u8> {
     let (header, rest) = packet.split_at(ipv6::HEADER_LEN);
     let mut packet = [header, &[header[6]], body, rest].concat();
     packet[6] = kind;
@@ -168,37 +169,52 @@ fn extended(packet: &[u8], kind: u8, body: &[u8]) -> Vec<u8> {
 }
 
 fn frames_over_ipv6() -> io::Result<()> {
-    let (us, them) = (Mac([2, 0, 0, 0, 0, 1]), Mac([2, 0, 0, 0, 0, 9]));
-    let ethernet = Header { destination: us, source: them, ethertype: ETHERTYPE_IPV6 }.to_bytes();
-    let put = |name: &str, packet: &[u8]| put("frame", name, &[&[1], &ethernet, packet]);
-    let ends = [CLIENT_V6, VIP_V6].map(Addr::from);
-    let syn = segment_between(ends, Flags::SYN, syn_options(), b"");
-    put("syn-ipv6", &syn)?;
-    put("options-ipv6", &extended(&syn, ipv6::DESTINATION_OPTIONS, &[0, 1, 4, 0, 0, 0, 0]))?;
-    put("hop-by-hop-ipv6", &extended(&syn, ipv6::HOP_BY_HOP, &[0, 5, 2, 0, 0, 1, 0]))?;
-    put("routing-ipv6", &extended(&syn, ipv6::ROUTING, &[0, 0, 0, 0, 0, 0, 0]))?;
-    put("atomic-fragment-ipv6", &extended(&syn, ipv6::FRAGMENT, &[0, 0, 0, 0, 0, 0, 7]))?;
+    let (local_mac, remote_mac) = (Mac([2, 0, 0, 0, 0, 1]), Mac([2, 0, 0, 0, 0, 9]));
+    let ethernet =
+        Header { destination: local_mac, source: remote_mac, ethertype: ETHERTYPE_IPV6 }.to_bytes();
+    let write_seed =
+        |name: &str, packet: &[u8]| write_seed("frame", name, &[&[1], &ethernet, packet]);
+    let addresses = [CLIENT_V6, VIP_V6].map(Addr::from);
+    let syn = segment_between(addresses, Flags::SYN, syn_options(), b"");
+    write_seed("syn-ipv6", &syn)?;
+    write_seed(
+        "options-ipv6",
+        &with_extension_header(&syn, ipv6::DESTINATION_OPTIONS, &[0, 1, 4, 0, 0, 0, 0]),
+    )?;
+    write_seed(
+        "hop-by-hop-ipv6",
+        &with_extension_header(&syn, ipv6::HOP_BY_HOP, &[0, 5, 2, 0, 0, 1, 0]),
+    )?;
+    write_seed(
+        "routing-ipv6",
+        &with_extension_header(&syn, ipv6::ROUTING, &[0, 0, 0, 0, 0, 0, 0]),
+    )?;
+    write_seed(
+        "atomic-fragment-ipv6",
+        &with_extension_header(&syn, ipv6::FRAGMENT, &[0, 0, 0, 0, 0, 0, 7]),
+    )?;
     let group = ipv6::solicited_node(VIP_V6.into());
-    let asked = ndp::Solicitation { source: CLIENT_V6, target: VIP_V6, source_mac: Some(them) };
-    put("solicitation", &asked.to_bytes(group))?;
-    let (target, target_mac) = (CLIENT_V6, Some(them));
+    let solicitation =
+        ndp::Solicitation { source: CLIENT_V6, target: VIP_V6, source_mac: Some(remote_mac) };
+    write_seed("solicitation", &solicitation.to_bytes(group))?;
+    let (target, target_mac) = (CLIENT_V6, Some(remote_mac));
     let advert = ndp::Advertisement { target, target_mac, solicited: true, replaces: true };
-    put("advertisement", &advert.to_bytes(VIP_V6))?;
+    write_seed("advertisement", &advert.to_bytes(VIP_V6))?;
     let mut report = [0; mld::MAX_PACKET_LEN];
     let len = mld::report(CLIENT_V6, &[group], &mut report);
-    put("listener-report", &report[..len])?;
+    write_seed("listener-report", &report[..len])?;
     let router = "fe80::1".parse().expect("an address");
     let query = [&[icmpv6::MULTICAST_LISTENER_QUERY][..], &[0; 27]].concat();
-    put("listener-query", &icmpv6_packet(router, 1, &query))?;
+    write_seed("listener-query", &icmpv6_packet(router, 1, &query))?;
     let echo = [icmpv6::ECHO_REQUEST, 0, 0, 0, 0, 7, 0, 9, 1, 2, 3];
-    put("echo-ipv6", &icmpv6_packet(CLIENT_V6, 64, &echo))?;
+    write_seed("echo-ipv6", &icmpv6_packet(CLIENT_V6, 64, &echo))?;
     let sent =
         segment_between([VIP_V6, CLIENT_V6].map(Addr::from), Flags::ACK, Options::default(), b"");
     for (name, kind, code) in
         [("too-big", 2, 0), ("unreachable", 1, 4), ("exceeded", 3, 0), ("problem", 4, 1)]
     {
         let message = [&[kind, code, 0, 0, 0, 0, 5, 0x14][..], &sent].concat();
-        put(name, &icmpv6_packet(router, 64, &message))?;
+        write_seed(name, &icmpv6_packet(router, 64, &message))?;
     }
     let ip = ipv6::Header {
         source: CLIENT_V6,
@@ -210,16 +226,16 @@ fn frames_over_ipv6() -> io::Result<()> {
     };
     let mut datagram = vec![0; ipv6::HEADER_LEN + udp::HEADER_LEN];
     udp::emit_ipv6(&ip, (7400, 7401), &[b"hello"], &mut datagram);
-    put("udp-ipv6", &[&datagram[..], b"hello"].concat())
+    write_seed("udp-ipv6", &[&datagram[..], b"hello"].concat())
 }
 
 fn options() -> io::Result<()> {
     for (name, options) in [("syn", syn_options()), ("sack", sack_options())] {
         let mut bytes = [0; 40];
         let len = options.emit(&mut bytes);
-        put("options", name, &[&bytes[..len]])?;
+        write_seed("options", name, &[&bytes[..len]])?;
     }
-    put("options", "unknown", &[&[1, 254, 4, 9, 9, 2, 4, 5, 0xb4, 0]])
+    write_seed("options", "unknown", &[&[1, 254, 4, 9, 9, 2, 4, 5, 0xb4, 0]])
 }
 
 fn bytes_of(actions: &[Action]) -> Vec<u8> {
@@ -227,26 +243,26 @@ fn bytes_of(actions: &[Action]) -> Vec<u8> {
 }
 
 /// A whole life: handshake, data, and both FINs.
-fn life(who: u8) -> Vec<Action> {
+fn lifecycle(peer: u8) -> Vec<Action> {
     vec![
-        Action { a: 0b1111, b: 7, d: 1460, ..Action::of(Kind::Syn, who) },
-        Action::of(Kind::Acknowledge, who),
-        Action { d: 190, ..Action::of(Kind::Data, who) },
-        Action::of(Kind::Acknowledge, who),
-        Action { a: 1, d: 50, ..Action::of(Kind::Wait, who) },
-        Action { d: 1400, ..Action::of(Kind::Data, who) },
-        Action { a: 1, ..Action::of(Kind::Close, who) },
-        Action::of(Kind::Acknowledge, who),
-        Action { a: 3, ..Action::of(Kind::Deadline, who) },
+        Action { a: 0b1111, b: 7, d: 1460, ..Action::of(Kind::Syn, peer) },
+        Action::of(Kind::Acknowledge, peer),
+        Action { d: 190, ..Action::of(Kind::Data, peer) },
+        Action::of(Kind::Acknowledge, peer),
+        Action { a: 1, d: 50, ..Action::of(Kind::Wait, peer) },
+        Action { d: 1400, ..Action::of(Kind::Data, peer) },
+        Action { a: 1, ..Action::of(Kind::Close, peer) },
+        Action::of(Kind::Acknowledge, peer),
+        Action { a: 3, ..Action::of(Kind::Deadline, peer) },
     ]
 }
 
 fn engine() -> io::Result<()> {
-    for (who, name) in (0..).zip(["echo", "discard", "stream", "requested", "http"]) {
-        put("engine", name, &[&[0], &bytes_of(&life(who))])?;
+    for (peer, name) in (0..).zip(["echo", "discard", "stream", "requested", "http"]) {
+        write_seed("engine", name, &[&[0], &bytes_of(&lifecycle(peer))])?;
     }
-    put("engine", "echo-ipv6", &[&[0], &bytes_of(&life(6))])?;
-    let narrow = [
+    write_seed("engine", "echo-ipv6", &[&[0], &bytes_of(&lifecycle(6))])?;
+    let path_mtu = [
         Action { a: 0b111, b: 7, d: 1440, ..Action::of(Kind::Syn, 8) },
         Action::of(Kind::Acknowledge, 8),
         Action { a: 2, c: 100, ..Action::of(Kind::Icmp, 8) },
@@ -256,11 +272,11 @@ fn engine() -> io::Result<()> {
         Action { a: 1, b: 1, ..Action::of(Kind::Icmp, 1) },
         Action { a: 0, b: 1, ..Action::of(Kind::Icmp, 1) },
     ];
-    put("engine", "icmp", &[&[0], &bytes_of(&narrow)])?;
-    put("engine", "plain", &[&[0b111], &bytes_of(&life(2))])?;
-    put("engine", "scarce", &[&[0b1100_1000], &bytes_of(&snapshot::story())])?;
+    write_seed("engine", "icmp", &[&[0], &bytes_of(&path_mtu)])?;
+    write_seed("engine", "plain", &[&[0b111], &bytes_of(&lifecycle(2))])?;
+    write_seed("engine", "scarce", &[&[0b1100_1000], &bytes_of(&snapshot::setup_actions())])?;
     let program = Action { a: 0b1_1111, ..Action::of(Kind::Program, 0) };
-    put("engine", "program", &[&[0], &bytes_of(&[program]), &bytes_of(&life(5))])?;
+    write_seed("engine", "program", &[&[0], &bytes_of(&[program]), &bytes_of(&lifecycle(5))])?;
     let lossy = [
         Action { a: 0b111, b: 7, d: 1000, ..Action::of(Kind::Syn, 2) },
         Action::of(Kind::Acknowledge, 2),
@@ -273,14 +289,14 @@ fn engine() -> io::Result<()> {
         Action::of(Kind::Snapshot, 0),
         Action::of(Kind::Acknowledge, 2),
     ];
-    put("engine", "lossy", &[&[0], &bytes_of(&lossy)])?;
+    write_seed("engine", "lossy", &[&[0], &bytes_of(&lossy)])?;
     let active = [
         Action { a: 2, ..Action::of(Kind::Connect, 0) },
         Action { a: 0b1000_1111, b: 3, d: 1460, ..Action::of(Kind::Syn, 0) },
         Action { d: 700, ..Action::of(Kind::Data, 0) },
         Action { a: 0, ..Action::of(Kind::Close, 0) },
     ];
-    put("engine", "active", &[&[0], &bytes_of(&active)])?;
+    write_seed("engine", "active", &[&[0], &bytes_of(&active)])?;
     let window = [
         Action { a: 0b111, d: 1460, c: 500, ..Action::of(Kind::Syn, 4) },
         Action { c: 0, ..Action::of(Kind::Acknowledge, 4) },
@@ -293,19 +309,23 @@ fn engine() -> io::Result<()> {
         Action { b: 3, a: 0x11, d: 600, ..Action::of(Kind::Segment, 4) },
         Action::of(Kind::Burst, 0),
     ];
-    put("engine", "window", &[&[0], &bytes_of(&window)])
+    write_seed("engine", "window", &[&[0], &bytes_of(&window)])
 }
 
 fn snapshots() -> io::Result<()> {
-    let after = bytes_of(&life(3));
+    let after = bytes_of(&lifecycle(3));
     for scenario in 0..8_u8 {
         let change = u16::from(scenario) * 97 + 40;
         let [low, high] = change.to_le_bytes();
-        put("snapshot", &format!("scenario-{scenario}"), &[&[scenario, 1, low, high, 3], &after])?;
+        write_seed(
+            "snapshot",
+            &format!("scenario-{scenario}"),
+            &[&[scenario, 1, low, high, 3], &after],
+        )?;
     }
-    put("snapshot", "forwarded", &[&[snapshot::FORWARDED, 1, 0, 3, 1], &after])?;
-    put("snapshot", "replayed", &[&[snapshot::REPLAYED, 0], &fuzz::replay::seed()])?;
-    put("snapshot", "unchanged", &[&[0, 0], &after])
+    write_seed("snapshot", "forwarded", &[&[snapshot::FORWARDED, 1, 0, 3, 1], &after])?;
+    write_seed("snapshot", "replayed", &[&[snapshot::REPLAYED, 0], &fuzz::replay::seed()])?;
+    write_seed("snapshot", "unchanged", &[&[0, 0], &after])
 }
 
 fn link_address() -> Address {
@@ -319,35 +339,44 @@ fn batches() -> io::Result<()> {
     batch.extend_from_slice(&header(1, RecordKind::Kick, 0));
     batch.extend_from_slice(&header(3, RecordKind::Digest, 8));
     batch.extend_from_slice(&[7; 8]);
-    put("batch", "records", &[&[0], &batch])?;
+    write_seed("batch", "records", &[&[0], &batch])?;
     let data = Data { sequence: 4, batch_end: true, payload: &batch };
     let gap = Gap { missing: 1, held: 3 };
     let confirm = Confirm { next: 9, credit: 64, gaps: [gap, gap].into_iter().collect() };
     let both = frame::encode(&link_address(), Some(&confirm), Some(&data));
-    put("batch", "frame", &[&[1], &both, &batch])?;
-    put("batch", "confirmation", &[&[2], &frame::encode(&link_address(), Some(&confirm), None)])
+    write_seed("batch", "frame", &[&[1], &both, &batch])?;
+    write_seed(
+        "batch",
+        "confirmation",
+        &[&[2], &frame::encode(&link_address(), Some(&confirm), None)],
+    )
 }
 
 fn links() -> io::Result<()> {
-    let say = |kind, end, a, b| link::Action { kind, end, a, b }.to_bytes();
+    let action = |kind, end, a, b| link::Action { kind, endpoint: end, a, b }.to_bytes();
     let exchange = [
-        say(0, 0, 700, 5),
-        say(0, 0, 40, 6),
-        say(2, 0, 0, 0),
-        say(3, 0, 1, 63),
-        say(4, 1, 1, 0),
-        say(6, 1, 9, 0x301),
-        say(3, 1, 1, 63),
-        say(4, 0, 0, 0),
-        say(5, 0, 2000, 0),
-        say(3, 0, 1, 63),
-        say(9, 1, 0, 0),
-        say(4, 1, 0, 0),
-        say(7, 1, 31, 0),
+        action(0, 0, 700, 5),
+        action(0, 0, 40, 6),
+        action(2, 0, 0, 0),
+        action(3, 0, 1, 63),
+        action(4, 1, 1, 0),
+        action(6, 1, 9, 0x301),
+        action(3, 1, 1, 63),
+        action(4, 0, 0, 0),
+        action(5, 0, 2000, 0),
+        action(3, 0, 1, 63),
+        action(9, 1, 0, 0),
+        action(4, 1, 0, 0),
+        action(7, 1, 31, 0),
     ];
-    put("link", "honest", &[&[0], exchange.as_flattened()])?;
-    let forged = [say(8, 0, 0, 3), say(8, 0, 1, 0x0512), say(8, 0, 32, 2), say(8, 0, 0x1c3, 0x77)];
-    put("link", "hostile", &[&[1], exchange.as_flattened(), forged.as_flattened()])
+    write_seed("link", "honest", &[&[0], exchange.as_flattened()])?;
+    let forged = [
+        action(8, 0, 0, 3),
+        action(8, 0, 1, 0x0512),
+        action(8, 0, 32, 2),
+        action(8, 0, 0x1c3, 0x77),
+    ];
+    write_seed("link", "hostile", &[&[1], exchange.as_flattened(), forged.as_flattened()])
 }
 
 const NODE_TOML: &str = r#"[cluster]
@@ -410,29 +439,33 @@ format = "json"
 "#;
 
 fn configs() -> io::Result<()> {
-    put("config", "node", &[&[0], NODE_TOML.as_bytes()])?;
-    for (name, way) in [("forwarded", "true"), ("direct", "'direct'")] {
+    write_seed("config", "node", &[&[0], NODE_TOML.as_bytes()])?;
+    for (name, mode) in [("forwarded", "true"), ("direct", "'direct'")] {
         let relay = format!(
             "[[cluster.service]]\nname = 'db'\nkind = 'relay'\nport = 5432\npool = 'db'\n\
-             [[cluster.pool]]\nname = 'db'\nforward = {way}\n\
+             [[cluster.pool]]\nname = 'db'\nforward = {mode}\n\
              backend = [{{ name = 'one', address = '10.77.0.20:5432' }}]\n"
         );
-        put("config", name, &[&[0], NODE_TOML.as_bytes(), relay.as_bytes()])?;
+        write_seed("config", name, &[&[0], NODE_TOML.as_bytes(), relay.as_bytes()])?;
     }
     let over_ipv6 = [("10.77.0.", "fd77::"), ("10.78.0.", "fd78::"), ("/24", "/64")]
         .iter()
         .fold(NODE_TOML.to_owned(), |text, (old, new)| text.replace(old, new));
-    put("config", "node-ipv6", &[&[0], over_ipv6.as_bytes()])?;
+    write_seed("config", "node-ipv6", &[&[0], over_ipv6.as_bytes()])?;
     let profile = "burst_size = 16\n[queues]\npairs = 2\n[idle]\nstrategy = \"sleep\"\nsleep_us = 7\n\
         [timers]\nheartbeat_ms = 5\ndetection_timeout_ms = 50\n[mempool]\ncache = 64\n";
-    put("config", "profile", &[&[1], profile.as_bytes()])?;
-    put("config", "profile-tap", &[&[3], b"[device.standard]\nmtu = 1400\n"])
+    write_seed("config", "profile", &[&[1], profile.as_bytes()])?;
+    write_seed("config", "profile-tap", &[&[3], b"[device.standard]\nmtu = 1400\n"])
 }
 
 fn admin() -> io::Result<()> {
     let filter = "dst 10.0.0.0/8 and not (sport >= :80 or state synchronized) service != web";
-    put("admin", "filter", &[&[0], filter.as_bytes()])?;
-    put("admin", "filter-ipv6", &[&[0], b"src [fd00::1]:80 || dst fd00::/8 && dport lt 1024"])?;
+    write_seed("admin", "filter", &[&[0], filter.as_bytes()])?;
+    write_seed(
+        "admin",
+        "filter-ipv6",
+        &[&[0], b"src [fd00::1]:80 || dst fd00::/8 && dport lt 1024"],
+    )?;
     for (name, line) in [
         ("conns", "GET /v1/conns?limit=2&filter=state%20established"),
         ("events", "GET /v1/events?after=1&limit=1"),
@@ -441,9 +474,9 @@ fn admin() -> io::Result<()> {
         ("status", "GET /v1/status"),
     ] {
         let text = format!("{line} HTTP/1.1\r\nHost: holdfast\r\nContent-Length: 0\r\n\r\n");
-        put("admin", name, &[&[1 | 3 << 2], text.as_bytes()])?;
+        write_seed("admin", name, &[&[1 | 3 << 2], text.as_bytes()])?;
     }
-    put("admin", "answer", &[&[2], br#"{"rows":[],"matched":0,"total":2}"#])
+    write_seed("admin", "answer", &[&[2], br#"{"rows":[],"matched":0,"total":2}"#])
 }
 
 fn control() -> io::Result<()> {
@@ -451,17 +484,21 @@ fn control() -> io::Result<()> {
     let name = NodeName::new("b").expect("a plain name");
     let from = NodeId { name, incarnation: Incarnation(10) };
     let chunk =
-        Body::ManifestChunk { which: Which::Config, chunk: 1, chunks: 3, bytes: b"x = 1\n" };
-    let request = Body::ManifestRequest { which: Which::Content, chunk: 2 };
+        Body::ManifestChunk { which: ManifestKind::Config, chunk: 1, chunks: 3, bytes: b"x = 1\n" };
+    let request = Body::ManifestRequest { which: ManifestKind::Content, chunk: 2 };
     for (file, body) in [("chunk", chunk), ("request", request)] {
         let message = Message { from, to: Some(Incarnation(1)), seq: 3, sent_us: 9, body };
         let datagram = message.encode(&keys);
-        put("control", file, &[&[0], &datagram])?;
-        put("control", &format!("{file}-unsigned"), &[&[1], &datagram[..datagram.len() - 16]])?;
+        write_seed("control", file, &[&[0], &datagram])?;
+        write_seed(
+            "control",
+            &format!("{file}-unsigned"),
+            &[&[1], &datagram[..datagram.len() - 16]],
+        )?;
     }
-    let hear = |state, view, epoch| [[0x10, 0, state, 0, view, epoch, 100, 4]; 3];
-    let pair = [hear(0, 0, 0), hear(3, 0x03, 1), hear(2, 0x13, 2)];
-    put("control", "pair", &[&[2], pair.as_flattened().as_flattened()])
+    let heartbeats = |state, view, epoch| [[0x10, 0, state, 0, view, epoch, 100, 4]; 3];
+    let pair = [heartbeats(0, 0, 0), heartbeats(3, 0x03, 1), heartbeats(2, 0x13, 2)];
+    write_seed("control", "pair", &[&[2], pair.as_flattened().as_flattened()])
 }
 
 fn http() -> io::Result<()> {
@@ -472,80 +509,85 @@ fn http() -> io::Result<()> {
         "If-Modified-Since: Sun, 06 Nov 1994 08:49:37 GMT\r\nIf-None-Match: \"a\", W/\"b\"\r\n";
     let old = format!("HEAD /x%20y/ HTTP/1.0\r\n{date}Connection: keep-alive\r\n\r\n");
     let body = format!("POST / HTTP/1.1\r\n{host}Content-Length: 3\r\n\r\nabc");
-    put("http", "pipeline", &[&[6, 3], get.as_bytes(), range.as_bytes(), old.as_bytes()])?;
-    put("http", "body", &[&[0, 9], b"\r\n", body.as_bytes()])?;
-    put("http", "escape", &[&[2, 1], b"GET /docs/..%2f../secret HTTP/1.1\r\nHost: h\r\n\r\n"])
+    write_seed("http", "pipeline", &[&[6, 3], get.as_bytes(), range.as_bytes(), old.as_bytes()])?;
+    write_seed("http", "body", &[&[0, 9], b"\r\n", body.as_bytes()])?;
+    write_seed(
+        "http",
+        "escape",
+        &[&[2, 1], b"GET /docs/..%2f../secret HTTP/1.1\r\nHost: h\r\n\r\n"],
+    )
 }
 
 fn nodes() -> io::Result<()> {
-    let say = |kind, a, b, c| node::Action { kind, a, b, c }.to_bytes();
+    let action = |kind, a, b, c| node::Action { kind, a, b, c }.to_bytes();
     let serve = [
-        say(5, 2, 1, 0),
-        say(7, 0, 0, 0),
-        say(1, 0, 0, 0),
-        say(2, 0, 0, 2),
-        say(3, 0, 0x20, 0x0110),
-        say(6, 4, 9000, 0),
-        say(8, 0, 0, 0),
+        action(5, 2, 1, 0),
+        action(7, 0, 0, 0),
+        action(1, 0, 0, 0),
+        action(2, 0, 0, 2),
+        action(3, 0, 0x20, 0x0110),
+        action(6, 4, 9000, 0),
+        action(8, 0, 0, 0),
     ];
-    put("node", "serve", &[serve.as_flattened()])?;
-    for way in 0..4 {
+    write_seed("node", "serve", &[serve.as_flattened()])?;
+    for mode in 0..4 {
         // A refusal, the handshake, data both ways, a silence, and the close.
-        let open = [0x14, 0x12, 0x10].map(|flags| say(13, flags, 0, 0));
-        let data = [say(13, 0x18, 0x900, 0), say(13, 0x18, 0x900, 0), say(15, 0, 20_000, 0)];
-        let close = [0x11, 0x11, 0x10].map(|flags| say(13, flags, 0, 0));
-        let life = [open, data, close].concat();
-        put(
+        let open = [0x14, 0x12, 0x10].map(|flags| action(13, flags, 0, 0));
+        let data =
+            [action(13, 0x18, 0x900, 0), action(13, 0x18, 0x900, 0), action(15, 0, 20_000, 0)];
+        let close = [0x11, 0x11, 0x10].map(|flags| action(13, flags, 0, 0));
+        let lifecycle = [open, data, close].concat();
+        write_seed(
             "node",
-            &format!("forwarded-{way}"),
-            &[serve.as_flattened(), &say(12, way, 0, 0), life.as_flattened()],
+            &format!("forwarded-{mode}"),
+            &[serve.as_flattened(), &action(12, mode, 0, 0), lifecycle.as_flattened()],
         )?;
     }
     let follow = [
-        say(5, 1, 1, 0),
-        say(8, 0, 0, 0),
-        say(4, 0x20, 0, 2),
-        say(4, 0x20, 0x21, 0x0110),
-        say(4, 0x00, 0, 1),
-        say(7, 0, 0, 0),
-        say(5, 2, 1, 0),
-        say(8, 0, 0, 0),
+        action(5, 1, 1, 0),
+        action(8, 0, 0, 0),
+        action(4, 0x20, 0, 2),
+        action(4, 0x20, 0x21, 0x0110),
+        action(4, 0x00, 0, 1),
+        action(7, 0, 0, 0),
+        action(5, 2, 1, 0),
+        action(8, 0, 0, 0),
     ];
-    put("node", "follow", &[follow.as_flattened()])?;
+    write_seed("node", "follow", &[follow.as_flattened()])?;
     // The last byte has the link speak IPv6.
-    put("node", "follow-ipv6", &[follow.as_flattened(), &say(8, 0, 0, 1 << 8)])?;
+    write_seed("node", "follow-ipv6", &[follow.as_flattened(), &action(8, 0, 0, 1 << 8)])?;
     // A backup, and a node that joins, which has become a backup, too, when the first one is gone.
     let several = [
-        say(5, 0b0000_1011, 1, 0),
-        say(7, 0, 0, 0),
-        say(2, 0, 0, 2),
-        say(4, 1, 1, 0),
-        say(4, 1, 0x8001, 0),
-        say(5, 0b0010_1011, 0, 0),
-        say(3, 0, 0x20, 0x0110),
-        say(4, 1, 0x8002, 0),
-        say(5, 0b0010_1010, 0, 0),
-        say(5, 0b0010_1011, 0, 0),
+        action(5, 0b0000_1011, 1, 0),
+        action(7, 0, 0, 0),
+        action(2, 0, 0, 2),
+        action(4, 1, 1, 0),
+        action(4, 1, 0x8001, 0),
+        action(5, 0b0010_1011, 0, 0),
+        action(3, 0, 0x20, 0x0110),
+        action(4, 1, 0x8002, 0),
+        action(5, 0b0010_1010, 0, 0),
+        action(5, 0b0010_1011, 0, 0),
     ];
-    put("node", "several", &[several.as_flattened()])?;
-    let neighbours = [
-        say(9, 0b0000_0001, 0x0000, 0),
-        say(9, 0b0000_1001, 0x0004, 0),
-        say(9, 0b0000_0110, 0x0012, 0),
-        say(11, 1, 24, 0),
-        say(11, 0b0000_1000, 20, 0),
+    write_seed("node", "several", &[several.as_flattened()])?;
+    let neighbors = [
+        action(9, 0b0000_0001, 0x0000, 0),
+        action(9, 0b0000_1001, 0x0004, 0),
+        action(9, 0b0000_0110, 0x0012, 0),
+        action(11, 1, 24, 0),
+        action(11, 0b0000_1000, 20, 0),
     ];
-    put("node", "neighbours", &[serve.as_flattened(), neighbours.as_flattened()])?;
+    write_seed("node", "neighbours", &[serve.as_flattened(), neighbors.as_flattened()])?;
     let errors = [
-        say(2, 1, 0, 2),
-        say(10, 1, 40, 1300),
-        say(10, 0b1_0000, 40, 0),
-        say(2, 0, 1, 2),
-        say(10, 0b1_0000, 40, 1300),
+        action(2, 1, 0, 2),
+        action(10, 1, 40, 1300),
+        action(10, 0b1_0000, 40, 0),
+        action(2, 0, 1, 2),
+        action(10, 0b1_0000, 40, 1300),
     ];
-    put("node", "icmp-errors", &[serve.as_flattened(), errors.as_flattened()])?;
+    write_seed("node", "icmp-errors", &[serve.as_flattened(), errors.as_flattened()])?;
     let frame = segment(Flags::SYN, syn_options(), b"");
     let len = (frame.len() + 14) as u16;
-    let raw = say(0, 0b11_1110, len, 0);
-    put("node", "raw", &[serve.as_flattened(), &raw, &[0; 14], &frame])
+    let raw = action(0, 0b11_1110, len, 0);
+    write_seed("node", "raw", &[serve.as_flattened(), &raw, &[0; 14], &frame])
 }

@@ -5,11 +5,11 @@
 use std::sync::{Arc, LazyLock};
 
 use admin::{
-    AdminSource, BackendOrder, CaptureRequest, CaptureStream, ConnPage, ConnRow, ConnStats,
-    Declined, EventRecord, Filter, KeyNames, LatencyReport, OrderError, ReloadReport, Status,
+    AdminSource, BackendCommand, CaptureRequest, CaptureStream, CommandError, ConnPage, ConnRow,
+    ConnStats, EventRecord, Filter, KeyNames, LatencyReport, ReloadReport, RequestError, Status,
     TcpState, Unavailable, router,
 };
-use controlplane::{Accepted, Order, OrderRefused};
+use controlplane::{Accepted, RoleCommand, RoleCommandError};
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
@@ -21,7 +21,7 @@ pub fn run(input: &[u8]) {
     match mode % 3 {
         0 => filter(bytes),
         1 => request(mode >> 2, bytes),
-        _ => answer(bytes),
+        _ => parse_response(bytes),
     }
 }
 
@@ -29,10 +29,10 @@ fn filter(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
     match Filter::parse(text) {
         Ok(filter) => {
-            let selected = rows().iter().filter(|row| filter.selects(row)).count();
+            let selected = rows().iter().filter(|row| filter.matches(row)).count();
             // Its negation selects the others, if it is not too deep or too long by now.
             if let Ok(negated) = Filter::parse(&format!("not ({text})")) {
-                let others = rows().iter().filter(|row| negated.selects(row)).count();
+                let others = rows().iter().filter(|row| negated.matches(row)).count();
                 assert_eq!(selected + others, rows().len(), "{text}");
             }
         }
@@ -68,10 +68,10 @@ fn rows() -> Vec<ConnRow> {
 struct Source;
 
 impl AdminSource for Source {
-    fn order(&self, order: Order) -> Result<Accepted, OrderError> {
+    fn role_command(&self, order: RoleCommand) -> Result<Accepted, CommandError> {
         match order {
-            Order::Switchover { .. } => Ok(Accepted::Began { attempt: 1 }),
-            Order::Drain | Order::Undrain => Err(OrderRefused::Busy.into()),
+            RoleCommand::Switchover { .. } => Ok(Accepted::Began { attempt: 1 }),
+            RoleCommand::Drain | RoleCommand::Undrain => Err(RoleCommandError::Busy.into()),
         }
     }
 
@@ -80,7 +80,7 @@ impl AdminSource for Source {
     }
 
     fn connections(&self, filter: &Filter, limit: usize) -> Result<ConnPage, Unavailable> {
-        let matching: Vec<_> = rows().into_iter().filter(|row| filter.selects(row)).collect();
+        let matching: Vec<_> = rows().into_iter().filter(|row| filter.matches(row)).collect();
         let matched = matching.len() as u64;
         Ok(ConnPage { rows: matching.into_iter().take(limit).collect(), matched, total: 3 })
     }
@@ -101,26 +101,26 @@ impl AdminSource for Source {
         Ok(LatencyReport { since_us: u64::from(reset), ..LatencyReport::default() })
     }
 
-    fn reload(&self) -> Result<ReloadReport, Declined> {
-        Err(Declined::Conflict("node.toml:1: duplicate key".to_owned()))
+    fn reload(&self) -> Result<ReloadReport, RequestError> {
+        Err(RequestError::Conflict("node.toml:1: duplicate key".to_owned()))
     }
 
-    fn reload_keys(&self, force: bool) -> Result<KeyNames, Declined> {
+    fn reload_keys(&self, force: bool) -> Result<KeyNames, RequestError> {
         match force {
             true => Ok(KeyNames { keys: Vec::new() }),
-            false => Err(Declined::Conflict("there is no file".to_owned())),
+            false => Err(RequestError::Conflict("there is no file".to_owned())),
         }
     }
 
-    fn order_backend(&self, order: BackendOrder) -> Result<BackendOrder, Declined> {
+    fn backend_command(&self, order: BackendCommand) -> Result<BackendCommand, RequestError> {
         match order.weight {
             Some(_) => Ok(order),
-            None => Err(Declined::Conflict("there is no such server".to_owned())),
+            None => Err(RequestError::Conflict("there is no such server".to_owned())),
         }
     }
 
-    fn capture(&self, _: &Filter, _: CaptureRequest) -> Result<CaptureStream, Declined> {
-        Err(Declined::Conflict("another capture runs".to_owned()))
+    fn capture(&self, _: &Filter, _: CaptureRequest) -> Result<CaptureStream, RequestError> {
+        Err(RequestError::Conflict("another capture runs".to_owned()))
     }
 }
 
@@ -129,46 +129,46 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
 });
 
 /// Whatever is asked, and in how many pieces, the answer is HTTP with a status that the API knows.
-fn request(pieces: u8, bytes: &[u8]) {
+fn request(splits: u8, bytes: &[u8]) {
     let service = TowerToHyperService::new(router(Arc::new(Source)));
     let (mut client, server) = tokio::io::duplex(1 << 20);
-    let answer = RUNTIME.block_on(async {
+    let response = RUNTIME.block_on(async {
         let served = http1::Builder::new().serve_connection(TokioIo::new(server), service);
-        let asked = async {
-            let size = bytes.len().div_ceil(usize::from(pieces) + 1).max(1);
-            for piece in bytes.chunks(size) {
+        let exchange = async {
+            let size = bytes.len().div_ceil(usize::from(splits) + 1).max(1);
+            for chunk in bytes.chunks(size) {
                 // The server may have closed already.
-                if client.write_all(piece).await.is_err() {
+                if client.write_all(chunk).await.is_err() {
                     break;
                 }
                 tokio::task::yield_now().await;
             }
             let _ = client.shutdown().await;
-            let mut answer = Vec::new();
-            let _ = client.read_to_end(&mut answer).await;
-            answer
+            let mut response = Vec::new();
+            let _ = client.read_to_end(&mut response).await;
+            response
         };
-        let (_, answer) = tokio::join!(served, asked);
-        answer
+        let (_, response) = tokio::join!(served, exchange);
+        response
     });
-    if answer.is_empty() {
+    if response.is_empty() {
         return;
     }
-    let status = answer.strip_prefix(b"HTTP/1.").and_then(|rest| rest.get(2..5));
+    let status = response.strip_prefix(b"HTTP/1.").and_then(|rest| rest.get(2..5));
     let known: [&[u8]; 10] =
         [b"200", b"400", b"404", b"405", b"409", b"414", b"431", b"501", b"503", b"100"];
-    let text = String::from_utf8_lossy(&answer);
+    let text = String::from_utf8_lossy(&response);
     assert!(status.is_some_and(|status| known.contains(&status)), "{text}");
 }
 
 /// What a client makes of an answer.
-fn answer(bytes: &[u8]) {
+fn parse_response(bytes: &[u8]) {
     let _ = serde_json::from_slice::<Status>(bytes);
     let _ = serde_json::from_slice::<Vec<EventRecord>>(bytes);
     let _ = serde_json::from_slice::<LatencyReport>(bytes);
     if let Ok(page) = serde_json::from_slice::<ConnPage>(bytes) {
         let text = serde_json::to_vec(&page).expect("plain data");
-        let again: ConnPage = serde_json::from_slice(&text).expect("our own JSON");
-        assert_eq!(again, page);
+        let reparsed: ConnPage = serde_json::from_slice(&text).expect("our own JSON");
+        assert_eq!(reparsed, page);
     }
 }

@@ -9,7 +9,7 @@ pub fn run(input: &[u8]) {
     match mode % 3 {
         0 => records(bytes),
         1 => parse(bytes),
-        _ => parse(&fixed(bytes)),
+        _ => parse(&with_valid_header(bytes)),
     }
 }
 
@@ -29,7 +29,7 @@ fn records(bytes: &[u8]) {
 }
 
 /// With magic and version as they must be.
-fn fixed(bytes: &[u8]) -> Vec<u8> {
+fn with_valid_header(bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     if let Some(start) = bytes.first_chunk_mut::<5>() {
         start[..4].copy_from_slice(b"HFL1");

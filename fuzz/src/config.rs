@@ -53,11 +53,11 @@ fn node_file(text: &str) {
         assert!(own.prefix_len <= if own.address.is_ipv4() { 32 } else { 128 });
     }
     let mut on_lan = shard.vips.iter().chain(&worker.lan.peers);
-    assert!(on_lan.all(|address| worker.lan.address_beside(*address).is_some()), "nobody to ask");
+    assert!(on_lan.all(|address| worker.lan.own_address_for(*address).is_some()), "nobody to ask");
     for link in links() {
         assert_eq!(link.peers.len(), config.peers.len(), "a peer has no place there");
-        let sends = |peer: &Addr| link.address_beside(*peer).is_some();
-        assert!(link.peers.iter().all(sends), "no address to send from");
+        let has_source = |peer: &Addr| link.own_address_for(*peer).is_some();
+        assert!(link.peers.iter().all(has_source), "no address to send from");
     }
     let mtus =
         [config.cluster.mtu].into_iter().chain(config.node.links.iter().map(|link| link.mtu));
@@ -70,9 +70,9 @@ fn node_file(text: &str) {
 /// The secret of the files in the corpus.
 const SECRET: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
 
-fn profile(which: usize, text: &str) {
+fn profile(selector: usize, text: &str) {
     let names: Vec<_> = hw_profiles::names().collect();
-    let name = names[which % names.len()];
+    let name = names[selector % names.len()];
     match hw_profiles::load_text(name, Some((text, "site.toml"))) {
         Ok(profile) => {
             let mtu = profile.device.standard.mtu;

@@ -2,11 +2,11 @@
 
 use arbitrary::{Arbitrary, Unstructured};
 use controlplane::NodeState;
-use controlplane::message::{Body, Datagram, Heartbeat, MAX_DATAGRAM, Message, Which};
+use controlplane::message::{Body, Datagram, Heartbeat, MAX_DATAGRAM, ManifestKind, Message};
 use controlplane::register::View;
 use controlplane::status::LanState;
-use controlplane::{Identity, Manifest, Member, MemberConfig, NodeId, NodeName, Order};
-use replication::{Epoch, Incarnation, KeyRing, LanAnswers, Link, Path, Report};
+use controlplane::{Identity, Manifest, Member, MemberConfig, NodeId, NodeName, RoleCommand};
+use replication::{Epoch, Incarnation, KeyRing, LanResponses, Link, Path, Report};
 
 const CLUSTER: &str = "fuzz";
 const SECRET: &[u8] = b"not one";
@@ -20,7 +20,7 @@ pub fn run(input: &[u8]) {
     match mode % 3 {
         0 => decode(bytes),
         1 => decode(&sealed(bytes)),
-        _ => listen(bytes),
+        _ => run_member(bytes),
     }
 }
 
@@ -45,10 +45,10 @@ fn sealed(bytes: &[u8]) -> Vec<u8> {
     let (clear, text) = datagram.split_at_mut(CLEAR_BYTES);
     clear[..5].copy_from_slice(b"HFCP\x03");
     clear[6..8].copy_from_slice(&length.to_le_bytes());
-    clear[8..12].copy_from_slice(&keys.sealing().0.to_le_bytes());
+    clear[8..12].copy_from_slice(&keys.sealing_id().0.to_le_bytes());
     let number = |at: usize| u64::from_le_bytes(std::array::from_fn(|i| clear[at + i]));
     let (sender, seq) = (Incarnation(number(12)), number(20));
-    let key = keys.control(keys.sealing(), sender).expect("its own key");
+    let key = keys.control(keys.sealing_id(), sender).expect("its own key");
     let tag = key.seal(seq, clear, text);
     datagram.extend_from_slice(&tag);
     datagram
@@ -58,7 +58,7 @@ fn sealed(bytes: &[u8]) -> Vec<u8> {
 #[derive(Arbitrary, Clone, Copy, Debug)]
 struct Action {
     kind: u8,
-    who: u8,
+    peer: u8,
     state: u8,
     flags: u8,
     view: u8,
@@ -91,7 +91,7 @@ fn member() -> Member {
 }
 
 /// A member never panics, and never serves as the primary of an epoch that it also follows in.
-fn listen(bytes: &[u8]) {
+fn run_member(bytes: &[u8]) {
     let mut input = Unstructured::new(bytes);
     let mut member = member();
     let (mut now_us, mut seq) = (1_000_000, 1);
@@ -107,22 +107,26 @@ fn listen(bytes: &[u8]) {
         match action.kind % 6 {
             0..=2 => {
                 let heartbeat = Body::Heartbeat(heartbeat(&action, now_us));
-                say(&mut member, &action, now_us, seq, path, heartbeat);
+                deliver(&mut member, &action, now_us, seq, path, heartbeat);
             }
             3 => {
-                let which = if action.flags & 1 == 0 { Which::Config } else { Which::Content };
+                let which = if action.flags & 1 == 0 {
+                    ManifestKind::Config
+                } else {
+                    ManifestKind::Content
+                };
                 let chunk = u32::from(action.epoch);
                 let text = [b'x'; 1200];
                 let chunks = u32::from(action.view) << (action.state & 31);
                 let bytes = &text[..usize::from(action.wait % 1201)];
-                let (number, done) = (chunk.into(), which == Which::Config);
+                let (number, done) = (chunk.into(), which == ManifestKind::Config);
                 let body = match action.flags & 6 {
                     0 => Body::ManifestChunk { which, chunk, chunks, bytes },
                     2 => Body::ManifestRequest { which, chunk },
                     4 => Body::Command { number, text: bytes },
                     _ => Body::CommandOutcome { number, done },
                 };
-                say(&mut member, &action, now_us, seq, path, body);
+                deliver(&mut member, &action, now_us, seq, path, body);
             }
             4 => {
                 report = Report {
@@ -133,15 +137,15 @@ fn listen(bytes: &[u8]) {
                         None,
                     ],
                     session_open: action.flags & 4 != 0,
-                    refused_log: action.flags & 8 != 0,
+                    log_rejected: action.flags & 8 != 0,
                     log_applied: action.flags & 16 != 0,
                     serving_since_us: (action.flags & 32 != 0).then_some(now_us),
-                    quiet: action.view & 2 != 0,
+                    quiesced: action.view & 2 != 0,
                     first_packet_us: (action.flags & 64 != 0).then_some(now_us),
                     last_kick_us: (action.view & 1 != 0).then_some(now_us),
-                    lan: (action.view & 4 != 0).then_some(LanAnswers {
-                        neighbours: 3,
-                        answered: action.view & 8 != 0,
+                    lan: (action.view & 4 != 0).then_some(LanResponses {
+                        neighbors: 3,
+                        responded: action.view & 8 != 0,
                         unanswered_since_us: (action.view & 16 != 0).then_some(now_us / 2),
                     }),
                     ..Report::default()
@@ -149,9 +153,10 @@ fn listen(bytes: &[u8]) {
             }
             _ => {
                 let to = (action.flags & 1 != 0).then_some(id("b", 1).name);
-                let orders = [Order::Switchover { to }, Order::Drain, Order::Undrain];
-                let order = orders[usize::from(action.who % 3)];
-                let _ = member.order(now_us, &order);
+                let orders =
+                    [RoleCommand::Switchover { to }, RoleCommand::Drain, RoleCommand::Undrain];
+                let order = orders[usize::from(action.peer % 3)];
+                let _ = member.command(now_us, &order);
             }
         }
         member.poll(now_us, &report, &mut |_, _, datagram| {
@@ -163,21 +168,28 @@ fn listen(bytes: &[u8]) {
     }
 }
 
-fn say(member: &mut Member, action: &Action, now_us: u64, seq: u64, path: Path, body: Body<'_>) {
+fn deliver(
+    member: &mut Member,
+    action: &Action,
+    now_us: u64,
+    seq: u64,
+    path: Path,
+    body: Body<'_>,
+) {
     let names = ["b", "b", "c", "d"];
-    let from = id(names[usize::from(action.who & 3)], 10 + u64::from(action.who >> 5));
-    let to = (action.who & 4 == 0).then_some(Incarnation(1));
+    let from = id(names[usize::from(action.peer & 3)], 10 + u64::from(action.peer >> 5));
+    let to = (action.peer & 4 == 0).then_some(Incarnation(1));
     let message = Message { from, to, seq, sent_us: now_us, body };
     let _ = member.receive(now_us, path, &message.encode(&keys()));
 }
 
 fn heartbeat(action: &Action, now_us: u64) -> Heartbeat {
     use NodeState::{Backup, Forming, Joining, Primary, Spare, Starting, Withdrawn};
-    let conditions = [Starting, Forming, Primary, Backup, Spare, Withdrawn, Joining];
+    let states = [Starting, Forming, Primary, Backup, Spare, Withdrawn, Joining];
     let bit = |n: u8| action.flags >> n & 1 == 1;
-    let nodes = [id("a", 1), id("b", 10 + u64::from(action.who >> 5)), id("a", 2), id("c", 3)];
+    let nodes = [id("a", 1), id("b", 10 + u64::from(action.peer >> 5)), id("a", 2), id("c", 3)];
     let member = |n: u8| (action.view >> n & 1 == 1).then_some(nodes[usize::from(n)]);
-    let same = |text: &str, equal: bool| {
+    let digest = |text: &str, equal: bool| {
         *blake3::hash(if equal { text } else { "" }.as_bytes()).as_bytes()
     };
     let epoch = match action.epoch {
@@ -187,28 +199,28 @@ fn heartbeat(action: &Action, now_us: u64) -> Heartbeat {
     };
     Heartbeat {
         priority: 90 + u16::from(action.state >> 4) * 2,
-        state: conditions[usize::from(action.state % 7)],
+        state: states[usize::from(action.state % 7)],
         silent: bit(0),
-        answer: bit(1),
+        reply_requested: bit(1),
         pending: bit(2),
-        hears_link: !bit(3),
-        hears_lan: !bit(4),
-        links_behind: [bit(6), bit(7)],
+        link_up: !bit(3),
+        lan_up: !bit(4),
+        lagging_links: [bit(6), bit(7)],
         lan: [LanState::Untested, LanState::Answers, LanState::Silent][action.wait as usize % 3],
         restored: action.wait & 0x100 != 0,
         drained: action.wait & 0x200 != 0,
-        sealed: action.wait & 0x900 == 0x900,
+        frozen: action.wait & 0x900 == 0x900,
         log: (action.wait & 0x1000 != 0).then_some(Epoch(u64::from(action.epoch & 7))),
-        admits: action.wait & 0x400 != 0,
-        yields: action.wait & 0x800 != 0,
+        admitting: action.wait & 0x400 != 0,
+        switching_over: action.wait & 0x800 != 0,
         keys: keys().ids().collect(),
         log_version: 2 + u16::from(bit(5)),
         link_version: 3 + u16::from(action.wait & 0x7000 == 0x7000),
         snapshot_version: 6 + u16::from(action.wait & 0xe000 == 0xe000),
         workers: u16::from(action.state & 3),
         echo_sent_us: now_us.saturating_sub(u64::from(action.epoch)),
-        config_digest: same(&"x = 1\n".repeat(300), !bit(6)),
-        content_digest: same("", true),
+        config_digest: digest(&"x = 1\n".repeat(300), !bit(6)),
+        content_digest: digest("", true),
         view: View {
             epoch: Epoch(epoch),
             primary: (action.view & 0x80 == 0).then_some(nodes[usize::from(action.view >> 4 & 3)]),

@@ -5,8 +5,8 @@ use engine::wire::hello::{self, Hello};
 use engine::wire::proxy::{self, Told};
 
 pub fn run(input: &[u8]) {
-    let Some((&cut, bytes)) = input.split_first() else { return };
-    let part = &bytes[..bytes.len() * usize::from(cut) / 256];
+    let Some((&split, bytes)) = input.split_first() else { return };
+    let part = &bytes[..bytes.len() * usize::from(split) / 256];
     let parsed = proxy::read(bytes);
     let before = proxy::read(part);
     assert!(before == Told::Partial || before == parsed, "{before:?} {parsed:?}");

@@ -73,7 +73,7 @@ pub fn syn(number: u8) -> Segment {
 
 /// The order that these bits stand for.
 #[must_use]
-pub fn order(bits: u8) -> ServerOrder {
+pub fn backend_command(bits: u8) -> ServerOrder {
     let changes =
         [ServerChange::Down, ServerChange::Up, ServerChange::Weight(0), ServerChange::Weight(3)];
     let (pool, server) = ((bits & 3).into(), (bits >> 2 & 1).into());
@@ -91,12 +91,12 @@ pub fn snapshot() -> Vec<u8> {
     save(&shard)
 }
 
-/// Restores a shard, unless the snapshot is refused. It stays sound, whatever `happens` then.
-pub fn go_on(snapshot: &[u8], happens: &[u8]) {
+/// Restores a shard, unless the snapshot is refused. It stays sound, whatever `actions` then.
+pub fn restore_and_run(snapshot: &[u8], actions: &[u8]) {
     let Ok(mut shard) = Shard::restore(Arc::clone(&CONFIG), Arc::default(), snapshot) else {
         return;
     };
-    happens.as_chunks().0.iter().for_each(|action| act(&mut shard, *action));
+    actions.as_chunks().0.iter().for_each(|action| act(&mut shard, *action));
     assert_restorable(&shard, &CONFIG);
 }
 
@@ -104,7 +104,7 @@ pub(crate) fn assert_restorable(shard: &Shard, config: &Arc<Config>) {
     match Shard::restore(Arc::clone(config), Arc::default(), &save(shard)) {
         Ok(twin) => assert_eq!(twin.full_digest(), shard.full_digest()),
         Err(error) => {
-            assert!(crate::snapshot::has_outgrown(&error), "it was saved just now: {error}")
+            assert!(crate::snapshot::is_counter_overflow(&error), "it was saved just now: {error}")
         }
     }
 }
@@ -116,17 +116,17 @@ pub(crate) fn save(shard: &Shard) -> Vec<u8> {
 }
 
 /// Gives the shard one record of the log.
-fn act(shard: &mut Shard, [kind, who]: [u8; 2]) {
+fn act(shard: &mut Shard, [kind, selector]: [u8; 2]) {
     let (now, egress) = (shard.now().plus_us(1000), &mut CountingEgress::default());
-    let id = u32::from(who % 10);
+    let id = u32::from(selector % 10);
     match kind % 11 {
         8 => {
-            let arrival = Arrival { packet: &syn(who).to_bytes(), slot: NO_SLOT };
+            let arrival = Arrival { packet: &syn(selector).to_bytes(), slot: NO_SLOT };
             shard.step_packets(now, [arrival].into_iter(), egress).expect("a sound SYN");
         }
-        9 => shard.take_order(now, &order(who), egress),
+        9 => shard.take_order(now, &backend_command(selector), egress),
         10 => {
-            let report = ForwardReport { bytes_in: who.into(), ..ForwardReport::default() };
+            let report = ForwardReport { bytes_in: selector.into(), ..ForwardReport::default() };
             shard.take_forward_reports(now, [(id, report)].into_iter());
         }
         number => {

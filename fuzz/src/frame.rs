@@ -39,14 +39,14 @@ fn arp(bytes: &[u8]) {
 fn ipv4(bytes: &[u8]) {
     let verified = ipv4::Packet::parse(bytes, Checksums::Verify);
     let trusted = ipv4::Packet::parse(bytes, Checksums::Trusted);
-    agree(&verified, &trusted);
+    assert_consistent(&verified, &trusted);
     let Ok(ip) = trusted else { return };
     assert!(ip.bytes.len() <= bytes.len() && ip.payload.len() + 20 <= ip.bytes.len());
     let as_udp = udp::Datagram::parse(&ip, Checksums::Trusted);
-    agree(&udp::Datagram::parse(&ip, Checksums::Verify), &as_udp);
+    assert_consistent(&udp::Datagram::parse(&ip, Checksums::Verify), &as_udp);
     as_udp.iter().for_each(|datagram| emit_udp(&ip.header, datagram));
     let segment = Segment::parse(bytes, Checksums::Trusted);
-    agree(&Segment::parse(bytes, Checksums::Verify), &segment);
+    assert_consistent(&Segment::parse(bytes, Checksums::Verify), &segment);
     segment.iter().for_each(tcp);
 }
 
@@ -54,21 +54,24 @@ fn ipv6(bytes: &[u8]) {
     let Ok(ip) = ipv6::Packet::parse(bytes) else { return };
     assert!(ip.bytes.len() <= bytes.len() && ip.payload.len() + 40 <= ip.bytes.len());
     let as_udp = udp::Datagram::parse_ipv6(&ip, Checksums::Trusted);
-    agree(&udp::Datagram::parse_ipv6(&ip, Checksums::Verify), &as_udp);
+    assert_consistent(&udp::Datagram::parse_ipv6(&ip, Checksums::Verify), &as_udp);
     let segment = Segment::parse(bytes, Checksums::Trusted);
-    agree(&Segment::parse(bytes, Checksums::Verify), &segment);
+    assert_consistent(&Segment::parse(bytes, Checksums::Verify), &segment);
     segment.iter().for_each(tcp);
     let message = ndp::Message::parse(&ip, Checksums::Trusted);
-    agree(&ndp::Message::parse(&ip, Checksums::Verify), &message);
-    message.iter().for_each(neighbour);
-    agree(&mld::check_query(&ip, Checksums::Verify), &mld::check_query(&ip, Checksums::Trusted));
+    assert_consistent(&ndp::Message::parse(&ip, Checksums::Verify), &message);
+    message.iter().for_each(neighbor);
+    assert_consistent(
+        &mld::check_query(&ip, Checksums::Verify),
+        &mld::check_query(&ip, Checksums::Trusted),
+    );
 }
 
 /// What we would say comes back as it was meant.
-fn neighbour(message: &ndp::Message) {
+fn neighbor(message: &ndp::Message) {
     let packet = match *message {
-        ndp::Message::Solicitation(asked) if asked.source_mac.is_some() => {
-            asked.to_bytes(ipv6::solicited_node(asked.target.into()))
+        ndp::Message::Solicitation(solicitation) if solicitation.source_mac.is_some() => {
+            solicitation.to_bytes(ipv6::solicited_node(solicitation.target.into()))
         }
         ndp::Message::Advertisement(advert) if advert.target_mac.is_some() => {
             advert.to_bytes("fd77::9".parse().expect("an address"))
@@ -80,7 +83,7 @@ fn neighbour(message: &ndp::Message) {
 }
 
 /// Checking more can only refuse more.
-fn agree<T: PartialEq + std::fmt::Debug>(
+fn assert_consistent<T: PartialEq + std::fmt::Debug>(
     verified: &Result<T, Malformed>,
     trusted: &Result<T, Malformed>,
 ) {
@@ -112,9 +115,12 @@ fn tcp(segment: &Segment<'_>) {
     let mut out = [0; MAX_HEADER_LEN];
     let len = header.emit(0, &mut out);
     checksum::finish_tcp(&mut out[..len], ip_header_len(header.flow.local.addr), &[]);
-    let again = Segment::parse(&out[..len], Checksums::Verify).expect("our own header is right");
-    assert_eq!((again.flow, again.hash), (segment.flow, segment.hash));
-    assert_eq!((again.seq, again.ack, again.flags), (segment.seq, segment.ack, segment.flags));
+    let reparsed = Segment::parse(&out[..len], Checksums::Verify).expect("our own header is right");
+    assert_eq!((reparsed.flow, reparsed.hash), (segment.flow, segment.hash));
+    assert_eq!(
+        (reparsed.seq, reparsed.ack, reparsed.flags),
+        (segment.seq, segment.ack, segment.flags)
+    );
     let mut reset = [0; RESET_LEN];
     let len = reset_for(segment, &mut reset);
     assert_eq!(len == 0, segment.flags.rst(), "a reset answers everything but a reset");

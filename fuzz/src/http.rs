@@ -34,68 +34,69 @@ static CONFIG: LazyLock<ServiceConfig> = LazyLock::new(|| {
 });
 
 pub fn run(input: &[u8]) {
-    let [pieces, memory, bytes @ ..] = input else { return };
+    let [chunk_size, memory, bytes @ ..] = input else { return };
     let bytes = &bytes[..bytes.len().min(MAX_BYTES)];
     let whole = serve([bytes].into_iter(), usize::MAX);
-    let size = 1 + usize::from(*pieces);
+    let size = 1 + usize::from(*chunk_size);
     let split = serve(bytes.chunks(size), usize::MAX);
     assert_eq!(whole, split, "pieces of {size} bytes");
     let starved = serve(bytes.chunks(size), 1 + usize::from(*memory) * 8);
     assert_eq!(whole, starved, "{memory} times 8 bytes of memory");
-    judge(&whole, bytes);
+    validate(&whole, bytes);
 }
 
 /// Each answer but one to HTTP/0.9 begins with a status line, and nothing is sent that is not there to be
 /// served.
-fn judge(answer: &Answer, request: &[u8]) {
+fn validate(response: &Response, request: &[u8]) {
     let request = request.trim_ascii_start();
     let line = request.split(|&byte| byte == b'\n').next().unwrap_or_default();
-    let is_bare = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).count() == 2;
-    assert!(!answer.bytes.windows(SECRET.len()).any(|window| window == SECRET));
-    assert!(is_bare || answer.bytes.is_empty() || answer.bytes.starts_with(b"HTTP/1.1 "));
-    assert!(answer.closed, "the client has closed, and is not let go");
+    let is_http_0_9 =
+        line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).count() == 2;
+    assert!(!response.bytes.windows(SECRET.len()).any(|window| window == SECRET));
+    assert!(is_http_0_9 || response.bytes.is_empty() || response.bytes.starts_with(b"HTTP/1.1 "));
+    assert!(response.closed, "the client has closed, and is not let go");
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Answer {
+struct Response {
     bytes: Vec<u8>,
     closed: bool,
 }
 
 /// Feeds the pieces to the service and then closes. There is room for `memory` more bytes whenever
 /// the service is called.
-fn serve<'a>(pieces: impl Iterator<Item = &'a [u8]>, memory: usize) -> Answer {
+fn serve<'a>(chunks: impl Iterator<Item = &'a [u8]>, memory: usize) -> Response {
     let mut state = ServiceState::new(&CONFIG.kind);
     let mut stream = Stream { memory, ..Stream::default() };
     state.accept(&CONFIG, &CONTENT, &mut stream);
-    for piece in pieces {
-        stream.unread.extend(piece);
+    for chunk in chunks {
+        stream.unread.extend(chunk);
         stream.unread.make_contiguous();
         stream.memory = memory;
         state.data(&CONFIG, &CONTENT, &mut stream);
         drain(&mut state, &mut stream, memory);
-        state = reloaded(&state);
+        state = save_and_restore(&state);
     }
     stream.peer_closed = true;
     stream.memory = memory;
     state.closed(&CONFIG, &CONTENT, &mut stream);
     drain(&mut state, &mut stream, memory);
     assert!(!stream.aborted, "an abort that nobody caused");
-    Answer { bytes: stream.written, closed: stream.closed }
+    Response { bytes: stream.written, closed: stream.closed }
 }
 
 /// Memory comes back until the service makes no more use of it.
 fn drain(state: &mut ServiceState, stream: &mut Stream, memory: usize) {
-    while stream.is_short {
-        stream.is_short = false;
+    while stream.blocked {
+        stream.blocked = false;
         stream.memory = memory;
         let before = stream.written.len();
         state.writable(&CONFIG, &CONTENT, stream);
-        assert!(stream.written.len() > before || !stream.is_short, "no progress");
+        assert!(stream.written.len() > before || !stream.blocked, "no progress");
     }
 }
 
-fn reloaded(state: &ServiceState) -> ServiceState {
+fn save_and_restore(state: &ServiceState) -> ServiceState {
     let mut bytes = Vec::new();
     state.save(&mut Writer::new(&mut bytes));
     let restored = ServiceState::restore(&mut Reader::new(&bytes), &CONTENT);
@@ -110,7 +111,7 @@ struct Stream {
     unread: VecDeque<u8>,
     written: Vec<u8>,
     memory: usize,
-    is_short: bool,
+    blocked: bool,
     peer_closed: bool,
     closed: bool,
     aborted: bool,
@@ -162,13 +163,13 @@ impl ByteStream for Stream {
         let taken = if self.closed { 0 } else { bytes.len().min(self.memory) };
         self.written.extend_from_slice(&bytes[..taken]);
         self.memory -= taken;
-        self.is_short |= taken < bytes.len();
+        self.blocked |= taken < bytes.len();
         taken
     }
 
     fn write_content(&mut self, file: FileId, offset: u64, len: u64) -> bool {
         if self.closed || self.memory == 0 {
-            self.is_short = true;
+            self.blocked = true;
             return false;
         }
         self.memory -= 1;

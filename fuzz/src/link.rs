@@ -16,11 +16,11 @@ use replication::{
 };
 
 const EPOCH: Epoch = Epoch(7);
-const ENDS: [Incarnation; 2] = [Incarnation(0xa), Incarnation(0xb)];
+const INCARNATIONS: [Incarnation; 2] = [Incarnation(0xa), Incarnation(0xb)];
 const CHANNEL: u16 = 3;
 const MAX_ACTIONS: usize = 300;
 /// Rounds within which two connected ends must settle.
-const PATIENCE: usize = 3_000;
+const MAX_SETTLE_ROUNDS: usize = 3_000;
 
 const CONFIG: SessionConfig = SessionConfig {
     channel: CHANNEL,
@@ -37,7 +37,7 @@ const CONFIG: SessionConfig = SessionConfig {
 #[derive(Arbitrary, Clone, Copy, Debug)]
 pub struct Action {
     pub kind: u8,
-    pub end: u8,
+    pub endpoint: u8,
     pub a: u16,
     pub b: u16,
 }
@@ -47,7 +47,7 @@ impl Action {
     #[must_use]
     pub fn to_bytes(self) -> [u8; 6] {
         let ([a0, a1], [b0, b1]) = (self.a.to_le_bytes(), self.b.to_le_bytes());
-        [self.kind, self.end, a0, a1, b0, b1]
+        [self.kind, self.endpoint, a0, a1, b0, b1]
     }
 }
 
@@ -65,18 +65,18 @@ pub fn run(input: &[u8]) {
     pair.settle();
 }
 
-struct End {
+struct Endpoint {
     session: Session,
-    numbers: Nonces,
+    nonces: Nonces,
     log: ReceivedLog,
     /// What was appended here: batch, shard, length and first byte of the body.
     appended: Vec<(BatchNumber, u16, Vec<u8>)>,
     /// How much of what the other end appended was taken out of the log here.
-    taken: usize,
+    consumed: usize,
 }
 
 struct Pair {
-    ends: [End; 2],
+    endpoints: [Endpoint; 2],
     /// Datagrams on their way to each end.
     wires: [VecDeque<Vec<u8>>; 2],
     now_us: u64,
@@ -92,33 +92,36 @@ impl Pair {
             0 => Protection::Sealed(KeyRing::single("fuzz", b"not one")),
             _ => Protection::Checksum,
         };
-        let end = |local, peer| {
+        let endpoint = |local, peer| {
             let mut session = Session::new(CONFIG);
             session.open(EPOCH, local, peer, &protection);
             let smallest = 2 * (CONFIG.max_batch_bytes + 12) + 65_535;
             let log = ReceivedLog::new(smallest, CONFIG.max_batch_bytes);
-            End { session, numbers: Nonces::default(), log, appended: Vec::new(), taken: 0 }
+            Endpoint { session, nonces: Nonces::default(), log, appended: Vec::new(), consumed: 0 }
         };
-        let ends = [end(ENDS[0], ENDS[1]), end(ENDS[1], ENDS[0])];
+        let endpoints = [
+            endpoint(INCARNATIONS[0], INCARNATIONS[1]),
+            endpoint(INCARNATIONS[1], INCARNATIONS[0]),
+        ];
         let (wires, hostile) = (Default::default(), mode & 1 == 1);
-        Pair { ends, wires, now_us: 1, hostile, protection }
+        Pair { endpoints, wires, now_us: 1, hostile, protection }
     }
 
     fn act(&mut self, action: &Action) {
-        let at = usize::from(action.end & 1);
+        let side = usize::from(action.endpoint & 1);
         match action.kind % 10 {
-            0 | 1 => self.append(at, action),
+            0 | 1 => self.append(side, action),
             2 => {
-                self.ends[at].session.close_batch();
+                self.endpoints[side].session.close_batch();
             }
-            3 => self.poll(at, action.a & 1 == 1, usize::from(action.b % 64)),
-            4 => self.deliver(at, usize::from(action.a)),
+            3 => self.poll(side, action.a & 1 == 1, usize::from(action.b % 64)),
+            4 => self.deliver(side, usize::from(action.a)),
             5 => self.now_us += u64::from(action.a),
-            6 => self.damage(at, action),
-            7 => self.take_records(at, usize::from(action.a % 32)),
-            8 => self.forge(at, action),
+            6 => self.damage(side, action),
+            7 => self.consume_records(side, usize::from(action.a % 32)),
+            8 => self.forge(side, action),
             _ => {
-                let wire = &mut self.wires[at];
+                let wire = &mut self.wires[side];
                 if let Some(last) = wire.back().cloned() {
                     wire.push_front(last);
                 }
@@ -126,51 +129,53 @@ impl Pair {
         }
     }
 
-    /// A record of `a` bytes. What [`Session::room`] says has room is never refused.
-    fn append(&mut self, at: usize, action: &Action) {
-        let End { session, appended, .. } = &mut self.ends[at];
+    /// A record of `a` bytes. What [`Session::available_bytes`] says has room is never refused.
+    fn append(&mut self, side: usize, action: &Action) {
+        let Endpoint { session, appended, .. } = &mut self.endpoints[side];
         let body = vec![action.b as u8; usize::from(action.a) % 1_600];
         let (one, two) = body.split_at(body.len() / 3);
-        let promised = session.room() >= HEADER_BYTES + body.len();
+        let fits = session.available_bytes() >= HEADER_BYTES + body.len();
         match session.append(action.b, RecordKind::Input, &[one, two]) {
             Ok(position) => appended.push((position, action.b, body)),
-            Err(error) => assert!(!promised, "room() did not keep its promise: {error}"),
+            Err(error) => assert!(!fits, "room() did not keep its promise: {error}"),
         }
     }
 
-    fn poll(&mut self, at: usize, idle: bool, room: usize) {
-        let wire = &mut self.wires[1 - at];
-        let End { session, numbers, log, .. } = &mut self.ends[at];
-        let mut room = room;
-        session.poll_transmit(self.now_us, idle, log, numbers, &mut |sending| {
+    fn poll(&mut self, side: usize, idle: bool, capacity: usize) {
+        let wire = &mut self.wires[1 - side];
+        let Endpoint { session, nonces, log, .. } = &mut self.endpoints[side];
+        let mut capacity = capacity;
+        session.poll_transmit(self.now_us, idle, log, nonces, &mut |sending| {
             assert!(frame::parse(&sending.parts().concat()).is_ok());
             let datagram = sending.to_vec();
             assert!(datagram.len() <= CONFIG.max_datagram, "{} bytes", datagram.len());
-            if room == 0 {
+            if capacity == 0 {
                 return false;
             }
-            room -= 1;
+            capacity -= 1;
             wire.push_back(datagram);
             true
         });
     }
 
-    fn deliver(&mut self, at: usize, which: usize) {
-        let wire = &mut self.wires[at];
-        if let Some(datagram) = which.checked_rem(wire.len()).and_then(|at| wire.remove(at)) {
-            self.receive(at, datagram);
+    fn deliver(&mut self, side: usize, selector: usize) {
+        let wire = &mut self.wires[side];
+        if let Some(datagram) =
+            selector.checked_rem(wire.len()).and_then(|index| wire.remove(index))
+        {
+            self.receive(side, datagram);
         }
     }
 
-    fn receive(&mut self, at: usize, mut datagram: Vec<u8>) {
-        let End { session, log, .. } = &mut self.ends[at];
+    fn receive(&mut self, side: usize, mut datagram: Vec<u8>) {
+        let Endpoint { session, log, .. } = &mut self.endpoints[side];
         // What is refused is counted; what that does to the outcome is judged at the end.
         let _ = session.receive(self.now_us, &mut datagram, log);
     }
 
     /// Changes a byte of a datagram on its way, cuts it, or loses it.
-    fn damage(&mut self, at: usize, action: &Action) {
-        let wire = &mut self.wires[at];
+    fn damage(&mut self, side: usize, action: &Action) {
+        let wire = &mut self.wires[side];
         let Some(mut datagram) = wire.pop_front().filter(|datagram| !datagram.is_empty()) else {
             return;
         };
@@ -181,20 +186,20 @@ impl Pair {
                 wire.push_back(datagram);
             }
             _ => {
-                let place = usize::from(action.a) % datagram.len();
-                datagram[place] ^= (action.b >> 8) as u8 | 1;
+                let index = usize::from(action.a) % datagram.len();
+                datagram[index] ^= (action.b >> 8) as u8 | 1;
                 wire.push_back(datagram);
             }
         }
     }
 
-    fn take_records(&mut self, at: usize, most: usize) {
-        for _ in 0..most {
-            let other = &self.ends[1 - at].appended;
-            let expected = other.get(self.ends[at].taken).cloned();
-            let End { log, taken, .. } = &mut self.ends[at];
+    fn consume_records(&mut self, side: usize, max: usize) {
+        for _ in 0..max {
+            let other = &self.endpoints[1 - side].appended;
+            let expected = other.get(self.endpoints[side].consumed).cloned();
+            let Endpoint { log, consumed, .. } = &mut self.endpoints[side];
             let Some((position, record)) = log.pop_record() else { return };
-            *taken += 1;
+            *consumed += 1;
             if !self.hostile {
                 let got = (position, record.shard, record.body.to_vec());
                 assert_eq!(Some(got), expected, "each record once, in order");
@@ -203,11 +208,11 @@ impl Pair {
     }
 
     /// A well-formed datagram with numbers that nobody agreed upon.
-    fn forge(&mut self, at: usize, action: &Action) {
+    fn forge(&mut self, side: usize, action: &Action) {
         if !self.hostile {
             return;
         }
-        let (sender, receiver) = (ENDS[1 - at], ENDS[at]);
+        let (sender, receiver) = (INCARNATIONS[1 - side], INCARNATIONS[side]);
         let address = Address { channel: CHANNEL, epoch: EPOCH, sender, receiver };
         let near = u64::from(action.a & 31);
         let number = if action.a & 32 == 0 { near } else { u64::MAX - near };
@@ -227,43 +232,47 @@ impl Pair {
         datagram.extend_from_slice(data.map_or(&[], |data| data.payload));
         // With the sender's own numbers: it must not be taken for a repetition.
         let mut sealer = Sealer::new(address, &self.protection);
-        let trailer = sealer.seal(&mut self.ends[1 - at].numbers, &mut datagram);
+        let trailer = sealer.seal(&mut self.endpoints[1 - side].nonces, &mut datagram);
         datagram.extend_from_slice(&trailer);
-        self.receive(at, datagram);
+        self.receive(side, datagram);
     }
 
     /// No end holds more to be confirmed than the other has.
     fn check(&self) {
-        for (end, other) in [(0, 1), (1, 0)] {
-            let session = &self.ends[end].session;
+        for (endpoint, other) in [(0, 1), (1, 0)] {
+            let session = &self.endpoints[endpoint].session;
             assert!(session.confirmed() < session.position());
-            let received = self.ends[other].log.received();
+            let received = self.endpoints[other].log.received();
             assert!(self.hostile || session.confirmed() <= received, "confirmed and not received");
         }
     }
 
     /// Over a link that has become good, all that was appended arrives and is confirmed.
     fn settle(&mut self) {
-        self.ends.iter_mut().for_each(|end| {
-            end.session.close_batch();
+        self.endpoints.iter_mut().for_each(|endpoint| {
+            endpoint.session.close_batch();
         });
-        for _ in 0..PATIENCE {
-            let done = |end: &End| end.session.all_confirmed() && end.log.is_empty();
-            if self.hostile || self.ends.iter().all(done) {
+        for _ in 0..MAX_SETTLE_ROUNDS {
+            let done =
+                |endpoint: &Endpoint| endpoint.session.all_confirmed() && endpoint.log.is_empty();
+            if self.hostile || self.endpoints.iter().all(done) {
                 break;
             }
             self.now_us += 300;
-            for at in [0, 1] {
-                while !self.wires[at].is_empty() {
-                    self.deliver(at, 0);
+            for side in [0, 1] {
+                while !self.wires[side].is_empty() {
+                    self.deliver(side, 0);
                 }
-                self.take_records(at, usize::MAX);
-                self.poll(at, true, usize::MAX);
+                self.consume_records(side, usize::MAX);
+                self.poll(side, true, usize::MAX);
             }
         }
-        for (end, other) in [(0, 1), (1, 0)] {
-            let all = self.ends[other].appended.len();
-            assert!(self.hostile || self.ends[end].taken == all, "a record never came");
+        for (endpoint, other) in [(0, 1), (1, 0)] {
+            let all = self.endpoints[other].appended.len();
+            assert!(
+                self.hostile || self.endpoints[endpoint].consumed == all,
+                "a record never came"
+            );
         }
     }
 }

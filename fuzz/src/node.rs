@@ -112,7 +112,7 @@ struct World {
     link: Wire,
     link_over_ipv6: bool,
     /// Of the datagrams that each of the peers seals.
-    numbers: [Nonces; 2],
+    nonces: [Nonces; 2],
     directive: Scripted,
     now_us: u64,
     epoch: u64,
@@ -171,7 +171,7 @@ impl World {
             detection_timeout_us: 50_000,
             idle,
             pending_log_bytes: 0,
-            handover_bytes_per_second: 1 << 20,
+            transfer_bytes_per_second: 1 << 20,
             gate_frames: 64,
             vmac: VMAC,
             split: worker::Split::Hash,
@@ -193,7 +193,7 @@ impl World {
             lan,
             link,
             link_over_ipv6,
-            numbers: Default::default(),
+            nonces: Default::default(),
             directive,
             now_us,
             epoch,
@@ -210,18 +210,18 @@ impl World {
             1 => self.arp(action),
             2 | 3 => self.lan.deliver(segment(action)),
             4 => self.session(action),
-            5 => self.direct(action),
+            5 => self.set_directive(action),
             6 => self.now_us += u64::from(action.b) << (action.a & 7),
             7 => self.resolve(),
             8 => self.now_us += 10,
-            9 => self.neighbour(action),
+            9 => self.neighbor(action),
             10 => self.icmp_error(action),
-            11 => self.tell(action),
+            11 => self.other_icmpv6(action),
             12 => self.deliver(&forwarding::syn(action.a)),
-            13 | 14 => self.answer(action),
+            13 | 14 => self.reply(action),
             _ => self.idle(action),
         }
-        self.turn();
+        self.run_iteration();
         self.built.workers[0].groups()[0]
             .shards()
             .for_each(|shard| assert_eq!(shard.check(), Ok(())));
@@ -234,21 +234,22 @@ impl World {
 
     /// A client or a server answers one of the last segments that left: flags in `a`, which segment and the
     /// length in `b`, and in `c` how far the numbers are off.
-    fn answer(&mut self, action: &Action) {
+    fn reply(&mut self, action: &Action) {
         let Some(sent) = self.sent.iter().nth_back(usize::from(action.b & 7)) else { return };
         let Ok(sent) = Parsed::parse(sent, Checksums::Trusted) else { return };
-        let mut ends = [(sent.flow.local, sent.ack), (sent.flow.remote, sent.seq + sent.len_seq())];
+        let mut endpoints =
+            [(sent.flow.local, sent.ack), (sent.flow.remote, sent.seq + sent.len_seq())];
         // On a direct connection only the client's packets pass here.
         if sent.flow.local.addr == VIP.into() {
-            ends.reverse();
+            endpoints.reverse();
         }
-        let [(from, seq), (to, ack)] = ends;
-        let off = action.c.to_le_bytes().map(|off| i32::from(off as i8).pow(3) as u32);
+        let [(from, seq), (to, ack)] = endpoints;
+        let offset = action.c.to_le_bytes().map(|offset| i32::from(offset as i8).pow(3) as u32);
         self.deliver(&Segment {
             from,
             to,
-            seq: seq + off[0],
-            ack: ack + (off[1] << 8),
+            seq: seq + offset[0],
+            ack: ack + (offset[1] << 8),
             flags: Flags(action.a),
             window: 1000,
             options: Options::default(),
@@ -259,13 +260,13 @@ impl World {
     /// Runs enough loops of `b` microseconds for the worker to check silent connections and the order in `a`.
     fn idle(&mut self, action: &Action) {
         if action.a & 0x80 != 0 {
-            let (answer, _) = crossbeam::channel::bounded(1);
-            let _full =
-                self.built.queries[0].try_send(Query::Server(forwarding::order(action.a), answer));
+            let (response, _) = crossbeam::channel::bounded(1);
+            let _full = self.built.queries[0]
+                .try_send(Query::Backend(forwarding::backend_command(action.a), response));
         }
         for _ in 0..64 {
             self.now_us += u64::from(action.b);
-            self.turn();
+            self.run_iteration();
         }
     }
 
@@ -316,7 +317,7 @@ impl World {
     }
 
     /// A solicitation or an advertisement: who says it about whom is in `b`, and in `a` how.
-    fn neighbour(&mut self, action: &Action) {
+    fn neighbor(&mut self, action: &Action) {
         let bit = |n: u32| action.a >> n & 1 == 1;
         let own = ipv6::link_local(LAN_MAC);
         let target = [VIP_V6, LAN_V6, CLIENT_V6, own][usize::from(action.b & 3)];
@@ -334,8 +335,8 @@ impl World {
         // Without the option, as who looks whether an address is free.
         packet.truncate(packet.len() - if bit(3) { 8 } else { 0 });
         if bit(4) {
-            let place = usize::from(action.c) % packet.len();
-            packet[place] ^= (action.c >> 8) as u8;
+            let index = usize::from(action.c) % packet.len();
+            packet[index] ^= (action.c >> 8) as u8;
         }
         packets::fix(&mut packet);
         let wire = if bit(5) { &self.link } else { &self.lan };
@@ -351,8 +352,8 @@ impl World {
         message.extend(action.c.to_be_bytes());
         message.extend(&sent[..sent.len().min(28 + usize::from(action.b & 0x3f))]);
         if action.b & 0x40 != 0 {
-            let place = usize::from(action.b >> 7) % message.len();
-            message[place] ^= 1 << (action.a >> 5);
+            let index = usize::from(action.b >> 7) % message.len();
+            message[index] ^= 1 << (action.a >> 5);
         }
         let (ethertype, header) = if is_ipv6 {
             let header = ipv6::Header { source: ROUTER_V6, ..icmpv6_header(VIP_V6) };
@@ -368,7 +369,7 @@ impl World {
     }
 
     /// A message of ICMPv6 that says nothing of neighbours: type by `a`, `b` bytes of `c`.
-    fn tell(&mut self, action: &Action) {
+    fn other_icmpv6(&mut self, action: &Action) {
         // Echo, listener query and reports, router solicitation and advertisement, redirect.
         let kinds = [128, 130, 131, 143, 133, 134, 137, action.c as u8];
         let to = [ipv6::ALL_NODES, VIP_V6, LAN_V6, CLIENT_V6][usize::from(action.a >> 3 & 3)];
@@ -417,7 +418,7 @@ impl World {
         let mut datagram = frame::encode(&address, confirm.as_ref(), data.as_ref()).to_vec();
         datagram.extend_from_slice(data.map_or(&[], |data| data.payload));
         let mut sealer = Sealer::new(address, &protection());
-        let seal = sealer.seal(&mut self.numbers[peer], &mut datagram);
+        let seal = sealer.seal(&mut self.nonces[peer], &mut datagram);
         datagram.extend_from_slice(&seal);
         let ports = (7401, CONTROL_PORT + 1);
         let (ethertype, mut packet) = if self.link_over_ipv6 {
@@ -450,11 +451,11 @@ impl World {
             3 if action.b & 0x600 == 0x400 => RecordKind::ForwardReports,
             _ => RecordKind::Input,
         };
-        let [id, what] = action.c.to_le_bytes();
+        let [id, value] = action.c.to_le_bytes();
         if kind == RecordKind::Forwarded {
-            body.extend([id & 7, 0, 0, 0, what & 15]);
+            body.extend([id & 7, 0, 0, 0, value & 15]);
         } else if kind == RecordKind::ForwardReports {
-            body.extend([id & 7, 0, 0, 0].into_iter().chain([what; 25]));
+            body.extend([id & 7, 0, 0, 0].into_iter().chain([value; 25]));
         } else if kind == RecordKind::Input {
             let packet = &segment(action)[ethernet::HEADER_LEN..];
             body.extend_from_slice(&(packet.len() as u16).to_le_bytes());
@@ -464,15 +465,15 @@ impl World {
             body.truncate(usize::from(action.b) % (body.len() + 1));
         }
         if bit(7) && !body.is_empty() {
-            let place = usize::from(action.b >> 4) % body.len();
-            body[place] ^= action.c as u8 | 1;
+            let index = usize::from(action.b >> 4) % body.len();
+            body[index] ^= action.c as u8 | 1;
         }
         let mut batch = header(action.b & 3, kind, body.len() as u32).to_vec();
         batch.extend_from_slice(&body);
         batch
     }
 
-    fn direct(&mut self, action: &Action) {
+    fn set_directive(&mut self, action: &Action) {
         self.epoch += u64::from(action.b & 1);
         if action.b & 1 == 1 {
             self.sequences = [0; 2];
@@ -503,12 +504,12 @@ impl World {
         let bit = |n: u32| action.a >> n & 1 == 1;
         let follows = matches!(role, Role::Backup | Role::Primary(GateMode::Confirmed));
         let (epoch, workers) = (Epoch(self.epoch), 1 + u16::from(action.a >> 6));
-        let log = |run, carries_state, counts| PeerLog {
+        let log = |incarnation, carries_state, counts| PeerLog {
             epoch,
-            run,
+            incarnation,
             workers,
             link: Link::First,
-            counts,
+            required: counts,
             carries_state,
             votes: Votes::NONE,
         };
@@ -517,7 +518,7 @@ impl World {
         [follows.then_some(first), bit(3).then_some(second), None]
     }
 
-    fn turn(&mut self) {
+    fn run_iteration(&mut self) {
         self.now_us += 1;
         self.built.workers[0].run_once(&mut At(self.now_us));
         let directive = *self.directive.0.lock().expect("one thread");
@@ -525,17 +526,20 @@ impl World {
             let (header, packet) = Header::parse(&frame).expect("a whole frame");
             let forwards = self.built.workers[0].groups()[0].shards().any(Shard::has_forwarded);
             if !(self.had_raw && forwards && Plain::read(packet).is_some()) {
-                judge(&frame);
+                validate(&frame);
             }
             if Parsed::parse(packet, Checksums::Trusted).is_ok() {
                 self.sent.push(packet.to_vec());
             }
             // A silent node still asks where its peers are.
-            let speaks = matches!(directive.role, Role::Primary(_)) && !directive.silent;
-            assert!(speaks || header.source != VMAC, "it spoke for a service that is not its own");
+            let may_send = matches!(directive.role, Role::Primary(_)) && !directive.silent;
+            assert!(
+                may_send || header.source != VMAC,
+                "it spoke for a service that is not its own"
+            );
         }
         while let Some(frame) = self.link.take() {
-            judge(&frame);
+            validate(&frame);
         }
         while self.built.events.try_recv().is_ok() {}
     }
@@ -588,18 +592,18 @@ fn segment(action: &Action) -> Vec<u8> {
 }
 
 /// What leaves a card is whole and no longer than the network carries.
-fn judge(frame: &[u8]) {
+fn validate(frame: &[u8]) {
     assert!(frame.len() <= ethernet::HEADER_LEN + usize::from(MTU), "{} bytes", frame.len());
     let (header, packet) = Header::parse(frame).expect("a whole frame");
     match header.ethertype {
         ETHERTYPE_ARP => assert!(arp::Packet::parse(packet).is_ok()),
-        ETHERTYPE_IPV4 => judge_ipv4(packet),
-        ETHERTYPE_IPV6 => judge_ipv6(packet),
+        ETHERTYPE_IPV4 => validate_ipv4(packet),
+        ETHERTYPE_IPV6 => validate_ipv6(packet),
         other => panic!("a frame of type {other:#06x}"),
     }
 }
 
-fn judge_ipv4(packet: &[u8]) {
+fn validate_ipv4(packet: &[u8]) {
     let ip = ipv4::Packet::parse(packet, Checksums::Verify).expect("a whole packet");
     match ip.header.protocol {
         ipv4::PROTOCOL_TCP => assert!(Parsed::parse(packet, Checksums::Verify).is_ok()),
@@ -608,7 +612,7 @@ fn judge_ipv4(packet: &[u8]) {
     }
 }
 
-fn judge_ipv6(packet: &[u8]) {
+fn validate_ipv6(packet: &[u8]) {
     let ip = ipv6::Packet::parse(packet).expect("a whole packet");
     match ip.header.protocol {
         ipv6::PROTOCOL_TCP => assert!(Parsed::parse(packet, Checksums::Verify).is_ok()),

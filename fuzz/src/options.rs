@@ -8,8 +8,8 @@ pub fn run(input: &[u8]) {
     let mut out = [0xee; MAX_OPTIONS_LEN];
     let len = options.emit(&mut out);
     assert!(len <= MAX_OPTIONS_LEN && len.is_multiple_of(4) && len == options.emitted_len());
-    let again = Options::parse(&out[..len]).expect("our own options are well-formed");
+    let reparsed = Options::parse(&out[..len]).expect("our own options are well-formed");
     let mut expected = options.clone();
     expected.sack.truncate(options.sack_room());
-    assert_eq!(again, expected);
+    assert_eq!(reparsed, expected);
 }

@@ -11,7 +11,7 @@ use engine::shard::{Arrival, ConnectionId, NO_SLOT, Shard};
 use engine::tcp::State;
 use engine::wire::tcp::{Flags, Options};
 
-use crate::forwarding::{CLIENT, VIP, assert_restorable, order, save};
+use crate::forwarding::{CLIENT, VIP, assert_restorable, backend_command, save};
 use crate::packets::Segment;
 
 /// Clients are the even peers, each followed by its server. The last client is a plain one.
@@ -21,7 +21,7 @@ const FIN: u8 = 1;
 const RST: u8 = 2;
 const SYN: u8 = 3;
 const WAIT: u8 = 4;
-const ORDER: u8 = 5;
+const COMMAND: u8 = 5;
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: h\r\n\r\n";
 const SIZED: &str = "HTTP/1.1 200 OK\r\nETag: \"a\"\r\nContent-Length: 6\r\n\r\nabc";
@@ -52,9 +52,9 @@ const AFTER: &[(u8, u8, &str)] = &[
 ];
 
 static CONFIG: LazyLock<Arc<Config>> = LazyLock::new(|| {
-    let servers = [8001, 8002].map(|port| Endpoint::new(CLIENT, port));
+    let backends = [8001, 8002].map(|port| Endpoint::new(CLIENT, port));
     let pool =
-        |name, replay| PoolConfig { replay, replay_kib: 1, ..PoolConfig::new(name, &servers) };
+        |name, replay| PoolConfig { replay, replay_kib: 1, ..PoolConfig::new(name, &backends) };
     let service = |name, pool| ServiceConfig::new(name, 80 + pool, ServiceKind::Relay { pool });
     Arc::new(Config {
         vips: vec![VIP.into()],
@@ -74,7 +74,7 @@ pub fn snapshot() -> Vec<u8> {
     for kind in [SYN, DATA] {
         (0..CLIENTS).for_each(|client| act(&mut shard, kind, 2 * client, &[]));
     }
-    BEFORE.iter().for_each(|&(kind, who, text)| act(&mut shard, kind, who, text.as_bytes()));
+    BEFORE.iter().for_each(|&(kind, peer, text)| act(&mut shard, kind, peer, text.as_bytes()));
     let covered = shard.pools().map(|pool| pool.replay.covered - pool.replay.uncovered);
     assert_eq!(covered.sum::<u64>(), u64::from(CLIENTS));
     save(&shard)
@@ -83,30 +83,30 @@ pub fn snapshot() -> Vec<u8> {
 /// Actions for the corpus.
 #[must_use]
 pub fn seed() -> Vec<u8> {
-    let bytes = |&(kind, who, text): &(u8, u8, &str)| {
-        [&[kind, who, text.len() as u8], text.as_bytes()].concat()
+    let bytes = |&(kind, peer, text): &(u8, u8, &str)| {
+        [&[kind, peer, text.len() as u8], text.as_bytes()].concat()
     };
     AFTER.iter().flat_map(bytes).collect()
 }
 
-/// Restores a shard, unless the snapshot is refused. It stays sound, whatever `happens` then.
-pub fn go_on(snapshot: &[u8], mut happens: &[u8]) {
+/// Restores a shard, unless the snapshot is refused. It stays sound, whatever `actions` then.
+pub fn restore_and_run(snapshot: &[u8], mut actions: &[u8]) {
     let Ok(mut shard) = Shard::restore(Arc::clone(&CONFIG), Arc::default(), snapshot) else {
         return;
     };
-    while let [kind, who, len, rest @ ..] = happens {
+    while let [kind, peer, len, rest @ ..] = actions {
         let payload;
-        (payload, happens) = rest.split_at(rest.len().min(usize::from(*len)));
-        act(&mut shard, kind % (ORDER + 1), *who, payload);
+        (payload, actions) = rest.split_at(rest.len().min(usize::from(*len)));
+        act(&mut shard, kind % (COMMAND + 1), *peer, payload);
     }
     assert_restorable(&shard, &CONFIG);
 }
 
-fn act(shard: &mut Shard, kind: u8, who: u8, payload: &[u8]) {
+fn act(shard: &mut Shard, kind: u8, peer: u8, payload: &[u8]) {
     let egress = &mut CountingEgress::default();
-    match (kind, flow_of(shard, who)) {
-        (WAIT, _) => shard.step(shard.now().plus_us(u64::from(who) * 100_000), &[], egress),
-        (ORDER, _) => shard.take_order(shard.now(), &order(who), egress),
+    match (kind, flow_of(shard, peer)) {
+        (WAIT, _) => shard.step(shard.now().plus_us(u64::from(peer) * 100_000), &[], egress),
+        (COMMAND, _) => shard.take_order(shard.now(), &backend_command(peer), egress),
         (_, Some(flow)) => {
             let flags = [Flags::ACK, Flags::FIN | Flags::ACK, Flags::RST, Flags::SYN];
             send(shard, flow, flags[usize::from(kind)], payload);
@@ -119,11 +119,11 @@ fn act(shard: &mut Shard, kind: u8, who: u8, payload: &[u8]) {
     assert_eq!(shard.check(), Ok(()));
 }
 
-fn flow_of(shard: &Shard, who: u8) -> Option<Flow> {
-    let client = who / 2 % CLIENTS;
+fn flow_of(shard: &Shard, peer: u8) -> Option<Flow> {
+    let client = peer / 2 % CLIENTS;
     let local = Endpoint::new(VIP, 80 + u16::from(client == CLIENTS - 1));
     let flow = Flow { local, remote: Endpoint::new(CLIENT, 40_000 + u16::from(client)) };
-    if who.is_multiple_of(2) {
+    if peer.is_multiple_of(2) {
         return Some(flow);
     }
     let id = shard.connections(0).find(|info| info.flow == flow)?.id;
@@ -137,12 +137,12 @@ fn send(shard: &mut Shard, flow: Flow, flags: Flags, payload: &[u8]) {
     if !from.addr.is_same_version(&to.addr) {
         return;
     }
-    let numbers = shard.standing(&flow).map(|it| (it.rcv_nxt, it.snd_nxt));
+    let numbers = shard.standing(&flow).map(|state| (state.rcv_nxt, state.snd_nxt));
     let (seq, ack) = numbers.unwrap_or((SeqNumber(1000), SeqNumber(0)));
     let (options, payload) = (Options::default(), payload.to_vec());
     let packet = Segment { from, to, seq, ack, flags, window: 4000, options, payload }.to_bytes();
     let arrivals = [Arrival { packet: &packet, slot: NO_SLOT }].into_iter();
-    let _refused =
+    let _result =
         shard.step_packets(shard.now().plus_us(1000), arrivals, &mut CountingEgress::default());
 }
 
@@ -156,14 +156,14 @@ mod tests {
     const VERSION_10: &[u8] = include_bytes!("../snapshots/replay-10.bin");
 
     /// Returns a client's coverage after these actions, and the bytes that it has been sent meanwhile.
-    fn continued(who: u8, actions: &[(u8, u8, &str)]) -> (Option<Coverage>, u32) {
+    fn run_from_version_10(peer: u8, actions: &[(u8, u8, &str)]) -> (Option<Coverage>, u32) {
         let mut shard = Shard::restore(Arc::clone(&CONFIG), Arc::default(), VERSION_10).unwrap();
         assert_restorable(&shard, &CONFIG);
-        let flow = flow_of(&shard, who).unwrap();
+        let flow = flow_of(&shard, peer).unwrap();
         let id = ConnectionId(shard.connections(0).find(|info| info.flow == flow).unwrap().id);
         let sent = |shard: &Shard| shard.standing(&flow).unwrap().snd_nxt;
         let before = sent(&shard);
-        actions.iter().for_each(|&(kind, who, text)| act(&mut shard, kind, who, text.as_bytes()));
+        actions.iter().for_each(|&(kind, peer, text)| act(&mut shard, kind, peer, text.as_bytes()));
         (shard.coverage(id), sent(&shard).0.wrapping_sub(before.0))
     }
 
@@ -171,16 +171,16 @@ mod tests {
     fn responses_of_a_version_10_snapshot_continue() {
         assert_eq!(VERSION_10[..2], 10u16.to_le_bytes());
         let replayed = Some(Coverage::Replayed);
-        assert_eq!(continued(0, &[(DATA, 1, SIZED), (DATA, 1, "def")]), (replayed, 3));
-        assert_eq!(continued(8, &[(DATA, 9, "answer, and more")]), (replayed, 10));
+        assert_eq!(run_from_version_10(0, &[(DATA, 1, SIZED), (DATA, 1, "def")]), (replayed, 3));
+        assert_eq!(run_from_version_10(8, &[(DATA, 9, "answer, and more")]), (replayed, 10));
         let chunks = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nabcd\r\n0\r\n\r\n";
-        assert_eq!(continued(2, &[(RST, 3, ""), (DATA, 3, chunks)]), (replayed, 9));
+        assert_eq!(run_from_version_10(2, &[(RST, 3, ""), (DATA, 3, chunks)]), (replayed, 9));
     }
 
     #[test]
     fn responses_of_a_version_10_snapshot_are_still_compared() {
         let other = "HTTP/1.1 200 OK\r\nETag: \"a\"\r\nContent-Length: 6\r\n\r\nxbcdef";
-        let (coverage, sent) = continued(0, &[(DATA, 1, other)]);
+        let (coverage, sent) = run_from_version_10(0, &[(DATA, 1, other)]);
         assert_ne!(coverage, Some(Coverage::Replayed));
         assert_eq!(sent, 0);
     }

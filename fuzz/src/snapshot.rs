@@ -17,11 +17,11 @@ pub const FORWARDED: u8 = 0x80;
 /// Those from this one on have relays with replay instead.
 pub const REPLAYED: u8 = 0xc0;
 /// Changes at most.
-const MAX_CHANGES: usize = 16;
+const MAX_MUTATIONS: usize = 16;
 
 pub fn run(input: &[u8]) {
     let [scenario, count, rest @ ..] = input else { return };
-    let mut happens: &[u8] = &[];
+    let mut action_bytes: &[u8] = &[];
     let (variant, bytes) = if *scenario == RAW {
         (*count, rest.to_vec())
     } else {
@@ -32,28 +32,28 @@ pub fn run(input: &[u8]) {
             FORWARDED.. => FORWARDING.clone(),
             _ => scenario.1.clone(),
         };
-        let (changes, after) = rest
+        let (mutations, after) = rest
             .as_chunks::<3>()
             .0
-            .split_at((usize::from(*count) % (MAX_CHANGES + 1)).min(rest.len() / 3));
-        for [low, high, value] in changes {
-            let place = usize::from(u16::from_le_bytes([*low, *high])) % bytes.len();
-            bytes[place] = *value;
+            .split_at((usize::from(*count) % (MAX_MUTATIONS + 1)).min(rest.len() / 3));
+        for [low, high, value] in mutations {
+            let index = usize::from(u16::from_le_bytes([*low, *high])) % bytes.len();
+            bytes[index] = *value;
         }
-        happens = after.as_flattened();
+        action_bytes = after.as_flattened();
         match kind {
-            REPLAYED.. => return replay::go_on(&bytes, happens),
-            FORWARDED.. => return forwarding::go_on(&bytes, happens),
+            REPLAYED.. => return replay::restore_and_run(&bytes, action_bytes),
+            FORWARDED.. => return forwarding::restore_and_run(&bytes, action_bytes),
             _ => (scenario.0, bytes),
         }
     };
     let Some(mut world) = World::restored(variant, &bytes) else { return };
-    actions(happens).for_each(|action| world.act(&action));
+    actions(action_bytes).for_each(|action| world.act(&action));
     world.settle();
 }
 
 /// Whether a total has passed the bound that snapshots have for it. Only a changed snapshot comes near that.
-pub(crate) fn has_outgrown(error: &SnapshotError) -> bool {
+pub(crate) fn is_counter_overflow(error: &SnapshotError) -> bool {
     matches!(error, SnapshotError::Invalid { value, .. } if value >> 32 == 1 << 31)
 }
 
@@ -69,37 +69,37 @@ static SCENARIOS: LazyLock<Vec<(u8, Vec<u8>)>> = LazyLock::new(|| {
 });
 
 /// Connections to each service, with data both ways, holes, losses, and some that close.
-pub fn story() -> Vec<Action> {
-    let mut story = Vec::new();
-    for who in 0..6 {
-        story.push(Action { a: 0b1111, b: 7, d: 1460, ..Action::of(Kind::Syn, who) });
-        story.push(Action::of(Kind::Acknowledge, who));
+pub fn setup_actions() -> Vec<Action> {
+    let mut steps = Vec::new();
+    for peer in 0..6 {
+        steps.push(Action { a: 0b1111, b: 7, d: 1460, ..Action::of(Kind::Syn, peer) });
+        steps.push(Action::of(Kind::Acknowledge, peer));
     }
-    story.push(Action { a: 0b11_1111, ..Action::of(Kind::Program, 0) });
-    for who in 0..6 {
-        story.push(Action { d: 300, ..Action::of(Kind::Data, who) });
-        story.push(Action { b: 2, a: 0x10, d: 400, ..Action::of(Kind::Segment, who) });
-        story.push(Action { a: 1, b: 90, d: 1440, ..Action::of(Kind::Acknowledge, who) });
+    steps.push(Action { a: 0b11_1111, ..Action::of(Kind::Program, 0) });
+    for peer in 0..6 {
+        steps.push(Action { d: 300, ..Action::of(Kind::Data, peer) });
+        steps.push(Action { b: 2, a: 0x10, d: 400, ..Action::of(Kind::Segment, peer) });
+        steps.push(Action { a: 1, b: 90, d: 1440, ..Action::of(Kind::Acknowledge, peer) });
     }
-    story.push(Action { a: 2, d: 30, ..Action::of(Kind::Wait, 0) });
-    story.push(Action { a: 1, ..Action::of(Kind::Close, 1) });
-    story.push(Action { a: 1, ..Action::of(Kind::Close, 2) });
-    story.push(Action { c: 0, ..Action::of(Kind::Acknowledge, 0) });
-    story
+    steps.push(Action { a: 2, d: 30, ..Action::of(Kind::Wait, 0) });
+    steps.push(Action { a: 1, ..Action::of(Kind::Close, 1) });
+    steps.push(Action { a: 1, ..Action::of(Kind::Close, 2) });
+    steps.push(Action { c: 0, ..Action::of(Kind::Acknowledge, 0) });
+    steps
 }
 
 fn busy(variant: u8) -> Vec<u8> {
-    after_story(variant).save()
+    prepared_world(variant).save()
 }
 
 fn kicked(variant: u8) -> Vec<u8> {
-    let mut world = after_story(variant);
+    let mut world = prepared_world(variant);
     world.act(&Action { a: 1, ..Action::of(Kind::Kick, 0) });
     world.save()
 }
 
-fn after_story(variant: u8) -> World {
+fn prepared_world(variant: u8) -> World {
     let mut world = World::new(variant);
-    story().iter().for_each(|action| world.act(action));
+    setup_actions().iter().for_each(|action| world.act(action));
     world
 }

@@ -11,31 +11,35 @@ use fastrand::Rng;
 const SEED: u64 = 1;
 
 /// Writes the input down if the target panics.
-struct Witness<'a> {
+struct SaveOnPanic<'a> {
     target: &'a str,
     input: &'a [u8],
 }
 
-impl Drop for Witness<'_> {
+impl Drop for SaveOnPanic<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let path = std::env::temp_dir().join(format!("holdfast-fuzz-{}", self.target));
-            let kept = fs::write(&path, self.input);
-            eprintln!("target {} fails; its input is in {}: {kept:?}", self.target, path.display());
+            let result = fs::write(&path, self.input);
+            eprintln!(
+                "target {} fails; its input is in {}: {result:?}",
+                self.target,
+                path.display()
+            );
         }
     }
 }
 
 fn corpus(target: &str) -> Vec<Vec<u8>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target);
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target);
     let mut paths: Vec<_> =
-        fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+        fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     paths.iter().map(|path| fs::read(path).unwrap()).collect()
 }
 
 /// One of the corpus with a few changes: bits, bytes, runs that are left out or taken from another.
-fn change(corpus: &[Vec<u8>], rng: &mut Rng) -> Vec<u8> {
+fn mutate(corpus: &[Vec<u8>], rng: &mut Rng) -> Vec<u8> {
     let mut input = rng.choice(corpus).cloned().unwrap_or_default();
     for _ in 0..rng.usize(1..=4) {
         let at = rng.usize(0..=input.len());
@@ -56,13 +60,13 @@ fn change(corpus: &[Vec<u8>], rng: &mut Rng) -> Vec<u8> {
     input
 }
 
-fn try_out(target: &str, run: fn(&[u8]), changed: usize) {
+fn try_out(target: &str, run: fn(&[u8]), mutations: usize) {
     let corpus = corpus(target);
     assert!(!corpus.is_empty(), "target {target} has no corpus");
     let mut rng = Rng::with_seed(SEED);
-    let changed = (0..changed).map(|_| change(&corpus, &mut rng));
-    for input in corpus.iter().cloned().chain(changed) {
-        let _witness = Witness { target, input: &input };
+    let mutated = (0..mutations).map(|_| mutate(&corpus, &mut rng));
+    for input in corpus.iter().cloned().chain(mutated) {
+        let _guard = SaveOnPanic { target, input: &input };
         run(&input);
     }
 }

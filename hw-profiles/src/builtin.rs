@@ -91,12 +91,12 @@ pub fn load_with_warnings(
 }
 
 /// Like [`load`], with the overriding TOML text and the name to call it by in messages.
-pub fn load_text(name: &str, over: Option<(&str, &str)>) -> Result<Profile, ProfileError> {
+pub fn load_text(name: &str, overrides: Option<(&str, &str)>) -> Result<Profile, ProfileError> {
     let (_, base) = BUILTIN
         .iter()
         .find(|(known, _)| *known == name)
         .ok_or_else(|| ProfileError::UnknownName { name: name.to_owned() })?;
-    let profile: Profile = match over {
+    let profile: Profile = match overrides {
         None => strict::from_toml(base, name)?,
         Some((text, source_name)) => strict::from_toml_over(base, text, source_name)?,
     };
@@ -106,24 +106,24 @@ pub fn load_text(name: &str, over: Option<(&str, &str)>) -> Result<Profile, Prof
 
 /// Refuses values that would only fail later, and less clearly.
 fn validate(profile: &Profile) -> Result<(), ProfileError> {
-    let refuse = |key, value: String, expected| {
+    let reject = |key, value: String, expected| {
         Err(ProfileError::OutOfRange { name: profile.name.clone(), key, value, expected })
     };
     if !(1..=64).contains(&profile.burst_size) {
-        return refuse("burst_size", profile.burst_size.to_string(), "1 to 64 frames");
+        return reject("burst_size", profile.burst_size.to_string(), "1 to 64 frames");
     }
     if profile.queues.pairs == 0 {
-        return refuse("queues.pairs", "0".into(), "at least 1");
+        return reject("queues.pairs", "0".into(), "at least 1");
     }
     if profile.mempool.cache > 512 {
-        return refuse("mempool.cache", profile.mempool.cache.to_string(), "0 to 512 mbufs");
+        return reject("mempool.cache", profile.mempool.cache.to_string(), "0 to 512 mbufs");
     }
     if profile.idle.strategy == IdleStrategy::Sleep && profile.idle.sleep_us == 0 {
-        return refuse("idle.sleep_us", "0".into(), "at least 1 with the strategy `sleep`");
+        return reject("idle.sleep_us", "0".into(), "at least 1 with the strategy `sleep`");
     }
     let (heartbeat, detection) = (profile.timers.heartbeat_ms, profile.timers.detection_timeout_ms);
     if heartbeat == 0 || heartbeat.saturating_mul(3) > detection {
-        return refuse(
+        return reject(
             "timers.heartbeat_ms",
             format!("{heartbeat} with a detection timeout of {detection}"),
             "1 to a third of detection_timeout_ms, so that one lost heartbeat is no failure",
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_builtin_profile_is_valid_and_bears_its_own_name() {
+    fn builtin_profiles_are_valid_and_named_correctly() {
         for name in names() {
             let profile = load(name, None).unwrap_or_else(|error| panic!("{error}"));
             assert_eq!(profile.name, name);
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn af_packet_lets_nftables_see_what_a_link_sends() {
+    fn af_packet_does_not_bypass_nftables() {
         let device = load("af_packet_dpdk", None).unwrap().device;
         let argument = device.argument(1, "eth7", 2, 9000).unwrap();
         assert!(argument.starts_with("net_af_packet1,iface=eth7,qpairs=2"), "{argument}");
@@ -159,9 +159,9 @@ mod tests {
     }
 
     #[test]
-    fn an_override_replaces_single_keys() {
-        let over = "burst_size = 16\n[idle]\nsleep_us = 7\n";
-        let profile = load_text("tap", Some((over, "site.toml"))).unwrap();
+    fn override_replaces_individual_keys() {
+        let overrides = "burst_size = 16\n[idle]\nsleep_us = 7\n";
+        let profile = load_text("tap", Some((overrides, "site.toml"))).unwrap();
         let base = load("tap", None).unwrap();
         assert_eq!((profile.burst_size, profile.idle.sleep_us), (16, 7));
         assert_eq!(profile.idle.spin_polls, base.idle.spin_polls);
@@ -169,23 +169,23 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_key_of_an_override_names_the_nearest_one_and_the_line() {
-        let over = "burst_size = 16\n[idle]\nslep_us = 7\n";
-        let message = load_text("tap", Some((over, "site.toml"))).unwrap_err().to_string();
+    fn unknown_override_key_reports_line_and_suggestion() {
+        let overrides = "burst_size = 16\n[idle]\nslep_us = 7\n";
+        let message = load_text("tap", Some((overrides, "site.toml"))).unwrap_err().to_string();
         assert!(message.contains("site.toml:3"), "{message}");
         assert!(message.contains("`idle.slep_us`"), "{message}");
         assert!(message.contains("did you mean `sleep_us`?"), "{message}");
     }
 
     #[test]
-    fn an_unknown_profile_names_the_nearest_one() {
+    fn unknown_profile_suggests_closest_name() {
         let message = load("af-packet", None).unwrap_err().to_string();
         assert!(message.contains("did you mean `af_packet`?"), "{message}");
     }
 
     #[test]
-    fn values_that_cannot_work_are_refused() {
-        for over in [
+    fn out_of_range_values_are_rejected() {
+        for overrides in [
             "burst_size = 0",
             "burst_size = 65",
             "[queues]\npairs = 0",
@@ -193,7 +193,7 @@ mod tests {
             "[idle]\nsleep_us = 0",
             "[timers]\nheartbeat_ms = 20\ndetection_timeout_ms = 50",
         ] {
-            assert!(load_text("tap", Some((over, "site.toml"))).is_err(), "{over}");
+            assert!(load_text("tap", Some((overrides, "site.toml"))).is_err(), "{overrides}");
         }
     }
 }

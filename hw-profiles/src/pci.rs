@@ -67,13 +67,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_read_from_sysfs_and_from_text() {
+    fn parses_ids_from_sysfs_and_text() {
         let id = PciId { vendor: 0x8086, device: 0x100e };
         assert_eq!(PciId::from_sysfs("0x8086\n", "0x100e\n"), Some(id));
         assert_eq!(id.to_string().parse(), Ok(id));
-        for wrong in ["", "8086", "8086:", "8086:100", "+086:100e", "0x8086:0x100e", "8086:100e "] {
-            let message = wrong.parse::<PciId>().unwrap_err().to_string();
-            assert!(message.starts_with(&format!("{wrong:?} is no PCI id")), "{message}");
+        for invalid in ["", "8086", "8086:", "8086:100", "+086:100e", "0x8086:0x100e", "8086:100e "]
+        {
+            let message = invalid.parse::<PciId>().unwrap_err().to_string();
+            assert!(message.starts_with(&format!("{invalid:?} is no PCI id")), "{message}");
         }
         assert_eq!(PciId::from_sysfs("8086", "0x100e"), None);
     }

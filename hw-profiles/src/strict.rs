@@ -84,17 +84,17 @@ pub fn lookup(
     Ok(value.and_then(|value| value.get_ref().as_str()).map(str::to_owned))
 }
 
-/// Reads a `T` from `base` with each key that `over` holds replaced, tables one key at a time.
-/// Messages speak of `over`, so `base` must be valid by itself.
+/// Reads a `T` from `base` with each key that `overrides` holds replaced, tables one key at a time.
+/// Messages speak of `overrides`, so `base` must be valid by itself.
 pub fn from_toml_over<T: DeserializeOwned>(
     base: &str,
-    over: &str,
+    overrides: &str,
     source_name: &str,
 ) -> Result<T, StrictError> {
-    let (base, over) = (clean(base), clean(over));
+    let (base, overrides) = (clean(base), clean(overrides));
     let mut merged = parse(&base, "base", |_| None)?;
-    merge(merged.get_mut(), parse(&over, source_name, |_| None)?.into_inner());
-    read(&merged, &over.text, source_name, |_| None)
+    merge(merged.get_mut(), parse(&overrides, source_name, |_| None)?.into_inner());
+    read(&merged, &overrides.text, source_name, |_| None)
 }
 
 /// `"; did you mean `x`?"` for the nearest of the known names, or nothing if none is near.
@@ -102,7 +102,7 @@ pub fn did_you_mean<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) ->
     known
         .into_iter()
         .map(|candidate| (strsim::jaro_winkler(name, candidate), candidate))
-        .filter(|(likeness, _)| *likeness > 0.7)
+        .filter(|(similarity, _)| *similarity > 0.7)
         .max_by(|(a, _), (b, _)| a.total_cmp(b))
         .map(|(_, nearest)| format!("; did you mean `{nearest}`?"))
         .unwrap_or_default()
@@ -131,8 +131,8 @@ fn parse<'t>(
     if problems.is_empty() { Ok(table) } else { Err(problem::report(problems, text, source_name)) }
 }
 
-fn merge<'t>(base: &mut DeTable<'t>, over: DeTable<'t>) {
-    for (key, value) in over {
+fn merge<'t>(base: &mut DeTable<'t>, overrides: DeTable<'t>) {
+    for (key, value) in overrides {
         match (base.get_mut(key.get_ref().as_ref()), value) {
             (Some(old), new) if old.get_ref().is_table() && new.get_ref().is_table() => {
                 if let (DeValue::Table(old), DeValue::Table(new)) =
@@ -159,7 +159,7 @@ fn read<T: DeserializeOwned>(
     let problems = Problems::new(advice);
     let root = Table { table: table.get_ref(), span: table.span(), path: "", problems: &problems };
     let result = T::deserialize(root);
-    problems.of(result).map_err(|problems| problem::report(problems, text, source_name))
+    problems.finish(result).map_err(|problems| problem::report(problems, text, source_name))
 }
 
 #[cfg(test)]

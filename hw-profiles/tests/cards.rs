@@ -56,7 +56,7 @@ fn limits() -> Vec<Limits> {
 }
 
 #[test]
-fn profiles_of_cards_stay_within_their_drivers_limits() {
+fn nic_profiles_stay_within_driver_limits() {
     for limits in limits() {
         let name = limits.profile;
         let Profile { device, queues, offloads, .. } = load(name, None).unwrap();
@@ -76,13 +76,13 @@ fn profiles_of_cards_stay_within_their_drivers_limits() {
         }
         let Offloads { rx_checksum, tx_ipv4_checksum, tx_tcp_checksum, tx_udp_checksum, rss } =
             offloads;
-        let asked = [rx_checksum, tx_ipv4_checksum, tx_tcp_checksum, tx_udp_checksum, rss];
-        let has = |(asked, has): (bool, bool)| has || !asked;
+        let requested = [rx_checksum, tx_ipv4_checksum, tx_tcp_checksum, tx_udp_checksum, rss];
+        let has = |(requested, has): (bool, bool)| has || !requested;
         // With virtio the host decides on the offloads.
-        assert!(asked.into_iter().zip(limits.offloads).all(has), "{name}: {asked:?}");
+        assert!(requested.into_iter().zip(limits.offloads).all(has), "{name}: {requested:?}");
     }
-    let cards = builtin().into_iter().filter(|profile| !profile.device.kernel_driver.is_empty());
-    assert_eq!(cards.count(), limits().len(), "each card's profile has its limits here");
+    let nics = builtin().into_iter().filter(|profile| !profile.device.kernel_driver.is_empty());
+    assert_eq!(nics.count(), limits().len(), "each card's profile has its limits here");
 }
 
 /// Each profile gives the reason.
@@ -94,12 +94,12 @@ fn tso_is_off_where_the_driver_breaks_it() {
 }
 
 #[test]
-fn a_card_has_one_profile() {
+fn each_pci_id_has_one_profile() {
     let mut owners = HashMap::new();
     for profile in builtin() {
         for id in profile.pci_ids {
-            let former = owners.insert(id, profile.name.clone());
-            assert_eq!(former, None, "{id} is {}'s too", profile.name);
+            let previous = owners.insert(id, profile.name.clone());
+            assert_eq!(previous, None, "{id} is {}'s too", profile.name);
         }
     }
     for (id, name) in [
@@ -117,19 +117,19 @@ fn a_card_has_one_profile() {
 }
 
 #[test]
-fn ids_are_those_of_the_installed_drivers() {
-    let Some(folder) = plugins() else { return };
+fn pci_ids_match_installed_drivers() {
+    let Some(directory) = plugins() else { return };
     for Limits { profile, driver: [plugin, driver], .. } in limits() {
         let ids = load(profile, None).unwrap().pci_ids;
-        let file = fs::read(folder.join(format!("librte_net_{plugin}.so"))).unwrap();
+        let file = fs::read(directory.join(format!("librte_net_{plugin}.so"))).unwrap();
         let text = String::from_utf8_lossy(&file);
         let start = format!("PMD_INFO_STRING= {{\"name\": \"{driver}\"");
         let info = text.split(&start).nth(1).unwrap_or_else(|| panic!("no {driver} in {plugin}"));
         let info = info.split('\0').next().unwrap_or_default();
-        let takes =
+        let supports =
             |PciId { vendor, device }: PciId| info.contains(&format!("[{vendor}, {device}, "));
         for id in &ids {
-            assert!(takes(*id), "{driver} does not take {id}");
+            assert!(supports(*id), "{driver} does not take {id}");
         }
         // VMBus has no PCI ids.
         assert_eq!(ids.is_empty(), driver == "net_netvsc", "{profile}");
@@ -138,6 +138,6 @@ fn ids_are_those_of_the_installed_drivers() {
 
 /// Where Debian has the plugins of DPDK 22.11.
 fn plugins() -> Option<PathBuf> {
-    let folder = Path::new("/usr/lib/x86_64-linux-gnu/dpdk/pmds-23.0");
-    folder.exists().then(|| folder.to_owned())
+    let directory = Path::new("/usr/lib/x86_64-linux-gnu/dpdk/pmds-23.0");
+    directory.exists().then(|| directory.to_owned())
 }

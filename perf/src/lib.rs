@@ -5,9 +5,9 @@
 //! failover. The tools in `bin` serve the benchmarks.
 
 mod backend;
-pub mod card;
 mod cli;
 mod load;
+pub mod nic;
 mod probe;
 mod report;
 mod result;

@@ -87,7 +87,7 @@ pub enum FrameError {
     #[error("datagram of {length} bytes is cut off: {needed} bytes are needed")]
     Truncated { length: usize, needed: usize },
     #[error("datagram does not begin with the magic of the replication link")]
-    NotOurs,
+    BadMagic,
     #[error("datagram has version {0}, this node speaks version {VERSION}: run the same release")]
     Version(u8),
     #[error("datagram has flags {0:#04x}, which say nothing or contradict each other")]
@@ -169,7 +169,7 @@ pub fn parse(frame: &[u8]) -> Result<Frame<'_>, FrameError> {
 
 fn parse_start(reader: &mut Reader<'_>) -> Result<(u8, Address), FrameError> {
     if reader.array::<4>()? != MAGIC {
-        return Err(FrameError::NotOurs);
+        return Err(FrameError::BadMagic);
     }
     let [version, flags] = reader.array()?;
     if version != VERSION {
@@ -274,12 +274,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_round_trip_and_every_cut_is_seen(
+        fn frames_round_trip_and_truncation_is_detected(
             address in addresses(),
             confirm in prop::option::of(confirms()),
             data in prop::option::of((any::<u64>(), any::<bool>(),
                 prop::collection::vec(any::<u8>(), 1..600))),
-            place in any::<prop::sample::Index>(), flip in 1..=255_u8,
+            cut_point in any::<prop::sample::Index>(), flip in 1..=255_u8,
         ) {
             prop_assume!(confirm.is_some() || data.is_some());
             let data = data.as_ref().map(|(sequence, batch_end, payload)| Data {
@@ -291,14 +291,14 @@ mod tests {
             prop_assert_eq!(parsed.confirm, confirm);
             prop_assert_eq!(parsed.data, data);
 
-            let cut = place.index(bytes.len());
+            let cut = cut_point.index(bytes.len());
             prop_assert!(parse(&bytes[..cut]).is_err());
             bytes.push(flip);
             prop_assert!(parse(&bytes).is_err());
         }
 
         #[test]
-        fn arbitrary_bytes_behind_a_good_start_never_panic(
+        fn arbitrary_bytes_after_valid_header_never_panic(
             flags in any::<u8>(), tail in prop::collection::vec(any::<u8>(), 0..200)
         ) {
             let bytes = [&MAGIC[..], &[VERSION, flags], &[0; 26], &tail].concat();
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn other_version_and_other_magic_are_told_apart() {
+    fn bad_version_and_bad_magic_are_distinguished() {
         let address = Address {
             channel: 0,
             epoch: Epoch(1),
@@ -328,6 +328,6 @@ mod tests {
         bytes[4] = 9;
         assert_eq!(parse(&bytes), Err(FrameError::Version(9)));
         bytes[0] = 0;
-        assert_eq!(parse(&bytes), Err(FrameError::NotOurs));
+        assert_eq!(parse(&bytes), Err(FrameError::BadMagic));
     }
 }

@@ -11,20 +11,20 @@ use contract::GateMode;
 
 /// The nodes that a packet waits for. Lanes never block each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Lane {
+pub enum GateQueue {
     /// All nodes in sync.
     All,
     /// A majority of them.
     Majority,
 }
 
-impl Lane {
+impl GateQueue {
     /// Every lane.
-    pub const ALL: [Lane; 2] = [Lane::All, Lane::Majority];
+    pub const ALL: [GateQueue; 2] = [GateQueue::All, GateQueue::Majority];
 
     /// As an index of an array of all lanes.
     #[must_use]
-    pub fn place(self) -> usize {
+    pub fn index(self) -> usize {
         self as usize
     }
 }
@@ -49,14 +49,14 @@ pub struct GateCounters {
 struct Queue<P> {
     waiting: VecDeque<(Lsn, P)>,
     /// The LSN of the last packet released.
-    left: Lsn,
+    last_released: Lsn,
 }
 
 /// Bounded FIFOs of packets, one for each lane, each packet with the LSN of the loop whose log it
 /// depends on. All memory is taken at construction.
 #[derive(Debug)]
 pub struct Gate<P> {
-    lanes: [Queue<P>; Lane::ALL.len()],
+    queues: [Queue<P>; GateQueue::ALL.len()],
     capacity: usize,
     mode: GateMode,
     /// `false` holds nothing back, to measure what waiting costs.
@@ -72,9 +72,10 @@ impl<P> Gate<P> {
     #[must_use]
     pub fn new(capacity: usize, waits: bool) -> Gate<P> {
         assert!(capacity > 0, "a gate needs room for a packet");
-        let lane = |_| Queue { waiting: VecDeque::with_capacity(capacity), left: Lsn::START };
+        let queue =
+            |_| Queue { waiting: VecDeque::with_capacity(capacity), last_released: Lsn::START };
         Gate {
-            lanes: Lane::ALL.map(lane),
+            queues: GateQueue::ALL.map(queue),
             capacity,
             mode: GateMode::Confirmed,
             waits,
@@ -85,16 +86,16 @@ impl<P> Gate<P> {
     /// Holds a packet that depends on the log up to `lsn`. Within a lane, LSNs must not decrease.
     ///
     /// # Errors
-    /// Gives the packet back when the gate is full. A caller that looks at [`room`](Self::room)
+    /// Gives the packet back when the gate is full. A caller that looks at [`free_slots`](Self::room)
     /// before it takes input never sees that.
     // Inline, so that the packet is written into its place and not copied there.
     #[inline(always)]
-    pub fn hold(&mut self, lane: Lane, lsn: Lsn, packet: P) -> Result<(), P> {
+    pub fn hold(&mut self, queue: GateQueue, lsn: Lsn, packet: P) -> Result<(), P> {
         if self.len() == self.capacity {
             self.counters.refused += 1;
             return Err(packet);
         }
-        let waiting = &mut self.lanes[lane.place()].waiting;
+        let waiting = &mut self.queues[queue.index()].waiting;
         debug_assert!(
             waiting.back().is_none_or(|(last, _)| *last <= lsn),
             "a lane's LSNs only grow"
@@ -107,15 +108,15 @@ impl<P> Gate<P> {
 
     /// Hands every packet of the lane that may leave to `send`, in the order they came: those up to
     /// `confirmed` by the commit rule, or all when the gate is open. Returns how many left.
-    pub fn release(&mut self, lane: Lane, confirmed: Lsn, mut send: impl FnMut(P)) -> usize {
-        let Queue { waiting, left } = &mut self.lanes[lane.place()];
+    pub fn release(&mut self, queue: GateQueue, confirmed: Lsn, mut send: impl FnMut(P)) -> usize {
+        let Queue { waiting, last_released } = &mut self.queues[queue.index()];
         let before = waiting.len();
         while let Some((lsn, _)) = waiting.front() {
             if self.mode == GateMode::Confirmed && self.waits && *lsn > confirmed {
                 break;
             }
             if let Some((lsn, packet)) = waiting.pop_front() {
-                *left = lsn;
+                *last_released = lsn;
                 send(packet);
             }
         }
@@ -126,8 +127,8 @@ impl<P> Gate<P> {
 
     /// The LSN of the last packet that this lane released.
     #[must_use]
-    pub fn left(&self, lane: Lane) -> Lsn {
-        self.lanes[lane.place()].left
+    pub fn last_released(&self, queue: GateQueue) -> Lsn {
+        self.queues[queue.index()].last_released
     }
 
     /// Whether packets wait at all.
@@ -150,7 +151,7 @@ impl<P> Gate<P> {
     /// Drops all packets, when the primary is superseded. Returns their number.
     pub fn discard(&mut self) -> usize {
         let dropped = self.len();
-        self.lanes.iter_mut().for_each(|lane| lane.waiting.clear());
+        self.queues.iter_mut().for_each(|queue| queue.waiting.clear());
         self.counters.discarded += dropped as u64;
         dropped
     }
@@ -158,23 +159,23 @@ impl<P> Gate<P> {
     /// Packets that wait.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.lanes.iter().map(|lane| lane.waiting.len()).sum()
+        self.queues.iter().map(|queue| queue.waiting.len()).sum()
     }
 
     /// Packets that wait in one lane.
     #[must_use]
-    pub fn len_of(&self, lane: Lane) -> usize {
-        self.lanes[lane.place()].waiting.len()
+    pub fn len_of(&self, queue: GateQueue) -> usize {
+        self.queues[queue.index()].waiting.len()
     }
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.lanes.iter().all(|lane| lane.waiting.is_empty())
+        self.queues.iter().all(|queue| queue.waiting.is_empty())
     }
 
     /// Packets that can still be taken.
     #[must_use]
-    pub fn room(&self) -> usize {
+    pub fn free_slots(&self) -> usize {
         self.capacity - self.len()
     }
 
@@ -190,15 +191,15 @@ mod tests {
 
     fn released(gate: &mut Gate<u32>, confirmed: u64) -> Vec<u32> {
         let mut out = Vec::new();
-        gate.release(Lane::All, Lsn(confirmed), |packet| out.push(packet));
+        gate.release(GateQueue::All, Lsn(confirmed), |packet| out.push(packet));
         out
     }
 
     #[test]
-    fn packets_leave_in_order_and_only_when_confirmed() {
+    fn packets_are_released_in_order_once_confirmed() {
         let mut gate = Gate::new(8, true);
         for (lsn, packet) in [(1, 10), (1, 11), (2, 12), (4, 13)] {
-            gate.hold(Lane::All, Lsn(lsn), packet).expect("room");
+            gate.hold(GateQueue::All, Lsn(lsn), packet).expect("room");
         }
         assert_eq!(released(&mut gate, 0), []);
         assert_eq!(released(&mut gate, 1), [10, 11]);
@@ -208,29 +209,29 @@ mod tests {
     }
 
     #[test]
-    fn without_a_rule_nothing_waits() {
+    fn non_waiting_gate_releases_immediately() {
         let mut gate = Gate::new(4, false);
-        gate.hold(Lane::All, Lsn(7), 1).expect("room");
+        gate.hold(GateQueue::All, Lsn(7), 1).expect("room");
         assert_eq!(released(&mut gate, 0), [1]);
     }
 
     #[test]
-    fn open_gate_holds_nothing_back() {
+    fn open_gate_releases_all_packets() {
         let mut gate = Gate::new(4, true);
-        gate.hold(Lane::All, Lsn(7), 1).expect("room");
+        gate.hold(GateQueue::All, Lsn(7), 1).expect("room");
         assert_eq!(released(&mut gate, 0), []);
         gate.set_mode(GateMode::Open);
-        gate.hold(Lane::All, Lsn(8), 2).expect("room");
+        gate.hold(GateQueue::All, Lsn(8), 2).expect("room");
         assert_eq!(released(&mut gate, 0), [1, 2]);
     }
 
     #[test]
-    fn full_gate_gives_the_packet_back_and_counts() {
+    fn full_gate_returns_the_packet_and_counts_it() {
         let mut gate = Gate::new(2, true);
-        gate.hold(Lane::All, Lsn(1), 1).expect("room");
-        gate.hold(Lane::All, Lsn(1), 2).expect("room");
-        assert_eq!(gate.room(), 0);
-        assert_eq!(gate.hold(Lane::All, Lsn(1), 3), Err(3));
+        gate.hold(GateQueue::All, Lsn(1), 1).expect("room");
+        gate.hold(GateQueue::All, Lsn(1), 2).expect("room");
+        assert_eq!(gate.free_slots(), 0);
+        assert_eq!(gate.hold(GateQueue::All, Lsn(1), 3), Err(3));
         assert_eq!(gate.discard(), 2);
         let expected =
             GateCounters { held: 2, released: 0, discarded: 2, refused: 1, high_water: 2 };
@@ -239,21 +240,24 @@ mod tests {
     }
 
     #[test]
-    fn lanes_do_not_wait_for_each_other_and_share_the_room() {
+    fn queues_are_independent_but_share_capacity() {
         let mut gate = Gate::new(4, true);
-        for (lane, lsn, packet) in [
-            (Lane::All, 1, 10),
-            (Lane::Majority, 1, 20),
-            (Lane::All, 2, 11),
-            (Lane::Majority, 3, 21),
+        for (queue, lsn, packet) in [
+            (GateQueue::All, 1, 10),
+            (GateQueue::Majority, 1, 20),
+            (GateQueue::All, 2, 11),
+            (GateQueue::Majority, 3, 21),
         ] {
-            gate.hold(lane, Lsn(lsn), packet).expect("room");
+            gate.hold(queue, Lsn(lsn), packet).expect("room");
         }
-        assert_eq!((gate.room(), gate.len_of(Lane::Majority)), (0, 2));
-        let mut left = Vec::new();
-        gate.release(Lane::Majority, Lsn(2), |packet| left.push(packet));
-        assert_eq!(left, [20]);
-        assert_eq!((gate.left(Lane::All), gate.left(Lane::Majority)), (Lsn(0), Lsn(1)));
+        assert_eq!((gate.free_slots(), gate.len_of(GateQueue::Majority)), (0, 2));
+        let mut sent = Vec::new();
+        gate.release(GateQueue::Majority, Lsn(2), |packet| sent.push(packet));
+        assert_eq!(sent, [20]);
+        assert_eq!(
+            (gate.last_released(GateQueue::All), gate.last_released(GateQueue::Majority)),
+            (Lsn(0), Lsn(1))
+        );
         assert_eq!(released(&mut gate, 2), [10, 11]);
         assert_eq!(gate.len(), 1);
     }

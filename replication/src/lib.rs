@@ -28,13 +28,13 @@ pub mod tail;
 
 pub use contract::{
     Address, BatchNumber, Directive, Epoch, GateMode, Incarnation, KeyId, KeyRing, KeyRingError,
-    LanAnswers, Link, MAX_GROUPS, MAX_LINKS, MAX_PEERS, Majority, Mismatch, Path, PeerIndex,
+    LanResponses, Link, MAX_GROUPS, MAX_LINKS, MAX_PEERS, Majority, Mismatch, Path, PeerIndex,
     PeerLog, Report, Role, Transfer, Votes, keys, majority_of,
 };
-pub use gate::{Gate, GateCounters, Lane};
+pub use gate::{Gate, GateCounters, GateQueue};
 pub use progress::{Lsn, Progress, confirmed_by_all, held_by_majority};
 pub use received::ReceivedLog;
-pub use record::{Milestone, Record, RecordKind};
-pub use seal::{Nonces, Protection, Sending};
+pub use record::{Record, RecordKind, Watermark};
+pub use seal::{Nonces, OutgoingFrame, Protection};
 pub use session::{AppendError, Rejected, Session, SessionConfig, SessionCounters};
 pub use tail::Tail;

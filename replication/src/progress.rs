@@ -84,8 +84,8 @@ impl Progress {
 
 /// Up to where all of these logs are confirmed (SWMU); [`Lsn::START`] when there is none.
 #[must_use]
-pub fn confirmed_by_all<'a>(ledgers: impl Iterator<Item = &'a Progress>) -> Lsn {
-    ledgers.map(Progress::confirmed).min().unwrap_or(Lsn::START)
+pub fn confirmed_by_all<'a>(trackers: impl Iterator<Item = &'a Progress>) -> Lsn {
+    trackers.map(Progress::confirmed).min().unwrap_or(Lsn::START)
 }
 
 /// Up to where a majority of a set of nodes holds the log: this one, which holds all of it, and
@@ -103,12 +103,12 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::gate::{Gate, Lane};
+    use crate::gate::{Gate, GateQueue};
 
     const WINDOW: usize = 8;
 
     #[test]
-    fn confirmed_up_to_the_loop_before_the_first_that_is_not() {
+    fn confirmed_lsn_precedes_first_unconfirmed_lsn() {
         let mut progress = Progress::new(WINDOW);
         assert_eq!((progress.confirmed(), progress.last_closed()), (Lsn::START, Lsn::START));
         for (position, lsn) in [(2, 5), (3, 9)] {
@@ -126,17 +126,17 @@ mod tests {
     }
 
     #[test]
-    fn slowest_log_decides_and_none_confirms_nothing() {
-        let mut ledgers = [Progress::new(WINDOW), Progress::new(WINDOW)];
-        ledgers.iter_mut().for_each(|progress| progress.close(BatchNumber(1), Lsn(1)));
-        ledgers[0].confirm(BatchNumber(1));
-        assert_eq!(confirmed_by_all(ledgers.iter()), Lsn::START);
-        assert_eq!(confirmed_by_all(ledgers[..1].iter()), Lsn(1));
-        assert_eq!(confirmed_by_all(ledgers[..0].iter()), Lsn::START);
+    fn all_rule_uses_the_slowest_log() {
+        let mut trackers = [Progress::new(WINDOW), Progress::new(WINDOW)];
+        trackers.iter_mut().for_each(|progress| progress.close(BatchNumber(1), Lsn(1)));
+        trackers[0].confirm(BatchNumber(1));
+        assert_eq!(confirmed_by_all(trackers.iter()), Lsn::START);
+        assert_eq!(confirmed_by_all(trackers[..1].iter()), Lsn(1));
+        assert_eq!(confirmed_by_all(trackers[..0].iter()), Lsn::START);
     }
 
     #[test]
-    fn the_slowest_of_the_fastest_that_make_a_majority_decides() {
+    fn majority_rule_uses_slowest_of_fastest_majority() {
         let held = |lsns: &[u64]| held_by_majority(lsns.iter().copied().map(Lsn));
         assert_eq!(held(&[]), Lsn(u64::MAX), "alone nothing is waited for");
         assert_eq!(held(&[4]), Lsn(4), "of two nodes both");
@@ -159,7 +159,7 @@ mod tests {
             Log { progress: Progress::new(WINDOW), counts, batches: Vec::new(), confirmed: 0 }
         }
 
-        fn room(&self) -> usize {
+        fn has_space(&self) -> usize {
             WINDOW - (self.batches.len() - self.confirmed)
         }
 
@@ -170,8 +170,8 @@ mod tests {
             self.progress.close(BatchNumber(self.batches.len() as u64), lsn);
         }
 
-        fn confirm(&mut self, most: usize) {
-            self.confirmed = self.batches.len().min(self.confirmed + most);
+        fn confirm(&mut self, max: usize) {
+            self.confirmed = self.batches.len().min(self.confirmed + max);
             self.progress.confirm(BatchNumber(self.confirmed as u64));
         }
 
@@ -189,7 +189,7 @@ mod tests {
             batches: usize,
         },
         /// A loop in which only the log that does not count yet gets something.
-        Hand(usize),
+        Transfer(usize),
         Confirm {
             log: usize,
             batches: usize,
@@ -197,7 +197,7 @@ mod tests {
         /// The second log begins.
         Open,
         /// It has all; from here on it counts.
-        Count,
+        MarkInSync,
         /// The first log, or the second one, is given up.
         Remove(usize),
     }
@@ -207,12 +207,12 @@ mod tests {
             6 => (0..4_u8, 1..3_usize).prop_map(|(packets, batches)| {
                 Event::Step { packets, batches }
             }),
-            2 => (1..3_usize).prop_map(Event::Hand),
+            2 => (1..3_usize).prop_map(Event::Transfer),
             6 => (0..2_usize, 1..4_usize).prop_map(|(log, batches)| {
                 Event::Confirm { log, batches }
             }),
             2 => Just(Event::Open),
-            2 => Just(Event::Count),
+            2 => Just(Event::MarkInSync),
             1 => (0..2_usize).prop_map(Event::Remove),
         ]
     }
@@ -240,16 +240,16 @@ mod tests {
         fn act(&mut self, event: Event) {
             match event {
                 Event::Step { packets, batches } => {
-                    let room = |log: &Log| log.room() >= batches;
-                    if self.logs.iter().flatten().all(room) {
+                    let has_space = |log: &Log| log.has_space() >= batches;
+                    if self.logs.iter().flatten().all(has_space) {
                         for _ in 0..packets {
-                            let _full = self.gate.hold(Lane::All, self.lsn, self.lsn);
+                            let _full = self.gate.hold(GateQueue::All, self.lsn, self.lsn);
                         }
                         self.close(batches, |_| true);
                     }
                 }
-                Event::Hand(batches) => {
-                    self.close(batches, |log| !log.counts && log.room() >= batches);
+                Event::Transfer(batches) => {
+                    self.close(batches, |log| !log.counts && log.has_space() >= batches);
                 }
                 Event::Confirm { log, batches } => {
                     if let Some(log) = &mut self.logs[log] {
@@ -260,7 +260,7 @@ mod tests {
                     self.logs[1].get_or_insert_with(|| Log::new(false));
                 }
                 // What the peer was handed has to be confirmed before.
-                Event::Count => {
+                Event::MarkInSync => {
                     if let Some(log) = &mut self.logs[1] {
                         log.counts |= log.confirmed > 0 && log.confirmed == log.batches.len();
                     }
@@ -276,18 +276,18 @@ mod tests {
         }
 
         fn release(&mut self) -> Vec<Lsn> {
-            let ledgers = self.logs.iter().flatten().filter(|log| log.counts);
-            let confirmed = confirmed_by_all(ledgers.map(|log| &log.progress));
-            let mut left = Vec::new();
-            self.gate.release(Lane::All, confirmed, |lsn| left.push(lsn));
-            left
+            let trackers = self.logs.iter().flatten().filter(|log| log.counts);
+            let confirmed = confirmed_by_all(trackers.map(|log| &log.progress));
+            let mut released = Vec::new();
+            self.gate.release(GateQueue::All, confirmed, |lsn| released.push(lsn));
+            released
         }
     }
 
     proptest! {
         /// Two logs, of which one begins later, counts later still, and either goes.
         #[test]
-        fn nothing_leaves_that_a_log_which_counts_lacks(
+        fn released_packets_are_confirmed_by_all_in_sync_logs(
             events in prop::collection::vec(events(), 1..120)
         ) {
             let mut primary = Primary {

@@ -2,7 +2,7 @@
 //!
 //! A ring in which each batch lies in one piece. A batch may begin anywhere below `capacity` and
 //! continue into the slack behind it, which is as long as the longest batch; the next batch then
-//! begins at 0. So the wrap-around never takes back [`room`](ReceivedLog::room) that was promised.
+//! begins at 0. So the wrap-around never takes back [`free`](ReceivedLog::room) that was promised.
 
 use crate::record::{Record, RecordError, Records};
 use contract::BatchNumber;
@@ -13,7 +13,7 @@ pub(crate) const PREFIX_BYTES: usize = 12;
 /// Why staged bytes did not become a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StageError {
-    NoRoom,
+    NoSpace,
     TooLong,
     Torn(RecordError),
 }
@@ -128,7 +128,7 @@ impl ReceivedLog {
 
     /// Bytes that may still come in.
     #[must_use]
-    pub fn room(&self) -> usize {
+    pub fn free(&self) -> usize {
         let end = self.staged_end();
         match self.wrapped_at {
             Some(_) => self.head.saturating_sub(end),
@@ -181,7 +181,7 @@ impl ReceivedLog {
         let start = self.tail + PREFIX_BYTES + staged;
         let end = start + payload.len();
         if self.wrapped_at.is_some() && end > self.head {
-            return Err(StageError::NoRoom);
+            return Err(StageError::NoSpace);
         }
         self.bytes[start..end].copy_from_slice(payload);
         self.staged = Some(length);
@@ -233,8 +233,8 @@ mod tests {
 
     fn push(log: &mut ReceivedLog, position: u64, bytes: &[u8]) -> Result<(), StageError> {
         log.stage_begin();
-        for piece in bytes.chunks(100) {
-            log.stage(piece)?;
+        for chunk in bytes.chunks(100) {
+            log.stage(chunk)?;
         }
         log.commit(BatchNumber(position))
     }
@@ -242,9 +242,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         /// Against a plain queue, over many turns of the ring: same records in the same order, and
-        /// what `room` promised is always taken.
+        /// what `free` promised is always taken.
         #[test]
-        fn behaves_like_a_queue_and_keeps_its_promises(
+        fn matches_queue_model_and_honors_reported_space(
             steps in prop::collection::vec((1..40_usize, 0..900_usize, 0..120_usize), 50..200)
         ) {
             let mut log = ReceivedLog::new(CAPACITY, MAX_BATCH);
@@ -254,11 +254,11 @@ mod tests {
                 let count = count.min(MAX_BATCH / (HEADER_BYTES + size));
                 let bodies: Vec<_> = (0..count).map(|i| vec![(i + position) as u8; size]).collect();
                 let bytes = batch(&bodies);
-                let room = log.room();
-                if room >= bytes.len() + PREFIX_BYTES {
+                let free = log.free();
+                if free >= bytes.len() + PREFIX_BYTES {
                     position += 1;
                     prop_assert_eq!(push(&mut log, position as u64, &bytes), Ok(()));
-                    prop_assert!(log.room() + bytes.len() + PREFIX_BYTES >= room);
+                    prop_assert!(log.free() + bytes.len() + PREFIX_BYTES >= free);
                     model.extend(bodies.into_iter().map(|body| (position as u64, body)));
                 }
                 for _ in 0..pops {
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn torn_and_overlong_batches_are_refused() {
+    fn truncated_and_oversized_batches_are_rejected() {
         let mut log = ReceivedLog::new(CAPACITY, MAX_BATCH);
         let torn = push(&mut log, 1, &[1, 0, 1, 0, 9, 0, 0, 0, 1]);
         assert!(matches!(torn, Err(StageError::Torn(RecordError::Truncated { .. }))));
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn applied_moves_with_a_batch_s_last_record() {
+    fn applied_advances_after_last_record_of_batch() {
         let mut log = ReceivedLog::new(CAPACITY, MAX_BATCH);
         push(&mut log, 1, &batch(&[vec![1], vec![2]])).expect("well formed");
         assert_eq!(log.received(), BatchNumber(1));

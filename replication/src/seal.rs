@@ -34,7 +34,7 @@ const CHECKSUM_BYTES: usize = 4;
 /// Datagrams that are sealed with one key.
 const DATAGRAMS_PER_KEY: u64 = 1 << 24;
 /// Keys that a receiver caches: during a rotation, datagrams arrive under old and new keys.
-const READY_KEYS: usize = 3;
+const MAX_CACHED_KEYS: usize = 3;
 
 /// How the log is protected on the link. Both nodes must agree.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,9 +57,9 @@ pub enum SealError {
     #[error("datagram number {0} came before, or is too old to tell")]
     Replayed(u64),
     #[error(
-        "datagram is damaged: its checksum is {carried:#010x}, its bytes give {computed:#010x}"
+        "datagram is damaged: its checksum is {received:#010x}, its bytes give {computed:#010x}"
     )]
-    Checksum { carried: u32, computed: u32 },
+    Checksum { received: u32, computed: u32 },
 }
 
 /// A sender's nonce counter. Use one for the whole run: a repeated nonce under the same key breaks the cipher.
@@ -67,10 +67,10 @@ pub enum SealError {
 pub struct Nonces(u64);
 
 impl Nonces {
-    fn take(&mut self) -> u64 {
-        let number = self.0;
+    fn allocate(&mut self) -> u64 {
+        let nonce = self.0;
         self.0 += 1;
-        number
+        nonce
     }
 }
 
@@ -83,20 +83,20 @@ pub struct Sealer {
     address: Address,
     protection: Protection,
     /// The key in use, and its generation.
-    ready: Option<(u64, Aead)>,
+    cached: Option<(u64, Aead)>,
 }
 
 impl Sealer {
     /// For frames that are addressed like this.
     #[must_use]
     pub fn new(address: Address, protection: &Protection) -> Sealer {
-        Sealer { address, protection: protection.clone(), ready: None }
+        Sealer { address, protection: protection.clone(), cached: None }
     }
 
     /// Replaces the keys.
-    pub fn protect(&mut self, protection: &Protection) {
+    pub fn set_protection(&mut self, protection: &Protection) {
         self.protection = protection.clone();
-        self.ready = None;
+        self.cached = None;
     }
 
     /// Encrypts a whole frame in place, and returns what follows it.
@@ -114,23 +114,23 @@ impl Sealer {
             }
             Protection::Sealed(ring) => ring,
         };
-        let (id, number) = (ring.sealing(), nonces.take());
-        let generation = number / DATAGRAMS_PER_KEY;
-        if self.ready.as_ref().is_none_or(|(of, _)| *of != generation) {
-            self.ready = ring.log(id, &self.address, generation).map(|key| (generation, key));
+        let (id, nonce) = (ring.sealing_id(), nonces.allocate());
+        let generation = nonce / DATAGRAMS_PER_KEY;
+        if self.cached.as_ref().is_none_or(|(key_generation, _)| *key_generation != generation) {
+            self.cached = ring.log(id, &self.address, generation).map(|key| (generation, key));
         }
-        let (_, key) = self.ready.as_ref().expect("a ring has the key that seals");
+        let (_, key) = self.cached.as_ref().expect("a ring has the key that seals");
         let (clear, text) = frame.split_at_mut(CLEAR_BYTES);
-        put(&key.seal(number, clear, text));
+        put(&key.seal(nonce, clear, text));
         put(&id.0.to_le_bytes());
-        put(&number.to_le_bytes());
+        put(&nonce.to_le_bytes());
         trailer
     }
 }
 
 /// A derived key in the receiver's cache.
 #[derive(Debug)]
-struct ReadyKey {
+struct CachedKey {
     id: KeyId,
     generation: u64,
     key: Aead,
@@ -141,7 +141,7 @@ struct ReadyKey {
 pub struct Opener {
     address: Address,
     protection: Protection,
-    ready: ArrayVec<ReadyKey, READY_KEYS>,
+    cached: ArrayVec<CachedKey, MAX_CACHED_KEYS>,
     window: Window,
 }
 
@@ -149,14 +149,14 @@ impl Opener {
     /// For frames that are addressed like this.
     #[must_use]
     pub fn new(address: Address, protection: &Protection) -> Opener {
-        let (ready, window) = (ArrayVec::new(), Window::default());
-        Opener { address, protection: protection.clone(), ready, window }
+        let (cached, window) = (ArrayVec::new(), Window::default());
+        Opener { address, protection: protection.clone(), cached, window }
     }
 
     /// Replaces the keys. The replay window stays.
-    pub fn protect(&mut self, protection: &Protection) {
+    pub fn set_protection(&mut self, protection: &Protection) {
         self.protection = protection.clone();
-        self.ready.clear();
+        self.cached.clear();
     }
 
     /// Decrypts a datagram in place, and returns its frame.
@@ -184,22 +184,22 @@ impl Opener {
             return Err(SealError::Truncated { length });
         }
         let (sealed, rest) = datagram.split_at_mut(length - KEY_ID_BYTES - NUMBER_BYTES);
-        let (id, number) = rest.split_at(KEY_ID_BYTES);
+        let (id, nonce) = rest.split_at(KEY_ID_BYTES);
         let id = KeyId(u32::from_le_bytes(id.try_into().expect("split there")));
-        let number = u64::from_le_bytes(number.try_into().expect("split there"));
-        if !self.window.admits(number) {
-            return Err(SealError::Replayed(number));
+        let nonce = u64::from_le_bytes(nonce.try_into().expect("split there"));
+        if !self.window.admits(nonce) {
+            return Err(SealError::Replayed(nonce));
         }
-        let key = self.key(id, number / DATAGRAMS_PER_KEY)?;
+        let key = self.key(id, nonce / DATAGRAMS_PER_KEY)?;
         let (clear, sealed) = sealed.split_at_mut(CLEAR_BYTES);
-        key.open(number, clear, sealed).ok_or(SealError::Unauthentic)?;
-        self.window.note(number);
+        key.open(nonce, clear, sealed).ok_or(SealError::Unauthentic)?;
+        self.window.mark_received(nonce);
         Ok(())
     }
 
     fn key(&mut self, id: KeyId, generation: u64) -> Result<&Aead, SealError> {
-        let same = |ready: &ReadyKey| ready.id == id && ready.generation == generation;
-        let at = match self.ready.iter().position(same) {
+        let same = |cached: &CachedKey| cached.id == id && cached.generation == generation;
+        let at = match self.cached.iter().position(same) {
             Some(at) => at,
             None => {
                 let Protection::Sealed(ring) = &self.protection else {
@@ -207,41 +207,41 @@ impl Opener {
                 };
                 let key = ring.log(id, &self.address, generation);
                 let key = key.ok_or(SealError::UnknownKey(id))?;
-                if self.ready.is_full() {
-                    self.ready.remove(0);
+                if self.cached.is_full() {
+                    self.cached.remove(0);
                 }
-                self.ready.push(ReadyKey { id, generation, key });
-                self.ready.len() - 1
+                self.cached.push(CachedKey { id, generation, key });
+                self.cached.len() - 1
             }
         };
-        Ok(&self.ready[at].key)
+        Ok(&self.cached[at].key)
     }
 }
 
 fn verify_checksum(datagram: &[u8]) -> Result<(), SealError> {
     let length = datagram.len();
-    let Some((frame, carried)) = datagram.split_last_chunk::<CHECKSUM_BYTES>() else {
+    let Some((frame, received)) = datagram.split_last_chunk::<CHECKSUM_BYTES>() else {
         return Err(SealError::Truncated { length });
     };
-    let (carried, computed) = (u32::from_le_bytes(*carried), crc32fast::hash(frame));
-    if carried == computed { Ok(()) } else { Err(SealError::Checksum { carried, computed }) }
+    let (received, computed) = (u32::from_le_bytes(*received), crc32fast::hash(frame));
+    if received == computed { Ok(()) } else { Err(SealError::Checksum { received, computed }) }
 }
 
 /// An outgoing frame in parts. The caller concatenates them, then seals the result.
 #[derive(Debug)]
-pub struct Sending<'a> {
+pub struct OutgoingFrame<'a> {
     parts: [&'a [u8]; 2],
     sealer: &'a mut Sealer,
     nonces: &'a mut Nonces,
 }
 
-impl<'a> Sending<'a> {
+impl<'a> OutgoingFrame<'a> {
     pub(crate) fn new(
         parts: [&'a [u8]; 2],
         sealer: &'a mut Sealer,
         nonces: &'a mut Nonces,
-    ) -> Sending<'a> {
-        Sending { parts, sealer, nonces }
+    ) -> OutgoingFrame<'a> {
+        OutgoingFrame { parts, sealer, nonces }
     }
 
     /// The frame's header and payload.

@@ -8,7 +8,7 @@
 //! holds every frame of it and of all batches before.
 //!
 //! A session does not know which link it uses: sequence numbers, keys and windows are its own. When
-//! the log moves to another link, [`send_again`](Session::send_again) counts everything unconfirmed
+//! the log moves to another link, [`retransmit_all`](Session::send_again) counts everything unconfirmed
 //! as lost and a confirmation as due. If both links deliver a frame, the sequence number shows the
 //! duplicate.
 
@@ -28,7 +28,7 @@ use contract::{Address, BatchNumber, Epoch, Incarnation};
 use crate::frame;
 use crate::received::ReceivedLog;
 use crate::record::RecordKind;
-use crate::seal::{Nonces, Opener, Protection, Sealer, Sending};
+use crate::seal::{Nonces, Opener, OutgoingFrame, Protection, Sealer};
 use receiver::Receiver;
 use sender::Sender;
 
@@ -37,16 +37,16 @@ use sender::Sender;
 pub struct Session {
     config: SessionConfig,
     /// `None` while closed.
-    opening: Option<Opening>,
+    open_state: Option<OpenState>,
     sender: Sender,
     receiver: Receiver,
-    last_heard_us: Option<u64>,
+    last_received_us: Option<u64>,
     counters: SessionCounters,
 }
 
 /// The two ends of an open session, and their keys.
 #[derive(Debug)]
-struct Opening {
+struct OpenState {
     /// The address in outgoing frames.
     address: Address,
     sealer: Sealer,
@@ -60,13 +60,13 @@ impl Session {
     /// When the configuration cannot work; the message says which value and what is expected.
     #[must_use]
     pub fn new(config: SessionConfig) -> Session {
-        config.assert_usable();
+        config.assert_valid();
         Session {
             config,
-            opening: None,
+            open_state: None,
             sender: Sender::new(&config),
             receiver: Receiver::new(&config),
-            last_heard_us: None,
+            last_received_us: None,
             counters: SessionCounters::default(),
         }
     }
@@ -77,7 +77,7 @@ impl Session {
     }
 
     /// Closes the session and changes its channel.
-    pub fn renumber(&mut self, channel: u16) {
+    pub fn set_channel(&mut self, channel: u16) {
         self.close();
         self.config.channel = channel;
     }
@@ -97,37 +97,37 @@ impl Session {
         let address = Address { channel, epoch, sender: local, receiver: peer };
         let sealer = Sealer::new(address, protection);
         let opener = Opener::new(address.reversed(), protection);
-        self.opening = Some(Opening { address, sealer, opener });
+        self.open_state = Some(OpenState { address, sealer, opener });
         self.sender.reset(&self.config);
         self.receiver.reset();
-        self.last_heard_us = None;
+        self.last_received_us = None;
     }
 
     /// Forgets everything unsent and unconfirmed; refuses datagrams until opened.
     pub fn close(&mut self) {
-        self.opening = None;
+        self.open_state = None;
         self.sender.reset(&self.config);
         self.receiver.reset();
-        self.last_heard_us = None;
+        self.last_received_us = None;
     }
 
     #[must_use]
     pub fn is_open(&self) -> bool {
-        self.opening.is_some()
+        self.open_state.is_some()
     }
 
     /// Replaces the keys. The first one seals outgoing datagrams; incoming ones may use any.
-    pub fn protect(&mut self, protection: &Protection) {
-        if let Some(opening) = &mut self.opening {
-            opening.sealer.protect(protection);
-            opening.opener.protect(protection);
+    pub fn set_protection(&mut self, protection: &Protection) {
+        if let Some(open_state) = &mut self.open_state {
+            open_state.sealer.set_protection(protection);
+            open_state.opener.set_protection(protection);
         }
     }
 
     /// Call when the link has failed. Schedules all unconfirmed frames and a confirmation to be sent again.
-    pub fn send_again(&mut self) {
-        self.sender.send_again();
-        self.receiver.confirm_again();
+    pub fn retransmit_all(&mut self) {
+        self.sender.retransmit_all();
+        self.receiver.resend_confirmation();
     }
 
     /// Appends a record (its body is the concatenation of `parts`) to the open batch and returns
@@ -169,8 +169,8 @@ impl Session {
     /// [`HEADER_BYTES`] for each record. When it runs low, take no
     /// more input.
     #[must_use]
-    pub fn room(&self) -> usize {
-        self.sender.room()
+    pub fn available_bytes(&self) -> usize {
+        self.sender.available_bytes()
     }
 
     /// Every batch up to this one is held by the peer.
@@ -193,8 +193,8 @@ impl Session {
 
     /// When the last acceptable datagram of the peer came in this epoch.
     #[must_use]
-    pub fn last_heard_us(&self) -> Option<u64> {
-        self.last_heard_us
+    pub fn last_received_us(&self) -> Option<u64> {
+        self.last_received_us
     }
 
     /// Smoothed time from a frame's sending to its confirmation.
@@ -205,8 +205,8 @@ impl Session {
 
     /// The peer sent a torn or malformed batch. The session is out of sync until it is opened again.
     #[must_use]
-    pub fn refused_log(&self) -> bool {
-        self.receiver.refused()
+    pub fn is_out_of_sync(&self) -> bool {
+        self.receiver.is_out_of_sync()
     }
 
     #[must_use]
@@ -217,7 +217,7 @@ impl Session {
     /// Takes one UDP payload, and decrypts it in place. Whole batches, in order, go to `log`.
     ///
     /// # Errors
-    /// The reason for refusing it. Only counters and [`refused_log`](Self::refused_log) change, but a confirmation
+    /// The reason for refusing it. Only counters and [`is_out_of_sync`](Self::refused_log) change, but a confirmation
     /// beside refused data still counts.
     pub fn receive(
         &mut self,
@@ -238,13 +238,13 @@ impl Session {
         datagram: &mut [u8],
         log: &mut ReceivedLog,
     ) -> Result<(), Rejected> {
-        let opening = self.opening.as_mut().ok_or(Rejected::Closed)?;
-        check_address(&frame::address_of(datagram)?, &opening.address.reversed())?;
-        let frame = frame::parse(opening.opener.open(datagram)?)?;
+        let open_state = self.open_state.as_mut().ok_or(Rejected::Closed)?;
+        check_address(&frame::address_of(datagram)?, &open_state.address.reversed())?;
+        let frame = frame::parse(open_state.opener.open(datagram)?)?;
         if let Some(confirm) = &frame.confirm {
             self.sender.confirm(now_us, confirm, &mut self.counters)?;
         }
-        self.last_heard_us = Some(now_us);
+        self.last_received_us = Some(now_us);
         match &frame.data {
             Some(data) => self.receiver.accept(now_us, data, log, &mut self.counters),
             None => Ok(()),
@@ -261,30 +261,31 @@ impl Session {
         idle: bool,
         log: &ReceivedLog,
         nonces: &mut Nonces,
-        emit: &mut impl FnMut(Sending<'_>) -> bool,
+        emit: &mut impl FnMut(OutgoingFrame<'_>) -> bool,
     ) {
-        let Some(Opening { address, sealer, .. }) = &mut self.opening else { return };
+        let Some(OpenState { address, sealer, .. }) = &mut self.open_state else { return };
         let due = self.receiver.confirm_due(now_us, idle, &self.config, log);
         let mut confirm = due.then(|| self.receiver.confirm(log));
         // Only a confirmation without gaps is sure to fit beside data.
-        if let Some(alone) = confirm.take_if(|c| !c.gaps.is_empty() || !self.sender.has_new()) {
-            let header = frame::encode(address, Some(&alone), None);
-            if !emit(Sending::new([&header, &[]], sealer, nonces)) {
+        if let Some(standalone) = confirm.take_if(|c| !c.gaps.is_empty() || !self.sender.has_new())
+        {
+            let header = frame::encode(address, Some(&standalone), None);
+            if !emit(OutgoingFrame::new([&header, &[]], sealer, nonces)) {
                 return;
             }
-            self.receiver.confirm_sent(now_us, &alone);
+            self.receiver.confirm_sent(now_us, &standalone);
             self.counters.confirms_sent += 1;
         }
         let Session { sender, receiver, counters, .. } = self;
         let mut confirms_sent = 0;
         sender.poll(now_us, counters, &mut |data| {
             let header = frame::encode(address, confirm.as_ref(), Some(data));
-            let taken = emit(Sending::new([&header, data.payload], sealer, nonces));
-            if let Some(beside) = confirm.take_if(|_| taken) {
-                receiver.confirm_sent(now_us, &beside);
+            let accepted = emit(OutgoingFrame::new([&header, data.payload], sealer, nonces));
+            if let Some(piggybacked) = confirm.take_if(|_| accepted) {
+                receiver.confirm_sent(now_us, &piggybacked);
                 confirms_sent += 1;
             }
-            taken
+            accepted
         });
         counters.confirms_sent += confirms_sent;
     }
@@ -293,21 +294,21 @@ impl Session {
     /// idle; a time in the past means at once.
     #[must_use]
     pub fn next_deadline_us(&self) -> Option<u64> {
-        self.opening.as_ref()?;
+        self.open_state.as_ref()?;
         let confirm_us = self.receiver.confirm_deadline_us(&self.config);
         [confirm_us, self.sender.next_deadline_us()].into_iter().flatten().min()
     }
 }
 
-fn check_address(carried: &Address, ours: &Address) -> Result<(), Rejected> {
-    if carried.channel != ours.channel {
-        return Err(Rejected::Channel { carried: carried.channel, ours: ours.channel });
+fn check_address(received: &Address, expected: &Address) -> Result<(), Rejected> {
+    if received.channel != expected.channel {
+        return Err(Rejected::Channel { carried: received.channel, ours: expected.channel });
     }
     // Incarnation first: a dead run's frames say nothing about epochs either.
-    if carried.sender != ours.sender || carried.receiver != ours.receiver {
+    if received.sender != expected.sender || received.receiver != expected.receiver {
         return Err(Rejected::Incarnation);
     }
-    let (epoch, our_epoch) = (carried.epoch.0, ours.epoch.0);
+    let (epoch, our_epoch) = (received.epoch.0, expected.epoch.0);
     if epoch < our_epoch {
         return Err(Rejected::StaleEpoch { carried: epoch, ours: our_epoch });
     }

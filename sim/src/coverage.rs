@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_of_two_worlds_add_up() {
+    fn merge_adds_counts() {
         let (mut one, mut other) = (Coverage::default(), Coverage::default());
         one.count("faults", "crash");
         other.add("faults", "crash", 2);
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_expected_and_never_came_is_told() {
+    fn reports_expected_entries_that_never_occurred() {
         let mut coverage = Coverage::default();
         coverage.expect("faults", "crash");
         assert_eq!(coverage.to_string(), "faults\n  crash         never\n");

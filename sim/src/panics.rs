@@ -8,7 +8,7 @@ thread_local! {
 }
 
 /// From now on, stores the message of any thread's panic for [`last`].
-pub fn keep() {
+pub fn capture() {
     panic::set_hook(Box::new(|info| LAST.set(info.to_string())));
 }
 

@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn purposes_have_streams_of_their_own() {
+    fn each_purpose_has_an_independent_stream() {
         assert_ne!(Random::new(7, 1).bits(), Random::new(7, 2).bits());
         assert_ne!(Random::new(7, 1).bits(), Random::new(8, 1).bits());
     }

@@ -41,7 +41,7 @@ pub fn shrink(plan: Plan, failure: Failure, budget: usize) -> Shrunk {
 
 /// The start of a failure's message, without its numbers. A smaller plan must fail for the same reason.
 fn kind(failure: &Failure) -> String {
-    failure.what.chars().filter(|it| it.is_alphabetic()).take(25).collect()
+    failure.message.chars().filter(|it| it.is_alphabetic()).take(25).collect()
 }
 
 impl Shrunk {
@@ -50,7 +50,7 @@ impl Shrunk {
         &mut self,
         budget: usize,
         len: impl Fn(&Plan) -> usize,
-        cut: impl Fn(&mut Plan, usize, usize),
+        remove: impl Fn(&mut Plan, usize, usize),
     ) {
         let mut size = len(&self.plan);
         while size > 0 {
@@ -58,7 +58,7 @@ impl Shrunk {
             while to > 0 && self.tried < budget {
                 let from = to.saturating_sub(size);
                 let mut smaller = self.plan.clone();
-                cut(&mut smaller, from, to);
+                remove(&mut smaller, from, to);
                 self.tried += 1;
                 let failure = World::new(smaller.clone(), false).run().failure;
                 if let Some(failure) = failure.filter(|it| kind(it) == kind(&self.failure)) {

@@ -53,7 +53,7 @@ impl DriftingClock {
     }
 
     /// At `world_ns` it leaps forward.
-    pub fn leap(&mut self, world_ns: u64, by_ns: u64) {
+    pub fn jump(&mut self, world_ns: u64, by_ns: u64) {
         *self = DriftingClock::new(world_ns, self.local_ns(world_ns) + by_ns, self.ppm);
     }
 }
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_is_reached_when_the_clock_shows_it_and_not_before() {
+    fn deadline_conversion_is_exact() {
         for ppm in [-40_000, -200, 0, 1, 333, 90_000] {
             let mut clock = DriftingClock::new(5_000, 77_000_000_000, ppm);
             for local_ns in [77_000_000_000, 77_000_000_001, 77_123_456_789, 99_000_000_000] {
@@ -74,7 +74,7 @@ mod tests {
             let before = clock.local_ns(10 * S);
             clock.drift(10 * S, -ppm);
             assert_eq!(clock.local_ns(10 * S), before);
-            clock.leap(10 * S, 7);
+            clock.jump(10 * S, 7);
             assert_eq!(clock.local_ns(10 * S), before + 7);
         }
     }

@@ -9,15 +9,15 @@ use anyhow::Context;
 use engine::digest::Digest;
 
 use crate::check::segment::Segment;
-use crate::net::{Place, Way};
+use crate::net::{Direction, Station};
 use crate::time::{MS, S};
 use crate::wire::{ICMP, ICMPV6, Packet, UDP};
 
 /// What the trace calls the control plane's datagrams.
 const HEARTBEAT: &str = "heartbeat";
 /// Types of ICMPv6 (RFC 4861).
-const NEIGHBOUR_SOLICITATION: u8 = 135;
-const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
+const NEIGHBOR_SOLICITATION: u8 = 135;
+const NEIGHBOR_ADVERTISEMENT: u8 = 136;
 /// The longest frame of a capture.
 const SNAPLEN: u32 = 65_535;
 
@@ -25,12 +25,12 @@ const SNAPLEN: u32 = 65_535;
 #[derive(Debug, Default)]
 pub struct Trace {
     digest: Digest,
-    story: Option<Story>,
+    recording: Option<Recording>,
 }
 
 /// Lines for people, and frames for Wireshark.
 #[derive(Debug, Default)]
-pub struct Story {
+pub struct Recording {
     lines: Vec<String>,
     frames: Vec<(u64, Vec<u8>)>,
 }
@@ -39,7 +39,7 @@ impl Trace {
     /// A trace that keeps the story, or only its digest.
     #[must_use]
     pub fn new(keep: bool) -> Trace {
-        Trace { digest: Digest::default(), story: keep.then(Story::default) }
+        Trace { digest: Digest::default(), recording: keep.then(Recording::default) }
     }
 
     /// Equal for equal stories: every frame, its place and its time are in it.
@@ -49,37 +49,48 @@ impl Trace {
     }
 
     /// A frame passes a port.
-    pub fn frame(&mut self, now_ns: u64, place: Place, way: Way, bytes: &[u8], fate: &str) {
+    pub fn frame(
+        &mut self,
+        now_ns: u64,
+        station: Station,
+        direction: Direction,
+        bytes: &[u8],
+        suffix: &str,
+    ) {
         self.digest.fold(now_ns);
-        self.digest.fold(u64::from(way == Way::In) << 32 | number(place));
+        self.digest.fold(u64::from(direction == Direction::In) << 32 | number(station));
         self.digest.fold_bytes(bytes);
-        let Some(story) = &mut self.story else { return };
+        let Some(recording) = &mut self.recording else { return };
         // LAN frames are traced where they leave and where they get lost.
-        let arrow = if way == Way::Out { "->" } else { "<-" };
-        let what = match Segment::parse(bytes) {
+        let arrow = if direction == Direction::Out { "->" } else { "<-" };
+        let summary = match Segment::parse(bytes) {
             Ok(Some(segment)) => segment.describe(),
             Ok(None) => format!("{} bytes, {}", bytes.len(), kind(bytes)),
-            Err(wrong) => format!("{} bytes: {wrong}", bytes.len()),
+            Err(error) => format!("{} bytes: {error}", bytes.len()),
         };
-        story.lines.push(format!("{} {arrow} {} {what}{fate}", stamp(now_ns), name(place)));
+        recording.lines.push(format!(
+            "{} {arrow} {} {summary}{suffix}",
+            stamp(now_ns),
+            name(station)
+        ));
         // Each frame once: where its sender's card lets it go, and damaged ones where they come
         // out.
-        if way == Way::Out {
-            story.frames.push((now_ns, bytes.to_vec()));
+        if direction == Direction::Out {
+            recording.frames.push((now_ns, bytes.to_vec()));
         }
     }
 
     /// Something else happens.
-    pub fn note(&mut self, now_ns: u64, what: impl Display) {
-        if let Some(story) = &mut self.story {
-            story.lines.push(format!("{} == {what}", stamp(now_ns)));
+    pub fn note(&mut self, now_ns: u64, message: impl Display) {
+        if let Some(recording) = &mut self.recording {
+            recording.lines.push(format!("{} == {message}", stamp(now_ns)));
         }
     }
 
     /// The whole story, if it was kept.
     #[must_use]
-    pub fn story(self) -> Option<Story> {
-        self.story
+    pub fn recording(self) -> Option<Recording> {
+        self.recording
     }
 }
 
@@ -87,24 +98,24 @@ fn stamp(now_ns: u64) -> String {
     format!("{:>12.6} ms", now_ns as f64 / MS as f64)
 }
 
-fn number(place: Place) -> u64 {
-    match place {
-        Place::Lan(node) => node as u64,
-        Place::Link(node) => 1 << 8 | node as u64,
-        Place::Host(host) => 2 << 8 | host as u64,
-        Place::SecondLink(node) => 3 << 8 | node as u64,
-        Place::Server(server) => 4 << 8 | server as u64,
+fn number(station: Station) -> u64 {
+    match station {
+        Station::Lan(node) => node as u64,
+        Station::Link(node) => 1 << 8 | node as u64,
+        Station::Host(host) => 2 << 8 | host as u64,
+        Station::SecondLink(node) => 3 << 8 | node as u64,
+        Station::Backend(backend) => 4 << 8 | backend as u64,
     }
 }
 
-fn name(place: Place) -> String {
+fn name(station: Station) -> String {
     let node = |index: usize| char::from(b'a' + index as u8);
-    match place {
-        Place::Lan(index) => format!("{} lan  ", node(index)),
-        Place::Link(index) => format!("{} link ", node(index)),
-        Place::SecondLink(index) => format!("{} link2", node(index)),
-        Place::Host(host) => format!("client {host}"),
-        Place::Server(server) => format!("server {server}"),
+    match station {
+        Station::Lan(index) => format!("{} lan  ", node(index)),
+        Station::Link(index) => format!("{} link ", node(index)),
+        Station::SecondLink(index) => format!("{} link2", node(index)),
+        Station::Host(host) => format!("client {host}"),
+        Station::Backend(backend) => format!("server {backend}"),
     }
 }
 
@@ -112,11 +123,11 @@ fn kind(bytes: &[u8]) -> &'static str {
     let Ok(Some(packet)) = Packet::parse(bytes) else {
         return if bytes.get(12..14) == Some(&[8, 6]) { "ARP" } else { "other" };
     };
-    let neighbours = |kind| matches!(kind, NEIGHBOUR_SOLICITATION | NEIGHBOUR_ADVERTISEMENT);
+    let neighbors = |kind| matches!(kind, NEIGHBOR_SOLICITATION | NEIGHBOR_ADVERTISEMENT);
     match (packet.protocol, packet.payload) {
         (UDP, [high, low, ..]) if is_control_port(u16::from_be_bytes([*high, *low])) => HEARTBEAT,
         (UDP, _) => "log",
-        (ICMPV6, [kind, ..]) if neighbours(*kind) => "neighbour discovery",
+        (ICMPV6, [kind, ..]) if neighbors(*kind) => "neighbour discovery",
         (ICMP | ICMPV6, _) => "ICMP",
         _ => "other",
     }
@@ -127,7 +138,7 @@ fn is_control_port(port: u16) -> bool {
     port.checked_sub(7400).is_some_and(|offset| offset.is_multiple_of(1025))
 }
 
-impl Story {
+impl Recording {
     /// Writes the lines.
     ///
     /// # Errors

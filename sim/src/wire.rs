@@ -105,20 +105,20 @@ impl<'a> Packet<'a> {
     ///
     /// # Errors
     /// It is wrong, or missing where there must be one (RFC 8200 section 8.1).
-    pub fn check_sum(&self) -> Result<(), &'static str> {
+    pub fn verify_checksum(&self) -> Result<(), &'static str> {
         let absent = self.protocol == UDP && self.payload.get(6..8) == Some(&[0, 0]);
-        let right = match self.protocol {
+        let is_valid = match self.protocol {
             UDP if absent => self.source.is_ipv4(),
             ICMP => sum(self.payload) == 0xffff,
             TCP | UDP | ICMPV6 => self.sum_with_pseudo_header() == 0xffff,
             _ => true,
         };
-        let wrong = match self.protocol {
+        let error = match self.protocol {
             TCP => "its TCP checksum is wrong",
             UDP => "its UDP checksum is wrong",
             _ => "its ICMP checksum is wrong",
         };
-        if right { Ok(()) } else { Err(wrong) }
+        if is_valid { Ok(()) } else { Err(error) }
     }
 
     fn sum_with_pseudo_header(&self) -> u16 {
@@ -186,7 +186,7 @@ impl Header {
     #[must_use]
     pub fn verified(frame: &[u8]) -> Option<Header> {
         let header = Header::read(frame)?;
-        Packet::parse(frame).ok()??.check_sum().ok().map(|()| header)
+        Packet::parse(frame).ok()??.verify_checksum().ok().map(|()| header)
     }
 
     /// Whether any of these flags is set.
@@ -216,8 +216,8 @@ pub fn fix_tcp(frame: &mut [u8]) {
 }
 
 /// Gives the TCP segment in a frame other ends, of the same IP version.
-pub fn readdress(frame: &mut [u8], header: &Header, ends: [(IpAddr, u16); 2]) {
-    for (nth, (address, port)) in ends.into_iter().enumerate() {
+pub fn readdress(frame: &mut [u8], header: &Header, endpoints: [(IpAddr, u16); 2]) {
+    for (nth, (address, port)) in endpoints.into_iter().enumerate() {
         match address {
             IpAddr::V4(v4) => {
                 frame[LINK_HEADER + 12 + 4 * nth..][..4].copy_from_slice(&v4.octets())
@@ -228,7 +228,7 @@ pub fn readdress(frame: &mut [u8], header: &Header, ends: [(IpAddr, u16); 2]) {
         }
         frame[header.at + 2 * nth..][..2].copy_from_slice(&port.to_be_bytes());
     }
-    if ends[0].0.is_ipv4() {
+    if endpoints[0].0.is_ipv4() {
         fix_ipv4(frame);
     }
     fix_tcp(frame);

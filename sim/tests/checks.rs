@@ -4,8 +4,8 @@ use sim::plan::{Level, Plan};
 use sim::world::World;
 
 #[test]
-fn checked_servers_keep_their_clients_in_any_weather() {
-    let seeds = (0..).filter(|seed| !Plan::at(Level::Checked, *seed).servers.is_empty()).take(20);
+fn health_checks_do_not_disturb_clients_under_faults() {
+    let seeds = (0..).filter(|seed| !Plan::at(Level::Checked, *seed).backends.is_empty()).take(20);
     let mut found_down = 0;
     for seed in seeds {
         let report = World::new(Plan::at(Level::Checked, seed), false).run();

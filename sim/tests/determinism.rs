@@ -8,7 +8,7 @@ fn digest(seed: u64) -> u64 {
 }
 
 #[test]
-fn the_same_seed_tells_the_same_story_on_any_thread() {
+fn same_seed_produces_the_same_trace_on_any_thread() {
     let mut digests: Vec<u64> = Vec::new();
     for seed in 0..6 {
         let first = digest(seed);
@@ -21,7 +21,7 @@ fn the_same_seed_tells_the_same_story_on_any_thread() {
 }
 
 #[test]
-fn keeping_the_story_does_not_change_it() {
-    let kept = World::new(Plan::new(3), true).run().trace;
-    assert_eq!(kept.digest(), digest(3));
+fn recording_the_trace_does_not_change_it() {
+    let recorded = World::new(Plan::new(3), true).run().trace;
+    assert_eq!(recorded.digest(), digest(3));
 }

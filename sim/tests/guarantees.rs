@@ -1,8 +1,8 @@
 //! The rows of `docs/guarantees.md`: which failures a connection survives with each register, and which it does not.
 
-use sim::host::work::{Ending, Habits, Work};
-use sim::net::{Place, Way};
-use sim::node::fuse::Blow;
+use sim::host::work::{Behavior, Ending, Work};
+use sim::net::{Direction, Station};
+use sim::node::trigger::Halt;
 use sim::plan::{Fault, FencePlan, JobPlan, Level, Plan, Register};
 use sim::time::{MS, S};
 use sim::world::{Excuse, World};
@@ -18,33 +18,35 @@ const SURVIVES: Option<Excuse> = None;
 /// Faults, each with its time in milliseconds. Node 0 is the primary at first.
 type Faults = Vec<(u64, Fault)>;
 
-fn blow(node: usize, blow: Blow) -> Fault {
-    Fault::Blow { node, aim: None, calls: 0, blow, part: 0, card_dies: true }
+fn node_fault(node: usize, node_fault: Halt) -> Fault {
+    Fault::Halt { node, target: None, calls: 0, halt: node_fault, part: 0, nic_dies: true }
 }
 
 fn crash(node: usize) -> Fault {
-    blow(node, Blow::Crash)
+    node_fault(node, Halt::Crash)
 }
 
 fn freeze(node: usize, ms: u64) -> Fault {
-    blow(node, Blow::Freeze(ms * MS))
+    node_fault(node, Halt::Freeze(ms * MS))
 }
 
-fn cut(place: Place, way: Way) -> Fault {
-    Fault::Cut { line: (place, way), for_ns: 2 * S }
+fn cut(location: Station, direction: Direction) -> Fault {
+    Fault::Cut { line: (location, direction), for_ns: 2 * S }
 }
 
 fn cut_link(at_ms: u64) -> Faults {
-    (0..2).map(|node| (at_ms, cut(Place::Link(node), Way::Out))).collect()
+    (0..2).map(|node| (at_ms, cut(Station::Link(node), Direction::Out))).collect()
 }
 
 fn cut_lan(at_ms: u64, node: usize) -> Faults {
-    [Way::In, Way::Out].map(|way| (at_ms, cut(Place::Lan(node), way))).to_vec()
+    [Direction::In, Direction::Out]
+        .map(|direction| (at_ms, cut(Station::Lan(node), direction)))
+        .to_vec()
 }
 
 /// Runs a world in which each client sends and receives during all faults. Returns what each group has lost.
 fn run(mut plan: Plan, faults: &Faults) -> Vec<Option<Excuse>> {
-    let habits = Habits {
+    let habits = Behavior {
         chunk: 100,
         pause_ns: 30 * MS,
         read_pause_ns: 0,
@@ -57,11 +59,11 @@ fn run(mut plan: Plan, faults: &Faults) -> Vec<Option<Excuse>> {
         host.jobs = vec![JobPlan {
             start_ns: 0,
             work: Work::Echo { bytes: 10_000 },
-            habits: habits.clone(),
+            behavior: habits.clone(),
         }];
         host.msl_us = Some(100_000);
     }
-    let mut plan = Plan { faults: Vec::new(), calm_ns: 3 * S, reckless: true, ..plan };
+    let mut plan = Plan { faults: Vec::new(), faults_end_ns: 3 * S, may_lose_state: true, ..plan };
     plan.add_faults(faults.iter().map(|(at_ms, fault)| (at_ms * MS, fault.clone())));
     let register = plan.register;
     let report = World::new(plan, false).run();
@@ -81,9 +83,9 @@ fn outcomes(faults: &Faults) -> [Option<Excuse>; 4] {
 }
 
 /// The first world of a level that has these properties.
-fn find(level: Level, has: impl Fn(&Plan) -> bool) -> Plan {
+fn find(level: Level, predicate: impl Fn(&Plan) -> bool) -> Plan {
     let mut plans = (0..10_000).map(|seed| Plan::at(level, seed));
-    plans.find(|plan| plan.servers.is_empty() && has(plan)).expect("some seed has them")
+    plans.find(|plan| plan.backends.is_empty() && predicate(plan)).expect("some seed has them")
 }
 
 #[test]
@@ -144,7 +146,9 @@ fn long_freeze_and_crash_of_the_other_node() {
 #[test]
 fn short_freeze_then_crash_of_the_new_primary() {
     let mut faults = vec![(500, freeze(0, 150)), (630, crash(1))];
-    faults.extend([Place::Link(1), Place::Lan(1)].map(|place| (510, cut(place, Way::Out))));
+    faults.extend(
+        [Station::Link(1), Station::Lan(1)].map(|location| (510, cut(location, Direction::Out))),
+    );
     assert_eq!(run(pair(PAIR, [1, 1]), &faults), [Some(Excuse::ShortFreeze)]);
     assert_eq!(run(pair(ETCD, [1, 1]), &faults), [Some(Excuse::AllKilled)]);
 }
@@ -173,8 +177,8 @@ fn crash_of_the_primary_before_its_backup_knows() {
         let link = plan
             .lines
             .iter_mut()
-            .filter(|((place, _), _)| matches!(place, Place::Link(_) | Place::Lan(_)));
-        link.for_each(|(_, weather)| weather.delay_ns = 2 * MS);
+            .filter(|((location, _), _)| matches!(location, Station::Link(_) | Station::Lan(_)));
+        link.for_each(|(_, conditions)| conditions.delay_ns = 2 * MS);
         let faults =
             vec![(200, crash(1)), (1500, Fault::Restart { node: 1 }), (1500 + after_ms, crash(0))];
         run(plan, &faults)[0]
@@ -200,18 +204,18 @@ fn crash_of_the_primary_of_a_diverged_backup() {
 fn crash_of_two_nodes_of_three() {
     let faults = vec![(500, crash(0)), (500, crash(1))];
     for (by_majority, expected) in [(false, SURVIVES), (true, Some(Excuse::MajorityKilled))] {
-        let has = |plan: &Plan| {
+        let predicate = |plan: &Plan| {
             plan.machines.len() == 3 && plan.machines[0].member.by_majority == by_majority
         };
-        assert_eq!(run(find(Level::Full, has), &faults), [expected]);
+        assert_eq!(run(find(Level::Full, predicate), &faults), [expected]);
     }
 }
 
 /// Kills both copies of the first of three groups.
-fn lose_first_group(has: impl Fn(&Plan) -> bool) -> Vec<Option<Excuse>> {
+fn lose_first_group(predicate: impl Fn(&Plan) -> bool) -> Vec<Option<Excuse>> {
     let plan = find(Level::Groups, |plan| {
         let member = &plan.machines[0].member;
-        member.copies == Some(2) && member.groups == 3 && !member.by_majority && has(plan)
+        member.copies == Some(2) && member.groups == 3 && !member.by_majority && predicate(plan)
     });
     run(plan, &vec![(500, crash(0)), (500, crash(1))])
 }
@@ -223,7 +227,7 @@ fn loss_of_one_group() {
 }
 
 #[test]
-fn loss_of_the_group_that_passes_frames_on() {
+fn loss_of_the_dispatching_group() {
     let lost = lose_first_group(Plan::dispatches);
     assert_eq!((lost[0], lost[2]), (Some(Excuse::AllKilled), Some(Excuse::NoDispatcher)));
 }

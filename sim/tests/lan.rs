@@ -18,7 +18,7 @@ fn worlds(node: usize) -> impl Iterator<Item = (u64, Coverage)> {
 }
 
 #[test]
-fn service_leaves_a_primary_that_has_lost_its_lan() {
+fn primary_switches_over_when_it_loses_its_lan() {
     let moves: Vec<u64> =
         worlds(0).map(|(_, coverage)| coverage.get("decisions", "leaves lan")).collect();
     let moved = moves.iter().filter(|moves| **moves > 0).count();
@@ -26,7 +26,7 @@ fn service_leaves_a_primary_that_has_lost_its_lan() {
 }
 
 #[test]
-fn nothing_moves_when_a_backup_loses_its_lan() {
+fn roles_are_unchanged_when_a_backup_loses_its_lan() {
     let mut lost = 0;
     for (seed, coverage) in worlds(1) {
         assert_eq!(coverage.get("decisions", "switchover began"), 0, "seed {seed}");

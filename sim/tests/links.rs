@@ -4,10 +4,10 @@ use sim::plan::Plan;
 use sim::world::World;
 
 #[test]
-fn nobody_parts_when_one_of_two_links_fails_at_a_time() {
+fn pair_stays_in_sync_when_one_link_fails_at_a_time() {
     let (mut changes, mut cuts) = (0, 0);
     for seed in 0..12 {
-        let report = World::new(Plan::spared(seed), false).run();
+        let report = World::new(Plan::alternating_link_failures(seed), false).run();
         assert!(report.failure.is_none(), "seed {seed}: {:?}", report.failure);
         let coverage = report.coverage;
         for decision in ["link silent", "log unconfirmed", "all paths silent", "its run ended"] {

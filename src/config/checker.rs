@@ -11,30 +11,35 @@ use super::error::Problem;
 pub struct Checker {
     pub problems: Vec<Problem>,
     /// What a node starts with, although it can't work.
-    pub doubts: Vec<Problem>,
+    pub nonfatal: Vec<Problem>,
 }
 
 impl Checker {
     /// Notes a problem with `key`.
-    pub fn fail(&mut self, key: &str, what: impl Into<String>, hint: impl Into<String>) {
-        push(&mut self.problems, Problem::new(key, what, hint));
+    pub fn fail(&mut self, key: &str, message: impl Into<String>, hint: impl Into<String>) {
+        push(&mut self.problems, Problem::new(key, message, hint));
     }
 
     /// Notes something that can't work, and that files of running nodes may have.
-    pub fn doubt(&mut self, key: &str, what: impl Into<String>, hint: impl Into<String>) {
-        push(&mut self.doubts, Problem::new(key, what, hint));
+    pub fn fail_nonfatal(
+        &mut self,
+        key: &str,
+        message: impl Into<String>,
+        hint: impl Into<String>,
+    ) {
+        push(&mut self.nonfatal, Problem::new(key, message, hint));
     }
 
     /// All that was noted, for a file that is refused.
     pub fn all(mut self) -> Vec<Problem> {
-        self.problems.append(&mut self.doubts);
+        self.problems.append(&mut self.nonfatal);
         self.problems
     }
 
-    /// Notes a problem unless `holds`.
-    pub fn require(&mut self, holds: bool, key: &str, what: impl Into<String>, hint: &str) {
-        if !holds {
-            self.fail(key, what, hint);
+    /// Notes a problem unless `condition`.
+    pub fn require(&mut self, condition: bool, key: &str, message: impl Into<String>, hint: &str) {
+        if !condition {
+            self.fail(key, message, hint);
         }
     }
 
@@ -60,18 +65,18 @@ impl Checker {
     /// A name that is safe in file names, logs and labels. An overlong name is truncated, because
     /// many later messages may quote it.
     pub fn name(&mut self, key: &str, text: &str) -> String {
-        let fits = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_' || c == '.';
-        let good = (1..=32).contains(&text.len()) && text.chars().all(fits);
-        let what = format!("\"{text}\" is not a usable name");
-        self.require(good, key, what, "expected 1 to 32 letters, digits, `-`, `_` or `.`");
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_' || c == '.';
+        let good = (1..=32).contains(&text.len()) && text.chars().all(is_allowed);
+        let message = format!("\"{text}\" is not a usable name");
+        self.require(good, key, message, "expected 1 to 32 letters, digits, `-`, `_` or `.`");
         text.chars().take(64).collect()
     }
 
     /// One word out of a list. `roundrobin` and `Round-Robin` are `round_robin`, too.
     pub fn choice<T: Copy>(&mut self, key: &str, word: &str, choices: &[(&str, T)]) -> Option<T> {
-        let letters = |word: &str| word.replace(['-', '_', ' '], "").to_ascii_lowercase();
-        let is_meant = |(name, _): &&(&str, T)| letters(name) == letters(word);
-        let found = choices.iter().find(is_meant).map(|(_, value)| *value);
+        let normalize = |word: &str| word.replace(['-', '_', ' '], "").to_ascii_lowercase();
+        let is_match = |(name, _): &&(&str, T)| normalize(name) == normalize(word);
+        let found = choices.iter().find(is_match).map(|(_, value)| *value);
         if found.is_none() {
             let names: Vec<String> =
                 choices.iter().map(|(name, _)| format!("\"{name}\"")).collect();

@@ -17,11 +17,11 @@ const TIMEOUT_MS: u32 = 5000;
 const RISE: u32 = 2;
 const FALL: u32 = 3;
 /// Status codes of HTTP that are good.
-const GOOD_STATUS: (u16, u16) = (200, 399);
+const DEFAULT_STATUS: (u16, u16) = (200, 399);
 /// Bytes that a server is sent, or has to answer, at most.
-const MOST_BYTES: usize = 1024;
+const MAX_BYTES: usize = 1024;
 /// The longest name of a user that PostgreSQL and MySQL know, in bytes.
-const MOST_USER: usize = 128;
+const MAX_USER_LEN: usize = 128;
 
 const HTTP: &[&str] = &["http", "https"];
 const ANY: &[&str] =
@@ -29,57 +29,57 @@ const ANY: &[&str] =
 
 /// A status or a range of them: a number, or text such as `200-299`.
 #[derive(Debug, Clone)]
-pub struct StatusWord(String);
+pub struct StatusSpec(String);
 
-impl<'de> Deserialize<'de> for StatusWord {
+impl<'de> Deserialize<'de> for StatusSpec {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Word;
-        impl de::Visitor<'_> for Word {
-            type Value = StatusWord;
+        struct StatusVisitor;
+        impl de::Visitor<'_> for StatusVisitor {
+            type Value = StatusSpec;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a status such as 200, or a range such as \"200-299\"")
             }
 
-            fn visit_i64<E: de::Error>(self, number: i64) -> Result<StatusWord, E> {
-                Ok(StatusWord(number.to_string()))
+            fn visit_i64<E: de::Error>(self, number: i64) -> Result<StatusSpec, E> {
+                Ok(StatusSpec(number.to_string()))
             }
 
-            fn visit_str<E: de::Error>(self, text: &str) -> Result<StatusWord, E> {
-                Ok(StatusWord(text.into()))
+            fn visit_str<E: de::Error>(self, text: &str) -> Result<StatusSpec, E> {
+                Ok(StatusSpec(text.into()))
             }
         }
-        deserializer.deserialize_any(Word)
+        deserializer.deserialize_any(StatusVisitor)
     }
 }
 
 /// Text, which is sent as UTF-8, or a list of bytes.
 #[derive(Debug, Clone, Default)]
-pub struct ByteWords(Vec<u8>);
+pub struct Payload(Vec<u8>);
 
-impl<'de> Deserialize<'de> for ByteWords {
+impl<'de> Deserialize<'de> for Payload {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Words;
-        impl<'de> de::Visitor<'de> for Words {
-            type Value = ByteWords;
+        struct PayloadVisitor;
+        impl<'de> de::Visitor<'de> for PayloadVisitor {
+            type Value = Payload;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("text, or a list of bytes such as [0x30, 0x0c]")
             }
 
-            fn visit_str<E: de::Error>(self, text: &str) -> Result<ByteWords, E> {
-                Ok(ByteWords(text.into()))
+            fn visit_str<E: de::Error>(self, text: &str) -> Result<Payload, E> {
+                Ok(Payload(text.into()))
             }
 
-            fn visit_seq<A: de::SeqAccess<'de>>(self, mut list: A) -> Result<ByteWords, A::Error> {
+            fn visit_seq<A: de::SeqAccess<'de>>(self, mut list: A) -> Result<Payload, A::Error> {
                 let mut bytes = Vec::new();
                 while let Some(byte) = list.next_element()? {
                     bytes.push(byte);
                 }
-                Ok(ByteWords(bytes))
+                Ok(Payload(bytes))
             }
         }
-        deserializer.deserialize_any(Words)
+        deserializer.deserialize_any(PayloadVisitor)
     }
 }
 
@@ -90,24 +90,26 @@ pub fn checks(
     base: &Path,
     check: &mut Checker,
 ) -> Vec<PoolCheck> {
-    let of_pool = |(index, (section, pool)): (u16, (&PoolSection, &PoolConfig))| {
+    let check_for_pool = |(index, (section, pool)): (u16, (&PoolSection, &PoolConfig))| {
         let key = format!("cluster.pool[{index}]");
         let pool_check = pool_check(section, &key, index, base, check)?;
-        has_port(pool, &pool_check, &key, check);
+        require_check_port(pool, &pool_check, &key, check);
         Some(pool_check)
     };
-    (0..).zip(sections.iter().zip(pools)).filter_map(of_pool).collect()
+    (0..).zip(sections.iter().zip(pools)).filter_map(check_for_pool).collect()
 }
 
 /// A server without a port of its own gets clients on the port that they came to. Checks come to none.
-fn has_port(pool: &PoolConfig, pool_check: &PoolCheck, key: &str, check: &mut Checker) {
-    let without = pool.backends.iter().find(|server| server.endpoint.port == 0);
-    if let Some(server) = without.filter(|_| pool_check.port.is_none()) {
-        let what =
-            format!("missing: server \"{}\" has no port on which it could be checked", server.name);
+fn require_check_port(pool: &PoolConfig, pool_check: &PoolCheck, key: &str, check: &mut Checker) {
+    let portless = pool.backends.iter().find(|backend| backend.endpoint.port == 0);
+    if let Some(backend) = portless.filter(|_| pool_check.port.is_none()) {
+        let message = format!(
+            "missing: server \"{}\" has no port on which it could be checked",
+            backend.name
+        );
         let hint =
             "expected a port on which all servers of the pool answer, e.g. check_port = 8008";
-        check.fail(&format!("{key}.check_port"), what, hint);
+        check.fail(&format!("{key}.check_port"), message, hint);
     }
 }
 
@@ -118,7 +120,7 @@ fn pool_check(
     base: &Path,
     check: &mut Checker,
 ) -> Option<PoolCheck> {
-    only_where_it_belongs(section, key, check);
+    reject_unused_keys(section, key, check);
     let kind = match section.check.as_deref()? {
         "connect" => CheckKind::Connect,
         "http" => http(section, key, None, check),
@@ -147,12 +149,12 @@ fn pool_check(
     let fall = number("check_fall", section.check_fall, FALL, 1, 100);
     let port = section.check_port.map(|port| number("check_port", Some(port), 0, 1, 65_535));
     let timeout_ms = section.check_timeout_ms.unwrap_or(TIMEOUT_MS.min(every_ms));
-    let what = format!("{timeout_ms} ms are out of range");
+    let message = format!("{timeout_ms} ms are out of range");
     let hint = format!(
         "expected 50 to {every_ms}, which is check_every_ms: a server has one check at a time"
     );
-    let fits = (50..=every_ms).contains(&timeout_ms);
-    check.require(fits, &format!("{key}.check_timeout_ms"), what, &hint);
+    let is_valid = (50..=every_ms).contains(&timeout_ms);
+    check.require(is_valid, &format!("{key}.check_timeout_ms"), message, &hint);
     let resets = section.when_down.as_ref().and_then(|word| {
         check.choice(&format!("{key}.when_down"), word, &[("keep", false), ("reset", true)])
     });
@@ -175,12 +177,12 @@ fn pool_check(
 }
 
 /// `"a", "b"`
-fn quoted(words: &[&str], between: &str) -> String {
-    words.iter().map(|word| format!("\"{word}\"")).collect::<Vec<_>>().join(between)
+fn quoted(words: &[&str], separator: &str) -> String {
+    words.iter().map(|word| format!("\"{word}\"")).collect::<Vec<_>>().join(separator)
 }
 
 /// A key that the pool's check would ignore is a mistake: report it.
-fn only_where_it_belongs(section: &PoolSection, key: &str, check: &mut Checker) {
+fn reject_unused_keys(section: &PoolSection, key: &str, check: &mut Checker) {
     let keys: [(&str, &[&str], bool); 15] = [
         ("check_port", ANY, section.check_port.is_some()),
         ("check_every_ms", ANY, section.check_every_ms.is_some()),
@@ -206,45 +208,51 @@ fn only_where_it_belongs(section: &PoolSection, key: &str, check: &mut Checker) 
         if !present || kind.is_some_and(|kind| kinds.contains(&kind)) {
             continue;
         }
-        let what = match kind {
+        let message = match kind {
             Some(kind) => format!("check \"{kind}\" has no such key"),
             None => "the servers of this pool are not checked".to_owned(),
         };
         let hint = format!("remove it, or set check = {}", quoted(kinds, " or "));
-        check.fail(&format!("{key}.{name}"), what, hint);
+        check.fail(&format!("{key}.{name}"), message, hint);
     }
 }
 
 fn http(section: &PoolSection, key: &str, tls: Option<Trust>, check: &mut Checker) -> CheckKind {
     let method = section.check_method.as_deref().unwrap_or("GET");
-    let fits = (1..=16).contains(&method.len()) && method.bytes().all(|b| b.is_ascii_uppercase());
-    let what = format!("\"{method}\" is no method of HTTP");
-    check.require(fits, &format!("{key}.check_method"), what, "expected \"GET\", \"HEAD\" or such");
+    let is_valid =
+        (1..=16).contains(&method.len()) && method.bytes().all(|b| b.is_ascii_uppercase());
+    let message = format!("\"{method}\" is no method of HTTP");
+    check.require(
+        is_valid,
+        &format!("{key}.check_method"),
+        message,
+        "expected \"GET\", \"HEAD\" or such",
+    );
     let path = section.check_path.as_deref().unwrap_or("/");
-    let fits = path.starts_with('/') && is_a_word(path);
-    let what = format!("\"{path}\" is no path");
+    let is_valid = path.starts_with('/') && is_token(path);
+    let message = format!("\"{path}\" is no path");
     let hint = "expected one such as \"/health\", with other than visible ASCII as %20";
-    check.require(fits, &format!("{key}.check_path"), what, hint);
+    check.require(is_valid, &format!("{key}.check_path"), message, hint);
     let host = section.check_host.as_deref();
-    let what = format!("\"{}\" is no host", host.unwrap_or_default());
+    let message = format!("\"{}\" is no host", host.unwrap_or_default());
     let hint = "expected a name such as \"db.example.org\", with a port if need be";
     // Over TLS it is the server's name in the certificate as well.
-    let fits = |host| is_a_word(host) && (tls.is_none() || is_server_name(without_port(host)));
-    check.require(host.is_none_or(fits), &format!("{key}.check_host"), what, hint);
+    let is_valid = |host| is_token(host) && (tls.is_none() || is_server_name(without_port(host)));
+    check.require(host.is_none_or(is_valid), &format!("{key}.check_host"), message, hint);
     let mut status: Vec<_> = section
         .check_status
         .0
         .iter()
-        .filter_map(|StatusWord(word)| {
+        .filter_map(|StatusSpec(word)| {
             let range = status_range(word);
-            let what = format!("\"{word}\" is no status of HTTP");
+            let message = format!("\"{word}\" is no status of HTTP");
             let hint = "expected 100 to 599, a range such as \"200-299\", or a list of these";
-            check.require(range.is_some(), &format!("{key}.check_status"), what, hint);
+            check.require(range.is_some(), &format!("{key}.check_status"), message, hint);
             range
         })
         .collect();
     if status.is_empty() {
-        status.push(GOOD_STATUS);
+        status.push(DEFAULT_STATUS);
     }
     let host = host.map(str::to_owned);
     CheckKind::Http { method: method.into(), path: path.into(), host, status, tls }
@@ -258,10 +266,10 @@ fn trust(section: &PoolSection, key: &str, base: &Path, check: &mut Checker) -> 
     match pem.and_then(|pem| Authorities::from_pem(&pem)) {
         Ok(authorities) => Trust::Authorities(authorities),
         Err(error) => {
-            let what = format!("{} cannot be used: {error}", path.display());
+            let message = format!("{} cannot be used: {error}", path.display());
             let hint =
                 "expected PEM with the certificates of the authorities that signed the servers'";
-            check.fail(&format!("{key}.check_ca_file"), what, hint);
+            check.fail(&format!("{key}.check_ca_file"), message, hint);
             Trust::Anyone
         }
     }
@@ -270,19 +278,19 @@ fn trust(section: &PoolSection, key: &str, base: &Path, check: &mut Checker) -> 
 /// The database user. On the wire a NUL byte ends its name.
 fn user(section: &PoolSection, key: &str, check: &mut Checker) -> String {
     let user = section.check_user.clone().unwrap_or_default();
-    let what = match &section.check_user {
+    let message = match &section.check_user {
         None => "missing".to_owned(),
         Some(_) => format!("\"{user}\" is no user's name"),
     };
     let hint = "expected a user who may log in without a password, e.g. \"holdfast\"";
-    let fits = (1..=MOST_USER).contains(&user.len()) && !user.contains('\0');
-    check.require(fits, &format!("{key}.check_user"), what, hint);
+    let is_valid = (1..=MAX_USER_LEN).contains(&user.len()) && !user.contains('\0');
+    check.require(is_valid, &format!("{key}.check_user"), message, hint);
     user
 }
 
 /// Whether `text` is a single token in an HTTP request head.
-fn is_a_word(text: &str) -> bool {
-    (1..=MOST_BYTES).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
+fn is_token(text: &str) -> bool {
+    (1..=MAX_BYTES).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 fn status_range(word: &str) -> Option<(u16, u16)> {
@@ -297,15 +305,15 @@ fn status_range(word: &str) -> Option<(u16, u16)> {
 fn tls_host(section: &PoolSection, key: &str, check: &mut Checker) -> Option<String> {
     let host = section.check_host.as_deref()?;
     let good = is_server_name(host) && host.parse::<std::net::IpAddr>().is_err();
-    let what = format!("\"{host}\" is no server name");
+    let message = format!("\"{host}\" is no server name");
     let hint = "expected a name such as \"db.example.org\", without a port";
-    check.require(good, &format!("{key}.check_host"), what, hint);
+    check.require(good, &format!("{key}.check_host"), message, hint);
     Some(host.to_owned())
 }
 
 fn is_server_name(host: &str) -> bool {
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    (1..=253).contains(&host.len()) && host.bytes().all(fits)
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    (1..=253).contains(&host.len()) && host.bytes().all(is_valid)
 }
 
 fn without_port(host: &str) -> &str {
@@ -313,19 +321,19 @@ fn without_port(host: &str) -> &str {
 }
 
 fn expect(section: &PoolSection, key: &str, check: &mut Checker) -> CheckKind {
-    let ByteWords(send) = section.check_send.clone().unwrap_or_default();
-    let what = format!("{} bytes are too many", send.len());
-    let hint = format!("expected {MOST_BYTES} at most");
-    check.require(send.len() <= MOST_BYTES, &format!("{key}.check_send"), what, &hint);
-    let ByteWords(expect) = section.check_expect.clone().unwrap_or_default();
-    let what = match &section.check_expect {
+    let Payload(send) = section.check_send.clone().unwrap_or_default();
+    let message = format!("{} bytes are too many", send.len());
+    let hint = format!("expected {MAX_BYTES} at most");
+    check.require(send.len() <= MAX_BYTES, &format!("{key}.check_send"), message, &hint);
+    let Payload(expect) = section.check_expect.clone().unwrap_or_default();
+    let message = match &section.check_expect {
         None => "missing".to_owned(),
         Some(_) => format!("has {} bytes", expect.len()),
     };
     let hint = format!(
-        "expected what has to be in the server's answer, such as \"+PONG\", in 1 to {MOST_BYTES} bytes"
+        "expected what has to be in the server's answer, such as \"+PONG\", in 1 to {MAX_BYTES} bytes"
     );
-    let fits = (1..=MOST_BYTES).contains(&expect.len());
-    check.require(fits, &format!("{key}.check_expect"), what, &hint);
+    let is_valid = (1..=MAX_BYTES).contains(&expect.len());
+    check.require(is_valid, &format!("{key}.check_expect"), message, &hint);
     CheckKind::Expect { send: Bytes(send), expect: Bytes(expect) }
 }

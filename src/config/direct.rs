@@ -25,8 +25,8 @@ pub enum Forward {
 
 impl<'de> Deserialize<'de> for Forward {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Word;
-        impl de::Visitor<'_> for Word {
+        struct ForwardVisitor;
+        impl de::Visitor<'_> for ForwardVisitor {
             type Value = Forward;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -44,12 +44,12 @@ impl<'de> Deserialize<'de> for Forward {
                 }
             }
         }
-        deserializer.deserialize_any(Word)
+        deserializer.deserialize_any(ForwardVisitor)
     }
 }
 
 /// The pool of a service whose servers answer clients themselves.
-fn pool_of<'p>(service: &ServiceConfig, pools: &'p [PoolConfig]) -> Option<&'p PoolConfig> {
+fn direct_pool<'p>(service: &ServiceConfig, pools: &'p [PoolConfig]) -> Option<&'p PoolConfig> {
     let ServiceKind::Relay { pool } = service.kind else { return None };
     pools.get(usize::from(pool)).filter(|pool| pool.direct)
 }
@@ -64,15 +64,18 @@ pub fn without_cookies(
     let indices: HashMap<&str, usize> =
         sections.iter().map(|section| &*section.name).zip(0..).collect();
     for service in &mut services {
-        let Some(pool) = pool_of(service, pools).filter(|pool| !pool.can_relay()) else { continue };
-        let place = indices.get(&*service.name).copied();
-        let asked = place.filter(|&place| sections[place].syn_cookies_above.is_some());
-        if let Some(place) = asked.filter(|_| service.uses_cookies()) {
-            let key = format!("cluster.service[{place}].syn_cookies_above");
-            let what = format!("the servers of pool \"{}\" answer clients themselves", pool.name);
+        let Some(pool) = direct_pool(service, pools).filter(|pool| !pool.can_relay()) else {
+            continue;
+        };
+        let index = indices.get(&*service.name).copied();
+        let configured = index.filter(|&index| sections[index].syn_cookies_above.is_some());
+        if let Some(index) = configured.filter(|_| service.uses_cookies()) {
+            let key = format!("cluster.service[{index}].syn_cookies_above");
+            let message =
+                format!("the servers of pool \"{}\" answer clients themselves", pool.name);
             let hint = "remove it: their kernels make cookies; or add source to the pool, an address of \
                         cluster.vip that the servers do not have";
-            check.fail(&key, what, hint);
+            check.fail(&key, message, hint);
         }
         service.cookies_above = service.backlog;
     }
@@ -89,11 +92,11 @@ pub fn pools(cluster: &Cluster, lan: &Lan, check: &mut Checker) {
     }
     for (index, pool) in cluster.pools.iter().enumerate().filter(|(_, pool)| pool.direct) {
         let key = format!("cluster.pool[{index}]");
-        let what = "servers that answer clients themselves get the clients' own packets";
+        let message = "servers that answer clients themselves get the clients' own packets";
         let hint = "remove proxy_header: they see the clients' addresses";
         let has_header = pool.proxy_header != ProxyHeader::None;
-        check.require(!has_header, &format!("{key}.proxy_header"), what, hint);
-        servers(pool, &key, (lan, &cluster.vips), check);
+        check.require(!has_header, &format!("{key}.proxy_header"), message, hint);
+        backends(pool, &key, (lan, &cluster.vips), check);
         let services = services_by_pool.remove(&index).unwrap_or_default();
         ports(&services, pool, &key, check);
         addresses(&services, pool, &key, &cluster.vips, check);
@@ -101,19 +104,20 @@ pub fn pools(cluster: &Cluster, lan: &Lan, check: &mut Checker) {
 }
 
 /// Packets reach a server by its MAC address alone.
-fn servers(pool: &PoolConfig, key: &str, (lan, vips): (&Lan, &[Cidr]), check: &mut Checker) {
-    for server in &pool.backends {
-        let (ip, key) = (server.endpoint.addr, format!("{key}.backend"));
-        let what = format!("\"{}\" goes by a name, which may lead to another network", server.name);
+fn backends(pool: &PoolConfig, key: &str, (lan, vips): (&Lan, &[Cidr]), check: &mut Checker) {
+    for backend in &pool.backends {
+        let (ip, key) = (backend.endpoint.addr, format!("{key}.backend"));
+        let message =
+            format!("\"{}\" goes by a name, which may lead to another network", backend.name);
         let hint = "write the server's address on the service LAN";
-        check.require(server.host.is_empty(), &key, what, hint);
+        check.require(backend.host.is_empty(), &key, message, hint);
         let address = ip.as_ipv4().map(IpAddr::from).or(ip.as_ipv6().map(IpAddr::from));
         let mut networks = lan.addresses.iter().chain(vips);
-        let is_there = networks.any(|own| address.is_some_and(|address| own.contains(address)));
-        let what =
+        let is_on_link = networks.any(|own| address.is_some_and(|address| own.contains(address)));
+        let message =
             format!("{ip} is in another network: packets for the service would not get there");
         let hint = "name a server on the service LAN, or write forward = true";
-        check.require(is_there || !server.host.is_empty(), &key, what, hint);
+        check.require(is_on_link || !backend.host.is_empty(), &key, message, hint);
     }
 }
 
@@ -129,16 +133,16 @@ fn ports(services: &[&ServiceConfig], pool: &PoolConfig, key: &str, check: &mut 
     let mut samples: Vec<_> = valid.map(|service| (&service.name, single_port(service))).collect();
     samples.dedup_by_key(|(_, port)| *port);
     samples.truncate(2);
-    for server in pool.backends.iter().filter(|server| server.endpoint.port != 0) {
-        let port = server.endpoint.port;
+    for backend in pool.backends.iter().filter(|backend| backend.endpoint.port != 0) {
+        let port = backend.endpoint.port;
         if let Some((service, _)) = samples.iter().find(|(_, single)| *single != Some(port)) {
-            let what = format!(
+            let message = format!(
                 "\"{}\" has port {port}, and packets keep that of their service",
-                server.name
+                backend.name
             );
             let hint =
                 format!("write its address without a port; {service} then gets the same ones");
-            check.fail(&format!("{key}.backend"), what, hint);
+            check.fail(&format!("{key}.backend"), message, hint);
         }
     }
 }
@@ -154,19 +158,19 @@ fn addresses(
     let with_service =
         |vip: Addr| Some((vip, services.iter().find(|service| service.has_vip(vip))?));
     let used: Vec<_> = vips.iter().filter_map(|vip| with_service(vip.address.into())).collect();
-    for server in pool.backends.iter().filter(|server| server.host.is_empty()) {
-        let addr = server.endpoint.addr;
+    for backend in pool.backends.iter().filter(|backend| backend.host.is_empty()) {
+        let addr = backend.endpoint.addr;
         if let Some((vip, _)) = used.iter().find(|(vip, _)| !vip.is_same_version(&addr)) {
-            let what = format!("clients of {vip} can't get to {addr}, of the other IP version");
+            let message = format!("clients of {vip} can't get to {addr}, of the other IP version");
             let hint = "give the addresses of each IP version a service with vip, and a pool, of their own";
-            check.fail(&format!("{key}.backend"), what, hint);
+            check.fail(&format!("{key}.backend"), message, hint);
         }
     }
     for (source, service) in used.iter().filter(|(vip, _)| pool.sources.contains(vip)) {
-        let what =
+        let message =
             format!("service \"{}\" is at {source}: its servers have that address", service.name);
         let hint =
             "name an address of cluster.vip that they do not have, or set vip of the service";
-        check.fail(&format!("{key}.source"), what, hint);
+        check.fail(&format!("{key}.source"), message, hint);
     }
 }

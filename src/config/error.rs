@@ -17,15 +17,15 @@ pub struct Problem {
     /// Dotted path of the key, e.g. `cluster.service[2].port`.
     pub key: String,
     /// What is wrong with it.
-    pub what: String,
+    pub message: String,
     /// What was expected, or what to do.
     pub hint: String,
 }
 
 impl Problem {
     /// One whose line is looked up later.
-    pub fn new(key: &str, what: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self { line: 1, key: key.into(), what: what.into(), hint: hint.into() }
+    pub fn new(key: &str, message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { line: 1, key: key.into(), message: message.into(), hint: hint.into() }
     }
 
     /// The problem with its line.
@@ -37,8 +37,8 @@ impl Problem {
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Both may quote the file.
-        let (what, hint) = (text::printable(&self.what), text::printable(&self.hint));
-        write!(f, "{}: {}: {what}; {hint}", self.line, self.key)
+        let (message, hint) = (text::printable(&self.message), text::printable(&self.hint));
+        write!(f, "{}: {}: {message}; {hint}", self.line, self.key)
     }
 }
 

@@ -33,12 +33,12 @@ impl Etcd {
     /// The set-up of the register thread.
     pub fn setup(&self) -> Setup {
         let Etcd { endpoints, key, login, tls, timeout, .. } = self.clone();
-        Setup { endpoints, key, login, tls, patience: timeout }
+        Setup { endpoints, key, login, tls, timeout }
     }
 }
 
 /// Notes what is given for etcd where there is none.
-pub fn refuse(section: &RegisterSection, check: &mut Checker) {
+pub fn reject_keys(section: &RegisterSection, check: &mut Checker) {
     let given = [
         ("register.endpoints", !section.endpoints.is_empty()),
         ("register.prefix", section.prefix.is_some()),
@@ -50,8 +50,8 @@ pub fn refuse(section: &RegisterSection, check: &mut Checker) {
         ("register.timeout_ms", section.timeout_ms.is_some()),
     ];
     for (key, _) in given.into_iter().filter(|(_, is_given)| *is_given) {
-        let what = format!("is given, but register.kind is \"{}\"", section.kind);
-        check.fail(key, what, "expected register.kind = \"etcd\", or no such key");
+        let message = format!("is given, but register.kind is \"{}\"", section.kind);
+        check.fail(key, message, "expected register.kind = \"etcd\", or no such key");
     }
 }
 
@@ -76,9 +76,9 @@ pub fn etcd(
         .map(|text| check.parse("register.endpoints", text, expected))
         .collect();
     let prefix = section.prefix.as_deref().unwrap_or(PREFIX);
-    let fits = prefix.starts_with('/') && !prefix.ends_with('/') && prefix.len() <= 256;
+    let is_valid = prefix.starts_with('/') && !prefix.ends_with('/') && prefix.len() <= 256;
     let hint = "expected a path such as \"/holdfast\", without a slash at its end";
-    check.require(fits, "register.prefix", format!("\"{prefix}\""), hint);
+    check.require(is_valid, "register.prefix", format!("\"{prefix}\""), hint);
     let key = format!("{prefix}/{cluster}/view");
     let timeout_ms = section.timeout_ms.unwrap_or(TIMEOUT_MS);
     let timeout_ms = check.range("register.timeout_ms", timeout_ms, 50, 60_000);
@@ -150,8 +150,8 @@ fn login(section: &RegisterSection, base: &Path, check: &mut Checker) -> Option<
             Some(Login { user, password: password.trim_end_matches(['\r', '\n']).into() })
         }
         Err(error) => {
-            let what = format!("{}: cannot be read: {error}", file.display());
-            check.fail("register.password_file", what, "expected a file with the password");
+            let message = format!("{}: cannot be read: {error}", file.display());
+            check.fail("register.password_file", message, "expected a file with the password");
             None
         }
     }
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn key_is_the_clusters_own() {
+    fn key_includes_prefix_and_cluster_name() {
         let etcd = with_register(r#"endpoints = ["http://10.0.0.5:2379"]"#).unwrap();
         assert_eq!(
             (etcd.key.as_str(), etcd.timeout),
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_must_have_the_key_in_common_but_not_the_endpoints() {
+    fn nodes_compare_the_key_but_not_the_endpoints() {
         let digest = |text: &str| {
             let file = format!("{GOOD}\n[register]\nkind = \"etcd\"\n{text}\n");
             *read(&file).unwrap().manifest().digest()
@@ -198,8 +198,8 @@ mod tests {
 
     #[test]
     fn password_comes_from_a_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("password");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("password");
         std::fs::write(&file, "secret\n").unwrap();
         let base = "endpoints = [\"http://e:1\"]\nuser = \"lab\"";
         let text = format!("{base}\npassword_file = \"{}\"", file.display());
@@ -213,21 +213,21 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_wrong() {
-        let some = r#"endpoints = ["http://e:1"]"#;
+    fn invalid_settings_are_reported() {
+        let endpoints = r#"endpoints = ["http://e:1"]"#;
         for (text, expected) in [
             ("", "register.endpoints: are missing"),
             (r#"endpoints = ["10.0.0.5:2379"]"#, "expected https:// or http://"),
             (r#"endpoints = ["https://e:1", "http://f:1"]"#, "mix https and http"),
             (r#"endpoints = ["https://e:1"]"#, "register.ca_file: is missing"),
             ("endpoints = [\"https://e:1\"]\nca_file = \"/nowhere.pem\"", "/nowhere.pem: "),
-            (&format!("{some}\nca_file = \"ca.pem\""), "of no use over http"),
-            (&format!("{some}\ncert_file = \"node.pem\""), "register.key_file: is missing"),
-            (&format!("{some}\nkey_file = \"node.key\""), "register.cert_file: is missing"),
-            (&format!("{some}\nfence = [\"/sbin/off\"]"), "nobody switched off"),
-            (&format!("{some}\nvoters = {{ a = \"10.79.0.1:1\" }}"), "etcd decides"),
-            (&format!("{some}\nprefix = \"holdfast/\""), "expected a path"),
-            (&format!("{some}\ntimeout_ms = 5"), "expected 50 to 60000"),
+            (&format!("{endpoints}\nca_file = \"ca.pem\""), "of no use over http"),
+            (&format!("{endpoints}\ncert_file = \"node.pem\""), "register.key_file: is missing"),
+            (&format!("{endpoints}\nkey_file = \"node.key\""), "register.cert_file: is missing"),
+            (&format!("{endpoints}\nfence = [\"/sbin/off\"]"), "nobody switched off"),
+            (&format!("{endpoints}\nvoters = {{ a = \"10.79.0.1:1\" }}"), "etcd decides"),
+            (&format!("{endpoints}\nprefix = \"holdfast/\""), "expected a path"),
+            (&format!("{endpoints}\ntimeout_ms = 5"), "expected 50 to 60000"),
         ] {
             let message = with_register(text).unwrap_err();
             assert!(message.contains(expected), "{text}: {message}");
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn its_keys_belong_to_no_other_kind() {
+    fn etcd_keys_are_rejected_for_other_kinds() {
         let text = "[register]\nendpoints = [\"http://e:1\"]\nprefix = \"/x\"";
         let message = read(&format!("{GOOD}\n{text}\n")).unwrap_err().to_string();
         assert!(message.contains("register.endpoints: is given, but register.kind is \"pair\""));

@@ -39,7 +39,7 @@ impl Cluster {
     /// The group that announces a service address.
     pub fn announcer(&self, vip: Addr) -> u8 {
         let vips: Vec<Addr> = self.vips.iter().map(|vip| vip.address.into()).collect();
-        self.layout().of_address(&vips, vip).unwrap_or(0)
+        self.layout().group_of_address(&vips, vip).unwrap_or(0)
     }
 
     /// Where a group's clients send to.
@@ -94,12 +94,12 @@ impl Cluster {
         // A server's answers go to the group of the source address.
         pool.sources.retain(|source| self.announcer(*source) == group);
         let users = self.groups_at(|vip| vips.contains(&vip));
-        if let Some(place) = users.iter().position(|user| *user == group) {
+        if let Some(index) = users.iter().position(|user| *user == group) {
             // The parts add up to the limit exactly.
-            for most in
-                pool.backends.iter_mut().filter_map(|server| server.max_connections.as_mut())
+            for max in
+                pool.backends.iter_mut().filter_map(|backend| backend.max_connections.as_mut())
             {
-                *most = (*most + place as u32) / users.len() as u32;
+                *max = (*max + index as u32) / users.len() as u32;
             }
         }
         pool
@@ -121,15 +121,15 @@ pub fn keys(
     check: &mut Checker,
 ) -> (u8, Option<GroupBy>, Option<u8>) {
     let nodes = peers.clamp(1, MAX_PEERS) as u8 + 1;
-    let mut up_to_nodes = |key, value: u8, least| {
-        let hint = format!("expected {least} to {nodes}, the number of nodes");
+    let mut up_to_nodes = |key, value: u8, min| {
+        let hint = format!("expected {min} to {nodes}, the number of nodes");
         check.require(
-            (least..=nodes).contains(&value),
+            (min..=nodes).contains(&value),
             key,
             format!("{value} is out of range"),
             &hint,
         );
-        value.clamp(least, nodes)
+        value.clamp(min, nodes)
     };
     let groups = up_to_nodes("cluster.groups", section.groups.unwrap_or(1), 1);
     let copies = section.copies.map(|copies| up_to_nodes("cluster.copies", copies, 2));
@@ -138,27 +138,27 @@ pub fn keys(
     let enough =
         [ipv4, vips.len() - ipv4].iter().all(|&count| count == 0 || count >= groups.into());
     let choices = [("address", GroupBy::Address), ("hash", GroupBy::Hash)];
-    let asked =
+    let configured =
         section.group_by.as_ref().and_then(|word| check.choice("cluster.group_by", word, &choices));
-    let by = asked.unwrap_or(if enough { GroupBy::Address } else { GroupBy::Hash });
+    let by = configured.unwrap_or(if enough { GroupBy::Address } else { GroupBy::Hash });
     (groups, (groups > 1).then_some(by), copies)
 }
 
 /// Refuses what can't work with several groups.
-pub fn together(cluster: &Cluster, node: &Node, check: &mut Checker) {
+pub fn cross_check(cluster: &Cluster, node: &Node, check: &mut Checker) {
     let (groups, shards) = (u16::from(cluster.groups), cluster.shards);
     if groups == 1 {
         return;
     }
-    let what = "moves all service addresses to one node, and several nodes serve";
-    check.require(node.claim.is_none(), "node.claim", what, "remove it, or cluster.groups");
-    let what = format!("{shards} for each of {groups} groups are more than {MAX_SHARDS}");
+    let message = "moves all service addresses to one node, and several nodes serve";
+    check.require(node.claim.is_none(), "node.claim", message, "remove it, or cluster.groups");
+    let message = format!("{shards} for each of {groups} groups are more than {MAX_SHARDS}");
     let hint = format!("expected at most {}", MAX_SHARDS / groups);
-    check.require(shards * groups <= MAX_SHARDS, "cluster.shards", what, &hint);
+    check.require(shards * groups <= MAX_SHARDS, "cluster.shards", message, &hint);
     let highest = u16::MAX - groups * PORTS_PER_GROUP + 1;
-    let what = format!("each of {groups} groups needs {PORTS_PER_GROUP} ports from there on");
+    let message = format!("each of {groups} groups needs {PORTS_PER_GROUP} ports from there on");
     let hint = format!("expected at most {highest}");
-    check.require(cluster.control_port <= highest, "cluster.control_port", what, &hint);
+    check.require(cluster.control_port <= highest, "cluster.control_port", message, &hint);
     for group in (0..cluster.groups).filter(|group| cluster.vips_of(*group).next().is_none()) {
         let hint =
             format!("expected {groups} addresses of one IP version in cluster.vip, or \"hash\"");
@@ -167,13 +167,13 @@ pub fn together(cluster: &Cluster, node: &Node, check: &mut Checker) {
     for (index, (pool, vips)) in cluster.pools_with_vips().enumerate() {
         let users = cluster.groups_at(|vip| vips.contains(&vip));
         users.iter().for_each(|group| sources(cluster, *group, index, &vips, check));
-        let least = (u32::from(shards) * users.len() as u32).max(cluster.layout().shards.into());
-        let lowest = pool.backends.iter().filter_map(|server| server.max_connections).min();
-        if let Some(most) = lowest.filter(|most| *most < least) {
-            let what = format!("{most} is less than one for each of the groups' {least} shards");
+        let min = (u32::from(shards) * users.len() as u32).max(cluster.layout().shards.into());
+        let lowest = pool.backends.iter().filter_map(|backend| backend.max_connections).min();
+        if let Some(max) = lowest.filter(|max| *max < min) {
+            let message = format!("{max} is less than one for each of the groups' {min} shards");
             let hint =
-                format!("expected {least} at least for each server, or a smaller cluster.shards");
-            check.fail(&format!("cluster.pool[{index}].max_connections"), what, hint);
+                format!("expected {min} at least for each server, or a smaller cluster.shards");
+            check.fail(&format!("cluster.pool[{index}].max_connections"), message, hint);
         }
     }
 }
@@ -182,20 +182,22 @@ pub fn together(cluster: &Cluster, node: &Node, check: &mut Checker) {
 fn sources(cluster: &Cluster, group: u8, index: usize, used: &BTreeSet<Addr>, check: &mut Checker) {
     let pool = &cluster.pools[index];
     let own = cluster.pool_of(group, pool, used).sources;
-    let is_missed = |source: &&Addr| {
-        let like = |other: &Addr| other.is_same_version(source);
+    let is_missing = |source: &&Addr| {
+        let same_version = |other: &Addr| other.is_same_version(source);
         let mut vips = cluster.vips_of(group).filter(|vip| used.contains(vip));
         // A name may lead to either IP version.
-        pool.backends.iter().any(|server| !server.host.is_empty() || like(&server.endpoint.addr))
-            && (pool.direct || vips.any(|vip| !like(&vip)))
-            && !own.iter().any(like)
+        pool.backends
+            .iter()
+            .any(|backend| !backend.host.is_empty() || same_version(&backend.endpoint.addr))
+            && (pool.direct || vips.any(|vip| !same_version(&vip)))
+            && !own.iter().any(same_version)
     };
     let first_of_version = |ipv4| pool.sources.iter().find(|source| source.is_ipv4() == ipv4);
-    if let Some(source) = [true, false].into_iter().filter_map(first_of_version).find(is_missed) {
-        let what =
+    if let Some(source) = [true, false].into_iter().filter_map(first_of_version).find(is_missing) {
+        let message =
             format!("group {group} can't connect from {source}, an address of another group");
         let hint =
             "give each group a source of that IP version, or set cluster.group_by = \"hash\"";
-        check.fail(&format!("cluster.pool[{index}].source"), what, hint);
+        check.fail(&format!("cluster.pool[{index}].source"), message, hint);
     }
 }

@@ -41,15 +41,15 @@ impl KeySource {
     /// The file can't be read, or does not hold one to four keys.
     pub fn read(&self) -> Result<KeyRing, KeyError> {
         let Some(path) = &self.file else {
-            return Ok(KeyRing::single(&self.cluster, &of_link(&self.secret)));
+            return Ok(KeyRing::single(&self.cluster, &link_key(&self.secret)));
         };
         let text =
             read_text(path).map_err(|source| KeyError::Read { path: path.clone(), source })?;
-        self.ring_of(&text, path)
+        self.parse_ring(&text, path)
     }
 
     /// The keys of a file's text.
-    fn ring_of(&self, text: &str, path: &Path) -> Result<KeyRing, KeyError> {
+    fn parse_ring(&self, text: &str, path: &Path) -> Result<KeyRing, KeyError> {
         let secrets = secrets(text, path)?;
         let secrets: Vec<&[u8]> = secrets.iter().map(<[u8; 32]>::as_slice).collect();
         KeyRing::new(&self.cluster, &secrets)
@@ -58,20 +58,20 @@ impl KeySource {
 }
 
 /// A file whose only line is the cluster's secret means the same as none.
-fn of_link(secret: &Secret) -> [u8; 32] {
+fn link_key(secret: &Secret) -> [u8; 32] {
     secret.derive("link and control messages")
 }
 
 fn secrets(text: &str, path: &Path) -> Result<Vec<[u8; 32]>, KeyError> {
     // Editors and web pages leave spaces there, visible and invisible ones.
-    let space = |letter: char| letter.is_whitespace() || matches!(letter, '\u{200b}' | '\u{feff}');
+    let space = |ch: char| ch.is_whitespace() || matches!(ch, '\u{200b}' | '\u{feff}');
     let before_comment = |line| str::split(line, '#').next().unwrap_or_default();
     let lines = text.lines().map(|line| before_comment(line).trim_matches(space));
     let keys = lines.enumerate().filter(|(_, line)| !line.is_empty());
     keys.map(|(index, line)| {
         let (path, characters) = (path.to_owned(), line.chars().count());
-        let wrong = |()| KeyError::Line { path, line: index + 1, characters };
-        line.parse::<Secret>().map(|secret| of_link(&secret)).map_err(wrong)
+        let invalid_line = |()| KeyError::Line { path, line: index + 1, characters };
+        line.parse::<Secret>().map(|secret| link_key(&secret)).map_err(invalid_line)
     })
     .collect()
 }
@@ -85,31 +85,31 @@ mod tests {
         KeySource { cluster: "lab".into(), secret, file }
     }
 
-    fn of_file(text: &str) -> Result<KeyRing, KeyError> {
-        source(None).ring_of(text, Path::new("link.keys"))
+    fn parse_file(text: &str) -> Result<KeyRing, KeyError> {
+        source(None).parse_ring(text, Path::new("link.keys"))
     }
 
     #[test]
-    fn file_with_the_clusters_secret_means_the_same_as_none() {
-        let alone = source(None).read().unwrap();
-        assert_eq!(of_file(&"ab".repeat(32)).unwrap(), alone);
+    fn file_with_cluster_secret_equals_no_file() {
+        let default_ring = source(None).read().unwrap();
+        assert_eq!(parse_file(&"ab".repeat(32)).unwrap(), default_ring);
         let text = format!("# new\n{}  # since May\n\n{}\n", "cd".repeat(32), "AB".repeat(32));
-        let both = of_file(&text).unwrap();
-        assert_eq!(of_file(&format!("\u{feff}{text}")).unwrap(), both);
+        let both = parse_file(&text).unwrap();
+        assert_eq!(parse_file(&format!("\u{feff}{text}")).unwrap(), both);
         assert_eq!(both.ids().count(), 2);
-        assert_ne!(both.sealing(), alone.sealing());
-        assert_eq!(both.ids().last(), Some(alone.sealing()));
+        assert_ne!(both.sealing_id(), default_ring.sealing_id());
+        assert_eq!(both.ids().last(), Some(default_ring.sealing_id()));
     }
 
     #[test]
-    fn wrong_file_is_told_by_line_and_never_repeated() {
+    fn invalid_file_reports_line_but_not_contents() {
         let text = format!("{}\nnot-hex-but-secret\n", "cd".repeat(32));
-        let message = of_file(&text).unwrap_err().to_string();
+        let message = parse_file(&text).unwrap_err().to_string();
         assert!(message.contains("line 2") && message.contains("openssl"), "{message}");
         assert!(!message.contains("not-hex"), "{message}");
         let twice = format!("{0}\n{0}\n", "cd".repeat(32));
-        assert!(of_file(&twice).unwrap_err().to_string().contains("twice"));
-        assert!(of_file("# nothing\n").unwrap_err().to_string().contains("no key"));
+        assert!(parse_file(&twice).unwrap_err().to_string().contains("twice"));
+        assert!(parse_file("# nothing\n").unwrap_err().to_string().contains("no key"));
         let missing = source(Some("/nowhere/link.keys".into())).read().unwrap_err();
         assert!(missing.to_string().contains("/nowhere/link.keys"));
     }

@@ -100,8 +100,8 @@ pub fn service_of_shard(service: &ServiceConfig, shards: u32) -> ServiceConfig {
             false => backlog,
         },
         limits: ServiceLimits {
-            max_connections: limits.max_connections.map(|all| share(all, shards)),
-            max_blocks: limits.max_blocks.map(|all| (all / shards).max(bounds::BLOCKS.min)),
+            max_connections: limits.max_connections.map(|total| share(total, shards)),
+            max_blocks: limits.max_blocks.map(|total| (total / shards).max(bounds::BLOCKS.min)),
             rate: limits.rate.map(|rate| rate_of_shard(rate, shards)),
             at_limit: limits.at_limit,
         },
@@ -112,7 +112,7 @@ pub fn service_of_shard(service: &ServiceConfig, shards: u32) -> ServiceConfig {
 /// What a shard allows each source.
 pub fn sources_of_shard(sources: &SourceLimits, shards: u32) -> SourceLimits {
     SourceLimits {
-        max_connections: sources.max_connections.map(|all| share(all, shards)),
+        max_connections: sources.max_connections.map(|total| share(total, shards)),
         rate: sources.rate.map(|rate| rate_of_shard(rate, shards)),
         ..sources.clone()
     }
@@ -124,9 +124,9 @@ fn rate_of_shard(rate: Rate, shards: u32) -> Rate {
 
 /// A shard's share of a number of connections. The flow hash spreads them by chance: four standard
 /// deviations on top, so that no shard refuses what the cluster allows.
-fn share(all: u32, shards: u32) -> u32 {
-    let mean = all.div_ceil(shards);
-    all.min(mean + 4 * mean.isqrt() + 1)
+fn share(total: u32, shards: u32) -> u32 {
+    let mean = total.div_ceil(shards);
+    total.min(mean + 4 * mean.isqrt() + 1)
 }
 
 #[cfg(test)]
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shards_share_a_limit_with_a_margin_for_chance() {
+    fn shard_share_includes_a_statistical_margin() {
         assert_eq!([share(100, 1), share(10, 4), share(1, 4), share(0, 4)], [100, 8, 1, 0]);
         assert_eq!(share(100, 4), 25 + 20 + 1);
         assert_eq!(share(100_000, 4), 25_000 + 4 * 158 + 1);

@@ -4,6 +4,7 @@
 //! from that what engine, worker and member run with, and the manifest that two nodes compare.
 
 mod addresses;
+mod backend_address;
 mod checker;
 mod checks;
 mod clients;
@@ -12,6 +13,7 @@ mod direct;
 mod error;
 mod etcd;
 mod groups;
+mod hints;
 mod keys;
 mod limits;
 mod older;
@@ -23,7 +25,6 @@ mod register;
 pub mod reload;
 mod replay;
 mod schema;
-mod server_address;
 mod services;
 #[cfg(test)]
 pub mod testing;
@@ -33,7 +34,6 @@ mod types;
 mod validate;
 pub mod versions;
 pub mod witness;
-mod words;
 
 use std::{
     collections::BTreeMap,
@@ -48,6 +48,7 @@ use replication::KeyRing;
 use serde::{Serialize, de::DeserializeOwned};
 use worker::checks::PoolCheck;
 
+pub use backend_address::InvalidBackend;
 pub use error::{ConfigError, Problem};
 pub use etcd::Etcd;
 pub use groups::GroupBy;
@@ -55,8 +56,7 @@ pub use keys::KeySource;
 pub use parts::content_manifest;
 pub use profiles::Profiles;
 pub use register::{Fence, Raft, Register};
-pub use server_address::Misplaced;
-pub use services::listens;
+pub use services::format_listeners;
 pub use types::{Cidr, Encryption, MacAddress, Secret};
 
 /// A checked `node.toml`.
@@ -80,7 +80,7 @@ pub struct NodeConfig {
     /// What the release before takes for settings that the file leaves out.
     pub older_defaults: older::Defaults,
     /// What a node starts with, although it can't work.
-    pub doubts: Vec<Problem>,
+    pub nonfatal: Vec<Problem>,
 }
 
 /// What all nodes must agree on. Its serialized form is what they compare.
@@ -192,7 +192,7 @@ pub struct Node {
     pub lone_start_ms: u32,
     pub handover_mbit: u32,
     /// 0: groups stay where they are.
-    #[serde(skip_serializing_if = "is_usual_home_after")]
+    #[serde(skip_serializing_if = "is_default_home_after")]
     pub home_after_s: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_timeout_ms: Option<u32>,
@@ -205,7 +205,7 @@ pub struct Node {
     pub links: Vec<LinkSettings>,
 }
 
-fn is_usual_home_after(seconds: &u32) -> bool {
+fn is_default_home_after(seconds: &u32) -> bool {
     *seconds == groups::HOME_AFTER_S
 }
 
@@ -237,8 +237,8 @@ pub struct LinkSettings {
 
 impl LinkSettings {
     /// What the link at this place of [`Node::links`] is called.
-    pub fn name(place: usize) -> &'static str {
-        if place == 0 { "link" } else { "second link" }
+    pub fn name(index: usize) -> &'static str {
+        if index == 0 { "link" } else { "second link" }
     }
 }
 
@@ -280,15 +280,12 @@ pub fn load(path: &Path, warnings: &mut Vec<String>) -> Result<NodeConfig, Confi
 /// [`load`] for checking a file: settings with which a node would start but not work are errors, too.
 ///
 /// # Errors
-/// As [`load`], and [`NodeConfig::doubts`].
-pub fn load_without_doubt(
-    path: &Path,
-    warnings: &mut Vec<String>,
-) -> Result<NodeConfig, ConfigError> {
+/// As [`load`], and [`NodeConfig::nonfatal`].
+pub fn load_strict(path: &Path, warnings: &mut Vec<String>) -> Result<NodeConfig, ConfigError> {
     let config = load(path, warnings)?;
-    match config.doubts.is_empty() {
+    match config.nonfatal.is_empty() {
         true => Ok(config),
-        false => Err(ConfigError::Invalid { path: path.into(), problems: config.doubts }),
+        false => Err(ConfigError::Invalid { path: path.into(), problems: config.nonfatal }),
     }
 }
 
@@ -308,8 +305,8 @@ pub fn parse(
         .map_err(|problems| ConfigError::invalid(path, &lines, problems))?;
     let config = validate::validate(&file, base, profiles)
         .map_err(|problems| ConfigError::invalid(path, &lines, problems))?;
-    let doubts = config.doubts.into_iter().map(|doubt| doubt.located(&lines)).collect();
-    Ok(NodeConfig { doubts, ..config })
+    let nonfatal = config.nonfatal.into_iter().map(|problem| problem.located(&lines)).collect();
+    Ok(NodeConfig { nonfatal, ..config })
 }
 
 fn read_file(path: &Path) -> Result<String, ConfigError> {
@@ -325,6 +322,6 @@ fn deserialize<T: DeserializeOwned>(
     warnings: &mut Vec<String>,
 ) -> Result<(T, Lines), ConfigError> {
     let name = path.display().to_string();
-    warnings.extend(strict::warnings::<T>(text, &name, words::of_key));
-    Ok(strict::from_toml_with(text, &name, words::of_key)?)
+    warnings.extend(strict::warnings::<T>(text, &name, hints::for_key));
+    Ok(strict::from_toml_with(text, &name, hints::for_key)?)
 }

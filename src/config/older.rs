@@ -18,11 +18,11 @@ impl Defaults {
         if section.tcp.msl_ms.is_none() {
             defaults.push(("cluster.tcp.msl_us".to_owned(), "30000000"));
         }
-        let patient = |service: &&super::schema::ServiceSection| {
+        let uses_default_timeout = |service: &&super::schema::ServiceSection| {
             service.kind == "http" && service.idle_timeout_s.is_none()
         };
         defaults.extend(
-            section.services.iter().filter(patient).map(|service| {
+            section.services.iter().filter(uses_default_timeout).map(|service| {
                 (format!("cluster.service[{}].idle_timeout_us", service.name), "null")
             }),
         );

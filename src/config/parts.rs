@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use controlplane::{Identity, Manifest, MemberConfig, NodeName, Older};
+use controlplane::{Identity, LegacyManifests, Manifest, MemberConfig, NodeName};
 use engine::{buffer::BLOCK_BYTES, content::Content, wire::ethernet::Mac};
 use replication::{Incarnation, Protection};
 use worker::{AddressConfig, NetworkConfig, checks::Findings};
@@ -84,7 +84,7 @@ impl NodeConfig {
     /// as a fingerprint.
     pub fn manifest(&self) -> Manifest {
         let compared = Compared { cluster: &self.cluster, register: self.register.common() };
-        Manifest::of(&compared).expect("plain data with string keys")
+        Manifest::from_settings(&compared).expect("plain data with string keys")
     }
 
     /// How the node decides about its role in the first group. The others differ only in `group`.
@@ -138,8 +138,8 @@ impl NodeConfig {
     }
 
     /// What nodes of the release before compare.
-    pub fn older(&self, content: &Content) -> Option<Older> {
-        Some(Older {
+    pub fn older(&self, content: &Content) -> Option<LegacyManifests> {
+        Some(LegacyManifests {
             log_version: older::LOG_VERSION,
             config: self.manifest().with_values(self.older_defaults.iter()),
             content: manifest_of(content.older_manifest()),
@@ -166,10 +166,10 @@ impl NodeConfig {
                 Encryption::Aes256Gcm => Protection::Sealed(self.keys.clone()),
                 Encryption::None => Protection::Checksum,
             },
-            detection_timeout_us: self.member().self_doubt_us(),
+            detection_timeout_us: self.member().self_quarantine_us(),
             idle: self.profiles.lan.idle,
             pending_log_bytes: worker::WorkerConfig::DEFAULT_PENDING_LOG_BYTES,
-            handover_bytes_per_second: self.handover_bytes_per_second(),
+            transfer_bytes_per_second: self.handover_bytes_per_second(),
             gate_frames: worker::WorkerConfig::DEFAULT_GATE_FRAMES,
             vmac: Mac(self.cluster.vmac.0),
             split: self.cluster.layout().split,
@@ -186,19 +186,19 @@ impl NodeConfig {
     /// The node's addresses on the service LAN.
     fn lan_port(&self) -> NetworkConfig {
         let lan = &self.node.lan;
-        let gateway_beside = |address: &Cidr| {
+        let gateway_for = |address: &Cidr| {
             let same = |gateway: &&IpAddr| gateway.is_ipv4() == address.address.is_ipv4();
             lan.gateways.iter().find(same).copied()
         };
         let addresses =
-            lan.addresses.iter().map(|address| on_network(address, gateway_beside(address)));
+            lan.addresses.iter().map(|address| on_network(address, gateway_for(address)));
         let peers = self.peers.iter().map(|peer| peer.lan.into());
         NetworkConfig { addresses: addresses.collect(), peers: peers.collect() }
     }
 
     fn link_ports(&self) -> impl Iterator<Item = NetworkConfig> {
-        self.node.links.iter().enumerate().map(|(place, link)| {
-            let peers = self.peers.iter().map(|peer| peer.links[place]);
+        self.node.links.iter().enumerate().map(|(index, link)| {
+            let peers = self.peers.iter().map(|peer| peer.links[index]);
             NetworkConfig::new(on_network(&link.address, None), peers)
         })
     }
@@ -219,8 +219,8 @@ impl From<IngressSettings> for worker::Ingress {
     fn from(ingress: IngressSettings) -> Self {
         match ingress {
             IngressSettings::Switch => Self::Switch,
-            IngressSettings::Flood { keep_ms, keep_frames } => Self::Flood(worker::Keep {
-                for_us: u64::from(keep_ms) * 1000,
+            IngressSettings::Flood { keep_ms, keep_frames } => Self::Flood(worker::FloodLimits {
+                max_age_us: u64::from(keep_ms) * 1000,
                 frames: keep_frames as usize,
             }),
         }

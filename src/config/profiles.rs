@@ -29,13 +29,13 @@ impl Profiles {
         warnings: &mut Vec<String>,
     ) -> Result<Self, Vec<Problem>> {
         let lan = load("node", &section.profile, section.profile_file.as_deref(), base, warnings)?;
-        let link = |(place, link): (usize, &LinkSection)| match (
+        let link = |(index, link): (usize, &LinkSection)| match (
             &link.profile,
             link.profile_file.as_deref(),
         ) {
             (None, None) => Ok(lan.clone()),
             (name, file) => {
-                let key = link_key(place, section.link.0.len());
+                let key = link_key(index, section.link.0.len());
                 load(&key, name.as_ref().unwrap_or(&section.profile), file, base, warnings)
             }
         };
@@ -57,11 +57,11 @@ fn load(
     warnings: &mut Vec<String>,
 ) -> Result<Profile, Vec<Problem>> {
     let path = file.map(|file| base.join(file));
-    let mut of_file = Vec::new();
-    let profile = hw_profiles::load_with_warnings(name, path.as_deref(), &mut of_file);
+    let mut file_warnings = Vec::new();
+    let profile = hw_profiles::load_with_warnings(name, path.as_deref(), &mut file_warnings);
     // Several ports may use the same file.
-    if of_file.first().is_some_and(|first| !warnings.contains(first)) {
-        warnings.append(&mut of_file);
+    if file_warnings.first().is_some_and(|first| !warnings.contains(first)) {
+        warnings.append(&mut file_warnings);
     }
     profile.map_err(|error| {
         let (key, hint) = match (file, &error) {
@@ -70,7 +70,7 @@ fn load(
             }
             _ => ("profile_file", format!("`holdfast profiles {name}` shows what it replaces")),
         };
-        let problem = |what: String| Problem::new(&format!("{section}.{key}"), what, &*hint);
+        let problem = |message: String| Problem::new(&format!("{section}.{key}"), message, &*hint);
         match error {
             ProfileError::Invalid(error) => error.problems.into_iter().map(problem).collect(),
             error => vec![problem(error.to_string())],

@@ -15,7 +15,7 @@ use super::{
 };
 
 /// Where a voter keeps its memory by default.
-const FOLDER: &str = "/var/lib/holdfast";
+const DIRECTORY: &str = "/var/lib/holdfast";
 
 /// The register that a node works with.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub struct Raft {
     pub others: Vec<(String, SocketAddr)>,
     /// The one of all that is no node, if there is one.
     pub witness: Option<String>,
-    pub folder: PathBuf,
+    pub directory: PathBuf,
 }
 
 /// A command that switches the peer off.
@@ -94,7 +94,7 @@ pub struct Nodes<'a> {
 }
 
 /// The register of a node.
-pub fn of_node(
+pub fn for_node(
     section: &RegisterSection,
     nodes: &Nodes<'_>,
     base: &Path,
@@ -104,18 +104,18 @@ pub fn of_node(
     let kinds = [("pair", Kind::Pair), ("raft", Kind::Raft), ("etcd", Kind::Etcd)];
     let kind = check.choice("register.kind", &section.kind, &kinds)?;
     if !matches!(kind, Kind::Etcd) {
-        etcd::refuse(section, check);
+        etcd::reject_keys(section, check);
     }
     match kind {
         Kind::Etcd => etcd::etcd(section, nodes.cluster, base, check).map(Register::Etcd),
         Kind::Pair => {
-            let what = "are given, but the register is the pair's own";
+            let message = "are given, but the register is the pair's own";
             let hint = "expected register.kind = \"raft\", or no voters";
-            check.require(section.voters.is_empty(), "register.voters", what, hint);
-            let what = format!("is \"pair\", and the cluster has {} nodes", others.len() + 1);
+            check.require(section.voters.is_empty(), "register.voters", message, hint);
+            let message = format!("is \"pair\", and the cluster has {} nodes", others.len() + 1);
             let hint =
                 "expected \"raft\" or \"etcd\": more than two nodes need a register that decides";
-            check.require(others.len() <= 1, "register.kind", what, hint);
+            check.require(others.len() <= 1, "register.kind", message, hint);
             Some(Register::Pair(fence(section, check)))
         }
         Kind::Raft => {
@@ -124,16 +124,16 @@ pub fn of_node(
             let nodes = || others.iter().copied().chain([me]);
             for name in nodes() {
                 let role = if name == me { "this node" } else { "its peer" };
-                let what = format!("do not name {role}, \"{name}\"");
+                let message = format!("do not name {role}, \"{name}\"");
                 let hint = "expected all nodes, each with its address";
                 let named = section.voters.contains_key(name);
-                check.require(named, "register.voters", what, hint);
+                check.require(named, "register.voters", message, hint);
             }
-            let mut beside =
+            let mut non_nodes =
                 section.voters.keys().filter(|name| nodes().all(|node| node != name.as_str()));
-            let (witness, another) = (beside.next().cloned(), beside.next());
-            let what = "name more than one that is no node";
-            check.require(another.is_none(), "register.voters", what, "expected one witness");
+            let (witness, another) = (non_nodes.next().cloned(), non_nodes.next());
+            let message = "name more than one that is no node";
+            check.require(another.is_none(), "register.voters", message, "expected one witness");
             raft(section, me, witness, base, check).map(Register::Raft)
         }
     }
@@ -161,11 +161,11 @@ pub fn raft(
     base: &Path,
     check: &mut Checker,
 ) -> Option<Raft> {
-    let what = format!("are {}", section.voters.len());
+    let message = format!("are {}", section.voters.len());
     let hint = "expected three or five: all nodes, and a witness if these are two or four, e.g. \
                 voters = { a = \"192.0.2.1:7500\", b = \"192.0.2.2:7500\", \
                 witness = \"192.0.2.3:7500\" }";
-    check.require(matches!(section.voters.len(), 3 | 5), "register.voters", what, hint);
+    check.require(matches!(section.voters.len(), 3 | 5), "register.voters", message, hint);
     let mut others = Vec::new();
     let mut address = None;
     for (name, text) in &section.voters {
@@ -179,12 +179,13 @@ pub fn raft(
         }
     }
     if address.is_none() {
-        let what = format!("do not name this voter, \"{me}\"");
-        check.fail("register.voters", what, "expected its name and address among them");
+        let message = format!("do not name this voter, \"{me}\"");
+        check.fail("register.voters", message, "expected its name and address among them");
     }
-    let folder = section.folder.as_deref().map_or_else(|| Path::new(FOLDER).join(me), Into::into);
-    let (name, folder) = (me.to_owned(), base.join(folder));
-    Some(Raft { name, address: address?, others, witness, folder })
+    let directory =
+        section.folder.as_deref().map_or_else(|| Path::new(DIRECTORY).join(me), Into::into);
+    let (name, directory) = (me.to_owned(), base.join(directory));
+    Some(Raft { name, address: address?, others, witness, directory })
 }
 
 #[cfg(test)]
@@ -198,12 +199,12 @@ mod tests {
     }
 
     #[test]
-    fn pair_is_what_there_is_without_a_word() {
+    fn register_defaults_to_pair() {
         assert_eq!(read(GOOD).unwrap().register, Register::Pair(None));
     }
 
     #[test]
-    fn fence_is_a_program_with_a_time_limit() {
+    fn fence_has_a_command_and_a_timeout() {
         let text = "fence = [\"/sbin/off\", \"b\"]\nfence_timeout_ms = 500";
         let Register::Pair(Some(fence)) = with_register(text).unwrap() else { panic!("fence") };
         assert_eq!(fence.command, ["/sbin/off", "b"]);
@@ -214,18 +215,18 @@ mod tests {
     }
 
     #[test]
-    fn three_voters_make_a_raft() {
+    fn raft_accepts_three_voters() {
         let text = r#"kind = "raft"
             voters = { a = "10.79.0.1:7500", b = "10.79.0.2:7500", w = "10.79.0.3:7500" }
             folder = "state""#;
         let Register::Raft(raft) = with_register(text).unwrap() else { panic!("raft") };
         assert_eq!(raft.address, "10.79.0.1:7500".parse().unwrap());
         assert_eq!(raft.others.len(), 2);
-        assert_eq!(raft.folder, Path::new("/etc/holdfast/state"));
+        assert_eq!(raft.directory, Path::new("/etc/holdfast/state"));
     }
 
     #[test]
-    fn says_what_is_wrong_with_the_voters() {
+    fn invalid_voters_are_reported() {
         for (text, expected) in [
             (r#"kind = "paxos""#, "\"pair\", \"raft\", \"etcd\""),
             (r#"kind = "raft""#, "expected three"),

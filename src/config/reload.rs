@@ -17,18 +17,18 @@ struct Fixed<'a> {
 }
 
 /// The differences in settings that only a restart can change.
-pub fn what_cannot_change(running: &NodeConfig, new: &NodeConfig) -> String {
+pub fn non_reloadable_changes(running: &NodeConfig, new: &NodeConfig) -> String {
     let text = |config: &NodeConfig| {
-        let cluster = without_what_reloads(config.cluster.clone());
+        let cluster = without_reloadable(config.cluster.clone());
         let register = config.register.common();
         let fixed = Fixed { cluster, register, node: &config.node, peer: &config.peers };
-        Manifest::of(&fixed).expect("plain data with string keys")
+        Manifest::from_settings(&fixed).expect("plain data with string keys")
     };
     difference(text(running).text(), text(new).text())
 }
 
 /// Each field is named, so that a new one does not compile before somebody has decided where it belongs.
-fn without_what_reloads(cluster: Cluster) -> Cluster {
+fn without_reloadable(cluster: Cluster) -> Cluster {
     let Cluster {
         // These change with a reload.
         sources: _,

@@ -9,12 +9,12 @@ use super::{checker::Checker, schema::PoolSection};
 
 /// `replay`, as it is written. `true` is `"http"`, which repeats only requests that are safe.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct ReplayWord(Replay);
+pub struct ReplaySetting(Replay);
 
-impl<'de> Deserialize<'de> for ReplayWord {
+impl<'de> Deserialize<'de> for ReplaySetting {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Word;
-        impl de::Visitor<'_> for Word {
+        struct ReplayVisitor;
+        impl de::Visitor<'_> for ReplayVisitor {
             type Value = Replay;
 
             fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -33,7 +33,7 @@ impl<'de> Deserialize<'de> for ReplayWord {
                 }
             }
         }
-        deserializer.deserialize_any(Word).map(ReplayWord)
+        deserializer.deserialize_any(ReplayVisitor).map(ReplaySetting)
     }
 }
 
@@ -41,9 +41,9 @@ impl<'de> Deserialize<'de> for ReplayWord {
 pub fn read(section: &PoolSection, key: &str, pool: &mut PoolConfig, check: &mut Checker) {
     pool.replay = section.replay.0;
     let is_on = !pool.replay.is_off();
-    let what = "the bytes of forwarded connections are not kept, so they cannot be replayed";
+    let message = "the bytes of forwarded connections are not kept, so they cannot be replayed";
     let hint = "remove forward or replay";
-    check.require(!(is_on && pool.forward), &format!("{key}.replay"), what, hint);
+    check.require(!(is_on && pool.forward), &format!("{key}.replay"), message, hint);
     let Some(kib) = section.replay_kib else { return };
     let key = format!("{key}.replay_kib");
     let hint = "add replay = true, or remove replay_kib";

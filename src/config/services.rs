@@ -30,7 +30,7 @@ const HTTP_IDLE_US: u64 = 75_000_000;
 /// Silence after which a relay probes client and server.
 const RELAY_KEEPALIVE_US: u64 = 300_000_000;
 /// Ports of an address that services may take where there are relays: half of all.
-const MOST_PORTS: u64 = 1 << 15;
+const MAX_PORTS: u64 = 1 << 15;
 /// Connections for each client of a relay.
 const LEGS: u32 = 2;
 /// Probes without an answer before a connection is given up.
@@ -58,15 +58,15 @@ pub fn services(
             let hint = "give each its own port, or its own vip";
             check.fail(&format!("{key}.port"), format!("{both} both use port {port}"), hint);
         }
-        let what = format!("\"{}\" is already the name of another service", section.name);
+        let message = format!("\"{}\" is already the name of another service", section.name);
         let hint = "give each its own name";
-        check.require(names.insert(&section.name), &format!("{key}.name"), what, hint);
+        check.require(names.insert(&section.name), &format!("{key}.name"), message, hint);
         listeners.push(listener.clone());
         services.extend(service(section, listener, &key, (pools, rule), base, check, &mut roots));
     }
     let has_relay =
         services.iter().any(|service| matches!(service.kind, ServiceKind::Relay { .. }));
-    vips.iter().filter(|_| has_relay).for_each(|vips| leave_ports(&listeners, vips, check));
+    vips.iter().filter(|_| has_relay).for_each(|vips| check_free_ports(&listeners, vips, check));
     if services.is_empty() && check.problems.is_empty() {
         let hint = "add one, e.g. [[cluster.service]] name=\"echo\" kind=\"echo\" port=7";
         check.fail("cluster.service", "there is no service", hint);
@@ -75,15 +75,15 @@ pub fn services(
 }
 
 /// Relays connect to their servers from ports on which no service listens.
-fn leave_ports(services: &[ServiceConfig], vips: &[Cidr], check: &mut Checker) {
+fn check_free_ports(services: &[ServiceConfig], vips: &[Cidr], check: &mut Checker) {
     for vip in vips {
-        let there = services.iter().filter(|service| service.has_vip(vip.address.into()));
+        let listeners = services.iter().filter(|service| service.has_vip(vip.address.into()));
         let size = |range: PortRange| u64::from(range.last() - range.first()) + 1;
-        let count: u64 = there.flat_map(ServiceConfig::port_ranges).map(size).sum();
-        let what = format!("services listen on {count} ports of {}", vip.address);
+        let count: u64 = listeners.flat_map(ServiceConfig::port_ranges).map(size).sum();
+        let message = format!("services listen on {count} ports of {}", vip.address);
         let hint =
             "expected at most 32768 if there is a relay, which needs ports to reach its servers";
-        check.require(count <= MOST_PORTS, "cluster.service", what, hint);
+        check.require(count <= MAX_PORTS, "cluster.service", message, hint);
     }
 }
 
@@ -112,9 +112,9 @@ fn listener(
     for text in &section.vip.0 {
         let address = text.parse::<IpAddr>().ok();
         let is_known = |vips: &[Cidr]| vips.iter().any(|vip| Some(vip.address) == address);
-        let what = format!("\"{text}\" is no address of the cluster");
+        let message = format!("\"{text}\" is no address of the cluster");
         let hint = "name one of cluster.vip, without prefix length";
-        check.require(vips.is_none_or(is_known), &format!("{key}.vip"), what, hint);
+        check.require(vips.is_none_or(is_known), &format!("{key}.vip"), message, hint);
         config.vips.extend(address.filter(|_| vips.is_some_and(is_known)).map(Addr::from));
     }
     if config.vips.len() < section.vip.0.len() {
@@ -133,7 +133,7 @@ fn service(
     check: &mut Checker,
     roots: &mut Vec<ContentRoot>,
 ) -> Option<ServiceConfig> {
-    only_where_it_belongs(section, key, check);
+    reject_unused_keys(section, key, check);
     config.kind = match section.kind.as_str() {
         "echo" => ServiceKind::Echo,
         "discard" => ServiceKind::Discard,
@@ -159,7 +159,7 @@ fn service(
 }
 
 /// A service's ports, and its addresses if it does not have all.
-pub fn listens(service: &ServiceConfig) -> String {
+pub fn format_listeners(service: &ServiceConfig) -> String {
     let ports: Vec<String> = service.port_ranges().map(|range| range.to_string()).collect();
     let vips: Vec<String> = service.vips.iter().map(ToString::to_string).collect();
     let at = if vips.is_empty() { "" } else { " at " };
@@ -169,19 +169,24 @@ pub fn listens(service: &ServiceConfig) -> String {
 /// Rules about relays that take more than one section to see. `connections` is the cluster's limit.
 pub fn relays(sections: &[ServiceSection], connections: u32, check: &mut Checker) {
     let relays = || sections.iter().enumerate().filter(|(_, section)| section.kind == "relay");
-    let most = connections / LEGS;
-    let what = format!("{connections} is too few for a relay");
+    let max_clients = connections / LEGS;
+    let message = format!("{connections} is too few for a relay");
     let hint = "expected at least 2: a relay has a connection to the client and one to the server";
-    check.require(most > 0 || relays().count() == 0, "cluster.max_connections", what, hint);
+    check.require(
+        max_clients > 0 || relays().count() == 0,
+        "cluster.max_connections",
+        message,
+        hint,
+    );
     for (index, section) in relays() {
         let clients = section.max_connections.unwrap_or(0);
-        let what = format!("{clients} clients are more than {connections} connections serve");
+        let message = format!("{clients} clients are more than {connections} connections serve");
         let hint = format!(
-            "expected at most {most}, or cluster.max_connections = {}: each client takes two",
+            "expected at most {max_clients}, or cluster.max_connections = {}: each client takes two",
             u64::from(clients) * u64::from(LEGS)
         );
         let key = format!("cluster.service[{index}].max_connections");
-        check.require(clients <= most || most == 0, &key, what, &hint);
+        check.require(clients <= max_clients || max_clients == 0, &key, message, &hint);
     }
 }
 
@@ -197,7 +202,7 @@ fn stream(section: &ServiceSection, key: &str, check: &mut Checker) -> Option<Se
 }
 
 /// A key that the service's kind would ignore is a mistake: report it.
-fn only_where_it_belongs(section: &ServiceSection, key: &str, check: &mut Checker) {
+fn reject_unused_keys(section: &ServiceSection, key: &str, check: &mut Checker) {
     let keys = [
         ("root", "http", section.root.is_some()),
         ("directory_index", "http", section.directory_index.is_some()),
@@ -213,9 +218,9 @@ fn only_where_it_belongs(section: &ServiceSection, key: &str, check: &mut Checke
     let is_kind = ["echo", "discard", "stream", "http", "relay"].contains(&&*section.kind);
     for (name, kind, present) in keys {
         if present && is_kind && section.kind != kind {
-            let what = format!("kind \"{}\" has no such key", section.kind);
+            let message = format!("kind \"{}\" has no such key", section.kind);
             let hint = format!("remove it, or set kind = \"{kind}\"");
-            check.fail(&format!("{key}.{name}"), what, hint);
+            check.fail(&format!("{key}.{name}"), message, hint);
         }
     }
 }
@@ -231,12 +236,12 @@ fn content_root(
         check.fail(&key, "missing", "an http service needs the folder that it serves");
         return None;
     };
-    let folder: PathBuf = base.join(root);
-    let what = format!("{} is not a folder", folder.display());
-    check.require(folder.is_dir(), &key, what, "create it, or name an existing folder");
+    let directory: PathBuf = base.join(root);
+    let message = format!("{} is not a folder", directory.display());
+    check.require(directory.is_dir(), &key, message, "create it, or name an existing folder");
     let directory_index = section.directory_index.unwrap_or(false);
     let dotfiles = section.dotfiles.unwrap_or(false);
-    Some(ContentRoot { name: section.name.clone(), folder, directory_index, dotfiles })
+    Some(ContentRoot { name: section.name.clone(), folder: directory, directory_index, dotfiles })
 }
 
 fn settings(config: &mut ServiceConfig, section: &ServiceSection, key: &str, check: &mut Checker) {
@@ -250,9 +255,9 @@ fn settings(config: &mut ServiceConfig, section: &ServiceSection, key: &str, che
         config.commit = check.choice(&format!("{key}.commit"), word, &choices).unwrap_or_default();
         let relays_early =
             config.commit == CommitRule::Early && matches!(config.kind, ServiceKind::Relay { .. });
-        let what = "a relay's answers do not follow from the client's bytes alone";
+        let message = "a relay's answers do not follow from the client's bytes alone";
         let hint = "expected \"swmu\" or \"quorum\"";
-        check.require(!relays_early, &format!("{key}.commit"), what, hint);
+        check.require(!relays_early, &format!("{key}.commit"), message, hint);
     }
     if matches!(config.kind, ServiceKind::Relay { .. }) {
         // Either end may vanish while the other one waits for it, for ever.

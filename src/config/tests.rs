@@ -21,12 +21,12 @@ use super::{
 };
 
 #[track_caller]
-fn complaint(old: &str, new: &str) -> String {
+fn error_with(old: &str, new: &str) -> String {
     with(old, new).unwrap_err().to_string()
 }
 
 #[track_caller]
-fn assert_says(message: &str, parts: &[&str]) {
+fn assert_contains(message: &str, parts: &[&str]) {
     for part in parts {
         assert!(message.contains(part), "{part:?} is not in: {message}");
     }
@@ -45,69 +45,72 @@ fn defaults_come_from_the_profile() {
 }
 
 #[test]
-fn unknown_key_names_its_line_and_the_nearest_key() {
-    let message = complaint("vip =", "vipp =");
-    assert_says(&message, &["/etc/holdfast/node.toml:5", "`cluster.vipp`", "did you mean `vip`?"]);
+fn unknown_key_reports_line_and_suggestion() {
+    let message = error_with("vip =", "vipp =");
+    assert_contains(
+        &message,
+        &["/etc/holdfast/node.toml:5", "`cluster.vipp`", "did you mean `vip`?"],
+    );
 }
 
 #[test]
-fn addresses_must_be_addresses() {
-    let message = complaint("10.77.0.100/24", "10.77.0.300/24");
-    assert_says(&message, &["node.toml:5: cluster.vip[0]", "10.77.0.300/24", "prefix length"]);
-    let message = complaint("\"10.78.0.1/24\"", "\"10.78.0.1\"");
-    assert_says(&message, &["node.link.address", "e.g. \"10.77.0.1/24\""]);
+fn malformed_addresses_are_rejected() {
+    let message = error_with("10.77.0.100/24", "10.77.0.300/24");
+    assert_contains(&message, &["node.toml:5: cluster.vip[0]", "10.77.0.300/24", "prefix length"]);
+    let message = error_with("\"10.78.0.1/24\"", "\"10.78.0.1\"");
+    assert_contains(&message, &["node.link.address", "e.g. \"10.77.0.1/24\""]);
 }
 
 #[test]
-fn two_services_on_one_port_are_both_named() {
-    let message = complaint("port = 19", "port = 7");
-    assert_says(&message, &["cluster.service[1].port", "7", "\"echo\"", "its own port"]);
+fn port_conflict_names_both_services() {
+    let message = error_with("port = 19", "port = 7");
+    assert_contains(&message, &["cluster.service[1].port", "7", "\"echo\"", "its own port"]);
 }
 
 #[test]
-fn http_needs_a_folder_that_exists() {
+fn http_needs_a_directory_that_exists() {
     let http = "name = \"web\"\nkind = \"http\"\nport = 80\n";
     let stream = "name = \"stream\"\nkind = \"stream\"\nport = 19\n";
-    let message = complaint(stream, http);
-    assert_says(&message, &["cluster.service[1].root", "missing", "folder"]);
-    let message = complaint(stream, &format!("{http}root = \"no/such\"\n"));
-    assert_says(&message, &["/etc/holdfast/no/such is not a folder"]);
+    let message = error_with(stream, http);
+    assert_contains(&message, &["cluster.service[1].root", "missing", "folder"]);
+    let message = error_with(stream, &format!("{http}root = \"no/such\"\n"));
+    assert_contains(&message, &["/etc/holdfast/no/such is not a folder"]);
 }
 
 #[test]
-fn a_key_of_another_kind_of_service_is_refused() {
-    let message = complaint("kind = \"echo\"", "kind = \"echo\"\nrate_bps = 1000000");
-    assert_says(&message, &["cluster.service[0].rate_bps", "kind = \"stream\""]);
+fn key_for_another_service_kind_is_rejected() {
+    let message = error_with("kind = \"echo\"", "kind = \"echo\"\nrate_bps = 1000000");
+    assert_contains(&message, &["cluster.service[0].rate_bps", "kind = \"stream\""]);
 }
 
 #[test]
-fn secret_is_never_repeated() {
-    let message = complaint("00112233445566778899aabbccddeeff0", "not-hex-but-secret");
-    assert_says(&message, &["cluster.secret", "64 hexadecimal digits", "openssl rand -hex 32"]);
+fn errors_never_quote_the_secret() {
+    let message = error_with("00112233445566778899aabbccddeeff0", "not-hex-but-secret");
+    assert_contains(&message, &["cluster.secret", "64 hexadecimal digits", "openssl rand -hex 32"]);
     let secret = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
-    assert_says(&complaint(secret, ""), &["cluster.secret", "is empty"]);
+    assert_contains(&error_with(secret, ""), &["cluster.secret", "is empty"]);
     assert!(!message.contains("not-hex"), "{message}");
 }
 
 #[test]
-fn all_problems_are_reported_at_once() {
+fn all_problems_are_reported_together() {
     let text = GOOD.replace("port = 7", "port = 0").replace("cores = [0]", "cores = [1, 1]");
     let message = read(&text).unwrap_err().to_string();
-    assert_says(&message, &["cluster.service[0].port", "node.cores: core 1 is listed twice"]);
+    assert_contains(&message, &["cluster.service[0].port", "node.cores: core 1 is listed twice"]);
 }
 
 #[test]
-fn own_and_peer_addresses_must_fit_together() {
-    let message = complaint("lan = \"10.77.0.2\"", "lan = \"10.79.0.2\"");
-    assert_says(&message, &["peer.lan", "10.79.0.2 is not in the network", "10.77.0.1/24"]);
-    let message = complaint("\"10.77.0.100/24\"", "\"10.77.0.2/24\"");
-    assert_says(&message, &["cluster.vip[0]", "10.77.0.2 is also a node's own address"]);
-    let message = complaint("name = \"b\"", "name = \"a\"");
-    assert_says(&message, &["peer.name", "must differ"]);
+fn node_and_peer_addresses_must_be_consistent() {
+    let message = error_with("lan = \"10.77.0.2\"", "lan = \"10.79.0.2\"");
+    assert_contains(&message, &["peer.lan", "10.79.0.2 is not in the network", "10.77.0.1/24"]);
+    let message = error_with("\"10.77.0.100/24\"", "\"10.77.0.2/24\"");
+    assert_contains(&message, &["cluster.vip[0]", "10.77.0.2 is also a node's own address"]);
+    let message = error_with("name = \"b\"", "name = \"a\"");
+    assert_contains(&message, &["peer.name", "must differ"]);
 }
 
 #[test]
-fn both_ip_versions_stand_beside_each_other() {
+fn dual_stack_lan_is_supported() {
     let text = GOOD
         .replace("[\"10.77.0.100/24\"]", "[\"10.77.0.100/24\", \"fd77::100/64\"]")
         .replace("\"10.77.0.1/24\"", "[\"10.77.0.1/24\", \"fd77::1/64\"]\ngateway = \"fe80::1\"");
@@ -122,7 +125,7 @@ fn both_ip_versions_stand_beside_each_other() {
 }
 
 #[test]
-fn lan_may_be_ipv6_alone() {
+fn lan_may_be_ipv6_only() {
     let text = GOOD
         .replace("10.77.0.100/24", "fd77::100/64")
         .replace("10.77.0.1/24", "fd77::1/64")
@@ -133,7 +136,7 @@ fn lan_may_be_ipv6_alone() {
     let derived = |text: &str| read(text).unwrap().cluster.vmac;
     assert_eq!(derived(&other_text), derived(&text), "it is the same address");
     let message = read(&text.replace("name = \"lab\"", "name = \"lab\"\nmtu = 1000"));
-    assert_says(&message.unwrap_err().to_string(), &["cluster.mtu", "1000", "1280"]);
+    assert_contains(&message.unwrap_err().to_string(), &["cluster.mtu", "1000", "1280"]);
 }
 
 #[test]
@@ -144,25 +147,25 @@ fn link_may_be_ipv6() {
     let link = config.worker(replication::Incarnation(1), content).links.remove(0);
     assert_eq!((link.addresses.len(), link.peers[0]), (1, "fd78::2".parse().unwrap()));
     let message = read(&text.replace("\"fd78::2\"", "\"10.78.0.2\"")).unwrap_err().to_string();
-    assert_says(&message, &["peer.link", "10.78.0.2 is not in the network", "fd78::1/64"]);
+    assert_contains(&message, &["peer.link", "10.78.0.2 is not in the network", "fd78::1/64"]);
     let message = read(&text.replace("fd78::1/64", "fe80::1/64")).unwrap_err().to_string();
-    assert_says(&message, &["node.link.address", "fe80::1 can't be a host's address"]);
+    assert_contains(&message, &["node.link.address", "fe80::1 can't be a host's address"]);
 }
 
 #[test]
-fn each_version_needs_the_nodes_own_address() {
-    let message = complaint("[\"10.77.0.100/24\"]", "[\"10.77.0.100/24\", \"fd77::100/64\"]");
-    assert_says(&message, &["cluster.vip[1]", "fd77::100 is IPv6", "node.lan.address"]);
-    let message = complaint("\"10.77.0.1/24\"", "[\"10.77.0.1/24\", \"10.77.0.3/24\"]");
-    assert_says(&message, &["node.lan.address", "2 addresses of one IP version"]);
-    let message = complaint("\"10.77.0.1/24\"", "[]");
-    assert_says(&message, &["node.lan.address", "is empty"]);
-    let message = complaint("\"10.77.0.1/24\"", "7");
-    assert_says(&message, &["node.lan.address", "\"7\" does not fit", "10.77.0.1/24"]);
+fn each_vip_version_needs_a_node_address() {
+    let message = error_with("[\"10.77.0.100/24\"]", "[\"10.77.0.100/24\", \"fd77::100/64\"]");
+    assert_contains(&message, &["cluster.vip[1]", "fd77::100 is IPv6", "node.lan.address"]);
+    let message = error_with("\"10.77.0.1/24\"", "[\"10.77.0.1/24\", \"10.77.0.3/24\"]");
+    assert_contains(&message, &["node.lan.address", "2 addresses of one IP version"]);
+    let message = error_with("\"10.77.0.1/24\"", "[]");
+    assert_contains(&message, &["node.lan.address", "is empty"]);
+    let message = error_with("\"10.77.0.1/24\"", "7");
+    assert_contains(&message, &["node.lan.address", "\"7\" does not fit", "10.77.0.1/24"]);
 }
 
 #[test]
-fn commit_has_its_rule_and_limits() {
+fn commit_rule_and_limits_are_validated() {
     let with = |keys: &str| {
         let head = "[[cluster.service]]\nname = \"echo\"";
         with(head, &format!("[cluster.commit]\n{keys}\n{head}"))
@@ -179,12 +182,12 @@ fn commit_has_its_rule_and_limits() {
         ("confirm_bytes = 0", "cluster.commit.confirm_bytes"),
         ("confirm_delay_us = 10001", "cluster.commit.confirm_delay_us"),
     ] {
-        assert_says(&with(keys).unwrap_err().to_string(), &[key]);
+        assert_contains(&with(keys).unwrap_err().to_string(), &[key]);
     }
 }
 
 #[test]
-fn service_may_let_payload_leave_early() {
+fn service_may_use_the_early_commit_rule() {
     let commit = |word: &str| {
         let config = with("name = \"echo\"", &format!("name = \"echo\"\n{word}"))?;
         Ok::<_, ConfigError>(config.cluster.services[0].commit)
@@ -192,11 +195,11 @@ fn service_may_let_payload_leave_early() {
     assert_eq!(commit("").unwrap(), engine::config::CommitRule::All);
     assert_eq!(commit("commit = \"swfr\"").unwrap(), engine::config::CommitRule::Early);
     let message = commit("commit = \"none\"").unwrap_err().to_string();
-    assert_says(&message, &["cluster.service[0].commit", "swmu", "swfr", "quorum"]);
+    assert_contains(&message, &["cluster.service[0].commit", "swmu", "swfr", "quorum"]);
 }
 
 #[test]
-fn packets_wait_for_a_majority_by_service_or_by_default() {
+fn majority_rule_is_set_per_service_or_by_default() {
     use engine::config::CommitRule;
     let read = |rule: &str, word: &str| {
         let head = "[[cluster.service]]\nname = \"echo\"";
@@ -254,56 +257,57 @@ fn cluster_may_have_more_than_two_nodes() {
 }
 
 #[test]
-fn more_than_two_nodes_need_a_majority_and_differ() {
+fn more_than_two_nodes_need_voters_and_unique_names() {
     let error_text = |more: &[u8], register| with_nodes(more, register).unwrap_err().to_string();
-    assert_says(&error_text(&[3], ""), &["register.kind", "3 nodes", "\"raft\""]);
-    assert_says(&error_text(&[3, 4], THREE_VOTERS), &["register.voters", "\"d\""]);
-    assert_says(&error_text(&[3, 4, 5], THREE_VOTERS), &["peer", "has 4", "1 to 3"]);
-    assert_says(&error_text(&[2], THREE_VOTERS), &["peer[1].name", "\"b\" is listed twice"]);
+    assert_contains(&error_text(&[3], ""), &["register.kind", "3 nodes", "\"raft\""]);
+    assert_contains(&error_text(&[3, 4], THREE_VOTERS), &["register.voters", "\"d\""]);
+    assert_contains(&error_text(&[3, 4, 5], THREE_VOTERS), &["peer", "has 4", "1 to 3"]);
+    assert_contains(&error_text(&[2], THREE_VOTERS), &["peer[1].name", "\"b\" is listed twice"]);
     let witness = THREE_VOTERS.replace(" }", ", w = \"10.79.0.4:7500\" }");
-    assert_says(&error_text(&[3], &witness), &["register.voters", "are 4", "three or five"]);
+    assert_contains(&error_text(&[3], &witness), &["register.voters", "are 4", "three or five"]);
     let unknown = "[[peer]]\nname = \"c\"\nlan = \"10.77.0.3\"\nlink = \"10.78.0.3\"\nlnk = 1\n";
     let message = read(&(GOOD.replace("[peer]", "[[peer]]") + unknown)).unwrap_err().to_string();
-    assert_says(&message, &["`peer[1].lnk`", "`link`"]);
+    assert_contains(&message, &["`peer[1].lnk`", "`link`"]);
 }
 
 #[test]
-fn addresses_of_no_host_are_refused() {
+fn non_host_addresses_are_rejected() {
     for vip in ["ff02::1/64", "fe80::1/64", "::ffff:10.77.0.9/96", "::1/128", "224.0.0.1/24"] {
-        let message = complaint("10.77.0.100/24", vip);
-        assert_says(&message, &["cluster.vip[0]", "can't be a host's address"]);
+        let message = error_with("10.77.0.100/24", vip);
+        assert_contains(&message, &["cluster.vip[0]", "can't be a host's address"]);
     }
     let gateway = "\"10.77.0.1/24\"\ngateway = \"10.79.0.1\"";
-    let message = complaint("\"10.77.0.1/24\"", gateway);
-    assert_says(&message, &["node.lan.gateway", "10.79.0.1 is not in the network"]);
+    let message = error_with("\"10.77.0.1/24\"", gateway);
+    assert_contains(&message, &["node.lan.gateway", "10.79.0.1 is not in the network"]);
 }
 
 #[test]
-fn timers_must_fit_together() {
+fn timers_must_be_consistent() {
     let good = "name = \"lab\"\n";
-    let message = complaint(good, "name = \"lab\"\ndetection_timeout_ms = 50\nheartbeat_ms = 20\n");
-    assert_says(&message, &["cluster.heartbeat_ms", "a quarter"]);
-    let message = complaint(good, "name = \"lab\"\ndetection_timeout_ms = 5000\n");
-    assert_says(&message, &["node.lone_start_ms", "ten times"]);
+    let message =
+        error_with(good, "name = \"lab\"\ndetection_timeout_ms = 50\nheartbeat_ms = 20\n");
+    assert_contains(&message, &["cluster.heartbeat_ms", "a quarter"]);
+    let message = error_with(good, "name = \"lab\"\ndetection_timeout_ms = 5000\n");
+    assert_contains(&message, &["node.lone_start_ms", "ten times"]);
 }
 
 #[test]
-fn frames_must_fit_the_profile() {
-    let message = complaint("profile = \"af_packet\"", "profile = \"tap\"");
-    assert_says(&message, &["node.link.mtu", "9000", "\"tap\"", "at most 1500"]);
+fn mtu_must_be_supported_by_the_profile() {
+    let message = error_with("profile = \"af_packet\"", "profile = \"tap\"");
+    assert_contains(&message, &["node.link.mtu", "9000", "\"tap\"", "at most 1500"]);
 }
 
 #[test]
-fn unknown_profile_names_the_nearest() {
-    let message = complaint("profile = \"af_packet\"", "profile = \"afpacket\"");
-    assert_says(&message, &["node.profile", "did you mean `af_packet`?"]);
+fn unknown_profile_suggests_closest_name() {
+    let message = error_with("profile = \"af_packet\"", "profile = \"afpacket\"");
+    assert_contains(&message, &["node.profile", "did you mean `af_packet`?"]);
 }
 
 #[test]
-fn manifest_holds_what_matters_and_no_secret() {
+fn manifest_has_shared_settings_but_not_the_secret() {
     let config = read(GOOD).unwrap();
     let manifest = config.manifest();
-    assert_says(
+    assert_contains(
         manifest.text(),
         &["cluster.max_connections = 20000", "cluster.service[echo].port = 7"],
     );
@@ -312,28 +316,28 @@ fn manifest_holds_what_matters_and_no_secret() {
     assert_eq!(digest("cores = [0]", "cores = [1]"), *manifest.digest());
     assert_ne!(digest("port = 19", "port = 20"), *manifest.digest());
     assert_ne!(digest("vip =", "encryption = \"none\"\nvip ="), *manifest.digest());
-    assert_says(manifest.text(), &["cluster.encryption = \"aes-256-gcm\""]);
+    assert_contains(manifest.text(), &["cluster.encryption = \"aes-256-gcm\""]);
     assert_ne!(digest("vip =", "lan_watch = false\nvip ="), *manifest.digest());
     assert!(config.member().lan_watch);
     assert_ne!(digest("0011", "1111"), *manifest.digest());
 }
 
 #[test]
-fn log_is_encrypted_unless_it_is_switched_off() {
+fn log_is_encrypted_by_default() {
     let protection = |config: NodeConfig| {
         config.worker(replication::Incarnation(1), Default::default()).protection
     };
     assert!(matches!(protection(read(GOOD).unwrap()), Protection::Sealed(_)));
     let off = with("vip =", "encryption = \"none\"\nvip =").unwrap();
     assert_eq!(protection(off), Protection::Checksum);
-    let message = complaint("vip =", "encryption = \"rot13\"\nvip =");
-    assert_says(&message, &["cluster.encryption", "\"aes-256-gcm\", \"none\""]);
-    let message = complaint("cores =", "key_file = \"missing.keys\"\ncores =");
-    assert_says(&message, &["node.key_file", "/etc/holdfast/missing.keys"]);
+    let message = error_with("vip =", "encryption = \"rot13\"\nvip =");
+    assert_contains(&message, &["cluster.encryption", "\"aes-256-gcm\", \"none\""]);
+    let message = error_with("cores =", "key_file = \"missing.keys\"\ncores =");
+    assert_contains(&message, &["node.key_file", "/etc/holdfast/missing.keys"]);
 }
 
 #[test]
-fn shards_share_what_the_cluster_has() {
+fn cluster_resources_are_divided_among_shards() {
     let engine = read(GOOD).unwrap().cluster.engine(0);
     assert_eq!(engine.shards, 4);
     assert!(engine.max_connections * 4 >= 20_000);
@@ -342,7 +346,7 @@ fn shards_share_what_the_cluster_has() {
 }
 
 #[test]
-fn limits_are_shared_out_among_the_shards() {
+fn service_limits_are_divided_among_shards() {
     let keys = "port = 7\nbacklog = 1000\nmax_connections = 8000\nmax_buffer_mib = 8\n\
                 connections_per_s = 400\nat_limit = \"reset\"\n";
     let config = with("port = 7", keys).unwrap();
@@ -363,7 +367,7 @@ fn limits_are_shared_out_among_the_shards() {
 }
 
 #[test]
-fn limits_per_source_are_checked_by_name() {
+fn per_source_limits_are_validated() {
     let section = |keys: &str| {
         let head = "[[cluster.service]]\nname = \"echo\"";
         with(head, &format!("[cluster.per_source]\n{keys}\n{head}"))
@@ -374,31 +378,34 @@ fn limits_per_source_are_checked_by_name() {
     assert_eq!(sources.max_connections, Some(8));
     assert_eq!(sources.rate, Some(Rate { per_second: 2, burst: 7 }));
     let message = section("ipv4_prefix = 33").unwrap_err().to_string();
-    assert_says(&message, &["cluster.per_source.ipv4_prefix", "1 to 32"]);
+    assert_contains(&message, &["cluster.per_source.ipv4_prefix", "1 to 32"]);
     let message = section("connections_burst = 5").unwrap_err().to_string();
-    assert_says(&message, &["cluster.per_source.connections_burst", "set connections_per_s too"]);
-    let message = complaint("port = 7", "port = 7\nat_limit = \"refuse\"");
-    assert_says(&message, &["cluster.service[0].at_limit", "\"drop\", \"reset\""]);
+    assert_contains(
+        &message,
+        &["cluster.per_source.connections_burst", "set connections_per_s too"],
+    );
+    let message = error_with("port = 7", "port = 7\nat_limit = \"refuse\"");
+    assert_contains(&message, &["cluster.service[0].at_limit", "\"drop\", \"reset\""]);
 }
 
 #[test]
-fn buffers_too_small_for_a_shard_are_refused_before_the_start() {
+fn out_of_range_buffer_sizes_are_rejected() {
     let message =
-        complaint("[[cluster.service]]", "shards = 64\nbuffer_mib = 1\n[[cluster.service]]");
-    assert_says(&message, &["cluster.buffer_mib", "16 KiB for each of 64 shards", "32 KiB"]);
+        error_with("[[cluster.service]]", "shards = 64\nbuffer_mib = 1\n[[cluster.service]]");
+    assert_contains(&message, &["cluster.buffer_mib", "16 KiB for each of 64 shards", "32 KiB"]);
     let message =
-        complaint("[[cluster.service]]", "shards = 1\nbuffer_mib = 1048576\n[[cluster.service]]");
-    assert_says(&message, &["cluster.buffer_mib", "128 GiB for each shard"]);
+        error_with("[[cluster.service]]", "shards = 1\nbuffer_mib = 1048576\n[[cluster.service]]");
+    assert_contains(&message, &["cluster.buffer_mib", "128 GiB for each shard"]);
     let http = "kind = \"http\"\nroot = \"/\"\nrecv_buffer_kib = 8";
-    let message = complaint("kind = \"echo\"", http);
-    assert_says(&message, &["cluster.service[0].recv_buffer_kib", "expected 16 to"]);
+    let message = error_with("kind = \"echo\"", http);
+    assert_contains(&message, &["cluster.service[0].recv_buffer_kib", "expected 16 to"]);
 }
 
 #[test]
-fn more_addresses_than_a_worker_holds_are_refused() {
+fn too_many_vips_are_rejected() {
     let many: Vec<String> = (100..117).map(|last| format!("\"10.77.0.{last}/24\"")).collect();
-    let message = complaint("\"10.77.0.100/24\"", &many.join(", "));
-    assert_says(&message, &["cluster.vip", "17 addresses", "at most 16"]);
+    let message = error_with("\"10.77.0.100/24\"", &many.join(", "));
+    assert_contains(&message, &["cluster.vip", "17 addresses", "at most 16"]);
 }
 
 /// [`GOOD`] with these lines more in its `[cluster]`.
@@ -407,7 +414,7 @@ fn with_cluster(lines: &str) -> Result<super::NodeConfig, super::ConfigError> {
 }
 
 #[test]
-fn switch_may_learn_or_flood() {
+fn ingress_may_be_switch_or_flood() {
     assert_eq!(read(GOOD).unwrap().cluster.ingress, IngressSettings::Switch);
     let flood = |lines: &str| {
         let config = with_cluster(&format!("ingress = \"flood\"\n{lines}")).unwrap();
@@ -424,7 +431,7 @@ fn switch_may_learn_or_flood() {
 }
 
 #[test]
-fn ingress_that_cannot_work_is_refused() {
+fn invalid_ingress_settings_are_rejected() {
     for (lines, words) in [
         ("ingress = \"hub\"", ["cluster.ingress", "\"hub\" is unknown", "\"flood\""]),
         ("flood_keep_ms = 500", ["cluster.flood_keep_ms", "no meaning", "ingress = \"flood\""]),
@@ -439,28 +446,31 @@ fn ingress_that_cannot_work_is_refused() {
         ),
         ("vmac = \"03:48:46:00:00:64\"", ["cluster.vmac", "is a group address", "flood"]),
     ] {
-        assert_says(&with_cluster(lines).unwrap_err().to_string(), &words);
+        assert_contains(&with_cluster(lines).unwrap_err().to_string(), &words);
     }
     assert!(with_cluster("ingress = \"flood\"\nvmac = \"03:48:46:00:00:64\"").is_ok());
     let cloud = GOOD
         .replace("name = \"lab\"\n", "name = \"lab\"\ningress = \"flood\"\n")
         .replace("profile = \"af_packet\"", "profile = \"ena\"");
-    assert_says(&read(&cloud).unwrap_err().to_string(), &["cluster.ingress", "\"ena\"", "switch"]);
+    assert_contains(
+        &read(&cloud).unwrap_err().to_string(),
+        &["cluster.ingress", "\"ena\"", "switch"],
+    );
 }
 
 /// The good configuration with two links, and the second one's table and the peer's addresses.
-fn with_links(second: &str, theirs: &str) -> Result<NodeConfig, ConfigError> {
+fn with_links(second: &str, peer_links: &str) -> Result<NodeConfig, ConfigError> {
     let text = GOOD.replace("[node.link]", "[[node.link]]");
     let text = text.replace("\n[peer]", &format!("\n[[node.link]]\n{second}\n\n[peer]"));
-    read(&text.replace("link = \"10.78.0.2\"", &format!("link = {theirs}")))
+    read(&text.replace("link = \"10.78.0.2\"", &format!("link = {peer_links}")))
 }
 
 const SECOND: &str = "device = \"link1\"\naddress = \"10.80.0.1/24\"\nmtu = 8000";
-const THEIRS: &str = r#"["10.78.0.2", "10.80.0.2"]"#;
+const PEER_LINKS: &str = r#"["10.78.0.2", "10.80.0.2"]"#;
 
 #[test]
-fn second_link_has_a_port_and_addresses_of_its_own() {
-    let config = with_links(SECOND, THEIRS).unwrap();
+fn second_link_has_its_own_port_and_addresses() {
+    let config = with_links(SECOND, PEER_LINKS).unwrap();
     assert_eq!(config.member().links, 2);
     assert_eq!((config.profiles.links.len(), config.node.links[1].mtu), (2, 8000));
     let content = std::sync::Arc::default();
@@ -473,25 +483,41 @@ fn second_link_has_a_port_and_addresses_of_its_own() {
 }
 
 #[test]
-fn second_link_that_is_no_other_link_is_refused() {
-    let says = |second: &str, theirs: &str, what: &[&str]| {
-        let message = with_links(second, theirs).unwrap_err().to_string();
-        assert_says(&message, what);
+fn invalid_second_link_is_rejected() {
+    let assert_rejected = |second: &str, peer_links: &str, expected: &[&str]| {
+        let message = with_links(second, peer_links).unwrap_err().to_string();
+        assert_contains(&message, expected);
     };
-    says(SECOND, "\"10.78.0.2\"", &["peer.link", "1 addresses for 2 links", "same order"]);
-    says(SECOND, r#"["10.78.0.2", "10.78.0.3"]"#, &["peer.link[1]", "node.link[1].address"]);
+    assert_rejected(
+        SECOND,
+        "\"10.78.0.2\"",
+        &["peer.link", "1 addresses for 2 links", "same order"],
+    );
+    assert_rejected(
+        SECOND,
+        r#"["10.78.0.2", "10.78.0.3"]"#,
+        &["peer.link[1]", "node.link[1].address"],
+    );
     let same_device = SECOND.replace("link1", "link0");
-    says(&same_device, THEIRS, &["node.link[1].device", "the first link's device too"]);
+    assert_rejected(
+        &same_device,
+        PEER_LINKS,
+        &["node.link[1].device", "the first link's device too"],
+    );
     let same_network = SECOND.replace("10.80.0.1", "10.78.0.9");
-    says(&same_network, THEIRS, &["node.link[1].address", "overlaps the first link's network"]);
-    let too_wide = SECOND.replace("8000", "9700");
-    says(&too_wide, THEIRS, &["node.link[1].mtu", "9700 is out of range"]);
+    assert_rejected(
+        &same_network,
+        PEER_LINKS,
+        &["node.link[1].address", "overlaps the first link's network"],
+    );
+    let large_mtu = SECOND.replace("8000", "9700");
+    assert_rejected(&large_mtu, PEER_LINKS, &["node.link[1].mtu", "9700 is out of range"]);
     let three = format!("{SECOND}\n\n[[node.link]]\n{}", SECOND.replace("80", "81"));
-    says(&three, THEIRS, &["node.link", "has 3", "expected 1 to 2 links"]);
+    assert_rejected(&three, PEER_LINKS, &["node.link", "has 3", "expected 1 to 2 links"]);
 }
 
 #[test]
-fn http_services_forget_idle_clients_and_hide_dotfiles_unless_told_otherwise() {
+fn http_defaults_to_idle_timeout_and_hidden_dotfiles() {
     let stream = "name = \"stream\"\nkind = \"stream\"\nport = 19\n";
     let http = "name = \"web\"\nkind = \"http\"\nport = 80\nroot = \"/\"\n";
     let config = with(stream, http).unwrap();
@@ -503,18 +529,21 @@ fn http_services_forget_idle_clients_and_hide_dotfiles_unless_told_otherwise() {
     assert!(!config.content_roots[0].dotfiles);
     let other = with(stream, &format!("{http}idle_timeout_s = 0\ndotfiles = true\n")).unwrap();
     assert_eq!((idle(&other), other.content_roots[0].dotfiles), (None, true));
-    assert_says(other.manifest().text(), &["cluster.dotfiles[0] = \"web\""]);
-    assert_says(&complaint("port = 19", "port = 19\ndotfiles = true"), &["no such key", "http"]);
+    assert_contains(other.manifest().text(), &["cluster.dotfiles[0] = \"web\""]);
+    assert_contains(
+        &error_with("port = 19", "port = 19\ndotfiles = true"),
+        &["no such key", "http"],
+    );
 }
 
 #[test]
-fn byte_order_mark_is_no_part_of_the_file() {
+fn byte_order_mark_is_ignored() {
     assert_eq!(read(&format!("\u{feff}{GOOD}")).unwrap().node.name, "a");
 }
 
 /// As the release before wrote it of the same file.
 #[test]
-fn older_nodes_are_told_their_own_defaults() {
+fn manifest_for_older_nodes_uses_their_defaults() {
     let stream = "name = \"stream\"\nkind = \"stream\"\nport = 19\n";
     let http = "name = \"web\"\nkind = \"http\"\nport = 80\nroot = \"/\"\n";
     let config = with(stream, http).unwrap();
@@ -526,7 +555,7 @@ fn older_nodes_are_told_their_own_defaults() {
     // What the file says is the same in both.
     let given = with("vip =", "tcp = { msl_ms = 7 }\nvip =").unwrap();
     let identity = given.identity(Incarnation(1), &Content::default()).unwrap();
-    assert_says(identity.manifests_for(Some(3))[0].text(), &["cluster.tcp.msl_us = 7000\n"]);
+    assert_contains(identity.manifests_for(Some(3))[0].text(), &["cluster.tcp.msl_us = 7000\n"]);
 }
 
 /// The good configuration with these lines in `[node.lan]` and `[node.link]`.
@@ -540,22 +569,22 @@ fn lan_and_link_may_be_tagged_vlans() {
     let config = with_vlans("device = \"lan0\"\nvlan = 120", "device = \"link0\"").unwrap();
     assert_eq!((config.node.lan.vlan, config.node.links[0].vlan), (Some(120), None));
     // Where a card is a PCI address, the last number is its function.
-    let card = "device = \"0000:3b:00.1\"\nvlan = 1";
-    assert!(with_vlans("device = \"lan0\"\nvlan = 4094", card).is_ok());
+    let nic = "device = \"0000:3b:00.1\"\nvlan = 1";
+    assert!(with_vlans("device = \"lan0\"\nvlan = 4094", nic).is_ok());
 }
 
 #[test]
-fn vlan_that_cannot_be_is_refused() {
-    let refused = |lan: &str, link: &str, words: &[&str]| {
-        assert_says(&with_vlans(lan, link).unwrap_err().to_string(), words);
+fn invalid_vlan_is_rejected() {
+    let assert_rejected = |lan: &str, link: &str, words: &[&str]| {
+        assert_contains(&with_vlans(lan, link).unwrap_err().to_string(), words);
     };
     let (lan, link) = ("device = \"lan0\"", "device = \"link0\"");
-    refused(&format!("{lan}\nvlan = 4095"), link, &["node.lan.vlan", "expected 1 to 4094"]);
-    refused(lan, &format!("{link}\nvlan = 0"), &["node.link.vlan", "expected 1 to 4094"]);
-    refused(lan, &format!("{link}\nvlan_id = 5"), &["node.link", "write vlan = 120"]);
+    assert_rejected(&format!("{lan}\nvlan = 4095"), link, &["node.lan.vlan", "expected 1 to 4094"]);
+    assert_rejected(lan, &format!("{link}\nvlan = 0"), &["node.link.vlan", "expected 1 to 4094"]);
+    assert_rejected(lan, &format!("{link}\nvlan_id = 5"), &["node.link", "write vlan = 120"]);
     let twice = "device = \"lan0.120\"\nvlan = 120";
-    refused(twice, link, &["node.lan.vlan", "no tag", "write device = \"lan0\""]);
-    let one_card = format!("{lan}\nvlan = 121");
+    assert_rejected(twice, link, &["node.lan.vlan", "no tag", "write device = \"lan0\""]);
+    let one_nic = format!("{lan}\nvlan = 121");
     let words = ["node.link.device", "opened once", "ip link add link eth0 name eth0.120"];
-    refused(&format!("{lan}\nvlan = 120"), &one_card, &words);
+    assert_rejected(&format!("{lan}\nvlan = 120"), &one_nic, &words);
 }

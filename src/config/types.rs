@@ -42,8 +42,8 @@ impl FromStr for Cidr {
         let (address, prefix) = text.split_once('/').ok_or(())?;
         let address: IpAddr = address.parse().map_err(|_| ())?;
         let prefix = prefix.parse().map_err(|_| ())?;
-        let most = if address.is_ipv4() { 32 } else { 128 };
-        if (1..=most).contains(&prefix) { Ok(Self { address, prefix }) } else { Err(()) }
+        let max = if address.is_ipv4() { 32 } else { 128 };
+        if (1..=max).contains(&prefix) { Ok(Self { address, prefix }) } else { Err(()) }
     }
 }
 
@@ -65,7 +65,7 @@ pub struct MacAddress(pub [u8; 6]);
 
 impl MacAddress {
     /// A group address can't be anybody's source address (IEEE 802, I/G bit).
-    pub fn is_group(self) -> bool {
+    pub fn is_multicast(self) -> bool {
         self.0[0] & 1 == 1
     }
 }
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cidr_knows_its_network() {
+    fn cidr_parses_and_matches_its_network() {
         let lan: Cidr = "10.77.0.1/24".parse().unwrap();
         assert!(lan.contains("10.77.0.200".parse().unwrap()));
         assert!(!lan.contains("10.77.1.1".parse().unwrap()));
@@ -173,7 +173,7 @@ mod tests {
         assert!(!lan.contains("fd77:0:0:1::1".parse().unwrap()));
         assert!(!lan.contains("10.77.0.1".parse().unwrap()));
         assert!(lan.overlaps(&"fd77::/32".parse().unwrap()));
-        for wrong in [
+        for invalid in [
             "10.77.0.1",
             "10.77.0.300/24",
             "10.77.0.1/33",
@@ -182,18 +182,18 @@ mod tests {
             "fd77::1",
             "fd77::1/129",
         ] {
-            assert_eq!(wrong.parse::<Cidr>(), Err(()), "{wrong}");
+            assert_eq!(invalid.parse::<Cidr>(), Err(()), "{invalid}");
         }
     }
 
     #[test]
-    fn mac_address_keeps_its_text() {
+    fn mac_address_round_trips() {
         let mac: MacAddress = "02:48:46:00:00:64".parse().unwrap();
         assert_eq!(mac.to_string(), "02:48:46:00:00:64");
-        for wrong in
+        for invalid in
             ["02:48:46:00:00", "02:48:46:00:00:64:1", "2:48:46:0:0:64", "zz:48:46:00:00:64"]
         {
-            assert_eq!(wrong.parse::<MacAddress>(), Err(()), "{wrong}");
+            assert_eq!(invalid.parse::<MacAddress>(), Err(()), "{invalid}");
         }
     }
 

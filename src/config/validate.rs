@@ -43,9 +43,9 @@ pub fn validate(
     let peers = peers(&file.peer.0, &mut check);
     let metrics = file.metrics.listen.as_ref().and_then(|text| {
         let address = text.parse().ok();
-        let what = format!("\"{text}\" is no address with a port");
+        let message = format!("\"{text}\" is no address with a port");
         let hint = "expected e.g. \"127.0.0.1:9464\", or \"[::1]:9464\"";
-        check.require(address.is_some(), "metrics.listen", what, hint);
+        check.require(address.is_some(), "metrics.listen", message, hint);
         address
     });
     let admin_socket = file.admin.socket.as_ref().map_or_else(
@@ -55,7 +55,7 @@ pub fn validate(
     let others: Vec<&str> = file.peer.0.iter().map(|peer| peer.name.as_str()).collect();
     let nodes =
         register::Nodes { cluster: &file.cluster.name, me: &file.node.name, others: &others };
-    let register = register::of_node(&file.register, &nodes, base, &mut check);
+    let register = register::for_node(&file.register, &nodes, base, &mut check);
     let log = log(&file.log, &mut check);
     let key_file = file.node.key_file.as_ref().map(|path| base.join(path));
     let keys = cluster.as_ref().and_then(|(cluster, _)| keys(cluster, key_file, &mut check));
@@ -65,21 +65,21 @@ pub fn validate(
         return Err(check.all());
     };
     let ((cluster, content_roots), (keys, key_source)) = (cluster, keys);
-    addresses::together(&cluster, &node, &peers, &mut check);
+    addresses::cross_check(&cluster, &node, &peers, &mut check);
     let lone_start_ms = node.lone_start_ms;
-    let what = format!("{lone_start_ms} ms: a node would serve alone before it hears its peer");
+    let message = format!("{lone_start_ms} ms: a node would serve alone before it hears its peer");
     let hint = "expected at least ten times cluster.detection_timeout_ms";
-    let patient = lone_start_ms >= cluster.detection_timeout_ms * 10;
-    check.require(patient, "node.lone_start_ms", what, hint);
+    let long_enough = lone_start_ms >= cluster.detection_timeout_ms * 10;
+    check.require(long_enough, "node.lone_start_ms", message, hint);
     workers(&cluster, &node, &mut check);
-    groups::together(&cluster, &node, &mut check);
+    groups::cross_check(&cluster, &node, &mut check);
     backup_timeout(&cluster, &node, &register, &mut check);
-    frames("cluster.mtu", cluster.mtu, &profiles.lan, &mut check);
-    for (place, (link, profile)) in node.links.iter().zip(&profiles.links).enumerate() {
-        let key = format!("{}.mtu", link_key(place, node.links.len()));
-        frames(&key, link.mtu, profile, &mut check);
+    check_mtu("cluster.mtu", cluster.mtu, &profiles.lan, &mut check);
+    for (index, (link, profile)) in node.links.iter().zip(&profiles.links).enumerate() {
+        let key = format!("{}.mtu", link_key(index, node.links.len()));
+        check_mtu(&key, link.mtu, profile, &mut check);
     }
-    reachable::servers(&file.cluster.pools, &node.lan, &cluster.vips, &mut check);
+    reachable::backends(&file.cluster.pools, &node.lan, &cluster.vips, &mut check);
     direct::pools(&cluster, &node.lan, &mut check);
     if !check.problems.is_empty() {
         return Err(check.all());
@@ -97,7 +97,7 @@ pub fn validate(
         keys,
         key_source,
         older_defaults: older::Defaults::of(&file.cluster),
-        doubts: check.doubts,
+        nonfatal: check.nonfatal,
     })
 }
 
@@ -142,9 +142,9 @@ fn cluster(
         .heartbeat_ms
         .unwrap_or_else(|| profiles.lan.timers.heartbeat_ms.min((detection_timeout_ms / 4).max(1)));
     let heartbeat_ms = check.range("cluster.heartbeat_ms", heartbeat_ms, 1, 10_000);
-    let what = format!("{heartbeat_ms} ms: two lost heartbeats would look like a crash");
+    let message = format!("{heartbeat_ms} ms: two lost heartbeats would look like a crash");
     let hint = "expected at most a quarter of cluster.detection_timeout_ms";
-    check.require(heartbeat_ms * 4 <= detection_timeout_ms, "cluster.heartbeat_ms", what, hint);
+    check.require(heartbeat_ms * 4 <= detection_timeout_ms, "cluster.heartbeat_ms", message, hint);
     let (groups, group_by, copies) = groups::keys(section, vips.as_deref(), peers, check);
     let shards = check.range("cluster.shards", section.shards, 1, 4096);
     let max_connections =
@@ -154,9 +154,9 @@ fn cluster(
     let control_port = check.range("cluster.control_port", section.control_port, 1, 65_000);
     let mtu = check.range("cluster.mtu", section.mtu, 576, 9216);
     let ipv6 = vips.iter().flatten().any(|vip| vip.address.is_ipv6());
-    let what = format!("{mtu} is out of range for the IPv6 address of cluster.vip");
+    let message = format!("{mtu} is out of range for the IPv6 address of cluster.vip");
     let enough = !ipv6 || mtu >= MIN_MTU_IPV6;
-    check.require(enough, "cluster.mtu", what, "expected 1280 to 9216");
+    check.require(enough, "cluster.mtu", message, "expected 1280 to 9216");
     let tcp = tcp(&section.tcp, check);
     let commit = commit(&section.commit, check);
     let sources = limits::sources(&section.per_source, check);
@@ -202,12 +202,12 @@ pub fn secret(text: &str, check: &mut Checker) -> Option<Secret> {
     let secret = text.parse::<Secret>().ok();
     if secret.is_none() {
         // The value itself is not repeated: it may be a mistyped real secret.
-        let what = match text.chars().count() {
+        let message = match text.chars().count() {
             0 => "is empty".to_owned(),
             count => format!("has {count} characters that do not fit"),
         };
         let hint = "expected 64 hexadecimal digits; make one with: openssl rand -hex 32";
-        check.fail("cluster.secret", what, hint);
+        check.fail("cluster.secret", message, hint);
     }
     secret
 }
@@ -215,9 +215,9 @@ pub fn secret(text: &str, check: &mut Checker) -> Option<Secret> {
 /// What a shard's share of the buffers may be.
 fn memory(buffer_mib: u32, shards: u16, check: &mut Checker) {
     let share_kib = (u64::from(buffer_mib) << 10) / u64::from(shards);
-    let what = format!("{buffer_mib} MiB are {share_kib} KiB for each of {shards} shards");
+    let message = format!("{buffer_mib} MiB are {share_kib} KiB for each of {shards} shards");
     let hint = "expected 32 KiB to 128 GiB for each shard";
-    check.require((32..=128 << 20).contains(&share_kib), "cluster.buffer_mib", what, hint);
+    check.require((32..=128 << 20).contains(&share_kib), "cluster.buffer_mib", message, hint);
 }
 
 /// How long a takeover may take, for the default of `flood_keep_ms`: so many detection timeouts.
@@ -242,15 +242,15 @@ fn ingress(
         }
         return Some(IngressSettings::Switch);
     }
-    let what = format!("profile \"{}\" is for networks that never flood", lan.name);
+    let message = format!("profile \"{}\" is for networks that never flood", lan.name);
     let hint = "expected \"switch\" there: such a network delivers by address alone";
-    check.require(lan.device.flooded, "cluster.ingress", what, hint);
+    check.require(lan.device.flooded, "cluster.ingress", message, hint);
     let keep_ms = keep_ms.unwrap_or(detection_timeout_ms.saturating_mul(KEEP_TIMEOUTS));
     let keep_ms = check.range("cluster.flood_keep_ms", keep_ms, 1, 240_000);
-    let what = format!("{keep_ms} ms: a takeover may take longer");
+    let message = format!("{keep_ms} ms: a takeover may take longer");
     let hint = "expected at least twice cluster.detection_timeout_ms";
     let enough = keep_ms >= detection_timeout_ms.saturating_mul(2);
-    check.require(enough, "cluster.flood_keep_ms", what, hint);
+    check.require(enough, "cluster.flood_keep_ms", message, hint);
     let keep_frames = keep_frames.unwrap_or(DEFAULT_KEEP_FRAMES);
     let keep_frames = check.range("cluster.flood_keep_frames", keep_frames, 64, 1 << 20);
     Some(IngressSettings::Flood { keep_ms, keep_frames })
@@ -258,22 +258,22 @@ fn ingress(
 
 /// Group addresses that mean something to switches: IPv4 and IPv6 multicast, which they forward by
 /// who listens, and what no bridge forwards (RFC 1112 6.4, RFC 2464 7, IEEE 802.1D 7.12.6).
-const GROUPS_IN_USE: [&[u8]; 4] =
+const RESERVED_MULTICAST: [&[u8]; 4] =
     [&[0x01, 0x00, 0x5e], &[0x33, 0x33], &[0x01, 0x80, 0xc2], &[0xff, 0xff]];
 
 fn vmac(text: &str, ingress: Option<IngressSettings>, check: &mut Checker) -> Option<MacAddress> {
     let expected = "six bytes in hex, e.g. \"02:48:46:00:00:64\"";
     let mac: MacAddress = check.parse("cluster.vmac", text, expected)?;
-    if mac.is_group() && matches!(ingress, Some(IngressSettings::Flood { .. })) {
-        let in_use = GROUPS_IN_USE.iter().any(|prefix| mac.0.starts_with(prefix));
-        let what = format!("{mac} is a group address that switches have a use for");
+    if mac.is_multicast() && matches!(ingress, Some(IngressSettings::Flood { .. })) {
+        let is_reserved = RESERVED_MULTICAST.iter().any(|prefix| mac.0.starts_with(prefix));
+        let message = format!("{mac} is a group address that switches have a use for");
         let hint = "expected one of nobody's, e.g. \"03:48:46:00:00:64\"";
-        check.require(!in_use, "cluster.vmac", what, hint);
+        check.require(!is_reserved, "cluster.vmac", message, hint);
     } else {
-        let what = format!("{mac} is a group address");
+        let message = format!("{mac} is a group address");
         let hint =
             "expected an even first byte, e.g. \"02:48:46:00:00:64\", or ingress = \"flood\"";
-        check.require(!mac.is_group(), "cluster.vmac", what, hint);
+        check.require(!mac.is_multicast(), "cluster.vmac", message, hint);
     }
     Some(mac)
 }
@@ -316,14 +316,14 @@ fn node(section: &NodeSection, check: &mut Checker) -> Option<Node> {
     let home_after_s = check.range("node.home_after_s", home_after_s, 0, 86_400);
     let lan_device = device(&section.lan.device, "node.lan.device", check);
     let vlan = vlan(section.lan.vlan, &lan_device, "node.lan", check);
-    let addresses = addresses::of_lan(&section.lan.address.0, check);
+    let addresses = addresses::lan_addresses(&section.lan.address.0, check);
     let gateways = addresses::gateways(&section.lan.gateway.0, check);
     let links = links(section, &lan_device, check);
     let lan = Lan { device: lan_device, vlan, addresses: addresses?, gateways: gateways? };
     let (priority, cores) = (section.priority, section.cores.clone());
     let hint = "expected a program by its path and its arguments, e.g. [\"/usr/local/sbin/claim\"]";
-    let by_path = section.claim.first().is_none_or(|program| program.starts_with('/'));
-    check.require(by_path, "node.claim", format!("{:?}", section.claim), hint);
+    let is_absolute = section.claim.first().is_none_or(|program| program.starts_with('/'));
+    check.require(is_absolute, "node.claim", format!("{:?}", section.claim), hint);
     let claim = Some(section.claim.clone()).filter(|claim| !claim.is_empty());
     Some(Node {
         name,
@@ -342,14 +342,14 @@ fn node(section: &NodeSection, check: &mut Checker) -> Option<Node> {
 fn backup_timeout(cluster: &Cluster, node: &Node, register: &Register, check: &mut Checker) {
     let Some(ms) = node.backup_timeout_ms else { return };
     let key = "node.backup_timeout_ms";
-    let what = "is not safe in a pair that decides alone";
+    let message = "is not safe in a pair that decides alone";
     let hint = "remove it, or set register.kind to \"raft\" or \"etcd\"";
-    check.require(!matches!(register, Register::Pair(_)), key, what, hint);
-    let (least, limit) = (2 * cluster.heartbeat_ms, cluster.detection_timeout_ms);
+    check.require(!matches!(register, Register::Pair(_)), key, message, hint);
+    let (min, limit) = (2 * cluster.heartbeat_ms, cluster.detection_timeout_ms);
     let hint = format!(
-        "expected at least {least} ms (two heartbeats), and less than {limit} ms (the detection timeout)"
+        "expected at least {min} ms (two heartbeats), and less than {limit} ms (the detection timeout)"
     );
-    check.require((least..limit).contains(&ms), key, format!("{ms} is out of range"), &hint);
+    check.require((min..limit).contains(&ms), key, format!("{ms} is out of range"), &hint);
 }
 
 fn device(device: &str, key: &str, check: &mut Checker) -> String {
@@ -362,16 +362,16 @@ fn vlan(vlan: Option<u16>, device: &str, key: &str, check: &mut Checker) -> Opti
     let vlan = check.range(&format!("{key}.vlan"), vlan?, 1, 4094);
     // As the kernel's VLAN interfaces are called. PCI addresses have a colon.
     let interface = device.rsplit_once('.').filter(|_| !device.contains(':'));
-    if let Some((below, _)) = interface.filter(|(_, number)| number.parse() == Ok(vlan)) {
-        let what = format!("\"{device}\" is that VLAN already, and its frames have no tag");
-        let hint = format!("leave it out, or write device = \"{below}\"");
-        check.fail(&format!("{key}.vlan"), what, hint);
+    if let Some((parent, _)) = interface.filter(|(_, number)| number.parse() == Ok(vlan)) {
+        let message = format!("\"{device}\" is that VLAN already, and its frames have no tag");
+        let hint = format!("leave it out, or write device = \"{parent}\"");
+        check.fail(&format!("{key}.vlan"), message, hint);
     }
     Some(vlan)
 }
 
 /// What to do with one cable for the LAN and the link.
-const ONE_CARD: &str = "a card is opened once. The kernel can divide it: \
+const ONE_NIC: &str = "a card is opened once. The kernel can divide it: \
     ip link add link eth0 name eth0.120 type vlan id 120; then device = \"eth0.120\" with profile = \"af_packet\", \
     without vlan, and the same for the other one";
 
@@ -383,34 +383,34 @@ fn links(
 ) -> Option<Vec<LinkSettings>> {
     let sections = &section.link.0;
     let mut links: Vec<LinkSettings> = Vec::new();
-    for (place, section) in sections.iter().enumerate() {
-        let key = link_key(place, sections.len());
+    for (index, section) in sections.iter().enumerate() {
+        let key = link_key(index, sections.len());
         let device_key = format!("{key}.device");
         let device = device(&section.device, &device_key, check);
         let vlan = vlan(section.vlan, &device, &key, check);
-        let what = format!("\"{device}\" is the LAN's device too");
+        let message = format!("\"{device}\" is the LAN's device too");
         let hint = match vlan {
-            Some(_) => ONE_CARD,
+            Some(_) => ONE_NIC,
             None => "the link needs a port of its own, so that two paths can fail independently",
         };
-        check.require(lan_device != device, &device_key, what, hint);
-        let what = format!("\"{device}\" is the first link's device too");
-        let fresh = links.iter().all(|other| other.device != device);
-        check.require(fresh, &device_key, what, hint);
+        check.require(lan_device != device, &device_key, message, hint);
+        let message = format!("\"{device}\" is the first link's device too");
+        let is_unique = links.iter().all(|other| other.device != device);
+        check.require(is_unique, &device_key, message, hint);
         let mtu = check.range(&format!("{key}.mtu"), section.mtu, 1280, 9600);
-        let address = addresses::of_link(&key, &section.address, check)?;
+        let address = addresses::link_address(&key, &section.address, check)?;
         links.push(LinkSettings { device, vlan, address, mtu });
     }
     Some(links)
 }
 
 fn commit(section: &CommitSection, check: &mut Checker) -> Option<CommitSettings> {
-    let usual = worker::ConfirmLimits::default();
+    let defaults = worker::ConfirmLimits::default();
     let rules = [("swmu", Rule::Swmu), ("quorum", Rule::Quorum), ("none", Rule::None)];
     let word = section.rule.as_deref().unwrap_or("swmu");
     let rule = check.choice("cluster.commit.rule", word, &rules);
-    let confirm_bytes = section.confirm_bytes.unwrap_or(usual.confirm_every_bytes as u32);
-    let confirm_delay_us = section.confirm_delay_us.unwrap_or(usual.confirm_delay_us as u32);
+    let confirm_bytes = section.confirm_bytes.unwrap_or(defaults.confirm_every_bytes as u32);
+    let confirm_delay_us = section.confirm_delay_us.unwrap_or(defaults.confirm_delay_us as u32);
     Some(CommitSettings {
         rule: rule?,
         confirm_bytes: check.range("cluster.commit.confirm_bytes", confirm_bytes, 1, 1 << 20),
@@ -424,7 +424,7 @@ fn commit(section: &CommitSection, check: &mut Checker) -> Option<CommitSettings
 }
 
 fn peers(sections: &[PeerSection], check: &mut Checker) -> Option<Vec<Peer>> {
-    let peer = |(place, section)| peer(section, &peer_key(place, sections.len()), check);
+    let peer = |(index, section)| peer(section, &peer_key(index, sections.len()), check);
     sections.iter().enumerate().map(peer).collect()
 }
 
@@ -441,19 +441,19 @@ pub fn log(section: &LogSection, check: &mut Checker) -> Option<Log> {
     let formats = [("text", LogFormat::Text), ("json", LogFormat::Json)];
     let format = check.choice("log.format", &section.format, &formats);
     let directives = section.level.parse::<tracing_subscriber::filter::Targets>().is_ok();
-    let what = format!("\"{}\" does not fit", section.level);
+    let message = format!("\"{}\" does not fit", section.level);
     let hint = "expected error, warn, info, debug or trace, or e.g. \"info,worker=debug\"";
-    check.require(directives, "log.level", what, hint);
+    check.require(directives, "log.level", message, hint);
     Some(Log { level: section.level.clone(), format: format? })
 }
 
 /// A port can't carry more than its profile's device.
-fn frames(key: &str, mtu: u16, profile: &Profile, check: &mut Checker) {
+fn check_mtu(key: &str, mtu: u16, profile: &Profile, check: &mut Checker) {
     let device = &profile.device;
     let largest = device.jumbo.as_ref().unwrap_or(&device.standard).mtu;
-    let what = format!("{mtu} bytes are more than profile \"{}\" carries", profile.name);
+    let message = format!("{mtu} bytes are more than profile \"{}\" carries", profile.name);
     let hint = format!("expected at most {largest}");
-    check.require(device.frames(mtu).is_some(), key, what, &hint);
+    check.require(device.frames(mtu).is_some(), key, message, &hint);
 }
 
 fn workers(cluster: &Cluster, node: &Node, check: &mut Checker) {
@@ -461,10 +461,15 @@ fn workers(cluster: &Cluster, node: &Node, check: &mut Checker) {
     check.require(!node.cores.is_empty(), "node.cores", "is empty", hint);
     let mut seen = HashSet::new();
     for core in &node.cores {
-        let what = format!("core {core} is listed twice");
-        check.require(seen.insert(core), "node.cores", what, "give every worker a core of its own");
+        let message = format!("core {core} is listed twice");
+        check.require(
+            seen.insert(core),
+            "node.cores",
+            message,
+            "give every worker a core of its own",
+        );
     }
-    let what = format!("{} cores but only {} shards", node.cores.len(), cluster.shards);
+    let message = format!("{} cores but only {} shards", node.cores.len(), cluster.shards);
     let hint = "raise cluster.shards (on both nodes) or list fewer cores";
-    check.require(node.cores.len() <= usize::from(cluster.shards), "node.cores", what, hint);
+    check.require(node.cores.len() <= usize::from(cluster.shards), "node.cores", message, hint);
 }

@@ -75,16 +75,16 @@ name = "w"
     }
 
     #[test]
-    fn knows_itself_and_both_nodes() {
+    fn parses_own_address_and_both_nodes() {
         let config = read(GOOD).unwrap();
         assert_eq!(config.raft.address, "10.79.0.3:7500".parse().unwrap());
-        assert_eq!(config.raft.folder, Path::new("/var/lib/holdfast/w"));
+        assert_eq!(config.raft.directory, Path::new("/var/lib/holdfast/w"));
         let nodes: Vec<&str> = config.raft.others.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!(nodes, ["a", "b"]);
     }
 
     #[test]
-    fn says_what_is_wrong() {
+    fn invalid_settings_are_reported() {
         for (old, new, expected) in [
             ("name = \"w\"", "name = \"x\"", "do not name this voter"),
             ("kind = \"raft\"", "kind = \"pair\"", "expected \"raft\""),

@@ -13,8 +13,8 @@ const CLOCK: &str = "clock";
 
 /// The time source behind the monotonic clock, which each poll reads.
 pub fn clock_source(system: &System, report: &mut Report) {
-    const FOLDER: &str = "/sys/devices/system/clocksource/clocksource0";
-    let Some(current) = system.read(&format!("{FOLDER}/current_clocksource")) else {
+    const DIRECTORY: &str = "/sys/devices/system/clocksource/clocksource0";
+    let Some(current) = system.read(&format!("{DIRECTORY}/current_clocksource")) else {
         report.note(CLOCK, "the kernel does not say which clock source it uses");
         return;
     };
@@ -25,12 +25,12 @@ pub fn clock_source(system: &System, report: &mut Report) {
         report.ok(CLOCK, format!("clock source {current} is read without a system call"));
         return;
     }
-    let available = system.read(&format!("{FOLDER}/available_clocksource")).unwrap_or_default();
+    let available = system.read(&format!("{DIRECTORY}/available_clocksource")).unwrap_or_default();
     let message = format!("clock source {current} is slow: each poll costs a system call");
     let better = available.split(' ').find(|name| *name == "tsc" || *name == "kvm-clock");
     let fix = match better {
         Some(better) => format!(
-            "echo {better} > {FOLDER}/current_clocksource\n\
+            "echo {better} > {DIRECTORY}/current_clocksource\n\
              to keep it, add to the kernel command line: clocksource={better}"
         ),
         None => format!("no faster one is available ({available}): look at BIOS or hypervisor"),
@@ -74,10 +74,10 @@ pub fn cores(config: Option<&NodeConfig>, system: &System, report: &mut Report) 
 fn allowed(system: &System) -> Option<Vec<u16>> {
     let groups = system.read("/proc/self/cgroup")?;
     let file = groups.lines().find_map(|line| {
-        let (controllers, folder) = line.split_once(':')?.1.split_once(':')?;
+        let (controllers, directory) = line.split_once(':')?.1.split_once(':')?;
         match controllers {
-            "" => Some(format!("/sys/fs/cgroup{folder}/cpuset.cpus.effective")),
-            "cpuset" => Some(format!("/sys/fs/cgroup/cpuset{folder}/cpuset.effective_cpus")),
+            "" => Some(format!("/sys/fs/cgroup{directory}/cpuset.cpus.effective")),
+            "cpuset" => Some(format!("/sys/fs/cgroup/cpuset{directory}/cpuset.effective_cpus")),
             _ => None,
         }
     })?;
@@ -136,15 +136,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_more_is_told_of_cores_that_are_not_there() {
+    fn offline_core_skips_remaining_checks() {
         let root = tempfile::tempdir().unwrap();
-        let folder = root.path().join("sys/devices/system/cpu");
-        fs::create_dir_all(&folder).unwrap();
+        let directory = root.path().join("sys/devices/system/cpu");
+        fs::create_dir_all(&directory).unwrap();
         let config = crate::config::testing::with("cores = [0]", "cores = [2]").unwrap();
         for (online, expected) in
             [("0-1", &[Severity::Error][..]), ("0-2", &[Severity::Ok, Severity::Note])]
         {
-            fs::write(folder.join("online"), online).unwrap();
+            fs::write(directory.join("online"), online).unwrap();
             let mut report = Report::default();
             cores(Some(&config), &System::under(root.path()), &mut report);
             let found: Vec<Severity> =
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn cpuset_tells_which_cores_are_allowed() {
+    fn allowed_cores_are_read_from_cpuset() {
         let root = tempfile::tempdir().unwrap();
         let write = |path: &str, text: &str| {
             let path = root.path().join(path);

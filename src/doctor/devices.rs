@@ -9,24 +9,25 @@ use std::{
 
 use super::{
     finding::{Report, Severity},
-    process::left_to_start,
+    process::report_fixed_at_startup,
     propose,
     system::System,
 };
 use crate::{
     config::NodeConfig,
     machine::{
-        self, FIX, Port,
-        card::{self, Card},
-        keep, user,
+        self, FIX_COMMAND, Port,
+        nic::{self, Nic},
+        persist, usage,
     },
     profiles,
 };
 
 /// What a card and its switch take to agree on a speed after an interface came up.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 
-const NONE_FREE: &str = "no port is free here; this tells what each is used for: holdfast doctor";
+const NO_FREE_PORT_HINT: &str =
+    "no port is free here; this tells what each is used for: holdfast doctor";
 
 /// Looks at all ports' devices.
 pub fn ports(config: &NodeConfig, system: &System, report: &mut Report) {
@@ -48,43 +49,43 @@ pub fn ports(config: &NodeConfig, system: &System, report: &mut Report) {
 
 fn interface(port: &Port<'_>, config: &NodeConfig, system: &System, report: &mut Report) {
     let (area, device) = (port.area, port.device);
-    let folder = format!("/sys/class/net/{device}");
-    if !system.exists(&folder) {
-        let there = system.names("/sys/class/net").join(", ");
-        let message = format!("interface {device} does not exist here; there are: {there}");
+    let directory = format!("/sys/class/net/{device}");
+    if !system.exists(&directory) {
+        let available = system.names("/sys/class/net").join(", ");
+        let message = format!("interface {device} does not exist here; there are: {available}");
         let free = propose::devices(port.profile, config, system);
         let fix = match free.is_empty() {
-            true => format!("{NONE_FREE}\nor run this in the device's network namespace"),
+            true => format!("{NO_FREE_PORT_HINT}\nor run this in the device's network namespace"),
             false => format!("set device to a free port: {}", free.join(", ")),
         };
         report.error(area, message, fix);
         return;
     }
     const IFF_UP: u64 = 1;
-    let flags = system.read(&format!("{folder}/flags")).unwrap_or_default();
+    let flags = system.read(&format!("{directory}/flags")).unwrap_or_default();
     let flags = u64::from_str_radix(flags.trim_start_matches("0x"), 16).unwrap_or(0);
     if flags & IFF_UP == 0 {
         let found = format!("interface {device} is down");
-        left_to_start(config, area, found, "brings it up", report);
-    } else if !has_carrier(&folder, system) {
+        report_fixed_at_startup(config, area, found, "brings it up", report);
+    } else if !has_carrier(&directory, system) {
         let message = format!("interface {device} has no carrier");
         report.error(area, message, "plug the cable in, or set the other end of the veth up");
     } else {
         report.ok(area, format!("interface {device} is up"));
     }
-    let mtu = system.number(&format!("{folder}/mtu")).unwrap_or(0);
+    let mtu = system.number(&format!("{directory}/mtu")).unwrap_or(0);
     if mtu < u64::from(port.mtu) {
         let found = format!("interface {device} has MTU {mtu}, the node needs {}", port.mtu);
-        left_to_start(config, area, found, "sets it", report);
+        report_fixed_at_startup(config, area, found, "sets it", report);
     } else {
         report.ok(area, format!("MTU {mtu} carries {}", port.mtu));
     }
 }
 
 /// An interface that came up just now may have none yet.
-fn has_carrier(folder: &str, system: &System) -> bool {
-    let deadline = Instant::now() + PATIENCE;
-    while system.number(&format!("{folder}/carrier")) == Some(0) {
+fn has_carrier(directory: &str, system: &System) -> bool {
+    let deadline = Instant::now() + CARRIER_TIMEOUT;
+    while system.number(&format!("{directory}/carrier")) == Some(0) {
         if Instant::now() > deadline {
             return false;
         }
@@ -105,25 +106,26 @@ fn tap(port: &Port<'_>, system: &System, report: &mut Report) {
 
 /// Adapters of Hyper-V, which an administrator hands over.
 fn vmbus(port: &Port<'_>, system: &System, report: &mut Report) {
-    let (area, device, wanted) = (port.area, port.device, &port.profile.device.kernel_driver);
-    let cards = profiles::cards(&system.path("/sys"));
-    let mut cards = cards.iter().filter(|card| card.profile == port.profile.name);
-    let is_it = |card: &&profiles::Card| {
-        card.address == device || card.interfaces.iter().any(|name| name == device)
+    let (area, device, required_driver) =
+        (port.area, port.device, &port.profile.device.kernel_driver);
+    let nics = profiles::nics(&system.path("/sys"));
+    let mut nics = nics.iter().filter(|nic| nic.profile == port.profile.name);
+    let is_match = |nic: &&profiles::Nic| {
+        nic.address == device || nic.interfaces.iter().any(|name| name == device)
     };
-    match cards.find(is_it) {
+    match nics.find(is_match) {
         None => {
             let message = format!("there is no adapter {device} on the VMBus");
             report.error(area, message, "set device to the ADDRESS of one: holdfast profiles");
         }
-        Some(card) if card.address != device => {
+        Some(nic) if nic.address != device => {
             let message = format!("{device} is an interface's name; profile netvsc needs an id");
-            report.error(area, message, format!("set device = \"{}\"", card.address));
+            report.error(area, message, format!("set device = \"{}\"", nic.address));
         }
-        Some(card) if card.kernel_driver.as_ref() == Some(wanted) => {
-            report.ok(area, format!("{device} is bound to {wanted}"));
+        Some(nic) if nic.kernel_driver.as_ref() == Some(required_driver) => {
+            report.ok(area, format!("{device} is bound to {required_driver}"));
         }
-        Some(card) => match user::of(&card.interfaces, system) {
+        Some(nic) => match usage::in_use_reason(&nic.interfaces, system) {
             Some(reason) => {
                 report.error(
                     area,
@@ -132,11 +134,11 @@ fn vmbus(port: &Port<'_>, system: &System, report: &mut Report) {
                 );
             }
             None => {
-                let message = format!("{device} is not bound to {wanted}");
+                let message = format!("{device} is not bound to {required_driver}");
                 report.error(
                     area,
                     message,
-                    format!("driverctl -b vmbus set-override {device} {wanted}"),
+                    format!("driverctl -b vmbus set-override {device} {required_driver}"),
                 );
             }
         },
@@ -145,95 +147,99 @@ fn vmbus(port: &Port<'_>, system: &System, report: &mut Report) {
 
 fn pci(port: &Port<'_>, config: &NodeConfig, system: &System, report: &mut Report) {
     let (area, device) = (port.area, port.device);
-    let Some(card) = Card::of(device, port.profile, system) else {
+    let Some(nic) = Nic::find(device, port.profile, system) else {
         let free = propose::devices(port.profile, config, system);
-        let fix = match card::address_of(device, system) {
+        let fix = match nic::address_of(device, system) {
             Some(address) => format!("{device} is an interface's name; set device = \"{address}\""),
             None if !free.is_empty() => {
                 format!("set device to the address of a free card: {}", free.join(", "))
             }
-            None if network_cards(system).is_empty() => {
+            None if nic_addresses(system).is_empty() => {
                 "there is no PCI network card: choose another profile, see `holdfast profiles`"
                     .into()
             }
-            None => NONE_FREE.to_owned(),
+            None => NO_FREE_PORT_HINT.to_owned(),
         };
         let profile = &port.profile.name;
         let message = format!("no PCI device {device}; profile {profile} needs a PCI address");
         report.error(area, message, fix);
         return;
     };
-    binding(area, &card, config, system, report);
+    binding(area, &nic, config, system, report);
     if port.profile.device.driver == "net_ice" {
         ddp(area, system, report);
     }
-    numa(&format!("/sys/bus/pci/devices/{}", card.address), port, config, system, report);
+    numa(&format!("/sys/bus/pci/devices/{}", nic.address), port, config, system, report);
 }
 
 /// Whether DPDK can have the card, or the node can give it to DPDK.
 fn binding(
     area: &'static str,
-    card: &Card<'_>,
+    nic: &Nic<'_>,
     config: &NodeConfig,
     system: &System,
     report: &mut Report,
 ) {
-    let Card { address, wanted, .. } = card;
-    let has = match card.driver() {
+    let Nic { address, target_driver: wanted, .. } = nic;
+    let state = match nic.driver() {
         Some(driver) => format!("is bound to {driver}"),
         None => "has no driver".to_owned(),
     };
     let own: Vec<String> = machine::ports(config)
-        .filter_map(|port| Some(Card::of(port.device, port.profile, system)?.address))
+        .filter_map(|port| Some(Nic::find(port.device, port.profile, system)?.address))
         .collect();
-    let tied: Vec<String> =
-        card.tied_to().into_iter().filter(|other| !own.contains(other)).collect();
+    let siblings: Vec<String> =
+        nic.iommu_siblings().into_iter().filter(|other| !own.contains(other)).collect();
     // `--fix` has reported its failures.
     let is_reported =
         |finding: &super::Finding| finding.area == area && finding.severity == Severity::Error;
     if report.findings.iter().any(is_reported) {
         return;
     }
-    if let Some(refusal) = card.needed_by_machine() {
+    if let Some(refusal) = nic.used_by_host() {
         report.error(area, refusal.message, refusal.fix);
-    } else if !tied.is_empty() {
-        let tied = tied.join(", ");
+    } else if !siblings.is_empty() {
+        let siblings = siblings.join(", ");
         let message = format!(
-            "{address} can go to DPDK only together with {tied}: they share an IOMMU group"
+            "{address} can go to DPDK only together with {siblings}: they share an IOMMU group"
         );
         let fix =
             "leave it to the kernel (profile = \"af_packet\"), or put the card into another slot";
         report.error(area, message, fix);
-    } else if card.is_ready() {
-        report.ok(area, format!("{address} {has}"));
-    } else if let Some(refusal) = card.impossible() {
+    } else if nic.is_ready() {
+        report.ok(area, format!("{address} {state}"));
+    } else if let Some(refusal) = nic.unsupported_reason() {
         report.error(area, refusal.message, refusal.fix);
-    } else if card.has_module() {
-        report.note(area, format!("{address} {has}; the node gives it to {wanted} when it starts"));
+    } else if nic.has_module() {
+        report
+            .note(area, format!("{address} {state}; the node gives it to {wanted} when it starts"));
     } else {
         let message = format!("{address} needs the kernel module {wanted}, which is not loaded");
-        let fix = format!("{FIX}\nor: modprobe {wanted} && echo {wanted} >> {}", keep::MODULES);
+        let fix = format!(
+            "{FIX_COMMAND}\nor: modprobe {wanted} && echo {wanted} >> {}",
+            persist::MODULES
+        );
         report.error(area, message, fix);
     }
 }
 
 /// PCI addresses of the network cards.
-fn network_cards(system: &System) -> Vec<String> {
+fn nic_addresses(system: &System) -> Vec<String> {
     const DEVICES: &str = "/sys/bus/pci/devices";
     const NETWORK_CLASS: &str = "0x02";
     let class = |address: &str| system.read(&format!("{DEVICES}/{address}/class"));
-    let is_card = |address: &String| class(address).is_some_and(|c| c.starts_with(NETWORK_CLASS));
-    system.names(DEVICES).into_iter().filter(is_card).collect()
+    let is_nic = |address: &String| class(address).is_some_and(|c| c.starts_with(NETWORK_CLASS));
+    system.names(DEVICES).into_iter().filter(is_nic).collect()
 }
 
 /// Without its package an E810 runs in a safe mode: one queue, and no offloads.
 fn ddp(area: &'static str, system: &System, report: &mut Report) {
-    let folders = ["/lib/firmware/updates/intel/ice/ddp", "/lib/firmware/intel/ice/ddp"];
-    let found = folders.into_iter().find(|folder| {
-        system.names(folder).iter().any(|name| name.starts_with("ice") && name.contains(".pkg"))
+    let directories = ["/lib/firmware/updates/intel/ice/ddp", "/lib/firmware/intel/ice/ddp"];
+    let found = directories.into_iter().find(|directory| {
+        system.names(directory).iter().any(|name| name.starts_with("ice") && name.contains(".pkg"))
     });
     match found {
-        Some(folder) => report.ok(area, format!("the card's DDP package is in {folder}")),
+        Some(directory) => report.ok(area, format!("the card's DDP package is in {directory}")),
         None => {
             let fix = "apt-get install firmware-misc-nonfree    # of Debian's non-free-firmware";
             report.error(area, "there is no DDP package for the card (ice.pkg)", fix);
@@ -241,21 +247,30 @@ fn ddp(area: &'static str, system: &System, report: &mut Report) {
     }
 }
 
-fn numa(folder: &str, port: &Port<'_>, config: &NodeConfig, system: &System, report: &mut Report) {
+fn numa(
+    directory: &str,
+    port: &Port<'_>,
+    config: &NodeConfig,
+    system: &System,
+    report: &mut Report,
+) {
     // -1 where there is only one memory node.
-    let Some(node) = system.number(&format!("{folder}/numa_node")) else { return };
-    let far: Vec<String> = config
+    let Some(node) = system.number(&format!("{directory}/numa_node")) else { return };
+    let remote_cores: Vec<String> = config
         .node
         .cores
         .iter()
         .filter(|core| !system.exists(&format!("/sys/devices/system/cpu/cpu{core}/node{node}")))
         .map(ToString::to_string)
         .collect();
-    if !far.is_empty() {
+    if !remote_cores.is_empty() {
         let local = format!("/sys/devices/system/node/node{node}/cpulist");
         let local = system.read(&local).unwrap_or_default();
-        let message =
-            format!("{} is on memory node {node}, core {} is not", port.device, far.join(","));
+        let message = format!(
+            "{} is on memory node {node}, core {} is not",
+            port.device,
+            remote_cores.join(",")
+        );
         report.warn(port.area, message, format!("set node.cores to some of: {local}"));
     }
 }
@@ -268,11 +283,11 @@ mod tests {
     use crate::{config::testing, doctor::finding::Severity};
 
     fn interface(root: &Path, name: &str, flags: &str, mtu: u32) {
-        let folder = root.join("sys/class/net").join(name);
-        fs::create_dir_all(&folder).unwrap();
-        fs::write(folder.join("flags"), flags).unwrap();
-        fs::write(folder.join("mtu"), mtu.to_string()).unwrap();
-        fs::write(folder.join("carrier"), "1").unwrap();
+        let directory = root.join("sys/class/net").join(name);
+        fs::create_dir_all(&directory).unwrap();
+        fs::write(directory.join("flags"), flags).unwrap();
+        fs::write(directory.join("mtu"), mtu.to_string()).unwrap();
+        fs::write(directory.join("carrier"), "1").unwrap();
     }
 
     /// The test's node, which does not run.
@@ -282,7 +297,7 @@ mod tests {
         config
     }
 
-    fn examine(root: &Path, profile: &str) -> Report {
+    fn check(root: &Path, profile: &str) -> Report {
         let mut report = Report::default();
         ports(&config(root, profile), &System::under(root), &mut report);
         report
@@ -294,11 +309,11 @@ mod tests {
     }
 
     #[test]
-    fn interfaces_must_be_there() {
+    fn interfaces_must_exist() {
         let root = tempfile::tempdir().unwrap();
         interface(root.path(), "lan0", "0x1002", 1500);
         interface(root.path(), "link0", "0x1003", 1500);
-        let report = examine(root.path(), "af_packet");
+        let report = check(root.path(), "af_packet");
         assert_eq!(errors(&report), [""; 0]);
         let notes: Vec<&str> = report
             .findings
@@ -314,12 +329,12 @@ mod tests {
             ]
         );
         fs::remove_dir_all(root.path().join("sys/class/net/lan0")).unwrap();
-        let report = examine(root.path(), "af_packet");
+        let report = check(root.path(), "af_packet");
         assert!(errors(&report)[0].contains("lan0 does not exist here; there are: link0"));
     }
 
     #[test]
-    fn carrier_that_comes_in_a_moment_is_waited_for() {
+    fn waits_for_late_carrier() {
         let root = tempfile::tempdir().unwrap();
         interface(root.path(), "lan0", "0x1003", 1500);
         let carrier = root.path().join("sys/class/net/lan0/carrier");
@@ -335,20 +350,20 @@ mod tests {
     }
 
     #[test]
-    fn an_e810_needs_its_package() {
+    fn e810_requires_ddp_package() {
         let root = tempfile::tempdir().unwrap();
-        let folder = root.path().join("lib/firmware/intel/ice/ddp");
-        fs::create_dir_all(&folder).unwrap();
+        let directory = root.path().join("lib/firmware/intel/ice/ddp");
+        fs::create_dir_all(&directory).unwrap();
         let mut report = Report::default();
         ddp("lan", &System::under(root.path()), &mut report);
-        fs::write(folder.join("ice-1.3.30.0.pkg"), "").unwrap();
+        fs::write(directory.join("ice-1.3.30.0.pkg"), "").unwrap();
         ddp("lan", &System::under(root.path()), &mut report);
         let severities = report.findings.iter().map(|finding| finding.severity);
         assert!(severities.eq([Severity::Error, Severity::Ok]));
     }
 
     /// A network card beside the kernel's own driver, with an interface.
-    fn card(root: &Path, address: &str) {
+    fn nic(root: &Path, address: &str) {
         let device = root.join("sys/bus/pci/devices").join(address);
         fs::create_dir_all(device.join("virtio2/net/lan0")).unwrap();
         fs::write(device.join("class"), "0x020000").unwrap();
@@ -356,14 +371,14 @@ mod tests {
     }
 
     #[test]
-    fn an_interface_name_where_a_pci_address_is_wanted_is_translated() {
+    fn suggests_pci_address_for_interface_name() {
         let root = tempfile::tempdir().unwrap();
-        let fix = |root| examine(root, "virtio").findings[0].fix.clone().unwrap();
+        let fix = |root| check(root, "virtio").findings[0].fix.clone().unwrap();
         let bridge = root.path().join("sys/bus/pci/devices/0000:00:1f.0");
         fs::create_dir_all(&bridge).unwrap();
         fs::write(bridge.join("class"), "0x060100").unwrap();
         assert!(fix(root.path()).starts_with("there is no PCI network card"));
-        card(root.path(), "0000:3b:00.0");
+        nic(root.path(), "0000:3b:00.0");
         assert_eq!(fix(root.path()), "lan0 is an interface's name; set device = \"0000:3b:00.0\"");
         fs::remove_dir_all(root.path().join("sys/bus/pci/devices/0000:3b:00.0/virtio2")).unwrap();
         let address = root.path().join("sys/bus/pci/devices/0000:3b:00.0");
@@ -376,20 +391,20 @@ mod tests {
     }
 
     #[test]
-    fn card_is_told_of_where_the_node_cannot_have_it() {
+    fn unavailable_nic_is_reported() {
         let root = tempfile::tempdir().unwrap();
         // The test's file names its devices so.
-        card(root.path(), "lan0");
+        nic(root.path(), "lan0");
         let config = config(root.path(), "virtio");
         let finding = |tools| {
             let mut report = Report::default();
             ports(&config, &System::with_tools(root.path(), tools), &mut report);
             report.findings.remove(0)
         };
-        let needed =
+        let in_use =
             finding(|_, _| Ok("2: lan0    inet 192.0.2.2/24 scope global lan0".to_owned()));
-        assert_eq!(needed.severity, Severity::Error);
-        assert!(needed.message.contains("the machine has the address 192.0.2.2"), "{needed:?}");
+        assert_eq!(in_use.severity, Severity::Error);
+        assert!(in_use.message.contains("the machine has the address 192.0.2.2"), "{in_use:?}");
         let free = finding(|_, _| Ok(String::new()));
         assert_eq!(
             free.message,

@@ -10,19 +10,19 @@ const INSTALL: &str = "apt-get install librte-meta-net librte-meta-bus librte-me
 
 /// The plugin folder, and in it what every node and this node need.
 pub fn libraries(config: Option<&NodeConfig>, report: &mut Report) {
-    let Some((folder, plugins)) = plugins() else {
+    let Some((directory, plugins)) = plugins() else {
         report.error(AREA, "no folder with DPDK's drivers was found", INSTALL);
         return;
     };
-    report.ok(AREA, format!("{} files of drivers in {}", plugins.len(), folder.display()));
-    let mut wanted = vec!["mempool_ring".to_owned(), "bus_vdev".to_owned()];
+    report.ok(AREA, format!("{} files of drivers in {}", plugins.len(), directory.display()));
+    let mut required = vec!["mempool_ring".to_owned(), "bus_vdev".to_owned()];
     for profile in config.iter().flat_map(|config| config.profiles.iter()) {
         let library = library_of(&profile.device.driver);
-        if !wanted.contains(&library) {
-            wanted.push(library);
+        if !required.contains(&library) {
+            required.push(library);
         }
     }
-    for name in wanted {
+    for name in required {
         let file = format!("librte_{name}.so");
         if plugins.iter().any(|plugin| plugin.starts_with(&file)) {
             report.ok(AREA, format!("driver {name} is installed"));
@@ -52,20 +52,20 @@ fn library_of(driver: &str) -> String {
 /// The newest plugin folder that holds any network driver.
 fn plugins() -> Option<(PathBuf, Vec<String>)> {
     let libraries = ["/usr/lib", "/usr/lib64", "/usr/local/lib", "/usr/local/lib64"];
-    let mut folders = Vec::new();
+    let mut directories = Vec::new();
     for library in libraries.map(PathBuf::from) {
         let inner = fs::read_dir(&library).into_iter().flatten().flatten();
         for parent in inner.map(|entry| entry.path()).chain([library.clone()]) {
             let versions = fs::read_dir(parent.join("dpdk")).into_iter().flatten().flatten();
-            folders.extend(versions.map(|entry| entry.path()));
+            directories.extend(versions.map(|entry| entry.path()));
         }
     }
-    folders.sort();
-    folders.into_iter().rev().find_map(|folder| {
-        let entries = fs::read_dir(&folder).ok()?.flatten();
+    directories.sort();
+    directories.into_iter().rev().find_map(|directory| {
+        let entries = fs::read_dir(&directory).ok()?.flatten();
         let files: Vec<String> =
             entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
-        files.iter().any(|file| file.starts_with("librte_net_")).then_some((folder, files))
+        files.iter().any(|file| file.starts_with("librte_net_")).then_some((directory, files))
     })
 }
 
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plugin_of_each_profiles_driver_is_there() {
+    fn every_profile_has_its_driver_plugin() {
         let (_, plugins) = plugins().expect("scripts/setup installs them");
         for profile in hw_profiles::builtin() {
             let file = format!("librte_{}.so", library_of(&profile.device.driver));

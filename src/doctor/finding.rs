@@ -18,7 +18,7 @@ pub enum Severity {
 
 impl Severity {
     /// The word at the start of a line.
-    pub fn mark(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             Self::Ok => "ok",
             Self::Note => "note",

@@ -11,7 +11,7 @@ use anyhow::{anyhow, bail};
 use super::{finding::Report, process, system::System};
 use crate::{
     config::NodeConfig,
-    machine::{self, Outcome, card::Card, keep, pages},
+    machine::{self, Outcome, nic::Nic, pages, persist},
 };
 
 const AREA: &str = "fix";
@@ -27,28 +27,28 @@ pub fn fix(
     system: &System,
     report: &mut Report,
 ) -> anyhow::Result<Vec<String>> {
-    take.iter().try_for_each(|name| give_away(name, config, system))?;
+    take.iter().try_for_each(|name| allow_taking(name, config, system))?;
     let mut outcome = Outcome::default();
     let mut persisted = Vec::new();
     // A node that runs has its pages, and they count as used.
-    if !process::runs(config)
+    if !process::is_running(config)
         && let Some(count) = pages::reserve(config, system, &mut outcome)
     {
-        persisted.push(keep::pages(count, system));
+        persisted.push(persist::pages(count, system));
     }
-    machine::ports_ready(config, system, &mut outcome);
-    for card in cards(config, system).filter(Card::is_ready) {
+    machine::prepare_ports(config, system, &mut outcome);
+    for nic in nics(config, system).filter(Nic::is_ready) {
         // Drivers of the kernel's own come with the card.
-        if !card.wanted.is_empty() && !card.wanted.starts_with("mlx") {
-            persisted.push(keep::module(card.wanted, system));
+        if !nic.target_driver.is_empty() && !nic.target_driver.starts_with("mlx") {
+            persisted.push(persist::module(nic.target_driver, system));
         }
     }
     persisted
-        .extend(process::key_files(file, config).iter().map(|(path, _)| close_to_others(path)));
+        .extend(process::key_files(file, config).iter().map(|(path, _)| restrict_to_owner(path)));
     for result in persisted {
         match result {
             Ok(done) => outcome.done.extend(done),
-            Err(problem) => outcome.warnings.push(problem),
+            Err(error) => outcome.warnings.push(error),
         }
     }
     for (area, refusal) in outcome.refused {
@@ -58,23 +58,23 @@ pub fn fix(
     Ok(outcome.done)
 }
 
-fn cards<'a>(config: &'a NodeConfig, system: &'a System) -> impl Iterator<Item = Card<'a>> {
-    machine::ports(config).filter_map(|port| Card::of(port.device, port.profile, system))
+fn nics<'a>(config: &'a NodeConfig, system: &'a System) -> impl Iterator<Item = Nic<'a>> {
+    machine::ports(config).filter_map(|port| Nic::find(port.device, port.profile, system))
 }
 
 /// Remembers that the node may have the card of this address or interface.
-fn give_away(name: &str, config: &NodeConfig, system: &System) -> anyhow::Result<()> {
-    let is_meant =
-        |card: &Card<'_>| card.address == name || card.interfaces().iter().any(|own| own == name);
-    let Some(card) = cards(config, system).find(is_meant) else {
-        let own: Vec<String> = cards(config, system).map(|card| card.address).collect();
+fn allow_taking(name: &str, config: &NodeConfig, system: &System) -> anyhow::Result<()> {
+    let is_match =
+        |nic: &Nic<'_>| nic.address == name || nic.interfaces().iter().any(|own| own == name);
+    let Some(nic) = nics(config, system).find(is_match) else {
+        let own: Vec<String> = nics(config, system).map(|nic| nic.address).collect();
         let own = if own.is_empty() { "none".to_owned() } else { own.join(", ") };
         bail!("--take {name}: expected a card that DPDK drives for this node; there are: {own}");
     };
-    keep::take(&card, system).map_err(|problem| anyhow!("--take {name}: {problem}"))
+    persist::take(&nic, system).map_err(|error| anyhow!("--take {name}: {error}"))
 }
 
-fn close_to_others(path: &Path) -> Result<Option<String>, String> {
+fn restrict_to_owner(path: &Path) -> Result<Option<String>, String> {
     let shown = path.display();
     // The next check reports what is missing.
     let Ok(data) = fs::metadata(path) else { return Ok(None) };
@@ -102,9 +102,9 @@ mod tests {
             fs::write(path, text).unwrap();
         };
         for name in ["lan0", "link0"] {
-            let card = root.path().join("sys/bus/pci/devices").join(name);
-            fs::create_dir_all(card.join("iommu_group")).unwrap();
-            symlink("../../drivers/vfio-pci", card.join("driver")).unwrap();
+            let nic = root.path().join("sys/bus/pci/devices").join(name);
+            fs::create_dir_all(nic.join("iommu_group")).unwrap();
+            symlink("../../drivers/vfio-pci", nic.join("driver")).unwrap();
         }
         write("sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages", "0");
         write("sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages", "0");
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_must_be_there_before_the_node_starts_outlasts_a_boot() {
+    fn prerequisites_persist_across_reboots() {
         let root = machine();
         fs::set_permissions(root.path().join("node.toml"), Permissions::from_mode(0o644)).unwrap();
         let (done, report) = run(root.path(), &[]);
@@ -141,11 +141,11 @@ mod tests {
     }
 
     #[test]
-    fn only_cards_of_the_node_can_be_taken() {
+    fn take_accepts_only_configured_nics() {
         let root = machine();
         let (done, _) = run(root.path(), &["eth7"]);
-        let problem = done.unwrap_err().to_string();
-        assert!(problem.ends_with("there are: lan0, link0"), "{problem}");
+        let error = done.unwrap_err().to_string();
+        assert!(error.ends_with("there are: lan0, link0"), "{error}");
         assert!(run(root.path(), &["lan0"]).0.is_ok());
     }
 }

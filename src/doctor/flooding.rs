@@ -3,7 +3,7 @@
 
 use super::{
     finding::Report,
-    offloads::{OtherEnd, other_end},
+    offloads::{VethPeer, veth_peer},
     system::{System, output_of},
 };
 use crate::config::{IngressSettings, MacAddress, NodeConfig};
@@ -14,7 +14,7 @@ const AREA: &str = "flooding";
 pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
     let IngressSettings::Flood { .. } = config.cluster.ingress else { return };
     let vmac = config.cluster.vmac;
-    if vmac.is_group() {
+    if vmac.is_multicast() {
         report.note(
             AREA,
             format!(
@@ -25,7 +25,7 @@ pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
     }
     let device = &config.node.lan.device;
     let is_interface = config.profiles.lan.device.is_interface();
-    match other_end(device, system).filter(|_| is_interface) {
+    match veth_peer(device, system).filter(|_| is_interface) {
         Some(end) => config.cluster.vmacs().for_each(|vmac| bridge_port(&end, vmac, report)),
         None => report.note(
             AREA,
@@ -35,33 +35,37 @@ pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
     }
 }
 
-fn bridge_port(end: &OtherEnd, vmac: MacAddress, report: &mut Report) {
+fn bridge_port(end: &VethPeer, vmac: MacAddress, report: &mut Report) {
     let name = &end.name;
-    let place = end.namespace.as_ref().map_or(String::new(), |space| format!(" -n {space}"));
+    let netns_option = end.namespace.as_ref().map_or(String::new(), |space| format!(" -n {space}"));
     let run = |command: &str| {
         let words: Vec<&str> = command.split_whitespace().collect();
         output_of(words[0], &words[1..])
     };
-    let Some(details) = run(&format!("ip{place} -d link show dev {name}")) else {
+    let Some(details) = run(&format!("ip{netns_option} -d link show dev {name}")) else {
         report.note(AREA, format!("{name} can't be checked"));
         return;
     };
-    let kind = if vmac.is_group() { "mcast_flood" } else { "flood" };
+    let kind = if vmac.is_multicast() { "mcast_flood" } else { "flood" };
     match port_floods(&details, kind) {
         Some(true) => report.ok(AREA, format!("the bridge floods to {name}")),
         Some(false) => {
             let message = format!(
                 "the bridge does not flood to {name}: a backup there receives nothing from clients"
             );
-            let command = format!("bridge{place} link set dev {name} {kind} on");
+            let command = format!("bridge{netns_option} link set dev {name} {kind} on");
             report.error(AREA, message, format!("{command}    # each time the bridge is made"));
         }
         None => report.note(AREA, format!("{name} is no port of a bridge")),
     }
-    let table = run(&format!("bridge{place} fdb show")).unwrap_or_default();
+    let table = run(&format!("bridge{netns_option} fdb show")).unwrap_or_default();
     if let Some(port) = learned(&table, vmac) {
         let message = format!("the bridge has learned {vmac} at {port}, and floods nothing for it");
-        report.error(AREA, message, format!("bridge{place} fdb del {vmac} dev {port} master"));
+        report.error(
+            AREA,
+            message,
+            format!("bridge{netns_option} fdb del {vmac} dev {port} master"),
+        );
     }
 }
 
@@ -88,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_a_bridge_says_of_its_port() {
+    fn parses_bridge_port_flood_flags() {
         let port = "5: lan-a@if2: <UP> mtu 1500 master lan\n    veth\n    bridge_slave state forwarding \
                     learning on flood off mcast_flood on bcast_flood on vlan_tunnel off";
         assert_eq!(port_floods(port, "flood"), Some(false));

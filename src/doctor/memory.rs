@@ -3,12 +3,12 @@
 use super::{finding::Report, process, system::System};
 use crate::{
     config::NodeConfig,
-    machine::{FIX, keep, pages},
+    machine::{FIX_COMMAND, pages, persist},
     run::ports,
 };
 
 const AREA: &str = "hugepages";
-const PLAIN: &str = "memory";
+const MEMORY: &str = "memory";
 
 /// Ordinary memory for buffers, and for DPDK when it uses no hugepages. Files served come on top.
 pub fn available(config: &NodeConfig, system: &System, report: &mut Report) {
@@ -16,25 +16,25 @@ pub fn available(config: &NodeConfig, system: &System, report: &mut Report) {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
     let kib = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok());
     let Some(free_mib) = kib.map(|kib| kib / 1024) else {
-        report.note(PLAIN, "the kernel does not say how much is available");
+        report.note(MEMORY, "the kernel does not say how much is available");
         return;
     };
     let profiles = &config.profiles;
-    let plain = !profiles.iter().any(|profile| profile.eal.hugepages);
+    let no_hugepages = !profiles.iter().any(|profile| profile.eal.hugepages);
     let dpdk_mib = ports::memory_mib(config).unwrap_or(0);
     let needed_mib =
-        u64::from(config.cluster.buffer_mib) + if plain { u64::from(dpdk_mib) } else { 0 };
+        u64::from(config.cluster.buffer_mib) + if no_hugepages { u64::from(dpdk_mib) } else { 0 };
     if free_mib < needed_mib {
         let message = format!("{free_mib} MiB available, up to {needed_mib} MiB and files needed");
-        report.warn(PLAIN, message, "lower cluster.buffer_mib (on both nodes), or free some");
+        report.warn(MEMORY, message, "lower cluster.buffer_mib (on both nodes), or free some");
     } else {
-        report.ok(PLAIN, format!("{free_mib} MiB available, up to {needed_mib} MiB needed"));
+        report.ok(MEMORY, format!("{free_mib} MiB available, up to {needed_mib} MiB needed"));
     }
 }
 
 /// Counts, and the mount that DPDK allocates from.
 pub fn hugepages(config: Option<&NodeConfig>, system: &System, report: &mut Report) {
-    let pages::Pages { total, free_mib } = pages::Pages::of(system);
+    let pages::Pages { total, free_mib } = pages::Pages::read(system);
     let needed_mib = config.map_or(0, pages::needed_mib);
     match (config.is_some(), needed_mib) {
         (true, 0) => {
@@ -45,20 +45,20 @@ pub fn hugepages(config: Option<&NodeConfig>, system: &System, report: &mut Repo
             report.note(AREA, "none reserved; a node that needs some reserves them when it starts");
             return;
         }
-        (_, needed) if free_mib < needed && config.is_some_and(process::runs) => {
+        (_, needed) if free_mib < needed && config.is_some_and(process::is_running) => {
             report.ok(AREA, format!("{total} pages; the node runs and has its own"));
         }
         (_, needed) if free_mib < needed => {
-            let pages = config.and_then(|config| pages::wanted(config, system)).unwrap_or(0);
+            let pages = config.and_then(|config| pages::target_count(config, system)).unwrap_or(0);
             let message = format!("{free_mib} MiB free of {total} pages, {needed} MiB needed");
             report.error(
                 AREA,
                 message,
                 format!(
-                    "{FIX}\n\
+                    "{FIX_COMMAND}\n\
                      or: echo {pages} > /sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages\n\
                      and to keep it: echo vm.nr_hugepages={pages} > {}",
-                    keep::PAGES
+                    persist::PAGES
                 ),
             );
         }
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_a_node_that_runs_are_not_missing() {
+    fn pages_used_by_running_node_are_not_missing() {
         let (root, system) = machine(10, true);
         let mut config = testing::config_with_profile("ixgbe");
         config.admin_socket = root.path().join("a.sock");
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_real_nic_needs_pages() {
+    fn physical_nic_requires_hugepages() {
         assert_eq!(errors("ixgbe", 1024, true), 0);
         assert_eq!(errors("ixgbe", 10, true), 1);
         assert_eq!(errors("ixgbe", 1024, false), 0, "the node mounts it");
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kernel_interface_needs_neither() {
+    fn kernel_interface_needs_no_hugepages() {
         assert_eq!(errors("af_packet", 0, false), 0);
     }
 }

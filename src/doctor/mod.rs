@@ -50,18 +50,18 @@ pub fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
         }
         _ => None,
     };
-    examine(config.as_ref(), &system, &mut report);
+    run_checks(config.as_ref(), &system, &mut report);
     let lines = match config {
         Some(_) => None,
-        None => propose::lines(&system, &mut report),
+        None => propose::suggest_config(&system, &mut report),
     };
     if let (Some(path), Some(config)) = (&args.config, &config) {
         process::secrets(path, config, &mut report);
         let fixes = report.findings.iter_mut().filter_map(|finding| finding.fix.as_mut());
-        fixes.for_each(|fix| *fix = machine::with_file(fix, path));
+        fixes.for_each(|fix| *fix = machine::with_config_path(fix, path));
     }
     let text = if args.json {
-        serde_json::to_string_pretty(&Summary::of(&report, done.as_deref(), lines.as_deref()))?
+        serde_json::to_string_pretty(&Summary::new(&report, done.as_deref(), lines.as_deref()))?
             + "\n"
     } else {
         let done = done.iter().flatten().map(|done| format!("done    {done}\n"));
@@ -72,16 +72,16 @@ pub fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(if failed { exit::PROBLEM } else { 0 }))
 }
 
-fn examine(config: Option<&NodeConfig>, system: &System, report: &mut Report) {
+fn run_checks(config: Option<&NodeConfig>, system: &System, report: &mut Report) {
     process::permissions(config, system, report);
     dpdk::libraries(config, report);
     memory::hugepages(config, system, report);
     cpu::clock_source(system, report);
     cpu::cores(config, system, report);
     if let Some(config) = config {
-        for doubt in &config.doubts {
-            let message = format!("line {}: {}: {}", doubt.line, doubt.key, doubt.what);
-            report.error("configuration", message, &doubt.hint);
+        for issue in &config.nonfatal {
+            let message = format!("line {}: {}: {}", issue.line, issue.key, issue.message);
+            report.error("configuration", message, &issue.hint);
         }
         memory::available(config, system, report);
         devices::ports(config, system, report);
@@ -109,7 +109,7 @@ struct Summary<'a> {
 }
 
 impl<'a> Summary<'a> {
-    fn of(report: &'a Report, done: Option<&'a [String]>, lines: Option<&'a str>) -> Self {
+    fn new(report: &'a Report, done: Option<&'a [String]>, lines: Option<&'a str>) -> Self {
         Self {
             done,
             errors: report.count(Severity::Error),
@@ -123,8 +123,8 @@ impl<'a> Summary<'a> {
 fn render(report: &Report, with_config: bool, lines: Option<&str>) -> String {
     let mut text = String::new();
     for finding in &report.findings {
-        let (mark, area, message) = (finding.severity.mark(), finding.area, &finding.message);
-        text.push_str(&format!("{mark:7} {area}: {message}\n"));
+        let (label, area, message) = (finding.severity.label(), finding.area, &finding.message);
+        text.push_str(&format!("{label:7} {area}: {message}\n"));
         for line in finding.fix.iter().flat_map(|fix| fix.lines()) {
             text.push_str(&format!("          -> {line}\n"));
         }
@@ -139,8 +139,8 @@ fn render(report: &Report, with_config: bool, lines: Option<&str>) -> String {
         _ => format!("\nA node can't run yet; errors: {errors}, warnings: {warnings}.\n"),
     });
     if let Some(lines) = lines {
-        let place = "For node.toml, in place of [node], [node.lan] and [node.link]:";
-        text.push_str(&format!("\n{place}\n\n{lines}\n"));
+        let heading = "For node.toml, in place of [node], [node.lan] and [node.link]:";
+        text.push_str(&format!("\n{heading}\n\n{lines}\n"));
     }
     if !with_config {
         text.push_str("Name the node's file with -c to check its devices and addresses, too.\n");

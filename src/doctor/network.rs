@@ -21,11 +21,11 @@ pub fn addresses(config: &NodeConfig, system: &System, report: &mut Report) {
     let own = config.node.lan.addresses.iter().map(|address| ("node.lan.address", address));
     let own = own.chain(config.node.links.iter().map(|link| ("node.link.address", &link.address)));
     let mut clean = true;
-    for (what, cidr) in vips.chain(own) {
+    for (kind, cidr) in vips.chain(own) {
         if local.contains(&cidr.address) {
             clean = false;
             let message = format!(
-                "the kernel owns the {what} {} too: it would answer and reset connections",
+                "the kernel owns the {kind} {} too: it would answer and reset connections",
                 cidr.address
             );
             let fix = format!(
@@ -47,7 +47,7 @@ pub fn addresses(config: &NodeConfig, system: &System, report: &mut Report) {
     let links = node.links.iter().map(|link| (&link.device, link.address.address.is_ipv6()));
     let ports = profiles.iter().zip([(&node.lan.device, ipv6)].into_iter().chain(links));
     for (_, (device, _)) in ports.filter(|(port, (_, ipv6))| is_shared(port) && *ipv6) {
-        speaks_ipv6(device, system, report);
+        kernel_ipv6(device, system, report);
     }
 }
 
@@ -56,7 +56,7 @@ fn setting(version: &str, key: &str, system: &System) -> Option<u64> {
 }
 
 /// Sets the kernel, now and at each boot.
-fn keep(setting: &str) -> String {
+fn persist_sysctl(setting: &str) -> String {
     format!("sysctl -w {setting} | tee -a /etc/sysctl.d/81-holdfast.conf")
 }
 
@@ -64,18 +64,22 @@ fn keep(setting: &str) -> String {
 fn forwarding(ipv6: bool, system: &System, report: &mut Report) {
     let message = "the kernel forwards packets: it may send on what is meant for the node";
     if setting("ipv4", "ip_forward", system) == Some(1) {
-        report.warn(ADDRESSES, message, keep("net.ipv4.ip_forward=0"));
+        report.warn(ADDRESSES, message, persist_sysctl("net.ipv4.ip_forward=0"));
     }
     if ipv6 && setting("ipv6", "conf/all/forwarding", system) == Some(1) {
-        report.warn(ADDRESSES, message, keep("net.ipv6.conf.all.forwarding=0"));
+        report.warn(ADDRESSES, message, persist_sysctl("net.ipv6.conf.all.forwarding=0"));
     }
 }
 
 /// Both would give themselves the same link-local address, and one take it from the other.
-fn speaks_ipv6(device: &str, system: &System, report: &mut Report) {
+fn kernel_ipv6(device: &str, system: &System, report: &mut Report) {
     if setting("ipv6", &format!("conf/{device}/disable_ipv6"), system) == Some(0) {
         let message = format!("the kernel speaks IPv6 on {device}, and so does the node");
-        report.warn(ADDRESSES, message, keep(&format!("net.ipv6.conf.{device}.disable_ipv6=1")));
+        report.warn(
+            ADDRESSES,
+            message,
+            persist_sysctl(&format!("net.ipv6.conf.{device}.disable_ipv6=1")),
+        );
     }
 }
 
@@ -106,20 +110,20 @@ pub fn peer(config: &NodeConfig, system: &System, report: &mut Report) {
     let routes = system.read("/proc/net/route").unwrap_or_default();
     let routes_ipv6 = system.read("/proc/net/ipv6_route").unwrap_or_default();
     let (lan, links) = (&config.node.lan.device, &config.node.links);
-    let ways = config.peers.iter().flat_map(|peer| {
-        let of_links = peer.links.iter().zip(links).enumerate();
-        let of_links = of_links
-            .map(|(place, (theirs, link))| (LinkSettings::name(place), *theirs, &link.device));
-        [("LAN", peer.lan, lan)].into_iter().chain(of_links)
+    let paths = config.peers.iter().flat_map(|peer| {
+        let link_paths = peer.links.iter().zip(links).enumerate();
+        let link_paths = link_paths
+            .map(|(index, (theirs, link))| (LinkSettings::name(index), *theirs, &link.device));
+        [("LAN", peer.lan, lan)].into_iter().chain(link_paths)
     });
-    let mut unasked = Vec::new();
-    for (path, address, device) in ways {
+    let mut skipped = Vec::new();
+    for (path, address, device) in paths {
         let reachable = match address {
             IpAddr::V4(v4) => has_route(&routes, device, v4),
             IpAddr::V6(v6) => has_route_ipv6(&routes_ipv6, device, v6),
         };
         if !reachable {
-            unasked.push(format!("{address} ({path})"));
+            skipped.push(format!("{address} ({path})"));
         } else if output_of("ping", &["-c1", "-W1", &address.to_string()]).is_some() {
             report.ok(PEER, format!("{address} ({path}) answers"));
         } else {
@@ -128,11 +132,11 @@ pub fn peer(config: &NodeConfig, system: &System, report: &mut Report) {
             report.warn(PEER, message, fix);
         }
     }
-    if !unasked.is_empty() {
+    if !skipped.is_empty() {
         let message = format!(
             "can't be asked from here, since only the node has an address in their networks: {}; \
              `holdfast status` shows the paths once it runs",
-            unasked.join(", ")
+            skipped.join(", ")
         );
         report.note(PEER, message);
     }
@@ -173,19 +177,19 @@ mod tests {
     use crate::config::testing::{GOOD, read};
 
     #[test]
-    fn kernel_that_speaks_ipv6_on_a_port_that_does_so_is_found() {
+    fn kernel_ipv6_on_ipv6_port_is_reported() {
         let root = tempfile::tempdir().unwrap();
         for device in ["lan0", "link0"] {
-            let folder = root.path().join("proc/sys/net/ipv6/conf").join(device);
-            std::fs::create_dir_all(&folder).unwrap();
-            std::fs::write(folder.join("disable_ipv6"), "0\n").unwrap();
+            let directory = root.path().join("proc/sys/net/ipv6/conf").join(device);
+            std::fs::create_dir_all(&directory).unwrap();
+            std::fs::write(directory.join("disable_ipv6"), "0\n").unwrap();
         }
         let fixes = |text: &str| {
             let mut report = Report::default();
             addresses(&read(text).unwrap(), &System::under(root.path()), &mut report);
             report.findings.into_iter().filter_map(|finding| finding.fix).collect::<Vec<_>>()
         };
-        let fix = |device| keep(&format!("net.ipv6.conf.{device}.disable_ipv6=1"));
+        let fix = |device| persist_sysctl(&format!("net.ipv6.conf.{device}.disable_ipv6=1"));
         assert_eq!(fixes(GOOD), Vec::<String>::new());
         let link = GOOD.replace("10.78.0.1/24", "fd78::1/64").replace("10.78.0.2", "fd78::2");
         assert_eq!(fixes(&link), [fix("link0")]);
@@ -200,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_that_cannot_be_asked_take_one_line() {
+    fn unroutable_peers_are_reported_in_one_line() {
         let root = tempfile::tempdir().unwrap();
         let mut report = Report::default();
         peer(&read(GOOD).unwrap(), &System::under(root.path()), &mut report);
@@ -216,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_addresses_and_routes_of_ipv6() {
+    fn finds_ipv6_addresses_and_routes() {
         let table = "fd770000000000000000000000000001 02 40 00 80     lan0\n\
                      00000000000000000000000000000001 01 80 10 80       lo\n";
         let found = local_addresses_ipv6(table);
@@ -225,10 +229,10 @@ mod tests {
                       00000000000000000000000000000000 00000100 00000001 00000000 00000001     lan0\n\
                       00000000000000000000000000000000 00 00000000000000000000000000000000 00 \
                       00000000000000000000000000000000 ffffffff 00000001 00000000 00200200       lo\n";
-        let leads =
+        let is_routed =
             |device, address: &str| has_route_ipv6(routes, device, address.parse().unwrap());
-        assert!(leads("lan0", "fd77::2"));
-        assert!(!leads("lan0", "fd78::2") && !leads("lo", "fd77::2"));
+        assert!(is_routed("lan0", "fd77::2"));
+        assert!(!is_routed("lan0", "fd78::2") && !is_routed("lo", "fd77::2"));
     }
 
     #[test]

@@ -6,7 +6,7 @@
 
 use super::{
     finding::Report,
-    process::left_to_start,
+    process::report_fixed_at_startup,
     system::{System, output_of},
 };
 use crate::{config::NodeConfig, machine::interface};
@@ -14,7 +14,7 @@ use crate::{config::NodeConfig, machine::interface};
 const AREA: &str = "offloads";
 
 /// What a sender's kernel must not leave to a device.
-const SENDER: [(&str, &str); 4] = [
+const SENDER_OFFLOADS: [(&str, &str); 4] = [
     ("tx", "tx-checksumming"),
     ("tso", "tcp-segmentation-offload"),
     ("gso", "generic-segmentation-offload"),
@@ -33,16 +33,16 @@ pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
         report.warn(AREA, message, "apt-get install ethtool");
         return;
     }
-    own(config, report);
+    check_local(config, report);
     if config.profiles.lan.takes_kernel_offloads()
         || system.exists(&format!("/sys/class/net/{device}/device"))
     {
         return;
     }
-    match other_end(device, system) {
-        Some(OtherEnd { name, namespace }) => {
+    match veth_peer(device, system) {
+        Some(VethPeer { name, namespace }) => {
             let prefix = namespace.map(|name| format!("ip netns exec {name} "));
-            judge(&name, &prefix.unwrap_or_default(), report);
+            check_peer(&name, &prefix.unwrap_or_default(), report);
         }
         None => {
             let index = system.number(&format!("/sys/class/net/{device}/iflink")).unwrap_or(0);
@@ -58,38 +58,39 @@ pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
 }
 
 /// The node itself fixes coalescing at this end.
-fn own(config: &NodeConfig, report: &mut Report) {
+fn check_local(config: &NodeConfig, report: &mut Report) {
     let device = &config.node.lan.device;
     let Some(features) = output_of("ethtool", &["-k", device]) else {
         report.note(AREA, format!("could not be read: ethtool -k {device}"));
         return;
     };
-    match &interface::glues(&features, config.profiles.lan.takes_kernel_offloads())[..] {
+    match &interface::offloads_to_disable(&features, config.profiles.lan.takes_kernel_offloads())[..]
+    {
         [] => report.ok(AREA, format!("{device} hands over frames that its port takes")),
         on => {
             let on = on.join(", ");
             let found = format!("{device} has {on} on: frames arrive too large, and uploads stall");
-            left_to_start(config, AREA, found, "switches it off", report);
+            report_fixed_at_startup(config, AREA, found, "switches it off", report);
         }
     }
 }
 
 /// `prefix` is put before commands that must run in another namespace.
-fn judge(interface: &str, prefix: &str, report: &mut Report) {
+fn check_peer(interface: &str, prefix: &str, report: &mut Report) {
     let command = format!("{prefix}ethtool -k {interface}");
     let words: Vec<&str> = command.split_whitespace().collect();
     let Some(features) = output_of(words[0], &words[1..]) else {
         report.note(AREA, format!("could not be read: {command}"));
         return;
     };
-    let on = features_on(&features, &SENDER);
-    let place = if prefix.is_empty() { "" } else { " (in its namespace)" };
+    let on = enabled_features(&features, &SENDER_OFFLOADS);
+    let location = if prefix.is_empty() { "" } else { " (in its namespace)" };
     if on.is_empty() {
-        report.ok(AREA, format!("{interface}{place} hands over plain frames"));
+        report.ok(AREA, format!("{interface}{location} hands over plain frames"));
         return;
     }
     let message = format!(
-        "{interface}{place} has {} on: frames arrive unfinished or too large, and are dropped",
+        "{interface}{location} has {} on: frames arrive unfinished or too large, and are dropped",
         on.join(", ")
     );
     let switches: Vec<String> = on.iter().map(|name| format!("{name} off")).collect();
@@ -97,7 +98,7 @@ fn judge(interface: &str, prefix: &str, report: &mut Report) {
     report.error(AREA, message, format!("{command}    # each time the veth is made"));
 }
 
-fn features_on<'a>(features: &str, wanted_off: &[(&'a str, &str)]) -> Vec<&'a str> {
+fn enabled_features<'a>(features: &str, wanted_off: &[(&'a str, &str)]) -> Vec<&'a str> {
     let is_on = |name: &str| {
         features.lines().any(|line| {
             line.strip_prefix(name)
@@ -109,21 +110,21 @@ fn features_on<'a>(features: &str, wanted_off: &[(&'a str, &str)]) -> Vec<&'a st
 }
 
 /// The other end of a veth.
-pub(super) struct OtherEnd {
+pub(super) struct VethPeer {
     pub name: String,
     /// Nothing: the same namespace as ours.
     pub namespace: Option<String>,
 }
 
 /// Finds a veth's other end here or in a named namespace.
-pub(super) fn other_end(device: &str, system: &System) -> Option<OtherEnd> {
+pub(super) fn veth_peer(device: &str, system: &System) -> Option<VethPeer> {
     let own = system.number(&format!("/sys/class/net/{device}/ifindex"))?;
     let other = system.number(&format!("/sys/class/net/{device}/iflink"))?;
     for name in system.names("/sys/class/net") {
         let index = system.number(&format!("/sys/class/net/{name}/ifindex"));
         let link = system.number(&format!("/sys/class/net/{name}/iflink"));
         if index == Some(other) && link == Some(own) && other != own {
-            return Some(OtherEnd { name, namespace: None });
+            return Some(VethPeer { name, namespace: None });
         }
     }
     let in_namespace = |namespace: &String| {
@@ -132,7 +133,7 @@ pub(super) fn other_end(device: &str, system: &System) -> Option<OtherEnd> {
     };
     system.names("/run/netns").into_iter().find_map(|namespace| {
         let name = in_namespace(&namespace)?;
-        Some(OtherEnd { name, namespace: Some(namespace) })
+        Some(VethPeer { name, namespace: Some(namespace) })
     })
 }
 
@@ -141,8 +142,8 @@ fn veth_end(line: &str, index: u64, link: u64) -> Option<String> {
     let (number, rest) = line.split_once(": ")?;
     let (name, rest) = rest.split_once("@if")?;
     let (other, _) = rest.split_once(':')?;
-    let fits = number.parse() == Ok(index) && other.parse() == Ok(link);
-    fits.then(|| name.to_owned())
+    let is_match = number.parse() == Ok(index) && other.parse() == Ok(link);
+    is_match.then(|| name.to_owned())
 }
 
 #[cfg(test)]
@@ -150,16 +151,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_ethtools_list() {
+    fn parses_ethtool_features() {
         let features = "Features for lan-a:\nrx-checksumming: on\ntx-checksumming: off\n\
                         \ttx-checksum-ip-generic: on\ntcp-segmentation-offload: on\n\
                         generic-segmentation-offload: off [requested on]\n\
                         generic-receive-offload: on [fixed]\n";
-        assert_eq!(features_on(features, &SENDER), ["tso", "gro"]);
+        assert_eq!(enabled_features(features, &SENDER_OFFLOADS), ["tso", "gro"]);
     }
 
     #[test]
-    fn finds_the_other_end_by_its_numbers() {
+    fn finds_veth_peer_by_ifindex() {
         let line = "5: lan-a@if4: <BROADCAST,UP> mtu 1500 qdisc noqueue state UP";
         assert_eq!(veth_end(line, 5, 4).as_deref(), Some("lan-a"));
         assert_eq!(veth_end(line, 5, 3), None);

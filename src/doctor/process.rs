@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     config::{Etcd, NodeConfig, Register},
-    machine::FIX,
+    machine::FIX_COMMAND,
 };
 use hw_profiles::Attach;
 
@@ -34,8 +34,8 @@ pub fn permissions(config: Option<&NodeConfig>, system: &System, report: &mut Re
         .find_map(|line| line.strip_prefix("CapEff:"))
         .and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok())
         .unwrap_or(0);
-    let more = if has_card_without_iommu(config, system) { &WITHOUT_IOMMU[..] } else { &[] };
-    let needed = CAPABILITIES.iter().chain(more);
+    let extra = if has_nic_without_iommu(config, system) { &WITHOUT_IOMMU[..] } else { &[] };
+    let needed = CAPABILITIES.iter().chain(extra);
     let all: Vec<&str> = needed.clone().map(|(name, _)| *name).collect();
     let missing: Vec<&str> =
         needed.filter(|(_, bit)| effective >> bit & 1 == 0).map(|(name, _)| *name).collect();
@@ -52,22 +52,22 @@ pub fn permissions(config: Option<&NodeConfig>, system: &System, report: &mut Re
     report.error(PERMISSIONS, message, fix);
 }
 
-fn has_card_without_iommu(config: Option<&NodeConfig>, system: &System) -> bool {
+fn has_nic_without_iommu(config: Option<&NodeConfig>, system: &System) -> bool {
     let Some(config) = config else { return false };
     let links = config.node.links.iter().map(|link| &link.device);
     let devices = [&config.node.lan.device].into_iter().chain(links);
     devices.zip(config.profiles.iter()).any(|(device, profile)| {
-        let folder = format!("/sys/bus/pci/devices/{device}");
+        let directory = format!("/sys/bus/pci/devices/{device}");
         profile.device.attach == Attach::Pci
-            && system.exists(&folder)
-            && !system.exists(&format!("{folder}/iommu_group"))
+            && system.exists(&directory)
+            && !system.exists(&format!("{directory}/iommu_group"))
     })
 }
 
 /// Nobody else may read files with secrets. `file`: the node's own.
 pub fn secrets(file: &Path, config: &NodeConfig, report: &mut Report) {
-    for (path, harm) in key_files(file, config) {
-        key_file(path, harm, report);
+    for (path, risk) in key_files(file, config) {
+        key_file(path, risk, report);
     }
 }
 
@@ -75,11 +75,11 @@ pub fn secrets(file: &Path, config: &NodeConfig, report: &mut Report) {
 pub fn key_files<'a>(file: &'a Path, config: &'a NodeConfig) -> Vec<(&'a Path, &'static str)> {
     let mut files =
         vec![(file, "its secret keys sequence numbers, and perhaps all that nodes say")];
-    let mut add = |path: Option<&'a Path>, harm| files.extend(path.map(|path| (path, harm)));
+    let mut add = |path: Option<&'a Path>, risk| files.extend(path.map(|path| (path, risk)));
     add(config.key_source.file.as_deref(), "whoever has a key is a peer");
     if let Register::Etcd(Etcd { tls, password_file, .. }) = &config.register {
-        let harm = "whoever has the password may decide who is primary";
-        add(password_file.as_deref(), harm);
+        let risk = "whoever has the password may decide who is primary";
+        add(password_file.as_deref(), risk);
         let identity = tls.as_ref().and_then(|tls| tls.identity.as_ref());
         let key = identity.map(|identity| identity.key.as_path());
         add(key, "whoever has the key is this node to etcd");
@@ -87,12 +87,12 @@ pub fn key_files<'a>(file: &'a Path, config: &'a NodeConfig) -> Vec<(&'a Path, &
     files
 }
 
-fn key_file(path: &Path, harm: &str, report: &mut Report) {
+fn key_file(path: &Path, risk: &str, report: &mut Report) {
     let shown = path.display();
     match path.metadata().map(|data| data.permissions().mode() & 0o077) {
         Ok(0) => report.ok(KEYS, format!("only its owner may read {shown}")),
         Ok(_) => {
-            let message = format!("others may read {shown}: {harm}");
+            let message = format!("others may read {shown}: {risk}");
             report.warn(KEYS, message, format!("chmod 600 {shown}"));
         }
         Err(error) => report.note(KEYS, format!("{shown}: {error}")),
@@ -100,22 +100,22 @@ fn key_file(path: &Path, harm: &str, report: &mut Report) {
 }
 
 /// Whether a node with this configuration runs.
-pub fn runs(config: &NodeConfig) -> bool {
+pub fn is_running(config: &NodeConfig) -> bool {
     UnixStream::connect(&config.admin_socket).is_ok()
 }
 
 /// Reports a problem that the node fixes at its start, by `remedy`. It needs action only if the node runs.
-pub fn left_to_start(
+pub fn report_fixed_at_startup(
     config: &NodeConfig,
     area: &'static str,
-    found: String,
+    problem: String,
     remedy: &str,
     report: &mut Report,
 ) {
-    if runs(config) {
-        report.error(area, found, FIX);
+    if is_running(config) {
+        report.error(area, problem, FIX_COMMAND);
     } else {
-        report.note(area, format!("{found}; the node {remedy} when it starts"));
+        report.note(area, format!("{problem}; the node {remedy} when it starts"));
     }
 }
 
@@ -123,20 +123,21 @@ pub fn left_to_start(
 pub fn admin_socket(config: &NodeConfig, report: &mut Report) {
     let socket = &config.admin_socket;
     let shown = socket.display();
-    let folder = socket.parent().unwrap_or(Path::new("."));
-    if runs(config) {
+    let directory = socket.parent().unwrap_or(Path::new("."));
+    if is_running(config) {
         report.ok(SOCKET, format!("the node runs: holdfast status -s {shown}"));
         return;
     }
     if socket.exists() {
         report.note(SOCKET, format!("{shown} is left over from an earlier run; it is replaced"));
     }
-    let existing = folder.ancestors().find(|folder| folder.exists()).unwrap_or(Path::new("/"));
+    let existing =
+        directory.ancestors().find(|directory| directory.exists()).unwrap_or(Path::new("/"));
     if is_writable(existing) {
         report.ok(SOCKET, format!("{shown} can be made"));
     } else {
         let message = format!("{} can't be written by this user", existing.display());
-        let fix = format!("install -d -m 0750 -o $(id -un) {}", folder.display());
+        let fix = format!("install -d -m 0750 -o $(id -un) {}", directory.display());
         report.error(SOCKET, message, fix);
     }
 }
@@ -150,26 +151,26 @@ mod tests {
     use crate::config::testing;
 
     #[test]
-    fn card_without_an_iommu_needs_more_capabilities() {
+    fn nic_without_an_iommu_needs_more_capabilities() {
         let root = tempfile::tempdir().unwrap();
         let system = System::under(root.path());
-        let card = root.path().join("sys/bus/pci/devices/lan0");
-        fs::create_dir_all(&card).unwrap();
+        let nic = root.path().join("sys/bus/pci/devices/lan0");
+        fs::create_dir_all(&nic).unwrap();
         fs::create_dir_all(root.path().join("proc/self")).unwrap();
         fs::write(root.path().join("proc/self/status"), "CapEff:\t0000000000007000\n").unwrap();
         let config = testing::config_with_profile("ixgbe");
-        let examine = || {
+        let check = || {
             let mut report = Report::default();
             permissions(Some(&config), &system, &mut report);
             report.findings.remove(0).message
         };
-        assert_eq!(examine(), "this user lacks cap_sys_admin, cap_dac_read_search");
-        fs::create_dir(card.join("iommu_group")).unwrap();
-        assert_eq!(examine(), "enough for ports and memory");
+        assert_eq!(check(), "this user lacks cap_sys_admin, cap_dac_read_search");
+        fs::create_dir(nic.join("iommu_group")).unwrap();
+        assert_eq!(check(), "enough for ports and memory");
     }
 
     #[test]
-    fn a_key_that_others_may_read_is_told_of() {
+    fn key_readable_by_others_is_reported() {
         let key = tempfile::NamedTempFile::new().unwrap();
         for (mode, expected) in
             [(0o600, Severity::Ok), (0o640, Severity::Warning), (0o604, Severity::Warning)]

@@ -10,8 +10,8 @@ use super::{
 use crate::{
     config::NodeConfig,
     machine::{
-        card::{Card, is_found_by_address},
-        user,
+        nic::{Nic, is_cloud_nic},
+        usage,
     },
     profiles::{self, WITHOUT_DPDK},
 };
@@ -25,7 +25,7 @@ struct Port {
     /// Nothing while DPDK has the card.
     interface: Option<String>,
     /// Its address on the PCI bus, and the profile by which DPDK drives it.
-    card: Option<(String, Profile)>,
+    nic: Option<(String, Profile)>,
     /// Nothing if that can't be seen, as while the interface is down.
     carrier: Option<bool>,
     /// What the machine needs it for.
@@ -33,7 +33,7 @@ struct Port {
 }
 
 /// Tells which ports the machine has; gives the lines if there are enough for a node.
-pub fn lines(system: &System, report: &mut Report) -> Option<String> {
+pub fn suggest_config(system: &System, report: &mut Report) -> Option<String> {
     let (free, used): (Vec<Port>, Vec<Port>) =
         ports(system).into_iter().partition(|port| port.used.is_none());
     for port in used {
@@ -41,7 +41,7 @@ pub fn lines(system: &System, report: &mut Report) -> Option<String> {
         report.note(AREA, format!("{} stays with the machine: {reason}", port.name()));
     }
     if !free.is_empty() {
-        let names: Vec<String> = free.iter().map(Port::described).collect();
+        let names: Vec<String> = free.iter().map(Port::description).collect();
         report.ok(AREA, format!("free for a node: {}", names.join(", ")));
     }
     let [lan, link, ..] = &free[..] else {
@@ -64,7 +64,7 @@ pub fn devices(profile: &Profile, config: &NodeConfig, system: &System) -> Vec<S
         *device != node.lan.device && node.links.iter().all(|link| link.device != *device)
     };
     let device = |port: Port| match profile.device.attach {
-        Attach::Pci => port.card.map(|(address, _)| address),
+        Attach::Pci => port.nic.map(|(address, _)| address),
         Attach::Vdev => port.interface,
     };
     let free = ports(system).into_iter().filter(|port| port.used.is_none());
@@ -74,22 +74,22 @@ pub fn devices(profile: &Profile, config: &NodeConfig, system: &System) -> Vec<S
 /// Those with a carrier first.
 fn ports(system: &System) -> Vec<Port> {
     let mut ports = Vec::new();
-    for card in profiles::cards(&system.path("/sys")) {
-        let profile = Some(card.profile).filter(|name| *name != WITHOUT_DPDK);
+    for nic in profiles::nics(&system.path("/sys")) {
+        let profile = Some(nic.profile).filter(|name| *name != WITHOUT_DPDK);
         let profile = profile.and_then(|name| hw_profiles::load(name, None).ok());
         let profile = profile.filter(|profile| profile.device.attach == Attach::Pci);
-        let on_card = profile.map(|profile| (card.address.clone(), profile));
-        if card.interfaces.is_empty() {
+        let on_nic = profile.map(|profile| (nic.address.clone(), profile));
+        if nic.interfaces.is_empty() {
             // Without a driver nobody uses it.
-            let is_free = card.kernel_driver.is_none_or(|own| KERNEL_DRIVERS.contains(&&*own));
-            let used = if is_free { None } else { user::of(&[], system) };
-            if on_card.is_some() {
-                ports.push(Port { interface: None, card: on_card, carrier: None, used });
+            let is_free = nic.kernel_driver.is_none_or(|own| KERNEL_DRIVERS.contains(&&*own));
+            let used = if is_free { None } else { usage::in_use_reason(&[], system) };
+            if on_nic.is_some() {
+                ports.push(Port { interface: None, nic: on_nic, carrier: None, used });
             }
             continue;
         }
-        let interfaces = card.interfaces.into_iter().filter(|name| is_ethernet(name, system));
-        ports.extend(interfaces.map(|name| Port::of(name, on_card.clone(), system)));
+        let interfaces = nic.interfaces.into_iter().filter(|name| is_ethernet(name, system));
+        ports.extend(interfaces.map(|name| Port::new(name, on_nic.clone(), system)));
     }
     // Those on other buses, such as USB. Virtual interfaces have no device.
     let others = system.names(NET).into_iter().filter(|name| {
@@ -97,7 +97,7 @@ fn ports(system: &System) -> Vec<Port> {
             && is_ethernet(name, system)
             && ports.iter().all(|port| port.interface.as_ref() != Some(name))
     });
-    let others: Vec<Port> = others.map(|name| Port::of(name, None, system)).collect();
+    let others: Vec<Port> = others.map(|name| Port::new(name, None, system)).collect();
     ports.extend(others);
     ports.sort_by_key(|port| match port.carrier {
         Some(true) => 0,
@@ -115,22 +115,22 @@ fn is_ethernet(name: &str, system: &System) -> bool {
 }
 
 impl Port {
-    fn of(name: String, card: Option<(String, Profile)>, system: &System) -> Self {
+    fn new(name: String, nic: Option<(String, Profile)>, system: &System) -> Self {
         let carrier = system.number(&format!("{NET}/{name}/carrier")).map(|carrier| carrier == 1);
         let entries = system.names(&format!("{NET}/{name}"));
         let upper = entries.iter().find_map(|entry| entry.strip_prefix("upper_"));
-        let used = user::of(std::slice::from_ref(&name), system)
+        let used = usage::in_use_reason(std::slice::from_ref(&name), system)
             .or_else(|| Some(format!("{} uses it", upper?.escape_debug())));
-        Self { interface: Some(name), card, carrier, used }
+        Self { interface: Some(name), nic, carrier, used }
     }
 
     fn name(&self) -> String {
-        let address = self.card.as_ref().map(|(address, _)| address);
+        let address = self.nic.as_ref().map(|(address, _)| address);
         let name = self.interface.as_ref().or(address);
         name.map(|name| name.escape_debug().to_string()).unwrap_or_default()
     }
 
-    fn described(&self) -> String {
+    fn description(&self) -> String {
         let state = match (&self.interface, self.carrier) {
             (None, _) => " (the kernel does not drive it)",
             (Some(_), None) => " (down)",
@@ -141,21 +141,21 @@ impl Port {
     }
 
     /// Whether this machine can give the card to DPDK while the node's `other` port goes there, too.
-    fn fits_dpdk(&self, other: &Self, system: &System) -> bool {
-        let Some((address, profile)) = &self.card else { return false };
-        let Some(card) = Card::of(address, profile, system) else { return false };
+    fn supports_dpdk(&self, other: &Self, system: &System) -> bool {
+        let Some((address, profile)) = &self.nic else { return false };
+        let Some(nic) = Nic::find(address, profile, system) else { return false };
         let is_other =
-            |address: &String| other.card.as_ref().is_some_and(|(other, _)| other == address);
+            |address: &String| other.nic.as_ref().is_some_and(|(other, _)| other == address);
         // Cards that carry less than the usual MTU need more than these lines.
-        card.impossible().is_none()
-            && card.tied_to().iter().all(is_other)
+        nic.unsupported_reason().is_none()
+            && nic.iommu_siblings().iter().all(is_other)
             && profile.device.frames(1500).is_some()
     }
 
     /// The port's profile and device, and its device for `af_packet` if that is another one.
-    fn way(&self, by_dpdk: bool) -> (&str, &str, Option<&str>) {
-        match (&self.card, &self.interface) {
-            (Some((address, profile)), interface) if by_dpdk || interface.is_none() => {
+    fn settings(&self, use_dpdk: bool) -> (&str, &str, Option<&str>) {
+        match (&self.nic, &self.interface) {
+            (Some((address, profile)), interface) if use_dpdk || interface.is_none() => {
                 (&profile.name, address, interface.as_deref())
             }
             (_, interface) => (WITHOUT_DPDK, interface.as_deref().unwrap_or_default(), None),
@@ -167,20 +167,21 @@ impl Port {
 fn toml(lan: &Port, link: &Port, system: &System) -> String {
     let online = number_list(&system.read("/sys/devices/system/cpu/online").unwrap_or_default());
     // DPDK's drivers keep a core busy; one must be left.
-    let by_dpdk = online.len() > 1 && lan.fits_dpdk(link, system) && link.fits_dpdk(lan, system);
-    let (profile, lan_device, lan_interface) = lan.way(by_dpdk);
-    let (link_profile, link_device, link_interface) = link.way(by_dpdk);
+    let use_dpdk =
+        online.len() > 1 && lan.supports_dpdk(link, system) && link.supports_dpdk(lan, system);
+    let (profile, lan_device, lan_interface) = lan.settings(use_dpdk);
+    let (link_profile, link_device, link_interface) = link.settings(use_dpdk);
     let quoted = |text: &str| toml::Value::from(text).to_string();
-    let otherwise = |name: Option<&str>| {
+    let alternative = |name: Option<&str>| {
         name.map_or(String::new(), |name| format!("with {WITHOUT_DPDK}: {}", quoted(name)))
     };
-    let kernel = match by_dpdk {
+    let kernel = match use_dpdk {
         true => "or \"af_packet\": slower, and the kernel keeps the ports",
         false => "",
     };
-    let of_link = if link_profile == profile { "" } else { link_profile };
-    let in_cloud = lan.interface.as_ref().is_some_and(|name| is_found_by_address(name, system))
-        || lan.card.as_ref().is_some_and(|(_, profile)| !profile.device.flooded);
+    let link_override = if link_profile == profile { "" } else { link_profile };
+    let in_cloud = lan.interface.as_ref().is_some_and(|name| is_cloud_nic(name, system))
+        || lan.nic.as_ref().is_some_and(|(_, profile)| !profile.device.flooded);
     let claim = if in_cloud { "[\"/usr/local/sbin/claim\"]" } else { "" };
     let rows = [
         ("[node]", String::new(), ""),
@@ -189,12 +190,12 @@ fn toml(lan: &Port, link: &Port, system: &System) -> String {
         ("cores", format!("[{}]", core(lan, &online, system)), ""),
         ("claim", claim.to_owned(), "in a cloud: what moves the VIP here, see clusters.md"),
         ("\n[node.lan]", String::new(), ""),
-        ("device", quoted(lan_device), &otherwise(lan_interface)),
+        ("device", quoted(lan_device), &alternative(lan_interface)),
         ("address", quoted("192.0.2.11/24"), "a free one of your network"),
         ("gateway", quoted("192.0.2.1"), "your router"),
         ("\n[node.link]", String::new(), ""),
-        ("profile", quoted(of_link), "with af_packet: leave this out"),
-        ("device", quoted(link_device), &otherwise(link_interface)),
+        ("profile", quoted(link_override), "with af_packet: leave this out"),
+        ("device", quoted(link_device), &alternative(link_interface)),
         ("address", quoted("10.78.0.1/24"), "10.78.0.2/24 on the other machine"),
     ];
     let line = |(key, value, comment): &(&str, String, &str)| {
@@ -208,7 +209,7 @@ fn toml(lan: &Port, link: &Port, system: &System) -> String {
 
 /// An isolated core, or else the last one: near the card, where that makes a difference.
 fn core(port: &Port, online: &[u16], system: &System) -> u16 {
-    let node = port.card.as_ref().and_then(|(address, _)| {
+    let node = port.nic.as_ref().and_then(|(address, _)| {
         system.number(&format!("/sys/bus/pci/devices/{address}/numa_node"))
     });
     let near =
@@ -218,8 +219,8 @@ fn core(port: &Port, online: &[u16], system: &System) -> u16 {
     let cores = if near.is_empty() { online } else { &near };
     let isolated =
         number_list(&system.read("/sys/devices/system/cpu/isolated").unwrap_or_default());
-    let quiet = cores.iter().find(|core| isolated.contains(core));
-    quiet.or(cores.last()).copied().unwrap_or(0)
+    let isolated_core = cores.iter().find(|core| isolated.contains(core));
+    isolated_core.or(cores.last()).copied().unwrap_or(0)
 }
 
 #[cfg(test)]

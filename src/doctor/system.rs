@@ -49,17 +49,17 @@ impl System {
     }
 
     /// Writes a file that outlasts a boot, also one after a power cut in the next moment, and its folder.
-    pub fn keep(&self, path: &str, text: &str) -> Result<(), String> {
+    pub fn write_durably(&self, path: &str, text: &str) -> Result<(), String> {
         let file = self.path(path);
         let write = || {
-            let folder = file.parent().unwrap_or(Path::new("/"));
-            fs::create_dir_all(folder)?;
+            let directory = file.parent().unwrap_or(Path::new("/"));
+            fs::create_dir_all(directory)?;
             let new = file.with_extension("new");
             let mut handle = File::create(&new)?;
             handle.write_all(text.as_bytes())?;
             handle.sync_all()?;
             fs::rename(&new, &file)?;
-            File::open(folder)?.sync_all()
+            File::open(directory)?.sync_all()
         };
         write().map_err(|error: io::Error| format!("{path}: {error}"))
     }
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_the_kernels_number_lists() {
+    fn parses_kernel_cpu_lists() {
         assert_eq!(number_list("0-3,8"), [0, 1, 2, 3, 8]);
         assert_eq!(number_list(""), [] as [u16; 0]);
         assert_eq!(number_list("5"), [5]);

@@ -4,7 +4,7 @@ use super::Outcome;
 use crate::doctor::system::System;
 
 /// What glues segments into frames that are larger than a port's ring takes, as `ethtool` switches and as it lists it.
-const GLUES: [(&str, &str); 3] = [
+const COALESCING_OFFLOADS: [(&str, &str); 3] = [
     ("gro", "generic-receive-offload"),
     ("lro", "large-receive-offload"),
     ("rx-gro-hw", "rx-gro-hw"),
@@ -14,25 +14,25 @@ const GLUES: [(&str, &str); 3] = [
 const GRO_MAX_SIZE: u32 = 65_000;
 
 /// Brings an interface up, wide enough, and switches off what the port cannot take. `gro` may stay on.
-pub fn make_ready(name: &str, mtu: u16, gro: bool, system: &System, outcome: &mut Outcome) {
+pub fn prepare(name: &str, mtu: u16, gro: bool, system: &System, outcome: &mut Outcome) {
     // Not /sys/class/net: that shows the namespace of whoever mounted /sys.
     match system.run("ip", &["-o", "-d", "link", "show", "dev", name]) {
         Ok(link) => {
             if let Some(trunk) = trunk_of(&link) {
-                make_ready(trunk, mtu, gro, system, outcome);
+                prepare(trunk, mtu, gro, system, outcome);
             }
             let mut set = |setting: &[&str], done: String| {
                 let result = system.run("ip", &[&["link", "set", "dev", name], setting].concat());
-                note(result, done, outcome);
+                record(result, done, outcome);
             };
-            if setting_of(&link, "mtu").is_some_and(|now| now < mtu.into()) {
+            if setting_of(&link, "mtu").is_some_and(|current| current < mtu.into()) {
                 set(
                     &["mtu", &mtu.to_string()],
                     format!("set the MTU of interface {name} to {mtu}"),
                 );
             }
             for limit in ["gro_max_size", "gro_ipv4_max_size"] {
-                if gro && setting_of(&link, limit).is_some_and(|now| now > GRO_MAX_SIZE) {
+                if gro && setting_of(&link, limit).is_some_and(|current| current > GRO_MAX_SIZE) {
                     let done = format!("set {limit} of interface {name} to {GRO_MAX_SIZE}");
                     set(&[limit, &GRO_MAX_SIZE.to_string()], done);
                 }
@@ -41,26 +41,26 @@ pub fn make_ready(name: &str, mtu: u16, gro: bool, system: &System, outcome: &mu
                 set(&["up"], format!("brought interface {name} up"));
             }
         }
-        Err(problem) => outcome.warnings.push(problem),
+        Err(error) => outcome.warnings.push(error),
     }
     match system.run("ethtool", &["-k", name]) {
         Ok(features) => {
-            for switch in glues(&features, gro) {
+            for switch in offloads_to_disable(&features, gro) {
                 let result = system.run("ethtool", &["-K", name, switch, "off"]);
-                note(result, format!("switched {switch} of {name} off"), outcome);
+                record(result, format!("switched {switch} of {name} off"), outcome);
             }
         }
-        Err(problem) => {
-            let harm = "uploads all but stand still if the interface glues frames together";
-            outcome.warnings.push(format!("{problem}: {harm}"));
+        Err(error) => {
+            let risk = "uploads all but stand still if the interface glues frames together";
+            outcome.warnings.push(format!("{error}: {risk}"));
         }
     }
 }
 
-fn note(result: Result<String, String>, done: String, outcome: &mut Outcome) {
+fn record(result: Result<String, String>, done: String, outcome: &mut Outcome) {
     match result {
         Ok(_) => outcome.done.push(done),
-        Err(problem) => outcome.warnings.push(problem),
+        Err(error) => outcome.warnings.push(error),
     }
 }
 
@@ -82,14 +82,14 @@ fn setting_of(link: &str, name: &str) -> Option<u32> {
 }
 
 /// Switches of what glues frames together and can be turned off, by what `ethtool -k` prints.
-pub fn glues(features: &str, gro: bool) -> Vec<&'static str> {
-    let on = GLUES.iter().filter(|(_, feature)| can_go_off(features, feature));
+pub fn offloads_to_disable(features: &str, gro: bool) -> Vec<&'static str> {
+    let on = COALESCING_OFFLOADS.iter().filter(|(_, feature)| can_disable(features, feature));
     // With LRO some drivers do not mark coalesced frames, and a packet socket drops those.
     on.map(|(switch, _)| *switch).filter(|switch| !gro || *switch == "lro").collect()
 }
 
 /// Whether `ethtool -k` lists a feature as on, and as one that can be changed.
-fn can_go_off(features: &str, feature: &str) -> bool {
+fn can_disable(features: &str, feature: &str) -> bool {
     let state =
         |line: &str| line.trim().strip_prefix(feature)?.strip_prefix(": ").map(str::to_owned);
     features.lines().find_map(state).is_some_and(|state| state == "on")
@@ -124,11 +124,11 @@ mod tests {
     }
 
     #[test]
-    fn interface_is_changed_only_where_it_is_not_ready() {
+    fn only_incorrect_settings_are_changed() {
         let system = System::with_tools(Path::new("/nowhere"), tools);
         let mut outcome = Outcome::default();
-        make_ready("eth1", 9000, false, &system, &mut outcome);
-        make_ready("eth2", 1500, false, &system, &mut outcome);
+        prepare("eth1", 9000, false, &system, &mut outcome);
+        prepare("eth2", 1500, false, &system, &mut outcome);
         let expected = [
             "set the MTU of interface eth1 to 9000",
             "brought interface eth1 up",
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn vlan_has_its_trunk_made_ready_too() {
+    fn vlan_trunk_is_prepared_too() {
         let system =
             System::with_tools(Path::new("/nowhere"), |program, args| match (program, args) {
                 ("ip", ["-o", "-d", "link", "show", "dev", "eth1.120"]) => {
@@ -151,12 +151,12 @@ mod tests {
                 _ => tools(program, args),
             });
         let mut outcome = Outcome::default();
-        make_ready("eth1.120", 1500, false, &system, &mut outcome);
+        prepare("eth1.120", 1500, false, &system, &mut outcome);
         assert_eq!(outcome.done, ["brought interface eth1 up", "switched gro of eth1 off"]);
     }
 
     #[test]
-    fn gro_is_limited_to_what_a_buffer_holds() {
+    fn gro_is_limited_to_buffer_size() {
         let system =
             System::with_tools(Path::new("/nowhere"), |program, args| match (program, args) {
                 ("ip", ["-o", "-d", "link", "show", "dev", "eth2"]) => {
@@ -168,14 +168,14 @@ mod tests {
                 _ => tools(program, args),
             });
         let mut outcome = Outcome::default();
-        make_ready("eth2", 1500, true, &system, &mut outcome);
+        prepare("eth2", 1500, true, &system, &mut outcome);
         assert_eq!(outcome.done, ["set gro_max_size of interface eth2 to 65000"]);
     }
 
     #[test]
     fn missing_tool_is_a_warning() {
         let mut outcome = Outcome::default();
-        make_ready("eth1", 1500, false, &System::under(Path::new("/nowhere")), &mut outcome);
+        prepare("eth1", 1500, false, &System::under(Path::new("/nowhere")), &mut outcome);
         assert_eq!(outcome.warnings.len(), 2, "{outcome:?}");
         assert!(outcome.warnings[1].starts_with("ethtool is not installed: uploads"));
     }

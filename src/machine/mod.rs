@@ -1,12 +1,12 @@
 //! Prepares the machine for a node: interfaces, NIC drivers, hugepages and the priority of soft interrupts. None of these
 //! settings survives a reboot, so the node applies them at each start.
 
-pub mod card;
 pub mod interface;
-pub mod keep;
+pub mod nic;
 pub mod pages;
+pub mod persist;
 mod softirq;
-pub mod user;
+pub mod usage;
 
 use std::path::Path;
 
@@ -18,13 +18,13 @@ use crate::{
     config::{LinkSettings, NodeConfig},
     doctor::system::System,
 };
-use card::Card;
+use nic::Nic;
 
-/// The command that does the same by hand, where the node itself may not; [`with_file`] names the file.
-pub const FIX: &str = "holdfast doctor -c FILE --fix";
+/// The command that does the same by hand, where the node itself may not; [`with_config_path`] names the file.
+pub const FIX_COMMAND: &str = "holdfast doctor -c FILE --fix";
 
-/// Puts the node's file where a text names [`FIX`].
-pub fn with_file(text: &str, file: &Path) -> String {
+/// Puts the node's file where a text names [`FIX_COMMAND`].
+pub fn with_config_path(text: &str, file: &Path) -> String {
     text.replace("doctor -c FILE", &format!("doctor -c {}", file.display()))
 }
 
@@ -50,16 +50,19 @@ pub struct Refusal {
 ///
 /// # Errors
 /// The machine itself uses one of the node's cards, or a card can't be had.
-pub fn at_start(config: &NodeConfig, file: &Path) -> anyhow::Result<()> {
+pub fn prepare(config: &NodeConfig, file: &Path) -> anyhow::Result<()> {
     let system = System::default();
     let mut outcome = Outcome::default();
     pages::reserve(config, &system, &mut outcome);
-    ports_ready(config, &system, &mut outcome);
+    prepare_ports(config, &system, &mut outcome);
     softirq::match_priority(&config.node.cores, &system, &mut outcome);
     outcome.done.iter().for_each(|done| info!("{done}"));
-    outcome.warnings.iter().for_each(|warning| warn!("{}", with_file(warning, file)));
+    outcome.warnings.iter().for_each(|warning| warn!("{}", with_config_path(warning, file)));
     if let Some((area, Refusal { message, fix })) = outcome.refused.first() {
-        bail!("node.{area}.device: {message}. {}", with_file(&fix.replace('\n', "; "), file));
+        bail!(
+            "node.{area}.device: {message}. {}",
+            with_config_path(&fix.replace('\n', "; "), file)
+        );
     }
     Ok(())
 }
@@ -81,26 +84,26 @@ pub fn ports(config: &NodeConfig) -> impl Iterator<Item = Port<'_>> {
     let (device, mtu) = (node.lan.device.as_str(), config.cluster.mtu);
     let lan = Port { area: "lan", device, mtu, profile: &profiles.lan };
     let links = node.links.iter().zip(&profiles.links).enumerate();
-    let links = links.map(|(place, (link, profile))| {
+    let links = links.map(|(index, (link, profile))| {
         let LinkSettings { device, mtu, .. } = link;
-        Port { area: LinkSettings::name(place), device, mtu: *mtu, profile }
+        Port { area: LinkSettings::name(index), device, mtu: *mtu, profile }
     });
     [lan].into_iter().chain(links)
 }
 
 /// Changes what is not as the node's ports need it, and nothing else.
-pub fn ports_ready(config: &NodeConfig, system: &System, outcome: &mut Outcome) {
+pub fn prepare_ports(config: &NodeConfig, system: &System, outcome: &mut Outcome) {
     for port in ports(config) {
         if port.profile.device.is_interface() {
-            interface::make_ready(
+            interface::prepare(
                 port.device,
                 port.mtu,
                 port.profile.takes_kernel_offloads(),
                 system,
                 outcome,
             );
-        } else if let Some(card) = Card::of(port.device, port.profile, system) {
-            match card.give() {
+        } else if let Some(nic) = Nic::find(port.device, port.profile, system) {
+            match nic.bind_for_dpdk() {
                 Ok(done) => outcome.done.extend(done),
                 Err(refusal) => outcome.refused.push((port.area, refusal)),
             }

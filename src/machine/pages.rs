@@ -1,9 +1,9 @@
 //! Hugepages: how many there are, and those that a node still needs.
 
-use super::{FIX, Outcome};
+use super::{FIX_COMMAND, Outcome};
 use crate::{config::NodeConfig, doctor::system::System, run::ports};
 
-const FOLDER: &str = "/sys/kernel/mm/hugepages";
+const DIRECTORY: &str = "/sys/kernel/mm/hugepages";
 const MOUNT: &str = "/dev/hugepages";
 /// The size that is reserved when pages are missing.
 const PAGE_MIB: u64 = 2;
@@ -18,12 +18,12 @@ pub struct Pages {
 
 impl Pages {
     /// What the kernel has now.
-    pub fn of(system: &System) -> Self {
+    pub fn read(system: &System) -> Self {
         let mut pages = Self { total: 0, free_mib: 0 };
-        for name in system.names(FOLDER) {
+        for name in system.names(DIRECTORY) {
             let size = name.strip_prefix("hugepages-").and_then(|name| name.strip_suffix("kB"));
             let kib = size.and_then(|size| size.parse::<u64>().ok()).unwrap_or(0);
-            let number = |file| system.number(&format!("{FOLDER}/{name}/{file}")).unwrap_or(0);
+            let number = |file| system.number(&format!("{DIRECTORY}/{name}/{file}")).unwrap_or(0);
             pages.total += number("nr_hugepages");
             pages.free_mib += number("free_hugepages") * kib / 1024;
         }
@@ -38,9 +38,9 @@ pub fn needed_mib(config: &NodeConfig) -> u64 {
 }
 
 /// How many pages of 2 MiB there must be for this node to have enough; nothing if it has.
-pub fn wanted(config: &NodeConfig, system: &System) -> Option<u64> {
+pub fn target_count(config: &NodeConfig, system: &System) -> Option<u64> {
     let missing =
-        needed_mib(config).checked_sub(Pages::of(system).free_mib).filter(|mib| *mib > 0)?;
+        needed_mib(config).checked_sub(Pages::read(system).free_mib).filter(|mib| *mib > 0)?;
     Some(system.number(COUNT).unwrap_or(0) + missing.div_ceil(PAGE_MIB))
 }
 
@@ -58,24 +58,26 @@ pub fn reserve(config: &NodeConfig, system: &System, outcome: &mut Outcome) -> O
             .and_then(|_| system.run("mount", &["-t", "hugetlbfs", "none", MOUNT]));
         match mounted {
             Ok(_) => outcome.done.push(format!("mounted hugetlbfs at {MOUNT}")),
-            Err(problem) => outcome.warnings.push(problem),
+            Err(error) => outcome.warnings.push(error),
         }
     }
-    let wanted = wanted(config, system)?;
-    if let Err(problem) = system.write(COUNT, &wanted.to_string()) {
-        outcome.warnings.push(format!("hugepages can't be reserved: {problem}. As root: {FIX}"));
+    let target = target_count(config, system)?;
+    if let Err(error) = system.write(COUNT, &target.to_string()) {
+        outcome
+            .warnings
+            .push(format!("hugepages can't be reserved: {error}. As root: {FIX_COMMAND}"));
         return None;
     }
     let reserved = system.number(COUNT).unwrap_or(0);
-    if reserved < wanted {
+    if reserved < target {
         outcome.warnings.push(format!(
-            "the kernel has room for {reserved} of {wanted} hugepages. After a boot there is more: {FIX} has them \
+            "the kernel has room for {reserved} of {target} hugepages. After a boot there is more: {FIX_COMMAND} has them \
              reserved then"
         ));
     } else {
-        outcome.done.push(format!("reserved hugepages: {wanted} of 2 MiB"));
+        outcome.done.push(format!("reserved hugepages: {target} of 2 MiB"));
     }
-    Some(wanted)
+    Some(target)
 }
 
 #[cfg(test)]
@@ -86,7 +88,7 @@ mod tests {
     use crate::config::testing;
 
     #[test]
-    fn missing_pages_are_added_to_those_of_others() {
+    fn missing_pages_are_added_to_existing_reservation() {
         let root = tempfile::tempdir().unwrap();
         let pool = root.path().join("sys/kernel/mm/hugepages/hugepages-2048kB");
         fs::create_dir_all(&pool).unwrap();
@@ -98,15 +100,15 @@ mod tests {
         let system = System::under(root.path());
         let config = testing::config_with_profile("ixgbe");
         let mut outcome = Outcome::default();
-        let wanted = 100 + needed_mib(&config) / 2 - 30;
-        assert_eq!(reserve(&config, &system, &mut outcome), Some(wanted));
-        assert_eq!(system.number(COUNT), Some(wanted));
-        assert_eq!(outcome.done, [format!("reserved hugepages: {wanted} of 2 MiB")]);
+        let target = 100 + needed_mib(&config) / 2 - 30;
+        assert_eq!(reserve(&config, &system, &mut outcome), Some(target));
+        assert_eq!(system.number(COUNT), Some(target));
+        assert_eq!(outcome.done, [format!("reserved hugepages: {target} of 2 MiB")]);
 
         fs::write(pool.join("free_hugepages"), "4000\n").unwrap();
         assert_eq!(reserve(&config, &system, &mut outcome), None);
-        let plain = testing::config_with_profile("af_packet");
+        let af_packet = testing::config_with_profile("af_packet");
         fs::write(pool.join("free_hugepages"), "0\n").unwrap();
-        assert_eq!(reserve(&plain, &system, &mut outcome), None, "it runs on plain memory");
+        assert_eq!(reserve(&af_packet, &system, &mut outcome), None, "it runs on plain memory");
     }
 }

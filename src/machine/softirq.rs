@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selects_only_the_outranked_kernel_threads_of_the_workers_cores() {
+    fn selects_lower_priority_ksoftirqd_on_worker_cores() {
         const KERNEL: u32 = 0x0420_8040;
         const USER: u32 = 0x0040_0100;
         let root = tempfile::tempdir().unwrap();

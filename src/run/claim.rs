@@ -14,21 +14,21 @@ use super::command::{self, Outcome};
 use crate::config::NodeConfig;
 
 /// How long one run may take.
-const PATIENCE: Duration = Duration::from_secs(30);
-const PAUSES: Pauses = Pauses {
-    failed: Duration::from_secs(1),
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+const DELAYS: Delays = Delays {
+    after_failure: Duration::from_secs(1),
     first: Duration::from_secs(5),
-    longest: Duration::from_secs(60),
+    max: Duration::from_secs(60),
 };
 
 /// How long to wait between two runs.
 #[derive(Debug, Clone, Copy)]
-struct Pauses {
-    failed: Duration,
+struct Delays {
+    after_failure: Duration,
     /// After the first success, and then twice as long each time. An API moves addresses when it has
     /// time, so what another node has asked for before may still be done after that.
     first: Duration,
-    longest: Duration,
+    max: Duration,
 }
 
 /// The thread that runs `node.claim`.
@@ -45,7 +45,7 @@ impl Claims {
     }
 
     /// Ends the command, and the thread once all other senders are gone.
-    pub fn end(self) {
+    pub fn stop(self) {
         let _gone = self.sender.send(false);
         drop(self.sender);
         let _panicked = self.thread.join();
@@ -63,9 +63,10 @@ pub fn start(config: &NodeConfig) -> io::Result<Option<Claims>> {
     let (sender, updates) = unbounded();
     let work = move || {
         let variables = [("HOLDFAST_VIPS", vips.as_str()), ("HOLDFAST_NODE", node.as_str())];
-        let run =
-            |again, is_cancelled: &dyn Fn() -> bool| run(&command, &variables, again, is_cancelled);
-        follow(&updates, PAUSES, run);
+        let run = |is_refresh, is_canceled: &dyn Fn() -> bool| {
+            run(&command, &variables, is_refresh, is_canceled)
+        };
+        maintain_claim(&updates, DELAYS, run);
     };
     let thread = thread::Builder::new().name("claim".into()).spawn(work)?;
     Ok(Some(Claims { sender, thread }))
@@ -73,24 +74,24 @@ pub fn start(config: &NodeConfig) -> io::Result<Option<Claims>> {
 
 /// Makes the claim for as long as this node serves: until it has succeeded, and then now and then.
 /// `claim` receives whether the last run succeeded, and can ask whether this run is cancelled.
-fn follow(
+fn maintain_claim(
     updates: &Receiver<bool>,
-    pauses: Pauses,
+    delays: Delays,
     mut claim: impl FnMut(bool, &dyn Fn() -> bool) -> bool,
 ) {
-    let (mut serves, mut succeeded, mut pause) = (false, false, pauses.first);
+    let (mut serves, mut succeeded, mut delay) = (false, false, delays.first);
     loop {
-        let news = match serves {
-            true => updates.recv_timeout(if succeeded { pause } else { pauses.failed }),
+        let received = match serves {
+            true => updates.recv_timeout(if succeeded { delay } else { delays.after_failure }),
             false => updates.recv().map_err(|_| RecvTimeoutError::Disconnected),
         };
-        match news {
+        match received {
             Ok(update) => {
                 // Only the last update counts.
                 serves = updates.try_iter().last().unwrap_or(update);
-                (succeeded, pause) = (false, pauses.first);
+                (succeeded, delay) = (false, delays.first);
             }
-            Err(RecvTimeoutError::Timeout) if succeeded => pause = (pause * 2).min(pauses.longest),
+            Err(RecvTimeoutError::Timeout) if succeeded => delay = (delay * 2).min(delays.max),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
@@ -104,13 +105,13 @@ fn follow(
 fn run(
     command: &[String],
     variables: &[(&str, &str)],
-    again: bool,
-    is_cancelled: &dyn Fn() -> bool,
+    is_refresh: bool,
+    is_canceled: &dyn Fn() -> bool,
 ) -> bool {
     let shown = command.join(" ");
-    match command::run(command, variables, PATIENCE, is_cancelled) {
-        Ok(Outcome::Ended(status)) if status.success() => {
-            match again {
+    match command::run(command, variables, COMMAND_TIMEOUT, is_canceled) {
+        Ok(Outcome::Exited(status)) if status.success() => {
+            match is_refresh {
                 true => debug!(event = "claim_done", command = shown, "it is here still"),
                 false => info!(
                     event = "claim_done",
@@ -120,22 +121,26 @@ fn run(
             }
             return true;
         }
-        Ok(Outcome::Ended(status)) => {
+        Ok(Outcome::Exited(status)) => {
             error!(event = "claim_failed", command = shown, "node.claim: {status}");
         }
-        Ok(Outcome::Late) => {
-            let s = PATIENCE.as_secs();
-            error!(event = "claim_failed", command = shown, "node.claim: not done after {s} s");
+        Ok(Outcome::TimedOut) => {
+            let seconds = COMMAND_TIMEOUT.as_secs();
+            error!(
+                event = "claim_failed",
+                command = shown,
+                "node.claim: not done after {seconds} s"
+            );
         }
-        Ok(Outcome::CalledOff) => {
+        Ok(Outcome::Canceled) => {
             info!(
                 event = "claim_called_off",
                 command = shown,
                 "node.claim is ended: this node's role has changed"
             );
         }
-        Err(problem) => {
-            error!(event = "claim_failed", command = shown, "cannot run node.claim: {problem}");
+        Err(error) => {
+            error!(event = "claim_failed", command = shown, "cannot run node.claim: {error}");
         }
     }
     false
@@ -147,61 +152,61 @@ mod tests {
 
     use super::*;
 
-    const AT_ONCE: Pauses =
-        Pauses { failed: Duration::ZERO, first: Duration::ZERO, longest: Duration::ZERO };
+    const NO_DELAY: Delays =
+        Delays { after_failure: Duration::ZERO, first: Duration::ZERO, max: Duration::ZERO };
     const NEVER: Duration = Duration::from_secs(3600);
 
     /// The previous result that each claim receives, if they succeed as listed. Then the channel closes.
-    fn claims(pauses: Pauses, succeed: &[bool]) -> Vec<bool> {
+    fn claims(delays: Delays, succeed: &[bool]) -> Vec<bool> {
         let (sender, updates) = unbounded();
         sender.send(true).unwrap();
-        let (mut sender, mut heard) = (Some(sender), Vec::new());
-        follow(&updates, pauses, |again, _| {
-            heard.push(again);
-            if heard.len() == succeed.len() {
+        let (mut sender, mut previous) = (Some(sender), Vec::new());
+        maintain_claim(&updates, delays, |is_refresh, _| {
+            previous.push(is_refresh);
+            if previous.len() == succeed.len() {
                 drop(sender.take());
             }
-            succeed[heard.len() - 1]
+            succeed[previous.len() - 1]
         });
-        heard
+        previous
     }
 
     #[test]
-    fn claim_is_made_until_it_succeeds_and_now_and_then_from_then_on() {
+    fn claim_is_retried_until_success_then_refreshed() {
         assert_eq!(
-            claims(AT_ONCE, &[false, false, true, true, false, true]),
+            claims(NO_DELAY, &[false, false, true, true, false, true]),
             [false, false, false, true, true, false]
         );
         // These end at once only if each pause is the one that is due.
-        claims(Pauses { first: NEVER, longest: NEVER, ..AT_ONCE }, &[false, false, true]);
-        claims(Pauses { failed: NEVER, ..AT_ONCE }, &[true, true, true]);
+        claims(Delays { first: NEVER, max: NEVER, ..NO_DELAY }, &[false, false, true]);
+        claims(Delays { after_failure: NEVER, ..NO_DELAY }, &[true, true, true]);
     }
 
     #[test]
-    fn pauses_grow_up_to_the_longest() {
-        let [failed, first, longest] = [0, 20, 50].map(Duration::from_millis);
-        let began = Instant::now();
-        claims(Pauses { failed, first, longest }, &[true; 4]);
-        assert!(began.elapsed() >= Duration::from_millis(20 + 40 + 50));
+    fn delays_grow_up_to_the_maximum() {
+        let [failed, first, max] = [0, 20, 50].map(Duration::from_millis);
+        let started = Instant::now();
+        claims(Delays { after_failure: failed, first, max }, &[true; 4]);
+        assert!(started.elapsed() >= Duration::from_millis(20 + 40 + 50));
     }
 
     #[test]
-    fn node_that_serves_no_more_claims_nothing() {
+    fn demoted_node_does_not_claim() {
         let (sender, updates) = unbounded();
         sender.send(true).unwrap();
         sender.send(false).unwrap();
         drop(sender);
-        follow(&updates, AT_ONCE, |_, _| panic!("another node serves"));
+        maintain_claim(&updates, NO_DELAY, |_, _| panic!("another node serves"));
     }
 
     #[test]
-    fn claim_ends_with_the_role_and_is_made_anew_when_that_comes_back() {
+    fn claim_is_canceled_on_demotion_and_rerun_on_promotion() {
         let (sender, updates) = unbounded();
         sender.send(true).unwrap();
         let (mut sender, mut runs) = (Some(sender), 0);
         let command = ["sleep", "60"].map(String::from);
-        let began = Instant::now();
-        follow(&updates, AT_ONCE, |_, is_cancelled| {
+        let started = Instant::now();
+        maintain_claim(&updates, NO_DELAY, |_, is_canceled| {
             runs += 1;
             if runs == 2 {
                 drop(sender.take());
@@ -210,13 +215,13 @@ mod tests {
             for serves in [false, true] {
                 sender.as_ref().unwrap().send(serves).unwrap();
             }
-            run(&command, &[], false, is_cancelled)
+            run(&command, &[], false, is_canceled)
         });
-        assert!(runs == 2 && began.elapsed() < Duration::from_secs(30));
+        assert!(runs == 2 && started.elapsed() < Duration::from_secs(30));
     }
 
     #[test]
-    fn command_is_told_what_to_move() {
+    fn command_receives_vips_in_environment() {
         let script = "test \"$HOLDFAST_VIPS\" = '10.77.0.100 fd77::64' && test $HOLDFAST_NODE = a";
         let command = ["sh", "-c", script].map(String::from);
         let with = |vips| {
@@ -243,22 +248,23 @@ case $1 in unassign*) ;; *) eval "echo $last >>$(echo "$*" | grep -o 'eni-[a-z]*
 "#;
 
     #[test]
-    fn script_of_the_manual_moves_addresses_of_both_versions_and_asks_for_nothing_twice() {
+    fn documented_script_moves_ipv4_and_ipv6_idempotently() {
         let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/clusters.md");
         let manual = fs::read_to_string(manual).unwrap();
         let script = manual.split("```").find(|block| block.contains("aws ec2")).unwrap();
         let script =
             script.strip_prefix("sh\n").unwrap().replace("eni-0123456789abcdef0", "eni-here");
-        let folder = tempfile::tempdir().unwrap();
-        let file = |name: &str| folder.path().join(name);
+        let directory = tempfile::tempdir().unwrap();
+        let file = |name: &str| directory.path().join(name);
         for (name, text) in [("aws", AWS), ("claim", &script)] {
             fs::write(file(name), text).unwrap();
             fs::set_permissions(file(name), fs::Permissions::from_mode(0o755)).unwrap();
         }
         fs::write(file("eni-there"), "10.0.0.9\n10.0.0.100\n2001:db8::64\n").unwrap();
         fs::write(file("eni-here"), "10.0.0.8\n").unwrap();
-        let go = format!("cd {0} && PATH=.:$PATH exec ./claim", folder.path().display());
-        let command = ["sh", "-c", &go].map(String::from);
+        let shell_command =
+            format!("cd {0} && PATH=.:$PATH exec ./claim", directory.path().display());
+        let command = ["sh", "-c", &shell_command].map(String::from);
         let claim =
             || run(&command, &[("HOLDFAST_VIPS", "10.0.0.100 2001:db8::64")], false, &|| false);
         assert!(claim() && claim());

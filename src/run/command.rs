@@ -11,28 +11,28 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// How often to look whether a command has ended.
-pub const CHECK: Duration = Duration::from_millis(5);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How a command ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome {
-    Ended(ExitStatus),
+    Exited(ExitStatus),
     /// It took too long, and was ended.
-    Late,
+    TimedOut,
     /// Nobody wants it any more, so it was ended.
-    CalledOff,
+    Canceled,
 }
 
 /// Runs a program with its arguments and these variables, until it has ended, takes too long, or
-/// `is_cancelled` returns true. Its child processes then end with it.
+/// `is_canceled` returns true. Its child processes then end with it.
 ///
 /// # Errors
 /// It cannot be started.
 pub fn run(
     command: &[String],
     variables: &[(&str, &str)],
-    patience: Duration,
-    is_cancelled: impl Fn() -> bool,
+    timeout: Duration,
+    is_canceled: impl Fn() -> bool,
 ) -> io::Result<Outcome> {
     let Some((program, arguments)) = command.split_first() else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "no command is given"));
@@ -43,25 +43,25 @@ pub fn run(
         .stdin(Stdio::null())
         .process_group(0)
         .spawn()?;
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     loop {
         if let Some(status) = child.try_wait()? {
-            return Ok(Outcome::Ended(status));
+            return Ok(Outcome::Exited(status));
         }
-        if is_cancelled() {
-            end(&mut child)?;
-            return Ok(Outcome::CalledOff);
+        if is_canceled() {
+            kill(&mut child)?;
+            return Ok(Outcome::Canceled);
         }
         if Instant::now() >= deadline {
-            end(&mut child)?;
-            return Ok(Outcome::Late);
+            kill(&mut child)?;
+            return Ok(Outcome::TimedOut);
         }
-        thread::sleep(CHECK);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// A script's own commands would go on without it, so all of its group ends.
-fn end(child: &mut Child) -> io::Result<()> {
+fn kill(child: &mut Child) -> io::Result<()> {
     kill_process_group(Pid::from_child(child), Signal::KILL)?;
     child.wait().map(drop)
 }
@@ -71,20 +71,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_script_has_started_ends_with_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("pid");
+    fn children_of_a_script_are_killed_with_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("pid");
         let script = format!("sleep 60 & echo $! >{0}.new; mv {0}.new {0}; wait", file.display());
         let command = ["sh", "-c", &script].map(String::from);
         let outcome = run(&command, &[], Duration::from_secs(30), || file.exists()).unwrap();
-        assert_eq!(outcome, Outcome::CalledOff);
+        assert_eq!(outcome, Outcome::Canceled);
         let sleeper = std::fs::read_to_string(file).unwrap();
         let state = format!("/proc/{}/stat", sleeper.trim());
         let deadline = Instant::now() + Duration::from_secs(10);
         // Nobody may be there to take its exit code.
         while std::fs::read_to_string(&state).is_ok_and(|stat| !stat.contains(") Z")) {
             assert!(Instant::now() < deadline, "the script's command goes on");
-            thread::sleep(CHECK);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 }

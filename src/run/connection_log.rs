@@ -10,7 +10,7 @@ use crossbeam::channel::Receiver;
 use engine::shard::{Coverage, EndRecord, ReplayCause};
 use tracing::info;
 
-use super::reload::Readings;
+use super::reload::ConfigStore;
 use crate::config::Cluster;
 
 /// Starts the thread. It ends when all workers are gone.
@@ -18,15 +18,15 @@ use crate::config::Cluster;
 /// # Errors
 /// The thread cannot be spawned.
 pub fn start(
-    ends: Receiver<EndRecord>,
-    readings: Arc<Readings>,
+    records: Receiver<EndRecord>,
+    configs: Arc<ConfigStore>,
 ) -> std::io::Result<JoinHandle<()>> {
     let log = move || {
-        let mut current = readings.current();
+        let mut current = configs.current();
         let mut names = Names::of(&current.config.cluster);
-        for ended in ends {
-            if readings.current().number != current.number {
-                current = readings.current();
+        for ended in records {
+            if configs.current().number != current.number {
+                current = configs.current();
                 names = Names::of(&current.config.cluster);
             }
             write(&ended, &names);
@@ -38,23 +38,23 @@ pub fn start(
 /// What services and servers are called.
 struct Names {
     services: Vec<String>,
-    servers: Vec<Vec<String>>,
+    backends: Vec<Vec<String>>,
 }
 
 impl Names {
     fn of(cluster: &Cluster) -> Names {
-        let servers = |pool: &engine::config::PoolConfig| {
-            pool.backends.iter().map(|server| format!("{}/{}", pool.name, server.name)).collect()
+        let backends = |pool: &engine::config::PoolConfig| {
+            pool.backends.iter().map(|backend| format!("{}/{}", pool.name, backend.name)).collect()
         };
         Names {
             services: cluster.services.iter().map(|service| service.name.clone()).collect(),
-            servers: cluster.pools.iter().map(servers).collect(),
+            backends: cluster.pools.iter().map(backends).collect(),
         }
     }
 
-    fn server(&self, (pool, server): (u16, u16)) -> &str {
-        let pool = self.servers.get(usize::from(pool));
-        pool.and_then(|pool| pool.get(usize::from(server))).map_or("-", String::as_str)
+    fn backend(&self, (pool, backend): (u16, u16)) -> &str {
+        let pool = self.backends.get(usize::from(pool));
+        pool.and_then(|pool| pool.get(usize::from(backend))).map_or("-", String::as_str)
     }
 }
 
@@ -63,7 +63,7 @@ fn write(record: &EndRecord, names: &Names) {
     let service = names.services.get(usize::from(ended.service)).map_or("-", String::as_str);
     let client = ended.behind.unwrap_or(ended.flow.remote);
     let proxy = ended.behind.map(|_| tracing::field::display(ended.flow.remote));
-    let backend = ended.server.map(|server| names.server(server));
+    let backend = ended.server.map(|indices| names.backend(indices));
     let waited_ms = ended.server.map(|_| ended.waited_ms);
     let (bytes_in, bytes_out) = (ended.bytes_in, ended.bytes_out);
     info!(

@@ -40,11 +40,11 @@ pub fn start(
     let log = move || {
         let (mut member, mut workers) = (Some(member), Some(workers));
         let mut names = vec![pools(0); groups.into()];
-        let silent_member = crossbeam::channel::never();
-        let silent_workers = crossbeam::channel::never();
+        let never_member = crossbeam::channel::never();
+        let never_workers = crossbeam::channel::never();
         while member.is_some() || workers.is_some() {
             crossbeam::channel::select! {
-                recv(member.as_ref().unwrap_or(&silent_member)) -> event => match event {
+                recv(member.as_ref().unwrap_or(&never_member)) -> event => match event {
                     Ok((group, at_us, event)) => {
                         let group = (groups > 1).then_some(group);
                         log_at!(event.severity(), event = event.name(), group, at_us, "{event}");
@@ -52,7 +52,7 @@ pub fn start(
                     }
                     Err(_) => member = None,
                 },
-                recv(workers.as_ref().unwrap_or(&silent_workers)) -> event => match event {
+                recv(workers.as_ref().unwrap_or(&never_workers)) -> event => match event {
                     Ok((Origin { worker, group }, at_us, event)) => {
                         let names = &mut names[usize::from(group.unwrap_or(0))];
                         let group = group.filter(|_| groups > 1);
@@ -60,7 +60,7 @@ pub fn start(
                             *names = pools(directive.settings);
                         }
                         worker_event(Origin { worker, group }, at_us, event, names, &history);
-                        let serves = claims.as_ref().zip(serves(&event));
+                        let serves = claims.as_ref().zip(ownership_change(&event));
                         let _gone = serves.map(|(claims, serves)| claims.send(serves));
                     }
                     Err(_) => workers = None,
@@ -72,7 +72,7 @@ pub fn start(
 }
 
 /// Whether the node has claimed the service address, or does not serve; nothing if that stays as it was.
-fn serves(event: &Event) -> Option<bool> {
+fn ownership_change(event: &Event) -> Option<bool> {
     match event {
         Event::Claimed { .. } => Some(true),
         Event::Directive(directive) if !matches!(directive.role, Role::Primary(_)) => Some(false),
@@ -101,11 +101,11 @@ fn worker_event(
             history.push(group, severity, $name, text);
         }};
     }
-    let pool_at = |place: u16| pools.get(usize::from(place));
-    let pool_name = |place| pool_at(place).map_or("?", |pool| &pool.name);
-    let server_name = |place, server: u16| {
-        let server = pool_at(place).and_then(|pool| pool.backends.get(usize::from(server)));
-        format!("{}/{}", pool_name(place), server.map_or("?", |server| &server.name))
+    let pool_at = |index: u16| pools.get(usize::from(index));
+    let pool_name = |index| pool_at(index).map_or("?", |pool| &pool.name);
+    let backend_name = |index, backend: u16| {
+        let backend = pool_at(index).and_then(|pool| pool.backends.get(usize::from(backend)));
+        format!("{}/{}", pool_name(index), backend.map_or("?", |backend| &backend.name))
     };
     match event {
         Event::Directive(new) => log!(debug "directive":
@@ -119,7 +119,7 @@ fn worker_event(
             after_us, "first packet of the service"),
         Event::LastKick { after_us, kicked } => log!(info "last_kick":
             after_us, kicked, "all connections kicked"),
-        Event::Replayed { frames, logged, took_us } => log!(info "replayed":
+        Event::FloodBufferDrained { frames, logged, took_us } => log!(info "replayed":
             frames, logged, took_us, "what clients had sent meanwhile is taken in"),
         Event::NotFlooded => log!(warn "not_flooded":
             "the primary hears clients and this node does not: the switch sends what is for the \
@@ -138,10 +138,10 @@ fn worker_event(
             log!(warn "no_backend": pool = pool_name(pool), clients, "{text}");
             history.push(group, Severity::Warning, "no_backend", text);
         }
-        Event::BackendUp { pool, server } => health!(Info "backend_up":
-            "{} is up: it gets clients", server_name(pool, server)),
-        Event::BackendDown { pool, server, fault } => health!(Warning "backend_down":
-            "{} is down: {fault}; others get its clients", server_name(pool, server)),
+        Event::BackendUp { pool, backend } => health!(Info "backend_up":
+            "{} is up: it gets clients", backend_name(pool, backend)),
+        Event::BackendDown { pool, backend, fault } => health!(Warning "backend_down":
+            "{} is down: {fault}; others get its clients", backend_name(pool, backend)),
         Event::PoolDown { pool } => health!(Error "pool_down":
             "no server of pool \"{}\" is up, so its clients are refused; `holdfast backends` says what is \
              wrong with each", pool_name(pool)),
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refused_clients_are_kept_for_operators_with_their_pool() {
+    fn no_backend_events_are_recorded_with_pool_name() {
         let (member, members) = crossbeam::channel::unbounded();
         let (worker, workers) = crossbeam::channel::unbounded();
         let history = Arc::new(EventLog::default());
@@ -200,16 +200,16 @@ mod tests {
     }
 
     #[test]
-    fn events_name_the_server_and_what_is_wrong() {
-        let server = engine::addr::Endpoint::new(std::net::Ipv4Addr::new(10, 0, 5, 11), 5432);
-        let mut pool = PoolConfig::new("db", &[server]);
+    fn health_events_name_the_backend_and_the_fault() {
+        let backend = engine::addr::Endpoint::new(std::net::Ipv4Addr::new(10, 0, 5, 11), 5432);
+        let mut pool = PoolConfig::new("db", &[backend]);
         pool.backends[0].name = "pg1".into();
         let (pools, history) = ([pool], EventLog::default());
-        let (pool, server, fault) = (0, 0, Fault::Status(503));
+        let (pool, backend, fault) = (0, 0, Fault::Status(503));
         for event in [
-            Event::BackendDown { pool, server, fault },
+            Event::BackendDown { pool, backend, fault },
             Event::PoolDown { pool },
-            Event::BackendUp { pool, server },
+            Event::BackendUp { pool, backend },
             Event::BackendsUnreachable { pool },
         ] {
             worker_event(Origin { worker: 0, group: None }, 7, event, &pools, &history);

@@ -6,34 +6,34 @@ use std::{
     time::{Duration, Instant},
 };
 
-use controlplane::{FenceChannels, FenceOrder};
+use controlplane::{FenceChannels, FenceRequest};
 use replication::Incarnation;
 use tracing::{error, info, warn};
 
-use super::command::{self, CHECK, Outcome};
+use super::command::{self, Outcome, POLL_INTERVAL};
 use crate::config::Fence;
 
 /// The head start that a lower-ranking node gives its peer, by default.
 const DELAY: Duration = Duration::from_secs(2);
 /// A pause after a failure, so that a command that fails at once does not run all the time.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long an outcome holds for other groups. Their detectors fire a little apart, and no machine starts so fast.
-const SHARED_FOR: Duration = Duration::from_millis(250);
+const RESULT_TTL: Duration = Duration::from_millis(250);
 
 /// The outcome of a command.
-struct Fenced {
+struct FenceResult {
     is_off: bool,
-    run: Option<Incarnation>,
+    incarnation: Option<Incarnation>,
     at: Instant,
     /// The groups that have it. One that asks again has met the peer since, or wants another try.
-    told: Vec<u8>,
+    notified: Vec<u8>,
 }
 
-impl Fenced {
-    fn answers(&self, order: &FenceOrder) -> bool {
-        self.run == order.urgency.run
-            && !self.told.contains(&order.group)
-            && self.at.elapsed() < SHARED_FOR
+impl FenceResult {
+    fn satisfies(&self, request: &FenceRequest) -> bool {
+        self.incarnation == request.priority.incarnation
+            && !self.notified.contains(&request.group)
+            && self.at.elapsed() < RESULT_TTL
     }
 }
 
@@ -41,29 +41,34 @@ impl Fenced {
 ///
 /// # Errors
 /// The thread cannot be spawned.
-pub fn start(fence: Fence, peer: String, mut lines: FenceChannels) -> std::io::Result<()> {
+pub fn start(fence: Fence, peer: String, mut channels: FenceChannels) -> std::io::Result<()> {
     let work = move || {
         let started = Instant::now();
-        let mut last: Option<Fenced> = None;
-        while let Some(order) = lines.orders.blocking_recv() {
-            let is_answered = last.as_ref().is_some_and(|last| last.answers(&order));
-            let holds =
-                if is_answered { order.begin() } else { wait_for_turn(&fence, &order, started) };
-            if !holds {
+        let mut last: Option<FenceResult> = None;
+        while let Some(request) = channels.requests.blocking_recv() {
+            let is_cached = last.as_ref().is_some_and(|last| last.satisfies(&request));
+            let is_wanted =
+                if is_cached { request.begin() } else { wait_for_turn(&fence, &request, started) };
+            if !is_wanted {
                 info!(event = "fence_called_off", peer, "{peer} is heard again: it is not fenced");
                 last = None;
                 continue;
             }
-            last.take_if(|_| !is_answered);
+            last.take_if(|_| !is_cached);
             let fenced = last.get_or_insert_with(|| {
                 let is_off = run(&fence, &peer);
                 if !is_off {
-                    thread::sleep(PAUSE);
+                    thread::sleep(RETRY_DELAY);
                 }
-                Fenced { is_off, run: order.urgency.run, at: Instant::now(), told: Vec::new() }
+                FenceResult {
+                    is_off,
+                    incarnation: request.priority.incarnation,
+                    at: Instant::now(),
+                    notified: Vec::new(),
+                }
             });
-            fenced.told.push(order.group);
-            if lines.outcomes[usize::from(order.group)].blocking_send(fenced.is_off).is_err() {
+            fenced.notified.push(request.group);
+            if channels.outcomes[usize::from(request.group)].blocking_send(fenced.is_off).is_err() {
                 return;
             }
         }
@@ -73,16 +78,16 @@ pub fn start(fence: Fence, peer: String, mut lines: FenceChannels) -> std::io::R
 
 /// Lets a peer that ranks higher go first, and one that was never heard start. False: the order was
 /// called off meanwhile.
-fn wait_for_turn(fence: &Fence, order: &FenceOrder, started: Instant) -> bool {
-    let own = if order.urgency.first { Duration::ZERO } else { DELAY };
-    let mut at = Instant::now() + fence.delay.unwrap_or(own);
-    if order.urgency.run.is_none() {
-        at = at.max(started + fence.boot);
+fn wait_for_turn(fence: &Fence, request: &FenceRequest, started: Instant) -> bool {
+    let default_delay = if request.priority.first { Duration::ZERO } else { DELAY };
+    let mut deadline = Instant::now() + fence.delay.unwrap_or(default_delay);
+    if request.priority.incarnation.is_none() {
+        deadline = deadline.max(started + fence.boot);
     }
-    while Instant::now() < at && !order.is_off() {
-        thread::sleep(CHECK);
+    while Instant::now() < deadline && !request.is_canceled() {
+        thread::sleep(POLL_INTERVAL);
     }
-    order.begin()
+    request.begin()
 }
 
 /// Runs the command; whether it says that the peer is off.
@@ -94,21 +99,21 @@ fn run(fence: &Fence, peer: &str) -> bool {
     let outcome = command::run(&fence.command, &variables, fence.timeout, || false);
     let took_ms = began.elapsed().as_millis() as u64;
     match outcome {
-        Ok(Outcome::Ended(status)) if status.success() => {
+        Ok(Outcome::Exited(status)) if status.success() => {
             warn!(event = "fence_done", peer, command, took_ms, "{peer} is fenced");
             true
         }
-        Ok(Outcome::Ended(status)) => {
+        Ok(Outcome::Exited(status)) => {
             error!(event = "fence_failed", peer, command, took_ms, "the fence command: {status}");
             false
         }
-        Ok(Outcome::Late | Outcome::CalledOff) => {
+        Ok(Outcome::TimedOut | Outcome::Canceled) => {
             let ms = fence.timeout.as_millis();
             error!(event = "fence_failed", peer, command, took_ms, "not done after {ms} ms, ended");
             false
         }
-        Err(problem) => {
-            error!(event = "fence_failed", peer, command, took_ms, "cannot run it: {problem}");
+        Err(error) => {
+            error!(event = "fence_failed", peer, command, took_ms, "cannot run it: {error}");
             false
         }
     }
@@ -116,7 +121,7 @@ fn run(fence: &Fence, peer: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use controlplane::register::{Assurance, FencedRegister, Register, Urgency};
+    use controlplane::register::{FencePriority, FenceStatus, FencedRegister, Register};
 
     use super::*;
 
@@ -125,23 +130,23 @@ mod tests {
     }
 
     /// How long an order waits for its turn, in milliseconds.
-    fn waits_ms(delay: Option<u64>, boot_ms: u64, first: bool, was_heard: bool) -> u128 {
-        let (mut registers, mut lines) = FencedRegister::for_groups(1);
+    fn waits_ms(delay: Option<u64>, boot_ms: u64, first: bool, was_seen: bool) -> u128 {
+        let (mut registers, mut channels) = FencedRegister::for_groups(1);
         let mut register = registers.remove(0);
-        register.assure(Urgency { first, run: was_heard.then_some(Incarnation(1)) });
-        let order = lines.orders.blocking_recv().unwrap();
+        register.fence(FencePriority { first, incarnation: was_seen.then_some(Incarnation(1)) });
+        let request = channels.requests.blocking_recv().unwrap();
         let fence = Fence {
             delay: delay.map(Duration::from_millis),
             boot: Duration::from_millis(boot_ms),
-            ..fence(Vec::new(), PAUSE)
+            ..fence(Vec::new(), RETRY_DELAY)
         };
         let began = Instant::now();
-        assert!(wait_for_turn(&fence, &order, began));
+        assert!(wait_for_turn(&fence, &request, began));
         began.elapsed().as_millis()
     }
 
     #[test]
-    fn lower_rank_and_a_peer_that_may_be_starting_are_waited_for() {
+    fn fencing_is_delayed_for_lower_rank_and_booting_peer() {
         assert!(waits_ms(None, 0, false, true) >= 2000);
         assert!(waits_ms(Some(100), 0, true, true) >= 100);
         assert!(waits_ms(Some(0), 300, true, false) >= 300);
@@ -151,18 +156,18 @@ mod tests {
     }
 
     #[test]
-    fn groups_share_a_command_unless_the_peer_may_be_back() {
+    fn groups_share_a_result_unless_the_peer_may_be_back() {
         let calls = tempfile::NamedTempFile::new().unwrap();
         let command = ["sh", "-c", "echo >> \"$0\"", calls.path().to_str().unwrap()];
-        let (mut registers, lines) = FencedRegister::for_groups(3);
-        let patience = Duration::from_secs(30);
-        start(fence(command.map(String::from).to_vec(), patience), "b".into(), lines).unwrap();
+        let (mut registers, channels) = FencedRegister::for_groups(3);
+        let timeout = Duration::from_secs(30);
+        start(fence(command.map(String::from).to_vec(), timeout), "b".into(), channels).unwrap();
         let mut calls_after = |groups: &[usize], run| {
-            let urgency = Urgency { first: true, run: Some(Incarnation(run)) };
+            let urgency = FencePriority { first: true, incarnation: Some(Incarnation(run)) };
             let (mut waiting, began) = (groups.to_vec(), Instant::now());
             while !waiting.is_empty() {
-                assert!(began.elapsed() < patience);
-                waiting.retain(|group| registers[*group].assure(urgency) != Assurance::Given);
+                assert!(began.elapsed() < timeout);
+                waiting.retain(|group| registers[*group].fence(urgency) != FenceStatus::Cleared);
                 thread::sleep(Duration::from_millis(1));
             }
             calls.as_file().metadata().unwrap().len()
@@ -171,7 +176,7 @@ mod tests {
         assert_eq!(calls_after(&[2], 1), 1, "an instant later");
         assert_eq!(calls_after(&[0], 1), 2, "the same group again");
         assert_eq!(calls_after(&[1], 2), 3, "another run");
-        thread::sleep(SHARED_FOR);
+        thread::sleep(RESULT_TTL);
         assert_eq!(calls_after(&[2], 2), 4, "too late");
     }
 
@@ -181,11 +186,11 @@ mod tests {
     }
 
     #[test]
-    fn only_success_in_time_counts() {
+    fn only_success_within_the_timeout_counts() {
         assert!(outcome("test \"$HOLDFAST_FENCE_NODE\" = b"));
         assert!(!outcome("exit 3"));
         assert!(!outcome("exec sleep 60"));
-        let missing = fence(vec!["/nowhere/fence".into()], PAUSE);
+        let missing = fence(vec!["/nowhere/fence".into()], RETRY_DELAY);
         assert!(!run(&missing, "b"));
     }
 }

@@ -15,22 +15,22 @@ use crossbeam::channel::{self, Receiver, Sender};
 use tracing::warn;
 
 /// Lines that wait for the reader.
-const WAITING: usize = 10_000;
+const QUEUE_CAPACITY: usize = 10_000;
 /// At the end the reader has so long for the last ones.
-const PATIENCE: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Takes lines, one with each write, and never waits.
 #[derive(Clone, Debug)]
-pub struct Lines {
+pub struct LineWriter {
     /// An empty one is the last.
-    waiting: Sender<Box<[u8]>>,
+    queue: Sender<Box<[u8]>>,
     dropped: Arc<AtomicU64>,
 }
 
 /// Lets the last lines out when it goes.
 #[derive(Debug)]
-pub struct Rest {
-    lines: Lines,
+pub struct FlushGuard {
+    lines: LineWriter,
     /// Closed when all is written.
     written: Receiver<()>,
 }
@@ -39,14 +39,14 @@ pub struct Rest {
 ///
 /// # Errors
 /// The thread cannot be spawned.
-pub fn start(mut out: impl Write + Send + 'static) -> io::Result<(Lines, Rest)> {
-    let (waiting, taken) = channel::bounded::<Box<[u8]>>(WAITING);
+pub fn start(mut out: impl Write + Send + 'static) -> io::Result<(LineWriter, FlushGuard)> {
+    let (queue, receiver) = channel::bounded::<Box<[u8]>>(QUEUE_CAPACITY);
     let (done, written) = channel::bounded(0);
-    let lines = Lines { waiting, dropped: Arc::default() };
+    let lines = LineWriter { queue, dropped: Arc::default() };
     let dropped = Arc::clone(&lines.dropped);
     thread::Builder::new().name("log-out".into()).spawn(move || {
         let _done = done;
-        for line in taken.iter().take_while(|line| !line.is_empty()) {
+        for line in receiver.iter().take_while(|line| !line.is_empty()) {
             // Without a reader the error cannot be reported.
             let _ = out.write_all(&line);
             let lines = dropped.swap(0, Ordering::Relaxed);
@@ -55,12 +55,12 @@ pub fn start(mut out: impl Write + Send + 'static) -> io::Result<(Lines, Rest)> 
             }
         }
     })?;
-    Ok((lines.clone(), Rest { lines, written }))
+    Ok((lines.clone(), FlushGuard { lines, written }))
 }
 
-impl Write for Lines {
+impl Write for LineWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        if !line.is_empty() && self.waiting.try_send(line.into()).is_err() {
+        if !line.is_empty() && self.queue.try_send(line.into()).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
         Ok(line.len())
@@ -71,10 +71,10 @@ impl Write for Lines {
     }
 }
 
-impl Drop for Rest {
+impl Drop for FlushGuard {
     fn drop(&mut self) {
-        if self.lines.waiting.send_timeout(Box::default(), PATIENCE).is_ok() {
-            let _ = self.written.recv_timeout(PATIENCE);
+        if self.lines.queue.send_timeout(Box::default(), FLUSH_TIMEOUT).is_ok() {
+            let _ = self.written.recv_timeout(FLUSH_TIMEOUT);
         }
     }
 }
@@ -86,11 +86,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_lines_are_written_before_the_end() {
+    fn queued_lines_are_flushed_on_drop() {
         let (mut reader, writer) = io::pipe().unwrap();
-        let (mut lines, rest) = start(writer).unwrap();
+        let (mut lines, guard) = start(writer).unwrap();
         (0..100).for_each(|number| writeln!(lines, "{number}").unwrap());
-        drop(rest);
+        drop(guard);
         let mut text = String::new();
         reader.read_to_string(&mut text).unwrap();
         // `writeln!` writes in pieces, `tracing` whole lines.
@@ -98,16 +98,16 @@ mod tests {
     }
 
     #[test]
-    fn reader_that_hangs_holds_up_nobody() {
+    fn stalled_reader_does_not_block_writers() {
         let (_reader, writer) = io::pipe().unwrap();
-        let (mut lines, rest) = start(writer).unwrap();
+        let (mut lines, guard) = start(writer).unwrap();
         let began = Instant::now();
         // This exceeds the pipe's capacity, so the thread never finishes a write and never resets the count.
         lines.write_all(&vec![b'x'; 4 << 20]).unwrap();
         let line = [b'x'; 100];
-        (0..2 * WAITING).for_each(|_| lines.write_all(&line).unwrap());
-        assert!(lines.dropped.load(Ordering::Relaxed) >= WAITING as u64);
-        drop(rest);
-        assert!(began.elapsed() < 10 * PATIENCE);
+        (0..2 * QUEUE_CAPACITY).for_each(|_| lines.write_all(&line).unwrap());
+        assert!(lines.dropped.load(Ordering::Relaxed) >= QUEUE_CAPACITY as u64);
+        drop(guard);
+        assert!(began.elapsed() < 10 * FLUSH_TIMEOUT);
     }
 }

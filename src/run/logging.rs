@@ -15,7 +15,7 @@ pub struct Logging {
     filter: reload::Handle<Targets, Registry>,
     /// It was given with the command, and stays.
     fixed: bool,
-    _rest: lines::Rest,
+    _flush_guard: lines::FlushGuard,
 }
 
 impl Logging {
@@ -38,7 +38,7 @@ impl Logging {
 /// `level` is neither a level nor a list of directives, or the thread cannot be spawned.
 pub fn install(log: &Log, level: Option<&str>) -> anyhow::Result<Logging> {
     let (targets, handle) = reload::Layer::new(parse(level.unwrap_or(&log.level))?);
-    let (out, rest) = lines::start(std::io::stderr())?;
+    let (out, guard) = lines::start(std::io::stderr())?;
     let lines = fmt::layer().with_writer(move || out.clone());
     match log.format {
         LogFormat::Text => registry().with(targets).with(lines.with_ansi(false)).init(),
@@ -46,7 +46,7 @@ pub fn install(log: &Log, level: Option<&str>) -> anyhow::Result<Logging> {
             registry().with(targets).with(lines.json().flatten_event(true)).init();
         }
     }
-    Ok(Logging { filter: handle, fixed: level.is_some(), _rest: rest })
+    Ok(Logging { filter: handle, fixed: level.is_some(), _flush_guard: guard })
 }
 
 fn parse(level: &str) -> anyhow::Result<Targets> {

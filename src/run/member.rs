@@ -1,8 +1,8 @@
 //! The control plane's member, on the lead worker's thread.
 
 use controlplane::{
-    Accepted, AnyRegister, CommandId, Event, Member, MemberStatus, Offer, Order, OrderRefused,
-    ReloadView,
+    Accepted, AnyRegister, CommandId, Event, Member, MemberStatus, Offer, ReloadView, RoleCommand,
+    RoleCommandError,
 };
 use crossbeam::channel::{Receiver, Sender, bounded};
 use replication::{Directive, KeyRing, Path, PeerIndex, Report};
@@ -11,7 +11,7 @@ use worker::ControlPlane;
 /// Events that wait for the log thread before the member keeps them itself.
 const EVENTS: usize = 256;
 /// Questions about the member that wait for an answer.
-const QUESTIONS: usize = 16;
+const QUERIES: usize = 16;
 
 /// An event with its group and the node's time in microseconds.
 pub type Stamped = (u8, u64, Event);
@@ -23,7 +23,7 @@ pub struct LocalMember {
     member: Member<AnyRegister>,
     events: Sender<Stamped>,
     group: u8,
-    questions: Receiver<Question>,
+    queries: Receiver<MemberQuery>,
     commands: Sender<PeerCommand>,
     /// Waits for the outcome of this node's command.
     outcome: Option<Sender<bool>>,
@@ -39,11 +39,11 @@ pub struct PeerCommand {
 
 /// What other threads want of the member, each with the channel for its answer.
 #[derive(Debug)]
-pub enum Question {
+pub enum MemberQuery {
     /// Its status.
     Status(Sender<MemberStatus>),
     /// Whether it follows an order.
-    Order(Order, Sender<Result<Accepted, OrderRefused>>),
+    RoleCommand(RoleCommand, Sender<Result<Accepted, RoleCommandError>>),
     /// Whether the card on the service LAN has a carrier; nobody waits for an answer.
     Carrier(bool),
     /// Other keys, from now on.
@@ -64,22 +64,22 @@ pub struct MemberChannels {
     /// What happened.
     pub events: Receiver<Stamped>,
     /// Takes what each group's member is asked.
-    pub questions: Vec<Sender<Question>>,
+    pub queries: Vec<Sender<MemberQuery>>,
     pub commands: Receiver<PeerCommand>,
 }
 
 impl LocalMember {
     /// Puts each group's member to work.
-    pub fn all(members: Vec<Member<AnyRegister>>) -> (Vec<Self>, MemberChannels) {
+    pub fn for_groups(members: Vec<Member<AnyRegister>>) -> (Vec<Self>, MemberChannels) {
         let (events, their_events) = bounded(EVENTS * members.len());
-        let (commands, their_commands) = bounded(QUESTIONS);
+        let (commands, their_commands) = bounded(QUERIES);
         let local = |(group, member)| {
-            let (their_questions, questions) = bounded(QUESTIONS);
+            let (their_queries, queries) = bounded(QUERIES);
             let (events, commands) = (events.clone(), commands.clone());
-            (Self { member, group, events, questions, commands, outcome: None }, their_questions)
+            (Self { member, group, events, queries, commands, outcome: None }, their_queries)
         };
-        let (members, questions) = (0..).zip(members).map(local).unzip();
-        (members, MemberChannels { events: their_events, questions, commands: their_commands })
+        let (members, queries) = (0..).zip(members).map(local).unzip();
+        (members, MemberChannels { events: their_events, queries, commands: their_commands })
     }
 
     fn exchange_commands(&mut self) {
@@ -109,33 +109,39 @@ impl ControlPlane for LocalMember {
         report: &Report,
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) -> Directive {
-        while let Ok(question) = self.questions.try_recv() {
+        while let Ok(query) = self.queries.try_recv() {
             // The caller may be gone by now.
-            let _gone = match question {
-                Question::Status(answer) => answer.try_send(self.member.status(now_us)).is_err(),
-                Question::Order(order, answer) => {
-                    answer.try_send(self.member.order(now_us, &order)).is_err()
+            let _gone = match query {
+                MemberQuery::Status(response) => {
+                    response.try_send(self.member.status(now_us)).is_err()
                 }
-                Question::Offer(offer, answer) => {
+                MemberQuery::RoleCommand(command, response) => {
+                    response.try_send(self.member.command(now_us, &command)).is_err()
+                }
+                MemberQuery::Offer(offer, response) => {
                     self.member.offer(now_us, offer);
-                    answer.try_send(()).is_err()
+                    response.try_send(()).is_err()
                 }
-                Question::Reload(answer) => answer.try_send(self.member.reload_view()).is_err(),
-                Question::Command(text, answer) => match self.member.send_command(now_us, text) {
-                    true => self.outcome.replace(answer).is_some(),
-                    false => answer.try_send(false).is_err(),
-                },
-                Question::CommandOutcome(id, done) => {
+                MemberQuery::Reload(response) => {
+                    response.try_send(self.member.reload_view()).is_err()
+                }
+                MemberQuery::Command(text, response) => {
+                    match self.member.send_command(now_us, text) {
+                        true => self.outcome.replace(response).is_some(),
+                        false => response.try_send(false).is_err(),
+                    }
+                }
+                MemberQuery::CommandOutcome(id, done) => {
                     self.member.finish_command(id, done);
                     false
                 }
-                Question::Carrier(is_there) => {
-                    self.member.note_carrier(now_us, is_there);
+                MemberQuery::Carrier(is_up) => {
+                    self.member.note_carrier(now_us, is_up);
                     false
                 }
-                Question::Keys(keys, answer) => {
+                MemberQuery::Keys(keys, response) => {
                     self.member.change_keys(keys);
-                    answer.try_send(()).is_err()
+                    response.try_send(()).is_err()
                 }
             };
         }

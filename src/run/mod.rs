@@ -5,7 +5,6 @@
 //! others keep it, too, and the main thread, which waits for a signal.
 
 mod api;
-mod cards;
 mod claim;
 mod command;
 mod connection_log;
@@ -16,6 +15,7 @@ mod logging;
 mod member;
 mod metrics;
 mod names;
+mod nics;
 pub mod ports;
 mod process;
 pub mod register;
@@ -45,16 +45,16 @@ use crate::{
     cli::RunArgs,
     config::{self, NodeConfig},
     content_loader, machine,
-    reload::in_words,
+    reload::describe,
     warnings,
 };
 pub use logging::install as install_log;
 use member::LocalMember;
-use names::Names;
+use names::ResolverThread;
 use ports::{OpenPort, Ports};
 pub use process::{Signals, incarnation};
 use register::RegisterThread;
-use reload::Readings;
+use reload::ConfigStore;
 
 /// Runs a node until SIGTERM or SIGINT.
 ///
@@ -74,21 +74,21 @@ pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
     // wait until the node can answer.
     let socket = AdminSocket::bind(&config.admin_socket)?;
     let content =
-        Arc::new(content_loader::load(&config.content_roots, |left_out| warn!("{left_out}"))?);
+        Arc::new(content_loader::load(&config.content_roots, |skipped| warn!("{skipped}"))?);
     info!(files = content.len(), bytes = content.size(), "content is loaded");
-    config.doubts.iter().for_each(|doubt| warn!("{}:{doubt}", args.config.display()));
+    config.nonfatal.iter().for_each(|issue| warn!("{}:{issue}", args.config.display()));
 
     let incarnation = incarnation()?;
     // Before EAL, which binds this thread to a core and all that it starts from then on.
     let (registers, register_task) = register::open(&config, incarnation.0, args.init)?;
 
-    machine::at_start(&config, &args.config)?;
+    machine::prepare(&config, &args.config)?;
     let eal = Arc::new(ports::start_eal(&config)?);
     let ports = ports::open(&eal, &config)?;
     let assumed_ended = args.assume_ended.clone();
-    let readings = Readings::new(args.config.clone(), config.clone(), Arc::clone(&content), &log);
+    let configs = ConfigStore::new(args.config.clone(), config.clone(), Arc::clone(&content), &log);
     let core =
-        Core { incarnation, registers, register_task, assumed_ended, content, readings, socket };
+        Core { incarnation, registers, register_task, assumed_ended, content, configs, socket };
     let node = start(&config, core, &eal, ports)?;
     info!(
         node = config.node.name,
@@ -97,15 +97,15 @@ pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
         "node runs"
     );
     signals.wait(|| reload(&config));
-    node.end();
+    node.stop();
     Ok(ExitCode::SUCCESS)
 }
 
 /// Does what `holdfast reload` does, and logs the result.
 fn reload(running: &NodeConfig) {
     match AdminClient::new(&running.admin_socket).reload() {
-        Ok(report) if report.differs.is_empty() => info!("{}", in_words(&report).trim_end()),
-        Ok(report) => warn!("{}", in_words(&report).trim_end()),
+        Ok(report) if report.differs.is_empty() => info!("{}", describe(&report).trim_end()),
+        Ok(report) => warn!("{}", describe(&report).trim_end()),
         Err(error) => warn!("not all that was to be reloaded is: {error}"),
     }
 }
@@ -119,7 +119,7 @@ struct Core {
     /// Runs that an operator vouches to have ended.
     assumed_ended: Vec<Incarnation>,
     content: Arc<Content>,
-    readings: Arc<Readings>,
+    configs: Arc<ConfigStore>,
     socket: AdminSocket,
 }
 
@@ -127,13 +127,13 @@ struct Core {
 struct Node {
     stop: Arc<AtomicBool>,
     workers: Vec<JoinHandle<Worker<DpdkNic, LocalMember>>>,
-    cards: cards::Cards,
+    nics: nics::NicMonitor,
     admin: api::AdminThread,
     logs: [JoinHandle<()>; 2],
-    names: Names,
+    names: ResolverThread,
     metrics: Option<metrics::Metrics>,
     claims: Option<claim::Claims>,
-    supervisor: Option<supervisor::Reports>,
+    supervisor: Option<supervisor::Notifier>,
     register: Option<RegisterThread>,
 }
 
@@ -143,34 +143,34 @@ fn start(
     eal: &Arc<Eal>,
     mut ports: Ports,
 ) -> anyhow::Result<Node> {
-    let Core { incarnation, registers, register_task, assumed_ended, content, readings, socket } =
+    let Core { incarnation, registers, register_task, assumed_ended, content, configs, socket } =
         core;
     let mut clock = MonotonicClock::since(Instant::now());
     let mut members = Vec::new();
     for (group, register) in (0..).zip(registers) {
         let identity = config.identity(incarnation, &content)?;
-        let of_group = MemberConfig { group, ..config.member() };
-        let mut member = Member::with_register(of_group, identity, register, clock.now_us())?;
-        assumed_ended.iter().for_each(|run| member.assume_ended(*run));
+        let member_config = MemberConfig { group, ..config.member() };
+        let mut member = Member::with_register(member_config, identity, register, clock.now_us())?;
+        assumed_ended.iter().for_each(|ended| member.assume_ended(*ended));
         members.push(member);
     }
-    let (members, channels) = LocalMember::all(members);
+    let (members, channels) = LocalMember::for_groups(members);
     let workers = config.node.cores.len();
     let lan = shares(&mut ports.lan, workers)?;
     let links = ports.links.iter_mut().map(|link| shares(link, workers));
     let mut links: Vec<_> =
         links.map(|link| Ok(link?.into_iter())).collect::<anyhow::Result<_>>()?;
-    let of_links =
+    let with_links =
         |lan| Shares { lan, links: links.iter_mut().filter_map(Iterator::next).collect() };
-    let shares = lan.into_iter().map(of_links).collect();
-    let mut of_workers = config.worker(incarnation, content);
-    of_workers.vmac = Mac(ports.service_mac);
-    let built = worker::build(of_workers, shares, members)?;
+    let shares = lan.into_iter().map(with_links).collect();
+    let mut worker_config = config.worker(incarnation, content);
+    worker_config.vmac = Mac(ports.service_mac);
+    let built = worker::build(worker_config, shares, members)?;
 
     let history = Arc::new(api::EventLog::default());
     let claims = claim::start(config).context("cannot start the thread for node.claim")?;
-    let named = Arc::clone(&readings);
-    let pools = move |number| named.go_by(number);
+    let named = Arc::clone(&configs);
+    let pools = move |number| named.activate(number);
     let serves = claims.as_ref().map(claim::Claims::sender);
     let log = events::start(
         config.cluster.groups,
@@ -181,16 +181,16 @@ fn start(
         pools,
     )
     .context("cannot start the log thread")?;
-    let connections = connection_log::start(built.ends, Arc::clone(&readings))
+    let connections = connection_log::start(built.ends, Arc::clone(&configs))
         .context("cannot start the thread that logs connections")?;
-    let names = Names::start(&readings, &built.queries)
+    let names = ResolverThread::start(&configs, &built.queries)
         .context("cannot start the thread that looks up names of servers")?;
     let health = register_task.as_ref().map(RegisterThread::health);
-    let card_status = cards::CardStatus::default();
-    let cards = cards::start(config, ports, channels.questions.clone(), card_status.clone())
+    let nic_status = nics::NicStatus::default();
+    let nics = nics::start(config, ports, channels.queries.clone(), nic_status.clone())
         .context("cannot start the thread that reads the cards")?;
-    let asked = (channels.questions, built.queries);
-    let sources = api::Sources::new(config, readings, clock, asked, history, health, card_status);
+    let queries = (channels.queries, built.queries);
+    let sources = api::Sources::new(config, configs, clock, queries, history, health, nic_status);
     let sources = Arc::new(sources);
     let metrics = metrics::start(config.metrics, Arc::clone(&sources))?;
     let lone_start = Duration::from_micros(config.member().lone_start_us);
@@ -208,7 +208,7 @@ fn start(
     }
     let logs = [log, connections];
     let (workers, register) = (threads, register_task);
-    Ok(Node { stop, workers, cards, admin, logs, names, metrics, claims, supervisor, register })
+    Ok(Node { stop, workers, nics, admin, logs, names, metrics, claims, supervisor, register })
 }
 
 /// One share of a port for each worker; the first ones get the queues that there are.
@@ -231,12 +231,12 @@ fn register_thread(eal: &Eal) -> Option<ThreadRegistration> {
 impl Node {
     /// Stops the workers, then everything that listens to them. The admin socket goes first, so
     /// that nobody asks workers that are gone.
-    fn end(self) {
-        self.admin.end();
-        self.names.end();
-        self.metrics.into_iter().for_each(metrics::Metrics::end);
+    fn stop(self) {
+        self.admin.stop();
+        self.names.stop();
+        self.metrics.into_iter().for_each(metrics::Metrics::stop);
         drop(self.supervisor);
-        self.cards.end();
+        self.nics.stop();
         self.stop.store(true, Ordering::Relaxed);
         for worker in self.workers {
             // A worker that panicked has aborted the process. Dropping it gives its frames and
@@ -247,8 +247,8 @@ impl Node {
         for log in self.logs {
             let _panicked = log.join();
         }
-        self.claims.into_iter().for_each(claim::Claims::end);
-        if let Some(Err(problem)) = self.register.map(RegisterThread::end) {
+        self.claims.into_iter().for_each(claim::Claims::stop);
+        if let Some(Err(problem)) = self.register.map(RegisterThread::stop) {
             warn!(%problem, "this node's part in the register had ended before");
         }
         info!("node ended");

@@ -10,7 +10,7 @@ use replication::MAX_LINKS;
 use tracing::info;
 
 use crate::config::{IngressSettings, NodeConfig};
-use crate::{doctor::system::System, machine::card::is_found_by_address};
+use crate::{doctor::system::System, machine::nic::is_cloud_nic};
 
 /// All ports, opened and started.
 #[derive(Debug)]
@@ -39,13 +39,13 @@ pub fn start_eal(config: &NodeConfig) -> anyhow::Result<Eal> {
 
 fn eal_config(config: &NodeConfig) -> anyhow::Result<EalConfig> {
     let profiles = &config.profiles;
-    let is_pci = |wanted: &Wanted<'_>| wanted.profile.device.attach == Attach::Pci;
+    let is_pci = |spec: &PortSpec<'_>| spec.profile.device.attach == Attach::Pci;
     let pci: anyhow::Result<Vec<String>> =
-        wanted(config).filter(is_pci).map(|wanted| Ok(wanted.port()?.device)).collect();
+        port_specs(config).filter(is_pci).map(|spec| Ok(spec.port()?.device)).collect();
     let mut args: Vec<String> = Vec::new();
     for profile in profiles.iter() {
-        let wanted = profile.eal.args.iter();
-        let more: Vec<String> = wanted.filter(|arg| !args.contains(arg)).cloned().collect();
+        let profile_args = profile.eal.args.iter();
+        let more: Vec<String> = profile_args.filter(|arg| !args.contains(arg)).cloned().collect();
         args.extend(more);
     }
     Ok(EalConfig {
@@ -63,15 +63,15 @@ fn eal_config(config: &NodeConfig) -> anyhow::Result<EalConfig> {
 /// A profile does not carry its port's MTU.
 pub fn memory_mib(config: &NodeConfig) -> anyhow::Result<u32> {
     let mut bytes = 0;
-    for wanted in wanted(config) {
-        bytes += wanted.pool(&wanted.port()?)?.bytes();
-        if wanted.is_lan() {
-            bytes += LongFrames::bytes(wanted.profile, wanted.workers);
+    for spec in port_specs(config) {
+        bytes += spec.pool(&spec.port()?)?.bytes();
+        if spec.is_lan() {
+            bytes += LongFrames::bytes(spec.profile, spec.workers);
         }
     }
-    let asked = config.profiles.iter().map(|profile| profile.eal.memory_mib).max();
+    let configured = config.profiles.iter().map(|profile| profile.eal.memory_mib).max();
     let needed = u32::try_from(bytes >> 20).unwrap_or(u32::MAX).saturating_add(DRIVERS_MIB);
-    Ok(asked.unwrap_or(0).max(needed))
+    Ok(configured.unwrap_or(0).max(needed))
 }
 
 /// For queues, tables of drivers, and what alignment costs.
@@ -84,9 +84,9 @@ const LINK_NAMES: [&str; MAX_LINKS] = ["link", "link2"];
 /// # Errors
 /// A device can't be had, or not with this MTU; the error says what to do.
 pub fn open(eal: &Eal, config: &NodeConfig) -> anyhow::Result<Ports> {
-    let mut ports = wanted(config).map(|wanted| {
-        let key = if wanted.is_lan() { "node.lan" } else { "node.link" };
-        open_port(eal, &wanted).with_context(|| format!("{key}.device \"{}\"", wanted.device))
+    let mut ports = port_specs(config).map(|spec| {
+        let key = if spec.is_lan() { "node.lan" } else { "node.link" };
+        open_port(eal, &spec).with_context(|| format!("{key}.device \"{}\"", spec.device))
     });
     let mut lan = ports.next().context("a node has a port on the service LAN")??;
     let vmac = config.cluster.vmac.0;
@@ -113,12 +113,12 @@ pub fn open(eal: &Eal, config: &NodeConfig) -> anyhow::Result<Ports> {
 /// Whether the LAN delivers to the cards' own addresses alone, and the service's is moved by `node.claim`.
 fn keeps_own_address(config: &NodeConfig) -> bool {
     let (device, profile) = (&config.node.lan.device, &config.profiles.lan);
-    let in_cloud = !profile.device.flooded || is_found_by_address(device, &System::default());
+    let in_cloud = !profile.device.flooded || is_cloud_nic(device, &System::default());
     config.node.claim.is_some() && in_cloud
 }
 
 /// A port's settings.
-struct Wanted<'a> {
+struct PortSpec<'a> {
     profile: &'a Profile,
     device: &'a str,
     vlan: Option<u16>,
@@ -134,69 +134,69 @@ struct Wanted<'a> {
 }
 
 /// All ports of a node: that on the service LAN, then the links.
-fn wanted(config: &NodeConfig) -> impl Iterator<Item = Wanted<'_>> {
+fn port_specs(config: &NodeConfig) -> impl Iterator<Item = PortSpec<'_>> {
     let (node, profiles) = (&config.node, &config.profiles);
     let workers = u16::try_from(node.cores.len()).unwrap_or(u16::MAX);
-    let kept = match config.cluster.ingress {
+    let flood_frames = match config.cluster.ingress {
         IngressSettings::Switch => 0,
         IngressSettings::Flood { keep_frames, .. } => keep_frames,
     };
     // The profile counts one gate.
     let (groups, gate) =
         (u32::from(config.cluster.groups), worker::WorkerConfig::DEFAULT_GATE_FRAMES as u32);
-    let extra_frames = groups * kept + (groups - 1) * gate;
+    let extra_frames = groups * flood_frames + (groups - 1) * gate;
     let (profile, device) = (&profiles.lan, node.lan.device.as_str());
     let (vlan, mtu) = (node.lan.vlan, config.cluster.mtu);
-    let lan = Wanted { profile, device, vlan, index: 0, name: "lan", workers, mtu, extra_frames };
+    let lan = PortSpec { profile, device, vlan, index: 0, name: "lan", workers, mtu, extra_frames };
     let links = (1..).zip(node.links.iter().zip(&profiles.links).zip(LINK_NAMES));
     let links = links.map(move |(index, ((link, profile), name))| {
         let (device, vlan, mtu) = (link.device.as_str(), link.vlan, link.mtu);
-        Wanted { profile, device, vlan, index, name, workers, mtu, extra_frames: 0 }
+        PortSpec { profile, device, vlan, index, name, workers, mtu, extra_frames: 0 }
     });
     [lan].into_iter().chain(links)
 }
 
-impl Wanted<'_> {
+impl PortSpec<'_> {
     fn is_lan(&self) -> bool {
         self.index == 0
     }
 
     fn port(&self) -> anyhow::Result<PortConfig> {
-        let Wanted { profile, device, index, workers, mtu, .. } = *self;
+        let PortSpec { profile, device, index, workers, mtu, .. } = *self;
         let port = PortConfig::from_profile(profile, index, device, workers, mtu);
-        let mut port = port.with_context(|| self.too_wide())?;
+        let mut port = port.with_context(|| self.mtu_error())?;
         port.rss_key = profile.offloads.rss.then_some(RSS_KEY);
         Ok(port)
     }
 
     fn pool(&self, port: &PortConfig) -> anyhow::Result<MempoolConfig> {
-        let mut pool = port.mempool(self.profile).with_context(|| self.too_wide())?;
+        let mut pool = port.mempool(self.profile).with_context(|| self.mtu_error())?;
         // The profile counts frames for each queue, but each worker holds frames, queue or not.
         let share = pool.mbufs.div_ceil(port.queues.into()) + self.extra_frames;
         pool.mbufs = share * u32::from(self.workers);
         Ok(pool)
     }
 
-    fn too_wide(&self) -> String {
+    fn mtu_error(&self) -> String {
         format!("profile {} does not carry an MTU of {}", self.profile.name, self.mtu)
     }
 }
 
-fn open_port(eal: &Eal, wanted: &Wanted<'_>) -> anyhow::Result<OpenPort> {
-    let config = wanted.port()?;
-    let pool = Mempool::near(eal, wanted.name, &wanted.pool(&config)?, &config.device)?;
-    let long = match wanted.is_lan() {
-        true => LongFrames::new(eal, wanted.profile, &config.device, wanted.workers)?,
+fn open_port(eal: &Eal, spec: &PortSpec<'_>) -> anyhow::Result<OpenPort> {
+    let config = spec.port()?;
+    let pool = Mempool::near(eal, spec.name, &spec.pool(&config)?, &config.device)?;
+    let long = match spec.is_lan() {
+        true => LongFrames::new(eal, spec.profile, &config.device, spec.workers)?,
         false => LongFrames::default(),
     };
     let mut port = Port::open_with(eal, &config, &pool, long)?;
-    if let Some(vlan) = wanted.vlan {
+    if let Some(vlan) = spec.vlan {
         port.set_vlan(vlan);
     }
     info!(
-        port = wanted.name,
-        device = wanted.device,
-        vlan = wanted.vlan,
+        port = spec.name,
+        device = spec.device,
+        vlan = spec.vlan,
         driver = port.driver(),
         queues = port.queues(),
         mtu = port.mtu(),
@@ -227,14 +227,14 @@ mod tests {
     use crate::config::testing::{GOOD, config_with_profile, read, with};
 
     #[test]
-    fn cards_get_the_options_of_their_profile() {
+    fn nics_get_the_options_of_their_profile() {
         let mut config = config_with_profile("ixgbe");
         config.profiles.lan.device.standard.options.insert("a".into(), "1".into());
         assert_eq!(eal_config(&config).unwrap().pci, ["lan0,a=1", "link0"]);
     }
 
     #[test]
-    fn card_in_a_cloud_keeps_its_address_where_the_service_is_claimed() {
+    fn cloud_nic_keeps_its_mac_with_node_claim() {
         for (profile, claim, expected) in [
             ("netvsc", "claim = [\"/usr/local/sbin/claim\"]", true),
             ("netvsc", "", false),

@@ -37,12 +37,12 @@ impl Signals {
     }
 
     /// Waits for a while; returns whether to end. Calls `reload` at a SIGHUP.
-    pub fn end_within(&mut self, patience: Duration, reload: impl Fn()) -> bool {
-        let ends = self.0.pending().any(|signal| handle_signal(signal, &reload));
-        if !ends {
-            thread::sleep(patience);
+    pub fn poll_exit(&mut self, interval: Duration, reload: impl Fn()) -> bool {
+        let should_exit = self.0.pending().any(|signal| handle_signal(signal, &reload));
+        if !should_exit {
+            thread::sleep(interval);
         }
-        ends
+        should_exit
     }
 
     /// Waits until it is time to end. Calls `reload` at each SIGHUP.

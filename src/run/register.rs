@@ -38,7 +38,7 @@ impl RegisterThread {
     ///
     /// # Errors
     /// It had ended by itself before, for this reason.
-    pub fn end(self) -> anyhow::Result<()> {
+    pub fn stop(self) -> anyhow::Result<()> {
         match self {
             Self::Raft(thread) => Ok(thread.end()?),
             Self::Etcd(threads) => threads.into_iter().try_for_each(|thread| Ok(thread.end()?)),
@@ -52,7 +52,7 @@ impl RegisterThread {
 /// Its memory or its socket cannot be had.
 pub fn open(
     config: &NodeConfig,
-    run: u64,
+    incarnation: u64,
     init: bool,
 ) -> anyhow::Result<(Vec<AnyRegister>, Option<RegisterThread>)> {
     let groups = config.cluster.groups;
@@ -67,7 +67,7 @@ pub fn open(
         }
         Register::Raft(raft) => {
             let cluster = (config.cluster.name.as_str(), &config.cluster.secret);
-            let voter = Prepared::new(setup(raft, cluster, run, init)?)
+            let voter = Prepared::new(setup(raft, cluster, incarnation, init)?)
                 .context("cannot take part in the register")?;
             let (registers, channels) =
                 (0..groups).map(|group| binding(voter.view(group).clone())).unzip();
@@ -75,7 +75,7 @@ pub fn open(
         }
         Register::Etcd(etcd) => {
             let (registers, threads) =
-                in_etcd(etcd, groups, init).context("cannot use the register")?;
+                open_etcd(etcd, groups, init).context("cannot use the register")?;
             Ok((registers, Some(RegisterThread::Etcd(threads))))
         }
     }
@@ -87,18 +87,18 @@ fn binding(view: View) -> (AnyRegister, QuorumChannels) {
 }
 
 /// Does not wait for etcd. Until it answers, the node knows of no view, and can change none.
-fn in_etcd(
+fn open_etcd(
     config: &Etcd,
     groups: u8,
     init: bool,
 ) -> Result<(Vec<AnyRegister>, Vec<etcd::thread::RegisterThread>), etcd::thread::RegisterError> {
     let setup = config.setup();
     if init {
-        etcd::thread::make_groups(&setup, groups)?;
+        etcd::thread::create_group_keys(&setup, groups)?;
     }
     let start = |group| {
         let (register, channels) = binding(View::default());
-        Ok((register, setup.of_group(group).start(channels)?))
+        Ok((register, setup.for_group(group).start(channels)?))
     };
     (0..groups).map(start).collect()
 }
@@ -120,7 +120,7 @@ fn pair(fence: Option<&Fence>, peer: &str, groups: u8) -> anyhow::Result<Vec<Any
 pub fn setup(
     raft: &Raft,
     (cluster, secret): (&str, &Secret),
-    run: u64,
+    incarnation: u64,
     init: bool,
 ) -> anyhow::Result<Setup> {
     let other = |(name, address): &(String, _)| Ok((NodeName::new(name)?, *address));
@@ -130,10 +130,10 @@ pub fn setup(
         key: Key::derive(cluster, &secret.derive("register datagrams")),
         me: NodeName::new(&raft.name)?,
         address: raft.address,
-        others: others?,
+        peers: others?,
         witness: raft.witness.as_deref().map(NodeName::new).transpose()?,
-        folder: raft.folder.clone(),
+        directory: raft.directory.clone(),
         init,
-        run,
+        incarnation,
     })
 }

@@ -10,29 +10,29 @@ use std::{
     time::{Duration, Instant},
 };
 
-use admin::{Declined, ReloadRefusal, ReloadReport};
-use controlplane::{Differing, Offer, ReloadView, manifest::difference};
+use admin::{ReloadMismatch, ReloadReport, RequestError};
+use controlplane::{Offer, OfferMismatch, ReloadView, manifest::difference};
 use engine::{config::PoolConfig, content::Content};
 use tracing::{info, warn};
 use worker::{Settings, checks::Findings};
 
 use super::logging::Logging;
 use crate::{
-    config::{self, NodeConfig, content_manifest, reload::what_cannot_change},
+    config::{self, NodeConfig, content_manifest, reload::non_reloadable_changes},
     content_loader,
 };
 
 /// What all nodes have read holds after some heartbeats; what they differ in is there a little later.
-const PATIENCE: Duration = Duration::from_secs(3);
-const LOOK: Duration = Duration::from_millis(10);
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// So many readings may be offered, and be what the nodes agree on.
-const OFFERED: usize = 4;
+const MAX_OFFERED: usize = 4;
 /// How often to look whether connections still need old files.
-const SWEEP: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a node has read at one time.
 #[derive(Debug)]
-pub struct Reading {
+pub struct LoadedConfig {
     /// 0: at its start.
     pub number: u64,
     pub config: NodeConfig,
@@ -41,36 +41,36 @@ pub struct Reading {
 
 /// All readings that the node goes by, or may go by.
 #[derive(Debug)]
-pub struct Readings {
+pub struct ConfigStore {
     path: PathBuf,
     /// The newest is last.
-    read: RwLock<Vec<Arc<Reading>>>,
+    loaded: RwLock<Vec<Arc<LoadedConfig>>>,
     /// Number of the one that the node goes by.
     current: AtomicU64,
     /// One reload at a time.
-    one: Mutex<()>,
+    reload_lock: Mutex<()>,
     /// A thread frees old files.
-    sweeps: AtomicBool,
+    is_sweeping: AtomicBool,
     /// A reload sets its level. The process has to end it.
     log: Weak<Logging>,
 }
 
 /// A reload's access to the node.
-pub trait Running {
+pub trait RunningNode {
     /// Workers and members get to know what was read, the workers first. Each group has its settings.
     ///
     /// # Errors
     /// A poll loop did not answer.
-    fn offer(&self, settings: &[Arc<Settings>], offer: Offer) -> Result<(), Declined>;
+    fn offer(&self, settings: &[Arc<Settings>], offer: Offer) -> Result<(), RequestError>;
 
     /// The reload's progress, and whether all shards here use the settings of this number.
     ///
     /// # Errors
     /// A poll loop did not answer.
-    fn look(&self, number: u64) -> Result<(ReloadView, bool), Declined>;
+    fn progress(&self, number: u64) -> Result<(ReloadView, bool), RequestError>;
 }
 
-impl Readings {
+impl ConfigStore {
     /// Of a node that begins with this.
     pub fn new(
         path: PathBuf,
@@ -78,33 +78,33 @@ impl Readings {
         content: Arc<Content>,
         log: &Arc<Logging>,
     ) -> Arc<Self> {
-        let first = Arc::new(Reading { number: 0, config, content });
+        let first = Arc::new(LoadedConfig { number: 0, config, content });
         Arc::new(Self {
             path,
-            read: RwLock::new(vec![first]),
+            loaded: RwLock::new(vec![first]),
             current: AtomicU64::new(0),
-            one: Mutex::default(),
-            sweeps: AtomicBool::new(false),
+            reload_lock: Mutex::default(),
+            is_sweeping: AtomicBool::new(false),
             log: Arc::downgrade(log),
         })
     }
 
     /// What the node goes by whose member or workers name this number.
-    pub fn of(&self, number: u64) -> Arc<Reading> {
-        let read = self.read.read().unwrap_or_else(PoisonError::into_inner);
-        let found = read.iter().find(|reading| reading.number == number).or(read.first());
+    pub fn get(&self, number: u64) -> Arc<LoadedConfig> {
+        let loaded = self.loaded.read().unwrap_or_else(PoisonError::into_inner);
+        let found = loaded.iter().find(|entry| entry.number == number).or(loaded.first());
         Arc::clone(found.expect("the node goes by one of them"))
     }
 
     /// What the node goes by now.
-    pub fn current(&self) -> Arc<Reading> {
-        self.of(self.current.load(Ordering::Relaxed))
+    pub fn current(&self) -> Arc<LoadedConfig> {
+        self.get(self.current.load(Ordering::Relaxed))
     }
 
     /// The node goes by the reading of this number from now on. Returns its pools.
-    pub fn go_by(&self, number: u64) -> Vec<PoolConfig> {
+    pub fn activate(&self, number: u64) -> Vec<PoolConfig> {
         self.current.store(number, Ordering::Relaxed);
-        self.of(number).config.cluster.pools.clone()
+        self.get(number).config.cluster.pools.clone()
     }
 
     /// Reads the files again, checks them, and offers them to the other nodes. Appends the warnings
@@ -114,38 +114,39 @@ impl Readings {
     /// They are wrong, or change what cannot change; or a poll loop did not answer.
     pub fn reload(
         self: &Arc<Self>,
-        node: &impl Running,
+        node: &impl RunningNode,
         warnings: &mut Vec<String>,
-    ) -> Result<ReloadReport, Declined> {
-        let _one = self.one.lock().unwrap_or_else(PoisonError::into_inner);
-        let current = self.of(node.look(0)?.0.current);
-        let new = self.read_again(&current, warnings).map_err(Declined::Conflict)?;
+    ) -> Result<ReloadReport, RequestError> {
+        let _guard = self.reload_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = self.get(node.progress(0)?.0.current);
+        let new = self.load(&current, warnings).map_err(RequestError::Conflict)?;
         let (config, content) = (&new.config, &new.content);
         let offer = Offer {
             config: config.manifest(),
             content: content_manifest(content),
             older: config.older(content),
         };
-        let held = [current.config.manifest(), content_manifest(&current.content)];
-        let changes = difference(held[0].text(), offer.config.text())
-            + &difference(held[1].text(), offer.content.text());
-        let holds = offer.digests() == held.map(|manifest| *manifest.digest());
+        let active = [current.config.manifest(), content_manifest(&current.content)];
+        let changes = difference(active[0].text(), offer.config.text())
+            + &difference(active[1].text(), offer.content.text());
+        let is_unchanged = offer.digests() == active.map(|manifest| *manifest.digest());
         let number = offer.number();
         let checks = Findings::new(&config.cluster.checks, &config.cluster.pools);
         let checks = Arc::new(checks);
-        let of_group = |group| Settings {
+        let group_settings = |group| Settings {
             number,
             config: Arc::new(config.cluster.engine(group)),
             pool_options: config.cluster.options_of_pools(),
             content: Arc::clone(content),
             checks: Arc::clone(&checks),
         };
-        let settings: Vec<_> = (0..config.cluster.groups).map(of_group).map(Arc::new).collect();
-        self.keep(Reading { number, ..new }, current.number);
+        let settings: Vec<_> =
+            (0..config.cluster.groups).map(group_settings).map(Arc::new).collect();
+        self.keep(LoadedConfig { number, ..new }, current.number);
         // Also what holds already: it takes back what was read before.
         node.offer(&settings, offer)?;
-        if holds {
-            return Ok(ReloadReport { holds, ..ReloadReport::default() });
+        if is_unchanged {
+            return Ok(ReloadReport { holds: is_unchanged, ..ReloadReport::default() });
         }
         let report = wait(node, number, changes)?;
         self.sweep_later();
@@ -153,12 +154,16 @@ impl Readings {
     }
 
     /// Reads the files; fails if the changes need a restart.
-    fn read_again(&self, current: &Reading, warnings: &mut Vec<String>) -> Result<Reading, String> {
+    fn load(
+        &self,
+        current: &LoadedConfig,
+        warnings: &mut Vec<String>,
+    ) -> Result<LoadedConfig, String> {
         let config = config::load(&self.path, warnings).map_err(|error| error.to_string())?;
         if let Some(log) = self.log.upgrade() {
             log.change_level(&config.log);
         }
-        let fixed = what_cannot_change(&current.config, &config);
+        let fixed = non_reloadable_changes(&current.config, &config);
         if !fixed.is_empty() {
             return Err(format!(
                 "only services, pools with their checks, and limits for each source can change while the node runs; undo \
@@ -167,12 +172,12 @@ impl Readings {
             ));
         }
         warnings
-            .extend(config.doubts.iter().map(|doubt| format!("{}:{doubt}", self.path.display())));
+            .extend(config.nonfatal.iter().map(|issue| format!("{}:{issue}", self.path.display())));
         for group in 0..config.cluster.groups {
             let running = current.config.cluster.engine(group);
             running.may_become(&config.cluster.engine(group)).map_err(|error| error.to_string())?;
         }
-        let content = content_loader::load(&config.content_roots, |left_out| warn!("{left_out}"));
+        let content = content_loader::load(&config.content_roots, |skipped| warn!("{skipped}"));
         let content = content.map_err(|error| error.to_string())?;
         info!(
             files = content.len(),
@@ -183,34 +188,35 @@ impl Readings {
             true => Arc::clone(&current.content),
             false => Arc::new(content),
         };
-        Ok(Reading { number: 0, config, content })
+        Ok(LoadedConfig { number: 0, config, content })
     }
 
-    fn keep(&self, new: Reading, current: u64) {
-        let mut read = self.read.write().unwrap_or_else(PoisonError::into_inner);
+    fn keep(&self, new: LoadedConfig, current: u64) {
+        let mut loaded = self.loaded.write().unwrap_or_else(PoisonError::into_inner);
         if new.number != current {
-            read.retain(|reading| reading.number != new.number);
-            read.push(Arc::new(new));
+            loaded.retain(|entry| entry.number != new.number);
+            loaded.push(Arc::new(new));
         }
-        let (newest, mut used) = (read.len().saturating_sub(OFFERED), in_use(&read).into_iter());
-        let mut place = 0;
-        read.retain(|reading| {
-            place += 1;
-            used.next() == Some(true) || place > newest || reading.number == current
+        let (newest, mut used) =
+            (loaded.len().saturating_sub(MAX_OFFERED), in_use(&loaded).into_iter());
+        let mut index = 0;
+        loaded.retain(|entry| {
+            index += 1;
+            used.next() == Some(true) || index > newest || entry.number == current
         });
     }
 
     /// Frees files that no connection needs any more. Not in a poll loop: that takes long.
     fn sweep_later(self: &Arc<Self>) {
-        if self.sweeps.swap(true, Ordering::Relaxed) {
+        if self.is_sweeping.swap(true, Ordering::Relaxed) {
             return;
         }
-        let readings = Arc::clone(self);
+        let store = Arc::clone(self);
         let sweep = move || {
-            while readings.sweep() {
-                thread::sleep(SWEEP);
+            while store.sweep() {
+                thread::sleep(SWEEP_INTERVAL);
             }
-            readings.sweeps.store(false, Ordering::Relaxed);
+            store.is_sweeping.store(false, Ordering::Relaxed);
         };
         if let Err(error) = thread::Builder::new().name("old-files".into()).spawn(sweep) {
             warn!(%error, "old files stay in memory until the next reload");
@@ -219,48 +225,52 @@ impl Readings {
 
     /// Whether files of several readings are left.
     fn sweep(&self) -> bool {
-        let mut read = self.read.write().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = self.loaded.write().unwrap_or_else(PoisonError::into_inner);
         // Whoever goes by one of them, or may yet, has its files, too.
-        let mut used = in_use(&read).into_iter();
-        read.retain(|_| used.next() == Some(true));
-        read.windows(2).any(|two| !Arc::ptr_eq(&two[0].content, &two[1].content))
+        let mut used = in_use(&loaded).into_iter();
+        loaded.retain(|_| used.next() == Some(true));
+        loaded.windows(2).any(|two| !Arc::ptr_eq(&two[0].content, &two[1].content))
     }
 }
 
 /// Of each reading, whether somebody else has its files.
-fn in_use(read: &[Arc<Reading>]) -> Vec<bool> {
-    let own = |reading: &Reading| {
-        read.iter().filter(|other| Arc::ptr_eq(&other.content, &reading.content)).count()
+fn in_use(loaded: &[Arc<LoadedConfig>]) -> Vec<bool> {
+    let own = |entry: &LoadedConfig| {
+        loaded.iter().filter(|other| Arc::ptr_eq(&other.content, &entry.content)).count()
     };
-    read.iter().map(|reading| Arc::strong_count(&reading.content) > own(reading)).collect()
+    loaded.iter().map(|entry| Arc::strong_count(&entry.content) > own(entry)).collect()
 }
 
-fn wait(node: &impl Running, number: u64, changes: String) -> Result<ReloadReport, Declined> {
-    let until = Instant::now() + PATIENCE;
+fn wait(
+    node: &impl RunningNode,
+    number: u64,
+    changes: String,
+) -> Result<ReloadReport, RequestError> {
+    let deadline = Instant::now() + OUTCOME_TIMEOUT;
     loop {
-        let (view, settled) = node.look(number)?;
-        let holds = view.current == number && settled;
+        let (view, settled) = node.progress(number)?;
+        let is_applied = view.current == number && settled;
         let complete = view.differs.iter().all(|differing| differing.complete);
-        let apart = !view.waits_for.is_empty() || !view.differs.is_empty();
-        if holds || apart && complete || Instant::now() > until {
+        let disagree = !view.waits_for.is_empty() || !view.differs.is_empty();
+        if is_applied || disagree && complete || Instant::now() > deadline {
             return Ok(ReloadReport {
-                holds,
+                holds: is_applied,
                 changes,
                 waits_for: view.waits_for.iter().map(ToString::to_string).collect(),
                 differs: view.differs.iter().map(refusal).collect(),
                 ..ReloadReport::default()
             });
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
-fn refusal(differing: &Differing) -> ReloadRefusal {
+fn refusal(differing: &OfferMismatch) -> ReloadMismatch {
     let lines = differing.texts.iter().map(|(what, ours, theirs)| match theirs {
         Some(theirs) => difference(ours.text(), theirs),
         None => format!(
             "(the {what} cannot be compared line by line; compare `holdfast check --manifest`)\n"
         ),
     });
-    ReloadRefusal { node: differing.node.to_string(), diff: lines.collect() }
+    ReloadMismatch { node: differing.node.to_string(), diff: lines.collect() }
 }

@@ -23,21 +23,21 @@ use sd_notify::NotifyState;
 use tracing::warn;
 
 /// Between two looks at a node that has not started.
-const GLANCE: Duration = Duration::from_millis(100);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Between two looks at one that has, unless signs of life are due earlier.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a start may last from each sign of this node on.
 const EXTENSION: Duration = Duration::from_secs(60);
 /// What a node may take to start, beside the time after which it serves alone, without being given the
 /// state. The primary's first tries to give it are not further apart.
-const PATIENCE: Duration = Duration::from_secs(20);
+const STARTUP_GRACE: Duration = Duration::from_secs(20);
 /// Signs of life in the time after which the supervisor would end the process.
-const SIGNS: u32 = 4;
+const KEEPALIVES_PER_TIMEOUT: u32 = 4;
 
 /// The thread that notifies the supervisor; it ends on drop. Nobody waits for that, since a supervisor
 /// that is busy does not listen.
 #[derive(Debug)]
-pub struct Reports {
+pub struct Notifier {
     _stop: Sender<()>,
 }
 
@@ -54,55 +54,59 @@ pub fn ready() {
 pub fn watch<S: AdminSource>(
     source: &Arc<S>,
     lone_start: Duration,
-) -> anyhow::Result<Option<Reports>> {
+) -> anyhow::Result<Option<Notifier>> {
     if env::var_os("NOTIFY_SOCKET").is_none() {
         return Ok(None);
     }
-    let signs = sd_notify::watchdog_enabled().map(|patience| patience / SIGNS);
+    let keepalive = sd_notify::watchdog_enabled().map(|timeout| timeout / KEEPALIVES_PER_TIMEOUT);
     let source = Arc::clone(source);
     let (stop, stopped) = mpsc::channel();
     let report = move || {
-        let mut start = Start::new(Instant::now(), lone_start + PATIENCE);
-        let look = || source.status().ok().map(least_settled);
-        report(&mut start, signs, &stopped, look, notify);
+        let mut start = Startup::new(Instant::now(), lone_start + STARTUP_GRACE);
+        let poll = || source.status().ok().map(least_settled);
+        report(&mut start, keepalive, &stopped, poll, notify);
     };
     let thread = thread::Builder::new().name("supervisor".into()).spawn(report);
     thread.context("cannot start the thread that tells the supervisor")?;
-    Ok(Some(Reports { _stop: stop }))
+    Ok(Some(Notifier { _stop: stop }))
 }
 
 /// Tells until it is stopped.
 fn report(
-    start: &mut Start,
-    signs: Option<Duration>,
+    start: &mut Startup,
+    keepalive: Option<Duration>,
     stopped: &Receiver<()>,
-    look: impl Fn() -> Option<MemberStatus>,
+    poll: impl Fn() -> Option<MemberStatus>,
     notify: impl Fn(&[NotifyState<'_>]),
 ) {
     let (mut reported, mut extended) = (String::new(), None);
     loop {
-        let (now, member) = (Instant::now(), look());
+        let (now, member) = (Instant::now(), poll());
         if stopped.try_recv() == Err(TryRecvError::Disconnected) {
             return;
         }
-        let line = member.as_ref().map_or_else(|| "its poll loops do not answer".into(), in_words);
+        let line =
+            member.as_ref().map_or_else(|| "its poll loops do not answer".into(), status_line);
         if line != reported {
             notify(&[NotifyState::Status(&line)]);
             reported = line;
         }
-        if start.is_over {
+        if start.is_complete {
             // The supervisor ends a node whose poll loops stand still.
-            if signs.is_some() && member.is_some() {
+            if keepalive.is_some() && member.is_some() {
                 notify(&[NotifyState::Watchdog]);
             }
-        } else if start.ends(now, member.as_ref()) {
+        } else if start.update(now, member.as_ref()) {
             notify(&[NotifyState::Ready]);
-        } else if extended.is_none_or(|at| now - at > EXTENSION / SIGNS) {
+        } else if extended.is_none_or(|at| now - at > EXTENSION / KEEPALIVES_PER_TIMEOUT) {
             notify(&[NotifyState::ExtendTimeoutUsec(EXTENSION.as_micros() as u32)]);
             extended = Some(now);
         }
-        let pause =
-            if start.is_over { signs.map_or(LOOK, |signs| signs.min(LOOK)) } else { GLANCE };
+        let pause = if start.is_complete {
+            keepalive.map_or(POLL_INTERVAL, |keepalive| keepalive.min(POLL_INTERVAL))
+        } else {
+            STARTUP_POLL_INTERVAL
+        };
         if stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
             return;
         }
@@ -111,25 +115,25 @@ fn report(
 
 /// The start of a node, as the supervisor sees it.
 #[derive(Debug)]
-struct Start {
-    is_over: bool,
+struct Startup {
+    is_complete: bool,
     /// When it began, or the node was given the state last.
     since: Instant,
-    patience: Duration,
+    timeout: Duration,
 }
 
-impl Start {
-    fn new(now: Instant, patience: Duration) -> Self {
-        Self { is_over: false, since: now, patience }
+impl Startup {
+    fn new(now: Instant, timeout: Duration) -> Self {
+        Self { is_complete: false, since: now, timeout }
     }
 
     /// Whether the start is over, given the node's status; `None`: its poll loops do not answer.
-    fn ends(&mut self, now: Instant, member: Option<&MemberStatus>) -> bool {
+    fn update(&mut self, now: Instant, member: Option<&MemberStatus>) -> bool {
         if member.is_some_and(|member| member.state == NodeState::Joining) {
             self.since = now;
         }
-        self.is_over = member.is_some_and(is_settled) || now - self.since > self.patience;
-        self.is_over
+        self.is_complete = member.is_some_and(is_settled) || now - self.since > self.timeout;
+        self.is_complete
     }
 }
 
@@ -142,14 +146,14 @@ fn least_settled(status: Status) -> MemberStatus {
 
 /// Whether the node has settled: it has the state, or is kept out until somebody does something.
 fn is_settled(member: &MemberStatus) -> bool {
-    let refused = member.reason.as_deref() == Some(SpareReason::Refused.in_words());
+    let refused = member.reason.as_deref() == Some(SpareReason::Refused.description());
     matches!(member.state, NodeState::Primary | NodeState::Backup)
         || member.drained
         || member.standby
         || member.state == NodeState::Spare && refused
 }
 
-fn in_words(member: &MemberStatus) -> String {
+fn status_line(member: &MemberStatus) -> String {
     let state = format!("{:?}", member.state).to_lowercase();
     match (&member.reason, member.state) {
         _ if member.pair_in_sync => format!("{state}, in sync"),
@@ -207,18 +211,19 @@ pub mod tests {
 
     /// How many seconds it takes until the start is over, for a node that looks like this from each second
     /// on, and like the last of them for ever.
-    fn seconds_to_start(looks: &[MemberStatus]) -> usize {
+    fn seconds_to_start(statuses: &[MemberStatus]) -> usize {
         let began = Instant::now();
-        let mut start = Start::new(began, Duration::from_secs(30));
+        let mut start = Startup::new(began, Duration::from_secs(30));
         let at = |second: usize| began + Duration::from_secs(second as u64);
-        let over = |second: &usize| start.ends(at(*second), looks.get(*second).or(looks.last()));
-        (0..1_000).find(over).expect("each start ends")
+        let is_complete =
+            |second: &usize| start.update(at(*second), statuses.get(*second).or(statuses.last()));
+        (0..1_000).find(is_complete).expect("each start ends")
     }
 
     #[test]
-    fn node_has_started_when_it_holds_the_state_or_serves() {
+    fn node_is_ready_as_primary_or_backup() {
         let [starting, joining, spare] =
-            ["starting", "joining", "spare"].map(|is| member(is, None));
+            ["starting", "joining", "spare"].map(|state| member(state, None));
         for settled in ["primary", "backup"] {
             let settled = member(settled, None);
             assert_eq!(seconds_to_start(std::slice::from_ref(&settled)), 0);
@@ -234,26 +239,26 @@ pub mod tests {
     }
 
     #[test]
-    fn node_that_nothing_but_a_person_can_help_has_started_too() {
-        let refused = member("spare", Some(SpareReason::Refused.in_words()));
+    fn node_that_needs_an_operator_also_reports_ready() {
+        let refused = member("spare", Some(SpareReason::Refused.description()));
         assert_eq!(seconds_to_start(&[refused]), 0);
         assert_eq!(seconds_to_start(&[MemberStatus { drained: true, ..member("spare", None) }]), 0);
         assert_eq!(seconds_to_start(&[member("starting", Some("waits for a run"))]), 31);
         assert_eq!(seconds_to_start(&[member("joining", None), member("spare", None)]), 31);
-        let mut start = Start::new(Instant::now(), Duration::ZERO);
+        let mut start = Startup::new(Instant::now(), Duration::ZERO);
         let later = Instant::now() + Duration::from_secs(1);
-        assert!(start.ends(later, None), "the supervisor shall end a node that does not answer");
+        assert!(start.update(later, None), "the supervisor shall end a node that does not answer");
     }
 
     /// The notifications for this sequence of statuses.
-    fn reported(looks: Vec<Option<MemberStatus>>) -> Vec<String> {
+    fn reported(statuses: Vec<Option<MemberStatus>>) -> Vec<String> {
         let (stop, stopped) = mpsc::channel();
         let (stop, reported) = (Cell::new(Some(stop)), RefCell::new(Vec::new()));
-        let looks = RefCell::new(VecDeque::from(looks));
-        let look = || {
-            let mut looks = looks.borrow_mut();
-            let member = looks.pop_front().expect("it was stopped");
-            if looks.is_empty() {
+        let statuses = RefCell::new(VecDeque::from(statuses));
+        let poll = || {
+            let mut statuses = statuses.borrow_mut();
+            let member = statuses.pop_front().expect("it was stopped");
+            if statuses.is_empty() {
                 drop(stop.take());
             }
             member
@@ -261,13 +266,13 @@ pub mod tests {
         let notify = |states: &[NotifyState<'_>]| {
             reported.borrow_mut().extend(states.iter().map(ToString::to_string));
         };
-        let mut start = Start::new(Instant::now(), Duration::from_secs(60));
-        report(&mut start, Some(Duration::ZERO), &stopped, look, notify);
+        let mut start = Startup::new(Instant::now(), Duration::from_secs(60));
+        report(&mut start, Some(Duration::ZERO), &stopped, poll, notify);
         reported.into_inner()
     }
 
     #[test]
-    fn signs_of_life_end_with_the_poll_loops() {
+    fn keepalives_stop_when_poll_loops_stall() {
         let backup = Some(member("backup", None));
         let starting = Some(member("starting", Some("listens for its peer")));
         assert_eq!(

@@ -21,7 +21,7 @@ pub fn render(status: &Status) -> String {
     for group in &status.groups {
         let member = &group.member;
         let name = |node: &Option<String>| text::printable(node.as_deref().unwrap_or("nobody"));
-        let in_sync = if group.is_well() { member.in_sync.join(", ") } else { "NO".into() };
+        let in_sync = if group.is_healthy() { member.in_sync.join(", ") } else { "NO".into() };
         table.row([
             group.group.to_string(),
             role(group),
@@ -50,12 +50,12 @@ mod tests {
     use crate::status::{Summary, testing};
 
     #[test]
-    fn each_group_has_a_line_and_an_entry() {
+    fn each_group_has_a_table_row_and_a_json_entry() {
         let mut status = testing::two_groups();
         status.groups[0].member.pair_in_sync = false;
         let words = render(&status).split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(words.ends_with("0 backup b b NO 7 4 1 primary a a a, b 7 4"), "{words}");
-        let json = to_value(Summary::of(&status)).unwrap();
+        let json = to_value(Summary::new(&status)).unwrap();
         let served = json!({
             "group": 1, "role": "primary", "primary": "a", "home": "a", "in_sync": true, "epoch": 7,
             "connections": 4,
@@ -64,9 +64,9 @@ mod tests {
     }
 
     #[test]
-    fn one_group_is_not_mentioned() {
+    fn single_group_is_not_shown() {
         let status = testing::primary();
         assert_eq!(render(&status), "");
-        assert!(!to_value(Summary::of(&status)).unwrap().to_string().contains("group"));
+        assert!(!to_value(Summary::new(&status)).unwrap().to_string().contains("group"));
     }
 }

@@ -25,18 +25,23 @@ pub fn render(report: &LatencyReport, per_core: bool) -> String {
     let mut text = format!("recorded since {begin}, {age} ago\n");
     let workers = report.workers.len();
     let _ = match workers {
-        1 => writeln!(text, "\n{}", one(&report.all)),
-        _ => writeln!(text, "\n{workers} workers together\n\n{}", one(&report.all)),
+        1 => writeln!(text, "\n{}", render_all(&report.all)),
+        _ => writeln!(text, "\n{workers} workers together\n\n{}", render_all(&report.all)),
     };
     for worker in report.workers.iter().filter(|_| per_core) {
         let core = worker.core.map_or_else(String::new, |core| format!(" on core {core}"));
-        let _ = writeln!(text, "worker {}{core}\n\n{}", worker.index, one(&worker.distributions));
+        let _ = writeln!(
+            text,
+            "worker {}{core}\n\n{}",
+            worker.index,
+            render_all(&worker.distributions)
+        );
     }
     text.truncate(text.trim_end().len());
     text + "\n"
 }
 
-fn one(distributions: &Distributions) -> String {
+fn render_all(distributions: &Distributions) -> String {
     let known = TITLES.iter().filter_map(|(name, title, counted)| {
         let distribution = distributions.get(*name)?;
         Some(render_distribution(title, counted, unit_of(name), distribution))
@@ -69,10 +74,10 @@ fn render_distribution(
     text
 }
 
-fn bars(buckets: &[Bucket], all: u64, write: fn(u64) -> String) -> String {
+fn bars(buckets: &[Bucket], total: u64, write: fn(u64) -> String) -> String {
     let mut table = Table::default();
     for (from, count) in steps(buckets) {
-        let share = count as f64 / all as f64;
+        let share = count as f64 / total as f64;
         // Rare values matter most, so they stay visible.
         let bar = "#".repeat((share * BAR_CHARS).ceil() as usize);
         let percent = format!("{:.3} %", share * 100.0);
@@ -150,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn shows_percentiles_and_a_bar_for_the_rarest_too() {
+    fn shows_percentiles_and_bars_for_rare_values() {
         let expected = "\
 recorded since the node's start, 5.0 s ago
 
@@ -169,7 +174,7 @@ poll: no polls that had work
     }
 
     #[test]
-    fn shows_each_core_when_asked() {
+    fn shows_each_core_on_request() {
         let text = render(&report(), true);
         assert!(text.contains("\nworker 0 on core 3\n\nin the gate: 1,000 packets\n"), "{text}");
         assert_eq!(text.matches("in the gate").count(), 2);

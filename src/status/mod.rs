@@ -25,7 +25,7 @@ use crate::{
 };
 pub use render::role;
 use summary::Summary;
-pub use summary::{is_serving, is_well};
+pub use summary::{is_healthy, is_serving};
 
 /// Home and clear: what `watch` does between two pictures.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
@@ -36,20 +36,20 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 /// No node answers, or standard output can't be written.
 pub fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
-    let mut before: Option<Status> = None;
-    let mut picture = || {
-        if args.latency { latencies(&client, args) } else { state(&client, args, &mut before) }
+    let mut previous: Option<Status> = None;
+    let mut output = || {
+        if args.latency { latencies(&client, args) } else { state(&client, args, &mut previous) }
     };
     let Some(seconds) = args.watch else {
-        print(&picture()?)?;
-        let in_sync = before.is_some_and(|status| is_well(&status));
+        print(&output()?)?;
+        let in_sync = previous.is_some_and(|status| is_healthy(&status));
         let passes = in_sync || !args.check;
         return Ok(if passes { ExitCode::SUCCESS } else { ExitCode::from(PROBLEM) });
     };
     let pause = Duration::try_from_secs_f64(seconds.max(0.1))
         .map_err(|_| Failure::usage(format!("--watch={seconds}: expected seconds, e.g. 1")))?;
     loop {
-        let text = picture()?;
+        let text = output()?;
         if !args.json && io::stdout().is_terminal() {
             io::stdout().write_all(CLEAR_SCREEN.as_bytes())?;
         }
@@ -58,19 +58,19 @@ pub fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// The node's status; `before` is the last one, if there was one, and becomes this one.
+/// The node's status; `previous` is the last one, if there was one, and becomes this one.
 fn state(
     client: &AdminClient,
     args: &StatusArgs,
-    before: &mut Option<Status>,
+    previous: &mut Option<Status>,
 ) -> anyhow::Result<String> {
     let now = client.status().map_err(|error| failure(&error))?;
     let text = if args.json {
-        serde_json::to_string(&Summary::of(&now))? + "\n"
+        serde_json::to_string(&Summary::new(&now))? + "\n"
     } else {
-        render::render(&now, before.as_ref())
+        render::render(&now, previous.as_ref())
     };
-    *before = Some(now);
+    *previous = Some(now);
     Ok(text)
 }
 
@@ -94,8 +94,8 @@ fn print(text: &str) -> io::Result<()> {
 pub fn failure(error: &AdminError) -> Failure {
     match error {
         AdminError::Refused { status: 400, message, column } => {
-            let place = column.map(|column| format!(" (column {column})")).unwrap_or_default();
-            Failure::usage(format!("{message}{place}"))
+            let position = column.map(|column| format!(" (column {column})")).unwrap_or_default();
+            Failure::usage(format!("{message}{position}"))
         }
         other => Failure::unreachable(other.to_string()),
     }

@@ -36,10 +36,10 @@ fn losses(port: &PortStatus) -> Option<String> {
         (port.receive_errors, "errors of receiving"),
         (port.send_errors, "errors of sending"),
     ];
-    let some = counts.iter().filter(|(count, _)| *count > 0);
-    let some: Vec<_> =
-        some.map(|(count, what)| format!("{} {what}", text::count(*count))).collect();
-    (!some.is_empty()).then(|| some.join(", "))
+    let nonzero = counts.iter().filter(|(count, _)| *count > 0);
+    let nonzero: Vec<_> =
+        nonzero.map(|(count, label)| format!("{} {label}", text::count(*count))).collect();
+    (!nonzero.is_empty()).then(|| nonzero.join(", "))
 }
 
 #[cfg(test)]
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn cards_are_one_line_unless_a_cable_is_out_or_frames_are_lost() {
+    fn ports_use_one_line_plus_one_per_lossy_port() {
         let mut ports = [port("lan", Some(25_000)), port("link", Some(2500)), port("link2", None)];
         assert_eq!(lines(&ports), ["lan 25 Gbit/s, link 2500 Mbit/s, link2 up"]);
         ports[0].carrier = false;

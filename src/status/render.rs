@@ -1,6 +1,6 @@
 //! A node's status for people.
 
-use admin::{EtcdStatus, HandoverStatus, RegisterStatus, Status, VoterStatus, VotingStatus};
+use admin::{EtcdStatus, RegisterStatus, StateTransferStatus, Status, VoterStatus, VotingStatus};
 use controlplane::{
     NodeState,
     status::{Gate, LanState, PathStatus, PeerStatus, ReloadStatus},
@@ -9,8 +9,8 @@ use controlplane::{
 use super::{groups, ports, services};
 use crate::text::{self, Table};
 
-/// `before`: an earlier status of the same run, to compute rates.
-pub fn render(status: &Status, before: Option<&Status>) -> String {
+/// `previous`: an earlier status of the same run, to compute rates.
+pub fn render(status: &Status, previous: Option<&Status>) -> String {
     let mut table = Table::default();
     let mut line = |name: &str, value: String| table.row([name.into(), value]);
     let member = &status.member;
@@ -21,7 +21,7 @@ pub fn render(status: &Status, before: Option<&Status>) -> String {
     }
     line("in sync", in_sync(status));
     if let Some(reload) = &status.member.reload {
-        line("reload", waits(reload));
+        line("reload", pending_reload(reload));
     }
     if status.groups.is_empty() {
         line("epoch", epoch(status));
@@ -33,8 +33,8 @@ pub fn render(status: &Status, before: Option<&Status>) -> String {
             line("", format!("ANOTHER HOST HAS THIS ADDRESS: {mac}; take it from that host"));
         }
     }
-    for (place, text) in ports::lines(&status.ports).into_iter().enumerate() {
-        line(if place == 0 { "ports" } else { "" }, text);
+    for (index, text) in ports::lines(&status.ports).into_iter().enumerate() {
+        line(if index == 0 { "ports" } else { "" }, text);
     }
     // The card's state is shown above.
     let carrier = status.ports.first().is_none_or(|lan| lan.carrier);
@@ -63,9 +63,9 @@ pub fn render(status: &Status, before: Option<&Status>) -> String {
     line("memory", memory(status));
     line("gate", gate(status));
     line("keys", keys(status));
-    line("traffic", traffic(status, before));
-    line("log", log(status, before));
-    handover(status).into_iter().for_each(|text| line("handover", text));
+    line("traffic", traffic(status, previous));
+    line("log", log(status, previous));
+    state_transfers(status).into_iter().for_each(|text| line("handover", text));
     line("dropped", dropped(status));
     line("uptime", text::duration_us(status.uptime_us));
     let mut text = table.render(0);
@@ -95,7 +95,7 @@ pub fn role(status: &Status) -> String {
 }
 
 /// Why what was read again does not hold yet.
-fn waits(reload: &ReloadStatus) -> String {
+fn pending_reload(reload: &ReloadStatus) -> String {
     let ReloadStatus { waits_for, differs_from } = reload;
     let (waits, differs) = (waits_for.join(" and "), differs_from.join(" and "));
     match (waits_for.is_empty(), differs_from.is_empty()) {
@@ -142,12 +142,12 @@ fn link(peer: &PeerStatus, number: u8, status: &PathStatus) -> String {
 }
 
 fn path(path: &PathStatus) -> String {
-    let heard = match (path.heard, path.last_heard_us_ago) {
+    let last_seen = match (path.heard, path.last_heard_us_ago) {
         (true, Some(ago)) => format!("heard {} ago", text::duration_us(ago)),
         (false, Some(ago)) => format!("SILENT for {}", text::duration_us(ago)),
         (_, None) => "never heard".into(),
     };
-    format!("{heard}, counts as silent after {}", text::duration_us(path.timeout_us))
+    format!("{last_seen}, counts as silent after {}", text::duration_us(path.timeout_us))
 }
 
 /// Whether the peer reaches its neighbours there.
@@ -168,20 +168,22 @@ fn register(register: &RegisterStatus) -> String {
 
 fn etcd(etcd: &EtcdStatus) -> String {
     let EtcdStatus { key, endpoint, .. } = etcd;
-    let answered = match etcd.answered_us_ago {
+    let last_response = match etcd.answered_us_ago {
         Some(ago) => format!("answered {} ago", text::duration_us(ago)),
         None => "never answered".into(),
     };
     match &etcd.problem {
-        Some(problem) => format!("NOTHING CAN CHANGE: {endpoint}: {problem}; {answered}; {key}"),
-        None => format!("etcd at {endpoint}, {answered}; {key}"),
+        Some(problem) => {
+            format!("NOTHING CAN CHANGE: {endpoint}: {problem}; {last_response}; {key}")
+        }
+        None => format!("etcd at {endpoint}, {last_response}; {key}"),
     }
 }
 
 fn voting(voting: &VotingStatus) -> String {
     let voter = |voter: &VoterStatus| {
-        let heard = if voter.heard { "heard" } else { "SILENT" };
-        format!("{} {heard}", voter.name)
+        let state = if voter.heard { "heard" } else { "SILENT" };
+        format!("{} {state}", voter.name)
     };
     let others: Vec<String> = voting.others.iter().map(voter).collect();
     let leader = match &voting.leader {
@@ -228,55 +230,55 @@ fn keys(status: &Status) -> String {
     let refused: Vec<String> = refused
         .into_iter()
         .filter(|(_, count)| *count > 0)
-        .map(|(what, count)| format!("{} {what}", text::count(count)))
+        .map(|(label, count)| format!("{} {label}", text::count(count)))
         .collect();
     let refused = if refused.is_empty() { "nothing".into() } else { refused.join(", ") };
     format!("seals with {sealing}{more}; refused: {refused}")
 }
 
-/// The sum of a worker counter, and its rate since `before` if there is one.
+/// The sum of a worker counter, and its rate since `previous` if there is one.
 fn total(status: &Status, name: &str) -> u64 {
     status.workers.iter().filter_map(|worker| worker.counters.get(name)).sum()
 }
 
-fn rate(status: &Status, before: Option<&Status>, count: impl Fn(&Status) -> u64) -> Option<f64> {
-    let before = before.filter(|before| before.now_us < status.now_us)?;
-    let seconds = (status.now_us - before.now_us) as f64 / 1e6;
-    Some(count(status).saturating_sub(count(before)) as f64 / seconds)
+fn rate(status: &Status, previous: Option<&Status>, count: impl Fn(&Status) -> u64) -> Option<f64> {
+    let previous = previous.filter(|previous| previous.now_us < status.now_us)?;
+    let seconds = (status.now_us - previous.now_us) as f64 / 1e6;
+    Some(count(status).saturating_sub(count(previous)) as f64 / seconds)
 }
 
-fn volume(status: &Status, before: Option<&Status>, count: impl Fn(&Status) -> u64) -> String {
-    match rate(status, before, &count) {
+fn volume(status: &Status, previous: Option<&Status>, count: impl Fn(&Status) -> u64) -> String {
+    match rate(status, previous, &count) {
         Some(bytes_per_s) => format!("{:.1} Mbit/s", bytes_per_s * 8.0 / 1e6),
         None => text::bytes(count(status)),
     }
 }
 
-fn traffic(status: &Status, before: Option<&Status>) -> String {
-    let bytes_in = volume(status, before, |status| total(status, "lan_rx_bytes"));
-    let bytes_out = volume(status, before, |status| total(status, "lan_tx_bytes"));
+fn traffic(status: &Status, previous: Option<&Status>) -> String {
+    let bytes_in = volume(status, previous, |status| total(status, "lan_rx_bytes"));
+    let bytes_out = volume(status, previous, |status| total(status, "lan_tx_bytes"));
     format!("{bytes_in} in, {bytes_out} out")
 }
 
-fn log(status: &Status, before: Option<&Status>) -> String {
+fn log(status: &Status, previous: Option<&Status>) -> String {
     let counter = |name: &'static str| {
         move |status: &Status| status.link.counters.get(name).copied().unwrap_or(0)
     };
-    let sent = volume(status, before, counter("bytes_sent"));
-    let received = volume(status, before, counter("bytes_received"));
-    let again = counter("frames_retransmitted")(status);
+    let sent = volume(status, previous, counter("bytes_sent"));
+    let received = volume(status, previous, counter("bytes_received"));
+    let retransmitted = counter("frames_retransmitted")(status);
     let link = &status.link;
     format!(
         "{sent} sent, {received} received, {} frames again; {} of {} sessions open",
-        text::count(again),
+        text::count(retransmitted),
         link.sessions_open,
         link.sessions
     )
 }
 
 /// Nothing until a node has joined.
-fn handover(status: &Status) -> Option<String> {
-    let HandoverStatus { shards_given, shards_taken, longest_pause_us } = status.handover;
+fn state_transfers(status: &Status) -> Option<String> {
+    let StateTransferStatus { shards_given, shards_taken, longest_pause_us } = status.handover;
     (shards_given + shards_taken > 0).then(|| {
         let pause = text::duration_us(longest_pause_us);
         format!("{shards_given} shards given, longest pause {pause}; {shards_taken} taken in")
@@ -306,9 +308,9 @@ fn takeover(status: &Status) -> String {
         let after = after_us.map_or("not yet".into(), |us| format!("{} us", text::count(us)));
         table.row([step.into(), after]);
     }
-    let what = if timeline.planned { "switchover" } else { "takeover" };
+    let kind = if timeline.planned { "switchover" } else { "takeover" };
     format!(
-        "\n{what} to epoch {}, after the old primary's last heartbeat:\n{}",
+        "\n{kind} to epoch {}, after the old primary's last heartbeat:\n{}",
         timeline.epoch,
         table.render(2)
     )
@@ -321,12 +323,12 @@ fn switchover(status: &Status) -> String {
         let after = after_us.map_or("not yet".into(), |us| format!("{} us", text::count(us)));
         table.row([step.into(), after]);
     }
-    let end = match (&switchover.failed, switchover.epoch) {
-        (Some(why), _) => format!("came to nothing: {why}"),
+    let outcome = match (&switchover.failed, switchover.epoch) {
+        (Some(reason), _) => format!("came to nothing: {reason}"),
         (None, Some(epoch)) => format!("epoch {epoch}"),
         (None, None) => "under way".into(),
     };
-    format!("\nswitchover to {}, {end}; here:\n{}", switchover.to, table.render(2))
+    format!("\nswitchover to {}, {outcome}; here:\n{}", switchover.to, table.render(2))
 }
 
 fn refusals(status: &Status) -> String {

@@ -33,10 +33,10 @@ fn listens(service: &ServiceStatus) -> String {
 fn cookies(service: &ServiceStatus) -> String {
     let counter = |name: &str| service.counters.get(name).copied().unwrap_or(0);
     let (sent, accepted) = (counter("cookies_sent"), counter("cookies_accepted"));
-    let now = if service.syn_cookies { "SENDING, " } else { "" };
+    let active = if service.syn_cookies { "SENDING, " } else { "" };
     match sent + accepted {
-        0 => format!("{now}none"),
-        _ => format!("{now}{} sent, {} good", text::count(sent), text::count(accepted)),
+        0 => format!("{active}none"),
+        _ => format!("{active}{} sent, {} good", text::count(sent), text::count(accepted)),
     }
 }
 
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flood_and_refusals_are_seen_at_a_glance() {
+    fn shows_syn_cookies_and_refusals() {
         let mut service = ServiceStatus { syn_cookies: true, ..ServiceStatus::default() };
         service.counters.extend([
             ("cookies_sent".to_owned(), 12_345),

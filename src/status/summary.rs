@@ -57,7 +57,7 @@ struct Takeover {
 }
 
 impl<'a> Summary<'a> {
-    pub fn of(status: &'a Status) -> Self {
+    pub fn new(status: &'a Status) -> Self {
         let member = &status.member;
         Self {
             node: &member.node,
@@ -71,22 +71,22 @@ impl<'a> Summary<'a> {
             peers: &member.peers,
             connections: status.connections.open,
             memory: status.memory,
-            takeover: member.takeover.as_ref().map(Takeover::of),
-            groups: status.groups.iter().map(Group::of).collect(),
+            takeover: member.takeover.as_ref().map(Takeover::new),
+            groups: status.groups.iter().map(Group::new).collect(),
             details: status,
         }
     }
 }
 
 impl<'a> Group<'a> {
-    fn of(status: &'a GroupStatus) -> Self {
+    fn new(status: &'a GroupStatus) -> Self {
         let member = &status.member;
         Self {
             group: status.group,
             role: member.state,
             primary: member.primary.as_deref(),
             home: member.home.as_deref(),
-            in_sync: status.is_well(),
+            in_sync: status.is_healthy(),
             epoch: member.epoch,
             connections: status.connections,
         }
@@ -94,7 +94,7 @@ impl<'a> Group<'a> {
 }
 
 impl Takeover {
-    fn of(timeline: &Timeline) -> Self {
+    fn new(timeline: &Timeline) -> Self {
         let [_, suspicion, epoch_won, log_applied, vip_claimed, first_packet, last_kick] =
             timeline.steps().map(|(_, after_us)| after_us);
         Self {
@@ -116,6 +116,6 @@ pub fn is_serving(status: &Status) -> bool {
 }
 
 /// Whether the node is in sync wherever it is needed.
-pub fn is_well(status: &Status) -> bool {
+pub fn is_healthy(status: &Status) -> bool {
     status.member.pair_in_sync || status.member.standby
 }

@@ -1,6 +1,6 @@
 //! A sample status, for tests of the code that shows it.
 
-use admin::{ConnectionCounts, HandoverStatus, LinkStatus, MemoryStatus, Status};
+use admin::{ConnectionCounts, LinkStatus, MemoryStatus, StateTransferStatus, Status};
 use controlplane::status::MemberCounters;
 use serde_json::json;
 
@@ -35,7 +35,7 @@ pub fn primary() -> Status {
             "name": "web", "port": 80, "connections": 4, "half_open": 0, "buffer_bytes": 0,
             "syn_cookies": false, "counters": { "refused_rate": 2, "strays": 1 },
         }],
-        "link": LinkStatus::default(), "handover": HandoverStatus::default(), "workers": [],
+        "link": LinkStatus::default(), "handover": StateTransferStatus::default(), "workers": [],
         "ports": [{
             "name": "lan", "device": "eth1", "carrier": true, "speed_mbit": 10_000, "missed": 3,
             "no_buffer": 0, "receive_errors": 0, "send_errors": 0, "counters": {},

@@ -25,7 +25,7 @@ fn span(text: &str, style: Style) -> Span<'static> {
 }
 
 /// Text that goes on in the next line, `indent` spaces from the left, where `width` ends.
-pub fn flow(parts: &[(&str, Style)], width: usize, indent: usize) -> Vec<Line<'static>> {
+pub fn wrap(parts: &[(&str, Style)], width: usize, indent: usize) -> Vec<Line<'static>> {
     let mut lines = vec![Line::default()];
     for (text, style) in parts {
         for word in text.split_inclusive(' ') {
@@ -75,7 +75,7 @@ pub fn bars(values: &[(u64, Option<u64>)], width: usize) -> String {
             *column = (*column).max(*value);
         }
     }
-    let most = u128::from(columns.iter().flatten().copied().max().unwrap_or(0).max(1));
-    let bar = |value: u64| BARS[(u128::from(value) * 7 / most) as usize];
+    let max = u128::from(columns.iter().flatten().copied().max().unwrap_or(0).max(1));
+    let bar = |value: u64| BARS[(u128::from(value) * 7 / max) as usize];
     columns.into_iter().map(|column| column.map_or(' ', bar)).collect()
 }

@@ -32,11 +32,11 @@ use screen::Screen;
 const TICK: Duration = Duration::from_millis(100);
 
 /// One poll of a node.
-struct Answer {
+struct Response {
     status: Status,
     latency: LatencyReport,
     /// Events since the last answer.
-    news: Vec<EventRecord>,
+    new_events: Vec<EventRecord>,
 }
 
 /// Shows the node until a key or a signal ends it.
@@ -45,21 +45,22 @@ struct Answer {
 /// Standard output is no terminal or fails, or there is no socket to ask.
 pub fn top(args: &TopArgs) -> anyhow::Result<ExitCode> {
     if !io::stdout().is_terminal() {
-        let why = "`top` draws on a terminal, and standard output is none; scripts take \
+        let message = "`top` draws on a terminal, and standard output is none; scripts take \
                    `holdfast status --json`";
-        return Err(Failure::usage(why).into());
+        return Err(Failure::usage(message).into());
     }
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
-    let ends = Arc::new(AtomicBool::new(false));
+    let should_exit = Arc::new(AtomicBool::new(false));
     for signal in [SIGTERM, SIGINT, SIGHUP] {
-        signal_hook::flag::register(signal, Arc::clone(&ends)).context("cannot catch signals")?;
+        signal_hook::flag::register(signal, Arc::clone(&should_exit))
+            .context("cannot catch signals")?;
     }
-    let every = Duration::from_secs(args.interval);
-    let answers = ask(client, every);
+    let interval = Duration::from_secs(args.interval);
+    let responses = spawn_poller(client, interval);
     // From here on a panic restores the terminal, too.
     let mut terminal = ratatui::try_init().context("cannot draw on this terminal");
     let shown = match &mut terminal {
-        Ok(terminal) => show(terminal, Screen::new(every), &answers, &ends),
+        Ok(terminal) => show(terminal, Screen::new(interval), &responses, &should_exit),
         Err(_) => Ok(()),
     };
     if ratatui::try_restore().is_err() {
@@ -72,45 +73,46 @@ pub fn top(args: &TopArgs) -> anyhow::Result<ExitCode> {
 
 /// Reads keys on a thread of its own: `crossterm` never returns from a terminal that is gone (its issue 793).
 fn keys() -> Receiver<Event> {
-    let (give, keys) = mpsc::channel();
+    let (sender, keys) = mpsc::channel();
     thread::spawn(move || {
         while let Ok(event) = event::read()
-            && give.send(event).is_ok()
+            && sender.send(event).is_ok()
         {}
     });
     keys
 }
 
 /// Asks on a thread of its own, since a frozen node takes 10 s to fail, and keys must work meanwhile.
-fn ask(client: AdminClient, every: Duration) -> Receiver<Result<Answer, AdminError>> {
-    let (give, answers) = mpsc::channel();
+fn spawn_poller(client: AdminClient, interval: Duration) -> Receiver<Result<Response, AdminError>> {
+    let (sender, responses) = mpsc::channel();
     thread::spawn(move || {
         let mut last = None;
-        while give.send(ask_once(&client, &mut last)).is_ok() {
-            thread::sleep(every);
+        while sender.send(poll_once(&client, &mut last)).is_ok() {
+            thread::sleep(interval);
         }
     });
-    answers
+    responses
 }
 
 /// `last` is the last event that is known.
-fn ask_once(client: &AdminClient, last: &mut Option<EventRecord>) -> Result<Answer, AdminError> {
+fn poll_once(client: &AdminClient, last: &mut Option<EventRecord>) -> Result<Response, AdminError> {
     let (status, latency) = (client.status()?, client.latency()?);
-    let news = events::news(last.as_ref(), |after| client.events(after, events::ALL))?;
-    *last = news.last().cloned().or(last.take());
-    Ok(Answer { status, latency, news })
+    let new_events =
+        events::events_after(last.as_ref(), |after| client.events(after, events::ALL))?;
+    *last = new_events.last().cloned().or(last.take());
+    Ok(Response { status, latency, new_events })
 }
 
 fn show(
     terminal: &mut DefaultTerminal,
     mut screen: Screen,
-    answers: &Receiver<Result<Answer, AdminError>>,
-    ends: &AtomicBool,
+    responses: &Receiver<Result<Response, AdminError>>,
+    should_exit: &AtomicBool,
 ) -> anyhow::Result<()> {
     let keys = keys();
-    while !ends.load(Ordering::Relaxed) {
-        match answers.try_recv() {
-            Ok(answer) => screen.take(answer),
+    while !should_exit.load(Ordering::Relaxed) {
+        match responses.try_recv() {
+            Ok(response) => screen.update(response),
             Err(TryRecvError::Empty) => {}
             Err(TryRecvError::Disconnected) => bail!("the thread that asks the node has failed"),
         }

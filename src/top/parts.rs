@@ -13,11 +13,11 @@ use crate::{
     status, text,
 };
 
-/// Numbers of now, and bars of the last minutes. There is a sample `every` so often.
-pub fn measures(
+/// Numbers of now, and bars of the last minutes. There is a sample `interval` so often.
+pub fn measurements(
     status: &Status,
     samples: &[Sample],
-    every: Duration,
+    interval: Duration,
     width: usize,
 ) -> Vec<Line<'static>> {
     let rates = |received: String, sent: String| format!("{received}/s in, {sent}/s out");
@@ -39,7 +39,7 @@ pub fn measures(
         let columns = width.saturating_sub(text.len());
         // A bar stands for two samples at least, or a late one would leave a gap.
         let samples_each = u32::try_from(SAMPLES.div_ceil(columns.max(1)).max(2));
-        let each_ms = (every * samples_each.unwrap_or(u32::MAX)).as_millis() as u64;
+        let each_ms = (interval * samples_each.unwrap_or(u32::MAX)).as_millis() as u64;
         let values = samples.iter().map(|sample| (sample.unix_ms / each_ms, value(sample)));
         Line::from(text + &lines::bars(&values.collect::<Vec<_>>(), columns))
     };
@@ -56,65 +56,67 @@ pub fn measures(
 /// The cards: links, then what was lost there.
 pub fn ports(ports: &[PortStatus], width: usize) -> Vec<Line<'static>> {
     let all_up = ports.iter().all(|port| port.carrier);
-    let looks = [if all_up { PLAIN } else { BAD }].into_iter().chain(iter::repeat(WARN));
+    let styles = [if all_up { PLAIN } else { BAD }].into_iter().chain(iter::repeat(WARN));
     let names = ["ports"].into_iter().chain(iter::repeat(""));
-    let lines = status::ports::lines(ports).into_iter().zip(looks).zip(names);
-    let line = |((text, look), name): ((String, _), &str)| {
-        lines::flow(&[(&format!("{name:12}"), PLAIN), (&text, look)], width, 12)
+    let lines = status::ports::lines(ports).into_iter().zip(styles).zip(names);
+    let line = |((text, style), name): ((String, _), &str)| {
+        lines::wrap(&[(&format!("{name:12}"), PLAIN), (&text, style)], width, 12)
     };
     lines.flat_map(line).collect()
 }
 
 /// The other nodes, and whether they are heard.
 pub fn peers(peers: &[PeerStatus]) -> Vec<Line<'static>> {
-    let heard = |path: &PathStatus| if path.heard { "heard" } else { "silent" }.to_owned();
+    let path_state = |path: &PathStatus| if path.heard { "heard" } else { "silent" }.to_owned();
     let row = |peer: &PeerStatus| {
         let second = peer.second_link.as_ref();
-        let is_heard = peer.link.heard || second.is_some_and(|link| link.heard) || peer.lan.heard;
-        let is = match &peer.state {
+        let is_reachable =
+            peer.link.heard || second.is_some_and(|link| link.heard) || peer.lan.heard;
+        let role = match &peer.state {
             None => "never heard".into(),
-            Some(state) if is_heard => state.clone(),
+            Some(state) if is_reachable => state.clone(),
             Some(state) => format!("silent, was {state}"),
         };
-        let all_heard = peer.link.heard && second.is_none_or(|link| link.heard) && peer.lan.heard;
+        let all_up = peer.link.heard && second.is_none_or(|link| link.heard) && peer.lan.heard;
         let cells = vec![
             peer.name.clone(),
-            is,
+            role,
             if peer.in_sync { "yes" } else { "no" }.into(),
-            heard(&peer.link),
-            second.map_or_else(|| "-".into(), heard),
-            heard(&peer.lan),
+            path_state(&peer.link),
+            second.map_or_else(|| "-".into(), path_state),
+            path_state(&peer.lan),
         ];
-        (cells, if peer.in_sync && all_heard { PLAIN } else { BAD })
+        (cells, if peer.in_sync && all_up { PLAIN } else { BAD })
     };
     lines::table(&["node", "is", "in sync", "link", "link 2", "LAN"], peers.iter().map(row))
 }
 
 /// Servers behind relays, if there are any.
-pub fn servers(pools: &[PoolStatus]) -> Vec<Line<'static>> {
-    let row = |pool: &PoolStatus, server: &BackendStatus| {
-        let is_up = server.health.as_ref().is_none_or(|health| health.state == "up");
+pub fn backends(pools: &[PoolStatus]) -> Vec<Line<'static>> {
+    let row = |pool: &PoolStatus, backend: &BackendStatus| {
+        let is_up = backend.health.as_ref().is_none_or(|health| health.state == "up");
         let cells = vec![
-            format!("{}/{}", pool.name, server.name),
-            server.address.clone(),
-            backends::health(server),
-            server.weight.to_string(),
-            text::count(server.connections),
-            text::count(server.failed),
-            text::bytes(server.bytes_to),
-            text::bytes(server.bytes_from),
+            format!("{}/{}", pool.name, backend.name),
+            backend.address.clone(),
+            backends::health(backend),
+            backend.weight.to_string(),
+            text::count(backend.connections),
+            text::count(backend.failed),
+            text::bytes(backend.bytes_to),
+            text::bytes(backend.bytes_from),
         ];
         (cells, if is_up { PLAIN } else { BAD })
     };
     let headings =
         ["server", "address", "health", "weight", "clients", "failed", "to it", "from it"];
-    let rows = pools.iter().flat_map(|pool| pool.backends.iter().map(move |one| row(pool, one)));
+    let rows =
+        pools.iter().flat_map(|pool| pool.backends.iter().map(move |backend| row(pool, backend)));
     if pools.is_empty() { Vec::new() } else { lines::table(&headings, rows) }
 }
 
 /// What happened, the newest first.
 pub fn events(events: &[EventRecord], width: usize) -> Vec<Line<'static>> {
-    let one = |event: &EventRecord| {
+    let event_lines = |event: &EventRecord| {
         let style = match event.severity.as_str() {
             "error" => BAD,
             "warning" => WARN,
@@ -122,11 +124,16 @@ pub fn events(events: &[EventRecord], width: usize) -> Vec<Line<'static>> {
         };
         let date = text::utc_ms(event.unix_ms);
         let time = date.get(11..19).unwrap_or_default();
-        let what = crate::events::with_group(event);
-        let parts =
-            [(time, DIM), ("  ", PLAIN), (&event.name, style), ("  ", PLAIN), (&what, PLAIN)];
-        lines::flow(&parts, width, time.len() + 2)
+        let description = crate::events::with_group(event);
+        let parts = [
+            (time, DIM),
+            ("  ", PLAIN),
+            (&event.name, style),
+            ("  ", PLAIN),
+            (&description, PLAIN),
+        ];
+        lines::wrap(&parts, width, time.len() + 2)
     };
     let heading = lines::with_heading("last events, times in UTC", Vec::new());
-    heading.into_iter().chain(events.iter().flat_map(one)).collect()
+    heading.into_iter().chain(events.iter().flat_map(event_lines)).collect()
 }

@@ -15,7 +15,7 @@ use ratatui::{
 };
 
 use super::{
-    Answer,
+    Response,
     lines::{self, BAD, DIM, GOOD, PLAIN, STRONG},
     parts,
 };
@@ -27,44 +27,44 @@ use crate::{
 /// Events that are kept for scrolling.
 const EVENTS: usize = 100;
 /// How long a node may take to answer before the screen shows it as silent.
-const PATIENCE: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What is known of the node, and which part is visible.
 pub struct Screen {
-    every: Duration,
-    colours: bool,
+    interval: Duration,
+    colors: bool,
     status: Option<Status>,
     history: History,
     /// The newest first.
     events: Vec<EventRecord>,
     /// Why the last question has no answer.
     problem: Option<String>,
-    heard: Instant,
+    last_update: Instant,
     /// Lines above the window.
-    above: usize,
+    scroll: usize,
     /// Lines in the window.
-    window: usize,
+    window_height: usize,
 }
 
 impl Screen {
-    pub fn new(every: Duration) -> Self {
+    pub fn new(interval: Duration) -> Self {
         Self {
-            every,
-            colours: !Colored::ansi_color_disabled(),
+            interval,
+            colors: !Colored::ansi_color_disabled(),
             status: None,
             history: History::default(),
             events: Vec::new(),
             problem: None,
-            heard: Instant::now(),
-            above: 0,
-            window: 0,
+            last_update: Instant::now(),
+            scroll: 0,
+            window_height: 0,
         }
     }
 
-    pub fn take(&mut self, answer: Result<Answer, AdminError>) {
-        self.heard = Instant::now();
-        match answer {
-            Ok(Answer { status, latency, news }) => {
+    pub fn update(&mut self, response: Result<Response, AdminError>) {
+        self.last_update = Instant::now();
+        match response {
+            Ok(Response { status, latency, new_events: news }) => {
                 self.history.add(&status, &latency);
                 self.status = Some(status);
                 self.problem = None;
@@ -77,15 +77,15 @@ impl Screen {
 
     /// Whether to go on after `key`.
     pub fn press(&mut self, key: KeyEvent) -> bool {
-        let page = self.window.max(1);
+        let page = self.window_height.max(1);
         match key.code {
             KeyCode::Char('q') | KeyCode::Esc => return false,
             KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return false,
-            KeyCode::Up => self.above = self.above.saturating_sub(1),
-            KeyCode::PageUp => self.above = self.above.saturating_sub(page),
+            KeyCode::Up => self.scroll = self.scroll.saturating_sub(1),
+            KeyCode::PageUp => self.scroll = self.scroll.saturating_sub(page),
             // The next picture knows where the end is.
-            KeyCode::Down => self.above += 1,
-            KeyCode::PageDown => self.above += page,
+            KeyCode::Down => self.scroll += 1,
+            KeyCode::PageDown => self.scroll += page,
             _ => {}
         }
         true
@@ -101,36 +101,37 @@ impl Screen {
         let head_rows = Constraint::Length(u16::try_from(head.len()).unwrap_or(u16::MAX));
         let rows = [head_rows, Constraint::Fill(1), Constraint::Length(1)];
         let [top, middle, bottom] = Layout::vertical(rows).areas(area);
-        self.window = usize::from(middle.height);
-        self.above = self.above.min(body.len().saturating_sub(self.window));
-        let below = body.len().saturating_sub(self.above + self.window);
-        let keys = match (self.above, below) {
+        self.window_height = usize::from(middle.height);
+        self.scroll = self.scroll.min(body.len().saturating_sub(self.window_height));
+        let below = body.len().saturating_sub(self.scroll + self.window_height);
+        let keys = match (self.scroll, below) {
             (0, 0) => "q: end".to_owned(),
             _ => format!("q: end   arrows, page keys: scroll; {below} more lines below"),
         };
-        let visible: Vec<_> = body.into_iter().skip(self.above).take(self.window).collect();
+        let visible: Vec<_> = body.into_iter().skip(self.scroll).take(self.window_height).collect();
         frame.render_widget(Text::from(head), top);
         frame.render_widget(Text::from(visible), middle);
         frame.render_widget(Line::styled(keys, DIM), bottom);
-        if !self.colours {
+        if !self.colors {
             frame.buffer_mut().content.iter_mut().for_each(|cell| cell.fg = Color::Reset);
         }
     }
 
     /// Who serves, whether the pair is in sync, and what is wrong. It is never scrolled away.
     fn head(&self, width: usize) -> Vec<Line<'static>> {
-        let late = self.heard.elapsed() > self.every + PATIENCE;
-        let silent = self.problem.is_some() || late;
-        let why = self.problem.as_ref().map(|problem| format!(": {problem}")).unwrap_or_default();
+        let late = self.last_update.elapsed() > self.interval + RESPONSE_TIMEOUT;
+        let unresponsive = self.problem.is_some() || late;
+        let cause = self.problem.as_ref().map(|problem| format!(": {problem}")).unwrap_or_default();
         let Some(status) = &self.status else {
-            let text = if silent { "this node does not answer" } else { "asking the node …" };
-            return lines::flow(&[(text, STRONG), (&why, PLAIN)], width, 0);
+            let text =
+                if unresponsive { "this node does not answer" } else { "asking the node …" };
+            return lines::wrap(&[(text, STRONG), (&cause, PLAIN)], width, 0);
         };
         let member = &status.member;
         let name = format!("{} / {}  ", status.cluster, member.node);
-        if silent {
-            let old = "this node does not answer, and what is below is old";
-            return lines::flow(&[(&name, STRONG), (old, BAD), (&why, PLAIN)], width, 0);
+        if unresponsive {
+            let stale = "this node does not answer, and what is below is old";
+            return lines::wrap(&[(&name, STRONG), (stale, BAD), (&cause, PLAIN)], width, 0);
         }
         let role = format!("{}  ", status::role(status));
         let serves = match &member.primary {
@@ -144,9 +145,9 @@ impl Screen {
             false => ("not in sync".into(), BAD),
         };
         let parts = [(&*name, STRONG), (&*role, PLAIN), (&*serves.0, serves.1), (&*sync.0, sync.1)];
-        let mut head = lines::flow(&parts, width, 0);
+        let mut head = lines::wrap(&parts, width, 0);
         if let Some(reason) = &member.reason {
-            head.extend(lines::flow(&[(reason, BAD)], width, 0));
+            head.extend(lines::wrap(&[(reason, BAD)], width, 0));
         }
         head
     }
@@ -154,17 +155,17 @@ impl Screen {
     /// Everything else, one part below the other.
     fn body(&self, width: usize) -> Vec<Line<'static>> {
         let Some(status) = &self.status else { return Vec::new() };
-        let look = |group: &admin::GroupStatus| if group.is_well() { PLAIN } else { BAD };
+        let style = |group: &admin::GroupStatus| if group.is_healthy() { PLAIN } else { BAD };
         [
-            parts::measures(status, &self.history.samples(), self.every, width),
+            parts::measurements(status, &self.history.samples(), self.interval, width),
             parts::ports(&status.ports, width),
             lines::with_heading(
                 groups::render(status).trim_start(),
-                status.groups.iter().map(look).collect(),
+                status.groups.iter().map(style).collect(),
             ),
             parts::peers(&status.member.peers),
             lines::with_heading(services::render(status).trim_start(), Vec::new()),
-            parts::servers(&status.pools),
+            parts::backends(&status.pools),
             parts::events(&self.events, width),
         ]
         .concat()

@@ -5,14 +5,14 @@ use crate::relay::{relay, serve};
 
 /// Node a leaves the cutting to the kernel. Node b, which takes over, does it by itself, checksums and all.
 #[test]
-fn long_segments_pass_with_tso_and_without() {
+fn gso_segments_pass_with_and_without_tso() {
     let (v4, v6) = ("10.77.0.10:9000", "[fd77::10]:9000");
     let forwarded = (relay(9004, "swmu", &[v4]) + &relay(9006, "swmu", &[v6]))
         .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");
     let lab = Lab::up().set("LAB_EXTRA", forwarded + &relay(9000, "swmu", &[v4]));
     let profile = lab.www().with_file_name("b.profile.toml");
     std::fs::write(profile, "[offloads]\ntx_tcp_checksum = false").expect("the lab's folder");
-    let _servers = [v4, v6].map(|address| serve(&lab, address));
+    let _backends = [v4, v6].map(|address| serve(&lab, address));
     lab.run(&["start"]);
     let targets = [
         format!("{VIP}:7"),
@@ -21,14 +21,16 @@ fn long_segments_pass_with_tso_and_without() {
         format!("[{VIP6}]:9006"),
     ];
     let counts = || ["long_segments", "lan_rx_frames"].map(|name| lab.counter(name));
-    let upload = |target: &str, more: &[&str]| {
-        lab.probe(&[&["upload-echo", "--target", target, "--bytes", "30000000"], more].concat())
+    let upload = |target: &str, extra_args: &[&str]| {
+        lab.probe(
+            &[&["upload-echo", "--target", target, "--bytes", "30000000"], extra_args].concat(),
+        )
     };
     for target in &targets {
         let before = counts();
         upload(target, &[]).must_succeed();
-        let [long, received] = counts();
-        assert!(long > before[0] + 100, "{target}: few long segments have left");
+        let [gso_segments, received] = counts();
+        assert!(gso_segments > before[0] + 100, "{target}: few long segments have left");
         assert!(received - before[1] < 30_000_000 / 1500, "{target}: few have come in");
     }
     let before = lab.counter("lan_rx_bytes");

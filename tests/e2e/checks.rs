@@ -19,18 +19,18 @@ const HEALTH_PORT: u16 = 8008;
 const STOPPED: u16 = 0;
 
 /// A server whose health has a port of its own, as Patroni has it.
-struct Server {
+struct Backend {
     /// Its HTTP status, or [`STOPPED`].
     health: Arc<AtomicU16>,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Server {
+impl Backend {
     /// It greets clients with the last letter of its address.
-    fn start(lab: &Lab, address: &str) -> Server {
+    fn start(lab: &Lab, address: &str) -> Backend {
         let health = Arc::new(AtomicU16::new(200));
         let letter = address.as_bytes()[address.len() - 1];
-        let serve = |port, answer: fn(&mut TcpStream, u8, u16) -> std::io::Result<()>| {
+        let serve = |port, respond: fn(&mut TcpStream, u8, u16) -> std::io::Result<()>| {
             let listener =
                 lab.as_client(|| TcpListener::bind((address, port)).expect("a free port"));
             listener.set_nonblocking(true).expect("it can");
@@ -40,7 +40,8 @@ impl Server {
                 while health.load(Ordering::Relaxed) != STOPPED {
                     match listener.accept() {
                         Ok((mut client, _)) => {
-                            let _gone = answer(&mut client, letter, health.load(Ordering::Relaxed));
+                            let _result =
+                                respond(&mut client, letter, health.load(Ordering::Relaxed));
                             // Clients stay until the server stops; whoever asks for its health does not.
                             clients.extend((port == PORT).then_some(client));
                         }
@@ -53,14 +54,14 @@ impl Server {
             })
         };
         let greet = |client: &mut TcpStream, letter, _| client.write_all(&[letter]);
-        let tell = |client: &mut TcpStream, _, status| {
+        let report_health = |client: &mut TcpStream, _, status| {
             client.set_nonblocking(false)?;
             let read = client.read(&mut [0; 1024])?;
             assert!(read > 0, "a check asks");
             write!(client, "HTTP/1.1 {status} x\r\nConnection: close\r\n\r\n{{}}")
         };
-        let threads = vec![serve(PORT, greet), serve(HEALTH_PORT, tell)];
-        Server { health, threads }
+        let threads = vec![serve(PORT, greet), serve(HEALTH_PORT, report_health)];
+        Backend { health, threads }
     }
 
     fn set_health(&self, status: u16) {
@@ -74,12 +75,12 @@ impl Server {
 }
 
 /// A pair with this pool, and its servers.
-fn start(pool: &str) -> (Lab, Server, Server) {
+fn start(pool: &str) -> (Lab, Backend, Backend) {
     let lab = Lab::up().set("LAB_EXTRA", pool);
     for address in ["10.77.0.11/24", "10.77.0.12/24"] {
         lab.run(&["exec", "client", "ip", "address", "add", "dev", "lan", address]);
     }
-    let (one, two) = (Server::start(&lab, "10.77.0.11"), Server::start(&lab, "10.77.0.12"));
+    let (one, two) = (Backend::start(&lab, "10.77.0.11"), Backend::start(&lab, "10.77.0.12"));
     lab.run(&["start"]);
     (lab, one, two)
 }
@@ -94,7 +95,7 @@ fn connect(lab: &Lab) -> (TcpStream, char) {
 }
 
 /// Which servers eight clients get.
-fn servers(lab: &Lab) -> String {
+fn backends_reached(lab: &Lab) -> String {
     let mut letters: Vec<_> = (0..8).map(|_| connect(lab).1).collect();
     letters.sort_unstable();
     letters.dedup();
@@ -104,14 +105,15 @@ fn servers(lab: &Lab) -> String {
 /// State and reason of each server, as a node tells them.
 fn health(lab: &Lab, node: &str) -> Vec<String> {
     let pools: Value = serde_json::from_str(&lab.holdfast("backends", node, &["--json"])).unwrap();
-    let word = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let servers = pools[0]["backends"].as_array().expect("servers");
-    let of = |server: &Value| word(&server["health"]["state"]) + &word(&server["health"]["reason"]);
-    servers.iter().map(of).collect()
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let backends = pools[0]["backends"].as_array().expect("servers");
+    let describe =
+        |backend: &Value| text(&backend["health"]["state"]) + &text(&backend["health"]["reason"]);
+    backends.iter().map(describe).collect()
 }
 
 /// A node's events about its servers.
-fn server_events(lab: &Lab, node: &str) -> Vec<String> {
+fn backend_events(lab: &Lab, node: &str) -> Vec<String> {
     let lines = lab.holdfast("events", node, &["--json"]);
     let events = lines.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
     let names = events.map(|event| event["name"].as_str().expect("a name").to_owned());
@@ -119,26 +121,26 @@ fn server_events(lab: &Lab, node: &str) -> Vec<String> {
 }
 
 #[test]
-fn servers_that_are_down_get_no_clients_whichever_node_serves() {
+fn down_backends_get_no_clients_on_either_node() {
     const POOL: &str = "[[cluster.service]]\nname = \"db\"\nkind = \"relay\"\nport = 5432\npool = \"db\"\n\
         [[cluster.pool]]\nname = \"db\"\ncheck = \"http\"\ncheck_port = 8008\ncheck_path = \"/primary\"\n\
         check_every_ms = 200\ncheck_fall = 2\nwhen_down = \"reset\"\n\
         [[cluster.pool.backend]]\nname = \"one\"\naddress = \"10.77.0.11:9000\"\n\
         [[cluster.pool.backend]]\nname = \"two\"\naddress = \"10.77.0.12:9000\"\n";
     let (lab, one, two) = start(POOL);
-    let both_say = |words: [&str; 2]| {
-        wait_for(&format!("both nodes to find {words:?}"), 10, || {
-            health(&lab, "a") == words && health(&lab, "b") == words
+    let wait_for_health = |expected: [&str; 2]| {
+        wait_for(&format!("both nodes to find {expected:?}"), 10, || {
+            health(&lab, "a") == expected && health(&lab, "b") == expected
         });
     };
-    both_say(["up", "up"]);
-    assert_eq!(servers(&lab), "12");
+    wait_for_health(["up", "up"]);
+    assert_eq!(backends_reached(&lab), "12");
     let mut clients: Vec<_> = (0..4).map(|_| connect(&lab)).collect();
 
     one.set_health(503);
-    both_say(["downHTTP 503", "up"]);
-    wait_for("node a to tell of it", 5, || server_events(&lab, "a") == ["backend_down"]);
-    assert_eq!(servers(&lab), "2");
+    wait_for_health(["downHTTP 503", "up"]);
+    wait_for("node a to tell of it", 5, || backend_events(&lab, "a") == ["backend_down"]);
+    assert_eq!(backends_reached(&lab), "2");
     for (client, letter) in &mut clients {
         let wait = if *letter == '1' { 5000 } else { 50 };
         client.set_read_timeout(Some(Duration::from_millis(wait))).expect("it can");
@@ -148,27 +150,27 @@ fn servers_that_are_down_get_no_clients_whichever_node_serves() {
         assert_eq!(kind, expected, "a client of {letter}");
     }
     one.set_health(200);
-    both_say(["up", "up"]);
+    wait_for_health(["up", "up"]);
     wait_for("node a to tell of it", 5, || {
-        server_events(&lab, "a") == ["backend_down", "backend_up"]
+        backend_events(&lab, "a") == ["backend_down", "backend_up"]
     });
-    assert_eq!(servers(&lab), "12");
+    assert_eq!(backends_reached(&lab), "12");
 
     one.stop();
-    both_say(["downrefused", "up"]);
-    wait_for("node a to tell of it", 5, || server_events(&lab, "a").len() == 3);
+    wait_for_health(["downrefused", "up"]);
+    wait_for("node a to tell of it", 5, || backend_events(&lab, "a").len() == 3);
     lab.run(&["kill", "a"]);
     wait_for("node b to serve", 20, || serving(&lab, "b"));
-    assert_eq!(servers(&lab), "2");
-    assert_eq!(server_events(&lab, "b"), [""; 0], "node b has known it from node a");
+    assert_eq!(backends_reached(&lab), "2");
+    assert_eq!(backend_events(&lab, "b"), [""; 0], "node b has known it from node a");
     two.stop();
     wait_for("node b to tell of it", 10, || {
-        server_events(&lab, "b") == ["backend_down", "pool_down"]
+        backend_events(&lab, "b") == ["backend_down", "pool_down"]
     });
 }
 
 #[test]
-fn a_server_that_is_up_again_starts_slowly() {
+fn recovered_backend_uses_slow_start() {
     const POOL: &str = "[[cluster.service]]\nname = \"db\"\nkind = \"relay\"\nport = 5432\npool = \"db\"\n\
         [[cluster.pool]]\nname = \"db\"\ncheck = \"http\"\ncheck_port = 8008\ncheck_every_ms = 200\n\
         check_fall = 1\nslow_start_s = 3600\n\
@@ -176,22 +178,23 @@ fn a_server_that_is_up_again_starts_slowly() {
         [[cluster.pool.backend]]\nname = \"two\"\naddress = \"10.77.0.12:9000\"\n";
     let (lab, one, two) = start(POOL);
     let clients_of_one = || (0..40).filter(|_| connect(&lab).1 == '1').count();
-    let is = |state: &str| wait_for(state, 10, || health(&lab, "a")[0].starts_with(state));
-    is("up");
+    let wait_for_state =
+        |state: &str| wait_for(state, 10, || health(&lab, "a")[0].starts_with(state));
+    wait_for_state("up");
     assert!((15..=25).contains(&clients_of_one()), "both get the same");
     one.set_health(503);
-    is("down");
+    wait_for_state("down");
     one.set_health(200);
-    is("up");
+    wait_for_state("up");
     // Each shard may begin with it, and then has to wait for minutes.
-    let few = clients_of_one();
-    assert!(few <= 4, "{few} of 40");
+    let during_slow_start = clients_of_one();
+    assert!(during_slow_start <= 4, "{during_slow_start} of 40");
     one.stop();
     two.stop();
 }
 
 #[test]
-fn checks_change_by_reload_and_connections_go_on() {
+fn reloading_health_checks_keeps_connections_open() {
     const POOL: &str = "[[cluster.service]]\nname = \"db\"\nkind = \"relay\"\nport = 5432\npool = \"db\"\n\
         [[cluster.pool]]\nname = \"db\"\n\
         [[cluster.pool.backend]]\nname = \"one\"\naddress = \"10.77.0.11:9000\"\n\
@@ -208,24 +211,24 @@ fn checks_change_by_reload_and_connections_go_on() {
             lab.holdfast("reload", node, &[]);
         }
     };
-    let both_say = |words: [&str; 2]| {
-        wait_for(&format!("both nodes to find {words:?}"), 10, || {
-            health(&lab, "a") == words && health(&lab, "b") == words
+    let wait_for_health = |expected: [&str; 2]| {
+        wait_for(&format!("both nodes to find {expected:?}"), 10, || {
+            health(&lab, "a") == expected && health(&lab, "b") == expected
         });
     };
     let (mut client, _) = connect(&lab);
     one.set_health(503);
     change("", HTTP);
-    both_say(["downHTTP 503", "up"]);
-    assert_eq!(servers(&lab), "2");
+    wait_for_health(["downHTTP 503", "up"]);
+    assert_eq!(backends_reached(&lab), "2");
     change(HTTP, "check = \"connect\"\ncheck_every_ms = 300\n");
-    both_say(["up", "up"]);
-    wait_for("clients to get both", 5, || servers(&lab) == "12");
+    wait_for_health(["up", "up"]);
+    wait_for("clients to get both", 5, || backends_reached(&lab) == "12");
     change("check = \"connect\"\ncheck_every_ms = 300\n", HTTP);
-    both_say(["downHTTP 503", "up"]);
+    wait_for_health(["downHTTP 503", "up"]);
     change(HTTP, "");
-    both_say(["", ""]);
-    wait_for("clients to get both", 5, || servers(&lab) == "12");
+    wait_for_health(["", ""]);
+    wait_for("clients to get both", 5, || backends_reached(&lab) == "12");
     client.set_read_timeout(Some(Duration::from_millis(50))).expect("it can");
     let kind = client.read(&mut [0]).expect_err("its server says no more").kind();
     assert_eq!(kind, ErrorKind::WouldBlock, "the connection from before all this is open");

@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv6Addr, Shutdown, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use crate::lab::{Lab, VIP, VIP6, let_flow, wait_for};
+use crate::lab::{Lab, VIP, VIP6, let_traffic_flow, wait_for};
 use crate::relay::relay;
 use crate::takeover::{paired, serving};
 
@@ -15,7 +15,7 @@ const BLOCKS: usize = 1500;
 const PACE: Duration = Duration::from_millis(2);
 
 fn block() -> Vec<u8> {
-    (0..BLOCK).map(|place| (place % 251) as u8).collect()
+    (0..BLOCK).map(|index| (index % 251) as u8).collect()
 }
 
 fn send(stream: &mut TcpStream) {
@@ -52,9 +52,9 @@ pub fn serve(lab: &Lab, port: u16) {
     std::thread::spawn(move || {
         for mut stream in listener.incoming().map_while(Result::ok) {
             std::thread::spawn(move || {
-                let mut wish = [0];
-                stream.read_exact(&mut wish).expect("a wish");
-                if wish == *b"d" {
+                let mut mode = [0];
+                stream.read_exact(&mut mode).expect("a wish");
+                if mode == *b"d" {
                     return send(&mut stream);
                 }
                 let pause = receive(&mut stream).as_millis() as u64;
@@ -78,24 +78,24 @@ fn upload(mut stream: TcpStream) -> Duration {
 }
 
 /// What a node's file needs to forward this port of `vip` to a server that has the address, too.
-fn direct(port: u16, vip: &str, server: &str) -> String {
-    relay(port, "swmu", &[server])
+fn direct(port: u16, vip: &str, backend: &str) -> String {
+    relay(port, "swmu", &[backend])
         .replace("kind =", &format!("vip = \"{vip}\"\nkind ="))
         .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = \"direct\"\n")
 }
 
 #[test]
-fn transfers_of_servers_that_answer_clients_go_on_when_the_primary_dies() {
-    go_on(Lab::up_with(&["--backend"]));
+fn direct_return_transfers_survive_a_primary_crash() {
+    transfers_survive_takeover(Lab::up_with(&["--backend"]));
 }
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn they_do_where_both_nodes_hear_the_clients() {
-    go_on(Lab::up_with(&["--backend", "--ingress", "flood"]));
+fn direct_return_transfers_survive_with_flood_ingress() {
+    transfers_survive_takeover(Lab::up_with(&["--backend", "--ingress", "flood"]));
 }
 
-fn go_on(lab: Lab) {
+fn transfers_survive_takeover(lab: Lab) {
     let tables = direct(9004, VIP, "10.77.0.20") + &direct(9006, VIP6, "fd77::20");
     let lab = lab.set("LAB_EXTRA", tables);
     // As docs/relays.md has it.
@@ -122,7 +122,7 @@ fn go_on(lab: Lab) {
             [std::thread::spawn(|| download(down)), std::thread::spawn(|| upload(up))]
         })
         .collect();
-    let_flow(1000);
+    let_traffic_flow(1000);
     assert!(clients.iter().all(|client| !client.is_finished()), "too early to tell");
     lab.run(&["kill", "a"]);
     wait_for("node b to serve", 20, || serving(&lab, "b"));

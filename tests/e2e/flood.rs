@@ -15,7 +15,7 @@ const RATE: u64 = 50_000;
 const BURST: u64 = 50;
 
 /// Flags of TCP, as on the wire, in the order of `hping3`'s letters.
-const LETTERS: [(u8, &str); 6] =
+const FLAG_OPTIONS: [(u8, &str); 6] =
     [(1, "-F"), (2, "-S"), (4, "-R"), (8, "-P"), (16, "-A"), (32, "-U")];
 const SYN: u8 = 2;
 
@@ -26,7 +26,7 @@ pub enum Kind {
     Syns,
     /// Segments with these flags that might be of a client's connection, from its address and this
     /// port, but for their numbers.
-    Guesses { flags: u8, from: u16 },
+    Blind { flags: u8, from: u16 },
 }
 
 /// 50,000 packets in a second to `port`, over IPv4.
@@ -36,9 +36,9 @@ pub fn flood(lab: &Lab, seconds: u64, port: u16, kind: Kind) {
     timeout.arg(port.to_string());
     match kind {
         Kind::Syns => timeout.args(["-S", "--rand-source"]),
-        Kind::Guesses { flags, from } => {
-            let letters = LETTERS.iter().filter(|(bit, _)| flags & bit != 0);
-            timeout.args(letters.map(|(_, letter)| letter));
+        Kind::Blind { flags, from } => {
+            let options = FLAG_OPTIONS.iter().filter(|(bit, _)| flags & bit != 0);
+            timeout.args(options.map(|(_, option)| option));
             timeout.args(["-a", "10.77.0.10", "-k", "-d", "20", "-s"]).arg(from.to_string())
         }
     };
@@ -54,37 +54,37 @@ pub fn flood_v6(lab: &Lab, seconds: u64, port: u16, kind: Kind) {
         let flags = SocketFlags::empty();
         let socket = socket_with(AddressFamily::INET6, SocketType::RAW, flags, Some(ipproto::RAW));
         let socket = socket.expect("we are root");
-        let (began, mut sent) = (Instant::now(), 0_u64);
-        let whom = SocketAddr::V6(SocketAddrV6::new(to, 0, 0, 0));
-        while began.elapsed() < Duration::from_secs(seconds) {
+        let (started, mut sent) = (Instant::now(), 0_u64);
+        let destination = SocketAddr::V6(SocketAddrV6::new(to, 0, 0, 0));
+        while started.elapsed() < Duration::from_secs(seconds) {
             for _ in 0..BURST {
-                let packet = forge(kind, mixed(sent), (to, port));
+                let packet = forge(kind, splitmix64(sent), (to, port));
                 // A full queue is no reason to stop.
-                let _ = sendto(&socket, &packet, SendFlags::DONTWAIT, &whom);
+                let _ = sendto(&socket, &packet, SendFlags::DONTWAIT, &destination);
                 sent += 1;
             }
             let due = Duration::from_micros(sent * 1_000_000 / RATE);
-            sleep(due.saturating_sub(began.elapsed()));
+            sleep(due.saturating_sub(started.elapsed()));
         }
     });
 }
 
 /// Bits that look like chance (SplitMix64).
-fn mixed(count: u64) -> u64 {
+fn splitmix64(count: u64) -> u64 {
     let mut bits = count.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     bits ^ (bits >> 31)
 }
 
-fn forge(kind: Kind, chance: u64, to: (Ipv6Addr, u16)) -> Vec<u8> {
-    let numbers = mixed(chance).to_be_bytes();
+fn forge(kind: Kind, random: u64, to: (Ipv6Addr, u16)) -> Vec<u8> {
+    let numbers = splitmix64(random).to_be_bytes();
     let (source, flags, payload) = match kind {
         Kind::Syns => {
-            let everywhere = (0x2000 << 112) | u128::from(chance);
-            ((Ipv6Addr::from_bits(everywhere), 1024 + (chance % 60_000) as u16), SYN, 0)
+            let address = (0x2000 << 112) | u128::from(random);
+            ((Ipv6Addr::from_bits(address), 1024 + (random % 60_000) as u16), SYN, 0)
         }
-        Kind::Guesses { flags, from } => {
+        Kind::Blind { flags, from } => {
             ((Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x10), from), flags, 20)
         }
     };

@@ -3,33 +3,33 @@
 
 use serde_json::Value;
 
-use crate::lab::{Client, Lab, VIP, count, let_flow, wait_for};
+use crate::lab::{Client, Lab, VIP, count, let_traffic_flow, wait_for};
 use crate::relay::{relay, serve};
 use crate::takeover::serving;
 
-const SERVER: &str = "10.77.0.10:9000";
+const BACKEND: &str = "10.77.0.10:9000";
 const CONNECTIONS: u64 = 5;
 
 fn rows(lab: &Lab, node: &str, filter: &str) -> Vec<Value> {
-    let words: Vec<&str> = ["--json"].into_iter().chain(filter.split_whitespace()).collect();
-    serde_json::from_str(&lab.holdfast("conns", node, &words)).expect("JSON")
+    let args: Vec<&str> = ["--json"].into_iter().chain(filter.split_whitespace()).collect();
+    serde_json::from_str(&lab.holdfast("conns", node, &args)).expect("JSON")
 }
 
 /// Bytes to the server and from it, and its clients, as a node tells them.
-fn server(lab: &Lab, node: &str) -> [u64; 3] {
+fn backend_counters(lab: &Lab, node: &str) -> [u64; 3] {
     let pools = lab.holdfast("backends", node, &["--json"]);
     let pools: Value = serde_json::from_str(&pools).expect("JSON");
-    let server = &pools[0]["backends"][0];
-    ["bytes_to", "bytes_from", "connections"].map(|name| count(&server[name]))
+    let backend = &pools[0]["backends"][0];
+    ["bytes_to", "bytes_from", "connections"].map(|name| count(&backend[name]))
 }
 
 #[test]
-fn operators_see_forwarded_connections_on_whichever_node_serves() {
-    let table = relay(5432, "swmu", &[SERVER])
+fn forwarded_connections_are_visible_on_both_nodes() {
+    let table = relay(5432, "swmu", &[BACKEND])
         .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n")
         .replace("kind = \"relay\"\n", "kind = \"relay\"\nlog_connections = true\n");
     let lab = Lab::up().set("LAB_EXTRA", table);
-    let seen = serve(&lab, SERVER);
+    let seen = serve(&lab, BACKEND);
     lab.run(&["start"]);
     let (stop, target) = (lab.scratch("stop"), format!("{VIP}:5432"));
     let until = ["--duration", "60", "--until-file", stop.to_str().expect("UTF-8")];
@@ -37,41 +37,41 @@ fn operators_see_forwarded_connections_on_whichever_node_serves() {
     let client: Client = lab.probe(&[&echo[..], &until].concat());
 
     let check = |node: &str| {
-        let all = |filter: &str| rows(&lab, node, filter).len() as u64;
+        let count_matching = |filter: &str| rows(&lab, node, filter).len() as u64;
         wait_for("all connections to be listed", 10, || {
-            all("service relay-5432 state established") == CONNECTIONS
+            count_matching("service relay-5432 state established") == CONNECTIONS
         });
-        assert_eq!(all("dst 10.77.0.10:9000"), CONNECTIONS, "by their server");
-        assert_eq!(all("state syn-sent"), 0);
+        assert_eq!(count_matching("dst 10.77.0.10:9000"), CONNECTIONS, "by their server");
+        assert_eq!(count_matching("state syn-sent"), 0);
         let row = rows(&lab, node, "service relay-5432").remove(0);
         assert_eq!(
             (&row["forwarded"], &row["backend"]["name"]),
             (&true.into(), &"server-0".into())
         );
         assert!(count(&row["bytes_in"]) >= 64 && count(&row["bytes_out"]) >= 64, "{row}");
-        let [to, from, connections] = server(&lab, node);
+        let [to, from, connections] = backend_counters(&lab, node);
         assert!(to >= 640 && from >= 640 && connections == CONNECTIONS, "{to} {from}");
         [to, from]
     };
-    let_flow(2000);
+    let_traffic_flow(2000);
     let before = check("a");
     check("b");
     lab.run(&["kill", "a"]);
     wait_for("node b to serve", 20, || serving(&lab, "b"));
-    let_flow(2000);
+    let_traffic_flow(2000);
     let after = check("b");
     assert!(after[0] > before[0] && after[1] > before[1], "{before:?} {after:?}");
 
     std::fs::write(&stop, "").expect("the stop file");
     client.must_succeed();
     let log = lab.www().with_file_name("b.log");
-    let ends = || {
+    let closed = || {
         let log = std::fs::read_to_string(&log).unwrap_or_default();
-        let ends = log.lines().filter(|line| line.contains("connection_ended"));
-        ends.map(str::to_owned).collect::<Vec<_>>()
+        let closed = log.lines().filter(|line| line.contains("connection_ended"));
+        closed.map(str::to_owned).collect::<Vec<_>>()
     };
-    wait_for("the log to have all ends", 10, || ends().len() as u64 == CONNECTIONS);
-    for line in ends() {
+    wait_for("the log to have all ends", 10, || closed().len() as u64 == CONNECTIONS);
+    for line in closed() {
         assert!(line.contains("5432/server-0") && line.contains("client_closed"), "{line}");
     }
     assert_eq!(seen.connections.load(std::sync::atomic::Ordering::Relaxed) as u64, CONNECTIONS);

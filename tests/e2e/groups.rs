@@ -5,24 +5,27 @@ use std::os::unix::fs::PermissionsExt;
 
 use serde_json::Value;
 
-use crate::lab::{Client, Lab, count, let_flow, wait_for};
+use crate::lab::{Client, Lab, count, let_traffic_flow, wait_for};
 use crate::relay::{relay, serve};
-use crate::reload::{SERVICE, reload, write};
-use crate::switchover::order;
+use crate::reload::{SERVICE, append_config, reload};
+use crate::switchover::run_command;
 
-const SERVER: &str = "10.77.0.10:9000";
+const BACKEND: &str = "10.77.0.10:9000";
 const NODES: [&str; 4] = ["a", "b", "c", "d"];
 
 /// A relay at port 1007, and forwarded connections at 1008.
 fn relays() -> String {
-    let forward = relay(1008, "swmu", &[SERVER])
+    let forward = relay(1008, "swmu", &[BACKEND])
         .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");
-    relay(1007, "swmu", &[SERVER]) + &forward
+    relay(1007, "swmu", &[BACKEND]) + &forward
 }
 
 fn lab(arguments: &str) -> Lab {
     let arguments: Vec<_> = arguments.split(' ').collect();
-    Lab::up_with(&arguments).patient().set("LAB_HOME_AFTER_S", "1").set("LAB_EXTRA", relays())
+    Lab::up_with(&arguments)
+        .with_slow_detection()
+        .set("LAB_HOME_AFTER_S", "1")
+        .set("LAB_EXTRA", relays())
 }
 
 /// The groups in a node's status; none if it is down.
@@ -50,8 +53,8 @@ pub fn wait_for_roles(lab: &Lab, roles: &str) {
 }
 
 /// Starts the nodes and clients of all groups, makes the trouble, and collects every verdict.
-fn survives(lab: &Lab, roles: &str, trouble: impl FnOnce()) {
-    serve(lab, SERVER);
+fn survives(lab: &Lab, roles: &str, inject_fault: impl FnOnce()) {
+    serve(lab, BACKEND);
     lab.run(&["start"]);
     wait_for_roles(lab, roles);
     let stop = lab.scratch("stop");
@@ -59,7 +62,7 @@ fn survives(lab: &Lab, roles: &str, trouble: impl FnOnce()) {
     let echo = [&["echo", "-n", "16", "--interval", "50"][..], &until].concat();
     let download = [&["download", "-n", "16", "--endless", "--rate", "1"][..], &until].concat();
     let kinds = [(7, &echo), (1007, &echo), (1008, &echo), (19, &download)];
-    let clients: Vec<_> = kinds.iter().flat_map(|(port, how)| probes(lab, *port, how)).collect();
+    let clients: Vec<_> = kinds.iter().flat_map(|(port, args)| probes(lab, *port, args)).collect();
     wait_for("all connections, and some in each group", 10, || {
         let status = lab.status();
         let groups = NODES.into_iter().flat_map(|node| groups_at(&status, node));
@@ -67,22 +70,22 @@ fn survives(lab: &Lab, roles: &str, trouble: impl FnOnce()) {
         let counts: Vec<_> = served.map(|group| count(&group["connections"])).collect();
         !counts.contains(&0) && counts.iter().sum::<u64>() >= 16 * clients.len() as u64
     });
-    trouble();
-    let_flow(300);
+    inject_fault();
+    let_traffic_flow(300);
     fs::write(&stop, "").expect("the stop file");
     clients.into_iter().for_each(|client| drop(client.must_succeed()));
 }
 
 /// A client for this port of each service address.
-fn probes(lab: &Lab, port: u16, how: &[&str]) -> Vec<Client> {
+fn probes(lab: &Lab, port: u16, args: &[&str]) -> Vec<Client> {
     let env = lab.run(&["env"]);
     let vips = env.lines().find_map(|line| line.strip_prefix("VIPS=")).expect("VIPS in lab env");
-    let probe = |vip| lab.probe(&[how, &["--target", &format!("{vip}:{port}")]].concat());
+    let probe = |vip| lab.probe(&[args, &["--target", &format!("{vip}:{port}")]].concat());
     vips.split(',').map(probe).collect()
 }
 
 /// New connections get their echo at this port. They are enough to reach all groups.
-pub fn assert_all_answer(lab: &Lab, port: u16) {
+pub fn assert_all_groups_respond(lab: &Lab, port: u16) {
     for client in probes(lab, port, &["connect", "-n", "40", "--interval", "2"]) {
         client.must_succeed();
     }
@@ -94,12 +97,12 @@ fn logged(lab: &Lab, node: &str, event: &str) -> usize {
     log.expect("the node's log").matches(&format!("event=\"{event}\"")).count()
 }
 
-fn kill_and_restart(lab: &Lab, node: &str, without: &str, with: &str) {
+fn kill_and_restart(lab: &Lab, node: &str, roles_after_kill: &str, roles_after_restart: &str) {
     lab.run(&["kill", node]);
-    wait_for_roles(lab, without);
-    assert_all_answer(lab, 1007);
+    wait_for_roles(lab, roles_after_kill);
+    assert_all_groups_respond(lab, 1007);
     lab.run(&["start", node]);
-    wait_for_roles(lab, with);
+    wait_for_roles(lab, roles_after_restart);
 }
 
 #[test]
@@ -116,17 +119,17 @@ fn two_groups_survive_takeover_switchover_drain_and_reload() {
         // From here on node a sends groups home, and node b still keeps them.
         lab.run_with(&[("LAB_HOME_AFTER_S", "1")], &["start", "a"]);
         wait_for_roles(&lab, "b:a b:a");
-        order(&lab, "b", "drain");
+        run_command(&lab, "b", "drain");
         wait_for_roles(&lab, "a: a:");
-        order(&lab, "b", "undrain");
+        run_command(&lab, "b", "undrain");
         wait_for_roles(&lab, "a:b b:a");
 
         for node in ["a", "b"] {
-            write(&lab, node, SERVICE);
+            append_config(&lab, node, SERVICE);
             let (code, text) = reload(&lab, node);
             assert_eq!(code, Some(0), "{text}");
         }
-        assert_all_answer(&lab, 8007);
+        assert_all_groups_respond(&lab, 8007);
         assert_eq!(["a", "b"].map(|node| logged(&lab, node, "goes_home")), [1, 0]);
     });
 }
@@ -138,8 +141,9 @@ fn backend_commands_reach_every_group_from_any_node() {
     wait_for_roles(&lab, "a:b b:a");
     let weights = |primaries: [&str; 2]| {
         let status = lab.status();
-        let of = |group: usize| &status[primaries[group]]["details"]["groups"][group]["pools"][0];
-        [0, 1].map(|group| count(&of(group)["backends"][0]["weight"]))
+        let pool_of =
+            |group: usize| &status[primaries[group]]["details"]["groups"][group]["pools"][0];
+        [0, 1].map(|group| count(&pool_of(group)["backends"][0]["weight"]))
     };
     lab.holdfast("backends", "a", &["drain", "1007/server-0"]);
     assert_eq!(weights(["a", "b"]), [0, 0]);
@@ -149,17 +153,17 @@ fn backend_commands_reach_every_group_from_any_node() {
     assert_eq!(weights(["a", "a"]), [7, 7]);
 }
 
-/// Each node dies once. Then one dies while `keeper`, which the register needs, is down.
-fn register_decides_for_each_group(lab: &Lab, keeper: &str) {
+/// Each node dies once. Then one dies while `voter`, which the register needs, is down.
+fn register_decides_for_each_group(lab: &Lab, voter: &str) {
     survives(lab, "a:b b:a", || {
         kill_and_restart(lab, "a", "b: b:", "a:b b:a");
         kill_and_restart(lab, "b", "a: a:", "a:b b:a");
-        lab.run(&["kill", keeper]);
-        assert_all_answer(lab, 7);
+        lab.run(&["kill", voter]);
+        assert_all_groups_respond(lab, 7);
         lab.run(&["kill", "a"]);
-        let_flow(1_500);
+        let_traffic_flow(1_500);
         assert_eq!(with_role(&lab.status(), 0, "primary"), "", "nobody decides alone");
-        lab.run(&["start", keeper]);
+        lab.run(&["start", voter]);
         wait_for_roles(lab, "b: b:");
     });
 }
@@ -198,7 +202,7 @@ fn fence_runs_once_for_all_groups() {
             lab.run(&["freeze", "b"]);
             wait_for_roles(&lab, "a: a:");
             assert_eq!(fenced(), expected);
-            assert_all_answer(&lab, 7);
+            assert_all_groups_respond(&lab, 7);
             lab.run(&["kill", "b"]);
             lab.run(&["start", "b"]);
             wait_for_roles(&lab, "a:b b:a");
@@ -221,9 +225,9 @@ fn three_nodes_keep_two_copies_of_each_group() {
     };
     survives(&lab, at_home, || {
         two_copies();
-        for (node, without) in [("a", "?:* b:c c:b"), ("b", "a:c ?:* c:a")] {
+        for (node, roles_after_kill) in [("a", "?:* b:c c:b"), ("b", "a:c ?:* c:a")] {
             lab.run(&["kill", node]);
-            wait_for_roles(&lab, without);
+            wait_for_roles(&lab, roles_after_kill);
             two_copies();
             lab.run(&["start", node]);
             wait_for_roles(&lab, at_home);

@@ -63,12 +63,12 @@ connections_burst = 300             # 432
 "#;
 
 /// No takeover is wanted here, however busy floods make the machine.
-const PATIENT: (&str, &str) = ("LAB_DETECTION_MS", "1000");
+const SLOW_DETECTION: (&str, &str) = ("LAB_DETECTION_MS", "1000");
 
 impl Lab {
     fn with_limits() -> Lab {
         let lab = Lab::up();
-        lab.start_with(&[("LAB_EXTRA", LIMITS), PATIENT]);
+        lab.start_with(&[("LAB_EXTRA", LIMITS), SLOW_DETECTION]);
         lab
     }
 
@@ -95,17 +95,17 @@ impl Lab {
         count(&self.status()["a"]["details"]["link"]["counters"]["bytes_sent"])
     }
 
-    /// Clients of the service at `target`, which has no limits, until `end` is called.
-    fn others(&self, target: &str) -> (Client, impl FnOnce(Client)) {
+    /// Clients of the service at `target`, which has no limits, until `finish` is called.
+    fn background(&self, target: &str) -> (Client, impl FnOnce(Client)) {
         let stop = self.scratch("stop");
         let path = stop.to_str().expect("UTF-8").to_owned();
         let echo = ["echo", "--target", target, "-n", "20", "--interval", "10", "--duration", "60"];
         let client = self.probe(&[&echo[..], &["--until-file", &path]].concat());
-        let end = move |client: Client| {
+        let finish = move |client: Client| {
             std::fs::write(&stop, "").expect("the stop file");
             client.must_succeed();
         };
-        (client, end)
+        (client, finish)
     }
 }
 
@@ -117,10 +117,10 @@ fn open(source: impl Into<IpAddr>, port: u16) -> Option<TcpStream> {
 }
 
 /// The same for a client that has hardly room for what comes.
-fn open_narrow(source: Ipv4Addr, port: u16) -> Option<TcpStream> {
+fn open_with_small_buffer(source: Ipv4Addr, port: u16) -> Option<TcpStream> {
     let socket = socket(AddressFamily::INET, SocketType::STREAM, None);
-    let narrow = socket.as_ref().map(|socket| set_socket_recv_buffer_size(socket, 4096));
-    assert_eq!(narrow, Ok(Ok(())));
+    let resized = socket.as_ref().map(|socket| set_socket_recv_buffer_size(socket, 4096));
+    assert_eq!(resized, Ok(Ok(())));
     connect_from(source.into(), port, socket)
 }
 
@@ -141,12 +141,12 @@ fn connect_from(
 }
 
 /// Opens so many, one after the other, and keeps those that were not refused.
-fn open_many(source: impl Into<IpAddr>, port: u16, many: usize) -> Vec<TcpStream> {
+fn open_many(source: impl Into<IpAddr>, port: u16, attempts: usize) -> Vec<TcpStream> {
     let source = source.into();
-    (0..many).filter_map(|_| open(source, port)).collect()
+    (0..attempts).filter_map(|_| open(source, port)).collect()
 }
 
-fn echoes(stream: &mut TcpStream) {
+fn assert_echoes(stream: &mut TcpStream) {
     let (sent, mut received) = (b"is anybody there?", [0; 17]);
     stream.set_read_timeout(Some(Duration::from_secs(5))).expect("a timeout");
     stream.write_all(sent).expect("it is open");
@@ -156,13 +156,13 @@ fn echoes(stream: &mut TcpStream) {
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn each_limit_holds_is_counted_and_leaves_others_alone() {
+fn limits_are_enforced_counted_and_isolated() {
     let lab = Lab::with_limits();
-    let (others, end) = lab.others(ECHO);
-    connections_of_a_service(&lab);
-    rate_of_a_service(&lab);
-    memory_of_a_service(&lab);
-    source_and_its_rate(&lab);
+    let (background, finish) = lab.background(ECHO);
+    check_service_connection_limit(&lab);
+    check_service_rate_limit(&lab);
+    check_service_memory_limit(&lab);
+    check_per_source_limits(&lab);
     let text = lab.holdfast("status", "a", &[]);
     for (service, reasons) in [
         ("few", &["connections"][..]),
@@ -174,41 +174,41 @@ fn each_limit_holds_is_counted_and_leaves_others_alone() {
         assert!(reasons.iter().all(|reason| line.contains(reason)), "{line}");
     }
     assert_eq!(lab.status()["in_sync"], true);
-    end(others);
+    finish(background);
 }
 
-fn connections_of_a_service(lab: &Lab) {
+fn check_service_connection_limit(lab: &Lab) {
     let source = lab.add_source(Ipv4Addr::new(10, 77, 0, 21));
     let mut streams = lab.as_client(|| open_many(source, FEW, 200));
     assert!((40..=92).contains(&streams.len()), "{} connections", streams.len());
     assert_eq!(lab.refused("few", "connections"), 200 - streams.len() as u64);
     assert_eq!(count(&lab.service("few")["connections"]), streams.len() as u64);
-    streams.iter_mut().for_each(echoes);
+    streams.iter_mut().for_each(assert_echoes);
     drop(streams);
     // A client that leaves makes room.
     wait_for("the connections to end", 10, || lab.service("few")["connections"] == 0);
     assert_eq!(lab.as_client(|| open_many(source, FEW, 5)).len(), 5);
 }
 
-fn rate_of_a_service(lab: &Lab) {
+fn check_service_rate_limit(lab: &Lab) {
     let source = lab.add_source(Ipv4Addr::new(10, 77, 0, 22));
-    let began = std::time::Instant::now();
+    let started = std::time::Instant::now();
     let opened = lab.as_client(|| open_many(source, SLOW, 150)).len();
-    let with_time = 56 + 20 * (began.elapsed().as_secs() as usize + 1);
-    assert!((20..=with_time).contains(&opened), "{opened} of at most {with_time}");
+    let allowed = 56 + 20 * (started.elapsed().as_secs() as usize + 1);
+    assert!((20..=allowed).contains(&opened), "{opened} of at most {allowed}");
     assert_eq!(lab.refused("slow", "rate"), 150 - opened as u64);
     std::thread::sleep(Duration::from_secs(2));
     assert!(lab.as_client(|| open(source, SLOW)).is_some(), "time has passed");
 }
 
 /// Clients that send and do not read fill what the service may hold.
-fn memory_of_a_service(lab: &Lab) {
+fn check_service_memory_limit(lab: &Lab) {
     let source = Ipv4Addr::new(10, 77, 0, 22);
     let flood = vec![0x61; 64 * 1024];
     let mut streams: Vec<TcpStream> = Vec::new();
     lab.as_client(|| {
         for _ in 0..60 {
-            let stream = open_narrow(source, SMALL);
+            let stream = open_with_small_buffer(source, SMALL);
             streams.extend(stream.inspect(|stream| stream.set_nonblocking(true).expect("it can")));
             // As much as the kernels take.
             streams.iter_mut().for_each(|stream| drop(stream.write(&flood)));
@@ -227,18 +227,20 @@ fn memory_of_a_service(lab: &Lab) {
     assert!(bytes.iter().all(|byte| *byte == 0x61));
 }
 
-fn source_and_its_rate(lab: &Lab) {
-    let (greedy, modest) = (Ipv4Addr::new(10, 77, 0, 23), Ipv4Addr::new(10, 77, 0, 24));
-    let [greedy, modest] = [greedy, modest].map(|source| lab.add_source(source));
-    let mut streams = lab.as_client(|| open_many(greedy, OPEN, 430));
+fn check_per_source_limits(lab: &Lab) {
+    let (first_source, second_source) =
+        (Ipv4Addr::new(10, 77, 0, 23), Ipv4Addr::new(10, 77, 0, 24));
+    let [first_source, second_source] =
+        [first_source, second_source].map(|source| lab.add_source(source));
+    let mut streams = lab.as_client(|| open_many(first_source, OPEN, 430));
     assert!((200..=316).contains(&streams.len()), "{} connections", streams.len());
     assert!(lab.refused("open", "source_connections") > 0);
-    streams.iter_mut().for_each(echoes);
+    streams.iter_mut().for_each(assert_echoes);
     // Another source has its own.
     let opened = lab.as_client(|| {
         let mut opened = 0;
         for _ in 0..2_000 {
-            opened += usize::from(open(modest, OPEN).is_some());
+            opened += usize::from(open(second_source, OPEN).is_some());
         }
         opened
     });
@@ -250,7 +252,7 @@ fn source_and_its_rate(lab: &Lab) {
 #[test]
 fn full_table_refuses_the_next_client() {
     let lab = Lab::up();
-    lab.start_with(&[("LAB_CONNECTIONS", "100"), ("LAB_EXTRA", LIMITS), PATIENT]);
+    lab.start_with(&[("LAB_CONNECTIONS", "100"), ("LAB_EXTRA", LIMITS), SLOW_DETECTION]);
     // Two sources, so that neither meets a limit of its own.
     let (one, other) = (Ipv4Addr::new(10, 77, 0, 21), Ipv4Addr::new(10, 77, 0, 22));
     let [one, other] = [one, other].map(|source| lab.add_source(source));
@@ -262,7 +264,7 @@ fn full_table_refuses_the_next_client() {
     // A shard has room for half as many again as its share, and for a few more.
     assert!((100..=212).contains(&streams.len()), "{} connections", streams.len());
     assert_eq!(lab.refused("open", "full"), 400 - streams.len() as u64);
-    streams.iter_mut().for_each(echoes);
+    streams.iter_mut().for_each(assert_echoes);
 }
 
 /// Where the floods' client is, over IPv4 and over IPv6.
@@ -271,9 +273,9 @@ const CLIENT_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x1
 
 type Flood = fn(&Lab, u64, u16, Kind);
 
-fn forged_syns_cost_little(echo: &str, source: IpAddr, flood: Flood) {
+fn check_syn_flood(echo: &str, source: IpAddr, flood: Flood) {
     let lab = Lab::with_limits();
-    let (others, end) = lab.others(echo);
+    let (background, finish) = lab.background(echo);
     wait_for("the others", 10, || lab.status()["a"]["connections"] == 20);
     let memory = || lab.status()["a"]["memory"]["pool_blocks_used"].as_u64();
     let before = (lab.log_bytes(), lab.counter("segments"), memory());
@@ -282,7 +284,7 @@ fn forged_syns_cost_little(echo: &str, source: IpAddr, flood: Flood) {
         std::thread::sleep(Duration::from_secs(1));
         // A SYN of these may have to come again, as among all else that fills a card.
         let mut streams = lab.as_client(|| open_many(source, COOKIES, 20));
-        streams.iter_mut().for_each(echoes);
+        streams.iter_mut().for_each(assert_echoes);
         let status = lab.status();
         assert_eq!(status["a"]["connections"], 20 + streams.len() as u64);
         flooded.join().expect("the flood has ended");
@@ -302,48 +304,51 @@ fn forged_syns_cost_little(echo: &str, source: IpAddr, flood: Flood) {
     let text = lab.holdfast("status", "a", &[]);
     assert!(text.contains(" good"), "{text}");
     assert_eq!(lab.status()["in_sync"], true);
-    end(others);
+    finish(background);
 }
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn forged_syns_cost_neither_log_nor_memory_and_clients_come_by_cookie() {
-    forged_syns_cost_little(ECHO, CLIENT, flood);
+fn syn_flood_uses_no_log_or_memory_and_cookies_work() {
+    check_syn_flood(ECHO, CLIENT, flood);
 }
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn forged_syns_over_ipv6_cost_neither_log_nor_memory_and_clients_come_by_cookie() {
-    forged_syns_cost_little(&format!("[{VIP6}]:7"), CLIENT_V6, flood_v6);
+fn ipv6_syn_flood_uses_no_log_or_memory_and_cookies_work() {
+    check_syn_flood(&format!("[{VIP6}]:7"), CLIENT_V6, flood_v6);
 }
 
-fn guesses_are_not_logged(source: IpAddr, flood: Flood) {
+fn check_blind_segments_are_not_logged(source: IpAddr, flood: Flood) {
     let lab = Lab::with_limits();
     let mut stream = lab.as_client(|| open(source, OPEN)).expect("it is open");
-    echoes(&mut stream);
+    assert_echoes(&mut stream);
     let from = stream.local_addr().expect("it has one").port();
     // SYN, RST, ACK, FIN with PSH and URG, SYN with ACK, none, RST with ACK.
     for flags in [0x02, 0x04, 0x10, 0x29, 0x12, 0x00, 0x14] {
         let before = (lab.counter("segments"), lab.counter("suspects"));
-        flood(&lab, 1, OPEN, Kind::Guesses { flags, from });
+        flood(&lab, 1, OPEN, Kind::Blind { flags, from });
         let logged = lab.counter("segments") - before.0;
-        let kept = lab.counter("suspects") - before.1;
+        let screened = lab.counter("suspects") - before.1;
         // A thousand that are ignored in a second, half as many again that are challenged at most;
         // it touches three seconds.
-        assert!(logged <= 8_000 && kept > 2_000, "{flags:#x}: {logged} logged, {kept} kept out");
-        echoes(&mut stream);
+        assert!(
+            logged <= 8_000 && screened > 2_000,
+            "{flags:#x}: {logged} logged, {screened} kept out"
+        );
+        assert_echoes(&mut stream);
     }
     assert_eq!(lab.status()["in_sync"], true);
 }
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn guesses_on_a_connection_of_a_client_are_not_logged() {
-    guesses_are_not_logged(CLIENT, flood);
+fn blind_segments_on_an_open_connection_are_not_logged() {
+    check_blind_segments_are_not_logged(CLIENT, flood);
 }
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn guesses_over_ipv6_on_a_connection_of_a_client_are_not_logged() {
-    guesses_are_not_logged(CLIENT_V6, flood_v6);
+fn blind_ipv6_segments_on_an_open_connection_are_not_logged() {
+    check_blind_segments_are_not_logged(CLIENT_V6, flood_v6);
 }

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use crate::lab::{ECHO, Lab, VIP, holdfast_path, in_namespace, wait_for};
 
-const UNLIKE_EACH_OTHER: &str =
+const EXTRA_SERVICE: &str =
     "[[cluster.service]]\nname = \"extra\"\nkind = \"discard\"\nport = 99\n";
 
 fn log_of(lab: &Lab, node: &str) -> String {
@@ -12,11 +12,11 @@ fn log_of(lab: &Lab, node: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
-fn start_with_another_config(node: &str) {
+fn start_with_different_config(node: &str) {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/lab");
     let output = Command::new(script)
         .args(["start", node])
-        .env("LAB_EXTRA", UNLIKE_EACH_OTHER)
+        .env("LAB_EXTRA", EXTRA_SERVICE)
         .env("LAB_NO_WAIT", "1")
         .output()
         .expect("lab runs");
@@ -24,21 +24,21 @@ fn start_with_another_config(node: &str) {
 }
 
 #[test]
-fn a_peer_with_another_configuration_is_refused_with_a_diff() {
+fn peer_with_different_config_is_rejected_with_a_diff() {
     let lab = Lab::up();
     lab.run(&["start", "a"]);
-    start_with_another_config("b");
+    start_with_different_config("b");
     wait_for("the difference to be named", 20, || log_of(&lab, "b").contains("extra"));
     assert_ne!(lab.status()["b"]["role"], "backup");
     assert_eq!(lab.status()["in_sync"], false);
 }
 
 #[test]
-fn a_peer_with_other_files_is_refused_with_a_diff() {
+fn peer_with_different_files_is_rejected_with_a_diff() {
     let lab = Lab::up();
-    lab.offer("same-name.txt", b"one");
+    lab.add_file("same-name.txt", b"one");
     lab.run(&["start", "a"]);
-    lab.offer("same-name.txt", b"two");
+    lab.add_file("same-name.txt", b"two");
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/lab");
     let started = Command::new(script).args(["start", "b"]).env("LAB_NO_WAIT", "1").status();
     assert!(started.is_ok_and(|status| status.success()));
@@ -47,7 +47,7 @@ fn a_peer_with_other_files_is_refused_with_a_diff() {
 }
 
 #[test]
-fn a_second_node_with_the_same_config_is_told_what_is_in_use() {
+fn duplicate_node_reports_what_is_in_use() {
     let lab = Lab::with_pair();
     let config = lab.www().with_file_name("a.toml");
     let output = in_namespace("hf-a", &holdfast_path())
@@ -56,15 +56,15 @@ fn a_second_node_with_the_same_config_is_told_what_is_in_use() {
         .output()
         .expect("holdfast runs");
     assert!(!output.status.success());
-    let words = String::from_utf8_lossy(&output.stderr).into_owned()
+    let text = String::from_utf8_lossy(&output.stderr).into_owned()
         + &String::from_utf8_lossy(&output.stdout);
-    assert!(words.contains("in use"), "{words}");
+    assert!(text.contains("in use"), "{text}");
     assert_eq!(lab.primary(), "a", "the first one is not disturbed");
 }
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn garbage_datagrams_on_lan_and_link_are_counted_and_change_nothing() {
+fn garbage_datagrams_are_counted_and_have_no_effect() {
     let lab = Lab::with_pair();
     let send = |namespace: &str, target: &str, bytes: &str| {
         let script = format!("{bytes} | socat -u - UDP-SENDTO:{target}");
@@ -101,13 +101,13 @@ fn garbage_datagrams_on_lan_and_link_are_counted_and_change_nothing() {
 }
 
 #[test]
-fn a_wrong_config_ends_with_words_and_an_exit_code() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().join("node.toml");
+fn invalid_config_exits_with_an_error_message() {
+    let directory = tempfile::tempdir().expect("a folder");
+    let path = directory.path().join("node.toml");
     std::fs::write(&path, "[node]\nnam = \"a\"\n").expect("a file");
     let output =
         Command::new(holdfast_path()).args(["check", "-c"]).arg(&path).output().expect("runs");
     assert_eq!(output.status.code(), Some(1));
-    let words = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(words.contains("nam") && words.contains("name"), "{words}");
+    let text = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(text.contains("nam") && text.contains("name"), "{text}");
 }

@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use crate::lab::{Client, Lab, RATE, VIP6, VMAC, let_flow, wait_for};
+use crate::lab::{Client, Lab, RATE, VIP6, VMAC, let_traffic_flow, wait_for};
 
 const ECHO: &str = "[fd77::100]:7";
 const DISCARD: &str = "[fd77::100]:9";
@@ -39,7 +39,7 @@ fn lab_with_file() -> (Lab, Vec<u8>) {
     let lab = Lab::up();
     let bytes: Vec<u8> =
         (0..10_000_000u64).map(|i| (i.wrapping_mul(0x9e37_79b9) >> 13) as u8).collect();
-    lab.offer("big.bin", &bytes);
+    lab.add_file("big.bin", &bytes);
     (lab, bytes)
 }
 
@@ -50,16 +50,16 @@ fn ping(lab: &Lab) {
 }
 
 #[test]
-fn lan_may_be_ipv6_alone_and_carries_the_heartbeats() {
+fn ipv6_only_lan_carries_heartbeats() {
     let lab = Lab::up();
-    lab.start_on_ipv6_alone();
+    lab.start_ipv6_only();
     let stop = lab.scratch("stop");
     let clients = echo(&lab, stop.to_str().expect("UTF-8"));
-    let_flow(500);
+    let_traffic_flow(500);
     // Without heartbeats on the LAN the backup would take over now.
     lab.run(&["loss", "link", "100"]);
     wait_for("a to be alone", 10, || lab.status()["a"]["in_sync"] == false);
-    let_flow(500);
+    let_traffic_flow(500);
     let status = lab.status();
     assert_eq!((&status["primary"], &status["b"]["role"]), (&"a".into(), &"spare".into()));
     std::fs::write(&stop, "").expect("the stop file");
@@ -73,7 +73,7 @@ fn echo(lab: &Lab, stop: &str) -> Client {
 }
 
 /// Where the client's kernel believes the service address to be.
-fn neighbour(lab: &Lab) -> String {
+fn neighbor(lab: &Lab) -> String {
     let output = lab.client("ip").args(["-6", "neighbour", "show", VIP6]).output();
     let text = String::from_utf8(output.expect("ip runs").stdout).expect("text");
     let words: Vec<&str> = text.split_whitespace().collect();
@@ -86,10 +86,10 @@ fn survives(start: impl FnOnce(&Lab)) {
     start(&lab);
     let stop = lab.scratch("stop");
     let clients = all_clients(&lab, stop.to_str().expect("UTF-8"));
-    let_flow(1500);
+    let_traffic_flow(1500);
     lab.run(&["kill", "a"]);
     wait_for("b to serve", 20, || lab.status()["primary"] == "b");
-    let_flow(1500);
+    let_traffic_flow(1500);
     std::fs::write(&stop, "").expect("the stop file");
     for client in clients {
         client.must_succeed();
@@ -98,7 +98,7 @@ fn survives(start: impl FnOnce(&Lab)) {
 }
 
 #[test]
-fn clients_survive_the_death_of_the_primary() {
+fn clients_survive_a_primary_crash() {
     survives(|lab| {
         lab.run(&["start"]);
     });
@@ -106,16 +106,16 @@ fn clients_survive_the_death_of_the_primary() {
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn clients_survive_the_death_of_the_primary_where_there_is_no_ipv4() {
+fn clients_survive_a_primary_crash_without_ipv4() {
     survives(|lab| {
-        lab.start_on_ipv6_alone();
+        lab.start_ipv6_only();
         lab.run(&["loss", "link", "1"]);
     });
 }
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn clients_survive_the_death_of_the_primary_with_loss_on_lan_and_link() {
+fn clients_survive_a_primary_crash_with_lan_and_link_loss() {
     survives(|lab| {
         lab.run(&["start"]);
         lab.run(&["loss", "lan", "1"]);
@@ -124,18 +124,18 @@ fn clients_survive_the_death_of_the_primary_with_loss_on_lan_and_link() {
 }
 
 #[test]
-fn address_answers_ping_and_its_neighbour_entry_stays_through_a_takeover() {
+fn ping_and_neighbor_entry_survive_a_takeover() {
     let lab = Lab::with_pair();
     ping(&lab);
-    assert_eq!(neighbour(&lab), VMAC);
+    assert_eq!(neighbor(&lab), VMAC);
     lab.run(&["kill", "a"]);
     wait_for("b to serve", 20, || lab.status()["primary"] == "b");
     ping(&lab);
-    assert_eq!(neighbour(&lab), VMAC);
+    assert_eq!(neighbor(&lab), VMAC);
 }
 
 #[test]
-fn port_without_service_refuses_at_once() {
+fn closed_port_refuses_immediately() {
     let lab = Lab::with_pair();
     let output = lab
         .client("socat")
@@ -147,7 +147,7 @@ fn port_without_service_refuses_at_once() {
 }
 
 #[test]
-fn conns_shows_and_filters_them() {
+fn conns_lists_and_filters_ipv6_connections() {
     let lab = Lab::with_pair();
     let stop = lab.scratch("stop");
     let stop_text = stop.to_str().expect("UTF-8");
@@ -166,7 +166,7 @@ fn conns_shows_and_filters_them() {
 }
 
 #[test]
-fn switch_that_forwards_by_listener_knows_where_the_address_is() {
+fn mld_snooping_switch_tracks_the_primary() {
     let lab = Lab::up();
     let bridge = |key: &str, value: &str| {
         let set = ["link", "set", "lan", "type", "bridge", key, value];
@@ -183,15 +183,15 @@ fn switch_that_forwards_by_listener_knows_where_the_address_is() {
         String::from_utf8(output.expect("bridge runs").stdout).expect("text")
     };
     let listens = |port: &str| {
-        let of_port = |line: &&str| line.contains(&format!("port {port}"));
-        groups().lines().filter(of_port).any(|line| line.contains("ff02::1:ff00:100"))
+        let on_port = |line: &&str| line.contains(&format!("port {port}"));
+        groups().lines().filter(on_port).any(|line| line.contains("ff02::1:ff00:100"))
     };
     wait_for("the switch to hear of a's groups", 10, || listens("lan-a"));
     assert!(!listens("lan-b"), "{}", groups());
     ping(&lab);
     lab.run(&["kill", "a"]);
     wait_for("the switch to hear of b's groups", 10, || listens("lan-b"));
-    let forget = ["-6", "neighbour", "flush", "dev", "lan"];
-    assert!(lab.client("ip").args(forget).status().expect("ip runs").success());
+    let flush = ["-6", "neighbour", "flush", "dev", "lan"];
+    assert!(lab.client("ip").args(flush).status().expect("ip runs").success());
     ping(&lab);
 }

@@ -5,21 +5,21 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::lab::{DISCARD, ECHO, Lab, RATE, STREAM, holdfast_path, let_flow, wait_for};
+use crate::lab::{DISCARD, ECHO, Lab, RATE, STREAM, holdfast_path, let_traffic_flow, wait_for};
 
 const NODES: [&str; 2] = ["a", "b"];
 const OLD: &str = "1111111111111111111111111111111111111111111111111111111111111111";
 const NEW: &str = "2222222222222222222222222222222222222222222222222222222222222222";
 
-fn beside_www(lab: &Lab, name: &str) -> PathBuf {
+fn lab_file(lab: &Lab, name: &str) -> PathBuf {
     lab.www().with_file_name(name)
 }
 
 fn write_keys(lab: &Lab, node: &str, keys: &[&str]) {
-    std::fs::write(beside_www(lab, &format!("{node}.keys")), keys.join("\n")).expect("key file");
+    std::fs::write(lab_file(lab, &format!("{node}.keys")), keys.join("\n")).expect("key file");
 }
 
-fn names(lab: &Lab, node: &str) -> Value {
+fn key_names(lab: &Lab, node: &str) -> Value {
     serde_json::from_str(&lab.holdfast("keys", node, &["--json"])).expect("JSON")
 }
 
@@ -28,8 +28,8 @@ fn counter(status: &Value, node: &str, part: &str, name: &str) -> u64 {
 }
 
 #[test]
-fn keys_rotate_under_load_and_nobody_pauses() {
-    let lab = Lab::up().patient();
+fn keys_rotate_under_load_without_interruption() {
+    let lab = Lab::up().with_slow_detection();
     NODES.iter().for_each(|node| write_keys(&lab, node, &[OLD]));
     lab.run(&["start"]);
     let stop = lab.scratch("stop");
@@ -42,21 +42,21 @@ fn keys_rotate_under_load_and_nobody_pauses() {
             &[&["echo", "--target", ECHO, "-n", "20", "--interval", "5"][..], &until].concat(),
         ),
     ];
-    let_flow(500);
-    let first = names(&lab, "a")["node"][0].clone();
+    let_traffic_flow(500);
+    let first = key_names(&lab, "a")["node"][0].clone();
     for keys in [&[OLD, NEW][..], &[NEW, OLD], &[NEW]] {
         for node in NODES {
             write_keys(&lab, node, keys);
             lab.holdfast("keys", node, &["reload"]);
             wait_for("the peer to hear of it", 5, || {
-                names(&lab, NODES[usize::from(node == "a")])["peers"][node]
-                    == names(&lab, node)["node"]
+                key_names(&lab, NODES[usize::from(node == "a")])["peers"][node]
+                    == key_names(&lab, node)["node"]
             });
         }
-        let_flow(300);
+        let_traffic_flow(300);
     }
     let status = lab.status();
-    assert_ne!(names(&lab, "b")["node"][0], first, "the key is another one");
+    assert_ne!(key_names(&lab, "b")["node"][0], first, "the key is another one");
     for node in NODES {
         assert_eq!(status[node]["epoch"], 1, "no role changed");
         assert_eq!(status[node]["in_sync"], true);
@@ -66,22 +66,22 @@ fn keys_rotate_under_load_and_nobody_pauses() {
     }
     // A key that the peer does not have would part them; the node says so and goes on.
     write_keys(&lab, "a", &[OLD]);
-    let socket = beside_www(&lab, "a.sock");
+    let socket = lab_file(&lab, "a.sock");
     let mut reload = Command::new(holdfast_path());
     let refused = reload.args(["keys", "reload", "-s"]).arg(socket).output().expect("it runs");
     assert_eq!(refused.status.code(), Some(1));
-    let words = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(words.contains("b does not have key"), "{words}");
+    let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
+    assert!(stderr.contains("b does not have key"), "{stderr}");
     // And the pair still is one.
     lab.run(&["kill", "a"]);
     wait_for("b to serve", 10, || lab.status()["primary"] == "b");
-    let_flow(500);
+    let_traffic_flow(500);
     std::fs::write(&stop, "").expect("the stop file");
     clients.into_iter().for_each(|client| drop(client.must_succeed()));
 }
 
 #[test]
-fn node_with_another_key_gets_nowhere_and_is_counted() {
+fn node_with_a_different_key_is_rejected_and_counted() {
     let lab = Lab::up();
     write_keys(&lab, "a", &[OLD]);
     write_keys(&lab, "b", &[NEW]);
@@ -90,7 +90,7 @@ fn node_with_another_key_gets_nowhere_and_is_counted() {
     wait_for("both to hear a stranger", 20, || {
         NODES.iter().all(|node| reason(node).contains("key it does not have"))
     });
-    let_flow(3_000);
+    let_traffic_flow(3_000);
     let status = lab.status();
     for node in NODES {
         assert_eq!(status[node]["role"], "starting", "neither serves beside the other");
@@ -103,7 +103,7 @@ fn node_with_another_key_gets_nowhere_and_is_counted() {
 }
 
 #[test]
-fn signals_of_terminals_and_log_rotation_end_no_node() {
+fn nodes_survive_sighup_sigusr1_and_sigusr2() {
     let lab = Lab::up();
     NODES.iter().for_each(|node| write_keys(&lab, node, &[OLD]));
     // An editor is at work, too.
@@ -115,7 +115,7 @@ fn signals_of_terminals_and_log_rotation_end_no_node() {
     NODES.iter().for_each(|node| write_keys(&lab, node, &[OLD, NEW]));
     for signal in ["USR1", "USR2", "HUP"] {
         for node in NODES {
-            let pid = std::fs::read_to_string(beside_www(&lab, &format!("{node}.pid")));
+            let pid = std::fs::read_to_string(lab_file(&lab, &format!("{node}.pid")));
             let pid = pid.expect("the lab notes it");
             let pid = pid.split_whitespace().next().expect("a number");
             let killed = Command::new("kill").args(["-s", signal, pid]).status().expect("it runs");
@@ -123,7 +123,9 @@ fn signals_of_terminals_and_log_rotation_end_no_node() {
         }
     }
     wait_for("both to read their keys again", 5, || {
-        NODES.iter().all(|node| names(&lab, node)["node"].as_array().is_some_and(|k| k.len() == 2))
+        NODES
+            .iter()
+            .all(|node| key_names(&lab, node)["node"].as_array().is_some_and(|k| k.len() == 2))
     });
     assert_eq!(lab.status()["a"]["epoch"], 1, "no role changed");
     std::fs::write(&stop, "").expect("the stop file");

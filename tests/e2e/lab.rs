@@ -20,19 +20,19 @@ pub const VMAC: &str = "02:48:46:4d:00:64";
 /// For bulk transfers: without it they take all of two cores, and a test waits for each of its turns.
 pub const RATE: [&str; 2] = ["--rate", "20"];
 
-/// The detection timeout of [`Lab::patient`].
-pub const PATIENT_MS: u64 = 500;
+/// The detection timeout of [`Lab::with_slow_detection`].
+pub const SLOW_DETECTION_MS: u64 = 500;
 /// The longest that any client of these tests may take, seconds.
 const CLIENT_DEADLINE_S: u64 = 90;
 
 /// Tests of this binary share the lab's names, so only one lab lives at a time.
-static ONE_LAB: Mutex<()> = Mutex::new(());
+static LAB_LOCK: Mutex<()> = Mutex::new(());
 
 pub struct Lab {
     scratch: tempfile::TempDir,
     /// Of `scripts/lab`, for all of its commands.
     settings: Vec<(&'static str, String)>,
-    _only: MutexGuard<'static, ()>,
+    _guard: MutexGuard<'static, ()>,
 }
 
 impl Lab {
@@ -43,20 +43,20 @@ impl Lab {
 
     /// The same, with arguments of `lab up`.
     pub fn up_with(arguments: &[&str]) -> Self {
-        let only = ONE_LAB.lock().unwrap_or_else(PoisonError::into_inner);
+        let guard = LAB_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         lab(&["down"]);
         lab(&[&["up"], arguments].concat());
-        Self { scratch: tempfile::tempdir().unwrap(), settings: Vec::new(), _only: only }
+        Self { scratch: tempfile::tempdir().unwrap(), settings: Vec::new(), _guard: guard }
     }
 
     /// For who watches that roles do not change: a machine that stands still for a moment must not
     /// change them.
-    pub fn patient(self) -> Self {
-        self.set("LAB_DETECTION_MS", PATIENT_MS.to_string())
+    pub fn with_slow_detection(self) -> Self {
+        self.set("LAB_DETECTION_MS", SLOW_DETECTION_MS.to_string())
     }
 
     /// Nodes run this binary, but for those of [`Lab::start_node`].
-    pub fn running(self, binary: &str) -> Self {
+    pub fn with_binary(self, binary: &str) -> Self {
         self.set("LAB_HOLDFAST", binary)
     }
 
@@ -74,7 +74,7 @@ impl Lab {
     }
 
     /// Starts both nodes without IPv4, on the service LAN as on the link.
-    pub fn start_on_ipv6_alone(&self) {
+    pub fn start_ipv6_only(&self) {
         self.start_with(&[("LAB_IPV6_ONLY", "1")]);
     }
 
@@ -83,7 +83,7 @@ impl Lab {
     pub fn start_with(&self, settings: &[(&str, &str)]) {
         let mut command = Command::new(script("lab"));
         let started = command.arg("start").envs(settings.iter().copied()).output();
-        let (stdout, stderr) = texts(started.as_ref().expect("scripts/lab runs"));
+        let (stdout, stderr) = output_strings(started.as_ref().expect("scripts/lab runs"));
         assert!(started.is_ok_and(|output| output.status.success()), "{stdout}\n{stderr}");
     }
 
@@ -92,7 +92,7 @@ impl Lab {
         let mut command = Command::new(script("lab"));
         let settings = settings.iter().copied().chain([("LAB_NO_WAIT", "1")]);
         let started = command.args(["start", node]).envs(settings).output();
-        let (stdout, stderr) = texts(started.as_ref().expect("scripts/lab runs"));
+        let (stdout, stderr) = output_strings(started.as_ref().expect("scripts/lab runs"));
         assert!(started.is_ok_and(|output| output.status.success()), "{stdout}\n{stderr}");
     }
 
@@ -121,13 +121,13 @@ impl Lab {
         let socket = self.www().with_file_name(format!("{node}.sock"));
         let mut holdfast = Command::new(holdfast_path());
         let output = holdfast.arg(command).arg("-s").arg(socket).args(arguments).output();
-        let (stdout, stderr) = texts(&output.expect("holdfast runs"));
+        let (stdout, stderr) = output_strings(&output.expect("holdfast runs"));
         assert!(stderr.is_empty(), "holdfast {command} {arguments:?}: {stderr}");
         stdout
     }
 
     /// A file that the http service will offer, if made before the nodes start.
-    pub fn offer(&self, name: &str, bytes: &[u8]) -> PathBuf {
+    pub fn add_file(&self, name: &str, bytes: &[u8]) -> PathBuf {
         let path = self.www().join(name);
         std::fs::write(&path, bytes).unwrap();
         path
@@ -207,20 +207,20 @@ impl Drop for Lab {
 
 /// A client that runs while the test makes trouble.
 pub struct Client {
-    what: String,
+    description: String,
     child: Child,
     started: Instant,
 }
 
 impl Client {
-    pub fn start(what: impl Into<String>, mut command: Command) -> Self {
+    pub fn start(description: impl Into<String>, mut command: Command) -> Self {
         let child = command
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
             .expect("client starts");
-        Self { what: what.into(), child, started: Instant::now() }
+        Self { description: description.into(), child, started: Instant::now() }
     }
 
     pub fn is_running(&mut self) -> bool {
@@ -233,13 +233,17 @@ impl Client {
         while self.is_running() {
             if self.started.elapsed() > deadline {
                 let _ = self.child.kill();
-                panic!("client '{}' did not end within {deadline:?}", self.what);
+                panic!("client '{}' did not end within {deadline:?}", self.description);
             }
             std::thread::sleep(Duration::from_millis(5));
         }
         let output = self.child.wait_with_output().expect("client's output");
-        let (stdout, stderr) = texts(&output);
-        assert!(output.status.success(), "client '{}' failed:\n{stdout}\n{stderr}", self.what);
+        let (stdout, stderr) = output_strings(&output);
+        assert!(
+            output.status.success(),
+            "client '{}' failed:\n{stdout}\n{stderr}",
+            self.description
+        );
         stdout
     }
 }
@@ -249,17 +253,17 @@ pub fn count(value: &Value) -> u64 {
     value.as_u64().unwrap_or_else(|| panic!("expected a count, found {value}"))
 }
 
-/// Polls until `condition` holds; panics naming `what` after `seconds`.
-pub fn wait_for(what: &str, seconds: u64, mut condition: impl FnMut() -> bool) {
+/// Polls until `condition` holds; panics naming `description` after `seconds`.
+pub fn wait_for(description: &str, seconds: u64, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(seconds);
     while !condition() {
-        assert!(Instant::now() < deadline, "gave up after {seconds} s waiting for {what}");
+        assert!(Instant::now() < deadline, "gave up after {seconds} s waiting for {description}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 /// Lets traffic flow for a while before the trouble starts; nothing is asserted about time.
-pub fn let_flow(milliseconds: u64) {
+pub fn let_traffic_flow(milliseconds: u64) {
     std::thread::sleep(Duration::from_millis(milliseconds));
 }
 
@@ -271,14 +275,14 @@ pub fn in_namespace(namespace: &str, program: &str) -> Command {
 
 /// The binary under test: cargo's, or like the scripts' the one in `HOLDFAST_BIN`.
 pub fn holdfast_path() -> String {
-    let chosen = std::env::var("HOLDFAST_BIN").map(|folder| folder + "/holdfast");
+    let chosen = std::env::var("HOLDFAST_BIN").map(|directory| directory + "/holdfast");
     chosen.unwrap_or_else(|_| env!("CARGO_BIN_EXE_holdfast").into())
 }
 
 fn tool_path(name: &str) -> String {
-    let beside = Path::new(&holdfast_path()).with_file_name(name);
-    assert!(beside.exists(), "{} is not built: run scripts/setup", beside.display());
-    beside.to_str().expect("path is UTF-8").into()
+    let path = Path::new(&holdfast_path()).with_file_name(name);
+    assert!(path.exists(), "{} is not built: run scripts/setup", path.display());
+    path.to_str().expect("path is UTF-8").into()
 }
 
 fn script(name: &str) -> PathBuf {
@@ -293,12 +297,12 @@ fn lab_with(settings: &[(&str, String)], arguments: &[&str]) -> String {
     let mut command = Command::new(script("lab"));
     command.args(arguments).envs(settings.iter().cloned());
     let output = command.output().expect("scripts/lab runs");
-    let (stdout, stderr) = texts(&output);
+    let (stdout, stderr) = output_strings(&output);
     assert!(output.status.success(), "lab {arguments:?} failed:\n{stdout}\n{stderr}");
     stdout.trim_end().into()
 }
 
-fn texts(output: &Output) -> (String, String) {
+fn output_strings(output: &Output) -> (String, String) {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (text(&output.stdout), text(&output.stderr))
 }

@@ -6,11 +6,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
-use crate::lab::{Lab, PATIENT_MS, count, in_namespace, let_flow, wait_for};
+use crate::lab::{Lab, SLOW_DETECTION_MS, count, in_namespace, let_traffic_flow, wait_for};
 use crate::takeover::{paired, survives_in};
 
 /// From when nodes have noticed the silence, a detection timeout after the fault, to the change.
-const MOST_US: u64 = 3_000_000;
+const MAX_SWITCHOVER_US: u64 = 3_000_000;
 
 /// Directions of a node's port on the clients' bridge that carry nothing.
 #[derive(Clone, Copy)]
@@ -66,27 +66,27 @@ fn at_us(lab: &Lab, node: &str, event: &str) -> Option<u64> {
 }
 
 /// Cuts the primary's port, and waits for the other node to serve.
-fn lose_the_primary(lab: &Lab, cut_off: Cut) {
-    cut(lab, "a", cut_off);
+fn cut_primary_lan(lab: &Lab, directions: Cut) {
+    cut(lab, "a", directions);
     wait_for("b to serve", 10, || lab.primary() == "b");
     // Where one direction alone is cut, one node alone notices.
     let took_us = [("a", "handed_over"), ("b", "switched_over")]
         .into_iter()
         .find_map(|(node, end)| Some(at_us(lab, node, end)? - at_us(lab, node, "path_silent")?));
     let took_us = took_us.expect("one of the nodes logged both");
-    assert!(took_us <= MOST_US, "it took {took_us} µs");
+    assert!(took_us <= MAX_SWITCHOVER_US, "it took {took_us} µs");
     wait_for("both to know of their LAN", 5, || {
         lan(lab, "a") == "silent" && lan(lab, "b") == "answers"
     });
 }
 
-fn moves_to_b(cut_off: Cut) {
+fn assert_switchover_to_b(directions: Cut) {
     let lab = survives_in(
-        Lab::up().patient(),
+        Lab::up().with_slow_detection(),
         &[],
         |lab| {
-            lose_the_primary(lab, cut_off);
-            let_flow(1000);
+            cut_primary_lan(lab, directions);
+            let_traffic_flow(1000);
             assert!(paired(lab, "b"), "both hold the state all the while");
             repair(lab);
         },
@@ -101,28 +101,28 @@ fn moves_to_b(cut_off: Cut) {
 
 #[test]
 fn clients_survive_the_loss_of_the_primarys_lan() {
-    moves_to_b(BOTH);
+    assert_switchover_to_b(BOTH);
 }
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn clients_survive_a_lan_port_of_the_primary_that_carries_one_way_alone() {
-    moves_to_b(Cut { to_node: false, ..BOTH });
-    moves_to_b(Cut { from_node: false, ..BOTH });
+fn clients_survive_one_way_loss_of_the_primarys_lan() {
+    assert_switchover_to_b(Cut { to_node: false, ..BOTH });
+    assert_switchover_to_b(Cut { from_node: false, ..BOTH });
 }
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn nothing_moves_when_the_backup_loses_its_lan() {
+fn roles_are_unchanged_when_the_backup_loses_its_lan() {
     let lab = survives_in(
-        Lab::up().patient(),
+        Lab::up().with_slow_detection(),
         &[],
         |lab| {
             cut(lab, "b", BOTH);
             wait_for("both to know of their LAN", 5, || {
                 lan(lab, "b") == "silent" && lan(lab, "a") == "answers"
             });
-            let_flow(2000);
+            let_traffic_flow(2000);
             assert!(paired(lab, "a"), "the backup holds the state all the while");
             repair(lab);
         },
@@ -133,7 +133,7 @@ fn nothing_moves_when_the_backup_loses_its_lan() {
 }
 
 /// Takes the cable of a node's card on the LAN out, or puts it in again.
-fn plug(lab: &Lab, node: &str, state: &str) {
+fn set_lan_port(lab: &Lab, node: &str, state: &str) {
     let mut ip = lab.client("ip");
     let done = ip.args(["link", "set", &format!("lan-{node}"), state]).status();
     assert!(done.expect("ip runs").success());
@@ -151,28 +151,31 @@ fn carrier(lab: &Lab, node: &str) -> (bool, bool) {
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn service_moves_within_a_detection_timeout_when_the_primarys_cable_is_out() {
+fn carrier_loss_switches_over_within_the_detection_timeout() {
     let lab = survives_in(
-        Lab::up().patient().set("LAB_EXTRA", "[metrics]\nlisten = \"127.0.0.1:9464\"\n"),
+        Lab::up()
+            .with_slow_detection()
+            .set("LAB_EXTRA", "[metrics]\nlisten = \"127.0.0.1:9464\"\n"),
         &[],
         |lab| {
             assert_eq!(carrier(lab, "a"), (true, true));
-            plug(lab, "a", "down");
-            let out = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970");
+            set_lan_port(lab, "a", "down");
+            let unplugged_at =
+                SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970");
             wait_for("b to serve", 10, || lab.primary() == "b");
             let events = lab.holdfast("events", "a", &["--json"]);
             let mut events = events.lines().map(|line| serde_json::from_str(line).expect("JSON"));
             let moved = events.find(|event: &Value| event["name"] == "handed_over");
             let moved_ms = count(&moved.expect("a has given the service away")["unix_ms"]);
-            let took_ms = moved_ms.saturating_sub(out.as_millis() as u64);
+            let took_ms = moved_ms.saturating_sub(unplugged_at.as_millis() as u64);
             println!("it took {took_ms} ms");
-            assert!(took_ms <= PATIENT_MS, "it took {took_ms} ms");
+            assert!(took_ms <= SLOW_DETECTION_MS, "it took {took_ms} ms");
             assert_eq!(carrier(lab, "a"), (false, false));
             let text = lab.holdfast("status", "a", &[]);
             assert!(text.contains("lan HAS NO CARRIER"), "{text}");
-            let_flow(1000);
+            let_traffic_flow(1000);
             assert!(paired(lab, "b"), "both hold the state all the while");
-            plug(lab, "a", "up");
+            set_lan_port(lab, "a", "up");
         },
         |lab| paired(lab, "b") && lan(lab, "a") == "untested" && carrier(lab, "a") == (true, true),
     );

@@ -7,20 +7,20 @@ use serde_json::Value;
 use crate::lab::{ECHO, Lab, holdfast_path};
 
 /// What one node answers to `holdfast status --latency`.
-fn latency_of(lab: &Lab, node: &str, more: &[&str]) -> String {
+fn latency_of(lab: &Lab, node: &str, extra_args: &[&str]) -> String {
     let socket = lab.www().with_file_name(format!("{node}.sock"));
     let output = Command::new(holdfast_path())
         .args(["status", "--latency", "-s"])
         .arg(socket)
-        .args(more)
+        .args(extra_args)
         .output()
         .expect("holdfast runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).expect("text")
 }
 
-fn histograms_of(lab: &Lab, node: &str, more: &[&str]) -> Value {
-    let text = latency_of(lab, node, &[&["--json"], more].concat());
+fn histograms_of(lab: &Lab, node: &str, extra_args: &[&str]) -> Value {
+    let text = latency_of(lab, node, &[&["--json"], extra_args].concat());
     serde_json::from_str(&text).expect("JSON")
 }
 
@@ -38,7 +38,7 @@ fn assert_consistent(report: &Value, name: &str) {
 }
 
 #[test]
-fn histograms_fill_under_load_on_both_nodes_and_begin_anew() {
+fn histograms_fill_on_both_nodes_and_can_be_reset() {
     const MESSAGES: u64 = 100;
     let lab = Lab::with_pair();
     for node in ["a", "b"] {
@@ -65,9 +65,9 @@ fn histograms_fill_under_load_on_both_nodes_and_begin_anew() {
         assert!(count >= Some(MESSAGES), "{name}: {count:?}");
         assert_consistent(&primary, name);
     }
-    let [way, gate, link] = ["rx_to_tx_ns", "gate_ns", "link_rtt_ns"]
+    let [total, gate, link] = ["rx_to_tx_ns", "gate_ns", "link_rtt_ns"]
         .map(|name| primary["all"][name]["min"].as_u64().expect("a number"));
-    assert!(link <= gate && gate <= way, "a packet waits for the link, and is then sent");
+    assert!(link <= gate && gate <= total, "a packet waits for the link, and is then sent");
     let median = primary["all"]["rx_to_tx_ns"]["p50"].as_u64();
     assert!(median < Some(1_000_000_000), "no echo takes a second");
 

@@ -3,8 +3,8 @@
 
 use serde_json::Value;
 
-use crate::lab::{Lab, count, let_flow, wait_for};
-use crate::takeover::{paired, serving, standing, survives_in};
+use crate::lab::{Lab, count, let_traffic_flow, wait_for};
+use crate::takeover::{paired, role_of, serving, survives_in};
 
 /// What a node says of its peer.
 fn peer(lab: &Lab, node: &str) -> Value {
@@ -12,20 +12,20 @@ fn peer(lab: &Lab, node: &str) -> Value {
 }
 
 /// Each node's part of the log takes this link.
-fn both_take(lab: &Lab, link: u64) -> bool {
+fn both_use(lab: &Lab, link: u64) -> bool {
     ["a", "b"].iter().all(|node| count(&peer(lab, node)["active_link"]) == link)
 }
 
 /// Each node hears the other one on a link, or not.
-fn both_hear(lab: &Lab, link: &str, heard: bool) -> bool {
-    ["a", "b"].iter().all(|node| peer(lab, node)[link]["heard"] == heard)
+fn both_reachable(lab: &Lab, link: &str, expected: bool) -> bool {
+    ["a", "b"].iter().all(|node| peer(lab, node)[link]["heard"] == expected)
 }
 
-fn lines_of(lab: &Lab, node: &str, what: &str) -> usize {
+fn count_log_lines(lab: &Lab, node: &str, pattern: &str) -> usize {
     let log = std::fs::read_to_string(lab.www().with_file_name(format!("{node}.log")));
     log.expect("the node's log")
         .lines()
-        .filter(|line| line.contains(what) && !line.contains("own_stall"))
+        .filter(|line| line.contains(pattern) && !line.contains("own_stall"))
         .count()
 }
 
@@ -34,25 +34,25 @@ fn changes(lab: &Lab, node: &str) -> u64 {
 }
 
 /// Loses a link, and says what its loss costs: its log line.
-fn lose(lab: &Lab, command: &str, key: &str, other: u64) {
-    let before = ["a", "b"].map(|node| lines_of(lab, node, "WARN"));
+fn fail_link(lab: &Lab, command: &str, key: &str, other: u64) {
+    let before = ["a", "b"].map(|node| count_log_lines(lab, node, "WARN"));
     lab.run(&["loss", command, "100"]);
     wait_for("both to have left the link", 5, || {
-        both_take(lab, other) && both_hear(lab, key, false)
+        both_use(lab, other) && both_reachable(lab, key, false)
     });
-    let_flow(1000);
+    let_traffic_flow(1000);
     for (node, before) in ["a", "b"].into_iter().zip(before) {
-        assert_eq!(lines_of(lab, node, "WARN"), before + 1, "one line of node {node}");
+        assert_eq!(count_log_lines(lab, node, "WARN"), before + 1, "one line of node {node}");
     }
 }
 
-fn regain(lab: &Lab, command: &str, key: &str) {
+fn restore_link(lab: &Lab, command: &str, key: &str) {
     lab.run(&["loss", command, "0"]);
-    wait_for("both to hear each other on the link", 5, || both_hear(lab, key, true));
+    wait_for("both to hear each other on the link", 5, || both_reachable(lab, key, true));
 }
 
 /// Nobody has taken over, or left, since the pair formed.
-fn nothing_happened(lab: &Lab) {
+fn assert_no_role_change(lab: &Lab) {
     assert!(paired(lab, "a"));
     for node in ["a", "b"] {
         let epoch = &lab.status()[node]["details"]["member"]["epoch"];
@@ -62,22 +62,22 @@ fn nothing_happened(lab: &Lab) {
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn clients_notice_nothing_when_one_link_after_the_other_is_lost() {
+fn clients_survive_the_loss_of_each_link_in_turn() {
     let lab = survives_in(
-        Lab::up_with(&["--links", "2"]).patient(),
+        Lab::up_with(&["--links", "2"]).with_slow_detection(),
         &[],
         |lab| {
-            assert!(both_take(lab, 1));
-            lose(lab, "link", "link", 2);
-            let_flow(500);
-            regain(lab, "link", "link");
-            lose(lab, "link2", "second_link", 1);
-            let_flow(500);
-            regain(lab, "link2", "second_link");
+            assert!(both_use(lab, 1));
+            fail_link(lab, "link", "link", 2);
+            let_traffic_flow(500);
+            restore_link(lab, "link", "link");
+            fail_link(lab, "link2", "second_link", 1);
+            let_traffic_flow(500);
+            restore_link(lab, "link2", "second_link");
         },
         |lab| paired(lab, "a"),
     );
-    nothing_happened(&lab);
+    assert_no_role_change(&lab);
     for node in ["a", "b"] {
         assert_eq!(changes(&lab, node), 2, "node {node}");
     }
@@ -87,39 +87,39 @@ fn clients_notice_nothing_when_one_link_after_the_other_is_lost() {
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn clients_notice_nothing_when_a_link_carries_one_way_alone() {
+fn clients_survive_one_way_link_loss() {
     let lab = survives_in(
-        Lab::up_with(&["--links", "2"]).patient(),
+        Lab::up_with(&["--links", "2"]).with_slow_detection(),
         &[],
         |lab| {
             lab.run(&["loss", "link", "100", "a"]);
             wait_for("a to leave the link", 5, || count(&peer(lab, "a")["active_link"]) == 2);
-            let_flow(500);
+            let_traffic_flow(500);
             lab.run(&["loss", "link2", "100", "b"]);
-            let_flow(1000);
+            let_traffic_flow(1000);
             assert_eq!(count(&peer(lab, "b")["active_link"]), 1);
         },
         |lab| paired(lab, "a"),
     );
-    nothing_happened(&lab);
+    assert_no_role_change(&lab);
 }
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn loss_of_both_links_makes_the_backup_a_spare_until_one_is_back() {
+fn losing_both_links_makes_the_backup_spare_until_one_recovers() {
     survives_in(
-        Lab::up_with(&["--links", "2"]).patient(),
+        Lab::up_with(&["--links", "2"]).with_slow_detection(),
         &[],
         |lab| {
             lab.run(&["loss", "link", "100"]);
             lab.run(&["loss", "link2", "100"]);
             wait_for("b to be spare", 10, || {
                 let alone = lab.status()["a"]["in_sync"] == false;
-                alone && serving(lab, "a") && standing(lab, "b") == "spare"
+                alone && serving(lab, "a") && role_of(lab, "b") == "spare"
             });
-            let_flow(500);
+            let_traffic_flow(500);
             lab.run(&["loss", "link2", "0"]);
         },
-        |lab| paired(lab, "a") && both_take(lab, 2),
+        |lab| paired(lab, "a") && both_use(lab, 2),
     );
 }

@@ -5,15 +5,15 @@ use serde_json::Value;
 use crate::lab::{ECHO, Lab, RATE, holdfast_path, in_namespace};
 
 fn run(node: &str, command: &str) -> String {
-    let words: Vec<&str> = command.split(' ').collect();
-    let output = in_namespace(&format!("hf-{node}"), words[0]).args(&words[1..]).output();
+    let args: Vec<&str> = command.split(' ').collect();
+    let output = in_namespace(&format!("hf-{node}"), args[0]).args(&args[1..]).output();
     let output = output.expect("it runs");
     assert!(output.status.success(), "{command}: {output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 #[test]
-fn nodes_serve_after_a_boot_left_their_interfaces_down_and_glueing_frames() {
+fn nodes_start_with_interfaces_down_and_gro_enabled() {
     let lab = Lab::up();
     // Now the kernel cuts what it sends to the nodes, and their GRO puts it together again.
     for port in ["lan-a", "lan-b"] {
@@ -35,20 +35,20 @@ fn nodes_serve_after_a_boot_left_their_interfaces_down_and_glueing_frames() {
 }
 
 #[test]
-fn doctor_changes_an_interface_only_when_told_to() {
+fn doctor_changes_an_interface_only_with_fix() {
     let lab = Lab::up_with(&["--vdev", "af_packet_dpdk"]);
     lab.run(&["start"]);
     let file = lab.www().with_file_name("a.toml");
-    let doctor = |more: &[&str]| -> Value {
+    let doctor = |extra_args: &[&str]| -> Value {
         let mut doctor = in_namespace("hf-a", &holdfast_path());
-        doctor.args(["doctor", "--json", "-c"]).arg(&file).args(more);
+        doctor.args(["doctor", "--json", "-c"]).arg(&file).args(extra_args);
         serde_json::from_slice(&doctor.output().expect("it runs").stdout).expect("JSON")
     };
-    let glues = || run("a", "ethtool -k lan0").contains("generic-receive-offload: on");
+    let gro_enabled = || run("a", "ethtool -k lan0").contains("generic-receive-offload: on");
     run("a", "ethtool -K lan0 gro on");
     let report = doctor(&[]);
-    assert!(report["done"].is_null() && glues());
+    assert!(report["done"].is_null() && gro_enabled());
     assert!(report["findings"].to_string().contains("a.toml --fix"), "{report}");
     let done = doctor(&["--fix"])["done"].to_string();
-    assert!(done.contains("switched gro of lan0 off") && !glues(), "{done}");
+    assert!(done.contains("switched gro of lan0 off") && !gro_enabled(), "{done}");
 }

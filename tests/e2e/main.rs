@@ -4,9 +4,9 @@
 //! ones with `--all` only. What a client must see (every byte right, no reset) is judged by
 //! `holdfast-probe`, `curl` and `socat`; here the trouble is made and the verdicts are collected.
 
+mod backend_selection;
 mod bulk;
 mod checks;
-mod choosing;
 mod direct;
 mod etcd;
 mod flood;

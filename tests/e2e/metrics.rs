@@ -15,7 +15,7 @@ fn established(node: &str) -> Option<u64> {
 }
 
 #[test]
-fn sum_over_the_nodes_counts_clients_once_through_a_join_and_a_takeover() {
+fn clients_are_counted_once_across_join_and_takeover() {
     let lab = Lab::up().set("LAB_EXTRA", "[metrics]\nlisten = \"127.0.0.1:9464\"\n");
     lab.run(&["start"]);
     let connect = |clients: u64| {

@@ -10,48 +10,48 @@ use crate::lab::{Client, Lab, RATE, VIP, VIP6, in_namespace, wait_for};
 use crate::{direct, relay::relay};
 
 /// Where the far clients are, and the router's interface towards them.
-const FAR: &str = "hf-far";
+const REMOTE: &str = "hf-far";
 const PORT: &str = "to-far";
 /// MTU of the far network once it is narrow. A client's SYN, sent before, asks for 1500.
-const NARROW: u64 = 1300;
+const REDUCED_MTU: u64 = 1300;
 /// What is tried first where nobody tells.
-const BLACK_HOLE: u64 = 1280;
+const BLACK_HOLE_MTU: u64 = 1280;
 /// Headers of a segment with data and timestamps.
 const HEADERS: u64 = 20 + 32;
 const HEADERS_V6: u64 = 40 + 32;
 /// What must get through, at least, for a download to count as going on.
-const SOME: u64 = 2_000_000;
+const MIN_PROGRESS: u64 = 2_000_000;
 
 /// The namespace of the far clients, behind the client's one as their router.
-struct Far<'a>(&'a Lab);
+struct RemoteNetwork<'a>(&'a Lab);
 
-impl<'a> Far<'a> {
-    fn behind(lab: &'a Lab) -> Far<'a> {
+impl<'a> RemoteNetwork<'a> {
+    fn create(lab: &'a Lab) -> RemoteNetwork<'a> {
         // One that a killed test has left.
-        let _ = Command::new("ip").args(["netns", "del", FAR]).output();
-        let far = Far(lab);
-        let added = Command::new("ip").args(["netns", "add", FAR]).status();
-        assert!(added.is_ok_and(|status| status.success()), "no namespace {FAR}");
-        far.on_router("ip", &format!("link add {PORT} type veth peer name far0 netns {FAR}"));
+        let _ = Command::new("ip").args(["netns", "del", REMOTE]).output();
+        let remote = RemoteNetwork(lab);
+        let added = Command::new("ip").args(["netns", "add", REMOTE]).status();
+        assert!(added.is_ok_and(|status| status.success()), "no namespace {REMOTE}");
+        remote.on_router("ip", &format!("link add {PORT} type veth peer name far0 netns {REMOTE}"));
         for key in [
             "ipv4.ip_forward=1",
             "ipv6.conf.all.forwarding=1",
             &format!("ipv6.conf.{PORT}.disable_ipv6=0"),
         ] {
-            far.on_router("sysctl", &format!("-qw net.{key}"));
+            remote.on_router("sysctl", &format!("-qw net.{key}"));
         }
-        for (address, more) in [("10.79.0.1/24", ""), ("fd79::1/64", " nodad")] {
-            far.on_router("ip", &format!("address add {address} dev {PORT}{more}"));
+        for (address, flags) in [("10.79.0.1/24", ""), ("fd79::1/64", " nodad")] {
+            remote.on_router("ip", &format!("address add {address} dev {PORT}{flags}"));
         }
-        far.on_router("ip", &format!("link set {PORT} up"));
-        far.inside("sysctl", "-qw net.ipv6.conf.far0.disable_ipv6=0");
-        for (address, more) in [("10.79.0.20/24", ""), ("fd79::20/64", " nodad")] {
-            far.inside("ip", &format!("address add {address} dev far0{more}"));
+        remote.on_router("ip", &format!("link set {PORT} up"));
+        remote.inside("sysctl", "-qw net.ipv6.conf.far0.disable_ipv6=0");
+        for (address, flags) in [("10.79.0.20/24", ""), ("fd79::20/64", " nodad")] {
+            remote.inside("ip", &format!("address add {address} dev far0{flags}"));
         }
-        far.inside("ip", "link set far0 up");
-        far.inside("ip", "route add default via 10.79.0.1");
-        far.inside("ip", "route add default via fd79::1");
-        far
+        remote.inside("ip", "link set far0 up");
+        remote.inside("ip", "route add default via 10.79.0.1");
+        remote.inside("ip", "route add default via fd79::1");
+        remote
     }
 
     fn on_router(&self, program: &str, arguments: &str) {
@@ -59,15 +59,15 @@ impl<'a> Far<'a> {
     }
 
     fn inside(&self, program: &str, arguments: &str) {
-        run(in_namespace(FAR, program), arguments);
+        run(in_namespace(REMOTE, program), arguments);
     }
 
-    fn becomes_narrow(&self) {
-        self.on_router("ip", &format!("link set {PORT} mtu {NARROW}"));
+    fn reduce_mtu(&self) {
+        self.on_router("ip", &format!("link set {PORT} mtu {REDUCED_MTU}"));
     }
 
     /// From here on the router drops what is too long without a word.
-    fn says_nothing(&self) {
+    fn suppress_icmp_errors(&self) {
         let chain = "chain out { type filter hook output priority 0; \
                      icmp type destination-unreachable drop; icmpv6 type packet-too-big drop; };";
         self.on_router("nft", &format!("add table inet mute {{ {chain} }}"));
@@ -78,13 +78,13 @@ impl<'a> Far<'a> {
         let target = format!("{address}:19");
         let until = ["--duration", "60", "--until-file", stop];
         let download = ["download", "--target", &target, "--endless"];
-        self.0.probe_in(FAR, &[&download[..], &RATE, &until].concat())
+        self.0.probe_in(REMOTE, &[&download[..], &RATE, &until].concat())
     }
 }
 
-impl Drop for Far<'_> {
+impl Drop for RemoteNetwork<'_> {
     fn drop(&mut self) {
-        let _ = Command::new("ip").args(["netns", "del", FAR]).status();
+        let _ = Command::new("ip").args(["netns", "del", REMOTE]).status();
     }
 }
 
@@ -107,36 +107,36 @@ fn progress(lab: &Lab, node: &str, address: &str) -> (u64, u64) {
     (number("mss"), number("bytes_out"))
 }
 
-fn goes_on(lab: &Lab, node: &str, address: &str) {
+fn wait_for_progress(lab: &Lab, node: &str, address: &str) {
     let (_, before) = progress(lab, node, address);
     wait_for(&format!("{address} to go on at {node}"), 20, || {
-        progress(lab, node, address).1 > before + SOME
+        progress(lab, node, address).1 > before + MIN_PROGRESS
     });
 }
 
 /// Downloads over both versions of IP run while the far network gets narrow; each must come down to
 /// what `mtu` allows and go on, also after a takeover. Gives how often node a was told.
-fn survives(mtu: u64, prepare: impl Fn(&Far<'_>)) -> u64 {
+fn survives(mtu: u64, prepare: impl Fn(&RemoteNetwork<'_>)) -> u64 {
     let lab = Lab::up();
-    let far = Far::behind(&lab);
+    let remote = RemoteNetwork::create(&lab);
     // A node that takes over has heard nothing of the router yet.
     lab.start_with(&[("LAB_GATEWAY", "\"10.77.0.10\", \"fd77::10\"")]);
-    prepare(&far);
+    prepare(&remote);
     let addresses = [(VIP.to_owned(), mtu - HEADERS), (format!("[{VIP6}]"), mtu - HEADERS_V6)];
     let stop = lab.scratch("stop");
     let clients = addresses
         .each_ref()
-        .map(|(address, _)| far.download(address, stop.to_str().expect("UTF-8")));
+        .map(|(address, _)| remote.download(address, stop.to_str().expect("UTF-8")));
     for (address, mss) in &addresses {
-        goes_on(&lab, "a", address);
+        wait_for_progress(&lab, "a", address);
         assert_eq!(progress(&lab, "a", address).0, mss + 1500 - mtu);
     }
-    far.becomes_narrow();
+    remote.reduce_mtu();
     for (address, mss) in &addresses {
         wait_for(&format!("{address} to learn the path's MTU"), 20, || {
             progress(&lab, "a", address).0 == *mss
         });
-        goes_on(&lab, "a", address);
+        wait_for_progress(&lab, "a", address);
     }
     let icmp_errors = lab.counter("tcp_path_mtu_told");
     lab.run(&["kill", "a"]);
@@ -144,7 +144,7 @@ fn survives(mtu: u64, prepare: impl Fn(&Far<'_>)) -> u64 {
     for (address, mss) in &addresses {
         // It has learned with the primary.
         assert_eq!(progress(&lab, "b", address).0, *mss);
-        goes_on(&lab, "b", address);
+        wait_for_progress(&lab, "b", address);
     }
     std::fs::write(&stop, "").expect("the stop file");
     clients.into_iter().for_each(|client| drop(client.must_succeed()));
@@ -153,31 +153,31 @@ fn survives(mtu: u64, prepare: impl Fn(&Far<'_>)) -> u64 {
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn downloads_go_on_when_a_router_tells_of_a_narrower_network() {
-    assert!(survives(NARROW, |_| ()) >= 2);
+fn downloads_survive_an_mtu_drop_reported_by_icmp() {
+    assert!(survives(REDUCED_MTU, |_| ()) >= 2);
 }
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn downloads_go_on_when_a_router_drops_what_is_too_long_and_says_nothing() {
-    assert_eq!(survives(BLACK_HOLE, |far| far.says_nothing()), 0);
+fn downloads_survive_an_mtu_black_hole() {
+    assert_eq!(survives(BLACK_HOLE_MTU, |remote| remote.suppress_icmp_errors()), 0);
 }
 
 #[test]
-fn servers_of_forwarded_connections_hear_of_a_narrower_network() {
+fn icmp_errors_reach_backends_of_forwarded_connections() {
     let tables =
         relay(9004, "swmu", &["10.77.0.20:9000"]) + &relay(9006, "swmu", &["[fd77::20]:9000"]);
     let tables = tables.replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");
     let lab = Lab::up_with(&["--backend"])
         .set("LAB_EXTRA", tables)
         .set("LAB_GATEWAY", "\"10.77.0.10\", \"fd77::10\"");
-    let far = Far::behind(&lab);
+    let remote = RemoteNetwork::create(&lab);
     direct::serve(&lab, 9000);
     lab.run(&["start"]);
-    far.becomes_narrow();
+    remote.reduce_mtu();
     let downloads = [(VIP, 9004), (VIP6, 9006)].map(|(vip, port)| {
         let to = (vip.parse::<IpAddr>().expect("an address"), port);
-        let stream = lab.within(FAR, || TcpStream::connect(to).expect("a server"));
+        let stream = lab.within(REMOTE, || TcpStream::connect(to).expect("a server"));
         std::thread::spawn(|| direct::download(stream))
     });
     wait_for("both downloads", 30, || downloads.iter().all(|download| download.is_finished()));

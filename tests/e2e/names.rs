@@ -17,68 +17,68 @@ use crate::takeover::serving;
 
 const PORT: u16 = 9100;
 /// The last bytes of addresses.
-type Name = Arc<Mutex<Vec<u8>>>;
+type Records = Arc<Mutex<Vec<u8>>>;
 
 /// A name server on a node's own machine. Every name has these addresses for a second, and no IPv6 address.
-fn start_name_server(lab: &Lab, node: &str, name: &Name) {
+fn start_name_server(lab: &Lab, node: &str, records: &Records) {
     let bind = || UdpSocket::bind("127.0.0.1:53").expect("a free port");
-    let (socket, name) = (lab.within(&format!("hf-{node}"), bind), Arc::clone(name));
+    let (socket, records) = (lab.within(&format!("hf-{node}"), bind), Arc::clone(records));
     std::thread::spawn(move || {
         let mut query = [0; 1500];
         while let Ok((_, from)) = socket.recv_from(&mut query) {
             let len = query[12..].iter().position(|&byte| byte == 0).expect("a name ends");
-            let question = &query[12..12 + len + 5];
-            let is_a = question[len + 2] == 1;
-            let addresses = if is_a { name.lock().unwrap().clone() } else { Vec::new() };
+            let query_section = &query[12..12 + len + 5];
+            let is_a = query_section[len + 2] == 1;
+            let addresses = if is_a { records.lock().unwrap().clone() } else { Vec::new() };
             let counts = [0, 1, 0, addresses.len() as u8, 0, 0, 0, 0];
-            let mut answer = [&query[..2], &[0x81, 0x80], &counts, question].concat();
-            for last in addresses {
-                answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 1, 0, 4, 10, 77, 0, last]);
+            let mut response = [&query[..2], &[0x81, 0x80], &counts, query_section].concat();
+            for last_octet in addresses {
+                response.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 1, 0, 4, 10, 77, 0, last_octet]);
             }
-            let _gone = socket.send_to(&answer, from);
+            let _result = socket.send_to(&response, from);
         }
     });
 }
 
 /// The pool's servers, where the node has them.
-fn places(lab: &Lab, node: &str) -> Vec<String> {
+fn backend_list(lab: &Lab, node: &str) -> Vec<String> {
     let pools: Value =
         serde_json::from_str(&lab.holdfast("backends", node, &["--json"])).expect("JSON");
-    let servers = pools[0]["backends"].as_array().expect("servers").iter();
-    let place = |server: &Value| {
-        let text = |key: &str| server[key].as_str().expect("text").to_owned();
+    let backends = pools[0]["backends"].as_array().expect("servers").iter();
+    let describe = |backend: &Value| {
+        let text = |key: &str| backend[key].as_str().expect("text").to_owned();
         format!("{} {}", text("name"), text("address"))
     };
-    servers.map(place).collect()
+    backends.map(describe).collect()
 }
 
 fn connect(lab: &Lab) -> TcpStream {
     let mut stream = lab.as_client(|| TcpStream::connect((VIP, PORT))).expect("a server");
     stream.set_read_timeout(Some(Duration::from_secs(20))).expect("it can");
-    talk(&mut stream);
+    assert_echoes(&mut stream);
     stream
 }
 
 /// The server sends back what it gets.
-fn talk(stream: &mut TcpStream) {
-    let mut answer = [0; 5];
+fn assert_echoes(stream: &mut TcpStream) {
+    let mut response = [0; 5];
     stream.write_all(b"hello").expect("the connection is open");
-    stream.read_exact(&mut answer).expect("the server answers");
-    assert_eq!(&answer, b"hello");
+    stream.read_exact(&mut response).expect("the server answers");
+    assert_eq!(&response, b"hello");
 }
 
 #[test]
-fn servers_of_a_name_come_and_go_and_clients_never_notice() {
+fn dns_backends_change_without_affecting_clients() {
     let lab = Lab::up();
-    let servers = [21, 22, 23, 24].map(|last| {
-        let address = format!("10.77.0.{last}");
+    let backends = [21, 22, 23, 24].map(|last_octet| {
+        let address = format!("10.77.0.{last_octet}");
         let add = ["address", "add", &format!("{address}/24"), "dev", "lan"];
         assert!(lab.client("ip").args(add).status().expect("ip runs").success());
         serve(&lab, &format!("{address}:9000"))
     });
-    let clients = || servers.each_ref().map(|server| server.connections.load(Ordering::Relaxed));
-    let name: Name = Arc::new(Mutex::new(vec![21, 22, 23]));
-    ["a", "b"].iter().for_each(|node| start_name_server(&lab, node, &name));
+    let clients = || backends.each_ref().map(|backend| backend.connections.load(Ordering::Relaxed));
+    let records: Records = Arc::new(Mutex::new(vec![21, 22, 23]));
+    ["a", "b"].iter().for_each(|node| start_name_server(&lab, node, &records));
     // What is mounted in a node's namespace is seen there alone, and ends with it.
     let (script, resolv_conf) = (lab.scratch("holdfast"), lab.scratch("resolv.conf"));
     std::fs::write(&resolv_conf, "nameserver 127.0.0.1 # this machine\n").expect("written");
@@ -91,23 +91,23 @@ fn servers_of_a_name_come_and_go_and_clients_never_notice() {
          [[cluster.pool]]\nname = \"web\"\n[[cluster.pool.backend]]\nname = \"web\"\n\
          address = \"web.example.org:9000\"\nservers = 4\n"
     );
-    let lab = lab.running(script.to_str().expect("UTF-8")).set("LAB_EXTRA", extra);
+    let lab = lab.with_binary(script.to_str().expect("UTF-8")).set("LAB_EXTRA", extra);
     lab.run(&["start"]);
 
-    let expected = |places: &[&str]| -> Vec<String> {
-        let numbered = (1..).zip(places);
-        numbered.map(|(number, place)| format!("web-{number} {place}:9000")).collect()
+    let expected = |hosts: &[&str]| -> Vec<String> {
+        let numbered = (1..).zip(hosts);
+        numbered.map(|(number, host)| format!("web-{number} {host}:9000")).collect()
     };
-    let at_first = expected(&["10.77.0.21", "10.77.0.22", "10.77.0.23", "web.example.org"]);
-    wait_for("three servers", 20, || places(&lab, "a") == at_first);
-    let mut early: Vec<TcpStream> = (0..12).map(|_| connect(&lab)).collect();
+    let initial = expected(&["10.77.0.21", "10.77.0.22", "10.77.0.23", "web.example.org"]);
+    wait_for("three servers", 20, || backend_list(&lab, "a") == initial);
+    let mut connections: Vec<TcpStream> = (0..12).map(|_| connect(&lab)).collect();
     let before = clients();
     assert!(before[..3].iter().all(|&clients| clients > 0) && before[3] == 0, "{before:?}");
 
-    *name.lock().unwrap() = vec![21, 23, 24];
-    let then = expected(&["10.77.0.21", "web.example.org", "10.77.0.23", "10.77.0.24"]);
-    wait_for("one to leave and one to come", 20, || places(&lab, "a") == then);
-    early.extend((0..12).map(|_| connect(&lab)));
+    *records.lock().unwrap() = vec![21, 23, 24];
+    let updated = expected(&["10.77.0.21", "web.example.org", "10.77.0.23", "10.77.0.24"]);
+    wait_for("one to leave and one to come", 20, || backend_list(&lab, "a") == updated);
+    connections.extend((0..12).map(|_| connect(&lab)));
     let after = clients();
     assert!(after[1] == before[1] && after[3] > 0, "{before:?}, then {after:?}");
 
@@ -118,13 +118,13 @@ fn servers_of_a_name_come_and_go_and_clients_never_notice() {
         let (code, text) = reload(&lab, node);
         assert_eq!(code, Some(0), "{text}");
     }
-    let then = [then, vec!["web-5 web.example.org:9000".to_owned()]].concat();
-    wait_for("one place more", 20, || places(&lab, "b") == then);
-    early.iter_mut().for_each(talk);
+    let updated = [updated, vec!["web-5 web.example.org:9000".to_owned()]].concat();
+    wait_for("one place more", 20, || backend_list(&lab, "b") == updated);
+    connections.iter_mut().for_each(assert_echoes);
 
     lab.run(&["kill", "a"]);
     wait_for("node b to serve", 20, || serving(&lab, "b"));
-    early.iter_mut().for_each(talk);
-    early.extend((0..4).map(|_| connect(&lab)));
-    assert_eq!((places(&lab, "b"), clients()[1]), (then, before[1]));
+    connections.iter_mut().for_each(assert_echoes);
+    connections.extend((0..4).map(|_| connect(&lab)));
+    assert_eq!((backend_list(&lab, "b"), clients()[1]), (updated, before[1]));
 }

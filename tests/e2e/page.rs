@@ -31,27 +31,27 @@ impl Browser {
             Browser { driver: driver.spawn().expect("it starts"), session: String::new() };
         let arguments = ["--headless=new", "--no-sandbox", "--disable-gpu", WINDOW];
         let options = json!({ "goog:chromeOptions": { "args": arguments } });
-        let wanted = json!({ "capabilities": { "alwaysMatch": options } });
+        let request = json!({ "capabilities": { "alwaysMatch": options } });
         wait_for("a browser", 60, || {
-            let answer = post(DRIVER, &wanted);
-            browser.session = answer["sessionId"].as_str().unwrap_or_default().into();
+            let response = post(DRIVER, &request);
+            browser.session = response["sessionId"].as_str().unwrap_or_default().into();
             !browser.session.is_empty()
         });
-        browser.order("url", &json!({ "url": PAGE }));
+        browser.command("url", &json!({ "url": PAGE }));
         browser
     }
 
-    fn order(&self, what: &str, order: &Value) -> Value {
-        post(&format!("{DRIVER}/{}/{what}", self.session), order)
+    fn command(&self, endpoint: &str, command: &Value) -> Value {
+        post(&format!("{DRIVER}/{}/{endpoint}", self.session), command)
     }
 
-    fn finds(&self, script: &str) -> Value {
-        self.order("execute/sync", &json!({ "script": format!("return {script}"), "args": [] }))
+    fn evaluate(&self, script: &str) -> Value {
+        self.command("execute/sync", &json!({ "script": format!("return {script}"), "args": [] }))
     }
 
     fn wait_for(&self, id: &str, text: &str) {
         wait_for(&format!("'{text}' on the page"), 30, || {
-            let found = self.finds(&format!("document.getElementById('{id}').textContent"));
+            let found = self.evaluate(&format!("document.getElementById('{id}').textContent"));
             found.as_str().is_some_and(|found| found.contains(text))
         });
     }
@@ -59,10 +59,10 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        let mut end = curl("DELETE", &format!("{DRIVER}/{}", self.session));
-        let _gone = end.output();
-        let _gone = self.driver.kill();
-        let _gone = self.driver.wait();
+        let mut delete_session = curl("DELETE", &format!("{DRIVER}/{}", self.session));
+        let _result = delete_session.output();
+        let _result = self.driver.kill();
+        let _result = self.driver.wait();
     }
 }
 
@@ -75,8 +75,8 @@ fn curl(method: &str, url: &str) -> Command {
 /// What a WebDriver answers; null while it does not.
 fn post(url: &str, body: &Value) -> Value {
     let output = curl("POST", url).args(["--data", &body.to_string()]).output().expect("curl runs");
-    let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-    answer["value"].clone()
+    let response: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    response["value"].clone()
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn page_shows_a_takeover_as_it_happens() {
     browser.wait_for("role", "backup");
     browser.wait_for("sync", "in sync: a, b");
     browser.wait_for("services", "echo");
-    let fits = browser.finds("document.documentElement.scrollWidth <= window.innerWidth");
+    let fits = browser.evaluate("document.documentElement.scrollWidth <= window.innerWidth");
     assert_eq!(fits, true, "a phone shows all of it");
     lab.run(&["kill", "a"]);
     browser.wait_for("role", "serves clients");

@@ -8,24 +8,24 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use serde_json::Value;
 
-use crate::lab::{Client, Lab, RATE, VIP, count, let_flow, wait_for};
-use crate::switchover::order;
+use crate::lab::{Client, Lab, RATE, VIP, count, let_traffic_flow, wait_for};
+use crate::switchover::run_command;
 use crate::takeover::{paired, serving};
-use crate::trio::{all_but, until_in_sync};
+use crate::trio::{all_but, wait_until_in_sync};
 
 /// A server beside the clients, at a port where nobody else listens.
-const SERVER: &str = "10.77.0.10:9000";
+const BACKEND: &str = "10.77.0.10:9000";
 /// Nobody listens there.
 const DOWN: &str = "10.77.0.10:9001";
 /// Connections of [`clients`].
 const CONNECTIONS: u32 = 1 + 20 + 1 + 50;
 
 /// What a node's file needs to relay this port of the VIP to these servers.
-pub fn relay(port: u16, rule: &str, servers: &[&str]) -> String {
-    let backend = |(index, server): (usize, &&str)| {
-        format!("[[cluster.pool.backend]]\nname = \"server-{index}\"\naddress = \"{server}\"\n")
+pub fn relay(port: u16, rule: &str, addresses: &[&str]) -> String {
+    let backend = |(index, address): (usize, &&str)| {
+        format!("[[cluster.pool.backend]]\nname = \"server-{index}\"\naddress = \"{address}\"\n")
     };
-    let backends: String = servers.iter().enumerate().map(backend).collect();
+    let backends: String = addresses.iter().enumerate().map(backend).collect();
     format!(
         "[[cluster.service]]\nname = \"relay-{port}\"\nkind = \"relay\"\ncommit = \"{rule}\"\n\
          port = {port}\npool = \"{port}\"\n[[cluster.pool]]\nname = \"{port}\"\n{backends}"
@@ -34,7 +34,7 @@ pub fn relay(port: u16, rule: &str, servers: &[&str]) -> String {
 
 /// What an ordinary server saw.
 #[derive(Default)]
-pub struct Seen {
+pub struct BackendStats {
     pub connections: AtomicU32,
     pub failures: AtomicU32,
 }
@@ -50,10 +50,10 @@ fn echo(mut stream: TcpStream) -> std::io::Result<()> {
     }
 }
 
-pub fn serve(lab: &Lab, address: &str) -> Arc<Seen> {
+pub fn serve(lab: &Lab, address: &str) -> Arc<BackendStats> {
     let listener = lab.as_client(|| TcpListener::bind(address).expect("a free port"));
-    let seen = Arc::new(Seen::default());
-    let counts = Arc::clone(&seen);
+    let stats = Arc::new(BackendStats::default());
+    let counts = Arc::clone(&stats);
     std::thread::spawn(move || {
         for stream in listener.incoming().map_while(Result::ok) {
             counts.connections.fetch_add(1, Ordering::Relaxed);
@@ -63,15 +63,16 @@ pub fn serve(lab: &Lab, address: &str) -> Arc<Seen> {
             });
         }
     });
-    seen
+    stats
 }
 
 /// One client of each kind at this port. They run until `stop` appears or their bytes are through.
 fn clients(lab: &Lab, port: u16, stop: &str) -> [Client; 4] {
     let target = format!("{VIP}:{port}");
     let until = ["--duration", "60", "--until-file", stop];
-    let probe =
-        |command: &str, more: &[&str]| lab.probe(&[&[command, "--target", &target], more].concat());
+    let probe = |command: &str, extra_args: &[&str]| {
+        lab.probe(&[&[command, "--target", &target], extra_args].concat())
+    };
     [
         probe("upload-echo", &[&["--bytes", "8000000"], &RATE[..]].concat()),
         probe("echo", &[&["-n", "20", "--size", "64", "--interval", "10"], &until[..]].concat()),
@@ -82,36 +83,36 @@ fn clients(lab: &Lab, port: u16, stop: &str) -> [Client; 4] {
 
 /// Starts the nodes with relays from these ports to these servers, and clients; makes the trouble, and
 /// collects all verdicts.
-fn survives(lab: Lab, rule: &str, relays: &[(u16, &[&str])], trouble: impl Fn(&Lab)) -> Lab {
-    let tables = relays.iter().map(|(port, servers)| relay(*port, rule, servers));
+fn survives(lab: Lab, rule: &str, relays: &[(u16, &[&str])], inject_fault: impl Fn(&Lab)) -> Lab {
+    let tables = relays.iter().map(|(port, backends)| relay(*port, rule, backends));
     let lab = lab.set("LAB_EXTRA", tables.collect::<String>());
-    let up = relays.iter().filter_map(|(_, servers)| servers.last());
-    let servers: Vec<_> = up.map(|server| serve(&lab, server)).collect();
+    let up = relays.iter().filter_map(|(_, backends)| backends.last());
+    let backends: Vec<_> = up.map(|address| serve(&lab, address)).collect();
     lab.run(&["start"]);
     let stop = lab.scratch("stop");
     let stop_text = stop.to_str().expect("UTF-8");
     let clients: Vec<_> =
         relays.iter().flat_map(|(port, _)| clients(&lab, *port, stop_text)).collect();
-    let_flow(1500);
-    trouble(&lab);
-    let_flow(1500);
+    let_traffic_flow(1500);
+    inject_fault(&lab);
+    let_traffic_flow(1500);
     std::fs::write(&stop, "").expect("the stop file");
     for client in clients {
         client.must_succeed();
     }
-    for seen in servers {
-        let opened = seen.connections.load(Ordering::Relaxed);
+    for stats in backends {
+        let opened = stats.connections.load(Ordering::Relaxed);
         assert_eq!(opened, CONNECTIONS, "none was opened anew");
-        assert_eq!(seen.failures.load(Ordering::Relaxed), 0);
+        assert_eq!(stats.failures.load(Ordering::Relaxed), 0);
     }
     lab
 }
 
 /// The death of each node in turn.
-fn both_die(lab: &Lab) {
+fn kill_both_in_turn(lab: &Lab) {
     lab.run(&["kill", "a"]);
     wait_for("node b to serve", 20, || serving(lab, "b"));
-    let_flow(1500);
+    let_traffic_flow(1500);
     lab.run(&["start", "a"]);
     wait_for("the pair to be in sync", 30, || paired(lab, "b"));
     lab.run(&["kill", "b"]);
@@ -119,15 +120,15 @@ fn both_die(lab: &Lab) {
 }
 
 #[test]
-fn neither_client_nor_server_loses_a_connection() {
+fn neither_client_nor_backend_loses_a_connection() {
     let weight_of_down = |lab: &Lab| {
         let pools: Value =
             serde_json::from_str(&lab.holdfast("backends", "a", &["--json"])).unwrap();
         count(&pools[0]["backends"][0]["weight"])
     };
-    let lab = survives(Lab::up(), "swmu", &[(5432, &[DOWN, SERVER])], |lab| {
+    let lab = survives(Lab::up(), "swmu", &[(5432, &[DOWN, BACKEND])], |lab| {
         lab.holdfast("backends", "a", &["drain", "5432/server-0"]);
-        both_die(lab);
+        kill_both_in_turn(lab);
         assert_eq!(weight_of_down(lab), 0, "an order outlives the node that had it");
         lab.holdfast("backends", "a", &["undrain", "5432/server-0"]);
         assert_eq!(weight_of_down(lab), 1);
@@ -149,7 +150,7 @@ fn neither_client_nor_server_loses_a_connection() {
 /// order, and back by a death.
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn servers_may_have_ipv6_and_be_behind_the_gateway() {
+fn backends_may_use_ipv6_or_be_behind_the_gateway() {
     let lab = Lab::up().set("LAB_GATEWAY", r#""10.77.0.10", "fd77::10""#);
     let add = ["exec", "client", "ip", "address", "add", "dev", "lan"];
     lab.run(&[&add[..], &["10.81.0.1/32"]].concat());
@@ -157,7 +158,7 @@ fn servers_may_have_ipv6_and_be_behind_the_gateway() {
     let relays: [(u16, &[&str]); 3] =
         [(5001, &["[fd77::10]:9000"]), (5002, &["10.81.0.1:9000"]), (5003, &["[fd81::1]:9000"])];
     survives(lab, "swmu", &relays, |lab| {
-        order(lab, "a", "switchover");
+        run_command(lab, "a", "switchover");
         wait_for("the pair to be in sync", 30, || paired(lab, "b"));
         lab.run(&["kill", "b"]);
         wait_for("node a to serve", 20, || serving(lab, "a"));
@@ -166,23 +167,23 @@ fn servers_may_have_ipv6_and_be_behind_the_gateway() {
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn servers_and_clients_may_be_heard_by_both_nodes() {
+fn relays_survive_takeovers_with_flood_ingress() {
     let lab = Lab::up_with(&["--ingress", "flood"]);
-    survives(lab, "swmu", &[(5432, &[SERVER])], both_die);
+    survives(lab, "swmu", &[(5432, &[BACKEND])], kill_both_in_turn);
 }
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn two_backups_keep_the_connections_whoever_must_confirm() {
+fn relays_survive_with_two_backups_under_both_commit_rules() {
     for rule in ["swmu", "quorum"] {
         let lab = Lab::up_with(&["--nodes", "3"]);
-        survives(lab, rule, &[(5432, &[SERVER])], |lab| {
+        survives(lab, rule, &[(5432, &[BACKEND])], |lab| {
             for _ in 0..2 {
                 let primary = lab.primary();
                 lab.run(&["kill", &primary]);
-                until_in_sync(lab, &all_but(&primary));
+                wait_until_in_sync(lab, &all_but(&primary));
                 lab.run(&["start", &primary]);
-                until_in_sync(lab, &["a", "b", "c"]);
+                wait_until_in_sync(lab, &["a", "b", "c"]);
             }
         });
     }

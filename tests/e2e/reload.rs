@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use crate::lab::{
-    Client, DISCARD, ECHO, Lab, RATE, STREAM, VIP, holdfast_path, let_flow, wait_for,
+    Client, DISCARD, ECHO, Lab, RATE, STREAM, VIP, holdfast_path, let_traffic_flow, wait_for,
 };
 
 pub const SERVICE: &str = "[[cluster.service]]\nname = \"late\"\nkind = \"echo\"\nport = 8007\n";
 const LEN: usize = 6_000_000;
 
 /// Adds lines to a node's file.
-pub fn write(lab: &Lab, node: &str, lines: &str) {
+pub fn append_config(lab: &Lab, node: &str, lines: &str) {
     let path = lab.www().with_file_name(format!("{node}.toml"));
     let mut file = OpenOptions::new().append(true).open(path).expect("the node's file");
     write!(file, "\n{lines}\n").expect("it can be written");
@@ -35,16 +35,16 @@ fn download(lab: &Lab, name: &str, arguments: &[&str]) -> (Client, PathBuf) {
 }
 
 /// It has come whole, and has nothing but this byte.
-fn assert_all((curl, path): (Client, PathBuf), byte: u8) {
+fn assert_download((curl, path): (Client, PathBuf), byte: u8) {
     curl.must_succeed();
     let bytes = std::fs::read(path).unwrap();
     assert!(bytes.len() == LEN && bytes.iter().all(|found| *found == byte), "{}", byte as char);
 }
 
 #[test]
-fn services_and_files_change_and_no_connection_ends() {
-    let lab = Lab::up().patient();
-    let file = lab.offer("file.bin", &vec![b'o'; LEN]);
+fn reloading_services_and_files_keeps_all_connections() {
+    let lab = Lab::up().with_slow_detection();
+    let file = lab.add_file("file.bin", &vec![b'o'; LEN]);
     lab.run(&["start"]);
     let stop = lab.scratch("stop");
     let until = ["--duration", "80", "--until-file", stop.to_str().expect("UTF-8")];
@@ -57,25 +57,25 @@ fn services_and_files_change_and_no_connection_ends() {
     ];
     // Most of it is in no buffer when the file changes.
     let old = download(&lab, "old", &["--limit-rate", "1M"]);
-    let_flow(500);
+    let_traffic_flow(500);
     std::fs::write(&file, vec![b'n'; LEN]).unwrap();
-    write(&lab, "a", SERVICE);
+    append_config(&lab, "a", SERVICE);
     let (code, text) = reload(&lab, "a");
     assert!(code == Some(0) && text.contains("as soon as b has read the same"), "{text}");
     // The other one's file has a slip of the pen, and then a mistake.
-    write(&lab, "b", &SERVICE.replace("8007", "8008"));
+    append_config(&lab, "b", &SERVICE.replace("8007", "8008"));
     let (code, text) = reload(&lab, "b");
     assert!(code == Some(1) && text.contains("a has read something else"), "{text}");
     assert!(
         text.contains("- cluster.service[late].port = 8008\n+ cluster.service[late].port = 8007")
     );
-    write(&lab, "b", "[cluster.commit]\nrule = \"quorum\"");
+    append_config(&lab, "b", "[cluster.commit]\nrule = \"quorum\"");
     let (code, text) = reload(&lab, "b");
     assert!(code == Some(1) && text.contains("[cluster.commit] is there twice"), "{text}");
     let path = lab.www().with_file_name("b.toml");
-    let wrong = std::fs::read_to_string(&path).unwrap();
-    let (right, _) = wrong.split_once("[[cluster.service]]\nname = \"late\"").unwrap();
-    std::fs::write(&path, right.to_owned() + SERVICE).unwrap();
+    let invalid = std::fs::read_to_string(&path).unwrap();
+    let (valid, _) = invalid.split_once("[[cluster.service]]\nname = \"late\"").unwrap();
+    std::fs::write(&path, valid.to_owned() + SERVICE).unwrap();
     let (code, text) = reload(&lab, "b");
     assert!(
         code == Some(0) && text.ends_with("this holds from now on, for new connections\n"),
@@ -84,11 +84,11 @@ fn services_and_files_change_and_no_connection_ends() {
     let late = format!("{VIP}:8007");
     let late =
         lab.probe(&["echo", "--target", &late, "-n", "5", "--interval", "5", "--duration", "10"]);
-    assert_all(download(&lab, "new", &[]), b'n');
+    assert_download(download(&lab, "new", &[]), b'n');
     // The next primary goes on by the same, for old connections and new ones.
     let dead = lab.primary();
     lab.run(&["kill", &dead]);
-    assert_all(old, b'o');
+    assert_download(old, b'o');
     late.must_succeed();
     let lab = lab.set("LAB_EXTRA", SERVICE);
     lab.run(&["start", &dead]);
@@ -99,7 +99,7 @@ fn services_and_files_change_and_no_connection_ends() {
 
 #[test]
 fn reload_reports_ignored_lines() {
-    let lab = Lab::up().patient();
+    let lab = Lab::up().with_slow_detection();
     lab.run(&["start"]);
     let path = lab.www().with_file_name("a.toml");
     let titled = format!("encryption none\n{}", std::fs::read_to_string(&path).unwrap());

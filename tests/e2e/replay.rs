@@ -10,11 +10,11 @@ use crate::lab::{Lab, VIP, count, wait_for};
 use crate::relay::relay;
 use crate::upgrade::{build, upgrade};
 
-const SERVER: &str = "10.77.0.10:9000";
-const PATIENCE: Option<Duration> = Some(Duration::from_secs(10));
-const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n0123456789";
-const OTHER: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n0x23456789";
-const CUT: usize = ANSWER.len() - 5;
+const BACKEND: &str = "10.77.0.10:9000";
+const TIMEOUT: Option<Duration> = Some(Duration::from_secs(10));
+const RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n0123456789";
+const DIFFERENT_RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n0x23456789";
+const PARTIAL_LEN: usize = RESPONSE.len() - 5;
 
 fn accept(listener: &TcpListener) -> TcpStream {
     let mut accepted = None;
@@ -25,12 +25,12 @@ fn accept(listener: &TcpListener) -> TcpStream {
     accepted.unwrap().0
 }
 
-fn answer(mut server: &TcpStream, bytes: &[u8]) {
-    server.set_read_timeout(PATIENCE).unwrap();
-    let lines = BufReader::new(server).lines().map(Result::unwrap);
+fn respond(mut backend: &TcpStream, bytes: &[u8]) {
+    backend.set_read_timeout(TIMEOUT).unwrap();
+    let lines = BufReader::new(backend).lines().map(Result::unwrap);
     let request: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
     assert_eq!(request, ["GET / HTTP/1.1", "Host: lab"]);
-    server.write_all(bytes).unwrap();
+    backend.write_all(bytes).unwrap();
 }
 
 fn expect(mut client: &TcpStream, bytes: &[u8]) {
@@ -39,41 +39,41 @@ fn expect(mut client: &TcpStream, bytes: &[u8]) {
     assert_eq!(received, bytes);
 }
 
-fn begin_answer(mut client: &TcpStream, server: &TcpStream) {
+fn begin_response(mut client: &TcpStream, backend: &TcpStream) {
     client.write_all(b"GET / HTTP/1.1\r\nHost: lab\r\n\r\n").unwrap();
-    answer(server, &ANSWER[..CUT]);
-    expect(client, &ANSWER[..CUT]);
+    respond(backend, &RESPONSE[..PARTIAL_LEN]);
+    expect(client, &RESPONSE[..PARTIAL_LEN]);
 }
 
 #[test]
-fn equal_answer_goes_on_and_another_one_is_found_out() {
-    let table = relay(8080, "swmu", &[SERVER])
+fn identical_response_resumes_and_different_one_is_detected() {
+    let table = relay(8080, "swmu", &[BACKEND])
         .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nreplay = true\n")
         .replace("kind = \"relay\"\n", "kind = \"relay\"\nlog_connections = true\n");
-    let lab = Lab::up().patient().set("LAB_EXTRA", table);
-    let listener = lab.as_client(|| TcpListener::bind(SERVER).expect("a free port"));
+    let lab = Lab::up().with_slow_detection().set("LAB_EXTRA", table);
+    let listener = lab.as_client(|| TcpListener::bind(BACKEND).expect("a free port"));
     listener.set_nonblocking(true).unwrap();
     lab.run(&["start"]);
     let first_of = |command: &str, node: &str| {
         serde_json::from_str::<Value>(&lab.holdfast(command, node, &["--json"])).unwrap()[0].clone()
     };
     let mut client = lab.as_client(|| TcpStream::connect((VIP, 8080)).unwrap());
-    client.set_read_timeout(PATIENCE).unwrap();
+    client.set_read_timeout(TIMEOUT).unwrap();
 
     let first = accept(&listener);
-    begin_answer(&client, &first);
+    begin_response(&client, &first);
     assert_eq!(first_of("conns", "a")["replay"], "covered");
     lab.run(&["kill", "a"]);
     drop(first);
     let second = accept(&listener);
-    answer(&second, ANSWER);
-    expect(&client, &ANSWER[CUT..]);
+    respond(&second, RESPONSE);
+    expect(&client, &RESPONSE[PARTIAL_LEN..]);
     assert_eq!(first_of("conns", "b")["replay"], "replayed");
 
-    begin_answer(&client, &second);
+    begin_response(&client, &second);
     drop(second);
     let third = accept(&listener);
-    answer(&third, OTHER);
+    respond(&third, DIFFERENT_RESPONSE);
     assert_eq!(client.read(&mut [0]).unwrap_err().kind(), ErrorKind::ConnectionReset);
 
     let pool = first_of("backends", "b");
@@ -88,31 +88,31 @@ fn equal_answer_goes_on_and_another_one_is_found_out() {
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn replay_and_forwarding_continue_across_the_upgrade_of_the_last_release() {
+fn replay_and_forwarding_survive_upgrade_from_last_release() {
     let pool = |port, key: &str| {
-        relay(port, "swmu", &[SERVER])
+        relay(port, "swmu", &[BACKEND])
             .replace("[[cluster.pool]]\n", &format!("[[cluster.pool]]\n{key} = true\n"))
     };
     let tables = pool(8080, "replay") + &pool(8081, "forward");
-    let lab = Lab::up().set("LAB_EXTRA", &tables).running(&build("last-release"));
-    let listener = lab.as_client(|| TcpListener::bind(SERVER).expect("a free port"));
+    let lab = Lab::up().set("LAB_EXTRA", &tables).with_binary(&build("last-release"));
+    let listener = lab.as_client(|| TcpListener::bind(BACKEND).expect("a free port"));
     listener.set_nonblocking(true).unwrap();
     lab.run(&["start"]);
     let [(replayed, lost), (forwarded, mut kept)] = [8080, 8081].map(|port| {
         let client = lab.as_client(|| TcpStream::connect((VIP, port)).unwrap());
-        client.set_read_timeout(PATIENCE).unwrap();
+        client.set_read_timeout(TIMEOUT).unwrap();
         let backend = accept(&listener);
-        begin_answer(&client, &backend);
+        begin_response(&client, &backend);
         (client, backend)
     });
 
     upgrade(&lab, &[("LAB_EXTRA", &tables)]);
     drop(lost);
     let next = accept(&listener);
-    answer(&next, ANSWER);
-    expect(&replayed, &ANSWER[CUT..]);
-    kept.write_all(&ANSWER[CUT..]).unwrap();
-    expect(&forwarded, &ANSWER[CUT..]);
+    respond(&next, RESPONSE);
+    expect(&replayed, &RESPONSE[PARTIAL_LEN..]);
+    kept.write_all(&RESPONSE[PARTIAL_LEN..]).unwrap();
+    expect(&forwarded, &RESPONSE[PARTIAL_LEN..]);
 
     drop((forwarded, kept));
     wait_for("the forwarded connection to end", 10, || {

@@ -1,6 +1,6 @@
 //! Many connections at once.
 
-use crate::lab::{ECHO, Lab, let_flow, wait_for};
+use crate::lab::{ECHO, Lab, let_traffic_flow, wait_for};
 use crate::relay::relay;
 
 const CONNECTIONS: u64 = 10_000;
@@ -29,24 +29,24 @@ fn idle_connections_survive(lab: &Lab, target: &str, legs: u64) {
 
     lab.run(&["kill", "a"]);
     wait_for("b to serve", 10, || lab.status()["primary"] == "b");
-    let_flow(500);
+    let_traffic_flow(500);
     std::fs::write(&stop, "").expect("the stop file");
     client.must_succeed();
 }
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn ten_thousand_idle_connections_are_alive_after_the_takeover() {
+fn ten_thousand_idle_connections_survive_a_takeover() {
     idle_connections_survive(&Lab::with_pair(), ECHO, 1);
 }
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn ten_thousand_relayed_connections_are_alive_after_the_takeover() {
+fn ten_thousand_relayed_connections_survive_a_takeover() {
     let lab = Lab::up_with(&["--backend"])
         .set("LAB_CONNECTIONS", "25000")
         .set("LAB_EXTRA", relay(9000, "swmu", &["10.77.0.20:7"]));
-    let _server = lab.tool_in("hf-backend", "echo-server", &[]);
+    let _backend = lab.tool_in("hf-backend", "echo-server", &[]);
     lab.run(&["start"]);
     idle_connections_survive(&lab, "10.77.0.100:9000", 2);
     let accepted = lab.run(&["exec", "backend", "nstat", "-asz", "TcpPassiveOpens"]);

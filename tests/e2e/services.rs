@@ -36,10 +36,10 @@ fn pattern(i: u64) -> u8 {
 }
 
 #[test]
-fn http_serves_files_ranges_and_conditions() {
+fn http_serves_files_ranges_and_conditional_requests() {
     let lab = Lab::up();
     let bytes: Vec<u8> = (0..300_000u64).map(pattern).collect();
-    lab.offer("file.bin", &bytes);
+    lab.add_file("file.bin", &bytes);
     lab.run(&["start"]);
     let url = format!("http://{VIP}/file.bin");
 
@@ -69,17 +69,17 @@ fn http_serves_files_ranges_and_conditions() {
 }
 
 #[test]
-fn a_file_that_changes_on_disk_changes_nothing() {
+fn changing_a_file_on_disk_does_not_affect_responses() {
     let lab = Lab::up();
     let bytes: Vec<u8> = (0..2_000_000u64).map(pattern).collect();
-    let path = lab.offer("file.bin", &bytes);
+    let path = lab.add_file("file.bin", &bytes);
     lab.run(&["start"]);
     std::fs::write(&path, b"short").expect("the file can be replaced");
     assert_eq!(curl(&lab, &[&format!("http://{VIP}/file.bin")]).stdout, bytes);
 }
 
 #[test]
-fn echo_and_stream_answer_socat_and_the_address_answers_ping() {
+fn echo_stream_and_ping_work() {
     let lab = Lab::with_pair();
     assert_eq!(socat(&lab, &format!("{VIP}:7"), b"hello\n"), b"hello\n");
     let expected: Vec<u8> = (0..123_456).map(pattern).collect();
@@ -89,7 +89,7 @@ fn echo_and_stream_answer_socat_and_the_address_answers_ping() {
 }
 
 #[test]
-fn a_port_without_service_refuses_at_once() {
+fn closed_port_refuses_immediately() {
     let lab = Lab::with_pair();
     let output = lab
         .client("socat")

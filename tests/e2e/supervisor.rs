@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::lab::{Lab, holdfast_path, wait_for};
 use crate::switchover::in_sync;
 use crate::takeover::{survives, survives_in};
-use crate::trio::until_in_sync;
+use crate::trio::wait_until_in_sync;
 use crate::upgrade::build;
 
 /// A node as systemd runs it by the package's unit.
@@ -45,8 +45,8 @@ impl<'a> Unit<'a> {
 
     /// `ExecStop=`, and then SIGTERM, whatever came of that. Returns what the first one said.
     fn stop(&self) -> String {
-        let folder = self.lab.www();
-        let file = |kind: &str| folder.with_file_name(format!("{}.{kind}", self.node));
+        let directory = self.lab.www();
+        let file = |kind: &str| directory.with_file_name(format!("{}.{kind}", self.node));
         let mut drain = Command::new(holdfast_path());
         let drain = drain.args(["drain", "--wait=60", "-c"]).arg(file("toml")).output();
         let drain = drain.expect("holdfast runs");
@@ -71,7 +71,7 @@ impl<'a> Unit<'a> {
 }
 
 #[test]
-fn node_has_started_when_it_serves_and_then_gives_signs_of_life() {
+fn node_is_ready_when_serving_and_then_pings_the_watchdog() {
     let lab = Lab::up();
     let unit = Unit::new(&lab, "a");
     let messages = unit.start(&[("LAB_LONE_START_MS", "5000")]);
@@ -84,7 +84,7 @@ fn node_has_started_when_it_serves_and_then_gives_signs_of_life() {
 
 /// It must not be ended and started again for ever, nor hold up the start of its machine.
 #[test]
-fn node_that_its_peer_refuses_has_started_and_says_why() {
+fn node_rejected_by_its_peer_is_ready_and_reports_the_reason() {
     let lab = Lab::with_pair();
     lab.run(&["kill", "b"]);
     let pool = "[cluster.per_source]\nmax_connections = 7";
@@ -95,7 +95,7 @@ fn node_that_its_peer_refuses_has_started_and_says_why() {
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn clients_survive_a_restart_of_one_node_after_the_other() {
+fn clients_survive_a_rolling_restart() {
     survives(
         &[],
         |lab| {
@@ -110,7 +110,7 @@ fn clients_survive_a_restart_of_one_node_after_the_other() {
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn clients_survive_a_restart_of_both_nodes_at_once() {
+fn clients_survive_a_simultaneous_restart_of_both_nodes() {
     survives(
         &[],
         |lab| {
@@ -125,7 +125,7 @@ fn clients_survive_a_restart_of_both_nodes_at_once() {
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn clients_survive_a_restart_of_three_nodes_one_after_the_other() {
+fn clients_survive_a_rolling_restart_of_three_nodes() {
     survives_in(
         Lab::up_with(&["--nodes", "3"]),
         &[],
@@ -134,7 +134,7 @@ fn clients_survive_a_restart_of_three_nodes_one_after_the_other() {
             for node in nodes {
                 Unit::new(lab, node).restart(&[]);
             }
-            until_in_sync(lab, &nodes);
+            wait_until_in_sync(lab, &nodes);
         },
         in_sync,
     );
@@ -143,7 +143,7 @@ fn clients_survive_a_restart_of_three_nodes_one_after_the_other() {
 /// The first node that is upgraded cannot follow the others, and has started all the same.
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn clients_survive_an_upgrade_to_another_log_by_restarts_alone() {
+fn clients_survive_a_log_version_upgrade_by_rolling_restart() {
     let other = build("other-log");
     for nodes in [&["b", "a"][..], &["c", "b", "a"]] {
         let count = nodes.len().to_string();

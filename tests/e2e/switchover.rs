@@ -3,10 +3,10 @@
 use serde_json::Value;
 
 use crate::lab::{Lab, wait_for};
-use crate::takeover::{serving, standing, survives};
+use crate::takeover::{role_of, serving, survives};
 
 /// `holdfast COMMAND` at a node, waiting for what it orders.
-pub fn order(lab: &Lab, node: &str, command: &str) {
+pub fn run_command(lab: &Lab, node: &str, command: &str) {
     lab.holdfast(command, node, &["--wait=30"]);
 }
 
@@ -15,16 +15,16 @@ pub fn in_sync(lab: &Lab) -> bool {
 }
 
 #[test]
-fn clients_survive_switchovers_to_and_fro() {
+fn clients_survive_repeated_switchovers() {
     let lab = survives(
         &[],
         |lab| {
             for node in ["a", "b", "a"] {
-                order(lab, node, "switchover");
+                run_command(lab, node, "switchover");
                 wait_for("the pair to be in sync", 10, || in_sync(lab));
             }
         },
-        |lab| serving(lab, "b") && standing(lab, "a") == "backup",
+        |lab| serving(lab, "b") && role_of(lab, "a") == "backup",
     );
     let status: Value = serde_json::from_str(&lab.holdfast("status", "a", &["--json"])).unwrap();
     let last = &status["details"]["member"]["switchover"];
@@ -33,13 +33,13 @@ fn clients_survive_switchovers_to_and_fro() {
 }
 
 #[test]
-fn a_drained_node_leaves_and_joins_again() {
+fn drained_node_leaves_and_rejoins() {
     survives(
         &[],
         |lab| {
-            order(lab, "a", "drain");
-            wait_for("b to serve", 10, || serving(lab, "b") && standing(lab, "a") == "spare");
-            order(lab, "a", "undrain");
+            run_command(lab, "a", "drain");
+            wait_for("b to serve", 10, || serving(lab, "b") && role_of(lab, "a") == "spare");
+            run_command(lab, "a", "undrain");
         },
         |lab| serving(lab, "b") && in_sync(lab),
     );
@@ -47,11 +47,11 @@ fn a_drained_node_leaves_and_joins_again() {
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn the_death_of_either_node_after_a_switchover_is_survived() {
+fn clients_survive_a_crash_after_a_switchover() {
     survives(
         &[],
         |lab| {
-            order(lab, "a", "switchover");
+            run_command(lab, "a", "switchover");
             lab.run(&["kill", "b"]);
         },
         |lab| serving(lab, "a"),

@@ -3,7 +3,8 @@
 use std::process::Command;
 
 use crate::lab::{
-    Client, DISCARD, ECHO, Lab, RATE, STREAM, STREAM_N, VIP, holdfast_path, let_flow, wait_for,
+    Client, DISCARD, ECHO, Lab, RATE, STREAM, STREAM_N, VIP, holdfast_path, let_traffic_flow,
+    wait_for,
 };
 
 /// One client of each kind. They run until `stop` appears or their bytes are through.
@@ -13,8 +14,8 @@ fn all_clients(lab: &Lab, stop: &str) -> Vec<Client> {
         .args(["-o", lab.scratch("download").to_str().expect("UTF-8")])
         .arg(format!("http://{VIP}/big.bin"));
     let until = ["--duration", "60", "--until-file", stop];
-    let probe = |command: &str, target: &str, more: &[&str]| {
-        lab.probe(&[&[command, "--target", target], more].concat())
+    let probe = |command: &str, target: &str, extra_args: &[&str]| {
+        lab.probe(&[&[command, "--target", target], extra_args].concat())
     };
     vec![
         Client::start("curl", curl),
@@ -35,32 +36,32 @@ fn all_clients(lab: &Lab, stop: &str) -> Vec<Client> {
 /// Runs all clients, makes the trouble, waits for `recovered`, and collects every verdict.
 pub fn survives(
     prepare: &[&[&str]],
-    trouble: impl Fn(&Lab),
+    inject_fault: impl Fn(&Lab),
     recovered: impl Fn(&Lab) -> bool,
 ) -> Lab {
-    survives_in(Lab::up(), prepare, trouble, recovered)
+    survives_in(Lab::up(), prepare, inject_fault, recovered)
 }
 
 /// The same in a lab that is up.
 pub fn survives_in(
     lab: Lab,
     prepare: &[&[&str]],
-    trouble: impl Fn(&Lab),
+    inject_fault: impl Fn(&Lab),
     recovered: impl Fn(&Lab) -> bool,
 ) -> Lab {
     let bytes: Vec<u8> =
         (0..10_000_000u64).map(|i| (i.wrapping_mul(0x9e37_79b9) >> 13) as u8).collect();
-    lab.offer("big.bin", &bytes);
+    lab.add_file("big.bin", &bytes);
     lab.run(&["start"]);
     for command in prepare {
         lab.run(command);
     }
     let stop = lab.scratch("stop");
     let clients = all_clients(&lab, stop.to_str().expect("UTF-8"));
-    let_flow(1500);
-    trouble(&lab);
+    let_traffic_flow(1500);
+    inject_fault(&lab);
     wait_for("the lab to recover", 20, || recovered(&lab));
-    let_flow(1500);
+    let_traffic_flow(1500);
     std::fs::write(&stop, "").expect("the stop file");
     for client in clients {
         client.must_succeed();
@@ -73,7 +74,7 @@ pub fn serving(lab: &Lab, node: &str) -> bool {
     lab.status()["primary"] == node
 }
 
-pub fn standing(lab: &Lab, node: &str) -> String {
+pub fn role_of(lab: &Lab, node: &str) -> String {
     lab.status()[node]["role"].as_str().unwrap_or("down").into()
 }
 
@@ -84,13 +85,13 @@ pub fn paired(lab: &Lab, node: &str) -> bool {
 }
 
 #[test]
-fn clients_survive_the_death_of_the_primary() {
+fn clients_survive_a_primary_crash() {
     survives(&[], |lab| drop(lab.run(&["kill", "a"])), |lab| serving(lab, "b"));
 }
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn clients_survive_the_death_of_the_primary_with_loss_on_lan_and_link() {
+fn clients_survive_a_primary_crash_with_lan_and_link_loss() {
     survives(
         &[&["loss", "lan", "1"], &["loss", "link", "1"]],
         |lab| drop(lab.run(&["kill", "a"])),
@@ -101,7 +102,7 @@ fn clients_survive_the_death_of_the_primary_with_loss_on_lan_and_link() {
 /// They have, and acknowledge, more than the node knows that takes over.
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn clients_survive_the_death_of_a_primary_whose_payload_leaves_early() {
+fn clients_survive_a_primary_crash_with_early_commit() {
     let lab = survives_in(
         Lab::up_with(&["--commit", "swfr"]),
         &[],
@@ -117,32 +118,32 @@ fn clients_survive_the_death_of_a_primary_whose_payload_leaves_early() {
 }
 
 /// How `holdfast status --check` ends at node a.
-fn checked(lab: &Lab) -> Option<i32> {
+fn status_check_code(lab: &Lab) -> Option<i32> {
     let mut holdfast = Command::new(holdfast_path());
     holdfast.args(["status", "--check", "-s"]).arg(lab.www().with_file_name("a.sock"));
     holdfast.output().expect("holdfast runs").status.code()
 }
 
 #[test]
-fn clients_survive_the_death_of_the_backup() {
+fn clients_survive_a_backup_crash() {
     survives(
         &[],
         |lab| {
-            assert_eq!(checked(lab), Some(0));
+            assert_eq!(status_check_code(lab), Some(0));
             lab.run(&["kill", "b"]);
         },
-        |lab| checked(lab) == Some(1) && serving(lab, "a"),
+        |lab| status_check_code(lab) == Some(1) && serving(lab, "a"),
     );
 }
 
 #[test]
-fn a_frozen_primary_steps_back_when_it_wakes_and_joins_again() {
+fn paused_primary_steps_down_on_resume_and_rejoins() {
     let lab = survives(
         &[],
         |lab| {
             lab.run(&["freeze", "a"]);
             wait_for("b to serve", 10, || serving(lab, "b"));
-            let_flow(2000);
+            let_traffic_flow(2000);
             lab.run(&["thaw", "a"]);
         },
         |lab| paired(lab, "b"),
@@ -151,16 +152,16 @@ fn a_frozen_primary_steps_back_when_it_wakes_and_joins_again() {
 }
 
 #[test]
-fn link_loss_alone_makes_the_backup_a_spare_until_the_link_is_back() {
+fn link_loss_makes_the_backup_spare_until_the_link_recovers() {
     survives(
         &[],
         |lab| {
             lab.run(&["loss", "link", "100"]);
             wait_for("b to be spare", 10, || {
                 let alone = lab.status()["a"]["in_sync"] == false;
-                alone && serving(lab, "a") && standing(lab, "b") == "spare"
+                alone && serving(lab, "a") && role_of(lab, "b") == "spare"
             });
-            let_flow(500);
+            let_traffic_flow(500);
             lab.run(&["loss", "link", "0"]);
         },
         |lab| paired(lab, "a"),
@@ -196,7 +197,7 @@ fn connections_opened_during_the_takeover_are_accepted() {
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn clients_survive_the_death_of_both_nodes_in_turn() {
+fn clients_survive_crashes_of_both_nodes_in_turn() {
     survives(
         &[],
         |lab| {
@@ -204,7 +205,7 @@ fn clients_survive_the_death_of_both_nodes_in_turn() {
             wait_for("b to serve", 10, || serving(lab, "b"));
             lab.run(&["start", "a"]);
             wait_for("the pair to be in sync", 20, || paired(lab, "b"));
-            let_flow(500);
+            let_traffic_flow(500);
             lab.run(&["kill", "b"]);
         },
         |lab| serving(lab, "a"),
@@ -213,7 +214,7 @@ fn clients_survive_the_death_of_both_nodes_in_turn() {
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn clients_survive_a_second_death_under_loss() {
+fn clients_survive_a_second_crash_with_packet_loss() {
     survives(
         &[&["loss", "lan", "1"], &["loss", "link", "1"]],
         |lab| {
@@ -221,7 +222,7 @@ fn clients_survive_a_second_death_under_loss() {
             wait_for("a to know that it is alone", 10, || lab.status()["a"]["in_sync"] == false);
             lab.run(&["start", "b"]);
             wait_for("the pair to be in sync", 20, || paired(lab, "a"));
-            let_flow(500);
+            let_traffic_flow(500);
             lab.run(&["kill", "a"]);
         },
         |lab| serving(lab, "b"),

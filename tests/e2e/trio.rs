@@ -4,8 +4,8 @@
 use std::process::Command;
 
 use crate::lab::{Lab, wait_for};
-use crate::switchover::order;
-use crate::takeover::{serving, standing, survives_in};
+use crate::switchover::run_command;
+use crate::takeover::{role_of, serving, survives_in};
 
 const NODES: [&str; 3] = ["a", "b", "c"];
 
@@ -30,7 +30,7 @@ fn primary_of(lab: &Lab, nodes: &[&str]) -> Option<String> {
 
 /// Waits until just these nodes hold the same state; the one that serves. A node that stands still
 /// on a busy machine leaves, and each time it is admitted again after twice as long a pause.
-pub fn until_in_sync(lab: &Lab, nodes: &[&str]) -> String {
+pub fn wait_until_in_sync(lab: &Lab, nodes: &[&str]) -> String {
     let mut primary = None;
     wait_for(&format!("{nodes:?} to be in sync"), 60, || {
         primary = primary_of(lab, nodes);
@@ -40,12 +40,12 @@ pub fn until_in_sync(lab: &Lab, nodes: &[&str]) -> String {
 }
 
 /// The third node.
-fn beside(one: &str, other: &str) -> &'static str {
+fn third_node(one: &str, other: &str) -> &'static str {
     NODES.into_iter().find(|node| *node != one && *node != other).expect("they are three")
 }
 
 /// No backup ever had another state than its primary's.
-fn nobody_diverged(lab: &Lab) {
+fn assert_no_divergence(lab: &Lab) {
     let www = lab.www();
     for node in NODES {
         let log = std::fs::read_to_string(www.with_file_name(format!("{node}.log")));
@@ -56,62 +56,64 @@ fn nobody_diverged(lab: &Lab) {
     }
 }
 
-/// The primary dies when `heir` has missed the last of its log, and `other`, which has it, is asleep
-/// until `heir` had time to take over. Which of the two does is left to them.
-fn crash_the_primary(lab: &Lab, primary: &str, heir: &str, other: &str) {
+/// The primary dies when `successor` has missed the last of its log, and `other`, which has it, is asleep
+/// until `successor` had time to take over. Which of the two does is left to them.
+fn crash_the_primary(lab: &Lab, primary: &str, successor: &str, other: &str) {
     let www = lab.www();
     let pid = |node: &str| {
         let file = www.with_file_name(format!("{node}.pid"));
         let text = std::fs::read_to_string(file).expect("the node runs");
         text.split(' ').next().expect("an id").to_owned()
     };
-    let (dying, asleep) = (pid(primary), pid(other));
-    let trouble = format!(
-        "ip -n hf-w link set link-{heir} down
-         kill -STOP {asleep}; kill -KILL {dying}; sleep 0.4
-         kill -CONT {asleep}; ip -n hf-w link set link-{heir} up"
+    let (primary_pid, paused_pid) = (pid(primary), pid(other));
+    let script = format!(
+        "ip -n hf-w link set link-{successor} down
+         kill -STOP {paused_pid}; kill -KILL {primary_pid}; sleep 0.4
+         kill -CONT {paused_pid}; ip -n hf-w link set link-{successor} up"
     );
-    let done = Command::new("sh").args(["-c", &trouble]).status().expect("sh runs");
+    let done = Command::new("sh").args(["-c", &script]).status().expect("sh runs");
     assert!(done.success());
 }
 
 #[test]
-fn clients_survive_the_death_of_every_primary() {
+fn clients_survive_a_crash_of_each_primary() {
     let lab = survives_in(
         three_nodes(),
         &[],
         |lab| {
             let mut primary = lab.primary();
             let mut served = vec![primary.clone()];
-            for heir in ["b", "c", "a"] {
-                if primary == heir {
+            for successor in ["b", "c", "a"] {
+                if primary == successor {
                     continue;
                 }
-                crash_the_primary(lab, &primary, heir, beside(heir, &primary));
-                served.push(until_in_sync(lab, &all_but(&primary)));
-                nobody_diverged(lab);
+                crash_the_primary(lab, &primary, successor, third_node(successor, &primary));
+                served.push(wait_until_in_sync(lab, &all_but(&primary)));
+                assert_no_divergence(lab);
                 lab.run(&["start", &primary]);
-                primary = until_in_sync(lab, &NODES);
+                primary = wait_until_in_sync(lab, &NODES);
             }
             // Of two backups either may take over; one alone has to.
-            for heir in NODES.into_iter().filter(|node| !served.iter().any(|done| done == node)) {
+            for successor in
+                NODES.into_iter().filter(|node| !served.iter().any(|done| done == node))
+            {
                 let primary = lab.primary();
-                let other = beside(heir, &primary);
-                order(lab, other, "drain");
+                let other = third_node(successor, &primary);
+                run_command(lab, other, "drain");
                 lab.run(&["kill", &primary]);
-                wait_for(&format!("{heir} to serve"), 10, || serving(lab, heir));
-                order(lab, other, "undrain");
+                wait_for(&format!("{successor} to serve"), 10, || serving(lab, successor));
+                run_command(lab, other, "undrain");
                 lab.run(&["start", &primary]);
             }
         },
         |lab| primary_of(lab, &NODES).is_some(),
     );
-    nobody_diverged(&lab);
+    assert_no_divergence(&lab);
 }
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn clients_survive_the_loss_of_either_backup_and_orders_of_an_operator() {
+fn clients_survive_backup_failures_and_operator_commands() {
     let lab = survives_in(
         three_nodes(),
         &[],
@@ -119,46 +121,46 @@ fn clients_survive_the_loss_of_either_backup_and_orders_of_an_operator() {
             let primary = lab.primary();
             let [first, second] = all_but(&primary).try_into().expect("two backups");
             lab.run(&["kill", second]);
-            until_in_sync(lab, &all_but(second));
+            wait_until_in_sync(lab, &all_but(second));
             lab.run(&["start", second]);
-            until_in_sync(lab, &NODES);
+            wait_until_in_sync(lab, &NODES);
             lab.run(&["freeze", first]);
-            until_in_sync(lab, &all_but(first));
+            wait_until_in_sync(lab, &all_but(first));
             lab.run(&["thaw", first]);
-            assert_eq!(until_in_sync(lab, &NODES), primary, "the service stayed");
+            assert_eq!(wait_until_in_sync(lab, &NODES), primary, "the service stayed");
 
             lab.run(&["switchover", "c"]);
-            assert_eq!(until_in_sync(lab, &NODES), "c");
-            order(lab, "a", "drain");
-            until_in_sync(lab, &["b", "c"]);
-            assert_eq!(standing(lab, "a"), "spare");
-            order(lab, "a", "undrain");
+            assert_eq!(wait_until_in_sync(lab, &NODES), "c");
+            run_command(lab, "a", "drain");
+            wait_until_in_sync(lab, &["b", "c"]);
+            assert_eq!(role_of(lab, "a"), "spare");
+            run_command(lab, "a", "undrain");
         },
         |lab| primary_of(lab, &NODES).is_some_and(|primary| primary == "c"),
     );
-    nobody_diverged(&lab);
+    assert_no_divergence(&lab);
 }
 
 /// Packets wait for one of two backups, so the node that takes over may lack what the other one has,
 /// and waits for it.
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn clients_survive_the_death_of_a_primary_that_waited_for_one_backup_of_two() {
+fn clients_survive_a_primary_crash_with_majority_commit() {
     let lab = survives_in(
         Lab::up_with(&["--nodes", "3", "--commit", "quorum"]),
         &[],
         |lab| {
-            let primary = until_in_sync(lab, &NODES);
-            let [heir, other] = all_but(&primary).try_into().expect("two backups");
+            let primary = wait_until_in_sync(lab, &NODES);
+            let [successor, other] = all_but(&primary).try_into().expect("two backups");
             // What the first backup says of the log gets lost: nobody waits for that.
-            lab.run(&["loss", "link", "30", heir]);
-            crash_the_primary(lab, &primary, heir, other);
-            lab.run(&["loss", "link", "0", heir]);
-            until_in_sync(lab, &all_but(&primary));
-            nobody_diverged(lab);
+            lab.run(&["loss", "link", "30", successor]);
+            crash_the_primary(lab, &primary, successor, other);
+            lab.run(&["loss", "link", "0", successor]);
+            wait_until_in_sync(lab, &all_but(&primary));
+            assert_no_divergence(lab);
             lab.run(&["start", &primary]);
         },
         |lab| primary_of(lab, &NODES).is_some(),
     );
-    nobody_diverged(&lab);
+    assert_no_divergence(&lab);
 }

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::groups::{assert_all_answer, groups_at, wait_for_roles};
-use crate::lab::{Lab, holdfast_path, let_flow, wait_for};
-use crate::switchover::{in_sync, order};
-use crate::takeover::{paired, serving, standing, survives, survives_in};
+use crate::groups::{assert_all_groups_respond, groups_at, wait_for_roles};
+use crate::lab::{Lab, holdfast_path, let_traffic_flow, wait_for};
+use crate::switchover::{in_sync, run_command};
+use crate::takeover::{paired, role_of, serving, survives, survives_in};
 
 /// A build of the command that `scripts/test --all` puts beside the one under test.
 pub fn build(suffix: &str) -> String {
@@ -16,22 +16,22 @@ pub fn build(suffix: &str) -> String {
 }
 
 /// The upgrade method from node a's release to `target`, which is a binary or `--peer`.
-fn way(lab: &Lab, target: &str) -> String {
-    let verdict = lab.holdfast("upgrade-check", "a", &[target, "--json"]);
-    let verdict: serde_json::Value = serde_json::from_str(&verdict).expect("the verdict is JSON");
-    verdict["way"].as_str().expect("the verdict names a way").into()
+fn upgrade_method(lab: &Lab, target: &str) -> String {
+    let result = lab.holdfast("upgrade-check", "a", &[target, "--json"]);
+    let result: serde_json::Value = serde_json::from_str(&result).expect("the verdict is JSON");
+    result["way"].as_str().expect("the verdict names a way").into()
 }
 
 /// Drains a node and restarts it with the build under test, or with the one that `environment` names.
 fn restart(lab: &Lab, node: &str, environment: &[(&str, &str)]) {
-    order(lab, node, "drain");
+    run_command(lab, node, "drain");
     lab.run(&["kill", node]);
     lab.start_node(node, environment);
 }
 
 /// Upgrades both nodes to the build under test, by the method that `upgrade-check` reports.
 pub fn upgrade(lab: &Lab, environment: &[(&str, &str)]) {
-    match way(lab, &holdfast_path()).as_str() {
+    match upgrade_method(lab, &holdfast_path()).as_str() {
         "log" => upgrade_by_log(lab, environment),
         "snapshot" => upgrade_by_snapshots(lab, environment),
         other => panic!("the upgrade would end all connections: upgrade-check reports {other:?}"),
@@ -42,19 +42,19 @@ pub fn upgrade(lab: &Lab, environment: &[(&str, &str)]) {
 fn upgrade_by_log(lab: &Lab, environment: &[(&str, &str)]) {
     restart(lab, "b", environment);
     wait_for("the upgraded node to be in sync", 20, || paired(lab, "a"));
-    assert_eq!(way(lab, "--peer"), "log");
-    let_flow(500);
-    order(lab, "a", "switchover");
+    assert_eq!(upgrade_method(lab, "--peer"), "log");
+    let_traffic_flow(500);
+    run_command(lab, "a", "switchover");
     wait_for("the old node to be in sync", 20, || paired(lab, "b"));
-    let_flow(500);
+    let_traffic_flow(500);
     restart(lab, "a", environment);
 }
 
 /// Upgrades b, transfers the state to it in snapshots, then upgrades a.
 fn upgrade_by_snapshots(lab: &Lab, environment: &[(&str, &str)]) {
     restart(lab, "b", environment);
-    wait_for("b to hear a", 10, || standing(lab, "b") == "spare");
-    assert_eq!(way(lab, "--peer"), "snapshot");
+    wait_for("b to hear a", 10, || role_of(lab, "b") == "spare");
+    assert_eq!(upgrade_method(lab, "--peer"), "snapshot");
     wait_for("a to hear b", 10, || {
         let socket = lab.www().with_file_name("a.sock");
         let mut switchover = Command::new(holdfast_path());
@@ -68,30 +68,34 @@ fn upgrade_by_snapshots(lab: &Lab, environment: &[(&str, &str)]) {
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn connections_survive_the_upgrade_of_the_last_release() {
+fn connections_survive_an_upgrade_from_the_last_release() {
     let last = build("last-release");
-    let lab =
-        survives_in(Lab::up().running(&last), &[], |lab| upgrade(lab, &[]), |lab| paired(lab, "b"));
-    step_to_two_groups(lab.running(&holdfast_path()));
+    let lab = survives_in(
+        Lab::up().with_binary(&last),
+        &[],
+        |lab| upgrade(lab, &[]),
+        |lab| paired(lab, "b"),
+    );
+    migrate_to_two_groups(lab.with_binary(&holdfast_path()));
 }
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn connections_of_two_groups_survive_the_upgrade_of_the_last_release() {
+fn two_groups_survive_an_upgrade_from_the_last_release() {
     let last = build("last-release");
     let lab = Lab::up_with(&["--groups", "2", "--group-by", "hash"]);
-    survives_in(lab.running(&last), &[], |lab| upgrade(lab, &[]), |lab| paired(lab, "b"));
+    survives_in(lab.with_binary(&last), &[], |lab| upgrade(lab, &[]), |lab| paired(lab, "b"));
 }
 
 /// Both files change and both nodes restart, which ends all connections. Node b serves at first.
-fn step_to_two_groups(lab: Lab) {
+fn migrate_to_two_groups(lab: Lab) {
     let lab = lab.set("LAB_HOME_AFTER_S", "1").set("LAB_LONE_START_MS", "5000");
     lab.run(&["up", "--groups", "2", "--group-by", "hash"]);
     lab.run(&["kill", "a"]);
     lab.run_with(&[("LAB_NO_WAIT", "1")], &["start", "a"]);
     // Its second group hears no peer, and by now would have started alone.
-    let_flow(6_000);
-    assert_all_answer(&lab, 7);
+    let_traffic_flow(6_000);
+    assert_all_groups_respond(&lab, 7);
     let status = lab.status();
     assert_eq!((&status["a"]["role"], &status["b"]["role"]), (&"spare".into(), &"primary".into()));
     assert_eq!(groups_at(&status, "a").len(), 2);
@@ -101,13 +105,13 @@ fn step_to_two_groups(lab: Lab) {
     lab.run(&["kill", "b"]);
     lab.run(&["start", "b"]);
     wait_for_roles(&lab, "a:b b:a");
-    assert_all_answer(&lab, 7);
+    assert_all_groups_respond(&lab, 7);
 }
 
 /// To a release of which this one knows nothing.
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn connections_survive_an_upgrade_to_another_log() {
+fn connections_survive_an_upgrade_to_a_new_log_version() {
     let other = build("other-log");
     survives(
         &[],

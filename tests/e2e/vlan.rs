@@ -4,9 +4,9 @@ use crate::lab::{Lab, wait_for};
 use crate::takeover::{paired, serving, survives_in};
 
 #[test]
-fn clients_of_a_vlan_survive_the_death_of_the_primary() {
+fn vlan_clients_survive_a_primary_crash() {
     let lab = survives_in(
-        Lab::up_with(&["--vlan", "120"]).patient(),
+        Lab::up_with(&["--vlan", "120"]).with_slow_detection(),
         &[],
         |lab| drop(lab.run(&["kill", "a"])),
         |lab| serving(lab, "b"),

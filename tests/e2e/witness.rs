@@ -2,9 +2,9 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use crate::lab::{Client, ECHO, Lab, let_flow, wait_for};
+use crate::lab::{Client, ECHO, Lab, let_traffic_flow, wait_for};
 
-fn standing(lab: &Lab, node: &str) -> String {
+fn role_of(lab: &Lab, node: &str) -> String {
     lab.status()[node]["role"].as_str().unwrap_or("down").into()
 }
 
@@ -14,18 +14,18 @@ fn serving(lab: &Lab, node: &str) -> bool {
 
 /// Every byte of every connection is checked, from before the trouble to after it.
 fn echo_until(lab: &Lab, stop: &str) -> Client {
-    let how = ["echo", "--target", ECHO, "-n", "20", "--size", "64", "--interval", "10"];
-    lab.probe(&[&how[..], &["--duration", "80", "--until-file", stop]].concat())
+    let args = ["echo", "--target", ECHO, "-n", "20", "--size", "64", "--interval", "10"];
+    lab.probe(&[&args[..], &["--duration", "80", "--until-file", stop]].concat())
 }
 
 #[test]
 #[ignore = "long: scripts/test --all"]
-fn witness_lets_a_survivor_serve_and_its_absence_lets_nobody() {
+fn takeover_requires_a_majority_of_voters() {
     let lab = Lab::up_with(&["--register", "raft"]);
     lab.run(&["start"]);
     let stop = lab.scratch("stop");
     let client = echo_until(&lab, stop.to_str().expect("UTF-8"));
-    let_flow(500);
+    let_traffic_flow(500);
     lab.run(&["kill", "b"]);
     wait_for("a to serve alone", 10, || lab.status()["a"]["gate"] == "open" && serving(&lab, "a"));
     lab.run(&["start", "b"]);
@@ -38,17 +38,17 @@ fn witness_lets_a_survivor_serve_and_its_absence_lets_nobody() {
     }
     // A pair that is in sync needs no witness, until one of the two is gone.
     lab.run(&["kill", "w"]);
-    let_flow(500);
+    let_traffic_flow(500);
     assert!(serving(&lab, "a"));
     lab.run(&["kill", "a"]);
     wait_for("b to ask the register", 5, || {
         lab.status()["b"]["reason"].to_string().contains("to take over")
     });
-    let_flow(1_000);
-    assert_eq!(standing(&lab, "b"), "backup", "nobody decides without a majority");
+    let_traffic_flow(1_000);
+    assert_eq!(role_of(&lab, "b"), "backup", "nobody decides without a majority");
     lab.run(&["start", "w"]);
     wait_for("b to serve", 10, || serving(&lab, "b"));
-    let_flow(500);
+    let_traffic_flow(500);
     std::fs::write(&stop, "").expect("the stop file");
     client.must_succeed();
 }
@@ -85,11 +85,11 @@ fn silent_primary_is_fenced_before_the_takeover() {
     lab.start_with(&[("LAB_EXTRA", &extra)]);
     let stop = lab.scratch("stop");
     let client = echo_until(&lab, stop.to_str().expect("UTF-8"));
-    let_flow(500);
+    let_traffic_flow(500);
     lab.run(&["freeze", "a"]);
     wait_for("b to serve", 10, || serving(&lab, "b"));
     assert!(is_off.exists(), "b has switched it off");
-    let_flow(500);
+    let_traffic_flow(500);
     std::fs::write(&stop, "").expect("the stop file");
     client.must_succeed();
 }

@@ -43,7 +43,7 @@ impl Default for CaptureRequest {
 impl CaptureRequest {
     /// The same within the bounds.
     #[must_use]
-    pub fn bounded(self) -> Self {
+    pub fn clamped(self) -> Self {
         Self {
             seconds: self.seconds.min(MAX_SECONDS),
             max_bytes: self.max_bytes.clamp(MIN_BYTES, MAX_BYTES),
@@ -65,6 +65,6 @@ impl Body for CaptureStream {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        self.0.poll_recv(context).map(|piece| piece.map(|piece| Ok(Frame::data(piece.into()))))
+        self.0.poll_recv(context).map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk.into()))))
     }
 }

@@ -15,20 +15,22 @@ use thiserror::Error;
 use tokio::net::UnixStream;
 
 use controlplane::identity::NodeName;
-use controlplane::order::{Accepted, Order};
+use controlplane::role_command::{Accepted, RoleCommand};
 
 use super::capture::CaptureRequest;
 use super::latency::LatencyReport;
-use super::types::{ApiError, BackendOrder, ConnPage, EventRecord, KeyNames, ReloadReport, Status};
+use super::types::{
+    ApiError, BackendCommand, ConnPage, EventRecord, KeyNames, ReloadReport, Status,
+};
 
 /// How long a node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long it may take to read all of its files first.
-const PATIENCE_WITH_FILES: Duration = Duration::from_secs(600);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time between two looks at whether a capture shall go on.
-const GLANCE: Duration = Duration::from_millis(100);
+const CAPTURE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest answer that is read.
-const MAX_ANSWER_BYTES: usize = 1 << 30;
+const MAX_RESPONSE_BYTES: usize = 1 << 30;
 
 /// Why there is no answer.
 #[derive(Debug, Error)]
@@ -41,7 +43,7 @@ pub enum AdminError {
     #[error(
         "nobody answers on {0}: the node has ended without removing its socket; start it again"
     )]
-    NotAnswering(PathBuf),
+    NotListening(PathBuf),
     #[error("no permission to open {0}: only the user that runs the node may; try as root")]
     Permission(PathBuf),
     #[error(
@@ -105,12 +107,12 @@ impl AdminClient {
     ///
     /// # Errors
     /// No node answers, or it refuses: [`AdminError::Refused`] with status 409.
-    pub fn order(&self, order: &Order) -> Result<Accepted, AdminError> {
-        let path = match order {
-            Order::Switchover { to: Some(node) } => format!("/v1/switchover?to={node}"),
-            Order::Switchover { to: None } => "/v1/switchover".to_owned(),
-            Order::Drain => "/v1/drain".to_owned(),
-            Order::Undrain => "/v1/undrain".to_owned(),
+    pub fn role_command(&self, command: &RoleCommand) -> Result<Accepted, AdminError> {
+        let path = match command {
+            RoleCommand::Switchover { to: Some(node) } => format!("/v1/switchover?to={node}"),
+            RoleCommand::Switchover { to: None } => "/v1/switchover".to_owned(),
+            RoleCommand::Drain => "/v1/drain".to_owned(),
+            RoleCommand::Undrain => "/v1/undrain".to_owned(),
         };
         self.request(Method::POST, &path)
     }
@@ -128,8 +130,8 @@ impl AdminClient {
     ///
     /// # Errors
     /// See [`AdminError`]; refused with status 409 by a node that does not serve, or has no such server.
-    pub fn order_backend(&self, order: &BackendOrder) -> Result<BackendOrder, AdminError> {
-        let BackendOrder { pool, backend, weight, reset, .. } = order;
+    pub fn backend_command(&self, command: &BackendCommand) -> Result<BackendCommand, AdminError> {
+        let BackendCommand { pool, backend, weight, reset, .. } = command;
         let (pool, backend) = (percent_encoded(pool), percent_encoded(backend));
         let weight = weight.map(|weight| format!("&weight={weight}")).unwrap_or_default();
         let path = format!("/v1/backends?pool={pool}&backend={backend}{weight}&reset={reset}");
@@ -149,10 +151,10 @@ impl AdminClient {
     /// # Errors
     /// See [`AdminError`]; refused with status 409 when they are wrong.
     pub fn reload(&self) -> Result<ReloadReport, AdminError> {
-        self.request_within(PATIENCE_WITH_FILES, Method::POST, "/v1/reload")
+        self.request_with_timeout(RELOAD_TIMEOUT, Method::POST, "/v1/reload")
     }
 
-    /// Captures packets. `take` gets the pcapng file piece by piece, and an empty piece now and then
+    /// Captures packets. `on_chunk` gets the pcapng file piece by piece, and an empty piece now and then
     /// while there is none. The capture ends when it returns false.
     ///
     /// # Errors
@@ -160,7 +162,7 @@ impl AdminClient {
     pub fn capture(
         &self,
         request: &CaptureRequest,
-        mut take: impl FnMut(&[u8]) -> bool,
+        mut on_chunk: impl FnMut(&[u8]) -> bool,
     ) -> Result<(), AdminError> {
         let CaptureRequest { filter, seconds, max_bytes, max_packets, snaplen } = request;
         let filter = percent_encoded(filter);
@@ -170,18 +172,18 @@ impl AdminClient {
             packets.unwrap_or_default()
         );
         self.runtime()?.block_on(async {
-            let response = tokio::time::timeout(PATIENCE, self.response(Method::GET, &path)).await;
-            let late = |_| AdminError::Timeout(self.socket.clone());
-            let mut body = response.map_err(late)??.into_body();
+            let response = tokio::time::timeout(TIMEOUT, self.send(Method::GET, &path)).await;
+            let timed_out = |_| AdminError::Timeout(self.socket.clone());
+            let mut body = response.map_err(timed_out)??.into_body();
             loop {
-                let piece = match tokio::time::timeout(GLANCE, body.frame()).await {
+                let chunk = match tokio::time::timeout(CAPTURE_POLL_INTERVAL, body.frame()).await {
                     Ok(None) => return Ok(()),
                     Ok(Some(frame)) => {
-                        frame.map_err(|error| self.protocol(error))?.into_data().ok()
+                        frame.map_err(|error| self.protocol_error(error))?.into_data().ok()
                     }
                     Err(_) => None,
                 };
-                if !take(&piece.unwrap_or_default()) {
+                if !on_chunk(&chunk.unwrap_or_default()) {
                     return Ok(());
                 }
             }
@@ -202,78 +204,81 @@ impl AdminClient {
         method: Method,
         path_and_query: &str,
     ) -> Result<T, AdminError> {
-        self.request_within(PATIENCE, method, path_and_query)
+        self.request_with_timeout(TIMEOUT, method, path_and_query)
     }
 
-    fn request_within<T: DeserializeOwned>(
+    fn request_with_timeout<T: DeserializeOwned>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         method: Method,
         path_and_query: &str,
     ) -> Result<T, AdminError> {
-        let answer = self.runtime()?.block_on(async {
-            tokio::time::timeout(patience, self.ask(method, path_and_query))
+        let response = self.runtime()?.block_on(async {
+            tokio::time::timeout(timeout, self.fetch(method, path_and_query))
                 .await
                 .map_err(|_| AdminError::Timeout(self.socket.clone()))?
         });
-        serde_json::from_slice(&answer?)
-            .map_err(|error| self.protocol(format!("{error}; run the same release as the node")))
+        serde_json::from_slice(&response?).map_err(|error| {
+            self.protocol_error(format!("{error}; run the same release as the node"))
+        })
     }
 
     fn runtime(&self) -> Result<tokio::runtime::Runtime, AdminError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.map_err(|error| self.protocol(error))
+        runtime.map_err(|error| self.protocol_error(error))
     }
 
-    async fn ask(&self, method: Method, path_and_query: &str) -> Result<Bytes, AdminError> {
-        self.whole(self.response(method, path_and_query).await?).await
+    async fn fetch(&self, method: Method, path_and_query: &str) -> Result<Bytes, AdminError> {
+        self.read_body(self.send(method, path_and_query).await?).await
     }
 
     /// The answer's beginning, if the node does what it was asked to.
-    async fn response(
+    async fn send(
         &self,
         method: Method,
         path_and_query: &str,
     ) -> Result<Response<Incoming>, AdminError> {
         let stream =
-            UnixStream::connect(&self.socket).await.map_err(|error| self.unreachable(&error))?;
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|error| self.protocol(error))?;
+            UnixStream::connect(&self.socket).await.map_err(|error| self.connect_error(&error))?;
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
+            .await
+            .map_err(|error| self.protocol_error(error))?;
         tokio::spawn(connection);
         let request = hyper::Request::builder()
             .method(method)
             .uri(path_and_query)
             .header(hyper::header::HOST, "holdfast")
             .body(Empty::<Bytes>::new())
-            .map_err(|error| self.protocol(error))?;
-        let response = sender.send_request(request).await.map_err(|error| self.protocol(error))?;
+            .map_err(|error| self.protocol_error(error))?;
+        let response =
+            sender.send_request(request).await.map_err(|error| self.protocol_error(error))?;
         let status = response.status();
         if status.is_success() {
             return Ok(response);
         }
-        let body = self.whole(response).await?;
-        let error: ApiError =
-            serde_json::from_slice(&body).map_err(|_| self.protocol(format!("HTTP {status}")))?;
+        let body = self.read_body(response).await?;
+        let error: ApiError = serde_json::from_slice(&body)
+            .map_err(|_| self.protocol_error(format!("HTTP {status}")))?;
         let (message, column) = (error.error, error.column);
         Err(AdminError::Refused { status: status.as_u16(), message, column })
     }
 
-    async fn whole(&self, response: Response<Incoming>) -> Result<Bytes, AdminError> {
-        let body = Limited::new(response.into_body(), MAX_ANSWER_BYTES);
-        Ok(body.collect().await.map_err(|error| self.protocol(error))?.to_bytes())
+    async fn read_body(&self, response: Response<Incoming>) -> Result<Bytes, AdminError> {
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES);
+        Ok(body.collect().await.map_err(|error| self.protocol_error(error))?.to_bytes())
     }
 
-    fn unreachable(&self, error: &io::Error) -> AdminError {
+    fn connect_error(&self, error: &io::Error) -> AdminError {
         let path = self.socket.clone();
         match error.kind() {
             io::ErrorKind::NotFound => AdminError::NoSocket(path),
-            io::ErrorKind::ConnectionRefused => AdminError::NotAnswering(path),
+            io::ErrorKind::ConnectionRefused => AdminError::NotListening(path),
             io::ErrorKind::PermissionDenied => AdminError::Permission(path),
             _ => AdminError::Protocol { path, reason: error.to_string() },
         }
     }
 
-    fn protocol(&self, reason: impl ToString) -> AdminError {
+    fn protocol_error(&self, reason: impl ToString) -> AdminError {
         AdminError::Protocol { path: self.socket.clone(), reason: reason.to_string() }
     }
 }

@@ -48,10 +48,10 @@ pub enum Expression {
     Any(Vec<Expression>),
     All(Vec<Expression>),
     Not(Box<Expression>),
-    Address { side: Side, network: Option<Network>, port: Option<u16>, wanted: bool },
+    Address { side: Side, network: Option<Network>, port: Option<u16>, equal: bool },
     Port { side: Side, compare: Compare, port: u16 },
     State(Vec<TcpState>),
-    Service { name: String, wanted: bool },
+    Service { name: String, equal: bool },
 }
 
 /// An end of a connection: the appliance's, or the other one.
@@ -87,15 +87,16 @@ impl Filter {
             let message = format!("the expression is longer than {MAX_BYTES} bytes");
             return Err(FilterError { column: MAX_BYTES + 1, message });
         }
-        let mut parser = Parser { words: split(text), next: 0, end: text.chars().count() + 1 };
-        if parser.words.is_empty() {
+        let mut parser =
+            Parser { tokens: tokenize(text), next: 0, end_column: text.chars().count() + 1 };
+        if parser.tokens.is_empty() {
             return Ok(Filter(None));
         }
         let expression = parser.any(0)?;
         match parser.peek() {
             None => Ok(Filter(Some(expression))),
-            Some(")") => Err(parser.wrong("there is no open parenthesis to close")),
-            Some(word) => Err(parser.wrong(&format!("{word:?} does not belong here"))),
+            Some(")") => Err(parser.error("there is no open parenthesis to close")),
+            Some(token) => Err(parser.error(&format!("{token:?} does not belong here"))),
         }
     }
 
@@ -106,8 +107,8 @@ impl Filter {
     }
 
     #[must_use]
-    pub fn selects(&self, row: &ConnRow) -> bool {
-        self.0.as_ref().is_none_or(|expression| expression.holds(row))
+    pub fn matches(&self, row: &ConnRow) -> bool {
+        self.0.as_ref().is_none_or(|expression| expression.matches(row))
     }
 }
 
@@ -119,29 +120,29 @@ impl FromStr for Filter {
 }
 
 impl Expression {
-    fn holds(&self, row: &ConnRow) -> bool {
+    fn matches(&self, row: &ConnRow) -> bool {
         match self {
-            Expression::Any(parts) => parts.iter().any(|part| part.holds(row)),
-            Expression::All(parts) => parts.iter().all(|part| part.holds(row)),
-            Expression::Not(part) => !part.holds(row),
-            Expression::Address { side, network, port, wanted } => {
-                let matches = |end: SocketAddr| {
-                    network.is_none_or(|network| network.contains(end.ip()))
-                        && port.is_none_or(|port| port == end.port())
+            Expression::Any(parts) => parts.iter().any(|part| part.matches(row)),
+            Expression::All(parts) => parts.iter().all(|part| part.matches(row)),
+            Expression::Not(part) => !part.matches(row),
+            Expression::Address { side, network, port, equal } => {
+                let matches = |endpoint: SocketAddr| {
+                    network.is_none_or(|network| network.contains(endpoint.ip()))
+                        && port.is_none_or(|port| port == endpoint.port())
                 };
-                side.of(row).any(matches) == *wanted
+                side.endpoints(row).any(matches) == *equal
             }
             Expression::Port { side, compare: Compare::NotEqual, port } => {
-                side.of(row).all(|end| end.port() != *port)
+                side.endpoints(row).all(|endpoint| endpoint.port() != *port)
             }
             Expression::Port { side, compare, port } => {
-                side.of(row).any(|end| compare.holds(end.port().cmp(port)))
+                side.endpoints(row).any(|endpoint| compare.matches(endpoint.port().cmp(port)))
             }
             Expression::State(states) => {
                 let backend = row.backend.iter().map(|backend| backend.state);
                 backend.chain([row.state]).any(|state| states.contains(&state))
             }
-            Expression::Service { name, wanted } => (row.service == *name) == *wanted,
+            Expression::Service { name, equal } => (row.service == *name) == *equal,
         }
     }
 }
@@ -149,11 +150,11 @@ impl Expression {
 impl Side {
     /// This side's end of the connection, of the one to a server behind it, and of the one to a proxy
     /// in front.
-    fn of(self, row: &ConnRow) -> impl Iterator<Item = SocketAddr> {
+    fn endpoints(self, row: &ConnRow) -> impl Iterator<Item = SocketAddr> {
         let backend = row.backend.iter().map(|backend| (backend.local, backend.remote));
-        let front = row.client.map(|client| (row.local, client));
-        let ends = backend.chain([(row.local, row.remote)]).chain(front);
-        ends.map(move |(local, remote)| if self == Side::Local { local } else { remote })
+        let proxied = row.client.map(|client| (row.local, client));
+        let pairs = backend.chain([(row.local, row.remote)]).chain(proxied);
+        pairs.map(move |(local, remote)| if self == Side::Local { local } else { remote })
     }
 }
 
@@ -172,8 +173,8 @@ impl Network {
 }
 
 impl Compare {
-    fn named(word: &str) -> Option<Compare> {
-        Some(match word {
+    fn parse(token: &str) -> Option<Compare> {
+        Some(match token {
             "=" | "==" | "eq" => Compare::Equal,
             "!=" | "ne" | "neq" => Compare::NotEqual,
             "<" | "lt" => Compare::Less,
@@ -184,54 +185,54 @@ impl Compare {
         })
     }
 
-    fn holds(self, order: Ordering) -> bool {
+    fn matches(self, ordering: Ordering) -> bool {
         match self {
-            Compare::Equal => order.is_eq(),
-            Compare::NotEqual => order.is_ne(),
-            Compare::Less => order.is_lt(),
-            Compare::LessOrEqual => order.is_le(),
-            Compare::Greater => order.is_gt(),
-            Compare::GreaterOrEqual => order.is_ge(),
+            Compare::Equal => ordering.is_eq(),
+            Compare::NotEqual => ordering.is_ne(),
+            Compare::Less => ordering.is_lt(),
+            Compare::LessOrEqual => ordering.is_le(),
+            Compare::Greater => ordering.is_gt(),
+            Compare::GreaterOrEqual => ordering.is_ge(),
         }
     }
 }
 
 /// A word of the expression and its column.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Word {
+struct Token {
     text: String,
     column: usize,
 }
 
 /// Words are runs of characters that are no blank, parenthesis or operator; operators are words
 /// of their own, so that `dport>=1024` and `dport >= 1024` are the same.
-fn split(text: &str) -> Vec<Word> {
-    let mut words: Vec<Word> = Vec::new();
-    let mut previous = Class::Blank;
+fn tokenize(text: &str) -> Vec<Token> {
+    let mut tokens: Vec<Token> = Vec::new();
+    let mut previous = Class::Whitespace;
     for (index, character) in text.chars().enumerate() {
         let class = Class::of(character);
         let joins = class == previous
             && match class {
                 Class::Word => true,
-                Class::Operator => words.last().is_some_and(|word| {
-                    let joined = format!("{}{character}", word.text);
+                Class::Operator => tokens.last().is_some_and(|token| {
+                    let joined = format!("{}{character}", token.text);
                     ["==", "!=", "<=", ">=", "&&", "||"].contains(&joined.as_str())
                 }),
-                Class::Blank | Class::Parenthesis => false,
+                Class::Whitespace | Class::Parenthesis => false,
             };
-        match words.last_mut().filter(|_| joins) {
-            Some(word) => word.text.push(character),
-            None if class == Class::Blank => {}
-            None => words.push(Word { text: character.to_string(), column: index + 1 }),
+        match tokens.last_mut().filter(|_| joins) {
+            Some(token) => token.text.push(character),
+            None if class == Class::Whitespace => {}
+            None => tokens.push(Token { text: character.to_string(), column: index + 1 }),
         }
         previous = class;
     }
-    words
+    tokens
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Class {
-    Blank,
+    Whitespace,
     Parenthesis,
     Operator,
     Word,
@@ -242,47 +243,47 @@ impl Class {
         match character {
             '(' | ')' => Class::Parenthesis,
             '=' | '!' | '<' | '>' | '&' | '|' => Class::Operator,
-            _ if character.is_whitespace() => Class::Blank,
+            _ if character.is_whitespace() => Class::Whitespace,
             _ => Class::Word,
         }
     }
 }
 
 struct Parser {
-    words: Vec<Word>,
+    tokens: Vec<Token>,
     next: usize,
     /// The column behind the last character.
-    end: usize,
+    end_column: usize,
 }
 
 impl Parser {
     fn peek(&self) -> Option<&str> {
-        self.words.get(self.next).map(|word| word.text.as_str())
+        self.tokens.get(self.next).map(|token| token.text.as_str())
     }
 
     fn accept(&mut self, any_of: &[&str]) -> bool {
-        let found = self.peek().is_some_and(|word| any_of.contains(&word));
+        let found = self.peek().is_some_and(|token| any_of.contains(&token));
         self.next += usize::from(found);
         found
     }
 
-    fn take(&mut self, expected: &str) -> Result<String, FilterError> {
-        let word = self.peek().map(str::to_owned);
-        let word = word.ok_or_else(|| self.wrong(&format!("{expected} is missing")))?;
+    fn expect_token(&mut self, expected: &str) -> Result<String, FilterError> {
+        let token = self.peek().map(str::to_owned);
+        let token = token.ok_or_else(|| self.error(&format!("{expected} is missing")))?;
         self.next += 1;
-        Ok(word)
+        Ok(token)
     }
 
     /// An error at the next word, or at the end.
-    fn wrong(&self, message: &str) -> FilterError {
-        let column = self.words.get(self.next).map_or(self.end, |word| word.column);
+    fn error(&self, message: &str) -> FilterError {
+        let column = self.tokens.get(self.next).map_or(self.end_column, |token| token.column);
         FilterError { column, message: message.to_owned() }
     }
 
     /// An error at the word taken last.
-    fn wrong_before(&mut self, message: &str) -> FilterError {
+    fn error_at_previous(&mut self, message: &str) -> FilterError {
         self.next = self.next.saturating_sub(1);
-        self.wrong(message)
+        self.error(message)
     }
 
     fn any(&mut self, depth: usize) -> Result<Expression, FilterError> {
@@ -296,7 +297,7 @@ impl Parser {
     fn all(&mut self, depth: usize) -> Result<Expression, FilterError> {
         let mut parts = vec![self.not(depth)?];
         while self.accept(&["and", "&&"])
-            || self.peek().is_some_and(|word| !["or", "||", ")"].contains(&word))
+            || self.peek().is_some_and(|token| !["or", "||", ")"].contains(&token))
         {
             parts.push(self.not(depth)?);
         }
@@ -305,7 +306,7 @@ impl Parser {
 
     fn not(&mut self, depth: usize) -> Result<Expression, FilterError> {
         if depth >= MAX_DEPTH {
-            return Err(self.wrong("parentheses and negations are nested too deep"));
+            return Err(self.error("parentheses and negations are nested too deep"));
         }
         if self.accept(&["not", "!"]) {
             return Ok(Expression::Not(Box::new(self.not(depth + 1)?)));
@@ -315,62 +316,65 @@ impl Parser {
             if self.accept(&[")"]) {
                 return Ok(inner);
             }
-            return Err(self.wrong("a closing parenthesis is missing"));
+            return Err(self.error("a closing parenthesis is missing"));
         }
         self.test()
     }
 
     fn test(&mut self) -> Result<Expression, FilterError> {
         const TESTS: &str = "src, dst, sport, dport, state or service";
-        let word = self.take(&format!("a test ({TESTS})"))?;
-        match word.as_str() {
+        let token = self.expect_token(&format!("a test ({TESTS})"))?;
+        match token.as_str() {
             "src" => self.address(Side::Local),
             "dst" => self.address(Side::Remote),
             "sport" => self.port(Side::Local),
             "dport" => self.port(Side::Remote),
             "state" => self.state(),
             "service" => {
-                let wanted = self.wanted();
-                let name = self.take("the name of a service")?;
-                Ok(Expression::Service { name, wanted })
+                let equal = self.parse_equality();
+                let name = self.expect_token("the name of a service")?;
+                Ok(Expression::Service { name, equal })
             }
-            _ => Err(self.wrong_before(&format!("{word:?} is no test; expected {TESTS}"))),
+            _ => Err(self.error_at_previous(&format!("{token:?} is no test; expected {TESTS}"))),
         }
     }
 
     /// Whether equality is asked for: an optional operator.
-    fn wanted(&mut self) -> bool {
-        let unwanted = self.accept(&["!=", "ne", "neq"]);
-        if !unwanted {
+    fn parse_equality(&mut self) -> bool {
+        let negated = self.accept(&["!=", "ne", "neq"]);
+        if !negated {
             self.accept(&["=", "==", "eq"]);
         }
-        !unwanted
+        !negated
     }
 
     fn address(&mut self, side: Side) -> Result<Expression, FilterError> {
-        let wanted = self.wanted();
-        let word = self.take("an address, for example 10.0.0.0/8 or [fd00::1]:80")?;
-        let (network, port) = parse_address(&word).map_err(|why| self.wrong_before(&why))?;
-        Ok(Expression::Address { side, network, port, wanted })
+        let equal = self.parse_equality();
+        let token = self.expect_token("an address, for example 10.0.0.0/8 or [fd00::1]:80")?;
+        let (network, port) =
+            parse_address(&token).map_err(|message| self.error_at_previous(&message))?;
+        Ok(Expression::Address { side, network, port, equal })
     }
 
     fn port(&mut self, side: Side) -> Result<Expression, FilterError> {
-        let word = self.take("a comparison, for example = or >=")?;
-        let compare = Compare::named(&word).ok_or_else(|| {
-            self.wrong_before(&format!("{word:?} is no comparison; expected = != < <= > or >="))
+        let token = self.expect_token("a comparison, for example = or >=")?;
+        let compare = Compare::parse(&token).ok_or_else(|| {
+            self.error_at_previous(&format!(
+                "{token:?} is no comparison; expected = != < <= > or >="
+            ))
         })?;
-        let word = self.take("a port, for example :80")?;
-        let digits = word.strip_prefix(':').unwrap_or(&word);
-        let port = parse_port(digits).map_err(|why| self.wrong_before(&why))?;
+        let token = self.expect_token("a port, for example :80")?;
+        let digits = token.strip_prefix(':').unwrap_or(&token);
+        let port = parse_port(digits).map_err(|message| self.error_at_previous(&message))?;
         Ok(Expression::Port { side, compare, port })
     }
 
     fn state(&mut self) -> Result<Expression, FilterError> {
-        let word = self.take("a state, for example established")?;
+        let token = self.expect_token("a state, for example established")?;
         let synchronized = |state: &TcpState| {
             !matches!(state, TcpState::Closed | TcpState::SynSent | TcpState::SynRecv)
         };
-        let states: Vec<TcpState> = match word.as_str() {
+        let states: Vec<TcpState> = match token.as_str() {
             "all" => TcpState::ALL.to_vec(),
             "connected" => TcpState::ALL.into_iter().filter(|s| *s != TcpState::Closed).collect(),
             "synchronized" => TcpState::ALL.into_iter().filter(synchronized).collect(),
@@ -379,8 +383,8 @@ impl Parser {
         if states.is_empty() {
             let names = TcpState::ALL.map(TcpState::name).join(" ");
             let message =
-                format!("{word:?} is no state; expected all connected synchronized {names}");
-            return Err(self.wrong_before(&message));
+                format!("{token:?} is no state; expected all connected synchronized {names}");
+            return Err(self.error_at_previous(&message));
         }
         Ok(Expression::State(states))
     }
@@ -401,13 +405,13 @@ fn parse_port(digits: &str) -> Result<u16, String> {
 }
 
 /// `ADDRESS[/PREFIX][:PORT]` with IPv6 in brackets, `IPv6[/PREFIX]`, `*[:PORT]`, `:PORT`.
-fn parse_address(word: &str) -> Result<(Option<Network>, Option<u16>), String> {
-    let (address, rest) = if let Some(rest) = word.strip_prefix('[') {
+fn parse_address(token: &str) -> Result<(Option<Network>, Option<u16>), String> {
+    let (address, rest) = if let Some(rest) = token.strip_prefix('[') {
         rest.split_once(']').ok_or("the bracket around the IPv6 address is not closed")?
-    } else if word.matches(':').count() > 1 {
-        word.split_at(word.find('/').unwrap_or(word.len()))
+    } else if token.matches(':').count() > 1 {
+        token.split_at(token.find('/').unwrap_or(token.len()))
     } else {
-        word.split_at(word.find(['/', ':']).unwrap_or(word.len()))
+        token.split_at(token.find(['/', ':']).unwrap_or(token.len()))
     };
     let (prefix, port) = match rest.split_once(':') {
         Some((prefix, "*")) => (prefix, None),
@@ -420,14 +424,14 @@ fn parse_address(word: &str) -> Result<(Option<Network>, Option<u16>), String> {
     let address: IpAddr = address.parse().map_err(|_| {
         format!("{address:?} is no address; expected for example 10.0.0.0/8, [fd00::1]:80 or *")
     })?;
-    let most = if address.is_ipv4() { 32 } else { 128 };
+    let max = if address.is_ipv4() { 32 } else { 128 };
     let length = match prefix.strip_prefix('/') {
-        None if prefix.is_empty() => Some(most),
+        None if prefix.is_empty() => Some(max),
         None => return Err(format!("{prefix:?} behind the address; expected / or :")),
-        Some(digits) => digits.parse().ok().filter(|length| *length <= most),
+        Some(digits) => digits.parse().ok().filter(|length| *length <= max),
     };
     let length = length
-        .ok_or_else(|| format!("{prefix:?} is no prefix length; /0 to /{most} is expected"))?;
+        .ok_or_else(|| format!("{prefix:?} is no prefix length; /0 to /{max} is expected"))?;
     Ok((Some(Network { address, prefix: length }), port))
 }
 

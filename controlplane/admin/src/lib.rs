@@ -11,7 +11,7 @@
 //! | `GET /v1/capture?filter=EXPRESSION&…` | packets as a pcapng file, while it is written; see [`CaptureRequest`] |
 //! | `POST /v1/switchover?to=NODE&group=N`, `/v1/drain`, `/v1/undrain` | [`Accepted`](controlplane::Accepted) |
 //! | `POST /v1/latency/reset` | the [`LatencyReport`] so far; recording restarts |
-//! | `POST /v1/backends?pool=NAME&backend=NAME&weight=N&reset=BOOL` | [`BackendOrder`], which all shards follow from now on |
+//! | `POST /v1/backends?pool=NAME&backend=NAME&weight=N&reset=BOOL` | [`BackendCommand`], which all shards follow from now on |
 //! | `POST /v1/keys/reload?force=BOOL` | [`KeyNames`] of the key file, in use from now on |
 //! | `POST /v1/reload` | [`ReloadReport`] |
 //!
@@ -31,12 +31,12 @@ pub use capture::{CaptureRequest, CaptureStream};
 pub use client::{AdminClient, AdminError};
 pub use filter::{Filter, FilterError};
 pub use latency::{Bucket, Distribution, Distributions, LatencyReport, WorkerLatency};
-pub use server::{AdminSource, Declined, OrderError, Unavailable, router, serve};
+pub use server::{AdminSource, CommandError, RequestError, Unavailable, router, serve};
 pub use socket::{AdminSocket, BindError};
 pub use types::{
-    ApiError, BackendHealth, BackendLeg, BackendOrder, BackendStatus, ConnPage, ConnRow, ConnStats,
-    ConnectionCounts, Counters, Coverage, Elsewhere, EtcdStatus, EventRecord, GroupStatus,
-    HandoverStatus, KeyNames, LinkStatus, MemoryStatus, PoolStatus, PortStatus, RegisterStatus,
-    ReloadRefusal, ReloadReport, ServiceStatus, Status, TcpState, VipStatus, VoterStatus,
-    VotingStatus, WorkerStatus,
+    ApiError, BackendCommand, BackendHealth, BackendLeg, BackendStatus, ConnPage, ConnRow,
+    ConnStats, ConnectionCounts, Counters, Coverage, EtcdStatus, EventRecord, GroupStatus,
+    KeyNames, LinkStatus, MemoryStatus, PoolStatus, PortStatus, RegisterStatus, ReloadMismatch,
+    ReloadReport, ServiceStatus, StateTransferStatus, Status, TcpState, UnreachedGroup, VipStatus,
+    VoterStatus, VotingStatus, WorkerStatus,
 };

@@ -17,20 +17,22 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use controlplane::identity::NodeName;
-use controlplane::order::{Accepted, Order, OrderRefused};
+use controlplane::role_command::{Accepted, RoleCommand, RoleCommandError};
 
 use super::capture::{CaptureRequest, CaptureStream};
 use super::filter::Filter;
 use super::latency::LatencyReport;
 use super::socket::AdminSocket;
-use super::types::{ApiError, BackendOrder, ConnPage, EventRecord, KeyNames, ReloadReport, Status};
+use super::types::{
+    ApiError, BackendCommand, ConnPage, EventRecord, KeyNames, ReloadReport, Status,
+};
 
 /// Rows or events in one answer unless the request says otherwise, and at most.
 const DEFAULT_LIMIT: usize = 1_000;
 const MAX_LIMIT: usize = 1_000_000;
 
 /// How long the last answers may take.
-const LAST_ANSWERS: Duration = Duration::from_secs(1);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
 /// The poll loops did not answer in time.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -39,10 +41,10 @@ pub struct Unavailable(pub String);
 
 /// Why a node did not do what it was asked to.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum Declined {
+pub enum RequestError {
     /// The request makes no sense here.
     #[error("{0}")]
-    Wrong(String),
+    BadRequest(String),
     /// It would do harm, or it can't be done now.
     #[error("{0}")]
     Conflict(String),
@@ -50,11 +52,11 @@ pub enum Declined {
     Unavailable(#[from] Unavailable),
 }
 
-impl Declined {
+impl RequestError {
     /// A request names a group beyond the cluster's `groups`.
     #[must_use]
-    pub fn no_group(group: u8, groups: usize) -> Declined {
-        Declined::Wrong(format!(
+    pub fn unknown_group(group: u8, groups: usize) -> RequestError {
+        RequestError::BadRequest(format!(
             "there is no group {group}: the cluster has {groups}, counted from 0"
         ))
     }
@@ -79,17 +81,17 @@ pub trait AdminSource: Send + Sync + 'static {
     ///
     /// # Errors
     /// The order is refused, or the poll loop did not answer.
-    fn order(&self, order: Order) -> Result<Accepted, OrderError>;
+    fn role_command(&self, command: RoleCommand) -> Result<Accepted, CommandError>;
 
     /// Orders the switchover of one group. As provided, it suits a node with a single group.
     ///
     /// # Errors
     /// There is no such group, or as [`Self::order`].
-    fn switch_group(&self, group: u8, to: Option<NodeName>) -> Result<Accepted, Declined> {
+    fn switch_group(&self, group: u8, to: Option<NodeName>) -> Result<Accepted, RequestError> {
         if group > 0 {
-            return Err(Declined::no_group(group, 1));
+            return Err(RequestError::unknown_group(group, 1));
         }
-        Ok(self.order(Order::Switchover { to })?)
+        Ok(self.role_command(RoleCommand::Switchover { to })?)
     }
 
     /// How long things took since the recording began, which with `reset` is now.
@@ -103,41 +105,45 @@ pub trait AdminSource: Send + Sync + 'static {
     ///
     /// # Errors
     /// The keys can't be used, or a poll loop did not answer.
-    fn reload_keys(&self, force: bool) -> Result<KeyNames, Declined>;
+    fn reload_keys(&self, force: bool) -> Result<KeyNames, RequestError>;
 
     /// Reads configuration and files again, and goes by them once all nodes in sync have read the same.
     ///
     /// # Errors
     /// They are wrong, or change what cannot change; or a poll loop did not answer.
-    fn reload(&self) -> Result<ReloadReport, Declined>;
+    fn reload(&self) -> Result<ReloadReport, RequestError>;
 
     /// Has all shards follow an operator's order about a server. Returns it with the weight that holds.
     ///
     /// # Errors
     /// This node does not serve, there is no such server, or a poll loop did not answer.
-    fn order_backend(&self, order: BackendOrder) -> Result<BackendOrder, Declined>;
+    fn backend_command(&self, command: BackendCommand) -> Result<BackendCommand, RequestError>;
 
     /// Copies the packets that `filter` selects into a file, within the bounds of `request`.
     ///
     /// # Errors
     /// Another capture runs, a packet has no such property, or a poll loop did not answer.
-    fn capture(&self, filter: &Filter, request: CaptureRequest) -> Result<CaptureStream, Declined>;
+    fn capture(
+        &self,
+        filter: &Filter,
+        request: CaptureRequest,
+    ) -> Result<CaptureStream, RequestError>;
 }
 
 /// Why an order was not accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum OrderError {
+pub enum CommandError {
     #[error(transparent)]
-    Refused(#[from] OrderRefused),
+    Refused(#[from] RoleCommandError),
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
 }
 
-impl From<OrderError> for Declined {
-    fn from(error: OrderError) -> Declined {
+impl From<CommandError> for RequestError {
+    fn from(error: CommandError) -> RequestError {
         match error {
-            OrderError::Refused(refused) => Declined::Conflict(refused.to_string()),
-            OrderError::Unavailable(unavailable) => Declined::Unavailable(unavailable),
+            CommandError::Refused(refused) => RequestError::Conflict(refused.to_string()),
+            CommandError::Unavailable(unavailable) => RequestError::Unavailable(unavailable),
         }
     }
 }
@@ -183,12 +189,12 @@ pub async fn serve<S: AdminSource>(
     let (stopping, stopped) = oneshot::channel();
     let stop = async {
         stop.await;
-        let _nobody_waits = stopping.send(());
+        let _ignored = stopping.send(());
     };
     let serving = axum::serve(listener, router(source)).with_graceful_shutdown(stop);
     tokio::select! {
         outcome = serving.into_future() => outcome,
-        () = async { drop(stopped.await); sleep(LAST_ANSWERS).await } => Ok(()),
+        () = async { drop(stopped.await); sleep(SHUTDOWN_GRACE).await } => Ok(()),
     }
 }
 
@@ -204,14 +210,14 @@ pub fn router<S: AdminSource>(source: Arc<S>) -> Router {
         .route("/v1/switchover", post(switchover::<S>))
         .route("/v1/drain", post(drain::<S>))
         .route("/v1/undrain", post(undrain::<S>))
-        .route("/v1/backends", post(order_backend::<S>))
+        .route("/v1/backends", post(backend_command::<S>))
         .route("/v1/keys/reload", post(reload_keys::<S>))
         .route("/v1/reload", post(reload::<S>))
-        .fallback(no_such_path)
+        .fallback(not_found)
         .with_state(source)
 }
 
-async fn no_such_path() -> Response {
+async fn not_found() -> Response {
     let error =
         "no such path; there are /v1/status, /v1/conns, /v1/events, /v1/latency, /v1/switchover, \
          /v1/drain, /v1/undrain, /v1/backends, /v1/capture, /v1/keys/reload and /v1/reload"
@@ -220,7 +226,7 @@ async fn no_such_path() -> Response {
 }
 
 async fn status<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
-    answer(move || source.status()).await
+    respond(move || source.status()).await
 }
 
 async fn connections<S: AdminSource>(
@@ -229,14 +235,14 @@ async fn connections<S: AdminSource>(
 ) -> Response {
     let query = match query {
         Ok(Query(query)) => query,
-        Err(rejection) => return wrong(rejection.body_text(), None),
+        Err(rejection) => return bad_request(rejection.body_text(), None),
     };
     let filter = match Filter::parse(&query.filter) {
         Ok(filter) => filter,
-        Err(error) => return wrong(error.message, Some(error.column)),
+        Err(error) => return bad_request(error.message, Some(error.column)),
     };
     let limit = query.limit.unwrap_or(DEFAULT_LIMIT).min(MAX_LIMIT);
-    answer(move || source.connections(&filter, limit)).await
+    respond(move || source.connections(&filter, limit)).await
 }
 
 async fn events<S: AdminSource>(
@@ -245,14 +251,14 @@ async fn events<S: AdminSource>(
 ) -> Response {
     let query = match query {
         Ok(Query(query)) => query,
-        Err(rejection) => return wrong(rejection.body_text(), None),
+        Err(rejection) => return bad_request(rejection.body_text(), None),
     };
     let limit = query.limit.unwrap_or(DEFAULT_LIMIT).min(MAX_LIMIT);
-    answer(move || Ok::<_, Unavailable>(source.events(query.after, limit))).await
+    respond(move || Ok::<_, Unavailable>(source.events(query.after, limit))).await
 }
 
 async fn latency<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
-    answer(move || source.latency(false)).await
+    respond(move || source.latency(false)).await
 }
 
 async fn capture<S: AdminSource>(
@@ -260,23 +266,23 @@ async fn capture<S: AdminSource>(
     query: Result<Query<CaptureRequest>, axum::extract::rejection::QueryRejection>,
 ) -> Response {
     let request = match query {
-        Ok(Query(request)) => request.bounded(),
-        Err(rejection) => return wrong(rejection.body_text(), None),
+        Ok(Query(request)) => request.clamped(),
+        Err(rejection) => return bad_request(rejection.body_text(), None),
     };
     let filter = match Filter::parse(&request.filter) {
         Ok(filter) => filter,
-        Err(error) => return wrong(error.message, Some(error.column)),
+        Err(error) => return bad_request(error.message, Some(error.column)),
     };
-    match ask(move || source.capture(&filter, request)).await {
+    match run_blocking(move || source.capture(&filter, request)).await {
         Ok(file) => {
             ([(CONTENT_TYPE, "application/x-pcapng")], axum::body::Body::new(file)).into_response()
         }
-        Err(refusal) => refusal,
+        Err(error_response) => error_response,
     }
 }
 
 async fn reset_latency<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
-    answer(move || source.latency(true)).await
+    respond(move || source.latency(true)).await
 }
 
 async fn switchover<S: AdminSource>(
@@ -285,12 +291,12 @@ async fn switchover<S: AdminSource>(
 ) -> Response {
     match query {
         Ok(Query(SwitchoverQuery { to, group: Some(group) })) => {
-            answer(move || source.switch_group(group, to)).await
+            respond(move || source.switch_group(group, to)).await
         }
         Ok(Query(SwitchoverQuery { to, group: None })) => {
-            give(source, Order::Switchover { to }).await
+            role_command(source, RoleCommand::Switchover { to }).await
         }
-        Err(rejection) => wrong(rejection.body_text(), None),
+        Err(rejection) => bad_request(rejection.body_text(), None),
     }
 }
 
@@ -299,57 +305,61 @@ async fn reload_keys<S: AdminSource>(
     query: Result<Query<ReloadQuery>, axum::extract::rejection::QueryRejection>,
 ) -> Response {
     match query {
-        Ok(Query(query)) => answer(move || source.reload_keys(query.force)).await,
-        Err(rejection) => wrong(rejection.body_text(), None),
+        Ok(Query(query)) => respond(move || source.reload_keys(query.force)).await,
+        Err(rejection) => bad_request(rejection.body_text(), None),
     }
 }
 
 async fn reload<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
-    answer(move || source.reload()).await
+    respond(move || source.reload()).await
 }
 
-async fn order_backend<S: AdminSource>(
+async fn backend_command<S: AdminSource>(
     State(source): State<Arc<S>>,
-    query: Result<Query<BackendOrder>, axum::extract::rejection::QueryRejection>,
+    query: Result<Query<BackendCommand>, axum::extract::rejection::QueryRejection>,
 ) -> Response {
     match query {
-        Ok(Query(order)) => answer(move || source.order_backend(order)).await,
-        Err(rejection) => wrong(rejection.body_text(), None),
+        Ok(Query(command)) => respond(move || source.backend_command(command)).await,
+        Err(rejection) => bad_request(rejection.body_text(), None),
     }
 }
 
 async fn drain<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
-    give(source, Order::Drain).await
+    role_command(source, RoleCommand::Drain).await
 }
 
 async fn undrain<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
-    give(source, Order::Undrain).await
+    role_command(source, RoleCommand::Undrain).await
 }
 
-async fn give<S: AdminSource>(source: Arc<S>, order: Order) -> Response {
-    answer(move || source.order(order)).await
+async fn role_command<S: AdminSource>(source: Arc<S>, command: RoleCommand) -> Response {
+    respond(move || source.role_command(command)).await
 }
 
-fn wrong(error: String, column: Option<usize>) -> Response {
+fn bad_request(error: String, column: Option<usize>) -> Response {
     (StatusCode::BAD_REQUEST, Json(ApiError { error, column })).into_response()
 }
 
-async fn answer<T: Serialize + Send + 'static, E: Into<Declined> + Send + 'static>(
-    question: impl FnOnce() -> Result<T, E> + Send + 'static,
+async fn respond<T: Serialize + Send + 'static, E: Into<RequestError> + Send + 'static>(
+    query: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Response {
-    ask(question).await.map_or_else(|refusal| refusal, |found| Json(found).into_response())
+    run_blocking(query)
+        .await
+        .map_or_else(|error_response| error_response, |value| Json(value).into_response())
 }
 
 /// Asks the source on a thread where it may wait. An error becomes a response.
-async fn ask<T: Send + 'static, E: Into<Declined> + Send + 'static>(
-    question: impl FnOnce() -> Result<T, E> + Send + 'static,
+async fn run_blocking<T: Send + 'static, E: Into<RequestError> + Send + 'static>(
+    query: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, Response> {
-    let (status, error) = match tokio::task::spawn_blocking(question).await {
-        Ok(Ok(found)) => return Ok(found),
+    let (status, error) = match tokio::task::spawn_blocking(query).await {
+        Ok(Ok(value)) => return Ok(value),
         Ok(Err(error)) => match error.into() {
-            Declined::Wrong(error) => (StatusCode::BAD_REQUEST, error),
-            Declined::Conflict(error) => (StatusCode::CONFLICT, error),
-            Declined::Unavailable(Unavailable(error)) => (StatusCode::SERVICE_UNAVAILABLE, error),
+            RequestError::BadRequest(error) => (StatusCode::BAD_REQUEST, error),
+            RequestError::Conflict(error) => (StatusCode::CONFLICT, error),
+            RequestError::Unavailable(Unavailable(error)) => {
+                (StatusCode::SERVICE_UNAVAILABLE, error)
+            }
         },
         Err(_) => {
             let error = "the node failed to answer; its log says more".to_owned();

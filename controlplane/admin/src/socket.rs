@@ -78,26 +78,26 @@ impl Drop for AdminSocket {
 }
 
 fn remove_stale(path: &Path) -> Result<(), BindError> {
-    let found = match fs::symlink_metadata(path) {
+    let metadata = match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        found => found.map_err(|error| in_words(path, error))?,
+        metadata => metadata.map_err(|error| bind_error(path, error))?,
     };
-    if !found.file_type().is_socket() {
+    if !metadata.file_type().is_socket() {
         return Err(BindError::NotASocket(path.to_owned()));
     }
     match UnixStream::connect(path) {
         Ok(_) => Err(BindError::InUse(path.to_owned())),
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            fs::remove_file(path).map_err(|error| in_words(path, error))
+            fs::remove_file(path).map_err(|error| bind_error(path, error))
         }
-        Err(error) => Err(in_words(path, error)),
+        Err(error) => Err(bind_error(path, error)),
     }
 }
 
 fn listen(path: &Path) -> Result<UnixListener, BindError> {
     let address = SocketAddrUnix::new(path).map_err(|_| BindError::TooLong(path.to_owned()))?;
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder).map_err(|error| in_words(path, error))?;
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory).map_err(|error| bind_error(path, error))?;
     }
     let open = || -> Result<UnixListener, Errno> {
         let family = AddressFamily::UNIX;
@@ -110,10 +110,10 @@ fn listen(path: &Path) -> Result<UnixListener, BindError> {
         rustix::net::listen(&socket, BACKLOG)?;
         Ok(UnixListener::from(socket))
     };
-    open().map_err(|errno| in_words(path, errno.into()))
+    open().map_err(|errno| bind_error(path, errno.into()))
 }
 
-fn in_words(path: &Path, error: io::Error) -> BindError {
+fn bind_error(path: &Path, error: io::Error) -> BindError {
     let path = path.to_owned();
     match error.kind() {
         io::ErrorKind::PermissionDenied => BindError::Permission(path),
@@ -128,9 +128,9 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn only_the_owner_may_open_it_and_it_leaves_no_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("new/folder/a.sock");
+    fn socket_is_owner_only_and_removed_on_drop() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("new/folder/a.sock");
         let socket = AdminSocket::bind(&path).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         drop(socket);
@@ -138,9 +138,9 @@ mod tests {
     }
 
     #[test]
-    fn refuses_a_socket_that_answers_and_replaces_one_that_does_not() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.sock");
+    fn rejects_live_socket_and_replaces_stale_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.sock");
         let first = UnixListener::bind(&path).unwrap();
         assert!(matches!(AdminSocket::bind(&path), Err(BindError::InUse(_))));
         drop(first);
@@ -148,13 +148,13 @@ mod tests {
     }
 
     #[test]
-    fn never_removes_what_is_no_socket() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("precious");
+    fn never_removes_a_file_that_is_not_a_socket() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("precious");
         fs::write(&path, "data").unwrap();
         assert!(matches!(AdminSocket::bind(&path), Err(BindError::NotASocket(_))));
         assert_eq!(fs::read(&path).unwrap(), b"data");
-        let long = folder.path().join("x".repeat(120));
+        let long = directory.path().join("x".repeat(120));
         assert!(matches!(AdminSocket::bind(&long), Err(BindError::TooLong(_))));
     }
 }

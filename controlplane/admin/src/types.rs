@@ -40,7 +40,7 @@ pub struct Status {
     pub pools: Vec<PoolStatus>,
     pub link: LinkStatus,
     #[serde(default)]
-    pub handover: HandoverStatus,
+    pub handover: StateTransferStatus,
     /// How the register fares, as this node sees it; `None`: the pair keeps it alone.
     #[serde(default)]
     pub register: Option<RegisterStatus>,
@@ -75,14 +75,14 @@ pub struct GroupStatus {
 impl GroupStatus {
     /// The group is in sync, or has all its copies without this node.
     #[must_use]
-    pub fn is_well(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         self.member.pair_in_sync || self.member.standby
     }
 }
 
 /// A group whose primary a command did not reach.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Elsewhere {
+pub struct UnreachedGroup {
     pub group: u8,
     pub primary: Option<String>,
 }
@@ -190,7 +190,7 @@ pub struct BackendHealth {
 
 /// What an operator wants of a server behind a relay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackendOrder {
+pub struct BackendCommand {
     pub pool: String,
     pub backend: String,
     /// Its share of new clients, 0 to 256; absent: that of the configuration.
@@ -200,7 +200,7 @@ pub struct BackendOrder {
     pub reset: bool,
     /// In a response: the groups that the command did not reach.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub elsewhere: Vec<Elsewhere>,
+    pub elsewhere: Vec<UnreachedGroup>,
 }
 
 /// Replication over the link, all workers together.
@@ -222,7 +222,7 @@ pub struct LinkStatus {
 /// State that went to a node that joined, or came from one while this node joined; all workers
 /// together, since start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HandoverStatus {
+pub struct StateTransferStatus {
     pub shards_given: u64,
     pub shards_taken: u64,
     /// The longest that a connection waited because its shard was saved.
@@ -486,7 +486,7 @@ pub struct ReloadReport {
     /// Nodes in sync that have not read their files again.
     pub waits_for: Vec<String>,
     /// Nodes in sync that have read something else.
-    pub differs: Vec<ReloadRefusal>,
+    pub differs: Vec<ReloadMismatch>,
     /// Warnings about the configuration, such as ignored lines. Each starts with the file and line.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -494,7 +494,7 @@ pub struct ReloadReport {
 
 /// What another node has read instead.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReloadRefusal {
+pub struct ReloadMismatch {
     pub node: String,
     /// Lines: `- ` only here, `+ ` only there.
     pub diff: String,
@@ -520,7 +520,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn state_names_are_those_of_the_json() {
+    fn state_names_match_json() {
         for state in TcpState::ALL {
             assert_eq!(serde_json::to_value(state).unwrap(), state.name());
         }

@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use admin::{
-    AdminClient, AdminError, AdminSocket, AdminSource, BackendOrder, CaptureRequest, CaptureStream,
-    ConnPage, ConnRow, ConnStats, Declined, EventRecord, Filter, KeyNames, LatencyReport,
-    OrderError, ReloadReport, Status, TcpState, Unavailable, serve,
+    AdminClient, AdminError, AdminSocket, AdminSource, BackendCommand, CaptureRequest,
+    CaptureStream, CommandError, ConnPage, ConnRow, ConnStats, EventRecord, Filter, KeyNames,
+    LatencyReport, ReloadReport, RequestError, Status, TcpState, Unavailable, serve,
 };
-use controlplane::{Accepted, NodeName, Order, OrderRefused};
+use controlplane::{Accepted, NodeName, RoleCommand, RoleCommandError};
 
 /// A node with two connections and no status.
 struct Source;
@@ -26,7 +26,7 @@ impl AdminSource for Source {
 
     fn connections(&self, filter: &Filter, limit: usize) -> Result<ConnPage, Unavailable> {
         let all = [row(80, TcpState::Established), row(7, TcpState::CloseWait)];
-        let matching: Vec<ConnRow> = all.into_iter().filter(|row| filter.selects(row)).collect();
+        let matching: Vec<ConnRow> = all.into_iter().filter(|row| filter.matches(row)).collect();
         let matched = matching.len() as u64;
         let rows = matching.into_iter().take(limit).collect();
         Ok(ConnPage { rows, matched, total: 2 })
@@ -44,12 +44,12 @@ impl AdminSource for Source {
         (1..=5).filter(|seq| *seq > after).take(limit).map(event).collect()
     }
 
-    fn order(&self, order: Order) -> Result<Accepted, OrderError> {
-        match order {
-            Order::Switchover { to: Some(_) } => Ok(Accepted::Began { attempt: 7 }),
-            Order::Switchover { to: None } => Err(OrderRefused::Busy.into()),
-            Order::Drain => Err(Unavailable("stuck".to_owned()).into()),
-            Order::Undrain => Ok(Accepted::NothingToDo),
+    fn role_command(&self, command: RoleCommand) -> Result<Accepted, CommandError> {
+        match command {
+            RoleCommand::Switchover { to: Some(_) } => Ok(Accepted::Began { attempt: 7 }),
+            RoleCommand::Switchover { to: None } => Err(RoleCommandError::Busy.into()),
+            RoleCommand::Drain => Err(Unavailable("stuck".to_owned()).into()),
+            RoleCommand::Undrain => Ok(Accepted::NothingToDo),
         }
     }
 
@@ -57,37 +57,41 @@ impl AdminSource for Source {
         Ok(LatencyReport { since_us: u64::from(reset), ..LatencyReport::default() })
     }
 
-    fn reload(&self) -> Result<ReloadReport, Declined> {
+    fn reload(&self) -> Result<ReloadReport, RequestError> {
         Ok(ReloadReport { waits_for: vec!["b".into()], ..ReloadReport::default() })
     }
 
-    fn reload_keys(&self, force: bool) -> Result<KeyNames, Declined> {
+    fn reload_keys(&self, force: bool) -> Result<KeyNames, RequestError> {
         match force {
             true => Ok(KeyNames { keys: vec!["0badcafe".to_owned()] }),
-            false => Err(Declined::Conflict("b does not have key 0badcafe".to_owned())),
+            false => Err(RequestError::Conflict("b does not have key 0badcafe".to_owned())),
         }
     }
 
-    fn order_backend(&self, order: BackendOrder) -> Result<BackendOrder, Declined> {
-        match order.weight {
-            Some(_) => Ok(order),
-            None => Err(Declined::Conflict("there is no such server".to_owned())),
+    fn backend_command(&self, command: BackendCommand) -> Result<BackendCommand, RequestError> {
+        match command.weight {
+            Some(_) => Ok(command),
+            None => Err(RequestError::Conflict("there is no such server".to_owned())),
         }
     }
 
     /// Sends as many pieces as seconds were asked for, then waits for the client to go.
-    fn capture(&self, filter: &Filter, request: CaptureRequest) -> Result<CaptureStream, Declined> {
+    fn capture(
+        &self,
+        filter: &Filter,
+        request: CaptureRequest,
+    ) -> Result<CaptureStream, RequestError> {
         if filter.expression().is_some() {
-            return Err(Declined::Conflict("another capture runs".to_owned()));
+            return Err(RequestError::Conflict("another capture runs".to_owned()));
         }
-        let (pieces, stream) = tokio::sync::mpsc::channel(1);
+        let (chunks, stream) = tokio::sync::mpsc::channel(1);
         std::thread::spawn(move || {
             let mut sizes = (1..=request.seconds).map(|size| vec![0; size as usize]);
-            let all_left = sizes.all(|piece| pieces.blocking_send(piece).is_ok());
-            while request.max_packets.is_some() && !pieces.is_closed() {
+            let all_sent = sizes.all(|chunk| chunks.blocking_send(chunk).is_ok());
+            while request.max_packets.is_some() && !chunks.is_closed() {
                 std::thread::sleep(Duration::from_millis(1));
             }
-            CAPTURES_ENDED.fetch_add(u32::from(all_left), Ordering::Relaxed);
+            CAPTURES_ENDED.fetch_add(u32::from(all_sent), Ordering::Relaxed);
         });
         Ok(CaptureStream(stream))
     }
@@ -124,10 +128,10 @@ fn row(port: u16, state: TcpState) -> ConnRow {
     }
 }
 
-/// Runs `ask` against a server on a socket of its own, and stops the server.
-fn with_server(ask: impl FnOnce(&Path)) {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("a.sock");
+/// Runs `test` against a server on a socket of its own, and stops the server.
+fn with_server(test: impl FnOnce(&Path)) {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("a.sock");
     let socket = AdminSocket::bind(&path).unwrap();
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let server = std::thread::spawn(move || {
@@ -136,53 +140,53 @@ fn with_server(ask: impl FnOnce(&Path)) {
             let _ = stopped.await;
         }))
     });
-    ask(&path);
+    test(&path);
     stop.send(()).unwrap();
     server.join().unwrap().unwrap();
     assert!(!path.exists(), "the socket's file is removed at the end");
 }
 
 #[test]
-fn answers_with_rows_that_the_filter_selects() {
+fn returns_rows_that_match_the_filter() {
     with_server(|path| {
         let client = AdminClient::new(path);
         let all = client.connections("", 10).unwrap();
         assert_eq!((all.rows.len(), all.matched, all.total), (2, 2, 2));
         assert_eq!(all.rows[0], row(80, TcpState::Established));
-        let some = client.connections("sport >= :80 && not state closing", 10).unwrap();
-        assert_eq!((some.rows.len(), some.matched), (1, 1));
-        let cut = client.connections("src 10.0.0.0/8", 1).unwrap();
-        assert_eq!((cut.rows.len(), cut.matched), (1, 2));
+        let filtered = client.connections("sport >= :80 && not state closing", 10).unwrap();
+        assert_eq!((filtered.rows.len(), filtered.matched), (1, 1));
+        let truncated = client.connections("src 10.0.0.0/8", 1).unwrap();
+        assert_eq!((truncated.rows.len(), truncated.matched), (1, 2));
         let events = client.events(2, 2).unwrap();
         assert_eq!(events.iter().map(|event| event.seq).collect::<Vec<_>>(), [3, 4]);
     });
 }
 
 #[test]
-fn capture_arrives_as_it_is_written_and_ends_with_its_client() {
+fn capture_streams_and_stops_when_client_disconnects() {
     with_server(|path| {
         let client = AdminClient::new(path);
         let mut bytes = 0;
-        let mut take = |piece: &[u8]| {
-            bytes += piece.len();
+        let mut on_chunk = |chunk: &[u8]| {
+            bytes += chunk.len();
             true
         };
         let request = CaptureRequest { seconds: 9, ..CaptureRequest::default() };
-        client.capture(&request, &mut take).unwrap();
+        client.capture(&request, &mut on_chunk).unwrap();
         assert_eq!((bytes, CAPTURES_ENDED.load(Ordering::Relaxed)), (45, 1));
 
         let endless = CaptureRequest { max_packets: Some(1), ..request };
         bytes = 0;
-        let take = |piece: &[u8]| {
-            bytes += piece.len();
+        let on_chunk = |chunk: &[u8]| {
+            bytes += chunk.len();
             // An empty piece: nothing has come for a while.
-            !piece.is_empty()
+            !chunk.is_empty()
         };
-        client.capture(&endless, take).unwrap();
+        client.capture(&endless, on_chunk).unwrap();
         assert_eq!(bytes, 45);
-        let until = Instant::now() + Duration::from_secs(10);
+        let deadline = Instant::now() + Duration::from_secs(10);
         while CAPTURES_ENDED.load(Ordering::Relaxed) < 2 {
-            assert!(Instant::now() < until, "the node goes on without its client");
+            assert!(Instant::now() < deadline, "the node goes on without its client");
             std::thread::sleep(Duration::from_millis(1));
         }
 
@@ -193,15 +197,15 @@ fn capture_arrives_as_it_is_written_and_ends_with_its_client() {
 }
 
 #[test]
-fn client_that_never_reads_does_not_hold_up_the_end() {
+fn client_that_never_reads_does_not_block_shutdown() {
     let mut client = None;
-    let began = Instant::now();
+    let started = Instant::now();
     with_server(|path| {
         let mut stream = UnixStream::connect(path).unwrap();
         stream.set_nonblocking(true).unwrap();
         let request = b"GET /v1/events HTTP/1.1\r\nHost: a\r\n\r\n";
         // Until the server does not read any more, since its answers are stuck.
-        let deadline = began + Duration::from_secs(20);
+        let deadline = started + Duration::from_secs(20);
         let (mut stuck_since, mut written) = (None, 0);
         while stuck_since.is_none_or(|since: Instant| since.elapsed() < Duration::from_millis(200))
         {
@@ -213,12 +217,12 @@ fn client_that_never_reads_does_not_hold_up_the_end() {
         }
         client = Some(stream);
     });
-    assert!(began.elapsed() < Duration::from_secs(25), "{:?}", began.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(25), "{:?}", started.elapsed());
     drop(client);
 }
 
 #[test]
-fn only_a_reset_begins_the_latencies_anew() {
+fn only_reset_restarts_latency_recording() {
     with_server(|path| {
         let client = AdminClient::new(path);
         assert_eq!(client.latency().unwrap().since_us, 0);
@@ -230,27 +234,27 @@ fn only_a_reset_begins_the_latencies_anew() {
 }
 
 #[test]
-fn orders_are_followed_or_refused() {
+fn role_commands_are_accepted_or_rejected() {
     with_server(|path| {
         let client = AdminClient::new(path);
         let to = Some(NodeName::new("b").unwrap());
-        let began = client.order(&Order::Switchover { to }).unwrap();
-        assert_eq!(began, Accepted::Began { attempt: 7 });
-        assert_eq!(client.order(&Order::Undrain).unwrap(), Accepted::NothingToDo);
-        let status = |order| match client.order(&order).unwrap_err() {
+        let started = client.role_command(&RoleCommand::Switchover { to }).unwrap();
+        assert_eq!(started, Accepted::Began { attempt: 7 });
+        assert_eq!(client.role_command(&RoleCommand::Undrain).unwrap(), Accepted::NothingToDo);
+        let status = |command| match client.role_command(&command).unwrap_err() {
             AdminError::Refused { status, message, .. } => (status, message),
             other => panic!("{other:?}"),
         };
-        let refused = status(Order::Switchover { to: None });
-        assert_eq!(refused, (409, OrderRefused::Busy.to_string()));
-        assert_eq!(status(Order::Drain), (503, "stuck".to_owned()));
+        let refused = status(RoleCommand::Switchover { to: None });
+        assert_eq!(refused, (409, RoleCommandError::Busy.to_string()));
+        assert_eq!(status(RoleCommand::Drain), (503, "stuck".to_owned()));
         // A change of roles is nothing that one reads.
         assert!(client.get::<Accepted>("/v1/undrain").is_err());
     });
 }
 
 #[test]
-fn keys_are_read_again_unless_that_would_part_the_nodes() {
+fn key_reload_needs_force_if_it_would_split_the_cluster() {
     with_server(|path| {
         let client = AdminClient::new(path);
         match client.reload_keys(false).unwrap_err() {
@@ -265,7 +269,7 @@ fn keys_are_read_again_unless_that_would_part_the_nodes() {
 }
 
 #[test]
-fn says_in_words_why_a_request_fails() {
+fn failed_requests_return_descriptive_errors() {
     with_server(|path| {
         let client = AdminClient::new(path);
         match client.connections("sport = :80 and state open", 10).unwrap_err() {
@@ -277,20 +281,20 @@ fn says_in_words_why_a_request_fails() {
         let error = client.status().unwrap_err();
         assert!(matches!(error, AdminError::Refused { status: 503, .. }), "{error:?}");
         assert_eq!(error.to_string(), "worker 1 did not answer");
-        for (wrong, expected) in [("/v2/status", 404), ("/v1/conns?limit=many", 400)] {
-            let error = client.get::<Status>(wrong).unwrap_err();
+        for (target, expected) in [("/v2/status", 404), ("/v1/conns?limit=many", 400)] {
+            let error = client.get::<Status>(target).unwrap_err();
             let AdminError::Refused { status, .. } = error else { panic!("{error:?}") };
-            assert_eq!(status, expected, "{wrong}");
+            assert_eq!(status, expected, "{target}");
         }
     });
 }
 
 #[test]
-fn tells_a_node_that_is_not_there_from_one_that_died() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("a.sock");
+fn distinguishes_missing_socket_from_stale_socket() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("a.sock");
     let client = AdminClient::new(&path);
     assert!(matches!(client.status(), Err(AdminError::NoSocket(_))));
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
-    assert!(matches!(client.status(), Err(AdminError::NotAnswering(_))));
+    assert!(matches!(client.status(), Err(AdminError::NotListening(_))));
 }

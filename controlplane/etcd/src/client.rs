@@ -19,12 +19,12 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::endpoint::Endpoint;
-use crate::gateway::{self, AnswerError};
-use crate::proposer::{Answer, Ask};
+use crate::gateway::{self, ResponseError};
+use crate::proposer::{Operation, Reply};
 use crate::tls::{Tls, TlsError};
 
 /// The longest answer that is read. A view has a few hundred bytes.
-const MOST_BYTES: usize = 256 * 1024;
+const MAX_RESPONSE_BYTES: usize = 256 * 1024;
 
 /// Credentials for etcd.
 #[derive(Clone, PartialEq, Eq)]
@@ -41,14 +41,14 @@ impl fmt::Debug for Login {
 
 /// What is common to all connections of a node.
 #[derive(Debug)]
-pub(crate) struct Access {
+pub(crate) struct ConnectionConfig {
     /// Members of one etcd cluster; at least one.
     pub endpoints: Vec<Endpoint>,
     pub login: Option<Login>,
     /// For `https` endpoints.
     pub tls: Option<Tls>,
     /// How long an answer may take.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 /// Why a request has no answer. It may still take effect.
@@ -72,10 +72,10 @@ pub(crate) enum ClientError {
     Request(#[from] hyper::http::Error),
     #[error("the answer could not be read: {0}")]
     Body(Box<dyn std::error::Error + Send + Sync>),
-    #[error("refused with status {}: {why}", .status.as_u16())]
-    Refused { status: StatusCode, why: String },
+    #[error("refused with status {}: {reason}", .status.as_u16())]
+    Refused { status: StatusCode, reason: String },
     #[error(transparent)]
-    Answer(#[from] AnswerError),
+    Response(#[from] ResponseError),
 }
 
 /// Appends the causes. TLS 1.3 refuses a client certificate after the handshake, so only they show that.
@@ -92,36 +92,40 @@ type Sender = SendRequest<Full<Bytes>>;
 
 /// One connection at a time, to one endpoint after the other.
 pub(crate) struct Client {
-    access: Arc<Access>,
-    at: usize,
+    config: Arc<ConnectionConfig>,
+    index: usize,
     connection: Option<Sender>,
     token: Option<String>,
 }
 
 impl Client {
-    pub fn new(access: Arc<Access>) -> Client {
-        Client { access, at: 0, connection: None, token: None }
+    pub fn new(config: Arc<ConnectionConfig>) -> Client {
+        Client { config, index: 0, connection: None, token: None }
     }
 
     /// A client for a connection beside this one.
-    pub fn another(&self) -> Client {
-        Client::new(Arc::clone(&self.access))
+    pub fn sibling(&self) -> Client {
+        Client::new(Arc::clone(&self.config))
     }
 
     /// Where the next request goes.
     pub fn endpoint(&self) -> &Endpoint {
-        &self.access.endpoints[self.at]
+        &self.config.endpoints[self.index]
     }
 
     /// Asks the current endpoint. A failure moves on to the next one.
-    pub async fn ask(&mut self, key: &str, ask: &Ask) -> Result<Answer, ClientError> {
-        let (path, body) = gateway::request(key, ask);
-        let patience = self.access.patience;
-        let asked = async {
+    pub async fn execute(
+        &mut self,
+        key: &str,
+        operation: &Operation,
+    ) -> Result<Reply, ClientError> {
+        let (path, body) = gateway::request(key, operation);
+        let limit = self.config.timeout;
+        let exchange = async {
             let response = self.post(path, body).await?;
-            Ok(gateway::answer(ask, &read(response).await?)?)
+            Ok(gateway::parse_response(operation, &read_body(response).await?)?)
         };
-        let outcome = timeout(patience, asked).await.unwrap_or(Err(ClientError::Timeout(patience)));
+        let outcome = timeout(limit, exchange).await.unwrap_or(Err(ClientError::Timeout(limit)));
         if outcome.is_err() {
             self.next_endpoint();
         }
@@ -129,11 +133,11 @@ impl Client {
     }
 
     /// Watches `key` at the current endpoint, on a separate connection.
-    pub async fn follow(&mut self, key: &str) -> Result<Incoming, ClientError> {
+    pub async fn watch(&mut self, key: &str) -> Result<Incoming, ClientError> {
         let (path, body) = gateway::watch(key);
-        let patience = self.access.patience;
-        let answered = timeout(patience, self.post(path, body)).await;
-        let outcome = answered.unwrap_or(Err(ClientError::Timeout(patience)));
+        let limit = self.config.timeout;
+        let response = timeout(limit, self.post(path, body)).await;
+        let outcome = response.unwrap_or(Err(ClientError::Timeout(limit)));
         if outcome.is_err() {
             self.next_endpoint();
         }
@@ -143,29 +147,29 @@ impl Client {
     /// Moves on to the next endpoint, and abandons requests in flight.
     pub fn next_endpoint(&mut self) {
         self.connection = None;
-        self.at = (self.at + 1) % self.access.endpoints.len();
+        self.index = (self.index + 1) % self.config.endpoints.len();
     }
 
     /// Asks for a new token before the next request. etcd forgets tokens when it starts anew, and a
     /// watch says so with status 200.
-    pub fn forget_token(&mut self) {
+    pub fn clear_token(&mut self) {
         self.token = None;
     }
 
     async fn post(&mut self, path: &str, body: String) -> Result<Response<Incoming>, ClientError> {
-        if let (Some(login), None) = (&self.access.login, &self.token) {
+        if let (Some(login), None) = (&self.config.login, &self.token) {
             let (path, body) = gateway::login(&login.user, &login.password);
-            let token = gateway::token(&read(self.send(path, body).await?).await?)?;
+            let token = gateway::token(&read_body(self.send(path, body).await?).await?)?;
             self.token = Some(token);
         }
         self.send(path, body).await
     }
 
     async fn send(&mut self, path: &str, body: String) -> Result<Response<Incoming>, ClientError> {
-        let endpoint = &self.access.endpoints[self.at];
+        let endpoint = &self.config.endpoints[self.index];
         let mut connection = match self.connection.take() {
             Some(connection) if !connection.is_closed() => connection,
-            _ => connect(endpoint, self.access.tls.as_ref()).await?,
+            _ => connect(endpoint, self.config.tls.as_ref()).await?,
         };
         connection.ready().await?;
         let request = Request::post(path)
@@ -185,7 +189,10 @@ impl Client {
             // Tokens expire, and end with a change of rights; the next request begins with a new one.
             self.token = None;
         }
-        Err(ClientError::Refused { status, why: gateway::refusal(&read(response).await?) })
+        Err(ClientError::Refused {
+            status,
+            reason: gateway::error_message(&read_body(response).await?),
+        })
     }
 }
 
@@ -194,14 +201,14 @@ async fn connect(endpoint: &Endpoint, tls: Option<&Tls>) -> Result<Sender, Clien
     let stream = stream.map_err(ClientError::Connect)?;
     stream.set_nodelay(true).map_err(ClientError::Connect)?;
     if !endpoint.is_secure() {
-        return speak(stream).await;
+        return http_handshake(stream).await;
     }
     let connector = tls.ok_or(ClientError::NoTls)?.connector()?;
     let name = ServerName::try_from(endpoint.host().to_owned())?;
-    speak(connector.connect(name, stream).await.map_err(ClientError::Tls)?).await
+    http_handshake(connector.connect(name, stream).await.map_err(ClientError::Tls)?).await
 }
 
-async fn speak(
+async fn http_handshake(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
 ) -> Result<Sender, ClientError> {
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
@@ -210,7 +217,7 @@ async fn speak(
     Ok(sender)
 }
 
-async fn read(response: Response<Incoming>) -> Result<Bytes, ClientError> {
-    let whole = Limited::new(response.into_body(), MOST_BYTES).collect().await;
-    Ok(whole.map_err(ClientError::Body)?.to_bytes())
+async fn read_body(response: Response<Incoming>) -> Result<Bytes, ClientError> {
+    let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
+    Ok(body.map_err(ClientError::Body)?.to_bytes())
 }

@@ -49,14 +49,14 @@ impl FromStr for Endpoint {
 
     fn from_str(text: &str) -> Result<Self, EndpointError> {
         let uri: Uri = text.parse().map_err(|_| EndpointError)?;
-        let has_more = uri.path_and_query().is_some_and(|rest| rest.as_str() != "/")
+        let has_path_or_user = uri.path_and_query().is_some_and(|rest| rest.as_str() != "/")
             || uri.authority().is_some_and(|authority| authority.as_str().contains('@'));
         let secure = match uri.scheme_str() {
             Some("https") => true,
             Some("http") => false,
             _ => return Err(EndpointError),
         };
-        let (Some(host), Some(port), false) = (uri.host(), uri.port_u16(), has_more) else {
+        let (Some(host), Some(port), false) = (uri.host(), uri.port_u16(), has_path_or_user) else {
             return Err(EndpointError);
         };
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoint_keeps_its_text() {
+    fn endpoint_round_trips_through_text() {
         for text in ["http://10.0.0.5:2379", "https://etcd-1.example:2379", "http://[fd00::5]:1"] {
             let endpoint: Endpoint = text.parse().unwrap();
             assert_eq!(endpoint.to_string(), text);
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_none() {
+    fn rejects_invalid_endpoints() {
         for text in
             ["", "10.0.0.5:2379", "http://10.0.0.5", "ftp://e:1", "http://e:1/v3", "http://u@e:1"]
         {

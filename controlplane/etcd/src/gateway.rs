@@ -10,11 +10,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use thiserror::Error;
 
-use crate::proposer::{Answer, Ask};
+use crate::proposer::{Operation, Reply};
 
 /// A malformed answer.
 #[derive(Debug, Error)]
-pub enum AnswerError {
+pub enum ResponseError {
     #[error("the answer is none of etcd's: {0}")]
     Malformed(#[from] serde_json::Error),
     #[error("the answer has bytes that are no base64: {0}")]
@@ -24,19 +24,19 @@ pub enum AnswerError {
 }
 
 /// Path and body of a request about `key`.
-pub fn request(key: &str, ask: &Ask) -> (&'static str, String) {
+pub fn request(key: &str, operation: &Operation) -> (&'static str, String) {
     let key = STANDARD.encode(key);
-    let (compare, next) = match ask {
+    let (compare, next) = match operation {
         // Linearizable unless it says otherwise.
-        Ask::Read => return ("/v3/kv/range", json!({ "key": key }).to_string()),
-        Ask::Create => {
+        Operation::Read => return ("/v3/kv/range", json!({ "key": key }).to_string()),
+        Operation::Create => {
             let absent = json!({ "key": key, "target": "CREATE", "result": "EQUAL",
                 "create_revision": "0" });
             (absent, &View::default())
         }
-        Ask::Swap { held, next } => {
+        Operation::Swap { expected, next } => {
             let same = json!({ "key": key, "target": "VALUE", "result": "EQUAL",
-                "value": STANDARD.encode(held) });
+                "value": STANDARD.encode(expected) });
             (same, next)
         }
     };
@@ -84,25 +84,25 @@ struct Response {
 }
 
 /// What the answer to a request about a key says.
-pub fn answer(ask: &Ask, body: &[u8]) -> Result<Answer, AnswerError> {
-    if *ask == Ask::Read {
-        return holds(serde_json::from_slice(body)?);
+pub fn parse_response(operation: &Operation, body: &[u8]) -> Result<Reply, ResponseError> {
+    if *operation == Operation::Read {
+        return parse_range(serde_json::from_slice(body)?);
     }
     let transaction: Transaction = serde_json::from_slice(body)?;
     if transaction.succeeded {
-        return Ok(Answer::Made);
+        return Ok(Reply::Written);
     }
     let range = transaction.responses.into_iter().find_map(|response| response.response_range);
-    holds(range.ok_or(AnswerError::Incomplete)?)
+    parse_range(range.ok_or(ResponseError::Incomplete)?)
 }
 
-fn holds(range: Range) -> Result<Answer, AnswerError> {
+fn parse_range(range: Range) -> Result<Reply, ResponseError> {
     let value = range.kvs.first().map(|pair| STANDARD.decode(&pair.value)).transpose()?;
-    Ok(Answer::Holds(value))
+    Ok(Reply::Value(value))
 }
 
 /// The token in the answer to a [`login`].
-pub fn token(body: &[u8]) -> Result<String, AnswerError> {
+pub fn token(body: &[u8]) -> Result<String, ResponseError> {
     #[derive(Deserialize)]
     struct Token {
         token: String,
@@ -111,20 +111,20 @@ pub fn token(body: &[u8]) -> Result<String, AnswerError> {
 }
 
 /// The error message in etcd's answer, if there is one.
-pub fn refusal(body: &[u8]) -> String {
+pub fn error_message(body: &[u8]) -> String {
     let json = serde_json::from_slice::<Value>(body).ok();
     let text = json.as_ref().and_then(|json| json.get("error").or(json.get("message"))?.as_str());
     text.unwrap_or("it does not say why").to_owned()
 }
 
 /// Whether a line of a watch says that it goes on.
-pub fn goes_on(line: &[u8]) -> bool {
+pub fn is_watch_active(line: &[u8]) -> bool {
     #[derive(Deserialize)]
     struct Line {
-        result: Option<Watched>,
+        result: Option<WatchResult>,
     }
     #[derive(Deserialize)]
-    struct Watched {
+    struct WatchResult {
         #[serde(default)]
         canceled: bool,
     }
@@ -138,13 +138,13 @@ mod tests {
 
     const KEY: &str = "/holdfast/lab/view";
 
-    fn swap() -> Ask {
-        Ask::Swap { held: b"before".to_vec(), next: View::default() }
+    fn swap() -> Operation {
+        Operation::Swap { expected: b"before".to_vec(), next: View::default() }
     }
 
     #[test]
     fn read_is_linearizable() {
-        let (path, body) = request(KEY, &Ask::Read);
+        let (path, body) = request(KEY, &Operation::Read);
         assert_eq!(
             (path, body.as_str()),
             ("/v3/kv/range", r#"{"key":"L2hvbGRmYXN0L2xhYi92aWV3"}"#)
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn swap_compares_every_byte_and_asks_what_is_there_instead() {
+    fn swap_compares_value_and_reads_it_on_failure() {
         let (path, body) = request(KEY, &swap());
         assert_eq!(path, "/v3/kv/txn");
         let body: Value = serde_json::from_str(&body).unwrap();
@@ -165,39 +165,39 @@ mod tests {
 
     /// As etcd 3.4 has written them.
     #[test]
-    fn reads_what_etcd_answers() {
+    fn parses_etcd_responses() {
         let header =
             r#""header":{"cluster_id":"1","member_id":"2","revision":"3","raft_term":"4"}"#;
         let range = format!(r#"{{{header},"kvs":[{{"key":"YQ==","value":"Yg=="}}],"count":"1"}}"#);
-        let there = Answer::Holds(Some(b"b".to_vec()));
-        assert_eq!(answer(&Ask::Read, range.as_bytes()).unwrap(), there);
-        let nothing = format!("{{{header}}}");
-        assert_eq!(answer(&Ask::Read, nothing.as_bytes()).unwrap(), Answer::Holds(None));
-        let made =
+        let present = Reply::Value(Some(b"b".to_vec()));
+        assert_eq!(parse_response(&Operation::Read, range.as_bytes()).unwrap(), present);
+        let empty = format!("{{{header}}}");
+        assert_eq!(parse_response(&Operation::Read, empty.as_bytes()).unwrap(), Reply::Value(None));
+        let written =
             format!(r#"{{{header},"succeeded":true,"responses":[{{"response_put":{{}}}}]}}"#);
-        assert_eq!(answer(&swap(), made.as_bytes()).unwrap(), Answer::Made);
-        let not = format!(r#"{{{header},"responses":[{{"response_range":{range}}}]}}"#);
-        assert_eq!(answer(&swap(), not.as_bytes()).unwrap(), there);
-        let bare = answer(&swap(), nothing.as_bytes());
-        assert!(matches!(bare, Err(AnswerError::Incomplete)), "neither made nor refused");
-        assert!(answer(&Ask::Read, b"<html>").is_err());
+        assert_eq!(parse_response(&swap(), written.as_bytes()).unwrap(), Reply::Written);
+        let conflict = format!(r#"{{{header},"responses":[{{"response_range":{range}}}]}}"#);
+        assert_eq!(parse_response(&swap(), conflict.as_bytes()).unwrap(), present);
+        let bare = parse_response(&swap(), empty.as_bytes());
+        assert!(matches!(bare, Err(ResponseError::Incomplete)), "neither made nor refused");
+        assert!(parse_response(&Operation::Read, b"<html>").is_err());
     }
 
     #[test]
-    fn says_why_etcd_refuses() {
+    fn extracts_error_message() {
         let both =
             br#"{"error":"etcdserver: no leader","message":"etcdserver: no leader","code":14}"#;
-        assert_eq!(refusal(both), "etcdserver: no leader");
-        assert_eq!(refusal(br#"{"code":7,"message":"denied"}"#), "denied");
-        assert_eq!(refusal(b"404"), "it does not say why");
+        assert_eq!(error_message(both), "etcdserver: no leader");
+        assert_eq!(error_message(br#"{"code":7,"message":"denied"}"#), "denied");
+        assert_eq!(error_message(b"404"), "it does not say why");
     }
 
     #[test]
     fn watch_ends_when_it_is_canceled_or_fails() {
-        assert!(goes_on(br#"{"result":{"header":{},"created":true}}"#));
-        assert!(goes_on(br#"{"result":{"header":{},"events":[{"kv":{}}]}}"#));
-        assert!(!goes_on(br#"{"result":{"canceled":true,"compact_revision":"9"}}"#));
-        assert!(!goes_on(br#"{"error":{"message":"no leader"}}"#));
-        assert!(!goes_on(b""));
+        assert!(is_watch_active(br#"{"result":{"header":{},"created":true}}"#));
+        assert!(is_watch_active(br#"{"result":{"header":{},"events":[{"kv":{}}]}}"#));
+        assert!(!is_watch_active(br#"{"result":{"canceled":true,"compact_revision":"9"}}"#));
+        assert!(!is_watch_active(br#"{"error":{"message":"no leader"}}"#));
+        assert!(!is_watch_active(b""));
     }
 }

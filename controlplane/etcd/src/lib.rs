@@ -26,5 +26,5 @@ mod watch;
 
 pub use client::Login;
 pub use endpoint::{Endpoint, EndpointError};
-pub use proposer::{Answer, Ask, Proposer, Trouble};
+pub use proposer::{KeyError, Operation, Proposer, Reply};
 pub use tls::{Identity, Tls, TlsError};

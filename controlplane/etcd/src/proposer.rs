@@ -17,27 +17,27 @@ use thiserror::Error;
 /// A request to etcd, about the cluster's key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "there is one at a time")]
-pub enum Ask {
+pub enum Operation {
     /// What the key holds, by a linearizable read.
     Read,
     /// If there is no such key: make it, with the view of a cluster that was never formed.
     Create,
     /// If the key holds exactly these bytes: put `next` in their place.
-    Swap { held: Vec<u8>, next: View },
+    Swap { expected: Vec<u8>, next: View },
 }
 
 /// What etcd says.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum Reply {
     /// The write was made.
-    Made,
+    Written,
     /// What the key holds; of a write, that it was not made.
-    Holds(Option<Vec<u8>>),
+    Value(Option<Vec<u8>>),
 }
 
 /// Why nothing can change although etcd answers.
 #[derive(Debug, Error)]
-pub enum Trouble {
+pub enum KeyError {
     #[error(
         "there is no such key; a new cluster's is made by the option --init, once, at one node"
     )]
@@ -50,7 +50,7 @@ pub enum Trouble {
         "the key holds the view of epoch {found}, and {known} was decided: etcd was restored from an \
          old backup, or the key was written by hand; see \"etcd that forgot\""
     )]
-    WentBack { found: Epoch, known: Epoch },
+    RolledBack { found: Epoch, known: Epoch },
     #[error(
         "the key holds another view of epoch {0} than was decided: it was written by hand; see \
          \"etcd that forgot\""
@@ -64,14 +64,14 @@ pub struct Proposer {
     /// The newest view that is known to be decided.
     view: View,
     /// The same as the key holds it, unless there is trouble.
-    held: Option<Vec<u8>>,
+    stored: Option<Vec<u8>>,
     /// What the node asks for.
-    wanted: Option<Change>,
+    pending: Option<Change>,
     /// An answer came since then, so the next one is to a question that was asked since then, too.
-    heard_since: bool,
+    replied_since_proposal: bool,
     /// The key may hold something else by now.
-    looks: bool,
-    trouble: Option<Trouble>,
+    needs_read: bool,
+    error: Option<KeyError>,
 }
 
 impl Default for Proposer {
@@ -79,11 +79,11 @@ impl Default for Proposer {
     fn default() -> Self {
         Proposer {
             view: View::default(),
-            held: None,
-            wanted: None,
-            heard_since: false,
-            looks: true,
-            trouble: None,
+            stored: None,
+            pending: None,
+            replied_since_proposal: false,
+            needs_read: true,
+            error: None,
         }
     }
 }
@@ -97,90 +97,94 @@ impl Proposer {
 
     /// What blocks changes, according to the last answer.
     #[must_use]
-    pub fn trouble(&self) -> Option<&Trouble> {
-        self.trouble.as_ref()
+    pub fn error(&self) -> Option<&KeyError> {
+        self.error.as_ref()
     }
 
     /// A change is asked for and has no outcome yet.
     #[must_use]
     pub fn is_pending(&self) -> bool {
-        self.wanted.is_some()
+        self.pending.is_some()
     }
 
     /// The node asks for a change. It is pursued until a view of its epoch is decided.
-    pub fn want(&mut self, change: Change) {
-        self.wanted = Some(change);
-        self.heard_since = false;
-        self.look();
+    pub fn propose(&mut self, change: Change) {
+        self.pending = Some(change);
+        self.replied_since_proposal = false;
+        self.schedule_read();
         self.settle();
     }
 
     /// The key may have changed.
-    pub fn look(&mut self) {
-        self.looks = true;
+    pub fn schedule_read(&mut self) {
+        self.needs_read = true;
     }
 
     /// What is to be asked now. It stays the same until there is an answer.
     #[must_use]
-    pub fn next(&self) -> Option<Ask> {
-        let change = self.wanted.as_ref().filter(|change| change.expected == self.view.epoch);
-        if let (Some(change), Some(held)) = (change, &self.held) {
-            return Some(Ask::Swap { held: held.clone(), next: change.next.clone() });
+    pub fn next(&self) -> Option<Operation> {
+        let change = self.pending.as_ref().filter(|change| change.expected == self.view.epoch);
+        if let (Some(change), Some(stored)) = (change, &self.stored) {
+            return Some(Operation::Swap { expected: stored.clone(), next: change.next.clone() });
         }
-        self.looks.then_some(Ask::Read)
+        self.needs_read.then_some(Operation::Read)
     }
 
-    /// Handles the answer to `ask`.
-    pub fn learn(&mut self, ask: &Ask, answer: Answer) {
-        self.looks = false;
-        match (ask, answer) {
-            (Ask::Swap { next, .. }, Answer::Made) => self.take(next.to_json().into_bytes()),
-            (Ask::Create, Answer::Made) => self.take(View::default().to_json().into_bytes()),
-            (Ask::Read, Answer::Made) => {}
-            (_, Answer::Holds(Some(bytes))) => self.take(bytes),
-            (_, Answer::Holds(None)) => {
-                let known = self.known();
+    /// Handles the answer to `operation`.
+    pub fn handle_reply(&mut self, operation: &Operation, response: Reply) {
+        self.needs_read = false;
+        match (operation, response) {
+            (Operation::Swap { next, .. }, Reply::Written) => {
+                self.adopt(next.to_json().into_bytes())
+            }
+            (Operation::Create, Reply::Written) => {
+                self.adopt(View::default().to_json().into_bytes())
+            }
+            (Operation::Read, Reply::Written) => {}
+            (_, Reply::Value(Some(bytes))) => self.adopt(bytes),
+            (_, Reply::Value(None)) => {
+                let known = self.decided_epoch();
                 let new = known == Epoch::default();
-                self.refuse(if new { Trouble::Missing } else { Trouble::Deleted(known) });
+                self.fail(if new { KeyError::Missing } else { KeyError::Deleted(known) });
             }
         }
-        self.heard_since = true;
+        self.replied_since_proposal = true;
         self.settle();
     }
 
     /// The highest epoch that was decided, as far as this node knows: its change follows it.
-    fn known(&self) -> Epoch {
-        let expected = self.wanted.as_ref().map(|change| change.expected);
+    fn decided_epoch(&self) -> Epoch {
+        let expected = self.pending.as_ref().map(|change| change.expected);
         self.view.epoch.max(expected.unwrap_or_default())
     }
 
-    fn take(&mut self, bytes: Vec<u8>) {
+    fn adopt(&mut self, bytes: Vec<u8>) {
         let view = match View::from_json(&bytes) {
             Ok(view) => view,
-            Err(error) => return self.refuse(error.into()),
+            Err(error) => return self.fail(error.into()),
         };
-        let (found, known) = (view.epoch, self.known());
-        if found < self.view.epoch || (found < known && self.heard_since) {
-            return self.refuse(Trouble::WentBack { found, known });
+        let (found, known) = (view.epoch, self.decided_epoch());
+        if found < self.view.epoch || (found < known && self.replied_since_proposal) {
+            return self.fail(KeyError::RolledBack { found, known });
         }
-        self.looks = found < known;
+        self.needs_read = found < known;
         if found == self.view.epoch && view != self.view {
-            return self.refuse(Trouble::Rewritten(found));
+            return self.fail(KeyError::Rewritten(found));
         }
         self.view = view;
-        self.held = Some(bytes);
-        self.trouble = None;
+        self.stored = Some(bytes);
+        self.error = None;
     }
 
-    fn refuse(&mut self, trouble: Trouble) {
-        self.held = None;
-        self.trouble = Some(trouble);
+    fn fail(&mut self, error: KeyError) {
+        self.stored = None;
+        self.error = Some(error);
     }
 
     /// A change has an outcome once a view of its epoch is decided, be it that one or another.
     fn settle(&mut self) {
         let epoch = self.view.epoch;
-        self.wanted.take_if(|change| change.expected < epoch);
+        self.pending.take_if(|change| change.expected < epoch);
     }
 }
 

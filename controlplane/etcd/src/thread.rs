@@ -11,11 +11,11 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use crate::client::{Access, Client, Login};
+use crate::client::{Client, ConnectionConfig, Login};
 use crate::endpoint::Endpoint;
-use crate::proposer::{Answer, Ask, Proposer};
+use crate::proposer::{Operation, Proposer, Reply};
 use crate::tls::Tls;
-use crate::watch::follow;
+use crate::watch::watch_key;
 
 /// How often to read, so that nothing depends on the watch, and a loss of etcd is known before it
 /// is needed.
@@ -23,11 +23,11 @@ const POLL: Duration = Duration::from_secs(1);
 /// The same while a change waits for something to be put right.
 const POLL_PENDING: Duration = Duration::from_millis(200);
 /// A pause after every endpoint has failed.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Stands for all connection errors, whose texts keep changing.
-const SILENT: &str = "silent";
+const UNREACHABLE: &str = "silent";
 /// How long to try to make a new cluster's key.
-const MAKING: Duration = Duration::from_secs(15);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The settings of the etcd client.
 #[derive(Debug, Clone)]
@@ -40,7 +40,7 @@ pub struct Setup {
     /// Needed where endpoints are `https`.
     pub tls: Option<Tls>,
     /// How long one answer may take.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 /// Why there is no register.
@@ -48,8 +48,8 @@ pub struct Setup {
 pub enum RegisterError {
     #[error(transparent)]
     Thread(#[from] ThreadError),
-    #[error("{key} could not be made within {} s: {endpoint}: {why}", MAKING.as_secs())]
-    NotMade { key: String, endpoint: String, why: String },
+    #[error("{key} could not be made within {} s: {endpoint}: {reason}", CREATE_TIMEOUT.as_secs())]
+    CreateFailed { key: String, endpoint: String, reason: String },
     #[error(
         "{key} is there already: the cluster is not new; start without --init. If it is to begin \
          anew, stop all its nodes and delete the key first: all connections are lost"
@@ -66,9 +66,9 @@ pub struct Status {
     /// Why nothing can change, if so.
     pub problem: Option<String>,
     /// When etcd answered last.
-    pub answered: Option<Instant>,
+    pub last_response: Option<Instant>,
     /// The watch works.
-    pub watches: bool,
+    pub watching: bool,
     /// The newest view known, as the key has or should have it.
     pub view: View,
     pub requests: u64,
@@ -78,10 +78,10 @@ pub struct Status {
 
 /// What an endpoint says of the key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
+pub struct ProbeResult {
     pub endpoint: Endpoint,
     /// Whether the key is there, or why that is not known.
-    pub is_there: Result<bool, String>,
+    pub exists: Result<bool, String>,
 }
 
 pub type RegisterThread = Handle<Status, RegisterError>;
@@ -90,25 +90,29 @@ pub type RegisterThread = Handle<Status, RegisterError>;
 ///
 /// # Errors
 /// It cannot be made, or is there already.
-pub fn make(setup: &Setup) -> Result<(), RegisterError> {
+pub fn create_key(setup: &Setup) -> Result<(), RegisterError> {
     let runtime = runtime()?;
     let outcome = runtime.block_on(async {
-        let mut client = Client::new(setup.access());
-        let began = Instant::now();
+        let mut client = Client::new(setup.connection_config());
+        let started = Instant::now();
         loop {
-            let problem = match client.ask(&setup.key, &Ask::Create).await {
-                Ok(Answer::Made) => return Ok(()),
-                Ok(Answer::Holds(value)) if is_new(value.as_deref()) => return Ok(()),
-                Ok(Answer::Holds(_)) => {
+            let problem = match client.execute(&setup.key, &Operation::Create).await {
+                Ok(Reply::Written) => return Ok(()),
+                Ok(Reply::Value(value)) if is_new(value.as_deref()) => return Ok(()),
+                Ok(Reply::Value(_)) => {
                     return Err(RegisterError::Exists { key: setup.key.clone() });
                 }
                 Err(problem) => problem,
             };
-            if began.elapsed() > MAKING {
+            if started.elapsed() > CREATE_TIMEOUT {
                 let (key, endpoint) = (setup.key.clone(), client.endpoint().to_string());
-                return Err(RegisterError::NotMade { key, endpoint, why: problem.to_string() });
+                return Err(RegisterError::CreateFailed {
+                    key,
+                    endpoint,
+                    reason: problem.to_string(),
+                });
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     });
     runtime.shutdown_background();
@@ -120,9 +124,9 @@ pub fn make(setup: &Setup) -> Result<(), RegisterError> {
 ///
 /// # Errors
 /// A key cannot be made, or no group is new.
-pub fn make_groups(setup: &Setup, groups: u8) -> Result<(), RegisterError> {
+pub fn create_group_keys(setup: &Setup, groups: u8) -> Result<(), RegisterError> {
     for group in (0..groups).rev() {
-        match make(&setup.of_group(group)) {
+        match create_key(&setup.for_group(group)) {
             Err(RegisterError::Exists { .. }) if group + 1 < groups => break,
             outcome => outcome?,
         }
@@ -134,24 +138,24 @@ pub fn make_groups(setup: &Setup, groups: u8) -> Result<(), RegisterError> {
 ///
 /// # Errors
 /// Nobody can be asked.
-pub fn survey(setup: &Setup) -> Result<Vec<Found>, RegisterError> {
+pub fn probe(setup: &Setup) -> Result<Vec<ProbeResult>, RegisterError> {
     let runtime = runtime()?;
-    let answers = runtime.block_on(async {
-        let mut client = Client::new(setup.access());
-        let mut answers = Vec::new();
+    let responses = runtime.block_on(async {
+        let mut client = Client::new(setup.connection_config());
+        let mut responses = Vec::new();
         for endpoint in &setup.endpoints {
-            let answer = client.ask(&setup.key, &Ask::Read).await;
-            if answer.is_ok() {
+            let response = client.execute(&setup.key, &Operation::Read).await;
+            if response.is_ok() {
                 client.next_endpoint();
             }
-            let is_there = answer.map(|answer| matches!(answer, Answer::Holds(Some(_))));
-            let is_there = is_there.map_err(|problem| problem.to_string());
-            answers.push(Found { endpoint: endpoint.clone(), is_there });
+            let exists = response.map(|response| matches!(response, Reply::Value(Some(_))));
+            let exists = exists.map_err(|problem| problem.to_string());
+            responses.push(ProbeResult { endpoint: endpoint.clone(), exists });
         }
-        answers
+        responses
     });
     runtime.shutdown_background();
-    Ok(answers)
+    Ok(responses)
 }
 
 /// The key as it is made, by this node or by one that is as new.
@@ -162,19 +166,19 @@ fn is_new(value: Option<&[u8]>) -> bool {
 impl Setup {
     /// The cluster's settings with the key of one group.
     #[must_use]
-    pub fn of_group(&self, group: u8) -> Setup {
+    pub fn for_group(&self, group: u8) -> Setup {
         match group {
             0 => self.clone(),
             _ => Setup { key: format!("{}.{group}", self.key), ..self.clone() },
         }
     }
 
-    fn access(&self) -> Arc<Access> {
-        Arc::new(Access {
+    fn connection_config(&self) -> Arc<ConnectionConfig> {
+        Arc::new(ConnectionConfig {
             endpoints: self.endpoints.clone(),
             login: self.login.clone(),
             tls: self.tls.clone(),
-            patience: self.patience,
+            timeout: self.timeout,
         })
     }
 
@@ -183,12 +187,12 @@ impl Setup {
     /// # Errors
     /// The system refuses a thread.
     pub fn start(self, channels: QuorumChannels) -> Result<RegisterThread, RegisterError> {
-        let work = Work::new(self, channels);
-        let status = work.status.subscribe();
+        let driver = Driver::new(self, channels);
+        let status = driver.status.subscribe();
         let run = move |stopped| {
             match runtime() {
                 Ok(runtime) => {
-                    runtime.block_on(work.run(stopped));
+                    runtime.block_on(driver.run(stopped));
                     // The name of an endpoint may be looked up still, for as long as that takes.
                     runtime.shutdown_background();
                 }
@@ -200,129 +204,130 @@ impl Setup {
     }
 }
 
-struct Work {
+struct Driver {
     proposer: Proposer,
     client: Client,
     key: String,
     channels: QuorumChannels,
     status: watch::Sender<Status>,
     /// Failures since the last answer.
-    failures_in_a_row: usize,
+    consecutive_failures: usize,
     endpoints: usize,
     /// The problem that was logged last, if it lasts.
     reported: Option<String>,
 }
 
-impl Work {
-    fn new(setup: Setup, channels: QuorumChannels) -> Work {
-        let client = Client::new(setup.access());
+impl Driver {
+    fn new(setup: Setup, channels: QuorumChannels) -> Driver {
+        let client = Client::new(setup.connection_config());
         let status = Status {
             key: setup.key.clone(),
             endpoint: client.endpoint().to_string(),
             problem: None,
-            answered: None,
-            watches: false,
+            last_response: None,
+            watching: false,
             view: View::default(),
             requests: 0,
             failures: 0,
         };
-        Work {
+        Driver {
             proposer: Proposer::default(),
             client,
             key: setup.key.clone(),
             channels,
             status: watch::Sender::new(status),
-            failures_in_a_row: 0,
+            consecutive_failures: 0,
             endpoints: setup.endpoints.len(),
             // So that the first answer is logged.
-            reported: Some(SILENT.into()),
+            reported: Some(UNREACHABLE.into()),
         }
     }
 
     /// Runs until the node's member is gone, or the node ends.
     async fn run(mut self, stopped: oneshot::Receiver<()>) {
-        let (hints, works) = (Notify::new(), watch::Sender::new(false));
-        let watching = follow(self.client.another(), self.key.clone(), &hints, &works);
+        let (hints, active) = (Notify::new(), watch::Sender::new(false));
+        let watch_task = watch_key(self.client.sibling(), self.key.clone(), &hints, &active);
         tokio::select! {
             biased;
             _ = stopped => {}
-            () = watching => {}
-            () = self.serve(&hints, works.subscribe()) => {}
+            () = watch_task => {}
+            () = self.serve(&hints, active.subscribe()) => {}
         }
     }
 
-    async fn serve(&mut self, hints: &Notify, watches: watch::Receiver<bool>) {
+    async fn serve(&mut self, hints: &Notify, watch_active: watch::Receiver<bool>) {
         loop {
             while let Ok(change) = self.channels.changes.try_recv() {
-                self.proposer.want(change);
+                self.proposer.propose(change);
             }
-            if let Some(ask) = self.proposer.next() {
+            if let Some(operation) = self.proposer.next() {
                 // Holding the borrow across an await would block the watch.
-                let watched = *watches.borrow();
-                self.ask(&ask, watched).await;
+                let watched = *watch_active.borrow();
+                self.execute(&operation, watched).await;
                 continue;
             }
-            let look = if self.proposer.is_pending() { POLL_PENDING } else { POLL };
+            let interval = if self.proposer.is_pending() { POLL_PENDING } else { POLL };
             tokio::select! {
                 change = self.channels.changes.recv() => match change {
-                    Some(change) => self.proposer.want(change),
+                    Some(change) => self.proposer.propose(change),
                     None => return,
                 },
-                () = hints.notified() => self.proposer.look(),
-                () = sleep(look) => self.proposer.look(),
+                () = hints.notified() => self.proposer.schedule_read(),
+                () = sleep(interval) => self.proposer.schedule_read(),
             }
         }
     }
 
-    async fn ask(&mut self, ask: &Ask, watches: bool) {
+    async fn execute(&mut self, operation: &Operation, watching: bool) {
         let endpoint = self.client.endpoint().to_string();
-        let outcome = self.client.ask(&self.key, ask).await;
+        let outcome = self.client.execute(&self.key, operation).await;
         let mut status = self.status.borrow().clone();
-        (status.endpoint, status.watches) = (endpoint, watches);
+        (status.endpoint, status.watching) = (endpoint, watching);
         status.requests += 1;
         match outcome {
-            Ok(answer) => {
-                self.failures_in_a_row = 0;
-                self.proposer.learn(ask, answer);
+            Ok(response) => {
+                self.consecutive_failures = 0;
+                self.proposer.handle_reply(operation, response);
                 publish(&self.channels.views, self.proposer.view());
-                status.answered = Some(Instant::now());
+                status.last_response = Some(Instant::now());
                 status.view.clone_from(self.proposer.view());
-                status.problem = self.proposer.trouble().map(ToString::to_string);
+                status.problem = self.proposer.error().map(ToString::to_string);
             }
             Err(problem) => {
-                self.failures_in_a_row += 1;
+                self.consecutive_failures += 1;
                 status.failures += 1;
-                if self.has_failed_everywhere() {
+                if self.all_endpoints_failed() {
                     status.problem = Some(problem.to_string());
                 }
             }
         }
         self.report(&status);
         self.status.send_replace(status);
-        if self.has_failed_everywhere() {
-            sleep(PAUSE).await;
+        if self.all_endpoints_failed() {
+            sleep(RETRY_DELAY).await;
         }
     }
 
     /// A connection may break once because an endpoint was started anew.
-    fn has_failed_everywhere(&self) -> bool {
-        self.failures_in_a_row > self.endpoints
+    fn all_endpoints_failed(&self) -> bool {
+        self.consecutive_failures > self.endpoints
     }
 
     /// Logs once that nothing can change, and why, and once that it can again.
     fn report(&mut self, status: &Status) {
-        let silent = self.has_failed_everywhere();
-        let problem = status.problem.as_deref().map(|why| if silent { SILENT } else { why });
+        let unreachable = self.all_endpoints_failed();
+        let problem =
+            status.problem.as_deref().map(|reason| if unreachable { UNREACHABLE } else { reason });
         if problem == self.reported.as_deref() {
             return;
         }
         let Status { key, endpoint, .. } = status;
         match &status.problem {
-            Some(why) if silent => warn!(
+            Some(reason) if unreachable => warn!(
                 event = "register_silent",
-                "etcd does not answer, so no role can change: {endpoint}: {why}"
+                "etcd does not answer, so no role can change: {endpoint}: {reason}"
             ),
-            Some(why) => warn!(event = "register_unfit", "no role can change: {key}: {why}"),
+            Some(reason) => warn!(event = "register_unfit", "no role can change: {key}: {reason}"),
             None => info!(event = "register_answers", "etcd answers: {key} at {endpoint}"),
         }
         self.reported = problem.map(Into::into);

@@ -41,7 +41,7 @@ pub enum TlsError {
     #[error("{}: has no certificate", .path.display())]
     Empty { path: PathBuf },
     #[error("{}: {error}", .path.display())]
-    Refused { path: PathBuf, error: rustls::Error },
+    Rejected { path: PathBuf, error: rustls::Error },
 }
 
 impl Tls {
@@ -54,30 +54,30 @@ impl Tls {
     }
 
     pub(crate) fn connector(&self) -> Result<TlsConnector, TlsError> {
-        let refused = |path: &Path| {
+        let rejected = |path: &Path| {
             let path = path.to_owned();
-            move |error| TlsError::Refused { path, error }
+            move |error| TlsError::Rejected { path, error }
         };
         let mut roots = RootCertStore::empty();
         for authority in certificates(&self.authorities)? {
-            roots.add(authority).map_err(refused(&self.authorities))?;
+            roots.add(authority).map_err(rejected(&self.authorities))?;
         }
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let versions = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .map_err(refused(&self.authorities))?;
+            .map_err(rejected(&self.authorities))?;
         let config = versions.with_root_certificates(roots);
         let config = match &self.identity {
             None => config.with_no_client_auth(),
             Some(Identity { certificate, key }) => config
                 .with_client_auth_cert(certificates(certificate)?, private_key(key)?)
-                .map_err(refused(certificate))?,
+                .map_err(rejected(certificate))?,
         };
         Ok(TlsConnector::from(Arc::new(config)))
     }
 }
 
-fn contents(path: &Path) -> Result<Vec<u8>, TlsError> {
+fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
     let unreadable = |error| TlsError::Unreadable { path: path.to_owned(), error };
     let mut bytes = Vec::new();
     let file = File::open(path).map_err(unreadable)?;
@@ -93,7 +93,7 @@ fn contents(path: &Path) -> Result<Vec<u8>, TlsError> {
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let text = contents(path)?;
+    let text = read_file(path)?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     let not_pem =
         |error| TlsError::NotPem { path: path.to_owned(), expected: "certificates", error };
@@ -104,7 +104,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
 fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let not_pem =
         |error| TlsError::NotPem { path: path.to_owned(), expected: "a private key", error };
-    PrivateKeyDer::from_pem_slice(&contents(path)?).map_err(not_pem)
+    PrivateKeyDer::from_pem_slice(&read_file(path)?).map_err(not_pem)
 }
 
 #[cfg(test)]
@@ -116,7 +116,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let path = file.path();
         file.as_file().set_len(MAX_FILE_BYTES as u64).unwrap();
-        assert_eq!(contents(path).unwrap().len(), MAX_FILE_BYTES);
+        assert_eq!(read_file(path).unwrap().len(), MAX_FILE_BYTES);
 
         file.as_file().set_len(MAX_FILE_BYTES as u64 + 1).unwrap();
         let expected = format!("{}: the file exceeds the limit of 4 MiB", path.display());

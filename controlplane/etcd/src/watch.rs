@@ -14,51 +14,51 @@ use crate::client::{Client, ClientError};
 use crate::gateway;
 
 /// A pause before a watch that was lost is begun again.
-const PAUSE: Duration = Duration::from_millis(500);
+const RESTART_DELAY: Duration = Duration::from_millis(500);
 /// Restart a watch after this much silence: its connection may be dead.
-const SILENCE: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The longest line.
-const MOST_BYTES: usize = 256 * 1024;
+const MAX_LINE_BYTES: usize = 256 * 1024;
 
-/// Watches `key` for ever, and signals each change as a hint. `works` shows whether the watch is up.
-pub(crate) async fn follow(
+/// Watches `key` for ever, and signals each change as a hint. `active` shows whether the watch is up.
+pub(crate) async fn watch_key(
     mut client: Client,
     key: String,
     hints: &Notify,
-    works: &watch::Sender<bool>,
+    active: &watch::Sender<bool>,
 ) {
     loop {
-        if let Ok(body) = client.follow(&key).await {
-            let _ended = listen(body, hints, works).await;
-            works.send_replace(false);
-            client.forget_token();
+        if let Ok(body) = client.watch(&key).await {
+            let _ended = read_stream(body, hints, active).await;
+            active.send_replace(false);
+            client.clear_token();
             client.next_endpoint();
         }
-        sleep(PAUSE).await;
+        sleep(RESTART_DELAY).await;
     }
 }
 
 /// Until the watch is over.
-async fn listen(
+async fn read_stream(
     mut body: Incoming,
     hints: &Notify,
-    works: &watch::Sender<bool>,
+    active: &watch::Sender<bool>,
 ) -> Result<(), ClientError> {
     let mut line = Vec::new();
-    while let Ok(Some(frame)) = timeout(SILENCE, body.frame()).await {
+    while let Ok(Some(frame)) = timeout(IDLE_TIMEOUT, body.frame()).await {
         let Ok(data) = frame?.into_data() else { continue };
-        for piece in data.split_inclusive(|byte| *byte == b'\n') {
-            line.extend_from_slice(piece);
+        for chunk in data.split_inclusive(|byte| *byte == b'\n') {
+            line.extend_from_slice(chunk);
             if line.ends_with(b"\n") {
-                if !gateway::goes_on(&line) {
+                if !gateway::is_watch_active(&line) {
                     return Ok(());
                 }
                 line.clear();
-                works.send_replace(true);
+                active.send_replace(true);
                 hints.notify_one();
             }
         }
-        if line.len() > MOST_BYTES {
+        if line.len() > MAX_LINE_BYTES {
             return Ok(());
         }
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use contract::{Epoch, Incarnation};
 use controlplane::register::{Proposal, Register as _};
 use controlplane::{NodeId, NodeName, QuorumChannels, QuorumRegister, View};
-use etcd::{Answer, Ask, Proposer};
+use etcd::{Operation, Proposer, Reply};
 
 const SEEDS: u64 = 6_000;
 const NODES: usize = 3;
@@ -38,16 +38,16 @@ impl Etcd {
         Etcd { value: view.to_json().into_bytes(), history: [(view.epoch, view)].into() }
     }
 
-    fn serve(&mut self, ask: &Ask) -> Answer {
-        match ask {
-            Ask::Swap { held, next } if *held == self.value => {
+    fn serve(&mut self, operation: &Operation) -> Reply {
+        match operation {
+            Operation::Swap { expected, next } if *expected == self.value => {
                 let last = self.history.last_key_value().map(|(epoch, _)| epoch.next());
                 assert_eq!(last, Some(next.epoch), "an epoch is left out, or comes again");
                 self.history.insert(next.epoch, next.clone());
                 self.value = next.to_json().into_bytes();
-                Answer::Made
+                Reply::Written
             }
-            _ => Answer::Holds(Some(self.value.clone())),
+            _ => Reply::Value(Some(self.value.clone())),
         }
     }
 }
@@ -58,93 +58,100 @@ struct Node {
     register: QuorumRegister,
     channels: QuorumChannels,
     /// What the member asks for until it has an outcome.
-    asked: Option<View>,
+    proposed: Option<View>,
     /// The request that is waited for.
-    waits: Option<u64>,
+    outstanding: Option<u64>,
 }
 
 impl Node {
-    fn start(place: usize, run: u64) -> Node {
-        let name = NodeName::new(["a", "b", "c"][place]).unwrap();
+    fn start(index: usize, incarnation: u64) -> Node {
+        let name = NodeName::new(["a", "b", "c"][index]).unwrap();
         let (register, channels) = QuorumRegister::new(View::default());
-        let id = NodeId { name, incarnation: Incarnation(run) };
-        Node { id, proposer: Proposer::default(), register, channels, asked: None, waits: None }
+        let id = NodeId { name, incarnation: Incarnation(incarnation) };
+        Node {
+            id,
+            proposer: Proposer::default(),
+            register,
+            channels,
+            proposed: None,
+            outstanding: None,
+        }
     }
 
-    fn learn(&mut self, ask: &Ask, answer: Answer) {
-        self.proposer.learn(ask, answer);
-        assert!(self.proposer.trouble().is_none(), "{:?}", self.proposer.trouble());
+    fn handle_reply(&mut self, operation: &Operation, response: Reply) {
+        self.proposer.handle_reply(operation, response);
+        assert!(self.proposer.error().is_none(), "{:?}", self.proposer.error());
         self.channels.views.send_if_modified(|view| {
-            let is_news = self.proposer.view().epoch > view.epoch;
+            let is_newer = self.proposer.view().epoch > view.epoch;
             view.clone_from(self.proposer.view());
-            is_news
+            is_newer
         });
     }
 }
 
 /// A request, or its answer, on its way.
-struct Flight {
+struct InFlight {
     number: u64,
     from: usize,
-    ask: Ask,
-    answer: Option<Answer>,
+    operation: Operation,
+    response: Option<Reply>,
 }
 
 struct World {
     random: Random,
     etcd: Etcd,
     nodes: Vec<Node>,
-    wire: Vec<Flight>,
+    wire: Vec<InFlight>,
     sent: u64,
-    runs: u64,
+    incarnations: u64,
     won: usize,
 }
 
 impl World {
     fn new(seed: u64) -> World {
-        let nodes = (0..NODES).map(|place| Node::start(place, place as u64 + 1)).collect();
+        let nodes = (0..NODES).map(|index| Node::start(index, index as u64 + 1)).collect();
         World {
             random: Random(seed),
             etcd: Etcd::new(),
             nodes,
             wire: Vec::new(),
             sent: 0,
-            runs: NODES as u64,
+            incarnations: NODES as u64,
             won: 0,
         }
     }
 
     fn step(&mut self) {
-        let place = self.random.below(NODES);
+        let index = self.random.below(NODES);
         match self.random.below(16) {
-            0..=4 => self.member(place),
-            5..=8 => self.send(place),
-            9..=12 => self.carry(),
+            0..=4 => self.poll_member(index),
+            5..=8 => self.send(index),
+            9..=12 => self.deliver(),
             // Its patience is at an end.
-            13 => self.nodes[place].waits = None,
-            14 => self.nodes[place].proposer.look(),
+            13 => self.nodes[index].outstanding = None,
+            14 => self.nodes[index].proposer.schedule_read(),
             _ if self.random.below(8) == 0 => {
-                self.runs += 1;
-                self.nodes[place] = Node::start(place, self.runs);
+                self.incarnations += 1;
+                self.nodes[index] = Node::start(index, self.incarnations);
             }
-            _ => self.hear(place),
+            _ => self.receive_heartbeat(index),
         }
     }
 
     /// What the member does in a turn: it asks for one change until that has an outcome.
-    fn member(&mut self, place: usize) {
+    fn poll_member(&mut self, index: usize) {
         let others = self.random.below(2);
-        let node = &mut self.nodes[place];
+        let node = &mut self.nodes[index];
         node.register.refresh();
-        let beside = NodeId { name: NodeName::new("x").unwrap(), ..node.id };
+        let backup = NodeId { name: NodeName::new("x").unwrap(), ..node.id };
         let view = node.register.view();
-        let next = node.asked.take().unwrap_or_else(|| view.next(node.id, &[beside][..others]));
+        let next = node.proposed.take().unwrap_or_else(|| view.next(node.id, &[backup][..others]));
         match node.register.compare_and_set(next.epoch.previous(), &next) {
-            Proposal::Pending => node.asked = Some(next),
+            Proposal::Pending => node.proposed = Some(next),
             // So it cannot come true any more. If it has, that was undone before this node knew.
             Proposal::Lost => {
                 let decided = self.etcd.history.get(&next.epoch);
-                let known = self.nodes[place].register.view().epoch;
+                let known = self.nodes[index].register.view().epoch;
                 assert!(decided.is_some(), "lost, and nothing was decided");
                 assert!(decided != Some(&next) || known > next.epoch, "lost what stands");
             }
@@ -153,56 +160,56 @@ impl World {
                 self.won += 1;
             }
         }
-        let view = self.nodes[place].register.view();
+        let view = self.nodes[index].register.view();
         assert_eq!(self.etcd.history.get(&view.epoch), Some(view), "was never decided");
     }
 
-    fn send(&mut self, place: usize) {
-        let node = &mut self.nodes[place];
+    fn send(&mut self, index: usize) {
+        let node = &mut self.nodes[index];
         while let Ok(change) = node.channels.changes.try_recv() {
-            node.proposer.want(change);
+            node.proposer.propose(change);
         }
-        if let (None, Some(ask)) = (node.waits, node.proposer.next()) {
+        if let (None, Some(operation)) = (node.outstanding, node.proposer.next()) {
             self.sent += 1;
-            node.waits = Some(self.sent);
-            self.wire.push(Flight { number: self.sent, from: place, ask, answer: None });
+            node.outstanding = Some(self.sent);
+            self.wire.push(InFlight { number: self.sent, from: index, operation, response: None });
         }
     }
 
     /// Any request or answer comes to its end, or is lost. Who does not wait hears no answer.
-    fn carry(&mut self) {
+    fn deliver(&mut self) {
         if self.wire.is_empty() {
             return;
         }
-        let mut flight = self.wire.swap_remove(self.random.below(self.wire.len()));
+        let mut message = self.wire.swap_remove(self.random.below(self.wire.len()));
         if self.random.below(6) == 0 {
             return;
         }
-        let Some(answer) = flight.answer.take() else {
-            flight.answer = Some(self.etcd.serve(&flight.ask));
-            self.wire.push(flight);
+        let Some(response) = message.response.take() else {
+            message.response = Some(self.etcd.serve(&message.operation));
+            self.wire.push(message);
             return;
         };
-        let node = &mut self.nodes[flight.from];
-        if node.waits == Some(flight.number) {
-            node.waits = None;
-            node.learn(&flight.ask, answer);
+        let node = &mut self.nodes[message.from];
+        if node.outstanding == Some(message.number) {
+            node.outstanding = None;
+            node.handle_reply(&message.operation, response);
         }
     }
 
     /// A heartbeat brings the view of another node.
-    fn hear(&mut self, place: usize) {
+    fn receive_heartbeat(&mut self, index: usize) {
         let from = self.random.below(NODES);
         let view = self.nodes[from].register.view().clone();
-        self.nodes[place].register.observe(&view);
+        self.nodes[index].register.observe(&view);
     }
 }
 
 #[test]
-fn every_node_sees_the_same_history_whatever_is_lost() {
-    let one = std::env::var("ETCD_SEED").ok().and_then(|seed| seed.parse().ok());
+fn nodes_agree_on_history_despite_message_loss() {
+    let fixed_seed = std::env::var("ETCD_SEED").ok().and_then(|seed| seed.parse().ok());
     let mut won = 0;
-    for seed in one.map_or(0..SEEDS, |seed| seed..seed + 1) {
+    for seed in fixed_seed.map_or(0..SEEDS, |seed| seed..seed + 1) {
         let mut world = World::new(seed);
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             (0..400).for_each(|_| world.step());
@@ -213,5 +220,5 @@ fn every_node_sees_the_same_history_whatever_is_lost() {
         }
         won += world.won;
     }
-    assert!(one.is_some() || won > SEEDS as usize, "too little happens: {won} changes");
+    assert!(fixed_seed.is_some() || won > SEEDS as usize, "too little happens: {won} changes");
 }

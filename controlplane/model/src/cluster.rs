@@ -5,9 +5,9 @@ use std::fmt;
 use stateright::{Model, Property};
 
 use crate::member::Decision;
-use crate::plant::Plant;
+use crate::mutant::Mutant;
 use crate::properties;
-use crate::state::{Heartbeat, Left, Node, Phase, Run, Stall, Status, View, World};
+use crate::state::{Budget, Heartbeat, Incarnation, Node, Phase, Stall, Status, View, World};
 
 /// Which register the nodes share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum)]
@@ -22,7 +22,7 @@ pub enum Kind {
 
 /// The initial state of the nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum)]
-pub enum Begin {
+pub enum InitialState {
     /// Both have just started.
     Fresh,
     /// Both hold the state.
@@ -46,7 +46,7 @@ pub enum Mismatch {
 /// Bounds on the faults and the inputs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Faults {
-    pub begin: Begin,
+    pub begin: InitialState,
     pub mismatch: Mismatch,
     pub crashes: u8,
     /// Pair: how often a node stalls until its peer suspects it.
@@ -73,7 +73,7 @@ pub struct Faults {
 pub struct Cluster {
     pub kind: Kind,
     pub faults: Faults,
-    pub plant: Option<Plant>,
+    pub mutant: Option<Mutant>,
 }
 
 /// A possible event. Nodes are identified by their index.
@@ -83,9 +83,9 @@ pub enum Action {
     Start(usize),
     /// The backup leaves: its state is not the primary's.
     Withdraw(usize),
-    StandStill(usize),
-    StandStillLonger(usize),
-    WakeUp(usize),
+    Stall(usize),
+    ExtendStall(usize),
+    Resume(usize),
     CutLink {
         from: usize,
     },
@@ -127,9 +127,9 @@ impl fmt::Debug for Action {
             Action::Crash(node) => write!(f, "{} crashes", name(node)),
             Action::Start(node) => write!(f, "{} starts", name(node)),
             Action::Withdraw(node) => write!(f, "{} withdraws", name(node)),
-            Action::StandStill(node) => write!(f, "{} stands still", name(node)),
-            Action::StandStillLonger(node) => write!(f, "{} stands still for longer", name(node)),
-            Action::WakeUp(node) => write!(f, "{} goes on", name(node)),
+            Action::Stall(node) => write!(f, "{} stands still", name(node)),
+            Action::ExtendStall(node) => write!(f, "{} stands still for longer", name(node)),
+            Action::Resume(node) => write!(f, "{} goes on", name(node)),
             Action::CutLink { from } => write!(f, "link from {} is cut", name(from)),
             Action::CutLan { from } => write!(f, "LAN from {} is cut", name(from)),
             Action::Heal => write!(f, "all paths work again"),
@@ -157,90 +157,90 @@ impl Cluster {
         self.kind == Kind::Quorum
     }
 
-    pub(crate) fn planted(&self, plant: Plant) -> bool {
-        self.plant == Some(plant)
+    pub(crate) fn has_mutant(&self, mutant: Mutant) -> bool {
+        self.mutant == Some(mutant)
     }
 
     /// `Member::can_follow`, in a switchover by log.
-    pub(crate) fn can_follow(&self, at: usize) -> bool {
-        self.faults.mismatch != Mismatch::Workers || at == 1
+    pub(crate) fn can_follow(&self, index: usize) -> bool {
+        self.faults.mismatch != Mismatch::Workers || index == 1
     }
 
     pub(crate) fn uses_snapshots(&self) -> bool {
         self.faults.mismatch == Mismatch::LogVersion
     }
 
-    fn actions_of(&self, world: &World, at: usize, actions: &mut Vec<Action>) {
-        let Some(node) = &world.nodes[at] else {
-            actions.push(Action::Start(at));
+    fn actions_of(&self, world: &World, index: usize, actions: &mut Vec<Action>) {
+        let Some(node) = &world.nodes[index] else {
+            actions.push(Action::Start(index));
             return;
         };
-        if world.left.crashes > 0 {
-            actions.push(Action::Crash(at));
+        if world.budget.crashes > 0 {
+            actions.push(Action::Crash(index));
         }
         if node.fence.is_some_and(|fence| !fence.peer_is_off) {
-            actions.push(Action::PowerOff(at));
+            actions.push(Action::PowerOff(index));
         }
-        if !node.awake() {
+        if !node.is_running() {
             let short = node.stall == Some(Stall::Short);
-            actions.extend(short.then_some(Action::StandStillLonger(at)));
-            actions.push(Action::WakeUp(at));
+            actions.extend(short.then_some(Action::ExtendStall(index)));
+            actions.push(Action::Resume(index));
             return;
         }
-        if world.left.stalls > 0 {
-            actions.push(Action::StandStill(at));
+        if world.budget.stalls > 0 {
+            actions.push(Action::Stall(index));
         }
-        if world.left.withdrawals > 0 && matches!(node.phase, Phase::Backup { .. }) {
-            actions.push(Action::Withdraw(at));
+        if world.budget.withdrawals > 0 && matches!(node.phase, Phase::Backup { .. }) {
+            actions.push(Action::Withdraw(index));
         }
-        actions.extend(node.fence.map(|_| Action::EndFence(at)));
-        if node.serves() && !node.phase.rests() && world.left.inputs > 0 {
-            actions.push(Action::Input(at));
+        actions.extend(node.fence.map(|_| Action::EndFence(index)));
+        if node.serves() && !node.phase.is_quiesced() && world.budget.inputs > 0 {
+            actions.push(Action::Input(index));
         }
-        actions.push(Action::SendHeartbeat(at));
+        actions.push(Action::SendHeartbeat(index));
         let decisions = Decision::in_phase(node.phase).iter();
-        actions.extend(decisions.map(|decision| Action::Decide(at, *decision)));
+        actions.extend(decisions.map(|decision| Action::Decide(index, *decision)));
         if self.is_quorum() {
             let later = node.view.epoch + 1..=world.epoch;
-            actions.extend(later.map(|epoch| Action::Learn(at, epoch)));
+            actions.extend(later.map(|epoch| Action::Learn(index, epoch)));
         }
     }
 
     fn apply(&self, world: &mut World, action: Action) -> Option<()> {
         match action {
-            Action::Crash(at) => {
-                world.crash(at);
-                world.left.crashes -= 1;
-                world.loss_is_excused = true;
+            Action::Crash(index) => {
+                world.crash(index);
+                world.budget.crashes -= 1;
+                world.loss_allowed = true;
             }
-            Action::Start(at) => {
-                let run = Run::new(at, world.started[at]);
-                world.started[at] += 1;
-                world.nodes[at] = Some(Node::new(run));
+            Action::Start(index) => {
+                let incarnation = Incarnation::new(index, world.started[index]);
+                world.started[index] += 1;
+                world.nodes[index] = Some(Node::new(incarnation));
             }
-            Action::Withdraw(at) => {
-                world.left.withdrawals -= 1;
-                world.loss_is_excused = true;
+            Action::Withdraw(index) => {
+                world.budget.withdrawals -= 1;
+                world.loss_allowed = true;
                 // `Member::withdraw`: even while its proposal is undecided.
-                self.edit(world, at, Node::become_spare)?;
+                self.edit(world, index, Node::become_spare)?;
             }
-            Action::StandStill(at) => self.stand_still(world, at),
-            Action::StandStillLonger(at) => {
-                world.nodes[at].as_mut()?.stall = Some(Stall::Long);
+            Action::Stall(index) => self.stall(world, index),
+            Action::ExtendStall(index) => {
+                world.nodes[index].as_mut()?.stall = Some(Stall::Long);
             }
-            Action::WakeUp(at) => self.wake_up(world, at)?,
+            Action::Resume(index) => self.resume(world, index)?,
             Action::CutLink { from } => {
                 world.cut[from].link = true;
-                world.left.cuts -= 1;
+                world.budget.cuts -= 1;
             }
             Action::CutLan { from } => {
                 world.cut[from].lan = true;
-                world.left.cuts -= 1;
+                world.budget.cuts -= 1;
             }
             Action::Heal => world.cut = Default::default(),
-            Action::PowerOff(at) => self.power_off(world, at)?,
-            Action::EndFence(at) => self.end_fence(world, at)?,
-            Action::SendHeartbeat(at) => self.send_heartbeat(world, at)?,
+            Action::PowerOff(index) => self.power_off(world, index)?,
+            Action::EndFence(index) => self.end_fence(world, index)?,
+            Action::SendHeartbeat(index) => self.send_heartbeat(world, index)?,
             Action::ReceiveHeartbeat(from) => {
                 let heartbeat = world.heartbeats[from].now.take()?;
                 self.receive_heartbeat(world, heartbeat)?;
@@ -254,16 +254,16 @@ impl Cluster {
             }
             Action::Lose(from) => {
                 world.heartbeats[from].now.take()?;
-                world.left.losses -= 1;
+                world.budget.losses -= 1;
             }
-            Action::Decide(at, decision) => self.decide(world, at, decision)?,
+            Action::Decide(index, decision) => self.decide(world, index, decision)?,
             Action::Commit(view) => self.commit(world, view)?,
-            Action::Learn(at, epoch) => {
-                self.learn(world, at, world.history[usize::from(epoch)])?;
+            Action::Learn(index, epoch) => {
+                self.learn(world, index, world.history[usize::from(epoch)])?;
             }
-            Action::Input(at) => self.input(world, at)?,
+            Action::Input(index) => self.input(world, index)?,
             Action::Deliver(from) => self.deliver(world, from)?,
-            Action::Confirm(from) => self.take_confirmation(world, from)?,
+            Action::Confirm(from) => self.receive_confirmation(world, from)?,
         }
         Some(())
     }
@@ -272,60 +272,62 @@ impl Cluster {
     ///
     /// It names the receiver's current run. A heartbeat for another run would only introduce the
     /// sender.
-    pub(crate) fn send_heartbeat(&self, world: &mut World, at: usize) -> Option<()> {
-        let node = world.nodes[at].as_ref()?;
-        let receiver = world.nodes[1 - at].as_ref()?;
-        let cut = world.cut[at];
+    pub(crate) fn send_heartbeat(&self, world: &mut World, index: usize) -> Option<()> {
+        let node = world.nodes[index].as_ref()?;
+        let receiver = world.nodes[1 - index].as_ref()?;
+        let cut = world.cut[index];
         if cut.link && cut.lan {
             return None;
         }
         // The full queue of a stalled node keeps what came first.
-        if receiver.stall == Some(Stall::Long) && world.heartbeats[at].now.is_some() {
+        if receiver.stall == Some(Stall::Long) && world.heartbeats[index].now.is_some() {
             return None;
         }
         let quorum = self.is_quorum();
         let status = node.status();
         // With a quorum a newer view may be learned at any time anyway.
         let ends_join = matches!(receiver.phase, Phase::Joining { .. })
-            && node.view.has(receiver.run)
-            && !matches!(status, Status::Admits { .. });
-        let matters = !quorum || ends_join || matches!(status, Status::Forming | Status::Backup);
-        let of_that_run = node.peer.filter(|peer| peer.from == receiver.run);
+            && node.view.contains(receiver.incarnation)
+            && !matches!(status, Status::Admitting { .. });
+        let needs_view = !quorum || ends_join || matches!(status, Status::Forming | Status::Backup);
+        let from_receiver = node.peer.filter(|peer| peer.from == receiver.incarnation);
         let heartbeat = Heartbeat {
-            from: node.run,
-            to: receiver.run,
+            from: node.incarnation,
+            to: receiver.incarnation,
             status,
-            view: if matters { node.view } else { View::default() },
+            view: if needs_view { node.view } else { View::default() },
             pending: !quorum && node.phase_is_pending(),
             stalls: node.stalls,
-            echo: of_that_run.map_or(0, |peer| peer.stalls),
+            echo: from_receiver.map_or(0, |peer| peer.stalls),
             stale: false,
         };
-        if receiver.peer == Some(heartbeat) && world.heartbeats[at].now.is_none() {
+        if receiver.peer == Some(heartbeat) && world.heartbeats[index].now.is_none() {
             // A repeated heartbeat changes nothing, unless the receiver has changed since.
-            let mut again = *world;
-            self.receive_heartbeat(&mut again, heartbeat);
-            if quorum || again == *world {
+            let mut trial = *world;
+            self.receive_heartbeat(&mut trial, heartbeat);
+            if quorum || trial == *world {
                 return None;
             }
         }
-        world.heartbeats[at].now = Some(heartbeat);
+        world.heartbeats[index].now = Some(heartbeat);
         Some(())
     }
 
     fn receive_heartbeat(&self, world: &mut World, heartbeat: Heartbeat) -> Option<()> {
-        let at = 1 - heartbeat.from.node();
-        let node = world.nodes[at].as_mut().filter(|node| node.awake())?;
-        // `Peer::succeeds`: a run that has ended cannot echo what only its successor received.
-        let goes_back = node.peer.is_some_and(|peer| peer.from > heartbeat.from);
-        if heartbeat.to != node.run || goes_back && !self.planted(Plant::FormerRunReturns) {
+        let index = 1 - heartbeat.from.node();
+        let node = world.nodes[index].as_mut().filter(|node| node.is_running())?;
+        // `Peer::is_newer_incarnation`: a run that has ended cannot echo what only its successor received.
+        let is_outdated = node.peer.is_some_and(|peer| peer.from > heartbeat.from);
+        if heartbeat.to != node.incarnation
+            || is_outdated && !self.has_mutant(Mutant::FormerRunReturns)
+        {
             return Some(());
         }
         node.peer = Some(heartbeat);
         if self.is_quorum() {
-            self.apply_heartbeat(world, at);
+            self.apply_heartbeat(world, index);
         } else {
-            self.observe(world, at);
+            self.observe(world, index);
         }
         Some(())
     }
@@ -338,23 +340,24 @@ impl Model for Cluster {
     fn init_states(&self) -> Vec<World> {
         let Faults { begin, crashes, stalls, cuts, losses, .. } = self.faults;
         let Faults { withdrawals, switchovers, fences, inputs, .. } = self.faults;
-        let left = Left { crashes, stalls, cuts, losses, withdrawals, switchovers, fences, inputs };
+        let budget =
+            Budget { crashes, stalls, cuts, losses, withdrawals, switchovers, fences, inputs };
         vec![match begin {
-            Begin::Fresh => World::fresh(left),
-            Begin::Formed => World::formed(left),
-            Begin::Alone => World::alone(left),
-            Begin::Joining => World::joining(left),
+            InitialState::Fresh => World::fresh(budget),
+            InitialState::Formed => World::formed(budget),
+            InitialState::Alone => World::alone(budget),
+            InitialState::Joining => World::joining(budget),
         }]
     }
 
     fn actions(&self, world: &World, actions: &mut Vec<Action>) {
-        for at in 0..world.nodes.len() {
-            self.actions_of(world, at, actions);
-            if world.left.cuts > 0 && !world.cut[at].link {
-                actions.push(Action::CutLink { from: at });
+        for index in 0..world.nodes.len() {
+            self.actions_of(world, index, actions);
+            if world.budget.cuts > 0 && !world.cut[index].link {
+                actions.push(Action::CutLink { from: index });
             }
-            if world.left.cuts > 0 && self.faults.lan && !world.cut[at].lan {
-                actions.push(Action::CutLan { from: at });
+            if world.budget.cuts > 0 && self.faults.lan && !world.cut[index].lan {
+                actions.push(Action::CutLan { from: index });
             }
         }
         if world.is_cut() {
@@ -365,13 +368,13 @@ impl Model for Cluster {
             // In a pair, heartbeats arrive in order.
             let queued = !self.is_quorum() && heartbeats.late.is_some();
             let deliverable =
-                heartbeats.now.filter(|_| !queued || self.planted(Plant::FormerRunReturns));
+                heartbeats.now.filter(|_| !queued || self.has_mutant(Mutant::FormerRunReturns));
             actions.extend(deliverable.map(|_| Action::ReceiveHeartbeat(from)));
-            let sleeps = |node: &Node| node.stall == Some(Stall::Long);
-            let overruns = world.nodes[1 - from].as_ref().is_some_and(sleeps);
+            let is_stalled = |node: &Node| node.stall == Some(Stall::Long);
+            let overruns = world.nodes[1 - from].as_ref().is_some_and(is_stalled);
             actions.extend(heartbeats.now.filter(|_| overruns).map(|_| Action::Overrun(from)));
-            let loses = world.left.losses > 0;
-            actions.extend(heartbeats.now.filter(|_| loses).map(|_| Action::Lose(from)));
+            let can_lose = world.budget.losses > 0;
+            actions.extend(heartbeats.now.filter(|_| can_lose).map(|_| Action::Lose(from)));
             actions.extend(heartbeats.late.map(|_| Action::ReceiveLateHeartbeat(from)));
             actions.extend(world.batches[from].map(|_| Action::Deliver(from)));
             actions.extend(world.confirmations[from].map(|_| Action::Confirm(from)));
@@ -383,7 +386,7 @@ impl Model for Cluster {
     fn next_state(&self, world: &World, action: Action) -> Option<World> {
         let mut next = *world;
         self.apply(&mut next, action)?;
-        next.forget_the_dead();
+        next.prune_dead_messages();
         Some(next)
     }
 

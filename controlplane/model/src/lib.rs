@@ -28,14 +28,14 @@ mod fence;
 mod log;
 mod majority;
 mod member;
+mod mutant;
 mod pair;
-mod plant;
 mod properties;
 mod quorum;
 mod state;
 
-pub use cluster::{Action, Begin, Cluster, Faults, Kind, Mismatch};
-pub use majority::{Majority, MajorityPlant};
+pub use cluster::{Action, Cluster, Faults, InitialState, Kind, Mismatch};
+pub use majority::{Majority, MajorityMutant};
 pub use member::Decision;
-pub use plant::Plant;
+pub use mutant::Mutant;
 pub use state::World;

@@ -6,21 +6,21 @@
 //! runs; and a node that takes over confirms nothing of the old log from then on.
 
 use crate::cluster::Cluster;
-use crate::plant::Plant;
-use crate::state::{LogId, Node, Phase, Run, World};
+use crate::mutant::Mutant;
+use crate::state::{Incarnation, LogId, Node, Phase, World};
 
 impl Cluster {
     /// One pass of the primary's poll loop: it logs, applies and answers a segment. The gate
     /// releases or holds the answer.
-    pub(crate) fn input(&self, world: &mut World, at: usize) -> Option<()> {
-        let node = world.nodes[at].as_mut().filter(|node| node.serves())?;
-        node.state.push(world.left.inputs * 2 + at as u8);
-        world.left.inputs -= 1;
+    pub(crate) fn input(&self, world: &mut World, index: usize) -> Option<()> {
+        let node = world.nodes[index].as_mut().filter(|node| node.serves())?;
+        node.state.push(world.budget.inputs * 2 + index as u8);
+        world.budget.inputs -= 1;
         let state = node.state;
-        if node.phase.gate_is_open() || self.planted(Plant::ReleasesBeforeConfirmation) {
-            world.answer(at, &state);
+        if node.phase.gate_is_open() || self.has_mutant(Mutant::ReleasesBeforeConfirmation) {
+            world.respond(index, &state);
         }
-        ship(world, at);
+        ship(world, index);
         Some(())
     }
 
@@ -29,12 +29,12 @@ impl Cluster {
         if world.cut[from].link {
             return None;
         }
-        let node = world.nodes[1 - from].as_mut().filter(|node| node.awake())?;
-        let me = node.run;
+        let node = world.nodes[1 - from].as_mut().filter(|node| node.is_running())?;
+        let me = node.incarnation;
         if log.backup != me {
             return None;
         }
-        if self.planted(Plant::ConfirmsAfterTakeover) && node.phase == Phase::Alone {
+        if self.has_mutant(Mutant::ConfirmsAfterTakeover) && node.phase == Phase::Alone {
             world.confirmations[1 - from] = Some((log, inputs.len()));
             return Some(());
         }
@@ -52,14 +52,15 @@ impl Cluster {
         Some(())
     }
 
-    pub(crate) fn take_confirmation(&self, world: &mut World, from: usize) -> Option<()> {
+    pub(crate) fn receive_confirmation(&self, world: &mut World, from: usize) -> Option<()> {
         let (log, count) = world.confirmations[from]?;
         if world.cut[from].link {
             return None;
         }
-        let node = world.nodes[1 - from].as_mut().filter(|node| node.awake())?;
-        let ours = node.phase.log(node.run).filter(|ours| ours.primary == node.run)?;
-        let of_any_log = self.planted(Plant::ConfirmsAnyLog) && ours.backup == log.backup;
+        let node = world.nodes[1 - from].as_mut().filter(|node| node.is_running())?;
+        let ours =
+            node.phase.log(node.incarnation).filter(|ours| ours.primary == node.incarnation)?;
+        let of_any_log = self.has_mutant(Mutant::ConfirmsAnyLog) && ours.backup == log.backup;
         if ours != log && !of_any_log || count <= node.confirmed {
             return None;
         }
@@ -70,39 +71,39 @@ impl Cluster {
 }
 
 /// Sends the answers that the gate releases.
-pub fn release(world: &mut World, at: usize) {
-    let Some(node) = world.nodes[at].as_ref().filter(|node| node.serves()) else { return };
-    let free = if node.phase.gate_is_open() { node.state.len() } else { node.confirmed };
-    let leaving = node.state.first(free);
-    world.answer(at, &leaving);
+pub fn release(world: &mut World, index: usize) {
+    let Some(node) = world.nodes[index].as_ref().filter(|node| node.serves()) else { return };
+    let releasable = if node.phase.gate_is_open() { node.state.len() } else { node.confirmed };
+    let released = node.state.first(releasable);
+    world.respond(index, &released);
 }
 
 /// The primary sends its log, or a snapshot and the log after it. This includes everything it sent
 /// before.
-pub fn ship(world: &mut World, at: usize) {
-    let Some(node) = &world.nodes[at] else { return };
-    let ours = |log: &LogId| log.primary == node.run;
-    if let Some(log) = node.phase.log(node.run).filter(ours) {
-        world.batches[at] = Some((log, node.state));
+pub fn ship(world: &mut World, index: usize) {
+    let Some(node) = &world.nodes[index] else { return };
+    let ours = |log: &LogId| log.primary == node.incarnation;
+    if let Some(log) = node.phase.log(node.incarnation).filter(ours) {
+        world.batches[index] = Some((log, node.state));
     }
 }
 
 impl World {
     /// Drops messages that can no longer have an effect, so that equivalent states are equal.
-    pub fn forget_the_dead(&mut self) {
+    pub fn prune_dead_messages(&mut self) {
         let World { nodes, batches, confirmations, heartbeats, .. } = self;
-        let living = |run: Run| {
-            let is = |node: &Node| node.run == run;
-            nodes[run.node()].as_ref().is_some_and(is)
+        let is_alive = |incarnation: Incarnation| {
+            let is_same = |node: &Node| node.incarnation == incarnation;
+            nodes[incarnation.node()].as_ref().is_some_and(is_same)
         };
-        batches.iter_mut().for_each(|batch| *batch = batch.filter(|(log, _)| living(log.backup)));
-        let deliverable = |(log, _): &(LogId, u8)| living(log.primary);
+        batches.iter_mut().for_each(|batch| *batch = batch.filter(|(log, _)| is_alive(log.backup)));
+        let deliverable = |(log, _): &(LogId, u8)| is_alive(log.primary);
         confirmations
             .iter_mut()
             .for_each(|confirmation| *confirmation = confirmation.filter(deliverable));
         for heartbeats in heartbeats {
-            heartbeats.now = heartbeats.now.filter(|heartbeat| living(heartbeat.to));
-            heartbeats.late = heartbeats.late.filter(|heartbeat| living(heartbeat.to));
+            heartbeats.now = heartbeats.now.filter(|heartbeat| is_alive(heartbeat.to));
+            heartbeats.late = heartbeats.late.filter(|heartbeat| is_alive(heartbeat.to));
         }
     }
 }

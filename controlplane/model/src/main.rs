@@ -5,14 +5,16 @@ use std::hash::Hash;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
-use controlplane_model::{Begin, Cluster, Faults, Kind, Majority, MajorityPlant, Mismatch, Plant};
+use controlplane_model::{
+    Cluster, Faults, InitialState, Kind, Majority, MajorityMutant, Mismatch, Mutant,
+};
 use stateright::{Checker, Expectation, HasDiscoveries, Model, Path};
 
 /// Visit every state of a model of register, roles and gate.
 #[derive(Parser)]
 struct Arguments {
     #[command(subcommand)]
-    what: What,
+    what: Command,
     #[arg(long, global = true, default_value_t = 2)]
     threads: usize,
     /// Give up after this time.
@@ -21,7 +23,7 @@ struct Arguments {
 }
 
 #[derive(Subcommand)]
-enum What {
+enum Command {
     /// Two nodes with a register that is never wrong, and late or silent.
     Quorum(Bounds),
     /// Two nodes that decide between themselves.
@@ -35,13 +37,13 @@ enum What {
 #[derive(Args)]
 struct Bounds {
     #[arg(long, default_value = "fresh")]
-    begin: Begin,
+    begin: InitialState,
     /// How the nodes differ.
     #[arg(long, default_value = "none")]
     mismatch: Mismatch,
     /// A rule to break.
     #[arg(long)]
-    plant: Option<Plant>,
+    plant: Option<Mutant>,
     #[arg(long, default_value_t = 1)]
     crashes: u8,
     /// How often a node stalls (pair).
@@ -79,7 +81,7 @@ struct MajorityBounds {
     in_sync: u8,
     /// A rule to break.
     #[arg(long)]
-    plant: Option<MajorityPlant>,
+    plant: Option<MajorityMutant>,
     #[arg(long, default_value_t = 0)]
     crashes: u8,
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=4))]
@@ -91,13 +93,17 @@ struct MajorityBounds {
 fn main() {
     let Arguments { what, threads, seconds } = Arguments::parse();
     match what {
-        What::Quorum(bounds) => visit(cluster(Kind::Quorum, &bounds), threads, seconds),
-        What::Pair(bounds) => visit(cluster(Kind::Pair, &bounds), threads, seconds),
-        What::Fenced(bounds) => visit(cluster(Kind::Fenced, &bounds), threads, seconds),
-        What::Majority(bounds) => {
+        Command::Quorum(bounds) => explore(cluster(Kind::Quorum, &bounds), threads, seconds),
+        Command::Pair(bounds) => explore(cluster(Kind::Pair, &bounds), threads, seconds),
+        Command::Fenced(bounds) => explore(cluster(Kind::Fenced, &bounds), threads, seconds),
+        Command::Majority(bounds) => {
             let MajorityBounds { nodes, in_sync, plant, crashes, inputs, epochs } = bounds;
             let (nodes, in_sync) = (nodes.into(), in_sync.min(nodes).into());
-            visit(Majority { nodes, in_sync, crashes, inputs, epochs, plant }, threads, seconds);
+            explore(
+                Majority { nodes, in_sync, crashes, inputs, epochs, mutant: plant },
+                threads,
+                seconds,
+            );
         }
     }
 }
@@ -119,16 +125,16 @@ fn cluster(kind: Kind, bounds: &Bounds) -> Cluster {
         inputs,
         epochs,
     };
-    Cluster { kind, faults, plant }
+    Cluster { kind, faults, mutant: plant }
 }
 
-fn visit<M>(model: M, threads: usize, seconds: u64)
+fn explore<M>(model: M, threads: usize, seconds: u64)
 where
     M: Model + Send + Sync + 'static,
     M::State: Copy + Debug + Hash + PartialEq + Send + Sync,
     M::Action: Copy + Debug + PartialEq,
 {
-    let begun = Instant::now();
+    let started = Instant::now();
     let limit = Duration::from_secs(seconds);
     let checked = model
         .checker()
@@ -138,9 +144,9 @@ where
         .spawn_bfs()
         .join();
     let (states, depth) = (checked.unique_state_count(), checked.max_depth());
-    let seconds = begun.elapsed().as_secs();
-    let partly = if begun.elapsed() >= limit { ", not all of them" } else { "" };
-    println!("{states} states{partly}, up to {depth} actions deep, in {seconds} s");
+    let seconds = started.elapsed().as_secs();
+    let incomplete = if started.elapsed() >= limit { ", not all of them" } else { "" };
+    println!("{states} states{incomplete}, up to {depth} actions deep, in {seconds} s");
     for property in checked.model().properties() {
         let found = checked.discovery(property.name);
         match (property.expectation, found) {
@@ -153,10 +159,10 @@ where
 }
 
 fn print_counterexample<State: Copy + Debug + PartialEq, Action: Debug + PartialEq>(
-    promise: &str,
+    property: &str,
     path: Path<State, Action>,
 ) {
-    println!("BROKEN: {promise}");
+    println!("BROKEN: {property}");
     let last = *path.last_state();
     for (number, action) in path.into_actions().iter().enumerate() {
         println!("{:4} {action:?}", number + 1);

@@ -12,11 +12,11 @@ pub fn all() -> Vec<Property<Cluster>> {
             |_, world: &World| !world.conflict,
         ),
         Property::always("nothing that a client was told is lost", |_, world: &World| {
-            !world.lost && holders(world).all(|node| node.state.begins_with(&world.answered))
+            !world.lost && holders(world).all(|node| node.state.starts_with(&world.released))
         }),
         Property::always("the state is never dropped without a fault", |_, world: &World| {
-            let holds = |node: &Node| node.state.begins_with(&world.answered);
-            world.loss_is_excused || world.nodes.iter().flatten().any(holds)
+            let holds = |node: &Node| node.state.starts_with(&world.released);
+            world.loss_allowed || world.nodes.iter().flatten().any(holds)
         }),
         Property::always("only one gate is open", |_, world: &World| {
             let reachable = |node: &&Node| node.serves() && node.phase.gate_is_open();
@@ -25,7 +25,9 @@ pub fn all() -> Vec<Property<Cluster>> {
         Property::always("who waits for nobody is alone in its view", |_, world: &World| {
             let open = |node: &&Node| node.serves() && node.phase.gate_is_open();
             let mut nodes = world.nodes.iter().flatten().filter(open);
-            nodes.all(|node| node.view.primary == Some(node.run) && node.view.backup.is_none())
+            nodes.all(|node| {
+                node.view.primary == Some(node.incarnation) && node.view.backup.is_none()
+            })
         }),
         Property::always("no two serve by the same view", |_, world: &World| {
             let mut serving = world.nodes.iter().flatten().filter(|node| node.serves());
@@ -38,24 +40,24 @@ pub fn all() -> Vec<Property<Cluster>> {
             !world.usurped
         }),
         Property::sometimes("a backup takes over", |_, world: &World| {
-            let taken = |(at, node): (usize, &Option<Node>)| {
+            let took_over = |(index, node): (usize, &Option<Node>)| {
                 node.as_ref().is_some_and(|node| {
-                    let inherited = node.state.begun_by().is_some_and(|by| by != at);
-                    node.phase == Phase::Alone && inherited && world.answered.len() > 0
+                    let inherited = node.state.origin().is_some_and(|origin| origin != index);
+                    node.phase == Phase::Alone && inherited && world.released.len() > 0
                 })
             };
-            world.nodes.iter().enumerate().any(taken)
+            world.nodes.iter().enumerate().any(took_over)
         }),
         Property::sometimes("a switchover comes to its end", |_, world: &World| {
-            world.handed_over && world.answered.len() > 0
+            world.switched_over && world.released.len() > 0
         }),
         Property::sometimes("a node that came back is in sync", |_, world: &World| {
-            let back = |node: &Node| {
-                let again = |run: crate::state::Run| run.0 > 1;
-                matches!(node.phase, Phase::With { backup, .. } if again(backup))
+            let rejoined = |node: &Node| {
+                let restarted = |incarnation: crate::state::Incarnation| incarnation.0 > 1;
+                matches!(node.phase, Phase::WithBackup { backup, .. } if restarted(backup))
                     && node.confirmed > 0
             };
-            world.nodes.iter().flatten().any(back)
+            world.nodes.iter().flatten().any(rejoined)
         }),
     ]
 }
@@ -66,7 +68,7 @@ fn holders(world: &World) -> impl Iterator<Item = &Node> {
     let known = world.nodes.iter().flatten().map(|node| node.view.epoch);
     let newest = world.committed().epoch.max(known.max().unwrap_or(0));
     let serves = move |node: &&Node| {
-        node.serves() && node.view.epoch == newest && node.view.primary == Some(node.run)
+        node.serves() && node.view.epoch == newest && node.view.primary == Some(node.incarnation)
     };
     world.nodes.iter().flatten().filter(serves)
 }

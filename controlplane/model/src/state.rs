@@ -6,11 +6,11 @@ use crate::member::Decision;
 
 /// One run of a node: `2 * count + node`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Run(pub u8);
+pub struct Incarnation(pub u8);
 
-impl Run {
-    pub fn new(node: usize, count: u8) -> Run {
-        Run(count * 2 + node as u8)
+impl Incarnation {
+    pub fn new(node: usize, count: u8) -> Incarnation {
+        Incarnation(count * 2 + node as u8)
     }
 
     pub fn node(self) -> usize {
@@ -18,7 +18,7 @@ impl Run {
     }
 }
 
-impl fmt::Debug for Run {
+impl fmt::Debug for Incarnation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}{}", ["a", "b"][self.node()], self.0 / 2 + 1)
     }
@@ -28,55 +28,55 @@ impl fmt::Debug for Run {
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct View {
     pub epoch: u8,
-    pub primary: Option<Run>,
-    pub backup: Option<Run>,
+    pub primary: Option<Incarnation>,
+    pub backup: Option<Incarnation>,
 }
 
 impl fmt::Debug for View {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:", self.epoch)?;
-        self.members().try_for_each(|run| write!(f, "{run:?}"))
+        self.members().try_for_each(|incarnation| write!(f, "{incarnation:?}"))
     }
 }
 
 impl View {
-    pub fn next(self, primary: Run, backup: Option<Run>) -> View {
+    pub fn next(self, primary: Incarnation, backup: Option<Incarnation>) -> View {
         View { epoch: self.epoch + 1, primary: Some(primary), backup }
     }
 
-    pub fn members(self) -> impl Iterator<Item = Run> {
+    pub fn members(self) -> impl Iterator<Item = Incarnation> {
         [self.primary, self.backup].into_iter().flatten()
     }
 
-    pub fn has(self, run: Run) -> bool {
-        self.members().any(|member| member == run)
+    pub fn contains(self, incarnation: Incarnation) -> bool {
+        self.members().any(|member| member == incarnation)
     }
 }
 
-const MOST_INPUTS: usize = 4;
+const MAX_INPUTS: usize = 4;
 
 /// The inputs that made a state, in order: each has a number of its own, `2 * count + node`, where
 /// the node is the one that took it from a client.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Inputs {
-    ids: [u8; MOST_INPUTS],
+    ids: [u8; MAX_INPUTS],
     len: u8,
 }
 
 impl fmt::Debug for Inputs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}", self.known())
+        write!(f, "{:?}", self.as_slice())
     }
 }
 
 impl Inputs {
-    fn known(&self) -> &[u8] {
+    fn as_slice(&self) -> &[u8] {
         &self.ids[..usize::from(self.len)]
     }
 
     /// The node that took the first one.
-    pub fn begun_by(&self) -> Option<usize> {
-        self.known().first().map(|id| usize::from(id & 1))
+    pub fn origin(&self) -> Option<usize> {
+        self.as_slice().first().map(|id| usize::from(id & 1))
     }
 
     pub fn len(&self) -> u8 {
@@ -90,12 +90,12 @@ impl Inputs {
 
     pub fn first(&self, count: u8) -> Inputs {
         let mut first = Inputs::default();
-        self.known().iter().take(usize::from(count)).for_each(|id| first.push(*id));
+        self.as_slice().iter().take(usize::from(count)).for_each(|id| first.push(*id));
         first
     }
 
-    pub fn begins_with(&self, other: &Inputs) -> bool {
-        self.known().starts_with(other.known())
+    pub fn starts_with(&self, other: &Inputs) -> bool {
+        self.as_slice().starts_with(other.as_slice())
     }
 }
 
@@ -103,8 +103,8 @@ impl Inputs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct LogId {
     pub epoch: u8,
-    pub primary: Run,
-    pub backup: Run,
+    pub primary: Incarnation,
+    pub backup: Incarnation,
 }
 
 /// A node's phase: `controlplane::member::Phase`.
@@ -113,42 +113,42 @@ pub enum Phase {
     Starting,
     /// Proposed a view that the partner has not acknowledged.
     Forming {
-        partner: Run,
+        partner: Incarnation,
         log: u8,
     },
     Spare,
     Joining {
-        primary: Run,
+        primary: Incarnation,
         log: u8,
         restored: bool,
     },
     Backup {
-        primary: Run,
+        primary: Incarnation,
         log: u8,
     },
-    With {
-        backup: Run,
+    WithBackup {
+        backup: Incarnation,
         log: u8,
     },
     /// Pair: the backup is removed and has not acknowledged it.
     Removing {
-        backup: Run,
+        backup: Incarnation,
         log: u8,
     },
     /// Takes no input, since the backup will succeed it. With a quorum the register already names
     /// the backup.
-    Yielding {
-        backup: Run,
+    SwitchingOver {
+        backup: Incarnation,
         log: u8,
     },
     /// Takes no input, and sends snapshots to a successor with another log version.
-    Giving {
-        partner: Run,
+    SendingSnapshots {
+        partner: Incarnation,
         log: u8,
     },
     Alone,
     Admitting {
-        partner: Run,
+        partner: Incarnation,
         log: u8,
         closed_at: Option<u8>,
     },
@@ -156,13 +156,14 @@ pub enum Phase {
 
 impl Phase {
     pub fn is_primary(self) -> bool {
-        use Phase::{Admitting, Alone, Removing, With};
-        self.rests() || matches!(self, With { .. } | Removing { .. } | Alone | Admitting { .. })
+        use Phase::{Admitting, Alone, Removing, WithBackup};
+        self.is_quiesced()
+            || matches!(self, WithBackup { .. } | Removing { .. } | Alone | Admitting { .. })
     }
 
     /// Whether the primary has quiesced.
-    pub fn rests(self) -> bool {
-        matches!(self, Phase::Yielding { .. } | Phase::Giving { .. })
+    pub fn is_quiesced(self) -> bool {
+        matches!(self, Phase::SwitchingOver { .. } | Phase::SendingSnapshots { .. })
     }
 
     pub fn gate_is_open(self) -> bool {
@@ -174,15 +175,15 @@ impl Phase {
     }
 
     /// The log that `me` takes part in.
-    pub fn log(self, me: Run) -> Option<LogId> {
+    pub fn log(self, me: Incarnation) -> Option<LogId> {
         match self {
             Phase::Joining { primary, log, .. } | Phase::Backup { primary, log } => {
                 Some(LogId { epoch: log, primary, backup: me })
             }
-            Phase::With { backup, log }
+            Phase::WithBackup { backup, log }
             | Phase::Removing { backup, log }
-            | Phase::Yielding { backup, log }
-            | Phase::Giving { partner: backup, log }
+            | Phase::SwitchingOver { backup, log }
+            | Phase::SendingSnapshots { partner: backup, log }
             | Phase::Admitting { partner: backup, log, .. } => {
                 Some(LogId { epoch: log, primary: me, backup })
             }
@@ -206,15 +207,15 @@ pub enum Status {
     },
     Backup,
     Primary,
-    Admits {
-        partner: Run,
+    Admitting {
+        partner: Incarnation,
         log: u8,
     },
 }
 
 impl Status {
     pub fn is_primary(self) -> bool {
-        matches!(self, Status::Primary | Status::Admits { .. })
+        matches!(self, Status::Primary | Status::Admitting { .. })
     }
 
     /// `NodeState::holds_nothing`.
@@ -230,9 +231,9 @@ impl Status {
 /// A heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Heartbeat {
-    pub from: Run,
+    pub from: Incarnation,
     /// The receiver's run.
-    pub to: Run,
+    pub to: Incarnation,
     pub status: Status,
     /// The sender's view, if it matters, and, in a pair, whether it waits to be acknowledged.
     pub view: View,
@@ -247,25 +248,25 @@ pub struct Heartbeat {
 
 /// Why a change of the register was proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Why {
+pub enum Reason {
     /// Nobody holds the state: begin with an empty one.
-    Afresh,
+    FreshStart,
     TakeOver,
     Remove,
-    Admit(Run),
-    CountIn,
+    Admit(Incarnation),
+    AddBackup,
     /// The backup becomes primary: in a pair at once, with a quorum when this node has quiesced.
-    HandOver,
+    Switchover,
     /// The joining node, which has restored the snapshots, becomes primary.
-    Give,
+    SnapshotSwitchover,
     /// The switchover was cancelled.
-    TakeBack,
+    RevertSwitchover,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Proposal {
     pub view: View,
-    pub why: Why,
+    pub reason: Reason,
 }
 
 /// How long a node has stalled.
@@ -279,8 +280,8 @@ pub enum Stall {
 
 /// The node has stalled, and its peer has not confirmed the view since.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Doubt {
-    pub can_lapse: bool,
+pub struct Quarantine {
+    pub can_expire: bool,
 }
 
 /// A fence command that has started, and whose outcome the node has not read.
@@ -294,7 +295,7 @@ pub struct Fence {
 /// A process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Node {
-    pub run: Run,
+    pub incarnation: Incarnation,
     pub phase: Phase,
     /// The newest view that this node knows.
     pub view: View,
@@ -306,38 +307,38 @@ pub struct Node {
     /// Inputs that the backup confirmed in this log.
     pub confirmed: u8,
     /// The last admission that this node accepted.
-    pub tried: u8,
+    pub last_attempt: u8,
     pub stall: Option<Stall>,
     pub stalls: u8,
-    pub doubt: Option<Doubt>,
+    pub quarantine: Option<Quarantine>,
     pub fence: Option<Fence>,
 }
 
 impl Node {
-    pub fn new(run: Run) -> Node {
+    pub fn new(incarnation: Incarnation) -> Node {
         Node {
-            run,
+            incarnation,
             phase: Phase::Starting,
             view: View::default(),
             peer: None,
             proposal: None,
             state: Inputs::default(),
             confirmed: 0,
-            tried: 0,
+            last_attempt: 0,
             stall: None,
             stalls: 0,
-            doubt: None,
+            quarantine: None,
             fence: None,
         }
     }
 
-    pub fn awake(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.stall.is_none()
     }
 
     /// Whether it sends clients the answers that its gate releases.
     pub fn serves(&self) -> bool {
-        self.phase.is_primary() && self.awake() && self.doubt.is_none()
+        self.phase.is_primary() && self.is_running() && self.quarantine.is_none()
     }
 
     /// The state that `Member` reports in heartbeats, with `Member::is_pending`.
@@ -353,11 +354,12 @@ impl Node {
             Phase::Spare => Status::Spare,
             Phase::Joining { restored, .. } => Status::Joining { restored },
             Phase::Backup { .. } => Status::Backup,
-            Phase::With { .. } | Phase::Removing { .. } | Phase::Yielding { .. } | Phase::Alone => {
-                Status::Primary
-            }
-            Phase::Admitting { partner, log, .. } | Phase::Giving { partner, log } => {
-                Status::Admits { partner, log }
+            Phase::WithBackup { .. }
+            | Phase::Removing { .. }
+            | Phase::SwitchingOver { .. }
+            | Phase::Alone => Status::Primary,
+            Phase::Admitting { partner, log, .. } | Phase::SendingSnapshots { partner, log } => {
+                Status::Admitting { partner, log }
             }
         }
     }
@@ -367,24 +369,24 @@ impl Node {
     }
 
     /// `Peer::has_ended`: another run is known.
-    pub fn knows_another_than(&self, run: Run) -> bool {
-        self.peer.is_some_and(|peer| peer.from != run)
+    pub fn is_superseded(&self, incarnation: Incarnation) -> bool {
+        self.peer.is_some_and(|peer| peer.from != incarnation)
     }
 
-    /// `Member::note_handed_over`: the register has `primary` in this node's place.
-    pub fn stand_back(&mut self, view: View, primary: Run, can_follow: bool) {
-        if view.has(self.run) && can_follow {
+    /// `Member::finish_switchover`: the register has `primary` in this node's place.
+    pub fn step_down(&mut self, view: View, primary: Incarnation, can_follow: bool) {
+        if view.contains(self.incarnation) && can_follow {
             self.phase = Phase::Backup { primary, log: view.epoch };
-            self.doubt = None;
+            self.quarantine = None;
         } else {
             self.become_spare();
         }
     }
 
-    /// `Member::receive_service`: the register has this node, a backup, as primary.
-    pub fn receive_service(&mut self, view: View) {
+    /// `Member::become_successor`: the register has this node, a backup, as primary.
+    pub fn become_successor(&mut self, view: View) {
         self.phase = match view.backup {
-            Some(backup) => Phase::With { backup, log: view.epoch },
+            Some(backup) => Phase::WithBackup { backup, log: view.epoch },
             None => Phase::Alone,
         };
         // The former primary holds the same state.
@@ -396,7 +398,7 @@ impl Node {
         self.phase = Phase::Spare;
         self.state = Inputs::default();
         self.confirmed = 0;
-        self.doubt = None;
+        self.quarantine = None;
     }
 }
 
@@ -409,7 +411,7 @@ pub struct Cut {
 
 /// Faults and inputs that have yet to come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Left {
+pub struct Budget {
     pub crashes: u8,
     pub stalls: u8,
     pub cuts: u8,
@@ -429,9 +431,9 @@ pub struct Heartbeats {
     pub late: Option<Heartbeat>,
 }
 
-pub const MOST_EPOCHS: usize = 6;
+pub const MAX_EPOCHS: usize = 6;
 /// One proposal for each run, alive or dead.
-pub const MOST_REQUESTS: usize = 4;
+pub const MAX_REQUESTS: usize = 4;
 
 /// The whole state. Messages are indexed by their sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -444,97 +446,102 @@ pub struct World {
     pub batches: [Option<(LogId, Inputs)>; 2],
     pub confirmations: [Option<(LogId, u8)>; 2],
     /// Quorum: the committed view of each epoch, the last one, and the undecided proposals.
-    pub history: [View; MOST_EPOCHS],
+    pub history: [View; MAX_EPOCHS],
     pub epoch: u8,
-    pub requests: [Option<Proposal>; MOST_REQUESTS],
+    pub requests: [Option<Proposal>; MAX_REQUESTS],
     pub cut: [Cut; 2],
     /// What clients know: every state that answers them must begin with this.
-    pub answered: Inputs,
+    pub released: Inputs,
     /// The epoch in which a node began with an empty state. Answers of earlier primaries belong to
     /// connections that are gone.
-    pub began: u8,
+    pub start_epoch: u8,
     /// Two answers disagreed.
     pub conflict: bool,
     /// A node began to serve without an input that clients know, while a node that held it was
     /// alive.
     pub lost: bool,
     /// A fault that can destroy the state has happened: a crash, a withdrawal, or the fence of a lone start.
-    pub loss_is_excused: bool,
+    pub loss_allowed: bool,
     /// A node outside the in-sync set took over.
     pub usurped: bool,
     /// A switchover completed.
-    pub handed_over: bool,
-    pub left: Left,
+    pub switched_over: bool,
+    pub budget: Budget,
 }
 
 impl World {
     /// Two fresh nodes, before their first heartbeat.
-    pub fn fresh(left: Left) -> World {
+    pub fn fresh(budget: Budget) -> World {
         World {
-            nodes: [Some(Node::new(Run::new(0, 0))), Some(Node::new(Run::new(1, 0)))],
+            nodes: [
+                Some(Node::new(Incarnation::new(0, 0))),
+                Some(Node::new(Incarnation::new(1, 0))),
+            ],
             started: [1, 1],
             heartbeats: [Heartbeats::default(); 2],
             batches: [None; 2],
             confirmations: [None; 2],
-            history: [View::default(); MOST_EPOCHS],
+            history: [View::default(); MAX_EPOCHS],
             epoch: 0,
-            requests: [None; MOST_REQUESTS],
+            requests: [None; MAX_REQUESTS],
             cut: [Cut::default(); 2],
-            answered: Inputs::default(),
-            began: 0,
+            released: Inputs::default(),
+            start_epoch: 0,
             conflict: false,
             lost: false,
-            loss_is_excused: false,
+            loss_allowed: false,
             usurped: false,
-            handed_over: false,
-            left,
+            switched_over: false,
+            budget,
         }
     }
 
     /// A pair in sync.
-    pub fn formed(left: Left) -> World {
-        let (a, b) = (Run::new(0, 0), Run::new(1, 0));
+    pub fn formed(budget: Budget) -> World {
+        let (a, b) = (Incarnation::new(0, 0), Incarnation::new(1, 0));
         let view = View::default().next(a, Some(b));
-        let phases = [Phase::With { backup: b, log: 1 }, Phase::Backup { primary: a, log: 1 }];
-        World::fresh(left).begun(view, phases)
+        let phases =
+            [Phase::WithBackup { backup: b, log: 1 }, Phase::Backup { primary: a, log: 1 }];
+        World::fresh(budget).with_view(view, phases)
     }
 
     /// One node serves alone, and the other one has come back.
-    pub fn alone(left: Left) -> World {
-        let view = View::default().next(Run::new(0, 0), None);
-        World::fresh(left).begun(view, [Phase::Alone, Phase::Spare])
+    pub fn alone(budget: Budget) -> World {
+        let view = View::default().next(Incarnation::new(0, 0), None);
+        World::fresh(budget).with_view(view, [Phase::Alone, Phase::Spare])
     }
 
     /// One node is about to count the other one in.
-    pub fn joining(left: Left) -> World {
-        let (a, b) = (Run::new(0, 0), Run::new(1, 0));
+    pub fn joining(budget: Budget) -> World {
+        let (a, b) = (Incarnation::new(0, 0), Incarnation::new(1, 0));
         let phases = [
             Phase::Admitting { partner: b, log: 1, closed_at: Some(0) },
             Phase::Joining { primary: a, log: 1, restored: true },
         ];
-        let mut world = World::fresh(left).begun(View::default().next(a, None), phases);
-        world.nodes[1].iter_mut().for_each(|node| node.tried = 1);
+        let mut world = World::fresh(budget).with_view(View::default().next(a, None), phases);
+        world.nodes[1].iter_mut().for_each(|node| node.last_attempt = 1);
         world
     }
 
-    fn begun(mut self, view: View, phases: [Phase; 2]) -> World {
-        (self.history[1], self.epoch, self.began) = (view, 1, 1);
-        let runs = [Run::new(0, 0), Run::new(1, 0)];
-        for (at, node) in self.nodes.iter_mut().flatten().enumerate() {
-            (node.phase, node.view) = (phases[at], view);
+    fn with_view(mut self, view: View, phases: [Phase; 2]) -> World {
+        (self.history[1], self.epoch, self.start_epoch) = (view, 1, 1);
+        let incarnations = [Incarnation::new(0, 0), Incarnation::new(1, 0)];
+        for (index, node) in self.nodes.iter_mut().flatten().enumerate() {
+            (node.phase, node.view) = (phases[index], view);
         }
         let status = self.nodes.map(|node| node.map_or(Status::Spare, |node| node.status()));
-        for (at, node) in self.nodes.iter_mut().flatten().enumerate() {
-            let (from, to, status) = (runs[1 - at], runs[at], status[1 - at]);
+        for (index, node) in self.nodes.iter_mut().flatten().enumerate() {
+            let (from, to, status) =
+                (incarnations[1 - index], incarnations[index], status[1 - index]);
             let (pending, stalls, echo, stale) = (false, 0, 0, false);
             node.peer = Some(Heartbeat { from, to, status, view, pending, stalls, echo, stale });
         }
         self
     }
 
-    pub fn crash(&mut self, at: usize) {
-        if self.nodes[at].take().is_some() {
-            self.heartbeats[at].late = self.heartbeats[at].now.take();
+    pub fn crash(&mut self, index: usize) {
+        if self.nodes[index].take().is_some() {
+            self.heartbeats[index].late = self.heartbeats[index].now.take();
         }
     }
 
@@ -547,13 +554,13 @@ impl World {
     }
 
     /// A client receives the node's answer to these inputs.
-    pub fn answer(&mut self, at: usize, inputs: &Inputs) {
-        if self.nodes[at].is_none_or(|node| node.view.epoch < self.began) {
+    pub fn respond(&mut self, index: usize, inputs: &Inputs) {
+        if self.nodes[index].is_none_or(|node| node.view.epoch < self.start_epoch) {
             return;
         }
-        if inputs.begins_with(&self.answered) {
-            self.answered = *inputs;
-        } else if !self.answered.begins_with(inputs) {
+        if inputs.starts_with(&self.released) {
+            self.released = *inputs;
+        } else if !self.released.starts_with(inputs) {
             self.conflict = true;
         }
     }

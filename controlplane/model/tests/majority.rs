@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use controlplane_model::{Majority, MajorityPlant as Plant};
+use controlplane_model::{Majority, MajorityMutant as Plant};
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
 const THREE: Majority =
-    Majority { nodes: 3, in_sync: 3, crashes: 0, inputs: 2, epochs: 3, plant: None };
+    Majority { nodes: 3, in_sync: 3, crashes: 0, inputs: 2, epochs: 3, mutant: None };
 const JOINING: Majority = Majority { in_sync: 2, ..THREE };
 const ALONE: Majority = Majority { in_sync: 1, ..THREE };
 /// A fourth one joins.
@@ -16,7 +16,7 @@ const BOUNDS: [Majority; 5] =
     [THREE, Majority { crashes: 1, inputs: 1, ..THREE }, JOINING, ALONE, GROWING];
 
 /// Each rule that is broken on purpose, and the bounds that show it.
-const PLANTS: [(Plant, Majority); 8] = [
+const MUTANTS: [(Plant, Majority); 8] = [
     (Plant::AsksNobody, THREE),
     (Plant::ConfirmsSealed, THREE),
     (Plant::LeavesOutTooEarly, THREE),
@@ -33,34 +33,36 @@ fn check(model: Majority) -> (Vec<&'static str>, Vec<&'static str>) {
     let checker = model.checker().threads(threads).finish_when(HasDiscoveries::AnyFailures);
     let checked = checker.spawn_bfs().join();
     let (states, depth) = (checked.unique_state_count(), checked.max_depth());
-    let found =
-        model.properties().into_iter().filter(|promise| checked.discovery(promise.name).is_some());
-    let (reached, broken): (Vec<_>, Vec<_>) =
-        found.partition(|promise| promise.expectation == Expectation::Sometimes);
-    let names = |promises: Vec<stateright::Property<Majority>>| -> Vec<_> {
-        promises.iter().map(|promise| promise.name).collect()
+    let found = model
+        .properties()
+        .into_iter()
+        .filter(|property| checked.discovery(property.name).is_some());
+    let (reached, violated): (Vec<_>, Vec<_>) =
+        found.partition(|property| property.expectation == Expectation::Sometimes);
+    let names = |properties: Vec<stateright::Property<Majority>>| -> Vec<_> {
+        properties.iter().map(|property| property.name).collect()
     };
-    let (broken, reached) = (names(broken), names(reached));
+    let (violated, reached) = (names(violated), names(reached));
     println!("{model:?}: {states} states, {depth} deep");
-    println!("    {broken:?} {reached:?}");
-    (broken, reached)
+    println!("    {violated:?} {reached:?}");
+    (violated, reached)
 }
 
 #[test]
-fn majority_keeps_every_promise_in_every_state() {
+fn majority_satisfies_all_properties() {
     let mut all = BTreeSet::new();
     for model in BOUNDS {
-        let (broken, reached) = check(model);
-        assert!(broken.is_empty(), "{broken:?}");
+        let (violated, reached) = check(model);
+        assert!(violated.is_empty(), "{violated:?}");
         all.extend(reached);
     }
     assert_eq!(all.len(), 3, "what is to be protected must happen at all: {all:?}");
 }
 
 #[test]
-fn planted_errors_are_found() {
-    for (plant, model) in PLANTS {
-        let (broken, _) = check(Majority { plant: Some(plant), ..model });
-        assert!(!broken.is_empty(), "{plant:?} was not found");
+fn majority_mutants_are_detected() {
+    for (mutant, model) in MUTANTS {
+        let (violated, _) = check(Majority { mutant: Some(mutant), ..model });
+        assert!(!violated.is_empty(), "{mutant:?} was not found");
     }
 }

@@ -20,7 +20,7 @@ const VERSION: u16 = 1;
 const VERSION_WITH_GROUPS: u16 = 2;
 const TAG_BYTES: usize = 16;
 /// Runs of a voter that have ended and may still have datagrams on the way.
-const FORMER_RUNS: usize = 16;
+const MAX_STALE_INCARNATIONS: usize = 16;
 
 /// A datagram that is dropped, and counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -70,40 +70,40 @@ pub(crate) struct Channel {
     version: u16,
     key: Key,
     me: NodeName,
-    other: NodeName,
-    my_run: u64,
+    peer: NodeName,
+    local_incarnation: u64,
     /// The other's run that our datagrams name, and its highest number.
-    introduced: u64,
+    addressed: u64,
     echo: u64,
     /// The other's run that is known to know ours, and our number when it became that.
-    run: u64,
-    run_since: u64,
-    former: Vec<u64>,
+    peer_incarnation: u64,
+    accepted_at: u64,
+    stale: Vec<u64>,
     sent: u64,
     received: u64,
 }
 
 impl Channel {
     /// `run`: of this process, random and never zero.
-    pub fn new(key: Key, me: NodeName, other: NodeName, run: u64) -> Channel {
+    pub fn new(key: Key, me: NodeName, peer: NodeName, incarnation: u64) -> Channel {
         Channel {
             version: VERSION,
             key,
             me,
-            other,
-            my_run: run,
-            introduced: 0,
+            peer,
+            local_incarnation: incarnation,
+            addressed: 0,
             echo: 0,
-            run: 0,
-            run_since: 0,
-            former: Vec::new(),
+            peer_incarnation: 0,
+            accepted_at: 0,
+            stale: Vec::new(),
             sent: 0,
             received: 0,
         }
     }
 
-    pub fn other(&self) -> NodeName {
-        self.other
+    pub fn peer(&self) -> NodeName {
+        self.peer
     }
 
     /// From now on only a voter that knows of groups can read what this one sends.
@@ -112,8 +112,8 @@ impl Channel {
     }
 
     /// False as long as the other voter may be too old to read this one.
-    pub fn is_understood(&self) -> bool {
-        self.version == VERSION || self.run != 0
+    pub fn is_compatible(&self) -> bool {
+        self.version == VERSION || self.peer_incarnation != 0
     }
 
     pub fn seal(&mut self, message: &[u8]) -> Vec<u8> {
@@ -121,11 +121,11 @@ impl Channel {
         let mut out = Vec::with_capacity(message.len() + 128);
         out.extend(MAGIC);
         out.extend(self.version.to_le_bytes());
-        for name in [self.me, self.other] {
+        for name in [self.me, self.peer] {
             out.push(name.as_str().len() as u8);
             out.extend(name.as_str().as_bytes());
         }
-        for number in [self.my_run, self.introduced, self.sent, self.echo] {
+        for number in [self.local_incarnation, self.addressed, self.sent, self.echo] {
             out.extend(number.to_le_bytes());
         }
         out.extend(message);
@@ -151,18 +151,18 @@ impl Channel {
         }
         let signed = datagram.len().checked_sub(TAG_BYTES).ok_or(Malformed)?;
         let (content, tag) = datagram.split_at_checked(signed).ok_or(Malformed)?;
-        let right = blake3::keyed_hash(&self.key.0, content);
-        let mut given = *right.as_bytes();
-        given[..TAG_BYTES].copy_from_slice(tag);
+        let expected = blake3::keyed_hash(&self.key.0, content);
+        let mut actual = *expected.as_bytes();
+        actual[..TAG_BYTES].copy_from_slice(tag);
         // Hashes compare in constant time.
-        if right != blake3::Hash::from_bytes(given) {
+        if expected != blake3::Hash::from_bytes(actual) {
             return Err(Unauthentic);
         }
         let mut rest = content.get(6..).ok_or(Malformed)?;
-        for name in [self.other, self.me] {
+        for name in [self.peer, self.me] {
             let (length, after) = rest.split_first().ok_or(Malformed)?;
-            let (given, after) = after.split_at_checked((*length).into()).ok_or(Malformed)?;
-            if given != name.as_str().as_bytes() {
+            let (actual, after) = after.split_at_checked((*length).into()).ok_or(Malformed)?;
+            if actual != name.as_str().as_bytes() {
                 return Err(UnknownNode);
             }
             rest = after;
@@ -172,23 +172,23 @@ impl Channel {
             rest = after;
             Some(u64::from_le_bytes(*number))
         };
-        let run = number().filter(|run| *run != 0).ok_or(Malformed)?;
+        let incarnation = number().filter(|incarnation| *incarnation != 0).ok_or(Malformed)?;
         let (to, sequence) = number().zip(number()).ok_or(Malformed)?;
         let echo = number().ok_or(Malformed)?;
-        if self.former.contains(&run) {
+        if self.stale.contains(&incarnation) {
             return Err(Replayed);
         }
-        let knows_us = to == self.my_run;
-        let succeeds = self.run == 0 || knows_us && echo > self.run_since;
-        if run != self.run && !succeeds {
+        let knows_us = to == self.local_incarnation;
+        let succeeds = self.peer_incarnation == 0 || knows_us && echo > self.accepted_at;
+        if incarnation != self.peer_incarnation && !succeeds {
             return Ok(&[]);
         }
-        self.introduce(run, sequence);
+        self.update_echo(incarnation, sequence);
         if !knows_us {
             return Ok(&[]);
         }
-        if run != self.run {
-            self.change_run(run);
+        if incarnation != self.peer_incarnation {
+            self.accept_incarnation(incarnation);
         }
         if sequence <= self.received {
             return Err(Replayed);
@@ -197,22 +197,22 @@ impl Channel {
         Ok(rest)
     }
 
-    fn introduce(&mut self, run: u64, sequence: u64) {
-        if run != self.introduced {
-            (self.introduced, self.echo) = (run, 0);
+    fn update_echo(&mut self, incarnation: u64, sequence: u64) {
+        if incarnation != self.addressed {
+            (self.addressed, self.echo) = (incarnation, 0);
         }
         self.echo = self.echo.max(sequence);
     }
 
-    fn change_run(&mut self, run: u64) {
-        if self.run != 0 {
-            if self.former.len() == FORMER_RUNS {
-                self.former.remove(0);
+    fn accept_incarnation(&mut self, incarnation: u64) {
+        if self.peer_incarnation != 0 {
+            if self.stale.len() == MAX_STALE_INCARNATIONS {
+                self.stale.remove(0);
             }
-            self.former.push(self.run);
+            self.stale.push(self.peer_incarnation);
         }
-        self.run = run;
-        self.run_since = self.sent;
+        self.peer_incarnation = incarnation;
+        self.accepted_at = self.sent;
         self.received = 0;
     }
 }
@@ -229,7 +229,7 @@ mod tests {
     }
 
     /// Two channels that know each other's runs.
-    fn introduced() -> (Channel, Channel) {
+    fn connected() -> (Channel, Channel) {
         let (mut left, mut right) = channels();
         for _ in 0..2 {
             assert_eq!(right.open(&left.seal(b"")), Ok(&[][..]));
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_counts_before_the_runs_are_known() {
+    fn messages_are_ignored_until_incarnations_are_known() {
         let (mut left, mut right) = channels();
         assert_eq!(right.open(&left.seal(b"one")), Ok(&[][..]));
         assert_eq!(left.open(&right.seal(b"two")), Ok(&b"two"[..]));
@@ -247,41 +247,41 @@ mod tests {
     }
 
     #[test]
-    fn voter_with_groups_counts_only_one_that_reads_version_2() {
+    fn voter_with_groups_requires_version_2_peers() {
         let (mut left, mut right) = channels();
         assert_eq!(left.seal(b"")[4], 1);
         left.require_groups();
         left.open(&right.seal(b"")).unwrap();
-        assert!(!left.is_understood());
-        let greeting = left.seal(b"");
-        assert_eq!(greeting[4], 2);
-        right.open(&greeting).unwrap();
+        assert!(!left.is_compatible());
+        let hello = left.seal(b"");
+        assert_eq!(hello[4], 2);
+        right.open(&hello).unwrap();
         left.open(&right.seal(b"")).unwrap();
-        assert!(left.is_understood());
+        assert!(left.is_compatible());
     }
 
     #[test]
-    fn damaged_repeated_and_foreign_datagrams_are_dropped() {
-        let (mut left, mut right) = introduced();
-        let sealed = left.seal(b"vote");
-        for at in 0..sealed.len() {
-            let mut damaged = sealed.clone();
-            damaged[at] ^= 1;
-            assert!(right.open(&damaged).is_err());
-            assert!(right.open(&sealed[..at]).is_err());
+    fn corrupt_duplicate_and_forged_datagrams_are_dropped() {
+        let (mut left, mut right) = connected();
+        let datagram = left.seal(b"vote");
+        for offset in 0..datagram.len() {
+            let mut corrupt = datagram.clone();
+            corrupt[offset] ^= 1;
+            assert!(right.open(&corrupt).is_err());
+            assert!(right.open(&datagram[..offset]).is_err());
         }
-        assert_eq!(right.open(&sealed), Ok(&b"vote"[..]));
-        assert_eq!(right.open(&sealed), Err(DatagramError::Replayed));
-        assert_eq!(left.open(&sealed), Err(DatagramError::UnknownNode));
-        let other = Key::derive("lab", b"other");
+        assert_eq!(right.open(&datagram), Ok(&b"vote"[..]));
+        assert_eq!(right.open(&datagram), Err(DatagramError::Replayed));
+        assert_eq!(left.open(&datagram), Err(DatagramError::UnknownNode));
+        let wrong_key = Key::derive("lab", b"other");
         let name = |name| NodeName::new(name).unwrap();
-        let mut forger = Channel::new(other, name("a"), name("w"), 11);
+        let mut forger = Channel::new(wrong_key, name("a"), name("w"), 11);
         assert_eq!(right.open(&forger.seal(b"vote")), Err(DatagramError::Unauthentic));
     }
 
     /// The left voter's next run makes itself known to the right one.
-    fn restart(run: u64, right: &mut Channel) -> Channel {
-        let mut next = Channel { my_run: run, ..channels().0 };
+    fn restart(incarnation: u64, right: &mut Channel) -> Channel {
+        let mut next = Channel { local_incarnation: incarnation, ..channels().0 };
         assert_eq!(right.open(&next.seal(b"early")), Ok(&[][..]));
         assert_eq!(next.open(&right.seal(b"")), Ok(&[][..]));
         assert_eq!(right.open(&next.seal(b"vote")), Ok(&b"vote"[..]));
@@ -290,21 +290,21 @@ mod tests {
     }
 
     #[test]
-    fn run_that_has_ended_says_nothing_more() {
-        let (mut left, mut right) = introduced();
+    fn datagram_from_ended_incarnation_is_rejected() {
+        let (mut left, mut right) = connected();
         let late = left.seal(b"late");
         restart(33, &mut right);
         assert_eq!(right.open(&late), Err(DatagramError::Replayed));
     }
 
     #[test]
-    fn late_word_of_a_run_that_was_never_known_ends_no_later_one() {
-        let (_, mut right) = introduced();
-        let mut unknown = Channel { my_run: 33, ..channels().0 };
+    fn late_datagram_cannot_displace_a_newer_incarnation() {
+        let (_, mut right) = connected();
+        let mut unknown = Channel { local_incarnation: 33, ..channels().0 };
         assert_eq!(unknown.open(&right.seal(b"")), Ok(&[][..]));
         let late = unknown.seal(b"late");
-        let mut living = restart(44, &mut right);
+        let mut current = restart(44, &mut right);
         assert_eq!(right.open(&late), Ok(&[][..]));
-        assert_eq!(right.open(&living.seal(b"vote")), Ok(&b"vote"[..]));
+        assert_eq!(right.open(&current.seal(b"vote")), Ok(&b"vote"[..]));
     }
 }

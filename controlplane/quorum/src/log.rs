@@ -58,7 +58,7 @@ impl Voters {
 
     /// The preferred leader: the witness, or the node that serves the fewest groups. So the leader survives a primary.
     #[must_use]
-    pub fn chair(&self, views: &[View]) -> Option<NodeName> {
+    pub fn preferred_leader(&self, views: &[View]) -> Option<NodeName> {
         let primaries = || views.iter().filter_map(View::primary_name);
         let served = |name: &NodeName| primaries().filter(|primary| primary == name).count();
         self.witness
@@ -179,7 +179,7 @@ impl Log {
     }
 
     /// Folds a decided entry into its group's view, if it follows that: the compare of compare-and-set.
-    pub fn fold(&mut self, entry: &Entry) {
+    pub fn apply(&mut self, entry: &Entry) {
         self.view_index = entry.index;
         self.view_term = entry.term;
         let (group, json) = split_entry(&entry.data);
@@ -241,9 +241,9 @@ impl Log {
         log.views = read_views(reader.bytes().ok_or(LogError::Malformed)?)?;
         log.entries = reader.entries(log.base_index).ok_or(LogError::Malformed)?;
         let last = log.base_index + log.entries.len() as u64;
-        let possible = (log.base_index..=last).contains(&log.view_index)
+        let consistent = (log.base_index..=last).contains(&log.view_index)
             && (log.view_index..=last).contains(&log.hard_state.commit);
-        if possible && reader.0.is_empty() { Ok(log) } else { Err(LogError::Malformed) }
+        if consistent && reader.0.is_empty() { Ok(log) } else { Err(LogError::Malformed) }
     }
 
     fn read(&mut self, reader: &mut Reader<'_>) -> Option<()> {
@@ -284,9 +284,9 @@ impl Storage for Log {
         if index == self.base_index {
             return Ok(self.base_term);
         }
-        let place =
+        let offset =
             index.checked_sub(self.base_index + 1).ok_or(Error::Store(StorageError::Compacted))?;
-        let entry = self.entries.get(place as usize);
+        let entry = self.entries.get(offset as usize);
         entry.map(|entry| entry.term).ok_or(Error::Store(StorageError::Unavailable))
     }
 
@@ -366,9 +366,9 @@ impl<'a> Reader<'a> {
     fn entries(&mut self, base: u64) -> Option<Vec<Entry>> {
         let count = self.u16()?;
         let mut entries = Vec::with_capacity(count.into());
-        for place in 1..=u64::from(count) {
+        for offset in 1..=u64::from(count) {
             let term = self.u64()?;
-            let index = self.u64().filter(|index| *index == base + place)?;
+            let index = self.u64().filter(|index| *index == base + offset)?;
             let data = self.bytes()?.to_vec().into();
             entries.push(Entry { term, index, data, ..Entry::default() });
         }
@@ -396,25 +396,25 @@ mod tests {
     fn filled() -> Log {
         let mut log = Log::new(voters("a"));
         (1..=40).for_each(|index| log.append(&[entry(index, 2)]));
-        (1..=30).for_each(|index| log.fold(&entry(index, 2)));
+        (1..=30).for_each(|index| log.apply(&entry(index, 2)));
         log.hard_state.term = 3;
         log.hard_state.commit = 30;
         log
     }
 
     #[test]
-    fn decided_entries_are_folded_and_a_few_kept() {
+    fn committed_entries_are_compacted_except_the_latest() {
         let log = filled();
         assert_eq!((log.first_index().unwrap(), log.last_index().unwrap()), (15, 40));
         assert_eq!(log.term(14).unwrap(), 2);
         assert!(log.term(13).is_err() && log.term(41).is_err());
-        let some = log.entries(15, 18, None, GetEntriesContext::empty(false)).unwrap();
-        assert_eq!(some.iter().map(|entry| entry.index).collect::<Vec<_>>(), [15, 16, 17]);
+        let entries = log.entries(15, 18, None, GetEntriesContext::empty(false)).unwrap();
+        assert_eq!(entries.iter().map(|entry| entry.index).collect::<Vec<_>>(), [15, 16, 17]);
         assert!(log.entries(14, 18, None, GetEntriesContext::empty(false)).is_err());
     }
 
     #[test]
-    fn first_format_stays_until_a_second_group_writes() {
+    fn version_1_is_written_until_a_second_group_is_used() {
         let json = br#"{"version":1,"epoch":1,"primary":null,"in_sync":[]}"#;
         let view = View::from_json(json).unwrap();
         assert_eq!(entry_data(0, &view), json);
@@ -425,14 +425,14 @@ mod tests {
         let third = Entry { data: entry_data(2, &view).into(), ..entry(1, 1) };
         log.append(std::slice::from_ref(&third));
         assert_eq!(log.encode()[0], 2, "an older release would skip the entry");
-        log.fold(&third);
+        log.apply(&third);
         log.hard_state.commit = 1;
         let read = Log::decode(&log.encode(), voters("a")).unwrap();
         assert_eq!(read.views(), [view.clone(), View::default(), view]);
     }
 
     #[test]
-    fn entries_of_another_leader_replace_what_follows() {
+    fn entries_from_a_new_leader_replace_conflicting_ones() {
         let mut log = filled();
         log.append(&[entry(35, 3)]);
         assert_eq!(log.last_index().unwrap(), 35);
@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn written_form_keeps_everything_and_refuses_the_rest() {
+    fn encoding_round_trips_and_rejects_invalid_input() {
         let log = filled();
         let bytes = log.encode();
         let read = Log::decode(&bytes, voters("a")).unwrap();

@@ -20,7 +20,7 @@ const MAGIC: [u8; 8] = *b"HFREGST1";
 const SLOT_BYTES: usize = 64 * 1024;
 const HEADER_BYTES: usize = 8 + 8 + 4;
 const HASH_BYTES: usize = 32;
-const MOST_BYTES: usize = SLOT_BYTES - HEADER_BYTES - HASH_BYTES;
+const MAX_STATE_BYTES: usize = SLOT_BYTES - HEADER_BYTES - HASH_BYTES;
 
 /// Why the file cannot be used.
 #[derive(Debug, Error)]
@@ -40,7 +40,7 @@ pub enum StateError {
     #[error("{} is used by another process; a voter runs only once", .0.display())]
     InUse(PathBuf),
     #[error("{} holds no whole memory: both of its slots are damaged", .0.display())]
-    Damaged(PathBuf),
+    Corrupt(PathBuf),
     #[error("cannot use {}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
 }
@@ -54,37 +54,38 @@ pub struct StateFile {
 }
 
 impl StateFile {
-    /// Makes the file of a voter that has never voted, with `memory` in it.
+    /// Makes the file of a voter that has never voted, with `data` in it.
     ///
     /// # Errors
     /// It exists, or cannot be written.
-    pub fn create(folder: &Path, memory: &[u8]) -> Result<StateFile, StateError> {
-        let path = folder.join(NAME);
+    pub fn create(directory: &Path, data: &[u8]) -> Result<StateFile, StateError> {
+        let path = directory.join(NAME);
         if path.exists() {
             return Err(StateError::Exists(path));
         }
-        let make = || {
-            fs::create_dir_all(folder)?;
+        let write = || {
+            fs::create_dir_all(directory)?;
             // Under another name until it is whole: a crash meanwhile leaves nothing half done.
-            let draft = folder.join(format!("{NAME}.new"));
-            let file = OpenOptions::new().write(true).create(true).truncate(true).open(&draft)?;
+            let temp_path = directory.join(format!("{NAME}.new"));
+            let file =
+                OpenOptions::new().write(true).create(true).truncate(true).open(&temp_path)?;
             file.write_all_at(&vec![0; 2 * SLOT_BYTES], 0)?;
             let mut state = StateFile { file, sequence: 0 };
-            state.save(memory)?;
+            state.save(data)?;
             state.file.sync_all()?;
-            fs::rename(&draft, &path)?;
-            File::open(folder)?.sync_all()
+            fs::rename(&temp_path, &path)?;
+            File::open(directory)?.sync_all()
         };
-        make().map_err(|source| StateError::Io { path: path.clone(), source })?;
-        Ok(StateFile::open(folder)?.0)
+        write().map_err(|source| StateError::Io { path: path.clone(), source })?;
+        Ok(StateFile::open(directory)?.0)
     }
 
     /// Opens the file, and reads the newest memory that is whole.
     ///
     /// # Errors
     /// It does not exist, is in use, is damaged, or cannot be read.
-    pub fn open(folder: &Path) -> Result<(StateFile, Vec<u8>), StateError> {
-        let path = folder.join(NAME);
+    pub fn open(directory: &Path) -> Result<(StateFile, Vec<u8>), StateError> {
+        let path = directory.join(NAME);
         let io_error = |source| StateError::Io { path: path.clone(), source };
         let file = match OpenOptions::new().read(true).write(true).open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -99,30 +100,30 @@ impl StateFile {
         file.read_exact_at(&mut bytes, 0).map_err(io_error)?;
         let slots = bytes.chunks(SLOT_BYTES).filter_map(read_slot);
         let newest = slots.max_by_key(|(sequence, _)| *sequence);
-        let (sequence, memory) = newest.ok_or_else(|| StateError::Damaged(path.clone()))?;
+        let (sequence, data) = newest.ok_or_else(|| StateError::Corrupt(path.clone()))?;
         let mut state = StateFile { file, sequence };
         // After a failed write the kernel may return data that is not on disk (fsync(2)). The voter will rely on it, so
         // write it again.
-        state.save(memory).map_err(io_error)?;
-        Ok((state, memory.to_vec()))
+        state.save(data).map_err(io_error)?;
+        Ok((state, data.to_vec()))
     }
 }
 
 impl Disk for StateFile {
-    fn save(&mut self, memory: &[u8]) -> io::Result<()> {
-        if memory.len() > MOST_BYTES {
-            let text = format!("{} bytes are more than a slot of {MOST_BYTES}", memory.len());
+    fn save(&mut self, data: &[u8]) -> io::Result<()> {
+        if data.len() > MAX_STATE_BYTES {
+            let text = format!("{} bytes are more than a slot of {MAX_STATE_BYTES}", data.len());
             return Err(io::Error::other(text));
         }
         let sequence = self.sequence + 1;
-        let mut slot = Vec::with_capacity(HEADER_BYTES + memory.len() + HASH_BYTES);
+        let mut slot = Vec::with_capacity(HEADER_BYTES + data.len() + HASH_BYTES);
         slot.extend(MAGIC);
         slot.extend(sequence.to_le_bytes());
-        slot.extend((memory.len() as u32).to_le_bytes());
-        slot.extend(memory);
+        slot.extend((data.len() as u32).to_le_bytes());
+        slot.extend(data);
         slot.extend(blake3::hash(&slot).as_bytes());
-        let at = (sequence % 2) * SLOT_BYTES as u64;
-        self.file.write_all_at(&slot, at)?;
+        let offset = (sequence % 2) * SLOT_BYTES as u64;
+        self.file.write_all_at(&slot, offset)?;
         self.file.sync_data()?;
         self.sequence = sequence;
         Ok(())
@@ -135,10 +136,11 @@ fn read_slot(slot: &[u8]) -> Option<(u64, &[u8])> {
     let (sequence, rest) = rest.split_first_chunk::<8>()?;
     let (length, rest) = rest.split_first_chunk::<4>()?;
     let length = u32::from_le_bytes(*length) as usize;
-    let memory = rest.get(..length)?;
+    let data = rest.get(..length)?;
     let hash = rest.get(length..length + HASH_BYTES)?;
-    let right = blake3::hash(&slot[..HEADER_BYTES + length]);
-    (*magic == MAGIC && right.as_bytes() == hash).then_some((u64::from_le_bytes(*sequence), memory))
+    let expected = blake3::hash(&slot[..HEADER_BYTES + length]);
+    (*magic == MAGIC && expected.as_bytes() == hash)
+        .then_some((u64::from_le_bytes(*sequence), data))
 }
 
 #[cfg(test)]
@@ -146,52 +148,53 @@ mod tests {
     use super::*;
 
     #[test]
-    fn newest_memory_is_found_again() {
-        let folder = tempfile::tempdir().unwrap();
-        assert!(matches!(StateFile::open(folder.path()), Err(StateError::Missing(_))));
-        let mut state = StateFile::create(folder.path(), b"first").unwrap();
+    fn reopening_returns_the_latest_state() {
+        let directory = tempfile::tempdir().unwrap();
+        assert!(matches!(StateFile::open(directory.path()), Err(StateError::Missing(_))));
+        let mut state = StateFile::create(directory.path(), b"first").unwrap();
         for text in ["second", "third, and longer", "4"] {
             state.save(text.as_bytes()).unwrap();
-            let in_use = StateFile::open(folder.path());
+            let in_use = StateFile::open(directory.path());
             assert!(matches!(in_use, Err(StateError::InUse(_))));
             drop(state);
-            let (reopened, memory) = StateFile::open(folder.path()).unwrap();
-            assert_eq!(memory, text.as_bytes());
+            let (reopened, data) = StateFile::open(directory.path()).unwrap();
+            assert_eq!(data, text.as_bytes());
             state = reopened;
         }
-        assert!(state.save(&vec![0; MOST_BYTES + 1]).is_err());
-        let again = StateFile::create(folder.path(), b"");
+        assert!(state.save(&vec![0; MAX_STATE_BYTES + 1]).is_err());
+        let again = StateFile::create(directory.path(), b"");
         assert!(matches!(again, Err(StateError::Exists(_))));
     }
 
     #[test]
-    fn what_was_read_is_written_again() {
-        let folder = tempfile::tempdir().unwrap();
-        let state = StateFile::create(folder.path(), b"kept").unwrap();
+    fn open_rewrites_the_loaded_state() {
+        let directory = tempfile::tempdir().unwrap();
+        let state = StateFile::create(directory.path(), b"kept").unwrap();
         let written = state.sequence;
         drop(state);
-        assert_eq!(StateFile::open(folder.path()).unwrap().0.sequence, written + 1);
+        assert_eq!(StateFile::open(directory.path()).unwrap().0.sequence, written + 1);
     }
 
     #[test]
-    fn torn_write_leaves_the_memory_before_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(NAME);
-        drop(StateFile::create(folder.path(), b"kept").unwrap());
-        let (mut state, _) = StateFile::open(folder.path()).unwrap();
+    fn torn_write_preserves_the_previous_state() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(NAME);
+        drop(StateFile::create(directory.path(), b"kept").unwrap());
+        let (mut state, _) = StateFile::open(directory.path()).unwrap();
         let before = fs::read(&path).unwrap();
         state.save(b"torn").unwrap();
         drop(state);
         let after = fs::read(&path).unwrap();
-        let changed: Vec<usize> = (0..after.len()).filter(|at| after[*at] != before[*at]).collect();
+        let changed: Vec<usize> =
+            (0..after.len()).filter(|offset| after[*offset] != before[*offset]).collect();
         // Whatever part of the write has reached the disk.
         for torn_at in &changed[1..] {
             let mut torn = after.clone();
             torn[*torn_at..].copy_from_slice(&before[*torn_at..]);
             fs::write(&path, torn).unwrap();
-            assert_eq!(StateFile::open(folder.path()).unwrap().1, b"kept", "torn at {torn_at}");
+            assert_eq!(StateFile::open(directory.path()).unwrap().1, b"kept", "torn at {torn_at}");
         }
         fs::write(&path, vec![0; 2 * SLOT_BYTES]).unwrap();
-        assert!(matches!(StateFile::open(folder.path()), Err(StateError::Damaged(_))));
+        assert!(matches!(StateFile::open(directory.path()), Err(StateError::Corrupt(_))));
     }
 }

@@ -22,10 +22,10 @@ use crate::voter::{RaftStatus, Role, Voter, VoterError};
 
 const TICK: Duration = Duration::from_millis(10);
 /// Voters greet each other every so many ticks, so that a vote finds their runs known.
-const GREETING_TICKS: u64 = 25;
+const HELLO_TICKS: u64 = 25;
 /// A voter that was not heard for so many ticks is reported as silent.
-const SILENT_TICKS: u64 = 100;
-const MOST_BYTES: usize = 16 * 1024;
+const UNREACHABLE_TICKS: u64 = 100;
+const MAX_DATAGRAM_BYTES: usize = 16 * 1024;
 
 /// The settings of a voter.
 #[derive(Debug, Clone)]
@@ -35,15 +35,15 @@ pub struct Setup {
     pub me: NodeName,
     /// Where this voter listens.
     pub address: SocketAddr,
-    pub others: Vec<(NodeName, SocketAddr)>,
+    pub peers: Vec<(NodeName, SocketAddr)>,
     /// The one of all that is no node, if there is one.
     pub witness: Option<NodeName>,
     /// Where its memory is kept.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// The memory is to be made: this voter has never voted.
     pub init: bool,
     /// Random and never zero: of this process.
-    pub run: u64,
+    pub incarnation: u64,
 }
 
 /// Why a voter cannot work.
@@ -64,7 +64,7 @@ pub enum RegisterError {
 pub struct Status {
     pub raft_status: RaftStatus,
     /// The other voters, and whether each is heard.
-    pub others: Vec<(NodeName, bool)>,
+    pub peers: Vec<(NodeName, bool)>,
     pub datagrams_refused: u64,
 }
 
@@ -85,15 +85,15 @@ impl Prepared {
     /// # Errors
     /// Either cannot be had, or the memory is not this voter's.
     pub fn new(setup: Setup) -> Result<Prepared, RegisterError> {
-        let others = setup.others.iter().map(|(name, _)| *name).collect();
-        let voters = Voters::new(&setup.cluster, setup.me, others, setup.witness);
+        let peers = setup.peers.iter().map(|(name, _)| *name).collect();
+        let voters = Voters::new(&setup.cluster, setup.me, peers, setup.witness);
         let (voter, file) = if setup.init {
             let voter = Voter::new(voters, None)?;
-            let file = StateFile::create(&setup.folder, &voter.memory())?;
+            let file = StateFile::create(&setup.directory, &voter.encode_state())?;
             (voter, file)
         } else {
-            let (file, memory) = StateFile::open(&setup.folder)?;
-            (Voter::new(voters, Some(&memory))?, file)
+            let (file, data) = StateFile::open(&setup.directory)?;
+            (Voter::new(voters, Some(&data))?, file)
         };
         let address = setup.address;
         let socket = std::net::UdpSocket::bind(address)
@@ -114,12 +114,12 @@ impl Prepared {
     /// The system refuses a thread.
     pub fn start(self, channels: Vec<QuorumChannels>) -> Result<RegisterThread, RegisterError> {
         let Prepared { setup, voter, file, socket } = self;
-        let mut work = Work::new(&setup, voter, file, channels);
-        let status = work.status.subscribe();
+        let mut driver = Driver::new(&setup, voter, file, channels);
+        let status = driver.status.subscribe();
         let run = move |stopped| {
             runtime()?.block_on(async {
                 let socket = UdpSocket::from_std(socket).map_err(ThreadError::Start)?;
-                work.run(&socket, stopped).await
+                driver.run(&socket, stopped).await
             })
         };
         Handle::spawn(status, run)
@@ -127,17 +127,17 @@ impl Prepared {
 }
 
 /// Another voter.
-struct Other {
+struct Peer {
     channel: Channel,
     address: SocketAddr,
-    heard_at: Option<u64>,
-    reported_heard: bool,
+    last_seen: Option<u64>,
+    reported_up: bool,
 }
 
-struct Work {
+struct Driver {
     voter: Voter,
     file: StateFile,
-    others: Vec<Other>,
+    peers: Vec<Peer>,
     channels: Vec<QuorumChannels>,
     status: watch::Sender<Status>,
     ticks: u64,
@@ -145,24 +145,24 @@ struct Work {
     out: Vec<(NodeName, Vec<u8>)>,
 }
 
-impl Work {
-    fn new(setup: &Setup, voter: Voter, file: StateFile, channels: Vec<QuorumChannels>) -> Work {
-        let other = |(name, address): &(NodeName, SocketAddr)| Other {
-            channel: Channel::new(setup.key.clone(), setup.me, *name, setup.run),
+impl Driver {
+    fn new(setup: &Setup, voter: Voter, file: StateFile, channels: Vec<QuorumChannels>) -> Driver {
+        let peer = |(name, address): &(NodeName, SocketAddr)| Peer {
+            channel: Channel::new(setup.key.clone(), setup.me, *name, setup.incarnation),
             address: *address,
-            heard_at: None,
-            reported_heard: false,
+            last_seen: None,
+            reported_up: false,
         };
-        let others: Vec<Other> = setup.others.iter().map(other).collect();
+        let peers: Vec<Peer> = setup.peers.iter().map(peer).collect();
         let status = Status {
             raft_status: voter.raft_status(),
-            others: setup.others.iter().map(|(name, _)| (*name, false)).collect(),
+            peers: setup.peers.iter().map(|(name, _)| (*name, false)).collect(),
             datagrams_refused: 0,
         };
-        Work {
+        Driver {
             voter,
             file,
-            others,
+            peers,
             channels,
             status: watch::Sender::new(status),
             ticks: 0,
@@ -178,14 +178,14 @@ impl Work {
     ) -> Result<(), RegisterError> {
         let mut clock = tokio::time::interval(TICK);
         clock.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let mut buffer = vec![0; MOST_BYTES];
+        let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
         self.choose_version();
-        self.greet(socket).await;
+        self.send_hellos(socket).await;
         loop {
             tokio::select! {
                 biased;
                 _ = &mut stopped => return Ok(()),
-                (group, change) = next_change(&mut self.channels) => self.voter.want(group, change),
+                (group, change) = next_change(&mut self.channels) => self.voter.propose(group, change),
                 received = socket.recv_from(&mut buffer) => match received {
                     Ok((length, from)) => self.receive(from, &buffer[..length]),
                     // An ICMP error of a voter that is down.
@@ -193,7 +193,7 @@ impl Work {
                 },
                 _ = clock.tick() => self.tick(socket).await,
             }
-            if let Err(problem) = self.act(socket).await {
+            if let Err(problem) = self.process_ready(socket).await {
                 error!(event = "register_voter_ended", "{problem}");
                 return Err(problem.into());
             }
@@ -203,17 +203,17 @@ impl Work {
     async fn tick(&mut self, socket: &UdpSocket) {
         self.ticks += 1;
         self.voter.tick();
-        if self.ticks.is_multiple_of(GREETING_TICKS) {
-            self.greet(socket).await;
+        if self.ticks.is_multiple_of(HELLO_TICKS) {
+            self.send_hellos(socket).await;
         }
-        for other in &mut self.others {
-            let heard = other.is_heard(self.ticks);
-            if heard == other.reported_heard {
+        for peer in &mut self.peers {
+            let reachable = peer.is_reachable(self.ticks);
+            if reachable == peer.reported_up {
                 continue;
             }
-            other.reported_heard = heard;
-            let voter = other.channel.other();
-            if heard {
+            peer.reported_up = reachable;
+            let voter = peer.channel.peer();
+            if reachable {
                 info!(event = "voter_heard", %voter, "the register's voter {voter} is heard");
             } else {
                 warn!(
@@ -226,35 +226,36 @@ impl Work {
     }
 
     /// A failed send counts as packet loss: the next greeting follows soon.
-    async fn greet(&mut self, socket: &UdpSocket) {
-        for other in &mut self.others {
-            let _lost = socket.send_to(&other.channel.seal(&[]), other.address).await;
+    async fn send_hellos(&mut self, socket: &UdpSocket) {
+        for peer in &mut self.peers {
+            let _lost = socket.send_to(&peer.channel.seal(&[]), peer.address).await;
         }
     }
 
     fn receive(&mut self, from: SocketAddr, datagram: &[u8]) {
-        let Some(other) = self.others.iter_mut().find(|other| other.address == from) else {
+        let Some(peer) = self.peers.iter_mut().find(|peer| peer.address == from) else {
             self.refused += 1;
             return;
         };
-        match other.channel.open(datagram) {
+        match peer.channel.open(datagram) {
             Ok(message) => {
-                other.heard_at = Some(self.ticks);
+                peer.last_seen = Some(self.ticks);
                 if !message.is_empty() {
-                    self.voter.receive(other.channel.other(), message);
+                    self.voter.receive(peer.channel.peer(), message);
                 }
             }
             Err(_) => self.refused += 1,
         }
     }
 
-    async fn act(&mut self, socket: &UdpSocket) -> Result<(), VoterError> {
+    async fn process_ready(&mut self, socket: &UdpSocket) -> Result<(), VoterError> {
         let out = &mut self.out;
-        self.voter.act(&mut self.file, &mut |to, bytes| out.push((to, bytes.to_vec())))?;
+        self.voter
+            .process_ready(&mut self.file, &mut |to, bytes| out.push((to, bytes.to_vec())))?;
         self.choose_version();
         for (to, bytes) in self.out.drain(..) {
-            if let Some(other) = self.others.iter_mut().find(|other| other.channel.other() == to) {
-                let _lost = socket.send_to(&other.channel.seal(&bytes), other.address).await;
+            if let Some(peer) = self.peers.iter_mut().find(|peer| peer.channel.peer() == to) {
+                let _lost = socket.send_to(&peer.channel.seal(&bytes), peer.address).await;
             }
         }
         for (group, channels) in (0..).zip(&self.channels) {
@@ -267,15 +268,15 @@ impl Work {
     /// A voter of a release without groups would vote for their entries and then forget them. Keep it out.
     fn choose_version(&mut self) {
         if self.channels.len() > 1 || self.voter.has_groups() {
-            self.others.iter_mut().for_each(|other| other.channel.require_groups());
+            self.peers.iter_mut().for_each(|peer| peer.channel.require_groups());
         }
     }
 
     fn publish_status(&self) {
-        let heard = |other: &Other| (other.channel.other(), other.is_heard(self.ticks));
+        let reachable = |peer: &Peer| (peer.channel.peer(), peer.is_reachable(self.ticks));
         let status = Status {
             raft_status: self.voter.raft_status(),
-            others: self.others.iter().map(heard).collect(),
+            peers: self.peers.iter().map(reachable).collect(),
             datagrams_refused: self.refused,
         };
         self.status.send_if_modified(|published| {
@@ -285,16 +286,17 @@ impl Work {
                 let term = status.raft_status.term;
                 info!(event = "register_leader", term, "leads the register's voters");
             }
-            let is_news = *published != status;
+            let changed = *published != status;
             *published = status;
-            is_news
+            changed
         });
     }
 }
 
-impl Other {
-    fn is_heard(&self, now: u64) -> bool {
-        self.channel.is_understood() && self.heard_at.is_some_and(|at| now - at <= SILENT_TICKS)
+impl Peer {
+    fn is_reachable(&self, now: u64) -> bool {
+        self.channel.is_compatible()
+            && self.last_seen.is_some_and(|seen| now - seen <= UNREACHABLE_TICKS)
     }
 }
 

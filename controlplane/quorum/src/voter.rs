@@ -31,13 +31,13 @@ const HEARTBEAT_TICKS: usize = 10;
 const ELECTION_TICKS: usize = 50;
 const ELECTION_STEP: usize = 15;
 /// How long a voter that wants a change waits before it stands again.
-const INSIST_TICKS: u64 = 4;
-const INSIST_STEP: u64 = 3;
+const RETRY_TICKS: u64 = 4;
+const RETRY_STEP: u64 = 3;
 /// With groups all survivors need a leader at once. They stand so far apart, or they would split the vote.
-const TURN_TICKS: u64 = 2;
+const STAGGER_TICKS: u64 = 2;
 /// How often a leader tries to hand over to the preferred one, and how recently it must have heard that one.
-const HAND_BACK_TICKS: u64 = 100;
-const LATELY_TICKS: u64 = 15;
+const TRANSFER_TICKS: u64 = 100;
+const RECENT_TICKS: u64 = 15;
 /// Bytes of entries in one message, beyond the first entry.
 const MESSAGE_BYTES: u64 = 600;
 /// Bytes of changes that may wait for a majority at a leader.
@@ -49,7 +49,7 @@ pub trait Disk {
     ///
     /// # Errors
     /// It may be there or not; the voter must not vote any more.
-    fn save(&mut self, memory: &[u8]) -> std::io::Result<()>;
+    fn save(&mut self, data: &[u8]) -> std::io::Result<()>;
 }
 
 /// Why a voter cannot begin or go on.
@@ -84,24 +84,24 @@ pub struct RaftStatus {
 /// One voter. Its clock is [`Voter::tick`], 10 ms each.
 pub struct Voter {
     raft: RawNode<Log>,
-    wanted: [Option<Wanted>; MAX_GROUPS],
+    pending: [Option<PendingChange>; MAX_GROUPS],
     /// For which group this voter stood for election last, and when.
-    stood: Option<(u8, u64)>,
+    last_election: Option<(u8, u64)>,
     ticks: u64,
-    insist_ticks: u64,
+    retry_ticks: u64,
     /// When each other voter was heard last.
-    heard_at: BTreeMap<NodeName, u64>,
+    last_seen: BTreeMap<NodeName, u64>,
 }
 
 /// A change that the own node asked for and that has no outcome yet.
-struct Wanted {
+struct PendingChange {
     change: Change,
     /// The term in which it was last given to a leader, be it this voter.
     proposed_in: Option<u64>,
     /// When to try again.
     next_at: u64,
     /// The last try was to pass it to the leader.
-    passed_on: bool,
+    forwarded: bool,
     /// Nothing was tried yet.
     fresh: bool,
 }
@@ -117,11 +117,11 @@ impl Voter {
     ///
     /// # Errors
     /// The memory is none, or not this voter's.
-    pub fn new(voters: Voters, memory: Option<&[u8]>) -> Result<Voter, VoterError> {
+    pub fn new(voters: Voters, data: Option<&[u8]>) -> Result<Voter, VoterError> {
         let rank = voters.rank();
         let id = Voters::id(voters.me());
-        let log = match memory {
-            Some(memory) => Log::decode(memory, voters)?,
+        let log = match data {
+            Some(data) => Log::decode(data, voters)?,
             None => Log::new(voters),
         };
         let election_tick = ELECTION_TICKS + rank * ELECTION_STEP;
@@ -138,20 +138,20 @@ impl Voter {
             ..Config::default()
         };
         let raft = RawNode::new(&config, log, &Logger::root(slog::Discard, slog::o!()))?;
-        let insist_ticks = INSIST_TICKS + rank as u64 * INSIST_STEP;
+        let retry_ticks = RETRY_TICKS + rank as u64 * RETRY_STEP;
         Ok(Voter {
             raft,
-            wanted: Default::default(),
-            stood: None,
+            pending: Default::default(),
+            last_election: None,
             ticks: 0,
-            insist_ticks,
-            heard_at: BTreeMap::new(),
+            retry_ticks,
+            last_seen: BTreeMap::new(),
         })
     }
 
     /// What this voter remembers, as it would be saved.
     #[must_use]
-    pub fn memory(&self) -> Vec<u8> {
+    pub fn encode_state(&self) -> Vec<u8> {
         self.raft.store().encode()
     }
 
@@ -185,20 +185,20 @@ impl Voter {
     pub fn tick(&mut self) {
         self.ticks += 1;
         self.raft.tick();
-        if self.ticks.is_multiple_of(HAND_BACK_TICKS) {
-            self.hand_back();
+        if self.ticks.is_multiple_of(TRANSFER_TICKS) {
+            self.transfer_leadership();
         }
-        self.pursue();
+        self.drive_pending();
     }
 
     /// Takes a message that voter `from` sent. What cannot be right is dropped.
     pub fn receive(&mut self, from: NodeName, bytes: &[u8]) {
         let Ok(message) = Message::parse_from_bytes(bytes) else { return };
         if self.is_plausible(from, &message) {
-            self.heard_at.insert(from, self.ticks);
+            self.last_seen.insert(from, self.ticks);
             // A late or early message is no error: Raft retransmits.
             let _ignored = self.raft.step(message);
-            self.pursue();
+            self.drive_pending();
         }
     }
 
@@ -232,84 +232,86 @@ impl Voter {
 
     /// The own node asks for a change. It is pursued until a view of its epoch is decided, this
     /// one or another.
-    pub fn want(&mut self, group: u8, change: Change) {
+    pub fn propose(&mut self, group: u8, change: Change) {
         let log = self.raft.store();
-        let is_rival = |node: &NodeName| {
-            log.has_groups() && !is_given_up(*node, log.view(group), &change.next)
+        let is_contender = |node: &NodeName| {
+            log.has_groups() && !is_presumed_failed(*node, log.view(group), &change.next)
         };
-        let rivals = log.voters().nodes_before().filter(is_rival).count() as u64;
-        let next_at = self.ticks + rivals * TURN_TICKS;
-        let (proposed_in, passed_on, fresh) = (None, false, true);
-        self.wanted[usize::from(group)] =
-            Some(Wanted { change, proposed_in, next_at, passed_on, fresh });
-        self.pursue();
+        let contenders = log.voters().nodes_before().filter(is_contender).count() as u64;
+        let next_at = self.ticks + contenders * STAGGER_TICKS;
+        let (proposed_in, forwarded, fresh) = (None, false, true);
+        self.pending[usize::from(group)] =
+            Some(PendingChange { change, proposed_in, next_at, forwarded, fresh });
+        self.drive_pending();
     }
 
-    fn pursue(&mut self) {
-        (0..MAX_GROUPS as u8).for_each(|group| self.pursue_for(group));
+    fn drive_pending(&mut self) {
+        (0..MAX_GROUPS as u8).for_each(|group| self.drive_group(group));
     }
 
-    fn pursue_for(&mut self, group: u8) {
+    fn drive_group(&mut self, group: u8) {
         let (raft, log) = (&self.raft.raft, self.raft.store());
-        let wanted = &mut self.wanted[usize::from(group)];
-        wanted.take_if(|wanted| log.view(group).epoch >= wanted.change.next.epoch);
-        let Some(wanted) = wanted else { return };
-        let entry = || entry_data(group, &wanted.change.next);
+        let pending = &mut self.pending[usize::from(group)];
+        pending.take_if(|pending| log.view(group).epoch >= pending.change.next.epoch);
+        let Some(pending) = pending else { return };
+        let entry = || entry_data(group, &pending.change.next);
         let term = raft.term;
-        let is_new_term = wanted.proposed_in != Some(term);
+        let is_new_term = pending.proposed_in != Some(term);
         if raft.state == StateRole::Leader {
             if is_new_term {
                 let proposed = self.raft.propose(Vec::new(), entry());
-                wanted.proposed_in = proposed.is_ok().then_some(term);
+                pending.proposed_in = proposed.is_ok().then_some(term);
             }
             return;
         }
         let leader = log.voters().name_of(raft.leader_id);
-        let leader =
-            leader.filter(|leader| !is_given_up(*leader, log.view(group), &wanted.change.next));
+        let leader = leader
+            .filter(|leader| !is_presumed_failed(*leader, log.view(group), &pending.change.next));
         let is_untried = leader.is_some() && is_new_term && (group > 0 || log.has_groups());
-        if self.ticks < wanted.next_at && !is_untried {
+        if self.ticks < pending.next_at && !is_untried {
             return;
         }
-        let is_chair = leader.is_some() && leader == log.voters().chair(log.views());
-        wanted.passed_on = (is_untried || is_chair && !wanted.passed_on)
+        let is_preferred = leader.is_some() && leader == log.voters().preferred_leader(log.views());
+        pending.forwarded = (is_untried || is_preferred && !pending.forwarded)
             && self.raft.propose(Vec::new(), entry()).is_ok();
-        wanted.next_at = self.ticks + self.insist_ticks;
-        let fresh = std::mem::take(&mut wanted.fresh);
+        pending.next_at = self.ticks + self.retry_ticks;
+        let fresh = std::mem::take(&mut pending.fresh);
         // A second election would end the one that runs for another group.
-        let runs = |(other, at)| other != group && self.ticks < at + self.insist_ticks;
-        if wanted.passed_on {
-            wanted.proposed_in = Some(term);
-        } else if !self.stood.is_some_and(runs) {
-            self.stood = Some((group, self.ticks));
-            self.stand(fresh);
+        let in_progress =
+            |(other, started)| other != group && self.ticks < started + self.retry_ticks;
+        if pending.forwarded {
+            pending.proposed_in = Some(term);
+        } else if !self.last_election.is_some_and(in_progress) {
+            self.last_election = Some((group, self.ticks));
+            self.start_election(fresh);
         }
     }
 
     /// Transfers leadership to the preferred leader, once that is able.
-    fn hand_back(&mut self) {
+    fn transfer_leadership(&mut self) {
         let log = self.raft.store();
-        let Some(chair) = log.voters().chair(log.views()) else { return };
-        let (id, raft) = (Voters::id(chair), &self.raft.raft);
-        let leads = raft.state == StateRole::Leader && raft.id != id;
-        let heard = self.heard_at.get(&chair).is_some_and(|at| self.ticks - at <= LATELY_TICKS);
+        let Some(preferred) = log.voters().preferred_leader(log.views()) else { return };
+        let (id, raft) = (Voters::id(preferred), &self.raft.raft);
+        let is_leader = raft.state == StateRole::Leader && raft.id != id;
+        let reachable =
+            self.last_seen.get(&preferred).is_some_and(|seen| self.ticks - seen <= RECENT_TICKS);
         let last = raft.raft_log.last_index();
-        let follows = raft.prs().get(id).is_some_and(|progress| progress.matched == last);
-        if leads && heard && follows && self.wanted.iter().all(Option::is_none) {
+        let caught_up = raft.prs().get(id).is_some_and(|progress| progress.matched == last);
+        if is_leader && reachable && caught_up && self.pending.iter().all(Option::is_none) {
             self.raft.transfer_leader(id);
         }
     }
 
     /// Starts an election. Early attempts skip the pre-vote to save a round trip. Later ones must not, or they would
     /// keep deposing a working leader.
-    fn stand(&mut self, at_once: bool) {
+    fn start_election(&mut self, skip_pre_vote: bool) {
         let id = self.raft.raft.id;
-        let _already = if at_once && self.raft.raft.state == StateRole::Follower {
+        let _ignored = if skip_pre_vote && self.raft.raft.state == StateRole::Follower {
             // As if the leader had asked for it.
-            let mut now = Message::default();
-            now.set_msg_type(MessageType::MsgTimeoutNow);
-            (now.from, now.to, now.term) = (id, id, self.raft.raft.term);
-            self.raft.step(now)
+            let mut message = Message::default();
+            message.set_msg_type(MessageType::MsgTimeoutNow);
+            (message.from, message.to, message.term) = (id, id, self.raft.raft.term);
+            self.raft.step(message)
         } else {
             self.raft.campaign()
         };
@@ -319,7 +321,7 @@ impl Voter {
     ///
     /// # Errors
     /// The disk failed. The voter must not be used any more.
-    pub fn act(
+    pub fn process_ready(
         &mut self,
         disk: &mut impl Disk,
         send: &mut impl FnMut(NodeName, &[u8]),
@@ -330,13 +332,13 @@ impl Voter {
             if !ready.snapshot().is_empty() {
                 self.raft.mut_store().restore(ready.snapshot())?;
             }
-            let decided = ready.take_committed_entries();
+            let committed = ready.take_committed_entries();
             let log = self.raft.mut_store();
             log.append(ready.entries());
             if let Some(hard_state) = ready.hs() {
                 log.hard_state = hard_state.clone();
             }
-            decided.iter().for_each(|entry| log.fold(entry));
+            committed.iter().for_each(|entry| log.apply(entry));
             if ready.must_sync() || !ready.snapshot().is_empty() {
                 disk.save(&log.encode())?;
             }
@@ -346,10 +348,10 @@ impl Voter {
             if let Some(commit) = light.commit_index() {
                 log.hard_state.commit = commit;
             }
-            light.take_committed_entries().iter().for_each(|entry| log.fold(entry));
+            light.take_committed_entries().iter().for_each(|entry| log.apply(entry));
             self.send(light.take_messages(), send);
             self.raft.advance_apply();
-            self.pursue();
+            self.drive_pending();
         }
         Ok(())
     }
@@ -370,8 +372,8 @@ impl Voter {
 
 /// Whether the change takes `node` to be gone: a primary that is replaced, or a backup that its primary removes. A
 /// backup that a new primary leaves out may well be alive.
-fn is_given_up(node: NodeName, view: &View, next: &View) -> bool {
-    let names = |view: &View| view.in_sync.iter().any(|other| other.name == node);
+fn is_presumed_failed(node: NodeName, view: &View, next: &View) -> bool {
+    let contains = |view: &View| view.in_sync.iter().any(|other| other.name == node);
     let primary = view.primary_name();
-    names(view) && !names(next) && (primary == next.primary_name() || primary == Some(node))
+    contains(view) && !contains(next) && (primary == next.primary_name() || primary == Some(node))
 }

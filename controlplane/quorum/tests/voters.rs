@@ -32,18 +32,18 @@ fn voters(index: usize, witness: Option<usize>) -> Voters {
 struct SimDisk {
     durable: Option<Vec<u8>>,
     /// The machine dies in the middle of the next write.
-    dies: bool,
+    crashes: bool,
     /// Says that it holds what it does not: no voter can bear that.
-    lies: bool,
+    drops_writes: bool,
 }
 
 impl Disk for SimDisk {
-    fn save(&mut self, memory: &[u8]) -> io::Result<()> {
-        if self.dies {
+    fn save(&mut self, data: &[u8]) -> io::Result<()> {
+        if self.crashes {
             return Err(io::Error::other("the machine died"));
         }
-        if !self.lies {
-            self.durable = Some(memory.to_vec());
+        if !self.drops_writes {
+            self.durable = Some(data.to_vec());
         }
         Ok(())
     }
@@ -61,7 +61,7 @@ struct World {
     sent: u64,
     /// Every view that was ever said to be decided.
     decided: BTreeMap<(u8, Epoch), View>,
-    /// The group that `want` and `knows` are about.
+    /// The group that `propose` and `has_view` are about.
     group: u8,
 }
 
@@ -98,11 +98,11 @@ impl World {
     }
 
     fn start(&mut self, index: usize) {
-        let memory = self.disks[index].durable.clone();
-        self.disks[index].dies = false;
-        let voter = Voter::new(voters(index, self.witness), memory.as_deref()).unwrap();
-        if memory.is_none() {
-            self.disks[index].durable = Some(voter.memory());
+        let data = self.disks[index].durable.clone();
+        self.disks[index].crashes = false;
+        let voter = Voter::new(voters(index, self.witness), data.as_deref()).unwrap();
+        if data.is_none() {
+            self.disks[index].durable = Some(voter.encode_state());
         }
         self.voters[index] = Some(voter);
     }
@@ -121,7 +121,7 @@ impl World {
                 {
                     voter.tick();
                 }
-                self.act(index);
+                self.process_ready(index);
             }
         }
     }
@@ -134,16 +134,16 @@ impl World {
             let (from, to, bytes) = first.remove();
             if let Some(voter) = &mut self.voters[to] {
                 voter.receive(name(from), &bytes);
-                self.act(to);
+                self.process_ready(to);
             }
         }
     }
 
-    fn act(&mut self, index: usize) {
+    fn process_ready(&mut self, index: usize) {
         let Some(voter) = &mut self.voters[index] else { return };
         let mut out = Vec::new();
         let mut send = |to: NodeName, bytes: &[u8]| out.push((to, bytes.to_vec()));
-        let survived = voter.act(&mut self.disks[index], &mut send).is_ok();
+        let survived = voter.process_ready(&mut self.disks[index], &mut send).is_ok();
         if survived {
             for group in 0..3 {
                 let view = voter.view(group);
@@ -173,35 +173,35 @@ impl World {
     }
 
     /// Node `index` asks for itself as primary, after the view that its own voter knows.
-    fn want(&mut self, index: usize) -> Option<View> {
-        self.want_with(index, &[])
+    fn propose(&mut self, index: usize) -> Option<View> {
+        self.propose_with(index, &[])
     }
 
     /// The same, with these in sync.
-    fn want_with(&mut self, index: usize, others: &[usize]) -> Option<View> {
-        let mut run = |index| NodeId {
+    fn propose_with(&mut self, index: usize, others: &[usize]) -> Option<View> {
+        let mut node_id = |index| NodeId {
             name: name(index),
             incarnation: Incarnation(self.random(1, u64::MAX - 1)),
         };
-        let node = run(index);
-        let others: Vec<NodeId> = others.iter().copied().map(run).collect();
+        let node = node_id(index);
+        let others: Vec<NodeId> = others.iter().copied().map(node_id).collect();
         let voter = self.voters[index].as_mut()?;
         let expected = voter.view(self.group).epoch;
         let next = voter.view(self.group).next(node, &others);
-        voter.want(self.group, Change { expected, next: next.clone() });
-        self.act(index);
+        voter.propose(self.group, Change { expected, next: next.clone() });
+        self.process_ready(index);
         Some(next)
     }
 
     fn leader(&self) -> Option<usize> {
-        let leads = |index: &usize| {
+        let is_leader = |index: &usize| {
             let raft_status = self.voters[*index].as_ref().map(Voter::raft_status);
             raft_status.is_some_and(|raft_status| raft_status.role == Role::Leader)
         };
-        (0..3).find(leads)
+        (0..3).find(is_leader)
     }
 
-    fn knows(&self, index: usize, view: &View) -> bool {
+    fn has_view(&self, index: usize, view: &View) -> bool {
         self.voters[index].as_ref().is_some_and(|voter| voter.view(self.group) == view)
     }
 
@@ -209,7 +209,7 @@ impl World {
         self.cut = [[false; 3]; 3];
         self.loss_percent = 0;
         for index in 0..3 {
-            self.disks[index].dies = false;
+            self.disks[index].crashes = false;
             if self.voters[index].is_none() {
                 self.start(index);
             }
@@ -217,14 +217,14 @@ impl World {
     }
 
     /// Faults at random for a while, changes asked for meanwhile.
-    fn live_through_faults(&mut self, faults: u64) {
+    fn inject_faults(&mut self, faults: u64) {
         self.loss_percent = self.random(0, 15);
         for _ in 0..faults {
             let index = self.random(0, 2) as usize;
             let other = (index + 1 + self.random(0, 1) as usize) % 3;
             match self.random(0, 7) {
                 0 => self.crash(index),
-                1 => self.disks[index].dies = true,
+                1 => self.disks[index].crashes = true,
                 2 => self.cut[index][other] = true,
                 3 => {
                     for other in 0..3 {
@@ -235,11 +235,11 @@ impl World {
                 4 => self.cut = [[false; 3]; 3],
                 _ => {
                     let side = self.random(0, 1) as usize;
-                    self.want(side);
+                    self.propose(side);
                 }
             }
-            let for_ms = self.random(0, 150);
-            self.run_ms(for_ms);
+            let duration_ms = self.random(0, 150);
+            self.run_ms(duration_ms);
             if self.voters[index].is_none() && self.random(0, 1) == 0 {
                 self.start(index);
             }
@@ -248,8 +248,8 @@ impl World {
 }
 
 fn for_seeds(count: u64, schedule: impl Fn(&mut World)) {
-    let one = std::env::var("VOTER_SEED").ok().and_then(|seed| seed.parse().ok());
-    for seed in one.map_or(0..count, |seed| seed..seed + 1) {
+    let fixed_seed = std::env::var("VOTER_SEED").ok().and_then(|seed| seed.parse().ok());
+    for seed in fixed_seed.map_or(0..count, |seed| seed..seed + 1) {
         let mut world = World::new(seed);
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             schedule(&mut world);
@@ -262,27 +262,27 @@ fn for_seeds(count: u64, schedule: impl Fn(&mut World)) {
 }
 
 #[test]
-fn change_is_decided_and_told_to_all() {
+fn change_is_decided_and_reaches_all_voters() {
     for_seeds(20, |world| {
         world.run_ms(50);
-        let view = world.want(A).unwrap();
+        let view = world.propose(A).unwrap();
         world.run_ms(1_500);
-        assert!((0..3).all(|index| world.knows(index, &view)));
+        assert!((0..3).all(|index| world.has_view(index, &view)));
     });
 }
 
 #[test]
-fn survivor_has_its_change_within_a_few_round_trips() {
+fn survivor_commits_within_a_few_round_trips() {
     for_seeds(200, |world| {
         world.run_ms(1_000);
-        let view = world.want(A).unwrap();
+        let view = world.propose(A).unwrap();
         world.run_ms(1_500);
-        assert!(world.knows(B, &view));
+        assert!(world.has_view(B, &view));
         assert_eq!(world.leader(), Some(WITNESS), "it leads when it can");
         world.crash(A);
         let started_ms = world.now_ms;
-        let view = world.want(B).unwrap();
-        while !world.knows(B, &view) {
+        let view = world.propose(B).unwrap();
+        while !world.has_view(B, &view) {
             world.run_ms(1);
         }
         // Two round trips of 2 ms, unless a datagram was late.
@@ -292,20 +292,20 @@ fn survivor_has_its_change_within_a_few_round_trips() {
 
 /// Three nodes: the one that leads is no primary, and knows nothing yet of the primary's end.
 #[test]
-fn heir_asks_the_leader_although_it_leaves_that_out() {
+fn successor_uses_the_leader_that_its_view_excludes() {
     const C: usize = WITNESS;
     for seed in 0..50 {
         let mut world = World::with(seed, None);
         world.run_ms(1_000);
-        let view = world.want_with(A, &[B, C]).unwrap();
+        let view = world.propose_with(A, &[B, C]).unwrap();
         world.run_ms(1_500);
-        assert!(world.knows(C, &view));
+        assert!(world.has_view(C, &view));
         assert_eq!(world.leader(), Some(B), "seed {seed}: the first that is no primary leads");
         let term = |world: &World| world.voters[C].as_ref().unwrap().raft_status().term;
         let before = term(&world);
         world.crash(A);
-        let view = world.want(C).unwrap();
-        while !world.knows(C, &view) {
+        let view = world.propose(C).unwrap();
+        while !world.has_view(C, &view) {
             world.run_ms(1);
             assert_eq!(term(&world), before, "seed {seed}: nobody had to be elected");
         }
@@ -314,96 +314,96 @@ fn heir_asks_the_leader_although_it_leaves_that_out() {
 
 /// Three nodes whose primary leads after all, and is gone: both others stand for election at once.
 #[test]
-fn heirs_who_stand_at_once_do_not_hinder_each_other_for_long() {
+fn simultaneous_elections_resolve_quickly() {
     for seed in 0..200 {
         let mut world = World::with(seed, None);
         world.run_ms(1_000);
         let leader = world.leader().expect("one leads");
         let others: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
-        let view = world.want_with(leader, &others).unwrap();
-        while !others.iter().all(|index| world.knows(*index, &view)) {
+        let view = world.propose_with(leader, &others).unwrap();
+        while !others.iter().all(|index| world.has_view(*index, &view)) {
             world.run_ms(1);
         }
         world.crash(leader);
-        let apart_ms = world.random(0, 3);
+        let gap_ms = world.random(0, 3);
         let started_ms = world.now_ms;
         let views: Vec<_> = others
             .iter()
             .map(|index| {
-                let view = world.want(*index).unwrap();
-                world.run_ms(apart_ms);
+                let view = world.propose(*index).unwrap();
+                world.run_ms(gap_ms);
                 view
             })
             .collect();
-        while !others.iter().all(|index| views.iter().any(|view| world.knows(*index, view))) {
+        while !others.iter().all(|index| views.iter().any(|view| world.has_view(*index, view))) {
             world.run_ms(1);
         }
-        let took_ms = world.now_ms - started_ms;
-        assert!(took_ms <= 300, "seed {seed}: {took_ms} ms");
+        let elapsed_ms = world.now_ms - started_ms;
+        assert!(elapsed_ms <= 300, "seed {seed}: {elapsed_ms} ms");
     }
 }
 
 #[test]
-fn nothing_is_decided_without_a_majority_and_nothing_is_forgotten() {
+fn decisions_need_a_majority_and_survive_restarts() {
     for_seeds(50, |world| {
         world.run_ms(1_000);
         world.crash(WITNESS);
         world.crash(B);
-        let view = world.want(A).unwrap();
+        let view = world.propose(A).unwrap();
         world.run_ms(3_000);
         assert!(!world.decided.contains_key(&(0, view.epoch)));
         world.start(WITNESS);
         world.run_ms(2_000);
-        assert!(world.knows(A, &view) && world.knows(WITNESS, &view));
+        assert!(world.has_view(A, &view) && world.has_view(WITNESS, &view));
         // All restart: the view is still there.
         (0..3).for_each(|index| world.crash(index));
         (0..3).for_each(|index| world.start(index));
         world.run_ms(2_000);
-        assert!((0..3).all(|index| world.knows(index, &view)));
+        assert!((0..3).all(|index| world.has_view(index, &view)));
     });
 }
 
 #[test]
-fn voter_that_was_away_for_long_gets_the_view_itself() {
+fn lagging_voter_catches_up_from_a_snapshot() {
     for_seeds(20, |world| {
         world.run_ms(1_000);
         world.crash(WITNESS);
         for _ in 0..40 {
-            world.want(A).unwrap();
+            world.propose(A).unwrap();
             world.run_ms(200);
         }
         let view = world.voters[A].as_ref().unwrap().view(0).clone();
         assert!(view.epoch >= Epoch(30), "{view:?}");
         world.start(WITNESS);
         world.run_ms(2_000);
-        assert!(world.knows(WITNESS, &view));
+        assert!(world.has_view(WITNESS, &view));
         assert!(world.disks[WITNESS].durable.as_ref().unwrap().len() < 8_000);
     });
 }
 
 #[test]
-fn one_view_of_each_epoch_is_decided_whatever_fails() {
+fn one_view_is_decided_per_epoch_despite_faults() {
     for_seeds(1_500, |world| {
         let faults = world.random(5, 40);
-        world.live_through_faults(faults);
+        world.inject_faults(faults);
         world.heal();
         world.run_ms(3_000);
-        let view = world.want(B).unwrap();
+        let view = world.propose(B).unwrap();
         world.run_ms(2_000);
         assert!(world.decided.contains_key(&(0, view.epoch)), "they decide again");
         let newest = world.decided.range(..(1, Epoch(0))).next_back().unwrap().1.clone();
-        assert!((0..3).all(|index| world.knows(index, &newest)));
+        assert!((0..3).all(|index| world.has_view(index, &newest)));
     });
 }
 
 /// The test above must be able to fail: a disk that forgets lets a majority decide twice.
 #[test]
-fn disk_that_forgets_is_found_out() {
+fn disk_that_loses_writes_is_detected() {
     let decided_twice = |seed: &u64| {
         let mut world = World::new(*seed);
-        world.disks[WITNESS].lies = true;
+        world.disks[WITNESS].drops_writes = true;
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            world.live_through_faults(40);
+            world.inject_faults(40);
         }));
         outcome.is_err()
     };
@@ -411,11 +411,11 @@ fn disk_that_forgets_is_found_out() {
 }
 
 #[test]
-fn groups_agree_whatever_fails_and_a_snapshot_has_them_all() {
+fn groups_agree_despite_faults_and_snapshots_cover_all() {
     for_seeds(30, |world| {
         for round in 0..30 {
             world.group = round % 3;
-            world.live_through_faults(2);
+            world.inject_faults(2);
         }
         world.heal();
         world.run_ms(3_000);
@@ -423,38 +423,38 @@ fn groups_agree_whatever_fails_and_a_snapshot_has_them_all() {
         let mut views = Vec::new();
         for round in 0..21 {
             world.group = round % 3;
-            views.push((world.group, world.want(A).unwrap()));
+            views.push((world.group, world.propose(A).unwrap()));
             world.run_ms(500);
         }
         world.start(WITNESS);
         world.run_ms(2_000);
         for (group, view) in &views[18..] {
             world.group = *group;
-            assert!((0..3).all(|index| world.knows(index, view)), "group {group}");
+            assert!((0..3).all(|index| world.has_view(index, view)), "group {group}");
         }
     });
 }
 
 /// Each of three nodes serves a group, so the leader is a primary too.
 #[test]
-fn all_groups_change_at_once_when_the_leader_dies() {
+fn all_groups_fail_over_together_when_the_leader_crashes() {
     let mut times_ms = Vec::new();
     for seed in 0..30 {
         let mut world = World::with(seed, None);
         for node in 0..3 {
             world.group = node as u8;
-            world.want_with(node, &[(node + 1) % 3, (node + 2) % 3]);
+            world.propose_with(node, &[(node + 1) % 3, (node + 2) % 3]);
         }
         world.run_ms(3_500);
         assert_eq!(world.leader(), Some(A));
         world.crash(A);
         let started_ms = world.now_ms;
-        let apart_ms = seed % 3;
+        let gap_ms = seed % 3;
         for (group, node, others, pause_ms) in
-            [(0, B, &[][..], 0), (1, B, &[2], apart_ms), (2, 2, &[B], 0)]
+            [(0, B, &[][..], 0), (1, B, &[2], gap_ms), (2, 2, &[B], 0)]
         {
             world.group = group;
-            world.want_with(node, others);
+            world.propose_with(node, others);
             world.run_ms(pause_ms);
         }
         while !(0..3).all(|group| world.decided.contains_key(&(group, Epoch(2)))) {

@@ -8,20 +8,20 @@ pub enum Suspicion {
     /// All paths were silent for longer than the detection timeout.
     AllPathsSilent,
     /// The primary's process ended: another run of it was heard.
-    RunEnded,
+    Restarted,
     /// The primary reported that it no longer serves.
-    GaveUp,
+    SteppedDown,
 }
 
 /// Why a primary removed its backup from the in-sync set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Removal {
     AllPathsSilent,
-    RunEnded,
+    Restarted,
     /// It left by itself: its state is not ours, or it holds none.
     Left,
     /// The service goes to another backup, which it joins then.
-    MakesWay,
+    Switchover,
     /// No link is heard both ways, while the LAN is heard.
     LinkSilent,
     /// The log waits for a confirmation for this long.
@@ -34,7 +34,7 @@ impl Removal {
     /// Whether the removed node has left, restarted or fallen silent. Otherwise it is still a running backup.
     #[must_use]
     pub fn is_final(self) -> bool {
-        matches!(self, Removal::AllPathsSilent | Removal::RunEnded | Removal::Left)
+        matches!(self, Removal::AllPathsSilent | Removal::Restarted | Removal::Left)
     }
 }
 
@@ -42,7 +42,7 @@ impl Removal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SpareReason {
     /// It started while the peer already served.
-    PeerServes,
+    PeerServing,
     /// It differs from the peer in what both must have in common.
     Refused,
     /// The primary removed it from the in-sync set.
@@ -54,7 +54,7 @@ pub enum SpareReason {
     /// It was backup with a state that is not the primary's.
     Diverged,
     /// It was backup and could not take a part of the log.
-    RefusedLog,
+    LogRejected,
     /// It was joining, and the primary gave that up.
     NotAdmitted,
     /// It gave the service to a peer whose log it cannot follow.
@@ -68,20 +68,20 @@ pub enum SpareReason {
 impl SpareReason {
     /// No operator needs to act.
     pub(super) fn is_routine(self) -> bool {
-        use SpareReason::{Drained, HandedOver, PeerServes, Removed, Superseded};
-        matches!(self, PeerServes | Superseded | HandedOver | Drained | Removed)
+        use SpareReason::{Drained, HandedOver, PeerServing, Removed, Superseded};
+        matches!(self, PeerServing | Superseded | HandedOver | Drained | Removed)
     }
 
     #[must_use]
-    pub fn in_words(self) -> &'static str {
+    pub fn description(self) -> &'static str {
         match self {
-            SpareReason::PeerServes => "the peer already serves",
+            SpareReason::PeerServing => "the peer already serves",
             SpareReason::Refused => "it differs from its peer, see the refusal",
             SpareReason::Removed => "the primary removed it from the in-sync set",
             SpareReason::Superseded => "a newer primary was heard; stepped back",
             SpareReason::LostTie => "the other primary ranks higher; stepped back",
             SpareReason::Diverged => "its state is not the primary's",
-            SpareReason::RefusedLog => "it could not take a part of the log",
+            SpareReason::LogRejected => "it could not take a part of the log",
             SpareReason::HandedOver => "it handed the service over",
             SpareReason::Incomplete => {
                 "it may lack what clients were told, and the nodes that held that are gone: \
@@ -95,28 +95,28 @@ impl SpareReason {
 
 /// Why a primary gave up giving its state to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Abandonment {
+pub enum AbortReason {
     /// Another run of the peer was heard.
-    RunEnded,
+    Restarted,
     /// A path to it is silent.
-    Silent,
+    PathDown,
     /// It gave up itself.
     Left,
     /// The log had no room for what happened meanwhile.
-    NoRoom,
+    LogFull,
     /// A backup is about to be removed, which comes first.
-    SetChanges,
+    RemovalPending,
 }
 
-impl Abandonment {
+impl AbortReason {
     #[must_use]
-    pub fn in_words(self) -> &'static str {
+    pub fn description(self) -> &'static str {
         match self {
-            Abandonment::RunEnded => "it restarted",
-            Abandonment::Silent => "a path to it is silent",
-            Abandonment::SetChanges => "a backup has to be removed first",
-            Abandonment::Left => "it could not take the state",
-            Abandonment::NoRoom => {
+            AbortReason::Restarted => "it restarted",
+            AbortReason::PathDown => "a path to it is silent",
+            AbortReason::RemovalPending => "a backup has to be removed first",
+            AbortReason::Left => "it could not take the state",
+            AbortReason::LogFull => {
                 "the log had no room for what clients sent meanwhile; is the link fast enough?"
             }
         }
@@ -129,7 +129,7 @@ pub enum LanLoss {
     /// The card reports no carrier.
     NoCarrier,
     /// Nobody there answers.
-    Unanswered { neighbours: u8 },
+    Unanswered { neighbors: u8 },
 }
 
 /// What two nodes differ in.

@@ -18,28 +18,28 @@
 
 use contract::{Epoch, MAX_PEERS, PeerIndex, Report, Transfer};
 
-use crate::events::{Abandonment, Event, SpareReason};
+use crate::events::{AbortReason, Event, SpareReason};
 use crate::message::Heartbeat;
 use crate::node_state::NodeState;
 use crate::register::Register;
 
 use super::change::Intent;
-use super::{Act, Member, Partner, Partners, Phase, Serving};
+use super::{Activity, Member, Partner, Partners, Phase, Serving};
 
 /// First pause after an attempt that failed; each further one doubles it, up to the second value.
-const PAUSE_US: u64 = 1_000_000;
-const LONGEST_PAUSE_US: u64 = 60_000_000;
+const INITIAL_BACKOFF_US: u64 = 1_000_000;
+const MAX_BACKOFF_US: u64 = 60_000_000;
 /// A peer that was in sync for less than that has failed again.
-const STEADY_US: u64 = 10_000_000;
+const MIN_STABLE_US: u64 = 10_000_000;
 /// How long the peer may take to hear that it is admitted.
-const PATIENCE_US: u64 = 2_000_000;
+const ADMISSION_TIMEOUT_US: u64 = 2_000_000;
 
 /// What a node remembers of joins, its own and those of its peers.
 #[derive(Debug, Default)]
 pub(super) struct Joins {
     retries: [Retry; MAX_PEERS],
     /// The last epoch in which this node began to join.
-    tried: Epoch,
+    last_attempt: Epoch,
     restored: bool,
 }
 
@@ -51,9 +51,9 @@ impl Joins {
 
     /// A backup was removed. One that leaves again and again must not cost a state transfer each time.
     pub fn note_removal(&mut self, now_us: u64, backup: Partner) {
-        let retry = &mut self.retries[backup.at.place()];
-        if now_us.saturating_sub(backup.since_us) < STEADY_US {
-            retry.failed(now_us);
+        let retry = &mut self.retries[backup.index.as_usize()];
+        if now_us.saturating_sub(backup.since_us) < MIN_STABLE_US {
+            retry.record_failure(now_us);
         } else {
             *retry = Retry::default();
         }
@@ -68,9 +68,9 @@ struct Retry {
 }
 
 impl Retry {
-    fn failed(&mut self, now_us: u64) {
-        let pause_us = PAUSE_US << self.failures.min(16);
-        self.not_before_us = now_us + pause_us.min(LONGEST_PAUSE_US);
+    fn record_failure(&mut self, now_us: u64) {
+        let backoff_us = INITIAL_BACKOFF_US << self.failures.min(16);
+        self.not_before_us = now_us + backoff_us.min(MAX_BACKOFF_US);
         self.failures += 1;
     }
 }
@@ -78,101 +78,109 @@ impl Retry {
 impl<R: Register> Member<R> {
     /// The primary, with nothing else to do: admits a peer that can follow.
     pub(super) fn consider_admission(&mut self, now_us: u64, serving: Serving) {
-        let candidate = self.preferred().find_map(|at| self.candidate(now_us, at, serving.backups));
+        let candidate =
+            self.preferred().find_map(|index| self.candidate(now_us, index, serving.backups));
         if let Some(partner) = candidate {
-            self.ask(now_us, &serving.backups.ids(), Intent::Admit(partner));
+            self.propose(now_us, &serving.backups.ids(), Intent::Admit(partner));
         }
     }
 
-    fn candidate(&self, now_us: u64, at: PeerIndex, backups: Partners) -> Option<Partner> {
-        let beat = self.peers[at].heartbeat().filter(|_| self.peers.is_well_heard(at, now_us))?;
+    fn candidate(&self, now_us: u64, index: PeerIndex, backups: Partners) -> Option<Partner> {
+        let beat = self.peers[index]
+            .heartbeat()
+            .filter(|_| self.peers.is_fully_reachable(index, now_us))?;
         let idle = matches!(beat.state, NodeState::Spare | NodeState::Withdrawn);
-        let fit = idle
+        let eligible = idle
             && !beat.drained
-            && backups.at(at).is_none()
-            && self.has_room_for(at, backups)
-            && now_us >= self.joins.retries[at.place()].not_before_us
+            && backups.get(index).is_none()
+            && self.has_capacity_for(index, backups)
+            && now_us >= self.joins.retries[index.as_usize()].not_before_us
             && self.peers.differences(beat).is_empty();
-        let partner = self.partner_at(at, self.register.view().epoch.next(), now_us)?;
-        fit.then_some(Partner { was_given: true, ..partner })
+        let partner = self.partner_at(index, self.register.view().epoch.next(), now_us)?;
+        eligible.then_some(Partner { state_transferred: true, ..partner })
     }
 
     /// The present run of that peer, for the log that begins in epoch `log`.
-    pub(super) fn partner_at(&self, at: PeerIndex, log: Epoch, since_us: u64) -> Option<Partner> {
-        let (id, workers) = (self.peers[at].id()?, self.peers[at].heartbeat()?.workers);
-        Some(Partner { id, at, workers, log, was_given: false, since_us })
+    pub(super) fn partner_at(
+        &self,
+        index: PeerIndex,
+        log: Epoch,
+        since_us: u64,
+    ) -> Option<Partner> {
+        let (id, workers) = (self.peers[index].id()?, self.peers[index].heartbeat()?.workers);
+        Some(Partner { id, index, workers, log, state_transferred: false, since_us })
     }
 
     /// The primary, while it gives its state to `partner`.
-    pub(super) fn admit_partner(
+    pub(super) fn poll_admission(
         &mut self,
         now_us: u64,
         serving: Serving,
         partner: Partner,
-        closed: bool,
+        gated: bool,
         report: &Report,
     ) {
-        if let Some(why) = self.abandonment(now_us, partner, report) {
-            self.abandon_admission(now_us, partner, why);
+        if let Some(reason) = self.abort_reason(now_us, partner, report) {
+            self.abort_admission(now_us, partner, reason);
             return;
         }
         let restored = self.has_restored(partner);
         match report.transfer {
-            Transfer::Complete if restored && !closed => {
-                self.set_act(now_us, Act::Admitting { partner, closed: true });
+            Transfer::Complete if restored && !gated => {
+                self.set_activity(now_us, Activity::Admitting { partner, gated: true });
             }
-            Transfer::Settled if restored && closed => {
+            Transfer::Settled if restored && gated => {
                 let others = serving.backups.with(partner).ids();
-                self.ask(now_us, &others, Intent::CountIn(partner));
+                self.propose(now_us, &others, Intent::AddBackup(partner));
             }
             _ => {}
         }
     }
 
-    pub(super) fn abandon_admission(&mut self, now_us: u64, partner: Partner, why: Abandonment) {
-        self.joins.retries[partner.at.place()].failed(now_us);
-        self.set_act(now_us, Act::Nothing);
-        self.events.push(now_us, Event::AdmissionAbandoned { peer: partner.id.name, why });
+    pub(super) fn abort_admission(&mut self, now_us: u64, partner: Partner, reason: AbortReason) {
+        self.joins.retries[partner.index.as_usize()].record_failure(now_us);
+        self.set_activity(now_us, Activity::Idle);
+        self.events.push(now_us, Event::AdmissionAbandoned { peer: partner.id.name, reason });
     }
 
     /// The joining partner reports that it has restored all shards.
     pub(super) fn has_restored(&self, partner: Partner) -> bool {
-        self.peers[partner.at]
+        self.peers[partner.index]
             .heartbeat()
             .is_some_and(|beat| beat.state == NodeState::Joining && beat.restored)
     }
 
-    pub(super) fn has_counted_in(&mut self, now_us: u64, partner: Partner) {
+    pub(super) fn finish_admission(&mut self, now_us: u64, partner: Partner) {
         let Phase::Primary(serving) = self.phase else { return };
         let backups = serving.backups.with(Partner { since_us: now_us, ..partner });
-        self.enter(now_us, Phase::Primary(Serving { backups, act: Act::Nothing }));
+        self.enter(now_us, Phase::Primary(Serving { backups, activity: Activity::Idle }));
         let epoch = self.register.view().epoch;
         self.events.push(now_us, Event::PairFormed { epoch, backup: partner.id.name });
     }
 
-    pub(super) fn abandonment(
+    pub(super) fn abort_reason(
         &self,
         now_us: u64,
         partner: Partner,
         report: &Report,
-    ) -> Option<Abandonment> {
-        let peer = &self.peers[partner.at];
+    ) -> Option<AbortReason> {
+        let peer = &self.peers[partner.index];
         if peer.has_ended(partner.id) {
-            return Some(Abandonment::RunEnded);
+            return Some(AbortReason::Restarted);
         }
-        if peer.is_silent(now_us) || !self.peers.is_well_heard(partner.at, now_us) {
-            return Some(Abandonment::Silent);
+        if peer.is_silent(now_us) || !self.peers.is_fully_reachable(partner.index, now_us) {
+            return Some(AbortReason::PathDown);
         }
         if report.transfer == Transfer::Failed {
-            return Some(Abandonment::NoRoom);
+            return Some(AbortReason::LogFull);
         }
         let beat = peer.heartbeat()?;
-        let waits_us = now_us.saturating_sub(partner.since_us);
+        let elapsed_us = now_us.saturating_sub(partner.since_us);
         match beat.state {
-            _ if beat.drained => Some(Abandonment::Left),
+            _ if beat.drained => Some(AbortReason::Left),
             NodeState::Joining => None,
-            NodeState::Spare | NodeState::Withdrawn if waits_us <= PATIENCE_US => None,
-            _ => Some(Abandonment::Left),
+            NodeState::Spare | NodeState::Withdrawn if elapsed_us <= ADMISSION_TIMEOUT_US => None,
+            _ => Some(AbortReason::Left),
         }
     }
 
@@ -181,18 +189,19 @@ impl<R: Register> Member<R> {
         if self.drained {
             return;
         }
-        let primary = self.peers.places().find_map(|at| {
-            let beat = self.peers[at].heartbeat().filter(|beat| admits_me(beat))?;
+        let primary = self.peers.indices().find_map(|index| {
+            let beat = self.peers[index].heartbeat().filter(|beat| admits_me(beat))?;
             let by_log = self.peers.differences(beat).is_empty();
-            let able = by_log || beat.yields && self.peers.can_take_snapshots(beat);
+            let compatible =
+                by_log || beat.switching_over && self.peers.can_restore_snapshots(beat);
             // One attempt, one log: an epoch that this node has already tried is over, although the
             // last heartbeat of a dead primary still offers it.
-            let log = beat.log.filter(|&log| able && self.joins.tried < log)?;
+            let log = beat.log.filter(|&log| compatible && self.joins.last_attempt < log)?;
             // Views are ignored while a fence command runs. An older view may still list this node as in sync.
-            self.partner_at(at, log, now_us).filter(|_| self.register.view().epoch >= log)
+            self.partner_at(index, log, now_us).filter(|_| self.register.view().epoch >= log)
         });
         let Some(primary) = primary else { return };
-        self.joins.tried = primary.log;
+        self.joins.last_attempt = primary.log;
         self.enter(now_us, Phase::Joining(primary));
         let (epoch, primary) = (primary.log, primary.id.name);
         self.events.push(now_us, Event::Joining { epoch, primary });
@@ -209,26 +218,26 @@ impl<R: Register> Member<R> {
         if restored != self.joins.restored {
             self.joins.restored = restored;
             if joining {
-                self.peers.hasten(now_us);
+                self.peers.expedite_heartbeat(now_us);
             }
         }
     }
 
     /// A joining node: in sync when the register says so, spare again when the attempt is over.
-    pub(super) fn join_primary(&mut self, now_us: u64, primary: Partner, report: &Report) {
+    pub(super) fn poll_join(&mut self, now_us: u64, primary: Partner, report: &Report) {
         let view = self.register.view();
         if view.has(self.me) && view.primary == Some(primary.id) {
-            self.has_been_counted_in(now_us, primary);
+            self.finish_join(now_us, primary);
             return;
         }
-        let peer = &self.peers[primary.at];
+        let peer = &self.peers[primary.index];
         let admitted =
             peer.heartbeat().is_some_and(|beat| admits_me(beat) && beat.log == Some(primary.log));
-        let unheard = peer.has_ended(primary.id) || peer.is_silent(now_us);
-        let over = if unheard { !self.may_be_named(now_us, primary) } else { !admitted };
+        let primary_lost = peer.has_ended(primary.id) || peer.is_silent(now_us);
+        let ended = if primary_lost { !self.may_be_named(now_us, primary) } else { !admitted };
         if report.transfer == Transfer::Failed {
-            self.become_spare(now_us, SpareReason::RefusedLog);
-        } else if over {
+            self.become_spare(now_us, SpareReason::LogRejected);
+        } else if ended {
             let reason = if self.drained { SpareReason::Drained } else { SpareReason::NotAdmitted };
             self.become_spare(now_us, reason);
         }
@@ -245,19 +254,20 @@ impl<R: Register> Member<R> {
             return self.register.view().primary == Some(primary.id);
         }
         // In a pair only the primary's heartbeats carry that view, and only in a switchover does it drop its own state.
-        let yields = self.peers[primary.at].heartbeat().is_some_and(|beat| beat.yields);
-        yields && !self.is_left_alone(now_us)
+        let switching_over =
+            self.peers[primary.index].heartbeat().is_some_and(|beat| beat.switching_over);
+        switching_over && !self.lone_start_elapsed(now_us)
     }
 
     /// The register has this node, which joins `primary`, in the in-sync set.
-    pub(super) fn has_been_counted_in(&mut self, now_us: u64, primary: Partner) {
+    pub(super) fn finish_join(&mut self, now_us: u64, primary: Partner) {
         self.enter(now_us, Phase::Backup(Partner { since_us: now_us, ..primary }));
         let (epoch, primary) = (self.register.view().epoch, primary.id.name);
         self.events.push(now_us, Event::BecameBackup { epoch, primary });
     }
 }
 
-/// Each heartbeat addresses one run, so `admits` means this one.
+/// Each heartbeat addresses one run, so `admitting` means this one.
 fn admits_me(beat: &Heartbeat) -> bool {
-    beat.state == NodeState::Primary && beat.admits
+    beat.state == NodeState::Primary && beat.admitting
 }

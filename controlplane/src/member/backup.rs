@@ -37,15 +37,15 @@ impl Takeover {
 }
 
 impl<R: Register> Member<R> {
-    pub(super) fn watch(&mut self, now_us: u64, primary: Partner, report: &Report) {
-        // After an own stall the primary may have served without us: see `doubt.rs`.
-        if self.doubt.is_some() && !self.register.is_binding() {
+    pub(super) fn poll_backup(&mut self, now_us: u64, primary: Partner, report: &Report) {
+        // After an own stall the primary may have served without us: see `quarantine.rs`.
+        if self.quarantine.is_some() && !self.register.is_binding() {
             return;
         }
         if let Some(suspicion) = self.suspicion(now_us, primary)
             // A backup that lets another one go first must still send it its tail.
             && self.may_take_over(now_us, primary, suspicion, report)
-            && !(suspicion == Suspicion::AllPathsSilent && self.stands_back(now_us, primary))
+            && !(suspicion == Suspicion::AllPathsSilent && self.defers_takeover(now_us, primary))
         {
             self.take_over(now_us, primary, suspicion);
         }
@@ -54,36 +54,36 @@ impl<R: Register> Member<R> {
     /// The loss of one path alone is never a reason: the primary, which is heard on the other,
     /// removes this node from the in-sync set if it has to.
     fn suspicion(&self, now_us: u64, primary: Partner) -> Option<Suspicion> {
-        let peer = &self.peers[primary.at];
+        let peer = &self.peers[primary.index];
         if peer.has_ended(primary.id) {
-            return Some(Suspicion::RunEnded);
+            return Some(Suspicion::Restarted);
         }
         if peer.is_silent(now_us) {
             return Some(Suspicion::AllPathsSilent);
         }
         // A successor that has not yet learned of the switchover, or that this node has quiesced, has not given up.
-        let gave_up = peer.heartbeat().is_some_and(|beat| {
-            let keeps =
+        let stepped_down = peer.heartbeat().is_some_and(|beat| {
+            let has_role =
                 matches!(beat.state, NodeState::Primary | NodeState::Forming | NodeState::Backup);
-            !keeps && beat.view.epoch >= self.register.view().epoch
+            !has_role && beat.view.epoch >= self.register.view().epoch
         });
-        gave_up.then_some(Suspicion::GaveUp)
+        stepped_down.then_some(Suspicion::SteppedDown)
     }
 
     fn take_over(&mut self, now_us: u64, primary: Partner, suspicion: Suspicion) {
         self.note_suspicion(now_us, primary);
-        self.ask(now_us, &[], Intent::TakeOver(suspicion));
+        self.propose(now_us, &[], Intent::TakeOver(suspicion));
     }
 
     /// Starts the timeline of a takeover.
     pub(super) fn note_suspicion(&mut self, now_us: u64, primary: Partner) {
         let next = self.register.view().epoch.next().0;
-        let last_heard_us = self.peers[primary.at].last_heard_us();
+        let last_seen_us = self.peers[primary.index].last_seen_us();
         let timeline = self.takeover.timeline.get_or_insert_default();
         if timeline.epoch != next {
             *timeline = Timeline {
                 epoch: next,
-                last_heartbeat_us: last_heard_us.unwrap_or(now_us),
+                last_heartbeat_us: last_seen_us.unwrap_or(now_us),
                 suspected_us: now_us,
                 ..Timeline::default()
             };
@@ -103,23 +103,24 @@ impl<R: Register> Member<R> {
         self.takeover.reported = false;
         // There is nobody else to serve now.
         self.drained = false;
-        self.doubt = None;
+        self.quarantine = None;
         self.enter(now_us, Phase::Primary(Serving::default()));
         self.events.push(now_us, Event::TookOver { epoch, suspicion, silent_us });
     }
 
     pub(super) fn note_report(&mut self, now_us: u64, report: &Report) {
         if matches!(self.phase, Phase::Backup(_)) {
-            if report.digest_mismatch.is_some() || report.refused_log {
+            if report.digest_mismatch.is_some() || report.log_rejected {
                 self.withdraw(now_us, report.digest_mismatch);
             }
             return;
         }
         // What was left of the log does not fit: the node that handed the service over holds it.
-        let unfit = report.digest_mismatch.is_some() || report.refused_log;
+        let diverged = report.digest_mismatch.is_some() || report.log_rejected;
         let claimed = report.serving_since_us.is_some();
-        let given = matches!(self.phase, Phase::Primary(serving) if !serving.backups.is_empty());
-        if unfit && !claimed && given {
+        let has_backups =
+            matches!(self.phase, Phase::Primary(serving) if !serving.backups.is_empty());
+        if diverged && !claimed && has_backups {
             self.withdraw(now_us, report.digest_mismatch);
             return;
         }
@@ -152,7 +153,7 @@ impl<R: Register> Member<R> {
     pub(super) fn withdraw(&mut self, now_us: u64, mismatch: Option<Mismatch>) {
         let (event, reason) = match mismatch {
             Some(mismatch) => (Event::Diverged { mismatch }, SpareReason::Diverged),
-            None => (Event::LogRefused, SpareReason::RefusedLog),
+            None => (Event::LogRefused, SpareReason::LogRejected),
         };
         self.events.push(now_us, event);
         self.become_spare(now_us, reason);

@@ -13,13 +13,14 @@ impl<R: Register> Member<R> {
     pub fn send_command(&mut self, now_us: u64, text: Vec<u8>) -> bool {
         let log_version = self.peers.identity().log_version;
         let primaries =
-            self.peers.heard(now_us).filter(|(_, beat)| beat.state == NodeState::Primary);
+            self.peers.reachable(now_us).filter(|(_, beat)| beat.state == NodeState::Primary);
         let primary = primaries.max_by_key(|(_, beat)| beat.view.epoch);
         // The last release would report the message as an intrusion.
-        let to = primary.filter(|(_, beat)| beat.log_version == log_version).map(|(at, _)| at);
+        let to =
+            primary.filter(|(_, beat)| beat.log_version == log_version).map(|(index, _)| index);
         let Some(to) = to.filter(|_| text.len() <= CHUNK_BYTES) else { return false };
         self.peers.commands.send(now_us, to, text);
-        self.unsettled = true;
+        self.dirty = true;
         true
     }
 
@@ -36,6 +37,6 @@ impl<R: Register> Member<R> {
     /// Reports to its sender whether a command was executed.
     pub fn finish_command(&mut self, id: CommandId, done: bool) {
         self.peers.commands.finish(id, done);
-        self.unsettled = true;
+        self.dirty = true;
     }
 }

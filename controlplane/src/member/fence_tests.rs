@@ -6,7 +6,7 @@ use super::Member;
 use crate::config::MemberConfig;
 use crate::events::Event;
 use crate::identity::Identity;
-use crate::register::{FenceChannels, FenceOrder, FencedRegister, Urgency};
+use crate::register::{FenceChannels, FencePriority, FenceRequest, FencedRegister};
 
 struct Node {
     member: Member<FencedRegister>,
@@ -16,9 +16,9 @@ struct Node {
     events: Vec<Event>,
 }
 
-fn node(side: usize, run: u64, now_us: u64) -> Node {
+fn node(side: usize, incarnation: u64, now_us: u64) -> Node {
     let names = ["a", "b"];
-    let identity = Identity::sample(names[side], run, [names[1 - side]]);
+    let identity = Identity::sample(names[side], incarnation, [names[1 - side]]);
     let (mut registers, fence) = FencedRegister::for_groups(1);
     let register = registers.remove(0);
     let config = MemberConfig::default();
@@ -56,7 +56,7 @@ impl Pair {
     }
 
     /// Node a has just added a restarted b to the in-sync set. The heartbeat that reports this is still in flight.
-    fn counting_in() -> Pair {
+    fn adding_backup() -> Pair {
         let mut pair = Pair::formed();
         pair.nodes[1] = Some(node(1, 3, pair.now_us));
         pair.run_ms(1_100);
@@ -72,7 +72,7 @@ impl Pair {
     /// Starts the fence command that `side` has requested.
     #[track_caller]
     fn begin_fence(&mut self, side: usize) {
-        assert!(self.node(side).fence.orders.try_recv().expect("a fence request").begin());
+        assert!(self.node(side).fence.requests.try_recv().expect("a fence request").begin());
     }
 
     /// Ends that command. If it succeeds, the peer is off.
@@ -113,33 +113,37 @@ impl Pair {
 }
 
 #[test]
-fn takeover_from_a_silent_primary_waits_until_it_is_off() {
+fn takeover_waits_until_silent_primary_is_fenced() {
     let mut pair = Pair::formed();
     pair.nodes[0] = None;
     pair.run_ms(500);
     assert_eq!(pair.node(1).role, Role::Backup);
     assert!(pair.happened(1, |event| matches!(event, Event::Fencing { .. })));
-    let order = pair.node(1).fence.orders.try_recv().unwrap();
-    assert!(order.begin() && order.urgency == Urgency { first: false, run: Some(Incarnation(1)) });
+    let request = pair.node(1).fence.requests.try_recv().unwrap();
+    assert!(
+        request.begin()
+            && request.priority
+                == FencePriority { first: false, incarnation: Some(Incarnation(1)) }
+    );
     pair.node(1).fence.outcomes[0].try_send(false).unwrap();
     pair.run_ms(2);
     assert_eq!(pair.node(1).role, Role::Backup);
     assert!(pair.happened(1, |event| matches!(event, Event::FenceFailed { .. })));
-    assert!(pair.node(1).fence.orders.try_recv().unwrap().begin(), "it is tried again");
+    assert!(pair.node(1).fence.requests.try_recv().unwrap().begin(), "it is tried again");
     pair.node(1).fence.outcomes[0].try_send(true).unwrap();
     pair.run_ms(2);
     assert_eq!(pair.node(1).role, Role::Primary(GateMode::Open));
 }
 
 #[test]
-fn gate_stays_closed_until_a_silent_backup_is_off() {
+fn gate_stays_closed_until_silent_backup_is_fenced() {
     let mut pair = Pair::formed();
     pair.cut = [ALL; 2];
     pair.run_ms(500);
     assert_eq!(pair.node(0).role, Role::Primary(GateMode::Confirmed));
     assert_eq!(pair.node(1).role, Role::Backup, "neither goes on before the other one is off");
-    let order = pair.node(0).fence.orders.try_recv().unwrap();
-    assert!(order.begin() && order.urgency.first);
+    let request = pair.node(0).fence.requests.try_recv().unwrap();
+    assert!(request.begin() && request.priority.first);
     pair.node(0).fence.outcomes[0].try_send(true).unwrap();
     pair.nodes[1] = None;
     pair.run_ms(2);
@@ -147,30 +151,30 @@ fn gate_stays_closed_until_a_silent_backup_is_off() {
 }
 
 #[test]
-fn peer_that_is_heard_again_in_time_is_not_switched_off() {
+fn fence_is_canceled_if_peer_responds_in_time() {
     let mut pair = Pair::formed();
     pair.cut = [ALL; 2];
     pair.run_ms(500);
-    let orders = [0, 1].map(|side| pair.node(side).fence.orders.try_recv().unwrap());
+    let requests = [0, 1].map(|side| pair.node(side).fence.requests.try_recv().unwrap());
     pair.cut = [NONE; 2];
     pair.run_ms(50);
-    assert!(orders.iter().all(FenceOrder::is_off));
+    assert!(requests.iter().all(FenceRequest::is_canceled));
     assert_eq!(pair.node(0).role, Role::Primary(GateMode::Confirmed));
     assert_eq!(pair.node(1).role, Role::Backup);
 }
 
 #[test]
-fn nobody_is_switched_off_who_is_known_to_have_ended() {
+fn restarted_peer_is_not_fenced() {
     let mut pair = Pair::formed();
     let now_us = pair.now_us;
     pair.nodes[0] = Some(node(0, 3, now_us));
     pair.run_ms(20);
     assert_eq!(pair.node(1).role, Role::Primary(GateMode::Open));
-    assert!(pair.node(1).fence.orders.try_recv().is_err());
+    assert!(pair.node(1).fence.requests.try_recv().is_err());
 }
 
 #[test]
-fn gate_stays_closed_when_the_lan_fails_shortly_after_the_link() {
+fn gate_stays_closed_if_lan_fails_shortly_after_link() {
     for lag_ms in (0..50).step_by(5) {
         let mut pair = Pair::formed();
         pair.cut = [LINK; 2];
@@ -188,15 +192,15 @@ fn gate_stays_closed_when_the_lan_fails_shortly_after_the_link() {
 }
 
 #[test]
-fn gate_stays_closed_for_a_backup_that_was_last_seen_joining() {
+fn gate_stays_closed_for_backup_last_seen_joining() {
     for lag_ms in [0, 40] {
-        let mut pair = Pair::counting_in();
+        let mut pair = Pair::adding_backup();
         // Node b learns late that it is in sync, and a never receives its reply.
-        let count_in = std::mem::take(&mut pair.sent);
+        let in_flight = std::mem::take(&mut pair.sent);
         pair.cut = [ALL, LINK];
         pair.run_ms(lag_ms);
         pair.cut = [NONE, ALL];
-        pair.sent = count_in;
+        pair.sent = in_flight;
         pair.run_ms(1);
         pair.cut = [ALL; 2];
         pair.run_ms(500);
@@ -208,7 +212,7 @@ fn gate_stays_closed_for_a_backup_that_was_last_seen_joining() {
 }
 
 #[test]
-fn backup_does_not_acknowledge_its_removal_while_it_fences_the_primary() {
+fn backup_does_not_acknowledge_removal_while_fencing() {
     for succeeds in [true, false] {
         let mut pair = Pair::formed();
         pair.cut = [ALL, NONE];
@@ -224,7 +228,7 @@ fn backup_does_not_acknowledge_its_removal_while_it_fences_the_primary() {
 }
 
 #[test]
-fn node_does_not_start_alone_beside_a_peer_that_fences_it() {
+fn node_does_not_start_alone_while_peer_fences_it() {
     let nodes = [Some(node(0, 1, 0)), Some(node(1, 2, 0))];
     let mut pair = Pair { now_us: 0, nodes, cut: [LINK; 2], sent: Vec::new() };
     pair.run_ms(50);
@@ -238,14 +242,14 @@ fn node_does_not_start_alone_beside_a_peer_that_fences_it() {
 }
 
 #[test]
-fn node_that_dropped_its_state_is_not_made_backup_by_an_old_view() {
+fn stale_view_does_not_make_stateless_node_a_backup() {
     let mut pair = Pair::formed();
     pair.cut = [ALL; 2];
-    pair.node(1).report.refused_log = true;
+    pair.node(1).report.log_rejected = true;
     pair.run_ms(10);
-    pair.node(1).report.refused_log = false;
+    pair.node(1).report.log_rejected = false;
     pair.run_ms(3_200);
-    assert!(pair.happened(1, |event| matches!(event, Event::StartsAfresh { .. })));
+    assert!(pair.happened(1, |event| matches!(event, Event::FreshStart { .. })));
     pair.cut = [NONE, ALL];
     pair.run_ms(50);
     assert_eq!(pair.node(1).role, Role::Spare);

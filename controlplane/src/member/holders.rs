@@ -39,7 +39,7 @@ impl<R: Register> Member<R> {
         if epoch != self.holders.view_epoch {
             self.holders.view_epoch = epoch;
             self.holders.view_since_us = now_us;
-            self.unsettled = true;
+            self.dirty = true;
         }
     }
 
@@ -50,18 +50,23 @@ impl<R: Register> Member<R> {
     /// anything: a run that was heard before may be older than the one in the view.
     pub(super) fn possible_holder(&self) -> Option<NodeId> {
         let own = |node: &NodeId| node.name == self.me.name;
-        self.register.view().in_sync.iter().copied().find(|node| !own(node) && !self.is_over(node))
+        self.register
+            .view()
+            .in_sync
+            .iter()
+            .copied()
+            .find(|node| !own(node) && !self.has_lost_state(node))
     }
 
     /// Whether that run has provably lost its state.
-    pub(super) fn is_over(&self, node: &NodeId) -> bool {
-        let says_so = self.peers.peer_of(*node).is_some_and(|peer| {
-            let gave_up =
+    pub(super) fn has_lost_state(&self, node: &NodeId) -> bool {
+        let proven = self.peers.peer_of(*node).is_some_and(|peer| {
+            let stateless =
                 peer.heartbeat().is_some_and(|beat| beat.state.holds_nothing() && !beat.pending);
             let is_fresh = peer.echo_sent_us() >= self.holders.view_since_us;
-            is_fresh && (peer.has_ended(*node) || gave_up)
+            is_fresh && (peer.has_ended(*node) || stateless)
         });
-        self.holders.assumed_ended.contains(&node.incarnation) || says_so
+        self.holders.assumed_ended.contains(&node.incarnation) || proven
     }
 
     /// Whether a silent run may hold connections, which forbids a fresh start. A pair cannot know, and never waits.
@@ -71,21 +76,21 @@ impl<R: Register> Member<R> {
 
     /// Logs, once for each run, that this node waits for it.
     pub(super) fn log_holder(&mut self, now_us: u64) {
-        if !self.register.is_binding() || !self.is_left_alone(now_us) {
+        if !self.register.is_binding() || !self.lone_start_elapsed(now_us) {
             return;
         }
         let holder = self.possible_holder();
         if holder != self.holders.awaited {
             self.holders.awaited = holder;
             if let Some(holder) = holder {
-                self.events.push(now_us, Event::AwaitsHolder { holder });
+                self.events.push(now_us, Event::AwaitingHolder { holder });
             }
         }
     }
 
-    /// Treats `run` as dead without proof. A node that waits for it then starts afresh.
-    pub fn assume_ended(&mut self, run: Incarnation) {
+    /// Treats `incarnation` as dead without proof. A node that waits for it then starts afresh.
+    pub fn assume_ended(&mut self, incarnation: Incarnation) {
         // The list has room for a whole in-sync set.
-        let _full = self.holders.assumed_ended.try_push(run);
+        let _full = self.holders.assumed_ended.try_push(incarnation);
     }
 }

@@ -108,22 +108,23 @@ impl Pair {
 
     /// Both are what they were, and nothing happened that is more than a link's affair.
     #[track_caller]
-    fn assert_untouched(&self) {
+    fn assert_roles_unchanged(&self) {
         assert_eq!([self.role(0), self.role(1)], [CONFIRMED, Role::Backup]);
-        let of_link = |event: &Event| {
-            let (Event::PathSilent { path, .. } | Event::PathHeard { path, .. }) = event else {
+        let is_link_event = |event: &Event| {
+            let (Event::PathDown { path, .. } | Event::PathUp { path, .. }) = event else {
                 return false;
             };
             matches!(path, Path::Link(_))
         };
-        let others: Vec<_> = self.events.iter().flatten().filter(|event| !of_link(event)).collect();
+        let others: Vec<_> =
+            self.events.iter().flatten().filter(|event| !is_link_event(event)).collect();
         assert!(others.is_empty(), "{others:?}");
         assert!((0..2).all(|side| self.status(side).pair_in_sync));
     }
 }
 
 #[test]
-fn pair_takes_the_first_link_and_stays_there() {
+fn pair_stays_on_first_link() {
     let mut pair = Pair::formed();
     pair.run_ms(5_000);
     assert_eq!(pair.links(), [Link::First; 2]);
@@ -132,7 +133,7 @@ fn pair_takes_the_first_link_and_stays_there() {
 }
 
 #[test]
-fn lost_link_costs_half_a_detection_timeout_and_a_log_line() {
+fn link_failover_takes_half_a_timeout_and_logs_once() {
     for moment_ms in 0..10 {
         let mut pair = Pair::formed();
         pair.run_ms(moment_ms);
@@ -140,9 +141,9 @@ fn lost_link_costs_half_a_detection_timeout_and_a_log_line() {
         let after_ms = pair.run_until(|pair| pair.links() == [Link::Second; 2]);
         assert!(after_ms <= BOUND_MS, "{after_ms} ms");
         pair.run_ms(1_000);
-        pair.assert_untouched();
+        pair.assert_roles_unchanged();
         for side in 0..2 {
-            let [Event::PathSilent { path, spared: true, .. }] = pair.events[side][..] else {
+            let [Event::PathDown { path, other_link_up: true, .. }] = pair.events[side][..] else {
                 panic!("{:?}", pair.events[side]);
             };
             assert_eq!(path, FIRST);
@@ -154,7 +155,7 @@ fn lost_link_costs_half_a_detection_timeout_and_a_log_line() {
         // It comes back, and nothing needs to move.
         pair.cut.clear();
         pair.run_ms(1_000);
-        pair.assert_untouched();
+        pair.assert_roles_unchanged();
         assert_eq!(pair.links(), [Link::Second; 2]);
         assert!(pair.events.iter().all(|events| events.len() == 2), "{:?}", pair.events);
         // But it does when the other one is lost.
@@ -162,12 +163,12 @@ fn lost_link_costs_half_a_detection_timeout_and_a_log_line() {
         let after_ms = pair.run_until(|pair| pair.links() == [Link::First; 2]);
         assert!(after_ms <= BOUND_MS, "{after_ms} ms");
         pair.run_ms(1_000);
-        pair.assert_untouched();
+        pair.assert_roles_unchanged();
     }
 }
 
 #[test]
-fn link_that_is_lost_one_way_is_left_by_whom_it_does_not_carry() {
+fn one_way_link_failure_moves_only_affected_sender() {
     for from in 0..2 {
         let mut pair = Pair::formed();
         pair.cut.insert((FIRST, from));
@@ -175,25 +176,25 @@ fn link_that_is_lost_one_way_is_left_by_whom_it_does_not_carry() {
         assert!(after_ms <= BOUND_MS, "{after_ms} ms");
         pair.run_ms(1_000);
         assert_eq!(pair.links()[1 - from], Link::First);
-        pair.assert_untouched();
+        pair.assert_roles_unchanged();
         assert_eq!(pair.events[from], []);
         assert_eq!(pair.events[1 - from].len(), 1);
     }
 }
 
 #[test]
-fn two_links_that_carry_one_way_each_are_enough() {
+fn one_working_direction_per_link_is_enough() {
     let mut pair = Pair::formed();
     pair.cut.insert((FIRST, 0));
     pair.run_ms(100);
     pair.cut.insert((SECOND, 1));
     pair.run_ms(1_000);
     assert_eq!(pair.links(), [Link::Second, Link::First]);
-    pair.assert_untouched();
+    pair.assert_roles_unchanged();
 }
 
 #[test]
-fn loss_of_both_links_parts_the_pair_as_that_of_the_only_one() {
+fn losing_all_links_removes_backup() {
     for (links, paths) in [(1, &[FIRST][..]), (2, &[FIRST, SECOND])] {
         let mut pair = Pair::with_links([links; 2]);
         paths.iter().for_each(|path| pair.cut(*path));
@@ -209,7 +210,7 @@ fn loss_of_both_links_parts_the_pair_as_that_of_the_only_one() {
 }
 
 #[test]
-fn links_that_come_and_go_part_nobody() {
+fn alternating_link_failures_keep_pair_in_sync() {
     let mut pair = Pair::formed();
     for round in 0..40 {
         let (bad, good) = if round % 2 == 0 { (FIRST, SECOND) } else { (SECOND, FIRST) };
@@ -219,11 +220,11 @@ fn links_that_come_and_go_part_nobody() {
     }
     let changes = pair.status(0).counters.link_changes;
     assert!(changes <= 40, "{changes}");
-    pair.assert_untouched();
+    pair.assert_roles_unchanged();
 }
 
 #[test]
-fn link_that_flaps_is_left_once() {
+fn flapping_link_causes_one_link_change() {
     let mut pair = Pair::formed();
     for _ in 0..40 {
         pair.cut(FIRST);
@@ -231,12 +232,12 @@ fn link_that_flaps_is_left_once() {
         pair.cut.clear();
         pair.run_ms(40);
     }
-    pair.assert_untouched();
+    pair.assert_roles_unchanged();
     assert_eq!(pair.status(0).counters.link_changes, 1);
 }
 
 #[test]
-fn log_that_is_confirmed_stays_where_it_is() {
+fn link_is_kept_while_log_is_confirmed() {
     let mut pair = Pair::formed();
     // Heartbeats of the first link wait behind a long queue; what is logged there is confirmed.
     pair.cut(FIRST);
@@ -255,7 +256,7 @@ fn log_that_is_confirmed_stays_where_it_is() {
 }
 
 #[test]
-fn peer_with_one_link_is_reached_on_that() {
+fn single_link_peer_is_reached_on_first_link() {
     let mut pair = Pair::with_links([2, 1]);
     pair.run_ms(1_000);
     assert_eq!(pair.links(), [Link::First; 2]);
@@ -263,7 +264,7 @@ fn peer_with_one_link_is_reached_on_that() {
 }
 
 #[test]
-fn a_pair_forms_when_one_of_the_links_never_works() {
+fn pair_forms_if_one_link_never_works() {
     let mut pair = Pair::with_links([2, 2]);
     pair.cut(FIRST);
     pair.members = [member(0, 2), member(1, 2)];

@@ -13,7 +13,7 @@
 //!
 //! The register comes last, so no node wins that lacks something. A wrong suspicion costs the
 //! backup a rejoin: the primary removes a sealed backup. A backup that cannot reach enough others
-//! waits (event `awaits_others`). If the primary's run has ended, and so many others that no node
+//! waits (event `frozen_reason`). If the primary's run has ended, and so many others that no node
 //! can give the missing part, it drops its state, and the service begins anew without connections.
 //!
 //! *Changes of the set.* A majority of the set in the register holds everything that has left, at
@@ -31,13 +31,13 @@
 use arrayvec::ArrayVec;
 use contract::{MAX_PEERS, Majority, PeerLog, Report, Votes, majority_of};
 
-use crate::events::{Abandonment, Event, SpareReason, Suspicion};
+use crate::events::{AbortReason, Event, SpareReason, Suspicion};
 use crate::identity::NodeId;
 use crate::register::Register;
 
 use super::change::Intent;
-use super::partners::Lost;
-use super::{Act, Member, Partner, Partners, Phase, Serving};
+use super::partners::LostBackups;
+use super::{Activity, Member, Partner, Partners, Phase, Serving};
 
 /// A primary's plan to leave backups out, for which the register is not asked yet, or has not
 /// answered.
@@ -45,12 +45,12 @@ use super::{Act, Member, Partner, Partners, Phase, Serving};
 struct RemovalPlan {
     /// Tells this plan from every other one.
     number: u32,
-    lost: Lost,
+    lost: LostBackups,
 }
 
 /// A backup confirms nothing more.
 #[derive(Debug, Clone, Copy)]
-struct Sealed {
+struct Frozen {
     since_us: u64,
     /// The wait for the others has been logged.
     reported: bool,
@@ -58,7 +58,7 @@ struct Sealed {
 
 #[derive(Debug, Default)]
 pub(super) struct MajorityState {
-    sealed: Option<Sealed>,
+    frozen: Option<Frozen>,
     removal: Option<RemovalPlan>,
     /// Removals that were planned so far.
     plans: u32,
@@ -67,14 +67,14 @@ pub(super) struct MajorityState {
 impl MajorityState {
     /// Drops what does not hold in the next phase.
     pub fn enter(&mut self, phase: &Phase) {
-        self.sealed = None;
+        self.frozen = None;
         self.removal = self.removal.filter(|_| matches!(phase, Phase::Primary(_)));
     }
 }
 
 impl<R: Register> Member<R> {
     /// How many other backups have to give what they hold before one may take over.
-    fn others_needed(&self) -> usize {
+    fn tails_needed(&self) -> usize {
         let nodes = self.register.view().in_sync.len();
         if self.config.by_majority { nodes.saturating_sub(majority_of(nodes)) } else { 0 }
     }
@@ -87,131 +87,137 @@ impl<R: Register> Member<R> {
         suspicion: Suspicion,
         report: &Report,
     ) -> bool {
-        let needed = self.others_needed();
+        let needed = self.tails_needed();
         if needed == 0 {
             return true;
         }
-        let Some(sealed) = self.majority.sealed else {
-            self.seal(now_us, primary, suspicion);
+        let Some(frozen) = self.majority.frozen else {
+            self.freeze(now_us, primary, suspicion);
             return false;
         };
-        let given = self.others(primary).iter().filter(|node| self.has_given(node, report)).count();
-        if given >= needed {
+        let received = self
+            .other_backups(primary)
+            .iter()
+            .filter(|node| self.has_sent_tail(node, report))
+            .count();
+        if received >= needed {
             return true;
         }
-        if self.is_hopeless(primary, needed, report) {
+        if self.is_unrecoverable(primary, needed, report) {
             self.become_spare(now_us, SpareReason::Incomplete);
             return false;
         }
-        let for_us = now_us.saturating_sub(sealed.since_us);
-        if for_us > self.config.detection_ceiling_us && !sealed.reported {
-            self.majority.sealed = Some(Sealed { reported: true, ..sealed });
-            self.events.push(now_us, Event::AwaitsOthers { needed: needed - given });
+        let for_us = now_us.saturating_sub(frozen.since_us);
+        if for_us > self.config.detection_ceiling_us && !frozen.reported {
+            self.majority.frozen = Some(Frozen { reported: true, ..frozen });
+            self.events.push(now_us, Event::AwaitingTails { needed: needed - received });
         }
         false
     }
 
-    fn seal(&mut self, now_us: u64, primary: Partner, suspicion: Suspicion) {
-        self.majority.sealed = Some(Sealed { since_us: now_us, reported: false });
+    fn freeze(&mut self, now_us: u64, primary: Partner, suspicion: Suspicion) {
+        self.majority.frozen = Some(Frozen { since_us: now_us, reported: false });
         self.note_suspicion(now_us, primary);
-        self.peers.hasten(now_us);
-        self.unsettled = true;
-        self.events.push(now_us, Event::Sealed { primary: primary.id.name, suspicion });
+        self.peers.expedite_heartbeat(now_us);
+        self.dirty = true;
+        self.events.push(now_us, Event::Frozen { primary: primary.id.name, suspicion });
     }
 
     /// The other backups of the in-sync set.
-    fn others(&self, primary: Partner) -> ArrayVec<NodeId, MAX_PEERS> {
+    fn other_backups(&self, primary: Partner) -> ArrayVec<NodeId, MAX_PEERS> {
         let view = self.register.view();
         let others = view.in_sync.iter().filter(|node| **node != self.me && **node != primary.id);
         others.copied().take(MAX_PEERS).collect()
     }
 
     /// That backup has given all that it holds, in the present view.
-    fn has_given(&self, node: &NodeId, report: &Report) -> bool {
-        let place = self.peers.place_of(node.name);
-        let run = place.and_then(|at| self.peers[at].id());
-        let epoch = place.and_then(|at| report.exchanged[at.place()]);
-        run == Some(*node) && epoch == Some(self.register.view().epoch)
+    fn has_sent_tail(&self, node: &NodeId, report: &Report) -> bool {
+        let peer = self.peers.index_of(node.name);
+        let id = peer.and_then(|index| self.peers[index].id());
+        let epoch = peer.and_then(|index| report.exchanged[index.as_usize()]);
+        id == Some(*node) && epoch == Some(self.register.view().epoch)
     }
 
     /// The primary and too many backups are gone, so no node can supply what this one may lack.
-    fn is_hopeless(&self, primary: Partner, needed: usize, report: &Report) -> bool {
-        let may_give = |node: &NodeId| self.has_given(node, report) || !self.is_over(node);
-        let others = self.others(primary);
-        self.is_over(&primary.id) && others.iter().filter(|node| may_give(node)).count() < needed
+    fn is_unrecoverable(&self, primary: Partner, needed: usize, report: &Report) -> bool {
+        let can_supply =
+            |node: &NodeId| self.has_sent_tail(node, report) || !self.has_lost_state(node);
+        let others = self.other_backups(primary);
+        self.has_lost_state(&primary.id)
+            && others.iter().filter(|node| can_supply(node)).count() < needed
     }
 
-    pub(super) fn is_sealed(&self) -> bool {
-        self.majority.sealed.is_some()
+    pub(super) fn is_frozen(&self) -> bool {
+        self.majority.frozen.is_some()
     }
 
     /// What a sealed backup waits for, in words.
-    pub(super) fn awaits_others(&self) -> Option<String> {
-        let needed = self.others_needed();
+    pub(super) fn frozen_reason(&self) -> Option<String> {
+        let needed = self.tails_needed();
         let what = "suspects the primary, and may not take over before it has what others hold";
-        self.majority.sealed.map(|_| format!("{what}: {needed} of the other backups in sync"))
+        self.majority.frozen.map(|_| format!("{what}: {needed} of the other backups in sync"))
     }
 
     /// The majority part of a backup's directive.
-    pub(super) fn exchanges(&self, primary: Partner) -> Majority {
+    pub(super) fn majority_directive(&self, primary: Partner) -> Majority {
         let mut tails = [None; MAX_PEERS];
-        if !self.is_sealed() {
+        if !self.is_frozen() {
             return Majority::NONE;
         }
         let view = self.register.view();
-        for node in self.others(primary) {
-            let Some(at) = self.peers.place_of(node.name) else { continue };
-            let peer = &self.peers[at];
+        for node in self.other_backups(primary) {
+            let Some(index) = self.peers.index_of(node.name) else { continue };
+            let peer = &self.peers[index];
             let agrees =
-                peer.heartbeat().is_some_and(|beat| beat.sealed && beat.view.epoch == view.epoch);
+                peer.heartbeat().is_some_and(|beat| beat.frozen && beat.view.epoch == view.epoch);
             if peer.id() == Some(node) && agrees {
-                tails[at.place()] = Some(PeerLog {
+                tails[index.as_usize()] = Some(PeerLog {
                     epoch: view.epoch,
-                    run: node.incarnation,
+                    incarnation: node.incarnation,
                     workers: primary.workers,
                     link: peer.link(),
-                    counts: false,
+                    required: false,
                     carries_state: false,
                     votes: Votes::NONE,
                 });
             }
         }
-        Majority { removal: 0, sealed: true, tails }
+        Majority { removal: 0, frozen: true, tails }
     }
 
     /// The primary has backups to leave out: prepares that, and asks the register once a majority
     /// of the rest holds all that has left.
-    pub(super) fn prepare_parting(
+    pub(super) fn prepare_removal(
         &mut self,
         now_us: u64,
         serving: Serving,
-        lost: Lost,
+        lost: LostBackups,
         report: &Report,
     ) {
-        if let Act::Admitting { partner, closed: true } = serving.act {
+        if let Activity::Admitting { partner, gated: true } = serving.activity {
             // The joining node may lack what only the lost backups confirm.
-            self.abandon_admission(now_us, partner, Abandonment::SetChanges);
+            self.abort_admission(now_us, partner, AbortReason::RemovalPending);
             return;
         }
-        let removal = self.majority.removal.filter(|removal| removal.lost.are_those_of(lost));
+        let removal = self.majority.removal.filter(|removal| removal.lost.has_same_nodes(lost));
         match removal {
             None => {
                 self.majority.plans += 1;
                 self.majority.removal = Some(RemovalPlan { number: self.majority.plans, lost });
-                self.unsettled = true;
+                self.dirty = true;
             }
             Some(RemovalPlan { number, .. }) if report.removal_ready == number => {
                 let rest = serving.backups.iter().filter(|partner| !lost.has(*partner));
                 let rest: Partners = rest.collect();
-                self.ask(now_us, &rest.ids(), Intent::Remove { lost });
+                self.propose(now_us, &rest.ids(), Intent::Remove { lost });
             }
             Some(_) => {}
         }
     }
 
     /// Drops the removal plan.
-    pub(super) fn end_parting(&mut self) {
-        self.unsettled |= self.majority.removal.take().is_some();
+    pub(super) fn clear_removal_plan(&mut self) {
+        self.dirty |= self.majority.removal.take().is_some();
     }
 
     /// The number of the removal plan, 0 for none.
@@ -220,10 +226,10 @@ impl<R: Register> Member<R> {
     }
 
     /// In which sets that node's confirmation helps to make a majority.
-    pub(super) fn votes(&self, serving: Serving, partner: Partner, counts: bool) -> Votes {
-        let in_sync = serving.backups.at(partner.at).is_some();
-        let removing = matches!(serving.act, Act::Removing { .. });
-        match (in_sync, counts) {
+    pub(super) fn votes(&self, serving: Serving, partner: Partner, required: bool) -> Votes {
+        let in_sync = serving.backups.get(partner.index).is_some();
+        let removing = matches!(serving.activity, Activity::Removing { .. });
+        match (in_sync, required) {
             (true, _) => {
                 let leaves = self.majority.removal.is_some_and(|removal| removal.lost.has(partner));
                 Votes { now: true, next: !leaves }

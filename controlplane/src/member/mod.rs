@@ -21,7 +21,7 @@
 //!
 //! [`Member::poll`] makes all decisions; [`Member::receive`] only stores what came. The rules of
 //! the phases are in `startup.rs`, `primary.rs`, `backup.rs`, `admission.rs` and `switchover.rs`.
-//! `change.rs` asks the register, `doubt.rs` handles a stall of this node, `majority.rs` the commit
+//! `change.rs` asks the register, `quarantine.rs` handles a stall of this node, `majority.rs` the commit
 //! rule `quorum`, `lan.rs` a lost service LAN, `partners.rs` the nodes that share a log, and
 //! `holders.rs` the runs that may still hold connections.
 
@@ -29,7 +29,6 @@ mod admission;
 mod backup;
 mod change;
 mod commands;
-mod doubt;
 #[cfg(test)]
 mod fence_tests;
 mod holders;
@@ -40,6 +39,7 @@ mod majority;
 mod partners;
 mod placement;
 mod primary;
+mod quarantine;
 #[cfg(test)]
 mod quorum_tests;
 mod reload;
@@ -65,18 +65,18 @@ use crate::status::SwitchoverBy;
 
 use admission::Joins;
 use backup::Takeover;
-use change::{Asked, Intent};
-use doubt::Doubt;
+use change::{Intent, PendingChange};
 use holders::Holders;
 use lan::Lan;
 use majority::MajorityState;
 use partners::{Partner, Partners};
+use quarantine::Quarantine;
 use reload::Reloads;
-pub use reload::{Differing, Offer, ReloadView};
-use switchover::{Switchovers, Yielding};
+pub use reload::{Offer, OfferMismatch, ReloadView};
+use switchover::{ActiveSwitchover, Switchovers};
 
 /// How often a node that has asked the register for a change looks for the answer.
-const REGISTER_US: u64 = 500;
+const REGISTER_POLL_US: u64 = 500;
 
 /// The state machine of one node in one group. See the module's table.
 ///
@@ -92,8 +92,8 @@ pub struct Member<R = PairRegister> {
     /// An operator took this node out.
     drained: bool,
     /// The register has not decided this change yet. Nothing else is decided until it has.
-    asked: Option<Asked>,
-    doubt: Option<Doubt>,
+    pending_change: Option<PendingChange>,
+    quarantine: Option<Quarantine>,
     holders: Holders,
     joins: Joins,
     lan: Lan,
@@ -103,7 +103,7 @@ pub struct Member<R = PairRegister> {
     takeover: Takeover,
     events: EventQueue,
     /// Something changed since the last poll, so the next one decides anew.
-    unsettled: bool,
+    dirty: bool,
     last_poll: Poll,
 }
 
@@ -137,36 +137,36 @@ enum Phase {
 struct Serving {
     /// The backups in the register's in-sync set.
     backups: Partners,
-    act: Act,
+    activity: Activity,
 }
 
 /// What a primary does besides serving.
 #[derive(Debug, Clone, Copy, Default)]
-enum Act {
+enum Activity {
     #[default]
-    Nothing,
+    Idle,
     /// The backup was removed from the register and has not acknowledged it. It might still take
     /// over, so the gate stays closed for it. Not with a register that binds all.
     Removing { partner: Partner, since_us: u64 },
-    /// Gives its state to the partner. `closed`: the partner has it, and the gate waits for it, too,
+    /// Gives its state to the partner. `gated`: the partner has it, and the gate waits for it, too,
     /// until the partner is known to have the log of all that left before.
-    Admitting { partner: Partner, closed: bool },
+    Admitting { partner: Partner, gated: bool },
     /// Gives the service away.
-    Yielding(Yielding),
+    SwitchingOver(ActiveSwitchover),
 }
 
 impl Serving {
     /// Each log that this primary writes, and whether the gate waits for it.
     fn logs(&self) -> impl Iterator<Item = (Partner, bool)> {
-        let beside = match self.act {
-            Act::Nothing => None,
-            Act::Removing { partner, .. } => Some((partner, true)),
-            Act::Admitting { partner, closed } => Some((partner, closed)),
-            Act::Yielding(Yielding { partner, by, .. }) => {
+        let extra = match self.activity {
+            Activity::Idle => None,
+            Activity::Removing { partner, .. } => Some((partner, true)),
+            Activity::Admitting { partner, gated } => Some((partner, gated)),
+            Activity::SwitchingOver(ActiveSwitchover { partner, by, .. }) => {
                 (by == SwitchoverBy::Snapshot).then_some((partner, false))
             }
         };
-        self.backups.iter().map(|partner| (partner, true)).chain(beside)
+        self.backups.iter().map(|partner| (partner, true)).chain(extra)
     }
 }
 
@@ -204,8 +204,8 @@ impl<R: Register> Member<R> {
             phase: Phase::Starting { unpaired_since_us: None },
             phase_since_us: now_us,
             drained: false,
-            asked: None,
-            doubt: None,
+            pending_change: None,
+            quarantine: None,
             holders: Holders::new(now_us),
             joins: Joins::default(),
             lan: Lan::default(),
@@ -214,7 +214,7 @@ impl<R: Register> Member<R> {
             switchovers: Switchovers::default(),
             takeover: Takeover::default(),
             events: EventQueue::default(),
-            unsettled: true,
+            dirty: true,
             last_poll: Poll {
                 at_us: now_us,
                 report: Report::default(),
@@ -235,8 +235,8 @@ impl<R: Register> Member<R> {
         datagram: &[u8],
     ) -> Result<(), MessageError> {
         let from = self.peers.receive(now_us, path, datagram, &mut self.events)?;
-        self.unsettled = true;
-        if let Some(peer) = from.map(|at| &self.peers[at])
+        self.dirty = true;
+        if let Some(peer) = from.map(|index| &self.peers[index])
             && let Some(newest) = peer.heartbeat()
         {
             let [ours, _] = self.peers.identity().manifests_for(Some(newest.log_version));
@@ -261,31 +261,31 @@ impl<R: Register> Member<R> {
     ) -> Directive {
         let gap_us = report.stalled_for_us.max(now_us.saturating_sub(self.last_poll.at_us));
         self.last_poll.at_us = now_us;
-        self.unsettled |= self.register.refresh();
-        if self.is_calm(now_us, gap_us, report) {
+        self.dirty |= self.register.refresh();
+        if self.can_skip_poll(now_us, gap_us, report) {
             return self.last_poll.directive;
         }
-        self.unsettled = false;
+        self.dirty = false;
         self.note_stall(now_us, gap_us);
         self.note_report(now_us, report);
         self.note_restored(now_us, report);
         self.note_lan(now_us, report);
         self.note_view(now_us);
-        self.settle_doubt(now_us);
-        self.pursue(now_us);
+        self.poll_quarantine(now_us);
+        self.poll_change(now_us);
         self.reconcile(now_us);
         self.note_peer_serves(now_us);
         match self.phase {
-            _ if self.asked.is_some() => {}
-            Phase::Starting { unpaired_since_us } => self.start(now_us, unpaired_since_us),
-            Phase::Forming(partners) => self.form(now_us, partners),
-            Phase::Primary(serving) => self.serve(now_us, serving, report),
-            Phase::Backup(primary) => self.watch(now_us, primary, report),
-            Phase::Joining(primary) => self.join_primary(now_us, primary, report),
-            Phase::Spare(_) if self.may_start_afresh(now_us) => self.start_afresh(now_us),
+            _ if self.pending_change.is_some() => {}
+            Phase::Starting { unpaired_since_us } => self.poll_starting(now_us, unpaired_since_us),
+            Phase::Forming(partners) => self.poll_forming(now_us, partners),
+            Phase::Primary(serving) => self.poll_primary(now_us, serving, report),
+            Phase::Backup(primary) => self.poll_backup(now_us, primary, report),
+            Phase::Joining(primary) => self.poll_join(now_us, primary, report),
+            Phase::Spare(_) if self.may_start_fresh(now_us) => self.start_fresh(now_us),
             Phase::Spare(_) => {
                 self.log_holder(now_us);
-                self.peers.explain(now_us, &mut self.events);
+                self.peers.report_mismatches(now_us, &mut self.events);
                 self.consider_joining(now_us);
             }
         }
@@ -293,55 +293,57 @@ impl<R: Register> Member<R> {
         self.peers.note_paths(now_us, &mut self.events);
         self.peers.choose_links(now_us, report);
         self.send(now_us, emit);
-        self.last_poll.directive = self.decide(now_us);
+        self.last_poll.directive = self.build_directive(now_us);
         let others_us = self.register_deadline_us().min(self.carrier_deadline_us());
         self.last_poll.wake_us = self.peers.deadline_us(now_us).min(others_us);
         self.last_poll.directive
     }
 
-    fn is_calm(&mut self, now_us: u64, gap_us: u64, report: &Report) -> bool {
+    fn can_skip_poll(&mut self, now_us: u64, gap_us: u64, report: &Report) -> bool {
         let overdue = self.peers.iter().zip(report.unconfirmed_since_us).any(|(peer, since_us)| {
             let for_us = since_us.map_or(0, |since_us| now_us.saturating_sub(since_us));
             for_us > peer.link_timeout_us().min(self.config.backup_timeout_us.unwrap_or(u64::MAX))
         });
         let nothing = [None; MAX_PEERS];
-        let news = Report { stalled_for_us: 0, unconfirmed_since_us: nothing, ..*report };
-        let same = news == self.last_poll.report;
-        self.last_poll.report = news;
-        let stalled = gap_us > self.config.self_doubt_us();
-        same && !overdue && !stalled && !self.unsettled && now_us < self.last_poll.wake_us
+        let current = Report { stalled_for_us: 0, unconfirmed_since_us: nothing, ..*report };
+        let same = current == self.last_poll.report;
+        self.last_poll.report = current;
+        let stalled = gap_us > self.config.self_quarantine_us();
+        same && !overdue && !stalled && !self.dirty && now_us < self.last_poll.wake_us
     }
 
     /// Brings the phase in line with the register.
     fn reconcile(&mut self, now_us: u64) {
-        self.settle_rivalry(now_us);
+        self.resolve_view_conflict(now_us);
         let view = self.register.view();
-        let to_me = view.primary == Some(self.me);
+        let is_named_primary = view.primary == Some(self.me);
         match self.phase {
             // The register already holds the view for after this node has quiesced.
-            Phase::Primary(Serving { act: Act::Yielding(yielding), .. })
-                if yielding.decided == Some(view.epoch) => {}
-            Phase::Primary(Serving { act: Act::Yielding(yielding), .. })
-                if yielding.rests() && view.primary == Some(yielding.partner.id) =>
+            Phase::Primary(Serving { activity: Activity::SwitchingOver(switchover), .. })
+                if switchover.decided == Some(view.epoch) => {}
+            Phase::Primary(Serving { activity: Activity::SwitchingOver(switchover), .. })
+                if switchover.is_quiescing() && view.primary == Some(switchover.partner.id) =>
             {
-                self.note_handed_over(now_us, yielding);
+                self.finish_switchover(now_us, switchover);
             }
-            Phase::Backup(from) if to_me && self.has_rested(from) => {
-                self.receive_service(now_us, from);
+            Phase::Backup(from) if is_named_primary && self.has_quiesced(from) => {
+                self.become_successor(now_us, from);
             }
-            Phase::Joining(from) if to_me && self.joins.is_restored() => self.succeed(now_us, from),
+            Phase::Joining(from) if is_named_primary && self.joins.is_restored() => {
+                self.promote_joining_node(now_us, from)
+            }
             Phase::Primary(_) | Phase::Forming(_) if view.primary != Some(self.me) => {
                 self.become_spare(now_us, SpareReason::Superseded);
             }
             Phase::Backup(primary)
-                if !view.has(self.me) || view.primary != Some(primary.id) && !to_me =>
+                if !view.has(self.me) || view.primary != Some(primary.id) && !is_named_primary =>
             {
                 let reason = if self.drained { SpareReason::Drained } else { SpareReason::Removed };
                 self.become_spare(now_us, reason);
             }
-            Phase::Starting { .. } if self.asked.is_none() => {
-                if let Some(at) = self.invitation() {
-                    self.join(now_us, at);
+            Phase::Starting { .. } if self.pending_change.is_none() => {
+                if let Some(index) = self.invitation() {
+                    self.join(now_us, index);
                 }
             }
             _ => {}
@@ -352,55 +354,55 @@ impl<R: Register> Member<R> {
         self.phase = phase;
         self.phase_since_us = now_us;
         self.majority.enter(&phase);
-        self.unsettled = true;
-        self.peers.hasten(now_us);
+        self.dirty = true;
+        self.peers.expedite_heartbeat(now_us);
     }
 
     fn become_spare(&mut self, now_us: u64, reason: SpareReason) {
-        self.doubt = None;
+        self.quarantine = None;
         self.enter(now_us, Phase::Spare(reason));
         let epoch = self.register.view().epoch;
         self.events.push(now_us, Event::BecameSpare { epoch, reason });
     }
 
-    fn decide(&self, now_us: u64) -> Directive {
+    fn build_directive(&self, now_us: u64) -> Directive {
         let mut logs = [None; MAX_PEERS];
-        let mut quiesces = false;
+        let mut quiesce = false;
         let mut majority = Majority::NONE;
         let role = match self.phase {
             Phase::Starting { .. } | Phase::Forming(_) | Phase::Spare(_) => Role::Spare,
             Phase::Joining(primary) => {
                 let log = self.log_with(primary, false, Votes::NONE);
-                logs[primary.at.place()] = Some(log);
+                logs[primary.index.as_usize()] = Some(log);
                 Role::Joining
             }
             Phase::Backup(primary) => {
                 let log = self.log_with(primary, false, Votes::NONE);
-                logs[primary.at.place()] = Some(log);
-                majority = self.exchanges(primary);
+                logs[primary.index.as_usize()] = Some(log);
+                majority = self.majority_directive(primary);
                 Role::Backup
             }
             Phase::Primary(serving) => {
-                for (partner, counts) in serving.logs() {
-                    let votes = self.votes(serving, partner, counts);
-                    logs[partner.at.place()] = Some(self.log_with(partner, counts, votes));
+                for (partner, required) in serving.logs() {
+                    let votes = self.votes(serving, partner, required);
+                    logs[partner.index.as_usize()] = Some(self.log_with(partner, required, votes));
                 }
                 majority.removal = self.removal_number();
-                if let Act::Yielding(yielding) = serving.act {
-                    quiesces = yielding.rests();
+                if let Activity::SwitchingOver(switchover) = serving.activity {
+                    quiesce = switchover.is_quiescing();
                 }
-                let waits = serving.logs().any(|(_, counts)| counts);
+                let waits = serving.logs().any(|(_, required)| required);
                 Role::Primary(if waits { GateMode::Confirmed } else { GateMode::Open })
             }
         };
         Directive {
             epoch: self.register.view().epoch,
             role,
-            silent: self.doubt.is_some() || self.may_be_replaced(now_us),
+            silent: self.quarantine.is_some() || self.may_be_replaced(now_us),
             logs,
-            quiesce: if quiesces { self.switchovers.attempts } else { 0 },
+            quiesce: if quiesce { self.switchovers.attempts } else { 0 },
             forward_to: self.forward_to(now_us),
-            probe_lan: self.doubts_lan(now_us),
+            probe_lan: self.should_probe_lan(now_us),
             majority,
             settings: self.reloads.current,
             primary: self.serving_peer(now_us),
@@ -408,28 +410,28 @@ impl<R: Register> Member<R> {
         }
     }
 
-    fn log_with(&self, partner: Partner, counts: bool, votes: Votes) -> PeerLog {
-        partner.log(self.peers[partner.at].link(), counts, votes)
+    fn log_with(&self, partner: Partner, required: bool, votes: Votes) -> PeerLog {
+        partner.log(self.peers[partner.index].link(), required, votes)
     }
 
     /// The log that this node writes for `peer`, and whether the state comes in it and the service
     /// behind that.
     fn log_for(&self, peer: PeerIndex) -> (Option<Epoch>, bool, bool) {
-        let (backups, act) = match self.phase {
-            Phase::Forming(partners) => (partners, Act::Nothing),
-            Phase::Primary(serving) => (serving.backups, serving.act),
+        let (backups, activity) = match self.phase {
+            Phase::Forming(partners) => (partners, Activity::Idle),
+            Phase::Primary(serving) => (serving.backups, serving.activity),
             _ => return (None, false, false),
         };
-        match act {
-            Act::Admitting { partner, .. } if partner.at == peer => {
+        match activity {
+            Activity::Admitting { partner, .. } if partner.index == peer => {
                 (Some(partner.log), true, false)
             }
-            Act::Yielding(Yielding { partner, by: SwitchoverBy::Snapshot, .. })
-                if partner.at == peer =>
-            {
-                (Some(partner.log), true, true)
-            }
-            _ => (backups.at(peer).map(|partner| partner.log), false, false),
+            Activity::SwitchingOver(ActiveSwitchover {
+                partner,
+                by: SwitchoverBy::Snapshot,
+                ..
+            }) if partner.index == peer => (Some(partner.log), true, true),
+            _ => (backups.get(peer).map(|partner| partner.log), false, false),
         }
     }
 
@@ -440,7 +442,7 @@ impl<R: Register> Member<R> {
             Phase::Primary(_) => NodeState::Primary,
             Phase::Backup(_) => NodeState::Backup,
             Phase::Joining(_) => NodeState::Joining,
-            Phase::Spare(SpareReason::Diverged | SpareReason::RefusedLog) => NodeState::Withdrawn,
+            Phase::Spare(SpareReason::Diverged | SpareReason::LogRejected) => NodeState::Withdrawn,
             Phase::Spare(_) => NodeState::Spare,
         }
     }
@@ -450,15 +452,16 @@ impl<R: Register> Member<R> {
     fn is_pending(&self) -> bool {
         let waits = matches!(
             self.phase,
-            Phase::Forming(_) | Phase::Primary(Serving { act: Act::Removing { .. }, .. })
+            Phase::Forming(_) | Phase::Primary(Serving { activity: Activity::Removing { .. }, .. })
         );
-        let begins = |asked: &Asked| matches!(asked.intent, Intent::StartAlone { .. });
-        waits || self.asked.as_ref().is_some_and(begins)
+        let starts_alone =
+            |change: &PendingChange| matches!(change.intent, Intent::StartAlone { .. });
+        waits || self.pending_change.as_ref().is_some_and(starts_alone)
     }
 
     fn send(&mut self, now_us: u64, emit: &mut impl FnMut(Path, PeerIndex, &[u8])) {
         if self.peers.take_heartbeat_due(now_us) {
-            for to in self.peers.places() {
+            for to in self.peers.indices() {
                 let heartbeat = Body::Heartbeat(self.heartbeat(now_us, to));
                 self.peers.transmit(now_us, to, self.config.paths(), heartbeat, emit);
             }
@@ -469,24 +472,24 @@ impl<R: Register> Member<R> {
 
     fn heartbeat(&self, now_us: u64, to: PeerIndex) -> Heartbeat {
         let (peer, identity) = (&self.peers[to], self.peers.identity());
-        let (log, admits, yields) = self.log_for(to);
+        let (log, admitting, switching_over) = self.log_for(to);
         let [config, content] = identity.manifests_for(peer.log_version());
         Heartbeat {
             priority: self.config.priority,
             state: self.state(),
-            silent: self.doubt.is_some(),
-            answer: self.doubt.is_some(),
+            silent: self.quarantine.is_some(),
+            reply_requested: self.quarantine.is_some(),
             pending: self.is_pending(),
-            hears_link: peer.hears_link(now_us),
-            hears_lan: peer.hears(Path::Lan, now_us),
-            links_behind: peer.links_behind(now_us),
-            lan: self.lan_here(),
+            link_up: peer.is_link_up(now_us),
+            lan_up: peer.is_up(Path::Lan, now_us),
+            lagging_links: peer.lagging_links(now_us),
+            lan: self.local_lan_state(),
             restored: self.joins.is_restored(),
             drained: self.drained,
-            sealed: self.is_sealed(),
+            frozen: self.is_frozen(),
             log,
-            admits,
-            yields,
+            admitting,
+            switching_over,
             keys: identity.keys.ids().collect(),
             log_version: identity.log_version,
             link_version: identity.link_version,
@@ -504,12 +507,12 @@ impl<R: Register> Member<R> {
     /// need [`Self::poll`] earlier.
     #[must_use]
     pub fn next_deadline_us(&self) -> u64 {
-        if self.unsettled { self.last_poll.at_us } else { self.last_poll.wake_us }
+        if self.dirty { self.last_poll.at_us } else { self.last_poll.wake_us }
     }
 
     /// When to check the register again, so that a missing answer is logged.
     fn register_deadline_us(&self) -> u64 {
-        self.asked.as_ref().map_or(u64::MAX, |_| self.last_poll.at_us + REGISTER_US)
+        self.pending_change.as_ref().map_or(u64::MAX, |_| self.last_poll.at_us + REGISTER_POLL_US)
     }
 
     /// Replaces the keys. The first one encrypts, and all of them decrypt.

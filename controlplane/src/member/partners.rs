@@ -10,26 +10,26 @@ use crate::identity::{NodeId, NodeName};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Partner {
     pub id: NodeId,
-    pub at: PeerIndex,
+    pub index: PeerIndex,
     pub workers: u16,
     /// The epoch in which the log between the two began.
     pub log: Epoch,
     /// The state was handed over at the beginning of that log.
-    pub was_given: bool,
+    pub state_transferred: bool,
     /// When it became a partner in this role.
     pub since_us: u64,
 }
 
 impl Partner {
     /// Its entry in the directive.
-    pub fn log(&self, link: Link, counts: bool, votes: Votes) -> PeerLog {
+    pub fn log(&self, link: Link, required: bool, votes: Votes) -> PeerLog {
         PeerLog {
             epoch: self.log,
-            run: self.id.incarnation,
+            incarnation: self.id.incarnation,
             workers: self.workers,
             link,
-            counts,
-            carries_state: self.was_given,
+            required,
+            carries_state: self.state_transferred,
             votes,
         }
     }
@@ -44,8 +44,8 @@ impl Partners {
         self.0.into_iter().flatten()
     }
 
-    pub fn at(&self, place: PeerIndex) -> Option<Partner> {
-        self.0.get(place.place()).copied().flatten()
+    pub fn get(&self, index: PeerIndex) -> Option<Partner> {
+        self.0.get(index.as_usize()).copied().flatten()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -53,12 +53,12 @@ impl Partners {
     }
 
     pub fn with(mut self, partner: Partner) -> Partners {
-        self.0[partner.at.place()] = Some(partner);
+        self.0[partner.index.as_usize()] = Some(partner);
         self
     }
 
     pub fn without(mut self, partner: Partner) -> Partners {
-        self.0[partner.at.place()] = None;
+        self.0[partner.index.as_usize()] = None;
         self
     }
 
@@ -75,15 +75,15 @@ impl FromIterator<Partner> for Partners {
 
 /// Backups that are left out of the in-sync set, and why.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Lost([Option<(Partner, Removal)>; MAX_PEERS]);
+pub(super) struct LostBackups([Option<(Partner, Removal)>; MAX_PEERS]);
 
-impl Lost {
-    pub fn one(partner: Partner, removal: Removal) -> Lost {
-        Lost::default().with(partner, removal)
+impl LostBackups {
+    pub fn one(partner: Partner, removal: Removal) -> LostBackups {
+        LostBackups::default().with(partner, removal)
     }
 
-    fn with(mut self, partner: Partner, removal: Removal) -> Lost {
-        self.0[partner.at.place()] = Some((partner, removal));
+    fn with(mut self, partner: Partner, removal: Removal) -> LostBackups {
+        self.0[partner.index.as_usize()] = Some((partner, removal));
         self
     }
 
@@ -96,7 +96,7 @@ impl Lost {
     }
 
     pub fn has(self, partner: Partner) -> bool {
-        self.iter().any(|(lost, _)| lost.at == partner.at)
+        self.iter().any(|(lost, _)| lost.index == partner.index)
     }
 
     /// The name of the first one.
@@ -105,18 +105,19 @@ impl Lost {
     }
 
     /// One of them is silent on all paths, so it may have taken over.
-    pub fn has_unheard(self) -> bool {
+    pub fn has_unresponsive(self) -> bool {
         self.iter().any(|(_, removal)| removal == Removal::AllPathsSilent)
     }
 
-    pub fn are_those_of(self, other: Lost) -> bool {
-        let places = |lost: Lost| lost.0.map(|lost| lost.is_some());
-        places(self) == places(other)
+    pub fn has_same_nodes(self, other: LostBackups) -> bool {
+        let indices = |lost: LostBackups| lost.0.map(|lost| lost.is_some());
+        indices(self) == indices(other)
     }
 }
 
-impl FromIterator<(Partner, Removal)> for Lost {
-    fn from_iter<I: IntoIterator<Item = (Partner, Removal)>>(lost: I) -> Lost {
-        lost.into_iter().fold(Lost::default(), |all, (partner, why)| all.with(partner, why))
+impl FromIterator<(Partner, Removal)> for LostBackups {
+    fn from_iter<I: IntoIterator<Item = (Partner, Removal)>>(lost: I) -> LostBackups {
+        lost.into_iter()
+            .fold(LostBackups::default(), |all, (partner, reason)| all.with(partner, reason))
     }
 }

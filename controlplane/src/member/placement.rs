@@ -19,13 +19,13 @@ use crate::status::SwitchoverBy;
 use super::{Member, Partners, Phase, Serving};
 
 /// The wait doubles so often at most.
-const DOUBLINGS: u32 = 6;
+const MAX_DOUBLINGS: u32 = 6;
 
 /// A primary's attempts to give the group to its home.
 #[derive(Debug, Default)]
-pub(super) struct Homing {
+pub(super) struct Failback {
     /// When the home was last unfit to serve, or was last given the group.
-    unfit_us: u64,
+    wait_since_us: u64,
     attempts: u32,
     attempted_us: u64,
 }
@@ -52,78 +52,79 @@ impl<R: Register> Member<R> {
     }
 
     /// Whether this node becomes primary if it starts together with that peer.
-    pub(super) fn starts_before(&self, at: PeerIndex, beat: &Heartbeat) -> bool {
+    pub(super) fn wins_startup(&self, index: PeerIndex, beat: &Heartbeat) -> bool {
         match self.has_groups() {
-            true => self.position(self.me.name) < self.position(self.peers[at].name),
-            false => self.peers.outranks(at, beat),
+            true => self.position(self.me.name) < self.position(self.peers[index].name),
+            false => self.peers.outranks(index, beat),
         }
     }
 
     /// The peers, in the order in which they become backups.
     pub(super) fn preferred(&self) -> impl Iterator<Item = PeerIndex> {
-        let mut places: ArrayVec<_, MAX_PEERS> = self.peers.places().collect();
+        let mut indices: ArrayVec<_, MAX_PEERS> = self.peers.indices().collect();
         if self.has_groups() {
-            places.sort_unstable_by_key(|at| self.position(self.peers[*at].name));
+            indices.sort_unstable_by_key(|index| self.position(self.peers[*index].name));
         }
-        places.into_iter()
+        indices.into_iter()
     }
 
-    pub(super) fn most_backups(&self) -> usize {
+    pub(super) fn max_backups(&self) -> usize {
         self.config.copies.map_or(MAX_PEERS, |copies| usize::from(copies).saturating_sub(1))
     }
 
     /// Whether that peer may join. The home may always: the switchover to it removes the other backups.
-    pub(super) fn has_room_for(&self, at: PeerIndex, backups: Partners) -> bool {
-        let comes_home =
-            self.config.home_after_us.is_some() && self.home() == Some(self.peers[at].name);
-        backups.iter().count() < self.most_backups() || comes_home
+    pub(super) fn has_capacity_for(&self, index: PeerIndex, backups: Partners) -> bool {
+        let is_home =
+            self.config.home_after_us.is_some() && self.home() == Some(self.peers[index].name);
+        backups.iter().count() < self.max_backups() || is_home
     }
 
     /// Whether this node is spare only because the group has all its copies.
     pub(super) fn is_standby(&self, now_us: u64) -> bool {
-        let fits = |(_, beat): (_, &Heartbeat)| {
+        let is_compatible_primary = |(_, beat): (_, &Heartbeat)| {
             beat.state == NodeState::Primary && self.peers.differences(beat).is_empty()
         };
         let view = self.register.view();
-        let is_full = self.config.copies.is_some() && view.in_sync.len() > self.most_backups();
-        let is_missed = view.in_sync.iter().any(|node| node.name == self.me.name);
+        let is_full = self.config.copies.is_some() && view.in_sync.len() > self.max_backups();
+        let is_listed = view.in_sync.iter().any(|node| node.name == self.me.name);
         matches!(self.phase, Phase::Spare(_))
             && is_full
-            && !is_missed
+            && !is_listed
             && !self.drained
-            && self.peers.heard(now_us).any(fits)
+            && self.peers.reachable(now_us).any(is_compatible_primary)
     }
 
     /// Begins the switchover to the home, once that has been fit for long enough. True: it began.
-    pub(super) fn go_home(&mut self, now_us: u64, serving: Serving) -> bool {
+    pub(super) fn try_failback(&mut self, now_us: u64, serving: Serving) -> bool {
         let (Some(after_us), Some(name)) = (self.config.home_after_us, self.home()) else {
             return false;
         };
         let Some(home) = serving.backups.iter().find(|backup| backup.id.name == name) else {
             return false;
         };
-        let is_able =
+        let is_eligible =
             |beat: &Heartbeat| beat.state == NodeState::Backup && !beat.silent && !beat.drained;
-        let is_fit = self.peers[home.at].heartbeat().is_some_and(is_able)
-            && self.peers.is_well_heard(home.at, now_us);
-        let homing = &mut self.switchovers.homing;
-        if !is_fit || self.doubt.is_some() {
-            homing.unfit_us = now_us;
+        let is_healthy = self.peers[home.index].heartbeat().is_some_and(is_eligible)
+            && self.peers.is_fully_reachable(home.index, now_us);
+        let failback = &mut self.switchovers.failback;
+        if !is_healthy || self.quarantine.is_some() {
+            failback.wait_since_us = now_us;
         }
-        if now_us.saturating_sub(homing.attempted_us) > after_us << (homing.attempts + 3) {
-            homing.attempts = 0;
+        if now_us.saturating_sub(failback.attempted_us) > after_us << (failback.attempts + 3) {
+            failback.attempts = 0;
         }
-        if now_us.saturating_sub(homing.unfit_us.max(home.since_us)) <= after_us << homing.attempts
+        if now_us.saturating_sub(failback.wait_since_us.max(home.since_us))
+            <= after_us << failback.attempts
         {
             return false;
         }
-        *homing = Homing {
-            unfit_us: now_us,
-            attempts: DOUBLINGS.min(homing.attempts + 1),
+        *failback = Failback {
+            wait_since_us: now_us,
+            attempts: MAX_DOUBLINGS.min(failback.attempts + 1),
             attempted_us: now_us,
         };
-        self.events.push(now_us, Event::GoesHome { to: name });
-        self.give_away(now_us, serving, home, SwitchoverBy::Log);
+        self.events.push(now_us, Event::ReturningHome { to: name });
+        self.start_switchover(now_us, serving, home, SwitchoverBy::Log);
         true
     }
 
@@ -133,8 +134,8 @@ impl<R: Register> Member<R> {
             return None;
         }
         let primaries =
-            self.peers.heard(now_us).filter(|(_, beat)| beat.state == NodeState::Primary);
-        let newest = primaries.max_by_key(|(_, beat)| beat.view.epoch).map(|(at, _)| at);
+            self.peers.reachable(now_us).filter(|(_, beat)| beat.state == NodeState::Primary);
+        let newest = primaries.max_by_key(|(_, beat)| beat.view.epoch).map(|(index, _)| index);
         // In a switchover nobody calls itself primary for a moment. The one before keeps what comes.
         newest.or(self.last_poll.directive.primary)
     }
@@ -143,6 +144,9 @@ impl<R: Register> Member<R> {
     pub(super) fn differs_from_a_peer(&self, now_us: u64) -> bool {
         self.has_groups()
             && !self.state().holds_service()
-            && self.peers.heard(now_us).any(|(_, beat)| !self.peers.differences(beat).is_empty())
+            && self
+                .peers
+                .reachable(now_us)
+                .any(|(_, beat)| !self.peers.differences(beat).is_empty())
     }
 }

@@ -11,64 +11,71 @@ use crate::register::Register;
 use crate::status::SwitchoverBy;
 
 use super::change::Intent;
-use super::partners::Lost;
-use super::switchover::{Stage, Yielding};
-use super::{Act, Member, Partner, Phase, Serving};
+use super::partners::LostBackups;
+use super::switchover::{ActiveSwitchover, Stage};
+use super::{Activity, Member, Partner, Phase, Serving};
 
 /// A peer that was heard within so many heartbeat intervals is alive.
-const LATELY_HEARTBEATS: u64 = 4;
+const RECENT_HEARTBEATS: u64 = 4;
 
 impl<R: Register> Member<R> {
-    pub(super) fn serve(&mut self, now_us: u64, serving: Serving, report: &Report) {
+    pub(super) fn poll_primary(&mut self, now_us: u64, serving: Serving, report: &Report) {
         // The partner may have taken over during the stall. Only a binding register makes it safe to act.
-        if self.doubt.is_some() && !self.register.is_binding() {
+        if self.quarantine.is_some() && !self.register.is_binding() {
             return;
         }
-        if self.part_with_the_lost(now_us, serving, report) {
+        if self.remove_lost_backups(now_us, serving, report) {
             return;
         }
-        match serving.act {
-            Act::Nothing if self.leave_lan(now_us, serving) || self.go_home(now_us, serving) => {}
-            Act::Nothing => self.consider_admission(now_us, serving),
-            Act::Admitting { partner, closed } => {
-                self.admit_partner(now_us, serving, partner, closed, report);
+        match serving.activity {
+            Activity::Idle
+                if self.try_lan_switchover(now_us, serving)
+                    || self.try_failback(now_us, serving) => {}
+            Activity::Idle => self.consider_admission(now_us, serving),
+            Activity::Admitting { partner, gated } => {
+                self.poll_admission(now_us, serving, partner, gated, report);
             }
-            Act::Yielding(yielding) => self.yield_service(now_us, serving, yielding, report),
-            Act::Removing { partner, .. } if self.cannot_take_over(partner) => {
+            Activity::SwitchingOver(switchover) => {
+                self.poll_switchover(now_us, serving, switchover, report)
+            }
+            Activity::Removing { partner, .. } if self.cannot_take_over(partner) => {
                 self.stop_waiting(now_us);
             }
-            Act::Removing { partner, .. } if self.peers[partner.at].is_silent(now_us) => {
-                self.ask(now_us, &serving.backups.ids(), Intent::OpenGate);
+            Activity::Removing { partner, .. } if self.peers[partner.index].is_silent(now_us) => {
+                self.propose(now_us, &serving.backups.ids(), Intent::OpenGate);
             }
-            Act::Removing { .. } => {}
+            Activity::Removing { .. } => {}
         }
     }
 
     /// Asks the register to remove lost backups. A switchover watches the successor itself, and removes all others.
-    fn part_with_the_lost(&mut self, now_us: u64, serving: Serving, report: &Report) -> bool {
-        let yielding = match serving.act {
-            Act::Yielding(yielding) if yielding.stage != Stage::Returns => Some(yielding),
+    fn remove_lost_backups(&mut self, now_us: u64, serving: Serving, report: &Report) -> bool {
+        let switchover = match serving.activity {
+            Activity::SwitchingOver(switchover) if switchover.stage != Stage::Reverting => {
+                Some(switchover)
+            }
             _ => None,
         };
-        let makes_way = yielding
-            .filter(|yielding| yielding.by == SwitchoverBy::Log && !yielding.rests())
-            .map(|_| Removal::MakesWay);
-        let successor = yielding.map(|yielding| yielding.partner.at);
-        let others = serving.backups.iter().filter(|partner| Some(partner.at) != successor);
-        let why = |partner: Partner| {
-            let removal = self.removal(now_us, partner, report);
-            Some((partner, removal.or(makes_way)?))
+        let for_switchover = switchover
+            .filter(|switchover| switchover.by == SwitchoverBy::Log && !switchover.is_quiescing())
+            .map(|_| Removal::Switchover);
+        let successor = switchover.map(|switchover| switchover.partner.index);
+        let others = serving.backups.iter().filter(|partner| Some(partner.index) != successor);
+        let with_reason = |partner: Partner| {
+            let removal = self.removal_reason(now_us, partner, report);
+            Some((partner, removal.or(for_switchover)?))
         };
-        let lost: Lost = others.filter_map(why).collect();
+        let lost: LostBackups = others.filter_map(with_reason).collect();
         if self.config.by_majority && !lost.is_empty() {
             // What has left must be held by a majority of the rest. The heir is one of it, and may be gone.
-            let set_back = yielding.is_some_and(|to| self.is_set_back(now_us, serving, to, report));
-            if !set_back {
-                self.prepare_parting(now_us, serving, lost, report);
+            let aborted =
+                switchover.is_some_and(|to| self.abort_if_failed(now_us, serving, to, report));
+            if !aborted {
+                self.prepare_removal(now_us, serving, lost, report);
             }
             return true;
         }
-        self.end_parting();
+        self.clear_removal_plan();
         let Some((partner, removal)) = lost.iter().next() else { return false };
         self.remove(now_us, serving, partner, removal);
         true
@@ -82,30 +89,30 @@ impl<R: Register> Member<R> {
         removal: Removal,
     ) {
         let others = serving.backups.without(partner).ids();
-        self.ask(now_us, &others, Intent::Remove { lost: Lost::one(partner, removal) });
+        self.propose(now_us, &others, Intent::Remove { lost: LostBackups::one(partner, removal) });
     }
 
     /// Why the partner is to be removed from the in-sync set, if it is.
-    pub(super) fn removal(
+    pub(super) fn removal_reason(
         &self,
         now_us: u64,
         partner: Partner,
         report: &Report,
     ) -> Option<Removal> {
-        let peer = &self.peers[partner.at];
+        let peer = &self.peers[partner.index];
         if peer.has_ended(partner.id) {
-            return Some(Removal::RunEnded);
+            return Some(Removal::Restarted);
         }
         let beat = peer.heartbeat()?;
         // The partner reports its old state until it learns that it was counted in, or handed the service over.
-        let lately = now_us.saturating_sub(partner.since_us) < self.config.detection_ceiling_us;
+        let is_recent = now_us.saturating_sub(partner.since_us) < self.config.detection_ceiling_us;
         let older = beat.view.epoch < self.register.view().epoch;
         let unaware = match beat.state {
-            NodeState::Joining => lately,
-            NodeState::Primary => lately && older,
+            NodeState::Joining => is_recent,
+            NodeState::Primary => is_recent && older,
             _ => false,
         };
-        let wants_to_leave = beat.sealed || beat.drained;
+        let wants_to_leave = beat.frozen || beat.drained;
         let stays = beat.state == NodeState::Backup && !wants_to_leave;
         if !stays && !unaware {
             return Some(Removal::Left);
@@ -113,27 +120,27 @@ impl<R: Register> Member<R> {
         if peer.is_silent(now_us) {
             return Some(Removal::AllPathsSilent);
         }
-        if let Some(for_us) = self.has_waited_enough(now_us, partner, report) {
+        if let Some(for_us) = self.backup_timed_out(now_us, partner, report) {
             return Some(Removal::LogUnconfirmed { for_us });
         }
         // A peer that is about to fall silent on all paths says nothing about the link.
-        let since_heard_us = now_us.saturating_sub(peer.last_heard_us()?);
-        if since_heard_us > LATELY_HEARTBEATS * self.config.heartbeat_us {
+        let since_seen_us = now_us.saturating_sub(peer.last_seen_us()?);
+        if since_seen_us > RECENT_HEARTBEATS * self.config.heartbeat_us {
             return None;
         }
         // Without a link the log cannot pass; waiting for the first batch to prove it would
         // only add its timeout to the pause.
-        if !peer.hears_link(now_us) || !beat.hears_link {
+        if !peer.is_link_up(now_us) || !beat.link_up {
             return Some(Removal::LinkSilent);
         }
-        let waiting_since_us = report.unconfirmed_since_us[partner.at.place()]?;
+        let waiting_since_us = report.unconfirmed_since_us[partner.index.as_usize()]?;
         let since_us = waiting_since_us.max(self.peers.stall_end_us()).max(self.phase_since_us);
         let for_us = now_us.saturating_sub(since_us.max(partner.since_us));
         (for_us > peer.link_timeout_us()).then_some(Removal::LogUnconfirmed { for_us })
     }
 
     /// The register has removed the partner from the in-sync set.
-    pub(super) fn part_with(&mut self, now_us: u64, partner: Partner, removal: Removal) {
+    pub(super) fn finish_removal(&mut self, now_us: u64, partner: Partner, removal: Removal) {
         // This node withdrew meanwhile, so no node holds the served state.
         if matches!(self.phase, Phase::Spare(_)) {
             return;
@@ -141,14 +148,14 @@ impl<R: Register> Member<R> {
         self.joins.note_removal(now_us, partner);
         let (epoch, backup) = (self.register.view().epoch, partner.id.name);
         self.events.push(now_us, Event::BackupRemoved { epoch, backup, removal });
-        self.doubt = None;
+        self.quarantine = None;
         let serving = match self.phase {
             Phase::Primary(serving) => serving,
             // One of those that were to form the set with this node.
             Phase::Forming(partners) => {
-                let left = partners.without(partner);
-                if !left.is_empty() {
-                    self.enter(now_us, Phase::Forming(left));
+                let remaining = partners.without(partner);
+                if !remaining.is_empty() {
+                    self.enter(now_us, Phase::Forming(remaining));
                     return;
                 }
                 Serving::default()
@@ -160,20 +167,24 @@ impl<R: Register> Member<R> {
         let is_out = self.register.is_binding()
             || removal == Removal::AllPathsSilent
             || self.cannot_take_over(partner);
-        let act = match serving.act {
-            _ if !is_out => Act::Removing { partner, since_us: now_us },
-            Act::Yielding(yielding) if yielding.partner.at == partner.at => Act::Nothing,
-            Act::Yielding(yielding) => Act::Yielding(Yielding { since_us: now_us, ..yielding }),
-            act => act,
+        let activity = match serving.activity {
+            _ if !is_out => Activity::Removing { partner, since_us: now_us },
+            Activity::SwitchingOver(switchover) if switchover.partner.index == partner.index => {
+                Activity::Idle
+            }
+            Activity::SwitchingOver(switchover) => {
+                Activity::SwitchingOver(ActiveSwitchover { since_us: now_us, ..switchover })
+            }
+            activity => activity,
         };
-        self.enter(now_us, Phase::Primary(Serving { backups, act }));
+        self.enter(now_us, Phase::Primary(Serving { backups, activity }));
         self.log_open_gate(now_us, now_us);
     }
 
     /// Whether the removed backup has provably restarted, dropped its state or learned of its removal. Any other state
     /// in its last heartbeat proves nothing: a joining node may have become a backup since.
     fn cannot_take_over(&self, partner: Partner) -> bool {
-        let peer = &self.peers[partner.at];
+        let peer = &self.peers[partner.index];
         let epoch = self.register.view().epoch;
         let is_out = |beat: &Heartbeat| beat.state.holds_nothing() || beat.view.epoch >= epoch;
         peer.has_ended(partner.id) || peer.heartbeat().is_some_and(is_out)
@@ -181,21 +192,23 @@ impl<R: Register> Member<R> {
 
     /// How long packets have waited for a silent backup, if that is beyond `backup_timeout_us`. A binding register
     /// refuses the takeover of a removed backup, so a wrong guess costs only a rejoin. In a pair nothing would.
-    fn has_waited_enough(&self, now_us: u64, partner: Partner, report: &Report) -> Option<u64> {
+    fn backup_timed_out(&self, now_us: u64, partner: Partner, report: &Report) -> Option<u64> {
         let timeout_us = self.config.backup_timeout_us.filter(|_| self.register.is_binding())?;
-        let since_us = report.unconfirmed_since_us[partner.at.place()]?
-            .max(self.peers[partner.at].last_heard_us()?);
+        let since_us = report.unconfirmed_since_us[partner.index.as_usize()]?
+            .max(self.peers[partner.index].last_seen_us()?);
         Some(now_us.saturating_sub(since_us.max(self.peers.stall_end_us())))
             .filter(|for_us| *for_us > timeout_us)
     }
 
     /// Stops waiting for the removed backup.
     pub(super) fn stop_waiting(&mut self, now_us: u64) {
-        let Phase::Primary(Serving { act: Act::Removing { since_us, .. }, .. }) = self.phase else {
+        let Phase::Primary(Serving { activity: Activity::Removing { since_us, .. }, .. }) =
+            self.phase
+        else {
             return;
         };
-        self.doubt = None;
-        self.set_act(now_us, Act::Nothing);
+        self.quarantine = None;
+        self.set_activity(now_us, Activity::Idle);
         self.log_open_gate(now_us, since_us);
     }
 
@@ -214,25 +227,26 @@ impl<R: Register> Member<R> {
     /// that still waits for an acknowledgement yields, since nobody was served under it; else the
     /// node that ranks higher stays. Both nodes come to the same result. A peer that is silent is no
     /// rival: what it said last may be of a view that was given up since.
-    pub(super) fn settle_rivalry(&mut self, now_us: u64) {
+    pub(super) fn resolve_view_conflict(&mut self, now_us: u64) {
         if self.register.is_binding() {
             return;
         }
         let ours = self.register.view();
-        let rival = self.peers.heard(now_us).find(|(_, beat)| {
+        let conflicting = self.peers.reachable(now_us).find(|(_, beat)| {
             let serves = matches!(beat.state, NodeState::Primary | NodeState::Forming);
             serves && beat.view.epoch == ours.epoch && beat.view != *ours
         });
-        let Some((at, rival)) = rival else { return };
-        let (theirs, pending, priority) = (rival.view.clone(), rival.pending, rival.priority);
+        let Some((index, conflicting)) = conflicting else { return };
+        let (theirs, pending, priority) =
+            (conflicting.view.clone(), conflicting.pending, conflicting.priority);
         if !matches!(self.phase, Phase::Primary(_) | Phase::Forming(_)) {
             self.register.yield_to(&theirs);
             return;
         }
-        if self.doubt.is_some() || self.asked.is_some() {
+        if self.quarantine.is_some() || self.pending_change.is_some() {
             return;
         }
-        let (epoch, peer) = (ours.epoch, self.peers[at].name);
+        let (epoch, peer) = (ours.epoch, self.peers[index].name);
         let rank = |pending: bool, priority: u16, name| (!pending, priority, Reverse(name));
         let our_rank = rank(self.is_pending(), self.config.priority, self.me.name);
         let we_stay = our_rank > rank(pending, priority, peer);
@@ -242,6 +256,6 @@ impl<R: Register> Member<R> {
             self.become_spare(now_us, SpareReason::LostTie);
             return;
         }
-        self.ask(now_us, &[], Intent::Outvote);
+        self.propose(now_us, &[], Intent::WinTie);
     }
 }

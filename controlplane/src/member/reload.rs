@@ -11,18 +11,18 @@ use arrayvec::ArrayVec;
 use contract::{MAX_PEERS, PeerIndex};
 
 use crate::events::{Difference, Event};
-use crate::identity::{Identity, NodeName, Older};
+use crate::identity::{Identity, LegacyManifests, NodeName};
 use crate::manifest::Manifest;
-use crate::message::{Heartbeat, Which};
+use crate::message::{Heartbeat, ManifestKind};
 use crate::node_state::NodeState;
-use crate::peers::Inquiry;
+use crate::peers::ManifestFetch;
 use crate::register::Register;
 use crate::status::ReloadStatus;
 
-use super::{Act, Member, Phase, Serving};
+use super::{Activity, Member, Phase, Serving};
 
 /// Offers to remember. The primary may adopt one that this node has since replaced.
-const OFFERS: usize = 4;
+const MAX_OFFERS: usize = 4;
 
 /// A configuration that a node has read, and its workers know.
 #[derive(Debug, Clone)]
@@ -32,7 +32,7 @@ pub struct Offer {
     /// As [`Identity::content`].
     pub content: Manifest,
     /// As [`Identity::older`].
-    pub older: Option<Older>,
+    pub older: Option<LegacyManifests>,
 }
 
 impl Offer {
@@ -51,7 +51,7 @@ impl Offer {
         u64::from_le_bytes(number).max(1)
     }
 
-    fn is_of(&self, identity: &Identity) -> bool {
+    fn matches(&self, identity: &Identity) -> bool {
         self.digests() == [*identity.config.digest(), *identity.content.digest()]
     }
 }
@@ -59,24 +59,27 @@ impl Offer {
 #[derive(Debug, Default)]
 pub(super) struct Reloads {
     /// The newest is last.
-    offers: ArrayVec<Offer, OFFERS>,
+    offers: ArrayVec<Offer, MAX_OFFERS>,
     /// The number of the configuration in effect; 0 until the first reload.
     pub current: u64,
     /// What each of the others offers instead.
-    others: [Other; MAX_PEERS],
+    peer_offers: [PeerOffer; MAX_PEERS],
 }
 
 impl Reloads {
     /// The text of this node's offer.
-    pub(super) fn offered(&self, which: Which) -> Option<Manifest> {
+    pub(super) fn offered(&self, kind: ManifestKind) -> Option<Manifest> {
         let offer = self.offers.last()?;
-        Some(if which == Which::OfferedConfig { &offer.config } else { &offer.content }.clone())
+        Some(
+            if kind == ManifestKind::OfferedConfig { &offer.config } else { &offer.content }
+                .clone(),
+        )
     }
 }
 
 /// Another node's offer, fetched to be compared.
 #[derive(Debug, Default)]
-struct Other {
+struct PeerOffer {
     digests: [[u8; 32]; 2],
     is_complete: bool,
     texts: Vec<(Difference, Option<Arc<str>>)>,
@@ -90,12 +93,12 @@ pub struct ReloadView {
     /// Nodes in sync that have read no other configuration.
     pub waits_for: Vec<NodeName>,
     /// Nodes in sync that have read another one.
-    pub differs: Vec<Differing>,
+    pub differs: Vec<OfferMismatch>,
 }
 
 /// What another node has read.
 #[derive(Debug, Clone)]
-pub struct Differing {
+pub struct OfferMismatch {
     pub node: NodeName,
     /// Each difference, with this node's text and the other one's; `None`: that cannot be had.
     pub texts: Vec<(Difference, Manifest, Option<Arc<str>>)>,
@@ -112,30 +115,32 @@ impl<R: Register> Member<R> {
             reloads.offers.remove(0);
         }
         reloads.offers.push(offer);
-        reloads.others = Default::default();
-        self.peers.places().for_each(|at| *self.peers.offer_inquiry(at) = Inquiry::default());
-        self.unsettled = true;
-        self.peers.hasten(now_us);
+        reloads.peer_offers = Default::default();
+        self.peers
+            .indices()
+            .for_each(|index| *self.peers.offer_fetch(index) = ManifestFetch::default());
+        self.dirty = true;
+        self.peers.expedite_heartbeat(now_us);
     }
 
     /// The newest offer, unless it is in effect.
     fn pending(&self) -> Option<&Offer> {
-        self.reloads.offers.last().filter(|offer| !offer.is_of(self.peers.identity()))
+        self.reloads.offers.last().filter(|offer| !offer.matches(self.peers.identity()))
     }
 
     /// The digests of the newest offer, for a heartbeat to that peer.
-    pub(super) fn offered_to(&self, at: PeerIndex) -> Option<[[u8; 32]; 2]> {
+    pub(super) fn offered_to(&self, index: PeerIndex) -> Option<[[u8; 32]; 2]> {
         let older = self.peers.identity().older.as_ref().map_or(0, |older| older.log_version);
-        let understands = self.peers[at].log_version().is_some_and(|log| log > older);
-        self.pending().filter(|_| understands).map(Offer::digests)
+        let supports_reload = self.peers[index].log_version().is_some_and(|log| log > older);
+        self.pending().filter(|_| supports_reload).map(Offer::digests)
     }
 
     /// The other nodes in sync, with their last heartbeats.
     fn others_in_sync(&self) -> impl Iterator<Item = (PeerIndex, Option<&Heartbeat>)> {
         let view = self.register.view();
-        self.peers.places().filter_map(move |at| {
-            let peer = &self.peers[at];
-            peer.id().filter(|id| view.has(*id)).map(|_| (at, peer.heartbeat()))
+        self.peers.indices().filter_map(move |index| {
+            let peer = &self.peers[index];
+            peer.id().filter(|id| view.has(*id)).map(|_| (index, peer.heartbeat()))
         })
     }
 
@@ -151,18 +156,20 @@ impl<R: Register> Member<R> {
         }
         let newest = self.pending();
         let agreed = match self.phase {
-            Phase::Primary(Serving { act: Act::Nothing, backups }) => {
+            Phase::Primary(Serving { activity: Activity::Idle, backups }) => {
                 let digests = newest.map(Offer::digests);
-                let offers =
-                    |at| self.peers[at].heartbeat().is_some_and(|beat| beat.offered == digests);
+                let offers = |index| {
+                    self.peers[index].heartbeat().is_some_and(|beat| beat.offered == digests)
+                };
                 newest.filter(|_| {
-                    self.asked.is_none() && backups.iter().all(|backup| offers(backup.at))
+                    self.pending_change.is_none()
+                        && backups.iter().all(|backup| offers(backup.index))
                 })
             }
             Phase::Primary(_) | Phase::Forming(_) | Phase::Joining(_) => None,
             Phase::Backup(_) | Phase::Spare(_) | Phase::Starting { .. } => {
                 let holders =
-                    self.peers.heard(now_us).filter(|(_, beat)| beat.state.holds_service());
+                    self.peers.reachable(now_us).filter(|(_, beat)| beat.state.holds_service());
                 let (mut held, mut theirs) = (matches!(self.phase, Phase::Backup(_)), None);
                 for (_, beat) in holders {
                     held = true;
@@ -181,15 +188,15 @@ impl<R: Register> Member<R> {
         };
         match agreed.cloned() {
             Some(offer) => self.adopt(now_us, &offer),
-            None => self.ask_for_offers(),
+            None => self.fetch_peer_offers(),
         }
     }
 
     fn adopt(&mut self, now_us: u64, offer: &Offer) {
         let digests = offer.digests();
-        let place = self.reloads.offers.iter().position(|known| known.digests() == digests);
-        self.reloads.offers.drain(..=place.unwrap_or(0));
-        if offer.is_of(self.peers.identity()) {
+        let index = self.reloads.offers.iter().position(|known| known.digests() == digests);
+        self.reloads.offers.drain(..=index.unwrap_or(0));
+        if offer.matches(self.peers.identity()) {
             return;
         }
         self.peers.change_manifests(
@@ -198,35 +205,35 @@ impl<R: Register> Member<R> {
             offer.older.clone(),
         );
         self.reloads.current = offer.number();
-        self.unsettled = true;
-        self.peers.hasten(now_us);
+        self.dirty = true;
+        self.peers.expedite_heartbeat(now_us);
         self.events.push(now_us, Event::Reloaded);
     }
 
     /// Fetches what others have read instead, so that operators see the difference.
-    fn ask_for_offers(&mut self) {
+    fn fetch_peer_offers(&mut self) {
         let Some(ours) = self.pending().map(Offer::digests) else { return };
         let theirs: ArrayVec<_, MAX_PEERS> = self
             .others_in_sync()
-            .filter_map(|(at, beat)| Some((at, beat?.offered?)))
+            .filter_map(|(index, beat)| Some((index, beat?.offered?)))
             .filter(|(_, theirs)| *theirs != ours)
             .collect();
-        for (at, theirs) in theirs {
-            let (other, inquiry) =
-                (&mut self.reloads.others[at.place()], self.peers.offer_inquiry(at));
+        for (index, theirs) in theirs {
+            let (other, fetch) =
+                (&mut self.reloads.peer_offers[index.as_usize()], self.peers.offer_fetch(index));
             if other.digests != theirs {
-                let whats = [
-                    (Difference::Config, Which::OfferedConfig),
-                    (Difference::Content, Which::OfferedContent),
+                let kinds = [
+                    (Difference::Config, ManifestKind::OfferedConfig),
+                    (Difference::Content, ManifestKind::OfferedContent),
                 ];
-                let differing = whats.into_iter().zip(ours.into_iter().zip(theirs));
+                let differing = kinds.into_iter().zip(ours.into_iter().zip(theirs));
                 let wanted = differing.filter(|(_, (ours, theirs))| ours != theirs);
-                let wanted = wanted.map(|((what, which), (_, digest))| (what, which, digest));
-                *other = Other { digests: theirs, ..Other::default() };
-                *inquiry = Inquiry::about(wanted);
+                let wanted = wanted.map(|((what, kind), (_, digest))| (what, kind, digest));
+                *other = PeerOffer { digests: theirs, ..PeerOffer::default() };
+                *fetch = ManifestFetch::new(wanted);
             }
-            if let Some((what, text)) = inquiry.take() {
-                other.is_complete = inquiry.is_over();
+            if let Some((what, text)) = fetch.take() {
+                other.is_complete = fetch.is_done();
                 other.texts.push((what, text.ok().map(Into::into)));
             }
         }
@@ -237,12 +244,12 @@ impl<R: Register> Member<R> {
     pub fn reload_view(&self) -> ReloadView {
         let mut view = ReloadView { current: self.reloads.current, ..ReloadView::default() };
         let Some(ours) = self.pending() else { return view };
-        for (at, beat) in self.others_in_sync() {
-            let node = self.peers[at].name;
+        for (index, beat) in self.others_in_sync() {
+            let node = self.peers[index].name;
             match beat {
                 Some(beat) if self.agrees(beat, ours) => {}
                 Some(Heartbeat { offered: Some(_), .. }) => {
-                    let other = &self.reloads.others[at.place()];
+                    let other = &self.reloads.peer_offers[index.as_usize()];
                     let text = |(what, theirs): &(Difference, Option<Arc<str>>)| {
                         let ours =
                             if *what == Difference::Config { &ours.config } else { &ours.content };
@@ -250,7 +257,7 @@ impl<R: Register> Member<R> {
                     };
                     let texts: Vec<_> = other.texts.iter().map(text).collect();
 
-                    view.differs.push(Differing { node, texts, complete: other.is_complete });
+                    view.differs.push(OfferMismatch { node, texts, complete: other.is_complete });
                 }
                 _ => view.waits_for.push(node),
             }

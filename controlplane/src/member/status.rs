@@ -10,7 +10,7 @@ use crate::peers::Peer;
 use crate::register::Register;
 use crate::status::{Gate, MemberCounters, MemberStatus, PathStatus, PeerStatus, Versions};
 
-use super::{Act, Member, Phase, Serving};
+use super::{Activity, Member, Phase, Serving};
 
 impl<R: Register> Member<R> {
     /// What this node and its peer are, for operators.
@@ -42,7 +42,7 @@ impl<R: Register> Member<R> {
             primary: view.primary.map(|node| node.to_string()),
             in_sync: in_sync.iter().map(ToString::to_string).collect(),
             pair_in_sync: self.pair_in_sync(now_us),
-            peers: self.peers.places().map(|at| self.peer_status(now_us, at)).collect(),
+            peers: self.peers.indices().map(|index| self.peer_status(now_us, index)).collect(),
             keys: self.peers.identity().keys.ids().map(|key| key.to_string()).collect(),
             takeover: self.takeover.timeline().filter(|_| matches!(self.phase, Phase::Primary(_))),
             switchover: self.switchovers.last.clone(),
@@ -61,8 +61,8 @@ impl<R: Register> Member<R> {
     fn pair_in_sync(&self, now_us: u64) -> bool {
         let others = match self.phase {
             Phase::Backup(_) => true,
-            Phase::Primary(Serving { backups, act }) => {
-                !backups.is_empty() && !matches!(act, Act::Removing { .. })
+            Phase::Primary(Serving { backups, activity: act }) => {
+                !backups.is_empty() && !matches!(act, Activity::Removing { .. })
             }
             _ => false,
         };
@@ -72,15 +72,15 @@ impl<R: Register> Member<R> {
             let beat = peer.and_then(Peer::heartbeat);
             *node == self.me || beat.is_some_and(|beat| beat.view == *view)
         };
-        others && self.doubt.is_none() && view.in_sync.iter().all(agrees)
+        others && self.quarantine.is_none() && view.in_sync.iter().all(agrees)
     }
 
     fn reason(&self, now_us: u64) -> Option<String> {
-        if let Some(asked) = &self.asked {
+        if let Some(asked) = &self.pending_change {
             let for_ms = now_us.saturating_sub(asked.since_us) / 1_000;
-            let what = asked.intent.in_words();
-            let whom = if asked.assured { "asked the register" } else { "fences its peer" };
-            return Some(format!("{whom} {what}, since {for_ms} ms: no answer yet"));
+            let what = asked.intent.description();
+            let action = if asked.fence_cleared { "asked the register" } else { "fences its peer" };
+            return Some(format!("{action} {what}, since {for_ms} ms: no answer yet"));
         }
         if matches!(self.phase, Phase::Starting { .. } | Phase::Spare(_) | Phase::Joining(_))
             && self.awaits_holder()
@@ -89,40 +89,40 @@ impl<R: Register> Member<R> {
             return self.possible_holder().map(awaits_holder);
         }
         let text = match self.phase {
-            _ if self.doubt.is_some() => "stood still itself and waits to hear its peer",
+            _ if self.quarantine.is_some() => "stood still itself and waits to hear its peer",
             Phase::Starting { .. } if self.last_poll.report.first_group_differs => {
                 "waits, since this node differs from a peer: see group 0"
             }
             Phase::Starting { .. } if self.peers.all_are_silent(now_us) => {
-                match self.peers.hears_foreign_key(now_us) {
+                match self.peers.saw_unknown_key(now_us) {
                     true => "hears somebody on the link whose key it does not have",
                     false => "listens for its peer",
                 }
             }
             Phase::Starting { .. } => "waits to form a pair",
             Phase::Forming(_) => "waits for its peer to acknowledge the pair",
-            Phase::Primary(serving) => match serving.act {
-                Act::Nothing => return None,
-                Act::Removing { .. } => "waits for the removed backup to acknowledge",
-                Act::Admitting { .. } => "gives its state to a peer",
-                Act::Yielding(_) => "hands the service over to a peer",
+            Phase::Primary(serving) => match serving.activity {
+                Activity::Idle => return None,
+                Activity::Removing { .. } => "waits for the removed backup to acknowledge",
+                Activity::Admitting { .. } => "gives its state to a peer",
+                Activity::SwitchingOver(_) => "hands the service over to a peer",
             },
             Phase::Joining(_) => "takes in the state of the primary",
-            Phase::Backup(_) => return self.awaits_others(),
+            Phase::Backup(_) => return self.frozen_reason(),
             Phase::Spare(_) if self.is_standby(now_us) => "stands by: the group has all its copies",
-            Phase::Spare(reason) => reason.in_words(),
+            Phase::Spare(reason) => reason.description(),
         };
         Some(text.to_owned())
     }
 
-    fn peer_status(&self, now_us: u64, at: PeerIndex) -> PeerStatus {
-        let peer = &self.peers[at];
+    fn peer_status(&self, now_us: u64, index: PeerIndex) -> PeerStatus {
+        let peer = &self.peers[index];
         let path = |path: Path| {
             let detector = peer.detector(path);
             PathStatus {
-                heard: peer.hears(path, now_us),
+                heard: peer.is_up(path, now_us),
                 last_heard_us_ago: detector
-                    .last_heard_us()
+                    .last_seen_us()
                     .map(|at_us| now_us.saturating_sub(at_us)),
                 timeout_us: detector.timeout_us(),
             }

@@ -31,27 +31,27 @@ use crate::events::{Event, SpareReason};
 use crate::identity::{NodeId, NodeName};
 use crate::message::Heartbeat;
 use crate::node_state::NodeState;
-use crate::order::{Accepted, Order, OrderRefused};
 use crate::register::Register;
+use crate::role_command::{Accepted, RoleCommand, RoleCommandError};
 use crate::status::{SwitchoverBy, SwitchoverStatus};
 use crate::timeline::Timeline;
 
 use super::change::Intent;
-use super::placement::Homing;
-use super::{Act, Member, Partner, Phase, Serving, Takeover};
+use super::placement::Failback;
+use super::{Activity, Member, Partner, Phase, Serving, Takeover};
 
 /// How long a backup may be behind with the log: what is left of it adds to the pause.
-const CATCH_UP_US: u64 = 1_000_000;
+const CATCH_UP_TIMEOUT_US: u64 = 1_000_000;
 /// A pause that clients hardly notice. A healthy backup confirms sooner.
-const LOG_PATIENCE_US: u64 = 100_000;
+const QUIESCE_TIMEOUT_US: u64 = 100_000;
 /// The longest pause that clients tolerate.
-const SNAPSHOT_PATIENCE_US: u64 = 10_000_000;
+const SNAPSHOT_TIMEOUT_US: u64 = 10_000_000;
 /// How long the network may still send to the former primary.
-const PASS_ON_US: u64 = 1_000_000;
+const FORWARDING_US: u64 = 1_000_000;
 
 /// A switchover under way, at the primary.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Yielding {
+pub(super) struct ActiveSwitchover {
     pub partner: Partner,
     pub by: SwitchoverBy,
     pub stage: Stage,
@@ -60,10 +60,10 @@ pub(super) struct Yielding {
     pub decided: Option<Epoch>,
 }
 
-impl Yielding {
+impl ActiveSwitchover {
     /// The workers make no more steps.
-    pub fn rests(&self) -> bool {
-        self.stage == Stage::Rests
+    pub fn is_quiescing(&self) -> bool {
+        self.stage == Stage::Quiescing
     }
 }
 
@@ -71,11 +71,11 @@ impl Yielding {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     /// Serves, until the partner has applied what it has received.
-    CatchesUp,
+    CatchingUp,
     /// Makes no more steps, until all is confirmed and has left.
-    Rests,
+    Quiescing,
     /// The attempt failed: keeps serving until the register names this node again.
-    Returns,
+    Reverting,
 }
 
 /// What a member knows of its switchovers.
@@ -84,9 +84,9 @@ pub(super) struct Switchovers {
     /// Begun so far: the number of the order that the workers get.
     pub attempts: u32,
     pub last: Option<SwitchoverStatus>,
-    pub homing: Homing,
+    pub failback: Failback,
     /// When this node handed the service over last, and for which epoch.
-    handed_over: Option<(u64, Epoch)>,
+    last_completed: Option<(u64, Epoch)>,
 }
 
 impl<R: Register> Member<R> {
@@ -94,44 +94,52 @@ impl<R: Register> Member<R> {
     ///
     /// # Errors
     /// Why it cannot be, or not now; nothing changed.
-    pub fn order(&mut self, now_us: u64, order: &Order) -> Result<Accepted, OrderRefused> {
-        let accepted = match order {
-            Order::Switchover { to } => {
+    pub fn command(
+        &mut self,
+        now_us: u64,
+        command: &RoleCommand,
+    ) -> Result<Accepted, RoleCommandError> {
+        let accepted = match command {
+            RoleCommand::Switchover { to } => {
                 let known =
-                    to.is_none_or(|to| to == self.me.name || self.peers.place_of(to).is_some());
+                    to.is_none_or(|to| to == self.me.name || self.peers.index_of(to).is_some());
                 if let Some(node) = to.filter(|_| !known) {
-                    return Err(OrderRefused::UnknownNode { node });
+                    return Err(RoleCommandError::UnknownNode { node });
                 }
                 if to.is_some() && *to == self.register.view().primary_name() {
                     return Ok(Accepted::NothingToDo);
                 }
                 self.switch_over(now_us, *to)?
             }
-            Order::Drain => self.drain(now_us)?,
-            Order::Undrain => self.undrain(now_us),
+            RoleCommand::Drain => self.drain(now_us)?,
+            RoleCommand::Undrain => self.undrain(now_us),
         };
-        self.unsettled = true;
+        self.dirty = true;
         Ok(accepted)
     }
 
-    fn switch_over(&mut self, now_us: u64, to: Option<NodeName>) -> Result<Accepted, OrderRefused> {
+    fn switch_over(
+        &mut self,
+        now_us: u64,
+        to: Option<NodeName>,
+    ) -> Result<Accepted, RoleCommandError> {
         let serving = match self.phase {
             Phase::Primary(serving) => serving,
-            Phase::Starting { .. } | Phase::Forming(_) => return Err(OrderRefused::Busy),
+            Phase::Starting { .. } | Phase::Forming(_) => return Err(RoleCommandError::Busy),
             Phase::Backup(_) | Phase::Joining(_) | Phase::Spare(_) => {
                 let primary = self.register.view().primary_name();
-                return Err(OrderRefused::NotPrimary { primary });
+                return Err(RoleCommandError::NotPrimary { primary });
             }
         };
         let (partner, by) = self.successor(now_us, serving, to)?;
-        if self.asked.is_some() || !matches!(serving.act, Act::Nothing) {
-            return Err(OrderRefused::Busy);
+        if self.pending_change.is_some() || !matches!(serving.activity, Activity::Idle) {
+            return Err(RoleCommandError::Busy);
         }
-        Ok(Accepted::Began { attempt: self.give_away(now_us, serving, partner, by) })
+        Ok(Accepted::Began { attempt: self.start_switchover(now_us, serving, partner, by) })
     }
 
     /// Begins to give the service to `partner`, and numbers the attempt.
-    pub(super) fn give_away(
+    pub(super) fn start_switchover(
         &mut self,
         now_us: u64,
         serving: Serving,
@@ -140,13 +148,17 @@ impl<R: Register> Member<R> {
     ) -> u32 {
         self.switchovers.attempts += 1;
         let (attempt, to) = (self.switchovers.attempts, partner.id.name);
-        self.switchovers.last = Some(SwitchoverStatus::begun(attempt, to, by, now_us));
+        self.switchovers.last = Some(SwitchoverStatus::new(attempt, to, by, now_us));
         self.events.push(now_us, Event::SwitchoverBegan { to, by });
         match by {
-            SwitchoverBy::Log => self.begin_to_yield(now_us, partner, by),
+            SwitchoverBy::Log => self.enter_switchover(now_us, partner, by),
             // The peer takes the state in an epoch of its own, as any node that joins.
             SwitchoverBy::Snapshot => {
-                self.ask(now_us, &serving.backups.ids(), Intent::Yield(partner));
+                self.propose(
+                    now_us,
+                    &serving.backups.ids(),
+                    Intent::StartSnapshotSwitchover(partner),
+                );
             }
         }
         attempt
@@ -158,23 +170,23 @@ impl<R: Register> Member<R> {
         now_us: u64,
         serving: Serving,
         to: Option<NodeName>,
-    ) -> Result<(Partner, SwitchoverBy), OrderRefused> {
-        let wanted = |at: &PeerIndex| to.is_none_or(|to| to == self.peers[*at].name);
-        let in_sync = |at: &PeerIndex| serving.backups.at(*at).is_some();
+    ) -> Result<(Partner, SwitchoverBy), RoleCommandError> {
+        let wanted = |index: &PeerIndex| to.is_none_or(|to| to == self.peers[*index].name);
+        let in_sync = |index: &PeerIndex| serving.backups.get(*index).is_some();
         let (backups, others): (Vec<_>, Vec<_>) =
             self.preferred().filter(wanted).partition(in_sync);
         let mut refused = None;
-        for at in backups.into_iter().chain(others) {
-            match self.can_serve(now_us, serving, at) {
+        for index in backups.into_iter().chain(others) {
+            match self.can_serve(now_us, serving, index) {
                 Ok(successor) => return Ok(successor),
                 // A state transfer is running, so the order may succeed later.
-                Err(why @ (OrderRefused::Busy | OrderRefused::PeerNotInSync { .. })) => {
-                    refused = Some(why);
+                Err(error @ (RoleCommandError::Busy | RoleCommandError::PeerNotInSync { .. })) => {
+                    refused = Some(error);
                 }
-                Err(why) => drop(refused.get_or_insert(why)),
+                Err(error) => drop(refused.get_or_insert(error)),
             }
         }
-        Err(refused.unwrap_or(OrderRefused::Busy))
+        Err(refused.unwrap_or(RoleCommandError::Busy))
     }
 
     /// Whether that peer can be given the service, and how.
@@ -182,111 +194,118 @@ impl<R: Register> Member<R> {
         &self,
         now_us: u64,
         serving: Serving,
-        at: PeerIndex,
-    ) -> Result<(Partner, SwitchoverBy), OrderRefused> {
-        let peer = self.peers[at].name;
-        let backup = serving.backups.at(at);
-        let (hears_link, hears_lan) = self.peers.heard_both_ways(at, now_us);
+        index: PeerIndex,
+    ) -> Result<(Partner, SwitchoverBy), RoleCommandError> {
+        let peer = self.peers[index].name;
+        let backup = serving.backups.get(index);
+        let (link_up, lan_up) = self.peers.two_way_paths(index, now_us);
         // Where the service LAN carries nothing between the two, it has to work there.
-        let lan = hears_lan || backup.is_some() && self.lan_works_at(at);
-        if self.doubt.is_some() || !hears_link || !lan {
-            return Err(OrderRefused::PeerNotHeard { peer });
+        let lan = lan_up || backup.is_some() && self.peer_lan_works(index);
+        if self.quarantine.is_some() || !link_up || !lan {
+            return Err(RoleCommandError::PeerUnreachable { peer });
         }
-        match (backup, serving.act) {
+        match (backup, serving.activity) {
             (Some(partner), _) => Ok((partner, SwitchoverBy::Log)),
-            (None, Act::Nothing) => {
-                Ok((self.taker_of_snapshots(now_us, at)?, SwitchoverBy::Snapshot))
+            (None, Activity::Idle) => {
+                Ok((self.snapshot_successor(now_us, index)?, SwitchoverBy::Snapshot))
             }
-            (None, _) => Err(OrderRefused::Busy),
+            (None, _) => Err(RoleCommandError::Busy),
         }
     }
 
-    pub(super) fn begin_to_yield(&mut self, now_us: u64, partner: Partner, by: SwitchoverBy) {
+    pub(super) fn enter_switchover(&mut self, now_us: u64, partner: Partner, by: SwitchoverBy) {
         let (partner, stage) = match by {
-            SwitchoverBy::Log => (partner, Stage::CatchesUp),
-            SwitchoverBy::Snapshot => (Partner { since_us: now_us, ..partner }, Stage::Rests),
+            SwitchoverBy::Log => (partner, Stage::CatchingUp),
+            SwitchoverBy::Snapshot => (Partner { since_us: now_us, ..partner }, Stage::Quiescing),
         };
-        let yielding = Yielding { partner, by, stage, since_us: now_us, decided: None };
-        self.set_act(now_us, Act::Yielding(yielding));
+        let switchover = ActiveSwitchover { partner, by, stage, since_us: now_us, decided: None };
+        self.set_activity(now_us, Activity::SwitchingOver(switchover));
     }
 
     /// A peer that cannot follow the log and can take snapshots.
-    fn taker_of_snapshots(&self, now_us: u64, at: PeerIndex) -> Result<Partner, OrderRefused> {
-        let name = self.peers[at].name;
-        let partner = self.partner_at(at, self.register.view().epoch.next(), now_us);
-        let (Some(beat), Some(partner)) = (self.peers[at].heartbeat(), partner) else {
-            return Err(OrderRefused::PeerNotHeard { peer: name });
+    fn snapshot_successor(
+        &self,
+        now_us: u64,
+        index: PeerIndex,
+    ) -> Result<Partner, RoleCommandError> {
+        let name = self.peers[index].name;
+        let partner = self.partner_at(index, self.register.view().epoch.next(), now_us);
+        let (Some(beat), Some(partner)) = (self.peers[index].heartbeat(), partner) else {
+            return Err(RoleCommandError::PeerUnreachable { peer: name });
         };
         let idle = matches!(beat.state, NodeState::Spare | NodeState::Withdrawn);
         let differences = self.peers.differences(beat);
         if beat.drained {
-            return Err(OrderRefused::PeerDrained { peer: name });
+            return Err(RoleCommandError::PeerDrained { peer: name });
         }
         if !idle || differences.is_empty() {
-            return Err(OrderRefused::PeerNotInSync { peer: name });
+            return Err(RoleCommandError::PeerNotInSync { peer: name });
         }
-        if !self.peers.can_take_snapshots(beat) {
+        if !self.peers.can_restore_snapshots(beat) {
             let differences = differences.iter().map(ToString::to_string).collect();
-            return Err(OrderRefused::PeerUnfit { peer: name, differences });
+            return Err(RoleCommandError::PeerIncompatible { peer: name, differences });
         }
-        Ok(Partner { was_given: true, ..partner })
+        Ok(Partner { state_transferred: true, ..partner })
     }
 
     /// The primary, while it gives the service away.
-    pub(super) fn yield_service(
+    pub(super) fn poll_switchover(
         &mut self,
         now_us: u64,
         serving: Serving,
-        yielding: Yielding,
+        switchover: ActiveSwitchover,
         report: &Report,
     ) {
-        let Yielding { partner, by, stage, decided, .. } = yielding;
-        if stage == Stage::Returns {
-            self.ask(now_us, &serving.backups.ids(), Intent::TakeBack);
+        let ActiveSwitchover { partner, by, stage, decided, .. } = switchover;
+        if stage == Stage::Reverting {
+            self.propose(now_us, &serving.backups.ids(), Intent::RevertSwitchover);
             return;
         }
-        if let Some(last) = self.switchovers.last.as_mut().filter(|_| report.quiet) {
+        if let Some(last) = self.switchovers.last.as_mut().filter(|_| report.quiesced) {
             last.quiet_us.get_or_insert(now_us);
         }
-        if self.is_set_back(now_us, serving, yielding, report) {
+        if self.abort_if_failed(now_us, serving, switchover, report) {
             return;
         }
-        let restored = self.peers[partner.at].heartbeat().is_some_and(|beat| beat.restored);
-        let there = match (stage, by) {
-            (Stage::CatchesUp, _) => restored,
-            (_, SwitchoverBy::Log) => report.quiet,
+        let restored = self.peers[partner.index].heartbeat().is_some_and(|beat| beat.restored);
+        let stage_done = match (stage, by) {
+            (Stage::CatchingUp, _) => restored,
+            (_, SwitchoverBy::Log) => report.quiesced,
             (_, SwitchoverBy::Snapshot) => {
                 let complete = report.transfer == Transfer::Complete;
-                report.quiet && self.has_restored(partner) && complete
+                report.quiesced && self.has_restored(partner) && complete
             }
         };
-        if !there {
+        if !stage_done {
             return;
         }
         match stage {
-            Stage::CatchesUp if !self.register.is_binding() => self.rest(now_us, yielding),
-            Stage::Rests if decided.is_some() => self.note_handed_over(now_us, yielding),
-            _ => self.ask(now_us, &[partner.id], Intent::HandOver(partner)),
+            Stage::CatchingUp if !self.register.is_binding() => self.quiesce(now_us, switchover),
+            Stage::Quiescing if decided.is_some() => self.finish_switchover(now_us, switchover),
+            _ => self.propose(now_us, &[partner.id], Intent::Switchover(partner)),
         }
     }
 
     /// The register names the partner as primary. This node follows it once it has quiesced.
-    pub(super) fn hand_over(&mut self, now_us: u64) {
-        let Phase::Primary(Serving { act: Act::Yielding(yielding), .. }) = self.phase else {
+    pub(super) fn on_switchover_decided(&mut self, now_us: u64) {
+        let Phase::Primary(Serving { activity: Activity::SwitchingOver(switchover), .. }) =
+            self.phase
+        else {
             return;
         };
-        match yielding.stage {
-            Stage::Rests => self.note_handed_over(now_us, yielding),
-            Stage::CatchesUp | Stage::Returns => {
+        match switchover.stage {
+            Stage::Quiescing => self.finish_switchover(now_us, switchover),
+            Stage::CatchingUp | Stage::Reverting => {
                 let decided = Some(self.register.view().epoch);
-                self.rest(now_us, Yielding { decided, ..yielding });
+                self.quiesce(now_us, ActiveSwitchover { decided, ..switchover });
             }
         }
     }
 
-    fn rest(&mut self, now_us: u64, yielding: Yielding) {
-        let yielding = Yielding { stage: Stage::Rests, since_us: now_us, ..yielding };
-        self.set_act(now_us, Act::Yielding(yielding));
+    fn quiesce(&mut self, now_us: u64, switchover: ActiveSwitchover) {
+        let switchover =
+            ActiveSwitchover { stage: Stage::Quiescing, since_us: now_us, ..switchover };
+        self.set_activity(now_us, Activity::SwitchingOver(switchover));
         if let Some(last) = &mut self.switchovers.last {
             last.began_us = now_us;
         }
@@ -294,87 +313,93 @@ impl<R: Register> Member<R> {
 
     /// Whether this node can follow the successor's log. That requires the same log version, and each log of the
     /// successor must map to one worker here.
-    fn can_follow(&self, yielding: Yielding) -> bool {
-        yielding.by == SwitchoverBy::Log
-            && self.peers.identity().workers <= yielding.partner.workers
+    fn can_follow(&self, switchover: ActiveSwitchover) -> bool {
+        switchover.by == SwitchoverBy::Log
+            && self.peers.identity().workers <= switchover.partner.workers
     }
 
     /// Whether the switchover has failed. Then this node keeps serving.
-    pub(super) fn is_set_back(
+    pub(super) fn abort_if_failed(
         &mut self,
         now_us: u64,
         serving: Serving,
-        yielding: Yielding,
+        switchover: ActiveSwitchover,
         report: &Report,
     ) -> bool {
-        let Yielding { partner, by, stage, since_us, .. } = yielding;
-        let took_us = now_us.saturating_sub(since_us);
+        let ActiveSwitchover { partner, by, stage, since_us, .. } = switchover;
+        let elapsed_us = now_us.saturating_sub(since_us);
         match by {
             SwitchoverBy::Log => {
-                if let Some(removal) = self.removal(now_us, partner, report) {
+                if let Some(removal) = self.removal_reason(now_us, partner, report) {
                     self.note_failure(
                         now_us,
                         partner.id,
                         "the backup was removed from the in-sync set",
                     );
-                    self.set_back(now_us, yielding);
+                    self.abort_switchover(now_us, switchover);
                     if !self.config.by_majority {
                         self.remove(now_us, serving, partner, removal);
                     }
                     return true;
                 }
-                let (patience_us, why) = match stage {
-                    Stage::Rests => (LOG_PATIENCE_US, "the backup did not confirm in time"),
-                    _ => (CATCH_UP_US, "the backup is behind with the log"),
+                let (timeout_us, reason) = match stage {
+                    Stage::Quiescing => (QUIESCE_TIMEOUT_US, "the backup did not confirm in time"),
+                    _ => (CATCH_UP_TIMEOUT_US, "the backup is behind with the log"),
                 };
-                if took_us <= patience_us {
+                if elapsed_us <= timeout_us {
                     return false;
                 }
-                self.note_failure(now_us, partner.id, why);
+                self.note_failure(now_us, partner.id, reason);
             }
             SwitchoverBy::Snapshot => {
-                let why = self.abandonment(now_us, partner, report);
-                if why.is_none() && took_us <= SNAPSHOT_PATIENCE_US {
+                let reason = self.abort_reason(now_us, partner, report);
+                if reason.is_none() && elapsed_us <= SNAPSHOT_TIMEOUT_US {
                     return false;
                 }
                 let slow = "it took too long to take the state in";
-                self.note_failure(now_us, partner.id, why.map_or(slow, |why| why.in_words()));
+                self.note_failure(
+                    now_us,
+                    partner.id,
+                    reason.map_or(slow, |reason| reason.description()),
+                );
             }
         }
-        self.set_back(now_us, yielding);
+        self.abort_switchover(now_us, switchover);
         true
     }
 
     /// Serves on.
-    fn set_back(&mut self, now_us: u64, yielding: Yielding) {
-        let act = match yielding.decided {
-            None => Act::Nothing,
-            Some(_) => Act::Yielding(Yielding { stage: Stage::Returns, ..yielding }),
+    fn abort_switchover(&mut self, now_us: u64, switchover: ActiveSwitchover) {
+        let activity = match switchover.decided {
+            None => Activity::Idle,
+            Some(_) => {
+                Activity::SwitchingOver(ActiveSwitchover { stage: Stage::Reverting, ..switchover })
+            }
         };
-        self.set_act(now_us, act);
+        self.set_activity(now_us, activity);
     }
 
-    pub(super) fn note_failure(&mut self, now_us: u64, to: NodeId, why: &'static str) {
+    pub(super) fn note_failure(&mut self, now_us: u64, to: NodeId, reason: &'static str) {
         if let Some(last) = &mut self.switchovers.last {
-            last.failed = Some(why.to_owned());
+            last.failed = Some(reason.to_owned());
         }
         self.drained = false;
-        self.events.push(now_us, Event::SwitchoverFailed { to: to.name, why });
+        self.events.push(now_us, Event::SwitchoverFailed { to: to.name, reason });
     }
 
     /// This node has quiesced, and the register names the peer as primary: follow it, or start anew.
-    pub(super) fn note_handed_over(&mut self, now_us: u64, yielding: Yielding) {
-        let (view, to) = (self.register.view(), yielding.partner);
-        let (epoch, follows) = (view.epoch, view.has(self.me) && self.can_follow(yielding));
-        self.doubt = None;
-        self.switchovers.handed_over = Some((now_us, epoch));
+    pub(super) fn finish_switchover(&mut self, now_us: u64, switchover: ActiveSwitchover) {
+        let (view, to) = (self.register.view(), switchover.partner);
+        let (epoch, follows) = (view.epoch, view.has(self.me) && self.can_follow(switchover));
+        self.quarantine = None;
+        self.switchovers.last_completed = Some((now_us, epoch));
         if let Some(last) = &mut self.switchovers.last {
             last.epoch = Some(epoch.0);
             last.handed_over_us = Some(now_us);
         }
         self.events.push(now_us, Event::HandedOver { epoch, to: to.id.name });
         if follows {
-            let primary = Partner { log: epoch, was_given: false, since_us: now_us, ..to };
+            let primary = Partner { log: epoch, state_transferred: false, since_us: now_us, ..to };
             self.enter(now_us, Phase::Backup(primary));
         } else {
             self.become_spare(now_us, SpareReason::HandedOver);
@@ -382,33 +407,34 @@ impl<R: Register> Member<R> {
     }
 
     /// The former primary reports that it has quiesced, in the view that names this node.
-    pub(super) fn has_rested(&self, from: Partner) -> bool {
-        let peer = &self.peers[from.at];
-        let rests = |beat: &Heartbeat| {
-            let gave = matches!(beat.state, NodeState::Backup | NodeState::Spare);
-            gave && beat.view == *self.register.view()
+    pub(super) fn has_quiesced(&self, from: Partner) -> bool {
+        let peer = &self.peers[from.index];
+        let quiesced = |beat: &Heartbeat| {
+            let stepped_down = matches!(beat.state, NodeState::Backup | NodeState::Spare);
+            stepped_down && beat.view == *self.register.view()
         };
-        peer.id() == Some(from.id) && peer.heartbeat().is_some_and(rests)
+        peer.id() == Some(from.id) && peer.heartbeat().is_some_and(quiesced)
     }
 
     /// The register names this joining node as successor of `from`. In a switchover by snapshots, `from` stopped before
     /// it asked the register. Otherwise this node missed that it was counted in, and acts as a backup.
-    pub(super) fn succeed(&mut self, now_us: u64, from: Partner) {
-        let yields = self.peers[from.at].heartbeat().is_some_and(|beat| beat.yields);
-        if yields || self.has_rested(from) {
-            self.receive_service(now_us, from);
+    pub(super) fn promote_joining_node(&mut self, now_us: u64, from: Partner) {
+        let switching_over =
+            self.peers[from.index].heartbeat().is_some_and(|beat| beat.switching_over);
+        if switching_over || self.has_quiesced(from) {
+            self.become_successor(now_us, from);
         } else {
-            self.has_been_counted_in(now_us, from);
+            self.finish_join(now_us, from);
         }
     }
 
     /// The register says that this node, which holds the state, is the primary, after `from`.
-    pub(super) fn receive_service(&mut self, now_us: u64, from: Partner) {
+    pub(super) fn become_successor(&mut self, now_us: u64, from: Partner) {
         let view = self.register.view();
-        let beat = self.peers[from.at].heartbeat();
+        let beat = self.peers[from.index].heartbeat();
         if view.has(from.id) && beat.is_none_or(|beat| beat.state != NodeState::Backup) {
-            if self.asked.is_none() {
-                self.ask(now_us, &[], Intent::Succeed(from));
+            if self.pending_change.is_none() {
+                self.propose(now_us, &[], Intent::FinishSwitchover(from));
             }
             return;
         }
@@ -417,39 +443,39 @@ impl<R: Register> Member<R> {
         // register may drop it.
         let others = view.in_sync.iter().filter(|id| **id != self.me);
         let backups = others.filter_map(|id| {
-            let at = self.peers.place_of(id.name)?;
-            let workers = self.peers[at].heartbeat().map_or(0, |beat| beat.workers);
-            let (was_given, since_us) = (false, now_us);
-            Some(Partner { id: *id, at, workers, log: epoch, was_given, since_us })
+            let index = self.peers.index_of(id.name)?;
+            let workers = self.peers[index].heartbeat().map_or(0, |beat| beat.workers);
+            let (state_transferred, since_us) = (false, now_us);
+            Some(Partner { id: *id, index, workers, log: epoch, state_transferred, since_us })
         });
         let backups = backups.collect();
-        let last_heard_us = self.peers[from.at].last_heard_us();
+        let last_seen_us = self.peers[from.index].last_seen_us();
         self.takeover = Takeover::new(Timeline {
             epoch: epoch.0,
             planned: true,
-            last_heartbeat_us: last_heard_us.unwrap_or(now_us),
+            last_heartbeat_us: last_seen_us.unwrap_or(now_us),
             suspected_us: now_us,
             epoch_won_us: now_us,
             ..Timeline::default()
         });
 
-        self.lan.rest(now_us);
+        self.lan.start_hold_down(now_us);
         self.drained = false;
-        self.enter(now_us, Phase::Primary(Serving { backups, act: Act::Nothing }));
+        self.enter(now_us, Phase::Primary(Serving { backups, activity: Activity::Idle }));
         self.events.push(now_us, Event::SwitchedOver { epoch, from: from.id.name });
     }
 
     /// The new primary, to which this node forwards late segments.
     pub(super) fn forward_to(&self, now_us: u64) -> Option<PeerIndex> {
-        let (handed_over_us, epoch) = self.switchovers.handed_over?;
-        let lately = now_us.saturating_sub(handed_over_us) <= PASS_ON_US;
+        let (completed_us, epoch) = self.switchovers.last_completed?;
+        let is_recent = now_us.saturating_sub(completed_us) <= FORWARDING_US;
         let follows = matches!(self.phase, Phase::Backup(_) | Phase::Joining(_) | Phase::Spare(_));
-        let serves = |at: &PeerIndex| {
-            self.peers[*at]
+        let serves = |index: &PeerIndex| {
+            self.peers[*index]
                 .heartbeat()
                 .is_some_and(|beat| beat.state == NodeState::Primary && beat.view.epoch >= epoch)
         };
-        self.peers.places().find(serves).filter(|_| lately && follows)
+        self.peers.indices().find(serves).filter(|_| is_recent && follows)
     }
 
     /// Records when the successor first reports that it serves.
@@ -461,12 +487,12 @@ impl<R: Register> Member<R> {
     }
 
     /// A drained node keeps its state until the primary has removed it, since a switchover to it may be under way.
-    fn drain(&mut self, now_us: u64) -> Result<Accepted, OrderRefused> {
+    fn drain(&mut self, now_us: u64) -> Result<Accepted, RoleCommandError> {
         if self.drained {
             return Ok(Accepted::NothingToDo);
         }
         let accepted = match self.phase {
-            Phase::Starting { .. } | Phase::Forming(_) => return Err(OrderRefused::Busy),
+            Phase::Starting { .. } | Phase::Forming(_) => return Err(RoleCommandError::Busy),
             Phase::Primary(_) => self.switch_over(now_us, None)?,
             Phase::Backup(_) | Phase::Joining(_) | Phase::Spare(_) => Accepted::Done,
         };
@@ -481,7 +507,7 @@ impl<R: Register> Member<R> {
         }
         self.events.push(now_us, Event::Undrained);
         if matches!(self.phase, Phase::Spare(SpareReason::Drained)) {
-            self.become_spare(now_us, SpareReason::PeerServes);
+            self.become_spare(now_us, SpareReason::PeerServing);
         }
         Accepted::Done
     }

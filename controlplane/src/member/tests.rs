@@ -13,7 +13,7 @@ use crate::identity::{Identity, NodeName};
 use crate::manifest::Manifest;
 use crate::message::MessageError;
 use crate::node_state::NodeState;
-use crate::order::{Accepted, Order, OrderRefused};
+use crate::role_command::{Accepted, RoleCommand, RoleCommandError};
 use crate::status::{Gate, MemberStatus};
 
 mod commands;
@@ -26,7 +26,7 @@ mod switchover;
 use pair::{Pair, identity};
 
 #[test]
-fn higher_priority_wins_the_first_start_the_smaller_name_breaks_a_tie() {
+fn startup_picks_higher_priority_then_smaller_name() {
     for (priority_b, primary) in [(100, 0), (101, 1)] {
         let mut pair = Pair::new(Some(identity("a", 1)), None);
         let config = MemberConfig { priority: priority_b, ..MemberConfig::default() };
@@ -37,13 +37,13 @@ fn higher_priority_wins_the_first_start_the_smaller_name_breaks_a_tie() {
         let directive = pair.directives[primary].unwrap();
         assert_eq!(directive.epoch, Epoch(1));
         let log = directive.logs[0].unwrap();
-        assert_eq!((log.run, log.workers), (Incarnation(2 - primary as u64), 2));
-        assert!(log.counts && !log.carries_state);
+        assert_eq!((log.incarnation, log.workers), (Incarnation(2 - primary as u64), 2));
+        assert!(log.required && !log.carries_state);
     }
 }
 
 #[test]
-fn nothing_serves_before_the_peer_has_acknowledged() {
+fn primary_does_not_serve_before_peer_acknowledges() {
     let mut pair = Pair::new(Some(identity("a", 1)), Some(identity("b", 2)));
     for _ in 0..50 {
         pair.run_ms(1);
@@ -53,7 +53,7 @@ fn nothing_serves_before_the_peer_has_acknowledged() {
 }
 
 #[test]
-fn node_that_hears_nobody_does_not_start_while_another_has_the_service_address() {
+fn no_lone_start_while_another_host_uses_vip() {
     let mut pair = Pair::new(Some(identity("a", 1)), None);
     for _ in 0..20 {
         pair.reports[0].served_elsewhere_us = Some(pair.now_us);
@@ -65,7 +65,7 @@ fn node_that_hears_nobody_does_not_start_while_another_has_the_service_address()
 }
 
 #[test]
-fn a_lone_node_serves_after_the_lone_start_time_and_not_before() {
+fn lone_node_serves_only_after_lone_start_time() {
     let mut pair = Pair::new(Some(identity("a", 1)), None);
     pair.run_ms(3_000);
     assert_eq!(pair.role(0), Role::Spare);
@@ -77,12 +77,12 @@ fn a_lone_node_serves_after_the_lone_start_time_and_not_before() {
     pair.run_ms(5_000);
     assert_eq!(pair.role(0), Role::Primary(GateMode::Open));
     assert_eq!(pair.role(1), Role::Joining);
-    let reason = SpareReason::PeerServes;
+    let reason = SpareReason::PeerServing;
     assert!(pair.happened(1, |e| *e == Event::BecameSpare { epoch: Epoch(1), reason }));
 }
 
 #[test]
-fn another_configuration_is_refused_with_what_differs() {
+fn config_mismatch_is_refused_with_diff() {
     let mut b = identity("b", 2);
     b.config = Manifest::new("service[web].port = 8080\nshards = 4\n");
     let mut pair = Pair::new(Some(identity("a", 1)), Some(b));
@@ -100,7 +100,7 @@ fn another_configuration_is_refused_with_what_differs() {
 }
 
 #[test]
-fn other_files_are_refused_with_what_differs_also_when_the_list_is_long() {
+fn large_content_mismatch_is_refused_with_diff() {
     let list = |skip: u32| -> String {
         (0..2_000).filter(|n| *n != skip).map(|n| format!("{n:064x} 10 dir/{n}.html\n")).collect()
     };
@@ -118,7 +118,7 @@ fn other_files_are_refused_with_what_differs_also_when_the_list_is_long() {
 }
 
 #[test]
-fn a_fresh_node_with_other_files_is_refused_by_a_serving_peer_without_disturbing_it() {
+fn content_mismatch_does_not_disturb_serving_peer() {
     let mut pair = Pair::new(Some(identity("a", 1)), None);
     pair.run_ms(3_100);
     let mut b = identity("b", 2);
@@ -131,32 +131,32 @@ fn a_fresh_node_with_other_files_is_refused_by_a_serving_peer_without_disturbing
 }
 
 #[test]
-fn no_pair_forms_on_one_path_alone() {
+fn pair_does_not_form_on_a_single_path() {
     let mut pair = Pair::new(Some(identity("a", 1)), Some(identity("b", 2)));
-    pair.cut[Path::Lan.place()] = true;
+    pair.cut[Path::Lan.index()] = true;
     pair.run_ms(3_200);
     assert_eq!(pair.role(0), Role::Primary(GateMode::Open));
     assert_eq!(pair.role(1), Role::Spare);
-    let (hears_link, hears_lan) = (true, false);
+    let (link_up, lan_up) = (true, false);
     let peer = NodeName::new("b").unwrap();
-    assert!(pair.happened(0, |e| *e == Event::CannotPair { peer, hears_link, hears_lan }));
+    assert!(pair.happened(0, |e| *e == Event::CannotPair { peer, link_up, lan_up }));
 }
 
 #[test]
-fn path_to_a_dead_peer_is_not_said_to_be_heard_again_after_a_stall_of_our_own() {
+fn local_stall_logs_no_path_events_for_dead_peer() {
     let mut pair = Pair::formed();
     pair.members[0] = None;
     pair.run_ms(200);
     pair.events[1].clear();
     pair.now_us += 300_000;
     pair.run_ms(200);
-    assert!(pair.happened(1, |e| matches!(e, Event::OwnStall { .. })));
-    let logged = |e: &Event| matches!(e, Event::PathHeard { .. } | Event::PathSilent { .. });
+    assert!(pair.happened(1, |e| matches!(e, Event::LocalStall { .. })));
+    let logged = |e: &Event| matches!(e, Event::PathUp { .. } | Event::PathDown { .. });
     assert!(!pair.happened(1, logged));
 }
 
 #[test]
-fn takeover_happens_within_detection_and_leaves_a_timeline() {
+fn takeover_meets_detection_time_and_records_timeline() {
     let mut pair = Pair::formed();
     pair.run_ms(500);
     let died_us = pair.now_us;
@@ -180,7 +180,7 @@ fn takeover_happens_within_detection_and_leaves_a_timeline() {
 }
 
 #[test]
-fn a_restarted_primary_is_taken_over_from_at_once() {
+fn primary_restart_triggers_immediate_takeover() {
     let mut pair = Pair::formed();
     pair.members[0] =
         Some(Member::new(MemberConfig::default(), identity("a", 3), pair.now_us).unwrap());
@@ -191,7 +191,7 @@ fn a_restarted_primary_is_taken_over_from_at_once() {
 }
 
 #[test]
-fn an_unconfirmed_log_removes_the_backup_which_must_acknowledge_first() {
+fn gate_opens_after_backup_acknowledges_its_removal() {
     let mut pair = Pair::formed();
     pair.run_ms(100);
     pair.reports[0].unconfirmed_since_us[0] = Some(pair.now_us);
@@ -205,7 +205,10 @@ fn an_unconfirmed_log_removes_the_backup_which_must_acknowledge_first() {
         waited |= !opened && pair.happened(0, |e| matches!(e, Event::BackupRemoved { .. }));
         if waited && !opened {
             let log = pair.log(0).unwrap();
-            assert_eq!((log.epoch, log.run, log.counts), (Epoch(1), Incarnation(2), true));
+            assert_eq!(
+                (log.epoch, log.incarnation, log.required),
+                (Epoch(1), Incarnation(2), true)
+            );
         }
     }
     assert!(waited);
@@ -214,7 +217,7 @@ fn an_unconfirmed_log_removes_the_backup_which_must_acknowledge_first() {
 }
 
 #[test]
-fn a_backup_that_differs_leaves_loudly_and_the_primary_goes_on_alone() {
+fn diverged_backup_logs_error_and_primary_serves_alone() {
     let mut pair = Pair::formed();
     let mismatch = Mismatch { shard: 3, position: BatchNumber(9), primary: 1, ours: 2 };
     pair.reports[1].digest_mismatch = Some(mismatch);
@@ -228,7 +231,7 @@ fn a_backup_that_differs_leaves_loudly_and_the_primary_goes_on_alone() {
 }
 
 #[test]
-fn spare_that_starts_over_is_no_rival_of_a_peer_that_is_gone() {
+fn fresh_start_ignores_stale_view_of_dead_peer() {
     let mut pair = Pair::formed();
     let mismatch = Mismatch { shard: 3, position: BatchNumber(9), primary: 1, ours: 2 };
     pair.reports[1].digest_mismatch = Some(mismatch);
@@ -244,7 +247,7 @@ fn spare_that_starts_over_is_no_rival_of_a_peer_that_is_gone() {
 }
 
 #[test]
-fn stall_that_is_reported_in_several_polls_counts_once() {
+fn stall_reported_in_several_polls_counts_once() {
     let timeout_us = MemberConfig::default().detection_timeout_us;
     for (stalled_us, takes_over) in [(3 * timeout_us, true), (5 * timeout_us, false)] {
         let mut pair = Pair::formed();
@@ -260,7 +263,7 @@ fn stall_that_is_reported_in_several_polls_counts_once() {
 }
 
 #[test]
-fn a_stalled_primary_is_silent_until_its_peer_has_answered() {
+fn stalled_primary_is_silent_until_peer_responds() {
     let mut pair = Pair::formed();
     pair.run_ms(100);
     pair.reports[0].stalled_for_us = 45_000;
@@ -277,10 +280,10 @@ fn a_stalled_primary_is_silent_until_its_peer_has_answered() {
             logs: [
                 Some(PeerLog {
                     epoch: Epoch(1),
-                    run: Incarnation(2),
+                    incarnation: Incarnation(2),
                     workers: 2,
                     link: Link::First,
-                    counts: true,
+                    required: true,
                     carries_state: false,
                     votes: Votes::steady(true),
                 }),
@@ -290,25 +293,25 @@ fn a_stalled_primary_is_silent_until_its_peer_has_answered() {
             ..Directive::SPARE
         }
     );
-    assert!(pair.happened(0, |e| matches!(e, Event::DoubtSettled { .. })));
+    assert!(pair.happened(0, |e| matches!(e, Event::QuarantineLifted { .. })));
 }
 
 #[test]
-fn repeated_foreign_and_former_datagrams_change_nothing_and_are_counted() {
+fn replayed_foreign_and_stale_datagrams_are_rejected() {
     let mut pair = Pair::formed();
-    let former = Member::new(MemberConfig::default(), identity("a", 1), 0).map(|mut member| {
+    let stale = Member::new(MemberConfig::default(), identity("a", 1), 0).map(|mut member| {
         let mut sent = Vec::new();
         member.poll(0, &Report::default(), &mut |_, _, bytes: &[u8]| sent.push(bytes.to_vec()));
         sent.remove(0)
     });
-    let former = former.unwrap();
+    let stale = stale.unwrap();
     let now_us = pair.now_us;
     let (path, recorded) = pair.next_from(0);
     let (_, own) = pair.next_from(1);
     pair.run_ms(10);
     let b = pair.members[1].as_mut().unwrap();
     assert_eq!(b.receive(now_us, path, &recorded), Err(MessageError::Replayed));
-    assert_eq!(b.receive(now_us, path, &own), Err(MessageError::Own));
+    assert_eq!(b.receive(now_us, path, &own), Err(MessageError::Reflected));
     let mut other = identity("c", 9);
     other.peers = ArrayVec::from_iter([NodeName::new("b").unwrap()]);
     let mut outsider = Member::new(MemberConfig::default(), other, 0).unwrap();
@@ -321,13 +324,16 @@ fn repeated_foreign_and_former_datagrams_change_nothing_and_are_counted() {
     pair.members[0] = Some(Member::new(MemberConfig::default(), identity("a", 7), now_us).unwrap());
     pair.run_ms(20);
     let b = pair.members[1].as_mut().unwrap();
-    assert_eq!(b.receive(now_us, Path::Link(Link::First), &former), Err(MessageError::FormerRun));
+    assert_eq!(
+        b.receive(now_us, Path::Link(Link::First), &stale),
+        Err(MessageError::StaleIncarnation)
+    );
     let counters = b.status(now_us).counters;
     assert_eq!((counters.strangers, counters.malformed, counters.former_run), (2, 1, 1));
 }
 
 #[test]
-fn a_late_datagram_of_an_earlier_run_does_not_bring_it_back() {
+fn late_datagram_does_not_revive_old_incarnation() {
     let mut pair = Pair::new(None, Some(identity("b", 2)));
     let (path, introduction) = pair.next_from(1);
     let mut earlier = Member::new(MemberConfig::default(), identity("a", 1), 0).unwrap();
@@ -350,7 +356,7 @@ fn a_late_datagram_of_an_earlier_run_does_not_bring_it_back() {
 }
 
 #[test]
-fn a_proposal_that_nobody_acknowledged_makes_no_primary() {
+fn unacknowledged_proposal_does_not_create_primary() {
     let mut pair = Pair::new(Some(identity("a", 1)), Some(identity("b", 2)));
     let state = |pair: &Pair| pair.members[0].as_ref().unwrap().status(pair.now_us).state;
     while state(&pair) != NodeState::Forming {
@@ -364,7 +370,7 @@ fn a_proposal_that_nobody_acknowledged_makes_no_primary() {
 }
 
 #[test]
-fn asks_to_be_polled_when_a_heartbeat_or_a_suspicion_is_due() {
+fn deadline_covers_heartbeats_and_detection_timeout() {
     let mut pair = Pair::formed();
     pair.members[0] = None;
     for _ in 0..200 {
@@ -383,7 +389,7 @@ fn asks_to_be_polled_when_a_heartbeat_or_a_suspicion_is_due() {
 }
 
 #[test]
-fn node_with_another_key_gets_nowhere_and_does_not_start_alone() {
+fn key_mismatch_prevents_pairing_and_lone_start() {
     let mut outsider = identity("b", 2);
     outsider.keys = KeyRing::single("lab", b"other");
     let mut pair = Pair::new(Some(identity("a", 1)), Some(outsider));
@@ -404,7 +410,7 @@ fn node_with_another_key_gets_nowhere_and_does_not_start_alone() {
 }
 
 #[test]
-fn keys_change_one_node_after_the_other_and_nobody_falls_silent() {
+fn rolling_key_rotation_loses_no_heartbeats() {
     let ring = |secrets: &[&[u8]]| KeyRing::new("lab", secrets).unwrap();
     let mut pair = Pair::formed();
     for keys in [ring(&[b"secret", b"new"]), ring(&[b"new", b"secret"]), ring(&[b"new"])] {
@@ -417,9 +423,9 @@ fn keys_change_one_node_after_the_other_and_nobody_falls_silent() {
         let status = pair.members[node].as_ref().unwrap().status(pair.now_us);
         assert!(status.pair_in_sync && status.epoch == 1);
         assert_eq!(status.counters.unknown_key, 0);
-        assert_eq!(status.keys, [KeyRing::single("lab", b"new").sealing().to_string()]);
+        assert_eq!(status.keys, [KeyRing::single("lab", b"new").sealing_id().to_string()]);
         assert_eq!(status.peers[0].keys, status.keys);
-        assert!(!pair.happened(node, |e| matches!(e, Event::PathSilent { .. })));
+        assert!(!pair.happened(node, |e| matches!(e, Event::PathDown { .. })));
     }
 }
 

@@ -69,19 +69,19 @@ impl Commands {
     }
 
     pub fn finish(&mut self, id: CommandId, done: bool) {
-        let received = &mut self.received[id.from.place()];
+        let received = &mut self.received[id.from.as_usize()];
         if (received.generation, received.number) == (id.generation, id.number) {
             (received.outcome, received.reply_due) = (Some(done), true);
         }
     }
 
     pub(super) fn note_restart(&mut self, peer: PeerIndex) {
-        let received = &mut self.received[peer.place()];
+        let received = &mut self.received[peer.as_usize()];
         *received = Received { generation: received.generation + 1, ..Received::default() };
     }
 
     pub(super) fn receive_command(&mut self, from: PeerIndex, number: u64, text: &[u8]) {
-        let received = &mut self.received[from.place()];
+        let received = &mut self.received[from.as_usize()];
         if number > received.number {
             let (generation, text) = (received.generation, Some(text.to_vec()));
             *received = Received { generation, number, text, ..Received::default() };

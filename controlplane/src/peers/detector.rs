@@ -16,7 +16,7 @@ pub struct Detector {
     /// Scaled by 2^MEAN_SHIFT and 2^DEVIATION_SHIFT, so that integers keep the fraction.
     mean_scaled: u64,
     deviation_scaled: u64,
-    last_heard_us: Option<u64>,
+    last_seen_us: Option<u64>,
     /// Silence counts from here: the last arrival, or the end of a stall of our own.
     silent_since_us: u64,
 }
@@ -30,14 +30,14 @@ impl Detector {
             ceiling_us,
             mean_scaled: interval_us << MEAN_SHIFT,
             deviation_scaled: 0,
-            last_heard_us: None,
+            last_seen_us: None,
             silent_since_us: 0,
         }
     }
 
     /// A heartbeat arrived.
-    pub fn heard(&mut self, now_us: u64) {
-        if self.last_heard_us.is_some() {
+    pub fn record_arrival(&mut self, now_us: u64) {
+        if self.last_seen_us.is_some() {
             // A longer gap than the ceiling was an outage, not a rhythm.
             let gap_us = now_us.saturating_sub(self.silent_since_us).min(self.ceiling_us);
             let deviation_us = gap_us.abs_diff(self.mean_scaled >> MEAN_SHIFT);
@@ -46,7 +46,7 @@ impl Detector {
             self.deviation_scaled += deviation_us;
             self.deviation_scaled -= self.deviation_scaled >> DEVIATION_SHIFT;
         }
-        self.last_heard_us = Some(now_us);
+        self.last_seen_us = Some(now_us);
         self.silent_since_us = now_us;
     }
 
@@ -56,7 +56,7 @@ impl Detector {
     }
 
     /// Forgets the rhythm: another run of the peer sends now.
-    pub fn forget(&mut self) {
+    pub fn reset(&mut self) {
         *self = Detector::new(self.mean_scaled >> MEAN_SHIFT, self.floor_us, self.ceiling_us);
     }
 
@@ -77,12 +77,12 @@ impl Detector {
     /// Until when silence is normal. `None` when nothing was ever heard.
     #[must_use]
     pub fn deadline_us(&self) -> Option<u64> {
-        self.last_heard_us.map(|_| self.silent_since_us.saturating_add(self.timeout_us()))
+        self.last_seen_us.map(|_| self.silent_since_us.saturating_add(self.timeout_us()))
     }
 
     #[must_use]
-    pub fn last_heard_us(&self) -> Option<u64> {
-        self.last_heard_us
+    pub fn last_seen_us(&self) -> Option<u64> {
+        self.last_seen_us
     }
 }
 
@@ -96,38 +96,38 @@ mod tests {
 
     fn steady(interval_us: u64, count: u64) -> (Detector, u64) {
         let mut detector = Detector::new(5_000, FLOOR, CEILING);
-        (1..=count).for_each(|n| detector.heard(n * interval_us));
+        (1..=count).for_each(|n| detector.record_arrival(n * interval_us));
         (detector, count * interval_us)
     }
 
     #[test]
-    fn a_regular_peer_is_suspected_at_the_floor() {
+    fn regular_peer_times_out_at_floor() {
         let (detector, last) = steady(5_000, 1_000);
         assert!(!detector.is_silent(last + FLOOR));
         assert!(detector.is_silent(last + FLOOR + 1));
     }
 
     #[test]
-    fn an_irregular_peer_gets_more_time_up_to_the_ceiling() {
+    fn jitter_raises_timeout_up_to_ceiling() {
         let mut detector = Detector::new(5_000, FLOOR, CEILING);
         let mut now = 0;
         for n in 0..200 {
             now += if n % 2 == 0 { 1_000 } else { 45_000 };
-            detector.heard(now);
+            detector.record_arrival(now);
         }
         assert!(detector.timeout_us() > FLOOR, "{}", detector.timeout_us());
         assert!(detector.timeout_us() <= CEILING);
     }
 
     #[test]
-    fn one_late_heartbeat_does_not_blunt_the_detector() {
+    fn one_late_heartbeat_does_not_raise_timeout() {
         let (mut detector, last) = steady(5_000, 100);
-        detector.heard(last + 49_000);
+        detector.record_arrival(last + 49_000);
         assert_eq!(detector.timeout_us(), FLOOR);
     }
 
     #[test]
-    fn own_stall_restarts_the_window() {
+    fn local_stall_restarts_window() {
         let (mut detector, last) = steady(5_000, 10);
         detector.restart(last + 200_000);
         assert!(!detector.is_silent(last + 200_000 + FLOOR));
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn never_heard_is_silent_and_stays_so_after_a_stall() {
+    fn unseen_peer_stays_silent_after_stall() {
         let mut detector = Detector::new(5_000, FLOOR, CEILING);
         assert!(detector.is_silent(0));
         detector.restart(10);
@@ -151,7 +151,7 @@ mod tests {
             let mut now = 0u64;
             for gap in gaps {
                 now = now.wrapping_add(gap); // also a clock that jumps back
-                detector.heard(now);
+                detector.record_arrival(now);
                 prop_assert!((FLOOR..=CEILING).contains(&detector.timeout_us()));
             }
         }

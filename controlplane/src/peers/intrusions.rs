@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_of_refusals_is_told_now_and_then_with_its_size() {
+    fn rejections_are_logged_periodically_with_count() {
         let mut intrusions = Intrusions::default();
         let unknown = MessageError::UnknownKey(KeyId(7));
         let first = intrusions.note(0, Path::Lan, unknown);

@@ -4,10 +4,10 @@ use contract::{Path, PeerIndex};
 
 use crate::events::{Event, EventQueue};
 use crate::manifest::Manifest;
-use crate::message::{Body, Datagram, Heartbeat, Message, MessageError, Which};
+use crate::message::{Body, Datagram, Heartbeat, ManifestKind, Message, MessageError};
 
-use super::peer::Heard;
-use super::{Inquiry, Peers, inquiry};
+use super::peer::SenderKind;
+use super::{ManifestFetch, Peers, fetch};
 
 impl Peers {
     /// Takes a datagram, or refuses and counts it. Returns the sender, if it is that peer's newest heartbeat.
@@ -18,7 +18,7 @@ impl Peers {
         datagram: &[u8],
         events: &mut EventQueue,
     ) -> Result<Option<PeerIndex>, MessageError> {
-        let result = self.admit(now_us, path, datagram, events);
+        let result = self.accept(now_us, path, datagram, events);
         self.counters.messages_received += 1;
         if let Err(error) = result {
             if let Some(event) = self.intrusions.note(now_us, path, error) {
@@ -28,8 +28,8 @@ impl Peers {
             // it.
             let on_link = matches!(path, Path::Link(_));
             if on_link && matches!(error, MessageError::UnknownKey(_)) {
-                self.last_sign_us = now_us;
-                self.foreign_us = Some(now_us);
+                self.last_seen_us = now_us;
+                self.unknown_key_us = Some(now_us);
             }
             let counters = &mut self.counters;
             *match error {
@@ -39,14 +39,14 @@ impl Peers {
                 MessageError::Unauthentic => &mut counters.unauthentic,
                 MessageError::UnknownNode(_) => &mut counters.strangers,
                 MessageError::Replayed => &mut counters.replayed,
-                MessageError::FormerRun => &mut counters.former_run,
-                MessageError::Own => &mut counters.own_reflected,
+                MessageError::StaleIncarnation => &mut counters.former_run,
+                MessageError::Reflected => &mut counters.own_reflected,
             } += 1;
         }
         result
     }
 
-    fn admit(
+    fn accept(
         &mut self,
         now_us: u64,
         path: Path,
@@ -57,66 +57,72 @@ impl Peers {
         let message = Message::decode(datagram, &self.identity.keys, &mut opened)?;
         let peer = message.from;
         if peer == self.identity.id() {
-            return Err(MessageError::Own);
+            return Err(MessageError::Reflected);
         }
-        let at = self.place_of(peer.name).ok_or(MessageError::UnknownNode(peer.name))?;
-        let heard =
-            self.peers[at.place()].admit(now_us, path, &message, self.identity.incarnation)?;
-        self.last_sign_us = now_us;
-        match heard {
-            Heard::Introduction => return Ok(None),
-            Heard::KnownRun => {}
-            Heard::NewRun { replaces } => {
-                self.inquiries[at.place()] = Inquiry::default();
-                self.commands.note_restart(at);
-                self.hasten(now_us);
+        let index = self.index_of(peer.name).ok_or(MessageError::UnknownNode(peer.name))?;
+        let sender = self.peers[index.as_usize()].accept(
+            now_us,
+            path,
+            &message,
+            self.identity.incarnation,
+        )?;
+        self.last_seen_us = now_us;
+        match sender {
+            SenderKind::Introduction => return Ok(None),
+            SenderKind::KnownIncarnation => {}
+            SenderKind::NewIncarnation { replaces } => {
+                self.fetches[index.as_usize()] = ManifestFetch::default();
+                self.commands.note_restart(index);
+                self.expedite_heartbeat(now_us);
                 let event = if replaces {
                     Event::PeerRestarted { peer }
                 } else {
-                    Event::PeerHeard { peer }
+                    Event::PeerDiscovered { peer }
                 };
                 events.push(now_us, event);
             }
         }
         match message.body {
             Body::Heartbeat(heartbeat) => {
-                return Ok(self.note_heartbeat(at, message.seq, heartbeat).then_some(at));
+                return Ok(self.note_heartbeat(index, message.seq, heartbeat).then_some(index));
             }
-            Body::ManifestRequest { which, chunk } => {
+            Body::ManifestRequest { which: kind, chunk } => {
                 // The peer repeats a request that finds no room.
-                let _ = self.answers.try_push((at, path, which, chunk));
+                let _ = self.responses.try_push((index, path, kind, chunk));
             }
-            Body::ManifestChunk { which, chunk, chunks, bytes } => {
-                let inquiries = match which {
-                    Which::Config | Which::Content => &mut self.inquiries,
-                    Which::OfferedConfig | Which::OfferedContent => &mut self.offer_inquiries,
+            Body::ManifestChunk { which: kind, chunk, chunks, bytes } => {
+                let fetches = match kind {
+                    ManifestKind::Config | ManifestKind::Content => &mut self.fetches,
+                    ManifestKind::OfferedConfig | ManifestKind::OfferedContent => {
+                        &mut self.offer_fetches
+                    }
                 };
-                inquiries[at.place()].receive(now_us, which, chunk, chunks, bytes);
+                fetches[index.as_usize()].receive(now_us, kind, chunk, chunks, bytes);
             }
-            Body::Command { number, text } => self.commands.receive_command(at, number, text),
+            Body::Command { number, text } => self.commands.receive_command(index, number, text),
             Body::CommandOutcome { number, done } => {
-                self.commands.receive_outcome(at, number, done)
+                self.commands.receive_outcome(index, number, done)
             }
         }
         Ok(None)
     }
 
     fn note_heartbeat(&mut self, from: PeerIndex, seq: u64, heartbeat: Heartbeat) -> bool {
-        if heartbeat.answer {
+        if heartbeat.reply_requested {
             // Soon, but a peer that keeps asking cannot make us flood it.
             let soon_us = self.last_heartbeat_us + self.config.heartbeat_us / 8;
             self.next_heartbeat_us = self.next_heartbeat_us.min(soon_us);
         }
-        let digests = |of: &Heartbeat| [of.config_digest, of.content_digest];
+        let digests = |beat: &Heartbeat| [beat.config_digest, beat.content_digest];
         // It has reloaded, so the differences that were found are out of date.
         if self[from].heartbeat().is_some_and(|before| digests(before) != digests(&heartbeat)) {
-            self.inquiries[from.place()] = Inquiry::default();
+            self.fetches[from.as_usize()] = ManifestFetch::default();
         }
-        self.peers[from.place()].note(seq, heartbeat).is_some()
+        self.peers[from.as_usize()].store_heartbeat(seq, heartbeat).is_some()
     }
 
     /// Tell the peers at once: something changed that one of them waits for.
-    pub fn hasten(&mut self, now_us: u64) {
+    pub fn expedite_heartbeat(&mut self, now_us: u64) {
         self.next_heartbeat_us = now_us;
     }
 
@@ -135,25 +141,25 @@ impl Peers {
     pub fn send_manifests(
         &mut self,
         now_us: u64,
-        offered: impl Fn(Which) -> Option<Manifest>,
+        offered: impl Fn(ManifestKind) -> Option<Manifest>,
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) {
-        for (to, path, which, chunk) in std::mem::take(&mut self.answers) {
+        for (to, path, kind, chunk) in std::mem::take(&mut self.responses) {
             let [config, content] = self.identity.manifests_for(self[to].log_version());
-            let manifest = match which {
-                Which::Config => Some(config.clone()),
-                Which::Content => Some(content.clone()),
-                Which::OfferedConfig | Which::OfferedContent => offered(which),
+            let manifest = match kind {
+                ManifestKind::Config => Some(config.clone()),
+                ManifestKind::Content => Some(content.clone()),
+                ManifestKind::OfferedConfig | ManifestKind::OfferedContent => offered(kind),
             };
             if let Some(body) =
-                manifest.as_ref().and_then(|text| inquiry::answer(which, text, chunk))
+                manifest.as_ref().and_then(|text| fetch::chunk_response(kind, text, chunk))
             {
                 self.transmit(now_us, to, [path], body, emit);
             }
         }
-        for to in self.places() {
-            let requests = [&mut self.inquiries, &mut self.offer_inquiries]
-                .map(|all| all[to.place()].request(now_us));
+        for to in self.indices() {
+            let requests = [&mut self.fetches, &mut self.offer_fetches]
+                .map(|all| all[to.as_usize()].request(now_us));
             for body in requests.into_iter().flatten() {
                 self.transmit(now_us, to, self.config.paths(), body, emit);
             }
@@ -177,7 +183,7 @@ impl Peers {
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) {
         self.seq += 1;
-        let to = self.peers[receiver.place()].introduced();
+        let to = self.peers[receiver.as_usize()].introduced();
         let message =
             Message { from: self.identity.id(), to, seq: self.seq, sent_us: now_us, body };
         let datagram = message.encode(&self.identity.keys);

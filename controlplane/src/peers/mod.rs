@@ -3,7 +3,7 @@
 
 mod commands;
 mod detector;
-mod inquiry;
+mod fetch;
 mod intrusions;
 mod links;
 mod messages;
@@ -16,19 +16,19 @@ use contract::{KeyRing, MAX_PEERS, Path, PeerIndex, Report};
 
 use crate::config::MemberConfig;
 use crate::events::{Difference, Event, EventQueue};
-use crate::identity::{Identity, NodeId, NodeName, Older};
+use crate::identity::{Identity, LegacyManifests, NodeId, NodeName};
 use crate::manifest::Manifest;
-use crate::message::{Heartbeat, Which};
+use crate::message::{Heartbeat, ManifestKind};
 use crate::status::MemberCounters;
 
 pub use commands::CommandId;
 use commands::Commands;
-pub use inquiry::Inquiry;
+pub use fetch::ManifestFetch;
 use intrusions::Intrusions;
 pub use peer::Peer;
 
 /// Manifest chunks that are answered in one poll.
-const ANSWERS: usize = 4;
+const MAX_RESPONSES: usize = 4;
 
 #[derive(Debug)]
 pub struct Peers {
@@ -36,14 +36,14 @@ pub struct Peers {
     identity: Identity,
     peers: ArrayVec<Peer, MAX_PEERS>,
     /// When any peer, known or not, was heard last; at first the start of this node.
-    last_sign_us: u64,
+    last_seen_us: u64,
     /// When a message with an unknown key came on a link.
-    foreign_us: Option<u64>,
+    unknown_key_us: Option<u64>,
     stall_end_us: u64,
     /// Fetch each peer's configuration, and the one that it offers for a reload.
-    inquiries: [Inquiry; MAX_PEERS],
-    offer_inquiries: [Inquiry; MAX_PEERS],
-    answers: ArrayVec<(PeerIndex, Path, Which, u32), ANSWERS>,
+    fetches: [ManifestFetch; MAX_PEERS],
+    offer_fetches: [ManifestFetch; MAX_PEERS],
+    responses: ArrayVec<(PeerIndex, Path, ManifestKind, u32), MAX_RESPONSES>,
     pub commands: Commands,
     intrusions: Intrusions,
     seq: u64,
@@ -55,24 +55,24 @@ pub struct Peers {
 impl Index<PeerIndex> for Peers {
     type Output = Peer;
 
-    fn index(&self, at: PeerIndex) -> &Peer {
-        &self.peers[at.place()]
+    fn index(&self, index: PeerIndex) -> &Peer {
+        &self.peers[index.as_usize()]
     }
 }
 
 impl Peers {
     pub fn new(mut identity: Identity, config: &MemberConfig, now_us: u64) -> Peers {
-        identity.keys = identity.keys.of_group(config.group);
+        identity.keys = identity.keys.for_group(config.group);
         Peers {
             peers: identity.peers.iter().map(|name| Peer::new(*name, config)).collect(),
             config: config.clone(),
             identity,
-            last_sign_us: now_us,
-            foreign_us: None,
+            last_seen_us: now_us,
+            unknown_key_us: None,
             stall_end_us: now_us,
-            inquiries: Default::default(),
-            offer_inquiries: Default::default(),
-            answers: ArrayVec::new(),
+            fetches: Default::default(),
+            offer_fetches: Default::default(),
+            responses: ArrayVec::new(),
             commands: Commands::default(),
             intrusions: Intrusions::default(),
             seq: 0,
@@ -88,14 +88,19 @@ impl Peers {
     }
 
     pub fn change_keys(&mut self, keys: KeyRing) {
-        self.identity.keys = keys.of_group(self.config.group);
+        self.identity.keys = keys.for_group(self.config.group);
     }
 
     /// After a reload. A peer that differed may fit now, and the other way round.
-    pub fn change_manifests(&mut self, config: Manifest, content: Manifest, older: Option<Older>) {
+    pub fn change_manifests(
+        &mut self,
+        config: Manifest,
+        content: Manifest,
+        older: Option<LegacyManifests>,
+    ) {
         (self.identity.config, self.identity.content, self.identity.older) =
             (config, content, older);
-        self.forget_refusals();
+        self.clear_refusals();
     }
 
     pub fn counters(&self) -> MemberCounters {
@@ -121,17 +126,17 @@ impl Peers {
 
     /// Since when this node has listened without any sign of a peer.
     pub fn alone_since_us(&self) -> u64 {
-        self.last_sign_us.max(self.stall_end_us)
+        self.last_seen_us.max(self.stall_end_us)
     }
 
     /// Starts that time again.
-    pub fn listen_afresh(&mut self, now_us: u64) {
-        self.last_sign_us = now_us;
+    pub fn restart_lone_start_timer(&mut self, now_us: u64) {
+        self.last_seen_us = now_us;
     }
 
     /// Whether a message with an unknown key came on a link within the lone-start time.
-    pub fn hears_foreign_key(&self, now_us: u64) -> bool {
-        self.foreign_us
+    pub fn saw_unknown_key(&self, now_us: u64) -> bool {
+        self.unknown_key_us
             .is_some_and(|at_us| now_us.saturating_sub(at_us) < self.config.lone_start_us)
     }
 
@@ -142,12 +147,12 @@ impl Peers {
     }
 
     /// The places of all other nodes.
-    pub fn places(&self) -> impl Iterator<Item = PeerIndex> + use<> {
+    pub fn indices(&self) -> impl Iterator<Item = PeerIndex> + use<> {
         PeerIndex::all().take(self.peers.len())
     }
 
-    pub fn place_of(&self, name: NodeName) -> Option<PeerIndex> {
-        self.places().find(|place| self.peers[place.place()].name == name)
+    pub fn index_of(&self, name: NodeName) -> Option<PeerIndex> {
+        self.indices().find(|index| self.peers[index.as_usize()].name == name)
     }
 
     /// The node whose run `node` is, over all its runs.
@@ -156,10 +161,10 @@ impl Peers {
     }
 
     /// The peers that are heard on any path, with their last heartbeats.
-    pub fn heard(&self, now_us: u64) -> impl Iterator<Item = (PeerIndex, &Heartbeat)> {
-        self.places().filter_map(move |place| {
-            let peer = &self[place];
-            Some((place, peer.heartbeat().filter(|_| !peer.is_silent(now_us))?))
+    pub fn reachable(&self, now_us: u64) -> impl Iterator<Item = (PeerIndex, &Heartbeat)> {
+        self.indices().filter_map(move |index| {
+            let peer = &self[index];
+            Some((index, peer.heartbeat().filter(|_| !peer.is_silent(now_us))?))
         })
     }
 
@@ -169,22 +174,22 @@ impl Peers {
     }
 
     /// Whether the peer is heard, and hears this node, on a link and on the LAN.
-    pub fn heard_both_ways(&self, at: PeerIndex, now_us: u64) -> (bool, bool) {
-        let peer = &self[at];
+    pub fn two_way_paths(&self, index: PeerIndex, now_us: u64) -> (bool, bool) {
+        let peer = &self[index];
         let Some(heartbeat) = peer.heartbeat() else { return (false, false) };
         (
-            heartbeat.hears_link && peer.hears_link(now_us),
-            heartbeat.hears_lan && peer.hears(Path::Lan, now_us),
+            heartbeat.link_up && peer.is_link_up(now_us),
+            heartbeat.lan_up && peer.is_up(Path::Lan, now_us),
         )
     }
 
-    pub fn is_well_heard(&self, at: PeerIndex, now_us: u64) -> bool {
-        self.heard_both_ways(at, now_us) == (true, true)
+    pub fn is_fully_reachable(&self, index: PeerIndex, now_us: u64) -> bool {
+        self.two_way_paths(index, now_us) == (true, true)
     }
 
     /// This node wins ties against the peer: higher priority, then the smaller name.
-    pub fn outranks(&self, at: PeerIndex, beat: &Heartbeat) -> bool {
-        (self.config.priority, self[at].name) > (beat.priority, self.identity.name)
+    pub fn outranks(&self, index: PeerIndex, beat: &Heartbeat) -> bool {
+        (self.config.priority, self[index].name) > (beat.priority, self.identity.name)
     }
 
     /// The differences that keep this node from pairing with the peer.
@@ -200,7 +205,7 @@ impl Peers {
     }
 
     /// The peer differs in nothing but the version of its log, and reads our snapshots.
-    pub fn can_take_snapshots(&self, peer: &Heartbeat) -> bool {
+    pub fn can_restore_snapshots(&self, peer: &Heartbeat) -> bool {
         let log = |what: &Difference| matches!(what, Difference::LogVersion { .. });
         peer.snapshot_version == self.identity.snapshot_version
             && self.differences(peer).iter().all(log)
@@ -210,14 +215,15 @@ impl Peers {
         for path in self.config.paths() {
             for peer in &mut self.peers {
                 let name = peer.name;
-                let heard_us = peer.detector(path).last_heard_us().unwrap_or(now_us);
-                let for_us = now_us.saturating_sub(heard_us);
+                let seen_us = peer.detector(path).last_seen_us().unwrap_or(now_us);
+                let for_us = now_us.saturating_sub(seen_us);
                 let event = match peer.path_change(path, now_us) {
                     None => continue,
-                    Some(true) => Event::PathHeard { path, peer: name },
+                    Some(true) => Event::PathUp { path, peer: name },
                     Some(false) => {
-                        let spared = matches!(path, Path::Link(_)) && peer.hears_link(now_us);
-                        Event::PathSilent { path, peer: name, for_us, spared }
+                        let other_link_up =
+                            matches!(path, Path::Link(_)) && peer.is_link_up(now_us);
+                        Event::PathDown { path, peer: name, for_us, other_link_up }
                     }
                 };
                 events.push(now_us, event);

@@ -8,25 +8,25 @@ use crate::identity::{NodeId, NodeName};
 use crate::message::{Body, Heartbeat, Message, MessageError};
 
 use super::detector::Detector;
-use super::links::{Choice, Delays, patience_us};
+use super::links::{Delays, LinkSelector, max_lag_us};
 
 /// Runs of the peer that have ended and may still have datagrams on the way.
-const FORMER_RUNS: usize = 16;
+const MAX_STALE_INCARNATIONS: usize = 16;
 
 /// The peer, over all its runs.
 #[derive(Debug)]
 pub struct Peer {
     pub name: NodeName,
-    run: Option<Run>,
+    current: Option<Verified>,
     /// The run that our messages name as their receiver.
     introduced: Option<Introduced>,
-    former: ArrayVec<Incarnation, FORMER_RUNS>,
+    stale: ArrayVec<Incarnation, MAX_STALE_INCARNATIONS>,
     paths: [PathState; Path::ALL.len()],
     /// How many links this node has.
     links: usize,
     delays: Delays,
-    patience_us: u64,
-    choice: Choice,
+    max_lag_us: u64,
+    selector: LinkSelector,
 }
 
 /// A run that was heard, even if it does not know this node's run.
@@ -41,7 +41,7 @@ struct Introduced {
 
 /// The run that is heard now and knows this run of ours.
 #[derive(Debug)]
-struct Run {
+struct Verified {
     incarnation: Incarnation,
     /// When it became known.
     since_us: u64,
@@ -58,20 +58,20 @@ struct PathState {
     /// Highest sequence number of the present run here.
     seq: u64,
     /// The state in this path's last event.
-    reported_heard: bool,
+    reported_up: bool,
     /// When the path had been heard last, when that event was made.
-    heard_at_report_us: Option<u64>,
+    seen_at_report_us: Option<u64>,
 }
 
 /// What a datagram was for the membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Heard {
+pub enum SenderKind {
     /// The sender does not know this run of ours yet: proof of life of somebody, nothing more.
     Introduction,
     /// From the run that is known.
-    KnownRun,
+    KnownIncarnation,
     /// The first message of a run; `replaces` an earlier one that was known.
-    NewRun { replaces: bool },
+    NewIncarnation { replaces: bool },
 }
 
 impl Peer {
@@ -83,67 +83,67 @@ impl Peer {
                 config.detection_ceiling_us,
             ),
             seq: 0,
-            reported_heard: false,
-            heard_at_report_us: None,
+            reported_up: false,
+            seen_at_report_us: None,
         };
         Peer {
             name,
-            run: None,
+            current: None,
             introduced: None,
-            former: ArrayVec::new(),
+            stale: ArrayVec::new(),
             paths: Path::ALL.map(path),
             links: config.links.into(),
             delays: Delays::default(),
-            patience_us: patience_us(config.heartbeat_us, config.detection_timeout_us),
-            choice: Choice::default(),
+            max_lag_us: max_lag_us(config.heartbeat_us, config.detection_timeout_us),
+            selector: LinkSelector::default(),
         }
     }
 
     /// Admits or refuses a message; accounts for the run and path that it came from.
-    pub fn admit(
+    pub fn accept(
         &mut self,
         now_us: u64,
         path: Path,
         message: &Message<'_>,
         me: Incarnation,
-    ) -> Result<Heard, MessageError> {
+    ) -> Result<SenderKind, MessageError> {
         let sender = message.from.incarnation;
-        if self.former.contains(&sender) {
-            return Err(MessageError::FormerRun);
+        if self.stale.contains(&sender) {
+            return Err(MessageError::StaleIncarnation);
         }
-        let known = self.run.as_ref().map(|run| run.incarnation);
-        if known != Some(sender) && !self.succeeds(message) {
-            return Ok(Heard::Introduction);
+        let known = self.current.as_ref().map(|current| current.incarnation);
+        if known != Some(sender) && !self.is_newer_incarnation(message) {
+            return Ok(SenderKind::Introduction);
         }
         self.introduce(sender, message);
         // A message that does not name this run may be a replay, and must change nothing.
         if message.to != Some(me) {
-            return Ok(Heard::Introduction);
+            return Ok(SenderKind::Introduction);
         }
-        let heard = if known == Some(sender) {
-            Heard::KnownRun
+        let kind = if known == Some(sender) {
+            SenderKind::KnownIncarnation
         } else {
-            self.change_run(now_us, sender);
-            Heard::NewRun { replaces: known.is_some() }
+            self.change_incarnation(now_us, sender);
+            SenderKind::NewIncarnation { replaces: known.is_some() }
         };
         let state = self.path_mut(path);
         if message.seq <= state.seq {
             return Err(MessageError::Replayed);
         }
         state.seq = message.seq;
-        state.detector.heard(now_us);
-        self.delays.heard(now_us, path, message.seq);
-        Ok(heard)
+        state.detector.record_arrival(now_us);
+        self.delays.record_arrival(now_us, path, message.seq);
+        Ok(kind)
     }
 
     /// Whether the sender began after the known run, and so may replace it. An earlier run cannot echo anything that
     /// was sent since its successor became known.
-    fn succeeds(&self, message: &Message<'_>) -> bool {
+    fn is_newer_incarnation(&self, message: &Message<'_>) -> bool {
         let echo_us = match &message.body {
             Body::Heartbeat(heartbeat) => heartbeat.echo_sent_us,
             _ => 0,
         };
-        self.run.as_ref().is_none_or(|run| echo_us > run.since_us)
+        self.current.as_ref().is_none_or(|current| echo_us > current.since_us)
     }
 
     fn introduce(&mut self, incarnation: Incarnation, message: &Message<'_>) {
@@ -156,40 +156,45 @@ impl Peer {
         self.introduced = Some(Introduced { incarnation, sent_us, log_version });
     }
 
-    fn change_run(&mut self, now_us: u64, incarnation: Incarnation) {
-        if let Some(ended) = self.run.take() {
-            if self.former.is_full() {
-                self.former.remove(0);
+    fn change_incarnation(&mut self, now_us: u64, incarnation: Incarnation) {
+        if let Some(ended) = self.current.take() {
+            if self.stale.is_full() {
+                self.stale.remove(0);
             }
-            self.former.push(ended.incarnation);
+            self.stale.push(ended.incarnation);
             for path in &mut self.paths {
-                path.detector.forget();
+                path.detector.reset();
                 path.seq = 0;
             }
             self.delays = Delays::default();
         }
-        self.run =
-            Some(Run { incarnation, since_us: now_us, heartbeat: None, seq: 0, echo_sent_us: 0 });
+        self.current = Some(Verified {
+            incarnation,
+            since_us: now_us,
+            heartbeat: None,
+            seq: 0,
+            echo_sent_us: 0,
+        });
     }
 
     /// Keeps a heartbeat of the present run, unless a newer one came on the other path first.
-    pub fn note(&mut self, seq: u64, heartbeat: Heartbeat) -> Option<&Heartbeat> {
-        let run = self.run.as_mut()?;
-        run.echo_sent_us = run.echo_sent_us.max(heartbeat.echo_sent_us);
-        if seq <= run.seq {
+    pub fn store_heartbeat(&mut self, seq: u64, heartbeat: Heartbeat) -> Option<&Heartbeat> {
+        let current = self.current.as_mut()?;
+        current.echo_sent_us = current.echo_sent_us.max(heartbeat.echo_sent_us);
+        if seq <= current.seq {
             return None;
         }
-        run.seq = seq;
-        Some(run.heartbeat.insert(heartbeat))
+        current.seq = seq;
+        Some(current.heartbeat.insert(heartbeat))
     }
 
     /// The last heartbeat of the current run.
     pub fn heartbeat(&self) -> Option<&Heartbeat> {
-        self.run.as_ref()?.heartbeat.as_ref()
+        self.current.as_ref()?.heartbeat.as_ref()
     }
 
     pub fn id(&self) -> Option<NodeId> {
-        let incarnation = self.run.as_ref()?.incarnation;
+        let incarnation = self.current.as_ref()?.incarnation;
         Some(NodeId { name: self.name, incarnation })
     }
 
@@ -212,20 +217,20 @@ impl Peer {
     }
 
     pub fn echo_sent_us(&self) -> u64 {
-        self.run.as_ref().map_or(0, |run| run.echo_sent_us)
+        self.current.as_ref().map_or(0, |current| current.echo_sent_us)
     }
 
     pub fn detector(&self, path: Path) -> &Detector {
-        &self.paths[path.place()].detector
+        &self.paths[path.index()].detector
     }
 
-    pub fn hears(&self, path: Path, now_us: u64) -> bool {
+    pub fn is_up(&self, path: Path, now_us: u64) -> bool {
         !self.detector(path).is_silent(now_us)
     }
 
     /// At least one link has been heard within its timeout.
-    pub fn hears_link(&self, now_us: u64) -> bool {
-        self.links().any(|link| self.hears(Path::Link(link), now_us))
+    pub fn is_link_up(&self, now_us: u64) -> bool {
+        self.links().any(|link| self.is_up(Path::Link(link), now_us))
     }
 
     /// How long the peer's links may be silent before they count as lost.
@@ -241,25 +246,25 @@ impl Peer {
 
     /// The links on which the peer is heard later than elsewhere, or not at all, if there is a
     /// choice.
-    pub fn links_behind(&self, now_us: u64) -> [bool; MAX_LINKS] {
+    pub fn lagging_links(&self, now_us: u64) -> [bool; MAX_LINKS] {
         match self.links {
-            MAX_LINKS => self.delays.behind(now_us, self.patience_us),
+            MAX_LINKS => self.delays.lagging(now_us, self.max_lag_us),
             _ => [false; MAX_LINKS],
         }
     }
 
     /// The link for datagrams to this peer.
     pub fn link(&self) -> Link {
-        self.choice.active()
+        self.selector.active()
     }
 
     /// Chooses the link again. Returns whether it changed.
     pub fn choose_link(&mut self, now_us: u64, unconfirmed_since_us: Option<u64>) -> bool {
-        let beat = self.run.as_ref().and_then(|run| run.heartbeat.as_ref());
+        let beat = self.current.as_ref().and_then(|current| current.heartbeat.as_ref());
         let Some(beat) = beat.filter(|_| self.links == MAX_LINKS) else { return false };
-        let flows = unconfirmed_since_us
-            .is_some_and(|since_us| now_us.saturating_sub(since_us) <= self.patience_us);
-        self.choice.follow(beat.links_behind, flows)
+        let progressing = unconfirmed_since_us
+            .is_some_and(|since_us| now_us.saturating_sub(since_us) <= self.max_lag_us);
+        self.selector.update(beat.lagging_links, progressing)
     }
 
     /// No path has been heard within its timeout, or ever.
@@ -267,8 +272,8 @@ impl Peer {
         self.paths.iter().all(|path| path.detector.is_silent(now_us))
     }
 
-    pub fn last_heard_us(&self) -> Option<u64> {
-        self.paths.iter().filter_map(|path| path.detector.last_heard_us()).max()
+    pub fn last_seen_us(&self) -> Option<u64> {
+        self.paths.iter().filter_map(|path| path.detector.last_seen_us()).max()
     }
 
     /// When the next path falls silent if nothing more is heard.
@@ -289,17 +294,17 @@ impl Peer {
     /// Whether a path came up or fell silent since the last call. Only a heartbeat ends a silence; the grace time after
     /// a local stall does not.
     pub fn path_change(&mut self, path: Path, now_us: u64) -> Option<bool> {
-        let hears = self.hears(path, now_us);
+        let is_up = self.is_up(path, now_us);
         let state = self.path_mut(path);
-        let heard_us = state.detector.last_heard_us();
-        if state.reported_heard == hears || hears && heard_us == state.heard_at_report_us {
+        let seen_us = state.detector.last_seen_us();
+        if state.reported_up == is_up || is_up && seen_us == state.seen_at_report_us {
             return None;
         }
-        (state.reported_heard, state.heard_at_report_us) = (hears, heard_us);
-        Some(hears)
+        (state.reported_up, state.seen_at_report_us) = (is_up, seen_us);
+        Some(is_up)
     }
 
     fn path_mut(&mut self, path: Path) -> &mut PathState {
-        &mut self.paths[path.place()]
+        &mut self.paths[path.index()]
     }
 }

@@ -11,31 +11,31 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use contract::{Epoch, Incarnation};
 use tokio::sync::mpsc;
 
-use super::{Assurance, Observation, PairRegister, Proposal, Register, View};
+use super::{FenceStatus, Observation, PairRegister, Proposal, Register, View};
 
 /// How soon the peer is to be switched off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Urgency {
+pub struct FencePriority {
     /// This node outranks its peer. Both may fence at once, and one must survive.
     pub first: bool,
     /// The peer's last run that this node heard. Without one it may be about to start.
-    pub run: Option<Incarnation>,
+    pub incarnation: Option<Incarnation>,
 }
 
 /// The order to switch the peer off.
 #[derive(Debug)]
-pub struct FenceOrder {
+pub struct FenceRequest {
     pub group: u8,
-    pub urgency: Urgency,
+    pub priority: FencePriority,
     /// It was begun, or called off: whichever came first.
     settled: Arc<AtomicBool>,
     running: Arc<AtomicU8>,
 }
 
-impl FenceOrder {
+impl FenceRequest {
     /// Whether it was called off.
     #[must_use]
-    pub fn is_off(&self) -> bool {
+    pub fn is_canceled(&self) -> bool {
         self.settled.load(Ordering::Acquire)
     }
 
@@ -44,9 +44,9 @@ impl FenceOrder {
     pub fn begin(&self) -> bool {
         // Counted first, so that a register that fails to call it off sees it running.
         self.running.fetch_add(1, Ordering::AcqRel);
-        let is_off = self.settled.swap(true, Ordering::AcqRel);
-        self.running.fetch_sub(is_off.into(), Ordering::AcqRel);
-        !is_off
+        let is_canceled = self.settled.swap(true, Ordering::AcqRel);
+        self.running.fetch_sub(is_canceled.into(), Ordering::AcqRel);
+        !is_canceled
     }
 }
 
@@ -55,10 +55,10 @@ impl FenceOrder {
 pub struct FencedRegister {
     group: u8,
     pair: PairRegister,
-    orders: mpsc::Sender<FenceOrder>,
+    requests: mpsc::Sender<FenceRequest>,
     outcomes: mpsc::Receiver<bool>,
     /// The order without an outcome.
-    ordered: Option<Arc<AtomicBool>>,
+    outstanding: Option<Arc<AtomicBool>>,
     /// The number of orders, of all groups, that have begun and whose outcome has not been read.
     running: Arc<AtomicU8>,
 }
@@ -67,7 +67,7 @@ pub struct FencedRegister {
 #[derive(Debug)]
 pub struct FenceChannels {
     /// An order for each time that the peer is to be switched off.
-    pub orders: mpsc::Receiver<FenceOrder>,
+    pub requests: mpsc::Receiver<FenceRequest>,
     /// By group. Takes one outcome for each order that was begun: whether the peer is known to be off.
     pub outcomes: Vec<mpsc::Sender<bool>>,
 }
@@ -76,19 +76,19 @@ impl FencedRegister {
     /// A register for each of a node's groups (at least one). They share the fence.
     #[must_use]
     pub fn for_groups(groups: u8) -> (Vec<FencedRegister>, FenceChannels) {
-        let (orders, their_orders) = mpsc::channel(groups.into());
+        let (requests, requests_rx) = mpsc::channel(groups.into());
         let running = Arc::new(AtomicU8::new(0));
         let register = |group| {
-            let (their_outcomes, outcomes) = mpsc::channel(1);
-            let (pair, orders, running) =
-                (PairRegister::default(), orders.clone(), running.clone());
+            let (outcomes_tx, outcomes) = mpsc::channel(1);
+            let (pair, requests, running) =
+                (PairRegister::default(), requests.clone(), running.clone());
             (
-                FencedRegister { group, pair, orders, outcomes, ordered: None, running },
-                their_outcomes,
+                FencedRegister { group, pair, requests, outcomes, outstanding: None, running },
+                outcomes_tx,
             )
         };
         let (registers, outcomes) = (0..groups).map(register).unzip();
-        (registers, FenceChannels { orders: their_orders, outcomes })
+        (registers, FenceChannels { requests: requests_rx, outcomes })
     }
 }
 
@@ -101,32 +101,32 @@ impl Register for FencedRegister {
         !self.outcomes.is_empty()
     }
 
-    fn assure(&mut self, urgency: Urgency) -> Assurance {
-        if self.ordered.is_none() {
+    fn fence(&mut self, priority: FencePriority) -> FenceStatus {
+        if self.outstanding.is_none() {
             let settled = Arc::new(AtomicBool::new(false));
             let (group, running) = (self.group, Arc::clone(&self.running));
-            let order = FenceOrder { group, urgency, settled: Arc::clone(&settled), running };
+            let request = FenceRequest { group, priority, settled: Arc::clone(&settled), running };
             // Nobody takes orders when the node is about to end.
-            self.ordered = self.orders.try_send(order).is_ok().then_some(settled);
-            return Assurance::Pending;
+            self.outstanding = self.requests.try_send(request).is_ok().then_some(settled);
+            return FenceStatus::Pending;
         }
         match self.outcomes.try_recv() {
             Ok(is_off) => {
-                self.ordered = None;
+                self.outstanding = None;
                 self.running.fetch_sub(1, Ordering::AcqRel);
-                if is_off { Assurance::Given } else { Assurance::Failed }
+                if is_off { FenceStatus::Cleared } else { FenceStatus::Failed }
             }
-            Err(_) => Assurance::Pending,
+            Err(_) => FenceStatus::Pending,
         }
     }
 
-    fn call_off(&mut self) -> bool {
+    fn cancel_fence(&mut self) -> bool {
         let in_time = |settled: &Arc<AtomicBool>| !settled.swap(true, Ordering::AcqRel);
-        let called_off = self.ordered.as_ref().is_none_or(in_time);
-        if called_off {
-            self.ordered = None;
+        let canceled = self.outstanding.as_ref().is_none_or(in_time);
+        if canceled {
+            self.outstanding = None;
         }
-        called_off
+        canceled
     }
 
     fn compare_and_set(&mut self, expected: Epoch, next: &View) -> Proposal {
@@ -134,7 +134,7 @@ impl Register for FencedRegister {
     }
 
     fn observe(&mut self, peer: &View) -> Observation {
-        self.call_off();
+        self.cancel_fence();
         if self.running.load(Ordering::Acquire) > 0 {
             return Observation::Ignored;
         }
@@ -145,8 +145,8 @@ impl Register for FencedRegister {
         self.pair.yield_to(winner);
     }
 
-    fn begin_anew(&mut self) {
-        self.pair.begin_anew();
+    fn reset(&mut self) {
+        self.pair.reset();
     }
 }
 
@@ -154,51 +154,54 @@ impl Register for FencedRegister {
 mod tests {
     use super::*;
 
-    const SOON: Urgency = Urgency { first: true, run: None };
+    const SOON: FencePriority = FencePriority { first: true, incarnation: None };
 
     #[test]
-    fn order_that_was_called_off_is_not_begun() {
+    fn canceled_request_does_not_start() {
         let (mut registers, mut channels) = FencedRegister::for_groups(1);
         let mut register = registers.remove(0);
-        assert_eq!(register.assure(SOON), Assurance::Pending);
-        let order = channels.orders.try_recv().unwrap();
-        assert!(!order.is_off() && register.call_off());
-        assert!(order.is_off() && !order.begin());
-        assert_eq!(register.assure(SOON), Assurance::Pending);
-        assert!(channels.orders.try_recv().unwrap().begin(), "the next one counts");
+        assert_eq!(register.fence(SOON), FenceStatus::Pending);
+        let request = channels.requests.try_recv().unwrap();
+        assert!(!request.is_canceled() && register.cancel_fence());
+        assert!(request.is_canceled() && !request.begin());
+        assert_eq!(register.fence(SOON), FenceStatus::Pending);
+        assert!(channels.requests.try_recv().unwrap().begin(), "the next one counts");
     }
 
     #[test]
-    fn no_group_adopts_a_view_while_the_command_runs() {
+    fn no_group_adopts_a_view_while_fence_runs() {
         let (mut registers, mut channels) = FencedRegister::for_groups(2);
         let newer = View { epoch: Epoch(1), ..View::default() };
-        registers[0].assure(SOON);
-        assert!(channels.orders.try_recv().unwrap().begin());
+        registers[0].fence(SOON);
+        assert!(channels.requests.try_recv().unwrap().begin());
         for register in &mut registers {
             assert_eq!(register.observe(&newer), Observation::Ignored);
         }
         channels.outcomes[0].try_send(false).unwrap();
-        assert_eq!(registers[0].assure(SOON), Assurance::Failed);
-        registers[1].assure(SOON);
+        assert_eq!(registers[0].fence(SOON), FenceStatus::Failed);
+        registers[1].fence(SOON);
         assert_eq!(registers[1].observe(&newer), Observation::Adopted);
-        assert!(!channels.orders.try_recv().unwrap().begin(), "adopting a view cancels the order");
+        assert!(
+            !channels.requests.try_recv().unwrap().begin(),
+            "adopting a view cancels the order"
+        );
         assert_eq!(registers[0].observe(&newer), Observation::Adopted);
     }
 
     #[test]
-    fn each_order_has_one_outcome() {
+    fn each_request_has_one_outcome() {
         let (mut registers, mut channels) = FencedRegister::for_groups(1);
         let mut register = registers.remove(0);
         for outcome in [false, true] {
-            assert_eq!(register.assure(SOON), Assurance::Pending);
-            assert_eq!(register.assure(SOON), Assurance::Pending);
-            assert!(channels.orders.try_recv().unwrap().begin());
-            assert!(!register.call_off(), "it is too late");
-            assert!(channels.orders.try_recv().is_err() && !register.refresh());
+            assert_eq!(register.fence(SOON), FenceStatus::Pending);
+            assert_eq!(register.fence(SOON), FenceStatus::Pending);
+            assert!(channels.requests.try_recv().unwrap().begin());
+            assert!(!register.cancel_fence(), "it is too late");
+            assert!(channels.requests.try_recv().is_err() && !register.refresh());
             channels.outcomes[0].try_send(outcome).unwrap();
             assert!(register.refresh());
-            let expected = if outcome { Assurance::Given } else { Assurance::Failed };
-            assert_eq!(register.assure(SOON), expected);
+            let expected = if outcome { FenceStatus::Cleared } else { FenceStatus::Failed };
+            assert_eq!(register.fence(SOON), expected);
         }
     }
 }

@@ -14,7 +14,7 @@ mod view;
 
 use contract::Epoch;
 
-pub use fenced::{FenceChannels, FenceOrder, FencedRegister, Urgency};
+pub use fenced::{FenceChannels, FencePriority, FenceRequest, FencedRegister};
 pub use pair::PairRegister;
 pub use quorum::{Change, QuorumChannels, QuorumRegister};
 pub use view::{MAX_IN_SYNC, View, ViewError};
@@ -33,9 +33,9 @@ pub enum Proposal {
 
 /// Whether a peer that is not heard is known to be off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Assurance {
+pub enum FenceStatus {
     /// It is, or nobody can tell and the register's user goes on without knowing.
-    Given,
+    Cleared,
     /// The fence command is running. Ask again.
     Pending,
     /// It could not be switched off.
@@ -67,12 +67,12 @@ pub trait Register {
     }
 
     /// Makes sure that the peer, which is not heard, is off, before a change leaves it out.
-    fn assure(&mut self, _: Urgency) -> Assurance {
-        Assurance::Given
+    fn fence(&mut self, _: FencePriority) -> FenceStatus {
+        FenceStatus::Cleared
     }
 
     /// The peer is heard again. False: it is being switched off already.
-    fn call_off(&mut self) -> bool {
+    fn cancel_fence(&mut self) -> bool {
         false
     }
 
@@ -88,7 +88,7 @@ pub trait Register {
     /// A node that holds nothing begins as if it had just been started. Where only the nodes
     /// themselves know the views, its own copy is empty from then on: should a primary still
     /// serve behind a partition, that one's epoch is the higher one.
-    fn begin_anew(&mut self);
+    fn reset(&mut self);
 
     /// Whether a view that was won holds for every node, also for one that is not heard: nobody
     /// can act on an older view any more.
@@ -133,12 +133,12 @@ impl Register for AnyRegister {
         self.inner_mut().refresh()
     }
 
-    fn assure(&mut self, urgency: Urgency) -> Assurance {
-        self.inner_mut().assure(urgency)
+    fn fence(&mut self, priority: FencePriority) -> FenceStatus {
+        self.inner_mut().fence(priority)
     }
 
-    fn call_off(&mut self) -> bool {
-        self.inner_mut().call_off()
+    fn cancel_fence(&mut self) -> bool {
+        self.inner_mut().cancel_fence()
     }
 
     fn compare_and_set(&mut self, expected: Epoch, next: &View) -> Proposal {
@@ -153,8 +153,8 @@ impl Register for AnyRegister {
         self.inner_mut().yield_to(winner);
     }
 
-    fn begin_anew(&mut self) {
-        self.inner_mut().begin_anew();
+    fn reset(&mut self) {
+        self.inner_mut().reset();
     }
 
     fn is_binding(&self) -> bool {

@@ -45,7 +45,7 @@ impl Register for PairRegister {
         }
     }
 
-    fn begin_anew(&mut self) {
+    fn reset(&mut self) {
         self.view = View::default();
     }
 }
@@ -74,16 +74,16 @@ mod tests {
     }
 
     #[test]
-    fn adopts_newer_views_and_tells_conflicts() {
+    fn adopts_newer_views_and_detects_conflicts() {
         let mut ours = PairRegister::default();
         let first = View::default().next(node("a"), &[]);
         assert_eq!(ours.observe(&first), Observation::Adopted);
         assert_eq!(ours.observe(&first), Observation::Same);
         assert_eq!(ours.observe(&View::default()), Observation::Older);
-        let rival = View::default().next(node("bb"), &[]);
-        assert_eq!(ours.observe(&rival), Observation::Conflict);
+        let conflicting = View::default().next(node("bb"), &[]);
+        assert_eq!(ours.observe(&conflicting), Observation::Conflict);
         assert_eq!(*ours.view(), first);
-        ours.yield_to(&rival);
-        assert_eq!(*ours.view(), rival);
+        ours.yield_to(&conflicting);
+        assert_eq!(*ours.view(), conflicting);
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, watch};
 use super::{Observation, Proposal, Register, View};
 
 /// Changes on their way to the register. A member asks for one at a time.
-const CHANGES: usize = 4;
+const CHANGE_CAPACITY: usize = 4;
 
 /// A compare-and-set on its way to the register.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,10 +42,10 @@ impl QuorumRegister {
     /// A register that begins with `view`, which was decided at some time.
     #[must_use]
     pub fn new(view: View) -> (QuorumRegister, QuorumChannels) {
-        let (views, their_views) = watch::channel(view.clone());
-        let (changes, their_changes) = mpsc::channel(CHANGES);
-        let register = QuorumRegister { view, views: their_views, changes, sent: None };
-        (register, QuorumChannels { views, changes: their_changes })
+        let (views, views_rx) = watch::channel(view.clone());
+        let (changes, changes_rx) = mpsc::channel(CHANGE_CAPACITY);
+        let register = QuorumRegister { view, views: views_rx, changes, sent: None };
+        (register, QuorumChannels { views, changes: changes_rx })
     }
 }
 
@@ -59,11 +59,11 @@ impl Register for QuorumRegister {
             return false;
         }
         let newest = self.views.borrow_and_update();
-        let is_news = newest.epoch > self.view.epoch;
-        if is_news {
+        let is_newer = newest.epoch > self.view.epoch;
+        if is_newer {
             self.view.clone_from(&newest);
         }
-        is_news
+        is_newer
     }
 
     fn compare_and_set(&mut self, expected: Epoch, next: &View) -> Proposal {
@@ -99,7 +99,7 @@ impl Register for QuorumRegister {
     fn yield_to(&mut self, _winner: &View) {}
 
     /// What was decided stays.
-    fn begin_anew(&mut self) {}
+    fn reset(&mut self) {}
 
     fn is_binding(&self) -> bool {
         true
@@ -123,8 +123,8 @@ mod tests {
         for _ in 0..3 {
             assert_eq!(register.compare_and_set(Epoch(0), &next), Proposal::Pending);
         }
-        let asked = channels.changes.try_recv().unwrap();
-        assert_eq!(asked, Change { expected: Epoch(0), next: next.clone() });
+        let proposed = channels.changes.try_recv().unwrap();
+        assert_eq!(proposed, Change { expected: Epoch(0), next: next.clone() });
         assert!(channels.changes.try_recv().is_err(), "it is asked for once");
         assert!(!register.refresh());
         channels.views.send_replace(next.clone());
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn change_is_lost_when_another_one_was_decided() {
+    fn change_is_lost_if_another_is_decided() {
         let (mut register, channels) = QuorumRegister::new(View::default());
         let ours = register.view().next(node("a"), &[]);
         let theirs = register.view().next(node("b"), &[]);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn older_views_change_nothing() {
+    fn older_views_are_ignored() {
         let (mut register, channels) = QuorumRegister::new(View::default());
         let first = register.view().next(node("a"), &[]);
         let second = first.next(node("b"), &[]);

@@ -36,20 +36,20 @@ pub enum ViewError {
     )]
     Version(u16),
     #[error("the register's content names a run or a number of nodes that cannot be")]
-    Impossible,
+    Invalid,
 }
 
 /// The text form, as an operator may read it with the tools of a register.
 #[derive(Serialize, Deserialize)]
-struct Written {
+struct StoredView {
     version: u16,
     epoch: u64,
-    primary: Option<WrittenNode>,
-    in_sync: Vec<WrittenNode>,
+    primary: Option<StoredNode>,
+    in_sync: Vec<StoredNode>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct WrittenNode {
+struct StoredNode {
     name: NodeName,
     /// 16 hexadecimal digits.
     run: String,
@@ -81,13 +81,13 @@ impl View {
     /// The view as JSON, for registers that keep text.
     #[must_use]
     pub fn to_json(&self) -> String {
-        let written = Written {
+        let stored = StoredView {
             version: VERSION,
             epoch: self.epoch.0,
-            primary: self.primary.map(WrittenNode::of),
-            in_sync: self.in_sync.iter().copied().map(WrittenNode::of).collect(),
+            primary: self.primary.map(StoredNode::from_id),
+            in_sync: self.in_sync.iter().copied().map(StoredNode::from_id).collect(),
         };
-        serde_json::to_string(&written).expect("plain data with string keys")
+        serde_json::to_string(&stored).expect("plain data with string keys")
     }
 
     /// Reads what [`Self::to_json`] wrote.
@@ -103,24 +103,24 @@ impl View {
         if version != VERSION {
             return Err(ViewError::Version(version));
         }
-        let written: Written = serde_json::from_slice(text)?;
-        let primary = written.primary.map(WrittenNode::read).transpose()?;
+        let stored: StoredView = serde_json::from_slice(text)?;
+        let primary = stored.primary.map(StoredNode::parse).transpose()?;
         let mut in_sync = ArrayVec::new();
-        for node in written.in_sync {
-            in_sync.try_push(node.read()?).map_err(|_| ViewError::Impossible)?;
+        for node in stored.in_sync {
+            in_sync.try_push(node.parse()?).map_err(|_| ViewError::Invalid)?;
         }
-        Ok(View { epoch: Epoch(written.epoch), primary, in_sync })
+        Ok(View { epoch: Epoch(stored.epoch), primary, in_sync })
     }
 }
 
-impl WrittenNode {
-    fn of(node: NodeId) -> WrittenNode {
-        WrittenNode { name: node.name, run: node.incarnation.to_string() }
+impl StoredNode {
+    fn from_id(node: NodeId) -> StoredNode {
+        StoredNode { name: node.name, run: node.incarnation.to_string() }
     }
 
-    fn read(self) -> Result<NodeId, ViewError> {
+    fn parse(self) -> Result<NodeId, ViewError> {
         let run = u64::from_str_radix(&self.run, 16).ok().filter(|run| *run != 0);
-        let incarnation = Incarnation(run.ok_or(ViewError::Impossible)?);
+        let incarnation = Incarnation(run.ok_or(ViewError::Invalid)?);
         Ok(NodeId { name: self.name, incarnation })
     }
 }
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_form_keeps_a_view() {
+    fn view_round_trips_through_json() {
         let node = |name, run| NodeId {
             name: NodeName::new(name).unwrap(),
             incarnation: Incarnation(run),
@@ -142,12 +142,13 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_no_view() {
+    fn rejects_invalid_views() {
         let refused = |text: &str| View::from_json(text.as_bytes()).unwrap_err();
         assert!(matches!(refused("{"), ViewError::Malformed(_)));
         let newer = r#"{"version":2,"epoch":"?"}"#;
         assert!(matches!(refused(newer), ViewError::Version(2)));
-        let no_run = r#"{"version":1,"epoch":1,"primary":{"name":"a","run":"0"},"in_sync":[]}"#;
-        assert!(matches!(refused(no_run), ViewError::Impossible));
+        let zero_incarnation =
+            r#"{"version":1,"epoch":1,"primary":{"name":"a","run":"0"},"in_sync":[]}"#;
+        assert!(matches!(refused(zero_incarnation), ViewError::Invalid));
     }
 }

@@ -16,16 +16,16 @@ pub struct Checker {
     epoch: Epoch,
     /// Clients rely on the state, and no fault has happened since that could have destroyed it.
     pub state_must_survive: bool,
-    was_spare_for_good: [bool; 2],
-    was: [Option<Role>; 2],
+    must_rejoin: [bool; 2],
+    last_role: [Option<Role>; 2],
     overlap_since_us: Option<u64>,
     path_works_since_us: Option<u64>,
 }
 
 impl Checker {
     pub fn started(&mut self, side: Side) {
-        self.was_spare_for_good[side as usize] = false;
-        self.was[side as usize] = None;
+        self.must_rejoin[side as usize] = false;
+        self.last_role[side as usize] = None;
     }
 
     /// No primary of a later epoch was seen. One that does not know yet that it was superseded
@@ -36,16 +36,16 @@ impl Checker {
         is_newest
     }
 
-    pub fn no_spares_rise(&mut self, awake: [Option<&Node>; 2]) {
+    pub fn check_spare_promotions(&mut self, awake: [Option<&Node>; 2]) {
         for (index, node) in awake.iter().enumerate() {
             if let Some(node) = node {
-                self.no_spare_rises(index, node);
+                self.check_spare_promotion(index, node);
             }
         }
     }
 
     /// Of those that wait for nobody, clients hear one: one that rests has nothing to say.
-    pub fn one_open_gate(&self, nodes: [Option<&Node>; 2]) {
+    pub fn check_one_open_gate(&self, nodes: [Option<&Node>; 2]) {
         let is_open = |node: &&Node| {
             let Directive { role, silent, quiesce, .. } = node.directive;
             role == Role::Primary(GateMode::Open) && !silent && quiesce == 0
@@ -54,7 +54,7 @@ impl Checker {
     }
 
     /// With a fence, a gate is open only if the peer is off or has no role.
-    pub fn open_gate_is_alone(&self, nodes: [Option<&Node>; 2]) {
+    pub fn check_open_gate_is_exclusive(&self, nodes: [Option<&Node>; 2]) {
         let [Some(a), Some(b)] = nodes else { return };
         for (one, other) in [(a, b), (b, a)] {
             let is_open = one.directive.role == Role::Primary(GateMode::Open);
@@ -64,24 +64,21 @@ impl Checker {
 
     /// A node that held a role and lost it gets one again only by joining: it is backup then, or
     /// primary if it was given all of the state to be that.
-    fn no_spare_rises(&mut self, index: usize, node: &Node) {
+    fn check_spare_promotion(&mut self, index: usize, node: &Node) {
         let role = node.directive.role;
-        let before = self.was[index].replace(role);
+        let before = self.last_role[index].replace(role);
         if role == Role::Spare && before.is_some_and(|before| before != Role::Spare) {
-            self.was_spare_for_good[index] = true;
+            self.must_rejoin[index] = true;
         }
-        let given = role == Role::Backup || matches!(role, Role::Primary(_)) && node.restored;
-        if role == Role::Joining || given && before == Some(Role::Joining) {
-            self.was_spare_for_good[index] = role == Role::Joining;
+        let has_state = role == Role::Backup || matches!(role, Role::Primary(_)) && node.restored;
+        if role == Role::Joining || has_state && before == Some(Role::Joining) {
+            self.must_rejoin[index] = role == Role::Joining;
             return;
         }
-        assert!(
-            role == Role::Spare || !self.was_spare_for_good[index],
-            "a spare became {role:?} again"
-        );
+        assert!(role == Role::Spare || !self.must_rejoin[index], "a spare became {role:?} again");
     }
 
-    pub fn one_primary(&mut self, now_us: u64, awake: [Option<&Node>; 2], works: bool) {
+    pub fn check_one_primary(&mut self, now_us: u64, awake: [Option<&Node>; 2], works: bool) {
         let serves = |node: &Option<&Node>| {
             node.is_some_and(|node| {
                 matches!(node.directive.role, Role::Primary(_)) && !node.directive.silent

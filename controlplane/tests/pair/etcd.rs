@@ -5,40 +5,40 @@ use std::collections::BTreeMap;
 
 use contract::Epoch;
 use controlplane::{QuorumChannels, QuorumRegister, View};
-use etcd::{Answer, Ask, Proposer};
+use etcd::{Operation, Proposer, Reply};
 
 /// How often a node looks. A watch would be quicker, which is less to test.
-const LOOK_US: u64 = 50_000;
+const POLL_US: u64 = 50_000;
 /// How long a node waits for an answer.
-const PATIENCE_US: u64 = 40_000;
+const TIMEOUT_US: u64 = 40_000;
 /// A pause after that.
-const PAUSE_US: u64 = 10_000;
+const RETRY_DELAY_US: u64 = 10_000;
 
 struct Client {
-    run: u64,
+    incarnation: u64,
     proposer: Proposer,
     channels: QuorumChannels,
     /// The request without an answer, and how long that is waited for.
-    waits: Option<(u64, u64)>,
-    looks_at_us: u64,
-    asks_at_us: u64,
-    frozen_until_us: u64,
+    outstanding: Option<(u64, u64)>,
+    next_poll_us: u64,
+    next_request_us: u64,
+    paused_until_us: u64,
 }
 
 /// A request, or its answer, on its way.
-struct Flight {
+struct InFlight {
     number: u64,
     client: usize,
-    run: u64,
-    ask: Ask,
-    answer: Option<Answer>,
+    incarnation: u64,
+    request: Operation,
+    response: Option<Reply>,
 }
 
 pub struct Etcd {
     random: u64,
     pub loss_percent: u64,
     /// How long a few requests and answers take.
-    pub latest_us: u64,
+    pub max_delay_us: u64,
     /// It has been killed.
     pub is_down: bool,
     /// The way from that node is cut.
@@ -47,9 +47,9 @@ pub struct Etcd {
     value: Vec<u8>,
     decided: BTreeMap<Epoch, View>,
     clients: [Option<Client>; 2],
-    wire: BTreeMap<(u64, u64), Flight>,
+    wire: BTreeMap<(u64, u64), InFlight>,
     sent: u64,
-    runs: u64,
+    incarnations: u64,
 }
 
 impl Etcd {
@@ -58,7 +58,7 @@ impl Etcd {
         Etcd {
             random: seed ^ 0x00e7_cd00,
             loss_percent: 0,
-            latest_us: 60_000,
+            max_delay_us: 60_000,
             is_down: false,
             cut: [false; 2],
             stalled_until_us: 0,
@@ -67,7 +67,7 @@ impl Etcd {
             clients: [None, None],
             wire: BTreeMap::new(),
             sent: 0,
-            runs: 0,
+            incarnations: 0,
         }
     }
 
@@ -81,15 +81,15 @@ impl Etcd {
 
     pub fn start_node(&mut self, index: usize) -> QuorumRegister {
         let (register, channels) = QuorumRegister::new(View::default());
-        self.runs += 1;
+        self.incarnations += 1;
         self.clients[index] = Some(Client {
-            run: self.runs,
+            incarnation: self.incarnations,
             proposer: Proposer::default(),
             channels,
-            waits: None,
-            looks_at_us: 0,
-            asks_at_us: 0,
-            frozen_until_us: 0,
+            outstanding: None,
+            next_poll_us: 0,
+            next_request_us: 0,
+            paused_until_us: 0,
         });
         register
     }
@@ -99,9 +99,9 @@ impl Etcd {
         self.clients[index] = None;
     }
 
-    pub fn freeze(&mut self, index: usize, until_us: u64) {
+    pub fn pause(&mut self, index: usize, until_us: u64) {
         if let Some(client) = &mut self.clients[index] {
-            client.frozen_until_us = until_us;
+            client.paused_until_us = until_us;
         }
     }
 
@@ -114,7 +114,7 @@ impl Etcd {
         (self.is_down, self.cut) = (false, [false; 2]);
     }
 
-    pub fn runs(&self, index: usize) -> bool {
+    pub fn is_running(&self, index: usize) -> bool {
         self.clients[index].is_some()
     }
 
@@ -127,96 +127,99 @@ impl Etcd {
             if first.key().0 > now_us {
                 break;
             }
-            let flight = first.remove();
-            self.arrive(now_us, flight);
+            let message = first.remove();
+            self.arrive(now_us, message);
         }
         (0..2).for_each(|index| self.poll_once(now_us, index));
     }
 
-    fn arrive(&mut self, now_us: u64, mut flight: Flight) {
-        let Some(answer) = flight.answer.take() else {
+    fn arrive(&mut self, now_us: u64, mut message: InFlight) {
+        let Some(response) = message.response.take() else {
             if now_us < self.stalled_until_us {
-                self.fly(self.stalled_until_us, flight);
+                self.enqueue(self.stalled_until_us, message);
             } else if !self.is_down {
-                flight.answer = Some(self.serve(&flight.ask));
-                self.transmit(now_us, flight);
+                message.response = Some(self.serve(&message.request));
+                self.transmit(now_us, message);
             }
             return;
         };
-        let waits = (flight.number, flight.run);
-        let client = self.clients[flight.client].as_mut();
-        let Some(client) = client
-            .filter(|client| client.waits.map(|(number, _)| (number, client.run)) == Some(waits))
-        else {
+        let expected = (message.number, message.incarnation);
+        let client = self.clients[message.client].as_mut();
+        let Some(client) = client.filter(|client| {
+            client.outstanding.map(|(number, _)| (number, client.incarnation)) == Some(expected)
+        }) else {
             return;
         };
-        if client.frozen_until_us > now_us {
-            let thaws_us = client.frozen_until_us;
-            flight.answer = Some(answer);
-            self.fly(thaws_us, flight);
+        if client.paused_until_us > now_us {
+            let resume_us = client.paused_until_us;
+            message.response = Some(response);
+            self.enqueue(resume_us, message);
             return;
         }
-        client.waits = None;
-        client.proposer.learn(&flight.ask, answer);
-        assert!(client.proposer.trouble().is_none(), "{:?}", client.proposer.trouble());
+        client.outstanding = None;
+        client.proposer.handle_reply(&message.request, response);
+        assert!(client.proposer.error().is_none(), "{:?}", client.proposer.error());
         let view = client.proposer.view();
         client.channels.views.send_if_modified(|published| {
-            let is_news = view.epoch > published.epoch;
+            let is_newer = view.epoch > published.epoch;
             published.clone_from(view);
-            is_news
+            is_newer
         });
     }
 
-    fn serve(&mut self, ask: &Ask) -> Answer {
-        match ask {
-            Ask::Swap { held, next } if *held == self.value => {
+    fn serve(&mut self, request: &Operation) -> Reply {
+        match request {
+            Operation::Swap { expected: held, next } if *held == self.value => {
                 let before = self.decided.insert(next.epoch, next.clone());
                 assert!(before.is_none(), "two views of epoch {}", next.epoch);
                 self.value = next.to_json().into_bytes();
-                Answer::Made
+                Reply::Written
             }
-            _ => Answer::Holds(Some(self.value.clone())),
+            _ => Reply::Value(Some(self.value.clone())),
         }
     }
 
     fn poll_once(&mut self, now_us: u64, index: usize) {
         let Some(client) = &mut self.clients[index] else { return };
-        if client.frozen_until_us > now_us {
+        if client.paused_until_us > now_us {
             return;
         }
         while let Ok(change) = client.channels.changes.try_recv() {
-            client.proposer.want(change);
+            client.proposer.propose(change);
         }
-        if client.waits.take_if(|(_, until_us)| *until_us <= now_us).is_some() {
-            client.asks_at_us = now_us + PAUSE_US;
+        if client.outstanding.take_if(|(_, until_us)| *until_us <= now_us).is_some() {
+            client.next_request_us = now_us + RETRY_DELAY_US;
         }
-        if client.looks_at_us <= now_us {
-            client.looks_at_us = now_us + LOOK_US;
-            client.proposer.look();
+        if client.next_poll_us <= now_us {
+            client.next_poll_us = now_us + POLL_US;
+            client.proposer.schedule_read();
         }
-        if client.waits.is_some() || client.asks_at_us > now_us {
+        if client.outstanding.is_some() || client.next_request_us > now_us {
             return;
         }
-        let (run, next) = (client.run, client.proposer.next());
-        let Some(ask) = next else { return };
+        let (incarnation, next) = (client.incarnation, client.proposer.next());
+        let Some(request) = next else { return };
         self.sent += 1;
         let number = self.sent;
-        client.waits = Some((number, now_us + PATIENCE_US));
-        self.transmit(now_us, Flight { number, client: index, run, ask, answer: None });
+        client.outstanding = Some((number, now_us + TIMEOUT_US));
+        self.transmit(
+            now_us,
+            InFlight { number, client: index, incarnation, request, response: None },
+        );
     }
 
-    fn transmit(&mut self, now_us: u64, flight: Flight) {
-        if self.cut[flight.client] || self.random(0, 99) < self.loss_percent {
+    fn transmit(&mut self, now_us: u64, message: InFlight) {
+        if self.cut[message.client] || self.random(0, 99) < self.loss_percent {
             return;
         }
         let late = self.random(0, 19) == 0;
         let delay_us =
-            if late { self.random(2_000, self.latest_us) } else { self.random(100, 1_500) };
-        self.fly(now_us + delay_us, flight);
+            if late { self.random(2_000, self.max_delay_us) } else { self.random(100, 1_500) };
+        self.enqueue(now_us + delay_us, message);
     }
 
-    fn fly(&mut self, arrives_us: u64, flight: Flight) {
+    fn enqueue(&mut self, arrives_us: u64, message: InFlight) {
         self.sent += 1;
-        self.wire.insert((arrives_us, self.sent), flight);
+        self.wire.insert((arrives_us, self.sent), message);
     }
 }

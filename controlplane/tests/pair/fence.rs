@@ -1,7 +1,7 @@
 //! The fence commands of both nodes. They may be slow, fail, or race each other.
 
 use contract::Incarnation;
-use controlplane::{FenceChannels, FenceOrder, FencedRegister};
+use controlplane::{FenceChannels, FenceRequest, FencedRegister};
 
 use crate::world::Side;
 
@@ -30,7 +30,7 @@ impl Behavior {
 
 enum Stage {
     Idle,
-    Waiting { order: FenceOrder, until_us: u64 },
+    Waiting { request: FenceRequest, until_us: u64 },
     Running { until_us: u64, succeeds: bool },
 }
 
@@ -76,12 +76,14 @@ impl Fences {
             self.behavior[side as usize];
         match stage {
             Stage::Idle => {
-                let Ok(order) = channels.orders.try_recv() else { return };
-                let until_us = now_us + if order.urgency.first { 0 } else { delay_us };
-                *stage = Stage::Waiting { order, until_us };
+                let Ok(request) = channels.requests.try_recv() else { return };
+                let until_us = now_us + if request.priority.first { 0 } else { delay_us };
+                *stage = Stage::Waiting { request, until_us };
             }
-            Stage::Waiting { order, until_us } if order.is_off() || *until_us <= now_us => {
-                if !order.begin() {
+            Stage::Waiting { request, until_us }
+                if request.is_canceled() || *until_us <= now_us =>
+            {
+                if !request.begin() {
                     *stage = Stage::Idle;
                     return;
                 }

@@ -16,7 +16,7 @@ pub struct State {
 
 impl State {
     /// What was before the inputs after the first `count`.
-    pub fn first(self, count: u64) -> State {
+    pub fn prefix(self, count: u64) -> State {
         State { count: self.count.min(count), ..self }
     }
 }
@@ -47,7 +47,7 @@ impl History {
     }
 
     /// An empty state that shares nothing with any other.
-    pub fn begin_apart(&mut self) -> State {
+    pub fn begin_unrelated(&mut self) -> State {
         let root = self.branches.len();
         self.branches.push(Branch { parent: None, root });
         State { branch: root, count: 0 }
@@ -61,7 +61,7 @@ impl History {
     }
 
     /// Clients hear what this state answers.
-    pub fn tell(&mut self, state: State) {
+    pub fn release(&mut self, state: State) {
         let root = self.branches[state.branch].root;
         let released = *self.released.entry(root).or_insert(State { branch: root, count: 0 });
         let shared = self.shared(state, released);
@@ -103,7 +103,7 @@ impl History {
 }
 
 #[test]
-fn states_share_what_came_before_they_parted() {
+fn states_share_inputs_before_their_fork() {
     let mut history = History::default();
     let root = history.begin(Epoch(1));
     let first = history.fork(root);

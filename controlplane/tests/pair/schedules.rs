@@ -7,18 +7,18 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use contract::{GateMode, Role};
-use controlplane::{MemberConfig, Order};
+use controlplane::{MemberConfig, RoleCommand};
 
 use crate::fence::Behavior;
 use crate::switchover::SWITCHOVER;
 use crate::world::{Fault, Side, Tally, World};
 
 /// What a test run has time for.
-const FEW: u64 = 400;
+const DEFAULT_SCHEDULES: u64 = 400;
 /// One of so many ends with a recovery, which takes far longer than the faults.
-const RECOVERIES: u64 = 200;
+const RECOVERY_INTERVAL: u64 = 200;
 /// The longest delay of the register's messages, unless a schedule sets another.
-const USUAL_LATEST_US: u64 = 40_000;
+const DEFAULT_MAX_DELAY_US: u64 = 40_000;
 /// Seeds that found something, run first.
 const REGRESSIONS: [u64; 2] = [
     // Was handed the service, by a run that took it back before it died, and served alone.
@@ -39,17 +39,17 @@ const WORKERS: [[u16; 2]; 5] = [[1, 1], [1, 1], [2, 1], [1, 1], [1, 2]];
 const SIDES: [Side; 2] = [Side::A, Side::B];
 
 #[test]
-fn dense_faults_break_no_promise() {
+fn dense_faults_preserve_invariants() {
     run_many(World::with_witness, &REGRESSIONS);
 }
 
 #[test]
-fn dense_faults_over_etcd_break_no_promise() {
+fn dense_faults_with_etcd_preserve_invariants() {
     run_many(World::with_etcd, &REGRESSIONS_OVER_ETCD);
 }
 
 #[test]
-fn dense_faults_with_a_fence_break_no_promise() {
+fn dense_faults_with_fence_preserve_invariants() {
     run_many(World::with_fence, &REGRESSIONS_WITH_A_FENCE);
 }
 
@@ -60,12 +60,18 @@ fn run_many(make: fn(u64) -> World, regressions: &[u64]) {
     let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
     let (base, count) = match number("PAIR_SEED") {
         Some(seed) => (seed, 1),
-        None => (number("PAIR_BASE").unwrap_or(0), number("PAIR_SCHEDULES").unwrap_or(FEW)),
+        None => (
+            number("PAIR_BASE").unwrap_or(0),
+            number("PAIR_SCHEDULES").unwrap_or(DEFAULT_SCHEDULES),
+        ),
     };
     let tally = run(make, base, count);
     println!("{count} schedules from seed {base}: {tally:?}");
-    let rare = [tally.takeovers, tally.handovers, tally.rejoins, tally.fresh_starts];
-    assert!(count < FEW || rare.iter().all(|times| *times > 0), "too little happens: {tally:?}");
+    let rare = [tally.takeovers, tally.switchovers, tally.rejoins, tally.fresh_starts];
+    assert!(
+        count < DEFAULT_SCHEDULES || rare.iter().all(|times| *times > 0),
+        "too little happens: {tally:?}"
+    );
 }
 
 /// The schedules of `count` seeds, on all cores. A failure ends all of them.
@@ -111,16 +117,16 @@ fn schedule(seed: u64, world: &mut World) {
     world.step_us = 500;
     world.checks_overlap = false;
     world.drift_ppm = [0, 200, 50_000, 300_000][world.random(0, 3) as usize];
-    begin(world);
+    set_up(world);
     world.loss_percent = world.random(0, 4);
-    let mut latest_us = USUAL_LATEST_US;
+    let mut max_delay_us = DEFAULT_MAX_DELAY_US;
     if world.random(0, 1) == 0 {
-        latest_us = world.random(5_000, 300_000);
-        world.latest_us = latest_us;
+        max_delay_us = world.random(5_000, 300_000);
+        world.max_delay_us = max_delay_us;
     }
     let loss_percent = world.loss_percent * 3;
     if world.has_store() {
-        world.store().lose(loss_percent, latest_us);
+        world.store().set_impairment(loss_percent, max_delay_us);
     }
     // Most are short. Some faults show only after a time.
     let (faults, pauses_us) = match world.random(0, 7) {
@@ -128,18 +134,18 @@ fn schedule(seed: u64, world: &mut World) {
         _ => (8, [100, 2_000, 12_000, 60_000]),
     };
     for _ in 0..world.random(3, faults) {
-        disturb(world);
-        let most_us = pauses_us[world.random(0, 3) as usize];
-        world.run_random_us(0, most_us);
-        mend(world);
+        inject_random_fault(world);
+        let max_us = pauses_us[world.random(0, 3) as usize];
+        world.run_random_us(0, max_us);
+        repair_some_faults(world);
     }
-    if seed.is_multiple_of(RECOVERIES) {
+    if seed.is_multiple_of(RECOVERY_INTERVAL) {
         recover(world);
     }
 }
 
 /// What the nodes are when the faults begin.
-fn begin(world: &mut World) {
+fn set_up(world: &mut World) {
     let kind = world.random(0, 15);
     if kind == 0 {
         world.log_versions = [1, 2];
@@ -154,18 +160,18 @@ fn begin(world: &mut World) {
     }
     // Somebody comes back.
     if (3..=7).contains(&kind) {
-        let (dead, heir) =
+        let (dead, survivor) =
             if world.random(0, 1) == 0 { (SIDES[0], SIDES[1]) } else { (SIDES[1], SIDES[0]) };
         world.run_random_us(0, 20_000);
-        world.inflict(Fault::Crash(dead));
-        world.run_until(500_000, |world| serves_alone(world, heir));
+        world.inject(Fault::Crash(dead));
+        world.run_until(500_000, |world| serves_alone(world, survivor));
         world.start(dead);
         world.run_until(1_500_000, |world| world.role(dead) == Role::Joining);
     }
     world.run_random_us(0, 10_000);
 }
 
-fn disturb(world: &mut World) {
+fn inject_random_fault(world: &mut World) {
     let side = SIDES[world.random(0, 1) as usize];
     let (from, to) = (world.random(0, 2) as usize, world.random(0, 2) as usize);
     let length_us = world.random(1_000, 120_000);
@@ -174,22 +180,22 @@ fn disturb(world: &mut World) {
     match world.random(0, 25) {
         3 | 11..=13 if world.has_fence() => change_fence(world, side),
         8..=10 if world.has_fence() => {
-            world.inflict(Fault::LinkDown { a_to_b, b_to_a });
+            world.inject(Fault::LinkDown { a_to_b, b_to_a });
             world.run_random_us(0, 2 * world.config.detection_timeout_us);
-            world.inflict(Fault::LanDown { a_to_b: from > 0, b_to_a: to > 0 });
+            world.inject(Fault::LanDown { a_to_b: from > 0, b_to_a: to > 0 });
         }
-        0 | 1 => world.inflict(Fault::Freeze(side, length_us)),
-        2 => world.inflict(Fault::FreezeLoop(side, length_us)),
+        0 | 1 => world.inject(Fault::Pause(side, length_us)),
+        2 => world.inject(Fault::PauseLoop(side, length_us)),
         3 => {
             let until_us = world.now_us + length_us;
             world.note(format!("voter {from} stands still"));
-            world.store().stand_still(from, until_us);
+            world.store().stall(from, until_us);
         }
-        4 => world.inflict(Fault::LinkDown { a_to_b, b_to_a }),
-        5 => world.inflict(Fault::LanDown { a_to_b, b_to_a }),
+        4 => world.inject(Fault::LinkDown { a_to_b, b_to_a }),
+        5 => world.inject(Fault::LanDown { a_to_b, b_to_a }),
         6 | 7 | 21 => {
-            world.inflict(Fault::LinkDown { a_to_b, b_to_a });
-            world.inflict(Fault::LanDown { a_to_b, b_to_a });
+            world.inject(Fault::LinkDown { a_to_b, b_to_a });
+            world.inject(Fault::LanDown { a_to_b, b_to_a });
         }
         8 | 9 => {
             world.note(format!("voter {from} is cut off from {to}"));
@@ -201,24 +207,24 @@ fn disturb(world: &mut World) {
         }
         11 => {
             world.note("the witness, or etcd, crashes");
-            world.store().run_other(false);
+            world.store().set_external_running(false);
         }
         12 | 13 => {
             world.note(format!("voter {from} dies in its next write"));
             world.store().tear_next_write(from);
         }
-        14 | 20 => world.inflict(Fault::Jump(side, 10 * length_us)),
-        15..=18 => world.order(side, SWITCHOVER),
-        19 => world.order(side, [Order::Drain, Order::Undrain][usize::from(a_to_b)]),
-        _ => world.inflict(Fault::Crash(side)),
+        14 | 20 => world.inject(Fault::ClockJump(side, 10 * length_us)),
+        15..=18 => world.command(side, SWITCHOVER),
+        19 => world.command(side, [RoleCommand::Drain, RoleCommand::Undrain][usize::from(a_to_b)]),
+        _ => world.inject(Fault::Crash(side)),
     }
 }
 
 /// The node's fence command becomes slow, fails, or starts too early.
 fn change_fence(world: &mut World, side: Side) {
     let mut duration_us = || {
-        let most_us = [2_000, 40_000, 400_000][world.random(0, 2) as usize];
-        world.random(0, most_us)
+        let max_us = [2_000, 40_000, 400_000][world.random(0, 2) as usize];
+        world.random(0, max_us)
     };
     let (delay_us, off_after_us, exits_after_us) = (duration_us(), duration_us(), duration_us());
     let off_after_us = (world.random(0, 2) > 0).then_some(off_after_us);
@@ -229,18 +235,18 @@ fn change_fence(world: &mut World, side: Side) {
 }
 
 /// Some of what is broken works again.
-fn mend(world: &mut World) {
+fn repair_some_faults(world: &mut World) {
     for side in SIDES {
-        if !world.runs(side) && world.random(0, 2) > 0 {
+        if !world.is_running(side) && world.random(0, 2) > 0 {
             world.start(side);
         }
     }
-    if world.has_store() && !world.store().other_runs() && world.random(0, 1) == 0 {
+    if world.has_store() && !world.store().is_external_running() && world.random(0, 1) == 0 {
         world.note("the witness, or etcd, starts");
-        world.store().run_other(true);
+        world.store().set_external_running(true);
     }
     match world.random(0, 15) {
-        0..=2 => world.inflict(Fault::Heal),
+        0..=2 => world.inject(Fault::Heal),
         3 | 4 if world.has_store() => world.store().heal(),
         5 => world.recover(),
         _ => {}
@@ -249,16 +255,16 @@ fn mend(world: &mut World) {
 
 fn recover(world: &mut World) {
     world.recover();
-    world.latest_us = 0;
+    world.max_delay_us = 0;
     world.loss_percent = 0;
     if world.has_store() {
-        world.store().lose(0, USUAL_LATEST_US);
+        world.store().set_impairment(0, DEFAULT_MAX_DELAY_US);
     }
     world.run_us(500_000);
     if world.has_fence() {
         restart_after_fencing(world);
     }
-    SIDES.iter().for_each(|side| world.order(*side, Order::Undrain));
+    SIDES.iter().for_each(|side| world.command(*side, RoleCommand::Undrain));
     let serves = |world: &World| {
         let is_primary =
             |side: &&Side| matches!(world.role(**side), Role::Primary(_)) && !world.silent(**side);
@@ -272,8 +278,8 @@ fn restart_after_fencing(world: &mut World) {
     world.fences().behavior = [Behavior::WORKING; 2];
     world.run_us(1_500_000);
     for side in SIDES {
-        if world.runs(side) && world.silent(side) {
-            world.inflict(Fault::Crash(side));
+        if world.is_running(side) && world.silent(side) {
+            world.inject(Fault::Crash(side));
         }
     }
     world.recover();
@@ -285,5 +291,5 @@ fn is_pair(world: &World) -> bool {
 }
 
 fn serves_alone(world: &World, side: Side) -> bool {
-    world.runs(side) && world.role(side) == Role::Primary(GateMode::Open)
+    world.is_running(side) && world.role(side) == Role::Primary(GateMode::Open)
 }

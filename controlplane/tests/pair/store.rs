@@ -29,10 +29,10 @@ impl Store {
         }
     }
 
-    pub fn freeze(&mut self, index: usize, until_us: u64) {
+    pub fn pause(&mut self, index: usize, until_us: u64) {
         match self {
-            Store::Voters(trio) => trio.freeze(index, until_us),
-            Store::Etcd(etcd) => etcd.freeze(index, until_us),
+            Store::Voters(trio) => trio.pause(index, until_us),
+            Store::Etcd(etcd) => etcd.pause(index, until_us),
         }
     }
 
@@ -59,26 +59,26 @@ impl Store {
     }
 
     /// Whether the node's part still runs: it may have died of its disk.
-    pub fn runs(&self, index: usize) -> bool {
+    pub fn is_running(&self, index: usize) -> bool {
         match self {
-            Store::Voters(trio) => trio.runs(index),
-            Store::Etcd(etcd) => etcd.runs(index),
+            Store::Voters(trio) => trio.is_running(index),
+            Store::Etcd(etcd) => etcd.is_running(index),
         }
     }
 
     /// How much of what they say is lost, and how late some of it is.
-    pub fn lose(&mut self, percent: u64, latest_us: u64) {
+    pub fn set_impairment(&mut self, percent: u64, max_delay_us: u64) {
         match self {
-            Store::Voters(trio) => (trio.loss_percent, trio.latest_us) = (percent, latest_us),
-            Store::Etcd(etcd) => (etcd.loss_percent, etcd.latest_us) = (percent, latest_us),
+            Store::Voters(trio) => (trio.loss_percent, trio.max_delay_us) = (percent, max_delay_us),
+            Store::Etcd(etcd) => (etcd.loss_percent, etcd.max_delay_us) = (percent, max_delay_us),
         }
     }
 
     /// One of them, a node's part or what is beside the nodes, does nothing until then.
-    pub fn stand_still(&mut self, index: usize, until_us: u64) {
+    pub fn stall(&mut self, index: usize, until_us: u64) {
         match self {
             Store::Etcd(etcd) if index == WITNESS => etcd.stall(until_us),
-            _ => self.freeze(index, until_us),
+            _ => self.pause(index, until_us),
         }
     }
 
@@ -107,17 +107,17 @@ impl Store {
     }
 
     /// What is beside the nodes ends, or starts again.
-    pub fn run_other(&mut self, runs: bool) {
+    pub fn set_external_running(&mut self, running: bool) {
         match self {
-            Store::Voters(trio) if runs => trio.start(WITNESS),
+            Store::Voters(trio) if running => trio.start(WITNESS),
             Store::Voters(trio) => trio.crash(WITNESS),
-            Store::Etcd(etcd) => etcd.is_down = !runs,
+            Store::Etcd(etcd) => etcd.is_down = !running,
         }
     }
 
-    pub fn other_runs(&self) -> bool {
+    pub fn is_external_running(&self) -> bool {
         match self {
-            Store::Voters(trio) => trio.runs(WITNESS),
+            Store::Voters(trio) => trio.is_running(WITNESS),
             Store::Etcd(etcd) => !etcd.is_down,
         }
     }

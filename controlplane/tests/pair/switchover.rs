@@ -1,13 +1,13 @@
 //! Switchovers and drains, with faults at any moment of them.
 
 use contract::{GateMode, Role};
-use controlplane::Order;
+use controlplane::RoleCommand;
 
 use crate::world::{Fault, Side, World};
 use crate::{assert_solo, for_seeds, for_worlds, formed};
 
 const PAIRED: Role = Role::Primary(GateMode::Confirmed);
-pub const SWITCHOVER: Order = Order::Switchover { to: None };
+pub const SWITCHOVER: RoleCommand = RoleCommand::Switchover { to: None };
 
 #[track_caller]
 pub fn assert_pair(world: &World, primary: Side) {
@@ -16,15 +16,15 @@ pub fn assert_pair(world: &World, primary: Side) {
 }
 
 #[test]
-fn the_service_goes_to_and_fro() {
+fn repeated_switchovers_succeed() {
     for_seeds(150, |world| {
         let (a, b) = formed(world);
         world.loss_percent = world.random(0, 3);
         for _ in 0..3 {
-            world.order(a, SWITCHOVER);
+            world.command(a, SWITCHOVER);
             world.run_us(60_000);
             assert_pair(world, b);
-            world.order(b, SWITCHOVER);
+            world.command(b, SWITCHOVER);
             world.run_us(60_000);
             assert_pair(world, a);
         }
@@ -32,23 +32,23 @@ fn the_service_goes_to_and_fro() {
 }
 
 #[test]
-fn faults_during_a_switchover_lose_no_promise() {
+fn faults_during_switchover_preserve_invariants() {
     for_seeds(500, |world| {
         let (a, b) = formed(world);
         world.loss_percent = world.random(0, 3);
-        world.order(a, SWITCHOVER);
+        world.command(a, SWITCHOVER);
         world.run_random_us(0, 4_000);
         let side = if world.random(0, 1) == 0 { a } else { b };
         let length_us = world.random(1_000, 250_000);
         match world.random(0, 4) {
-            0 => world.inflict(Fault::Freeze(side, length_us)),
-            1 => world.inflict(Fault::LinkDown { a_to_b: true, b_to_a: side == a }),
-            2 => world.inflict(Fault::LanDown { a_to_b: side == a, b_to_a: true }),
-            _ => world.inflict(Fault::Crash(side)),
+            0 => world.inject(Fault::Pause(side, length_us)),
+            1 => world.inject(Fault::LinkDown { a_to_b: true, b_to_a: side == a }),
+            2 => world.inject(Fault::LanDown { a_to_b: side == a, b_to_a: true }),
+            _ => world.inject(Fault::Crash(side)),
         }
         world.run_us(length_us);
-        world.inflict(Fault::Heal);
-        if !world.runs(side) {
+        world.inject(Fault::Heal);
+        if !world.is_running(side) {
             world.start(side);
         }
         world.run_us(6_000_000);
@@ -58,39 +58,39 @@ fn faults_during_a_switchover_lose_no_promise() {
 }
 
 #[test]
-fn a_drained_node_leaves_and_comes_back_when_it_may() {
+fn drained_node_leaves_and_rejoins_when_undrained() {
     for_seeds(100, |world| {
         let (a, b) = formed(world);
         world.loss_percent = world.random(0, 2);
         let drained = if world.random(0, 1) == 0 { a } else { b };
-        world.order(drained, Order::Drain);
+        world.command(drained, RoleCommand::Drain);
         world.run_us(1_500_000);
         assert_solo(world, drained.other());
         assert_eq!(world.role(drained), Role::Spare);
-        world.order(drained, Order::Undrain);
+        world.command(drained, RoleCommand::Undrain);
         world.run_us(1_500_000);
         assert_pair(world, drained.other());
     });
 }
 
 #[test]
-fn a_peer_with_another_log_is_given_the_state_with_the_service() {
+fn rolling_upgrade_switches_over_by_snapshot() {
     for_seeds(100, |world| {
         let (a, b) = formed(world);
         world.loss_percent = world.random(0, 2);
         // The backup is upgraded.
-        world.inflict(Fault::Crash(b));
+        world.inject(Fault::Crash(b));
         world.run_us(200_000);
         world.log_versions = [2; 2];
         world.start(b);
         world.run_us(1_500_000);
         assert_solo(world, a);
-        world.order(a, SWITCHOVER);
+        world.command(a, SWITCHOVER);
         world.run_us(200_000);
         assert_solo(world, b);
         assert_eq!(world.role(a), Role::Spare);
         // The other node, too.
-        world.inflict(Fault::Crash(a));
+        world.inject(Fault::Crash(a));
         world.run_us(200_000);
         world.start(a);
         world.run_us(1_500_000);
@@ -99,20 +99,20 @@ fn a_peer_with_another_log_is_given_the_state_with_the_service() {
 }
 
 #[test]
-fn a_peer_with_another_log_may_fail_while_it_takes_the_state() {
+fn primary_survives_peer_failure_in_snapshot_switchover() {
     for_seeds(200, |world| {
         let (a, b) = formed(world);
-        world.inflict(Fault::Crash(b));
+        world.inject(Fault::Crash(b));
         world.run_us(200_000);
         world.log_versions = [2; 2];
         world.start(b);
         world.run_us(1_500_000);
-        world.order(a, SWITCHOVER);
+        world.command(a, SWITCHOVER);
         world.run_random_us(0, 15_000);
         match world.random(0, 2) {
-            0 => world.inflict(Fault::Freeze(b, 300_000)),
-            1 => world.inflict(Fault::LinkDown { a_to_b: true, b_to_a: true }),
-            _ => world.inflict(Fault::Crash(b)),
+            0 => world.inject(Fault::Pause(b, 300_000)),
+            1 => world.inject(Fault::LinkDown { a_to_b: true, b_to_a: true }),
+            _ => world.inject(Fault::Crash(b)),
         }
         world.run_us(400_000);
         assert_solo(world, a);
@@ -121,8 +121,8 @@ fn a_peer_with_another_log_may_fail_while_it_takes_the_state() {
 
 /// Cuts the primary off from its peer and from the register.
 fn isolate_primary(world: &mut World) {
-    world.inflict(Fault::LinkDown { a_to_b: true, b_to_a: true });
-    world.inflict(Fault::LanDown { a_to_b: true, b_to_a: true });
+    world.inject(Fault::LinkDown { a_to_b: true, b_to_a: true });
+    world.inject(Fault::LanDown { a_to_b: true, b_to_a: true });
     if world.has_store() {
         world.store().isolate(Side::A as usize);
     }
@@ -138,7 +138,7 @@ fn primary_never_mistakes_a_takeover_for_its_switchover() {
         for_worlds(24, make, |world| {
             world.workers = [world.random(1, 3) as u16, 1];
             let (a, b) = formed(world);
-            world.order(a, SWITCHOVER);
+            world.command(a, SWITCHOVER);
             isolate_primary(world);
             assert!(world.run_until(2_000_000, |world| serves_alone(world, b)));
             // It learns the new view from the register, and nothing from its peer.
@@ -150,7 +150,7 @@ fn primary_never_mistakes_a_takeover_for_its_switchover() {
 }
 
 #[test]
-fn partition_during_a_switchover_by_snapshots_loses_nothing() {
+fn partition_during_snapshot_switchover_loses_nothing() {
     for make in [World::new, World::with_fence, World::with_witness, World::with_etcd] {
         for_worlds(40, make, |world| {
             let (a, b) = (Side::A, Side::B);
@@ -159,7 +159,7 @@ fn partition_during_a_switchover_by_snapshots_loses_nothing() {
             world.start(b);
             assert!(world.run_until(3_000_000, |world| serves_alone(world, a)));
             world.run_us(50_000);
-            world.order(a, SWITCHOVER);
+            world.command(a, SWITCHOVER);
             assert!(world.step_until(500_000, |world| world.has_restored(b)));
             world.run_random_us(0, 1_500);
             isolate_primary(world);

@@ -18,18 +18,18 @@ fn name(index: usize) -> NodeName {
 
 #[derive(Default)]
 struct SimDisk {
-    memory: Option<Vec<u8>>,
+    data: Option<Vec<u8>>,
     /// The process dies in the middle of the next write, which is on the disk then, or not.
-    dies: Option<bool>,
+    crash: Option<bool>,
 }
 
 impl Disk for SimDisk {
     fn save(&mut self, memory: &[u8]) -> io::Result<()> {
-        let dies = self.dies.take();
-        if dies != Some(false) {
-            self.memory = Some(memory.to_vec());
+        let crash = self.crash.take();
+        if crash != Some(false) {
+            self.data = Some(memory.to_vec());
         }
-        match dies {
+        match crash {
             Some(_) => Err(io::Error::other("died")),
             None => Ok(()),
         }
@@ -40,7 +40,7 @@ pub struct Trio {
     random: u64,
     pub loss_percent: u64,
     /// How long a few messages take, the disk's part of it included.
-    pub latest_us: u64,
+    pub max_delay_us: u64,
     voters: [Option<Voter>; 3],
     disks: [SimDisk; 3],
     channels: [Option<QuorumChannels>; 2],
@@ -50,7 +50,7 @@ pub struct Trio {
     sent: u64,
     next_tick_us: [u64; 3],
     tick_us: [u64; 3],
-    frozen_until_us: [u64; 3],
+    paused_until_us: [u64; 3],
     /// Something happened since its last turn.
     has_work: [bool; 3],
     /// Each view that was ever decided.
@@ -62,7 +62,7 @@ impl Trio {
         let mut trio = Trio {
             random: seed ^ 0x7219_f00d,
             loss_percent: 0,
-            latest_us: 40_000,
+            max_delay_us: 40_000,
             voters: [None, None, None],
             disks: Default::default(),
             channels: [None, None],
@@ -71,7 +71,7 @@ impl Trio {
             sent: 0,
             next_tick_us: [0; 3],
             tick_us: [TICK_US; 3],
-            frozen_until_us: [0; 3],
+            paused_until_us: [0; 3],
             has_work: [true; 3],
             decided: BTreeMap::new(),
         };
@@ -90,10 +90,10 @@ impl Trio {
     pub fn start(&mut self, index: usize) {
         let others = (0..3).filter(|other| *other != index).map(name).collect();
         let voters = Voters::new("sim", name(index), others, Some(name(WITNESS)));
-        let voter = Voter::new(voters, self.disks[index].memory.as_deref()).unwrap();
-        self.disks[index].memory.get_or_insert_with(|| voter.memory());
+        let voter = Voter::new(voters, self.disks[index].data.as_deref()).unwrap();
+        self.disks[index].data.get_or_insert_with(|| voter.encode_state());
         self.voters[index] = Some(voter);
-        self.frozen_until_us[index] = 0;
+        self.paused_until_us[index] = 0;
         self.has_work[index] = true;
     }
 
@@ -103,8 +103,8 @@ impl Trio {
     }
 
     /// The voter does nothing until then.
-    pub fn freeze(&mut self, index: usize, until_us: u64) {
-        self.frozen_until_us[index] = until_us;
+    pub fn pause(&mut self, index: usize, until_us: u64) {
+        self.paused_until_us[index] = until_us;
     }
 
     /// Starts the voter of a node; its member's end of the register.
@@ -123,7 +123,7 @@ impl Trio {
         }
     }
 
-    pub fn runs(&self, index: usize) -> bool {
+    pub fn is_running(&self, index: usize) -> bool {
         self.voters[index].is_some()
     }
 
@@ -133,7 +133,7 @@ impl Trio {
 
     /// The voter's process dies in its next write. A node dies with it.
     pub fn tear_next_write(&mut self, index: usize) {
-        self.disks[index].dies = Some(self.random(0, 1) == 0);
+        self.disks[index].crash = Some(self.random(0, 1) == 0);
     }
 
     pub fn isolate(&mut self, index: usize) {
@@ -146,14 +146,14 @@ impl Trio {
     /// All messages arrive again, and the witness runs.
     pub fn recover(&mut self) {
         self.heal();
-        if !self.runs(WITNESS) {
+        if !self.is_running(WITNESS) {
             self.start(WITNESS);
         }
     }
 
     pub fn heal(&mut self) {
         self.cut = [[false; 3]; 3];
-        self.disks.iter_mut().for_each(|disk| disk.dies = None);
+        self.disks.iter_mut().for_each(|disk| disk.crash = None);
     }
 
     /// What the voters do in a moment; frozen ones nothing.
@@ -163,18 +163,18 @@ impl Trio {
                 break;
             }
             let (from, to, bytes) = first.remove();
-            let thaws_us = self.frozen_until_us[to];
-            if thaws_us > now_us {
+            let resume_us = self.paused_until_us[to];
+            if resume_us > now_us {
                 // It waits in the socket.
                 self.sent += 1;
-                self.wire.insert((thaws_us, self.sent), (from, to, bytes));
+                self.wire.insert((resume_us, self.sent), (from, to, bytes));
             } else if let Some(voter) = self.voters[to].as_mut() {
                 voter.receive(name(from), &bytes);
                 self.has_work[to] = true;
             }
         }
         for index in 0..3 {
-            if self.frozen_until_us[index] <= now_us {
+            if self.paused_until_us[index] <= now_us {
                 self.poll_once(now_us, index);
             }
         }
@@ -190,7 +190,7 @@ impl Trio {
         let channels = self.channels.get_mut(index).and_then(Option::as_mut);
         if let Some(channels) = channels {
             while let Ok(change) = channels.changes.try_recv() {
-                voter.want(0, change);
+                voter.propose(0, change);
                 self.has_work[index] = true;
             }
         }
@@ -199,15 +199,15 @@ impl Trio {
         }
         let mut out = Vec::new();
         let mut send = |to: NodeName, bytes: &[u8]| out.push((to, bytes.to_vec()));
-        if voter.act(&mut self.disks[index], &mut send).is_err() {
+        if voter.process_ready(&mut self.disks[index], &mut send).is_err() {
             self.crash(index);
         } else if let Some(Some(channels)) = self.channels.get_mut(index) {
             channels.views.send_if_modified(|view| {
-                let is_news = voter.view(0).epoch > view.epoch;
-                if is_news {
+                let is_newer = voter.view(0).epoch > view.epoch;
+                if is_newer {
                     view.clone_from(voter.view(0));
                 }
-                is_news
+                is_newer
             });
         }
         if let Some(voter) = &self.voters[index] {
@@ -230,7 +230,7 @@ impl Trio {
             let late = self.random(0, 49) == 0;
             // The disk's part of it included.
             let delay_us =
-                if late { self.random(2_000, self.latest_us) } else { self.random(100, 1_500) };
+                if late { self.random(2_000, self.max_delay_us) } else { self.random(100, 1_500) };
             self.sent += 1;
             self.wire.insert((now_us + delay_us, self.sent), (from, to, bytes.clone()));
         }

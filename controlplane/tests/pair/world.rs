@@ -8,7 +8,8 @@ use contract::{
     Role, Transfer,
 };
 use controlplane::{
-    AnyRegister, Identity, Manifest, Member, MemberConfig, NodeName, Order, PairRegister, View,
+    AnyRegister, Identity, Manifest, Member, MemberConfig, NodeName, PairRegister, RoleCommand,
+    View,
 };
 
 use crate::checker::Checker;
@@ -35,11 +36,11 @@ impl Side {
 pub enum Fault {
     Crash(Side),
     /// For so many microseconds.
-    Freeze(Side, u64),
+    Pause(Side, u64),
     /// The poll loop alone; the voter beside it goes on.
-    FreezeLoop(Side, u64),
+    PauseLoop(Side, u64),
     /// The node's clock goes forward by so many microseconds: its machine was suspended, say.
-    Jump(Side, u64),
+    ClockJump(Side, u64),
     LinkDown {
         a_to_b: bool,
         b_to_a: bool,
@@ -63,7 +64,7 @@ pub struct Node {
     /// By its own clock.
     last_poll_us: u64,
     next_poll_us: u64,
-    frozen_until_us: u64,
+    paused_until_us: u64,
     inbox: Vec<(Path, Payload)>,
     pub state: State,
     /// Inputs that the peer confirmed in this session.
@@ -73,9 +74,9 @@ pub struct Node {
     unconfirmed_since_us: Option<u64>,
     diverged: bool,
     /// A primary that gives its state away: inputs in the last snapshot, once that has left.
-    handed_over: Option<u64>,
+    snapshot_inputs: Option<u64>,
     /// When that is.
-    hands_over_at_us: u64,
+    snapshot_at_us: u64,
     /// Inputs whose packets had left when its gate closed for that.
     closed_at: Option<u64>,
     /// A joining node: it has got the snapshots.
@@ -90,7 +91,7 @@ const TRANSFER_US: u64 = 20_000;
 #[derive(Debug, Clone)]
 enum Payload {
     Control(Vec<u8>),
-    Log { epoch: Epoch, from: Incarnation, to: Option<Incarnation>, state: State, whole: bool },
+    Log { epoch: Epoch, from: Incarnation, to: Option<Incarnation>, state: State, complete: bool },
     Confirm { epoch: Epoch, from: Incarnation, to: Option<Incarnation>, count: u64 },
 }
 
@@ -99,7 +100,7 @@ enum Payload {
 pub struct Tally {
     pub takeovers: u64,
     /// Switchovers that came to their end.
-    pub handovers: u64,
+    pub switchovers: u64,
     pub rejoins: u64,
     pub fresh_starts: u64,
     pub power_offs: u64,
@@ -109,7 +110,7 @@ pub struct Tally {
 impl Tally {
     pub fn add(&mut self, other: &Tally) {
         self.takeovers += other.takeovers;
-        self.handovers += other.handovers;
+        self.switchovers += other.switchovers;
         self.rejoins += other.rejoins;
         self.fresh_starts += other.fresh_starts;
         self.power_offs += other.power_offs;
@@ -121,25 +122,25 @@ pub struct World {
     pub now_us: u64,
     pub loss_percent: u64,
     /// What a frozen node's receive ring holds on each path; the rest is dropped.
-    pub ring: usize,
+    pub ring_capacity: usize,
     /// Off where pair mode promises nothing.
     pub checks_state: bool,
     /// Off where datagrams may take longer than a node may be heard beside its successor.
     pub checks_overlap: bool,
     /// How long a few datagrams take; 0: none that long.
-    pub latest_us: u64,
+    pub max_delay_us: u64,
     /// How far clocks of runs that start from now on are off, at most.
     pub drift_ppm: u64,
     pub config: MemberConfig,
     /// What is simulated at once; a node's turns come up to about four times as far apart.
     pub step_us: u64,
-    pub journal: Vec<String>,
+    pub trace: Vec<String>,
     pub tally: Tally,
     /// Of the runs that start from now on.
     pub log_versions: [u16; 2],
     pub workers: [u16; 2],
     random: u64,
-    runs: u64,
+    incarnations: u64,
     nodes: [Option<Node>; 2],
     /// In flight, by arrival.
     wire: BTreeMap<(u64, u64), (Side, Path, Payload)>,
@@ -157,19 +158,19 @@ impl World {
         World {
             now_us: 1_000_000,
             loss_percent: 0,
-            ring: 64,
+            ring_capacity: 64,
             checks_state: true,
             checks_overlap: true,
-            latest_us: 0,
+            max_delay_us: 0,
             drift_ppm: 0,
             step_us: 250,
             config: MemberConfig { lone_start_us: LONE_START_US, ..MemberConfig::default() },
-            journal: Vec::new(),
+            trace: Vec::new(),
             tally: Tally::default(),
             log_versions: [1; 2],
             workers: [1; 2],
             random: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5bd1_e995,
-            runs: 0,
+            incarnations: 0,
             nodes: [None, None],
             wire: BTreeMap::new(),
             sent: 0,
@@ -234,14 +235,14 @@ impl World {
         low + (z ^ (z >> 31)) % (high - low + 1)
     }
 
-    pub fn note(&mut self, what: impl std::fmt::Display) {
-        self.journal.push(format!("{} {what}", self.now_us));
+    pub fn note(&mut self, message: impl std::fmt::Display) {
+        self.trace.push(format!("{} {message}", self.now_us));
     }
 
     pub fn start(&mut self, side: Side) {
-        self.runs += 1;
+        self.incarnations += 1;
         let name = |side| NodeName::new(if side == Side::A { "a" } else { "b" }).unwrap();
-        let incarnation = Incarnation(self.runs);
+        let incarnation = Incarnation(self.incarnations);
         let drift_ppm = self.random(0, 2 * self.drift_ppm) as i64 - self.drift_ppm as i64;
         let clock = Clock::new(self.now_us, drift_ppm);
         let identity = Identity {
@@ -268,7 +269,7 @@ impl World {
         let config = self.config.clone();
         let member = Member::with_register(config, identity, register, self.now_us).unwrap();
         let state = self.checker.history.begin(Epoch::default());
-        self.journal.push(format!("{} start {side:?}", self.now_us));
+        self.trace.push(format!("{} start {side:?}", self.now_us));
         self.checker.started(side);
         self.nodes[side as usize] = Some(Node {
             directive: member.directive(),
@@ -277,32 +278,32 @@ impl World {
             clock,
             last_poll_us: self.now_us,
             next_poll_us: self.now_us,
-            frozen_until_us: 0,
+            paused_until_us: 0,
             inbox: Vec::new(),
             state,
             confirmed: 0,
             released: 0,
             unconfirmed_since_us: None,
             diverged: false,
-            handed_over: None,
-            hands_over_at_us: 0,
+            snapshot_inputs: None,
+            snapshot_at_us: 0,
             closed_at: None,
             restored: false,
         });
     }
 
-    pub fn inflict(&mut self, fault: Fault) {
-        self.journal.push(format!("{} {fault:?}", self.now_us));
+    pub fn inject(&mut self, fault: Fault) {
+        self.trace.push(format!("{} {fault:?}", self.now_us));
         match fault {
             Fault::Crash(side) => self.crash(side),
-            Fault::Freeze(side, for_us) => {
-                self.freeze_loop(side, for_us);
+            Fault::Pause(side, for_us) => {
+                self.pause_loop(side, for_us);
                 if let Some(store) = &mut self.store {
-                    store.freeze(side as usize, self.now_us + for_us);
+                    store.pause(side as usize, self.now_us + for_us);
                 }
             }
-            Fault::FreezeLoop(side, for_us) => self.freeze_loop(side, for_us),
-            Fault::Jump(side, by_us) => {
+            Fault::PauseLoop(side, for_us) => self.pause_loop(side, for_us),
+            Fault::ClockJump(side, by_us) => {
                 if let Some(node) = &mut self.nodes[side as usize] {
                     node.clock.jump(by_us);
                 }
@@ -318,14 +319,14 @@ impl World {
         }
     }
 
-    fn freeze_loop(&mut self, side: Side, for_us: u64) {
+    fn pause_loop(&mut self, side: Side, for_us: u64) {
         if let Some(node) = &mut self.nodes[side as usize] {
-            node.frozen_until_us = self.now_us + for_us;
+            node.paused_until_us = self.now_us + for_us;
         }
     }
 
     fn crash(&mut self, side: Side) {
-        if self.runs(side) && self.role(side) != Role::Spare {
+        if self.is_running(side) && self.role(side) != Role::Spare {
             self.checker.state_must_survive = false;
         }
         self.stop(side);
@@ -343,10 +344,10 @@ impl World {
 
     /// Everything works and runs again.
     pub fn recover(&mut self) {
-        self.inflict(Fault::Heal);
+        self.inject(Fault::Heal);
         self.recover_register();
         for side in [Side::A, Side::B] {
-            if !self.runs(side) {
+            if !self.is_running(side) {
                 self.start(side);
             }
         }
@@ -359,7 +360,7 @@ impl World {
         }
     }
 
-    pub fn runs(&self, side: Side) -> bool {
+    pub fn is_running(&self, side: Side) -> bool {
         self.nodes[side as usize].is_some()
     }
 
@@ -382,13 +383,13 @@ impl World {
     }
 
     /// An operator's order, which may be refused.
-    pub fn order(&mut self, side: Side, order: Order) {
+    pub fn command(&mut self, side: Side, command: RoleCommand) {
         let now_us = self.now_us;
         if let Some(node) = &mut self.nodes[side as usize]
-            && node.frozen_until_us <= now_us
+            && node.paused_until_us <= now_us
         {
-            let answer = node.member.order(node.clock.read(now_us), &order);
-            self.journal.push(format!("{now_us} {side:?}: {order:?}: {answer:?}"));
+            let response = node.member.command(node.clock.read(now_us), &command);
+            self.trace.push(format!("{now_us} {side:?}: {command:?}: {response:?}"));
         }
     }
 
@@ -403,7 +404,7 @@ impl World {
         while self.now_us < end_us {
             self.now_us += self.step_us;
             self.deliver();
-            self.vote();
+            self.step_register();
             self.fence();
             for side in [Side::A, Side::B] {
                 self.poll_once(side);
@@ -412,27 +413,27 @@ impl World {
         }
     }
 
-    /// Runs for at most `most_us` until `is_there` holds, and returns whether it does. It checks once per millisecond.
-    pub fn run_until(&mut self, most_us: u64, is_there: impl Fn(&World) -> bool) -> bool {
-        self.poll_until(1_000, most_us, is_there)
+    /// Runs for at most `max_us` until `condition` holds, and returns whether it does. It checks once per millisecond.
+    pub fn run_until(&mut self, max_us: u64, condition: impl Fn(&World) -> bool) -> bool {
+        self.poll_until(1_000, max_us, condition)
     }
 
     /// Like `run_until`, but checks after every step, for a state that may last less than a millisecond.
-    pub fn step_until(&mut self, most_us: u64, is_there: impl Fn(&World) -> bool) -> bool {
-        self.poll_until(self.step_us, most_us, is_there)
+    pub fn step_until(&mut self, max_us: u64, condition: impl Fn(&World) -> bool) -> bool {
+        self.poll_until(self.step_us, max_us, condition)
     }
 
     fn poll_until(
         &mut self,
         every_us: u64,
-        most_us: u64,
-        is_there: impl Fn(&World) -> bool,
+        max_us: u64,
+        condition: impl Fn(&World) -> bool,
     ) -> bool {
-        let end_us = self.now_us + most_us;
-        while self.now_us < end_us && !is_there(self) {
+        let end_us = self.now_us + max_us;
+        while self.now_us < end_us && !condition(self) {
             self.run_us(every_us);
         }
-        is_there(self)
+        condition(self)
     }
 
     fn check(&mut self) {
@@ -440,17 +441,17 @@ impl World {
         let awake = self
             .nodes
             .each_ref()
-            .map(|node| node.as_ref().filter(|node| node.frozen_until_us <= self.now_us));
+            .map(|node| node.as_ref().filter(|node| node.paused_until_us <= self.now_us));
         if self.checks_overlap {
-            self.checker.one_primary(self.now_us, awake, works);
+            self.checker.check_one_primary(self.now_us, awake, works);
         }
-        self.checker.no_spares_rise(awake);
+        self.checker.check_spare_promotions(awake);
         let nodes = self.nodes.each_ref().map(Option::as_ref);
         if self.has_store() {
-            self.checker.one_open_gate(nodes);
+            self.checker.check_one_open_gate(nodes);
         }
         if self.has_fence() {
-            self.checker.open_gate_is_alone(nodes);
+            self.checker.check_open_gate_is_exclusive(nodes);
         }
     }
 
@@ -476,20 +477,20 @@ impl World {
         }
     }
 
-    fn vote(&mut self) {
+    fn step_register(&mut self) {
         let Some(store) = &mut self.store else { return };
         store.step(self.now_us);
-        let died = [Side::A, Side::B].map(|side| !store.runs(side as usize));
+        let died = [Side::A, Side::B].map(|side| !store.is_running(side as usize));
         for side in [Side::A, Side::B] {
-            if self.runs(side) && died[side as usize] {
-                self.journal.push(format!("{} {side:?} died writing", self.now_us));
+            if self.is_running(side) && died[side as usize] {
+                self.trace.push(format!("{} {side:?} died writing", self.now_us));
                 self.crash(side);
             }
         }
     }
 
     /// A role without the state that was there before: right only if nobody holds that any more.
-    fn check_beginning(&mut self, side: Side) {
+    fn check_fresh_start(&mut self, side: Side) {
         let Directive { epoch, role, .. } = self.node(side).directive;
         let mut began = Epoch::default();
         if let Some(store) = &self.store {
@@ -500,7 +501,7 @@ impl World {
                     let serves = matches!(role, Role::Primary(_) | Role::Backup);
                     let holds = serves && node.state.count > 0;
                     let in_sync =
-                        view.in_sync.iter().any(|run| run.incarnation == node.incarnation);
+                        view.in_sync.iter().any(|member| member.incarnation == node.incarnation);
                     holds && in_sync
                 })
             });
@@ -514,14 +515,14 @@ impl World {
         let state = if self.has_fence() {
             // The epochs of a pair start again.
             self.checker.started(side);
-            self.checker.history.begin_apart()
+            self.checker.history.begin_unrelated()
         } else {
             self.checker.history.begin(began)
         };
         if let Some(node) = &mut self.nodes[side as usize] {
             (node.state, node.released) = (state, 0);
         }
-        self.journal.push(format!("{} {side:?} begins afresh as {role:?}", self.now_us));
+        self.trace.push(format!("{} {side:?} begins afresh as {role:?}", self.now_us));
     }
 
     /// Who serves is the primary of a view that was decided, and was in the in-sync set before,
@@ -536,9 +537,9 @@ impl World {
             |view: &View| view.primary.map(|node| node.incarnation) == Some(*incarnation);
         let view_before = store.view_before(epoch);
         if let Some(view) = store.view(epoch) {
-            let gives_away = matches!(before, Role::Primary(_)) && waits;
-            let gives_away = gives_away && view_before.is_some_and(is_primary);
-            assert!(is_primary(view) || gives_away, "{side:?} serves in epoch {epoch}");
+            let switching_over = matches!(before, Role::Primary(_)) && waits;
+            let switching_over = switching_over && view_before.is_some_and(is_primary);
+            assert!(is_primary(view) || switching_over, "{side:?} serves in epoch {epoch}");
             let alone = view.in_sync.len() == 1;
             assert!(alone || waits, "{side:?} waits for nobody in epoch {epoch}");
             let other = self.nodes[side.other() as usize].as_ref().map(|node| node.directive);
@@ -561,7 +562,7 @@ impl World {
             if let Some(node) = &mut self.nodes[to as usize] {
                 // A frozen node's receive rings keep what came first and drop the rest.
                 let waiting = node.inbox.iter().filter(|(other, _)| *other == path).count();
-                if waiting < self.ring {
+                if waiting < self.ring_capacity {
                     node.inbox.push((path, payload));
                 }
             }
@@ -573,14 +574,14 @@ impl World {
         let period_us = self.random(50, 4 * self.step_us - 100);
         let now_us = self.now_us;
         let Some(node) = &mut self.nodes[side as usize] else { return };
-        if now_us < node.frozen_until_us || now_us < node.next_poll_us {
+        if now_us < node.paused_until_us || now_us < node.next_poll_us {
             return;
         }
         node.next_poll_us = now_us + period_us;
         let now_us = node.clock.read(now_us);
         let mut out = Vec::new();
         for (path, payload) in std::mem::take(&mut node.inbox) {
-            node.take(now_us, path, payload, &mut out);
+            node.receive(now_us, path, payload, &mut out);
         }
         let report = node.report(now_us);
         node.last_poll_us = now_us;
@@ -589,17 +590,18 @@ impl World {
             out.push((path, Payload::Control(bytes.to_vec())));
         });
         while let Some((_, event)) = node.member.next_event() {
-            self.journal.push(format!("{} {side:?}: {event}", self.now_us));
+            self.trace.push(format!("{} {side:?}: {event}", self.now_us));
         }
         self.check_roles(side, before.role);
         let Some(node) = &mut self.nodes[side as usize] else { return };
         let released = node.released;
         node.work(now_us, before, &mut out);
         if self.checks_state && node.released > released {
-            let released = node.state.first(node.released);
-            self.checker.history.tell(released);
+            let released = node.state.prefix(node.released);
+            self.checker.history.release(released);
             let is_open = node.directive.role == Role::Primary(GateMode::Open);
-            let has_backup = self.runs(side.other()) && self.role(side.other()) == Role::Backup;
+            let has_backup =
+                self.is_running(side.other()) && self.role(side.other()) == Role::Backup;
             self.checker.state_must_survive |= is_open || has_backup;
         }
         for (path, payload) in out {
@@ -611,13 +613,13 @@ impl World {
         let role = self.node(side).directive.role;
         match (before, role) {
             (Role::Backup, Role::Primary(GateMode::Open)) => self.tally.takeovers += 1,
-            (Role::Backup | Role::Joining, Role::Primary(_)) => self.tally.handovers += 1,
+            (Role::Backup | Role::Joining, Role::Primary(_)) => self.tally.switchovers += 1,
             (Role::Joining, Role::Backup) => self.tally.rejoins += 1,
             (Role::Spare, Role::Primary(_)) => self.tally.fresh_starts += 1,
             _ => {}
         }
         if before == Role::Spare && matches!(role, Role::Primary(_) | Role::Backup) {
-            self.check_beginning(side);
+            self.check_fresh_start(side);
         }
         if !matches!(role, Role::Primary(_)) {
             return;
@@ -644,7 +646,7 @@ impl World {
         for _ in 0..copies {
             let late = self.random(0, 49) == 0;
             let delay_us = match late {
-                true if self.latest_us > 0 => self.random(500, self.latest_us),
+                true if self.max_delay_us > 0 => self.random(500, self.max_delay_us),
                 true => self.random(500, 4_000),
                 false => self.random(30, 400),
             };
@@ -660,19 +662,25 @@ impl Node {
         matches!(self.directive.role, Role::Primary(_) | Role::Backup)
     }
 
-    fn take(&mut self, now_us: u64, path: Path, payload: Payload, out: &mut Vec<(Path, Payload)>) {
+    fn receive(
+        &mut self,
+        now_us: u64,
+        path: Path,
+        payload: Payload,
+        out: &mut Vec<(Path, Payload)>,
+    ) {
         match payload {
             Payload::Control(bytes) => {
                 let _refused = self.member.receive(now_us, path, &bytes);
             }
-            Payload::Log { epoch, from, to, state, whole } => {
+            Payload::Log { epoch, from, to, state, complete } => {
                 let follows = matches!(self.directive.role, Role::Backup | Role::Joining);
                 if follows && self.is_session(epoch, from, to) {
-                    let has_none = self.directive.role == Role::Joining && !self.restored;
-                    if has_none || state.count > self.state.count {
+                    let has_no_state = self.directive.role == Role::Joining && !self.restored;
+                    if has_no_state || state.count > self.state.count {
                         self.state = state;
                     }
-                    self.restored |= whole;
+                    self.restored |= complete;
                     let (from, to) = (self.incarnation, Some(from));
                     let count = self.state.count;
                     out.push((
@@ -692,7 +700,8 @@ impl Node {
 
     fn is_session(&self, epoch: Epoch, from: Incarnation, to: Option<Incarnation>) -> bool {
         let log = self.directive.logs[0];
-        log.is_some_and(|log| (log.epoch, log.run) == (epoch, from)) && to == Some(self.incarnation)
+        log.is_some_and(|log| (log.epoch, log.incarnation) == (epoch, from))
+            && to == Some(self.incarnation)
     }
 
     fn report(&self, now_us: u64) -> Report {
@@ -708,10 +717,10 @@ impl Node {
                 primary: 1,
                 ours: 2,
             }),
-            refused_log: false,
+            log_rejected: false,
             log_applied: true,
             transfer: self.transfer(),
-            quiet: self.directive.quiesce != 0
+            quiesced: self.directive.quiesce != 0
                 && self.confirmed == self.state.count
                 && self.released == self.state.count,
             serving_since_us: serves.then_some(now_us),
@@ -728,7 +737,7 @@ impl Node {
         let has = |inputs: Option<u64>| inputs.is_some_and(|inputs| inputs <= self.confirmed);
         match self.directive.role {
             Role::Primary(GateMode::Confirmed) if has(self.closed_at) => Transfer::Settled,
-            Role::Primary(_) if has(self.handed_over) => Transfer::Complete,
+            Role::Primary(_) if has(self.snapshot_inputs) => Transfer::Complete,
             Role::Joining if self.restored => Transfer::Complete,
             _ => Transfer::Incomplete,
         }
@@ -738,13 +747,16 @@ impl Node {
     fn work(&mut self, now_us: u64, before: Directive, out: &mut Vec<(Path, Payload)>) {
         let Directive { role, silent, quiesce, logs: [log, ..], .. } = self.directive;
         let carries_state = log.is_some_and(|log| log.carries_state);
-        let (epoch, peer) = log.map_or_else(Default::default, |log| (log.epoch, Some(log.run)));
-        if before.logs[0].map(|log| (log.epoch, log.run)) != log.map(|log| (log.epoch, log.run)) {
+        let (epoch, peer) =
+            log.map_or_else(Default::default, |log| (log.epoch, Some(log.incarnation)));
+        if before.logs[0].map(|log| (log.epoch, log.incarnation))
+            != log.map(|log| (log.epoch, log.incarnation))
+        {
             // A pair begins with equal states; who joins has nothing.
             self.confirmed = if carries_state { 0 } else { self.state.count };
             self.unconfirmed_since_us = None;
-            self.handed_over = None;
-            self.hands_over_at_us = now_us + TRANSFER_US;
+            self.snapshot_inputs = None;
+            self.snapshot_at_us = now_us + TRANSFER_US;
             self.closed_at = None;
             if role == Role::Joining {
                 (self.state.count, self.restored) = (0, false);
@@ -764,11 +776,11 @@ impl Node {
                 self.released = self.state.count;
                 if carries_state {
                     let (from, state) = (self.incarnation, self.state);
-                    let whole = now_us >= self.hands_over_at_us;
-                    if whole {
-                        self.handed_over.get_or_insert(state.count);
+                    let complete = now_us >= self.snapshot_at_us;
+                    if complete {
+                        self.snapshot_inputs.get_or_insert(state.count);
                     }
-                    let log = Payload::Log { epoch, from, to: peer, state, whole };
+                    let log = Payload::Log { epoch, from, to: peer, state, complete };
                     out.push((Path::Link(Link::First), log));
                 }
             }
@@ -780,7 +792,7 @@ impl Node {
                 let (from, state) = (self.incarnation, self.state);
                 out.push((
                     Path::Link(Link::First),
-                    Payload::Log { epoch, from, to: peer, state, whole: carries_state },
+                    Payload::Log { epoch, from, to: peer, state, complete: carries_state },
                 ));
             }
         }

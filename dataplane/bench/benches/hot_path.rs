@@ -7,26 +7,26 @@
 
 use std::time::Duration;
 
-use bench::{Clients, Engine, Log, Meter, Node, Serving, Work};
+use bench::{BenchCluster, Clients, Engine, Log, Meter, Node, Workload};
 use criterion::{
     BenchmarkGroup, Criterion, criterion_group, criterion_main, measurement::WallTime,
 };
 
 const CONNECTIONS: u32 = 64;
 const SHARDS: u16 = 4;
-const WORKS: [(Work, &str); 4] = [
-    (Work::Upload, "received data segment"),
-    (Work::Ack, "received ACK"),
-    (Work::Rpc, "64 B request and response"),
-    (Work::Connect, "connection set-up and close"),
+const WORKLOADS: [(Workload, &str); 4] = [
+    (Workload::Upload, "received data segment"),
+    (Workload::Ack, "received ACK"),
+    (Workload::Rpc, "64 B request and response"),
+    (Workload::Connect, "connection set-up and close"),
 ];
 
 fn hot_path(criterion: &mut Criterion) {
-    for (work, name) in WORKS {
+    for (work, name) in WORKLOADS {
         let mut group = criterion.benchmark_group(name);
         measure(&mut group, "engine", work, &mut Engine::new(CONNECTIONS));
-        measure(&mut group, "solo", work, &mut Serving::solo(CONNECTIONS, SHARDS));
-        measure(&mut group, "pair", work, &mut Serving::pair(CONNECTIONS, SHARDS));
+        measure(&mut group, "solo", work, &mut BenchCluster::solo(CONNECTIONS, SHARDS));
+        measure(&mut group, "pair", work, &mut BenchCluster::pair(CONNECTIONS, SHARDS));
         group.finish();
     }
     let mut group = criterion.benchmark_group("replicated record");
@@ -40,9 +40,14 @@ fn hot_path(criterion: &mut Criterion) {
     group.finish();
 }
 
-fn measure(group: &mut BenchmarkGroup<'_, WallTime>, name: &str, work: Work, node: &mut impl Node) {
+fn measure(
+    group: &mut BenchmarkGroup<'_, WallTime>,
+    name: &str,
+    work: Workload,
+    node: &mut impl Node,
+) {
     // An upload's segments of one connection come together.
-    let connections = if work == Work::Upload { 1 } else { CONNECTIONS };
+    let connections = if work == Workload::Upload { 1 } else { CONNECTIONS };
     let mut clients = Clients::new(work, connections, node);
     group.bench_function(name, |bencher| {
         bencher.iter_custom(|units| {

@@ -1,8 +1,8 @@
 //! The replication log alone: one end appends and sends, the other receives and confirms.
 
 use replication::{
-    BatchNumber, Epoch, Incarnation, Nonces, Protection, ReceivedLog, RecordKind, Sending, Session,
-    SessionConfig,
+    BatchNumber, Epoch, Incarnation, Nonces, OutgoingFrame, Protection, ReceivedLog, RecordKind,
+    Session, SessionConfig,
 };
 
 use crate::{LINK_MTU, Meter};
@@ -24,23 +24,23 @@ pub struct Log {
     backup: Session,
     pending: ReceivedLog,
     /// What the backup never logs.
-    nothing: ReceivedLog,
-    there: Lane,
-    back: Lane,
+    empty_log: ReceivedLog,
+    to_backup: Queue,
+    to_primary: Queue,
     now_us: u64,
     batches: u64,
-    numbers: [Nonces; 2],
+    nonces: [Nonces; 2],
 }
 
 /// Datagrams on their way, in buffers that are used again, as a card's are.
 #[derive(Debug, Default)]
-struct Lane {
+struct Queue {
     datagrams: Vec<Vec<u8>>,
     used: usize,
 }
 
-impl Lane {
-    fn put(&mut self, sending: Sending<'_>) -> bool {
+impl Queue {
+    fn put(&mut self, sending: OutgoingFrame<'_>) -> bool {
         if self.used == self.datagrams.len() {
             self.datagrams.push(Vec::with_capacity(LINK_MTU.into()));
         }
@@ -71,12 +71,12 @@ impl Log {
             primary,
             backup,
             pending: ReceivedLog::new(4 << 20, config.max_batch_bytes),
-            nothing: ReceivedLog::new(4 << 20, config.max_batch_bytes),
-            there: Lane::default(),
-            back: Lane::default(),
+            empty_log: ReceivedLog::new(4 << 20, config.max_batch_bytes),
+            to_backup: Queue::default(),
+            to_primary: Queue::default(),
             now_us: 0,
             batches: 0,
-            numbers: Default::default(),
+            nonces: Default::default(),
         }
     }
 }
@@ -91,16 +91,16 @@ impl Log {
         let mut done = 0;
         while done < records {
             self.now_us += 10;
-            if meter.on {
+            if meter.enabled {
                 meter.node(|| counted_primary(self));
                 done += meter.backup(|| counted_backup(self));
             } else {
-                primary_end(self);
-                done += backup_end(self);
+                run_primary(self);
+                done += run_backup(self);
             }
         }
-        for datagram in self.back.drain() {
-            take(&mut self.primary, self.now_us, datagram, &mut self.nothing);
+        for datagram in self.to_primary.drain() {
+            receive(&mut self.primary, self.now_us, datagram, &mut self.empty_log);
         }
         assert_eq!(self.primary.confirmed(), BatchNumber(self.batches), "all of it arrived");
         done
@@ -109,18 +109,18 @@ impl Log {
 
 #[inline(never)]
 fn counted_primary(log: &mut Log) {
-    primary_end(log);
+    run_primary(log);
 }
 
 #[inline(never)]
 fn counted_backup(log: &mut Log) -> u64 {
-    backup_end(log)
+    run_backup(log)
 }
 
 #[inline(always)]
-fn primary_end(log: &mut Log) {
-    for datagram in log.back.drain() {
-        take(&mut log.primary, log.now_us, datagram, &mut log.nothing);
+fn run_primary(log: &mut Log) {
+    for datagram in log.to_primary.drain() {
+        receive(&mut log.primary, log.now_us, datagram, &mut log.empty_log);
     }
     for _ in 0..BATCHES {
         for shard in 0..BATCH {
@@ -129,18 +129,19 @@ fn primary_end(log: &mut Log) {
         }
         log.primary.close_batch();
         log.batches += 1;
-        let Log { primary, nothing, there, numbers: [numbers, _], now_us, .. } = log;
-        primary.poll_transmit(*now_us, true, nothing, numbers, &mut |sending| there.put(sending));
+        let Log { primary, empty_log, to_backup, nonces: [nonces, _], now_us, .. } = log;
+        primary
+            .poll_transmit(*now_us, true, empty_log, nonces, &mut |sending| to_backup.put(sending));
     }
 }
 
 #[inline(always)]
-fn backup_end(log: &mut Log) -> u64 {
-    for datagram in log.there.drain() {
-        take(&mut log.backup, log.now_us, datagram, &mut log.pending);
+fn run_backup(log: &mut Log) -> u64 {
+    for datagram in log.to_backup.drain() {
+        receive(&mut log.backup, log.now_us, datagram, &mut log.pending);
     }
-    let Log { backup, pending, back, numbers: [_, numbers], now_us, .. } = log;
-    backup.poll_transmit(*now_us, true, pending, numbers, &mut |sending| back.put(sending));
+    let Log { backup, pending, to_primary, nonces: [_, nonces], now_us, .. } = log;
+    backup.poll_transmit(*now_us, true, pending, nonces, &mut |sending| to_primary.put(sending));
     let mut records = 0;
     while let Some((_, record)) = log.pending.pop_record() {
         std::hint::black_box(record.body);
@@ -149,6 +150,6 @@ fn backup_end(log: &mut Log) -> u64 {
     records
 }
 
-fn take(session: &mut Session, now_us: u64, datagram: &mut [u8], log: &mut ReceivedLog) {
+fn receive(session: &mut Session, now_us: u64, datagram: &mut [u8], log: &mut ReceivedLog) {
     session.receive(now_us, datagram, log).expect("a calm link");
 }

@@ -26,13 +26,13 @@ use worker::{
 
 use crate::clients;
 use crate::nic::{PoolFrame, PoolNic, Queue};
-use crate::{LAN_MTU, LINK_MTU, Meter, SMALL_FILE, TURN_US, VMAC, shard_config};
+use crate::{ITERATION_US, LAN_MTU, LINK_MTU, Meter, SMALL_FILE, VMAC, shard_config};
 
 /// Something that clients can talk to.
 pub trait Node {
     /// One turn: takes frames from the front of `input`, a burst at most, and appends what comes
     /// out for the clients to `output`.
-    fn turn(&mut self, input: &mut Vec<PoolFrame>, output: &mut Vec<PoolFrame>, meter: &mut Meter);
+    fn poll(&mut self, input: &mut Vec<PoolFrame>, output: &mut Vec<PoolFrame>, meter: &mut Meter);
     /// The node's clock.
     fn now_us(&self) -> u64;
 }
@@ -56,18 +56,18 @@ mod counted {
     }
 
     #[inline(never)]
-    pub fn counted_loop(worker: &mut Worker<PoolNic, Fixed>, now_us: u64) {
+    pub fn counted_loop(worker: &mut Worker<PoolNic, StubControl>, now_us: u64) {
         worker.run_once(&mut At(now_us));
     }
 
     #[inline(never)]
-    pub fn counted_takeover_loop(worker: &mut Worker<PoolNic, Fixed>, now_us: u64) {
+    pub fn counted_takeover_loop(worker: &mut Worker<PoolNic, StubControl>, now_us: u64) {
         std::hint::black_box(worker.run_once(&mut At(std::hint::black_box(now_us))));
     }
 
     /// Not just the same as `counted_loop`, or the linker would make one function of both.
     #[inline(never)]
-    pub fn counted_backup_loop(worker: &mut Worker<PoolNic, Fixed>, now_us: u64) -> bool {
+    pub fn counted_backup_loop(worker: &mut Worker<PoolNic, StubControl>, now_us: u64) -> bool {
         worker.run_once(&mut At(now_us)).busy
     }
 }
@@ -97,7 +97,7 @@ impl Egress for BuildEgress<'_> {
     const WANTS_PAYLOAD: bool = true;
 
     fn emit(&mut self, packet: &Outgoing<'_>) {
-        let mut frame = PoolFrame::take();
+        let mut frame = PoolFrame::allocate();
         let (destination, source) = (Mac::default(), VMAC);
         let ethertype = ethernet::ETHERTYPE_IPV4;
         let link = ethernet::Header { destination, source, ethertype }.to_bytes();
@@ -109,12 +109,12 @@ impl Egress for BuildEgress<'_> {
 }
 
 impl Node for Engine {
-    fn turn(&mut self, input: &mut Vec<PoolFrame>, output: &mut Vec<PoolFrame>, meter: &mut Meter) {
-        self.now_us += TURN_US;
+    fn poll(&mut self, input: &mut Vec<PoolFrame>, output: &mut Vec<PoolFrame>, meter: &mut Meter) {
+        self.now_us += ITERATION_US;
         let burst: Vec<PoolFrame> = input.drain(..input.len().min(worker::nic::BURST)).collect();
         let (now, shard) = (Instant::from_micros(self.now_us), &mut self.shard);
         let mut egress = BuildEgress { output };
-        if meter.on {
+        if meter.enabled {
             meter.node(|| counted::counted_step(shard, now, &burst, &mut egress));
         } else {
             let packets = burst.iter().map(|frame| &frame.bytes()[ethernet::HEADER_LEN..]);
@@ -131,9 +131,9 @@ impl Node for Engine {
 
 /// A control plane whose directive the benchmark sets.
 #[derive(Clone, Debug)]
-pub struct Fixed(Rc<Cell<Directive>>);
+pub struct StubControl(Rc<Cell<Directive>>);
 
-impl ControlPlane for Fixed {
+impl ControlPlane for StubControl {
     fn receive(&mut self, _now_us: u64, _path: Path, _datagram: &[u8]) {}
 
     fn poll(
@@ -152,42 +152,42 @@ impl ControlPlane for Fixed {
 
 /// A worker, and the other ends of its wires.
 #[derive(Debug)]
-struct Station {
-    worker: Worker<PoolNic, Fixed>,
+struct BenchNode {
+    worker: Worker<PoolNic, StubControl>,
     queries: Sender<Query>,
-    control: Fixed,
+    control: StubControl,
     to_lan: Queue,
     from_lan: Queue,
     to_link: Queue,
     from_link: Queue,
 }
 
-impl Station {
+impl BenchNode {
     fn new(
         index: u8,
         role: Role,
         peer: Option<u64>,
         size: (u32, u16),
         protection: Protection,
-    ) -> Station {
+    ) -> BenchNode {
         let mac = |port| Mac([2, 0, 0, 0, port, index]);
         let (lan, to_lan, from_lan) = PoolNic::new(mac(1), LAN_MTU);
         let (link, to_link, from_link) = PoolNic::new(mac(2), LINK_MTU);
         let counts = role == Role::Primary(GateMode::Confirmed);
         let epoch = Epoch(1);
-        let log = |run| PeerLog {
+        let log = |incarnation| PeerLog {
             epoch,
-            run,
+            incarnation,
             workers: 1,
             link: Link::First,
-            counts,
+            required: counts,
             carries_state: false,
             votes: Votes::NONE,
         };
         let logs = [peer.map(Incarnation).map(log), None, None];
         let directive = Directive { epoch, role, logs, ..Directive::SPARE };
         let config = node_config(index, size, protection);
-        let control = Fixed(Rc::new(Cell::new(directive)));
+        let control = StubControl(Rc::new(Cell::new(directive)));
         let built = build(
             config,
             vec![Shares { lan, links: [link].into_iter().collect() }],
@@ -195,7 +195,7 @@ impl Station {
         );
         let mut built = built.expect("one worker with queues");
         let (worker, queries) = (built.workers.remove(0), built.queries.remove(0));
-        Station { worker, queries, control, to_lan, from_lan, to_link, from_link }
+        BenchNode { worker, queries, control, to_lan, from_lan, to_link, from_link }
     }
 }
 
@@ -222,7 +222,7 @@ fn node_config(index: u8, size: (u32, u16), protection: Protection) -> WorkerCon
             coalesce_us: 0,
         },
         pending_log_bytes: WorkerConfig::DEFAULT_PENDING_LOG_BYTES,
-        handover_bytes_per_second: WorkerConfig::DEFAULT_HANDOVER_BYTES_PER_SECOND,
+        transfer_bytes_per_second: WorkerConfig::DEFAULT_TRANSFER_BYTES_PER_SECOND,
         gate_frames: WorkerConfig::DEFAULT_GATE_FRAMES,
         vmac: VMAC,
         split: worker::Split::Hash,
@@ -245,56 +245,56 @@ const PAUSE_STEP_US: u64 = 10_000;
 
 /// A worker behind its wires; with a backup, or with its gate open.
 #[derive(Debug)]
-pub struct Serving {
-    primary: Station,
-    backup: Option<Station>,
+pub struct BenchCluster {
+    primary: BenchNode,
+    backup: Option<BenchNode>,
     now_us: u64,
 }
 
-impl Serving {
+impl BenchCluster {
     /// One node, without a peer.
     #[must_use]
-    pub fn solo(connections: u32, shards: u16) -> Serving {
+    pub fn solo(connections: u32, shards: u16) -> BenchCluster {
         let role = Role::Primary(GateMode::Open);
-        let primary = Station::new(1, role, None, (connections, shards), crate::sealed());
-        Serving::started(primary, None)
+        let primary = BenchNode::new(1, role, None, (connections, shards), crate::sealed());
+        BenchCluster::started(primary, None)
     }
 
     /// A primary, and a backup that follows and confirms.
     #[must_use]
-    pub fn pair(connections: u32, shards: u16) -> Serving {
-        Serving::protected_pair(connections, shards, &crate::sealed())
+    pub fn pair(connections: u32, shards: u16) -> BenchCluster {
+        BenchCluster::protected_pair(connections, shards, &crate::sealed())
     }
 
     /// The same with another protection of the log.
     #[must_use]
-    pub fn protected_pair(connections: u32, shards: u16, protection: &Protection) -> Serving {
+    pub fn protected_pair(connections: u32, shards: u16, protection: &Protection) -> BenchCluster {
         let (role, size) = (Role::Primary(GateMode::Confirmed), (connections, shards));
-        let primary = Station::new(1, role, Some(2), size, protection.clone());
-        let backup = Station::new(2, Role::Backup, Some(1), size, protection.clone());
-        Serving::started(primary, Some(backup))
+        let primary = BenchNode::new(1, role, Some(2), size, protection.clone());
+        let backup = BenchNode::new(2, Role::Backup, Some(1), size, protection.clone());
+        BenchCluster::started(primary, Some(backup))
     }
 
     /// Has the node that serves look for packets to capture, of which there are none.
     #[must_use]
-    pub fn capturing(mut self) -> Serving {
+    pub fn capturing(mut self) -> BenchCluster {
         let side = capture::condition::Side::Remote;
         let condition = Some(capture::condition::Condition::Ports(side, 1..=1));
-        let wanted = capture::Wanted { condition, snap_len: 2000, room: 1 << 20 };
-        let (answer, answered) = bounded(1);
-        let query = Query::Capture(Some(Box::new(capture::ends(&wanted).0)), answer);
+        let wanted = capture::CaptureConfig { condition, snap_len: 2000, capacity: 1 << 20 };
+        let (response, receiver) = bounded(1);
+        let query = Query::Capture(Some(Box::new(capture::channel(&wanted).0)), response);
         self.primary.queries.send(query).expect("its worker is here");
-        while answered.is_empty() {
-            self.turn(&mut Vec::new(), &mut Vec::new(), &mut Meter::default());
+        while receiver.is_empty() {
+            self.poll(&mut Vec::new(), &mut Vec::new(), &mut Meter::default());
         }
         self
     }
 
-    fn started(primary: Station, backup: Option<Station>) -> Serving {
-        let mut serving = Serving { primary, backup, now_us: 0 };
+    fn started(primary: BenchNode, backup: Option<BenchNode>) -> BenchCluster {
+        let mut serving = BenchCluster { primary, backup, now_us: 0 };
         let (mut input, mut output) = (Vec::new(), Vec::new());
         for _ in 0..10 {
-            serving.turn(&mut input, &mut output, &mut Meter::default());
+            serving.poll(&mut input, &mut output, &mut Meter::default());
         }
         serving
     }
@@ -303,13 +303,13 @@ impl Serving {
         let Some(backup) = &mut self.backup else { return };
         move_all(&self.primary.from_link, &backup.to_link);
         let (worker, now_us) = (&mut backup.worker, self.now_us);
-        if meter.on {
+        if meter.enabled {
             std::hint::black_box(meter.backup(|| counted::counted_backup_loop(worker, now_us)));
         } else {
             worker.run_once(&mut At(now_us));
         }
         move_all(&backup.from_link, &self.primary.to_link);
-        answer_arp(backup);
+        reply_to_arp(backup);
         move_all(&backup.from_lan, &self.primary.to_lan);
     }
 
@@ -319,7 +319,7 @@ impl Serving {
         let (mut input, mut output) = (Vec::new(), Vec::new());
         while self.now_us < end_us {
             self.now_us += PAUSE_STEP_US.min(end_us - self.now_us);
-            self.turn(&mut input, &mut output, &mut Meter::default());
+            self.poll(&mut input, &mut output, &mut Meter::default());
         }
         assert!(!output.iter().any(clients::is_packet), "nothing is due on idle connections");
     }
@@ -334,7 +334,7 @@ impl Serving {
 
     /// One loop of the backup alone.
     pub(crate) fn backup_loop(&mut self) {
-        self.now_us += TURN_US;
+        self.now_us += ITERATION_US;
         let Some(backup) = &mut self.backup else { return };
         counted::counted_takeover_loop(&mut backup.worker, self.now_us);
     }
@@ -342,13 +342,13 @@ impl Serving {
     /// Takes what the backup's card sent.
     pub(crate) fn take_from_backup(&mut self, output: &mut Vec<PoolFrame>) {
         let Some(backup) = &mut self.backup else { return };
-        answer_arp(backup);
+        reply_to_arp(backup);
         output.extend(backup.from_lan.borrow_mut().drain(..));
     }
 }
 
 /// Answers ARP requests for the clients.
-fn answer_arp(station: &Station) {
+fn reply_to_arp(station: &BenchNode) {
     let mut to_lan = station.to_lan.borrow_mut();
     station.from_lan.borrow_mut().retain(|frame| {
         let reply = clients::arp_reply(frame);
@@ -362,12 +362,12 @@ fn move_all(from: &Queue, to: &Queue) {
     to.borrow_mut().append(&mut from.borrow_mut());
 }
 
-impl Node for Serving {
-    fn turn(&mut self, input: &mut Vec<PoolFrame>, output: &mut Vec<PoolFrame>, meter: &mut Meter) {
-        self.now_us += TURN_US;
+impl Node for BenchCluster {
+    fn poll(&mut self, input: &mut Vec<PoolFrame>, output: &mut Vec<PoolFrame>, meter: &mut Meter) {
+        self.now_us += ITERATION_US;
         self.primary.to_lan.borrow_mut().extend(input.drain(..));
         let (worker, now_us) = (&mut self.primary.worker, self.now_us);
-        if meter.on {
+        if meter.enabled {
             meter.node(|| counted::counted_loop(worker, now_us));
         } else {
             worker.run_once(&mut At(now_us));

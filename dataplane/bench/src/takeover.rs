@@ -4,9 +4,9 @@
 use std::time::{Duration, Instant};
 
 use crate::Meter;
-use crate::clients::{Clients, Work};
+use crate::clients::{Clients, Workload};
 use crate::nic::PoolFrame;
-use crate::node::{Node, Serving};
+use crate::node::{BenchCluster, Node};
 
 /// How long those that are not active have been idle by then, in simulated time.
 const IDLE_US: u64 = 2_000_000;
@@ -40,16 +40,16 @@ impl Takeover {
     /// When a connection is not kicked, or is kicked twice.
     #[must_use]
     pub fn run(connections: u32, active: u32, shards: u16) -> Takeover {
-        let mut pair = Serving::pair(connections, shards);
-        let mut clients = Clients::new(Work::Rpc, connections, &mut pair);
+        let mut pair = BenchCluster::pair(connections, shards);
+        let mut clients = Clients::new(Workload::Rpc, connections, &mut pair);
         // So that those in the middle are next.
         clients.run((connections / 2).into(), &mut pair, &mut Meter::default());
-        clients.come_to_rest(&mut pair);
+        clients.quiesce(&mut pair);
         pair.pause(IDLE_US);
         let since_us = pair.now_us();
         clients.run(active.into(), &mut pair, &mut Meter::default());
-        clients.wait(&mut pair);
-        let mut seen = Kicked::new(clients, since_us);
+        clients.drain(&mut pair);
+        let mut seen = KickTracker::new(clients, since_us);
         pair.kill_primary();
         let mut takeover = Takeover::default();
         let mut output: Vec<PoolFrame> = Vec::new();
@@ -58,13 +58,13 @@ impl Takeover {
         while quiet < QUIET_LOOPS {
             let start = Instant::now();
             pair.backup_loop();
-            let took = start.elapsed();
-            spent += took;
-            loops.push(took);
+            let elapsed = start.elapsed();
+            spent += elapsed;
+            loops.push(elapsed);
             pair.take_from_backup(&mut output);
             quiet += 1;
             for frame in output.drain(..) {
-                if seen.note(&frame, &mut takeover, spent) {
+                if seen.record(&frame, &mut takeover, spent) {
                     quiet = 0;
                     takeover.loops = loops.len() as u32;
                 }
@@ -78,21 +78,21 @@ impl Takeover {
 }
 
 /// Who was kicked.
-struct Kicked {
+struct KickTracker {
     clients: Clients,
     since_us: u64,
     kicked: Vec<bool>,
     idle: u32,
 }
 
-impl Kicked {
-    fn new(clients: Clients, since_us: u64) -> Kicked {
+impl KickTracker {
+    fn new(clients: Clients, since_us: u64) -> KickTracker {
         let kicked = vec![false; clients.len()];
-        Kicked { clients, since_us, kicked, idle: 0 }
+        KickTracker { clients, since_us, kicked, idle: 0 }
     }
 
     /// Notes a frame; says whether it was a kick.
-    fn note(&mut self, frame: &PoolFrame, takeover: &mut Takeover, spent: Duration) -> bool {
+    fn record(&mut self, frame: &PoolFrame, takeover: &mut Takeover, spent: Duration) -> bool {
         let Some((index, active_us)) = self.clients.activity(frame) else { return false };
         assert!(!std::mem::replace(&mut self.kicked[index], true), "a kick is not repeated");
         if takeover.kicked == 0 {

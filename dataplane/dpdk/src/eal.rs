@@ -27,7 +27,7 @@ pub struct EalConfig {
 /// The kernel frees everything at exit.
 #[derive(Debug)]
 pub struct Eal {
-    _only_here: (),
+    _private: (),
 }
 
 static STARTED: AtomicBool = AtomicBool::new(false);
@@ -86,7 +86,7 @@ impl EalConfig {
 
 impl Eal {
     /// Starts EAL. The calling thread becomes its main lcore. Ports are attached afterwards, by
-    /// [`crate::Port::open`].
+    /// [`crate::Port::handle`].
     ///
     /// # Errors
     /// The machine cannot satisfy the [`EalConfig`], or EAL was started before. If EAL itself
@@ -110,23 +110,18 @@ impl Eal {
         let mut argv: Vec<_> = c_arguments.into_iter().map(CString::into_raw).collect();
         let argc = argv.len() as i32;
         // SAFETY: `argv` holds `argc` C strings that are never freed; it runs once per process.
-        let (result, complaints) =
+        let (result, warnings) =
             log::record(|| unsafe { sys::rte_eal_init(argc, argv.as_mut_ptr()) });
         if result < 0 {
-            return Err(explain(config, &arguments, system::rte_errno(), &complaints));
+            return Err(explain(config, &arguments, system::rte_errno(), &warnings));
         }
-        log::keep_start(complaints, !config.pci.is_empty());
-        Ok(Self { _only_here: () })
+        log::store_startup_warnings(warnings, !config.pci.is_empty());
+        Ok(Self { _private: () })
     }
 }
 
-fn explain(
-    config: &EalConfig,
-    arguments: &[String],
-    errno: i32,
-    complaints: &[String],
-) -> EalError {
-    let log = complaints.join("; ");
+fn explain(config: &EalConfig, arguments: &[String], errno: i32, warnings: &[String]) -> EalError {
+    let log = warnings.join("; ");
     let logged = |phrases: &[&str]| phrases.iter().any(|phrase| log.contains(phrase));
     if logged(&["Is another primary process running"]) {
         return EalError::PrefixInUse { prefix: config.file_prefix.clone() };
@@ -154,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hugepages_are_given_back_at_the_end() {
+    fn hugepages_are_released_at_exit() {
         let profile = hw_profiles::load("af_packet", None).unwrap().eal;
         let arguments = |hugepages| {
             let profile = hw_profiles::Eal { hugepages, ..profile.clone() };

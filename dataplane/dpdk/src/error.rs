@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn card_without_a_driver_is_not_bound_to_an_empty_name() {
+    fn not_bound_message_handles_a_missing_driver() {
         let text = |driver: &str| {
             PortError::NotBound { address: "0000:3b:00.0".into(), driver: driver.into() }
                 .to_string()

@@ -8,7 +8,7 @@
 //!
 //! A port on an interface of the kernel is a packet socket of our own (`port/socket`), used like any other.
 //!
-//! Start reading at [`Eal::init`], then [`Port::open`]; the hot path is [`RxQueue::receive`] and
+//! Start reading at [`Eal::init`], then [`Port::handle`]; the hot path is [`RxQueue::receive`] and
 //! [`TxQueue::transmit`].
 //!
 //! ```no_run

@@ -22,28 +22,28 @@ pub(crate) fn install() {
 }
 
 /// DPDK's warnings from the start of EAL, which is when it probes the devices on a bus.
-static AT_START: Mutex<Vec<String>> = Mutex::new(Vec::new());
+static STARTUP_WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// Stores the warnings from the start of EAL. Logs them only if there are `cards`; otherwise they
+/// Stores the warnings from the start of EAL. Logs them only if there are `has_nics`; otherwise they
 /// are irrelevant.
-pub(crate) fn keep_start(complaints: Vec<String>, cards: bool) {
-    if cards {
-        complaints.iter().for_each(|line| tracing::warn!(target: "dpdk", "{line}"));
+pub(crate) fn store_startup_warnings(warnings: Vec<String>, has_nics: bool) {
+    if has_nics {
+        warnings.iter().for_each(|line| tracing::warn!(target: "dpdk", "{line}"));
     }
-    *AT_START.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = complaints;
+    *STARTUP_WARNINGS.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = warnings;
 }
 
-/// The warnings that [`keep_start`] stored.
-pub(crate) fn of_start() -> String {
-    AT_START.lock().unwrap_or_else(std::sync::PoisonError::into_inner).join("; ")
+/// The warnings that [`store_startup_warnings`] stored.
+pub(crate) fn startup_warnings() -> String {
+    STARTUP_WARNINGS.lock().unwrap_or_else(std::sync::PoisonError::into_inner).join("; ")
 }
 
 /// Runs `attempt`, and returns its result with DPDK's warnings.
 pub(crate) fn record<T>(attempt: impl FnOnce() -> T) -> (T, Vec<String>) {
     *lock() = Some(Vec::new());
     let result = attempt();
-    let complaints = lock().take().unwrap_or_default();
-    (result, complaints)
+    let warnings = lock().take().unwrap_or_default();
+    (result, warnings)
 }
 
 fn lock() -> std::sync::MutexGuard<'static, Option<Vec<String>>> {
@@ -64,9 +64,9 @@ unsafe extern "C" fn sink(level: u32, text: *const c_char, length: usize) {
 
 fn forward(level: u32, line: &str) {
     if level <= sys::RTE_LOG_WARNING
-        && let Some(complaints) = lock().as_mut()
+        && let Some(warnings) = lock().as_mut()
     {
-        complaints.push(line.to_owned());
+        warnings.push(line.to_owned());
         tracing::debug!(target: "dpdk", "{line}");
         return;
     }

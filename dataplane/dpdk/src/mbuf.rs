@@ -1,6 +1,6 @@
 //! Frames.
 
-mod long;
+mod gso;
 
 use std::fmt;
 use std::ptr::NonNull;
@@ -137,8 +137,8 @@ impl Mbuf {
     #[inline]
     pub fn extend_from_slice(&mut self, bytes: &[u8]) -> bool {
         match self.append(bytes.len()) {
-            Some(room) => {
-                room.copy_from_slice(bytes);
+            Some(tail) => {
+                tail.copy_from_slice(bytes);
                 true
             }
             None => false,
@@ -221,34 +221,34 @@ impl Mbuf {
 
     /// Asks the device to fill in checksums. Ask only for what [`crate::Port::offloads`] has.
     #[inline]
-    pub fn request_tx_checksum(&mut self, work: TxChecksum) {
+    pub fn request_tx_checksum(&mut self, request: TxChecksum) {
         let mut flags =
-            if work.is_ipv6 { sys::RTE_MBUF_F_TX_IPV6 } else { sys::RTE_MBUF_F_TX_IPV4 };
-        if work.ipv4 {
+            if request.is_ipv6 { sys::RTE_MBUF_F_TX_IPV6 } else { sys::RTE_MBUF_F_TX_IPV4 };
+        if request.ipv4 {
             flags |= sys::RTE_MBUF_F_TX_IP_CKSUM;
         }
-        if work.tcp {
+        if request.tcp {
             flags |= sys::RTE_MBUF_F_TX_TCP_CKSUM;
-        } else if work.udp {
+        } else if request.udp {
             flags |= sys::RTE_MBUF_F_TX_UDP_CKSUM;
         }
         let raw = self.raw_mut();
         raw.ol_flags = (raw.ol_flags & !TX_CHECKSUM_FLAGS) | flags;
         // The bit field of rte_mbuf_core.h: l2_len 7 bits, l3_len 9, l4_len 8.
-        raw.__bindgen_anon_3.tx_offload = u64::from(work.l2_len) & L2_LEN
-            | u64::from(work.l3_len) << 7
-            | u64::from(work.l4_len) << 16;
+        raw.__bindgen_anon_3.tx_offload = u64::from(request.l2_len) & L2_LEN
+            | u64::from(request.l3_len) << 7
+            | u64::from(request.l4_len) << 16;
     }
 
     /// Adjusts the checksum offsets after the Ethernet header has grown by `bytes`.
     #[inline]
-    pub(crate) fn lengthen_l2(&mut self, bytes: i8) {
+    pub(crate) fn adjust_l2_len(&mut self, bytes: i8) {
         let raw = self.raw_mut();
         if raw.ol_flags & TX_CHECKSUM_FLAGS != 0 {
             // SAFETY: any bits are a valid number.
-            let work = unsafe { raw.__bindgen_anon_3.tx_offload };
-            let l2_len = work.wrapping_add_signed(i64::from(bytes)) & L2_LEN;
-            raw.__bindgen_anon_3.tx_offload = work & !L2_LEN | l2_len;
+            let tx_offload = unsafe { raw.__bindgen_anon_3.tx_offload };
+            let l2_len = tx_offload.wrapping_add_signed(i64::from(bytes)) & L2_LEN;
+            raw.__bindgen_anon_3.tx_offload = tx_offload & !L2_LEN | l2_len;
         }
     }
 
@@ -306,8 +306,8 @@ fn ip_header_checksum(frame: &[u8]) -> ChecksumStatus {
             let words =
                 header.chunks_exact(2).map(|word| u32::from(word[0]) << 8 | u32::from(word[1]));
             // The sum of a sound header is 0xffff in one's complement, so a multiple of it here.
-            let is_sound = words.sum::<u32>() % 0xffff == 0;
-            if is_sound { ChecksumStatus::Good } else { ChecksumStatus::Bad }
+            let is_valid = words.sum::<u32>() % 0xffff == 0;
+            if is_valid { ChecksumStatus::Good } else { ChecksumStatus::Bad }
         }
         _ => ChecksumStatus::Unknown,
     }

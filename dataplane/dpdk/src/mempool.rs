@@ -44,7 +44,7 @@ unsafe impl Sync for Mempool {}
 impl Mempool {
     /// Makes a pool in EAL's memory. `name` must be new in this process, 1 to 25 bytes.
     pub fn new(eal: &Eal, name: &str, config: &MempoolConfig) -> Result<Self, MempoolError> {
-        Self::on(eal, name, config, ANY_SOCKET)
+        Self::on_numa_node(eal, name, config, ANY_SOCKET)
     }
 
     /// Like `new`, but prefers the NUMA node of a PCI device. `device` begins with its address.
@@ -55,15 +55,16 @@ impl Mempool {
         device: &str,
     ) -> Result<Self, MempoolError> {
         let address = device.split(',').next().unwrap_or(device);
-        let near = system::memory_node(address).map(|node| Self::on(eal, name, config, node));
+        let near =
+            system::numa_node(address).map(|node| Self::on_numa_node(eal, name, config, node));
         near.and_then(Result::ok).map_or_else(|| Self::new(eal, name, config), Ok)
     }
 
-    fn on(
+    fn on_numa_node(
         _eal: &Eal,
         name: &str,
         config: &MempoolConfig,
-        memory_node: i32,
+        numa_node: i32,
     ) -> Result<Self, MempoolError> {
         let c_name = CString::new(name)
             .map_err(|_| MempoolError::InvalidName { name: name.escape_debug().to_string() })?;
@@ -78,7 +79,7 @@ impl Mempool {
                 config.cache,
                 0,
                 config.data_room,
-                memory_node,
+                numa_node,
             )
         };
         NonNull::new(pool).map(Self).ok_or_else(|| MempoolError::Refused {
@@ -105,8 +106,8 @@ impl Mempool {
         // SAFETY: there is room for `count` pointers behind the first `len`, `Mbuf` is a
         // transparent pointer, and on success all of them are live mbufs that are ours alone.
         unsafe {
-            let room = into.as_mut_ptr().add(len).cast();
-            if sys::shim_mbuf_alloc_bulk(self.0.as_ptr(), room, count as u32) != 0 {
+            let spare = into.as_mut_ptr().add(len).cast();
+            if sys::shim_mbuf_alloc_bulk(self.0.as_ptr(), spare, count as u32) != 0 {
                 return false;
             }
             into.set_len(len + count);

@@ -72,20 +72,20 @@ pub(crate) fn interface_exists(name: &str) -> bool {
 
 /// Whether an interface of this network namespace is down.
 pub(crate) fn interface_is_down(name: &str) -> bool {
-    let request = ask_interface(name, libc::SIOCGIFFLAGS);
+    let request = query_interface(name, libc::SIOCGIFFLAGS);
     // SAFETY: the kernel has written the flags.
     request.is_some_and(|it| unsafe { it.ifr_ifru.ifru_flags } & libc::IFF_UP as i16 == 0)
 }
 
 /// The MTU of an interface of this network namespace, in bytes; 65,535 for the loopback's 65,536.
 pub(crate) fn interface_mtu(name: &str) -> Option<u16> {
-    let request = ask_interface(name, libc::SIOCGIFMTU)?;
+    let request = query_interface(name, libc::SIOCGIFMTU)?;
     // SAFETY: the kernel has written the MTU.
     Some(unsafe { request.ifr_ifru.ifru_mtu }.try_into().unwrap_or(u16::MAX))
 }
 
 /// Asks the kernel (netdevice(7)). Not /sys/class/net: that shows the namespace of whoever mounted /sys.
-pub(crate) fn ask_interface(name: &str, question: libc::Ioctl) -> Option<libc::ifreq> {
+pub(crate) fn query_interface(name: &str, query: libc::Ioctl) -> Option<libc::ifreq> {
     let socket = UnixDatagram::unbound().ok()?;
     // SAFETY: a request of zeros is valid.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
@@ -97,12 +97,12 @@ pub(crate) fn ask_interface(name: &str, question: libc::Ioctl) -> Option<libc::i
         *to = byte as libc::c_char;
     }
     // SAFETY: the socket is open, and these ioctls read and write one request.
-    let result = unsafe { libc::ioctl(socket.as_raw_fd(), question, &mut request) };
+    let result = unsafe { libc::ioctl(socket.as_raw_fd(), query, &mut request) };
     (result == 0).then_some(request)
 }
 
 /// The NUMA node of a PCI device; `None` without NUMA or without that device.
-pub(crate) fn memory_node(address: &str) -> Option<i32> {
+pub(crate) fn numa_node(address: &str) -> Option<i32> {
     let node = std::fs::read_to_string(format!("/sys/bus/pci/devices/{address}/numa_node")).ok()?;
     node.trim().parse().ok().filter(|node| *node >= 0)
 }
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn interfaces_are_those_of_the_own_network_namespace() {
+    fn interfaces_are_looked_up_in_the_current_namespace() {
         assert!(!interface_is_down("lo") && interface_mtu("lo") >= Some(1500));
         assert!(!interface_is_down("no-such") && interface_mtu("no-such").is_none());
         std::thread::spawn(|| {

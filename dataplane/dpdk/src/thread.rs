@@ -13,7 +13,7 @@ use crate::system;
 #[derive(Debug)]
 pub struct ThreadRegistration {
     /// Whether we registered it. The thread that started EAL is registered already.
-    ours: bool,
+    owned: bool,
     /// It belongs to one thread and must be dropped by it.
     _not_send: PhantomData<*const ()>,
 }
@@ -23,11 +23,11 @@ impl ThreadRegistration {
     pub fn new(_eal: &Eal) -> Result<Self, ThreadError> {
         // SAFETY: no preconditions but a running EAL, which `_eal` proves.
         if unsafe { sys::shim_thread_is_registered() } {
-            return Ok(Self { ours: false, _not_send: PhantomData });
+            return Ok(Self { owned: false, _not_send: PhantomData });
         }
         // SAFETY: as above.
         match unsafe { sys::rte_thread_register() } {
-            0 => Ok(Self { ours: true, _not_send: PhantomData }),
+            0 => Ok(Self { owned: true, _not_send: PhantomData }),
             _ => Err(ThreadError::Refused { reason: system::errno_text(system::rte_errno()) }),
         }
     }
@@ -35,7 +35,7 @@ impl ThreadRegistration {
 
 impl Drop for ThreadRegistration {
     fn drop(&mut self) {
-        if self.ours {
+        if self.owned {
             // SAFETY: the thread was registered by `new`, and the value cannot leave it.
             unsafe { sys::rte_thread_unregister() }
         }

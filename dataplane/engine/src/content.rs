@@ -154,7 +154,7 @@ pub struct Content {
     entries: Vec<Entry>,
     /// Each folder with a file that has a URL: a file below it, and the length of the folder's path
     /// with its slash. Sorted by root and path.
-    folders: Vec<(u32, u32)>,
+    directories: Vec<(u32, u32)>,
     index: Index,
     /// One for each entry.
     prepared: Vec<Option<Prepared>>,
@@ -191,10 +191,10 @@ impl Content {
         if let Some(bad) = files.iter().find(|file| !is_valid(file)) {
             return Err(ContentError::BadPath { root: bad.root.clone(), path: bad.path.clone() });
         }
-        if let Some([twice, _]) =
+        if let Some([duplicate, _]) =
             files.array_windows().find(|[a, b]| (&a.root, &a.path) == (&b.root, &b.path))
         {
-            let (root, path) = (twice.root.clone(), twice.path.clone());
+            let (root, path) = (duplicate.root.clone(), duplicate.path.clone());
             return Err(ContentError::Duplicate { root, path });
         }
         let entry = |source| Entry { info: info_of(&source), source };
@@ -203,8 +203,8 @@ impl Content {
             .iter()
             .map(|Entry { source, .. }| (!source.hidden).then_some((source.root(), source.path())));
         let (index, digest) = (Index::new(keys), digest_of(&entries));
-        let folders = folders_of(&entries);
-        let mut content = Content { entries, folders, index, prepared: Vec::new(), digest };
+        let directories = directories_of(&entries);
+        let mut content = Content { entries, directories, index, prepared: Vec::new(), digest };
         let prepare = |Entry { source, .. }: &Entry| {
             (!source.hidden).then(|| prepare(&content, source.root(), source.path()))?
         };
@@ -227,22 +227,22 @@ impl Content {
     /// Finds the file of `root` whose path is exactly `path` (decoded bytes of a URL).
     #[must_use]
     pub fn lookup(&self, root: &str, path: &[u8]) -> Option<FileId> {
-        let is_it = |file: u32| {
+        let is_match = |file: u32| {
             let source = &self.entries[file as usize].source;
             source.path.as_bytes() == path && source.root == root
         };
-        self.index.find(root, path, is_it).map(FileId)
+        self.index.find(root, path, is_match).map(FileId)
     }
 
     /// Whether `root` has a file below the folder whose URL path is `path`, without a slash at its
     /// end.
-    pub(crate) fn has_folder(&self, root: &str, path: &[u8]) -> bool {
-        let slashed = |&(file, len): &(u32, u32)| {
+    pub(crate) fn has_directory(&self, root: &str, path: &[u8]) -> bool {
+        let key = |&(file, len): &(u32, u32)| {
             let source = &self.entries[file as usize].source;
             (source.root.as_str(), &source.path.as_bytes()[..len as usize - 1])
         };
         // The slash would sort differently from other characters.
-        self.folders.binary_search_by(|folder| slashed(folder).cmp(&(root, path))).is_ok()
+        self.directories.binary_search_by(|directory| key(directory).cmp(&(root, path))).is_ok()
     }
 
     /// The ready response to a plain GET for the file's exact path, if there is one.
@@ -329,20 +329,20 @@ impl Content {
 }
 
 /// The folders that files with a URL lie in, by one of these files each.
-fn folders_of(entries: &[Entry]) -> Vec<(u32, u32)> {
-    let mut folders = Vec::new();
+fn directories_of(entries: &[Entry]) -> Vec<(u32, u32)> {
+    let mut directories = Vec::new();
     for (file, Entry { source, .. }) in (0..).zip(entries).filter(|(_, entry)| !entry.source.hidden)
     {
         let slashes = source.path.match_indices('/');
-        folders.extend(slashes.map(|(slash, _)| (file, slash as u32 + 1)));
+        directories.extend(slashes.map(|(slash, _)| (file, slash as u32 + 1)));
     }
     let key = |&(file, len): &(u32, u32)| {
         let source = &entries[file as usize].source;
         (source.root.as_str(), &source.path.as_bytes()[..len as usize - 1])
     };
-    folders.sort_unstable_by(|a, b| key(a).cmp(&key(b)));
-    folders.dedup_by(|a, b| key(a) == key(b));
-    folders
+    directories.sort_unstable_by(|a, b| key(a).cmp(&key(b)));
+    directories.dedup_by(|a, b| key(a) == key(b));
+    directories
 }
 
 fn is_valid(file: &SourceFile) -> bool {

@@ -20,8 +20,8 @@ impl Network {
     /// The network of `addr` with this prefix length, 0 to 32 for IPv4 and 0 to 128 for IPv6.
     #[must_use]
     pub fn new(addr: Addr, prefix: u8) -> Option<Network> {
-        let before = if addr.is_ipv4() { MAPPED_BITS } else { 0 };
-        let bits = before.checked_add(prefix).filter(|&bits| bits <= 128)?;
+        let offset = if addr.is_ipv4() { MAPPED_BITS } else { 0 };
+        let bits = offset.checked_add(prefix).filter(|&bits| bits <= 128)?;
         Some(Network { first: addr, bits })
     }
 
@@ -54,8 +54,8 @@ impl FromStr for Network {
 
 impl fmt::Display for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let before = if self.first.is_ipv4() { MAPPED_BITS } else { 0 };
-        write!(f, "{}/{}", self.first, self.bits - before)
+        let offset = if self.first.is_ipv4() { MAPPED_BITS } else { 0 };
+        write!(f, "{}/{}", self.first, self.bits - offset)
     }
 }
 
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn network_has_its_addresses_and_no_others() {
+    fn network_contains_only_its_own_addresses() {
         for (network, inside, outside) in [
             ("10.0.0.0/8", "10.255.0.1", "11.0.0.1"),
             ("192.0.2.7", "192.0.2.7", "192.0.2.6"),
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_network_is_refused() {
+    fn invalid_networks_are_rejected() {
         for text in ["", "10.0.0.0/", "10.0.0.0/33", "::/129", "10.0.0.0/+8", "/8", "10.0.0/8"] {
             assert_eq!(text.parse::<Network>(), Err(()), "{text}");
         }

@@ -68,7 +68,7 @@ mod tests {
     use crate::addr::{Addr, Endpoint};
 
     #[test]
-    fn finds_the_same_matches_as_a_linear_search() {
+    fn matches_linear_search() {
         // All lists of up to four items with three different keys.
         let list = |len, code: u32| (0..len).map(|at| code / 3u32.pow(at) % 3).collect();
         let lists = (0..=4).flat_map(|len| (0..3u32.pow(len)).map(move |code| list(len, code)));
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn backends_are_matched_within_the_pool_of_the_same_name() {
+    fn backends_are_matched_within_same_named_pool() {
         let [a, b, c] = [1, 2, 3].map(|n| Endpoint::new(Addr::from_ipv4_octets([10, 0, 0, n]), 80));
         let old = [PoolConfig::new("removed", &[a]), PoolConfig::new("kept", &[a, b, c, b])];
         let mut new = [PoolConfig::new("kept", &[c, b, b, a]), PoolConfig::new("added", &[a])];

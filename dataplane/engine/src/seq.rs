@@ -120,7 +120,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn order_wraps() {
+    fn comparison_wraps_around() {
         let (before, after) = (SeqNumber(u32::MAX - 1), SeqNumber(3));
         assert!(before.lt(after) && after.gt(before) && before.le(before) && after.ge(after));
         assert_eq!(after - before, 5);
@@ -130,7 +130,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn moving_forward_is_later_and_can_be_undone(start: u32, n in 1u32..1 << 31) {
+        fn addition_advances_and_is_reversible(start: u32, n in 1u32..1 << 31) {
             let (start, later) = (SeqNumber(start), SeqNumber(start) + n);
             prop_assert!(start.lt(later));
             prop_assert_eq!(later - n, start);
@@ -140,7 +140,7 @@ mod tests {
         }
 
         #[test]
-        fn a_window_holds_exactly_its_length(start: u32, len in 1u32.., n: u32) {
+        fn window_contains_exactly_len_numbers(start: u32, len in 1u32.., n: u32) {
             let start = SeqNumber(start);
             prop_assert_eq!((start + n).in_window(start, len), n < len);
             prop_assert!((start + (len - 1)).in_window(start, len));

@@ -134,9 +134,9 @@ impl<'a> Writer<'a> {
     }
 
     pub(crate) fn flow(&mut self, flow: &Flow) {
-        for end in [flow.local, flow.remote] {
-            self.raw(&end.addr.octets());
-            self.u16(end.port);
+        for endpoint in [flow.local, flow.remote] {
+            self.raw(&endpoint.addr.octets());
+            self.u16(endpoint.port);
         }
     }
 }
@@ -166,12 +166,12 @@ impl<'a> Reader<'a> {
 
     /// Reads `len` bytes; `what` names them in the error.
     pub fn raw(&mut self, len: usize, what: &'static str) -> Result<&'a [u8], SnapshotError> {
-        let left = &self.bytes[self.at..];
-        let Some(taken) = left.get(..len) else {
-            return Err(SnapshotError::Truncated { at: self.at, wanted: len - left.len(), what });
+        let rest = &self.bytes[self.at..];
+        let Some(field) = rest.get(..len) else {
+            return Err(SnapshotError::Truncated { at: self.at, wanted: len - rest.len(), what });
         };
         self.at += len;
-        Ok(taken)
+        Ok(field)
     }
 
     /// Reads exactly `N` bytes.
@@ -280,14 +280,15 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn flow(&mut self, what: &'static str) -> Result<Flow, SnapshotError> {
-        let mut end = || Ok(Endpoint::new(Addr::from_octets(self.array(what)?), self.u16(what)?));
-        Ok(Flow { local: end()?, remote: end()? })
+        let mut endpoint =
+            || Ok(Endpoint::new(Addr::from_octets(self.array(what)?), self.u16(what)?));
+        Ok(Flow { local: endpoint()?, remote: endpoint()? })
     }
 }
 
 /// Fails with the name of an invariant unless it holds.
-pub(crate) fn ensure(holds: bool, what: &'static str) -> Result<(), &'static str> {
-    if holds { Ok(()) } else { Err(what) }
+pub(crate) fn ensure(condition: bool, name: &'static str) -> Result<(), &'static str> {
+    if condition { Ok(()) } else { Err(name) }
 }
 
 #[cfg(test)]
@@ -295,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn values_round_trip() {
         let mut bytes = Vec::new();
         let mut out = Writer::new(&mut bytes);
         out.u16(3);
@@ -315,9 +316,9 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_damage_has_its_error() {
-        let wanted = Reader::new(&[1, 2]).u32("age").unwrap_err();
-        assert_eq!(wanted, SnapshotError::Truncated { at: 0, wanted: 2, what: "age" });
+    fn each_kind_of_corruption_has_a_distinct_error() {
+        let truncated = Reader::new(&[1, 2]).u32("age").unwrap_err();
+        assert_eq!(truncated, SnapshotError::Truncated { at: 0, wanted: 2, what: "age" });
         let flag = Reader::new(&[2]).bool("flag").unwrap_err();
         assert_eq!(flag, SnapshotError::Invalid { at: 1, what: "flag", value: 2 });
         let version = Reader::new(&[2, 0]).version(1).unwrap_err();

@@ -24,7 +24,7 @@ impl SourceCounts {
     }
 
     /// How many connections `source` has.
-    pub fn of(&self, source: u64) -> u32 {
+    pub fn count(&self, source: u64) -> u32 {
         self.buckets[self.bucket(source)].connections
     }
 
@@ -53,14 +53,14 @@ impl SourceCounts {
     /// Frees a bucket, and shifts back entries that had probed past it.
     fn vacate(&mut self, at: usize) {
         let mut free = at;
-        let mut at = self.behind(free);
+        let mut at = self.next_bucket(free);
         while self.buckets[at].connections > 0 {
             let home = self.home(self.buckets[at].source);
             if self.distance(home, at) >= self.distance(free, at) {
                 self.buckets[free] = self.buckets[at];
                 free = at;
             }
-            at = self.behind(at);
+            at = self.next_bucket(at);
         }
         self.buckets[free] = FREE;
     }
@@ -69,7 +69,7 @@ impl SourceCounts {
     fn bucket(&self, source: u64) -> usize {
         let mut at = self.home(source);
         while self.buckets[at].connections > 0 && self.buckets[at].source != source {
-            at = self.behind(at);
+            at = self.next_bucket(at);
         }
         at
     }
@@ -78,7 +78,7 @@ impl SourceCounts {
         ((u128::from(source) * self.buckets.len() as u128) >> 64) as usize
     }
 
-    fn behind(&self, at: usize) -> usize {
+    fn next_bucket(&self, at: usize) -> usize {
         if at + 1 == self.buckets.len() { 0 } else { at + 1 }
     }
 
@@ -104,13 +104,13 @@ mod tests {
             let mut model: HashMap<u64, u32> = HashMap::new();
             for (number, add) in steps {
                 let source = u64::MAX - number * (u64::MAX / 40);
-                let known = model.entry(source).or_default();
-                let total = *known;
+                let count = model.entry(source).or_default();
+                let total = *count;
                 if add {
-                    *known += 1;
+                    *count += 1;
                     counts.add(source);
                 } else if total > 0 {
-                    *known -= 1;
+                    *count -= 1;
                     counts.remove(source);
                 }
                 if model.values().sum::<u32>() as usize > capacity {
@@ -118,7 +118,7 @@ mod tests {
                     counts.remove(source);
                 }
                 for (source, connections) in &model {
-                    prop_assert_eq!(counts.of(*source), *connections);
+                    prop_assert_eq!(counts.count(*source), *connections);
                 }
             }
             let used = counts.buckets.iter().filter(|bucket| bucket.connections > 0).count();

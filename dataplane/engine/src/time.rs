@@ -38,7 +38,7 @@ impl Instant {
     /// Time since the origin in units of 2^20 µs, about a second. Differences are right for 142
     /// years.
     #[inline]
-    pub(crate) const fn about_seconds(self) -> u32 {
+    pub(crate) const fn coarse_seconds(self) -> u32 {
         (self.as_micros() >> 20) as u32
     }
 

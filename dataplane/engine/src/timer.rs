@@ -182,14 +182,14 @@ impl TimerWheel {
     /// The level and slot of a tick. They stay valid until that slot is due, because no higher
     /// digit of the current tick changes before then.
     #[inline]
-    fn place(&self, tick: u64) -> (usize, usize) {
+    fn locate(&self, tick: u64) -> (usize, usize) {
         let level = (63 - (tick ^ self.now | 1).leading_zeros()) / SLOT_BITS;
         (level as usize, (tick >> (level * SLOT_BITS)) as usize % SLOTS)
     }
 
     #[inline]
     fn insert(&mut self, id: u32, tick: u64) {
-        let (level, slot) = self.place(tick);
+        let (level, slot) = self.locate(tick);
         let list = &mut self.slots[level][slot];
         let previous = list.last;
         list.last = id;
@@ -206,7 +206,7 @@ impl TimerWheel {
     fn remove(&mut self, id: u32) {
         let Entry { tick, previous, next } =
             std::mem::replace(&mut self.entries[id as usize], IDLE);
-        let (level, slot) = self.place(tick);
+        let (level, slot) = self.locate(tick);
         let list = &mut self.slots[level][slot];
         match previous {
             NONE => list.first = next,

@@ -56,7 +56,7 @@ fn step(shard: &mut Shard, now_us: u64, packet: &[u8]) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn program_of_the_first_release_is_served() {
+fn first_release_api_still_works() {
     let stream = ServiceKind::Stream { length: StreamLength::Endless, rate_bps: None, seed: 0 };
     let config = Config {
         vips: vec![VIP],
@@ -74,13 +74,13 @@ fn program_of_the_first_release_is_served() {
     let content = Content::new([]).expect("no file is fine");
     let mut shard = Shard::new(0, config.into(), content.into());
 
-    let answers = step(&mut shard, 10, &segment(Flags::SYN, 100, 0, &[]));
-    let answer = Segment::parse(&answers[0], Checksums::Verify).expect("a SYN-ACK");
-    assert_eq!((answer.flags, answer.ack), (Flags::SYN | Flags::ACK, SeqNumber(101)));
-    let isn = answer.seq.0;
-    let answers = step(&mut shard, 20, &segment(Flags::ACK, 101, isn + 1, b"hello"));
-    let echoed = answers.iter().any(|packet| packet.ends_with(b"hello"));
-    assert!(echoed, "{answers:?}");
+    let responses = step(&mut shard, 10, &segment(Flags::SYN, 100, 0, &[]));
+    let response = Segment::parse(&responses[0], Checksums::Verify).expect("a SYN-ACK");
+    assert_eq!((response.flags, response.ack), (Flags::SYN | Flags::ACK, SeqNumber(101)));
+    let isn = response.seq.0;
+    let responses = step(&mut shard, 20, &segment(Flags::ACK, 101, isn + 1, b"hello"));
+    let echoed = responses.iter().any(|packet| packet.ends_with(b"hello"));
+    assert!(echoed, "{responses:?}");
 
     let connection = shard.connections(0).next().expect("there is one");
     assert_eq!((connection.state, connection.bytes_in), (State::Established, 5));

@@ -15,20 +15,20 @@ use script::syntax::Script;
 /// Ending of a script's file name.
 const EXTENSION: &str = "pkt";
 
-fn folder() -> PathBuf {
+fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts")
 }
 
 /// All scripts, as paths below their folder and without the ending, in order.
 fn names() -> BTreeSet<String> {
-    let (root, mut names) = (folder(), BTreeSet::new());
-    let mut folders = vec![root.clone()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).expect("the folder of scripts can be read") {
+    let (root, mut names) = (directory(), BTreeSet::new());
+    let mut directories = vec![root.clone()];
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(&directory).expect("the folder of scripts can be read") {
             let path = entry.expect("and what is in it").path();
             if path.is_dir() {
-                folders.push(path);
-            } else if path.extension().is_some_and(|ending| ending == EXTENSION) {
+                directories.push(path);
+            } else if path.extension().is_some_and(|extension| extension == EXTENSION) {
                 let name = path.strip_prefix(&root).expect("below its root").with_extension("");
                 names.insert(name.to_string_lossy().into_owned());
             }
@@ -38,7 +38,7 @@ fn names() -> BTreeSet<String> {
 }
 
 fn load(name: &str) -> Result<(Script, String), String> {
-    let file = folder().join(format!("{name}.{EXTENSION}"));
+    let file = directory().join(format!("{name}.{EXTENSION}"));
     let text = fs::read_to_string(&file).map_err(|error| format!("{name}: {error}"))?;
     let script = script::parse::parse(&format!("{name}.{EXTENSION}"), &text)?;
     Ok((script, text))
@@ -46,9 +46,9 @@ fn load(name: &str) -> Result<(Script, String), String> {
 
 /// Runs the scripts that `SCRIPT` asks for, or all of them, in each of its families.
 fn run_all(mode: Mode) {
-    let wanted = std::env::var("SCRIPT").unwrap_or_default();
+    let filter = std::env::var("SCRIPT").unwrap_or_default();
     let mut failures = Vec::new();
-    for name in names().iter().filter(|name| name.contains(&wanted)) {
+    for name in names().iter().filter(|name| name.contains(&filter)) {
         let result = load(name).and_then(|(script, _)| script::run::run(&script, mode));
         failures.extend(result.err());
     }
@@ -57,18 +57,18 @@ fn run_all(mode: Mode) {
 }
 
 #[test]
-fn every_script_holds() {
-    run_all(Mode::Plain);
+fn every_script_passes() {
+    run_all(Mode::Normal);
 }
 
 /// A node that joins between any two lines of a script must go on just like the first one.
 #[test]
-fn every_script_holds_on_a_shard_that_is_restored_before_each_line() {
+fn every_script_passes_with_restore_before_each_line() {
     run_all(Mode::Restored);
 }
 
 #[test]
-fn every_script_cites_what_it_checks() {
+fn every_script_cites_its_specification() {
     for name in names() {
         let (_, text) = load(&name).unwrap_or_else(|error| panic!("{error}"));
         let first = text.lines().next().unwrap_or_default();
@@ -81,10 +81,10 @@ fn every_script_cites_what_it_checks() {
     }
 }
 
-/// What `docs/conformance.md` names: `rfc9293/…` and `peers/…` are scripts, `folder::name` is a test
+/// What `docs/conformance.md` names: `rfc9293/…` and `peers/…` are scripts, `directory::name` is a test
 /// somewhere in that folder, and everything else with a slash in it is a path of the repository.
 #[test]
-fn conformance_page_names_only_what_exists() {
+fn conformance_page_has_no_broken_references() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let page = fs::read_to_string(root.join("docs/conformance.md")).expect("the page is there");
     let is_name = |text: &&str| {
@@ -94,7 +94,7 @@ fn conformance_page_names_only_what_exists() {
     let (scripts, mut missing) = (names(), Vec::new());
     for name in quoted {
         let exists = match name.split_once("::") {
-            Some((folder, test)) => has_test(&root.join(folder), test),
+            Some((directory, test)) => has_test(&root.join(directory), test),
             None if name.starts_with("rfc") || name.starts_with("peers/") => scripts.contains(name),
             None => root.join(name).exists(),
         };
@@ -105,12 +105,12 @@ fn conformance_page_names_only_what_exists() {
     assert!(missing.is_empty(), "docs/conformance.md names what does not exist: {missing:#?}");
 }
 
-/// Whether a Rust source below `folder` has a function of that name.
-fn has_test(folder: &Path, name: &str) -> bool {
-    let Ok(entries) = fs::read_dir(folder) else { return false };
+/// Whether a Rust source below `directory` has a function of that name.
+fn has_test(directory: &Path, name: &str) -> bool {
+    let Ok(entries) = fs::read_dir(directory) else { return false };
     let definition = format!("fn {name}(");
     entries.map(|entry| entry.expect("the folder can be read").path()).any(|path| {
-        let is_source = path.extension().is_some_and(|ending| ending == "rs");
+        let is_source = path.extension().is_some_and(|extension| extension == "rs");
         has_test(&path, name)
             || is_source && fs::read_to_string(&path).is_ok_and(|text| text.contains(&definition))
     })

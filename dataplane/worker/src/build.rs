@@ -15,7 +15,6 @@ use engine::wire::ipv6;
 use replication::{Link, MAX_LINKS, Path};
 use rustix::thread::set_current_timer_slack;
 
-use crate::board::Board;
 use crate::clock::Clock;
 use crate::config::{NetworkConfig, WorkerConfig};
 use crate::control_plane::ControlPlane;
@@ -28,6 +27,7 @@ use crate::io::rings::Rings;
 use crate::io::{Io, Limits, Ports};
 use crate::latency::Recorder;
 use crate::layout::Layout;
+use crate::mailbox::Mailbox;
 use crate::monitor::unserved::Unserved;
 use crate::nic::Nic;
 use crate::query::{self, Query};
@@ -144,7 +144,7 @@ pub fn build<N: Nic, S: ControlPlane>(
     }
     let node = Arc::new(node);
     let (event_sender, events) = events::channel();
-    let (end_sender, ends) = events::channel_of_ends(&first.shard);
+    let (end_sender, ends) = events::end_record_channel(&first.shard);
     let capacity = configs.len() * first.gate_packets(&node) + QUEUE_FRAMES;
     let mut parts = Vec::with_capacity(shares.len());
     for ((index, share), rings) in (0..workers).zip(shares).zip(Rings::mesh(workers.into())) {
@@ -159,7 +159,7 @@ pub fn build<N: Nic, S: ControlPlane>(
                     nic,
                     net,
                     ArrayVec::new(),
-                    link_queues[link.place()],
+                    link_queues[link.index()],
                     QUEUE_FRAMES,
                 )
             });
@@ -184,12 +184,12 @@ pub fn build<N: Nic, S: ControlPlane>(
     let mut queries = Vec::new();
     for ((group, config), control_plane) in (0..).zip(&configs).zip(control_planes) {
         let mut control_plane = Some(control_plane);
-        let shared = Board::all(workers, config.shard.shards)
+        let shared = Mailbox::all(workers, config.shard.shards)
             .into_iter()
             .zip(Unserved::shared(workers.into()));
-        for ((io, groups), (board, unserved)) in parts.iter_mut().zip(shared) {
+        for ((io, groups), (mailbox, unserved)) in parts.iter_mut().zip(shared) {
             let (sender, receiver) = query::channel();
-            let replica = Replica::new(group, config.clone(), board, io);
+            let replica = Replica::new(group, config.clone(), mailbox, io);
             groups.push(Group::new(replica, control_plane.take(), receiver, unserved, io));
             queries.push(sender);
         }
@@ -203,8 +203,9 @@ fn check_versions<'a>(
     addresses: impl IntoIterator<Item = &'a Addr>,
     port: &'static str,
 ) -> Result<(), BuildError> {
-    let without = addresses.into_iter().find(|address| net.address_beside(**address).is_none());
-    without.map_or(Ok(()), |address| Err(BuildError::Version { address: *address, port }))
+    let unsupported =
+        addresses.into_iter().find(|address| net.own_address_for(**address).is_none());
+    unsupported.map_or(Ok(()), |address| Err(BuildError::Version { address: *address, port }))
 }
 
 fn local(
@@ -216,8 +217,8 @@ fn local(
     vips: ArrayVec<Addr, MAX_VIPS>,
 ) -> Local {
     let mut own: ArrayVec<_, MAX_OWN> = net.addresses.iter().map(|own| own.address).collect();
-    let speaks_ipv6 = own.iter().any(|address| !address.is_ipv4());
-    let link_local = speaks_ipv6.then(|| ipv6::link_local(mac));
+    let has_ipv6 = own.iter().any(|address| !address.is_ipv4());
+    let link_local = has_ipv6.then(|| ipv6::link_local(mac));
     own.extend(link_local.map(Addr::from));
     let (peers, control_port) = (net.peers.clone(), node.control_port);
     Local { path, mac, vmac: node.vmac, layout, own, link_local, peers, vips, control_port }

@@ -59,20 +59,20 @@ impl NetworkConfig {
 
     /// This node's address among those of the same version as `address`.
     #[must_use]
-    pub fn address_beside(&self, address: Addr) -> Option<&AddressConfig> {
+    pub fn own_address_for(&self, address: Addr) -> Option<&AddressConfig> {
         self.addresses.iter().find(|own| own.address.is_same_version(&address))
     }
 
     /// Whether `address` can be reached without a gateway.
     #[must_use]
     pub fn on_link(&self, address: Addr) -> bool {
-        self.address_beside(address).is_some_and(|own| own.on_link(address))
+        self.own_address_for(address).is_some_and(|own| own.on_link(address))
     }
 
     /// The neighbour to which a packet for `destination` goes.
     #[must_use]
     pub fn next_hop(&self, destination: Addr) -> Addr {
-        match self.address_beside(destination) {
+        match self.own_address_for(destination) {
             Some(own @ AddressConfig { gateway: Some(gateway), .. })
                 if !own.on_link(destination) =>
             {
@@ -123,7 +123,7 @@ pub struct WorkerConfig {
     /// Bytes of received log that may wait to be applied, for each session channel.
     pub pending_log_bytes: usize,
     /// Bytes a second that each worker may hand over to a node that joins.
-    pub handover_bytes_per_second: u64,
+    pub transfer_bytes_per_second: u64,
     /// Frames that may wait in the gate, for each worker; raised to what a step needs. Each is a
     /// frame of the LAN port's pool.
     pub gate_frames: usize,
@@ -173,14 +173,14 @@ pub enum Ingress {
     Switch,
     /// The switch floods, because the service's MAC address is never a source, or is multicast. Both nodes receive
     /// client frames, and the backup buffers them for replay.
-    Flood(Keep),
+    Flood(FloodLimits),
 }
 
 /// Limits of the replay buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Keep {
+pub struct FloodLimits {
     /// Each frame for so long, in microseconds: longer than a takeover takes.
-    pub for_us: u64,
+    pub max_age_us: u64,
     /// So many frames at most, for each worker. They are frames of the LAN port's pool.
     pub frames: usize,
 }
@@ -188,10 +188,10 @@ pub struct Keep {
 impl Ingress {
     /// What a node keeps.
     #[must_use]
-    pub fn keep(self) -> Option<Keep> {
+    pub fn flood_limits(self) -> Option<FloodLimits> {
         match self {
             Ingress::Switch => None,
-            Ingress::Flood(keep) => Some(keep),
+            Ingress::Flood(limits) => Some(limits),
         }
     }
 }
@@ -205,7 +205,7 @@ impl WorkerConfig {
     /// Room for received log that keeps a fast primary from waiting for a slow backup.
     pub const DEFAULT_PENDING_LOG_BYTES: usize = 16 << 20;
     /// 800 Mbit/s: takes 4 s for a million idle connections.
-    pub const DEFAULT_HANDOVER_BYTES_PER_SECOND: u64 = 100 << 20;
+    pub const DEFAULT_TRANSFER_BYTES_PER_SECOND: u64 = 100 << 20;
     /// Frames of a few milliseconds at 10 Gbit/s.
     pub const DEFAULT_GATE_FRAMES: usize = 4096;
 }
@@ -213,8 +213,8 @@ impl WorkerConfig {
 impl GroupConfig {
     /// Whether packets of any service wait for a majority.
     pub(crate) fn waits_for_majority(&self) -> bool {
-        let quorum = engine::config::CommitRule::Majority;
-        self.shard.services.iter().any(|service| service.commit == quorum)
+        let majority = engine::config::CommitRule::Majority;
+        self.shard.services.iter().any(|service| service.commit == majority)
     }
 
     /// Frames that wait in the gate at most.
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn prefix_decides_what_is_on_link() {
+    fn prefix_length_determines_on_link_addresses() {
         let on_link = |prefix_len, other| own("10.77.0.1", prefix_len, None).on_link(addr(other));
         assert!(on_link(24, "10.77.0.200"));
         assert!(!on_link(24, "10.77.1.200"));
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn each_version_has_its_own_next_hop() {
+    fn each_ip_version_has_its_own_next_hop() {
         let mut net =
             NetworkConfig::new(own("10.77.0.1", 24, Some("10.77.0.254")), [addr("10.77.0.2")]);
         net.addresses.push(own("fd77::1", 64, Some("fe80::254")));

@@ -7,7 +7,7 @@ use engine::config::Config;
 use engine::shard::EndRecord;
 use engine::snapshot::SnapshotError;
 use engine::wire::ethernet::Mac;
-use replication::snapshot::SnapshotRefused;
+use replication::snapshot::SnapshotRejected;
 use replication::{Directive, Epoch, Mismatch};
 
 use crate::checks::Fault;
@@ -54,7 +54,7 @@ pub enum Event {
         kicked: u64,
     },
     /// The replay after a takeover is complete.
-    Replayed {
+    FloodBufferDrained {
         /// So many frames were taken in.
         frames: u64,
         /// So many more were not: the log had them.
@@ -83,14 +83,14 @@ pub enum Event {
         /// Index of the pool in the configuration.
         pool: u16,
         /// Its index in the pool.
-        server: u16,
+        backend: u16,
     },
     /// They find that it does not.
     BackendDown {
         /// Index of the pool in the configuration.
         pool: u16,
         /// Its index in the pool.
-        server: u16,
+        backend: u16,
         /// What was wrong last.
         fault: Fault,
     },
@@ -125,7 +125,7 @@ pub enum Event {
 pub enum RefusedRecord {
     /// Cut off, or with lengths that do not add up.
     #[error("its body is torn")]
-    Torn,
+    Malformed,
     /// A segment in it does not parse.
     #[error("a segment in it is malformed")]
     Segment,
@@ -140,13 +140,13 @@ pub enum RefusedRecord {
     Snapshot,
     /// A snapshot that did not come whole.
     #[error("{0}")]
-    Arrived(SnapshotRefused),
+    Transfer(SnapshotRejected),
     /// A snapshot that is no state of a shard here.
     #[error("{0}")]
     State(SnapshotError),
     /// More log than there is room for came behind a snapshot.
     #[error("more log came behind its snapshot than there is room for")]
-    Behind,
+    BacklogFull,
     /// It names settings that this node has not read.
     #[error("it is about settings that this node has not read: restart this node")]
     Settings,
@@ -183,7 +183,7 @@ pub(crate) fn channel() -> (Sender<Stamped>, Receiver<Stamped>) {
 }
 
 /// The same for connections that have ended; small unless a service has them logged.
-pub(crate) fn channel_of_ends(config: &Config) -> (Sender<EndRecord>, Receiver<EndRecord>) {
+pub(crate) fn end_record_channel(config: &Config) -> (Sender<EndRecord>, Receiver<EndRecord>) {
     let logs = config.services.iter().any(|service| service.clients.log);
     bounded(if logs { ENDS_CAPACITY } else { 1 })
 }
@@ -200,11 +200,11 @@ impl Events {
 
     /// Emits an event of the node.
     pub fn emit(&mut self, now_us: u64, event: Event) {
-        self.emit_of(None, now_us, event);
+        self.emit_for_group(None, now_us, event);
     }
 
     /// Emits an event of a group.
-    pub fn emit_of(&mut self, group: impl Into<Option<u8>>, now_us: u64, event: Event) {
+    pub fn emit_for_group(&mut self, group: impl Into<Option<u8>>, now_us: u64, event: Event) {
         let origin = Origin { worker: self.worker, group: group.into() };
         if let Err(TrySendError::Full(_)) = self.sender.try_send((origin, now_us, event)) {
             self.lost += 1;

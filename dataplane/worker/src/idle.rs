@@ -18,7 +18,7 @@ pub(crate) struct Idler {
 
 /// What to do now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Rest {
+pub(crate) enum IdleAction {
     Spin,
     Yield,
     /// Keeps the core.
@@ -43,45 +43,47 @@ impl Idler {
 
     /// After a loop that ended at `now_us`: what it had to do, and `deadline_us`, when it will have
     /// something at the latest.
-    pub fn decide(&mut self, load: Load, now_us: u64, deadline_us: Option<u64>) -> Rest {
+    pub fn decide(&mut self, load: Load, now_us: u64, deadline_us: Option<u64>) -> IdleAction {
         let left_us = deadline_us.map_or(u64::MAX, |at| at.saturating_sub(now_us));
         if load != Load::Nothing {
             self.empty_polls = 0;
             let pause_us = left_us.min(self.idle.coalesce_us.into());
             return match (load, self.idle.strategy) {
-                (Load::Few, _) if pause_us == 0 => Rest::Spin,
-                (Load::Few, IdleStrategy::Sleep) => Rest::Sleep(Duration::from_micros(pause_us)),
-                (Load::Few, _) => Rest::Wait(Duration::from_micros(pause_us)),
-                _ => Rest::Spin,
+                (Load::Few, _) if pause_us == 0 => IdleAction::Spin,
+                (Load::Few, IdleStrategy::Sleep) => {
+                    IdleAction::Sleep(Duration::from_micros(pause_us))
+                }
+                (Load::Few, _) => IdleAction::Wait(Duration::from_micros(pause_us)),
+                _ => IdleAction::Spin,
             };
         }
         self.empty_polls = self.empty_polls.saturating_add(1);
         let yield_until = self.idle.spin_polls.saturating_add(self.idle.yield_polls);
         match self.idle.strategy {
-            IdleStrategy::Spin => Rest::Spin,
-            _ if self.empty_polls <= self.idle.spin_polls => Rest::Spin,
-            IdleStrategy::Yield => Rest::Yield,
-            IdleStrategy::Sleep if self.empty_polls <= yield_until => Rest::Yield,
+            IdleStrategy::Spin => IdleAction::Spin,
+            _ if self.empty_polls <= self.idle.spin_polls => IdleAction::Spin,
+            IdleStrategy::Yield => IdleAction::Yield,
+            IdleStrategy::Sleep if self.empty_polls <= yield_until => IdleAction::Yield,
             IdleStrategy::Sleep => {
                 let sleep_us = left_us.min(self.idle.sleep_us.into()).max(SHORTEST_SLEEP_US);
-                Rest::Sleep(Duration::from_micros(sleep_us))
+                IdleAction::Sleep(Duration::from_micros(sleep_us))
             }
         }
     }
 }
 
-impl Rest {
-    pub fn take(self) {
+impl IdleAction {
+    pub fn perform(self) {
         match self {
-            Rest::Spin => std::hint::spin_loop(),
-            Rest::Yield => thread::yield_now(),
-            Rest::Wait(time) => {
-                let begun = Instant::now();
-                while begun.elapsed() < time {
+            IdleAction::Spin => std::hint::spin_loop(),
+            IdleAction::Yield => thread::yield_now(),
+            IdleAction::Wait(time) => {
+                let start = Instant::now();
+                while start.elapsed() < time {
                     std::hint::spin_loop();
                 }
             }
-            Rest::Sleep(time) => thread::sleep(time),
+            IdleAction::Sleep(time) => thread::sleep(time),
         }
     }
 }
@@ -95,48 +97,48 @@ mod tests {
     }
 
     #[test]
-    fn spins_then_yields_then_sleeps_until_something_happens() {
+    fn spins_then_yields_then_sleeps_until_work_arrives() {
         let mut idler = idler(IdleStrategy::Sleep);
-        let rests: Vec<_> = (0..3).map(|_| idler.decide(Load::Nothing, 0, None)).collect();
-        let sleep = Rest::Sleep(Duration::from_micros(50));
-        assert_eq!(rests, [Rest::Spin, Rest::Yield, sleep]);
-        assert_eq!(idler.decide(Load::Urgent, 0, None), Rest::Spin);
-        assert_eq!(idler.decide(Load::Nothing, 0, None), Rest::Spin);
+        let actions: Vec<_> = (0..3).map(|_| idler.decide(Load::Nothing, 0, None)).collect();
+        let sleep = IdleAction::Sleep(Duration::from_micros(50));
+        assert_eq!(actions, [IdleAction::Spin, IdleAction::Yield, sleep]);
+        assert_eq!(idler.decide(Load::Urgent, 0, None), IdleAction::Spin);
+        assert_eq!(idler.decide(Load::Nothing, 0, None), IdleAction::Spin);
     }
 
     #[test]
-    fn sleeps_to_the_deadline_and_no_longer() {
+    fn sleep_ends_at_the_deadline() {
         let mut idler = idler(IdleStrategy::Sleep);
         for _ in 0..2 {
             idler.decide(Load::Nothing, 0, None);
         }
-        let short = Rest::Sleep(Duration::from_micros(7));
+        let short = IdleAction::Sleep(Duration::from_micros(7));
         assert_eq!(idler.decide(Load::Nothing, 100, Some(107)), short);
-        let shortest = Rest::Sleep(Duration::from_micros(1));
+        let shortest = IdleAction::Sleep(Duration::from_micros(1));
         assert_eq!(idler.decide(Load::Nothing, 100, Some(90)), shortest);
     }
 
     #[test]
-    fn strategy_bounds_how_far_it_goes() {
+    fn strategy_limits_the_backoff() {
         for (strategy, last) in
-            [(IdleStrategy::Spin, Rest::Spin), (IdleStrategy::Yield, Rest::Yield)]
+            [(IdleStrategy::Spin, IdleAction::Spin), (IdleStrategy::Yield, IdleAction::Yield)]
         {
             let mut idler = idler(strategy);
-            let rests = (0..9).map(|_| idler.decide(Load::Nothing, 0, None));
-            assert_eq!(rests.last(), Some(last));
+            let actions = (0..9).map(|_| idler.decide(Load::Nothing, 0, None));
+            assert_eq!(actions.last(), Some(last));
         }
     }
 
     #[test]
-    fn small_bursts_are_followed_by_a_pause_and_single_packets_are_not() {
+    fn pauses_after_small_bursts_but_not_single_packets() {
         let pause = Duration::from_micros(10);
         let mut sleeper = idler(IdleStrategy::Sleep);
-        assert_eq!(sleeper.decide(Load::Few, 0, None), Rest::Sleep(pause));
-        assert_eq!(sleeper.decide(Load::Urgent, 0, None), Rest::Spin);
+        assert_eq!(sleeper.decide(Load::Few, 0, None), IdleAction::Sleep(pause));
+        assert_eq!(sleeper.decide(Load::Urgent, 0, None), IdleAction::Spin);
         let mut spinner = idler(IdleStrategy::Spin);
-        assert_eq!(spinner.decide(Load::Few, 0, None), Rest::Wait(pause));
-        let before = Rest::Wait(Duration::from_micros(3));
+        assert_eq!(spinner.decide(Load::Few, 0, None), IdleAction::Wait(pause));
+        let before = IdleAction::Wait(Duration::from_micros(3));
         assert_eq!(spinner.decide(Load::Few, 100, Some(103)), before);
-        assert_eq!(spinner.decide(Load::Few, 100, Some(90)), Rest::Spin);
+        assert_eq!(spinner.decide(Load::Few, 100, Some(90)), IdleAction::Spin);
     }
 }

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn workers_add_up_and_reset_forgets() {
+    fn histograms_can_be_merged_and_reset() {
         let mut first = Latency::default();
         let mut second = Latency::default();
         first.gate_ns.saturating_record_n(50_000, 3);
@@ -106,10 +106,10 @@ mod tests {
     }
 
     #[test]
-    fn names_and_histograms_stand_in_the_same_order() {
+    fn names_and_histograms_have_the_same_order() {
         let mut latency = Latency::default();
-        for (place, histogram) in latency.all_mut().into_iter().enumerate() {
-            histogram.saturating_record_n(1, place as u64 + 1);
+        for (index, histogram) in latency.all_mut().into_iter().enumerate() {
+            histogram.saturating_record_n(1, index as u64 + 1);
         }
         let counts = latency.named().map(|(_, histogram)| histogram.len());
         assert_eq!(counts, [1, 2, 3, 4, 5]);

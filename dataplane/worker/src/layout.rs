@@ -33,7 +33,7 @@ pub struct Layout {
 impl Layout {
     /// The group that announces `vip`. Those of each IP version go to the groups in turn.
     #[must_use]
-    pub fn of_address(self, vips: &[Addr], vip: Addr) -> Option<u8> {
+    pub fn group_of_address(self, vips: &[Addr], vip: Addr) -> Option<u8> {
         let position = vips
             .iter()
             .filter(|other| other.is_same_version(&vip))
@@ -44,7 +44,7 @@ impl Layout {
     /// With [`Split::Hash`]: the group of a flow.
     #[inline]
     #[must_use]
-    pub fn of_hash(self, hash: u32) -> u8 {
+    pub fn group_of_hash(self, hash: u32) -> u8 {
         let shard = u32::from(Division::Remainder.shard_of(hash, self.shards));
         (shard * u32::from(self.groups) / u32::from(self.shards)) as u8
     }
@@ -52,8 +52,12 @@ impl Layout {
     /// The shards that a group has.
     #[must_use]
     pub fn shards_of(self, group: u8) -> Range<u16> {
-        let (each, group) = (self.shards / u16::from(self.groups), u16::from(group));
-        if self.split == Split::Hash { group * each..(group + 1) * each } else { 0..self.shards }
+        let (per_group, group) = (self.shards / u16::from(self.groups), u16::from(group));
+        if self.split == Split::Hash {
+            group * per_group..(group + 1) * per_group
+        } else {
+            0..self.shards
+        }
     }
 
     /// Where the clients of a group send to; `first` is that of the first group.
@@ -75,22 +79,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_group_gets_addresses_of_each_version() {
+    fn vips_of_each_ip_version_are_assigned_round_robin() {
         let vips = ["10.0.0.1", "fd00::1", "10.0.0.2", "fd00::2", "10.0.0.3"]
             .map(|text| text.parse().unwrap());
         let layout = Layout { groups: 2, split: Split::Address, shards: 4 };
-        assert_eq!(vips.map(|vip| layout.of_address(&vips, vip).unwrap()), [0, 0, 1, 1, 0]);
-        assert_eq!(layout.of_address(&vips[1..], vips[0]), None);
+        assert_eq!(vips.map(|vip| layout.group_of_address(&vips, vip).unwrap()), [0, 0, 1, 1, 0]);
+        assert_eq!(layout.group_of_address(&vips[1..], vips[0]), None);
     }
 
     #[test]
-    fn group_of_a_hash_has_its_shard() {
+    fn group_of_a_hash_owns_its_shard() {
         for (groups, shards) in [(1, 7), (2, 8), (3, 21), (4, 4096)] {
             let layout = Layout { groups, split: Split::Hash, shards };
             for hash in 0..1 << 16 {
                 assert!(
                     layout
-                        .shards_of(layout.of_hash(hash))
+                        .shards_of(layout.group_of_hash(hash))
                         .contains(&Division::Remainder.shard_of(hash, shards))
                 );
             }

@@ -11,7 +11,6 @@
 //! Start reading at `worker`, which is the loop. `io` has frames in and out, `replica` the shards
 //! in their role, `replica/log` the log.
 
-mod board;
 pub mod build;
 pub mod capture;
 pub mod checks;
@@ -25,6 +24,7 @@ mod idle;
 pub mod io;
 pub mod latency;
 mod layout;
+mod mailbox;
 mod monitor;
 pub mod nic;
 pub mod query;
@@ -35,14 +35,14 @@ pub mod worker;
 pub use build::{BuildError, Shares, Workers, build, spawn};
 pub use clock::{At, Clock, MonotonicClock};
 pub use config::{
-    AddressConfig, ConfirmLimits, GroupConfig, Ingress, Keep, NetworkConfig, WorkerConfig,
+    AddressConfig, ConfirmLimits, FloodLimits, GroupConfig, Ingress, NetworkConfig, WorkerConfig,
 };
 pub use control_plane::ControlPlane;
 pub use counters::{Counter, Counters};
 pub use events::Event;
 pub use group::Group;
 pub use io::classify::MAX_VIPS;
-pub use io::conflict::Rival;
+pub use io::conflict::ConflictingHost;
 pub use io::frames;
 pub use layout::{Layout, PORTS_PER_GROUP, Split};
 #[cfg(feature = "dpdk")]

@@ -15,22 +15,22 @@ use replication::{Directive, GateCounters, KeyRing, PeerIndex, SessionCounters};
 use crate::capture::Tap;
 use crate::checks::Finding;
 use crate::counters::Counters;
-use crate::io::conflict::Rival;
+use crate::io::conflict::ConflictingHost;
 use crate::latency::Latency;
 use crate::settings::Settings;
 
 /// Questions that wait for one worker.
 const CAPACITY: usize = 16;
 /// Connections in one piece of a listing.
-pub const CONNECTIONS_PER_PIECE: usize = 256;
+pub const CONNECTIONS_PER_CHUNK: usize = 256;
 
 /// A question, with the channel for its answer.
 #[derive(Debug)]
 pub enum Query {
     /// The worker's status.
     Summary(Sender<Summary>),
-    /// Its connections from a place on, [`CONNECTIONS_PER_PIECE`] at most.
-    Connections(Place, Sender<ConnectionsPiece>),
+    /// Its connections from a place on, [`CONNECTIONS_PER_CHUNK`] at most.
+    Connections(ListCursor, Sender<ConnectionsChunk>),
     /// Its latency histograms.
     Latency(AfterReading, Sender<LatencySummary>),
     /// Other keys for the log, from now on. A log that is not sealed stays so.
@@ -38,7 +38,7 @@ pub enum Query {
     /// Settings that may come in the log from now on.
     Settings(Arc<Settings>, Sender<()>),
     /// An operator's order about a server behind a relay. The answer says whether the worker serves and will follow it.
-    Server(ServerOrder, Sender<bool>),
+    Backend(ServerOrder, Sender<bool>),
     /// Copy frames of the service LAN from now on, or no more. The answer is what did so until now: the
     /// worker must not free it.
     Capture(Option<Box<Tap>>, Sender<Option<Box<Tap>>>),
@@ -48,7 +48,7 @@ pub enum Query {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterReading {
     /// They go on.
-    GoOn,
+    Keep,
     /// They begin anew.
     Reset,
 }
@@ -66,7 +66,7 @@ pub struct LatencySummary {
 
 /// Where a listing goes on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Place {
+pub struct ListCursor {
     /// Index among the shards that the worker holds.
     pub shard: usize,
     /// The connection number to go on from.
@@ -77,26 +77,26 @@ pub struct Place {
 
 /// A piece of a listing.
 #[derive(Clone, Debug)]
-pub struct ConnectionsPiece {
+pub struct ConnectionsChunk {
     /// Each connection with its shard.
-    pub connections: Vec<(u16, Listed)>,
+    pub connections: Vec<(u16, ListedConnection)>,
     /// The same of forwarded ones.
     pub forwarded: Vec<(u16, ListedForwarded)>,
     /// Where the next piece begins; nothing after the last one.
-    pub next: Option<Place>,
+    pub next: Option<ListCursor>,
 }
 
 /// A connection in a listing.
 #[derive(Clone, Debug)]
-pub struct Listed {
+pub struct ListedConnection {
     /// The connection; the client's, if it is relayed.
     pub client: ConnectionInfo,
     /// The client, if a proxy in front has told of it.
-    pub behind: Option<Endpoint>,
+    pub original_client: Option<Endpoint>,
     /// The one to a server that a relay has for it.
-    pub server: Option<ConnectionInfo>,
+    pub backend: Option<ConnectionInfo>,
     /// Places of that server's pool, and of the server in it.
-    pub server_place: Option<(u16, u16)>,
+    pub backend_index: Option<(u16, u16)>,
     /// Whether it would outlive its server; `None` without replay.
     pub coverage: Option<Coverage>,
     /// Why it would not.
@@ -191,14 +191,14 @@ pub struct Summary {
     /// The shards that it holds.
     pub shards: Vec<ShardSummary>,
     /// Neighbours known on the service LAN.
-    pub neighbours: usize,
+    pub neighbors: usize,
     /// The longest loop in which a shard was saved for a node that joins, in nanoseconds: what a
     /// connection waited at most.
-    pub handover_pause_ns: u64,
+    pub transfer_pause_ns: u64,
     /// Events that were lost.
     pub events_lost: u64,
     /// Another host that has a service address.
-    pub rival: Option<Rival>,
+    pub conflict: Option<ConflictingHost>,
     /// What the lead's checks found of the servers behind relays.
     pub findings: Vec<Finding>,
 }

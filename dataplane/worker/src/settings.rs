@@ -9,7 +9,7 @@ use engine::content::Content;
 use crate::checks::Findings;
 
 /// Settings that a worker remembers: those of the next record, and what was read since.
-const KNOWN: usize = 4;
+const MAX_KNOWN: usize = 4;
 
 /// What shards are made with, and can go on with.
 #[derive(Clone, Debug)]
@@ -29,7 +29,7 @@ pub struct Settings {
 /// Settings that this worker may meet in the log, the newest last.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KnownSettings {
-    settings: ArrayVec<Arc<Settings>, KNOWN>,
+    settings: ArrayVec<Arc<Settings>, MAX_KNOWN>,
     /// By which new shards are made; 0: what the node began with.
     pub current: u64,
 }
@@ -48,9 +48,9 @@ impl KnownSettings {
     }
 
     /// Frees the settings before the current ones. Their files may take much memory.
-    pub fn forget_older(&mut self) {
-        if let Some(place) = self.settings.iter().position(|known| known.number == self.current) {
-            self.settings.drain(..place);
+    pub fn drop_older(&mut self) {
+        if let Some(index) = self.settings.iter().position(|known| known.number == self.current) {
+            self.settings.drain(..index);
         }
     }
 }

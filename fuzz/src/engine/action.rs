@@ -6,7 +6,7 @@ use arbitrary::Arbitrary;
 #[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Action {
     pub kind: u8,
-    pub who: u8,
+    pub peer: u8,
     pub a: u8,
     pub b: u8,
     pub c: u16,
@@ -16,13 +16,13 @@ pub struct Action {
 /// What an action is, by `kind` modulo their number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A segment of peer `who` with flags `a`, numbers as `b` chooses, window `c`, `d` bytes.
+    /// A segment of peer `peer` with flags `a`, numbers as `b` chooses, window `c`, `d` bytes.
     Segment,
-    /// The next data of peer `who`: `d` bytes, window `c`, everything acknowledged.
+    /// The next data of peer `peer`: `d` bytes, window `c`, everything acknowledged.
     Data,
-    /// An acknowledgment of all that came to peer `who`, window `c`; `a`, `b`, `d` make its SACKs.
+    /// An acknowledgment of all that came to peer `peer`, window `c`; `a`, `b`, `d` make its SACKs.
     Acknowledge,
-    /// A SYN of peer `who`: options and flags in `a`, shift in `b`, MSS `d`, window `c`.
+    /// A SYN of peer `peer`: options and flags in `a`, shift in `b`, MSS `d`, window `c`.
     Syn,
     /// Time passes: `d` times a unit that `a` chooses.
     Wait,
@@ -32,15 +32,15 @@ pub enum Kind {
     Kick,
     /// The twin goes on from a snapshot.
     Snapshot,
-    /// Connects to peer `who`, with service `a` on our side.
+    /// Connects to peer `peer`, with service `a` on our side.
     Connect,
     /// Segments wait for company from now on, or leave together.
     Burst,
     /// `a` chooses what the program does at its next event.
     Program,
-    /// A segment of peer `who` as Linux would answer: FIN if `a` is odd.
+    /// A segment of peer `peer` as Linux would answer: FIN if `a` is odd.
     Close,
-    /// An ICMP error about a segment sent to peer `who`: `a` chooses what it says, with MTU `c`,
+    /// An ICMP error about a segment sent to peer `peer`: `a` chooses what it says, with MTU `c`,
     /// `b` and `d` the segment's number.
     Icmp,
 }
@@ -72,14 +72,14 @@ impl Action {
 
     /// An action of this kind, to be filled in.
     #[must_use]
-    pub fn of(kind: Kind, who: u8) -> Action {
-        Action { kind: kind as u8, who, a: 0, b: 0, c: 0xffff, d: 0 }
+    pub fn of(kind: Kind, peer: u8) -> Action {
+        Action { kind: kind as u8, peer, a: 0, b: 0, c: 0xffff, d: 0 }
     }
 
     /// The bytes that [`Arbitrary`] makes this action of.
     #[must_use]
     pub fn to_bytes(self) -> [u8; 8] {
         let ([c0, c1], [d0, d1]) = (self.c.to_le_bytes(), self.d.to_le_bytes());
-        [self.kind, self.who, self.a, self.b, c0, c1, d0, d1]
+        [self.kind, self.peer, self.a, self.b, c0, c1, d0, d1]
     }
 }

@@ -35,7 +35,7 @@ pub struct Peer {
     timestamps: Option<Timestamps>,
     /// The shard was told to open a connection to it. Its SYN may not have left before ours came, and
     /// leave as an answer.
-    called: bool,
+    active_open: bool,
     checks: Checks,
 }
 
@@ -73,7 +73,7 @@ impl Peer {
             rcv_nxt: SeqNumber(0),
             ack_sent: SeqNumber(0),
             timestamps: None,
-            called: false,
+            active_open: false,
             checks: Checks::default(),
         }
     }
@@ -86,7 +86,7 @@ impl Peer {
     fn build(&mut self, flags: Flags, seq: SeqNumber, ack: SeqNumber, len: u16) -> Segment {
         let first = seq + u32::from(flags.syn());
         let payload =
-            (0..u32::from(len.min(MAX_PAYLOAD))).map(|at| self.spoken(first + at)).collect();
+            (0..u32::from(len.min(MAX_PAYLOAD))).map(|at| self.byte_at(first + at)).collect();
         let (from, to) = (self.local, self.remote);
         let options = Options { timestamps: self.timestamps, ..Options::default() };
         let segment = Segment { from, to, seq, ack, flags, window: 0xffff, options, payload };
@@ -99,8 +99,8 @@ impl Peer {
 
     /// The byte that this peer sends under a number, in whatever connection: what it sends again is
     /// the same.
-    fn spoken(&self, seq: SeqNumber) -> u8 {
-        setup::spoken(self.service, u64::from((seq - self.first) as u32))
+    fn byte_at(&self, seq: SeqNumber) -> u8 {
+        setup::peer_byte(self.service, u64::from((seq - self.first) as u32))
     }
 
     /// What [`Kind::Segment`](super::action::Kind::Segment) means.
@@ -218,12 +218,12 @@ impl Peer {
     }
 
     /// The shard opens a connection to it.
-    pub fn be_called(&mut self) {
-        self.called = true;
+    pub fn record_active_open(&mut self) {
+        self.active_open = true;
     }
 
-    /// Takes what the shard sent, and judges it if `judge` says so.
-    pub fn take(&mut self, packet: &Parsed<'_>, judge: bool) {
+    /// Takes what the shard sent, and judges it if `validate` says so.
+    pub fn receive(&mut self, packet: &Parsed<'_>, validate: bool) {
         let flags = packet.flags;
         if flags.rst() {
             return;
@@ -240,32 +240,33 @@ impl Peer {
         }
         if flags.ack() {
             self.acknowledged = packet.ack;
-            if judge {
-                self.judge_edge(packet);
+            if validate {
+                self.validate_edge(packet);
             }
         }
-        if judge && !packet.payload.is_empty() {
-            self.judge_payload(packet);
+        if validate && !packet.payload.is_empty() {
+            self.validate_payload(packet);
         }
     }
 
     fn open(&mut self, packet: &Parsed<'_>) {
         // What was agreed upon is known for sure only from its answer to a SYN.
-        let answer = packet.flags.ack().then_some(packet.ack);
-        let shift = answer.map(|_| packet.options.window_scale.unwrap_or(0));
+        let response = packet.flags.ack().then_some(packet.ack);
+        let shift = response.map(|_| packet.options.window_scale.unwrap_or(0));
         let Checks { iss, acknowledged, .. } = self.checks;
-        let again = iss == Some(packet.seq) && acknowledged == answer && self.checks.shift == shift;
-        if !again {
-            let before = self.checks.active && self.checks.iss == Some(packet.seq);
-            let active = answer.is_none() || self.called || before;
+        let is_retransmission =
+            iss == Some(packet.seq) && acknowledged == response && self.checks.shift == shift;
+        if !is_retransmission {
+            let was_active = self.checks.active && self.checks.iss == Some(packet.seq);
+            let active = response.is_none() || self.active_open || was_active;
             self.ack_sent = packet.seq;
             let iss = Some(packet.seq);
-            self.checks = Checks { iss, active, first: answer, shift, ..Checks::default() };
+            self.checks = Checks { iss, active, first: response, shift, ..Checks::default() };
         }
     }
 
     /// Neither the acknowledgment nor the window's right edge goes back (RFC 9293 3.8.6).
-    fn judge_edge(&mut self, packet: &Parsed<'_>) {
+    fn validate_edge(&mut self, packet: &Parsed<'_>) {
         let checks = &mut self.checks;
         if checks.iss.is_none() {
             return;
@@ -282,7 +283,7 @@ impl Peer {
     }
 
     /// Each byte is what the service says at its place in the stream, first time and again.
-    fn judge_payload(&self, packet: &Parsed<'_>) {
+    fn validate_payload(&self, packet: &Parsed<'_>) {
         let Checks { iss: Some(iss), active: false, first, .. } = self.checks else { return };
         let offset = u64::from((packet.seq - iss) as u32 - 1);
         let mut expected = vec![0; packet.payload.len()];
@@ -290,7 +291,7 @@ impl Peer {
             STREAM => pattern::fill(setup::SEED + offset, &mut expected),
             ECHO => {
                 let Some(first) = first.map(|first| first + offset as u32) else { return };
-                (0..).zip(&mut expected).for_each(|(at, byte)| *byte = self.spoken(first + at));
+                (0..).zip(&mut expected).for_each(|(at, byte)| *byte = self.byte_at(first + at));
             }
             HTTP if offset == 0 => {
                 let start = packet.payload.len().min(9);

@@ -93,15 +93,15 @@ pub const SECRET: &[u8] = b"NOBODY-MAY-SEE-THIS";
 
 /// What a peer sends to the service at `PORTS[service]`: byte `at` of its stream.
 #[must_use]
-pub fn spoken(service: usize, at: u64) -> u8 {
+pub fn peer_byte(service: usize, at: u64) -> u8 {
     const REQUESTS: &[u8] =
         b"GET /a HTTP/1.1\r\nHost: h\r\n\r\nHEAD /big HTTP/1.1\r\nhost: h\r\n\r\n\
         GET /x%20y/z.txt HTTP/1.1\r\nHost: h\r\nRange: bytes=2-4\r\n\r\nGET /empty HTTP/1.1\r\n\
         Host: h\r\n\r\nGET / HTTP/1.1\r\nHost: h\r\n\r\n";
-    let of = |text: &[u8]| text[(at % text.len() as u64) as usize];
+    let cycle = |text: &[u8]| text[(at % text.len() as u64) as usize];
     match service {
-        STREAM_BY_REQUEST => of(b"70000\nmore"),
-        HTTP => of(REQUESTS),
+        STREAM_BY_REQUEST => cycle(b"70000\nmore"),
+        HTTP => cycle(REQUESTS),
         _ => (at.wrapping_mul(2_654_435_761) >> 13) as u8,
     }
 }

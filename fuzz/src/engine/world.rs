@@ -20,7 +20,7 @@ use super::setup;
 /// Two for each service.
 const PEERS: usize = 12;
 /// Turns at one moment after which a shard that sends nothing must be done.
-const PATIENCE: usize = 200;
+const MAX_IDLE_STEPS: usize = 200;
 
 pub struct World {
     config: Arc<Config>,
@@ -31,7 +31,7 @@ pub struct World {
     burst: Option<Vec<Vec<u8>>>,
     program: Program,
     /// Whether packets are judged as those of an undamaged shard.
-    judges: bool,
+    validates: bool,
 }
 
 /// Packets with their checksums.
@@ -53,7 +53,7 @@ impl Egress for Recorder {
 /// What the program around a shard does with its connections.
 #[derive(Clone, Copy, Debug, Default)]
 struct Program {
-    uses: u8,
+    behavior: u8,
 }
 
 impl World {
@@ -61,8 +61,8 @@ impl World {
     pub fn new(variant: u8) -> World {
         let config = Arc::new(setup::config(variant));
         let shard = || Shard::new(0, Arc::clone(&config), setup::content());
-        let mut world = World::of(Arc::clone(&config), shard(), shard());
-        world.judges = true;
+        let mut world = World::from_shards(Arc::clone(&config), shard(), shard());
+        world.validates = true;
         world
     }
 
@@ -71,10 +71,10 @@ impl World {
     pub fn restored(variant: u8, snapshot: &[u8]) -> Option<World> {
         let config = Arc::new(setup::config(variant));
         let shard = || Shard::restore(Arc::clone(&config), setup::content(), snapshot).ok();
-        Some(World::of(Arc::clone(&config), shard()?, shard()?))
+        Some(World::from_shards(Arc::clone(&config), shard()?, shard()?))
     }
 
-    fn of(config: Arc<Config>, shard: Shard, twin: Shard) -> World {
+    fn from_shards(config: Arc<Config>, shard: Shard, twin: Shard) -> World {
         World {
             config,
             now: shard.now(),
@@ -83,7 +83,7 @@ impl World {
             peers: (0..PEERS).map(Peer::new).collect(),
             burst: None,
             program: Program::default(),
-            judges: false,
+            validates: false,
         }
     }
 
@@ -97,7 +97,7 @@ impl World {
 
     /// Does one thing.
     pub fn act(&mut self, action: &Action) {
-        let peer = &mut self.peers[usize::from(action.who) % PEERS];
+        let peer = &mut self.peers[usize::from(action.peer) % PEERS];
         match action.kind() {
             Kind::Segment => {
                 let segment = peer.segment(action);
@@ -124,7 +124,7 @@ impl World {
                 self.now = self.now.plus_us(unit_us * u64::from(action.d));
                 self.step(&[]);
             }
-            Kind::Deadline => (0..=action.a % 16).for_each(|_| self.sleep()),
+            Kind::Deadline => (0..=action.a % 16).for_each(|_| self.advance_to_deadline()),
             Kind::Kick => {
                 if !action.b.is_multiple_of(2) {
                     self.shard.take_over(self.now);
@@ -138,7 +138,7 @@ impl World {
                 Some(packets) => self.step(&packets),
                 None => self.burst = Some(Vec::new()),
             },
-            Kind::Program => self.program.uses = action.a,
+            Kind::Program => self.program.behavior = action.a,
             Kind::Icmp => {
                 let error = peer.icmp(action);
                 self.icmp_error(&error);
@@ -159,37 +159,37 @@ impl World {
             self.step(&packets);
         }
         self.replace_twin();
-        (0..24).for_each(|_| self.sleep());
+        (0..24).for_each(|_| self.advance_to_deadline());
         self.replace_twin();
     }
 
     /// Goes on to the next deadline and does what is due there.
-    fn sleep(&mut self) {
+    fn advance_to_deadline(&mut self) {
         let Some(at) = self.shard.next_deadline() else { return };
         self.now = self.now.max(at);
-        let mut sent = self.turn(&[]);
-        for _ in 0..PATIENCE {
+        let mut sent = self.step_and_count(&[]);
+        for _ in 0..MAX_IDLE_STEPS {
             if self.shard.next_deadline().is_none_or(|at| at > self.now) {
                 return;
             }
-            sent += self.turn(&[]);
+            sent += self.step_and_count(&[]);
         }
         assert!(sent > 0, "the shard is busy with nothing");
     }
 
     fn step(&mut self, packets: &[Vec<u8>]) {
-        self.turn(packets);
+        self.step_and_count(packets);
     }
 
     /// A step; tells how many packets it sent.
-    fn turn(&mut self, packets: &[Vec<u8>]) -> usize {
+    fn step_and_count(&mut self, packets: &[Vec<u8>]) -> usize {
         let parse = |packet| Segment::parse(packet, Checksums::Verify);
         // A peer's port or address may be one that no segment can have.
         let segments: Vec<_> = packets.iter().filter_map(|p| parse(p).ok()).collect();
         let (mut sent, mut counted) = (Recorder::default(), CountingEgress::default());
         self.program.step(&mut self.shard, self.now, &segments, &mut sent);
         self.program.step(&mut self.twin, self.now, &segments, &mut counted);
-        self.take(sent, counted)
+        self.check_step(sent, counted)
     }
 
     fn kick(&mut self, all: bool) {
@@ -197,7 +197,7 @@ impl World {
             let (mut sent, mut counted) = (Recorder::default(), CountingEgress::default());
             self.shard.kick(self.now, &mut sent);
             self.twin.kick(self.now, &mut counted);
-            self.take(sent, counted);
+            self.check_step(sent, counted);
             if !all || self.shard.kicks_next().is_none() {
                 return;
             }
@@ -209,24 +209,24 @@ impl World {
         let (mut sent, mut counted) = (Recorder::default(), CountingEgress::default());
         self.shard.icmp_error(self.now, error, &mut sent);
         self.twin.icmp_error(self.now, error, &mut counted);
-        self.take(sent, counted);
+        self.check_step(sent, counted);
     }
 
     fn connect(&mut self, action: &Action) {
-        let (theirs, ours) = self.peers[usize::from(action.who) % PEERS].endpoints();
+        let (theirs, ours) = self.peers[usize::from(action.peer) % PEERS].endpoints();
         let service = u16::from(action.a) % (setup::PORTS.len() as u16 + 1);
         let (mut sent, mut counted) = (Recorder::default(), CountingEgress::default());
         let first = self.shard.connect(self.now, ours, theirs, service, &mut sent);
         let second = self.twin.connect(self.now, ours, theirs, service, &mut counted);
         assert_eq!(first, second);
         if first.is_ok() {
-            self.peers[usize::from(action.who) % PEERS].be_called();
+            self.peers[usize::from(action.peer) % PEERS].record_active_open();
         }
-        self.take(sent, counted);
+        self.check_step(sent, counted);
     }
 
     /// Judges a step by its packets and by the state that it left. Returns the number of packets.
-    fn take(&mut self, sent: Recorder, counted: CountingEgress) -> usize {
+    fn check_step(&mut self, sent: Recorder, counted: CountingEgress) -> usize {
         assert_eq!(sent.0.len() as u64, counted.packets);
         assert!(sent.0.len() <= 2 * self.config.max_packets_per_step as usize);
         for packet in &sent.0 {
@@ -234,13 +234,13 @@ impl World {
             let segment = Segment::parse(packet, Checksums::Verify);
             // A corrupted snapshot may have connections with anybody.
             let Ok(segment) = segment else {
-                assert!(!self.judges, "a malformed packet: {segment:?}");
+                assert!(!self.validates, "a malformed packet: {segment:?}");
                 continue;
             };
             let flow = (segment.flow.local, segment.flow.remote);
-            let judges = self.judges;
+            let validates = self.validates;
             if let Some(peer) = self.peers.iter_mut().find(|peer| peer.endpoints() == flow) {
-                peer.take(&segment, judges);
+                peer.receive(&segment, validates);
             }
         }
         assert_eq!(self.shard.check(), Ok(()));
@@ -257,7 +257,7 @@ impl World {
     fn replace_twin(&mut self) {
         let bytes = self.save();
         let restored = Shard::restore(Arc::clone(&self.config), setup::content(), &bytes);
-        if !self.judges && restored.as_ref().is_err_and(crate::snapshot::has_outgrown) {
+        if !self.validates && restored.as_ref().is_err_and(crate::snapshot::is_counter_overflow) {
             return;
         }
         self.twin = restored.expect("it was saved just now");
@@ -273,7 +273,7 @@ impl Program {
         segments: &[Segment<'_>],
         egress: &mut E,
     ) {
-        if self.uses.is_multiple_of(2) {
+        if self.behavior.is_multiple_of(2) {
             return shard.step(now, segments, egress);
         }
         shard.take_in(now, segments, egress);
@@ -286,7 +286,7 @@ impl Program {
     }
 
     fn use_stream<S: ByteStream>(self, stream: &mut S, events: Events) {
-        let bit = |n: u32| self.uses >> n & 1 == 1;
+        let bit = |n: u32| self.behavior >> n & 1 == 1;
         if bit(1) && events.has(Events::READABLE) {
             stream.consume(stream.readable() / 2 + 1);
         }
@@ -295,7 +295,7 @@ impl Program {
         }
         if bit(3) {
             stream.write_pattern(5, 3000);
-            stream.write(&[self.uses; 5000]);
+            stream.write(&[self.behavior; 5000]);
         }
         if bit(4) && events.has(Events::PEER_CLOSED) || bit(4) && bit(5) {
             stream.close();

@@ -3,7 +3,7 @@
 //! Line numbers do not change, so messages can cite them. Neither does the content of valid
 //! strings.
 
-use super::file::{UNREADABLE, line_ends};
+use super::file::{UNREADABLE, normalize_line_endings};
 
 /// Input that is left out of the TOML text.
 pub(super) enum Ignored<'t> {
@@ -28,18 +28,19 @@ pub(super) fn clean(text: &str) -> Cleaned {
 
 /// [`clean`] that passes ignored input and its line number to `on_ignored`.
 pub(super) fn clean_with(text: &str, mut on_ignored: impl FnMut(usize, Ignored<'_>)) -> Cleaned {
-    let text = line_ends(text);
+    let text = normalize_line_endings(text);
     let mut clean = String::with_capacity(text.len());
-    let (mut at, mut line) = (0, Line::around(&text, 0, 1));
-    let (mut title_may_come, mut items) = (true, 0);
-    while let Some(letter) = text[at..].chars().next() {
+    let (mut at, mut line) = (0, Line::containing(&text, 0, 1));
+    let (mut title_allowed, mut items) = (true, 0);
+    while let Some(ch) = text[at..].chars().next() {
         if at > line.end {
-            line = Line::around(&text, at, line.number + text[line.end..at].matches('\n').count());
+            line =
+                Line::containing(&text, at, line.number + text[line.end..at].matches('\n').count());
         }
         if at == line.start {
             let content = &text[at..line.end];
-            let is_title = title_may_come && is_title(content);
-            title_may_come &= is_title || is_nothing(content);
+            let is_title = title_allowed && is_title(content);
+            title_allowed &= is_title || is_blank_or_markup(content);
             if is_title || is_fence(content) {
                 on_ignored(line.number, Ignored::Line(content));
                 at = line.end;
@@ -47,18 +48,18 @@ pub(super) fn clean_with(text: &str, mut on_ignored: impl FnMut(usize, Ignored<'
             }
         }
         let rest = &text[at..];
-        at += match letter {
+        at += match ch {
             '#' => comment(rest, &mut clean),
-            _ if quote(letter).is_some() => multiline_string(rest, &mut clean)
+            _ if quote(ch).is_some() => multiline_string(rest, &mut clean)
                 .unwrap_or_else(|| string(&text[at..line.end], &mut line.unclosed, &mut clean)),
             _ => {
-                if is_hidden(letter) && !std::mem::replace(&mut line.has_hidden, true) {
+                if is_hidden(ch) && !std::mem::replace(&mut line.has_hidden, true) {
                     let column = text[line.start..at].chars().count() + 1;
                     on_ignored(line.number, Ignored::Character { column });
                 }
-                items += usize::from(matches!(letter, '=' | '.' | '{' | '['));
-                clean.extend(plain(letter));
-                letter.len_utf8()
+                items += usize::from(matches!(ch, '=' | '.' | '{' | '['));
+                clean.extend(normalize(ch));
+                ch.len_utf8()
             }
         };
     }
@@ -78,7 +79,7 @@ struct Line {
 }
 
 impl Line {
-    fn around(text: &str, at: usize, number: usize) -> Self {
+    fn containing(text: &str, at: usize, number: usize) -> Self {
         let start = text[..at].rfind('\n').map_or(0, |end| end + 1);
         let end = text[at..].find('\n').map_or(text.len(), |end| at + end);
         Self { number, start, end, has_hidden: false, unclosed: Vec::new() }
@@ -94,15 +95,15 @@ enum Closing {
 }
 
 impl Closing {
-    fn matches(self, letter: char) -> bool {
+    fn matches(self, ch: char) -> bool {
         match self {
-            Self::Ascii(mark) => letter == mark,
-            Self::AnyForm(mark) => quote(letter) == Some(mark),
+            Self::Ascii(mark) => ch == mark,
+            Self::AnyForm(mark) => quote(ch) == Some(mark),
         }
     }
 }
 
-fn is_nothing(line: &str) -> bool {
+fn is_blank_or_markup(line: &str) -> bool {
     let line = line.trim_start();
     line.is_empty() || line.starts_with('#') || is_fence(line)
 }
@@ -114,16 +115,17 @@ fn is_fence(line: &str) -> bool {
 
 /// Whether the line is a heading or sentence above the first table, and cannot be a setting.
 fn is_title(line: &str) -> bool {
-    let of_a_setting = |letter: char| {
-        letter.is_ascii_digit() || "=[]{}".contains(letter) || quote(letter).is_some()
-    };
+    let is_setting_char =
+        |ch: char| ch.is_ascii_digit() || "=[]{}".contains(ch) || quote(ch).is_some();
     let last = line.split_whitespace().last();
-    !is_nothing(line) && !line.contains(of_a_setting) && !matches!(last, Some("true" | "false"))
+    !is_blank_or_markup(line)
+        && !line.contains(is_setting_char)
+        && !matches!(last, Some("true" | "false"))
 }
 
 /// The ASCII form of a typographic quotation mark.
-fn quote(letter: char) -> Option<char> {
-    match letter {
+fn quote(ch: char) -> Option<char> {
+    match ch {
         '"' | '“' | '”' | '„' | '‟' | '″' | '＂' => Some('"'),
         '\'' | '‘' | '’' | '‚' | '‛' | '′' => Some('\''),
         _ => None,
@@ -131,36 +133,40 @@ fn quote(letter: char) -> Option<char> {
 }
 
 /// Zero-width spaces and joiners, direction marks and soft hyphens.
-fn is_invisible(letter: char) -> bool {
-    matches!(letter, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
+fn is_invisible(ch: char) -> bool {
+    matches!(ch, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
 }
 
-fn is_hidden(letter: char) -> bool {
-    is_invisible(letter) || letter.is_control() && !letter.is_whitespace()
+fn is_hidden(ch: char) -> bool {
+    is_invisible(ch) || ch.is_control() && !ch.is_whitespace()
 }
 
 /// A character outside of strings and comments.
-fn plain(letter: char) -> Option<char> {
-    match letter {
-        '\n' | '\r' | '\t' => Some(letter),
-        _ if is_invisible(letter) => None,
-        _ if letter.is_whitespace() || letter.is_control() => Some(' '),
-        _ => Some(letter),
+fn normalize(ch: char) -> Option<char> {
+    match ch {
+        '\n' | '\r' | '\t' => Some(ch),
+        _ if is_invisible(ch) => None,
+        _ if ch.is_whitespace() || ch.is_control() => Some(' '),
+        _ => Some(ch),
     }
 }
 
 /// Copies a comment up to the line's end, and returns its length.
 fn comment(text: &str, clean: &mut String) -> usize {
     let comment = text.split(['\n', '\r']).next().unwrap_or_default();
-    let printable = |letter: char| letter == '\t' || !letter.is_control() && letter != UNREADABLE;
-    clean.extend(comment.chars().map(|letter| if printable(letter) { letter } else { ' ' }));
+    let printable = |ch: char| ch == '\t' || !ch.is_control() && ch != UNREADABLE;
+    clean.extend(comment.chars().map(|ch| if printable(ch) { ch } else { ' ' }));
     comment.len()
 }
 
 /// Copies the multiline string at the start of `text`, if there is one, and returns its length.
 fn multiline_string(text: &str, clean: &mut String) -> Option<usize> {
     let fence = ["\"\"\"", "'''"].into_iter().find(|fence| text.starts_with(fence))?;
-    let end = end_of(&text[fence.len()..], |rest| rest.starts_with(fence), fence.starts_with('"'));
+    let end = find_closing_quote(
+        &text[fence.len()..],
+        |rest| rest.starts_with(fence),
+        fence.starts_with('"'),
+    );
     // Two more quotes at the end belong to the string, and would begin an empty one here.
     let end = end.map_or(text.len(), |end| {
         let close = 2 * fence.len() + end;
@@ -180,8 +186,8 @@ fn string(line: &str, unclosed: &mut Vec<Closing>, clean: &mut String) -> usize 
         if unclosed.contains(&closing) {
             return None;
         }
-        let is_end = |rest: &str| rest.starts_with(|letter| closing.matches(letter));
-        let end = end_of(body, is_end, mark == '"');
+        let is_end = |rest: &str| rest.starts_with(|ch| closing.matches(ch));
+        let end = find_closing_quote(body, is_end, mark == '"');
         unclosed.extend(end.is_none().then_some(closing));
         end
     };
@@ -198,11 +204,11 @@ fn string(line: &str, unclosed: &mut Vec<Closing>, clean: &mut String) -> usize 
 }
 
 /// The end of a string's body. In basic strings a backslash escapes the next character.
-fn end_of(body: &str, is_end: impl Fn(&str) -> bool, escapes: bool) -> Option<usize> {
-    let mut letters = body.char_indices();
-    while let Some((at, letter)) = letters.next() {
-        if escapes && letter == '\\' {
-            letters.next();
+fn find_closing_quote(body: &str, is_end: impl Fn(&str) -> bool, escapes: bool) -> Option<usize> {
+    let mut chars = body.char_indices();
+    while let Some((at, ch)) = chars.next() {
+        if escapes && ch == '\\' {
+            chars.next();
         } else if is_end(&body[at..]) {
             return Some(at);
         }
@@ -217,14 +223,14 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_in_proper_strings_stays() {
+    fn valid_strings_are_unchanged() {
         let text = "a = \"“x” \\\" #\u{a0}’\" # “y”\nb = '“z” \\'\nc = \"\"\"\n```\n“\"\"\"\"\"\nd = '''’'''\n";
         assert_eq!(clean(text), text);
     }
 
     #[test]
-    fn typographic_quotes_and_odd_spaces_become_plain() {
-        for (typed, meant) in [
+    fn typographic_quotes_and_spaces_become_ascii() {
+        for (input, expected) in [
             ("a\u{a0}= “b”", "a = \"b\""),
             ("a = „b“\u{200b}", "a = \"b\""),
             ("a = ‘b’ # ‘c’", "a = 'b' # ‘c’"),
@@ -233,12 +239,12 @@ mod tests {
             ("a = “b’s”", "a = \"b’s\""),
             ("a = “b", "a = “b"),
         ] {
-            assert_eq!(clean(typed), meant);
+            assert_eq!(clean(input), expected);
         }
     }
 
     #[test]
-    fn lines_keep_their_numbers() {
+    fn line_numbers_are_preserved() {
         let page = "Write node.toml\r\n\r\n```toml\r\n[a]\r\nb = 1\r\n```\r\n";
         assert_eq!(clean(page), "\r\n\r\n\n[a]\r\nb = 1\r\n\n".replace("\r\n\r\n\n", "\n\r\n\n"));
         assert_eq!(clean("[a]\rb = 1\r\rc = 2"), "[a]\nb = 1\n\nc = 2");
@@ -246,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_without_its_sign_is_no_title() {
+    fn setting_without_equals_sign_is_not_a_title() {
         for line in ["burst_size 16", "name \"x\"", "rss true", "port: 80", "[a"] {
             assert_eq!(clean(line), line);
         }

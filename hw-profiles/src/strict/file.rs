@@ -42,7 +42,7 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 fn decode(bytes: &[u8]) -> String {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
-        let text = char::decode_utf16(units).map(|letter| letter.unwrap_or(UNREADABLE));
+        let text = char::decode_utf16(units).map(|ch| ch.unwrap_or(UNREADABLE));
         text.chain((bytes.len() % 2 == 1).then_some(INCOMPLETE)).collect::<String>()
     };
     let text = match bytes {
@@ -60,11 +60,11 @@ fn decode(bytes: &[u8]) -> String {
             text
         }
     };
-    line_ends(text.strip_prefix('\u{feff}').unwrap_or(&text))
+    normalize_line_endings(text.strip_prefix('\u{feff}').unwrap_or(&text))
 }
 
 /// Converts each CR that no LF follows to LF. TOML does not allow one inside a string.
-pub(super) fn line_ends(text: &str) -> String {
+pub(super) fn normalize_line_endings(text: &str) -> String {
     let mut lines = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find('\r') {
@@ -90,16 +90,16 @@ mod tests {
     }
 
     #[test]
-    fn every_encoding_of_windows_is_read() {
+    fn decodes_all_windows_encodings() {
         let text = "a = 'ü'\n";
-        let of = |unit: fn(u16) -> [u8; 2], text: &str| -> Vec<u8> {
+        let encode = |unit: fn(u16) -> [u8; 2], text: &str| -> Vec<u8> {
             text.encode_utf16().flat_map(unit).collect()
         };
-        let marked = format!("\u{feff}{text}");
-        assert_eq!(decode(&of(u16::to_le_bytes, &marked)), text);
-        assert_eq!(decode(&of(u16::to_be_bytes, &marked)), text);
-        assert_eq!(decode(&of(u16::to_le_bytes, text)), text);
-        assert_eq!(decode(marked.as_bytes()), text);
+        let with_bom = format!("\u{feff}{text}");
+        assert_eq!(decode(&encode(u16::to_le_bytes, &with_bom)), text);
+        assert_eq!(decode(&encode(u16::to_be_bytes, &with_bom)), text);
+        assert_eq!(decode(&encode(u16::to_le_bytes, text)), text);
+        assert_eq!(decode(with_bom.as_bytes()), text);
         assert_eq!(decode(b"a = '\xfc'"), format!("a = '{UNREADABLE}'"));
         assert_eq!(decode(b""), "");
     }

@@ -24,41 +24,41 @@ impl Lines {
     /// key is absent. A single table counts as index 0.
     #[must_use]
     pub fn of(&self, key: &str) -> usize {
-        let mut place = self;
+        let mut node = self;
         for name in key.split('.') {
             let (name, indices) = name.split_once('[').unwrap_or((name, ""));
             // The only element of a list is also found without an index.
-            if let [only] = place.elements.as_slice() {
-                place = only;
+            if let [only] = node.elements.as_slice() {
+                node = only;
             }
-            let Some(named) = place.keys.get(name) else { return place.line };
-            place = named;
+            let Some(named) = node.keys.get(name) else { return node.line };
+            node = named;
             for index in
                 indices.split('[').filter_map(|index| index.trim_end_matches(']').parse().ok())
             {
                 let index: usize = index;
-                place = place.elements.get(index).unwrap_or(place);
+                node = node.elements.get(index).unwrap_or(node);
             }
         }
-        place.line
+        node.line
     }
 }
 
 fn keys(table: &DeTable<'_>, index: &LineIndex<'_>) -> BTreeMap<String, Lines> {
-    let of_key = |(key, value): (&Spanned<_>, _)| {
+    let entry = |(key, value): (&Spanned<_>, _)| {
         let key: &Spanned<std::borrow::Cow<'_, str>> = key;
         let line = index.number(key.span().start);
-        (key.get_ref().to_string(), of_value(value, line, index))
+        (key.get_ref().to_string(), value_lines(value, line, index))
     };
-    table.iter().map(of_key).collect()
+    table.iter().map(entry).collect()
 }
 
-fn of_value(value: &Spanned<DeValue<'_>>, line: usize, index: &LineIndex<'_>) -> Lines {
+fn value_lines(value: &Spanned<DeValue<'_>>, line: usize, index: &LineIndex<'_>) -> Lines {
     match value.get_ref() {
         DeValue::Table(table) => Lines { line, keys: keys(table, index), elements: Vec::new() },
         DeValue::Array(array) => {
             let element = |value: &Spanned<DeValue<'_>>| {
-                of_value(value, index.number(value.span().start), index)
+                value_lines(value, index.number(value.span().start), index)
             };
             Lines { line, keys: BTreeMap::new(), elements: array.iter().map(element).collect() }
         }

@@ -60,8 +60,8 @@ impl<'a, 't> Node<'a, 't> {
     }
 
     /// Notes what is wrong with the value.
-    fn refuse(&self, what: &str) {
-        self.problems.value(&self.path, self.value.span().start, what);
+    fn reject(&self, message: &str) {
+        self.problems.value(&self.path, self.value.span().start, message);
     }
 
     /// The value as an integer. If it is not one, this records a problem and returns 0.
@@ -82,8 +82,8 @@ impl<'a, 't> Node<'a, 't> {
             _ if number > max => Err(format!("{number} is out of range; expected at most {max}")),
             _ => Ok(number),
         });
-        number.unwrap_or_else(|what| {
-            self.refuse(&what);
+        number.unwrap_or_else(|message| {
+            self.reject(&message);
             0
         })
     }
@@ -111,7 +111,7 @@ impl<'a, 't> Node<'a, 't> {
             return self.deserialize_any(visitor);
         }
         if let Some(parts) = self.list_in_text(separators) {
-            self.refuse(&format!("write a list: [{parts}]"));
+            self.reject(&format!("write a list: [{parts}]"));
             return visitor.visit_seq(Elements { nodes: std::iter::empty() });
         }
         visitor.visit_seq(Elements { nodes: std::iter::once(self) })
@@ -128,14 +128,14 @@ impl<'a, 't> Node<'a, 't> {
     }
 
     /// The message for a value that should be a table.
-    fn no_table(&self) -> Error {
-        let what = match self.value.get_ref() {
+    fn expected_table(&self) -> Error {
+        let message = match self.value.get_ref() {
             DeValue::Array(list) if list.iter().all(|value| value.get_ref().is_table()) => {
                 format!("is there {} times; expected one", list.len())
             }
             _ => format!("{} stands where a table with keys is expected", self.kind()),
         };
-        Error::new(what).at(&self.path, &self.value.span(), self.problems)
+        Error::new(message).at(&self.path, &self.value.span(), self.problems)
     }
 
     fn at<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
@@ -211,7 +211,7 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
                 let key = last_name(&self.path);
                 let found =
                     self.as_text().map_or_else(|| self.kind(), |text| format!("\"{text}\""));
-                self.refuse(&format!(
+                self.reject(&format!(
                     "{found} is neither true nor false; write {key} = true or {key} = false"
                 ));
                 false
@@ -223,7 +223,7 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
     /// Accepts any value that has a text form, since a name may be a number.
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let text = self.as_text().unwrap_or_else(|| {
-            self.refuse(&format!("{} stands where one text is expected", self.kind()));
+            self.reject(&format!("{} stands where one text is expected", self.kind()));
             String::new()
         });
         self.at(visitor.visit_string(text))
@@ -257,7 +257,7 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
         match (self.as_table(), self.only_element()) {
             (Some(table), _) => table.deserialize_any(visitor),
             (_, Some(element)) => element.deserialize_any(visitor),
-            _ => Err(self.no_table()),
+            _ => Err(self.expected_table()),
         }
     }
 
@@ -270,7 +270,7 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
         match (self.as_table(), self.only_element()) {
             (Some(table), _) => table.deserialize_struct(name, fields, visitor),
             (_, Some(element)) => element.deserialize_struct(name, fields, visitor),
-            _ => Err(self.no_table()),
+            _ => Err(self.expected_table()),
         }
     }
 
@@ -282,8 +282,8 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
     ) -> Result<V::Value, Error> {
         let result = match self.value.get_ref() {
             DeValue::String(text) if variants.contains(&text.as_ref()) => {
-                let plain: StrDeserializer<'_, Error> = text.as_ref().into_deserializer();
-                visitor.visit_enum(plain)
+                let variant: StrDeserializer<'_, Error> = text.as_ref().into_deserializer();
+                visitor.visit_enum(variant)
             }
             DeValue::Table(table) if table.len() == 1 => {
                 visitor.visit_enum(Variant { table, path: &self.path, problems: self.problems })
@@ -359,13 +359,13 @@ impl<'a, 't> Entries<'a, 't> {
             let name = key.get_ref().as_ref();
             let Some(fields) = fields.filter(|fields| !fields.contains(&name)) else { return true };
             let path = child_path(path, name);
-            let hint = match (problems.advice(&path), with_its_unit(name, value, fields)) {
+            let hint = match (problems.advice(&path), unit_suffix_hint(name, value, fields)) {
                 (Some(advice), _) => format!("; {advice}"),
                 (_, Some(hint)) => hint,
                 _ => did_you_mean(name, fields.iter().copied()),
             };
-            let known_here = || format!("; known here: {}", fields.join(", "));
-            let hint = if hint.is_empty() { known_here() } else { hint };
+            let list_known = || format!("; known here: {}", fields.join(", "));
+            let hint = if hint.is_empty() { list_known() } else { hint };
             problems.unknown_key(&path, key.span().start, &hint);
             false
         };
@@ -375,7 +375,7 @@ impl<'a, 't> Entries<'a, 't> {
 }
 
 /// What to write for `check_every = "2s"` if there is a `check_every_ms`.
-fn with_its_unit(
+fn unit_suffix_hint(
     name: &str,
     value: &Spanned<DeValue<'_>>,
     fields: &[&'static str],

@@ -97,35 +97,35 @@ pub(super) fn read(key: &str, text: &str) -> Result<i128, String> {
 }
 
 /// Sums terms such as `1h 30min`, as a numerator and a denominator. A number without a unit has the
-/// size `alone`.
-fn sum(text: &str, units: &[(&[&str], i128)], alone: i128) -> Option<(i128, i128)> {
+/// size `default_size`.
+fn sum(text: &str, units: &[(&[&str], i128)], default_size: i128) -> Option<(i128, i128)> {
     // Limits the decimals, so that the sum cannot overflow.
     const DIVISOR: i128 = 1_000_000_000;
     let mut rest = text.trim();
     let mut sum: i128 = 0;
     while !rest.is_empty() {
-        let digits = rest.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(rest.len());
-        let (whole, behind) = rest.split_at(digits);
-        let (decimals, behind) = match behind.strip_prefix('.') {
-            Some(behind) => {
-                let digits = behind.find(|letter: char| !letter.is_ascii_digit());
-                behind.split_at(digits.unwrap_or(behind.len()))
+        let digits = rest.find(|ch: char| !ch.is_ascii_digit()).unwrap_or(rest.len());
+        let (whole, tail) = rest.split_at(digits);
+        let (decimals, tail) = match tail.strip_prefix('.') {
+            Some(tail) => {
+                let digits = tail.find(|ch: char| !ch.is_ascii_digit());
+                tail.split_at(digits.unwrap_or(tail.len()))
             }
-            None => ("", behind),
+            None => ("", tail),
         };
-        let behind = behind.trim_start();
-        let end = behind.find(|letter: char| letter.is_ascii_digit() || letter.is_whitespace());
-        let (unit, behind) = behind.split_at(end.unwrap_or(behind.len()));
+        let tail = tail.trim_start();
+        let end = tail.find(|ch: char| ch.is_ascii_digit() || ch.is_whitespace());
+        let (unit, tail) = tail.split_at(end.unwrap_or(tail.len()));
         if !(1..=18).contains(&whole.len()) || decimals.len() > 9 {
             return None;
         }
         let size = match unit.to_lowercase().as_str() {
-            "" if rest.len() == text.trim().len() && behind.is_empty() => alone,
+            "" if rest.len() == text.trim().len() && tail.is_empty() => default_size,
             unit => units.iter().find(|(words, _)| words.contains(&unit))?.1,
         };
         let number: i128 = format!("{whole}{decimals:0<9}").parse().ok()?;
         sum = sum.checked_add(number.checked_mul(size)?)?;
-        rest = behind.trim_start();
+        rest = tail.trim_start();
     }
     (!text.trim().is_empty()).then_some((sum, DIVISOR))
 }
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn units_are_taken_where_they_are_exact() {
+    fn exact_unit_conversions_are_accepted() {
         for (key, text, number) in [
             ("port", "5432", 5432),
             ("port", " 5432 ", 5432),
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_exact_is_refused_with_the_unit() {
+    fn inexact_values_are_rejected_with_the_unit() {
         for (key, text, message) in [
             ("idle_timeout_s", "1500ms", "1500ms is no whole number of seconds"),
             ("weight", "0.5", "0.5 is no whole number"),

@@ -25,9 +25,9 @@ impl Problems {
     }
 
     /// Notes what is wrong with the value of a key; reading goes on, to find the rest.
-    pub(super) fn value(&self, path: &str, at: usize, what: &str) {
+    pub(super) fn value(&self, path: &str, at: usize, message: &str) {
         let advice = self.advice(path).map_or(String::new(), |advice| format!("; {advice}"));
-        self.push(at, format!("`{path}`: {what}{advice}"));
+        self.push(at, format!("`{path}`: {message}{advice}"));
     }
 
     pub(super) fn unknown_key(&self, path: &str, at: usize, hint: &str) {
@@ -52,15 +52,15 @@ impl Problems {
     }
 
     /// The value, if nothing is wrong with it.
-    pub(super) fn of<T>(self, result: Result<T, Error>) -> Result<T, Vec<(usize, String)>> {
+    pub(super) fn finish<T>(self, result: Result<T, Error>) -> Result<T, Vec<(usize, String)>> {
         let mut list = self.list.take();
         match result {
             Ok(value) if list.is_empty() => return Ok(value),
             Err(error) => {
                 let at = error.offset.unwrap_or(0);
-                let follows = error.missing.is_some() && self.unknown_key.get()
+                let is_redundant = error.missing.is_some() && self.unknown_key.get()
                     || list.iter().any(|(earlier, _)| *earlier == at);
-                if !follows || list.is_empty() {
+                if !is_redundant || list.is_empty() {
                     list.push((at, error.message));
                 }
             }
@@ -82,9 +82,9 @@ pub(super) fn report(problems: Vec<(usize, String)>, text: &str, source_name: &s
 
 /// Escapes control and invisible characters, so that a terminal displays them as text.
 pub(super) fn escape(text: &str) -> String {
-    let escape = |letter: char| match letter {
-        '"' | '\'' | '\\' => letter.to_string(),
-        _ => letter.escape_debug().to_string(),
+    let escape = |ch: char| match ch {
+        '"' | '\'' | '\\' => ch.to_string(),
+        _ => ch.escape_debug().to_string(),
     };
     text.chars().map(escape).collect()
 }

@@ -6,7 +6,7 @@ use toml::de::{DeTable, DeValue, Error};
 use super::{Advice, file::UNREADABLE, line_index::LineIndex};
 
 /// A file with more wrong lines is probably not TOML.
-const MOST: usize = 10;
+const MAX_REPORTED: usize = 10;
 
 /// The problems that the parser found, each with the offset that it is about. Values are never
 /// repeated: one of them may be a secret.
@@ -17,8 +17,8 @@ pub(super) fn problems(
     advice: Advice,
 ) -> Vec<(usize, String)> {
     if let Some(at) = text.find(UNREADABLE) {
-        let what = "holds bytes that are no text; save the file in UTF-8".to_owned();
-        return vec![(at, what)];
+        let message = "holds bytes that are no text; save the file in UTF-8".to_owned();
+        return vec![(at, message)];
     }
     let mut errors: Vec<(usize, &str)> = errors
         .iter()
@@ -33,21 +33,21 @@ pub(super) fn problems(
     }
     let index = LineIndex::new(text);
     // The first error of each line.
-    let mut wrong: Vec<(usize, &str)> = Vec::new();
-    let mut begun_twice = false;
+    let mut line_errors: Vec<(usize, &str)> = Vec::new();
+    let mut duplicate_table = false;
     for errors in errors.chunk_by(|(a, _), (b, _)| index.number(*a) == index.number(*b)) {
         let is_header = index.line(errors[0].0).trim_start().starts_with('[');
         let is_duplicate = |(_, message): &(usize, &str)| *message == "duplicate key";
         // Keys below a repeated header may repeat those below the first.
-        let is_consequence = |error| begun_twice && !is_header && is_duplicate(error);
-        wrong.extend(errors.iter().find(|error| !is_consequence(error)));
-        begun_twice |= is_header && errors.iter().any(is_duplicate);
+        let is_consequence = |error| duplicate_table && !is_header && is_duplicate(error);
+        line_errors.extend(errors.iter().find(|error| !is_consequence(error)));
+        duplicate_table |= is_header && errors.iter().any(is_duplicate);
     }
-    let more = wrong.len().saturating_sub(MOST);
+    let more = line_errors.len().saturating_sub(MAX_REPORTED);
     let explained = |&(at, message): &(usize, &str)| {
         (at, explain(message, index.line(at), &text[text.floor_char_boundary(at)..], advice))
     };
-    let mut problems: Vec<_> = wrong.iter().take(MOST).map(explained).collect();
+    let mut problems: Vec<_> = line_errors.iter().take(MAX_REPORTED).map(explained).collect();
     if let Some((_, last)) = problems.last_mut().filter(|_| more > 0) {
         last.push_str(&format!("; {more} more lines are wrong"));
     }
@@ -64,9 +64,9 @@ fn explain(message: &str, line: &str, rest: &str, advice: Advice) -> String {
     };
     let begins = |starts: &[&str]| starts.iter().any(|start| message.starts_with(start));
     // The parser treats any word with such a beginning as `true` or `false`.
-    let word = rest.split(|letter: char| !is_of_key(letter)).next().unwrap_or_default();
-    let is_truth = ["true", "false"].iter().any(|truth| word.eq_ignore_ascii_case(truth));
-    if begins(&["invalid boolean"]) && is_truth {
+    let word = rest.split(|ch: char| !is_key_char(ch)).next().unwrap_or_default();
+    let is_boolean = ["true", "false"].iter().any(|literal| word.eq_ignore_ascii_case(literal));
+    if begins(&["invalid boolean"]) && is_boolean {
         return format!("write true or false in small letters{}", example("true"));
     }
     if begins(&["string values must be quoted", "invalid boolean"]) {
@@ -118,25 +118,25 @@ fn explain(message: &str, line: &str, rest: &str, advice: Advice) -> String {
 
 /// Quote the text only if it can be a key's name.
 fn is_key(text: &str) -> bool {
-    (1..=32).contains(&text.len()) && text.chars().all(is_of_key)
+    (1..=32).contains(&text.len()) && text.chars().all(is_key_char)
 }
 
-fn is_of_key(letter: char) -> bool {
-    letter.is_ascii_alphanumeric() || "-_.".contains(letter)
+fn is_key_char(ch: char) -> bool {
+    ch.is_ascii_alphanumeric() || "-_.".contains(ch)
 }
 
 /// The start of the last array in the text, not counting arrays of tables with headers.
 fn last_array(table: &DeTable<'_>, text: &str) -> Option<usize> {
-    fn of_value(value: &Spanned<DeValue<'_>>, text: &str) -> Option<usize> {
+    fn last_array_in(value: &Spanned<DeValue<'_>>, text: &str) -> Option<usize> {
         let begin = value.span().start;
         match value.get_ref() {
             DeValue::Array(tables) if text[text.floor_char_boundary(begin)..].starts_with("[[") => {
-                tables.iter().filter_map(|value| of_value(value, text)).max()
+                tables.iter().filter_map(|value| last_array_in(value, text)).max()
             }
             DeValue::Array(_) => Some(begin),
             DeValue::Table(table) => last_array(table, text),
             _ => None,
         }
     }
-    table.values().filter_map(|value| of_value(value, text)).max()
+    table.values().filter_map(|value| last_array_in(value, text)).max()
 }

@@ -49,7 +49,7 @@ fn reads_every_kind_of_value() {
 }
 
 #[test]
-fn unknown_keys_are_listed_all_at_once_with_line_path_and_nearest_name() {
+fn unknown_keys_report_line_path_and_suggestion() {
     let text = "name = 'a'\nprt = 80\n[[service]]\nrate_bps = 1\n[[service]]\nrate_bsp = 2\n";
     assert_eq!(
         message(text),
@@ -59,13 +59,13 @@ fn unknown_keys_are_listed_all_at_once_with_line_path_and_nearest_name() {
 }
 
 #[test]
-fn an_unknown_key_near_to_none_lists_what_is_known() {
+fn unknown_key_without_suggestion_lists_known_keys() {
     let text = "name = 'a'\nport = 1\n[[service]]\nzzz = 2\n";
     assert_eq!(message(text), "node.toml:4: unknown key `service[0].zzz`; known here: rate_bps");
 }
 
 #[test]
-fn a_wrong_value_names_its_path_and_line_in_plain_words() {
+fn invalid_value_reports_path_and_line() {
     for (text, expected) in [
         ("name = 'a'\nport = 'x'", "2: `port`: \"x\" is no whole number; write it in digits alone"),
         ("name = 'a'\nport = 70000", "2: `port`: 70000 is out of range; expected at most 65535"),
@@ -95,7 +95,7 @@ fn a_wrong_value_names_its_path_and_line_in_plain_words() {
 }
 
 #[test]
-fn all_wrong_values_are_told_at_once() {
+fn all_invalid_values_are_reported_together() {
     let text = "name = 'a'\nport = 'x'\non = 'yes'\n[[service]]\nrate_bps = 'fast'\nrat = 1\n";
     let lines = message(text);
     let lines: Vec<_> = lines.lines().map(|line| &line[..11]).collect();
@@ -103,7 +103,7 @@ fn all_wrong_values_are_told_at_once() {
 }
 
 #[test]
-fn values_are_taken_as_people_write_them() {
+fn lenient_value_forms_are_accepted() {
     for text in [
         "name = 7\nport = '80'\non = 'True'\n[service]\nrate_bps = '1k'\n[[labels]]\nrack = 1",
         "name = '7'\nport = 80.0\non = true\nservice = {rate_bps = 1000}\n[labels]\nrack = '1'",
@@ -115,7 +115,7 @@ fn values_are_taken_as_people_write_them() {
 }
 
 #[test]
-fn a_list_in_one_text_is_shown_as_a_list() {
+fn list_written_as_string_suggests_list_syntax() {
     #[derive(Debug, Deserialize)]
     struct Lists {
         #[serde(default)]
@@ -134,17 +134,17 @@ fn a_list_in_one_text_is_shown_as_a_list() {
 }
 
 #[test]
-fn a_key_without_its_unit_is_named_with_it() {
-    let of_service = |line: &str| message(&format!("name = 'a'\nport = 1\n[service]\n{line}"));
+fn key_without_unit_suffix_suggests_full_key() {
+    let service_error = |line: &str| message(&format!("name = 'a'\nport = 1\n[service]\n{line}"));
     assert_eq!(
-        of_service("rate = '2k'"),
+        service_error("rate = '2k'"),
         "node.toml:4: unknown key `service.rate`; write rate_bps = 2000"
     );
-    assert!(of_service("rate = 2").ends_with("; did you mean `rate_bps`?"));
+    assert!(service_error("rate = 2").ends_with("; did you mean `rate_bps`?"));
 }
 
 #[test]
-fn advice_is_given_by_the_path_without_indices() {
+fn advice_is_looked_up_without_indices() {
     let advice = |path: &str| match path {
         "service.speed" => Some("write rate_bps"),
         "port" => Some("expected 1 to 9"),
@@ -157,7 +157,7 @@ fn advice_is_given_by_the_path_without_indices() {
 }
 
 #[test]
-fn lines_of_keys_are_known() {
+fn keys_map_to_line_numbers() {
     let text = "name = 'a'\nport = 1\n\n[[service]]\nrate_bps = 1\n[[service]]\n\nrate_bps = 2\n";
     let (_, lines) = from_toml_with::<Node>(text, "x", |_| None).unwrap();
     for (key, line) in [
@@ -177,7 +177,7 @@ fn lines_of_keys_are_known() {
 }
 
 #[test]
-fn what_is_no_toml_names_the_line_and_what_to_write() {
+fn syntax_errors_report_line_and_remedy() {
     for (line, expected) in [
         ("port = = 1", "extra `=`"),
         (
@@ -212,7 +212,7 @@ fn what_is_no_toml_names_the_line_and_what_to_write() {
 }
 
 #[test]
-fn messages_repeat_no_value_that_may_be_secret() {
+fn messages_do_not_leak_secrets() {
     for line in
         ["name = s3cret", "s3cret!!", "name s3cret", "name = [['s3cret']]", "name = \"s3cret"]
     {
@@ -221,13 +221,13 @@ fn messages_repeat_no_value_that_may_be_secret() {
 }
 
 #[test]
-fn messages_do_nothing_to_a_terminal() {
+fn messages_escape_control_characters() {
     let message = message("name = 'a'\nport = \"\\u001b[2J\"\n\"\\u001b[2J\" = 1\n");
     assert!(!message.contains('\u{1b}') && message.contains(r"\u{1b}[2J"), "{message}");
 }
 
 #[test]
-fn an_override_reports_lines_of_its_own_text() {
+fn override_errors_use_override_line_numbers() {
     let base = "name = 'a'\nport = 1\n\n\n\n[labels]\nx = 'y'\n";
     let node: Node = from_toml_over(base, "port = 2\n[labels]\nz = 'w'\n", "o.toml").unwrap();
     assert_eq!((node.port, node.labels.len()), (2, 2));
@@ -311,7 +311,7 @@ fn long_lines_and_many_lines_are_read() {
 }
 
 #[test]
-fn texts_that_would_exhaust_memory_are_refused() {
+fn documents_that_would_exhaust_memory_are_rejected() {
     let tables = format!("k{} = 1\n", ".a".repeat(50)).repeat(MAX_ITEMS / 50);
     assert!(message(&tables).contains("exceeds the limit of 500000 keys"));
     let dots = ".".repeat(MAX_ITEMS);

@@ -51,11 +51,11 @@ fn describe(ignored: &Ignored<'_>, keys: &[Key], advice: Advice) -> String {
         }
     };
     let setting = line.trim_matches(['`', '~', ' ']);
-    let is_separator = |letter: char| letter.is_whitespace() || ":=".contains(letter);
+    let is_separator = |ch: char| ch.is_whitespace() || ":=".contains(ch);
     let (name, value) = setting.split_once(is_separator).unwrap_or((setting, ""));
     let name = name.to_ascii_lowercase();
     let value = value.split('#').next().unwrap_or_default();
-    let value = value.trim_matches(|letter| is_separator(letter) || ";\"'".contains(letter));
+    let value = value.trim_matches(|ch| is_separator(ch) || ";\"'".contains(ch));
     let remedy = suggestion(&name, value, keys);
     let remedy = remedy.as_deref().or_else(|| advice(&name));
     let remedy = remedy.unwrap_or("remove it, or start it with #");
@@ -67,8 +67,8 @@ fn excerpt(line: &str) -> String {
     let start = &line[..line.char_indices().nth(MAX_QUOTED).map_or(line.len(), |(at, _)| at)];
     let lowercase = start.to_ascii_lowercase();
     let secret = ["secret", "pass"].iter().filter_map(|word| lowercase.find(word)).min();
-    let is_of_name = |letter: char| letter.is_ascii_alphabetic() || letter == '_';
-    let end = secret.and_then(|at| Some(at + start[at..].find(|letter| !is_of_name(letter))?));
+    let is_name_char = |ch: char| ch.is_ascii_alphabetic() || ch == '_';
+    let end = secret.and_then(|at| Some(at + start[at..].find(|ch| !is_name_char(ch))?));
     match end {
         Some(end) => format!("{} {ELLIPSIS}", &start[..end]),
         None if start.len() < line.len() => format!("{start}{ELLIPSIS}"),
@@ -101,7 +101,7 @@ fn suggestion(name: &str, value: &str, keys: &[Key]) -> Option<String> {
 }
 
 fn toml_value(value: &str, shape: Shape) -> String {
-    let is_simple = |letter: char| letter.is_ascii_alphanumeric() || "-_./:".contains(letter);
+    let is_simple = |ch: char| ch.is_ascii_alphanumeric() || "-_./:".contains(ch);
     let value = if !value.is_empty() && value.chars().all(is_simple) { value } else { ELLIPSIS };
     let value = match (shape.kind, value.to_ascii_lowercase().as_str()) {
         (Kind::Boolean, "true" | "on" | "yes" | "enable" | "enabled") => "true".to_owned(),

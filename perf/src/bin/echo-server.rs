@@ -20,7 +20,7 @@ use rustix::{
 /// Bytes moved by one system call.
 const CHUNK_BYTES: usize = 64 * 1024;
 /// Events taken by one `epoll_wait`.
-const EVENTS: usize = 256;
+const MAX_EVENTS: usize = 256;
 /// The stream's pattern repeats after this many bytes: its byte i depends on i modulo 2^24.
 const PATTERN_BYTES: usize = 1 << 24;
 
@@ -87,9 +87,9 @@ enum Entry {
 
 /// Whether a connection goes on.
 #[derive(Debug, PartialEq, Eq)]
-enum Fate {
+enum Status {
     Open,
-    Over,
+    Closed,
 }
 
 #[derive(Debug)]
@@ -130,11 +130,11 @@ impl Server {
         }
         let index = listener.as_raw_fd();
         epoll::add(&self.epoll, &listener, data(index), EventFlags::IN)?;
-        self.put(index, Entry::Listener(listener, service));
+        self.insert(index, Entry::Listener(listener, service));
         Ok(())
     }
 
-    fn put(&mut self, fd: i32, entry: Entry) {
+    fn insert(&mut self, fd: i32, entry: Entry) {
         let index = fd as usize;
         if index >= self.entries.len() {
             self.entries.resize_with(index + 1, || None);
@@ -143,7 +143,7 @@ impl Server {
     }
 
     fn run(&mut self) -> anyhow::Result<()> {
-        let mut events = Vec::with_capacity(EVENTS);
+        let mut events = Vec::with_capacity(MAX_EVENTS);
         loop {
             events.clear();
             match epoll::wait(&self.epoll, spare_capacity(&mut events), None) {
@@ -163,12 +163,12 @@ impl Server {
                     .ok()
                     .map(|socket| (TcpStream::from(socket), service.clone()));
                 if let Some((socket, service)) = accepted {
-                    self.welcome(socket, service);
+                    self.register(socket, service);
                 }
             }
             Some(Entry::Connection(connection)) => {
-                let fate = connection.progress(&mut self.chunk, &self.pattern);
-                if fate == Fate::Over || connection.watch(&self.epoll).is_err() {
+                let status = connection.progress(&mut self.chunk, &self.pattern);
+                if status == Status::Closed || connection.watch(&self.epoll).is_err() {
                     self.entries[index] = None;
                 }
             }
@@ -177,7 +177,7 @@ impl Server {
     }
 
     /// A connection that cannot be set up is closed; the listener stays.
-    fn welcome(&mut self, socket: TcpStream, service: Service) {
+    fn register(&mut self, socket: TcpStream, service: Service) {
         let index = socket.as_raw_fd();
         let interest = match service {
             Service::Stream { .. } => EventFlags::OUT,
@@ -186,7 +186,7 @@ impl Server {
         let ready = socket.set_nodelay(true).is_ok()
             && epoll::add(&self.epoll, &socket, data(index), interest).is_ok();
         if ready {
-            self.put(index, Entry::Connection(Connection { socket, service, interest }));
+            self.insert(index, Entry::Connection(Connection { socket, service, interest }));
         }
     }
 }
@@ -196,33 +196,35 @@ fn data(fd: i32) -> EventData {
 }
 
 impl Connection {
-    fn progress(&mut self, chunk: &mut [u8], pattern: &[u8]) -> Fate {
+    fn progress(&mut self, chunk: &mut [u8], pattern: &[u8]) -> Status {
         match &mut self.service {
             Service::Echo { unsent } if unsent.is_empty() => match receive(&self.socket, chunk) {
                 Received::Bytes(count) => {
-                    let Some(sent) = send(&self.socket, &chunk[..count]) else { return Fate::Over };
+                    let Some(sent) = send(&self.socket, &chunk[..count]) else {
+                        return Status::Closed;
+                    };
                     unsent.extend_from_slice(&chunk[sent..count]);
-                    Fate::Open
+                    Status::Open
                 }
-                Received::Nothing => Fate::Open,
-                Received::End => Fate::Over,
+                Received::Nothing => Status::Open,
+                Received::End => Status::Closed,
             },
             Service::Echo { unsent } => {
-                let Some(sent) = send(&self.socket, unsent) else { return Fate::Over };
+                let Some(sent) = send(&self.socket, unsent) else { return Status::Closed };
                 unsent.drain(..sent);
-                Fate::Open
+                Status::Open
             }
             Service::Discard => match receive(&self.socket, chunk) {
-                Received::End => Fate::Over,
-                Received::Bytes(_) | Received::Nothing => Fate::Open,
+                Received::End => Status::Closed,
+                Received::Bytes(_) | Received::Nothing => Status::Open,
             },
             Service::Stream { offset } => {
                 let end = PATTERN_BYTES.min(*offset + 4 * CHUNK_BYTES);
                 let Some(sent) = send(&self.socket, &pattern[*offset..end]) else {
-                    return Fate::Over;
+                    return Status::Closed;
                 };
                 *offset = (*offset + sent) % PATTERN_BYTES;
-                Fate::Open
+                Status::Open
             }
         }
     }

@@ -17,14 +17,14 @@ use engine::wire::plain::{Fields, PlainHeader, header_words};
 use engine::wire::segment::Segment;
 use engine::wire::tcp::{Flags, Timestamps};
 use engine::wire::{Checksums, arp};
-use perf::card::{Card, Request};
+use perf::nic::{Nic, Request};
 
 const BURST: usize = 32;
 /// Ports of each client address, and the total number of clients.
 const PORTS: u32 = 50_000;
 const CLIENTS: u32 = 4 * PORTS;
 /// Handshakes that are under way at once.
-const OPENING: u32 = 64;
+const MAX_HANDSHAKES: u32 = 64;
 /// Bytes of data that make a frame of 64 bytes.
 const DATA: [u8; 10] = [0x5a; 10];
 const WARM_UP: Duration = Duration::from_millis(300);
@@ -68,20 +68,20 @@ struct Args {
 /// Clients and servers.
 struct Hosts {
     args: Args,
-    card: Card,
+    nic: Nic,
     /// The header of frames to the service; broadcast until the node has answered ARP.
     link: Header,
     waiting: VecDeque<Mbuf>,
     sending: ArrayVec<Mbuf, BURST>,
     /// Clients that have sent a SYN, that were answered, and that have closed.
-    begun: u32,
+    started: u32,
     opened: u32,
     closed: u32,
 }
 
 fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let card = Card::open(&Request {
+    let nic = Nic::open(&Request {
         device: &args.device,
         profile: "memif",
         profile_file: args.profile_file.as_deref(),
@@ -90,12 +90,12 @@ fn main() -> anyhow::Result<()> {
         file_prefix: "hf-bench-forward",
         memory_mib: None,
     })?;
-    let source = Mac(card.port.mac().context("the device has no address")?);
+    let source = Mac(nic.port.mac().context("the device has no address")?);
     let link = Header { destination: Mac::BROADCAST, source, ethertype: ETHERTYPE_IPV4 };
     let (waiting, sending) = Default::default();
-    let mut hosts = Hosts { args, card, link, waiting, sending, begun: 0, opened: 0, closed: 0 };
+    let mut hosts = Hosts { args, nic, link, waiting, sending, started: 0, opened: 0, closed: 0 };
     hosts.send_arp(&arp::Packet::request(source, hosts.args.client, hosts.args.vip));
-    hosts.until("the node does not answer ARP", |hosts| hosts.link != link)?;
+    hosts.poll_until("the node does not answer ARP", |hosts| hosts.link != link)?;
     if hosts.args.crr { hosts.count_connections() } else { hosts.count_packets() }
 }
 
@@ -103,17 +103,17 @@ impl Hosts {
     fn count_connections(&mut self) -> anyhow::Result<()> {
         self.measure("connections/s", |hosts| {
             let before = hosts.closed;
-            hosts.begin_up_to(before + hosts.args.connections as u32);
-            hosts.answer();
+            hosts.connect_up_to(before + hosts.args.connections as u32);
+            hosts.exchange_burst();
             (hosts.closed - before).into()
         });
-        self.until("connections were lost", |hosts| hosts.closed == hosts.begun)
+        self.poll_until("connections were lost", |hosts| hosts.closed == hosts.started)
     }
 
     fn count_packets(&mut self) -> anyhow::Result<()> {
         let count = self.args.connections as u32;
-        self.until("the node does not open all connections", |hosts| {
-            hosts.begin_up_to(count.min(hosts.opened + OPENING));
+        self.poll_until("the node does not open all connections", |hosts| {
+            hosts.connect_up_to(count.min(hosts.opened + MAX_HANDSHAKES));
             hosts.opened == count && hosts.waiting.is_empty()
         })?;
         let mut frames: Vec<[u8; 64]> = Vec::new();
@@ -126,14 +126,14 @@ impl Hosts {
         fastrand::Rng::with_seed(1).shuffle(&mut frames);
         let mut next = frames.iter().cycle();
         let mut burst: ArrayVec<Mbuf, BURST> = ArrayVec::new();
-        self.measure("packets/s", |Hosts { card, sending, .. }| {
-            if sending.is_empty() && card.pool.allocate_burst(sending) {
+        self.measure("packets/s", |Hosts { nic, sending, .. }| {
+            if sending.is_empty() && nic.pool.allocate_burst(sending) {
                 for (frame, bytes) in sending.iter_mut().zip(&mut next) {
                     frame.extend_from_slice(bytes);
                 }
             }
-            card.queues.tx.transmit(sending);
-            let received = card.queues.rx.receive(&mut burst);
+            nic.queues.tx.transmit(sending);
+            let received = nic.queues.rx.receive(&mut burst);
             free_burst(&mut burst);
             received as u64
         });
@@ -143,26 +143,26 @@ impl Hosts {
     /// Prints how much `poll` counts in a second, and how much it has counted in all.
     fn measure(&mut self, unit: &str, mut poll: impl FnMut(&mut Hosts) -> u64) {
         let seconds = self.args.seconds;
-        let [early, counted] = [WARM_UP.as_secs_f64(), seconds].map(|seconds| {
-            let (began, mut count) = (Instant::now(), 0);
-            while began.elapsed().as_secs_f64() < seconds {
+        let [warm_up, counted] = [WARM_UP.as_secs_f64(), seconds].map(|seconds| {
+            let (start, mut count) = (Instant::now(), 0);
+            while start.elapsed().as_secs_f64() < seconds {
                 count += (0..16).map(|_| poll(self)).sum::<u64>();
             }
             count
         });
-        let (value, requests) = (counted as f64 / seconds, early + counted);
+        let (value, requests) = (counted as f64 / seconds, warm_up + counted);
         println!("{}", serde_json::json!({ "value": value, "unit": unit, "requests": requests }));
     }
 
-    fn until(
+    fn poll_until(
         &mut self,
         failure: &str,
         mut done: impl FnMut(&mut Hosts) -> bool,
     ) -> anyhow::Result<()> {
-        let began = Instant::now();
+        let start = Instant::now();
         while !done(self) {
-            anyhow::ensure!(began.elapsed() < Duration::from_secs(10), "{failure}");
-            self.answer();
+            anyhow::ensure!(start.elapsed() < Duration::from_secs(10), "{failure}");
+            self.exchange_burst();
         }
         Ok(())
     }
@@ -175,22 +175,22 @@ impl Hosts {
         }
     }
 
-    fn begin_up_to(&mut self, count: u32) {
-        while self.begun < count {
-            let syn = self.frame(&self.client(self.begun), Default::default(), Flags::SYN, &[]);
+    fn connect_up_to(&mut self, count: u32) {
+        while self.started < count {
+            let syn = self.frame(&self.client(self.started), Default::default(), Flags::SYN, &[]);
             self.waiting.extend(syn);
-            self.begun += 1;
+            self.started += 1;
         }
     }
 
     /// Answers a burst, and sends one.
-    fn answer(&mut self) {
+    fn exchange_burst(&mut self) {
         let mut burst: ArrayVec<Mbuf, BURST> = ArrayVec::new();
-        self.card.queues.rx.receive(&mut burst);
+        self.nic.queues.rx.receive(&mut burst);
         for frame in &burst {
             let packet = frame.data().get(ethernet::HEADER_LEN..).unwrap_or_default();
             if let Ok(segment) = Segment::parse(packet, Checksums::Trusted) {
-                self.answer_segment(&segment);
+                self.reply_to_segment(&segment);
             } else if let Ok(arp) = arp::Packet::parse(packet) {
                 if arp.operation == arp::Operation::Request && arp.target_ip != self.args.vip {
                     self.send_arp(&arp.reply(self.link.source));
@@ -202,11 +202,11 @@ impl Hosts {
         free_burst(&mut burst);
         let count = self.sending.remaining_capacity().min(self.waiting.len());
         self.sending.extend(self.waiting.drain(..count));
-        self.card.queues.tx.transmit(&mut self.sending);
+        self.nic.queues.tx.transmit(&mut self.sending);
     }
 
     /// A client sends one request, its server echoes it, and the client closes first.
-    fn answer_segment(&mut self, segment: &Segment<'_>) {
+    fn reply_to_segment(&mut self, segment: &Segment<'_>) {
         let (flags, data) = if segment.len_seq() == 0 {
             return;
         } else if segment.flow.local.addr == self.args.server.into() {
@@ -243,7 +243,7 @@ impl Hosts {
             ttl: 64,
             traffic_class: 0,
         };
-        let mut frame = self.card.pool.allocate()?;
+        let mut frame = self.nic.pool.allocate()?;
         frame.extend_from_slice(&self.link.to_bytes());
         Headers::new(flow, &fields).with_checksums(&[data, &[]]).write(frame.append(Headers::LEN)?);
         frame.extend_from_slice(data).then_some(frame)
@@ -251,7 +251,7 @@ impl Hosts {
 
     fn send_arp(&mut self, packet: &arp::Packet) {
         let link = Header { destination: Mac::BROADCAST, ethertype: ETHERTYPE_ARP, ..self.link };
-        if let Some(mut frame) = self.card.pool.allocate() {
+        if let Some(mut frame) = self.nic.pool.allocate() {
             frame.extend_from_slice(&[&link.to_bytes()[..], &packet.to_bytes()].concat());
             self.waiting.push_back(frame);
         }

@@ -289,8 +289,8 @@ impl FromStr for Network {
         let parse = || {
             let (address, prefix_len) = text.split_once('/')?;
             let address: IpAddr = address.parse().ok()?;
-            let most = if address.is_ipv4() { 32 } else { 128 };
-            let prefix_len = prefix_len.parse().ok().filter(|len| *len <= most)?;
+            let max_len = if address.is_ipv4() { 32 } else { 128 };
+            let prefix_len = prefix_len.parse().ok().filter(|len| *len <= max_len)?;
             Some(Network { address, prefix_len })
         };
         parse().ok_or_else(|| {
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn backend_is_one_of_two_and_complete() {
+    fn requires_exactly_one_fully_specified_backend() {
         let parse = |rest: &str| {
             let line = format!("holdfast-perf rpc --target 10.0.0.1:7 {rest}");
             Cli::try_parse_from(line.split_whitespace()).map(|_| ()).map_err(|e| e.to_string())

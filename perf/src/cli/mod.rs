@@ -17,7 +17,7 @@ use crate::load::run;
 use crate::report;
 
 /// A connection failed, bytes were wrong, or the target did not answer.
-pub const EXIT_WRONG: u8 = 1;
+pub const EXIT_FAILURE: u8 = 1;
 /// The command line is wrong, or this machine cannot run it. clap uses the same code.
 pub const EXIT_USAGE: u8 = 2;
 
@@ -96,8 +96,8 @@ pub fn main() -> ExitCode {
         Command::Draw(args) => report::draw(&args),
         Command::Completions(args) => manual::completions(&args),
         Command::Man(args) => manual::man(&args),
-        Command::Failover(args) => run::with_harm(&args),
-        load => run::undisturbed(load),
+        Command::Failover(args) => run::with_fault(&args),
+        load => run::without_fault(load),
     };
     exit_code("holdfast-perf", outcome)
 }
@@ -110,7 +110,7 @@ pub fn probe_main() -> ExitCode {
 fn exit_code(program: &str, outcome: anyhow::Result<ExitCode>) -> ExitCode {
     outcome.unwrap_or_else(|error| {
         eprintln!("{program}: {error:#}");
-        ExitCode::from(if error.is::<Unreachable>() { EXIT_WRONG } else { EXIT_USAGE })
+        ExitCode::from(if error.is::<Unreachable>() { EXIT_FAILURE } else { EXIT_USAGE })
     })
 }
 

@@ -25,9 +25,9 @@ impl AddressRange {
         u64::try_from(steps).unwrap_or(u64::MAX).saturating_add(1)
     }
 
-    /// The address at a place of it, `place` < [`count`](Self::count).
-    pub fn at(&self, place: u32) -> IpAddr {
-        let bits = bits(self.first).wrapping_add(place.into());
+    /// The address at a place of it, `index` < [`count`](Self::count).
+    pub fn at(&self, index: u32) -> IpAddr {
+        let bits = bits(self.first).wrapping_add(index.into());
         match self.first {
             IpAddr::V4(_) => Ipv4Addr::from_bits(bits as u32).into(),
             IpAddr::V6(_) => Ipv6Addr::from_bits(bits).into(),
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_are_read_as_they_are_written() {
+    fn ranges_parse_and_display() {
         let range: AddressRange = "10.0.0.254-10.0.1.1".parse().unwrap();
         assert_eq!((range.count(), range.at(2)), (4, IpAddr::from([10, 0, 1, 0])));
         assert_eq!(range.to_string(), "10.0.0.254-10.0.1.1");
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_range_is_reported() {
+    fn invalid_ranges_are_rejected() {
         for text in ["", "10.0.0.2-", "10.0.0.9-10.0.0.2", "x-y", "10.0.0.256", "10.0.0.1-::2"] {
             assert!(text.parse::<AddressRange>().is_err(), "{text}");
         }

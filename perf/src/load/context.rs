@@ -1,14 +1,14 @@
 //! The context of a load: transport, time and counters.
 
+use super::errors::{Location, RunError, Tally};
 use super::meter::Meter;
 use super::transport::{Events, Failure, Index, Notice, Stream, Transport};
-use super::trouble::{Place, Tally, Trouble};
 
 /// Connection counters of a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Connections attempted.
-    pub begun: u64,
+    pub attempted: u64,
     /// Connections established.
     pub opened: u64,
     /// How many of these are open now.
@@ -60,19 +60,19 @@ impl<T: Transport> Context<T> {
 
     /// Starts a connection. On failure it counts the error and returns false.
     pub fn open(&mut self, index: Index) -> bool {
-        let place = index as usize;
-        if place >= self.states.len() {
-            self.states.resize(place + 1, State::Free);
+        let slot = index as usize;
+        if slot >= self.states.len() {
+            self.states.resize(slot + 1, State::Free);
         }
         match self.transport.open(index) {
             Ok(()) => {
-                self.counts.begun += 1;
-                self.states[place] = State::Pending;
+                self.counts.attempted += 1;
+                self.states[slot] = State::Pending;
                 true
             }
             Err(failure) => {
-                self.tally.add(Trouble::Connection(failure), None);
-                if matches!(failure, Failure::NoPorts | Failure::NoRoom) {
+                self.tally.add(RunError::Connection(failure), None);
+                if matches!(failure, Failure::NoPorts | Failure::NoCapacity) {
                     self.exhausted = Some(failure);
                 }
                 false
@@ -81,7 +81,7 @@ impl<T: Transport> Context<T> {
     }
 
     /// Counts the opening or end that a notice reports. Returns whether a handshake finished.
-    pub fn count(&mut self, notice: Notice) -> bool {
+    pub fn update_counts(&mut self, notice: Notice) -> bool {
         let state = &mut self.states[notice.index as usize];
         let before = *state;
         if notice.events.has(Events::OPENED) {
@@ -90,11 +90,11 @@ impl<T: Transport> Context<T> {
             self.counts.open += 1;
             self.last_received_ns = self.now_ns;
         }
-        if notice.events.has(Events::OVER) {
+        if notice.events.has(Events::CLOSED) {
             self.counts.open -= u64::from(*state == State::Open);
             *state = State::Free;
             if let Some(failure) = notice.failure {
-                self.tally.add(Trouble::Connection(failure), None);
+                self.tally.add(RunError::Connection(failure), None);
             }
         }
         before == State::Pending
@@ -112,19 +112,19 @@ impl<T: Transport> Context<T> {
     }
 
     /// Resets a connection because of an error at the given byte.
-    pub fn reset_with(&mut self, index: Index, trouble: Trouble, position: u64) {
-        self.tally.add(trouble, Some(Place { connection: index, position }));
-        self.forget(index);
+    pub fn reset_with(&mut self, index: Index, error: RunError, position: u64) {
+        self.tally.add(error, Some(Location { connection: index, position }));
+        self.abort(index);
     }
 
     /// Ends a connection whose handshake takes too long.
     pub fn abandon(&mut self, index: Index) {
-        self.tally.add(Trouble::NotOpened, None);
-        self.forget(index);
+        self.tally.add(RunError::HandshakeTimeout, None);
+        self.abort(index);
     }
 
     /// Ends a connection with RST; nothing is wrong with it.
-    pub fn forget(&mut self, index: Index) {
+    pub fn abort(&mut self, index: Index) {
         if let Some(mut stream) = self.transport.stream(index) {
             stream.abort();
         }
@@ -134,7 +134,7 @@ impl<T: Transport> Context<T> {
     }
 
     /// The upper bound of the connections' indices.
-    pub fn indices(&self) -> Index {
+    pub fn index_limit(&self) -> Index {
         Index::try_from(self.states.len()).unwrap_or(Index::MAX)
     }
 

@@ -7,10 +7,10 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use hdrhistogram::Histogram;
 
 use super::context::{Context, Counts};
+use super::errors::{RunError, Tally};
 use super::meter::{Meter, Phase};
 use super::opening::Opening;
 use super::transport::{Events, Failure, Notice, Transport};
-use super::trouble::{Tally, Trouble};
 use super::workload::Workload;
 
 /// Length of a step of the timeline.
@@ -18,13 +18,13 @@ pub const STEP_NS: u64 = 100_000_000;
 /// The longest wait for the last answers.
 const DRAIN_NS: u64 = 2_000_000_000;
 /// Connections reset between two polls at the end.
-const RESETS_AT_ONCE: u32 = 64;
+const RESET_BATCH: u32 = 64;
 /// The longest wait for the last packets to leave.
 const FLUSH_NS: u64 = 1_000_000;
 /// Upper bound of the stall histogram: an hour.
 const MAX_STALL_US: u64 = 3_600_000_000;
 /// Initial capacity for the notices of a poll.
-const NOTICES: usize = 4096;
+const NOTICE_CAPACITY: usize = 4096;
 
 /// The timing of a run.
 #[derive(Debug, Clone, Copy)]
@@ -42,9 +42,9 @@ pub struct Plan {
 /// Hooks for acting on the target during a run.
 pub trait Control {
     /// The measurement begins now.
-    fn measuring(&mut self);
+    fn on_measurement_start(&mut self);
     /// The time and name of an event since the last call, if any.
-    fn mark(&mut self) -> Option<(Instant, String)>;
+    fn next_mark(&mut self) -> Option<(Instant, String)>;
 }
 
 /// The outcome of a run, apart from the samples.
@@ -55,7 +55,7 @@ pub struct Outcome {
     /// How long it lasted.
     pub measured_ns: u64,
     /// How many connections were wanted.
-    pub asked: u64,
+    pub requested: u64,
     /// Connection counters after the last answers.
     pub counts: Counts,
     /// Connections that passed the final liveness check, if there was one.
@@ -67,24 +67,24 @@ pub struct Outcome {
     /// What went wrong.
     pub tally: Tally,
     /// Why the run ended early, if it did.
-    pub cut_short: Option<Cut>,
+    pub stop_reason: Option<StopReason>,
     /// What the user should know beside the numbers.
-    pub remarks: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// Why a run ended early.
 #[derive(Debug)]
-pub enum Cut {
+pub enum StopReason {
     /// The user interrupted it.
     Interrupted,
     /// Not a single connection could be opened, or none is left.
     NoConnection,
     /// The target was silent for too long.
-    Silence,
+    Timeout,
     /// No more connections can be opened.
     Exhausted(Failure),
     /// The transport failed as a whole.
-    Broken(anyhow::Error),
+    TransportFailed(anyhow::Error),
 }
 
 /// Runs `workload` over `transport`. Returns the outcome, even of an incomplete run.
@@ -100,19 +100,19 @@ pub fn run<T: Transport, W: Workload>(
     let opening = Opening::new(context.now_ns, workload.connections(), plan);
     let mut run = Run {
         next_step_ns: context.now_ns + STEP_NS,
-        begun_ns: context.now_ns,
+        start_ns: context.now_ns,
         started_unix_us: unix_us(),
         context,
         workload,
         plan,
         opening,
-        notices: Vec::with_capacity(NOTICES),
+        notices: Vec::with_capacity(NOTICE_CAPACITY),
         interrupted,
         control,
         marks: Vec::new(),
     };
-    let cut_short = run.open_and_measure().err();
-    run.wind_up(cut_short)
+    let stop_reason = run.open_and_measure().err();
+    run.finish(stop_reason)
 }
 
 struct Run<'a, T, W> {
@@ -124,45 +124,45 @@ struct Run<'a, T, W> {
     interrupted: &'a AtomicBool,
     control: &'a mut dyn Control,
     marks: Vec<(u64, String)>,
-    begun_ns: u64,
+    start_ns: u64,
     started_unix_us: u64,
     next_step_ns: u64,
 }
 
 impl<T: Transport, W: Workload> Run<'_, T, W> {
-    fn open_and_measure(&mut self) -> Result<(), Cut> {
+    fn open_and_measure(&mut self) -> Result<(), StopReason> {
         self.open_all()?;
         self.measure()
     }
 
-    fn open_all(&mut self) -> Result<(), Cut> {
+    fn open_all(&mut self) -> Result<(), StopReason> {
         while !self.opening.is_done() {
-            let due_ns = self.opening.due(&mut self.context);
+            let due_ns = self.opening.start_due(&mut self.context);
             self.check_exhausted()?;
             match self.poll_once(due_ns).and_then(|stepped| self.check(stepped)) {
                 // Continue with the connections that opened.
-                Err(Cut::Silence) => self.opening.abandon(&mut self.context),
+                Err(StopReason::Timeout) => self.opening.abandon(&mut self.context),
                 other => other?,
             }
         }
         self.check_alive()
     }
 
-    fn measure(&mut self) -> Result<(), Cut> {
+    fn measure(&mut self) -> Result<(), StopReason> {
         let now_ns = self.now();
-        (self.begun_ns, self.started_unix_us) = (now_ns, unix_us());
+        (self.start_ns, self.started_unix_us) = (now_ns, unix_us());
         self.context.last_received_ns = now_ns;
         self.context.meter.enter(Phase::Measuring, 0, 0, self.context.counts.open);
         self.next_step_ns = now_ns + STEP_NS;
-        self.control.measuring();
+        self.control.on_measurement_start();
         self.workload.begin(&mut self.context);
         let end_ns = self.plan.duration_ns.map_or(u64::MAX, |ns| now_ns.saturating_add(ns));
         loop {
             if self.context.now_ns >= end_ns {
                 return Ok(());
             }
-            let due_ns = if self.context.transport.is_clear() {
-                self.workload.due(&mut self.context)
+            let due_ns = if self.context.transport.can_send() {
+                self.workload.run_due(&mut self.context)
             } else {
                 self.context.now_ns
             };
@@ -177,91 +177,96 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
     }
 
     /// Waits for last answers.
-    fn drain(&mut self) -> Result<(), Cut> {
+    fn drain(&mut self) -> Result<(), StopReason> {
         let deadline_ns = self.now() + DRAIN_NS.min(self.plan.timeout_ns);
         while self.workload.is_waiting() && self.context.now_ns < deadline_ns {
-            self.workload.due(&mut self.context);
+            self.workload.run_due(&mut self.context);
             self.poll_once(deadline_ns)?;
         }
         Ok(())
     }
 
     /// Asks every connection whether it is alive, if the workload does that.
-    fn verify(&mut self) -> Result<Option<u64>, Cut> {
+    fn verify(&mut self) -> Result<Option<u64>, StopReason> {
         if !self.workload.verify() {
             return Ok(None);
         }
         self.context.last_received_ns = self.now();
         self.enter(Phase::Verifying);
         loop {
-            let due_ns = self.workload.due(&mut self.context);
+            let due_ns = self.workload.run_due(&mut self.context);
             if due_ns == u64::MAX && !self.workload.is_waiting() {
                 return Ok(Some(self.workload.verified()));
             }
             let stepped = self.poll_once(due_ns)?;
             match self.check(stepped) {
-                Err(Cut::Silence) => return Ok(Some(self.workload.verified())),
+                Err(StopReason::Timeout) => return Ok(Some(self.workload.verified())),
                 other => other?,
             }
         }
     }
 
     /// Ends the run as cleanly as possible.
-    fn wind_up(mut self, mut cut_short: Option<Cut>) -> Outcome {
+    fn finish(mut self, mut stop_reason: Option<StopReason>) -> Outcome {
         let end_ns = self.now();
         let is_measured = self.context.meter.phase() == Phase::Measuring;
-        let measured_ns = if is_measured { end_ns - self.begun_ns } else { 0 };
+        let measured_ns = if is_measured { end_ns - self.start_ns } else { 0 };
         self.workload.stop(end_ns);
-        self.take_marks();
+        self.collect_marks();
         self.enter(Phase::Draining);
         let mut verified = None;
-        if is_measured && matches!(cut_short, None | Some(Cut::Interrupted | Cut::Exhausted(_))) {
-            let rest = self.drain();
-            cut_short = cut_short.or(rest.err());
+        if is_measured
+            && matches!(
+                stop_reason,
+                None | Some(StopReason::Interrupted | StopReason::Exhausted(_))
+            )
+        {
+            let drained = self.drain();
+            stop_reason = stop_reason.or(drained.err());
         }
         let stalls = self.stalls();
-        self.workload.give_up(&mut self.context);
-        if cut_short.is_none() {
+        self.workload.abandon_outstanding(&mut self.context);
+        if stop_reason.is_none() {
             match self.verify() {
                 Ok(count) => verified = count,
-                Err(cut) => cut_short = Some(cut),
+                Err(reason) => stop_reason = Some(reason),
             }
         }
         let counts = self.context.counts;
-        let asked = match self.workload.connections() {
-            0 => counts.begun,
+        let requested = match self.workload.connections() {
+            0 => counts.attempted,
             held => held.into(),
         };
         let missing = verified.map_or(0, |verified| counts.open.saturating_sub(verified));
-        self.context.tally.add_many(Trouble::Unanswered, missing, None);
+        self.context.tally.add_many(RunError::NoResponse, missing, None);
         self.enter(Phase::Draining);
-        if !matches!(cut_short, Some(Cut::Broken(_))) {
+        if !matches!(stop_reason, Some(StopReason::TransportFailed(_))) {
             self.reset_all();
         }
-        if matches!(cut_short, Some(Cut::Silence)) {
-            self.context.tally.add(Trouble::Silence, None);
+        if matches!(stop_reason, Some(StopReason::Timeout)) {
+            self.context.tally.add(RunError::Timeout, None);
         }
         Outcome {
             started_unix_us: self.started_unix_us,
             measured_ns,
-            asked,
+            requested,
             counts,
             verified,
             stalls,
             marks: self.marks,
             tally: self.context.tally,
-            cut_short,
-            remarks: [self.workload.remarks(), self.context.transport.remarks()].concat(),
+            stop_reason,
+            warnings: [self.workload.warnings(), self.context.transport.warnings()].concat(),
         }
     }
 
     /// Frees the connections' ports on both sides for the next run.
     fn reset_all(&mut self) {
-        for index in 0..self.context.indices() {
+        for index in 0..self.context.index_limit() {
             if self.context.is_open(index) || self.context.is_pending(index) {
-                self.context.forget(index);
+                self.context.abort(index);
             }
-            if index % RESETS_AT_ONCE == 0 && !self.flush() {
+            if index % RESET_BATCH == 0 && !self.flush() {
                 return;
             }
         }
@@ -286,14 +291,19 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
     }
 
     /// Polls once and handles the events. Returns whether a step ended.
-    fn poll_once(&mut self, until_ns: u64) -> Result<bool, Cut> {
+    fn poll_once(&mut self, until_ns: u64) -> Result<bool, StopReason> {
         let until_ns = until_ns.min(self.next_step_ns);
-        self.context.transport.poll(until_ns, &mut self.notices).map_err(Cut::Broken)?;
+        self.context
+            .transport
+            .poll(until_ns, &mut self.notices)
+            .map_err(StopReason::TransportFailed)?;
         let mut notices = std::mem::take(&mut self.notices);
         for notice in notices.drain(..) {
             self.now();
-            if notice.events.has(Events::OPENED.and(Events::OVER)) && self.context.count(notice) {
-                self.opening.settled();
+            if notice.events.has(Events::OPENED.and(Events::CLOSED))
+                && self.context.update_counts(notice)
+            {
+                self.opening.handshake_ended();
             }
             self.workload.notice(&mut self.context, notice);
         }
@@ -306,10 +316,10 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
     }
 
     fn step(&mut self) {
-        self.take_marks();
+        self.collect_marks();
         self.workload.inspect(&mut self.context);
-        let at_ns = self.context.now_ns - self.begun_ns;
-        self.context.meter.step(at_ns, self.open());
+        let at_ns = self.context.now_ns - self.start_ns;
+        self.context.meter.step(at_ns, self.open_count());
         self.next_step_ns = self.context.now_ns + STEP_NS - at_ns % STEP_NS;
         if !self.workload.is_waiting() && !self.opening.is_waiting() {
             self.context.last_received_ns = self.context.now_ns;
@@ -317,47 +327,47 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
     }
 
     fn enter(&mut self, phase: Phase) {
-        let at_ns = self.now() - self.begun_ns;
-        let open = self.open();
+        let at_ns = self.now() - self.start_ns;
+        let open = self.open_count();
         self.context.meter.enter(phase, at_ns, at_ns, open);
     }
 
-    fn open(&self) -> u64 {
+    fn open_count(&self) -> u64 {
         match self.context.meter.phase() {
             Phase::Verifying => self.workload.verified(),
             _ => self.context.counts.open,
         }
     }
 
-    fn take_marks(&mut self) {
-        while let Some((when, label)) = self.control.mark() {
+    fn collect_marks(&mut self) {
+        while let Some((when, label)) = self.control.next_mark() {
             let ago_ns = u64::try_from(when.elapsed().as_nanos()).unwrap_or(u64::MAX);
-            let at_ns = self.context.now_ns.saturating_sub(ago_ns).saturating_sub(self.begun_ns);
+            let at_ns = self.context.now_ns.saturating_sub(ago_ns).saturating_sub(self.start_ns);
             self.marks.push((at_ns, label));
-            self.workload.forget_stalls();
+            self.workload.reset_stalls();
         }
     }
 
-    fn check(&self, stepped: bool) -> Result<(), Cut> {
+    fn check(&self, stepped: bool) -> Result<(), StopReason> {
         if !stepped {
             return Ok(());
         }
         if self.interrupted.load(Ordering::Relaxed) {
-            return Err(Cut::Interrupted);
+            return Err(StopReason::Interrupted);
         }
         match self.context.now_ns - self.context.last_received_ns > self.plan.timeout_ns {
-            true => Err(Cut::Silence),
+            true => Err(StopReason::Timeout),
             false => Ok(()),
         }
     }
 
-    fn check_exhausted(&self) -> Result<(), Cut> {
-        self.context.exhausted.map_or(Ok(()), |failure| Err(Cut::Exhausted(failure)))
+    fn check_exhausted(&self) -> Result<(), StopReason> {
+        self.context.exhausted.map_or(Ok(()), |failure| Err(StopReason::Exhausted(failure)))
     }
 
-    fn check_alive(&self) -> Result<(), Cut> {
+    fn check_alive(&self) -> Result<(), StopReason> {
         match self.workload.connections() > 0 && self.context.counts.open == 0 {
-            true => Err(Cut::NoConnection),
+            true => Err(StopReason::NoConnection),
             false => Ok(()),
         }
     }

@@ -10,23 +10,23 @@ use anyhow::{Context, bail};
 use crate::load::driver::Control;
 
 /// How long the command may continue after the load has ended.
-const PATIENCE: Duration = Duration::from_secs(5);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A run that nobody disturbs.
 #[derive(Debug)]
-pub struct Undisturbed;
+pub struct NoFault;
 
-impl Control for Undisturbed {
-    fn measuring(&mut self) {}
+impl Control for NoFault {
+    fn on_measurement_start(&mut self) {}
 
-    fn mark(&mut self) -> Option<(Instant, String)> {
+    fn next_mark(&mut self) -> Option<(Instant, String)> {
         None
     }
 }
 
 /// The command, before, while and after it runs.
 #[derive(Debug)]
-pub struct Harm {
+pub struct FaultCommand {
     command: String,
     after: Duration,
     running: Option<Running>,
@@ -37,26 +37,26 @@ struct Running {
     thread: JoinHandle<()>,
     /// Dropping it cancels a command that has not started.
     cancel: Sender<()>,
-    begun: Receiver<Instant>,
+    started: Receiver<Instant>,
     ended: Receiver<std::io::Result<ExitStatus>>,
 }
 
-impl Harm {
+impl FaultCommand {
     /// Runs `command` in a shell at the given time after the measurement's start.
-    pub fn new(command: &str, after: Duration) -> Harm {
-        Harm { command: command.to_owned(), after, running: None }
+    pub fn new(command: &str, after: Duration) -> FaultCommand {
+        FaultCommand { command: command.to_owned(), after, running: None }
     }
 
     /// Waits a limited time for the command, after the load has ended.
     ///
     /// # Errors
     /// It was not run, failed or does not end.
-    pub fn settle(self) -> anyhow::Result<()> {
+    pub fn wait(self) -> anyhow::Result<()> {
         let command = &self.command;
         let not_run = || format!("the load was over before the command was run: {command}");
         let running = self.running.with_context(not_run)?;
         drop(running.cancel);
-        match running.ended.recv_timeout(PATIENCE) {
+        match running.ended.recv_timeout(EXIT_TIMEOUT) {
             Ok(status) => {
                 let status = status.with_context(|| format!("cannot run a shell for {command}"))?;
                 if !status.success() {
@@ -75,26 +75,26 @@ impl Harm {
     }
 }
 
-impl Control for Harm {
-    fn measuring(&mut self) {
-        let (cancel, cancelled) = channel();
-        let (begins, begun) = channel();
-        let (ends, ended) = channel();
+impl Control for FaultCommand {
+    fn on_measurement_start(&mut self) {
+        let (cancel, canceled) = channel();
+        let (started_tx, started) = channel();
+        let (ended_tx, ended) = channel();
         let (command, after) = (self.command.clone(), self.after);
         let thread = std::thread::spawn(move || {
-            if cancelled.recv_timeout(after) != Err(RecvTimeoutError::Timeout) {
+            if canceled.recv_timeout(after) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
             // The receiver may be gone.
-            let _ = begins.send(Instant::now());
-            let _ = ends.send(Command::new("/bin/sh").arg("-c").arg(&command).status());
+            let _ = started_tx.send(Instant::now());
+            let _ = ended_tx.send(Command::new("/bin/sh").arg("-c").arg(&command).status());
         });
-        self.running = Some(Running { thread, cancel, begun, ended });
+        self.running = Some(Running { thread, cancel, started, ended });
     }
 
-    fn mark(&mut self) -> Option<(Instant, String)> {
-        let begun = self.running.as_ref()?.begun.try_recv().ok()?;
-        Some((begun, self.command.clone()))
+    fn next_mark(&mut self) -> Option<(Instant, String)> {
+        let started = self.running.as_ref()?.started.try_recv().ok()?;
+        Some((started, self.command.clone()))
     }
 }
 
@@ -102,14 +102,14 @@ impl Control for Harm {
 mod tests {
     use super::*;
 
-    fn run(command: &str) -> (Harm, Instant) {
-        let mut harm = Harm::new(command, Duration::from_millis(1));
-        harm.measuring();
+    fn run(command: &str) -> (FaultCommand, Instant) {
+        let mut fault = FaultCommand::new(command, Duration::from_millis(1));
+        fault.on_measurement_start();
         let deadline = Instant::now() + Duration::from_secs(5);
         loop {
-            if let Some((begun, label)) = harm.mark() {
+            if let Some((started, label)) = fault.next_mark() {
                 assert_eq!(label, command);
-                return (harm, begun);
+                return (fault, started);
             }
             assert!(Instant::now() < deadline);
             std::thread::yield_now();
@@ -121,19 +121,19 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("harm");
         let before = Instant::now();
-        let (mut harm, begun) = run(&format!("echo done > {}", file.display()));
-        assert!(begun >= before + Duration::from_millis(1));
-        assert!(harm.mark().is_none());
-        harm.settle().unwrap();
+        let (mut fault, started) = run(&format!("echo done > {}", file.display()));
+        assert!(started >= before + Duration::from_millis(1));
+        assert!(fault.next_mark().is_none());
+        fault.wait().unwrap();
         assert_eq!(std::fs::read_to_string(file).unwrap(), "done\n");
     }
 
     #[test]
-    fn failing_command_and_one_that_never_ran_are_reported() {
-        let error = run("exit 3").0.settle().unwrap_err().to_string();
+    fn failed_or_skipped_command_is_reported() {
+        let error = run("exit 3").0.wait().unwrap_err().to_string();
         assert!(error.contains("exit 3") && error.contains("failed"), "{error}");
-        let mut harm = Harm::new("true", Duration::from_secs(3600));
-        harm.measuring();
-        assert!(harm.settle().unwrap_err().to_string().contains("over before"));
+        let mut fault = FaultCommand::new("true", Duration::from_secs(3600));
+        fault.on_measurement_start();
+        assert!(fault.wait().unwrap_err().to_string().contains("over before"));
     }
 }

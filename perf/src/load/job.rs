@@ -180,8 +180,8 @@ fn exchange_parameters(args: &ExchangeArgs, target: SocketAddr) -> Value {
     }
 }
 
-fn duration(asked: Option<Duration>, other_end: Option<u64>) -> Option<Duration> {
-    asked.or(other_end.is_none().then_some(DEFAULT_DURATION))
+fn duration(requested: Option<Duration>, other_limit: Option<u64>) -> Option<Duration> {
+    requested.or(other_limit.is_none().then_some(DEFAULT_DURATION))
 }
 
 fn goal(duration: Option<Duration>, count: Option<u64>) -> Goal {

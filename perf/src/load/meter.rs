@@ -105,19 +105,19 @@ impl Meter {
 
     /// Records the latency of an answered request.
     #[inline]
-    pub fn answered(&mut self, latency_ns: u64) {
+    pub fn completed(&mut self, latency_ns: u64) {
         match self.sample.phase {
             Phase::Measuring => {
                 self.sample.requests += 1;
                 self.sample.latency.saturating_record(latency_ns.max(1));
             }
-            Phase::Draining => self.unanswered(latency_ns),
+            Phase::Draining => self.abandoned(latency_ns),
             Phase::Opening | Phase::Verifying => {}
         }
     }
 
     /// Records an abandoned request. Its wait is a lower bound of its latency.
-    pub fn unanswered(&mut self, waited_ns: u64) {
+    pub fn abandoned(&mut self, waited_ns: u64) {
         self.sample.latency.saturating_record(waited_ns.max(1));
     }
 
@@ -149,7 +149,7 @@ impl Meter {
     /// the other side is late, the step goes on.
     pub fn step(&mut self, at_ns: u64, open: u64) {
         if let Ok(next) = self.empty.try_recv() {
-            self.hand_over(at_ns, open, next);
+            self.submit(at_ns, open, next);
         }
     }
 
@@ -157,13 +157,13 @@ impl Meter {
     /// `from_ns`.
     pub fn enter(&mut self, phase: Phase, at_ns: u64, from_ns: u64, open: u64) {
         if let Ok(next) = self.empty.recv() {
-            self.hand_over(at_ns, open, next);
+            self.submit(at_ns, open, next);
         }
         self.sample.phase = phase;
         self.sample.at_ns = from_ns;
     }
 
-    fn hand_over(&mut self, at_ns: u64, open: u64, mut next: Box<Sample>) {
+    fn submit(&mut self, at_ns: u64, open: u64, mut next: Box<Sample>) {
         self.sample.span_ns = at_ns.saturating_sub(self.sample.at_ns);
         self.sample.open = open;
         next.phase = self.sample.phase;
@@ -179,15 +179,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_measured_counts_and_late_answers_have_no_rate() {
+    fn counts_only_requests_in_the_measuring_phase() {
         let (mut meter, samples) = Meter::new();
-        meter.answered(5);
+        meter.completed(5);
         meter.enter(Phase::Measuring, 0, 0, 1);
-        meter.answered(1000);
+        meter.completed(1000);
         meter.sent(64);
         meter.step(100, 1);
         meter.enter(Phase::Draining, 150, 150, 1);
-        meter.answered(3000);
+        meter.completed(3000);
         meter.step(200, 0);
         let steps: Vec<_> = samples
             .full

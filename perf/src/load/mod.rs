@@ -6,6 +6,7 @@
 
 pub mod context;
 pub mod driver;
+pub mod errors;
 mod failover;
 mod job;
 pub mod meter;
@@ -15,7 +16,6 @@ mod recorder;
 pub mod run;
 mod schedule;
 pub mod transport;
-pub mod trouble;
 pub mod workload;
 
 #[cfg(test)]

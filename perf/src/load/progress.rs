@@ -35,15 +35,15 @@ pub struct Progress {
 impl Progress {
     /// A line on standard error, if that is a terminal.
     pub fn new(goal: Goal, connections: u32) -> Progress {
-        Progress::on(ProgressBar::no_length(), goal, connections)
+        Progress::with_bar(ProgressBar::no_length(), goal, connections)
     }
 
     /// Shows nothing.
     pub fn hidden() -> Progress {
-        Progress::on(ProgressBar::hidden(), Goal::Unknown, 0)
+        Progress::with_bar(ProgressBar::hidden(), Goal::Unknown, 0)
     }
 
-    fn on(bar: ProgressBar, goal: Goal, connections: u32) -> Progress {
+    fn with_bar(bar: ProgressBar, goal: Goal, connections: u32) -> Progress {
         let progress =
             Progress { bar, goal, connections: connections.into(), phase: Cell::new(None) };
         progress.enter(Phase::Opening);
@@ -119,9 +119,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn templates_are_right_in_every_phase() {
+    fn templates_are_valid_in_every_phase() {
         for goal in [Goal::Unknown, Goal::Requests(10), Goal::Time(Duration::from_secs(1))] {
-            let progress = Progress::on(ProgressBar::hidden(), goal, 5);
+            let progress = Progress::with_bar(ProgressBar::hidden(), goal, 5);
             for phase in [Phase::Opening, Phase::Measuring, Phase::Draining, Phase::Verifying] {
                 progress.enter(phase);
             }

@@ -116,14 +116,14 @@ mod tests {
     use crate::load::meter::Meter;
 
     #[test]
-    fn what_is_measured_is_summed_up_and_the_rest_is_not() {
+    fn aggregates_only_measured_samples() {
         let (mut meter, samples) = Meter::new();
         let thread = start(samples, Progress::hidden(), true);
-        meter.answered(7);
+        meter.completed(7);
         meter.received(1000);
         meter.enter(Phase::Measuring, 0, 0, 2);
         for step in 1..=20 {
-            meter.answered(1000 * step);
+            meter.completed(1000 * step);
             meter.sent(64);
             meter.received(64);
             // Unlike `step`, this waits for the other side.
@@ -131,9 +131,9 @@ mod tests {
         }
         meter.stalled(5_000_000);
         meter.enter(Phase::Draining, 2_050_000_000, 2_050_000_000, 2);
-        meter.answered(1_000_000);
+        meter.completed(1_000_000);
         meter.enter(Phase::Verifying, 2_100_000_000, 2_100_000_000, 2);
-        meter.answered(9);
+        meter.completed(9);
         meter.enter(Phase::Draining, 2_200_000_000, 2_200_000_000, 2);
         drop(meter);
         let recorded = thread.join().unwrap();

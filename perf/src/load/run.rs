@@ -14,9 +14,9 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use crate::backend::engine;
 use crate::backend::kernel::Kernel;
 use crate::cli::load::{FailoverArgs, OutputArgs};
-use crate::cli::{Cli, Command, EXIT_USAGE, EXIT_WRONG};
-use crate::load::driver::{self, Control, Cut, Outcome};
-use crate::load::failover::{Harm, Undisturbed};
+use crate::cli::{Cli, Command, EXIT_FAILURE, EXIT_USAGE};
+use crate::load::driver::{self, Control, Outcome, StopReason};
+use crate::load::failover::{FaultCommand, NoFault};
 use crate::load::job::{Job, Load};
 use crate::load::meter::Meter;
 use crate::load::progress::Progress;
@@ -31,16 +31,16 @@ use crate::result::{Connections, LatencySummary, Mark, RunResult, SCHEMA, StallS
 ///
 /// # Errors
 /// The usage is wrong, or this machine lacks a resource.
-pub fn undisturbed(command: Command) -> anyhow::Result<ExitCode> {
+pub fn without_fault(command: Command) -> anyhow::Result<ExitCode> {
     let job = Job::new(command)?.context("this is no load")?;
-    execute(job, &mut Undisturbed, false)
+    execute(job, &mut NoFault, false)
 }
 
 /// Runs the load that follows `failover`, and harms its server.
 ///
 /// # Errors
 /// The usage is wrong, this machine lacks a resource, or the command fails.
-pub fn with_harm(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
+pub fn with_fault(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
     let name = "holdfast-perf failover --".to_owned();
     let cli = Cli::try_parse_from([name].iter().chain(&args.load)).unwrap_or_else(|e| e.exit());
     let Some(job) = Job::new(cli.command)? else {
@@ -54,16 +54,16 @@ pub fn with_harm(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
             duration_ns as f64 / 1e9
         );
     }
-    let mut harm = Harm::new(&args.command, args.at);
-    let code = execute(job, &mut harm, true)?;
-    harm.settle()?;
+    let mut fault = FaultCommand::new(&args.command, args.at);
+    let code = execute(job, &mut fault, true)?;
+    fault.wait()?;
     Ok(code)
 }
 
 fn execute(job: Job, control: &mut dyn Control, with_stalls: bool) -> anyhow::Result<ExitCode> {
     check_outputs(&job.common.output)?;
     let machine = Machine::read()?;
-    let interrupted = interruption()?;
+    let interrupted = interrupt_flag()?;
     let (meter, samples) = Meter::new();
     let progress = match job.common.output.quiet {
         true => Progress::hidden(),
@@ -79,11 +79,11 @@ fn execute(job: Job, control: &mut dyn Control, with_stalls: bool) -> anyhow::Re
         session.run_any(engine::start(backend, target, count)?, job.load)
     };
     let Ok(recorded) = recorder.join() else { bail!("the recorder's thread panicked") };
-    let Measured { outcome, backend, local_ends } = measured;
-    let remarks = remarks(&outcome, &local_ends);
-    let broken = matches!(outcome.cut_short, Some(Cut::Broken(_)));
-    let is_right =
-        outcome.tally.is_empty() && matches!(outcome.cut_short, None | Some(Cut::Interrupted));
+    let Measured { outcome, backend, local_endpoints } = measured;
+    let warnings = warnings(&outcome, &local_endpoints);
+    let transport_failed = matches!(outcome.stop_reason, Some(StopReason::TransportFailed(_)));
+    let succeeded = outcome.tally.is_empty()
+        && matches!(outcome.stop_reason, None | Some(StopReason::Interrupted));
     let result = result(
         machine,
         backend,
@@ -96,16 +96,16 @@ fn execute(job: Job, control: &mut dyn Control, with_stalls: bool) -> anyhow::Re
             label: job.common.output.label.clone().unwrap_or_default(),
         },
     )?;
-    output(&result, recorded, &remarks, &job.common.output)?;
-    Ok(match (broken, is_right) {
+    output(&result, recorded, &warnings, &job.common.output)?;
+    Ok(match (transport_failed, succeeded) {
         (true, _) => ExitCode::from(EXIT_USAGE),
         (false, true) => ExitCode::SUCCESS,
-        (false, false) => ExitCode::from(EXIT_WRONG),
+        (false, false) => ExitCode::from(EXIT_FAILURE),
     })
 }
 
 /// A flag that SIGINT and SIGTERM set. A second signal ends the process at once.
-fn interruption() -> anyhow::Result<Arc<AtomicBool>> {
+fn interrupt_flag() -> anyhow::Result<Arc<AtomicBool>> {
     let flag = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         let code = 128 + signal;
@@ -126,7 +126,7 @@ struct Session<'a> {
 struct Measured {
     outcome: Outcome,
     backend: String,
-    local_ends: String,
+    local_endpoints: String,
 }
 
 impl Session<'_> {
@@ -140,10 +140,10 @@ impl Session<'_> {
 
     fn run<T: Transport, W: Workload>(self, transport: T, workload: W) -> Measured {
         let backend = transport.name().to_owned();
-        let local_ends = transport.local_ends();
+        let local_endpoints = transport.local_endpoints();
         let Session { plan, meter, interrupted, control } = self;
         let outcome = driver::run(transport, workload, plan, meter, interrupted, control);
-        Measured { outcome, backend, local_ends }
+        Measured { outcome, backend, local_endpoints }
     }
 }
 
@@ -174,7 +174,7 @@ fn result(
         started_unix_us: outcome.started_unix_us,
         duration_us: outcome.measured_ns / 1000,
         connections: Connections {
-            asked: outcome.asked,
+            asked: outcome.requested,
             opened: outcome.counts.opened,
             alive: outcome.verified.unwrap_or(outcome.counts.open),
             resets: outcome.tally.resets(),
@@ -198,29 +198,29 @@ fn result(
 }
 
 /// What the user should know beside the result.
-fn remarks(outcome: &Outcome, local_ends: &str) -> Vec<String> {
-    let mut remarks = outcome.remarks.clone();
-    remarks.extend(match &outcome.cut_short {
+fn warnings(outcome: &Outcome, local_endpoints: &str) -> Vec<String> {
+    let mut warnings = outcome.warnings.clone();
+    warnings.extend(match &outcome.stop_reason {
         None => None,
-        Some(Cut::Interrupted) => Some("interrupted: these are the results so far".to_owned()),
-        Some(Cut::NoConnection) if outcome.counts.opened == 0 => {
+        Some(StopReason::Interrupted) => Some("interrupted: these are the results so far".to_owned()),
+        Some(StopReason::NoConnection) if outcome.counts.opened == 0 => {
             Some("no connection could be opened".to_owned())
         }
-        Some(Cut::NoConnection) => {
+        Some(StopReason::NoConnection) => {
             Some("no connection was left: these are the results until then".to_owned())
         }
-        Some(Cut::Silence) => {
+        Some(StopReason::Timeout) => {
             Some("the target went silent: these are the results until it was given up".to_owned())
         }
-        Some(Cut::Exhausted(Failure::NoPorts)) => Some(format!(
-            "local addresses and ports are used up ({local_ends}): these are the results so far"
+        Some(StopReason::Exhausted(Failure::NoPorts)) => Some(format!(
+            "local addresses and ports are used up ({local_endpoints}): these are the results so far"
         )),
-        Some(Cut::Exhausted(failure)) => Some(format!("{failure}: these are the results so far")),
-        Some(Cut::Broken(error)) => {
+        Some(StopReason::Exhausted(failure)) => Some(format!("{failure}: these are the results so far")),
+        Some(StopReason::TransportFailed(error)) => {
             Some(format!("the backend failed: {error:#}; these are the results so far"))
         }
     });
-    remarks
+    warnings
 }
 
 fn is_standard_output(path: &Path) -> bool {
@@ -247,7 +247,7 @@ fn check_outputs(output: &OutputArgs) -> anyhow::Result<()> {
 fn output(
     result: &RunResult,
     recorded: Recorded,
-    remarks: &[String],
+    warnings: &[String],
     output: &OutputArgs,
 ) -> anyhow::Result<()> {
     let to_standard_output = output.json.as_deref().is_some_and(is_standard_output);
@@ -257,7 +257,7 @@ fn output(
     for failure in result.failures.iter().filter(|_| to_standard_output || output.quiet) {
         eprintln!("holdfast-perf: {} x {}", failure.count, failure.text);
     }
-    for remark in remarks {
+    for remark in warnings {
         eprintln!("holdfast-perf: {remark}");
     }
     if let Some(path) = &output.json {

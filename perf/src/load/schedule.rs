@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rounding_does_not_add_up() {
+    fn rounding_errors_do_not_accumulate() {
         let schedule = Schedule::new(1000, 3e6);
         assert_eq!(schedule.due_ns(0), 1000);
         assert_eq!(schedule.due_ns(1), 1333);

@@ -24,7 +24,7 @@ pub enum Failure {
     /// Every local address and port that may be used is in use for this target.
     NoPorts,
     /// The transport has no room for another connection, or no memory.
-    NoRoom,
+    NoCapacity,
     /// Any other error of the kernel, as an errno.
     System(i32),
 }
@@ -37,7 +37,7 @@ impl fmt::Display for Failure {
             Failure::TimedOut => "the peer's TCP stopped answering",
             Failure::Unreachable => "the target is unreachable",
             Failure::NoPorts => "every local address and port is in use",
-            Failure::NoRoom => "no room for another connection",
+            Failure::NoCapacity => "no room for another connection",
             Failure::System(errno) => {
                 return write!(f, "{}", std::io::Error::from_raw_os_error(*errno));
             }
@@ -61,7 +61,7 @@ impl Events {
     /// The peer sent FIN, and every byte before it has come (perhaps not yet been read).
     pub const PEER_CLOSED: Events = Events(8);
     /// The connection is over; see [`Notice::failure`]. Its index is free.
-    pub const OVER: Events = Events(16);
+    pub const CLOSED: Events = Events(16);
 
     /// Whether any of `other` is in the set.
     #[inline]
@@ -84,7 +84,7 @@ pub struct Notice {
     pub index: Index,
     /// What happened.
     pub events: Events,
-    /// With [`Events::OVER`]: the reason, unless both sides closed cleanly.
+    /// With [`Events::CLOSED`]: the reason, unless both sides closed cleanly.
     pub failure: Option<Failure>,
 }
 
@@ -105,15 +105,15 @@ pub trait Stream {
         self.write_pattern_through(&mut [0; 4096], offset, len)
     }
 
-    /// Like `write_pattern`, but copies through the buffer `piece`.
-    fn write_pattern_through(&mut self, piece: &mut [u8], offset: u64, len: u64) -> u64 {
+    /// Like `write_pattern`, but copies through the buffer `scratch`.
+    fn write_pattern_through(&mut self, scratch: &mut [u8], offset: u64, len: u64) -> u64 {
         let mut written = 0;
         while written < len {
-            let want = usize::try_from(len - written).unwrap_or(usize::MAX).min(piece.len());
-            pattern::fill(offset.wrapping_add(written), &mut piece[..want]);
-            let took = self.write(&piece[..want]);
-            written += took as u64;
-            if took < want {
+            let want = usize::try_from(len - written).unwrap_or(usize::MAX).min(scratch.len());
+            pattern::fill(offset.wrapping_add(written), &mut scratch[..want]);
+            let accepted = self.write(&scratch[..want]);
+            written += accepted as u64;
+            if accepted < want {
                 break;
             }
         }
@@ -143,12 +143,12 @@ pub trait Transport {
     fn now_ns(&self) -> u64;
 
     /// Whether written bytes leave with the next poll. If not, more would only queue up.
-    fn is_clear(&self) -> bool {
+    fn can_send(&self) -> bool {
         true
     }
 
     /// Starts a connection to the target from an address and port of the transport's choice. A
-    /// later poll reports [`Events::OPENED`] or [`Events::OVER`].
+    /// later poll reports [`Events::OPENED`] or [`Events::CLOSED`].
     ///
     /// # Errors
     /// It could not even begin; the index stays free.
@@ -169,10 +169,10 @@ pub trait Transport {
     fn name(&self) -> &str;
 
     /// Describes the local ends for messages: "10.0.0.2, ports 1024-65535: 64512 connections".
-    fn local_ends(&self) -> String;
+    fn local_endpoints(&self) -> String;
 
     /// Events that may have distorted the measurement, such as dropped packets.
-    fn remarks(&self) -> Vec<String> {
+    fn warnings(&self) -> Vec<String> {
         Vec::new()
     }
 }

@@ -11,7 +11,7 @@ pub struct Mismatch(pub u64);
 pub fn verify_pattern(at: u64, bytes: &[u8]) -> Result<(), Mismatch> {
     match pattern::matching(at, bytes) {
         all if all == bytes.len() => Ok(()),
-        right => Err(Mismatch(at.wrapping_add(right as u64))),
+        matched => Err(Mismatch(at.wrapping_add(matched as u64))),
     }
 }
 
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn first_wrong_byte_of_a_pattern_is_named() {
+    fn pattern_mismatch_reports_first_bad_byte() {
         let mut bytes = [0; 2000];
         pattern::fill(70_000, &mut bytes);
         assert_eq!(verify_pattern(70_000, &bytes), Ok(()));
@@ -87,15 +87,15 @@ mod tests {
     }
 
     #[test]
-    fn noise_is_the_same_however_it_is_cut() {
+    fn noise_is_independent_of_chunking() {
         let noise = Noise::new(1, 2);
         let mut whole = [0; 100];
         noise.fill(0, &mut whole);
         for at in 0..40 {
             for len in 0..30 {
-                let mut piece = vec![0; len];
-                noise.fill(at as u64, &mut piece);
-                assert_eq!(piece, whole[at..at + len], "{len} bytes at {at}");
+                let mut chunk = vec![0; len];
+                noise.fill(at as u64, &mut chunk);
+                assert_eq!(chunk, whole[at..at + len], "{len} bytes at {at}");
             }
         }
         assert_eq!(noise.verify(3, &whole[3..]), Ok(()));

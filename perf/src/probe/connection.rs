@@ -19,12 +19,12 @@ pub enum Failure {
     /// A byte is wrong.
     Data(Mismatch),
     /// The peer sent FIN while bytes were still due.
-    Early {
+    EarlyFin {
         /// Bytes that came.
         at: u64,
     },
     /// More bytes came than were due.
-    Late {
+    ExcessData {
         /// Bytes that were due.
         at: u64,
     },
@@ -39,8 +39,8 @@ impl fmt::Display for Failure {
         match self {
             Failure::Reset => f.write_str("reset by the peer"),
             Failure::Data(Mismatch(at)) => write!(f, "wrong byte at position {at}"),
-            Failure::Early { at } => write!(f, "FIN after {at} bytes, more were due"),
-            Failure::Late { at } => write!(f, "more than the {at} bytes that were due"),
+            Failure::EarlyFin { at } => write!(f, "FIN after {at} bytes, more were due"),
+            Failure::ExcessData { at } => write!(f, "more than the {at} bytes that were due"),
             Failure::Unfinished => f.write_str("not finished in time"),
             Failure::System(text) => f.write_str(text),
         }
@@ -52,7 +52,7 @@ enum Phase {
     New,
     Connecting(TcpStream),
     Open(TcpStream),
-    Over,
+    Closed,
 }
 
 /// A connection from before its SYN until after its end.
@@ -109,7 +109,8 @@ impl Connection {
                 Ok(None) => {}
                 Ok(Some(local)) => {
                     self.record.local = Some(local);
-                    let Phase::Connecting(stream) = std::mem::replace(&mut self.phase, Phase::Over)
+                    let Phase::Connecting(stream) =
+                        std::mem::replace(&mut self.phase, Phase::Closed)
                     else {
                         unreachable!("it was connecting a moment ago");
                     };
@@ -132,17 +133,17 @@ impl Connection {
     }
 
     /// Whether nothing will happen any more.
-    pub fn is_over(&self) -> bool {
-        matches!(self.phase, Phase::Over)
+    pub fn is_closed(&self) -> bool {
+        matches!(self.phase, Phase::Closed)
     }
 
     /// Whether the run ended before the connection was due.
     pub fn was_never_used(&self) -> bool {
-        self.is_over() && self.record.opened_us.is_none() && self.record.failure.is_none()
+        self.is_closed() && self.record.opened_us.is_none() && self.record.failure.is_none()
     }
 
     /// Both addresses of an open connection.
-    pub fn ends(&self) -> Option<(SocketAddr, SocketAddr)> {
+    pub fn endpoints(&self) -> Option<(SocketAddr, SocketAddr)> {
         match self.phase {
             Phase::Open(_) => self.record.local.map(|local| (local, self.target)),
             _ => None,
@@ -161,11 +162,11 @@ impl Connection {
         let len = self.read(now_us, buffer)?;
         let at = self.record.bytes;
         if len == 0 {
-            self.end(now_us, (!expects_fin).then_some(Failure::Early { at }));
+            self.end(now_us, (!expects_fin).then_some(Failure::EarlyFin { at }));
         } else if let Err(mismatch) = verify(at, &buffer[..len]) {
             self.fail(now_us, Failure::Data(mismatch));
         }
-        (!self.is_over()).then_some(len)
+        (!self.is_closed()).then_some(len)
     }
 
     /// Counts received bytes as progress. The connection fails if their total exceeds `limit`.
@@ -173,7 +174,7 @@ impl Connection {
         self.record.bytes += len as u64;
         self.record.stall.progress(now_us);
         if self.record.bytes > limit {
-            self.fail(now_us, Failure::Late { at: limit });
+            self.fail(now_us, Failure::ExcessData { at: limit });
         }
     }
 
@@ -214,17 +215,17 @@ impl Connection {
     pub fn fd(&self) -> Option<BorrowedFd<'_>> {
         match &self.phase {
             Phase::Connecting(stream) | Phase::Open(stream) => Some(stream.as_fd()),
-            Phase::New | Phase::Over => None,
+            Phase::New | Phase::Closed => None,
         }
     }
 
     fn transfer<T>(
         &mut self,
         now_us: u64,
-        act: impl FnOnce(&TcpStream) -> io::Result<T>,
+        operation: impl FnOnce(&TcpStream) -> io::Result<T>,
     ) -> Option<T> {
         let Phase::Open(stream) = &self.phase else { return None };
-        match act(stream) {
+        match operation(stream) {
             Ok(result) => Some(result),
             Err(error) => {
                 use io::ErrorKind::{Interrupted, WouldBlock};
@@ -248,8 +249,8 @@ impl Connection {
     }
 
     fn end(&mut self, now_us: u64, failure: Option<Failure>) {
-        if !self.is_over() {
-            self.phase = Phase::Over;
+        if !self.is_closed() {
+            self.phase = Phase::Closed;
             self.record.failure = failure;
             self.record.ended_us = Some(now_us);
             if self.record.failure.is_none() {

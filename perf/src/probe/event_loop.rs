@@ -11,7 +11,7 @@ use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::cli::probe::Common;
-use crate::probe::clients::{Client, Tools};
+use crate::probe::clients::{Client, SharedState};
 use crate::probe::clock::Clock;
 use crate::probe::connection::{Connection, Failure};
 use crate::system::timespec;
@@ -21,7 +21,7 @@ const FILE_CHECK_US: u64 = 5_000;
 /// Time between two lines of live output.
 const LIVE_US: u64 = 200_000;
 /// Events taken from the kernel at once.
-const EVENTS: usize = 1024;
+const MAX_EVENTS: usize = 1024;
 
 /// The options and deadlines of a run.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub struct Plan {
 struct Loop<'a, C> {
     epoll: rustix::fd::OwnedFd,
     clients: &'a mut [(C, Connection)],
-    tools: &'a mut Tools,
+    shared: &'a mut SharedState,
     clock: Clock,
     /// The loop's own notes on each client.
     slots: Vec<Slot>,
@@ -53,7 +53,7 @@ struct Slot {
     watched: EventFlags,
     /// The timer that counts; others of this client in the heap are out of date.
     scheduled_us: Option<u64>,
-    is_over: bool,
+    is_closed: bool,
 }
 
 /// Runs the clients to their end.
@@ -62,7 +62,7 @@ struct Slot {
 /// A system call of the loop itself fails. A connection's errors go into its record.
 pub fn run<C: Client>(
     clients: &mut [(C, Connection)],
-    tools: &mut Tools,
+    shared: &mut SharedState,
     clock: Clock,
     plan: &Plan,
 ) -> io::Result<()> {
@@ -70,10 +70,10 @@ pub fn run<C: Client>(
     let mut this = Loop {
         epoll: epoll::create(epoll::CreateFlags::CLOEXEC)?,
         clients,
-        tools,
+        shared,
         clock,
         slots: vec![
-            Slot { watched: EventFlags::empty(), scheduled_us: None, is_over: false };
+            Slot { watched: EventFlags::empty(), scheduled_us: None, is_closed: false };
             count
         ],
         timers: BinaryHeap::new(),
@@ -82,12 +82,12 @@ pub fn run<C: Client>(
     for index in 0..count {
         this.advance(index)?;
     }
-    this.until_over(plan)
+    this.run_to_completion(plan)
 }
 
 impl<C: Client> Loop<'_, C> {
-    fn until_over(&mut self, plan: &Plan) -> io::Result<()> {
-        let mut events = Vec::with_capacity(EVENTS);
+    fn run_to_completion(&mut self, plan: &Plan) -> io::Result<()> {
+        let mut events = Vec::with_capacity(MAX_EVENTS);
         let mut live = Live::default();
         let mut ready_file = plan.ready_file.as_deref();
         let mut deadline_us = plan.duration_us;
@@ -95,22 +95,22 @@ impl<C: Client> Loop<'_, C> {
         let mut stopped = false;
         while self.active > 0 {
             let now_us = self.clock.now_us();
-            let mut is_over = now_us >= deadline_us;
+            let mut expired = now_us >= deadline_us;
             if next_file_check_us.is_some_and(|due| now_us >= due) {
-                is_over |= plan.common.until_file.as_ref().is_some_and(|file| file.exists());
+                expired |= plan.common.until_file.as_ref().is_some_and(|file| file.exists());
                 next_file_check_us = Some(now_us + FILE_CHECK_US);
             }
-            if is_over && stopped {
-                self.give_up(now_us);
+            if expired && stopped {
+                self.fail_unfinished(now_us);
                 break;
-            } else if is_over {
+            } else if expired {
                 stopped = true;
                 next_file_check_us = None;
                 deadline_us = now_us + plan.grace_us;
                 self.stop(now_us)?;
                 continue;
             }
-            if let Some(file) = ready_file.take_if(|_| self.all_answered()) {
+            if let Some(file) = ready_file.take_if(|_| self.all_ready()) {
                 std::fs::write(file, "")?;
             }
             let mut wake_us = deadline_us.min(next_file_check_us.unwrap_or(u64::MAX));
@@ -123,8 +123,8 @@ impl<C: Client> Loop<'_, C> {
         Ok(())
     }
 
-    fn all_answered(&self) -> bool {
-        self.tools.answered as usize == self.clients.len()
+    fn all_ready(&self) -> bool {
+        self.shared.ready as usize == self.clients.len()
     }
 
     /// Waits for sockets until `wake_us` or the next timer, and lets those advance that are ready.
@@ -152,7 +152,7 @@ impl<C: Client> Loop<'_, C> {
             if flags.contains(EventFlags::ERR) {
                 let now_us = self.clock.now_us();
                 self.clients[index].1.check_error(now_us);
-                self.settle(index)?;
+                self.update_registration(index)?;
             }
         }
         Ok(())
@@ -175,7 +175,7 @@ impl<C: Client> Loop<'_, C> {
 
     fn advance(&mut self, index: usize) -> io::Result<()> {
         let (client, connection) = &mut self.clients[index];
-        if connection.is_over() {
+        if connection.is_closed() {
             return Ok(());
         }
         let now_us = self.clock.now_us();
@@ -186,37 +186,37 @@ impl<C: Client> Loop<'_, C> {
             }
         }
         if connection.is_open(now_us) {
-            client.advance(connection, now_us, self.tools);
+            client.advance(connection, now_us, self.shared);
         }
-        self.settle(index)
+        self.update_registration(index)
     }
 
     fn stop(&mut self, now_us: u64) -> io::Result<()> {
         for index in 0..self.clients.len() {
             let (client, connection) = &mut self.clients[index];
-            if !connection.is_over() {
+            if !connection.is_closed() {
                 client.stop(connection, now_us);
-                self.settle(index)?;
+                self.update_registration(index)?;
                 self.advance(index)?;
             }
         }
         Ok(())
     }
 
-    fn give_up(&mut self, now_us: u64) {
+    fn fail_unfinished(&mut self, now_us: u64) {
         for (_, connection) in self.clients.iter_mut() {
             connection.fail(now_us, Failure::Unfinished);
         }
     }
 
     /// Brings what is watched and scheduled for a client in line with what it wants now.
-    fn settle(&mut self, index: usize) -> io::Result<()> {
+    fn update_registration(&mut self, index: usize) -> io::Result<()> {
         let (client, connection) = &self.clients[index];
         let slot = &mut self.slots[index];
-        if connection.is_over() {
+        if connection.is_closed() {
             // Its socket is closed, which took it out of the epoll set.
-            self.active -= usize::from(!slot.is_over);
-            slot.is_over = true;
+            self.active -= usize::from(!slot.is_closed);
+            slot.is_closed = true;
             return Ok(());
         }
         let wanted =
@@ -268,12 +268,12 @@ impl Live {
             let elapsed_us = (now_us - self.last_us).max(1);
             let rate = (bytes - self.last_bytes) as f64 * 8.0 / elapsed_us as f64;
             let longest_us = connections().map(|c| c.record.stall.longest(now_us).length_us).max();
-            let silent_us = connections().map(|c| c.record.stall.current(now_us).length_us).max();
+            let current_us = connections().map(|c| c.record.stall.current(now_us).length_us).max();
             eprintln!(
                 "{:8.1} s  {rate:10.2} Mbit/s  longest stall {:8.1} ms  waiting {:8.1} ms",
                 now_us as f64 / 1e6,
                 longest_us.unwrap_or(0) as f64 / 1e3,
-                silent_us.unwrap_or(0) as f64 / 1e3,
+                current_us.unwrap_or(0) as f64 / 1e3,
             );
             (self.last_us, self.last_bytes) = (now_us, bytes);
             self.next_us = now_us + LIVE_US;

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_measurement_is_in_one_doubling() {
+    fn every_measurement_falls_into_one_bucket() {
         let mut latency = Latency::new();
         assert!(latency.summary().is_none());
         for value in [0, 1, 3, 100, 127, 128, 1_000_000_000] {

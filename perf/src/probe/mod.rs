@@ -30,11 +30,11 @@ use crate::system;
 /// Descriptors beside those of the connections.
 const SPARE_DESCRIPTORS: u64 = 64;
 /// Time limit of a run with `--until-file`.
-const UNTIL_FILE: Duration = Duration::from_secs(600);
+const UNTIL_FILE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time limit of a run with a byte count.
-const UNTIL_BYTES: Duration = Duration::from_secs(300);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(300);
 /// Default length of a run without another end.
-const UNBOUNDED: Duration = Duration::from_secs(10);
+const DEFAULT_DURATION: Duration = Duration::from_secs(10);
 
 /// Runs the command and prints its verdict.
 ///
@@ -43,18 +43,18 @@ const UNBOUNDED: Duration = Duration::from_secs(10);
 pub fn run(command: &Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Echo(args) => {
-            drive("echo", plan(&args.common, UNBOUNDED), |i| echo::Echo::new(args, i))
+            drive("echo", plan(&args.common, DEFAULT_DURATION), |i| echo::Echo::new(args, i))
         }
         Command::Download(args) => {
-            let default = if args.endless { UNBOUNDED } else { UNTIL_BYTES };
+            let default = if args.endless { DEFAULT_DURATION } else { TRANSFER_TIMEOUT };
             drive("download", plan(&args.common, default), |_| download::Download::new(args))
         }
         Command::Upload(args) => {
-            let default = if args.bytes.is_none() { UNBOUNDED } else { UNTIL_BYTES };
+            let default = if args.bytes.is_none() { DEFAULT_DURATION } else { TRANSFER_TIMEOUT };
             drive("upload", plan(&args.common, default), |_| upload::Upload::new(args))
         }
         Command::UploadEcho(args) => {
-            let plan = plan(&args.common, UNTIL_BYTES);
+            let plan = plan(&args.common, TRANSFER_TIMEOUT);
             drive("upload-echo", plan, |i| RoundTrip::upload_echo(args, i))
         }
         Command::Halfclose(args) => {
@@ -64,7 +64,7 @@ pub fn run(command: &Command) -> anyhow::Result<ExitCode> {
             drive("halfclose", plan, |i| RoundTrip::halfclose(args, i))
         }
         Command::Idle(args) => {
-            let mut plan = plan(&args.common, UNBOUNDED);
+            let mut plan = plan(&args.common, DEFAULT_DURATION);
             // The second messages follow the same ramp as the first.
             plan.grace_us += u64::from(args.common.connections) * 1_000_000 / args.ramp;
             plan.ready_file.clone_from(&args.ready_file);
@@ -81,7 +81,7 @@ pub fn run(command: &Command) -> anyhow::Result<ExitCode> {
 }
 
 fn plan(common: &Common, default: Duration) -> Plan {
-    let default = if common.until_file.is_some() { UNTIL_FILE } else { default };
+    let default = if common.until_file.is_some() { UNTIL_FILE_TIMEOUT } else { default };
     Plan {
         duration_us: micros(common.duration.unwrap_or(default)),
         grace_us: micros(common.grace),
@@ -98,7 +98,7 @@ fn drive<C: Client>(
 ) -> anyhow::Result<ExitCode> {
     let Common { target, connections, json, list_gaps, .. } = plan.common;
     let needed = u64::from(connections) + SPARE_DESCRIPTORS;
-    if let Err((limit, error)) = system::allow_files(needed) {
+    if let Err((limit, error)) = system::raise_file_limit(needed) {
         anyhow::bail!(
             "{connections} connections need {needed} descriptors, this shell allows {limit}: \
              {error}; raise the limit with `ulimit -Hn {needed}` as root, or use fewer connections"
@@ -109,10 +109,11 @@ fn drive<C: Client>(
     for (_, connection) in &mut clients {
         connection.record.stall.list_from_us = list_gaps.map(|ms| ms * 1000);
     }
-    let mut tools = C::tools()?;
+    let mut shared = C::shared_state()?;
     let clock = Clock::start();
-    event_loop::run(&mut clients, &mut tools, clock, &plan).context("the run was broken off")?;
+    event_loop::run(&mut clients, &mut shared, clock, &plan).context("the run was broken off")?;
     let used = clients.iter().filter(|(_, connection)| !connection.was_never_used());
     let records: Vec<_> = used.map(|(_, connection)| &connection.record).collect();
-    Ok(Verdict::of(name, target.to_string(), clock, &records, tools.latency.summary()).report(json))
+    Ok(Verdict::of(name, target.to_string(), clock, &records, shared.latency.summary())
+        .report(json))
 }

@@ -6,7 +6,7 @@ pub struct Gap {
     /// How long, in microseconds.
     pub length_us: u64,
     /// When it began, in microseconds of the run's clock.
-    pub began_us: u64,
+    pub start_us: u64,
 }
 
 /// Watches one connection.
@@ -48,7 +48,7 @@ impl Stall {
     pub fn current(&self, now_us: u64) -> Gap {
         self.waiting_since_us.map_or(Gap::default(), |since| Gap {
             length_us: now_us.saturating_sub(since),
-            began_us: since,
+            start_us: since,
         })
     }
 
@@ -71,27 +71,27 @@ mod tests {
         for now_us in [100, 160, 209, 259] {
             stall.progress(now_us);
         }
-        let long = [Gap { length_us: 60, began_us: 100 }, Gap { length_us: 50, began_us: 209 }];
+        let long = [Gap { length_us: 60, start_us: 100 }, Gap { length_us: 50, start_us: 209 }];
         assert_eq!(stall.listed, long);
     }
 
     #[test]
-    fn longest_gap_is_kept_with_its_begin() {
+    fn longest_gap_is_kept_with_its_start_time() {
         let mut stall = Stall::default();
         stall.expect(10);
         stall.expect(15);
         stall.progress(20);
         stall.progress(70);
         stall.satisfied(75);
-        assert_eq!(stall.longest(1000), Gap { length_us: 50, began_us: 20 });
+        assert_eq!(stall.longest(1000), Gap { length_us: 50, start_us: 20 });
     }
 
     #[test]
-    fn waiting_for_nothing_is_no_gap_and_waiting_at_the_end_is_one() {
+    fn gap_counts_only_while_progress_is_expected() {
         let mut stall = Stall::default();
         assert_eq!(stall.longest(500), Gap::default());
         stall.expect(600);
-        assert_eq!(stall.longest(900), Gap { length_us: 300, began_us: 600 });
+        assert_eq!(stall.longest(900), Gap { length_us: 300, start_us: 600 });
         stall.satisfied(900);
         assert_eq!(stall.longest(9000).length_us, 300);
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, poll};
 
 use crate::cli::probe::MeterArgs;
-use crate::probe::clients::Tools;
+use crate::probe::clients::SharedState;
 use crate::probe::clock::{Clock, micros};
 use crate::probe::connection::{Failure, Record};
 use crate::probe::verdict::Verdict;
@@ -21,7 +21,7 @@ use crate::system::timespec;
 pub fn run(args: &MeterArgs) -> io::Result<Verdict> {
     let clock = Clock::start();
     let mut record = Record { opened_us: Some(0), ..Record::default() };
-    let mut buffer = Tools::new().buffer;
+    let mut buffer = SharedState::new().buffer;
     let stdin = io::stdin();
     let end_us = micros(args.duration);
     record.stall.expect(0);

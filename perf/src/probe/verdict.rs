@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 
-use crate::cli::EXIT_WRONG;
+use crate::cli::EXIT_FAILURE;
 use crate::probe::clock::Clock;
 use crate::probe::connection::{Failure, Record};
 use crate::probe::latency::{Bucket, Summary};
@@ -106,7 +106,7 @@ impl Verdict {
             bytes,
             throughput_bps: bytes as f64 * 8e6 / now_us.max(1) as f64,
             longest_gap_us: gap.length_us,
-            longest_gap_at_unix_us: clock.unix_us(gap.began_us),
+            longest_gap_at_unix_us: clock.unix_us(gap.start_us),
             latency_us,
             per_connection: listed.map(|r| ConnectionVerdict::of(r, clock, now_us)).collect(),
         }
@@ -120,7 +120,7 @@ impl Verdict {
         } else {
             print!("{}", self.text());
         }
-        if self.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_WRONG) }
+        if self.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILURE) }
     }
 
     fn text(&self) -> String {
@@ -167,8 +167,8 @@ impl ConnectionVerdict {
             resets: reset.into(),
             errors: (record.failure.is_some() && !reset).into(),
             longest_gap_us: gap.length_us,
-            longest_gap_at_unix_us: clock.unix_us(gap.began_us),
-            gaps_us: listed.map(|gap| (clock.unix_us(gap.began_us), gap.length_us)).collect(),
+            longest_gap_at_unix_us: clock.unix_us(gap.start_us),
+            gaps_us: listed.map(|gap| (clock.unix_us(gap.start_us), gap.length_us)).collect(),
             opened_unix_us: unix(record.opened_us),
             ended_unix_us: unix(record.ended_us),
             failure: record.failure.as_ref().map(ToString::to_string),
@@ -188,10 +188,10 @@ fn write_latency(text: &mut String, latency: &Summary) {
         "latency of {count}: min {min} us, p50 {p50} us, p90 {p90} us, p99 {p99} us, \
          p99.9 {p99_9} us, max {max} us",
     );
-    let most = latency.histogram.iter().map(|bucket| bucket.count).max().unwrap_or(1);
+    let max_count = latency.histogram.iter().map(|bucket| bucket.count).max().unwrap_or(1);
     for Bucket { below_us, count } in &latency.histogram {
         // At least one character, since the rare long latencies matter most.
-        let width = usize::try_from(count * 50 / most).unwrap_or(0).max(1);
+        let width = usize::try_from(count * 50 / max_count).unwrap_or(0).max(1);
         let _ = writeln!(text, "  < {below_us:>10} us {count:>9}  {}", "#".repeat(width));
     }
 }

@@ -16,14 +16,14 @@ use plotters::{
 };
 
 use super::{
-    plot::{Area, failed, text_style, zoom},
+    plot::{Area, draw_error, text_style, zoom},
     unit::Unit,
 };
 
 /// A chart that series are drawn on.
 pub type Chart<'a, B> = ChartContext<'a, B, Cartesian2d<Axis, Axis>>;
 
-const INK: RGBColor = RGBColor(40, 40, 40);
+const FOREGROUND: RGBColor = RGBColor(40, 40, 40);
 const GRID: RGBColor = RGBColor(222, 222, 222);
 
 /// A range of numbers with its ticks.
@@ -70,8 +70,8 @@ impl Ranged for Axis {
     type ValueType = f64;
 
     fn map(&self, value: &f64, (first, last): (i32, i32)) -> i32 {
-        let share = (value - self.from) / (self.to - self.from);
-        first + (share.clamp(0.0, 1.0) * f64::from(last - first)).round() as i32
+        let fraction = (value - self.from) / (self.to - self.from);
+        first + (fraction.clamp(0.0, 1.0) * f64::from(last - first)).round() as i32
     }
 
     fn key_points<Hint: KeyPointHint>(&self, _: Hint) -> Vec<f64> {
@@ -114,22 +114,22 @@ pub fn chart<'a, B: DrawingBackend + 'a>(
     let mut chart = ChartBuilder::on(area)
         .margin(8 * zoom)
         .margin_right(28 * zoom)
-        .caption(title, text_style(18 * zoom, INK, HPos::Center, VPos::Center))
+        .caption(title, text_style(18 * zoom, FOREGROUND, HPos::Center, VPos::Center))
         .x_label_area_size(46 * zoom)
         .y_label_area_size(78 * zoom)
         .build_cartesian_2d(x.clone(), y.clone())
-        .map_err(failed)?;
+        .map_err(draw_error)?;
     chart
         .configure_mesh()
         .set_all_tick_mark_size(5 * zoom)
         .light_line_style(GRID.mix(0.0))
         .bold_line_style(GRID)
-        .axis_style(INK)
+        .axis_style(FOREGROUND)
         .x_desc(x_name)
-        .axis_desc_style(text_style(15 * zoom, INK, HPos::Center, VPos::Center))
-        .label_style(text_style(15 * zoom, INK, HPos::Center, VPos::Center))
+        .axis_desc_style(text_style(15 * zoom, FOREGROUND, HPos::Center, VPos::Center))
+        .label_style(text_style(15 * zoom, FOREGROUND, HPos::Center, VPos::Center))
         .draw()
-        .map_err(failed)?;
+        .map_err(draw_error)?;
     Ok(chart)
 }
 
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn linear_axes_are_marked_at_round_numbers() {
+    fn linear_axes_have_ticks_at_round_numbers() {
         let axis = Axis::linear(96_000.0, |at| Unit::PerSecond.format_short(at));
         assert_eq!(texts(&axis), ["0", "20 k/s", "40 k/s", "60 k/s", "80 k/s", "100 k/s"]);
     }
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_and_odd_data_still_give_an_axis() {
+    fn degenerate_data_yields_a_valid_axis() {
         for max in [0.0, -1.0, f64::NAN, f64::INFINITY] {
             assert!(Axis::linear(max, |at| at.to_string()).to > 0.0);
         }

@@ -13,7 +13,7 @@ use plotters::prelude::DrawingBackend;
 use super::{
     chart::{Axis, chart},
     command::plot_path,
-    head::Head,
+    header::Header,
     panel::line,
     plot::{Area, Figure, zoom},
     unit::Unit,
@@ -53,7 +53,7 @@ struct Curve {
     /// Index of its name and colour.
     name: usize,
     /// Without the gaps: a piece for each run of points.
-    pieces: Vec<Vec<Point>>,
+    segments: Vec<Vec<Point>>,
 }
 
 /// What is drawn.
@@ -70,27 +70,33 @@ struct Table {
 impl Table {
     fn parse(text: &str) -> anyhow::Result<Table> {
         let mut lines = text.lines().enumerate();
-        let (_, head) = lines.next().context("it is empty")?;
-        let (x, columns) = head.split_once('\t').context("its first line names one column only")?;
+        let (_, header) = lines.next().context("it is empty")?;
+        let (x, columns) =
+            header.split_once('\t').context("its first line names one column only")?;
         let (mut panels, mut names, mut curves) = (Vec::new(), Vec::new(), Vec::new());
         for column in columns.split('\t') {
             let (panel, name) = column.split_once(": ").with_context(|| {
                 format!("column '{column}' has to be named 'panel: curve', with one space")
             })?;
-            let pieces = vec![Vec::new()];
-            let (panel, name) = (place_of(panel, &mut panels), place_of(name, &mut names));
-            curves.push(Curve { panel, name, pieces });
+            let segments = vec![Vec::new()];
+            let (panel, name) =
+                (find_or_insert(panel, &mut panels), find_or_insert(name, &mut names));
+            curves.push(Curve { panel, name, segments });
         }
         for (at, line) in lines.filter(|(_, line)| !line.is_empty()) {
             let mut fields = line.split('\t').map(number);
-            let wrong = || anyhow!("line {} begins with no number", at + 1);
-            let x = fields.next().ok_or_else(wrong)?.with_context(wrong)?.ok_or_else(wrong)?;
+            let invalid_x = || anyhow!("line {} begins with no number", at + 1);
+            let x = fields
+                .next()
+                .ok_or_else(invalid_x)?
+                .with_context(invalid_x)?
+                .ok_or_else(invalid_x)?;
             for curve in &mut curves {
                 let y = fields.next().transpose();
                 let y = y.with_context(|| format!("line {} has no number", at + 1))?.flatten();
-                match (y, curve.pieces.last_mut()) {
-                    (Some(y), Some(piece)) => piece.push((x, y)),
-                    (None, Some(piece)) if !piece.is_empty() => curve.pieces.push(Vec::new()),
+                match (y, curve.segments.last_mut()) {
+                    (Some(y), Some(segment)) => segment.push((x, y)),
+                    (None, Some(segment)) if !segment.is_empty() => curve.segments.push(Vec::new()),
                     _ => {}
                 }
             }
@@ -103,14 +109,14 @@ impl Table {
 
     fn points(&self, panel: Option<usize>) -> impl Iterator<Item = &Point> {
         let shown = move |curve: &&Curve| panel.is_none_or(|panel| curve.panel == panel);
-        self.curves.iter().filter(shown).flat_map(|curve| curve.pieces.iter().flatten())
+        self.curves.iter().filter(shown).flat_map(|curve| curve.segments.iter().flatten())
     }
 }
 
 impl Figure for Table {
-    fn layout(&self) -> (Head<'_>, usize) {
+    fn layout(&self) -> (Header<'_>, usize) {
         let labels = self.names.iter().map(String::as_str).collect();
-        (Head { title: &self.title, labels }, self.panels.len())
+        (Header { title: &self.title, labels }, self.panels.len())
     }
 
     fn draw_panel<B: DrawingBackend>(&self, panel: usize, area: &Area<B>) -> anyhow::Result<()> {
@@ -120,8 +126,8 @@ impl Figure for Table {
         let y = Axis::linear(highest, text);
         let mut chart = chart(area, &self.panels[panel], (&x, &self.x), &y)?;
         for curve in self.curves.iter().filter(|curve| curve.panel == panel) {
-            for piece in &curve.pieces {
-                line(&mut chart, zoom(area), curve.name, piece.clone())?;
+            for segment in &curve.segments {
+                line(&mut chart, zoom(area), curve.name, segment.clone())?;
             }
         }
         Ok(())
@@ -129,7 +135,7 @@ impl Figure for Table {
 }
 
 /// The index of the name. Adds it if it is new.
-fn place_of(name: &str, names: &mut Vec<String>) -> usize {
+fn find_or_insert(name: &str, names: &mut Vec<String>) -> usize {
     names.iter().position(|known| known == name).unwrap_or_else(|| {
         names.push(name.to_owned());
         names.len() - 1
@@ -158,16 +164,16 @@ mod tests {
     fn columns_become_curves_with_gaps() {
         let table = Table::parse(TABLE).unwrap();
         assert_eq!((table.x.as_str(), table.panels.len(), table.names.len()), ("minutes", 2, 2));
-        let pieces: Vec<_> = table.curves.iter().map(|curve| curve.pieces.clone()).collect();
-        assert_eq!(pieces[0], [vec![(0.0, 1.0), (1.0, 4.0), (2.0, 6.0)]]);
-        assert_eq!(pieces[1], [vec![(0.0, 2.0)], vec![(2.0, 7.0)]]);
-        assert_eq!(pieces[2], [vec![(0.0, 3.0), (1.0, 5.0)], vec![]]);
+        let segments: Vec<_> = table.curves.iter().map(|curve| curve.segments.clone()).collect();
+        assert_eq!(segments[0], [vec![(0.0, 1.0), (1.0, 4.0), (2.0, 6.0)]]);
+        assert_eq!(segments[1], [vec![(0.0, 2.0)], vec![(2.0, 7.0)]]);
+        assert_eq!(segments[2], [vec![(0.0, 3.0), (1.0, 5.0)], vec![]]);
         assert_eq!((table.curves[2].panel, table.curves[2].name), (1, 0));
     }
 
     #[test]
-    fn what_is_no_table_is_refused_with_its_place() {
-        for (text, what) in [
+    fn malformed_table_is_rejected_with_error_location() {
+        for (text, expected) in [
             ("", "empty"),
             ("minutes\n", "one column"),
             ("minutes\tMiB\n", "'MiB'"),
@@ -178,12 +184,12 @@ mod tests {
             ("minutes\tMiB: a\n0\tinf\n", "line 2"),
         ] {
             let error = format!("{:#}", Table::parse(text).unwrap_err());
-            assert!(error.contains(what), "{text:?}: {error}");
+            assert!(error.contains(expected), "{text:?}: {error}");
         }
     }
 
     #[test]
-    fn both_kinds_of_picture_are_drawn() {
+    fn renders_svg_and_png() {
         let table = Table { title: "A soak".into(), ..Table::parse(TABLE).unwrap() };
         let svg = table.svg().unwrap();
         for text in ["A soak", "MiB", "ms", "minutes", "<polyline"] {

@@ -14,7 +14,7 @@ use super::{
     group::{self, Group},
     hlog, html,
     panel::Panel,
-    plot::{Figure, Picture},
+    plot::{Figure, Plot},
 };
 use crate::{result::RunResult, system};
 
@@ -54,7 +54,7 @@ pub struct Outputs<'a> {
 /// It ends neither in `.svg` nor in `.png`.
 pub fn plot_path(path: &str) -> Result<PathBuf, String> {
     let path = PathBuf::from(path);
-    match path.extension().and_then(|ending| ending.to_str()) {
+    match path.extension().and_then(|extension| extension.to_str()) {
         Some("svg" | "png") => Ok(path),
         _ => Err("the file's name has to end in .svg or .png".to_owned()),
     }
@@ -155,7 +155,7 @@ pub fn write(
             [one] => one.runs[0].command.clone(),
             _ => String::new(),
         };
-        Picture { title: &title, groups: &groups, panels }.save(path)?;
+        Plot { title: &title, groups: &groups, panels }.save(path)?;
     }
     Ok(())
 }

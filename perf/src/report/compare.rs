@@ -20,9 +20,9 @@ pub fn ratios(base: &Group<'_>, new: &Group<'_>) -> Table {
             continue;
         };
         let ratio = after.median / before.median;
-        let apart = after.min > before.max || after.max < before.min;
-        let better = (after.median > before.median) == metric.more_is_better;
-        let verdict = match (apart, better) {
+        let disjoint = after.min > before.max || after.max < before.min;
+        let better = (after.median > before.median) == metric.higher_is_better;
+        let verdict = match (disjoint, better) {
             // A single run has no spread to judge by.
             _ if before.runs < 2 || after.runs < 2 => "",
             (false, _) => "within the spread",
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn verdict_needs_ranges_that_do_not_overlap() {
+    fn verdict_requires_non_overlapping_ranges() {
         let (base, faster, same) =
             (runs("a", &[100.0, 110.0]), runs("b", &[150.0, 160.0]), runs("c", &[90.0, 105.0]));
         let (base, faster, same) = (groups(&base), groups(&faster), groups(&same));
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn lower_latency_is_better_and_nothing_is_divided_by_zero() {
+    fn lower_latency_is_better_and_zero_base_has_no_ratio() {
         let (slow, fast) = ([40, 41], [4, 5]);
         let (slow, fast) =
             (slow.map(|p50| fixtures::run("a", p50)), fast.map(|p50| fixtures::run("a", p50)));
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_pair_by_label_unless_there_is_one_of_each() {
+    fn groups_pair_by_label_unless_each_side_has_one() {
         let (old, new) = (runs("before", &[1.0]), runs("after", &[1.0]));
         assert_eq!(pairs(&groups(&old), &groups(&new)).len(), 1);
         let (mut old, mut new) = (old, new);

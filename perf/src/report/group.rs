@@ -38,18 +38,18 @@ pub fn label_of(run: &RunResult) -> String {
 pub struct Metric {
     pub name: &'static str,
     pub unit: Unit,
-    pub more_is_better: bool,
+    pub higher_is_better: bool,
     /// `None` if the run did not measure it.
-    pub of: fn(&RunResult) -> Option<f64>,
+    pub extract: fn(&RunResult) -> Option<f64>,
 }
 
 const fn metric(
     name: &'static str,
     unit: Unit,
-    more_is_better: bool,
-    of: fn(&RunResult) -> Option<f64>,
+    higher_is_better: bool,
+    extract: fn(&RunResult) -> Option<f64>,
 ) -> Metric {
-    Metric { name, unit, more_is_better, of }
+    Metric { name, unit, higher_is_better, extract }
 }
 
 /// Every figure that is compared, in the order of columns.
@@ -101,12 +101,12 @@ impl Spread {
         if self.runs == 1 {
             return median;
         }
-        let ends = [self.min, self.max].map(|end| unit.format(end));
+        let bounds = [self.min, self.max].map(|end| unit.format(end));
         // A unit that all three share appears once.
         let shared = median.find(' ').map_or("", |at| &median[at..]);
-        let [min, max] = match ends.each_ref().map(|end| end.strip_suffix(shared)) {
+        let [min, max] = match bounds.each_ref().map(|end| end.strip_suffix(shared)) {
             [Some(min), Some(max)] => [min, max],
-            _ => [ends[0].as_str(), ends[1].as_str()],
+            _ => [bounds[0].as_str(), bounds[1].as_str()],
         };
         format!("{median} ({min} – {max})")
     }
@@ -115,7 +115,7 @@ impl Spread {
 impl Group<'_> {
     /// `None` if no run of the group measured it.
     pub fn spread(&self, metric: &Metric) -> Option<Spread> {
-        Spread::of(self.runs.iter().filter_map(|run| (metric.of)(run)).collect())
+        Spread::of(self.runs.iter().filter_map(|run| (metric.extract)(run)).collect())
     }
 }
 
@@ -139,7 +139,7 @@ mod tests {
     use crate::report::fixtures;
 
     #[test]
-    fn runs_of_one_label_are_one_group() {
+    fn runs_are_grouped_by_label_and_command() {
         let mut results =
             ["solo", "pair", "solo", ""].map(|label| fixtures::run(label, 10)).to_vec();
         results[2].command = "crr".into();
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn median_stands_between_the_middle_two_of_an_even_count() {
+    fn median_of_even_count_is_the_midpoint() {
         let spread = Spread::of(vec![4.0, 1.0, 3.0, 10.0]).unwrap();
         assert_eq!((spread.median, spread.min, spread.max), (3.5, 1.0, 10.0));
         assert_eq!(Spread::of(vec![3.0, 9.0, 5.0]).unwrap().median, 5.0);
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_that_all_figures_share_is_said_once() {
+    fn shared_unit_is_printed_once() {
         let format =
             |min, max| Spread { median: 12_000.0, min, max, runs: 3 }.format(Unit::Nanoseconds);
         assert_eq!(format(11_000.0, 13_000.0), "12.0 µs (11.0 – 13.0)");
@@ -166,17 +166,17 @@ mod tests {
     }
 
     #[test]
-    fn table_has_no_column_that_nobody_measured() {
+    fn table_omits_unmeasured_columns() {
         let mut run = fixtures::run("flood", 10);
         run.command = "bulk".into();
         run.latency_ns = None;
         run.stalls = None;
         let results = [run];
-        assert_eq!(table(&groups(&results)).head, ["run", "runs", "throughput"]);
+        assert_eq!(table(&groups(&results)).header, ["run", "runs", "throughput"]);
     }
 
     #[test]
-    fn a_target_that_answered_nothing_is_shown_with_zero_requests() {
+    fn unresponsive_target_shows_zero_requests() {
         let mut run = fixtures::run("dead", 10);
         run.requests_per_second = 0.0;
         let results = [run];

@@ -87,8 +87,8 @@ pub fn entries(results: &[RunResult]) -> anyhow::Result<Vec<Entry>> {
 
 /// The label without what the format forbids in a tag.
 fn tag_of(label: &str) -> String {
-    let allowed = |letter: char| letter != ',' && !letter.is_whitespace() && !letter.is_control();
-    label.chars().map(|letter| if allowed(letter) { letter } else { '_' }).collect()
+    let allowed = |ch: char| ch != ',' && !ch.is_whitespace() && !ch.is_control();
+    label.chars().map(|ch| if allowed(ch) { ch } else { '_' }).collect()
 }
 
 #[cfg(test)]
@@ -103,7 +103,7 @@ mod tests {
     use crate::report::fixtures;
 
     #[test]
-    fn a_log_reads_back_in_order_with_tags_and_the_same_counts() {
+    fn log_round_trips_with_order_tags_and_counts() {
         let mut late = fixtures::run("two words, comma", 30);
         late.started_unix_us += 2_500_000;
         let early = fixtures::run("solo", 10);
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn no_latency_is_an_error_and_not_an_empty_file() {
+    fn missing_latency_is_an_error_and_writes_nothing() {
         let mut run = fixtures::run("bulk", 1);
         run.latency_ns = None;
         let mut log = Vec::new();

@@ -12,7 +12,7 @@ use super::{
     compare,
     group::{self, Group},
     panel::Panel,
-    plot::{Figure, Picture, color},
+    plot::{Figure, Plot, color},
     table::{Table, escape},
     unit::Unit,
 };
@@ -45,8 +45,8 @@ pub fn html(results: &[RunResult], warnings: &[String]) -> anyhow::Result<String
         page.push_str("<p>Median of the runs, with the least and the greatest.</p>\n");
     }
     for panel in Panel::of(&groups) {
-        let picture = Picture { title: "", groups: &groups, panels: vec![panel] };
-        let _ = writeln!(page, "<figure>\n{}</figure>", picture.svg()?);
+        let plot = Plot { title: "", groups: &groups, panels: vec![panel] };
+        let _ = writeln!(page, "<figure>\n{}</figure>", plot.svg()?);
     }
     for other in groups.iter().skip(1) {
         if groups[0].runs[0].command == other.runs[0].command {
@@ -167,13 +167,13 @@ fn parameters(groups: &[Group<'_>]) -> Table {
         .flat_map(|object| object.into_iter().map(|m| m.0))
         .collect();
     for name in names {
-        let cells = groups.iter().map(|group| shown(group.runs[0].parameters.get(&name)));
+        let cells = groups.iter().map(|group| format_value(group.runs[0].parameters.get(&name)));
         table.rows.push([name.clone()].into_iter().chain(cells).collect());
     }
     table
 }
 
-fn shown(value: Option<&Value>) -> String {
+fn format_value(value: Option<&Value>) -> String {
     match value {
         None | Some(Value::Null) => String::new(),
         Some(Value::String(text)) => text.clone(),
@@ -187,14 +187,14 @@ mod tests {
     use crate::{report::fixtures, result::Failures};
 
     #[test]
-    fn report_stands_alone_and_shows_foreign_text_as_text() {
+    fn report_is_self_contained_and_escapes_text() {
         let mut results = [fixtures::run("<script>alert(1)</script>", 5), fixtures::run("b", 50)];
         results[0].failures.push(Failures { text: "reset & gone".into(), count: 3 });
         let page = html(&results, &["careful".into()]).unwrap();
         assert!(!page.contains("<script"), "label became markup");
-        for outside in ["http://", "https://", "src=", "href=", "url(", "@import"] {
+        for external in ["http://", "https://", "src=", "href=", "url(", "@import"] {
             let page = page.replace("http://www.w3.org/2000/svg", "");
-            assert!(!page.contains(outside), "refers to something outside: {outside}");
+            assert!(!page.contains(external), "refers to something outside: {external}");
         }
         for text in ["careful", "reset &amp; gone", "takeover at 450 ms", "10.0.0.1:7", "GMT"] {
             assert!(page.contains(text), "{text}");
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_results_make_a_report_all_the_same() {
+    fn unusual_results_still_produce_a_report() {
         let mut run = fixtures::run("", 5);
         run.parameters = Value::Null;
         run.started_unix_us = u64::MAX;

@@ -10,7 +10,7 @@ mod compare;
 #[cfg(test)]
 pub mod fixtures;
 mod group;
-mod head;
+mod header;
 mod hlog;
 mod html;
 mod panel;

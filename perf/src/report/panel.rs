@@ -13,7 +13,7 @@ use plotters::{
 use super::{
     chart::{Axis, Chart, chart},
     group::Group,
-    plot::{Area, color, failed, shorten, text_style, zoom},
+    plot::{Area, color, draw_error, shorten, text_style, zoom},
     unit::Unit,
 };
 use crate::result::{Interval, RunResult};
@@ -90,8 +90,8 @@ pub fn draw<B: DrawingBackend>(
 
 /// Position of a quantile on the axis. Each further nine has the same width.
 fn nines(quantile: f64, highest: f64) -> f64 {
-    let place = -(1.0 - quantile).log10();
-    place.min(highest)
+    let position = -(1.0 - quantile).log10();
+    position.min(highest)
 }
 
 fn percentiles<B: DrawingBackend>(
@@ -147,7 +147,7 @@ pub fn line<B: DrawingBackend>(
     points: Vec<Point>,
 ) -> anyhow::Result<()> {
     let style = color(index).stroke_width(2 * zoom.unsigned_abs());
-    chart.draw_series(LineSeries::new(points, style)).map_err(failed)?;
+    chart.draw_series(LineSeries::new(points, style)).map_err(draw_error)?;
     Ok(())
 }
 
@@ -207,9 +207,9 @@ fn latency<B: DrawingBackend>(runs: &[(usize, &RunResult)], area: &Area<B>) -> a
     let mut chart = chart(area, title, (&time_axis(runs), "seconds"), &y)?;
     for (index, run) in runs {
         // The line is broken where nothing was answered.
-        for piece in run.timeline.split(|step| step.p99_ns.is_none()) {
+        for segment in run.timeline.split(|step| step.p99_ns.is_none()) {
             let height = |step: &Interval| Some((step.p99_ns?.max(1) as f64).log10());
-            let points = piece.iter().filter_map(|step| Some(level(step, height(step)?)));
+            let points = segment.iter().filter_map(|step| Some(level(step, height(step)?)));
             line(&mut chart, zoom(area), *index, points.flatten().collect())?;
         }
     }
@@ -224,47 +224,50 @@ fn marks<B: DrawingBackend>(
     y: &Axis,
 ) -> anyhow::Result<()> {
     const LINES: usize = 5;
-    let mut named: Vec<&str> = Vec::new();
+    let mut labeled: Vec<&str> = Vec::new();
     for (index, run) in runs {
         for mark in &run.marks {
             let at = mark.at_us as f64 / 1e6;
             let style = color(*index).mix(0.8).stroke_width(zoom.unsigned_abs());
             let dashes =
                 DashedLineSeries::new([(at, y.from), (at, y.to)], 6 * zoom, 4 * zoom, style);
-            chart.draw_series(dashes).map_err(failed)?;
-            if named.contains(&mark.label.as_str()) {
+            chart.draw_series(dashes).map_err(draw_error)?;
+            if labeled.contains(&mark.label.as_str()) {
                 continue;
             }
-            let below = (named.len() % LINES) as f64 * 0.08 + 0.02;
-            name_mark(chart, zoom, (at, y.to - (y.to - y.from) * below), &mark.label)?;
-            named.push(&mark.label);
+            let below = (labeled.len() % LINES) as f64 * 0.08 + 0.02;
+            label_mark(chart, zoom, (at, y.to - (y.to - y.from) * below), &mark.label)?;
+            labeled.push(&mark.label);
         }
     }
     Ok(())
 }
 
 /// Writes what happened beside its line, on whichever side there is more room.
-fn name_mark<B: DrawingBackend>(
+fn label_mark<B: DrawingBackend>(
     chart: &mut Chart<'_, B>,
     zoom: i32,
-    place: Point,
+    position: Point,
     label: &str,
 ) -> anyhow::Result<()> {
     const GAP: i32 = 5;
     let label = shorten(label, 60);
-    let left = place.0 > chart.x_range().end / 2.0;
+    let left = position.0 > chart.x_range().end / 2.0;
     let side = if left { HPos::Right } else { HPos::Left };
     let style = text_style(15 * zoom, RGBColor(40, 40, 40), side, VPos::Top);
     let (width, height) =
-        chart.plotting_area().estimate_text_size(&label, &style).map_err(failed)?;
+        chart.plotting_area().estimate_text_size(&label, &style).map_err(draw_error)?;
     let (width, height) = (width as i32, height as i32);
     let x = zoom * if left { -GAP } else { GAP };
     // Lines behind the text would make it hard to read.
-    let paper = if left { (x - width, x) } else { (x, x + width) };
-    let element = EmptyElement::at(place)
-        + Rectangle::new([(paper.0, -2), (paper.1, height + 2)], WHITE.mix(0.85).filled())
+    let background = if left { (x - width, x) } else { (x, x + width) };
+    let element = EmptyElement::at(position)
+        + Rectangle::new(
+            [(background.0, -2), (background.1, height + 2)],
+            WHITE.mix(0.85).filled(),
+        )
         + Text::new(label, (x, 0), style);
-    chart.draw_series([element]).map_err(failed)?;
+    chart.draw_series([element]).map_err(draw_error)?;
     Ok(())
 }
 
@@ -302,12 +305,12 @@ fn edges(counts: &[(usize, BTreeMap<u64, u64>)]) -> Vec<u64> {
 
 fn stalls<B: DrawingBackend>(groups: &[Group<'_>], area: &Area<B>) -> anyhow::Result<()> {
     // So that few bars are not as wide as the picture.
-    const LEAST_PLACES: usize = 6;
+    const MIN_SLOTS: usize = 6;
     let counts = buckets(groups);
     let edges = edges(&counts);
     let label = |edge: &u64| Unit::Nanoseconds.format_short(*edge as f64 * 1e3);
     let ticks = edges.iter().enumerate().map(|(at, edge)| (at as f64 + 0.5, label(edge))).collect();
-    let x = Axis { from: 0.0, to: edges.len().max(LEAST_PLACES) as f64, ticks };
+    let x = Axis { from: 0.0, to: edges.len().max(MIN_SLOTS) as f64, ticks };
     let highest = counts.iter().flat_map(|(_, sum)| sum.values()).max().copied().unwrap_or(0);
     let mut y = Axis::linear(highest as f64, |at| Unit::Count.format_short(at));
     y.ticks.retain(|tick| tick.0.fract() == 0.0);
@@ -315,15 +318,15 @@ fn stalls<B: DrawingBackend>(groups: &[Group<'_>], area: &Area<B>) -> anyhow::Re
     let mut chart = chart(area, title, (&x, "up to"), &y)?;
     let width = 0.8 / counts.len().max(1) as f64;
     let style = text_style(14 * zoom(area), RGBColor(40, 40, 40), HPos::Center, VPos::Bottom);
-    for (place, (index, sum)) in counts.iter().enumerate() {
+    for (slot, (index, sum)) in counts.iter().enumerate() {
         for (at, edge) in edges.iter().enumerate() {
             let Some(count) = sum.get(edge) else { continue };
-            let left = at as f64 + 0.1 + place as f64 * width;
+            let left = at as f64 + 0.1 + slot as f64 * width;
             let bar = [(left, 0.0), (left + width, *count as f64)];
-            chart.draw_series([Rectangle::new(bar, color(*index).filled())]).map_err(failed)?;
+            chart.draw_series([Rectangle::new(bar, color(*index).filled())]).map_err(draw_error)?;
             let number = Unit::Count.format_short(*count as f64);
             let top = (left + width / 2.0, *count as f64);
-            chart.draw_series([Text::new(number, top, style.clone())]).map_err(failed)?;
+            chart.draw_series([Text::new(number, top, style.clone())]).map_err(draw_error)?;
         }
     }
     Ok(())
@@ -335,7 +338,7 @@ mod tests {
     use crate::report::fixtures;
 
     #[test]
-    fn a_short_rest_is_no_step_of_its_own() {
+    fn short_trailing_step_is_skipped() {
         let mut run = fixtures::run("solo", 10);
         assert_eq!(steps(&run).count(), 10);
         run.timeline.push(Interval { at_us: 1_000_000, span_us: 40, ..Interval::default() });
@@ -345,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_buckets_between_full_ones_keep_their_place() {
+    fn empty_buckets_between_occupied_ones_are_kept() {
         let counts =
             [(0, BTreeMap::from([(1_000, 5), (8_000, 1)])), (1, BTreeMap::from([(2_000, 1)]))];
         assert_eq!(edges(&counts), [1_000, 2_000, 4_000, 8_000]);

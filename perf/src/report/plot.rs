@@ -14,7 +14,7 @@ use plotters::{
 
 use super::{
     group::Group,
-    head::Head,
+    header::Header,
     panel::{self, Panel},
 };
 
@@ -50,7 +50,7 @@ pub fn color(index: usize) -> RGBColor {
 }
 
 /// A failure of plotters as text: its error types name the backend.
-pub fn failed(error: impl std::fmt::Display) -> anyhow::Error {
+pub fn draw_error(error: impl std::fmt::Display) -> anyhow::Error {
     anyhow!("cannot draw the picture: {error}")
 }
 
@@ -63,17 +63,17 @@ pub fn text_style(size: i32, color: RGBColor, h_pos: HPos, v_pos: VPos) -> TextS
 
 /// A picture of panels, one below the other.
 #[derive(Debug)]
-pub struct Picture<'a> {
+pub struct Plot<'a> {
     /// Empty for no title.
     pub title: &'a str,
     pub groups: &'a [Group<'a>],
     pub panels: Vec<Panel>,
 }
 
-impl Figure for Picture<'_> {
-    fn layout(&self) -> (Head<'_>, usize) {
+impl Figure for Plot<'_> {
+    fn layout(&self) -> (Header<'_>, usize) {
         let labels = self.groups.iter().map(|group| group.label.as_str()).collect();
-        (Head { title: self.title, labels }, self.panels.len())
+        (Header { title: self.title, labels }, self.panels.len())
     }
 
     fn draw_panel<B: DrawingBackend>(&self, index: usize, area: &Area<B>) -> anyhow::Result<()> {
@@ -84,7 +84,7 @@ impl Figure for Picture<'_> {
 /// A head with panels below it. Rendering fails if a panel's data is damaged.
 pub trait Figure {
     /// The head, and the number of panels.
-    fn layout(&self) -> (Head<'_>, usize);
+    fn layout(&self) -> (Header<'_>, usize);
 
     fn draw_panel<B: DrawingBackend>(&self, index: usize, area: &Area<B>) -> anyhow::Result<()>;
 
@@ -113,27 +113,28 @@ pub trait Figure {
 
     fn size(&self, zoom: u32) -> anyhow::Result<(u32, u32)> {
         load_font()?;
-        let (head, panels) = self.layout();
-        let height = head.height().unsigned_abs() + PANEL_HEIGHT * u32::try_from(panels)?;
+        let (header, panels) = self.layout();
+        let height = header.height().unsigned_abs() + PANEL_HEIGHT * u32::try_from(panels)?;
         Ok((WIDTH * zoom, height * zoom))
     }
 
     fn draw(&self, backend: impl DrawingBackend) -> anyhow::Result<()> {
         let area = backend.into_drawing_area();
-        area.fill(&WHITE).map_err(failed)?;
-        let (head, panels) = self.layout();
-        let (top, body) = area.split_vertically(head.height() * zoom(&area));
-        head.draw(&top)?;
+        area.fill(&WHITE).map_err(draw_error)?;
+        let (header, panels) = self.layout();
+        let (top, body) = area.split_vertically(header.height() * zoom(&area));
+        header.draw(&top)?;
         for (index, part) in body.split_evenly((panels, 1)).iter().enumerate() {
             self.draw_panel(index, part)?;
         }
-        area.present().map_err(failed)
+        area.present().map_err(draw_error)
     }
 }
 
 /// Gives plotters the font with which it measures and draws text.
 pub fn load_font() -> anyhow::Result<()> {
-    register_font(FONT_FAMILY, FontStyle::Normal, FONT).map_err(|_| failed("the font is damaged"))
+    register_font(FONT_FAMILY, FontStyle::Normal, FONT)
+        .map_err(|_| draw_error("the font is damaged"))
 }
 
 /// The factor for all sizes in an area that is as wide as its picture.
@@ -141,12 +142,12 @@ pub fn zoom<B: DrawingBackend>(area: &Area<B>) -> i32 {
     (area.dim_in_pixel().0 / WIDTH).cast_signed()
 }
 
-/// The text, or what fits of it into `longest` letters.
-pub fn shorten(text: &str, longest: usize) -> String {
-    if text.chars().count() <= longest {
+/// The text, or what fits of it into `max_chars` letters.
+pub fn shorten(text: &str, max_chars: usize) -> String {
+    if text.chars().count() <= max_chars {
         return text.to_owned();
     }
-    text.chars().take(longest - 1).chain(['…']).collect()
+    text.chars().take(max_chars - 1).chain(['…']).collect()
 }
 
 #[cfg(test)]

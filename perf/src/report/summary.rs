@@ -6,7 +6,7 @@ use crate::report::unit::Unit;
 use crate::result::{LatencySummary, RunResult, StallSummary};
 
 /// Characters of the longest bar.
-const BAR: usize = 40;
+const BAR_WIDTH: usize = 40;
 
 /// The lines.
 pub fn text(result: &RunResult) -> String {
@@ -17,16 +17,16 @@ pub fn text(result: &RunResult) -> String {
         let _ = writeln!(text, "{name:<12}{value}");
     };
     line(&result.command, format!("over {} for {}", result.backend, time(result.duration_us)));
-    let mut fared = format!("{} asked for, {} opened", connections.asked, connections.opened);
+    let mut outcomes = format!("{} asked for, {} opened", connections.asked, connections.opened);
     // The other loads close their own connections.
     if matches!(result.command.as_str(), "rpc" | "idle") {
-        fared += &format!(", {} alive at the end", connections.alive);
+        outcomes += &format!(", {} alive at the end", connections.alive);
     }
-    line("connections", fared);
+    line("connections", outcomes);
     if result.command != "bulk" {
         let rate = Unit::PerSecond.format(result.requests_per_second);
-        let what = if result.command == "crr" { "cycles" } else { "requests" };
-        line(what, format!("{} ({rate})", result.requests));
+        let label = if result.command == "crr" { "cycles" } else { "requests" };
+        line(label, format!("{} ({rate})", result.requests));
     }
     let bytes = |count: u64| Unit::Bytes.format(count as f64);
     let throughput = Unit::BitsPerSecond.format(result.throughput_bps);
@@ -76,10 +76,10 @@ fn stalls_text(stalls: &StallSummary) -> String {
         time(stalls.p99_us),
         time(stalls.max_us)
     );
-    let most = stalls.buckets.iter().map(|bucket| bucket.count).max().unwrap_or(1).max(1);
+    let max_count = stalls.buckets.iter().map(|bucket| bucket.count).max().unwrap_or(1).max(1);
     for bucket in &stalls.buckets {
-        let share = bucket.count as f64 / most as f64;
-        let bar = "#".repeat(((share * BAR as f64) as usize).max(1));
+        let fraction = bucket.count as f64 / max_count as f64;
+        let bar = "#".repeat(((fraction * BAR_WIDTH as f64) as usize).max(1));
         let (up_to, count) = (time(bucket.up_to_us), bucket.count);
         let _ = write!(text, "\n{:12}up to {up_to:>8}  {count:>8}  {bar}", "");
     }
@@ -93,7 +93,7 @@ mod tests {
     use crate::result::{Bucket, Failures};
 
     #[test]
-    fn everything_that_was_measured_is_reported() {
+    fn summary_includes_all_measurements() {
         let mut run = fixtures::run("label", 10);
         run.stalls = Some(StallSummary {
             count: 3,
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn target_that_answered_nothing_is_reported_as_such() {
+    fn unresponsive_target_shows_zero_requests() {
         let mut run = fixtures::run("dead", 10);
         (run.requests, run.requests_per_second, run.latency_ns) = (0, 0.0, None);
         let text = text(&run);

@@ -5,22 +5,22 @@ use std::fmt::Write as _;
 /// First column: what the row is about. The others are numbers as text, aligned to the right.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Table {
-    pub head: Vec<String>,
+    pub header: Vec<String>,
     pub rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    pub fn new(head: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        Self { head: head.into_iter().map(Into::into).collect(), rows: Vec::new() }
+    pub fn new(header: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { header: header.into_iter().map(Into::into).collect(), rows: Vec::new() }
     }
 
     /// Drops the empty columns, except the first.
     #[must_use]
     pub fn without_empty_columns(mut self) -> Self {
-        let keep: Vec<bool> = (0..self.head.len())
+        let keep: Vec<bool> = (0..self.header.len())
             .map(|at| at == 0 || self.rows.iter().any(|row| !row[at].is_empty()))
             .collect();
-        for row in self.rows.iter_mut().chain([&mut self.head]) {
+        for row in self.rows.iter_mut().chain([&mut self.header]) {
             let mut columns = keep.iter();
             row.retain(|_| columns.next().copied().unwrap_or(true));
         }
@@ -31,16 +31,16 @@ impl Table {
     #[must_use]
     pub fn transposed(&self) -> Self {
         let column = |at: usize| {
-            std::iter::once(&self.head).chain(&self.rows).map(|row| row[at].clone()).collect()
+            std::iter::once(&self.header).chain(&self.rows).map(|row| row[at].clone()).collect()
         };
-        let mut columns = (0..self.head.len()).map(column);
-        Self { head: columns.next().unwrap_or_default(), rows: columns.collect() }
+        let mut columns = (0..self.header.len()).map(column);
+        Self { header: columns.next().unwrap_or_default(), rows: columns.collect() }
     }
 
     /// Lines of text with aligned columns.
     pub fn to_text(&self) -> String {
-        let lines = || std::iter::once(&self.head).chain(&self.rows);
-        let widths: Vec<usize> = (0..self.head.len())
+        let lines = || std::iter::once(&self.header).chain(&self.rows);
+        let widths: Vec<usize> = (0..self.header.len())
             .map(|at| lines().map(|row| row[at].chars().count()).max().unwrap_or(0))
             .collect();
         let mut text = String::new();
@@ -62,7 +62,7 @@ impl Table {
     /// A `<table>`.
     pub fn to_html(&self) -> String {
         let mut html = String::from("<div class=\"wide\"><table>\n<thead><tr>");
-        for cell in &self.head {
+        for cell in &self.header {
             let _ = write!(html, "<th>{}</th>", escape(cell));
         }
         html.push_str("</tr></thead>\n<tbody>\n");
@@ -82,8 +82,8 @@ impl Table {
 /// Escapes text for HTML.
 pub fn escape(text: &str) -> String {
     let mut html = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter {
+    for ch in text.chars() {
+        match ch {
             '&' => html.push_str("&amp;"),
             '<' => html.push_str("&lt;"),
             '>' => html.push_str("&gt;"),
@@ -113,15 +113,15 @@ mod tests {
     }
 
     #[test]
-    fn transposing_twice_changes_nothing() {
+    fn transposing_twice_restores_the_table() {
         let transposed = table().transposed();
-        assert_eq!(transposed.head, ["run", "a <b>", "longer"]);
+        assert_eq!(transposed.header, ["run", "a <b>", "longer"]);
         assert_eq!(transposed.rows[0], ["p50", "12.3 µs", "1 µs"]);
         assert_eq!(transposed.transposed(), table());
     }
 
     #[test]
-    fn html_shows_markup_as_text() {
+    fn html_escapes_markup() {
         let html = table().to_html();
         assert!(html.contains("<th>a &lt;b&gt;</th><td>12.3 µs</td>"), "{html}");
     }

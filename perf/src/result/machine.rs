@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_the_kernels_files() {
+    fn parses_cpuinfo_and_meminfo() {
         let machine = machine("MemTotal:       24681688 kB\nMemFree: 1 kB\n", "6.18.0");
         assert_eq!(machine.cpu, "Xeon (6-143-8)");
         assert_eq!((machine.cores, machine.memory_mib), (2, 24_103));
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn tells_machines_apart_but_not_boots_of_one() {
+    fn distinguishes_machines_but_ignores_reboots() {
         let one = machine("MemTotal: 24681688 kB", "6.18.0");
         let rebooted = machine("MemTotal: 24680000 kB", "6.18.0");
         assert_eq!(one.differences(&rebooted), Vec::<String>::new());

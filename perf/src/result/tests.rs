@@ -13,7 +13,7 @@ fn json(schema: u32) -> Value {
 }
 
 #[test]
-fn latency_survives_the_way_through_json() {
+fn latency_round_trips_through_json() {
     let recorded = histogram((1..=10_000).map(|n| n * 37));
     let summary = LatencySummary::of(&recorded).unwrap().unwrap();
     let text = serde_json::to_string(&summary).unwrap();
@@ -24,7 +24,7 @@ fn latency_survives_the_way_through_json() {
 }
 
 #[test]
-fn damaged_histograms_are_reported_and_do_not_panic() {
+fn corrupt_histograms_return_errors() {
     let mut summary = LatencySummary::of(&histogram([1, 2, 3])).unwrap().unwrap();
     for hdr in ["", "AAAA", "no base64!", "HISTFAAAAA=="] {
         summary.hdr = hdr.into();
@@ -49,7 +49,7 @@ fn reads_one_result_and_a_list() {
 }
 
 #[test]
-fn says_why_a_file_is_no_result() {
+fn invalid_result_files_report_the_cause() {
     let cases = [
         (json(SCHEMA + 1).to_string(), "schema 2"),
         ("{}".to_owned(), "no member `schema`"),
@@ -57,8 +57,8 @@ fn says_why_a_file_is_no_result() {
         ("3 apples".to_owned(), "not JSON"),
         (r#"{"schema": 1}"#.to_owned(), "missing"),
     ];
-    for (text, why) in cases {
+    for (text, expected) in cases {
         let error = format!("{:#}", RunResult::read(text.as_bytes()).unwrap_err());
-        assert!(error.contains(why), "{text}: {error}");
+        assert!(error.contains(expected), "{text}: {error}");
     }
 }

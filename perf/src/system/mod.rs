@@ -46,7 +46,7 @@ pub fn pin(core: u16) -> anyhow::Result<()> {
 }
 
 /// Raises the limit of open files as far as needed. The error includes the hard limit.
-pub fn allow_files(needed: u64) -> Result<(), (u64, Errno)> {
+pub fn raise_file_limit(needed: u64) -> Result<(), (u64, Errno)> {
     let limit = getrlimit(Resource::Nofile);
     if limit.current.is_none_or(|current| current >= needed) {
         return Ok(());

@@ -41,9 +41,9 @@ impl QueueDepth {
     /// Bytes between the first unacknowledged and the last written one; a FIN counts as one.
     pub fn unacknowledged(&self, local: SocketAddr, remote: SocketAddr) -> io::Result<u64> {
         rustix::net::send(&self.netlink, &request(local, remote), SendFlags::empty())?;
-        let mut answer = [0; 1024];
-        let (_, len) = rustix::net::recv(&self.netlink, &mut answer[..], RecvFlags::empty())?;
-        parse(&answer[..len.min(answer.len())])
+        let mut response = [0; 1024];
+        let (_, len) = rustix::net::recv(&self.netlink, &mut response[..], RecvFlags::empty())?;
+        parse(&response[..len.min(response.len())])
     }
 }
 
@@ -77,12 +77,12 @@ fn address(ip: IpAddr) -> [u8; 16] {
     bytes
 }
 
-fn parse(answer: &[u8]) -> io::Result<u64> {
+fn parse(response: &[u8]) -> io::Result<u64> {
     let word = |at: usize| {
-        let bytes = answer.get(at..at + 4).and_then(|bytes| bytes.try_into().ok());
+        let bytes = response.get(at..at + 4).and_then(|bytes| bytes.try_into().ok());
         bytes.map(u32::from_ne_bytes).ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))
     };
-    let kind = answer.get(4..6).and_then(|bytes| bytes.try_into().ok()).map(u16::from_ne_bytes);
+    let kind = response.get(4..6).and_then(|bytes| bytes.try_into().ok()).map(u16::from_ne_bytes);
     if kind == Some(SOCK_DIAG_BY_FAMILY) {
         return word(HEADER_BYTES + WQUEUE_OFFSET).map(u64::from);
     }
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_what_the_peer_has_not_acknowledged() {
+    fn reports_unacknowledged_bytes() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (mut server, _) = listener.accept().unwrap();
@@ -111,8 +111,8 @@ mod tests {
         while let Ok(len) = client.write(&[0; 65536]) {
             written += len as u64;
         }
-        let stuck = depth.unacknowledged(local, remote).unwrap();
-        assert!(stuck > 0 && stuck <= written, "{stuck} of {written}");
+        let unacked = depth.unacknowledged(local, remote).unwrap();
+        assert!(unacked > 0 && unacked <= written, "{unacked} of {written}");
         server.set_nonblocking(true).unwrap();
         let mut sink = vec![0; 1 << 20];
         let mut left = written;
@@ -132,8 +132,8 @@ mod tests {
     #[test]
     fn unknown_connection_is_an_error() {
         let depth = QueueDepth::open().unwrap();
-        let nobody = "127.0.0.1:1".parse().unwrap();
-        let error = depth.unacknowledged(nobody, nobody).unwrap_err();
+        let unused = "127.0.0.1:1".parse().unwrap();
+        let error = depth.unacknowledged(unused, unused).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::NotFound, "{error}");
     }
 }

@@ -40,7 +40,7 @@ fn common(target: SocketAddr) -> String {
 }
 
 #[test]
-fn rpc_leaves_every_kind_of_result() {
+fn rpc_writes_every_output_format() {
     let target = servers::serve(servers::echo);
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str| dir.path().join(name).display().to_string();
@@ -62,7 +62,7 @@ fn rpc_leaves_every_kind_of_result() {
 }
 
 #[test]
-fn rate_is_kept_and_a_count_is_exact() {
+fn rate_is_maintained_and_count_is_exact() {
     let target = servers::serve(servers::echo);
     let common = common(target);
     let (code, result) = result(&format!("rpc {common} -n 3 --rate 500 --count 100"));
@@ -86,14 +86,14 @@ fn http_bodies_are_compared() {
         })
     };
     let arguments = |target| format!("rpc {} --protocol http --path /x --count 20", common(target));
-    let (code, result_of_same) = result(&arguments(serve(b"body")));
-    assert_eq!((code, &result_of_same["requests"]), (Some(0), &20.into()));
-    let (code, result_of_other) = result(&arguments(serve(b"bode")));
-    assert_eq!((code, &result_of_other["requests"]), (Some(1), &1.into()));
+    let (code, same_result) = result(&arguments(serve(b"body")));
+    assert_eq!((code, &same_result["requests"]), (Some(0), &20.into()));
+    let (code, different_result) = result(&arguments(serve(b"bode")));
+    assert_eq!((code, &different_result["requests"]), (Some(1), &1.into()));
 }
 
 #[test]
-fn bulk_counts_what_arrives() {
+fn bulk_counts_transferred_bytes() {
     let discard = |stream| servers::discard_with_pause(stream, u64::MAX, Duration::ZERO);
     for (direction, target) in [
         ("--down", servers::serve(servers::stream_endless)),
@@ -103,26 +103,29 @@ fn bulk_counts_what_arrives() {
         let common = common(target);
         let (code, result) = result(&format!("bulk {common} {direction} --bytes 3000000"));
         assert_eq!(code, Some(0), "{result}");
-        let moved = |name: &str| result[name].as_u64().unwrap() >= 3_000_000;
+        let transferred = |name: &str| result[name].as_u64().unwrap() >= 3_000_000;
         let expected = (direction != "--down", direction != "--up");
-        assert_eq!((moved("bytes_up"), moved("bytes_down")), expected, "{direction}: {result}");
+        assert_eq!(
+            (transferred("bytes_up"), transferred("bytes_down")),
+            expected,
+            "{direction}: {result}"
+        );
     }
 }
 
 #[test]
-fn cycles_and_idle_connections_come_to_their_ends() {
+fn crr_and_idle_run_to_completion() {
     let target = servers::serve(servers::echo);
     let common = common(target);
-    let (code, result_of_crr) = result(&format!("crr {common} -n 2 --count 50"));
-    assert_eq!((code, &result_of_crr["requests"]), (Some(0), &50.into()), "{result_of_crr}");
-    let (code, result_of_idle) =
-        result(&format!("idle {common} -n 20 --touch-rate 100 --hold 0.2"));
-    assert_eq!(code, Some(0), "{result_of_idle}");
-    assert_eq!(result_of_idle["connections"]["alive"], 20);
+    let (code, crr_result) = result(&format!("crr {common} -n 2 --count 50"));
+    assert_eq!((code, &crr_result["requests"]), (Some(0), &50.into()), "{crr_result}");
+    let (code, idle_result) = result(&format!("idle {common} -n 20 --touch-rate 100 --hold 0.2"));
+    assert_eq!(code, Some(0), "{idle_result}");
+    assert_eq!(idle_result["connections"]["alive"], 20);
 }
 
 #[test]
-fn wrong_bytes_are_found_and_what_was_measured_is_reported() {
+fn corruption_is_detected_and_partial_results_are_reported() {
     let target = servers::serve(|stream| {
         servers::echo_changed(stream, |at, bytes| {
             if (at..at + bytes.len() as u64).contains(&64_000) {
@@ -138,19 +141,19 @@ fn wrong_bytes_are_found_and_what_was_measured_is_reported() {
 }
 
 #[test]
-fn refused_connections_are_a_result_and_wrong_usage_is_none() {
-    let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let (code, result) = result(&format!("rpc {} -n 3", common(nobody)));
+fn refusal_yields_a_result_but_usage_error_does_not() {
+    let closed_port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let (code, result) = result(&format!("rpc {} -n 3", common(closed_port)));
     assert_eq!((code, &result["connections"]["opened"]), (Some(1), &0.into()));
-    for wrong in ["--plot x.gif", "--bind 192.0.2.1", "--hlog /nowhere/x", "--device m"] {
-        let output = run(&format!("rpc --kernel --target {nobody} {wrong}"));
-        assert_eq!(output.status.code(), Some(2), "{wrong}");
-        assert!(output.stdout.is_empty() && !output.stderr.is_empty(), "{wrong}");
+    for invalid in ["--plot x.gif", "--bind 192.0.2.1", "--hlog /nowhere/x", "--device m"] {
+        let output = run(&format!("rpc --kernel --target {closed_port} {invalid}"));
+        assert_eq!(output.status.code(), Some(2), "{invalid}");
+        assert!(output.stdout.is_empty() && !output.stderr.is_empty(), "{invalid}");
     }
 }
 
 #[test]
-fn harm_is_marked_and_its_pauses_are_reported() {
+fn fault_is_marked_and_its_stalls_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("harm");
     let trigger = file.clone();
@@ -178,7 +181,7 @@ fn harm_is_marked_and_its_pauses_are_reported() {
 }
 
 #[test]
-fn interrupted_run_reports_its_results_so_far() {
+fn interrupted_run_reports_partial_results() {
     let (sender, receiver) = channel();
     let target = servers::serve(move |stream| {
         let sender = sender.clone();

@@ -20,7 +20,7 @@ use servers::*;
 const PAUSE: Duration = Duration::from_millis(600);
 /// The least that the probe must measure of a pause, in microseconds. Socket buffers and scheduling
 /// hide its beginning.
-const PAUSE_SEEN_US: u64 = 300_000;
+const MIN_STALL_US: u64 = 300_000;
 
 fn start(arguments: &[&str]) -> Child {
     Command::new(env!("CARGO_BIN_EXE_holdfast-probe"))
@@ -46,7 +46,7 @@ fn run(command: &str, target: impl ToString, arguments: &[&str]) -> (i32, Value)
 }
 
 #[track_caller]
-fn assert_right(result: &(i32, Value)) {
+fn assert_success(result: &(i32, Value)) {
     let (code, report) = result;
     assert_eq!((*code, &report["ok"]), (0, &Value::Bool(true)), "{report}");
     assert_eq!((&report["resets"], &report["errors"]), (&0.into(), &0.into()), "{report}");
@@ -60,10 +60,10 @@ fn assert_failure(result: &(i32, Value), text: &str) {
     assert!(failure.contains(text), "{report}");
 }
 
-fn wait_for(what: &str, condition: impl Fn() -> bool) {
+fn wait_for(description: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !condition() {
-        assert!(Instant::now() < deadline, "gave up waiting for {what}");
+        assert!(Instant::now() < deadline, "gave up waiting for {description}");
         thread::sleep(Duration::from_millis(2));
     }
 }
@@ -76,7 +76,7 @@ fn text(path: &Path) -> &str {
 fn echo_measures_every_message() {
     let arguments = ["-n", "5", "--size", "100", "--interval", "10", "--duration", "0.5"];
     let result = run("echo", serve(echo), &arguments);
-    assert_right(&result);
+    assert_success(&result);
     let report = &result.1;
     let messages = report["latency_us"]["count"].as_u64().unwrap();
     assert!(messages >= 5, "{report}");
@@ -85,7 +85,7 @@ fn echo_measures_every_message() {
 }
 
 #[test]
-fn echo_sees_a_pause_in_every_message_that_it_delays() {
+fn echo_pause_affects_every_delayed_message() {
     let pausing = |stream| {
         echo_changed(stream, |at, _| {
             if at == 10 * 64 {
@@ -95,26 +95,26 @@ fn echo_sees_a_pause_in_every_message_that_it_delays() {
     };
     let before = std::time::SystemTime::now();
     let result = run("echo", serve(pausing), &["--interval", "20", "--duration", "1.5"]);
-    assert_right(&result);
+    assert_success(&result);
     let report = &result.1;
-    assert!(report["longest_gap_us"].as_u64().unwrap() >= PAUSE_SEEN_US, "{report}");
-    assert!(report["latency_us"]["max"].as_u64().unwrap() >= PAUSE_SEEN_US, "{report}");
+    assert!(report["longest_gap_us"].as_u64().unwrap() >= MIN_STALL_US, "{report}");
+    assert!(report["latency_us"]["max"].as_u64().unwrap() >= MIN_STALL_US, "{report}");
     assert!(report["latency_us"]["p90"].as_u64().unwrap() >= 100_000, "open loop: {report}");
-    let began_us = u128::from(report["longest_gap_at_unix_us"].as_u64().unwrap());
+    let gap_start_us = u128::from(report["longest_gap_at_unix_us"].as_u64().unwrap());
     let start_us = before.duration_since(std::time::UNIX_EPOCH).unwrap().as_micros();
-    assert!((start_us..start_us + 5_000_000).contains(&began_us), "{report}");
+    assert!((start_us..start_us + 5_000_000).contains(&gap_start_us), "{report}");
 }
 
 #[test]
-fn wrong_echo_is_reported_with_its_position() {
-    let spoiled = |stream| {
+fn corrupted_echo_is_reported_with_its_position() {
+    let corrupting = |stream| {
         echo_changed(stream, |at, bytes| {
             if (at..at + bytes.len() as u64).contains(&200) {
                 bytes[usize::try_from(200 - at).unwrap()] ^= 1;
             }
         });
     };
-    let result = run("echo", serve(spoiled), &["--duration", "1"]);
+    let result = run("echo", serve(corrupting), &["--duration", "1"]);
     assert_failure(&result, "wrong byte at position 200");
 }
 
@@ -130,7 +130,7 @@ fn reset_is_reported_as_a_reset() {
 }
 
 #[test]
-fn nobody_listening_is_an_error() {
+fn refused_connection_is_an_error() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let target = listener.local_addr().unwrap();
     drop(listener);
@@ -138,7 +138,7 @@ fn nobody_listening_is_an_error() {
 }
 
 #[test]
-fn silent_server_is_unfinished_business() {
+fn unresponsive_server_is_reported_as_unfinished() {
     let silent = |stream| {
         thread::sleep(Duration::from_secs(60));
         drop(stream);
@@ -151,25 +151,25 @@ fn silent_server_is_unfinished_business() {
 
 #[test]
 fn download_verifies_all_bytes_and_the_fin() {
-    let right = serve(|stream| stream_n(stream, |_, _| {}));
-    let result = run("download", right, &["--bytes", "20000000", "-n", "2"]);
-    assert_right(&result);
+    let correct = serve(|stream| stream_n(stream, |_, _| {}));
+    let result = run("download", correct, &["--bytes", "20000000", "-n", "2"]);
+    assert_success(&result);
     assert_eq!(result.1["bytes"], 40_000_000);
 
-    let wrong = serve(|stream| {
-        stream_n(stream, |end, piece| {
+    let corrupting = serve(|stream| {
+        stream_n(stream, |end, chunk| {
             if end == 100_000 {
-                piece[7] ^= 0x80;
+                chunk[7] ^= 0x80;
             }
         });
     });
-    let result = run("download", wrong, &["--bytes", "1000000"]);
+    let result = run("download", corrupting, &["--bytes", "1000000"]);
     assert_failure(&result, "wrong byte at position 50007");
 
     let short = serve(|stream| {
-        stream_n(stream, |end, piece| {
+        stream_n(stream, |end, chunk| {
             if end == 100_000 {
-                piece.clear();
+                chunk.clear();
             }
         });
     });
@@ -177,47 +177,47 @@ fn download_verifies_all_bytes_and_the_fin() {
 }
 
 #[test]
-fn endless_download_ends_when_its_time_is_over() {
+fn endless_download_stops_at_the_time_limit() {
     let result = run("download", serve(stream_endless), &["--endless", "--duration", "1"]);
-    assert_right(&result);
+    assert_success(&result);
     assert!(result.1["bytes"].as_u64().unwrap() > 100_000);
     assert!(result.1["duration_us"].as_u64().unwrap() < 10_000_000, "no grace was needed");
 }
 
 #[test]
-fn upload_sees_a_pause_of_the_receiver() {
+fn upload_detects_a_receiver_pause() {
     let target =
         serve_with_receive_buffer(65_536, |stream| discard_with_pause(stream, 8_000_000, PAUSE));
     let result = run("upload", target, &["--bytes", "16000000"]);
-    assert_right(&result);
+    assert_success(&result);
     assert_eq!(result.1["bytes"], 16_000_000);
-    assert!(result.1["longest_gap_us"].as_u64().unwrap() >= PAUSE_SEEN_US, "{}", result.1);
+    assert!(result.1["longest_gap_us"].as_u64().unwrap() >= MIN_STALL_US, "{}", result.1);
 }
 
 #[test]
-fn upload_without_a_length_ends_when_its_time_is_over() {
+fn unbounded_upload_stops_at_the_time_limit() {
     let target = serve(|stream| discard_with_pause(stream, u64::MAX, PAUSE));
     let result = run("upload", target, &["--duration", "1"]);
-    assert_right(&result);
+    assert_success(&result);
     assert!(result.1["bytes"].as_u64().unwrap() > 0);
 }
 
 #[test]
-fn upload_echo_gets_everything_back() {
+fn upload_echo_receives_the_full_echo() {
     let result = run("upload-echo", serve(echo), &["--bytes", "10000000"]);
-    assert_right(&result);
+    assert_success(&result);
     assert_eq!(result.1["bytes"], 10_000_000);
 }
 
 #[test]
-fn no_bulk_is_faster_than_asked_for() {
+fn bulk_transfers_respect_the_rate_limit() {
     let stream = serve(|stream| stream_n(stream, |_, _| {}));
     let discard = serve(|stream| discard_with_pause(stream, u64::MAX, PAUSE));
     for (command, target) in
         [("download", stream), ("upload", discard), ("upload-echo", serve(echo))]
     {
         let result = run(command, target, &["--bytes", "1000000", "--rate", "40"]);
-        assert_right(&result);
+        assert_success(&result);
         // 200 ms, of which the first 20 are free.
         assert!(result.1["duration_us"].as_u64().unwrap() >= 170_000, "{command}: {}", result.1);
     }
@@ -225,8 +225,8 @@ fn no_bulk_is_faster_than_asked_for() {
 
 #[test]
 fn halfclose_reads_only_after_the_hold() {
-    let folder = tempfile::tempdir().unwrap();
-    let go = folder.path().join("go");
+    let directory = tempfile::tempdir().unwrap();
+    let go = directory.path().join("go");
     let received = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&received);
     // Takes everything until FIN before it sends anything, as only a half-closed connection can.
@@ -241,26 +241,26 @@ fn halfclose_reads_only_after_the_hold() {
     wait_for("FIN at the server", || received.load(Ordering::SeqCst) == 256 << 10);
     std::fs::write(&go, "").unwrap();
     let result = finish(child);
-    assert_right(&result);
+    assert_success(&result);
     assert_eq!(result.1["bytes"], 256 << 10);
 }
 
 #[test]
-fn idle_connections_are_asked_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let (ready, go) = (folder.path().join("ready"), folder.path().join("go"));
+fn idle_connections_exchange_a_second_message() {
+    let directory = tempfile::tempdir().unwrap();
+    let (ready, go) = (directory.path().join("ready"), directory.path().join("go"));
     let files = ["--ready-file", text(&ready), "--until-file", text(&go)];
     let target = serve(echo).to_string();
     let child = start(&[&["idle", "--target", &target, "-n", "200"][..], &files].concat());
     wait_for("the ready file", || ready.exists());
     std::fs::write(&go, "").unwrap();
     let result = finish(child);
-    assert_right(&result);
+    assert_success(&result);
     assert_eq!((&result.1["alive"], &result.1["bytes"]), (&200.into(), &(200 * 128).into()));
 }
 
 #[test]
-fn idle_connection_that_died_is_counted() {
+fn lost_idle_connection_is_counted() {
     let accepted = AtomicU64::new(0);
     let accepted = Arc::new(accepted);
     // The third connection is closed as soon as it was answered.
@@ -280,12 +280,12 @@ fn idle_connection_that_died_is_counted() {
 #[test]
 fn connect_measures_each_new_connection() {
     let result = run("connect", serve(echo), &["-n", "20", "--interval", "5"]);
-    assert_right(&result);
+    assert_success(&result);
     assert_eq!(result.1["latency_us"]["count"], 20);
 }
 
 #[test]
-fn meter_times_what_comes_through_a_pipe() {
+fn meter_measures_piped_input() {
     let mut child = Command::new(env!("CARGO_BIN_EXE_holdfast-probe"))
         .args(["meter", "--json"])
         .stdin(Stdio::piped())
@@ -300,13 +300,13 @@ fn meter_times_what_comes_through_a_pipe() {
     }
     drop(pipe);
     let result = finish(child);
-    assert_right(&result);
+    assert_success(&result);
     assert_eq!(result.1["bytes"], 2000);
-    assert!(result.1["longest_gap_us"].as_u64().unwrap() >= PAUSE_SEEN_US, "{}", result.1);
+    assert!(result.1["longest_gap_us"].as_u64().unwrap() >= MIN_STALL_US, "{}", result.1);
 }
 
 #[test]
-fn wrong_usage_has_its_own_exit_code() {
+fn usage_error_has_its_own_exit_code() {
     for arguments in [
         &["download", "--target", "127.0.0.1:9"][..],
         &["echo"],
@@ -324,5 +324,5 @@ fn probe_is_also_a_subcommand_of_holdfast_perf() {
         .args(["probe", "connect", "--json", "--target", &serve(echo).to_string()])
         .stdout(Stdio::piped())
         .spawn();
-    assert_right(&finish(child.unwrap()));
+    assert_success(&finish(child.unwrap()));
 }

@@ -86,10 +86,10 @@ pub fn stream_n(mut stream: TcpStream, change: impl Fn(u64, &mut Vec<u8>)) {
     let total: u64 = String::from_utf8(line).unwrap().parse().unwrap();
     let mut at = 0;
     while at < total {
-        let mut piece = pattern(at, usize::try_from((total - at).min(50_000)).unwrap());
-        at += piece.len() as u64;
-        change(at, &mut piece);
-        if stream.write_all(&piece).is_err() {
+        let mut chunk = pattern(at, usize::try_from((total - at).min(50_000)).unwrap());
+        at += chunk.len() as u64;
+        change(at, &mut chunk);
+        if stream.write_all(&chunk).is_err() {
             return;
         }
     }
@@ -101,10 +101,10 @@ pub fn stream_n(mut stream: TcpStream, change: impl Fn(u64, &mut Vec<u8>)) {
 pub fn stream_endless(mut stream: TcpStream) {
     let mut at = 0;
     loop {
-        let piece = pattern(at, 100_000);
-        if stream.write_all(&piece).is_err() {
+        let chunk = pattern(at, 100_000);
+        if stream.write_all(&chunk).is_err() {
             return;
         }
-        at += piece.len() as u64;
+        at += chunk.len() as u64;
     }
 }

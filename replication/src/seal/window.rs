@@ -13,31 +13,31 @@ pub struct Window {
 }
 
 impl Window {
-    /// Whether `number` is new. Numbers older than the window count as replays.
-    pub fn admits(&self, number: u64) -> bool {
-        let age = self.newest.saturating_sub(number);
-        number > self.newest || (age < WIDTH && self.seen[word(number)] & bit(number) == 0)
+    /// Whether `nonce` is new. Numbers older than the window count as replays.
+    pub fn admits(&self, nonce: u64) -> bool {
+        let age = self.newest.saturating_sub(nonce);
+        nonce > self.newest || (age < WIDTH && self.seen[word(nonce)] & bit(nonce) == 0)
     }
 
-    /// Marks `number` as received.
-    pub fn note(&mut self, number: u64) {
-        if number > self.newest {
-            let (old, new) = (self.newest / BITS, number / BITS);
+    /// Marks `nonce` as received.
+    pub fn mark_received(&mut self, nonce: u64) {
+        if nonce > self.newest {
+            let (old, new) = (self.newest / BITS, nonce / BITS);
             for passed in (old + 1..=new).take(WORDS as usize) {
                 self.seen[(passed % WORDS) as usize] = 0;
             }
-            self.newest = number;
+            self.newest = nonce;
         }
-        self.seen[word(number)] |= bit(number);
+        self.seen[word(nonce)] |= bit(nonce);
     }
 }
 
-fn word(number: u64) -> usize {
-    (number / BITS % WORDS) as usize
+fn word(nonce: u64) -> usize {
+    (nonce / BITS % WORDS) as usize
 }
 
-fn bit(number: u64) -> u64 {
-    1 << (number % BITS)
+fn bit(nonce: u64) -> u64 {
+    1 << (nonce % BITS)
 }
 
 #[cfg(test)]
@@ -49,12 +49,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_number_passes_once_in_any_order_within_the_window() {
+    fn each_nonce_in_the_window_is_accepted_once() {
         let mut window = Window::default();
-        for number in [0, 5, 3, 4, 1, 2, 100, 99, WIDTH + 90] {
-            assert!(window.admits(number), "{number}");
-            window.note(number);
-            assert!(!window.admits(number), "{number} again");
+        for nonce in [0, 5, 3, 4, 1, 2, 100, 99, WIDTH + 90] {
+            assert!(window.admits(nonce), "{nonce}");
+            window.mark_received(nonce);
+            assert!(!window.admits(nonce), "{nonce} again");
         }
         assert!(!window.admits(90), "too old to be known");
         assert!(window.admits(91));
@@ -62,19 +62,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn window_agrees_with_a_set(steps in prop::collection::vec(0..3_000_u64, 1..400)) {
-            let (mut window, mut came) = (Window::default(), HashSet::new());
+        fn window_matches_a_set_model(steps in prop::collection::vec(0..3_000_u64, 1..400)) {
+            let (mut window, mut received) = (Window::default(), HashSet::new());
             let (mut base, mut newest) = (0, 0);
             for step in steps {
                 // Mostly near the newest, now and then far ahead.
                 base += if step % 97 == 0 { step * 50 } else { 1 };
-                let number = base + step % 2_200;
-                let known = number > newest || newest - number < WIDTH;
-                prop_assert_eq!(window.admits(number), known && !came.contains(&number));
-                if window.admits(number) {
-                    window.note(number);
-                    came.insert(number);
-                    newest = newest.max(number);
+                let nonce = base + step % 2_200;
+                let in_window = nonce > newest || newest - nonce < WIDTH;
+                prop_assert_eq!(window.admits(nonce), in_window && !received.contains(&nonce));
+                if window.admits(nonce) {
+                    window.mark_received(nonce);
+                    received.insert(nonce);
+                    newest = newest.max(nonce);
                 }
             }
         }

@@ -52,7 +52,7 @@ impl SessionConfig {
     }
 
     /// Runs at construction, so the packet path needs no checks.
-    pub(super) fn assert_usable(&self) {
+    pub(super) fn assert_valid(&self) {
         let SessionConfig { max_datagram, window_frames, max_batch_bytes, .. } = *self;
         assert!(
             (MIN_DATAGRAM_BYTES..=MAX_UDP_BYTES).contains(&max_datagram),

@@ -30,7 +30,7 @@ pub(super) struct Receiver {
     highest: u64,
     delivery: Delivery,
     /// What the last confirmation promised: room for frames below this one.
-    promised: u64,
+    advertised_limit: u64,
     unconfirmed_bytes: usize,
     unconfirmed_since_us: Option<u64>,
     urgent: bool,
@@ -46,7 +46,7 @@ impl Receiver {
             payload_bytes,
             highest: 0,
             delivery: Delivery::new(config.max_batch_bytes),
-            promised: config.window_frames as u64,
+            advertised_limit: config.window_frames as u64,
             unconfirmed_bytes: 0,
             unconfirmed_since_us: None,
             urgent: false,
@@ -59,15 +59,15 @@ impl Receiver {
         self.slots.fill(Slot::default());
         self.highest = 0;
         self.delivery = Delivery::new(self.delivery.max_batch_bytes);
-        self.promised = self.slots.len() as u64;
+        self.advertised_limit = self.slots.len() as u64;
         self.unconfirmed_bytes = 0;
         self.unconfirmed_since_us = None;
         self.urgent = false;
         self.confirmed_at_us = None;
     }
 
-    pub(super) fn refused(&self) -> bool {
-        self.delivery.refused
+    pub(super) fn is_out_of_sync(&self) -> bool {
+        self.delivery.out_of_sync
     }
 
     fn index(&self, sequence: u64) -> usize {
@@ -78,7 +78,7 @@ impl Receiver {
     /// Frames below the returned one certainly find a slot and room in the log. It never falls:
     /// a frame takes no more of the log than what is counted for it here.
     fn limit(&self, log: &ReceivedLog) -> u64 {
-        let in_log = log.room() / (self.payload_bytes + PREFIX_BYTES);
+        let in_log = log.free() / (self.payload_bytes + PREFIX_BYTES);
         self.delivery.expected + in_log.min(self.slots.len()) as u64
     }
 
@@ -90,7 +90,7 @@ impl Receiver {
         counters: &mut SessionCounters,
     ) -> Result<(), Rejected> {
         let sequence = data.sequence;
-        if self.delivery.refused {
+        if self.delivery.out_of_sync {
             return Err(Rejected::OutOfSync);
         }
         if data.payload.len() > self.payload_bytes {
@@ -168,17 +168,17 @@ impl Receiver {
         config: &SessionConfig,
         log: &ReceivedLog,
     ) -> bool {
-        if self.delivery.refused {
+        if self.delivery.out_of_sync {
             return false;
         }
         self.unconfirmed_bytes >= config.confirm_every_bytes
             || (idle && self.unconfirmed_since_us.is_some())
             || self.confirm_deadline_us(config).is_some_and(|deadline_us| now_us >= deadline_us)
-            || self.room_opened(idle, log)
+            || self.credit_update_due(idle, log)
     }
 
     pub(super) fn confirm_deadline_us(&self, config: &SessionConfig) -> Option<u64> {
-        if self.delivery.refused {
+        if self.delivery.out_of_sync {
             return None;
         }
         let delayed_us =
@@ -189,19 +189,19 @@ impl Receiver {
     }
 
     /// The last confirmation may be lost.
-    pub(super) fn confirm_again(&mut self) {
+    pub(super) fn resend_confirmation(&mut self) {
         self.urgent = true;
         self.confirmed_at_us = None;
     }
 
     /// Whether the sender may be stalled and can now get more credit.
-    fn room_opened(&self, idle: bool, log: &ReceivedLog) -> bool {
+    fn credit_update_due(&self, idle: bool, log: &ReceivedLog) -> bool {
         let window = self.slots.len() as u64;
-        let promised_now = self.promised.saturating_sub(self.delivery.expected);
-        if promised_now >= window / 2 {
+        let remaining_credit = self.advertised_limit.saturating_sub(self.delivery.expected);
+        if remaining_credit >= window / 2 {
             return false;
         }
-        let gained = self.limit(log).saturating_sub(self.promised);
+        let gained = self.limit(log).saturating_sub(self.advertised_limit);
         gained >= window / 4 || (idle && gained > 0)
     }
 
@@ -215,8 +215,8 @@ impl Receiver {
         let mut gaps = ArrayVec::new();
         let mut sequence = self.delivery.expected;
         while sequence < self.highest && !gaps.is_full() {
-            let missing = self.run(sequence, false);
-            let held = self.run(sequence + u64::from(missing), true);
+            let missing = self.run_length(sequence, false);
+            let held = self.run_length(sequence + u64::from(missing), true);
             sequence += u64::from(missing) + u64::from(held);
             gaps.push(Gap { missing, held });
         }
@@ -224,15 +224,15 @@ impl Receiver {
     }
 
     /// How many frames from `sequence` on are there, or are not.
-    fn run(&self, sequence: u64, there: bool) -> u32 {
+    fn run_length(&self, sequence: u64, present: bool) -> u32 {
         let run = (sequence..self.highest)
-            .take_while(|&sequence| (self.slots[self.index(sequence)].length != 0) == there)
+            .take_while(|&sequence| (self.slots[self.index(sequence)].length != 0) == present)
             .count();
         run as u32
     }
 
     pub(super) fn confirm_sent(&mut self, now_us: u64, confirm: &Confirm) {
-        self.promised = confirm.next + u64::from(confirm.credit);
+        self.advertised_limit = confirm.next + u64::from(confirm.credit);
         self.unconfirmed_bytes = 0;
         self.unconfirmed_since_us = None;
         self.urgent = false;
@@ -248,7 +248,7 @@ struct Delivery {
     expected: u64,
     mid_batch: bool,
     received: BatchNumber,
-    refused: bool,
+    out_of_sync: bool,
 }
 
 impl Delivery {
@@ -258,7 +258,7 @@ impl Delivery {
             expected: 0,
             mid_batch: false,
             received: BatchNumber::START,
-            refused: false,
+            out_of_sync: false,
         }
     }
 
@@ -274,9 +274,9 @@ impl Delivery {
             log.stage_begin();
             self.mid_batch = true;
         }
-        log.stage(payload).map_err(|error| self.refuse(error))?;
+        log.stage(payload).map_err(|error| self.reject(error))?;
         if batch_end {
-            log.commit(self.received.next()).map_err(|error| self.refuse(error))?;
+            log.commit(self.received.next()).map_err(|error| self.reject(error))?;
             self.received = self.received.next();
             self.mid_batch = false;
             counters.batches_received += 1;
@@ -287,15 +287,15 @@ impl Delivery {
 
     /// No room: the sender will try again. Anything else in an undamaged frame of the right peer
     /// means that the log cannot be followed any more.
-    fn refuse(&mut self, error: StageError) -> Rejected {
+    fn reject(&mut self, error: StageError) -> Rejected {
         match error {
-            StageError::NoRoom => Rejected::NoRoom(self.expected),
+            StageError::NoSpace => Rejected::NoRoom(self.expected),
             StageError::TooLong => {
-                self.refused = true;
+                self.out_of_sync = true;
                 Rejected::BatchTooLong { limit: self.max_batch_bytes }
             }
             StageError::Torn(error) => {
-                self.refused = true;
+                self.out_of_sync = true;
                 Rejected::TornBatch(error)
             }
         }

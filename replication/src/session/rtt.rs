@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeout_follows_samples_within_its_bounds() {
+    fn timeout_tracks_samples_within_bounds() {
         let mut rtt = Rtt::new(1_000, 16_000);
         assert_eq!(rtt.timeout_us(0), 2_000);
         rtt.sample(100);

@@ -10,62 +10,62 @@ fn bytes(shard: u16, kind: RecordKind, body: &[u8]) -> Vec<u8> {
 }
 
 /// The body of the step at a place: no two are alike.
-fn body(place: u64) -> Vec<u8> {
-    [&place.to_le_bytes()[..], &vec![7; (place % 5) as usize]].concat()
+fn body(position: u64) -> Vec<u8> {
+    [&position.to_le_bytes()[..], &vec![7; (position % 5) as usize]].concat()
 }
 
-fn step(place: u64) -> Vec<u8> {
-    bytes(place as u16 % SHARDS, RecordKind::Input, &body(place))
+fn step(position: u64) -> Vec<u8> {
+    bytes(position as u16 % SHARDS, RecordKind::Input, &body(position))
 }
 
-fn milestone(place: u64, lsn: u64, held: u64) -> Vec<u8> {
+fn watermark(position: u64, lsn: u64, held: u64) -> Vec<u8> {
     let (lsn, held) = (Lsn(lsn), Lsn(held));
-    bytes(0, RecordKind::Milestone, &Milestone { place, lsn, held }.to_bytes())
+    bytes(0, RecordKind::Watermark, &Watermark { position, lsn, held }.to_bytes())
 }
 
-fn note(tail: &mut Tail, record: &[u8]) {
-    tail.note(&Record::parse(record).expect("well formed").0);
+fn observe(tail: &mut Tail, record: &[u8]) {
+    tail.observe(&Record::parse(record).expect("well formed").0);
 }
 
 /// All that `from` gives, in portions of so many records; what `to` makes a step of.
-fn gather(from: &Tail, to: &mut Tail, portion: usize) -> (Vec<Vec<u8>>, bool) {
-    let (mut giving, mut gathering) = (Giving::default(), Gathering::default());
+fn transfer(from: &Tail, to: &mut Tail, per_round: usize) -> (Vec<Vec<u8>>, bool) {
+    let (mut sender, mut receiver) = (TailSender::default(), TailReceiver::default());
     let mut steps = Vec::new();
     for _ in 0..1000 {
         let mut records = Vec::new();
-        giving.give(from, |shard, kind, parts| {
-            let taken = records.len() < portion;
-            if taken {
+        sender.send(from, |shard, kind, parts| {
+            let accepted = records.len() < per_round;
+            if accepted {
                 records.push(bytes(shard, kind, &parts.concat()));
             }
-            taken
+            accepted
         });
         for record in &records {
             let (record, _) = Record::parse(record).expect("well formed");
-            if gathering.take(to, &record) {
+            if receiver.receive(to, &record) {
                 steps.push(record.body.to_vec());
             }
         }
     }
-    (steps, gathering.is_complete())
+    (steps, receiver.is_complete())
 }
 
 /// What a worker logs in loops of so many steps each, and the number of loops held when each ends.
-fn log(loops: &[(u64, u64)]) -> Vec<Vec<u8>> {
-    let (mut place, mut held, mut records) = (0, 0, Vec::new());
-    for (lsn, (steps, holds)) in (1..).zip(loops) {
+fn log(iterations: &[(u64, u64)]) -> Vec<Vec<u8>> {
+    let (mut position, mut held, mut records) = (0, 0, Vec::new());
+    for (lsn, (steps, newly_held)) in (1..).zip(iterations) {
         for _ in 0..*steps {
-            records.push(step(place));
-            place += 1;
+            records.push(step(position));
+            position += 1;
         }
-        held = (held + holds).min(lsn - 1);
-        records.push(milestone(place, lsn, held));
+        held = (held + newly_held).min(lsn - 1);
+        records.push(watermark(position, lsn, held));
     }
     records
 }
 
 /// The step that follows what these records tell.
-fn places(records: &[Vec<u8>]) -> u64 {
+fn end_position(records: &[Vec<u8>]) -> u64 {
     let steps = records.iter().filter(|record| record[2] == RecordKind::Input as u8);
     steps.count() as u64
 }
@@ -73,94 +73,94 @@ fn places(records: &[Vec<u8>]) -> u64 {
 proptest! {
     /// Two nodes that have the log up to different records; none has less than what is held.
     #[test]
-    fn who_is_behind_gets_what_it_lacks_and_nothing_twice(
-        loops in prop::collection::vec((0..5_u64, 0..3_u64), 1..30),
-        more in any::<prop::sample::Index>(), portion in 1..9_usize,
+    fn lagging_node_gets_each_missing_step_exactly_once(
+        iterations in prop::collection::vec((0..5_u64, 0..3_u64), 1..30),
+        more in any::<prop::sample::Index>(), per_round in 1..9_usize,
     ) {
-        let records = log(&loops);
+        let records = log(&iterations);
         let ahead = &records[..=more.index(records.len())];
-        let mut giver = Tail::new(4096, 64);
-        giver.begin(Some(0));
-        ahead.iter().for_each(|record| note(&mut giver, record));
-        prop_assert_eq!(giver.place(), Some(places(ahead)));
+        let mut source = Tail::new(4096, 64);
+        source.begin(Some(0));
+        ahead.iter().for_each(|record| observe(&mut source, record));
+        prop_assert_eq!(source.position(), Some(end_position(ahead)));
         // It had the loops that the giver was told are held by all.
         let held = ahead.iter().rev().find_map(|record| {
-            Record::parse(record).expect("well formed").0.milestone()
+            Record::parse(record).expect("well formed").0.watermark()
         });
-        let held = held.map_or(0, |milestone| milestone.held.0) as usize;
-        let least = places(&log(&loops[..held]));
-        for behind in least..=places(ahead) {
-            let mut taker = Tail::new(4096, 64);
-            taker.begin(Some(0));
-            (0..behind).for_each(|place| note(&mut taker, &step(place)));
-            let (steps, complete) = gather(&giver, &mut taker, portion);
+        let held = held.map_or(0, |watermark| watermark.held.0) as usize;
+        let min_position = end_position(&log(&iterations[..held]));
+        for lagging_position in min_position..=end_position(ahead) {
+            let mut target = Tail::new(4096, 64);
+            target.begin(Some(0));
+            (0..lagging_position).for_each(|position| observe(&mut target, &step(position)));
+            let (steps, complete) = transfer(&source, &mut target, per_round);
             prop_assert!(complete);
-            let expected: Vec<_> = (behind..places(ahead)).map(body).collect();
+            let expected: Vec<_> = (lagging_position..end_position(ahead)).map(body).collect();
             prop_assert_eq!(steps, expected);
-            prop_assert_eq!(taker.place(), giver.place());
+            prop_assert_eq!(target.position(), source.position());
             // And the other way nothing comes.
-            let (steps, complete) = gather(&taker, &mut giver, portion);
+            let (steps, complete) = transfer(&target, &mut source, per_round);
             prop_assert!(steps.is_empty() && complete);
         }
     }
 }
 
 #[test]
-fn what_all_hold_is_not_kept() {
+fn steps_held_by_all_nodes_are_dropped() {
     let mut tail = Tail::new(4096, 8);
     tail.begin(Some(0));
     for lsn in 1..1000 {
-        note(&mut tail, &step(lsn - 1));
-        note(&mut tail, &milestone(lsn, lsn, lsn.saturating_sub(2)));
+        observe(&mut tail, &step(lsn - 1));
+        observe(&mut tail, &watermark(lsn, lsn, lsn.saturating_sub(2)));
         assert!(tail.len() <= 2 * step(4).len(), "{} bytes after loop {lsn}", tail.len());
     }
 }
 
 #[test]
-fn too_small_a_ring_leaves_a_gap_that_is_seen() {
-    let mut giver = Tail::new(100, 4);
-    giver.begin(Some(0));
+fn gap_from_an_undersized_ring_is_detected() {
+    let mut source = Tail::new(100, 4);
+    source.begin(Some(0));
     for lsn in 1..20 {
-        note(&mut giver, &step(lsn - 1));
-        note(&mut giver, &milestone(lsn, lsn, 0));
+        observe(&mut source, &step(lsn - 1));
+        observe(&mut source, &watermark(lsn, lsn, 0));
     }
-    let mut taker = Tail::new(100, 4);
-    taker.begin(Some(0));
-    note(&mut taker, &step(0));
-    let (steps, complete) = gather(&giver, &mut taker, 3);
+    let mut target = Tail::new(100, 4);
+    target.begin(Some(0));
+    observe(&mut target, &step(0));
+    let (steps, complete) = transfer(&source, &mut target, 3);
     assert!(steps.is_empty() && !complete, "nothing of what follows a gap is taken");
-    assert_eq!(taker.place(), Some(1));
+    assert_eq!(target.position(), Some(1));
     // A step longer than the ring.
-    note(&mut giver, &bytes(0, RecordKind::Input, &[1; 200]));
-    assert_eq!((giver.place(), giver.len()), (Some(20), 0));
+    observe(&mut source, &bytes(0, RecordKind::Input, &[1; 200]));
+    assert_eq!((source.position(), source.len()), (Some(20), 0));
 }
 
 /// The log of a node that joined counts from some milestone on.
 #[test]
-fn who_joined_knows_its_place_from_the_first_milestone_on() {
+fn joined_node_learns_position_from_first_watermark() {
     let mut joined = Tail::new(4096, 8);
     joined.begin(None);
-    note(&mut joined, &step(17));
-    assert_eq!((joined.place(), joined.len()), (None, 0));
-    let mut nobody = Tail::new(4096, 8);
-    nobody.begin(None);
-    assert!(!gather(&nobody, &mut joined, 5).1, "who knows no place gives nothing");
-    note(&mut joined, &milestone(40, 7, 7));
-    note(&mut joined, &step(40));
-    assert_eq!(joined.place(), Some(41));
+    observe(&mut joined, &step(17));
+    assert_eq!((joined.position(), joined.len()), (None, 0));
+    let mut unpositioned = Tail::new(4096, 8);
+    unpositioned.begin(None);
+    assert!(!transfer(&unpositioned, &mut joined, 5).1, "who knows no place gives nothing");
+    observe(&mut joined, &watermark(40, 7, 7));
+    observe(&mut joined, &step(40));
+    assert_eq!(joined.position(), Some(41));
     let mut other = Tail::new(4096, 8);
     other.begin(Some(0));
-    (0..40).for_each(|place| note(&mut other, &step(place)));
-    assert_eq!(gather(&joined, &mut other, 5), (vec![body(40)], true));
+    (0..40).for_each(|position| observe(&mut other, &step(position)));
+    assert_eq!(transfer(&joined, &mut other, 5), (vec![body(40)], true));
     // It did not count for a while.
-    note(&mut joined, &milestone(50, 9, 7));
-    assert_eq!((joined.place(), joined.len()), (Some(50), 0));
+    observe(&mut joined, &watermark(50, 9, 7));
+    assert_eq!((joined.position(), joined.len()), (Some(50), 0));
 }
 
 #[test]
-fn without_memory_nothing_is_known() {
-    let mut tail = Tail::none();
-    note(&mut tail, &step(0));
-    note(&mut tail, &milestone(1, 1, 0));
-    assert_eq!(tail.place(), None);
+fn disabled_tail_has_no_position() {
+    let mut tail = Tail::disabled();
+    observe(&mut tail, &step(0));
+    observe(&mut tail, &watermark(1, 1, 0));
+    assert_eq!(tail.position(), None);
 }

@@ -4,31 +4,33 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::raw::{Ends, Raw};
+use super::raw::{Endpoints, Raw};
 use super::segment::flags;
-use crate::host::talk::RELAY_PORT;
+use crate::host::exchange::RELAY_PORT;
 use crate::plan::is_vip;
 
 /// All direct connections that the wires have seen.
 #[derive(Clone, Debug, Default)]
 pub struct Direct {
     /// The ends and the content of each packet that a node has received.
-    received: BTreeSet<(Ends, u64)>,
+    received: BTreeSet<(Endpoints, u64)>,
     /// The backend of each established connection.
-    backends: BTreeMap<Ends, [u8; 6]>,
+    backends: BTreeMap<Endpoints, [u8; 6]>,
 }
 
 impl Direct {
     /// Whether a packet between these ends belongs to the direct service.
     #[must_use]
-    pub fn has(ends: Ends) -> bool {
-        [ends.0, ends.1].iter().any(|(address, port)| *port == RELAY_PORT && is_vip(*address))
+    pub fn matches(endpoints: Endpoints) -> bool {
+        [endpoints.0, endpoints.1]
+            .iter()
+            .any(|(address, port)| *port == RELAY_PORT && is_vip(*address))
     }
 
     /// A node's NIC has received a frame.
     pub fn received(&mut self, frame: &[u8]) {
-        if let Some(packet) = Raw::read(frame).filter(|packet| Direct::has(packet.ends)) {
-            self.received.insert((packet.ends, content(&packet)));
+        if let Some(packet) = Raw::read(frame).filter(|packet| Direct::matches(packet.endpoints)) {
+            self.received.insert((packet.endpoints, content(&packet)));
         }
     }
 
@@ -37,23 +39,24 @@ impl Direct {
     /// # Errors
     /// It does, and breaks a rule.
     pub fn sent(&mut self, frame: &[u8]) -> Result<bool, String> {
-        let Some(packet) = Raw::read(frame).filter(|packet| Direct::has(packet.ends)) else {
+        let Some(packet) = Raw::read(frame).filter(|packet| Direct::matches(packet.endpoints))
+        else {
             return Ok(false);
         };
-        let is_forwarded = self.received.contains(&(packet.ends, content(&packet)));
-        if !is_forwarded && !packet.is_own() {
+        let is_forwarded = self.received.contains(&(packet.endpoints, content(&packet)));
+        if !is_forwarded && !packet.is_probe_or_reset() {
             return Err("a packet of a direct connection is not what the client sent".to_owned());
         }
-        let Some(backend) = frame.first_chunk().filter(|_| is_vip(packet.ends.1.0)) else {
+        let Some(backend) = frame.first_chunk().filter(|_| is_vip(packet.endpoints.1.0)) else {
             return Ok(true);
         };
-        if self.backends.get(&packet.ends).is_some_and(|known| known != backend) {
+        if self.backends.get(&packet.endpoints).is_some_and(|known| known != backend) {
             return Err("a direct connection reaches another backend".to_owned());
         }
         if packet.has(flags::FIN | flags::RST) {
-            self.backends.remove(&packet.ends);
-        } else if packet.sound && !packet.payload().is_empty() {
-            self.backends.insert(packet.ends, *backend);
+            self.backends.remove(&packet.endpoints);
+        } else if packet.is_valid && !packet.payload().is_empty() {
+            self.backends.insert(packet.endpoints, *backend);
         }
         Ok(true)
     }
@@ -74,19 +77,19 @@ mod tests {
 
     #[test]
     fn packet_passes_unchanged() {
-        let mut rule = Direct::default();
-        rule.received(&data(60, b"hello"));
-        assert_eq!(rule.sent(&data(60, b"hello")), Ok(true));
-        assert!(rule.sent(&data(60, b"hallo")).is_err());
-        assert!(rule.sent(&data(59, b"hello")).is_err());
+        let mut checker = Direct::default();
+        checker.received(&data(60, b"hello"));
+        assert_eq!(checker.sent(&data(60, b"hello")), Ok(true));
+        assert!(checker.sent(&data(60, b"hallo")).is_err());
+        assert!(checker.sent(&data(59, b"hello")).is_err());
     }
 
     #[test]
     fn connection_keeps_its_backend() {
-        let (mut rule, mut packet) = (Direct::default(), data(60, b"hello"));
-        rule.received(&packet);
-        assert_eq!(rule.sent(&packet), Ok(true));
+        let (mut checker, mut packet) = (Direct::default(), data(60, b"hello"));
+        checker.received(&packet);
+        assert_eq!(checker.sent(&packet), Ok(true));
         packet[5] += 1;
-        assert!(rule.sent(&packet).is_err());
+        assert!(checker.sent(&packet).is_err());
     }
 }

@@ -13,33 +13,33 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::raw::{Ends, Raw};
+use super::raw::{Endpoints, Raw};
 use super::segment::{Segment, flags};
 use crate::plan::is_vip;
 
 /// The sequence number of a probe for an end whose numbers a node does not know.
-const MADE_UP: u32 = 0x8000_5a5a;
+const PROBE_SEQ: u32 = 0x8000_5a5a;
 
 /// A forwarded connection.
 #[derive(Clone, Debug)]
 struct Pair {
     /// Our port, and the server.
-    server: Ends,
+    backend: Endpoints,
     /// The number of the client's first byte.
     first: u32,
     /// The PROXY header that the server receives first.
     header: String,
     /// The client has heard of the server.
-    answered: bool,
+    responded: bool,
     /// The client has answered the server, too.
     established: bool,
     /// A FIN or a RST has come from an end, or left for one.
-    ending: bool,
+    closing: bool,
 }
 
 impl Pair {
     fn is_alive(&self) -> bool {
-        self.established && !self.ending
+        self.established && !self.closing
     }
 }
 
@@ -49,38 +49,38 @@ pub struct Forwarded {
     /// What the LAN carries.
     mtu: u16,
     /// Servers get a PROXY header.
-    introduced: bool,
+    proxy_header: bool,
     /// What has come to the nodes: between whom, and its content.
-    heard: BTreeSet<(Ends, u64)>,
+    received: BTreeSet<(Endpoints, u64)>,
     /// SYNs of clients, by content and number.
-    asked: BTreeMap<(u64, u32), Ends>,
+    syns: BTreeMap<(u64, u32), Endpoints>,
     /// By the client and what it has come to.
-    pairs: BTreeMap<Ends, Pair>,
+    pairs: BTreeMap<Endpoints, Pair>,
     /// These, by our port and the server.
-    clients: BTreeMap<Ends, Ends>,
+    clients: BTreeMap<Endpoints, Endpoints>,
 }
 
 impl Forwarded {
-    /// Nothing so far, on a LAN with this MTU. `introduced`: servers get a PROXY header of version 1.
+    /// Nothing so far, on a LAN with this MTU. `proxy_header`: servers get a PROXY header of version 1.
     #[must_use]
-    pub fn new(mtu: u16, introduced: bool) -> Forwarded {
+    pub fn new(mtu: u16, proxy_header: bool) -> Forwarded {
         Forwarded {
             mtu,
-            introduced,
-            heard: BTreeSet::new(),
-            asked: BTreeMap::new(),
+            proxy_header,
+            received: BTreeSet::new(),
+            syns: BTreeMap::new(),
             pairs: BTreeMap::new(),
             clients: BTreeMap::new(),
         }
     }
 
-    fn largest(&self, packet: &Raw<'_>) -> u16 {
+    fn max_mss(&self, packet: &Raw<'_>) -> u16 {
         self.mtu - packet.ip.len() as u16 - 20
     }
 
     /// The PROXY header for a client.
-    fn header(&self, (client, vip): &Ends) -> String {
-        if !self.introduced {
+    fn header(&self, (client, vip): &Endpoints) -> String {
+        if !self.proxy_header {
             return String::new();
         }
         let version = if client.0.is_ipv4() { 4 } else { 6 };
@@ -89,26 +89,26 @@ impl Forwarded {
 
     /// Whether a segment that came to a node is of a forwarded connection.
     #[must_use]
-    pub fn has(&self, segment: &Segment) -> bool {
+    pub fn matches(&self, segment: &Segment) -> bool {
         let (source, destination) = (segment.source, segment.destination);
         self.pairs.contains_key(&(source, destination))
             || self.clients.contains_key(&(destination, source))
     }
 
     /// A node's card has taken a frame in.
-    pub fn heard(&mut self, frame: &[u8]) {
+    pub fn received(&mut self, frame: &[u8]) {
         let Some(packet) = Raw::read(frame) else { return };
-        let (from, to) = packet.ends;
-        let (hops, ack, largest) =
-            (packet.hops().wrapping_sub(1), packet.ack(), self.largest(&packet));
-        let content = packet.content(hops, ack, largest);
-        self.heard.insert((packet.ends, content));
-        self.note_end(&packet, (to, from));
-        if packet.opens() && packet.sound {
-            self.asked.insert((content, packet.seq()), packet.ends);
+        let (from, to) = packet.endpoints;
+        let (hops, ack, max_mss) =
+            (packet.hops().wrapping_sub(1), packet.ack(), self.max_mss(&packet));
+        let content = packet.content(hops, ack, max_mss);
+        self.received.insert((packet.endpoints, content));
+        self.record_close(&packet, (to, from));
+        if packet.is_syn() && packet.is_valid {
+            self.syns.insert((content, packet.seq()), packet.endpoints);
             let first = packet.seq().wrapping_add(1);
-            if self.pairs.get(&packet.ends).is_some_and(|pair| pair.first != first) {
-                self.forget(&packet.ends);
+            if self.pairs.get(&packet.endpoints).is_some_and(|pair| pair.first != first) {
+                self.forget(&packet.endpoints);
             }
         }
         // The client does not know of the PROXY header that its server has not got.
@@ -116,21 +116,21 @@ impl Forwarded {
         if let Some(pair) = pair
             && (1..=pair.header.len() as u32).contains(&pair.first.wrapping_sub(ack))
         {
-            self.heard.insert((packet.ends, packet.content(hops, pair.first, largest)));
+            self.received.insert((packet.endpoints, packet.content(hops, pair.first, max_mss)));
         }
     }
 
     /// Notes a FIN or a RST between our port and an end.
-    fn note_end(&mut self, packet: &Raw<'_>, (ours, theirs): Ends) {
-        let client = self.clients.get(&(ours, theirs)).copied().unwrap_or((theirs, ours));
+    fn record_close(&mut self, packet: &Raw<'_>, (local, remote): Endpoints) {
+        let client = self.clients.get(&(local, remote)).copied().unwrap_or((remote, local));
         if let Some(pair) = self.pairs.get_mut(&client) {
-            pair.ending |= packet.has(flags::FIN | flags::RST);
+            pair.closing |= packet.has(flags::FIN | flags::RST);
         }
     }
 
-    fn forget(&mut self, client: &Ends) {
+    fn forget(&mut self, client: &Endpoints) {
         if let Some(pair) = self.pairs.remove(client) {
-            self.clients.remove(&pair.server);
+            self.clients.remove(&pair.backend);
         }
     }
 
@@ -139,26 +139,26 @@ impl Forwarded {
     /// # Errors
     /// It is, and is not what came in.
     pub fn sent(&mut self, frame: &[u8]) -> Result<bool, String> {
-        let Some(packet) = Raw::read(frame).filter(|packet| is_vip(packet.ends.0.0)) else {
+        let Some(packet) = Raw::read(frame).filter(|packet| is_vip(packet.endpoints.0.0)) else {
             return Ok(false);
         };
         let content = packet.content(packet.hops(), packet.ack(), u16::MAX);
-        if packet.opens() {
-            return self.has_opened(&packet, content);
+        if packet.is_syn() {
+            return self.check_syn(&packet, content);
         }
-        self.note_end(&packet, packet.ends);
-        let (from, to) = packet.ends;
-        if let Some(client) = self.clients.get(&packet.ends) {
-            let introduces = self.pairs.get(client).is_some_and(|pair| {
+        self.record_close(&packet, packet.endpoints);
+        let (from, to) = packet.endpoints;
+        if let Some(client) = self.clients.get(&packet.endpoints) {
+            let is_proxy_header = self.pairs.get(client).is_some_and(|pair| {
                 let header = pair.header.as_bytes();
                 let seq = pair.first.wrapping_sub(header.len() as u32);
-                packet.sound && (packet.seq(), packet.payload()) == (seq, header)
+                packet.is_valid && (packet.seq(), packet.payload()) == (seq, header)
             });
-            let came = self.heard.contains(&(*client, content));
+            let was_received = self.received.contains(&(*client, content));
             if let Some(pair) = self.pairs.get_mut(client) {
-                pair.established |= came && pair.answered;
+                pair.established |= was_received && pair.responded;
             }
-            return if came || introduces || packet.is_own() {
+            return if was_received || is_proxy_header || packet.is_probe_or_reset() {
                 Ok(true)
             } else {
                 Err("a server gets what its client has not sent".to_owned())
@@ -166,15 +166,17 @@ impl Forwarded {
         }
         let Some(pair) = self.pairs.get_mut(&(to, from)) else {
             // The SYN has died with its node. The next one probes the client without knowing the backend's numbers.
-            return Ok(packet.is_own() && [MADE_UP, MADE_UP - 1].contains(&packet.seq()));
+            return Ok(
+                packet.is_probe_or_reset() && [PROBE_SEQ, PROBE_SEQ - 1].contains(&packet.seq())
+            );
         };
-        let (ours, server) = pair.server;
-        if self.heard.contains(&((server, ours), content)) {
-            pair.answered = true;
-        } else if !packet.is_own() {
+        let (local, backend) = pair.backend;
+        if self.received.contains(&((backend, local), content)) {
+            pair.responded = true;
+        } else if !packet.is_probe_or_reset() {
             // A handshake that was reset starts again when the client repeats its SYN.
-            let starts_again = pair.ending && !pair.established && packet.has(flags::SYN);
-            if pair.answered && !starts_again {
+            let restarts = pair.closing && !pair.established && packet.has(flags::SYN);
+            if pair.responded && !restarts {
                 return Err("a client gets what its server has not sent".to_owned());
             }
             // It is relayed after all.
@@ -185,15 +187,15 @@ impl Forwarded {
     }
 
     /// Whether a SYN for a server is one of a client: if not, it is a relay's.
-    fn has_opened(&mut self, packet: &Raw<'_>, content: u64) -> Result<bool, String> {
-        let asked = self.asked.range((content, 0)..=(content, u32::MAX));
-        let found = asked.map(|((_, seq), client)| (*seq, *client)).find(|(seq, client)| {
+    fn check_syn(&mut self, packet: &Raw<'_>, content: u64) -> Result<bool, String> {
+        let syns = self.syns.range((content, 0)..=(content, u32::MAX));
+        let found = syns.map(|((_, seq), client)| (*seq, *client)).find(|(seq, client)| {
             // A late copy comes when the server knows the header.
-            let before = seq.wrapping_sub(packet.seq()) as usize;
-            before == 0 || before == self.header(client).len()
+            let shift = seq.wrapping_sub(packet.seq()) as usize;
+            shift == 0 || shift == self.header(client).len()
         });
         let first = found.map(|(seq, _)| seq.wrapping_add(1));
-        let known = self.clients.get(&packet.ends).copied();
+        let known = self.clients.get(&packet.endpoints).copied();
         if let Some(client) = known {
             if self.pairs.get(&client).map(|pair| pair.first) == first {
                 return Ok(true);
@@ -211,14 +213,14 @@ impl Forwarded {
         let header = self.header(&client);
         let first = seq.wrapping_add(1);
         let pair = Pair {
-            server: packet.ends,
+            backend: packet.endpoints,
             first,
             header,
-            answered: false,
+            responded: false,
             established: false,
-            ending: false,
+            closing: false,
         };
-        self.clients.insert(packet.ends, client);
+        self.clients.insert(packet.endpoints, client);
         self.pairs.insert(client, pair);
         Ok(true)
     }
@@ -229,19 +231,19 @@ pub(super) mod tests {
     use std::net::{IpAddr, Ipv4Addr};
 
     use super::*;
-    use crate::check::segment::End;
+    use crate::check::segment::AddrPort;
     use crate::plan::Version;
     use crate::wire::{LINK_HEADER, TCP, fix_tcp, sum};
 
-    pub const CLIENT: End = (IpAddr::V4(Ipv4Addr::new(198, 51, 100, 7)), 40_000);
-    const SERVER: End = (IpAddr::V4(Ipv4Addr::new(10, 0, 0, 9)), 8443);
+    pub const CLIENT: AddrPort = (IpAddr::V4(Ipv4Addr::new(198, 51, 100, 7)), 40_000);
+    const BACKEND: AddrPort = (IpAddr::V4(Ipv4Addr::new(10, 0, 0, 9)), 8443);
 
-    pub fn vip(port: u16) -> End {
+    pub fn vip(port: u16) -> AddrPort {
         (Version::V4.vip(), port)
     }
 
     pub fn frame(
-        (from, to): Ends,
+        (from, to): Endpoints,
         hops: u8,
         (seq, ack, flags): (u32, u32, u8),
         options: &[u8],
@@ -270,93 +272,99 @@ pub(super) mod tests {
     }
 
     /// A client that has been forwarded from our port 50000, and its server has answered.
-    fn opened(introduced: bool) -> (Forwarded, u32) {
-        let mut rule = Forwarded::new(1500, introduced);
-        let before = rule.header(&(CLIENT, vip(443))).len() as u32;
+    fn opened(proxy_header: bool) -> (Forwarded, u32) {
+        let mut checker = Forwarded::new(1500, proxy_header);
+        let shift = checker.header(&(CLIENT, vip(443))).len() as u32;
         let mss = |mss: u16| [&[2, 4][..], &mss.to_be_bytes()].concat();
-        let (syn, answer) = ((1000, 0, flags::SYN), flags::SYN | flags::ACK);
-        rule.heard(&frame((CLIENT, vip(443)), 60, syn, &mss(8960), b""));
-        let syn = (1000 - before, 0, flags::SYN);
-        assert_eq!(rule.sent(&frame((vip(50_000), SERVER), 64, syn, &mss(1460), b"")), Ok(true));
-        let fields = (7000, 1001 - before, answer);
-        rule.heard(&frame((SERVER, vip(50_000)), 64, fields, &mss(1400), b""));
-        let fields = (7000, 1001, answer);
-        assert_eq!(rule.sent(&frame((vip(443), CLIENT), 63, fields, &mss(1400), b"")), Ok(true));
-        (rule, before)
+        let (syn, response) = ((1000, 0, flags::SYN), flags::SYN | flags::ACK);
+        checker.received(&frame((CLIENT, vip(443)), 60, syn, &mss(8960), b""));
+        let syn = (1000 - shift, 0, flags::SYN);
+        assert_eq!(
+            checker.sent(&frame((vip(50_000), BACKEND), 64, syn, &mss(1460), b"")),
+            Ok(true)
+        );
+        let fields = (7000, 1001 - shift, response);
+        checker.received(&frame((BACKEND, vip(50_000)), 64, fields, &mss(1400), b""));
+        let fields = (7000, 1001, response);
+        assert_eq!(checker.sent(&frame((vip(443), CLIENT), 63, fields, &mss(1400), b"")), Ok(true));
+        (checker, shift)
     }
 
     #[test]
-    fn a_packet_passes_with_other_ends_and_nothing_else() {
-        let (mut rule, _) = opened(false);
+    fn forwarding_changes_only_the_endpoints() {
+        let (mut checker, _) = opened(false);
         let (fields, none) = ((1001, 7001, flags::ACK), &[][..]);
-        rule.heard(&frame((CLIENT, vip(443)), 60, fields, none, b"hello"));
-        let ends = (vip(50_000), SERVER);
-        let right = frame(ends, 59, fields, none, b"hello");
-        assert_eq!(rule.sent(&right), Ok(true));
-        let mut broken = right.clone();
-        broken[50] ^= 1;
-        let wrong = [
-            broken,
-            frame(ends, 60, fields, none, b"hello"),
-            frame(ends, 59, fields, none, b"hallo"),
-            frame(ends, 59, (1002, 7001, flags::ACK), none, b"hello"),
-            frame(ends, 59, fields, &[1, 1, 1, 0], b"hello"),
+        checker.received(&frame((CLIENT, vip(443)), 60, fields, none, b"hello"));
+        let endpoints = (vip(50_000), BACKEND);
+        let valid = frame(endpoints, 59, fields, none, b"hello");
+        assert_eq!(checker.sent(&valid), Ok(true));
+        let mut corrupt = valid.clone();
+        corrupt[50] ^= 1;
+        let invalid = [
+            corrupt,
+            frame(endpoints, 60, fields, none, b"hello"),
+            frame(endpoints, 59, fields, none, b"hallo"),
+            frame(endpoints, 59, (1002, 7001, flags::ACK), none, b"hello"),
+            frame(endpoints, 59, fields, &[1, 1, 1, 0], b"hello"),
             frame((vip(443), CLIENT), 59, fields, none, b"hello"),
         ];
-        for packet in wrong {
-            assert!(rule.sent(&packet).is_err(), "{packet:?}");
+        for packet in invalid {
+            assert!(checker.sent(&packet).is_err(), "{packet:?}");
         }
     }
 
     #[test]
-    fn a_connection_keeps_its_server_and_its_port_until_it_ends() {
-        let (mut rule, _) = opened(false);
+    fn connection_keeps_backend_and_port_until_closed() {
+        let (mut checker, _) = opened(false);
         let fields = (1001, 7001, flags::ACK);
-        rule.heard(&frame((CLIENT, vip(443)), 60, fields, &[], b""));
-        assert_eq!(rule.sent(&frame((vip(50_000), SERVER), 59, fields, &[], b"")), Ok(true));
-        let syn = |ends, seq| frame(ends, 64, (seq, 0, flags::SYN), &[], b"");
-        rule.heard(&syn((CLIENT, vip(443)), 1000));
-        rule.heard(&syn(((CLIENT.0, 1), vip(443)), 5));
-        let syns = [syn((vip(50_000), (SERVER.0, 1)), 1000), syn((vip(50_000), SERVER), 5)];
-        assert!(syns.iter().all(|syn| rule.sent(syn).is_err()));
-        rule.heard(&frame((CLIENT, vip(443)), 60, (1001, 0, flags::RST), &[], b""));
-        assert!(syns.iter().all(|syn| rule.sent(syn) == Ok(true)));
+        checker.received(&frame((CLIENT, vip(443)), 60, fields, &[], b""));
+        assert_eq!(checker.sent(&frame((vip(50_000), BACKEND), 59, fields, &[], b"")), Ok(true));
+        let syn = |endpoints, seq| frame(endpoints, 64, (seq, 0, flags::SYN), &[], b"");
+        checker.received(&syn((CLIENT, vip(443)), 1000));
+        checker.received(&syn(((CLIENT.0, 1), vip(443)), 5));
+        let syns = [syn((vip(50_000), (BACKEND.0, 1)), 1000), syn((vip(50_000), BACKEND), 5)];
+        assert!(syns.iter().all(|syn| checker.sent(syn).is_err()));
+        checker.received(&frame((CLIENT, vip(443)), 60, (1001, 0, flags::RST), &[], b""));
+        assert!(syns.iter().all(|syn| checker.sent(syn) == Ok(true)));
     }
 
     #[test]
-    fn a_broken_packet_stays_broken() {
-        let (mut rule, _) = opened(false);
+    fn corrupt_packet_stays_corrupt() {
+        let (mut checker, _) = opened(false);
         let fields = (1001, 7001, flags::ACK);
-        let mut came = frame((CLIENT, vip(443)), 60, fields, &[], b"hello");
-        let mut left = frame((vip(50_000), SERVER), 59, fields, &[], b"hello");
-        let at = came.len() - 1;
-        (came[at], left[at]) = (b'a', b'a');
-        rule.heard(&came);
-        assert_eq!(rule.sent(&left), Ok(true));
-        fix_tcp(&mut left);
-        assert!(rule.sent(&left).is_err());
+        let mut incoming = frame((CLIENT, vip(443)), 60, fields, &[], b"hello");
+        let mut outgoing = frame((vip(50_000), BACKEND), 59, fields, &[], b"hello");
+        let at = incoming.len() - 1;
+        (incoming[at], outgoing[at]) = (b'a', b'a');
+        checker.received(&incoming);
+        assert_eq!(checker.sent(&outgoing), Ok(true));
+        fix_tcp(&mut outgoing);
+        assert!(checker.sent(&outgoing).is_err());
     }
 
     #[test]
-    fn a_server_hears_of_its_client_before_the_first_byte() {
-        let (mut rule, before) = opened(true);
-        let header = rule.header(&(CLIENT, vip(443)));
-        let introduces = |text: &str| {
-            let fields = (1001 - before, 7001, flags::ACK);
-            frame((vip(50_000), SERVER), 64, fields, &[], text.as_bytes())
+    fn proxy_header_precedes_first_byte() {
+        let (mut checker, shift) = opened(true);
+        let header = checker.header(&(CLIENT, vip(443)));
+        let header_frame = |text: &str| {
+            let fields = (1001 - shift, 7001, flags::ACK);
+            frame((vip(50_000), BACKEND), 64, fields, &[], text.as_bytes())
         };
-        assert_eq!(rule.sent(&introduces(&header)), Ok(true));
-        assert!(rule.sent(&introduces(&header.replace("40000", "40001"))).is_err());
+        assert_eq!(checker.sent(&header_frame(&header)), Ok(true));
+        assert!(checker.sent(&header_frame(&header.replace("40000", "40001"))).is_err());
     }
 
     #[test]
-    fn who_has_heard_of_no_server_may_be_relayed() {
-        let mut rule = Forwarded::new(1500, false);
+    fn client_may_be_relayed_before_backend_responds() {
+        let mut checker = Forwarded::new(1500, false);
         let syn = (1000, 0, flags::SYN);
-        rule.heard(&frame((CLIENT, vip(443)), 60, syn, &[], b""));
-        assert_eq!(rule.sent(&frame((vip(50_000), SERVER), 64, syn, &[], b"")), Ok(true));
+        checker.received(&frame((CLIENT, vip(443)), 60, syn, &[], b""));
+        assert_eq!(checker.sent(&frame((vip(50_000), BACKEND), 64, syn, &[], b"")), Ok(true));
         let own = (5, 1001, flags::SYN | flags::ACK);
-        assert_eq!(rule.sent(&frame((vip(443), CLIENT), 64, own, &[], b"")), Ok(false));
-        assert_eq!(rule.sent(&frame((vip(50_001), SERVER), 64, (9, 0, 2), &[], b"")), Ok(false));
+        assert_eq!(checker.sent(&frame((vip(443), CLIENT), 64, own, &[], b"")), Ok(false));
+        assert_eq!(
+            checker.sent(&frame((vip(50_001), BACKEND), 64, (9, 0, 2), &[], b"")),
+            Ok(false)
+        );
     }
 }

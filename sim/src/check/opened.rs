@@ -5,40 +5,40 @@
 
 use std::collections::BTreeMap;
 
-use super::connection::{Connection, News, Speaker};
-use super::segment::{End, Segment, flags};
+use super::connection::{Advance, Connection, Sender};
+use super::segment::{AddrPort, Segment, flags};
 use crate::coverage::Coverage;
 
 /// The opener's end, and the other.
-type Key = (End, End);
+type Key = (AddrPort, AddrPort);
 
 /// Connections that somebody has opened.
 #[derive(Clone, Debug, Default)]
-pub struct Opened {
+pub struct ActiveOpens {
     /// Each SYN as it last left.
-    asked: BTreeMap<Key, Segment>,
+    syns: BTreeMap<Key, Segment>,
     connections: BTreeMap<Key, Connection>,
 }
 
-impl Opened {
+impl ActiveOpens {
     /// A segment reaches the opener, or a node that could be it.
-    pub fn heard(&mut self, now_ns: u64, segment: &Segment, speaker: Speaker) {
+    pub fn on_received(&mut self, now_ns: u64, segment: &Segment, sender: Sender) {
         // After a takeover, a node probes forwarded connections with made-up numbers.
         if segment.has(flags::ACK) && segment.seq == segment.ack && segment.payload.is_empty() {
             return;
         }
         let key = (segment.destination, segment.source);
         if let Some(connection) = self.connections.get_mut(&key) {
-            connection.client_heard(segment);
+            connection.on_received(segment);
             return;
         }
-        let Some(syn) = self.asked.get(&key) else { return };
-        let answers = segment.has(flags::SYN) && segment.ack == syn.seq.wrapping_add(1);
-        if !answers {
+        let Some(syn) = self.syns.get(&key) else { return };
+        let is_syn_ack = segment.has(flags::SYN) && segment.ack == syn.seq.wrapping_add(1);
+        if !is_syn_ack {
             return;
         }
-        let mut connection = Connection::new(segment, speaker);
-        let as_answer = Segment {
+        let mut connection = Connection::new(segment, sender);
+        let as_response = Segment {
             flags: syn.flags | flags::ACK,
             ack: segment.seq.wrapping_add(1),
             scale: syn.scale.and(segment.scale).and(syn.scale),
@@ -47,8 +47,8 @@ impl Opened {
             ..syn.clone()
         };
         let uncounted = &mut Coverage::default();
-        if connection.service_spoke(now_ns, &as_answer, speaker, uncounted).is_ok() {
-            connection.client_heard(segment);
+        if connection.check_sent(now_ns, &as_response, sender, uncounted).is_ok() {
+            connection.on_received(segment);
             self.connections.insert(key, connection);
         }
     }
@@ -57,28 +57,28 @@ impl Opened {
     ///
     /// # Errors
     /// What is wrong with it.
-    pub fn spoke(
+    pub fn check_sent(
         &mut self,
         now_ns: u64,
         segment: &Segment,
-        speaker: Speaker,
+        sender: Sender,
         coverage: &mut Coverage,
-    ) -> Result<News, String> {
+    ) -> Result<Advance, String> {
         let key = (segment.source, segment.destination);
         if segment.has(flags::SYN) {
             // A repeated SYN shows that no SYN-ACK was accepted. The server may now send another one.
             self.connections.remove(&key);
-            let before = self.asked.insert(key, segment.clone());
+            let before = self.syns.insert(key, segment.clone());
             return match before {
                 Some(before) if before.seq != segment.seq => {
                     Err("two connections from one port".to_owned())
                 }
-                again => Ok(News { acknowledged: false, sent: again.is_none() }),
+                previous => Ok(Advance { acknowledged: false, sent: previous.is_none() }),
             };
         }
         match self.connections.get_mut(&key) {
-            Some(connection) => connection.service_spoke(now_ns, segment, speaker, coverage),
-            None => Ok(News::default()),
+            Some(connection) => connection.check_sent(now_ns, segment, sender, coverage),
+            None => Ok(Advance::default()),
         }
     }
 }

@@ -8,10 +8,10 @@ use crate::time::{MS, S};
 use crate::wire::{ICMP, ICMPV6, Packet, be16, be32};
 
 /// This long after a report, the node's last oversized packet has left the gate.
-const OBEYED_NS: u64 = 3 * S;
+const GRACE_NS: u64 = 3 * S;
 /// A longer packet may try again after this (RFC 1191 section 6.3 says more; where no router had
 /// spoken before, the stack tries after a minute).
-const TRIES_AGAIN_NS: u64 = 50 * S;
+const REPROBE_NS: u64 = 50 * S;
 
 /// What is known of a connection's path.
 #[derive(Clone, Copy, Debug, Default)]
@@ -24,39 +24,40 @@ pub(super) struct Path {
 struct MtuReport {
     mtu: usize,
     at_ns: u64,
-    run: u64,
+    incarnation: u64,
 }
 
 impl Path {
     /// A router reported the path's `mtu` to this run.
-    pub fn reported(&mut self, now_ns: u64, mtu: usize, run: u64) {
-        self.reported = Some(MtuReport { mtu, at_ns: now_ns, run });
+    pub fn reported(&mut self, now_ns: u64, mtu: usize, incarnation: u64) {
+        self.reported = Some(MtuReport { mtu, at_ns: now_ns, incarnation });
     }
 
     /// A segment of the service leaves a node.
     ///
     /// # Errors
     /// What is wrong with it.
-    pub fn service_spoke(
+    pub fn check_sent(
         &mut self,
         now_ns: u64,
         segment: &Segment,
-        run: u64,
+        incarnation: u64,
     ) -> Result<(), String> {
         // RFC 6437 section 2: one flow has one label. It does not change with a takeover.
         let label = *self.flow_label.get_or_insert(segment.flow_label);
         if label != segment.flow_label {
             return Err(format!("the flow label was {label:#x}, and is another now"));
         }
-        let Some(reported) = self.reported.filter(|reported| reported.run == run) else {
+        let Some(reported) = self.reported.filter(|reported| reported.incarnation == incarnation)
+        else {
             return Ok(());
         };
-        let ago_ns = now_ns.saturating_sub(reported.at_ns);
-        if segment.packet_len > reported.mtu && (OBEYED_NS..TRIES_AGAIN_NS).contains(&ago_ns) {
+        let elapsed_ns = now_ns.saturating_sub(reported.at_ns);
+        if segment.packet_len > reported.mtu && (GRACE_NS..REPROBE_NS).contains(&elapsed_ns) {
             return Err(format!(
                 "a packet of {} bytes, {} ms after a router said that the path takes {}",
                 segment.packet_len,
-                ago_ns / MS,
+                elapsed_ns / MS,
                 reported.mtu
             ));
         }
@@ -73,7 +74,7 @@ pub(super) fn too_big(frame: &[u8]) -> Option<(Key, usize)> {
         (ICMPV6, 2, _) => be32(message, 4),
         _ => return None,
     };
-    packet.check_sum().ok()?;
+    packet.verify_checksum().ok()?;
     let quoted = &packet.payload[8..];
     let (addresses, ports_at) = if packet.protocol == ICMP { (16, 20) } else { (24, 40) };
     let ports = quoted.get(ports_at..ports_at + 4)?;
@@ -90,7 +91,7 @@ mod tests {
     use crate::net::{Frame, Router};
 
     #[test]
-    fn a_router_names_the_connection() {
+    fn icmp_error_identifies_the_connection() {
         for (kind, client, head) in [([8, 0], "10.77.0.10", 20), ([0x86, 0xdd], "fd4d::a", 40)] {
             let client: IpAddr = client.parse().unwrap();
             let mut ip = vec![0; head];
@@ -111,28 +112,28 @@ mod tests {
             let tcp = [&[0, 80, 0x9c, 0x40][..], &[0; 1396]].concat();
             let mut frame = [&[2; 12][..], &kind, &ip, &tcp].concat();
             crate::wire::set_ecn(&mut frame, 0);
-            let reported = Router::Tells.answer(&Frame::new(frame), 1300).unwrap();
+            let reported = Router::ReportsMtu.icmp_error(&Frame::new(frame), 1300).unwrap();
             assert_eq!(too_big(&reported.bytes), Some(((client, 40_000, 80), 1300)));
         }
     }
 
     #[test]
-    fn a_router_is_obeyed_for_a_while() {
+    fn reported_mtu_applies_for_a_limited_time() {
         let segment = |packet_len| Segment { packet_len, ..Segment::default() };
         let mut path = Path::default();
         path.reported(S, 1300, 1);
-        assert!(path.service_spoke(2 * S, &segment(1500), 1).is_ok(), "it may not know yet");
-        assert!(path.service_spoke(5 * S, &segment(1300), 1).is_ok());
-        assert!(path.service_spoke(5 * S, &segment(1301), 1).is_err());
-        assert!(path.service_spoke(5 * S, &segment(1301), 2).is_ok(), "nobody told this one");
-        assert!(path.service_spoke(99 * S, &segment(1500), 1).is_ok());
+        assert!(path.check_sent(2 * S, &segment(1500), 1).is_ok(), "it may not know yet");
+        assert!(path.check_sent(5 * S, &segment(1300), 1).is_ok());
+        assert!(path.check_sent(5 * S, &segment(1301), 1).is_err());
+        assert!(path.check_sent(5 * S, &segment(1301), 2).is_ok(), "nobody told this one");
+        assert!(path.check_sent(99 * S, &segment(1500), 1).is_ok());
     }
 
     #[test]
-    fn a_flow_has_one_label() {
+    fn flow_label_must_not_change() {
         let segment = |flow_label| Segment { flow_label, ..Segment::default() };
         let mut path = Path::default();
-        assert!(path.service_spoke(0, &segment(7), 1).is_ok());
-        assert!(path.service_spoke(0, &segment(8), 2).is_err());
+        assert!(path.check_sent(0, &segment(7), 1).is_ok());
+        assert!(path.check_sent(0, &segment(8), 2).is_err());
     }
 }

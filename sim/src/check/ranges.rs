@@ -26,13 +26,13 @@ impl Ranges {
 
     /// Whether all of `start..end` is in it.
     #[must_use]
-    pub fn has(&self, start: u64, end: u64) -> bool {
-        start >= end || self.reach(start) >= end
+    pub fn contains(&self, start: u64, end: u64) -> bool {
+        start >= end || self.first_missing(start) >= end
     }
 
     /// The first number from `start` on that is not in it.
     #[must_use]
-    pub fn reach(&self, start: u64) -> u64 {
+    pub fn first_missing(&self, start: u64) -> u64 {
         match self.0.range(..=start).next_back() {
             Some((_, &last)) => last.max(start),
             None => start,
@@ -43,11 +43,11 @@ impl Ranges {
     #[must_use]
     pub fn missing(&self, start: u64, end: u64) -> Vec<(u64, u64)> {
         let mut gaps = Vec::new();
-        let mut at = self.reach(start);
+        let mut at = self.first_missing(start);
         while at < end {
             let next = self.0.range(at..end).next().map_or(end, |(&first, _)| first);
             gaps.push((at, next));
-            at = self.reach(next).max(next);
+            at = self.first_missing(next).max(next);
         }
         gaps
     }
@@ -58,14 +58,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_join_and_gaps_are_found() {
+    fn merges_ranges_and_finds_gaps() {
         let mut ranges = Ranges::default();
         for (start, end) in [(10, 20), (30, 40), (5, 11), (50, 60), (20, 30), (7, 7)] {
             ranges.add(start, end);
         }
         assert_eq!(ranges.0, BTreeMap::from([(5, 40), (50, 60)]));
-        assert!(ranges.has(5, 40) && !ranges.has(5, 41) && ranges.has(3, 3));
-        assert_eq!((ranges.reach(5), ranges.reach(45), ranges.reach(0)), (40, 45, 0));
+        assert!(ranges.contains(5, 40) && !ranges.contains(5, 41) && ranges.contains(3, 3));
+        assert_eq!(
+            (ranges.first_missing(5), ranges.first_missing(45), ranges.first_missing(0)),
+            (40, 45, 0)
+        );
         assert_eq!(ranges.missing(0, 70), [(0, 5), (40, 50), (60, 70)]);
         assert_eq!(ranges.missing(6, 39), []);
     }

@@ -3,11 +3,11 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::segment::{End, flags};
+use super::segment::{AddrPort, flags};
 use crate::wire::{LINK_HEADER, Packet, TCP, be16, be32};
 
 /// Source and destination.
-pub(super) type Ends = (End, End);
+pub(super) type Endpoints = (AddrPort, AddrPort);
 
 const ACK_AT: usize = 8;
 const MSS: u8 = 2;
@@ -17,11 +17,11 @@ const ZERO_TIMESTAMPS: [u8; 12] = [1, 1, 8, 10, 0, 0, 0, 0, 0, 0, 0, 0];
 /// A TCP packet, which may be broken.
 #[derive(Clone, Debug)]
 pub(super) struct Raw<'a> {
-    pub ends: Ends,
+    pub endpoints: Endpoints,
     pub ip: &'a [u8],
     tcp: &'a [u8],
     /// Its checksums are right.
-    pub sound: bool,
+    pub is_valid: bool,
 }
 
 impl<'a> Raw<'a> {
@@ -42,9 +42,10 @@ impl<'a> Raw<'a> {
                 be16(ip, 8 + 16 * part + 2 * word)
             }))),
         };
-        let ends = ((address(0), be16(tcp, 0)), (address(1), be16(tcp, 2)));
-        let sound = matches!(Packet::parse(frame), Ok(Some(packet)) if packet.check_sum().is_ok());
-        Some(Raw { ends, ip, tcp, sound })
+        let endpoints = ((address(0), be16(tcp, 0)), (address(1), be16(tcp, 2)));
+        let is_valid =
+            matches!(Packet::parse(frame), Ok(Some(packet)) if packet.verify_checksum().is_ok());
+        Some(Raw { endpoints, ip, tcp, is_valid })
     }
 
     pub fn seq(&self) -> u32 {
@@ -59,7 +60,7 @@ impl<'a> Raw<'a> {
         self.tcp[13] & flag != 0
     }
 
-    pub fn opens(&self) -> bool {
+    pub fn is_syn(&self) -> bool {
         self.has(flags::SYN) && !self.has(flags::ACK)
     }
 
@@ -72,16 +73,16 @@ impl<'a> Raw<'a> {
         if self.ip.len() == 20 { self.ip[8] } else { self.ip[7] }
     }
 
-    /// A digest of what forwarding must preserve, given `hops` and `ack`. `largest` limits the MSS of a SYN.
-    pub fn content(&self, hops: u8, ack: u32, largest: u16) -> u64 {
+    /// A digest of what forwarding must preserve, given `hops` and `ack`. `max_mss` limits the MSS of a SYN.
+    pub fn content(&self, hops: u8, ack: u32, max_mss: u16) -> u64 {
         let (mut ip, mut tcp) = (self.ip.to_vec(), self.tcp.to_vec());
         tcp[..4].fill(0);
         tcp[ACK_AT..ACK_AT + 4].copy_from_slice(&ack.to_be_bytes());
         tcp[16..18].fill(0);
         if self.has(flags::SYN) {
-            limit_segments(&mut tcp, largest);
+            clamp_mss(&mut tcp, max_mss);
         }
-        if self.opens() {
+        if self.is_syn() {
             // A step rebuilds the IP header, and a PROXY header shifts the sequence number.
             ip.clear();
             tcp[4..8].fill(0);
@@ -95,26 +96,26 @@ impl<'a> Raw<'a> {
             ip[8..].fill(0);
         }
         let mut hasher = DefaultHasher::new();
-        (ip, tcp, self.sound).hash(&mut hasher);
+        (ip, tcp, self.is_valid).hash(&mut hasher);
         hasher.finish()
     }
 
     /// Whether a node may say this by itself: a question whether somebody is there, or a RST.
-    pub fn is_own(&self) -> bool {
+    pub fn is_probe_or_reset(&self) -> bool {
         let options = &self.tcp[20..];
-        let asks = self.tcp[13] == flags::ACK
+        let is_probe = self.tcp[13] == flags::ACK
             && (options.is_empty() || options == ZERO_TIMESTAMPS)
             && be16(self.tcp, 14) == u16::MAX;
-        self.sound && self.payload().is_empty() && (asks || self.has(flags::RST))
+        self.is_valid && self.payload().is_empty() && (is_probe || self.has(flags::RST))
     }
 }
 
-fn limit_segments(tcp: &mut [u8], largest: u16) {
+fn clamp_mss(tcp: &mut [u8], max_mss: u16) {
     let end = (usize::from(tcp[12] >> 4) * 4).min(tcp.len());
     let mut at = 20;
     while at + 4 <= end && tcp[at] != 0 {
         if tcp[at] == MSS {
-            let mss = be16(tcp, at + 2).min(largest);
+            let mss = be16(tcp, at + 2).min(max_mss);
             tcp[at + 2..at + 4].copy_from_slice(&mss.to_be_bytes());
         }
         at += if tcp[at] == 1 { 1 } else { usize::from(tcp[at + 1]).max(2) };

@@ -23,13 +23,13 @@ pub mod flags {
 }
 
 /// Address and port.
-pub type End = (IpAddr, u16);
+pub type AddrPort = (IpAddr, u16);
 
 /// One segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Segment {
-    pub source: End,
-    pub destination: End,
+    pub source: AddrPort,
+    pub destination: AddrPort,
     pub seq: u32,
     pub ack: u32,
     pub flags: u8,
@@ -52,10 +52,10 @@ pub struct Segment {
 /// A segment from nowhere to nowhere that says nothing.
 impl Default for Segment {
     fn default() -> Segment {
-        let nowhere = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+        let unspecified = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
         Segment {
-            source: nowhere,
-            destination: nowhere,
+            source: unspecified,
+            destination: unspecified,
             seq: 0,
             ack: 0,
             flags: 0,
@@ -86,7 +86,7 @@ impl Segment {
         if tcp.len() < 20 {
             return Err("its TCP header is cut off");
         }
-        packet.check_sum()?;
+        packet.verify_checksum()?;
         let header_len = usize::from(tcp[12] >> 4) * 4;
         if header_len < 20 || header_len > tcp.len() {
             return Err("its TCP header length is wrong");
@@ -104,11 +104,11 @@ impl Segment {
             flow_label: packet.flow_label,
             ..Segment::default()
         };
-        segment.take_options(&tcp[20..header_len])?;
+        segment.parse_options(&tcp[20..header_len])?;
         Ok(Some(segment))
     }
 
-    fn take_options(&mut self, mut options: &[u8]) -> Result<(), &'static str> {
+    fn parse_options(&mut self, mut options: &[u8]) -> Result<(), &'static str> {
         while let Some(kind) = options.first() {
             if *kind == 0 {
                 return Ok(());
@@ -156,15 +156,15 @@ impl Segment {
     /// will be produced again, but for its end.
     #[must_use]
     pub fn promise(&self, early: bool) -> Promise {
-        let end = |(addr, port): End| Endpoint::new(addr, port);
+        let end = |(addr, port): AddrPort| Endpoint::new(addr, port);
         // The SYN of a direct connection keeps the client's addresses.
         let (local, remote) = match is_vip(self.destination.0) {
             true => (self.destination, self.source),
             false => (self.source, self.destination),
         };
         let flow = Flow { local: end(local), remote: end(remote) };
-        let holds = !early || self.has(flags::SYN | flags::FIN);
-        let end = holds.then(|| SeqNumber(self.seq.wrapping_add(self.len_seq() as u32)));
+        let binds = !early || self.has(flags::SYN | flags::FIN);
+        let end = binds.then(|| SeqNumber(self.seq.wrapping_add(self.len_seq() as u32)));
         Promise { flow, ack: self.has(flags::ACK).then_some(SeqNumber(self.ack)), end }
     }
 
@@ -182,7 +182,7 @@ impl Segment {
         ];
         let flags: String =
             names.iter().filter(|(bit, _)| self.has(*bit)).map(|(_, name)| *name).collect();
-        let end = |end: End| SocketAddr::from(end);
+        let end = |end: AddrPort| SocketAddr::from(end);
         let mut text = format!(
             "{} > {} [{flags}] seq {} len {}",
             end(self.source),
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn one_wrong_byte_is_seen_wherever_it_is() {
+    fn detects_a_corrupt_byte_at_any_offset() {
         assert_eq!(
             Segment::parse(&frame()).map(|s| s.map(|s| s.payload)),
             Ok(Some(b"hello".to_vec()))

@@ -8,7 +8,7 @@ use engine::tcp::State;
 use crate::coverage::Coverage;
 
 /// The steps of the state diagram that a service takes (RFC 9293 section 3.3.2, figure 5).
-pub const OF_SERVICES: [&str; 12] = [
+pub const SERVICE_TRANSITIONS: [&str; 12] = [
     "LISTEN -> SYN-RECEIVED",
     "SYN-RECEIVED -> ESTABLISHED",
     "ESTABLISHED -> FIN-WAIT-1",
@@ -39,7 +39,7 @@ impl<K> Default for States<K> {
 
 impl<K: Copy + Ord> States<K> {
     /// Counts what has become of them since. A new connection comes from `origin`.
-    pub fn look(
+    pub fn sample(
         &mut self,
         kind: &'static str,
         origin: &str,
@@ -67,7 +67,7 @@ impl<K: Copy + Ord> States<K> {
     }
 
     /// What it held is lost, or not its own any more.
-    pub fn forget(&mut self) {
+    pub fn clear(&mut self) {
         self.known.clear();
         self.listed.clear();
     }
@@ -78,19 +78,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_change_counts_once_and_an_end_is_a_change() {
+    fn counts_each_transition_once_including_close() {
         let (mut states, mut coverage) = (States::default(), Coverage::default());
-        let looks: [&[(u8, State)]; 4] = [
+        let samples: [&[(u8, State)]; 4] = [
             &[(1, State::SynReceived), (2, State::Established)],
             &[(1, State::Established), (2, State::Established)],
             &[(1, State::Established), (2, State::TimeWait)],
             &[(1, State::Closed)],
         ];
-        for look in looks {
-            states.look("server", "LISTEN", look.iter().copied(), &mut coverage);
+        for sample in samples {
+            states.sample("server", "LISTEN", sample.iter().copied(), &mut coverage);
         }
-        states.forget();
-        states.look("server", "LISTEN", [].into_iter(), &mut coverage);
+        states.clear();
+        states.sample("server", "LISTEN", [].into_iter(), &mut coverage);
         let expected = [
             ("LISTEN -> SYN-RECEIVED", 1),
             ("LISTEN -> ESTABLISHED", 1),

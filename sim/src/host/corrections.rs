@@ -11,13 +11,13 @@ use smoltcp::iface::SocketSet;
 use smoltcp::socket::tcp::{Socket, State};
 use smoltcp::socket::{AnySocket, Socket as Any};
 
-use super::{Address, neighbour};
-use crate::check::segment::{End, flags};
+use super::{Address, neighbor};
+use crate::check::segment::{AddrPort, flags};
 use crate::plan::{VMAC, is_vip};
 use crate::wire::{Header, fix_tcp};
 
 /// So many requests in a row for one neighbor show that it is unreachable.
-const UNANSWERED_REQUESTS: u32 = 5;
+const MAX_NEIGHBOR_REQUESTS: u32 = 5;
 /// Duplicate ACKs cycle through so many windows. Two are too few, since smoltcp skips the probes among them.
 const WINDOW_VARIANTS: u16 = 7;
 
@@ -35,7 +35,7 @@ pub(super) struct Corrections {
 #[derive(Debug)]
 struct Sender {
     /// The local and the remote end.
-    ends: (End, End),
+    endpoints: (AddrPort, AddrPort),
     /// The number after the highest one that was sent.
     sent: u32,
     /// The highest acknowledgment that arrived.
@@ -53,8 +53,10 @@ impl Corrections {
     pub fn receive(&mut self, frame: &mut [u8]) {
         let Some(header) = Header::verified(frame) else { return };
         self.refresh_next_hop(frame, &header);
-        let ends = (header.destination, header.source);
-        let Some(sender) = self.connections.iter_mut().find(|it| it.ends == ends) else { return };
+        let endpoints = (header.destination, header.source);
+        let Some(sender) = self.connections.iter_mut().find(|it| it.endpoints == endpoints) else {
+            return;
+        };
         if !header.has(flags::ACK) {
             return;
         }
@@ -90,12 +92,14 @@ impl Corrections {
     pub fn send(&mut self, frame: &mut [u8]) {
         let Some(header) = Header::read(frame) else { return };
         self.next_hops.extend(frame.first_chunk().map(|mac| (header.destination.0, *mac)));
-        let (ends, end) = ((header.source, header.destination), header.end());
+        let (endpoints, end) = ((header.source, header.destination), header.end());
         if header.has(flags::SYN) {
-            self.connections.retain(|sender| sender.ends != ends);
-            self.connections.push(Sender { ends, sent: end, acked: header.seq, fin: None });
+            self.connections.retain(|sender| sender.endpoints != endpoints);
+            self.connections.push(Sender { endpoints, sent: end, acked: header.seq, fin: None });
         }
-        let Some(sender) = self.connections.iter_mut().find(|it| it.ends == ends) else { return };
+        let Some(sender) = self.connections.iter_mut().find(|it| it.endpoints == endpoints) else {
+            return;
+        };
         if header.has(flags::RST) {
             return;
         }
@@ -117,21 +121,21 @@ impl Corrections {
     /// host, and the first socket with an unreachable peer takes them all.
     pub fn add_requests(
         &mut self,
-        own: Address,
+        local: Address,
         sockets: &SocketSet<'static>,
         sent: &mut Vec<Vec<u8>>,
     ) {
-        let Some(target) = sent.iter().find_map(|frame| neighbour::requested(frame)) else {
+        let Some(target) = sent.iter().find_map(|frame| neighbor::requested(frame)) else {
             return;
         };
         let count = self.requested.filter(|(last, _)| *last == target).map_or(1, |(_, n)| n + 1);
         self.requested = Some((target, count));
-        if count.is_multiple_of(UNANSWERED_REQUESTS) {
-            let ends =
+        if count.is_multiple_of(MAX_NEIGHBOR_REQUESTS) {
+            let endpoints =
                 sockets.iter().filter_map(|(_, any)| Socket::downcast(any)?.remote_endpoint());
-            let peers: BTreeSet<_> = ends.map(|end| IpAddr::from(end.addr)).collect();
+            let peers: BTreeSet<_> = endpoints.map(|end| IpAddr::from(end.addr)).collect();
             let others = peers.into_iter().filter(|peer| *peer != target);
-            sent.extend(others.map(|peer| neighbour::ask(own, peer)));
+            sent.extend(others.map(|peer| neighbor::request(local, peer)));
         }
     }
 }
@@ -139,8 +143,8 @@ impl Corrections {
 /// Whether a frame is a SYN for a connection that exists. smoltcp would give it to the first
 /// listening socket, which then resets that connection. RFC 9293 3.10.7.4 leaves it unchanged.
 pub(super) fn is_duplicate_syn(frame: &[u8], sockets: &SocketSet<'static>) -> bool {
-    let opens = |header: &Header| header.has(flags::SYN) && !header.has(flags::ACK);
-    let Some(syn) = Header::read(frame).filter(opens) else { return false };
+    let is_syn = |header: &Header| header.has(flags::SYN) && !header.has(flags::ACK);
+    let Some(syn) = Header::read(frame).filter(is_syn) else { return false };
     let has_connection = |socket: &Any<'static>| {
         Socket::downcast(socket).is_some_and(|socket| {
             let remote = socket.remote_endpoint().map(|end| (IpAddr::from(end.addr), end.port));

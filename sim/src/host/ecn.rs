@@ -17,7 +17,7 @@ pub(super) struct Ecn(HashMap<Port, Flow>);
 #[derive(Clone, Debug, Default)]
 struct Flow {
     /// The service has agreed.
-    agreed: bool,
+    negotiated: bool,
     /// A mark arrived, and the sender's CWR has not.
     echoes: bool,
     /// An echo was heard; the next data says so.
@@ -25,7 +25,7 @@ struct Flow {
     /// The next number that was never sent.
     next: u32,
     /// An echo counts once for what was sent before it.
-    deaf_until: Option<u32>,
+    ignore_until: Option<u32>,
 }
 
 impl Ecn {
@@ -37,22 +37,22 @@ impl Ecn {
             *flow = Flow { next: segment.seq.wrapping_add(1), ..Flow::default() };
             return add_flags(frame, &segment, flags::ECE | flags::CWR);
         }
-        if !flow.agreed || segment.has(flags::RST) {
+        if !flow.negotiated || segment.has(flags::RST) {
             return;
         }
         let end = segment.seq.wrapping_add(segment.payload.len() as u32);
         let fresh = !segment.payload.is_empty() && segment.seq == flow.next;
-        let mut more = if flow.echoes { flags::ECE } else { 0 };
+        let mut extra = if flow.echoes { flags::ECE } else { 0 };
         if is_after(end, flow.next) {
             flow.next = end;
         }
         if fresh {
             if std::mem::take(&mut flow.reduced) {
-                more |= flags::CWR;
+                extra |= flags::CWR;
             }
             set_ecn(frame, ECT_0);
         }
-        add_flags(frame, &segment, more);
+        add_flags(frame, &segment, extra);
     }
 
     /// A frame has come in.
@@ -60,19 +60,19 @@ impl Ecn {
         let Ok(Some(segment)) = Segment::parse(frame) else { return };
         let Some(flow) = self.0.get_mut(&segment.destination.1) else { return };
         if segment.has(flags::SYN) {
-            flow.agreed = segment.has(flags::ECE) && !segment.has(flags::CWR);
+            flow.negotiated = segment.has(flags::ECE) && !segment.has(flags::CWR);
             return;
         }
-        if !flow.agreed {
+        if !flow.negotiated {
             return;
         }
         if !segment.payload.is_empty() {
             flow.echoes &= !segment.has(flags::CWR);
             flow.echoes |= segment.ecn == CE;
         }
-        let news = flow.deaf_until.is_none_or(|until| is_after(segment.ack, until));
-        if segment.has(flags::ECE) && news {
-            flow.deaf_until = Some(flow.next);
+        let is_new = flow.ignore_until.is_none_or(|until| is_after(segment.ack, until));
+        if segment.has(flags::ECE) && is_new {
+            flow.ignore_until = Some(flow.next);
             flow.reduced = true;
         }
     }
@@ -82,11 +82,11 @@ fn is_after(a: u32, b: u32) -> bool {
     a.wrapping_sub(b) as i32 > 0
 }
 
-fn add_flags(frame: &mut [u8], segment: &Segment, more: u8) {
-    if more == 0 {
+fn add_flags(frame: &mut [u8], segment: &Segment, extra: u8) {
+    if extra == 0 {
         return;
     }
     let ip_len = if segment.source.0.is_ipv4() { 20 } else { 40 };
-    frame[LINK_HEADER + ip_len + 13] |= more;
+    frame[LINK_HEADER + ip_len + 13] |= extra;
     fix_tcp(frame);
 }

@@ -6,22 +6,22 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::talk::{RELAY_PORT, SERVER_PORT};
-use crate::check::segment::End;
+use super::exchange::{BACKEND_PORT, RELAY_PORT};
+use crate::check::segment::AddrPort;
 use crate::plan::is_vip;
 use crate::wire::{Header, readdress};
 
 /// The VIP to which each client has connected.
 #[derive(Debug, Default)]
-pub(super) struct Loopback(BTreeMap<End, End>);
+pub(super) struct Loopback(BTreeMap<AddrPort, AddrPort>);
 
 impl Loopback {
-    /// Translates a frame for the backend at `own`. A damaged one stays addressed to the VIP, and is dropped.
-    pub fn receive(&mut self, frame: &mut [u8], own: IpAddr) {
+    /// Translates a frame for the backend at `local`. A damaged one stays addressed to the VIP, and is dropped.
+    pub fn receive(&mut self, frame: &mut [u8], local: IpAddr) {
         let Some(header) = Header::verified(frame) else { return };
         if is_vip(header.destination.0) && header.destination.1 == RELAY_PORT {
             self.0.insert(header.source, header.destination);
-            readdress(frame, &header, [header.source, (own, SERVER_PORT)]);
+            readdress(frame, &header, [header.source, (local, BACKEND_PORT)]);
         }
     }
 

@@ -1,15 +1,15 @@
 //! Clients' machines.
 
+pub mod backend;
 mod corrections;
 mod ecn;
-mod foreign;
+mod engine_client;
+pub mod exchange;
 mod loopback;
-mod neighbour;
-mod own;
-pub mod server;
+mod neighbor;
+pub mod session;
+mod smoltcp_client;
 mod stack;
-pub mod talk;
-pub mod visit;
 pub mod work;
 
 use std::net::IpAddr;
@@ -18,8 +18,8 @@ use engine::tcp::State;
 use engine::wire::ethernet::Mac;
 
 use crate::plan::{HostPlan, JobPlan, LAN, Stack, Version};
-use foreign::ForeignHost;
-use own::OwnHost;
+use engine_client::EngineHost;
+use smoltcp_client::SmoltcpHost;
 use work::Job;
 
 /// Where a machine is.
@@ -41,8 +41,8 @@ impl Address {
 
     /// The address of the server with this number.
     #[must_use]
-    pub fn of_server(server: usize, version: Version) -> Address {
-        Address::of(30 + server, version)
+    pub fn of_backend(backend: usize, version: Version) -> Address {
+        Address::of(30 + backend, version)
     }
 }
 
@@ -74,9 +74,9 @@ impl Settings {
 /// A client's machine, with either stack.
 pub enum Host {
     /// smoltcp.
-    Foreign(Box<ForeignHost>),
+    Foreign(Box<SmoltcpHost>),
     /// Our engine.
-    Own(Box<OwnHost>),
+    Own(Box<EngineHost>),
 }
 
 macro_rules! either {
@@ -102,16 +102,16 @@ impl Host {
             seed,
         };
         match plan.stack {
-            Stack::Foreign(manner) => Host::Foreign(Box::new(ForeignHost::new(settings, manner))),
-            Stack::Own { buffer } => {
-                Host::Own(Box::new(OwnHost::new(settings, buffer, plan.msl_us)))
+            Stack::Smoltcp(options) => Host::Foreign(Box::new(SmoltcpHost::new(settings, options))),
+            Stack::Engine { buffer } => {
+                Host::Own(Box::new(EngineHost::new(settings, buffer, plan.msl_us)))
             }
         }
     }
 
     /// Whether its TCP is our engine.
     #[must_use]
-    pub fn is_own(&self) -> bool {
+    pub fn uses_engine(&self) -> bool {
         matches!(self, Host::Own(_))
     }
 
@@ -148,13 +148,13 @@ impl Host {
 
     /// The service's end of a connection.
     #[must_use]
-    pub fn peer_of(&self, job: &Job) -> (IpAddr, u16) {
+    pub fn remote_endpoint(&self, job: &Job) -> (IpAddr, u16) {
         (either!(self, host => host.settings()).vip, job.plan().work.port())
     }
 
     /// The machine's end of a connection.
     #[must_use]
-    pub fn end_of(&self, job: usize) -> (IpAddr, u16) {
+    pub fn local_endpoint(&self, job: usize) -> (IpAddr, u16) {
         let settings = either!(self, host => host.settings());
         (settings.address.ip, settings.port(job))
     }

@@ -11,7 +11,7 @@ use smoltcp::wire::{EthernetAddress, HardwareAddress, IpCidr};
 
 use super::work::{Phase, Pipe};
 use super::{Address, Settings};
-use crate::plan::{Congestion, Manner};
+use crate::plan::{Congestion, SocketOptions};
 use crate::time::{MS, US};
 use crate::wire::LINK_HEADER;
 
@@ -20,7 +20,7 @@ thread_local! {
     static NOW_MS: Cell<u32> = const { Cell::new(0) };
 }
 
-impl Manner {
+impl SocketOptions {
     /// A socket for one connection.
     pub(super) fn socket(&self) -> Socket<'static> {
         let buffer = || SocketBuffer::new(vec![0; self.buffer]);
@@ -65,10 +65,10 @@ impl Pipe for Socket<'static> {
     fn phase(&self) -> Phase {
         match self.state() {
             State::SynSent | State::SynReceived | State::Listen => Phase::Opening,
-            State::Closed if self.can_recv() => Phase::Over,
-            State::Closed => Phase::Gone,
-            State::TimeWait => Phase::Over,
-            _ => Phase::Alive,
+            State::Closed if self.can_recv() => Phase::Closed,
+            State::Closed => Phase::Aborted,
+            State::TimeWait => Phase::Closed,
+            _ => Phase::Open,
         }
     }
 
@@ -104,7 +104,7 @@ impl Pipe for Socket<'static> {
 /// The NIC.
 pub(super) struct Queues {
     /// With the Ethernet header.
-    longest: usize,
+    max_frame_len: usize,
     pub received: VecDeque<Vec<u8>>,
     pub sent: Vec<Vec<u8>>,
 }
@@ -114,8 +114,8 @@ pub(super) struct Sent<'a>(&'a mut Queues);
 
 impl Queues {
     pub fn new(mtu: u16) -> Queues {
-        let longest = usize::from(mtu) + LINK_HEADER;
-        Queues { longest, received: VecDeque::new(), sent: Vec::new() }
+        let max_frame_len = usize::from(mtu) + LINK_HEADER;
+        Queues { max_frame_len, received: VecDeque::new(), sent: Vec::new() }
     }
 }
 
@@ -135,7 +135,7 @@ impl Device for Queues {
     fn capabilities(&self) -> DeviceCapabilities {
         let mut capabilities = DeviceCapabilities::default();
         capabilities.medium = Medium::Ethernet;
-        capabilities.max_transmission_unit = self.longest;
+        capabilities.max_transmission_unit = self.max_frame_len;
         capabilities
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use super::talk::{RELAY_PORT, Talk};
-use super::visit::{Form, Reader, Request, Visit};
+use super::exchange::{Exchange, RELAY_PORT};
+use super::session::{Reader, Request, RequestKind, Session};
 use crate::plan::JobPlan;
 
 /// RFC 862.
@@ -25,14 +25,14 @@ pub const FILES: [(&str, u64); 4] =
     [("/empty", 0), ("/note.txt", 37), ("/page.html", 5_000), ("/image.bin", 200_001)];
 
 /// How a visit is lost that gets a FIN too early.
-pub const CUT_SHORT: &str = "cut short";
+pub const CLOSED_EARLY: &str = "cut short";
 
 /// The longest response head that a client accepts.
 const MAX_HEAD: usize = 2048;
 /// How often a client that reads slowly does so.
 const READ_PAUSES: u64 = 6;
 /// Bytes that are written at once.
-const PIECE: u64 = 4096;
+const WRITE_SIZE: u64 = 4096;
 
 /// A connection's purpose.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,14 +46,14 @@ pub enum Work {
     /// Asks for files, one after the other.
     Fetch { files: Vec<(&'static str, u64)> },
     /// Talks with a server behind a relay.
-    Talk(Talk),
+    Exchange(Exchange),
     /// Asks servers behind a relay with replay.
-    Visit(Visit),
+    Session(Session),
 }
 
 /// The manner in which it is done.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Habits {
+pub struct Behavior {
     /// Bytes between two pauses.
     pub chunk: u64,
     /// Length of a pause.
@@ -89,32 +89,32 @@ impl Work {
             Work::Download { paced: false, .. } => STREAM_PORT,
             Work::Download { paced: true, .. } => PACED_PORT,
             Work::Fetch { .. } => HTTP_PORT,
-            Work::Talk(_) => RELAY_PORT,
-            Work::Visit(visit) => visit.port,
+            Work::Exchange(_) => RELAY_PORT,
+            Work::Session(session) => session.port,
         }
     }
 
     /// Bytes that the client sends altogether.
     #[must_use]
-    pub fn sends(&self) -> u64 {
+    pub fn upload_len(&self) -> u64 {
         match self {
             Work::Echo { bytes } | Work::Upload { bytes } => *bytes,
             // Its digits, and the end of the line.
             Work::Download { bytes, .. } => u64::from(bytes.max(&1).ilog10()) + 2,
             Work::Fetch { files } => files.iter().map(|file| request(file.0).len() as u64).sum(),
-            Work::Talk(talk) => talk.sends(),
-            Work::Visit(visit) => visit.len_of(usize::MAX),
+            Work::Exchange(exchange) => exchange.upload_len(),
+            Work::Session(session) => session.len_of(usize::MAX),
         }
     }
 
     /// Bytes that may be written after so many answers.
-    fn may_send(&self, answers: usize) -> u64 {
+    fn send_limit(&self, responses: usize) -> u64 {
         match self {
             Work::Fetch { files } => {
-                files.iter().take(answers + 1).map(|file| request(file.0).len() as u64).sum()
+                files.iter().take(responses + 1).map(|file| request(file.0).len() as u64).sum()
             }
-            Work::Visit(visit) if !visit.pipelined => visit.len_of(answers + 1),
-            _ => self.sends(),
+            Work::Session(session) if !session.pipelined => session.len_of(responses + 1),
+            _ => self.upload_len(),
         }
     }
 
@@ -124,8 +124,10 @@ impl Work {
             Work::Echo { .. } | Work::Upload { .. } => {
                 return (from..from + len).map(pattern).collect();
             }
-            Work::Talk(talk) => return (from..from + len).map(|at| talk.client_says(at)).collect(),
-            Work::Visit(visit) => visit.requests.iter().flat_map(Request::bytes).collect(),
+            Work::Exchange(exchange) => {
+                return (from..from + len).map(|at| exchange.client_byte(at)).collect();
+            }
+            Work::Session(session) => session.requests.iter().flat_map(Request::bytes).collect(),
             Work::Download { bytes, .. } => request_line(*bytes).into_bytes(),
             Work::Fetch { files } => {
                 files.iter().flat_map(|file| request(file.0).into_bytes()).collect()
@@ -177,17 +179,17 @@ pub enum Phase {
     /// The handshake is not done.
     Opening,
     /// Bytes can flow.
-    Alive,
+    Open,
     /// Both sides have closed; what is unread can be read. A RST, which answers any segment now
     /// that the service has forgotten the connection, makes smoltcp forget that, too.
-    Over,
+    Closed,
     /// It was refused, reset, or given up.
-    Gone,
+    Aborted,
 }
 
 /// How a connection came out.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum JobResult {
     /// The client got all that it wanted, or ended it itself.
     Done,
     /// The connection was lost. What had come by then was right.
@@ -195,7 +197,7 @@ pub enum End {
     /// The client stopped waiting, and reset it.
     GivenUp,
     /// What came is wrong.
-    Wrong(String),
+    Corrupt(String),
 }
 
 /// A connection's work, and how far it is.
@@ -204,20 +206,20 @@ pub struct Job {
     plan: JobPlan,
     sent: u64,
     received: u64,
-    answers: Answers,
+    responses: Responses,
     reader: Reader,
     closed: bool,
     opened: bool,
     write_at_ns: u64,
     read_at_ns: u64,
     was_silent: bool,
-    has_asked: bool,
+    request_sent: bool,
     gives_up: bool,
     read_pauses: u64,
     /// How it came out.
-    pub end: Option<End>,
+    pub result: Option<JobResult>,
     /// When it last went forward.
-    pub moved_ns: u64,
+    pub progress_ns: u64,
 }
 
 impl Job {
@@ -228,18 +230,18 @@ impl Job {
             plan,
             sent: 0,
             received: 0,
-            answers: Answers::default(),
+            responses: Responses::default(),
             reader: Reader::default(),
             closed: false,
             opened: false,
             write_at_ns: 0,
             read_at_ns: 0,
             was_silent: false,
-            has_asked: false,
+            request_sent: false,
             gives_up: false,
             read_pauses: 0,
-            end: None,
-            moved_ns: now_ns,
+            result: None,
+            progress_ns: now_ns,
         }
     }
 
@@ -264,13 +266,13 @@ impl Job {
     /// Whether the client has closed its side without waiting for the responses.
     #[must_use]
     pub fn has_half_closed(&self) -> bool {
-        self.closed && self.plan.habits.half_close_ns.is_some()
+        self.closed && self.plan.behavior.half_close_ns.is_some()
     }
 
     /// The client's program vanished silently, and its machine forgot the connection.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
-        self.end.is_some() && matches!(self.plan.habits.ending, Ending::AbandonAfter(_))
+        self.result.is_some() && matches!(self.plan.behavior.ending, Ending::AbandonAfter(_))
     }
 
     /// Resets the connection at its next turn, unless it has ended.
@@ -280,61 +282,61 @@ impl Job {
 
     /// Goes on as far as it can; says whether anything moved.
     pub fn run(&mut self, now_ns: u64, pipe: &mut impl Pipe) -> bool {
-        if self.end.is_some() {
+        if self.result.is_some() {
             return false;
         }
         if self.gives_up {
             pipe.abort();
-            self.end = Some(End::GivenUp);
+            self.result = Some(JobResult::GivenUp);
             return true;
         }
         if pipe.phase() == Phase::Opening {
             return false;
         }
-        let was_over = pipe.phase() == Phase::Over;
+        let was_closed = pipe.phase() == Phase::Closed;
         let before = (self.sent, self.received, self.closed, self.opened);
-        self.opened = self.opened || pipe.phase() == Phase::Alive;
-        if now_ns >= self.read_at_ns || pipe.phase() == Phase::Over {
+        self.opened = self.opened || pipe.phase() == Phase::Open;
+        if now_ns >= self.read_at_ns || pipe.phase() == Phase::Closed {
             self.read(now_ns, pipe);
         }
-        if pipe.phase() == Phase::Alive {
+        if pipe.phase() == Phase::Open {
             self.write(now_ns, pipe);
         }
-        self.conclude(pipe, was_over);
-        let moved = before != (self.sent, self.received, self.closed, self.opened);
-        if moved || self.end.is_some() {
-            self.moved_ns = now_ns;
+        self.update_result(pipe, was_closed);
+        let progressed = before != (self.sent, self.received, self.closed, self.opened);
+        if progressed || self.result.is_some() {
+            self.progress_ns = now_ns;
         }
-        moved
+        progressed
     }
 
     /// When it wants to go on by itself.
     #[must_use]
     pub fn next_ns(&self, now_ns: u64) -> Option<u64> {
-        if self.end.is_some() {
+        if self.result.is_some() {
             return None;
         }
         [self.write_at_ns, self.read_at_ns].into_iter().filter(|at_ns| *at_ns > now_ns).min()
     }
 
     fn read(&mut self, now_ns: u64, pipe: &mut impl Pipe) {
-        let mut wrong = None;
+        let mut error = None;
         let before = self.received;
         pipe.receive(&mut |bytes| {
-            if wrong.is_none() {
-                wrong = self.take(bytes).err();
+            if error.is_none() {
+                error = self.consume(bytes).err();
             }
         });
-        if let Some(wrong) = wrong {
-            self.end = Some(End::Wrong(wrong));
+        if let Some(error) = error {
+            self.result = Some(JobResult::Corrupt(error));
         }
         if self.received > before && self.read_pauses < READ_PAUSES {
             self.read_pauses += 1;
-            self.read_at_ns = now_ns + self.plan.habits.read_pause_ns;
+            self.read_at_ns = now_ns + self.plan.behavior.read_pause_ns;
         }
     }
 
-    fn take(&mut self, bytes: &[u8]) -> Result<(), String> {
+    fn consume(&mut self, bytes: &[u8]) -> Result<(), String> {
         let from = self.received;
         self.received += bytes.len() as u64;
         let (total, offset) = match &self.plan.work {
@@ -342,25 +344,25 @@ impl Job {
             Work::Upload { .. } => (0, 0),
             Work::Download { bytes, paced: false } => (*bytes, 0),
             Work::Download { bytes, paced: true } => (*bytes, PACED_OFFSET),
-            Work::Fetch { files } => return self.answers.take(files, bytes),
-            Work::Visit(visit) => return self.reader.take(visit, bytes),
-            Work::Talk(talk) => (talk.down, talk.server_begins_at()),
+            Work::Fetch { files } => return self.responses.consume(files, bytes),
+            Work::Session(session) => return self.reader.consume(session, bytes),
+            Work::Exchange(exchange) => (exchange.down, exchange.backend_offset()),
         };
         if self.received > total {
             return Err(format!("{} bytes came, {total} were expected", self.received));
         }
-        let right = |(at, byte): (u64, &u8)| *byte == pattern(at + offset);
-        match (from..).zip(bytes).find(|pair| !right(*pair)) {
+        let is_correct = |(at, byte): (u64, &u8)| *byte == pattern(at + offset);
+        match (from..).zip(bytes).find(|pair| !is_correct(*pair)) {
             Some((at, byte)) => Err(format!("byte {at} is {byte:#04x}")),
             None => Ok(()),
         }
     }
 
     fn write(&mut self, now_ns: u64, pipe: &mut impl Pipe) {
-        let total = self.plan.work.sends();
-        let Habits { chunk, pause_ns, silence_ns, half_close_ns, .. } = self.plan.habits;
-        while now_ns >= self.write_at_ns && self.end.is_none() {
-            if self.leaves(pipe) {
+        let total = self.plan.work.upload_len();
+        let Behavior { chunk, pause_ns, silence_ns, half_close_ns, .. } = self.plan.behavior;
+        while now_ns >= self.write_at_ns && self.result.is_none() {
+            if self.end_early(pipe) {
                 return;
             }
             if silence_ns > 0 && !self.was_silent && self.sent >= total / 2 {
@@ -368,81 +370,82 @@ impl Job {
                 self.write_at_ns = now_ns + silence_ns;
                 return;
             }
-            let allowed = self.plan.work.may_send(self.answers.done.max(self.reader.done));
-            let len = (allowed - self.sent).min(PIECE).min(chunk - self.sent % chunk);
+            let allowed = self.plan.work.send_limit(self.responses.done.max(self.reader.done));
+            let len = (allowed - self.sent).min(WRITE_SIZE).min(chunk - self.sent % chunk);
             if len == 0 {
                 break;
             }
-            let taken = pipe.send(&self.plan.work.outgoing(self.sent, len)) as u64;
-            self.sent += taken;
-            if taken < len {
+            let written = pipe.send(&self.plan.work.outgoing(self.sent, len)) as u64;
+            self.sent += written;
+            if written < len {
                 return;
             }
             if self.sent.is_multiple_of(chunk) {
                 self.write_at_ns = now_ns + pause_ns;
             }
         }
-        if self.sent == total && !self.has_asked {
-            self.has_asked = true;
+        if self.sent == total && !self.request_sent {
+            self.request_sent = true;
             self.write_at_ns = self.write_at_ns.max(now_ns + half_close_ns.unwrap_or(0));
         }
-        let is_all = self.sent == total && now_ns >= self.write_at_ns;
+        let all_sent = self.sent == total && now_ns >= self.write_at_ns;
         // Most clients wait for their answer before they close.
-        let hangs_up = match self.plan.work {
+        let should_close = match self.plan.work {
             Work::Echo { .. } | Work::Upload { .. } => true,
             Work::Download { .. } => half_close_ns.is_some(),
-            Work::Fetch { ref files } => self.answers.done == files.len(),
-            Work::Visit(ref visit) => {
-                let needs_fin = visit.requests.iter().any(|request| request.form == Form::Unsized);
-                half_close_ns.is_some() || self.is_heard() && !needs_fin
+            Work::Fetch { ref files } => self.responses.done == files.len(),
+            Work::Session(ref session) => {
+                let needs_fin =
+                    session.requests.iter().any(|request| request.kind == RequestKind::Unsized);
+                half_close_ns.is_some() || self.has_received_all() && !needs_fin
             }
-            Work::Talk(talk) => half_close_ns.is_some() || self.received == talk.down,
+            Work::Exchange(exchange) => half_close_ns.is_some() || self.received == exchange.down,
         };
-        if is_all && hangs_up && !self.closed {
+        if all_sent && should_close && !self.closed {
             self.closed = true;
             pipe.close();
         }
     }
 
     /// The client does not wait for the end.
-    fn leaves(&mut self, pipe: &mut impl Pipe) -> bool {
-        let (Ending::AbortAfter(bytes) | Ending::AbandonAfter(bytes)) = self.plan.habits.ending
+    fn end_early(&mut self, pipe: &mut impl Pipe) -> bool {
+        let (Ending::AbortAfter(bytes) | Ending::AbandonAfter(bytes)) = self.plan.behavior.ending
         else {
             return false;
         };
         if self.sent < bytes {
             return false;
         }
-        if matches!(self.plan.habits.ending, Ending::AbortAfter(_)) {
+        if matches!(self.plan.behavior.ending, Ending::AbortAfter(_)) {
             pipe.abort();
         }
-        self.end = Some(End::Done);
+        self.result = Some(JobResult::Done);
         true
     }
 
     fn is_complete(&self) -> bool {
-        let all_sent = self.sent == self.plan.work.sends();
+        let all_sent = self.sent == self.plan.work.upload_len();
         all_sent
             && match &self.plan.work {
                 Work::Echo { bytes } => self.received == *bytes,
                 Work::Upload { .. } => true,
                 Work::Download { bytes, .. } => self.received == *bytes,
-                Work::Fetch { files } => self.answers.done == files.len(),
-                Work::Talk(_) | Work::Visit(_) => self.is_heard(),
+                Work::Fetch { files } => self.responses.done == files.len(),
+                Work::Exchange(_) | Work::Session(_) => self.has_received_all(),
             }
     }
 
     /// The service has closed its side, and still listens.
-    fn is_heard(&self) -> bool {
+    fn has_received_all(&self) -> bool {
         match &self.plan.work {
-            Work::Talk(talk) => self.received == talk.down,
-            Work::Visit(visit) => self.reader.done == visit.requests.len(),
+            Work::Exchange(exchange) => self.received == exchange.down,
+            Work::Session(session) => self.reader.done == session.requests.len(),
             _ => false,
         }
     }
 
-    fn conclude(&mut self, pipe: &mut impl Pipe, was_over: bool) {
-        if self.end.is_some() {
+    fn update_result(&mut self, pipe: &mut impl Pipe, was_closed: bool) {
+        if self.result.is_some() {
             return;
         }
         if pipe.ended() {
@@ -451,28 +454,29 @@ impl Job {
                     self.closed = true;
                     pipe.close();
                 }
-                self.end = Some(End::Done);
-            } else if !self.is_heard() && matches!(self.plan.work, Work::Visit(_)) {
+                self.result = Some(JobResult::Done);
+            } else if !self.has_received_all() && matches!(self.plan.work, Work::Session(_)) {
                 pipe.abort();
-                self.end = Some(End::Lost(CUT_SHORT));
-            } else if !self.is_heard() {
-                self.end = Some(End::Wrong(format!(
+                self.result = Some(JobResult::Lost(CLOSED_EARLY));
+            } else if !self.has_received_all() {
+                self.result = Some(JobResult::Corrupt(format!(
                     "the stream ended after {} bytes sent and {} received",
                     self.sent, self.received
                 )));
             }
-        } else if pipe.phase() == Phase::Gone && was_over && self.closed && self.is_complete() {
+        } else if pipe.phase() == Phase::Aborted && was_closed && self.closed && self.is_complete()
+        {
             // The last of it was still to be read when the last ACK had come.
-            self.end = Some(End::Done);
-        } else if pipe.phase() == Phase::Gone {
-            self.end = Some(End::Lost(if self.opened { "reset" } else { "refused" }));
+            self.result = Some(JobResult::Done);
+        } else if pipe.phase() == Phase::Aborted {
+            self.result = Some(JobResult::Lost(if self.opened { "reset" } else { "refused" }));
         }
     }
 }
 
 /// How far the answers to requests for files have come.
 #[derive(Clone, Debug, Default)]
-struct Answers {
+struct Responses {
     /// Complete ones.
     done: usize,
     head: VecDeque<u8>,
@@ -480,24 +484,24 @@ struct Answers {
     body: Option<u64>,
 }
 
-impl Answers {
-    fn take(&mut self, files: &[(&'static str, u64)], mut bytes: &[u8]) -> Result<(), String> {
+impl Responses {
+    fn consume(&mut self, files: &[(&'static str, u64)], mut bytes: &[u8]) -> Result<(), String> {
         while !bytes.is_empty() {
             let Some((path, len)) = files.get(self.done) else {
                 return Err("bytes came that nobody had asked for".to_owned());
             };
-            let Some(got) = self.body else {
-                let end = self.take_head(bytes, *len)?;
+            let Some(offset) = self.body else {
+                let end = self.consume_head(bytes, *len)?;
                 bytes = &bytes[end..];
                 self.finish(*len);
                 continue;
             };
-            let now = bytes.len().min((len - got) as usize);
-            let expected = file_bytes(path, got..got + now as u64);
+            let now = bytes.len().min((len - offset) as usize);
+            let expected = file_bytes(path, offset..offset + now as u64);
             if !expected.eq(bytes[..now].iter().copied()) {
-                return Err(format!("the content of {path} is wrong behind byte {got}"));
+                return Err(format!("the content of {path} is wrong behind byte {offset}"));
             }
-            self.body = Some(got + now as u64);
+            self.body = Some(offset + now as u64);
             bytes = &bytes[now..];
             self.finish(*len);
         }
@@ -514,7 +518,7 @@ impl Answers {
     }
 
     /// Takes what belongs to the head; tells how much of `bytes` that was.
-    fn take_head(&mut self, bytes: &[u8], len: u64) -> Result<usize, String> {
+    fn consume_head(&mut self, bytes: &[u8], len: u64) -> Result<usize, String> {
         for (at, byte) in bytes.iter().enumerate() {
             self.head.push_back(*byte);
             let head = self.head.make_contiguous();

@@ -13,11 +13,11 @@ const IPV6_UNCOVERED: usize = 8;
 /// Why a frame is lost that a router may speak of.
 const TOO_LONG: &str = "too long for the path";
 /// How long a frame is held back to come out of order, at most.
-const HELD_BACK_NS: u64 = 3 * MS;
+const MAX_REORDER_DELAY_NS: u64 = 3 * MS;
 
 /// What a line does to frames. Chances are in permille.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Weather {
+pub struct Conditions {
     /// Time on the line.
     pub delay_ns: u64,
     /// Added to that: from nothing to so much.
@@ -57,9 +57,9 @@ pub struct Burst {
     pub end: u32,
 }
 
-impl Weather {
+impl Conditions {
     /// A line of a machine room: 10 Gbit/s.
-    pub const FAIR: Weather = Weather {
+    pub const IDEAL: Conditions = Conditions {
         delay_ns: 20 * US,
         jitter_ns: 0,
         bits_per_s: 10_000_000_000,
@@ -79,18 +79,18 @@ impl Weather {
 
 /// What comes of a frame that was put on a line.
 #[derive(Debug, Default)]
-pub struct Passage {
+pub struct Delivery {
     /// What arrives, and when: nothing, the frame, or that twice.
     pub arrives: ArrayVec<(u64, Frame), 2>,
     /// What a router says to the sender, and when it does.
-    pub answer: Option<(u64, Frame)>,
+    pub response: Option<(u64, Frame)>,
 }
 
 /// A line.
 #[derive(Debug)]
 pub struct Line {
-    base: Weather,
-    weather: Weather,
+    base: Conditions,
+    conditions: Conditions,
     random: Random,
     /// When the line has sent all that waits for it.
     free_ns: u64,
@@ -104,78 +104,81 @@ pub struct Line {
 impl Line {
     /// A line with its everyday weather.
     #[must_use]
-    pub fn new(base: Weather, random: Random) -> Line {
+    pub fn new(base: Conditions, random: Random) -> Line {
         let (free_ns, last_ns, in_burst) = (0, 0, false);
-        Line { base, weather: base, random, free_ns, last_ns, in_burst, full_ns: 0 }
+        Line { base, conditions: base, random, free_ns, last_ns, in_burst, full_ns: 0 }
     }
 
     /// Another weather, from now on.
-    pub fn set(&mut self, change: impl FnOnce(&mut Weather)) {
-        change(&mut self.weather);
+    pub fn set(&mut self, change: impl FnOnce(&mut Conditions)) {
+        change(&mut self.conditions);
     }
 
     /// Back to everyday's weather.
-    pub fn clear_up(&mut self) {
-        self.weather = self.base;
+    pub fn reset(&mut self) {
+        self.conditions = self.base;
         self.in_burst = false;
     }
 
     /// The weather at the moment.
     #[must_use]
-    pub fn weather(&self) -> &Weather {
-        &self.weather
+    pub fn conditions(&self) -> &Conditions {
+        &self.conditions
     }
 
     /// What comes of a frame that is sent at `now_ns`.
-    pub fn pass(&mut self, now_ns: u64, mut frame: Frame, coverage: &mut Coverage) -> Passage {
-        let mut passage = Passage::default();
+    pub fn pass(&mut self, now_ns: u64, mut frame: Frame, coverage: &mut Coverage) -> Delivery {
+        let mut delivery = Delivery::default();
         let waited_ns = self.free_ns.saturating_sub(now_ns);
-        let Some(sent_ns) = self.queue(now_ns, frame.bytes.len(), coverage) else { return passage };
-        let weather = self.weather;
-        let lost = if weather.cut {
+        let Some(sent_ns) = self.queue(now_ns, frame.bytes.len(), coverage) else {
+            return delivery;
+        };
+        let conditions = self.conditions;
+        let lost = if conditions.cut {
             Some("cut")
-        } else if frame.bytes.len() > usize::from(weather.mtu) + LINK_HEADER {
+        } else if frame.bytes.len() > usize::from(conditions.mtu) + LINK_HEADER {
             Some(TOO_LONG)
         } else if self.bursts() {
             Some("lost in a burst")
         } else {
-            self.random.permille(weather.loss).then_some("lost")
+            self.random.permille(conditions.loss).then_some("lost")
         };
         if let Some(reason) = lost {
             coverage.count("frames", reason);
-            let answers = reason == TOO_LONG;
-            let answer = answers.then(|| weather.router.answer(&frame, weather.mtu)).flatten();
-            passage.answer = answer.map(|answer| (sent_ns + weather.delay_ns, answer));
-            return passage;
+            let is_too_long = reason == TOO_LONG;
+            let response =
+                is_too_long.then(|| conditions.router.icmp_error(&frame, conditions.mtu)).flatten();
+            delivery.response = response.map(|response| (sent_ns + conditions.delay_ns, response));
+            return delivery;
         }
         self.mark(waited_ns, &mut frame, coverage);
         let random = &mut self.random;
-        if random.permille(weather.corrupt) {
+        if random.permille(conditions.corrupt) {
             coverage.count("frames", "corrupted");
             damage(&mut frame, random);
         }
-        let jitter_ns = random.below(weather.jitter_ns + 1);
-        let at_ns = sent_ns + weather.delay_ns + jitter_ns;
-        if random.permille(weather.duplicate) {
+        let jitter_ns = random.below(conditions.jitter_ns + 1);
+        let at_ns = sent_ns + conditions.delay_ns + jitter_ns;
+        if random.permille(conditions.duplicate) {
             coverage.count("frames", "duplicated");
-            passage.arrives.push((at_ns + random.below(MS), frame.clone()));
+            delivery.arrives.push((at_ns + random.below(MS), frame.clone()));
         }
-        if random.permille(weather.reorder) {
+        if random.permille(conditions.reorder) {
             coverage.count("frames", "held back");
-            passage.arrives.push((at_ns + random.below(HELD_BACK_NS), frame));
+            delivery.arrives.push((at_ns + random.below(MAX_REORDER_DELAY_NS), frame));
         } else {
             self.last_ns = self.last_ns.max(at_ns);
-            passage.arrives.push((self.last_ns, frame));
+            delivery.arrives.push((self.last_ns, frame));
         }
-        passage
+        delivery
     }
 
     /// Marks a frame that may be marked, because of what waits before it, or by chance.
     fn mark(&mut self, waited_ns: u64, frame: &mut Frame, coverage: &mut Coverage) {
-        let Weather { mark, mark_above_bytes, bits_per_s, .. } = self.weather;
+        let Conditions { mark, mark_above_bytes, bits_per_s, .. } = self.conditions;
         let above = bytes_within(waited_ns, bits_per_s) > mark_above_bytes.into();
-        let may = wire::ecn(&frame.bytes).is_some_and(|codepoint| codepoint != 0);
-        if may && (above || self.random.permille(mark)) {
+        let is_ect = wire::ecn(&frame.bytes).is_some_and(|codepoint| codepoint != 0);
+        if is_ect && (above || self.random.permille(mark)) {
             wire::set_ecn(&mut frame.bytes, CE);
             coverage.count("frames", if above { "marked in a queue" } else { "marked" });
         }
@@ -183,7 +186,7 @@ impl Line {
 
     /// When the last bit has left, if there is room for it to wait.
     fn queue(&mut self, now_ns: u64, bytes: usize, coverage: &mut Coverage) -> Option<u64> {
-        let Weather { bits_per_s, queue_bytes, .. } = self.weather;
+        let Conditions { bits_per_s, queue_bytes, .. } = self.conditions;
         if bits_per_s == 0 {
             return Some(now_ns);
         }
@@ -199,11 +202,11 @@ impl Line {
     }
 
     fn bursts(&mut self) -> bool {
-        if let Some(burst) = self.weather.burst {
+        if let Some(burst) = self.conditions.burst {
             let chance = if self.in_burst { burst.end } else { burst.begin };
             self.in_burst ^= self.random.permille(chance);
         }
-        self.in_burst && self.weather.burst.is_some()
+        self.in_burst && self.conditions.burst.is_some()
     }
 }
 
@@ -230,41 +233,43 @@ fn damage(frame: &mut Frame, random: &mut Random) {
 mod tests {
     use super::*;
 
-    fn arrivals(weather: Weather, frames: usize) -> Vec<(u64, Frame)> {
-        let mut line = Line::new(weather, Random::new(3, 0));
+    fn arrivals(conditions: Conditions, frames: usize) -> Vec<(u64, Frame)> {
+        let mut line = Line::new(conditions, Random::new(3, 0));
         let mut coverage = Coverage::default();
         let frame = || Frame::new([&[0; 12][..], &[8, 0], &[1; 986]].concat());
         (0..frames).flat_map(|_| line.pass(0, frame(), &mut coverage).arrives).collect()
     }
 
     #[test]
-    fn a_thousand_bytes_take_eight_milliseconds_at_a_megabit() {
-        let weather = Weather { bits_per_s: 1_000_000, delay_ns: MS, ..Weather::FAIR };
-        let times: Vec<u64> = arrivals(weather, 3).iter().map(|(at_ns, _)| *at_ns).collect();
+    fn bandwidth_determines_serialization_delay() {
+        let conditions = Conditions { bits_per_s: 1_000_000, delay_ns: MS, ..Conditions::IDEAL };
+        let times: Vec<u64> = arrivals(conditions, 3).iter().map(|(at_ns, _)| *at_ns).collect();
         assert_eq!(times, [9 * MS, 17 * MS, 25 * MS]);
     }
 
     #[test]
-    fn a_full_queue_and_a_cut_line_pass_nothing_more() {
-        let weather = Weather { bits_per_s: 1_000_000, queue_bytes: 4000, ..Weather::FAIR };
-        assert_eq!(arrivals(weather, 20).len(), 5);
-        assert!(arrivals(Weather { cut: true, ..weather }, 20).is_empty());
-        assert!(arrivals(Weather { mtu: 985, ..weather }, 20).is_empty());
+    fn full_queue_cut_line_and_small_mtu_drop_frames() {
+        let conditions =
+            Conditions { bits_per_s: 1_000_000, queue_bytes: 4000, ..Conditions::IDEAL };
+        assert_eq!(arrivals(conditions, 20).len(), 5);
+        assert!(arrivals(Conditions { cut: true, ..conditions }, 20).is_empty());
+        assert!(arrivals(Conditions { mtu: 985, ..conditions }, 20).is_empty());
     }
 
     #[test]
-    fn bursts_lose_frames_in_a_row() {
+    fn bursts_drop_consecutive_frames() {
         let burst = Some(Burst { begin: 20, end: 200 });
-        let through = arrivals(Weather { burst, bits_per_s: 0, ..Weather::FAIR }, 4000).len();
+        let through =
+            arrivals(Conditions { burst, bits_per_s: 0, ..Conditions::IDEAL }, 4000).len();
         assert!((3400..3800).contains(&through), "{through}");
     }
 
     #[test]
-    fn a_queue_marks_what_may_be_marked_and_loses_nothing_for_it() {
+    fn long_queue_marks_ecn_capable_frames_without_loss() {
         let marks = |codepoint: u8, kind: [u8; 2]| {
-            let weather =
-                Weather { bits_per_s: 1_000_000, mark_above_bytes: 1500, ..Weather::FAIR };
-            let mut line = Line::new(weather, Random::new(3, 0));
+            let conditions =
+                Conditions { bits_per_s: 1_000_000, mark_above_bytes: 1500, ..Conditions::IDEAL };
+            let mut line = Line::new(conditions, Random::new(3, 0));
             let mut bytes = [&[0; 12][..], &kind, &[0; 986]].concat();
             bytes[14] = if kind == [8, 0] { 0x45 } else { 0x60 };
             wire::set_ecn(&mut bytes, codepoint);
@@ -274,16 +279,16 @@ mod tests {
             passed.map(|(_, frame)| wire::ecn(&frame.bytes).unwrap()).collect::<Vec<_>>()
         };
         for kind in [[8, 0], [0x86, 0xdd]] {
-            let may = wire::ECT_0;
-            assert_eq!(marks(may, kind), [may, may, CE, CE]);
+            let ect = wire::ECT_0;
+            assert_eq!(marks(ect, kind), [ect, ect, CE, CE]);
             assert_eq!(marks(0, kind), [0; 4]);
         }
     }
 
     #[test]
-    fn damage_is_marked_and_spares_the_ethernet_header() {
-        let weather = Weather { corrupt: 1000, bits_per_s: 0, ..Weather::FAIR };
-        for (_, frame) in arrivals(weather, 200) {
+    fn corruption_is_flagged_and_skips_ethernet_header() {
+        let conditions = Conditions { corrupt: 1000, bits_per_s: 0, ..Conditions::IDEAL };
+        for (_, frame) in arrivals(conditions, 200) {
             assert!(frame.damaged && frame.bytes[..14] == [&[0; 12][..], &[8, 0]].concat());
             assert_eq!(frame.bytes[14..].iter().filter(|byte| **byte != 1).count(), 1);
         }

@@ -5,19 +5,19 @@ mod router;
 
 use std::collections::{BTreeMap, HashMap};
 
-pub use line::{Burst, Line, Passage, Weather};
+pub use line::{Burst, Conditions, Delivery, Line};
 pub use router::Router;
 
 use replication::Link;
 
 use crate::coverage::Coverage;
 use crate::node;
-use crate::plan::{MAX_NODES, MAX_POOLS, MAX_SERVERS};
+use crate::plan::{MAX_BACKENDS, MAX_NODES, MAX_POOLS};
 use crate::random::Random;
 
 /// Where a frame can come out, and go in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Place {
+pub enum Station {
     /// A node's port on the service LAN.
     Lan(usize),
     /// A node's port on the replication link.
@@ -27,16 +27,16 @@ pub enum Place {
     /// A client's machine.
     Host(usize),
     /// A server's machine.
-    Server(usize),
+    Backend(usize),
 }
 
-impl Place {
+impl Station {
     /// A node's port on a link.
     #[must_use]
-    pub fn of_link(link: Link, node: usize) -> Place {
+    pub fn of_link(link: Link, node: usize) -> Station {
         match link {
-            Link::First => Place::Link(node),
-            Link::Second => Place::SecondLink(node),
+            Link::First => Station::Link(node),
+            Link::Second => Station::SecondLink(node),
         }
     }
 
@@ -44,35 +44,35 @@ impl Place {
     #[must_use]
     pub fn on_link(self) -> Option<(Link, usize)> {
         match self {
-            Place::Link(node) => Some((Link::First, node)),
-            Place::SecondLink(node) => Some((Link::Second, node)),
-            Place::Lan(_) | Place::Host(_) | Place::Server(_) => None,
+            Station::Link(node) => Some((Link::First, node)),
+            Station::SecondLink(node) => Some((Link::Second, node)),
+            Station::Lan(_) | Station::Host(_) | Station::Backend(_) => None,
         }
     }
 }
 
 /// A direction of a line, as the station sees it. The link has none of the second kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Way {
+pub enum Direction {
     /// Away from the station.
     Out,
     /// To the station.
     In,
 }
 
-impl Way {
+impl Direction {
     /// The other one.
     #[must_use]
-    pub fn back(self) -> Way {
+    pub fn reverse(self) -> Direction {
         match self {
-            Way::Out => Way::In,
-            Way::In => Way::Out,
+            Direction::Out => Direction::In,
+            Direction::In => Direction::Out,
         }
     }
 }
 
 /// One direction of one line.
-pub type LineId = (Place, Way);
+pub type LineId = (Station, Direction);
 
 /// A frame under way.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,9 +94,9 @@ impl Frame {
 #[derive(Debug)]
 enum Hop {
     Switch {
-        from: Place,
+        from: Station,
     },
-    Arrive(Place),
+    Arrive(Station),
     /// From one node's port on a link to another's.
     Link {
         link: Link,
@@ -108,89 +108,89 @@ enum Hop {
 }
 
 /// Where a frame on a link goes: to the node whose it is, or to all.
-fn ends_of_link(
+fn link_receivers(
     (link, from): (Link, usize),
     nodes: usize,
     frame: &Frame,
 ) -> impl Iterator<Item = usize> {
     let destination: Option<[u8; 6]> = frame.bytes.get(..6).and_then(|mac| mac.try_into().ok());
     let others = move |to: &usize| *to != from;
-    let takes = move |to: &usize| {
-        let for_it =
+    let receives = move |to: &usize| {
+        let is_addressed =
             destination.is_none_or(|mac| mac[0] & 1 == 1 || mac == node::link_mac(link, *to).0);
         // A link of two is a cable.
-        nodes == 2 || for_it
+        nodes == 2 || is_addressed
     };
-    (0..nodes).filter(others).filter(takes)
+    (0..nodes).filter(others).filter(receives)
 }
 
 /// A line's place among all, in the order of their names.
-fn place_of((place, way): LineId) -> usize {
-    let station = match place {
-        Place::Lan(node) => node,
-        Place::Link(node) => MAX_NODES + node,
-        Place::SecondLink(node) => 2 * MAX_NODES + node,
-        Place::Server(server) => 3 * MAX_NODES + server,
-        Place::Host(host) => 3 * MAX_NODES + MAX_POOLS * MAX_SERVERS + host,
+fn line_index((station, direction): LineId) -> usize {
+    let number = match station {
+        Station::Lan(node) => node,
+        Station::Link(node) => MAX_NODES + node,
+        Station::SecondLink(node) => 2 * MAX_NODES + node,
+        Station::Backend(backend) => 3 * MAX_NODES + backend,
+        Station::Host(host) => 3 * MAX_NODES + MAX_POOLS * MAX_BACKENDS + host,
     };
-    2 * station + usize::from(way == Way::In)
+    2 * number + usize::from(direction == Direction::In)
 }
 
 /// All lines, and what is on them.
 #[derive(Debug)]
 pub struct Network {
-    /// By `place_of`.
+    /// By `line_index`.
     lines: Vec<Option<(LineId, Line)>>,
     /// By arrival; the number keeps frames of one moment in their order.
-    under_way: BTreeMap<(u64, u64), (Hop, Frame)>,
+    in_flight: BTreeMap<(u64, u64), (Hop, Frame)>,
     sent: u64,
     /// How many are on the link.
     nodes: usize,
     /// Blocked directions between nodes on the links, and until when.
-    deaf: Vec<(usize, usize, u64)>,
+    blocked: Vec<(usize, usize, u64)>,
     /// The switch's table: where a MAC address was last seen.
-    stations: HashMap<[u8; 6], Place>,
+    mac_table: HashMap<[u8; 6], Station>,
 }
 
 impl Network {
     /// A network with these lines.
     #[must_use]
-    pub fn new(seed: u64, plan: &[(LineId, Weather)]) -> Network {
-        let nodes = plan.iter().filter(|(id, _)| matches!(id.0, Place::Link(_))).count();
-        let places = plan.iter().map(|(id, _)| place_of(*id) + 1).max().unwrap_or(0);
-        let mut lines: Vec<_> = (0..places).map(|_| None).collect();
-        for (number, (id, weather)) in plan.iter().enumerate() {
+    pub fn new(seed: u64, plan: &[(LineId, Conditions)]) -> Network {
+        let nodes = plan.iter().filter(|(id, _)| matches!(id.0, Station::Link(_))).count();
+        let len = plan.iter().map(|(id, _)| line_index(*id) + 1).max().unwrap_or(0);
+        let mut lines: Vec<_> = (0..len).map(|_| None).collect();
+        for (number, (id, conditions)) in plan.iter().enumerate() {
             let random = Random::new(seed, 1000 + number as u64);
-            lines[place_of(*id)] = Some((*id, Line::new(*weather, random)));
+            lines[line_index(*id)] = Some((*id, Line::new(*conditions, random)));
         }
         Network {
             lines,
-            under_way: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             sent: 0,
             nodes,
-            deaf: Vec::new(),
-            stations: HashMap::new(),
+            blocked: Vec::new(),
+            mac_table: HashMap::new(),
         }
     }
 
     /// The line itself, to change its weather.
     pub fn line(&mut self, id: LineId) -> Option<&mut Line> {
-        self.lines.get_mut(place_of(id))?.as_mut().map(|(_, line)| line)
+        self.lines.get_mut(line_index(id))?.as_mut().map(|(_, line)| line)
     }
 
     /// When a line's queue last had no room.
     #[must_use]
     pub fn full_ns(&self, id: LineId) -> u64 {
-        self.lines[place_of(id)].as_ref().map_or(0, |(_, line)| line.full_ns)
+        self.lines[line_index(id)].as_ref().map_or(0, |(_, line)| line.full_ns)
     }
 
     /// Blocks link traffic from one node to another until `until_ns`.
-    pub fn deafen(&mut self, to: usize, from: usize, until_ns: u64) {
-        self.deaf.push((to, from, until_ns));
+    pub fn block(&mut self, to: usize, from: usize, until_ns: u64) {
+        self.blocked.push((to, from, until_ns));
     }
 
-    fn is_deaf(&self, now_ns: u64, to: usize, from: usize) -> bool {
-        self.deaf.iter().any(|known| (known.0, known.1) == (to, from) && now_ns < known.2)
+    fn is_blocked(&self, now_ns: u64, to: usize, from: usize) -> bool {
+        self.blocked.iter().any(|entry| (entry.0, entry.1) == (to, from) && now_ns < entry.2)
     }
 
     /// All lines.
@@ -199,117 +199,119 @@ impl Network {
     }
 
     /// A station sends.
-    pub fn send(&mut self, now_ns: u64, from: Place, frame: Frame, coverage: &mut Coverage) {
-        self.pass(now_ns, (from, Way::Out), frame, coverage);
+    pub fn send(&mut self, now_ns: u64, from: Station, frame: Frame, coverage: &mut Coverage) {
+        self.pass(now_ns, (from, Direction::Out), frame, coverage);
     }
 
     fn pass(&mut self, now_ns: u64, line: LineId, frame: Frame, coverage: &mut Coverage) {
         let Some(wire) = self.line(line) else { return };
-        let passage = wire.pass(now_ns, frame, coverage);
-        for (at_ns, frame) in passage.arrives {
+        let delivery = wire.pass(now_ns, frame, coverage);
+        for (at_ns, frame) in delivery.arrives {
             if let Some((link, from)) = line.0.on_link() {
-                for to in ends_of_link((link, from), self.nodes, &frame) {
-                    self.set_out(at_ns, Hop::Link { link, from, to }, frame.clone());
+                for to in link_receivers((link, from), self.nodes, &frame) {
+                    self.schedule(at_ns, Hop::Link { link, from, to }, frame.clone());
                 }
                 continue;
             }
             match line {
-                (place, Way::In) => self.set_out(at_ns, Hop::Arrive(place), frame),
-                (from, Way::Out) => self.set_out(at_ns, Hop::Switch { from }, frame),
+                (station, Direction::In) => self.schedule(at_ns, Hop::Arrive(station), frame),
+                (from, Direction::Out) => self.schedule(at_ns, Hop::Switch { from }, frame),
             }
         }
-        if let Some((at_ns, frame)) = passage.answer {
-            self.set_out(at_ns, Hop::Back(line), frame);
+        if let Some((at_ns, frame)) = delivery.response {
+            self.schedule(at_ns, Hop::Back(line), frame);
         }
     }
 
-    fn set_out(&mut self, at_ns: u64, hop: Hop, frame: Frame) {
+    fn schedule(&mut self, at_ns: u64, hop: Hop, frame: Frame) {
         self.sent += 1;
-        self.under_way.insert((at_ns, self.sent), (hop, frame));
+        self.in_flight.insert((at_ns, self.sent), (hop, frame));
     }
 
     /// When the next frame has come to the end of a line.
     #[must_use]
     pub fn next_ns(&self) -> Option<u64> {
-        self.under_way.first_key_value().map(|((at_ns, _), _)| *at_ns)
+        self.in_flight.first_key_value().map(|((at_ns, _), _)| *at_ns)
     }
 
     /// The next frame that has arrived at a station by `now_ns`.
-    pub fn arrived(&mut self, now_ns: u64, coverage: &mut Coverage) -> Option<(Place, Frame)> {
+    pub fn arrived(&mut self, now_ns: u64, coverage: &mut Coverage) -> Option<(Station, Frame)> {
         loop {
-            let entry = self.under_way.first_entry()?;
+            let entry = self.in_flight.first_entry()?;
             if entry.key().0 > now_ns {
                 return None;
             }
             match entry.remove() {
-                (Hop::Arrive(place), frame) => return Some((place, frame)),
-                (Hop::Link { from, to, .. }, _) if self.is_deaf(now_ns, to, from) => {
+                (Hop::Arrive(station), frame) => return Some((station, frame)),
+                (Hop::Link { from, to, .. }, _) if self.is_blocked(now_ns, to, from) => {
                     coverage.count("frames", "not heard by one of several nodes");
                 }
                 (Hop::Link { link, to, .. }, frame) => {
-                    return Some((Place::of_link(link, to), frame));
+                    return Some((Station::of_link(link, to), frame));
                 }
                 (Hop::Switch { from }, frame) => self.switch(now_ns, from, frame, coverage),
-                (Hop::Back((place, way)), frame) => {
+                (Hop::Back((station, direction)), frame) => {
                     coverage.count("frames", "told to be too long");
-                    self.pass(now_ns, (place, way.back()), frame, coverage);
+                    self.pass(now_ns, (station, direction.reverse()), frame, coverage);
                 }
             }
         }
     }
 
-    fn switch(&mut self, now_ns: u64, from: Place, frame: Frame, coverage: &mut Coverage) {
+    fn switch(&mut self, now_ns: u64, from: Station, frame: Frame, coverage: &mut Coverage) {
         let mac = |at: usize| -> Option<[u8; 6]> { frame.bytes.get(at..at + 6)?.try_into().ok() };
         let (Some(destination), Some(source)) = (mac(0), mac(6)) else { return };
-        self.stations.insert(source, from);
-        let to: Vec<Place> = match self.stations.get(&destination) {
-            Some(place) => vec![*place],
+        self.mac_table.insert(source, from);
+        let to: Vec<Station> = match self.mac_table.get(&destination) {
+            Some(station) => vec![*station],
             None => self.flooded(),
         };
-        for place in to.into_iter().filter(|place| *place != from) {
-            self.pass(now_ns, (place, Way::In), frame.clone(), coverage);
+        for station in to.into_iter().filter(|station| *station != from) {
+            self.pass(now_ns, (station, Direction::In), frame.clone(), coverage);
         }
     }
 
-    fn flooded(&self) -> Vec<Place> {
+    fn flooded(&self) -> Vec<Station> {
         let ids = self.lines.iter().flatten().map(|(id, _)| *id);
-        ids.filter(|(_, way)| *way == Way::In).map(|(place, _)| place).collect()
+        ids.filter(|(_, direction)| *direction == Direction::In)
+            .map(|(station, _)| station)
+            .collect()
     }
 
-    /// Loses the last `frames` of those that are on their way to `place`.
-    pub fn lose_tail(&mut self, place: Place, frames: usize) -> usize {
+    /// Loses the last `frames` of those that are on their way to `station`.
+    pub fn lose_tail(&mut self, station: Station, frames: usize) -> usize {
         self.lose_last(frames, |hop| match hop {
-            Hop::Arrive(to) => *to == place,
-            Hop::Link { link, to, .. } => Place::of_link(*link, *to) == place,
+            Hop::Arrive(to) => *to == station,
+            Hop::Link { link, to, .. } => Station::of_link(*link, *to) == station,
             Hop::Switch { .. } | Hop::Back(_) => false,
         })
     }
 
-    fn lose_last(&mut self, frames: usize, which: impl Fn(&Hop) -> bool) -> usize {
-        let last = self.under_way.iter().rev().filter(|(_, (hop, _))| which(hop));
+    fn lose_last(&mut self, frames: usize, matches: impl Fn(&Hop) -> bool) -> usize {
+        let last = self.in_flight.iter().rev().filter(|(_, (hop, _))| matches(hop));
         let keys: Vec<_> = last.take(frames).map(|(key, _)| *key).collect();
-        keys.iter().for_each(|key| drop(self.under_way.remove(key)));
+        keys.iter().for_each(|key| drop(self.in_flight.remove(key)));
         keys.len()
     }
 
     /// How many frames `from` has on the line that leads away from it.
     #[must_use]
-    pub fn leaving(&self, from: Place) -> usize {
-        self.under_way.values().filter(|(hop, _)| hop.left(from)).count()
+    pub fn leaving(&self, from: Station) -> usize {
+        self.in_flight.values().filter(|(hop, _)| hop.starts_at(from)).count()
     }
 
     /// A card that dies with its machine: the last `frames` that it was given never leave.
-    pub fn lose_leaving(&mut self, from: Place, frames: usize) {
-        self.lose_last(frames, |hop| hop.left(from));
+    pub fn lose_leaving(&mut self, from: Station, frames: usize) {
+        self.lose_last(frames, |hop| hop.starts_at(from));
     }
 }
 
 impl Hop {
-    /// Whether it is the first after `place`.
-    fn left(&self, place: Place) -> bool {
+    /// Whether it is the first after `station`.
+    fn starts_at(&self, station: Station) -> bool {
         match self {
-            Hop::Link { link, from, .. } => Place::of_link(*link, *from) == place,
-            Hop::Switch { from } => *from == place,
+            Hop::Link { link, from, .. } => Station::of_link(*link, *from) == station,
+            Hop::Switch { from } => *from == station,
             Hop::Arrive(_) | Hop::Back(_) => false,
         }
     }

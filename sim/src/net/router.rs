@@ -7,12 +7,12 @@ use crate::plan::{LAN, Version};
 use crate::wire::{ICMP, ICMPV6, Packet, TCP, UDP, set_ecn, sum};
 
 /// Last number of its addresses.
-const LAST: u8 = 254;
+const HOST: u8 = 254;
 const MAC: [u8; 6] = [2, 0, 0, 0, 10, 1];
 /// A quotation of so many bytes holds the ports and the sequence number (RFC 792).
-const LEAST_QUOTED: usize = 28;
+const MIN_QUOTED: usize = 28;
 /// An error is no longer than this (RFC 1812 section 4.3.2.3, RFC 4443 section 3.2).
-const LONGEST: [usize; 2] = [576, 1280];
+const MAX_ERROR_LEN: [usize; 2] = [576, 1280];
 
 /// What becomes of a packet that is too long.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,15 +21,15 @@ pub enum Router {
     #[default]
     Silent,
     /// The router reports the next link's MTU (RFC 1191, RFC 8201).
-    Tells,
+    ReportsMtu,
     /// The router reports the error without an MTU, as before RFC 1191. IPv4 only.
-    TellsNoMtu,
+    OmitsMtu,
 }
 
 impl Router {
     /// The message to the sender of `frame`, for which there is room of `mtu` bytes only.
     #[must_use]
-    pub fn answer(self, frame: &Frame, mtu: u16) -> Option<Frame> {
+    pub fn icmp_error(self, frame: &Frame, mtu: u16) -> Option<Frame> {
         let packet = Packet::parse(&frame.bytes).ok()??;
         // RFC 1122 section 3.2.2: never an error about an error.
         if self == Router::Silent || !matches!(packet.protocol, TCP | UDP) {
@@ -38,8 +38,8 @@ impl Router {
         let sender = frame.bytes.get(6..12)?;
         let kind = &frame.bytes[12..14];
         let message = match packet.source {
-            IpAddr::V4(to) if self == Router::TellsNoMtu => {
-                error_ipv4(to, 0, &packet.bytes[..LEAST_QUOTED])
+            IpAddr::V4(to) if self == Router::OmitsMtu => {
+                error_ipv4(to, 0, &packet.bytes[..MIN_QUOTED])
             }
             IpAddr::V4(to) => error_ipv4(to, mtu, packet.bytes),
             IpAddr::V6(to) => error_ipv6(to, mtu, packet.bytes),
@@ -52,8 +52,8 @@ impl Router {
 }
 
 /// "Fragmentation needed" (RFC 1191 section 4).
-fn error_ipv4(to: Ipv4Addr, mtu: u16, about: &[u8]) -> Vec<u8> {
-    let quoted = &about[..about.len().min(LONGEST[0] - 28)];
+fn error_ipv4(to: Ipv4Addr, mtu: u16, original: &[u8]) -> Vec<u8> {
+    let quoted = &original[..original.len().min(MAX_ERROR_LEN[0] - 28)];
     let mut message = [&[3, 4, 0, 0, 0, 0][..], &mtu.to_be_bytes(), quoted].concat();
     let checksum = !sum(&message);
     message[2..4].copy_from_slice(&checksum.to_be_bytes());
@@ -65,8 +65,8 @@ fn error_ipv4(to: Ipv4Addr, mtu: u16, about: &[u8]) -> Vec<u8> {
 }
 
 /// "Packet too big" (RFC 4443 section 3.2).
-fn error_ipv6(to: Ipv6Addr, mtu: u16, about: &[u8]) -> Vec<u8> {
-    let quoted = &about[..about.len().min(LONGEST[1] - 48)];
+fn error_ipv6(to: Ipv6Addr, mtu: u16, original: &[u8]) -> Vec<u8> {
+    let quoted = &original[..original.len().min(MAX_ERROR_LEN[1] - 48)];
     let mut message = [&[2, 0, 0, 0, 0, 0][..], &mtu.to_be_bytes(), quoted].concat();
     let (from, to) = (octets(Version::V6), to.octets());
     let len = message.len() as u16;
@@ -79,7 +79,7 @@ fn error_ipv6(to: Ipv6Addr, mtu: u16, about: &[u8]) -> Vec<u8> {
 
 /// Its address.
 fn octets(version: Version) -> Vec<u8> {
-    match version.address(LAN, LAST) {
+    match version.address(LAN, HOST) {
         IpAddr::V4(v4) => v4.octets().to_vec(),
         IpAddr::V6(v6) => v6.octets().to_vec(),
     }
@@ -115,29 +115,29 @@ mod tests {
     }
 
     #[test]
-    fn the_stack_reads_what_a_router_says() {
+    fn engine_parses_router_errors() {
         let long = frame("10.77.0.100", "10.77.0.10");
-        for (router, mtu) in [(Router::Tells, 1300), (Router::TellsNoMtu, 1006)] {
-            let reply = router.answer(&long, 1300).unwrap().bytes;
+        for (router, mtu) in [(Router::ReportsMtu, 1300), (Router::OmitsMtu, 1006)] {
+            let reply = router.icmp_error(&long, 1300).unwrap().bytes;
             assert_eq!(reply[..6], [2; 6], "to who sent the segment");
             let ip = ipv4::Packet::parse(&reply[14..], Checksums::Verify).unwrap();
             let error = icmpv4::parse_error(&ip).unwrap();
             assert_eq!((error.kind, error.seq.0), (IcmpErrorKind::TooBig { mtu }, 77));
         }
         let long = frame("fd77::64", "fd77::a");
-        let reply = Router::Tells.answer(&long, 1300).unwrap().bytes;
+        let reply = Router::ReportsMtu.icmp_error(&long, 1300).unwrap().bytes;
         let ip = ipv6::Packet::parse(&reply[14..]).unwrap();
         let (_, _, _) = icmpv6::message(&ip, Checksums::Verify).unwrap();
         let error = icmpv6::parse_error(&ip).unwrap();
         assert_eq!((error.kind, error.seq.0), (IcmpErrorKind::TooBig { mtu: 1300 }, 77));
-        assert_eq!(reply.len(), 14 + LONGEST[1]);
+        assert_eq!(reply.len(), 14 + MAX_ERROR_LEN[1]);
     }
 
     #[test]
-    fn a_silent_router_and_one_about_an_error_say_nothing() {
+    fn no_error_from_silent_router_or_for_icmp_error() {
         let long = frame("10.77.0.100", "10.77.0.10");
-        assert_eq!(Router::Silent.answer(&long, 1300), None);
-        let error = Router::Tells.answer(&long, 1300).unwrap();
-        assert_eq!(Router::Tells.answer(&error, 68), None);
+        assert_eq!(Router::Silent.icmp_error(&long, 1300), None);
+        let error = Router::ReportsMtu.icmp_error(&long, 1300).unwrap();
+        assert_eq!(Router::ReportsMtu.icmp_error(&error, 68), None);
     }
 }

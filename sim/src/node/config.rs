@@ -9,29 +9,29 @@ use worker::checks::Findings;
 use worker::{AddressConfig, Ingress, LOG_VERSION, NetworkConfig, WorkerConfig};
 
 use super::NAMES;
-use crate::plan::mistakes::Mistake;
+use crate::plan::misconfig::Misconfig;
 use crate::plan::{LAN, LINKS, Machine, Version};
 
-fn keys(mistake: Option<Mistake>) -> KeyRing {
-    KeyRing::single("sim", if mistake == Some(Mistake::Key) { b"another" } else { b"sim" })
+fn keys(misconfig: Option<Misconfig>) -> KeyRing {
+    KeyRing::single("sim", if misconfig == Some(Misconfig::Key) { b"another" } else { b"sim" })
 }
 
 pub(super) fn identity(
     machine: &Machine,
     incarnation: Incarnation,
-    mistake: Option<Mistake>,
+    misconfig: Option<Misconfig>,
 ) -> Identity {
     let name = |index: usize| NodeName::new(NAMES[index]).expect("a letter is a name");
-    let manifest = |is: Mistake, usual: &str| {
-        Manifest::new(if mistake == Some(is) { "another\n" } else { usual })
+    let manifest = |kind: Misconfig, default: &str| {
+        Manifest::new(if misconfig == Some(kind) { "another\n" } else { default })
     };
     Identity {
         name: name(machine.index),
         incarnation,
         peers: machine.others().map(name).collect(),
-        keys: keys(mistake),
-        config: manifest(Mistake::Configuration, &format!("revision {}\n", machine.revision)),
-        content: manifest(Mistake::Content, ""),
+        keys: keys(misconfig),
+        config: manifest(Misconfig::Configuration, &format!("revision {}\n", machine.revision)),
+        content: manifest(Misconfig::Content, ""),
         log_version: LOG_VERSION,
         link_version: frame::VERSION.into(),
         snapshot_version: SNAPSHOT_VERSION,
@@ -43,18 +43,21 @@ pub(super) fn identity(
 pub(super) fn config(
     machine: &Machine,
     incarnation: Incarnation,
-    mistake: Option<Mistake>,
+    misconfig: Option<Misconfig>,
 ) -> WorkerConfig {
-    let own = |version: Version, net: u8, node: usize| version.address(net, 1 + node as u8);
+    let address_of = |version: Version, net: u8, node: usize| version.address(net, 1 + node as u8);
     let port = |versions: &[Version], net| {
         let address = |version: &Version| AddressConfig {
-            address: own(*version, net, machine.index).into(),
+            address: address_of(*version, net, machine.index).into(),
             prefix_len: version.prefix_len(),
             gateway: None,
         };
         NetworkConfig {
             addresses: versions.iter().map(address).collect(),
-            peers: machine.others().map(|other| own(versions[0], net, other).into()).collect(),
+            peers: machine
+                .others()
+                .map(|other| address_of(versions[0], net, other).into())
+                .collect(),
         }
     };
     let checks = Arc::new(Findings::new(&machine.checks, &machine.shard.pools));
@@ -69,13 +72,13 @@ pub(super) fn config(
     };
     WorkerConfig {
         incarnation,
-        ingress: machine.keep.map_or(Ingress::Switch, Ingress::Flood),
+        ingress: machine.flood_buffer.map_or(Ingress::Switch, Ingress::Flood),
         lan: port(&machine.lan, LAN),
         links: LINKS.iter().take(machine.links()).map(|net| port(&[machine.link], *net)).collect(),
         control_port: 7400,
         commit: machine.commit,
-        protection: Protection::Sealed(keys(mistake)),
-        detection_timeout_us: machine.member.self_doubt_us(),
+        protection: Protection::Sealed(keys(misconfig)),
+        detection_timeout_us: machine.member.self_quarantine_us(),
         idle: hw_profiles::Idle {
             strategy: hw_profiles::IdleStrategy::Spin,
             spin_polls: 0,
@@ -84,7 +87,7 @@ pub(super) fn config(
             coalesce_us: 0,
         },
         pending_log_bytes: machine.pending_log_bytes,
-        handover_bytes_per_second: WorkerConfig::DEFAULT_HANDOVER_BYTES_PER_SECOND,
+        transfer_bytes_per_second: WorkerConfig::DEFAULT_TRANSFER_BYTES_PER_SECOND,
         gate_frames: machine.gate_frames,
         vmac: crate::plan::VMAC,
         split: machine.split,

@@ -4,11 +4,11 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use controlplane::{AnyRegister, Event, Member, Offer, Order, View};
+use controlplane::{AnyRegister, Event, Member, Offer, RoleCommand, View};
 use replication::{Directive, Path, PeerIndex, Report};
 use worker::ControlPlane;
 
-use super::fuse::{Fuse, Point};
+use super::trigger::{Point, Trigger};
 
 /// What the world can see of a member.
 #[derive(Clone, Debug)]
@@ -20,7 +20,7 @@ pub struct MemberView {
     /// Its copy of the register.
     pub register: Rc<RefCell<View>>,
     /// What an operator wants of it.
-    pub orders: Rc<RefCell<VecDeque<Order>>>,
+    pub commands: Rc<RefCell<VecDeque<RoleCommand>>>,
     /// A configuration that the node has read, and that its workers know.
     pub offer: Rc<RefCell<Option<Offer>>>,
 }
@@ -30,22 +30,22 @@ pub struct MemberView {
 pub struct LocalMember {
     member: Member<AnyRegister>,
     view: MemberView,
-    fuse: Rc<Fuse>,
+    trigger: Rc<Trigger>,
 }
 
 impl LocalMember {
     /// Puts `member` to work.
     #[must_use]
-    pub fn new(member: Member<AnyRegister>, fuse: Rc<Fuse>) -> (LocalMember, MemberView) {
+    pub fn new(member: Member<AnyRegister>, trigger: Rc<Trigger>) -> (LocalMember, MemberView) {
         let directive = Rc::new(RefCell::new(member.directive()));
         let view = MemberView {
             events: Rc::default(),
             directive,
             register: Rc::default(),
-            orders: Rc::default(),
+            commands: Rc::default(),
             offer: Rc::default(),
         };
-        (LocalMember { member, view: view.clone(), fuse }, view)
+        (LocalMember { member, view: view.clone(), trigger }, view)
     }
 }
 
@@ -61,16 +61,16 @@ impl ControlPlane for LocalMember {
         report: &Report,
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) -> Directive {
-        self.fuse.pass(Point::Consult);
-        while let Some(order) = self.view.orders.borrow_mut().pop_front() {
+        self.trigger.count_call(Point::ControlPlane);
+        while let Some(command) = self.view.commands.borrow_mut().pop_front() {
             // One that makes no sense at the moment changes nothing.
-            let _answer = self.member.order(now_us, &order);
+            let _response = self.member.command(now_us, &command);
         }
         if let Some(offer) = self.view.offer.take() {
             self.member.offer(now_us, offer);
         }
         let directive = self.member.poll(now_us, report, emit);
-        if !self.fuse.dead() {
+        if !self.trigger.is_dead() {
             let mut events = self.view.events.borrow_mut();
             events.extend(std::iter::from_fn(|| self.member.next_event()));
             *self.view.directive.borrow_mut() = directive;

@@ -1,52 +1,52 @@
 //! A machine with its runs of the appliance: the very workers, replication and control plane that
 //! ship, behind cards and a clock of the world.
 
-pub mod card;
 mod config;
-pub mod fuse;
 mod member;
+pub mod nic;
 pub mod offloads;
+pub mod trigger;
 
 use std::cell::{OnceCell, Ref};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use controlplane::{AnyRegister, Member, MemberConfig, Offer, Order, View};
+use controlplane::{AnyRegister, Member, MemberConfig, Offer, RoleCommand, View};
 use crossbeam::channel::{Receiver, Sender, TryRecvError, bounded};
 use engine::shard::{ServerOrder, ServiceUse, Shard};
 use engine::wire::ethernet::Mac;
 use replication::{Directive, Incarnation, Link, MAX_GROUPS, Role};
-use worker::query::{Place, Summary};
+use worker::query::{ListCursor, Summary};
 use worker::{Clock, Event, Group, Query, Settings, Shares, Worker, build};
 
 use crate::net;
-use crate::plan::mistakes::Mistake;
+use crate::plan::misconfig::Misconfig;
 use crate::plan::{MAX_NODES, Machine};
 use crate::time::{DriftingClock, MS, US};
-use card::{Card, CardEnd};
 pub use config::member_config;
 use config::{config, identity};
-use fuse::{Fuse, Point};
 use member::{LocalMember, MemberView};
+use nic::{NicHandle, SimNic};
+use trigger::{Point, Trigger};
 
 /// The most that an idle node sleeps.
-const LONGEST_SLEEP_NS: u64 = MS;
+const MAX_SLEEP_NS: u64 = MS;
 /// Between the ticks of a drowsy machine. Idle loops and heartbeats would else take most of a world's processor time.
 const TICK_NS: u64 = 16 * MS;
 /// How soon a node looks again that waits for its peer.
-const WAITING_LOOK_NS: u64 = 30 * US;
+const PEER_POLL_NS: u64 = 30 * US;
 /// Frames that wait, at any time, for a neighbour on each line that does not answer: those for one
 /// peer that is dead.
 const WAITING_FRAMES: usize = 8;
 /// What the nodes are called.
 pub const NAMES: [&str; MAX_NODES] = ["a", "b", "c", "d"];
 /// Loops within which a worker answers a question.
-const ANSWER_LOOPS: u32 = 70;
+const RESPONSE_LOOPS: u32 = 70;
 
 /// One run of the appliance: from the start of the process to its end.
 #[derive(Debug)]
-pub struct Run {
-    workers: Vec<Worker<Card, LocalMember>>,
+pub struct Process {
+    workers: Vec<Worker<SimNic, LocalMember>>,
     queries: Vec<Sender<Query>>,
     events: Receiver<worker::events::Stamped>,
     /// Of each group.
@@ -54,11 +54,11 @@ pub struct Run {
     /// A reload whose settings these workers have not received yet.
     reload: Option<(Offer, Vec<Receiver<()>>)>,
     /// The world's ends of the cards.
-    pub lan: CardEnd,
+    pub lan: NicHandle,
     /// As above, by the places of the links.
-    pub links: Vec<CardEnd>,
+    pub links: Vec<NicHandle>,
     /// Where it will stop.
-    pub fuse: Rc<Fuse>,
+    pub trigger: Rc<Trigger>,
     /// Its time.
     pub clock: DriftingClock,
     /// Which run this is.
@@ -71,47 +71,47 @@ pub struct Run {
     busy_until_ns: u64,
     last_local_ns: u64,
     /// Its shards as they would be if it took over after its last loop, once somebody has asked.
-    foreseen: [OnceCell<Vec<Shard>>; MAX_GROUPS],
+    takeover_shards: [OnceCell<Vec<Shard>>; MAX_GROUPS],
     /// What a loop costs.
     pub loop_ns: u64,
     /// Nothing has happened for a while, and its machine wakes it at the next tick at the earliest.
-    pub drowsy: bool,
+    pub is_idle: bool,
 }
 
 /// What a loop did to the world.
 #[derive(Debug, Default)]
 pub struct Outcome {
     /// Frames, with when they left.
-    pub sent: Vec<(u64, net::Place, Vec<u8>)>,
+    pub sent: Vec<(u64, net::Station, Vec<u8>)>,
     /// What the control plane tells.
     pub decisions: Vec<controlplane::Event>,
     /// What the workers tell.
     pub events: Vec<Event>,
     /// The fuse has burnt down here.
-    pub blown_at: Option<Point>,
+    pub fired_at: Option<Point>,
 }
 
 /// The clock of one loop: every look at it finds that the loop has taken time.
 struct LoopClock<'a> {
     begin_ns: u64,
     clock: DriftingClock,
-    fuse: &'a Fuse,
-    looks: u64,
+    trigger: &'a Trigger,
+    reads: u64,
     step_ns: u64,
     last_ns: &'a mut u64,
 }
 
 impl Clock for LoopClock<'_> {
     fn now_ns(&mut self) -> u64 {
-        self.fuse.pass(Point::Clock);
-        let world_ns = self.begin_ns + self.looks * self.step_ns + self.fuse.late_ns();
-        self.looks += 1;
+        self.trigger.count_call(Point::Clock);
+        let world_ns = self.begin_ns + self.reads * self.step_ns + self.trigger.stalled_ns();
+        self.reads += 1;
         *self.last_ns = (*self.last_ns).max(self.clock.local_ns(world_ns));
         *self.last_ns
     }
 }
 
-impl Run {
+impl Process {
     /// Starts the appliance on a machine, optionally misconfigured.
     ///
     /// # Panics
@@ -122,21 +122,23 @@ impl Run {
         machine: &Machine,
         registers: Vec<AnyRegister>,
         clock: DriftingClock,
-        run: u64,
-        mistake: Option<Mistake>,
-    ) -> Run {
-        let fuse = Rc::new(Fuse::default());
+        id: u64,
+        misconfig: Option<Misconfig>,
+    ) -> Process {
+        let trigger = Rc::new(Trigger::default());
         let index = machine.index;
-        let incarnation = Incarnation(run);
-        let (lan, lan_end) = Card::new(mac(index, 1), machine.mtu, false, Rc::clone(&fuse));
-        let lan = lan.with(machine.offloads);
+        let incarnation = Incarnation(id);
+        let (lan, lan_end) = SimNic::new(mac(index, 1), machine.mtu, false, Rc::clone(&trigger));
+        let lan = lan.with_offloads(machine.offloads);
         let links = Link::ALL.into_iter().take(machine.links());
         let (links, link_ends): (Vec<_>, Vec<_>) = links
-            .map(|link| Card::new(link_mac(link, index), machine.link_mtu, true, Rc::clone(&fuse)))
+            .map(|link| {
+                SimNic::new(link_mac(link, index), machine.link_mtu, true, Rc::clone(&trigger))
+            })
             .unzip();
         let without_queues = |_| Shares {
             lan: lan.without_queues(),
-            links: links.iter().map(Card::without_queues).collect(),
+            links: links.iter().map(SimNic::without_queues).collect(),
         };
         let mut shares: Vec<_> = (1..machine.workers).map(without_queues).collect();
         shares.insert(0, Shares { lan, links: links.into_iter().collect() });
@@ -145,16 +147,16 @@ impl Run {
             .map(|(group, register)| {
                 let (config, identity) = (
                     MemberConfig { group, ..machine.member.clone() },
-                    identity(machine, incarnation, mistake),
+                    identity(machine, incarnation, misconfig),
                 );
                 let member =
                     Member::with_register(config, identity, register, clock_us(clock, now_ns));
-                LocalMember::new(member.expect("a plan's timing can work"), Rc::clone(&fuse))
+                LocalMember::new(member.expect("a plan's timing can work"), Rc::clone(&trigger))
             })
             .unzip();
-        let built = build(config(machine, incarnation, mistake), shares, planes)
+        let built = build(config(machine, incarnation, misconfig), shares, planes)
             .expect("a plan's node can work");
-        Run {
+        Process {
             workers: built.workers,
             queries: built.queries,
             events: built.events,
@@ -162,16 +164,16 @@ impl Run {
             reload: None,
             lan: lan_end,
             links: link_ends,
-            fuse,
+            trigger,
             clock,
             incarnation,
             frozen_until_ns: 0,
             wake_ns: now_ns,
             busy_until_ns: now_ns,
             last_local_ns: 0,
-            foreseen: Default::default(),
+            takeover_shards: Default::default(),
             loop_ns: machine.loop_ns,
-            drowsy: false,
+            is_idle: false,
         }
     }
 
@@ -201,24 +203,24 @@ impl Run {
     }
 
     /// Queues an operator's order for the next loop.
-    pub fn order(&self, group: usize, order: Order) {
-        self.members[group].orders.borrow_mut().push_back(order);
+    pub fn command(&self, group: usize, command: RoleCommand) {
+        self.members[group].commands.borrow_mut().push_back(command);
     }
 
     /// An operator wants something of a server behind the relay.
-    pub fn order_server(&self, order: ServerOrder) {
+    pub fn backend_command(&self, command: ServerOrder) {
         for worker in &self.queries {
             // Nobody waits for the answer.
-            let (answer, _) = bounded(1);
-            let _full = worker.try_send(Query::Server(order, answer));
+            let (response, _) = bounded(1);
+            let _full = worker.try_send(Query::Backend(command, response));
         }
     }
 
     /// Reads the machine's configuration again. As in `holdfast reload`, the workers receive it before the members.
-    pub fn reload(&mut self, machine: &Machine, mistake: Option<Mistake>) {
-        let identity = identity(machine, self.incarnation, mistake);
+    pub fn reload(&mut self, machine: &Machine, misconfig: Option<Misconfig>) {
+        let identity = identity(machine, self.incarnation, misconfig);
         let offer = Offer { config: identity.config, content: identity.content, older: None };
-        let groups = config(machine, self.incarnation, mistake).groups;
+        let groups = config(machine, self.incarnation, misconfig).groups;
         let mut receipts = Vec::new();
         for (group, workers) in groups.into_iter().zip(self.queries.chunks(self.workers.len())) {
             let worker::GroupConfig { shard: config, pool_options, content, checks } = group;
@@ -255,80 +257,80 @@ impl Run {
     /// Whether this run must act on an ICMP error that arrives now. A frozen node may have lost the group by the time it
     /// reads the error, which then counts as a lost packet.
     #[must_use]
-    pub fn obeys_routers(&self, group: usize, now_ns: u64) -> bool {
-        self.serves(group) && self.lan.is_usual() && self.frozen_until_ns <= now_ns
+    pub fn handles_icmp(&self, group: usize, now_ns: u64) -> bool {
+        self.serves(group) && self.lan.has_normal_limits() && self.frozen_until_ns <= now_ns
     }
 
     /// When its next loop begins.
     #[must_use]
     pub fn next_ns(&self) -> u64 {
-        let input = self.lan.has_input() || self.links.iter().any(CardEnd::has_input);
+        let input = self.lan.has_input() || self.links.iter().any(NicHandle::has_input);
         let wake_ns = if input { 0 } else { self.wake_ns };
         wake_ns.max(self.busy_until_ns).max(self.frozen_until_ns)
     }
 
     /// One loop of each worker.
-    pub fn turn(&mut self, now_ns: u64, index: usize) -> Outcome {
-        self.foreseen = Default::default();
+    pub fn run_once(&mut self, now_ns: u64, index: usize) -> Outcome {
+        self.takeover_shards = Default::default();
         let mut outcome = Outcome::default();
-        let mut wake_ns = now_ns + LONGEST_SLEEP_NS;
-        self.fuse.awake();
+        let mut wake_ns = now_ns + MAX_SLEEP_NS;
+        self.trigger.start_iteration();
         self.offer_reload();
         for worker in &mut self.workers {
             let mut clock = LoopClock {
                 begin_ns: now_ns,
                 clock: self.clock,
-                fuse: &self.fuse,
-                looks: 0,
+                trigger: &self.trigger,
+                reads: 0,
                 step_ns: self.loop_ns / 2,
                 last_ns: &mut self.last_local_ns,
             };
-            let turn = worker.run_once(&mut clock);
-            let deadline_ns = turn.deadline_us.map(|at_us| self.clock.world_ns(at_us * US));
+            let iteration = worker.run_once(&mut clock);
+            let deadline_ns = iteration.deadline_us.map(|at_us| self.clock.world_ns(at_us * US));
             let waits = deadline_ns.is_some_and(|at_ns| at_ns <= now_ns);
-            let next_ns = match (turn.busy, waits) {
+            let next_ns = match (iteration.busy, waits) {
                 (true, _) => now_ns,
-                (false, true) => now_ns + WAITING_LOOK_NS,
+                (false, true) => now_ns + PEER_POLL_NS,
                 (false, false) => deadline_ns.unwrap_or(u64::MAX),
             };
             wake_ns = wake_ns.min(next_ns);
         }
-        outcome.blown_at = self.fuse.blown_at();
-        let left_ns = now_ns + self.loop_ns;
-        let links = Link::ALL.into_iter().map(|link| net::Place::of_link(link, index));
+        outcome.fired_at = self.trigger.fired_at();
+        let end_ns = now_ns + self.loop_ns;
+        let links = Link::ALL.into_iter().map(|link| net::Station::of_link(link, index));
         let links = self.links.iter().zip(links);
-        for (end, place) in links.chain([(&self.lan, net::Place::Lan(index))]) {
-            let sent = end.take_sent().into_iter();
-            outcome.sent.extend(sent.map(|(late_ns, bytes)| (left_ns + late_ns, place, bytes)));
+        for (nic, station) in links.chain([(&self.lan, net::Station::Lan(index))]) {
+            let sent = nic.take_sent().into_iter();
+            outcome.sent.extend(sent.map(|(late_ns, bytes)| (end_ns + late_ns, station, bytes)));
         }
-        if !self.fuse.dead() {
+        if !self.trigger.is_dead() {
             outcome.events.extend(self.events.try_iter().map(|(_, _, event)| event));
             outcome.decisions.extend(
                 self.members.iter().flat_map(|member| member.events.take()).map(|(_, event)| event),
             );
         }
-        self.frozen_until_ns = self.frozen_until_ns.max(now_ns + self.fuse.late_ns());
-        let oversleeps = self.drowsy && wake_ns > now_ns + WAITING_LOOK_NS;
+        self.frozen_until_ns = self.frozen_until_ns.max(now_ns + self.trigger.stalled_ns());
+        let oversleeps = self.is_idle && wake_ns > now_ns + PEER_POLL_NS;
         self.wake_ns = if oversleeps { wake_ns.next_multiple_of(TICK_NS) } else { wake_ns };
-        self.busy_until_ns = left_ns;
+        self.busy_until_ns = end_ns;
         outcome
     }
 
     /// Asks each worker how it fares. Runs as many loops as that takes, at one moment of the world;
     /// what they do is as real as any other loop's.
     pub fn summaries(&mut self, now_ns: u64, index: usize) -> (Vec<Summary>, Vec<Outcome>) {
-        let ask = |queries: &Sender<Query>| {
+        let query = |queries: &Sender<Query>| {
             let (sender, receiver) = bounded(1);
-            let asked = queries.try_send(Query::Summary(sender));
-            asked.ok().map(|()| receiver)
+            let sent = queries.try_send(Query::Summary(sender));
+            sent.ok().map(|()| receiver)
         };
-        let answers: Vec<Receiver<Summary>> = self.queries.iter().filter_map(ask).collect();
+        let responses: Vec<Receiver<Summary>> = self.queries.iter().filter_map(query).collect();
         let (mut found, mut outcomes) = (Vec::new(), Vec::new());
-        for _ in 0..ANSWER_LOOPS {
-            outcomes.push(self.turn(now_ns, index));
+        for _ in 0..RESPONSE_LOOPS {
+            outcomes.push(self.run_once(now_ns, index));
         }
-        for answer in answers {
-            match answer.try_recv() {
+        for response in responses {
+            match response.try_recv() {
                 Ok(summary) => found.push(summary),
                 Err(TryRecvError::Empty | TryRecvError::Disconnected) => {}
             }
@@ -341,7 +343,7 @@ impl Run {
         self.workers.iter().flat_map(move |worker| worker.groups()[group].shards())
     }
 
-    fn parts(&self) -> impl Iterator<Item = &Group<Card, LocalMember>> {
+    fn parts(&self) -> impl Iterator<Item = &Group<SimNic, LocalMember>> {
         self.workers.iter().flat_map(Worker::groups)
     }
 
@@ -351,15 +353,15 @@ impl Run {
     }
 
     /// Its shards as they would be if it took over now: with all that it has received applied.
-    pub fn foreseen(&self, group: usize) -> impl Iterator<Item = &Shard> {
+    pub fn takeover_shards(&self, group: usize) -> impl Iterator<Item = &Shard> {
         let copies = || {
             self.workers
                 .iter()
-                .filter_map(|worker| worker.groups()[group].foresee())
+                .filter_map(|worker| worker.groups()[group].preview_takeover())
                 .flatten()
                 .collect()
         };
-        self.foreseen[group].get_or_init(copies).iter()
+        self.takeover_shards[group].get_or_init(copies).iter()
     }
 
     /// Whether its lists, timers and memory are what its connections account for.
@@ -368,7 +370,7 @@ impl Run {
     /// What is wrong with them.
     pub fn check(&self) -> Result<(), String> {
         self.shards().try_for_each(|shard| {
-            shard.check().map_err(|what| format!("shard {}: {what} is wrong", shard.index()))
+            shard.check().map_err(|message| format!("shard {}: {message} is wrong", shard.index()))
         })
     }
 
@@ -378,7 +380,7 @@ impl Run {
     /// What is not so.
     pub fn check_snapshots(&self) -> Result<(), String> {
         for worker in self.parts().filter(|worker| worker.pending_log_bytes() == 0) {
-            let Some(copies) = worker.foresee() else {
+            let Some(copies) = worker.preview_takeover() else {
                 return Err("a snapshot of its shards is refused".to_owned());
             };
             if !worker.shards().map(Shard::full_digest).eq(copies.iter().map(Shard::full_digest)) {
@@ -388,15 +390,15 @@ impl Run {
         Ok(())
     }
 
-    /// The frames that the node has leaked after all connections ended. Allows for `dead` peers and flooded `answers`
+    /// The frames that the node has leaked after all connections ended. Allows for `dead` peers and flooded `responses`
     /// of backends.
     #[must_use]
-    pub fn leaked_frames(&self, dead: usize, answers: usize) -> Option<String> {
-        let rest = dead * WAITING_FRAMES + answers;
-        let links = self.links.iter().map(|card| (card, "link"));
-        let mut cards = [(&self.lan, "LAN")].into_iter().chain(links);
-        let (card, name) = cards.find(|(card, _)| card.in_use() > rest)?;
-        Some(format!("{} frames of the {name} NIC", card.in_use()))
+    pub fn leaked_frames(&self, dead: usize, responses: usize) -> Option<String> {
+        let allowed = dead * WAITING_FRAMES + responses;
+        let links = self.links.iter().map(|nic| (nic, "link"));
+        let mut nics = [(&self.lan, "LAN")].into_iter().chain(links);
+        let (nic, name) = nics.find(|(nic, _)| nic.in_use() > allowed)?;
+        Some(format!("{} frames of the {name} NIC", nic.in_use()))
     }
 
     /// The bytes of a group's log that it has received and not applied.
@@ -407,17 +409,20 @@ impl Run {
 
     /// Each connection that it holds, as the appliance lists them, and the memory of its shards.
     pub fn listing(&mut self, now_ns: u64, index: usize) -> Vec<String> {
-        let ask = |queries: &Sender<Query>| {
+        let query = |queries: &Sender<Query>| {
             let (sender, receiver) = bounded(1);
-            queries.try_send(Query::Connections(Place::default(), sender)).ok().map(|()| receiver)
+            queries
+                .try_send(Query::Connections(ListCursor::default(), sender))
+                .ok()
+                .map(|()| receiver)
         };
-        let answers: Vec<_> = self.queries.iter().filter_map(ask).collect();
+        let responses: Vec<_> = self.queries.iter().filter_map(query).collect();
         let (summaries, _) = self.summaries(now_ns, index);
         let shards = summaries.iter().flat_map(|summary| &summary.shards);
         let shards = shards.filter(|shard| shard.memory.connections > 0);
         let shards = shards.map(|shard| format!("shard {}: {:?}", shard.index, shard.memory));
-        let pieces = answers.iter().filter_map(|answer| answer.try_recv().ok());
-        let connections = pieces.flat_map(|piece| piece.connections);
+        let pages = responses.iter().filter_map(|response| response.try_recv().ok());
+        let connections = pages.flat_map(|page| page.connections);
         let connections = connections.map(|(shard, info)| format!("shard {shard}: {info:?}"));
         shards.chain(connections).collect()
     }

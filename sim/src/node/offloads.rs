@@ -8,11 +8,11 @@ use crate::wire::{LINK_HEADER, Packet, TCP, be32, fix_tcp, sum};
 
 const PSH: u8 = 8;
 /// Bytes of a long frame at most.
-pub const LONG_FRAME: usize = 65_400;
+pub const MAX_GSO_FRAME: usize = 65_400;
 
 /// What a card of the service LAN can do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Abilities {
+pub struct Capabilities {
     /// It finishes TCP checksums, and cuts long segments.
     pub tso: bool,
     /// It puts segments together.
@@ -25,7 +25,7 @@ fn layout(frame: &[u8]) -> Option<(usize, usize)> {
     let tcp = LINK_HEADER + packet.bytes.len() - packet.payload.len();
     let payload = tcp + usize::from(packet.payload.get(12)? >> 4) * 4;
     let has_data = payload < frame.len() && frame.len() == LINK_HEADER + packet.bytes.len();
-    (has_data && packet.check_sum().is_ok()).then_some((tcp, payload))
+    (has_data && packet.verify_checksum().is_ok()).then_some((tcp, payload))
 }
 
 /// Makes the IP header fit the frame's length.
@@ -43,7 +43,7 @@ fn set_length(frame: &mut [u8]) {
 
 /// Appends the payload of those that follow `first` in its flow, and leaves its TCP checksum wrong. Says how many it
 /// took, and the size of the segments.
-pub fn join<'f>(
+pub fn coalesce<'f>(
     first: &mut Vec<u8>,
     others: impl Iterator<Item = &'f Vec<u8>>,
 ) -> Option<(usize, u16)> {
@@ -64,7 +64,7 @@ pub fn join<'f>(
     for next in others {
         let len = first.len() - payload;
         let is_open =
-            first[tcp + 13] == ACK && len.is_multiple_of(mss) && first.len() + mss <= LONG_FRAME;
+            first[tcp + 13] == ACK && len.is_multiple_of(mss) && first.len() + mss <= MAX_GSO_FRAME;
         let follows = layout(next) == Some((tcp, payload))
             && next.len() - payload <= mss
             && be32(next, tcp + 4) == be32(first, tcp + 4).wrapping_add(len as u32)
@@ -93,7 +93,7 @@ pub fn finish(mut frame: Vec<u8>, work: Option<TxChecksum>) -> Vec<Vec<u8>> {
     let Some(mss) = work.mss else { return vec![frame] };
     let (header, payload) = frame.split_at(tcp + usize::from(work.l4_len));
     assert_eq!(layout(&frame), Some((tcp, header.len())), "a long segment with wrong headers");
-    let cut = |(offset, data): (usize, &[u8])| {
+    let build_segment = |(offset, data): (usize, &[u8])| {
         let mut segment = [header, data].concat();
         let seq = be32(header, tcp + 4).wrapping_add(offset as u32);
         segment[tcp + 4..][..4].copy_from_slice(&seq.to_be_bytes());
@@ -104,5 +104,5 @@ pub fn finish(mut frame: Vec<u8>, work: Option<TxChecksum>) -> Vec<Vec<u8>> {
         fix_tcp(&mut segment);
         segment
     };
-    (0..).step_by(mss.into()).zip(payload.chunks(mss.into())).map(cut).collect()
+    (0..).step_by(mss.into()).zip(payload.chunks(mss.into())).map(build_segment).collect()
 }

@@ -1,7 +1,7 @@
 //! Who the clients are, and what they do.
 
 use super::Version;
-use crate::host::work::{Ending, FILES, Habits, Work};
+use crate::host::work::{Behavior, Ending, FILES, Work};
 use crate::random::Random;
 use crate::time::{MS, S, US};
 
@@ -9,9 +9,9 @@ use crate::time::{MS, S, US};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stack {
     /// smoltcp's, which shares no line with ours.
-    Foreign(Manner),
+    Smoltcp(SocketOptions),
     /// Our engine as a client.
-    Own {
+    Engine {
         /// Largest receive buffer in bytes.
         buffer: u32,
     },
@@ -19,7 +19,7 @@ pub enum Stack {
 
 /// Settings that only smoltcp has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Manner {
+pub struct SocketOptions {
     /// With timestamps.
     pub timestamps: bool,
     /// Buffers in bytes, for each direction.
@@ -68,7 +68,7 @@ pub struct JobPlan {
     /// What for.
     pub work: Work,
     /// In which manner.
-    pub habits: Habits,
+    pub behavior: Behavior,
 }
 
 pub(super) fn plan(random: &mut Random) -> Vec<HostPlan> {
@@ -94,19 +94,19 @@ pub(super) fn plan(random: &mut Random) -> Vec<HostPlan> {
 pub(super) fn close_early(hosts: &mut [HostPlan], random: &mut Random) {
     for job in hosts.iter_mut().flat_map(|host| &mut host.jobs) {
         let after_ns = random.magnitude(10, 100_000) * US;
-        job.habits.half_close_ns = random.permille(300).then_some(after_ns);
+        job.behavior.half_close_ns = random.permille(300).then_some(after_ns);
     }
 }
 
 fn stack(random: &mut Random) -> Stack {
     if random.permille(450) {
-        return Stack::Own { buffer: random.pick(&[8 << 10, 64 << 10, 1 << 20]) };
+        return Stack::Engine { buffer: random.pick(&[8 << 10, 64 << 10, 1 << 20]) };
     }
-    Stack::Foreign(manner(random))
+    Stack::Smoltcp(options(random))
 }
 
-pub(super) fn manner(random: &mut Random) -> Manner {
-    Manner {
+pub(super) fn options(random: &mut Random) -> SocketOptions {
+    SocketOptions {
         timestamps: random.permille(500),
         buffer: random.pick(&[2 << 10, 8 << 10, 32 << 10, 64 << 10, 256 << 10]),
         delays_acks: random.permille(500),
@@ -117,27 +117,27 @@ pub(super) fn manner(random: &mut Random) -> Manner {
 fn job(random: &mut Random) -> JobPlan {
     let start_ns = if random.permille(600) { random.below(50 * MS) } else { random.below(2 * S) };
     let work = work(random);
-    JobPlan { start_ns, habits: habits(random, &work), work }
+    JobPlan { start_ns, behavior: behavior(random, &work), work }
 }
 
 /// How somebody may do this.
-pub(super) fn habits(random: &mut Random, work: &Work) -> Habits {
+pub(super) fn behavior(random: &mut Random, work: &Work) -> Behavior {
     let chunk = if random.permille(300) { random.magnitude(1, 500) } else { u64::MAX };
     let pause_ns = match chunk {
         u64::MAX => 0,
         _ => random.magnitude(1, 200) * MS,
     };
     // A small piece at long intervals would take forever.
-    let pieces = work.sends() / chunk.max(1);
-    let pause_ns = pause_ns.min(3 * S / (pieces + 1));
+    let chunks = work.upload_len() / chunk.max(1);
+    let pause_ns = pause_ns.min(3 * S / (chunks + 1));
     let read_pause_ns = if random.permille(250) { random.magnitude(1, 3000) * MS } else { 0 };
     let ending = match random.below(20) {
-        0 => Ending::AbortAfter(random.below(work.sends() + 1)),
-        1 => Ending::AbandonAfter(random.below(work.sends() + 1)),
+        0 => Ending::AbortAfter(random.below(work.upload_len() + 1)),
+        1 => Ending::AbandonAfter(random.below(work.upload_len() + 1)),
         _ => Ending::Orderly,
     };
     let silence_ns = if random.permille(150) { random.magnitude(1, 8) * S } else { 0 };
-    Habits { chunk, pause_ns, read_pause_ns, silence_ns, half_close_ns: None, ending }
+    Behavior { chunk, pause_ns, read_pause_ns, silence_ns, half_close_ns: None, ending }
 }
 
 fn work(random: &mut Random) -> Work {

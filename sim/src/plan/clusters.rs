@@ -1,9 +1,9 @@
 //! Clusters of more than two nodes, and registers that bind.
 
-use super::faults::{blow, restart, trouble};
+use super::faults::{halt, node_fault, restart};
 use super::{Fault, MAX_NODES, Machine, NODES, Plan, Register};
-use crate::net::{Place, Way, Weather};
-use crate::node::fuse::Blow;
+use crate::net::{Conditions, Direction, Station};
+use crate::node::trigger::Halt;
 use crate::random::Random;
 use crate::time::{MS, S, US};
 use worker::ConfirmLimits;
@@ -19,9 +19,12 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     for index in NODES..nodes {
         let machine = machine(&plan.machines[0], index, random);
         plan.machines.push(machine);
-        let link = Weather { delay_ns: random.magnitude(5, 300) * US, ..Weather::FAIR };
-        plan.lines.push(((Place::Link(index), Way::Out), link));
-        plan.lines.extend([Way::Out, Way::In].map(|way| ((Place::Lan(index), way), Weather::FAIR)));
+        let link = Conditions { delay_ns: random.magnitude(5, 300) * US, ..Conditions::IDEAL };
+        plan.lines.push(((Station::Link(index), Direction::Out), link));
+        plan.lines.extend(
+            [Direction::Out, Direction::In]
+                .map(|direction| ((Station::Lan(index), direction), Conditions::IDEAL)),
+        );
     }
     let commit = ConfirmLimits {
         confirm_every_bytes: random.magnitude(1_000, 1 << 20) as usize,
@@ -35,7 +38,7 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     faults(plan, random);
 }
 
-fn machine(like: &Machine, index: usize, random: &mut Random) -> Machine {
+fn machine(template: &Machine, index: usize, random: &mut Random) -> Machine {
     Machine {
         index,
         workers: random.pick(&[1, 1, 2, 3]),
@@ -43,7 +46,7 @@ fn machine(like: &Machine, index: usize, random: &mut Random) -> Machine {
         clock_ns: random.magnitude(S, 1 << 45),
         drift_ppm: random.between(0, 400) as i64 - 200,
         start_ns: random.below(100) * MS,
-        ..like.clone()
+        ..template.clone()
     }
 }
 
@@ -54,25 +57,25 @@ fn faults(plan: &mut Plan, random: &mut Random) {
     let mut faults = Vec::new();
     for _ in 0..random.pick(&[0, 0, 1, 2]) {
         let node = any_node(random);
-        faults.push((random.below(span_ns), trouble(random, node)));
+        faults.push((random.below(span_ns), node_fault(random, node)));
     }
     for _ in 0..random.pick(&[0, 0, 1, 2]) {
         let node = any_node(random);
         let for_ns = random.magnitude(1, 1500) * MS;
-        let place = random.pick(&[Place::Link(node), Place::Lan(node)]);
+        let station = random.pick(&[Station::Link(node), Station::Lan(node)]);
         let fault = match random.below(3) {
-            0 => Fault::Mute { node, for_ns },
-            1 => Fault::Cut { line: (place, Way::Out), for_ns },
-            _ => Fault::Loss { line: (place, Way::Out), permille: 50, for_ns },
+            0 => Fault::CutRegister { node, for_ns },
+            1 => Fault::Cut { line: (station, Direction::Out), for_ns },
+            _ => Fault::Loss { line: (station, Direction::Out), permille: 50, for_ns },
         };
         faults.push((random.below(span_ns), fault));
     }
     // With more nodes more of them can die: one after the other, or almost at once.
     for _ in 0..random.pick(&[0, 1, 1, 2]).min(nodes - 2) {
         let (at_ns, node) = (random.below(span_ns), any_node(random));
-        faults.push((at_ns, blow(random, node, Blow::Crash)));
+        faults.push((at_ns, halt(random, node, Halt::Crash)));
         faults.extend(restart(random, node, at_ns));
     }
     plan.add_faults(faults);
-    plan.settle(random);
+    plan.finalize_faults(random);
 }

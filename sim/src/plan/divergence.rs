@@ -10,16 +10,16 @@ use crate::time::MS;
 
 /// Some pairs have nothing else wrong: both nodes live for as long as it takes to notice.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
-    let is_plain = plan.machines.len() == NODES
+    let is_basic = plan.machines.len() == NODES
         && plan.early_ports().next().is_none()
         && plan.majority_ports().next().is_none();
-    if !is_plain || !random.permille(50) {
+    if !is_basic || !random.permille(50) {
         return;
     }
     plan.machines[1].shard = Arc::clone(&plan.machines[0].shard);
     plan.diverges = Some(diverge(random, &mut plan.machines[1].shard));
     plan.faults.clear();
-    plan.calm_ns = random.between(200, 2500) * MS;
+    plan.faults_end_ns = random.between(200, 2500) * MS;
 }
 
 /// One number of the backup's configuration is another, which no manifest tells. Whatever it is,

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use engine::config::CommitRule;
 
-use super::faults::{blow, restart};
-use super::{Fault, Plan, Timed};
-use crate::net::{Place, Way};
-use crate::node::fuse::Blow;
+use super::faults::{halt, restart};
+use super::{Fault, Plan, TimedFault};
+use crate::net::{Direction, Station};
+use crate::node::trigger::Halt;
 use crate::random::Random;
 use crate::time::{MS, S};
 
@@ -25,21 +25,21 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     let config = Arc::new(config);
     plan.machines.iter_mut().for_each(|machine| machine.shard = Arc::clone(&config));
     if random.permille(700) {
-        lead(plan, random);
+        crash_with_unreplicated_log(plan, random);
     }
 }
 
 /// A node dies whose log has not been heard for a moment, while its clients have heard of it.
-fn lead(plan: &mut Plan, random: &mut Random) {
+fn crash_with_unreplicated_log(plan: &mut Plan, random: &mut Random) {
     let node = random.below(2) as usize;
     let span_ns = random.pick(&[30 * MS, 200 * MS, S]);
     let at_ns = random.below(span_ns);
     let for_ns = random.between(1, 40) * MS;
-    let cut = Fault::Cut { line: (Place::Link(node), Way::Out), for_ns: for_ns + MS };
-    plan.faults.push(Timed { at_ns, fault: cut });
+    let cut = Fault::Cut { line: (Station::Link(node), Direction::Out), for_ns: for_ns + MS };
+    plan.faults.push(TimedFault { at_ns, fault: cut });
     let at_ns = at_ns + for_ns;
-    plan.faults.push(Timed { at_ns, fault: blow(random, node, Blow::Crash) });
-    let again = restart(random, node, at_ns).map(|(at_ns, fault)| Timed { at_ns, fault });
-    plan.faults.extend(again);
-    plan.settle(random);
+    plan.faults.push(TimedFault { at_ns, fault: halt(random, node, Halt::Crash) });
+    let recovery = restart(random, node, at_ns).map(|(at_ns, fault)| TimedFault { at_ns, fault });
+    plan.faults.extend(recovery);
+    plan.finalize_faults(random);
 }

@@ -2,16 +2,16 @@
 
 use std::fmt;
 
-use crate::net::{Burst, LineId, Place, Router, Way};
-use crate::node::fuse::{Blow, Point};
-use crate::plan::mistakes::Mistake;
-use crate::plan::{NODES, Trouble};
+use crate::net::{Burst, Direction, LineId, Router, Station};
+use crate::node::trigger::{Halt, Point};
+use crate::plan::misconfig::Misconfig;
+use crate::plan::{NODES, OutageKind};
 use crate::random::Random;
 use crate::time::{MS, S, US};
 
 /// A fault, and when.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Timed {
+pub struct TimedFault {
     /// From the moment that the pair has formed.
     pub at_ns: u64,
     /// What.
@@ -23,22 +23,22 @@ pub struct Timed {
 pub enum Fault {
     /// A node dies, or stands still, after `calls` calls of its loops to cards and clock; after so
     /// many of one kind if it has an aim.
-    Blow {
+    Halt {
         node: usize,
-        aim: Option<Point>,
+        target: Option<Point>,
         calls: u64,
-        blow: Blow,
+        halt: Halt,
         /// Chooses how much of the last burst the card has taken.
         part: u64,
         /// The card forgets what it has not sent yet.
-        card_dies: bool,
+        nic_dies: bool,
     },
     /// A dead node is started again.
     Restart { node: usize },
     /// A dead node starts misconfigured; later it restarts with the right configuration.
-    Mistake { node: usize, mistake: Mistake, for_ns: u64 },
+    Misconfig { node: usize, misconfig: Misconfig, for_ns: u64 },
     /// A node's clock leaps forward.
-    Leap { node: usize, by_ns: u64 },
+    ClockJump { node: usize, by_ns: u64 },
     /// An operator lets the other node serve.
     Switchover,
     /// An operator takes a node out of the pair for a while.
@@ -48,9 +48,9 @@ pub enum Fault {
     /// A node's clock runs at another rate.
     Drift { node: usize, ppm: i64 },
     /// A node's card has less memory.
-    Scarce { node: usize, link: bool, pool: usize, ring: usize, for_ns: u64 },
+    LimitNic { node: usize, link: bool, pool: usize, ring: usize, for_ns: u64 },
     /// Blocks all traffic between a node and the register.
-    Mute { node: usize, for_ns: u64 },
+    CutRegister { node: usize, for_ns: u64 },
     /// The witness crashes, and restarts from its disk.
     WitnessDown { for_ns: u64 },
     /// The fence command fails.
@@ -58,7 +58,7 @@ pub enum Fault {
     /// An operator changes a node's configuration file, and reloads it.
     Reload { node: usize, revision: u8 },
     /// A node receives nothing from one peer on the links.
-    Deaf { node: usize, to: usize, for_ns: u64 },
+    BlockPeer { node: usize, peer: usize, for_ns: u64 },
     /// A line passes nothing, one way.
     Cut { line: LineId, for_ns: u64 },
     /// A line loses frames.
@@ -66,23 +66,23 @@ pub enum Fault {
     /// A line loses frames in a row.
     Bursts { line: LineId, burst: Burst, for_ns: u64 },
     /// A line holds frames back, sends some twice, damages some.
-    Mess { line: LineId, reorder: u32, duplicate: u32, corrupt: u32, for_ns: u64 },
+    Mangle { line: LineId, reorder: u32, duplicate: u32, corrupt: u32, for_ns: u64 },
     /// A line becomes slow, and shaky.
     Throttle { line: LineId, bits_per_s: u64, delay_ns: u64, jitter_ns: u64, for_ns: u64 },
     /// A line takes shorter packets only.
-    Narrow { line: LineId, mtu: u16, router: Router, for_ns: u64 },
+    ReduceMtu { line: LineId, mtu: u16, router: Router, for_ns: u64 },
     /// A line marks packets that may be marked.
     Mark { line: LineId, permille: u32, for_ns: u64 },
     /// The last frames that are on their way to a place are lost.
-    Tail { place: Place, frames: usize },
+    TailLoss { station: Station, frames: usize },
     /// Blocks all traffic of a client's machine.
     Unplug { host: usize, for_ns: u64 },
     /// A client's machine is gone for ever.
     Vanish { host: usize },
     /// An operator gives a server another share of new clients, and may end its connections.
-    Order { server: usize, weight: u16, ends: bool },
+    BackendCommand { backend: usize, weight: u16, ends: bool },
     /// A server does not serve.
-    Server { server: usize, trouble: Trouble, for_ns: u64 },
+    Backend { backend: usize, kind: OutageKind, for_ns: u64 },
 }
 
 impl Fault {
@@ -90,49 +90,49 @@ impl Fault {
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
-            Fault::Blow { blow: Blow::Crash, .. } => "crash",
-            Fault::Blow { blow: Blow::Freeze(_), .. } => "freeze",
+            Fault::Halt { halt: Halt::Crash, .. } => "crash",
+            Fault::Halt { halt: Halt::Freeze(_), .. } => "freeze",
             Fault::Restart { .. } => "restart",
-            Fault::Mistake { mistake: Mistake::Key, .. } => "start with another key",
-            Fault::Mistake { mistake: Mistake::Configuration, .. } => {
+            Fault::Misconfig { misconfig: Misconfig::Key, .. } => "start with another key",
+            Fault::Misconfig { misconfig: Misconfig::Configuration, .. } => {
                 "start with another configuration"
             }
-            Fault::Mistake { mistake: Mistake::Content, .. } => "start with other files",
-            Fault::Leap { .. } => "clock leap",
+            Fault::Misconfig { misconfig: Misconfig::Content, .. } => "start with other files",
+            Fault::ClockJump { .. } => "clock leap",
             Fault::Switchover => "switchover",
             Fault::Drain { .. } => "drain",
             Fault::Slow { .. } => "slow node",
             Fault::Drift { .. } => "clock drift",
-            Fault::Scarce { .. } => "scarce frames",
-            Fault::Deaf { .. } => "node deaf to one other",
-            Fault::Mute { .. } => "node cut off from the register",
+            Fault::LimitNic { .. } => "scarce frames",
+            Fault::BlockPeer { .. } => "node deaf to one other",
+            Fault::CutRegister { .. } => "node cut off from the register",
             Fault::WitnessDown { .. } => "witness down",
             Fault::FenceDown { .. } => "fence command fails",
             Fault::Reload { .. } => "reload",
-            Fault::Cut { line: (Place::Link(_), _), .. } => "link cut one way",
-            Fault::Cut { line: (Place::SecondLink(_), _), .. } => "second link cut one way",
+            Fault::Cut { line: (Station::Link(_), _), .. } => "link cut one way",
+            Fault::Cut { line: (Station::SecondLink(_), _), .. } => "second link cut one way",
             Fault::Cut { .. } => "line cut one way",
             Fault::Loss { .. } => "random loss",
             Fault::Bursts { .. } => "bursts of loss",
-            Fault::Mess { .. } => "reordering, duplicates, corruption",
+            Fault::Mangle { .. } => "reordering, duplicates, corruption",
             Fault::Throttle { .. } => "narrow line",
-            Fault::Narrow { line: (Place::Link(_), _), .. } => "link with a smaller MTU",
-            Fault::Narrow { line: (Place::Lan(_), _), .. } => "node's line with a smaller MTU",
-            Fault::Narrow { router: Router::Silent, .. } => "black hole for long packets",
-            Fault::Narrow { .. } => "smaller path MTU",
+            Fault::ReduceMtu { line: (Station::Link(_), _), .. } => "link with a smaller MTU",
+            Fault::ReduceMtu { line: (Station::Lan(_), _), .. } => "node's line with a smaller MTU",
+            Fault::ReduceMtu { router: Router::Silent, .. } => "black hole for long packets",
+            Fault::ReduceMtu { .. } => "smaller path MTU",
             Fault::Mark { .. } => "marks",
-            Fault::Tail { .. } => "tail loss",
+            Fault::TailLoss { .. } => "tail loss",
             Fault::Unplug { .. } => "client unplugged",
             Fault::Vanish { .. } => "client gone for ever",
-            Fault::Server { trouble: Trouble::Dies, .. } => "death of a server",
-            Fault::Server { trouble: Trouble::Refuses, .. } => "server refuses",
-            Fault::Server { trouble: Trouble::Stalls, .. } => "server stands still",
-            Fault::Server { .. } | Fault::Order { .. } => "order about a server",
+            Fault::Backend { kind: OutageKind::Crash, .. } => "death of a server",
+            Fault::Backend { kind: OutageKind::Refusal, .. } => "server refuses",
+            Fault::Backend { kind: OutageKind::Stall, .. } => "server stands still",
+            Fault::Backend { .. } | Fault::BackendCommand { .. } => "order about a server",
         }
     }
 }
 
-impl fmt::Display for Timed {
+impl fmt::Display for TimedFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = self.at_ns as f64 / MS as f64;
         write!(f, "{ms:>10.3} ms  {}: {:?}", self.fault.name(), self.fault)
@@ -140,78 +140,85 @@ impl fmt::Display for Timed {
 }
 
 /// Some worlds have one fault, some many; few have none.
-pub(super) fn plan(random: &mut Random, hosts: usize) -> Vec<Timed> {
+pub(super) fn plan(random: &mut Random, hosts: usize) -> Vec<TimedFault> {
     let mut faults = Vec::new();
     // Most connections live within the first part of this.
     let span_ns = random.pick(&[30 * MS, 200 * MS, S, 3 * S]);
     for _ in 0..random.pick(&[0, 0, 1, 2, 3, 5]) {
-        let fault = weather(random, hosts);
-        faults.push(Timed { at_ns: random.below(span_ns), fault });
+        let fault = network_fault(random, hosts);
+        faults.push(TimedFault { at_ns: random.below(span_ns), fault });
     }
     if random.permille(60) {
         let host = random.below(hosts as u64) as usize;
-        faults.push(Timed { at_ns: random.below(span_ns), fault: Fault::Vanish { host } });
+        faults.push(TimedFault { at_ns: random.below(span_ns), fault: Fault::Vanish { host } });
     }
     for _ in 0..random.pick(&[0, 0, 0, 1, 2]) {
         let node = random.below(NODES as u64) as usize;
-        faults.push(Timed { at_ns: random.below(span_ns), fault: trouble(random, node) });
+        faults.push(TimedFault { at_ns: random.below(span_ns), fault: node_fault(random, node) });
     }
     // One node of a pair may die, and come back as a spare. When the other follows it, all
     // connections are lost, which is by design and so seldom worth a world.
-    let deaths = random.pick(&[0, 0, 1, 1, 1, 1, 1, 1, 1, 2]);
+    let crashes = random.pick(&[0, 0, 1, 1, 1, 1, 1, 1, 1, 2]);
     let first = usize::from(random.permille(300));
-    for death in 0..deaths {
-        let node = (first + death) % NODES;
+    for crash in 0..crashes {
+        let node = (first + crash) % NODES;
         let at_ns = random.below(span_ns);
-        faults.push(Timed { at_ns, fault: blow(random, node, Blow::Crash) });
+        faults.push(TimedFault { at_ns, fault: halt(random, node, Halt::Crash) });
         let restart = restart(random, node, at_ns);
-        faults.extend(restart.map(|(at_ns, fault)| Timed { at_ns, fault }));
+        faults.extend(restart.map(|(at_ns, fault)| TimedFault { at_ns, fault }));
     }
     faults.sort_by_key(|timed| timed.at_ns);
     faults
 }
 
 /// An operator is at work in some worlds; now and then right before something fails.
-pub(super) fn add_orders(faults: &mut Vec<Timed>, random: &mut Random) {
+pub(super) fn add_commands(faults: &mut Vec<TimedFault>, random: &mut Random) {
     let span_ns = random.pick(&[30 * MS, 200 * MS, S]);
     for _ in 0..random.pick(&[0, 0, 1, 2, 5]) {
         let near = faults.get(random.below(8) as usize).filter(|_| random.permille(300));
         let near_ns = near.map(|timed| timed.at_ns.saturating_sub(random.below(600) * US));
         let at_ns = near_ns.unwrap_or_else(|| random.below(span_ns));
-        faults.push(Timed { at_ns, fault: Fault::Switchover });
+        faults.push(TimedFault { at_ns, fault: Fault::Switchover });
     }
     if random.permille(50) {
         let node = random.below(NODES as u64) as usize;
         let fault = Fault::Drain { node, for_ns: random.magnitude(10, 2000) * MS };
-        faults.push(Timed { at_ns: random.below(span_ns), fault });
+        faults.push(TimedFault { at_ns: random.below(span_ns), fault });
     }
     faults.sort_by_key(|timed| timed.at_ns);
 }
 
 /// A node that dies at `at_ns` comes back in every other world.
 pub(super) fn restart(random: &mut Random, node: usize, at_ns: u64) -> Option<(u64, Fault)> {
-    let comes_back = random.permille(500);
-    comes_back.then(|| (at_ns + random.magnitude(1, 2000) * MS, Fault::Restart { node }))
+    let restarts = random.permille(500);
+    restarts.then(|| (at_ns + random.magnitude(1, 2000) * MS, Fault::Restart { node }))
 }
 
-pub(super) fn blow(random: &mut Random, node: usize, blow: Blow) -> Fault {
-    let aim = random.permille(600).then(|| random.pick(&Point::ALL));
+pub(super) fn halt(random: &mut Random, node: usize, halt: Halt) -> Fault {
+    let target = random.permille(600).then(|| random.pick(&Point::ALL));
     // A loop makes about ten calls.
-    let calls = random.below(if aim.is_some() { 10 } else { 40 });
-    Fault::Blow { node, aim, calls, blow, part: random.below(64), card_dies: random.permille(600) }
+    let calls = random.below(if target.is_some() { 10 } else { 40 });
+    Fault::Halt {
+        node,
+        target,
+        calls,
+        halt,
+        part: random.below(64),
+        nic_dies: random.permille(600),
+    }
 }
 
 /// Trouble of a node that does not kill it.
-pub(super) fn trouble(random: &mut Random, node: usize) -> Fault {
+pub(super) fn node_fault(random: &mut Random, node: usize) -> Fault {
     let for_ns = random.magnitude(1, 1500) * MS;
     match random.below(8) {
         0..=2 => {
             let freeze_ns = random.magnitude(1, 400) * MS;
-            blow(random, node, Blow::Freeze(freeze_ns))
+            halt(random, node, Halt::Freeze(freeze_ns))
         }
         3 | 4 => Fault::Slow { node, loop_ns: random.magnitude(20, 4000) * US, for_ns },
         5 => Fault::Drift { node, ppm: random.between(0, 2000) as i64 - 1000 },
-        _ => Fault::Scarce {
+        _ => Fault::LimitNic {
             node,
             link: random.permille(400),
             pool: random.pick(&[16, 64, 300, 16_384]),
@@ -221,12 +228,12 @@ pub(super) fn trouble(random: &mut Random, node: usize) -> Fault {
     }
 }
 
-fn weather(random: &mut Random, hosts: usize) -> Fault {
+fn network_fault(random: &mut Random, hosts: usize) -> Fault {
     let line = any_line(random, hosts);
     let for_ns = random.magnitude(1, 3000) * MS;
     // What the nodes say to each other is bounded by what their detection timeout bears: beyond it
     // a pair is right to part.
-    let between_nodes = !matches!(line.0, Place::Host(_));
+    let between_nodes = !matches!(line.0, Station::Host(_));
     match random.below(12) {
         0 | 1 => {
             let permille = random.pick(&[1, 10, 50, 200]);
@@ -240,7 +247,7 @@ fn weather(random: &mut Random, hosts: usize) -> Fault {
             };
             Fault::Bursts { line, burst, for_ns }
         }
-        4 | 5 => Fault::Mess {
+        4 | 5 => Fault::Mangle {
             line,
             reorder: random.pick(&[0, 20, 200]),
             duplicate: random.pick(&[0, 20, 200]),
@@ -257,15 +264,15 @@ fn weather(random: &mut Random, hosts: usize) -> Fault {
         },
         8 | 9 => {
             let host = random.below(hosts as u64) as usize;
-            let place = random.pick(&[line.0, Place::Host(host)]);
-            Fault::Tail { place, frames: random.magnitude(1, 20) as usize }
+            let station = random.pick(&[line.0, Station::Host(host)]);
+            Fault::TailLoss { station, frames: random.magnitude(1, 20) as usize }
         }
         10 => Fault::Unplug {
             host: random.below(hosts as u64) as usize,
             for_ns: random.magnitude(10, 6000) * MS,
         },
         _ => Fault::Loss {
-            line: (Place::Host(random.below(hosts as u64) as usize), Way::In),
+            line: (Station::Host(random.below(hosts as u64) as usize), Direction::In),
             permille: random.pick(&[10, 100, 300]),
             for_ns,
         },
@@ -273,10 +280,10 @@ fn weather(random: &mut Random, hosts: usize) -> Fault {
 }
 
 fn any_line(random: &mut Random, hosts: usize) -> LineId {
-    let way = random.pick(&[Way::Out, Way::In]);
+    let direction = random.pick(&[Direction::Out, Direction::In]);
     match random.below(5) {
-        0 => (Place::Link(random.below(NODES as u64) as usize), Way::Out),
-        1 => (Place::Lan(random.below(NODES as u64) as usize), way),
-        _ => (Place::Host(random.below(hosts as u64) as usize), way),
+        0 => (Station::Link(random.below(NODES as u64) as usize), Direction::Out),
+        1 => (Station::Lan(random.below(NODES as u64) as usize), direction),
+        _ => (Station::Host(random.below(hosts as u64) as usize), direction),
     }
 }

@@ -4,7 +4,7 @@ use worker::Split;
 
 use super::Version::{V4, V6};
 use super::{Fault, HostPlan, Plan, Register, Stack};
-use crate::net::{Router, Way};
+use crate::net::{Direction, Router};
 
 /// A feature's name, and whether a plan has it.
 pub type Feature = (&'static str, fn(&Plan) -> bool);
@@ -29,28 +29,28 @@ pub const FEATURES: &[Feature] = &[
     ("register: Raft", is_raft),
     ("commit rule majority", |plan| plan.machines[0].member.by_majority),
     ("commit rule early", |plan| plan.early_ports().next().is_some()),
-    ("a relay", |plan| !plan.servers.is_empty()),
+    ("a relay", |plan| !plan.backends.is_empty()),
     ("forwarding", Plan::forwards),
     ("direct forwarding", Plan::is_direct),
     ("replay", |plan| plan.replay_pool().is_some()),
-    ("health checks", Plan::is_checked),
+    ("health checks", Plan::has_health_checks),
     ("a reload", reloads),
     ("groups and a diverging backup", |plan| plan.groups().len() > 1 && plan.diverges.is_some()),
     ("groups and a vanishing client", |plan| {
         plan.groups().len() > 1 && has_fault(plan, |fault| matches!(fault, Fault::Vanish { .. }))
     }),
     ("groups, forwarding, replay, health checks, a reload and Raft", |plan| {
-        let has_pools = plan.forwards() && plan.replay_pool().is_some() && plan.is_checked();
+        let has_pools = plan.forwards() && plan.replay_pool().is_some() && plan.has_health_checks();
         plan.groups().len() > 1 && has_pools && reloads(plan) && is_raft(plan)
     }),
-    ("a client with smoltcp", |plan| has_host(plan, |host| !is_own(host) && !host.ecn)),
-    ("a client with smoltcp and ECN", |plan| has_host(plan, |host| !is_own(host) && host.ecn)),
-    ("a client with our TCP", |plan| has_host(plan, |host| is_own(host) && !host.ecn)),
-    ("a client with our TCP and ECN", |plan| has_host(plan, |host| is_own(host) && host.ecn)),
+    ("a client with smoltcp", |plan| has_host(plan, |host| !uses_engine(host) && !host.ecn)),
+    ("a client with smoltcp and ECN", |plan| has_host(plan, |host| !uses_engine(host) && host.ecn)),
+    ("a client with our TCP", |plan| has_host(plan, |host| uses_engine(host) && !host.ecn)),
+    ("a client with our TCP and ECN", |plan| has_host(plan, |host| uses_engine(host) && host.ecn)),
     ("a client with a smaller MTU", |plan| has_host(plan, |host| host.mtu < plan.machines[0].mtu)),
-    ("a narrow path, a black hole", |plan| has_narrow_path(plan, Router::Silent)),
-    ("a narrow path, with a router", |plan| has_narrow_path(plan, Router::Tells)),
-    ("a narrow path, with an old router", |plan| has_narrow_path(plan, Router::TellsNoMtu)),
+    ("a narrow path, a black hole", |plan| has_small_path_mtu(plan, Router::Silent)),
+    ("a narrow path, with a router", |plan| has_small_path_mtu(plan, Router::ReportsMtu)),
+    ("a narrow path, with an old router", |plan| has_small_path_mtu(plan, Router::OmitsMtu)),
 ];
 
 /// The names of the features that a plan has.
@@ -66,19 +66,21 @@ fn reloads(plan: &Plan) -> bool {
     has_fault(plan, |fault| matches!(fault, Fault::Reload { .. }))
 }
 
-fn has_fault(plan: &Plan, is: impl Fn(&Fault) -> bool) -> bool {
-    plan.faults.iter().any(|timed| is(&timed.fault))
+fn has_fault(plan: &Plan, predicate: impl Fn(&Fault) -> bool) -> bool {
+    plan.faults.iter().any(|timed| predicate(&timed.fault))
 }
 
-fn has_host(plan: &Plan, is: impl Fn(&HostPlan) -> bool) -> bool {
-    plan.hosts.iter().any(is)
+fn has_host(plan: &Plan, predicate: impl Fn(&HostPlan) -> bool) -> bool {
+    plan.hosts.iter().any(predicate)
 }
 
-fn is_own(host: &HostPlan) -> bool {
-    matches!(host.stack, Stack::Own { .. })
+fn uses_engine(host: &HostPlan) -> bool {
+    matches!(host.stack, Stack::Engine { .. })
 }
 
-fn has_narrow_path(plan: &Plan, router: Router) -> bool {
-    let mut to_clients = plan.lines.iter().filter(|((_, way), _)| *way == Way::In);
-    to_clients.any(|(_, weather)| weather.mtu < plan.machines[0].mtu && weather.router == router)
+fn has_small_path_mtu(plan: &Plan, router: Router) -> bool {
+    let mut to_clients =
+        plan.lines.iter().filter(|((_, direction), _)| *direction == Direction::In);
+    to_clients
+        .any(|(_, conditions)| conditions.mtu < plan.machines[0].mtu && conditions.router == router)
 }

@@ -16,7 +16,7 @@ use crate::time::MS;
 use crate::wire::{LINK_HEADER, TCP, be16};
 
 /// Of one transfer.
-const MOST_BYTES: u64 = 150_000;
+const MAX_BYTES: u64 = 150_000;
 
 /// Groups with short connections, which makes for many failovers in little processor time.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
@@ -56,14 +56,14 @@ fn shorten(plan: &mut Plan) {
         for job in &mut host.jobs {
             if let Work::Echo { bytes } | Work::Upload { bytes } | Work::Download { bytes, .. } =
                 &mut job.work
-                && job.habits.ending == Ending::Orderly
+                && job.behavior.ending == Ending::Orderly
             {
-                *bytes = MOST_BYTES.min(*bytes);
+                *bytes = MAX_BYTES.min(*bytes);
             }
-            job.habits.chunk = job.habits.chunk.max(job.work.sends() / 100);
-            job.habits.silence_ns = job.habits.silence_ns.min(500 * MS);
-            job.habits.pause_ns = job.habits.pause_ns.min(20 * MS);
-            job.habits.read_pause_ns = job.habits.read_pause_ns.min(20 * MS);
+            job.behavior.chunk = job.behavior.chunk.max(job.work.upload_len() / 100);
+            job.behavior.silence_ns = job.behavior.silence_ns.min(500 * MS);
+            job.behavior.pause_ns = job.behavior.pause_ns.min(20 * MS);
+            job.behavior.read_pause_ns = job.behavior.read_pause_ns.min(20 * MS);
         }
     }
 }
@@ -83,7 +83,7 @@ impl Machine {
             let own = || {
                 vips.iter()
                     .copied()
-                    .filter(|vip| self.layout().of_address(vips, *vip) == Some(group))
+                    .filter(|vip| self.layout().group_of_address(vips, *vip) == Some(group))
             };
             Arc::make_mut(&mut config)
                 .pools
@@ -109,32 +109,37 @@ impl Plan {
         let group = || {
             let packet = frame.get(LINK_HEADER..).filter(|_| layout.groups > 1)?;
             if frame[12..14] == [8, 6] {
-                return layout
-                    .of_address(vips, Addr::from_ipv4_octets(*packet.get(14..)?.first_chunk()?));
+                return layout.group_of_address(
+                    vips,
+                    Addr::from_ipv4_octets(*packet.get(14..)?.first_chunk()?),
+                );
             }
-            let (mut ends, mut protocol, mut rest) = split_ip(packet)?;
+            let (mut endpoints, mut protocol, mut rest) = split_ip(packet)?;
             // An ICMP error quotes a segment.
             if matches!((protocol, rest.first()?), (1, 3) | (58, 1..=4)) {
-                (ends, protocol, rest) = split_ip(rest.get(8..)?)?;
+                (endpoints, protocol, rest) = split_ip(rest.get(8..)?)?;
             }
             if protocol != TCP || rest.len() < 4 {
-                return layout.of_address(vips, ends.into_iter().find(|end| is_vip(*end))?.into());
+                return layout.group_of_address(
+                    vips,
+                    endpoints.into_iter().find(|end| is_vip(*end))?.into(),
+                );
             }
-            self.group_between([0, 1].map(|end| (ends[end], be16(rest, 2 * end))))
+            self.group_between([0, 1].map(|end| (endpoints[end], be16(rest, 2 * end))))
         };
         group().unwrap_or(0).into()
     }
 
     /// The group of the connection between two ends, if one is the service's.
     #[must_use]
-    pub fn group_between(&self, ends: [(IpAddr, u16); 2]) -> Option<u8> {
+    pub fn group_between(&self, endpoints: [(IpAddr, u16); 2]) -> Option<u8> {
         let (layout, vips) = (self.machines[0].layout(), &self.machines[0].shard.vips);
-        let (vip, _) = ends.into_iter().find(|(address, _)| is_vip(*address))?;
+        let (vip, _) = endpoints.into_iter().find(|(address, _)| is_vip(*address))?;
         if layout.split == Split::Address {
-            return layout.of_address(vips, vip.into());
+            return layout.group_of_address(vips, vip.into());
         }
-        let [local, remote] = ends.map(|(address, port)| Endpoint::new(address, port));
-        Some(layout.of_hash(flow_hash(&Flow { local, remote })))
+        let [local, remote] = endpoints.map(|(address, port)| Endpoint::new(address, port));
+        Some(layout.group_of_hash(flow_hash(&Flow { local, remote })))
     }
 
     /// Whether a node that sends this frame passes it on for a group that another node serves.

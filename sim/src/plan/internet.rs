@@ -9,9 +9,9 @@ use std::sync::Arc;
 use engine::addr::Addr;
 use replication::MAX_LINKS;
 
-use super::{Fault, HostPlan, MAX_NODES, NODES, Plan, Stack, Timed};
-use crate::host::work::{Ending, Habits, Work};
-use crate::net::{LineId, Place, Router, Way, Weather};
+use super::{Fault, HostPlan, MAX_NODES, NODES, Plan, Stack, TimedFault};
+use crate::host::work::{Behavior, Ending, Work};
+use crate::net::{Conditions, Direction, LineId, Router, Station};
 use crate::random::Random;
 use crate::time::{MS, S};
 
@@ -37,11 +37,11 @@ pub enum Version {
 impl Version {
     /// The address with this last number in one of our networks.
     #[must_use]
-    pub fn address(self, net: u8, last: u8) -> IpAddr {
+    pub fn address(self, net: u8, host: u8) -> IpAddr {
         match self {
-            Version::V4 => Ipv4Addr::new(10, net, 0, last).into(),
+            Version::V4 => Ipv4Addr::new(10, net, 0, host).into(),
             Version::V6 => {
-                Ipv6Addr::new(0xfd00 | u16::from(net), 0, 0, 0, 0, 0, 0, last.into()).into()
+                Ipv6Addr::new(0xfd00 | u16::from(net), 0, 0, 0, 0, 0, 0, host.into()).into()
             }
         }
     }
@@ -79,7 +79,7 @@ pub fn is_vip(address: IpAddr) -> bool {
 #[must_use]
 pub fn is_node(address: IpAddr) -> bool {
     let version = if address.is_ipv4() { Version::V4 } else { Version::V6 };
-    (1..=MAX_NODES as u8).any(|last| version.address(LAN, last) == address)
+    (1..=MAX_NODES as u8).any(|host| version.address(LAN, host) == address)
 }
 
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
@@ -87,24 +87,26 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     for index in 0..plan.hosts.len() {
         let host = &mut plan.hosts[index];
         if random.permille(200) {
-            host.mtu = narrow(random, host.version);
+            host.mtu = small_mtu(random, host.version);
         }
         host.ecn = random.permille(500);
-        let narrow = random.permille(250).then(|| path(random, host.version));
+        let small_path = random.permille(250).then(|| path(random, host.version));
         let above = random.permille(400).then(|| random.between(2, 8));
-        let narrowed = narrowed(index, host);
-        for (id, weather) in plan.lines.iter_mut().filter(|line| line.0.0 == Place::Host(index)) {
-            if let Some((mtu, router)) = narrow.filter(|_| narrowed.contains(id)) {
-                *weather = Weather { mtu, router, ..*weather };
+        let lines = reducible_lines(index, host);
+        for (id, conditions) in
+            plan.lines.iter_mut().filter(|line| line.0.0 == Station::Host(index))
+        {
+            if let Some((mtu, router)) = small_path.filter(|_| lines.contains(id)) {
+                *conditions = Conditions { mtu, router, ..*conditions };
             }
             if let Some(part) = above {
-                weather.mark_above_bytes = weather.queue_bytes / part;
+                conditions.mark_above_bytes = conditions.queue_bytes / part;
             }
         }
     }
     faults(plan, random);
     if random.permille(8) {
-        widen(plan, random);
+        add_mtu_recovery(plan, random);
     }
     if random.permille(80) {
         cluster_fault(plan, random);
@@ -133,7 +135,7 @@ fn faults(plan: &mut Plan, random: &mut Random) {
         let host = &plan.hosts[index];
         let (mtu, router) = path(random, host.version);
         let for_ns = random.magnitude(10, 4000) * MS;
-        faults.extend(narrowed(index, host).into_iter().map(|line| Fault::Narrow {
+        faults.extend(reducible_lines(index, host).into_iter().map(|line| Fault::ReduceMtu {
             line,
             mtu,
             router,
@@ -141,38 +143,41 @@ fn faults(plan: &mut Plan, random: &mut Random) {
         }));
     }
     if random.permille(200) {
-        let line = (Place::Host(any_host(random)), random.pick(&[Way::Out, Way::In]));
+        let line = (Station::Host(any_host(random)), random.pick(&[Direction::Out, Direction::In]));
         let permille = random.pick(&[1, 20, 200, 1000]);
         faults.push(Fault::Mark { line, permille, for_ns: random.magnitude(10, 4000) * MS });
     }
-    let at_ns = random.below(plan.calm_ns);
-    plan.faults.extend(faults.into_iter().map(|fault| Timed { at_ns, fault }));
+    let at_ns = random.below(plan.faults_end_ns);
+    plan.faults.extend(faults.into_iter().map(|fault| TimedFault { at_ns, fault }));
     plan.faults.sort_by_key(|timed| timed.at_ns);
 }
 
 /// Long packets vanish for a while at a node, of clients or of the log.
 fn cluster_fault(plan: &mut Plan, random: &mut Random) {
     let node = random.below(NODES as u64) as usize;
-    let lines =
-        [(Place::Link(node), Way::Out), (Place::Lan(node), Way::Out), (Place::Lan(node), Way::In)];
-    let fault = Fault::Narrow {
+    let lines = [
+        (Station::Link(node), Direction::Out),
+        (Station::Lan(node), Direction::Out),
+        (Station::Lan(node), Direction::In),
+    ];
+    let fault = Fault::ReduceMtu {
         line: random.pick(&lines),
         mtu: random.pick(&MTUS),
         router: Router::Silent,
         for_ns: random.magnitude(10, 2000) * MS,
     };
-    plan.faults.push(Timed { at_ns: random.below(plan.calm_ns), fault });
+    plan.faults.push(TimedFault { at_ns: random.below(plan.faults_end_ns), fault });
     plan.faults.sort_by_key(|timed| timed.at_ns);
 }
 
 /// A black hole ends, and a client still has much to send when the stack probes for a larger MTU.
-fn widen(plan: &mut Plan, random: &mut Random) {
+fn add_mtu_recovery(plan: &mut Plan, random: &mut Random) {
     let index = random.below(plan.hosts.len() as u64) as usize;
     let host = &mut plan.hosts[index];
     let Some(job) = host.jobs.first_mut() else { return };
     job.start_ns = 0;
     job.work = Work::Echo { bytes: random.between(100_000, 400_000) };
-    job.habits = Habits {
+    job.behavior = Behavior {
         chunk: u64::MAX,
         pause_ns: 0,
         read_pause_ns: 0,
@@ -180,17 +185,17 @@ fn widen(plan: &mut Plan, random: &mut Random) {
         half_close_ns: None,
         ending: Ending::Orderly,
     };
-    let (mtu, router) = (narrow(random, host.version), Router::Silent);
-    let holes = narrowed(index, host).into_iter().map(|line| Fault::Narrow {
+    let (mtu, router) = (small_mtu(random, host.version), Router::Silent);
+    let holes = reducible_lines(index, host).into_iter().map(|line| Fault::ReduceMtu {
         line,
         mtu,
         router,
         for_ns: 20 * S,
     });
-    plan.faults.splice(0..0, holes.map(|fault| Timed { at_ns: 0, fault }));
+    plan.faults.splice(0..0, holes.map(|fault| TimedFault { at_ns: 0, fault }));
 }
 
-fn narrow(random: &mut Random, version: Version) -> u16 {
+fn small_mtu(random: &mut Random, version: Version) -> u16 {
     match version {
         Version::V4 => random.pick(&MTUS),
         Version::V6 => random.pick(&MTUS[..MTUS_IPV6]),
@@ -199,20 +204,20 @@ fn narrow(random: &mut Random, version: Version) -> u16 {
 
 fn path(random: &mut Random, version: Version) -> (u16, Router) {
     let router = match random.below(5) {
-        0 if version == Version::V4 => Router::TellsNoMtu,
-        0..3 => Router::Tells,
+        0 if version == Version::V4 => Router::OmitsMtu,
+        0..3 => Router::ReportsMtu,
         _ => Router::Silent,
     };
-    (narrow(random, version), router)
+    (small_mtu(random, version), router)
 }
 
 /// The lines of a client that can be narrow. smoltcp ignores ICMP errors, so its own packets always fit.
-fn narrowed(index: usize, host: &HostPlan) -> Vec<LineId> {
-    let ways: &[Way] = match host.stack {
-        Stack::Foreign { .. } => &[Way::In],
-        Stack::Own { .. } => &[Way::In, Way::Out],
+fn reducible_lines(index: usize, host: &HostPlan) -> Vec<LineId> {
+    let directions: &[Direction] = match host.stack {
+        Stack::Smoltcp { .. } => &[Direction::In],
+        Stack::Engine { .. } => &[Direction::In, Direction::Out],
     };
-    ways.iter().map(|way| (Place::Host(index), *way)).collect()
+    directions.iter().map(|direction| (Station::Host(index), *direction)).collect()
 }
 
 #[cfg(test)]
@@ -221,36 +226,36 @@ mod tests {
     use crate::plan::Level;
 
     #[test]
-    fn everything_of_the_internet_is_met() {
+    fn plans_cover_all_path_variants() {
         let plans: Vec<Plan> = (0..200).map(Plan::new).collect();
         let lans: Vec<_> = plans.iter().map(|plan| plan.machines[0].lan.clone()).collect();
         for lan in [&[Version::V4][..], &[Version::V6], &[Version::V4, Version::V6]] {
-            assert!(lans.iter().any(|met| met == lan), "{lan:?}");
+            assert!(lans.iter().any(|seen| seen == lan), "{lan:?}");
         }
-        let weathers: Vec<_> =
+        let conditions: Vec<_> =
             plans.iter().flat_map(|plan| &plan.lines).map(|line| line.1).collect();
-        for router in [Router::Silent, Router::Tells, Router::TellsNoMtu] {
-            assert!(weathers.iter().any(|met| met.mtu < 1500 && met.router == router));
+        for router in [Router::Silent, Router::ReportsMtu, Router::OmitsMtu] {
+            assert!(conditions.iter().any(|seen| seen.mtu < 1500 && seen.router == router));
         }
         for plan in &plans {
             for (index, host) in plan.hosts.iter().enumerate() {
-                let lines = plan.lines.iter().filter(|line| line.0.0 == Place::Host(index));
-                let least = if host.version == Version::V6 { 1280 } else { 576 };
-                assert!(host.mtu >= least && lines.clone().all(|line| line.1.mtu >= least));
+                let lines = plan.lines.iter().filter(|line| line.0.0 == Station::Host(index));
+                let min_mtu = if host.version == Version::V6 { 1280 } else { 576 };
+                assert!(host.mtu >= min_mtu && lines.clone().all(|line| line.1.mtu >= min_mtu));
                 assert!(plan.machines[0].lan.contains(&host.version));
             }
         }
     }
 
     #[test]
-    fn a_plain_world_is_the_same_without_it() {
+    fn higher_levels_preserve_the_basic_plan() {
         for seed in 0..50 {
-            let (plain, plan) = (Plan::plain(seed), Plan::at(Level::ByAll, seed));
+            let (basic, plan) = (Plan::basic(seed), Plan::at(Level::ByAll, seed));
             let jobs =
                 |plan: &Plan| plan.hosts.iter().map(|host| host.jobs.clone()).collect::<Vec<_>>();
-            assert_eq!(jobs(&plain).len(), jobs(&plan).len());
-            assert!(plain.faults.iter().all(|fault| plan.faults.contains(fault)));
-            assert!(plain.hosts.iter().all(|host| host.version == Version::V4 && !host.ecn));
+            assert_eq!(jobs(&basic).len(), jobs(&plan).len());
+            assert!(basic.faults.iter().all(|fault| plan.faults.contains(fault)));
+            assert!(basic.hosts.iter().all(|host| host.version == Version::V4 && !host.ecn));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The service LAN fails at one node, while its link lives.
 
-use super::{Fault, Plan, Timed};
-use crate::net::{Place, Way};
+use super::{Fault, Plan, TimedFault};
+use crate::net::{Direction, Station};
 use crate::random::Random;
 use crate::time::{MS, S};
 
@@ -27,7 +27,7 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     }
     plan.faults.sort_by_key(|timed| timed.at_ns);
     let last_ns = plan.faults.last().map_or(0, |timed| timed.at_ns);
-    plan.calm_ns = plan.calm_ns.max(last_ns + random.between(200, 5000) * MS);
+    plan.faults_end_ns = plan.faults_end_ns.max(last_ns + random.between(200, 5000) * MS);
 }
 
 /// Nothing fails but the LAN at `node`, while clients are at work.
@@ -36,13 +36,14 @@ pub(super) fn unplug(plan: &mut Plan, random: &mut Random, node: usize) {
     plan.faults.clear();
     let (at_ns, for_ns) = (random.between(30, 300) * MS, random.between(1000, 4000) * MS);
     cut(plan, random, node, (at_ns, for_ns));
-    plan.calm_ns = at_ns + for_ns + S;
+    plan.faults_end_ns = at_ns + for_ns + S;
 }
 
 fn cut(plan: &mut Plan, random: &mut Random, node: usize, (at_ns, for_ns): (u64, u64)) {
-    let ways: &[Way] = random.pick(&[&[Way::Out, Way::In], &[Way::Out], &[Way::In]]);
-    plan.faults.extend(ways.iter().map(|way| {
-        let line = (Place::Lan(node), *way);
-        Timed { at_ns, fault: Fault::Cut { line, for_ns } }
+    let directions: &[Direction] =
+        random.pick(&[&[Direction::Out, Direction::In], &[Direction::Out], &[Direction::In]]);
+    plan.faults.extend(directions.iter().map(|direction| {
+        let line = (Station::Lan(node), *direction);
+        TimedFault { at_ns, fault: Fault::Cut { line, for_ns } }
     }));
 }

@@ -2,8 +2,8 @@
 
 use replication::Link;
 
-use super::{Fault, Plan, Timed};
-use crate::net::{Place, Way, Weather};
+use super::{Fault, Plan, TimedFault};
+use crate::net::{Conditions, Direction, Station};
 use crate::random::Random;
 use crate::time::{MS, S, US};
 
@@ -12,7 +12,7 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     if !random.permille(300) {
         return;
     }
-    lay(plan, random);
+    add_second_link(plan, random);
     let span_ns = random.pick(&[30 * MS, 200 * MS, S, 3 * S]);
     for _ in 0..random.pick(&[0, 1, 1, 2, 4]) {
         let (at_ns, link) = (random.below(span_ns), random.pick(&Link::ALL));
@@ -26,19 +26,19 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     }
     if random.permille(300) {
         let node = random.below(plan.machines.len() as u64) as usize;
-        let line = (Place::of_link(random.pick(&Link::ALL), node), Way::Out);
+        let line = (Station::of_link(random.pick(&Link::ALL), node), Direction::Out);
         let permille = random.pick(&[10, 50, 300]);
         let fault = Fault::Loss { line, permille, for_ns: random.magnitude(10, 2000) * MS };
-        plan.faults.push(Timed { at_ns: random.below(span_ns), fault });
+        plan.faults.push(TimedFault { at_ns: random.below(span_ns), fault });
     }
-    plan.settle(random);
+    plan.finalize_faults(random);
 }
 
 /// Nothing fails but links, one at a time, and the other one is well for long enough in between.
-pub(super) fn spare(plan: &mut Plan, random: &mut Random) {
+pub(super) fn alternate_failures(plan: &mut Plan, random: &mut Random) {
     plan.remove_divergence();
     plan.faults.clear();
-    lay(plan, random);
+    add_second_link(plan, random);
     let mut at_ns = random.below(30 * MS);
     for _ in 0..random.between(1, 6) {
         let for_ns = random.magnitude(1, 300) * MS;
@@ -46,15 +46,15 @@ pub(super) fn spare(plan: &mut Plan, random: &mut Random) {
         cut(plan, random, (at_ns, for_ns), link);
         at_ns += for_ns + random.between(100, 200) * MS;
     }
-    plan.calm_ns = at_ns;
-    plan.settle(random);
+    plan.faults_end_ns = at_ns;
+    plan.finalize_faults(random);
 }
 
-fn lay(plan: &mut Plan, random: &mut Random) {
+fn add_second_link(plan: &mut Plan, random: &mut Random) {
     for index in 0..plan.machines.len() {
         plan.machines[index].member.links = 2;
-        let link = Weather { delay_ns: random.magnitude(5, 300) * US, ..Weather::FAIR };
-        plan.lines.push(((Place::SecondLink(index), Way::Out), link));
+        let link = Conditions { delay_ns: random.magnitude(5, 300) * US, ..Conditions::IDEAL };
+        plan.lines.push(((Station::SecondLink(index), Direction::Out), link));
     }
 }
 
@@ -64,7 +64,7 @@ fn cut(plan: &mut Plan, random: &mut Random, (at_ns, for_ns): (u64, u64), link: 
     let one = random.below(nodes as u64) as usize;
     let cut = if random.permille(400) { one..one + 1 } else { 0..nodes };
     plan.faults.extend(cut.map(|node| {
-        let line = (Place::of_link(link, node), Way::Out);
-        Timed { at_ns, fault: Fault::Cut { line, for_ns } }
+        let line = (Station::of_link(link, node), Direction::Out);
+        TimedFault { at_ns, fault: Fault::Cut { line, for_ns } }
     }));
 }

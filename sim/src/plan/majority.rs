@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use engine::config::CommitRule;
 
-use super::faults::{blow, restart};
+use super::faults::{halt, restart};
 use super::{Fault, NODES, Plan};
-use crate::net::{Place, Way};
-use crate::node::fuse::Blow;
+use crate::net::{Direction, Station};
+use crate::node::trigger::Halt;
 use crate::random::Random;
 use crate::time::{MS, S, US};
 
@@ -30,37 +30,37 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
         machine.member.by_majority = true;
     }
     for _ in 0..random.pick(&[0, 1, 1, 2]) {
-        apart(plan, random);
+        desynchronize_backups(plan, random);
     }
     if random.permille(800) {
-        ahead(plan, random);
+        crash_with_lagging_backup(plan, random);
     }
 }
 
 /// Soon after the beginning the first primary dies, when one backup has not heard of it for a while
 /// and the others have.
-fn ahead(plan: &mut Plan, random: &mut Random) {
+fn crash_with_lagging_backup(plan: &mut Plan, random: &mut Random) {
     let node = 1 + random.below(plan.machines.len() as u64 - 1) as usize;
     let span_ns = random.pick(&[60 * MS, 400 * MS]);
     let at_ns = random.below(span_ns);
     let for_ns = random.between(5, 40) * MS;
-    let deaf = Fault::Deaf { node, to: 0, for_ns: for_ns + 30 * MS };
-    let died_ns = at_ns + for_ns;
-    let mut faults = vec![(at_ns, deaf), (died_ns, blow(random, 0, Blow::Crash))];
-    faults.extend(restart(random, 0, died_ns));
+    let block = Fault::BlockPeer { node, peer: 0, for_ns: for_ns + 30 * MS };
+    let crash_ns = at_ns + for_ns;
+    let mut faults = vec![(at_ns, block), (crash_ns, halt(random, 0, Halt::Crash))];
+    faults.extend(restart(random, 0, crash_ns));
     plan.add_faults(faults);
-    plan.settle(random);
+    plan.finalize_faults(random);
 }
 
 /// The backups do not receive the same, one of them confirms late, and then the primary may die.
-fn apart(plan: &mut Plan, random: &mut Random) {
+fn desynchronize_backups(plan: &mut Plan, random: &mut Random) {
     let nodes = plan.machines.len() as u64;
     let primary = random.below(NODES as u64) as usize;
     let late = random.below(nodes) as usize;
     let span_ns = random.pick(&[30 * MS, 200 * MS, S]);
     let at_ns = random.below(span_ns);
     let for_ns = random.between(1, 60) * MS;
-    let link = |node| (Place::Link(node), Way::Out);
+    let link = |node| (Station::Link(node), Direction::Out);
     let permille = random.pick(&[50, 200, 400]) as u32;
     let mut faults =
         vec![(at_ns, Fault::Loss { line: link(primary), permille, for_ns: 2 * for_ns })];
@@ -77,9 +77,9 @@ fn apart(plan: &mut Plan, random: &mut Random) {
         ));
     }
     if random.permille(700) {
-        faults.push((at_ns + for_ns, blow(random, primary, Blow::Crash)));
+        faults.push((at_ns + for_ns, halt(random, primary, Halt::Crash)));
         faults.extend(restart(random, primary, at_ns + for_ns));
     }
     plan.add_faults(faults);
-    plan.settle(random);
+    plan.finalize_faults(random);
 }

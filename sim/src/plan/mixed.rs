@@ -6,7 +6,7 @@ use replication::Link;
 use super::{
     Fault, FencePlan, Level, Plan, Register, divergence, groups, offload, relays, reload, replay,
 };
-use crate::net::{Place, Way};
+use crate::net::{Direction, Station};
 use crate::random::Random;
 use crate::time::{MS, S, US};
 
@@ -29,7 +29,7 @@ pub(super) fn plan(seed: u64) -> Plan {
     }
     // Our engine drops unread bytes at the end of TIME-WAIT, so that must outlast a client's pauses.
     plan.hosts.iter_mut().for_each(|host| host.msl_us = Some(2_000_000));
-    plan.settle(random);
+    plan.finalize_faults(random);
     plan
 }
 
@@ -44,14 +44,14 @@ fn add_register(plan: &mut Plan, random: &mut Random) {
         Register::Pair => random.pick(&[Register::Pair, fenced, fenced, raft, raft]),
         binding => random.pick(&[binding, raft, raft, raft]),
     };
-    let (at_ns, for_ns) = (random.below(plan.calm_ns), random.magnitude(10, 2000) * MS);
+    let (at_ns, for_ns) = (random.below(plan.faults_end_ns), random.magnitude(10, 2000) * MS);
     let node = random.below(plan.machines.len() as u64) as usize;
     let outage = match plan.register {
         Register::Fenced(_) => Fault::FenceDown { for_ns },
         Register::Raft { .. } if plan.machines.len().is_multiple_of(2) && random.permille(500) => {
             Fault::WitnessDown { for_ns }
         }
-        Register::Raft { .. } | Register::Binding { .. } => Fault::Mute { node, for_ns },
+        Register::Raft { .. } | Register::Binding { .. } => Fault::CutRegister { node, for_ns },
         Register::Pair => return,
     };
     if random.permille(400) {
@@ -62,7 +62,7 @@ fn add_register(plan: &mut Plan, random: &mut Random) {
 fn add_pools(plan: &mut Plan, random: &mut Random) {
     if random.permille(800) {
         relays::add_pool(plan, random);
-        relays::leave(plan, random);
+        relays::add_client_aborts(plan, random);
         match random.below(10) {
             0..4 if plan.machines[0].lan.len() == 1 => relays::forward_directly(plan),
             0..7 => relays::forward(plan),
@@ -74,33 +74,34 @@ fn add_pools(plan: &mut Plan, random: &mut Random) {
     }
     if random.permille(600) {
         // More frequent checks of six backends would take most of the processor time.
-        relays::check(plan, random, &[200_000, 500_000]);
+        relays::add_health_checks(plan, random, &[200_000, 500_000]);
     }
 }
 
 /// All paths of a node fail, one after the other. The gaps are of the order of the detection timeout.
 fn add_partition(plan: &mut Plan, random: &mut Random) {
     let is_guaranteed = plan.register != Register::Pair;
-    if !random.permille(500) || !is_guaranteed && !plan.reckless {
+    if !random.permille(500) || !is_guaranteed && !plan.may_lose_state {
         return;
     }
     let node = random.below(plan.machines.len() as u64) as usize;
     let span_ns = random.pick(&[30 * MS, 200 * MS, S]);
     let (at_ns, for_ns) = (random.below(span_ns), random.between(60, 1500) * MS);
-    let both = &[Way::Out, Way::In];
-    let ways: &[Way] = random.pick(&[both, both, &[Way::Out], &[Way::In]]);
+    let both = &[Direction::Out, Direction::In];
+    let directions: &[Direction] = random.pick(&[both, both, &[Direction::Out], &[Direction::In]]);
     let (link_ns, lan_ns) = (at_ns + random.below(30 * MS), at_ns + random.below(90 * MS));
-    for way in ways {
-        plan.add_faults([(lan_ns, Fault::Cut { line: (Place::Lan(node), *way), for_ns })]);
-        let on_links: Vec<Fault> = match way {
-            Way::Out => {
+    for direction in directions {
+        plan.add_faults([(lan_ns, Fault::Cut { line: (Station::Lan(node), *direction), for_ns })]);
+        let on_links: Vec<Fault> = match direction {
+            Direction::Out => {
                 let links = Link::ALL.into_iter().take(plan.machines[0].links());
-                let lines = links.map(|link| (Place::of_link(link, node), Way::Out));
+                let lines = links.map(|link| (Station::of_link(link, node), Direction::Out));
                 lines.map(|line| Fault::Cut { line, for_ns }).collect()
             }
-            Way::In => {
-                plan.machines[node].others().map(|to| Fault::Deaf { node, to, for_ns }).collect()
-            }
+            Direction::In => plan.machines[node]
+                .others()
+                .map(|to| Fault::BlockPeer { node, peer: to, for_ns })
+                .collect(),
         };
         plan.add_faults(on_links.into_iter().map(|fault| (link_ns, fault)));
     }

@@ -5,17 +5,17 @@ use controlplane::events::{Removal, Suspicion};
 use replication::{GateMode, Role};
 use worker::Event;
 
-use super::{Verdict, World};
-use crate::node::Run;
+use super::{CheckResult, World};
+use crate::node::Process;
 
 impl World {
-    pub(super) fn note_decision(&mut self, index: usize, decision: &Decision) {
+    pub(super) fn record_decision(&mut self, index: usize, decision: &Decision) {
         self.trace.note(self.now_ns, format_args!("node {index}: {decision}"));
         self.coverage.count("decisions", &name_of(decision));
     }
 
-    pub(super) fn note_crash(&mut self, group: usize, run: &Run) {
-        let role = match run.role(group) {
+    pub(super) fn record_crash(&mut self, group: usize, process: &Process) {
+        let role = match process.role(group) {
             Role::Spare => "crash of a spare",
             Role::Joining => "crash of a joining node",
             Role::Backup => "crash of the backup",
@@ -25,7 +25,7 @@ impl World {
         self.coverage.count("faults", role);
     }
 
-    pub(super) fn note_event(&mut self, index: usize, event: Event) -> Verdict {
+    pub(super) fn check_event(&mut self, index: usize, event: Event) -> CheckResult {
         self.trace.note(self.now_ns, format_args!("node {index}: {event:?}"));
         match event {
             Event::DigestMismatch(mismatch) if self.plan.diverges.is_some() => {
@@ -36,9 +36,9 @@ impl World {
             }
             Event::DigestMismatch(mismatch) => Err(format!("node {index}: {mismatch}")),
             Event::LogApplied { .. } => {
-                let Some(run) = &self.nodes[index].run else { return Ok(()) };
-                let sound = run.check().and_then(|()| run.check_snapshots());
-                sound.map_err(|what| format!("node {index} takes over: {what}"))
+                let Some(process) = &self.nodes[index].process else { return Ok(()) };
+                let result = process.check().and_then(|()| process.check_snapshots());
+                result.map_err(|message| format!("node {index} takes over: {message}"))
             }
             Event::RecordRefused { shard, reason } => {
                 Err(format!("node {index} refuses a record of shard {shard}: {reason}"))
@@ -56,25 +56,25 @@ fn name_of(decision: &Decision) -> String {
     let name = decision.name().replace('_', " ");
     match decision {
         Decision::TookOver { suspicion, .. } => {
-            let why = match suspicion {
+            let reason = match suspicion {
                 Suspicion::AllPathsSilent => "all paths silent",
-                Suspicion::RunEnded => "the primary's run ended",
-                Suspicion::GaveUp => "the primary gave up",
+                Suspicion::Restarted => "the primary's run ended",
+                Suspicion::SteppedDown => "the primary gave up",
             };
-            format!("{name}: {why}")
+            format!("{name}: {reason}")
         }
         Decision::BackupRemoved { removal, .. } => {
-            let why = match removal {
+            let reason = match removal {
                 Removal::AllPathsSilent => "all paths silent",
-                Removal::RunEnded => "its run ended",
+                Removal::Restarted => "its run ended",
                 Removal::Left => "it left",
-                Removal::MakesWay => "it makes way for another one",
+                Removal::Switchover => "it makes way for another one",
                 Removal::LinkSilent => "link silent",
                 Removal::LogUnconfirmed { .. } => "log unconfirmed",
             };
-            format!("{name}: {why}")
+            format!("{name}: {reason}")
         }
-        Decision::BecameSpare { reason, .. } => format!("{name}: {}", reason.in_words()),
+        Decision::BecameSpare { reason, .. } => format!("{name}: {}", reason.description()),
         _ => name,
     }
 }

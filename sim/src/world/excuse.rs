@@ -1,6 +1,6 @@
 //! The cases in which connections may be lost. `docs/guarantees.md` explains each one to users.
 //!
-//! `custody.rs` detects a loss, and asks here whether the [record](super::record) of injected faults explains it. What a
+//! `group_state.rs` detects a loss, and asks here whether the [record](super::record) of injected faults explains it. What a
 //! node reports can start that question, but never answers it.
 
 use controlplane::View;
@@ -55,13 +55,13 @@ impl World {
         node: usize,
         was_primary: bool,
     ) -> Option<Excuse> {
-        let run = self.nodes[node].run.as_ref()?;
-        let view = run.view(group);
+        let process = self.nodes[node].process.as_ref()?;
+        let view = process.view(group);
         let workers = |node: usize| self.plan.machines[node].workers;
         let successor = view.primary.map(|primary| self.node_of(primary.incarnation));
         if self.plan.diverges.is_some() {
             Some(Excuse::Diverged)
-        } else if !view.in_sync.iter().any(|member| member.incarnation == run.incarnation) {
+        } else if !view.in_sync.iter().any(|member| member.incarnation == process.incarnation) {
             // It was removed, or it has not learned that it was added.
             Some(Excuse::Unaware)
         } else if was_primary && successor.is_some_and(|next| workers(next) < workers(node)) {
@@ -88,7 +88,7 @@ impl World {
     }
 
     /// Whether `primary` may serve alone while `other` runs and has not dropped the state.
-    pub(super) fn may_leave_behind(&self, primary: usize, other: usize) -> bool {
+    pub(super) fn may_serve_alone(&self, primary: usize, other: usize) -> bool {
         match self.plan.register {
             Register::Pair => self.is_silenced(other, primary, self.now_ns),
             Register::Fenced(_) => false,
@@ -98,16 +98,17 @@ impl World {
 
     /// Why `node` may serve alone although its peer has served without it, since `stale_ns` if `node` has old state.
     pub(super) fn excuse_fork(&self, node: usize, stale_ns: Option<u64>) -> Option<Excuse> {
-        let run = self.nodes[node].run.as_ref().filter(|_| self.plan.register == Register::Pair)?;
+        let process =
+            self.nodes[node].process.as_ref().filter(|_| self.plan.register == Register::Pair)?;
         let peer = 1 - node;
         if !self.is_silenced(peer, node, self.now_ns) {
             return None;
         }
         let Some(stale_ns) = stale_ns else { return Some(Excuse::Partition) };
-        let stall = self.record.stalls(run.incarnation).find(|stall| stall.contains(&stale_ns));
+        let stall = self.record.stalls(process.incarnation).find(|stall| stall.contains(&stale_ns));
         match stall {
             Some(stall) if stall.end - stall.start > SHORT_STALL_NS + STALL_ERROR_NS => None,
-            Some(_) if self.nodes[peer].run.is_none() => Some(Excuse::ShortFreeze),
+            Some(_) if self.nodes[peer].process.is_none() => Some(Excuse::ShortFreeze),
             _ => self.is_silenced(node, peer, stale_ns).then_some(Excuse::Partition),
         }
     }
@@ -115,8 +116,9 @@ impl World {
     /// Why `node` may hold the state and never serve: it has stalled, cannot know what it missed, and its peer
     /// was killed.
     pub(super) fn excuse_silence(&self, node: usize) -> Option<Excuse> {
-        let run = self.nodes[node].run.as_ref().filter(|_| !self.plan.register.is_binding())?;
-        let stalls = || self.record.stalls(run.incarnation);
+        let process =
+            self.nodes[node].process.as_ref().filter(|_| !self.plan.register.is_binding())?;
+        let stalls = || self.record.stalls(process.incarnation);
         let is_long =
             stalls().map(|it| it.end - it.start).sum::<u64>() + STALL_ERROR_NS > SHORT_STALL_NS;
         let is_uncertain = is_long

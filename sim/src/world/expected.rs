@@ -1,9 +1,9 @@
 //! What a run of many worlds must reach. A run that misses one of these has tested less than it claims.
 
-use super::holdings::{ALONE, ON_A_BACKUP, WITH_A_BACKUP};
-use crate::check::states::OF_SERVICES;
+use super::promises::{BACKUP_TRANSITIONS, LONE_PRIMARY_TRANSITIONS, PRIMARY_TRANSITIONS};
+use crate::check::states::SERVICE_TRANSITIONS;
 use crate::coverage::Coverage;
-use crate::node::fuse::Point;
+use crate::node::trigger::Point;
 use crate::plan::FEATURES;
 
 /// Evidence that the features took effect, by the kinds and names of the coverage table.
@@ -29,8 +29,8 @@ const EFFECTS: &[(&str, &[&str])] = &[
 
 /// Adds everything that is expected to the table, which then shows what was never reached.
 pub fn expect(coverage: &mut Coverage) {
-    for kind in [ON_A_BACKUP, WITH_A_BACKUP, ALONE] {
-        OF_SERVICES.iter().for_each(|name| coverage.expect(kind, name));
+    for kind in [BACKUP_TRANSITIONS, PRIMARY_TRANSITIONS, LONE_PRIMARY_TRANSITIONS] {
+        SERVICE_TRANSITIONS.iter().for_each(|name| coverage.expect(kind, name));
     }
     for point in Point::ALL {
         coverage.expect("crash at", &point.to_string());

@@ -1,107 +1,113 @@
 //! What goes wrong, and how it ends.
 
-use controlplane::Order;
+use controlplane::RoleCommand;
 use replication::Role;
 
-use super::record::Harm;
+use super::record::Impact;
 use super::register::{FenceEvent, Registers};
-use super::{Verdict, World};
-use crate::net::{Place, Way, Weather};
-use crate::node::Run;
-use crate::node::card::Limits;
-use crate::node::fuse::Blow;
+use super::{CheckResult, World};
+use crate::net::{Conditions, Direction, Station};
+use crate::node::Process;
+use crate::node::nic::Limits;
+use crate::node::trigger::Halt;
 use crate::plan::Fault;
-use crate::plan::mistakes::Mistake;
+use crate::plan::misconfig::Misconfig;
 
 /// What ends by itself on a node.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Repair {
     Speed,
-    Cards,
+    Nics,
     Drain,
-    Mistake,
+    Misconfig,
 }
 
 impl World {
-    pub(super) fn inflict(&mut self, fault: &Fault) {
+    pub(super) fn inject(&mut self, fault: &Fault) {
         self.trace.note(self.now_ns, format_args!("fault: {fault:?}"));
         self.coverage.count("faults", fault.name());
         let now_ns = self.now_ns;
         self.record.add_network_fault(now_ns, fault);
         match *fault {
-            Fault::Blow { node, aim, calls, blow, part, card_dies } => {
-                self.nodes[node].card_dies = card_dies;
-                let Some(run) = &self.nodes[node].run else { return };
-                if blow == Blow::Crash && run.frozen_until_ns > now_ns && !self.is_spared(node) {
+            Fault::Halt { node, target, calls, halt, part, nic_dies } => {
+                self.nodes[node].nic_dies = nic_dies;
+                let Some(process) = &self.nodes[node].process else { return };
+                if halt == Halt::Crash
+                    && process.frozen_until_ns > now_ns
+                    && !self.must_defer_crash(node)
+                {
                     self.coverage.count("crash at", "asleep");
-                    self.bury(node);
+                    self.kill_node(node);
                 } else {
-                    run.fuse.light(aim, calls, blow, part);
+                    process.trigger.arm(target, calls, halt, part);
                 }
             }
             Fault::Restart { node } => {
-                if self.nodes[node].run.is_none() {
+                if self.nodes[node].process.is_none() {
                     self.start_node(node, None);
                 }
             }
-            Fault::Mistake { node, mistake, for_ns } => {
-                if self.nodes[node].run.is_none() {
-                    self.start_node(node, Some(mistake));
-                    self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Mistake));
+            Fault::Misconfig { node, misconfig, for_ns } => {
+                if self.nodes[node].process.is_none() {
+                    self.start_node(node, Some(misconfig));
+                    self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Misconfig));
                 }
             }
-            Fault::Leap { node, by_ns } => {
-                if let Some(run) = &mut self.nodes[node].run {
-                    run.clock.leap(now_ns, by_ns);
-                    let harm = Harm::Stall { node, run: run.incarnation };
+            Fault::ClockJump { node, by_ns } => {
+                if let Some(process) = &mut self.nodes[node].process {
+                    process.clock.jump(now_ns, by_ns);
+                    let impact = Impact::Stall { node, stalled: process.incarnation };
                     // The length matters, and a leap can be longer than the world is old.
                     let start_ns = now_ns.saturating_sub(by_ns);
-                    self.record.add(harm, start_ns..start_ns + by_ns);
+                    self.record.add(impact, start_ns..start_ns + by_ns);
                     // The node checks the state of its paths at this moment.
-                    self.record.add(harm, now_ns..now_ns);
+                    self.record.add(impact, now_ns..now_ns);
                 }
             }
             Fault::Slow { node, loop_ns, for_ns } => {
-                if let Some(run) = &mut self.nodes[node].run {
-                    run.loop_ns = loop_ns;
+                if let Some(process) = &mut self.nodes[node].process {
+                    process.loop_ns = loop_ns;
                     self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Speed));
                 }
             }
             Fault::Drift { node, ppm } => {
-                if let Some(run) = &mut self.nodes[node].run {
-                    run.clock.drift(now_ns, ppm);
+                if let Some(process) = &mut self.nodes[node].process {
+                    process.clock.drift(now_ns, ppm);
                 }
             }
-            Fault::Scarce { node, link, pool, ring, for_ns } => {
-                if let Some(run) = &self.nodes[node].run {
-                    let card = if link { &run.links[0] } else { &run.lan };
-                    card.limit(Limits { receive_ring: ring, transmit_ring: ring, pool });
-                    self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Cards));
+            Fault::LimitNic { node, link, pool, ring, for_ns } => {
+                if let Some(process) = &self.nodes[node].process {
+                    let nic = if link { &process.links[0] } else { &process.lan };
+                    nic.set_limits(Limits { receive_ring: ring, transmit_ring: ring, pool });
+                    self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Nics));
                 }
             }
             Fault::Switchover => {
                 let group = now_ns as usize / 1000 % self.plan.groups().len();
-                let serves = |run: &&Run| matches!(run.role(group), Role::Primary(_));
-                let runs = self.nodes.iter().filter_map(|node| node.run.as_ref());
-                if let Some(run) = runs.into_iter().find(serves) {
-                    run.order(group, Order::Switchover { to: None });
+                let serves = |process: &&Process| matches!(process.role(group), Role::Primary(_));
+                let processes = self.nodes.iter().filter_map(|node| node.process.as_ref());
+                if let Some(process) = processes.into_iter().find(serves) {
+                    process.command(group, RoleCommand::Switchover { to: None });
                 }
             }
             Fault::Drain { node, for_ns } => {
-                if let Some(run) = &self.nodes[node].run {
-                    self.plan.groups().for_each(|group| run.order(group, Order::Drain));
+                if let Some(process) = &self.nodes[node].process {
+                    self.plan.groups().for_each(|group| process.command(group, RoleCommand::Drain));
                     // A frozen node receives the command late.
-                    let until_ns = run.frozen_until_ns.max(now_ns + for_ns);
-                    self.record.add(Harm::Drain { run: run.incarnation }, now_ns..until_ns);
+                    let until_ns = process.frozen_until_ns.max(now_ns + for_ns);
+                    self.record
+                        .add(Impact::Drain { incarnation: process.incarnation }, now_ns..until_ns);
                     self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Drain));
                 }
             }
-            Fault::Tail { place, frames } => {
-                let lost = self.network.lose_tail(place, frames);
+            Fault::TailLoss { station, frames } => {
+                let lost = self.network.lose_tail(station, frames);
                 self.coverage.add("frames", "lost at a tail", lost as u64);
             }
-            Fault::Deaf { node, to, for_ns } => self.network.deafen(node, to, now_ns + for_ns),
-            Fault::Mute { node, for_ns } => self.registers.mute(node, now_ns + for_ns),
+            Fault::BlockPeer { node, peer, for_ns } => {
+                self.network.block(node, peer, now_ns + for_ns)
+            }
+            Fault::CutRegister { node, for_ns } => self.registers.cut_off(node, now_ns + for_ns),
             Fault::WitnessDown { for_ns } => {
                 if let Registers::Raft(raft) = &mut self.registers {
                     raft.stop_witness(now_ns + for_ns);
@@ -114,71 +120,79 @@ impl World {
             }
             Fault::Reload { node, revision } => {
                 let machine = self.plan.machines[node].revised(revision);
-                let mistake = self.nodes[node].mistake;
-                self.nodes[node].run.iter_mut().for_each(|run| run.reload(&machine, mistake));
+                let misconfig = self.nodes[node].misconfig;
+                self.nodes[node]
+                    .process
+                    .iter_mut()
+                    .for_each(|process| process.reload(&machine, misconfig));
                 self.plan.machines[node] = machine;
             }
             Fault::Unplug { host, for_ns } => {
-                for way in [Way::Out, Way::In] {
-                    let line = (Place::Host(host), way);
-                    self.change(line, for_ns, |weather| weather.cut = true);
+                for direction in [Direction::Out, Direction::In] {
+                    let line = (Station::Host(host), direction);
+                    self.impair_line(line, for_ns, |conditions| conditions.cut = true);
                 }
             }
-            Fault::Vanish { host } => self.gone[host] = true,
-            Fault::Order { server, weight, ends } => self.order_server(server, weight, ends),
-            Fault::Server { server, trouble, for_ns } => {
-                self.servers.fail(self.now_ns, server, trouble, for_ns);
+            Fault::Vanish { host } => self.vanished[host] = true,
+            Fault::BackendCommand { backend, weight, ends } => {
+                self.backend_command(backend, weight, ends)
+            }
+            Fault::Backend { backend, kind, for_ns } => {
+                self.backends.fail(self.now_ns, backend, kind, for_ns);
             }
             Fault::Cut { line, for_ns } => {
-                if let (Place::Lan(_), _) = line {
-                    self.servers.lose_node(self.now_ns, for_ns);
+                if let (Station::Lan(_), _) = line {
+                    self.backends.on_lan_cut(self.now_ns, for_ns);
                 }
-                self.change(line, for_ns, |weather| weather.cut = true);
+                self.impair_line(line, for_ns, |conditions| conditions.cut = true);
             }
             Fault::Loss { line, permille, for_ns } => {
-                self.change(line, for_ns, |weather| weather.loss = permille);
+                self.impair_line(line, for_ns, |conditions| conditions.loss = permille);
             }
             Fault::Bursts { line, burst, for_ns } => {
-                self.change(line, for_ns, |weather| weather.burst = Some(burst));
+                self.impair_line(line, for_ns, |conditions| conditions.burst = Some(burst));
             }
-            Fault::Mess { line, reorder, duplicate, corrupt, for_ns } => {
-                self.change(line, for_ns, |weather| {
-                    *weather = Weather { reorder, duplicate, corrupt, ..*weather };
+            Fault::Mangle { line, reorder, duplicate, corrupt, for_ns } => {
+                self.impair_line(line, for_ns, |conditions| {
+                    *conditions = Conditions { reorder, duplicate, corrupt, ..*conditions };
                 });
             }
-            Fault::Narrow { line, mtu, router, for_ns } => {
-                self.change(line, for_ns, |weather| *weather = Weather { mtu, router, ..*weather });
+            Fault::ReduceMtu { line, mtu, router, for_ns } => {
+                self.impair_line(line, for_ns, |conditions| {
+                    *conditions = Conditions { mtu, router, ..*conditions }
+                });
             }
             Fault::Mark { line, permille, for_ns } => {
-                self.change(line, for_ns, |weather| weather.mark = permille);
+                self.impair_line(line, for_ns, |conditions| conditions.mark = permille);
             }
             Fault::Throttle { line, bits_per_s, delay_ns, jitter_ns, for_ns } => {
-                self.change(line, for_ns, |weather| {
-                    *weather = Weather { bits_per_s, delay_ns, jitter_ns, ..*weather };
+                self.impair_line(line, for_ns, |conditions| {
+                    *conditions = Conditions { bits_per_s, delay_ns, jitter_ns, ..*conditions };
                 });
             }
         }
     }
 
     /// Whether a crash of this node has to wait, because it would end the checks of the world.
-    pub(super) fn is_spared(&self, node: usize) -> bool {
+    pub(super) fn must_defer_crash(&self, node: usize) -> bool {
         let needs_vote =
             matches!(&self.registers, Registers::Raft(raft) if !raft.can_lose_a_node());
-        needs_vote && self.runs().count() > 1 || !self.plan.reckless && self.is_indispensable(node)
+        needs_vote && self.processes().count() > 1
+            || !self.plan.may_lose_state && self.is_indispensable(node)
     }
 
     /// Carries out what the fence does. A node may fence its peer only if faults have silenced it.
-    pub(super) fn apply_fence(&mut self, event: FenceEvent) -> Verdict {
+    pub(super) fn apply_fence(&mut self, event: FenceEvent) -> CheckResult {
         self.trace.note(self.now_ns, format_args!("fence: {event:?}"));
         match event {
             FenceEvent::Requested { by } if !self.may_fence(by) => {
                 return Err(format!("node {by} fences a peer that no fault has silenced"));
             }
-            FenceEvent::PowerOff { node } if self.nodes[node].run.is_some() => {
+            FenceEvent::PowerOff { node } if self.nodes[node].process.is_some() => {
                 self.coverage.count("faults", "fenced while alive");
-                self.bury(node);
+                self.kill_node(node);
             }
-            FenceEvent::PowerOn { node } if self.nodes[node].run.is_none() => {
+            FenceEvent::PowerOn { node } if self.nodes[node].process.is_none() => {
                 self.start_node(node, None)
             }
             _ => {}
@@ -187,22 +201,22 @@ impl World {
     }
 
     fn may_fence(&self, node: usize) -> bool {
-        let has_wrong_key = self.nodes[node].mistake == Some(Mistake::Key);
+        let has_wrong_key = self.nodes[node].misconfig == Some(Misconfig::Key);
         let links = self.plan.machines[0].links();
         has_wrong_key
             || self.is_silenced(1 - node, node, self.now_ns)
             || self.record.is_unresolved(1 - node, node, self.now_ns, links)
     }
 
-    pub(super) fn change(
+    pub(super) fn impair_line(
         &mut self,
-        id: (Place, Way),
+        id: (Station, Direction),
         for_ns: u64,
-        change: impl FnOnce(&mut Weather),
+        change: impl FnOnce(&mut Conditions),
     ) {
         if let Some(line) = self.network.line(id) {
             line.set(change);
-            self.clearing.push((self.now_ns + for_ns, id));
+            self.line_resets.push((self.now_ns + for_ns, id));
         }
     }
 
@@ -210,11 +224,11 @@ impl World {
     pub(super) fn repair(&mut self) {
         let now_ns = self.now_ns;
         let network = &mut self.network;
-        self.clearing.retain(|(at_ns, id)| {
+        self.line_resets.retain(|(at_ns, id)| {
             if *at_ns <= now_ns
                 && let Some(line) = network.line(*id)
             {
-                line.clear_up();
+                line.reset();
             }
             *at_ns > now_ns
         });
@@ -232,32 +246,34 @@ impl World {
     }
 
     fn apply_repair(&mut self, index: usize, repair: Repair) {
-        let Some(run) = &mut self.nodes[index].run else { return };
+        let Some(process) = &mut self.nodes[index].process else { return };
         match repair {
-            Repair::Speed => run.loop_ns = self.plan.machines[index].loop_ns,
-            Repair::Drain => self.plan.groups().for_each(|group| run.order(group, Order::Undrain)),
-            Repair::Cards => {
-                let cards = [&run.lan].into_iter().chain(&run.links);
-                cards.for_each(|card| card.limit(Limits::USUAL));
+            Repair::Speed => process.loop_ns = self.plan.machines[index].loop_ns,
+            Repair::Drain => {
+                self.plan.groups().for_each(|group| process.command(group, RoleCommand::Undrain))
             }
-            Repair::Mistake if self.nodes[index].mistake.is_some() => {
-                self.bury(index);
+            Repair::Nics => {
+                let nics = [&process.lan].into_iter().chain(&process.links);
+                nics.for_each(|nic| nic.set_limits(Limits::NORMAL));
+            }
+            Repair::Misconfig if self.nodes[index].misconfig.is_some() => {
+                self.kill_node(index);
                 self.start_node(index, None);
             }
-            Repair::Mistake => {}
+            Repair::Misconfig => {}
         }
     }
 
     /// Nothing fails any more.
-    pub(super) fn calm_down(&mut self) {
+    pub(super) fn end_faults(&mut self) {
         self.trace.note(self.now_ns, "calm: nothing fails from here on");
-        self.clearing.clear();
+        self.line_resets.clear();
         self.registers.recover();
-        self.servers.recover(self.now_ns);
-        self.network.lines().for_each(|(_, line)| line.clear_up());
+        self.backends.recover(self.now_ns);
+        self.network.lines().for_each(|(_, line)| line.reset());
         for index in 0..self.nodes.len() {
             self.nodes[index].repairs.clear();
-            for repair in [Repair::Mistake, Repair::Speed, Repair::Cards, Repair::Drain] {
+            for repair in [Repair::Misconfig, Repair::Speed, Repair::Nics, Repair::Drain] {
                 self.apply_repair(index, repair);
             }
         }

@@ -3,9 +3,9 @@
 use hw_profiles::strict::OneOrMore;
 use serde::Deserialize;
 
-use super::super::checks::{ByteWords, StatusWord};
+use super::super::checks::{Payload, StatusSpec};
 use super::super::direct::Forward;
-use super::super::replay::ReplayWord;
+use super::super::replay::ReplaySetting;
 
 /// `[[cluster.pool]]`: servers to which `relay` services pass connections on.
 #[derive(Debug, Clone, Deserialize)]
@@ -25,7 +25,7 @@ pub struct PoolSection {
     pub forward: Forward,
     /// `true`, `http` or `plain`: whether another server goes on when a client's is lost.
     #[serde(default)]
-    pub replay: ReplayWord,
+    pub replay: ReplaySetting,
     /// The unanswered bytes of a client that are kept for that.
     pub replay_kib: Option<u32>,
     /// Whether the next backend must have the same `ETag` or `Last-Modified`.
@@ -61,10 +61,10 @@ pub struct PoolSection {
     pub check_host: Option<String>,
     /// Of `http` and `https`: good answers.
     #[serde(default)]
-    pub check_status: OneOrMore<StatusWord>,
+    pub check_status: OneOrMore<StatusSpec>,
     /// Of `expect`: what the check sends, and what the answer must contain.
-    pub check_send: Option<ByteWords>,
-    pub check_expect: Option<ByteWords>,
+    pub check_send: Option<Payload>,
+    pub check_expect: Option<Payload>,
     /// Of `mysql` and `postgres`: the user.
     pub check_user: Option<String>,
     /// Of `https`, in PEM: whose certificates are good; all are when absent.

@@ -88,8 +88,8 @@ pub struct Ports(pub String);
 
 impl<'de> Deserialize<'de> for Ports {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Written;
-        impl Visitor<'_> for Written {
+        struct LogVisitor;
+        impl Visitor<'_> for LogVisitor {
             type Value = Ports;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -104,7 +104,7 @@ impl<'de> Deserialize<'de> for Ports {
                 Ok(Ports(text.to_owned()))
             }
         }
-        deserializer.deserialize_any(Written)
+        deserializer.deserialize_any(LogVisitor)
     }
 }
 
@@ -120,8 +120,8 @@ pub enum LogConnections {
 
 impl<'de> Deserialize<'de> for LogConnections {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Written;
-        impl Visitor<'_> for Written {
+        struct LogVisitor;
+        impl Visitor<'_> for LogVisitor {
             type Value = LogConnections;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -139,6 +139,6 @@ impl<'de> Deserialize<'de> for LogConnections {
                 }
             }
         }
-        deserializer.deserialize_any(Written)
+        deserializer.deserialize_any(LogVisitor)
     }
 }

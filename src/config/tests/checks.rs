@@ -7,10 +7,10 @@ use engine::config::PoolConfig;
 use worker::checks::{Bytes, CheckKind, Trust};
 
 use super::super::{
-    ConfigError, NodeConfig, checker::Checker, checks, reload::what_cannot_change,
+    ConfigError, NodeConfig, checker::Checker, checks, reload::non_reloadable_changes,
     schema::PoolSection, testing::read,
 };
-use super::{GOOD, assert_says};
+use super::{GOOD, assert_contains};
 
 /// A relay whose pool has these lines more.
 fn checked(keys: &str) -> Result<NodeConfig, ConfigError> {
@@ -35,7 +35,7 @@ fn lines(keys: &str) -> Vec<String> {
 }
 
 #[test]
-fn ready_checks_need_a_user_where_one_logs_in() {
+fn database_checks_require_a_user() {
     assert_eq!(kind("check = \"redis\""), CheckKind::Redis);
     assert_eq!(kind("check = \"smtp\""), CheckKind::Smtp);
     assert_eq!(kind("check = \"ldap\""), CheckKind::Ldap);
@@ -55,14 +55,14 @@ fn ready_checks_need_a_user_where_one_logs_in() {
             ["check_user", "no such key", "\"mysql\" or \"postgres\""],
         ),
     ] {
-        assert_says(&checked(keys).unwrap_err().to_string(), &words);
+        assert_contains(&checked(keys).unwrap_err().to_string(), &words);
     }
 }
 
 #[test]
-fn https_takes_any_certificate_unless_there_are_authorities() {
-    let folder = tempfile::tempdir().unwrap();
-    let (good, bad) = (folder.path().join("ca.pem"), folder.path().join("bad.pem"));
+fn https_accepts_any_certificate_without_a_ca_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let (good, bad) = (directory.path().join("ca.pem"), directory.path().join("bad.pem"));
     let pem = include_bytes!("../../../dataplane/worker/src/checks/testdata/ca.pem");
     std::fs::write(&good, pem).unwrap();
     std::fs::write(&bad, "no certificate").unwrap();
@@ -80,12 +80,12 @@ fn https_takes_any_certificate_unless_there_are_authorities() {
         ("check_host = \"a/b\"".to_owned(), ["check_host", "a/b", "db.example.org"]),
     ] {
         let message = checked(&format!("check = \"https\"\n{keys}")).unwrap_err().to_string();
-        assert_says(&message, &words);
+        assert_contains(&message, &words);
     }
 }
 
 #[test]
-fn bytes_are_a_list_and_text_stays_text() {
+fn payload_is_a_byte_list_or_utf8_string() {
     let expect = |send: &str| {
         let keys = format!("check = \"expect\"\ncheck_send = {send}\ncheck_expect = \"a\"");
         match checked(&keys).map(|config| config.cluster.checks[0].kind.clone()) {
@@ -97,13 +97,16 @@ fn bytes_are_a_list_and_text_stays_text() {
     assert_eq!(expect("[0x30, 0x80, 255]").unwrap(), [0x30, 0x80, 0xff]);
     assert_eq!(expect(r#""\u0080é""#).unwrap(), "\u{80}é".as_bytes());
     let message = expect("[256]").unwrap_err();
-    assert_says(&message, &["check_send", "256", "255"]);
-    assert_says(&expect("7").unwrap_err(), &["check_send", "a list of bytes such as [0x30, 0x0c]"]);
+    assert_contains(&message, &["check_send", "256", "255"]);
+    assert_contains(
+        &expect("7").unwrap_err(),
+        &["check_send", "a list of bytes such as [0x30, 0x0c]"],
+    );
 }
 
 /// Nodes of the release before compare this text during an upgrade.
 #[test]
-fn checks_that_the_release_before_knows_compare_as_there() {
+fn check_manifest_matches_the_previous_release() {
     let common = |rest: &[&str]| {
         let all = ["every_us = 2000000", "fall = 3"].iter().chain(rest);
         let all = all.chain(&[
@@ -132,7 +135,7 @@ fn checks_that_the_release_before_knows_compare_as_there() {
 }
 
 #[test]
-fn running_nodes_take_other_checks() {
+fn health_checks_are_reloadable() {
     let all = [
         "",
         "check = \"connect\"",
@@ -145,17 +148,18 @@ fn running_nodes_take_other_checks() {
         all.iter().flat_map(|before| all.iter().map(move |after| (before, after)))
     {
         let (before, after) = (checked(before).unwrap(), checked(after).unwrap());
-        assert_eq!(what_cannot_change(&before, &after), "");
+        assert_eq!(non_reloadable_changes(&before, &after), "");
     }
 }
 
 #[test]
-fn servers_without_a_port_need_one_for_checks() {
+fn backends_without_a_port_require_check_port() {
     let problems = |keys: &str| {
         let text = format!("name = \"pg\"\n{keys}");
         let section: PoolSection = hw_profiles::strict::from_toml(&text, "pool").unwrap();
-        let server: Endpoint = Endpoint::new("10.0.5.11".parse::<engine::addr::Addr>().unwrap(), 0);
-        let mut pool = PoolConfig::new("pg", &[server]);
+        let backend: Endpoint =
+            Endpoint::new("10.0.5.11".parse::<engine::addr::Addr>().unwrap(), 0);
+        let mut pool = PoolConfig::new("pg", &[backend]);
         pool.backends[0].name = "pg1".into();
         let mut check = Checker::default();
         checks::checks(&[section], &[pool], Path::new(""), &mut check);
@@ -165,5 +169,5 @@ fn servers_without_a_port_need_one_for_checks() {
     assert!(problems("check = \"connect\"\ncheck_port = 80").is_empty());
     let missing = problems("check = \"connect\"");
     assert_eq!((missing.len(), &*missing[0].key), (1, "cluster.pool[0].check_port"));
-    assert_says(&missing[0].what, &["\"pg1\" has no port"]);
+    assert_contains(&missing[0].message, &["\"pg1\" has no port"]);
 }

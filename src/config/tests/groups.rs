@@ -2,7 +2,7 @@
 
 use super::super::{
     ConfigError, NodeConfig,
-    reload::what_cannot_change,
+    reload::non_reloadable_changes,
     testing::{GOOD, read},
 };
 
@@ -26,11 +26,12 @@ fn file(vips: &str, cluster: &str, node: &str) -> Result<NodeConfig, ConfigError
 }
 
 #[test]
-fn one_group_leaves_no_trace_and_more_need_a_restart() {
+fn one_group_is_not_in_manifest_and_more_need_restart() {
     let one = file("", "groups = 1\ngroup_by = \"hash\"", "").unwrap();
     assert!(!one.manifest().text().contains("group"));
     assert!(
-        what_cannot_change(&one, &file("", "groups = 2", "").unwrap()).contains("cluster.groups")
+        non_reloadable_changes(&one, &file("", "groups = 2", "").unwrap())
+            .contains("cluster.groups")
     );
 }
 
@@ -57,7 +58,7 @@ fn limits_are_divided_among_the_groups_that_have_the_service() {
 }
 
 #[test]
-fn what_cannot_work_is_refused() {
+fn invalid_group_settings_are_rejected() {
     for (cluster, node, words) in [
         ("groups = 3", "", "the number of nodes"),
         ("copies = 1", "", "cluster.copies"),

@@ -53,12 +53,12 @@ fn manual_has_every_key() {
         &rest[..rest.find("\n#").unwrap_or(rest.len())]
     };
     let tables = ["tcp", "commit", "per_source", "service", "pool"];
-    let of_cluster = missing::<ClusterSection>(section("## [cluster]"));
-    assert_eq!(of_cluster, tables, "these have sections of their own");
+    let cluster = missing::<ClusterSection>(section("## [cluster]"));
+    assert_eq!(cluster, tables, "these have sections of their own");
     let ports = section("### [node.lan], [node.link]");
     let node = missing::<NodeSection>(section("## [node]"));
     assert_eq!(node, ["lan", "link"]);
-    for (what, missing) in [
+    for (table, missing) in [
         ("tcp", missing::<TcpSection>(section("### [cluster.tcp]"))),
         ("commit", missing::<CommitSection>(section("### [cluster.commit]"))),
         ("per_source", missing::<PerSourceSection>(section("### [cluster.per_source]"))),
@@ -74,6 +74,6 @@ fn manual_has_every_key() {
         ("metrics", missing::<MetricsSection>(section("## [admin], [log], [metrics]"))),
         ("log", missing::<LogSection>(section("## [admin], [log], [metrics]"))),
     ] {
-        assert!(missing.is_empty(), "docs/ say nothing of {missing:?} in [{what}]");
+        assert!(missing.is_empty(), "docs/ say nothing of {missing:?} in [{table}]");
     }
 }

@@ -3,21 +3,21 @@
 use engine::config::BackendConfig;
 
 use super::{
-    assert_says,
-    relays::{server, with_relay},
+    assert_contains,
+    relays::{backend_table, with_relay},
 };
 
-fn backends(servers: &str) -> Vec<BackendConfig> {
-    with_relay("", servers).unwrap().cluster.pools.remove(0).backends
+fn backends(backends: &str) -> Vec<BackendConfig> {
+    with_relay("", backends).unwrap().cluster.pools.remove(0).backends
 }
 
 #[track_caller]
-fn refused(servers: &str, words: &[&str]) {
-    assert_says(&with_relay("", servers).unwrap_err().to_string(), words);
+fn assert_rejected(backends: &str, words: &[&str]) {
+    assert_contains(&with_relay("", backends).unwrap_err().to_string(), words);
 }
 
 #[test]
-fn server_may_go_by_a_name_and_without_a_port() {
+fn backend_may_have_a_host_name_and_no_port() {
     for (address, host, endpoint) in [
         ("DB.example.org:5432", "db.example.org", "0.0.0.0:5432"),
         ("db.example.org.:5432", "db.example.org", "0.0.0.0:5432"),
@@ -25,25 +25,26 @@ fn server_may_go_by_a_name_and_without_a_port() {
         ("db", "db", "0.0.0.0:0"),
         ("10.0.0.11", "", "10.0.0.11:0"),
     ] {
-        let backend = backends(&server("pg1", address, "")).remove(0);
+        let backend = backends(&backend_table("pg1", address, "")).remove(0);
         assert_eq!((&*backend.host, &*backend.endpoint.to_string()), (host, endpoint), "{address}");
     }
 }
 
 #[test]
-fn address_that_is_none_is_refused() {
-    let wrong =
+fn malformed_address_is_rejected() {
+    let invalid =
         ["db:", "db:0", "db:+1", "10.0.5:5432", "10.0.5.300:5432", "a..b:1", ":1", "", ".", "a.."];
-    for wrong in wrong {
-        refused(&server("pg1", wrong, ""), &["no address", "db.example.org:5432"]);
+    for invalid in invalid {
+        assert_rejected(&backend_table("pg1", invalid, ""), &["no address", "db.example.org:5432"]);
     }
-    let same = server("pg1", "db.example.org:1", "") + &server("pg2", "db.example.org.:1", "");
-    refused(&same, &["backend[1].address", "already the address of \"pg1\""]);
+    let same = backend_table("pg1", "db.example.org:1", "")
+        + &backend_table("pg2", "db.example.org.:1", "");
+    assert_rejected(&same, &["backend[1].address", "already the address of \"pg1\""]);
 }
 
 #[test]
-fn address_in_another_form_is_shown_in_the_right_one() {
-    for (wrong, right) in [
+fn url_or_bare_ipv6_address_gets_a_suggestion() {
+    for (invalid, suggestion) in [
         ("2001:db8::11", "\"[2001:db8::11]:5432\""),
         ("2001:db8::11:5432", "\"[2001:db8::11]:5432\" or "),
         ("2001:db8:0:0:0:0:0:11:5432", "\"[2001:db8:0:0:0:0:0:11]:5432\""),
@@ -52,69 +53,74 @@ fn address_in_another_form_is_shown_in_the_right_one() {
         ("postgres://me:secret@db.example.org:5432/mine", "\"db.example.org:5432\""),
         ("http://", "\"10.0.5.11:80\""),
     ] {
-        refused(
-            &server("pg1", wrong, ""),
-            &["backend[0].address", "no address of a server", right],
+        assert_rejected(
+            &backend_table("pg1", invalid, ""),
+            &["backend[0].address", "no address of a server", suggestion],
         );
     }
 }
 
 #[test]
-fn names_of_the_own_machine_are_refused_as_its_address_is() {
+fn localhost_and_loopback_are_rejected() {
     for name in
         ["localhost:5432", "LocalHost.:5432", "db.localhost:5432", "127.0.0.1:5432", "0.1.2.3:5432"]
     {
-        refused(&server("pg1", name, ""), &["no address by which another host is reached"]);
+        assert_rejected(
+            &backend_table("pg1", name, ""),
+            &["no address by which another host is reached"],
+        );
     }
 }
 
 #[test]
 fn check_needs_a_port() {
-    let servers = server("pg1", "10.0.5.11", "");
-    refused(
-        &format!("check = \"connect\"\n{servers}"),
+    let backends = backend_table("pg1", "10.0.5.11", "");
+    assert_rejected(
+        &format!("check = \"connect\"\n{backends}"),
         &["backend[0].address", "no port", "check_port"],
     );
-    assert!(with_relay("", &format!("check = \"connect\"\ncheck_port = 8008\n{servers}")).is_ok());
+    assert!(with_relay("", &format!("check = \"connect\"\ncheck_port = 8008\n{backends}")).is_ok());
 }
 
 #[test]
-fn addresses_of_a_name_may_be_servers_of_their_own() {
+fn host_name_may_expand_to_several_backends() {
     let more = "servers = 3\nweight = 2\nbackup = true\nmax_connections = 40";
-    let all =
-        backends(&(server("web", "web.example.org:80", more) + &server("old", "10.0.5.9:80", "")));
-    let names: Vec<&str> = all.iter().map(|server| server.name.as_str()).collect();
+    let all = backends(
+        &(backend_table("web", "web.example.org:80", more)
+            + &backend_table("old", "10.0.5.9:80", "")),
+    );
+    let names: Vec<&str> = all.iter().map(|backend| backend.name.as_str()).collect();
     assert_eq!(names, ["web-1", "web-2", "web-3", "old"]);
-    assert_eq!(all.iter().map(|server| server.place).collect::<Vec<_>>(), [0, 1, 2, 0]);
-    for server in &all[..3] {
-        assert_eq!((server.weight, server.backup, server.max_connections), (2, true, Some(40)));
+    assert_eq!(all.iter().map(|backend| backend.place).collect::<Vec<_>>(), [0, 1, 2, 0]);
+    for backend in &all[..3] {
+        assert_eq!((backend.weight, backend.backup, backend.max_connections), (2, true, Some(40)));
     }
-    let one = backends(&server("web", "web.example.org:80", "servers = 1"));
-    assert_eq!(one, backends(&server("web", "web.example.org:80", "")));
+    let one = backends(&backend_table("web", "web.example.org:80", "servers = 1"));
+    assert_eq!(one, backends(&backend_table("web", "web.example.org:80", "")));
     let name = "web.example.org:80";
-    for (servers, words) in [
-        (server("web", name, "servers = 0"), ["backend[0].servers", "1 to 64"]),
-        (server("web", name, "servers = 65"), ["backend[0].servers", "1 to 64"]),
-        (server("web", "10.0.5.9:80", "servers = 2"), ["backend[0].address", "one address"]),
-        (server(&"w".repeat(31), name, "servers = 2"), ["backend[0].name", "1 to 32"]),
+    for (backends, words) in [
+        (backend_table("web", name, "servers = 0"), ["backend[0].servers", "1 to 64"]),
+        (backend_table("web", name, "servers = 65"), ["backend[0].servers", "1 to 64"]),
+        (backend_table("web", "10.0.5.9:80", "servers = 2"), ["backend[0].address", "one address"]),
+        (backend_table(&"w".repeat(31), name, "servers = 2"), ["backend[0].name", "1 to 32"]),
         (
-            server("web", name, "servers = 2") + &server("web-2", "10.0.5.9:80", ""),
+            backend_table("web", name, "servers = 2") + &backend_table("web-2", "10.0.5.9:80", ""),
             ["backend[1].name", "\"web-2\" is already"],
         ),
         (
-            server("web", name, "servers = 2") + &server("own", "10.77.0.1:80", ""),
+            backend_table("web", name, "servers = 2") + &backend_table("own", "10.77.0.1:80", ""),
             ["backend[1].address", "a node's own"],
         ),
     ] {
-        refused(&servers, &words);
+        assert_rejected(&backends, &words);
     }
 }
 
 /// Nodes of the release before compare it.
 #[test]
-fn single_server_is_written_as_before() {
+fn single_backend_manifest_is_unchanged() {
     let text = |more| {
-        let config = with_relay("", &server("web", "web.example.org:80", more)).unwrap();
+        let config = with_relay("", &backend_table("web", "web.example.org:80", more)).unwrap();
         config.manifest().text().to_owned()
     };
     assert!(!text("").contains("place"), "{}", text(""));

@@ -2,15 +2,15 @@
 
 use engine::config::Replay;
 
-use super::relays::{server, with_relay};
-use super::{ConfigError, NodeConfig, assert_says};
+use super::relays::{backend_table, with_relay};
+use super::{ConfigError, NodeConfig, assert_contains};
 
 fn with_keys(keys: &str) -> Result<NodeConfig, ConfigError> {
-    with_relay("", &format!("{keys}\n{}", server("web1", "10.77.0.11:5432", "")))
+    with_relay("", &format!("{keys}\n{}", backend_table("web1", "10.77.0.11:5432", "")))
 }
 
 #[test]
-fn keys_reach_the_engine_and_only_then_the_manifest() {
+fn replay_keys_are_in_the_manifest_only_if_enabled() {
     for (keys, replay, kib) in [
         ("", Replay::Off, 64),
         ("replay = false", Replay::Off, 64),
@@ -26,7 +26,7 @@ fn keys_reach_the_engine_and_only_then_the_manifest() {
 }
 
 #[test]
-fn options_reach_the_workers_and_are_compared_unless_they_are_the_defaults() {
+fn only_non_default_options_are_in_the_manifest() {
     let config =
         with_keys("replay = true\nreplay_validators = false\nreplay_pause_ms = 9000").unwrap();
     let options = config.cluster.options_of_pools()[0];
@@ -37,7 +37,7 @@ fn options_reach_the_workers_and_are_compared_unless_they_are_the_defaults() {
 }
 
 #[test]
-fn replay_that_cannot_work_is_refused() {
+fn invalid_replay_settings_are_rejected() {
     for (keys, words) in [
         ("replay = \"tls\"", ["\"tls\"", "true, false, \"http\" or \"plain\""]),
         ("replay = true\nforward = true", ["not kept", "remove forward or replay"]),
@@ -49,6 +49,6 @@ fn replay_that_cannot_work_is_refused() {
         ("replay_kib = 8", ["no effect", "add replay = true"]),
         ("replay = true\nreplay_kib = 0", ["replay_kib", "1024"]),
     ] {
-        assert_says(&with_keys(keys).unwrap_err().to_string(), &words);
+        assert_contains(&with_keys(keys).unwrap_err().to_string(), &words);
     }
 }

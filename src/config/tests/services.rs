@@ -1,7 +1,7 @@
 //! Where services listen, and which of their connections are logged.
 
-use super::super::{listens, testing::GOOD};
-use super::{ConfigError, NodeConfig, assert_says, read};
+use super::super::{format_listeners, testing::GOOD};
+use super::{ConfigError, NodeConfig, assert_contains, read};
 
 /// [`GOOD`] with two addresses of each IP version, and these lines in place of its services.
 fn with_services(services: &str) -> Result<NodeConfig, ConfigError> {
@@ -16,7 +16,7 @@ fn service(name: &str, keys: &str) -> String {
     format!("[[cluster.service]]\nname = \"{name}\"\nkind = \"echo\"\n{keys}\n")
 }
 
-fn complaint(services: &[String]) -> String {
+fn error_with(services: &[String]) -> String {
     with_services(&services.concat()).unwrap_err().to_string()
 }
 
@@ -28,8 +28,8 @@ fn services_may_share_a_port_at_different_addresses() {
     let config = with_services(&format!("{orders}{billing}")).unwrap();
     let services = &config.cluster.engine(0).services;
     assert_eq!(config.cluster.engine(0).validate(), Ok(()));
-    assert_eq!(listens(&services[0]), "5432 at 10.77.0.100, fd77::100");
-    assert_eq!(listens(&services[1]), "5432 at 10.77.0.101, fd77::101");
+    assert_eq!(format_listeners(&services[0]), "5432 at 10.77.0.100, fd77::100");
+    assert_eq!(format_listeners(&services[1]), "5432 at 10.77.0.101, fd77::101");
     let everywhere = service("all", "port = 5432");
     for (other, words) in [
         (
@@ -41,14 +41,14 @@ fn services_may_share_a_port_at_different_addresses() {
             ["service[1].port", "\"orders\" and \"both\" both use port 5432", "its own port"],
         ),
     ] {
-        assert_says(&complaint(&[orders.clone(), other]), &words);
+        assert_contains(&error_with(&[orders.clone(), other]), &words);
     }
-    for wrong in ["10.77.0.102", "10.77.0.100/24", "vip"] {
-        let keys = format!("port = 1\nvip = \"{wrong}\"");
+    for invalid in ["10.77.0.102", "10.77.0.100/24", "vip"] {
+        let keys = format!("port = 1\nvip = \"{invalid}\"");
         let other = "port = 1\nvip = \"10.77.0.101/24\"";
-        let message = complaint(&[service("a", &keys), service("b", other)]);
-        let words = ["service[0].vip", wrong, "one of cluster.vip, without prefix length"];
-        assert_says(&message, &words);
+        let message = error_with(&[service("a", &keys), service("b", other)]);
+        let words = ["service[0].vip", invalid, "one of cluster.vip, without prefix length"];
+        assert_contains(&message, &words);
         assert_eq!(message.lines().count(), 2, "{message}");
     }
 }
@@ -63,19 +63,19 @@ fn service_has_one_port_a_range_or_a_list() {
         ("[21, \"50000-50100\"]", "21, 50000-50100"),
     ] {
         let config = with_services(&service("a", &format!("port = {port}"))).unwrap();
-        assert_eq!(listens(&config.cluster.services[0]), expected);
+        assert_eq!(format_listeners(&config.cluster.services[0]), expected);
     }
     for port in ["0", "65536", "-1", "\"9-8\"", "\"http\"", "[80, \"1-\"]", "[]", "true", "1.5"] {
-        let message = complaint(&[service("a", &format!("port = {port}"))]);
-        assert_says(&message, &["service[0].port", "5432", "\"50000-50100\""]);
+        let message = error_with(&[service("a", &format!("port = {port}"))]);
+        assert_contains(&message, &["service[0].port", "5432", "\"50000-50100\""]);
     }
 }
 
 /// Running nodes of the release before compare this text.
 #[test]
-fn configuration_without_these_keys_is_compared_as_ever() {
-    let plain = with_services(&service("a", "port = 7\nlog_connections = true")).unwrap();
-    let text = plain.manifest();
+fn manifest_is_unchanged_without_the_new_keys() {
+    let basic = with_services(&service("a", "port = 7\nlog_connections = true")).unwrap();
+    let text = basic.manifest();
     for word in ["ports", "service[a].vip", "log_skips_empty"] {
         assert!(!text.text().contains(word), "{word}: {}", text.text());
     }
@@ -89,25 +89,25 @@ fn configuration_without_these_keys_is_compared_as_ever() {
         "cluster.service[a].clients.log = true\n",
         "cluster.service[a].clients.log_skips_empty = true\n",
     ];
-    assert_says(all.manifest().text(), &lines);
+    assert_contains(all.manifest().text(), &lines);
 }
 
 #[test]
-fn relays_keep_ports_for_the_way_to_their_servers() {
+fn relays_reserve_source_ports() {
     let relay = service("db", "port = \"20000-52767\"\npool = \"pg\"").replace("echo", "relay");
     let pool = "[[cluster.pool]]\nname = \"pg\"\n[[cluster.pool.backend]]\nname = \"pg1\"\n\
                 address = \"10.77.0.20:5432\"\n";
     assert!(with_services(&format!("{relay}{pool}")).is_ok(), "all go to the port of the server");
     let one_more = service("more", "port = 7\nvip = \"fd77::101\"");
-    let message = complaint(&[relay, one_more.clone(), pool.to_owned()]);
-    assert_says(&message, &["32769 ports of fd77::101", "at most 32768", "relay"]);
+    let message = error_with(&[relay, one_more.clone(), pool.to_owned()]);
+    assert_contains(&message, &["32769 ports of fd77::101", "at most 32768", "relay"]);
     assert_eq!(message.lines().count(), 1, "{message}");
     let without = service("all", "port = \"8-65535\"");
     assert!(with_services(&format!("{without}{one_more}")).is_ok(), "echo needs no servers");
 }
 
 #[test]
-fn log_of_connections_is_chosen_by_a_known_word() {
+fn log_connections_accepts_only_known_values() {
     let logged = |value: &str| {
         let config = with_services(&service("a", &format!("port = 7\nlog_connections = {value}")));
         config.map(|config| config.cluster.services[0].clients.clone())
@@ -120,6 +120,6 @@ fn log_of_connections_is_chosen_by_a_known_word() {
     }
     for value in ["\"yes\"", "1"] {
         let message = logged(value).unwrap_err().to_string();
-        assert_says(&message, &["service[0].log_connections", "true, false or \"with_bytes\""]);
+        assert_contains(&message, &["service[0].log_connections", "true, false or \"with_bytes\""]);
     }
 }

@@ -2,7 +2,7 @@
 
 use hw_profiles::strict::MAX_MESSAGES;
 
-use super::{GOOD, assert_says, complaint, read};
+use super::{GOOD, assert_contains, error_with, read};
 
 fn repeated(count: usize, item: impl Fn(usize) -> String) -> String {
     (0..count).map(item).collect()
@@ -21,7 +21,7 @@ fn relay(number: usize, port: usize, pool: &str) -> String {
 }
 
 #[test]
-fn errors_grow_with_the_file_and_not_with_its_square() {
+fn error_output_grows_linearly() {
     let message = |count| {
         let items = repeated(count, |number| pool(number) + &relay(number, 80, "missing"));
         read(&format!("{GOOD}{items}")).unwrap_err().to_string()
@@ -29,27 +29,27 @@ fn errors_grow_with_the_file_and_not_with_its_square() {
     assert!(message(200).len() < 3 * message(100).len());
     let many = message(MAX_MESSAGES);
     assert_eq!(many.lines().count(), MAX_MESSAGES + 1);
-    assert_says(&many, &["\"p9\" and 990 more", "too many errors"]);
+    assert_contains(&many, &["\"p9\" and 990 more", "too many errors"]);
 }
 
 #[test]
-fn more_pools_or_backends_than_supported_are_refused() {
+fn too_many_pools_or_backends_are_rejected() {
     let pools = format!("pool = [{}]\nvip =", "{name='p'},".repeat(65_536));
-    assert_says(&complaint("vip =", &pools), &["has 65536 pools", "at most 65535"]);
+    assert_contains(&error_with("vip =", &pools), &["has 65536 pools", "at most 65535"]);
     let backends = "{name='b',address='db.example.org:1',servers=64},".repeat(2049);
     let pool = format!("pool = {{ name = 'p', backend = [{backends}] }}\nvip =");
-    assert_says(&complaint("vip =", &pool), &["has 131136 backends", "at most 131072"]);
+    assert_contains(&error_with("vip =", &pool), &["has 131136 backends", "at most 131072"]);
 }
 
 #[test]
 fn port_count_does_not_overflow() {
     let ports = format!("port = [{}]", "'1-32768',".repeat(1 << 17));
     let text = GOOD.replace("port = 7", &ports) + &pool(0) + &relay(0, 40_000, "p0");
-    assert_says(&read(&text).unwrap_err().to_string(), &["listen on 4294967298 ports"]);
+    assert_contains(&read(&text).unwrap_err().to_string(), &["listen on 4294967298 ports"]);
 }
 
 #[test]
-fn files_that_the_configuration_names_have_a_size_limit() {
+fn referenced_files_have_a_size_limit() {
     let etcd = "[register]\nkind = 'etcd'\nendpoints = 'http://10.77.0.9:2379'\nuser = 'u'";
     let https = pool(0) + "check = 'https'";
     for (old, new) in [
@@ -58,6 +58,6 @@ fn files_that_the_configuration_names_have_a_size_limit() {
         ("[peer]", format!("{etcd}\npassword_file = '/dev/zero'\n[peer]")),
         ("[peer]", format!("{https}\ncheck_ca_file = '/dev/zero'\n[peer]")),
     ] {
-        assert_says(&complaint(old, &new), &["/dev/zero", "limit of 4 MiB"]);
+        assert_contains(&error_with(old, &new), &["/dev/zero", "limit of 4 MiB"]);
     }
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use hw_profiles::strict::read_text;
 
-use super::super::{load, load_without_doubt, parse, testing::GOOD, witness};
+use super::super::{load, load_strict, parse, testing::GOOD, witness};
 use super::{ConfigError, NodeConfig, read};
 
 /// Lines that begin with `#` are places where more keys may go.
@@ -50,201 +50,217 @@ link = "10.78.0.2"
 
 /// What becomes of a form.
 enum Outcome {
-    Taken,
+    Accepted,
     /// Refused, with these words.
-    Says(&'static [&'static str]),
+    Rejected(&'static [&'static str]),
     /// Taken, or refused with these words.
     Either(&'static [&'static str]),
 }
-use Outcome::{Either, Says, Taken};
+use Outcome::{Accepted, Either, Rejected};
 
 /// A text in [`BASE`], what someone types in its place, and the outcome.
-type Form = (&'static str, &'static str, Outcome);
+type Case = (&'static str, &'static str, Outcome);
 
 const PORT: &str = "port = 5432";
-const SERVER: &str = "10.77.0.21:5432";
-const HEADER_OF_SERVER: &str = "[[cluster.pool.backend]]";
-const SERVER_IN_TABLES: &str =
+const BACKEND: &str = "10.77.0.21:5432";
+const BACKEND_HEADER: &str = "[[cluster.pool.backend]]";
+const BACKEND_IN_TABLES: &str =
     "[[cluster.pool.backend]]\nname = \"pg1\"\naddress = \"10.77.0.21:5432\"";
 
-const SYNTAX: &[Form] = &[
-    (PORT, "port = 5432,", Says(&[":9: ", "remove what stands behind the value"])),
-    (PORT, "port: 5432", Says(&[":9: ", "port = …"])),
-    (PORT, "port 5432", Says(&[":9: ", "neither `key = value` nor"])),
-    ("\"pg1\"", "pg1", Says(&[":18: ", "needs quotes", "name = \"…\""])),
-    ("\"pg1\"", "“pg1”", Taken),
-    ("#pool", "check = \"expect\"\ncheck_expect = \"C:\\pong\"", Says(&[":16: ", "backslash"])),
+const SYNTAX: &[Case] = &[
+    (PORT, "port = 5432,", Rejected(&[":9: ", "remove what stands behind the value"])),
+    (PORT, "port: 5432", Rejected(&[":9: ", "port = …"])),
+    (PORT, "port 5432", Rejected(&[":9: ", "neither `key = value` nor"])),
+    ("\"pg1\"", "pg1", Rejected(&[":18: ", "needs quotes", "name = \"…\""])),
+    ("\"pg1\"", "“pg1”", Accepted),
+    ("#pool", "check = \"expect\"\ncheck_expect = \"C:\\pong\"", Rejected(&[":16: ", "backslash"])),
     (
         "#pool",
         "check = \"expect\"\ncheck_send = \"info\\ x\\r\\n\"\ncheck_expect = \"x\"",
-        Says(&["backslash"]),
+        Rejected(&["backslash"]),
     ),
-    (BASE, "", Says(&[":1: `cluster` is missing", "install.md"])),
+    (BASE, "", Rejected(&[":1: `cluster` is missing", "install.md"])),
     (
         BASE,
         "frontend db\n  bind 10.77.0.100:5432\n  default_backend pg\n",
-        Says(&[":2: ", "write port in [[cluster.service]]", ":3: ", "write pool"]),
+        Rejected(&[":2: ", "write port in [[cluster.service]]", ":3: ", "write pool"]),
     ),
-    (BASE, "global\n  maxconn 100\n", Says(&["relays.md"])),
-    ("#service", "allow = [\"10.0.0.0/8\",\t\"192.168.0.0/16\",]", Taken),
-    ("#node", "\n\n", Taken),
+    (BASE, "global\n  maxconn 100\n", Rejected(&["relays.md"])),
+    ("#service", "allow = [\"10.0.0.0/8\",\t\"192.168.0.0/16\",]", Accepted),
+    ("#node", "\n\n", Accepted),
 ];
 
-const TABLES: &[Form] = &[
-    ("[[cluster.pool]]", "[cluster.pool]", Taken),
-    ("[[cluster.service]]", "[cluster.service]", Taken),
-    (HEADER_OF_SERVER, "[cluster.pool.backend]", Taken),
-    ("[node]", "[[node]]", Taken),
+const TABLES: &[Case] = &[
+    ("[[cluster.pool]]", "[cluster.pool]", Accepted),
+    ("[[cluster.service]]", "[cluster.service]", Accepted),
+    (BACKEND_HEADER, "[cluster.pool.backend]", Accepted),
+    ("[node]", "[[node]]", Accepted),
     (
         "#node",
         "[cluster.pool]\nname = \"x\"",
-        Says(&["[cluster.pool] is there twice", "[[cluster.pool]]"]),
+        Rejected(&["[cluster.pool] is there twice", "[[cluster.pool]]"]),
     ),
-    ("[[cluster.pool]]", "[[pool]]", Says(&[":13: unknown key `pool`", "[[cluster.pool]]"])),
+    ("[[cluster.pool]]", "[[pool]]", Rejected(&[":13: unknown key `pool`", "[[cluster.pool]]"])),
     (
-        HEADER_OF_SERVER,
+        BACKEND_HEADER,
         "[[cluster.pool.server]]",
-        Says(&["`cluster.pool[0].server`", "backend = [{"]),
+        Rejected(&["`cluster.pool[0].server`", "backend = [{"]),
     ),
     (
-        HEADER_OF_SERVER,
+        BACKEND_HEADER,
         "[[cluster.backend]]",
-        Says(&["`cluster.backend`", "[[cluster.pool.backend]]"]),
+        Rejected(&["`cluster.backend`", "[[cluster.pool.backend]]"]),
     ),
-    (SERVER_IN_TABLES, "backend = [{ name = \"pg1\", address = \"10.77.0.21:5432\" }]", Taken),
+    (BACKEND_IN_TABLES, "backend = [{ name = \"pg1\", address = \"10.77.0.21:5432\" }]", Accepted),
     (
-        SERVER_IN_TABLES,
+        BACKEND_IN_TABLES,
         "backend = [\"10.77.0.21:5432\"]",
-        Says(&["backend[0]", "backend = [{ name ="]),
+        Rejected(&["backend[0]", "backend = [{ name ="]),
     ),
-    (SERVER_IN_TABLES, "backend = \"10.77.0.21:5432\"", Says(&["backend", "backend = [{ name ="])),
     (
-        SERVER_IN_TABLES,
+        BACKEND_IN_TABLES,
+        "backend = \"10.77.0.21:5432\"",
+        Rejected(&["backend", "backend = [{ name ="]),
+    ),
+    (
+        BACKEND_IN_TABLES,
         "backends = [\"10.77.0.21:5432\"]",
-        Says(&["backends", "backend = [{ name ="]),
+        Rejected(&["backends", "backend = [{ name ="]),
     ),
     (
-        SERVER_IN_TABLES,
+        BACKEND_IN_TABLES,
         "servers = [\"10.77.0.21:5432\"]",
-        Says(&["servers", "backend = [{ name ="]),
+        Rejected(&["servers", "backend = [{ name ="]),
     ),
-    (SERVER_IN_TABLES, "", Says(&[":13: cluster.pool[0].backend: ", "0 servers"])),
-    ("name = \"pg1\"\n", "", Says(&[":17: `cluster.pool[0].backend[0].name` is missing"])),
-    ("[[cluster.pool]]\nname = \"pg\"\n", "", Says(&["cluster"])),
+    (BACKEND_IN_TABLES, "", Rejected(&[":13: cluster.pool[0].backend: ", "0 servers"])),
+    ("name = \"pg1\"\n", "", Rejected(&[":17: `cluster.pool[0].backend[0].name` is missing"])),
+    ("[[cluster.pool]]\nname = \"pg\"\n", "", Rejected(&["cluster"])),
 ];
 
-const SERVICES: &[Form] = &[
-    (PORT, "port = \"5432\"", Taken),
+const SERVICES: &[Case] = &[
+    (PORT, "port = \"5432\"", Accepted),
     (PORT, "port = \"50000-50009\"", Either(&[":9: ", "port"])),
     (PORT, "port = [80, 443]", Either(&[":9: ", "port"])),
-    (PORT, "port = 0", Says(&[":9: cluster.service[0].port: ", "1 to 65535"])),
+    (PORT, "port = 0", Rejected(&[":9: cluster.service[0].port: ", "1 to 65535"])),
     (
         PORT,
         "bind = \"10.77.0.100:5432\"",
-        Says(&[":9: unknown key", "`cluster.service[0].bind`", "port = 5432"]),
+        Rejected(&[":9: unknown key", "`cluster.service[0].bind`", "port = 5432"]),
     ),
     (
         "#service",
         "[[cluster.service]]\nname = \"db2\"\nkind = \"echo\"\nport = 5432",
-        Says(&["cluster.service[1]", "\"db\""]),
+        Rejected(&["cluster.service[1]", "\"db\""]),
     ),
-    ("pool = \"pg\"", "pool = \"PG\"", Says(&[":10: ", "no pool \"PG\"", "\"pg\""])),
-    ("kind = \"relay\"", "kind = \"tcp\"", Says(&[":8: ", "\"tcp\" is unknown", "\"relay\""])),
-    ("kind = \"relay\"", "kind = \"proxy\"", Says(&["\"proxy\" is unknown", "\"relay\""])),
-    ("kind = \"relay\"\n", "", Says(&[":6: `cluster.service[0].kind` is missing", "\"relay\""])),
-    ("#service", "mode = \"tcp\"", Says(&[":11: ", "mode", "kind = \"relay\""])),
-    ("#service", "timeout_client = \"1h\"", Says(&["timeout_client", "idle_timeout_s"])),
-    ("#service", "idle_timeout = \"1h\"", Says(&["idle_timeout`", "idle_timeout_s = 3600"])),
-    ("#service", "idle_timeout_s = \"1h\"", Taken),
-    ("#service", "idle_timeout_s = \"1500ms\"", Says(&["1500ms is no whole number of seconds"])),
-    ("#service", "maxconn = 100", Says(&["maxconn", "max_connections"])),
-    ("#service", "keepalive = true", Says(&["keepalive`", "keepalive_s"])),
-    ("#service", "log = true", Says(&["log`", "log_connections = true"])),
+    ("pool = \"pg\"", "pool = \"PG\"", Rejected(&[":10: ", "no pool \"PG\"", "\"pg\""])),
+    ("kind = \"relay\"", "kind = \"tcp\"", Rejected(&[":8: ", "\"tcp\" is unknown", "\"relay\""])),
+    ("kind = \"relay\"", "kind = \"proxy\"", Rejected(&["\"proxy\" is unknown", "\"relay\""])),
+    (
+        "kind = \"relay\"\n",
+        "",
+        Rejected(&[":6: `cluster.service[0].kind` is missing", "\"relay\""]),
+    ),
+    ("#service", "mode = \"tcp\"", Rejected(&[":11: ", "mode", "kind = \"relay\""])),
+    ("#service", "timeout_client = \"1h\"", Rejected(&["timeout_client", "idle_timeout_s"])),
+    ("#service", "idle_timeout = \"1h\"", Rejected(&["idle_timeout`", "idle_timeout_s = 3600"])),
+    ("#service", "idle_timeout_s = \"1h\"", Accepted),
+    (
+        "#service",
+        "idle_timeout_s = \"1500ms\"",
+        Rejected(&["1500ms is no whole number of seconds"]),
+    ),
+    ("#service", "maxconn = 100", Rejected(&["maxconn", "max_connections"])),
+    ("#service", "keepalive = true", Rejected(&["keepalive`", "keepalive_s"])),
+    ("#service", "log = true", Rejected(&["log`", "log_connections = true"])),
     ("#service", "vip = \"10.77.0.100\"", Either(&["vip"])),
-    ("#service", "allow = \"10.0.0.5/8\"", Taken),
+    ("#service", "allow = \"10.0.0.5/8\"", Accepted),
     (
         "#service",
         "allow = \"10.0.0.0/8, 192.168.0.0/16\"",
-        Says(&[":11: ", "allow", "write a list: [\"10.0.0.0/8\", \"192.168.0.0/16\"]"]),
+        Rejected(&[":11: ", "allow", "write a list: [\"10.0.0.0/8\", \"192.168.0.0/16\"]"]),
     ),
-    ("#service", "proxy_from = \"0.0.0.0/0\"", Taken),
-    ("#service", "proxy_from = \"any\"", Says(&["\"any\" is no network", "10.0.0.0/8"])),
+    ("#service", "proxy_from = \"0.0.0.0/0\"", Accepted),
+    ("#service", "proxy_from = \"any\"", Rejected(&["\"any\" is no network", "10.0.0.0/8"])),
 ];
 
-const ROUTES: &[Form] = &[
+const ROUTES: &[Case] = &[
     (
         "#service",
         "route = [{ server_name = [], pool = \"pg\" }]",
-        Says(&["server_name", "missing", "api.example.org"]),
+        Rejected(&["server_name", "missing", "api.example.org"]),
     ),
     (
         "#service",
         "route = { server_name = \"*\", pool = \"pg\" }",
-        Says(&[":11: ", "server_name", "pool is for everybody else"]),
+        Rejected(&[":11: ", "server_name", "pool is for everybody else"]),
     ),
     (
         "#service",
         "route = { server_name = \"https://a.example.org\", pool = \"pg\" }",
-        Says(&["server_name", "write the name alone"]),
+        Rejected(&["server_name", "write the name alone"]),
     ),
     (
         "#service",
         "route = { server_name = \"a.example.org.\", pool = \"pg\" }",
         Either(&["server_name"]),
     ),
-    ("#service", "route = { server_name = \"A.Example.org\", pool = \"pg\" }", Taken),
+    ("#service", "route = { server_name = \"A.Example.org\", pool = \"pg\" }", Accepted),
     (
         "#service",
         "route = { server_name = \"bücher.example\", pool = \"pg\" }",
-        Says(&["punycode"]),
+        Rejected(&["punycode"]),
     ),
     (
         "#service",
         "route = { sni = \"a.example.org\", pool = \"pg\" }",
-        Says(&["sni", "server_name ="]),
+        Rejected(&["sni", "server_name ="]),
     ),
 ];
 
-const CHECKS: &[Form] = &[
+const CHECKS: &[Case] = &[
     (
         "#pool",
         "check = true",
-        Says(&[":15: cluster.pool[0].check: \"true\" is unknown", "\"connect\""]),
+        Rejected(&[":15: cluster.pool[0].check: \"true\" is unknown", "\"connect\""]),
     ),
     ("#pool", "check = \"tcp\"", Either(&["\"tcp\"", "\"connect\""])),
-    ("#pool", "check = \"httpchk\"", Says(&["\"httpchk\"", "\"http\""])),
+    ("#pool", "check = \"httpchk\"", Rejected(&["\"httpchk\"", "\"http\""])),
     ("#pool", "check = \"pgsql\"", Either(&["\"pgsql\"", "\"connect\""])),
     ("#pool", "check = \"redis\"", Either(&["\"redis\"", "\"expect\""])),
     ("#pool", "check = \"https\"\ncheck_path = \"/readyz\"", Either(&["check"])),
     (
         "#pool",
         "check = \"connect\"\ncheck_every = \"2s\"",
-        Says(&[":16: ", "check_every_ms = 2000"]),
+        Rejected(&[":16: ", "check_every_ms = 2000"]),
     ),
-    ("#pool", "check = \"connect\"\ncheck_every_ms = \"2s\"", Taken),
+    ("#pool", "check = \"connect\"\ncheck_every_ms = \"2s\"", Accepted),
     (
         "#pool",
         "check = \"connect\"\ncheck_every_ms = 2",
-        Says(&[":16: ", "100 to 600000 milliseconds"]),
+        Rejected(&[":16: ", "100 to 600000 milliseconds"]),
     ),
-    ("#pool", "check = \"http\"\ncheck_port = \"8008\"", Taken),
-    ("#pool", "check = \"http\"\ncheck_path = \"primary\"", Says(&["check_path", "\"/"])),
-    ("#pool", "check = \"http\"\ncheck_path = \"GET /primary\"", Says(&["check_path", "\"/"])),
+    ("#pool", "check = \"http\"\ncheck_port = \"8008\"", Accepted),
+    ("#pool", "check = \"http\"\ncheck_path = \"primary\"", Rejected(&["check_path", "\"/"])),
+    ("#pool", "check = \"http\"\ncheck_path = \"GET /primary\"", Rejected(&["check_path", "\"/"])),
     (
         "#pool",
         "check = \"http\"\ncheck_path = \"https://10.77.0.21/ready\"",
-        Says(&["check_path", "\"/"]),
+        Rejected(&["check_path", "\"/"]),
     ),
-    ("#pool", "check_path = \"/primary\"", Says(&["check_path", "set check = \"http\""])),
-    ("#pool", "check = \"http\"\ncheck_status = \"2xx\"", Says(&["check_status", "\"200-299\""])),
+    ("#pool", "check_path = \"/primary\"", Rejected(&["check_path", "set check = \"http\""])),
+    (
+        "#pool",
+        "check = \"http\"\ncheck_status = \"2xx\"",
+        Rejected(&["check_status", "\"200-299\""]),
+    ),
     (
         "#pool",
         "check = \"http\"\ncheck_status = \"200,204\"",
-        Says(&["write a list: [\"200\", \"204\"]"]),
+        Rejected(&["write a list: [\"200\", \"204\"]"]),
     ),
     ("#pool", "check = \"expect\"\ncheck_expect = 220", Either(&["check_expect"])),
-    ("#pool", "check = \"expect\"\ncheck_expect = \"^220\"", Taken),
-    ("#pool", "check = \"expect\"\ncheck_expect = \"x\"\ncheck_send = \"\\x30\\x0c\"", Taken),
+    ("#pool", "check = \"expect\"\ncheck_expect = \"^220\"", Accepted),
+    ("#pool", "check = \"expect\"\ncheck_expect = \"x\"\ncheck_send = \"\\x30\\x0c\"", Accepted),
     (
         "#pool",
         "check = \"expect\"\ncheck_expect = \"x\"\ncheck_send = [0x30, 12]",
@@ -253,68 +269,68 @@ const CHECKS: &[Form] = &[
     (
         "#pool",
         "check = \"connect\"\nwhen_down = \"shutdown-sessions\"",
-        Says(&["when_down", "\"reset\""]),
+        Rejected(&["when_down", "\"reset\""]),
     ),
 ];
 
-const POOLS: &[Form] = &[
-    ("#pool", "connect_timeout_ms = \"500\"", Taken),
-    ("#pool", "connect_timeout_ms = 5", Says(&["100 to 600000 milliseconds"])),
-    ("#pool", "connect_timeout = \"5s\"", Says(&["connect_timeout_ms = 5000"])),
-    ("#pool", "connect_timeout = 5", Says(&["connect_timeout_ms"])),
-    ("#pool", "balance = \"roundrobin\"", Taken),
-    ("#pool", "balance = \"leastconn\"", Says(&["\"leastconn\"", "\"least\""])),
-    ("#pool", "balance = \"first\"", Says(&["\"first\"", "\"round_robin\""])),
-    ("#pool", "proxy_header = true", Says(&["proxy_header", "\"none\", \"v1\", \"v2\""])),
-    ("#pool", "proxy_header = \"send-proxy\"", Says(&["proxy_header", "\"v1\""])),
-    ("#pool", "source = \"10.77.0.100\"", Taken),
-    ("#pool", "source = \"10.77.0.100:600-1023\"", Says(&["source", "cluster.vip"])),
+const POOLS: &[Case] = &[
+    ("#pool", "connect_timeout_ms = \"500\"", Accepted),
+    ("#pool", "connect_timeout_ms = 5", Rejected(&["100 to 600000 milliseconds"])),
+    ("#pool", "connect_timeout = \"5s\"", Rejected(&["connect_timeout_ms = 5000"])),
+    ("#pool", "connect_timeout = 5", Rejected(&["connect_timeout_ms"])),
+    ("#pool", "balance = \"roundrobin\"", Accepted),
+    ("#pool", "balance = \"leastconn\"", Rejected(&["\"leastconn\"", "\"least\""])),
+    ("#pool", "balance = \"first\"", Rejected(&["\"first\"", "\"round_robin\""])),
+    ("#pool", "proxy_header = true", Rejected(&["proxy_header", "\"none\", \"v1\", \"v2\""])),
+    ("#pool", "proxy_header = \"send-proxy\"", Rejected(&["proxy_header", "\"v1\""])),
+    ("#pool", "source = \"10.77.0.100\"", Accepted),
+    ("#pool", "source = \"10.77.0.100:600-1023\"", Rejected(&["source", "cluster.vip"])),
 ];
 
-const SERVERS: &[Form] = &[
-    (SERVER, "10.77.0.21", Either(&[":19: ", "address"])),
+const BACKENDS: &[Case] = &[
+    (BACKEND, "10.77.0.21", Either(&[":19: ", "address"])),
     (
         "address = \"10.77.0.21:5432\"",
         "address = \"10.77.0.21\"\nport = 5432",
-        Says(&["port`", "address = \"10"]),
+        Rejected(&["port`", "address = \"10"]),
     ),
-    (SERVER, "fd77::21:5432", Says(&["address", "]:5432\""])),
-    (SERVER, "tcp://10.77.0.21:5432", Says(&["address", ":5432\""])),
-    (SERVER, "10.77.0.21:postgresql", Says(&["address", ":5432\""])),
-    (SERVER, "localhost:5432", Either(&["address"])),
-    (SERVER, "127.0.0.1:5432", Says(&["127.0.0.1 is no address"])),
-    (SERVER, "db:5432", Either(&["address"])),
-    (SERVER, "db.example.org.:5432", Either(&["address"])),
-    (SERVER, "10.77.0.1:5432", Says(&["a node's own", "the server's machine"])),
-    (SERVER, "10.77.0.2:5432", Says(&["a node's own", "the server's machine"])),
-    ("\"pg1\"", "\"pg 1\"", Says(&[":18: ", "\"pg 1\" is not a usable name"])),
-    ("\"pg1\"", "\"rack1/pg1\"", Says(&["\"rack1/pg1\" is not a usable name"])),
-    ("#server", "send_proxy = true", Says(&["proxy_header = \"v1\""])),
-    ("#server", "maxconn = 100", Says(&["max_connections"])),
-    ("#server", "max_connections = 1", Says(&["4 shards", "cluster.shards"])),
-    ("#server", "backup = \"yes\"", Says(&[":20: ", "write backup = true"])),
-    ("#server", "backup = \"true\"", Taken),
-    ("#server", "weight = 0.5", Says(&["0.5 is no whole number", "0 to 256"])),
-    ("#server", "weight = 1000", Says(&["weight", "0 to 256"])),
+    (BACKEND, "fd77::21:5432", Rejected(&["address", "]:5432\""])),
+    (BACKEND, "tcp://10.77.0.21:5432", Rejected(&["address", ":5432\""])),
+    (BACKEND, "10.77.0.21:postgresql", Rejected(&["address", ":5432\""])),
+    (BACKEND, "localhost:5432", Either(&["address"])),
+    (BACKEND, "127.0.0.1:5432", Rejected(&["127.0.0.1 is no address"])),
+    (BACKEND, "db:5432", Either(&["address"])),
+    (BACKEND, "db.example.org.:5432", Either(&["address"])),
+    (BACKEND, "10.77.0.1:5432", Rejected(&["a node's own", "the server's machine"])),
+    (BACKEND, "10.77.0.2:5432", Rejected(&["a node's own", "the server's machine"])),
+    ("\"pg1\"", "\"pg 1\"", Rejected(&[":18: ", "\"pg 1\" is not a usable name"])),
+    ("\"pg1\"", "\"rack1/pg1\"", Rejected(&["\"rack1/pg1\" is not a usable name"])),
+    ("#server", "send_proxy = true", Rejected(&["proxy_header = \"v1\""])),
+    ("#server", "maxconn = 100", Rejected(&["max_connections"])),
+    ("#server", "max_connections = 1", Rejected(&["4 shards", "cluster.shards"])),
+    ("#server", "backup = \"yes\"", Rejected(&[":20: ", "write backup = true"])),
+    ("#server", "backup = \"true\"", Accepted),
+    ("#server", "weight = 0.5", Rejected(&["0.5 is no whole number", "0 to 256"])),
+    ("#server", "weight = 1000", Rejected(&["weight", "0 to 256"])),
 ];
 
-const NODES: &[Form] = &[
-    ("[\"10.77.0.100/24\"]", "\"10.77.0.100/24\"", Taken),
-    ("10.77.0.100/24", "10.77.0.100", Says(&[":4: cluster.vip[0]", "prefix length"])),
-    ("#node", "cores = 2", Taken),
-    ("#node", "cores = \"2\"", Taken),
-    ("#node", "claim = \"/sbin/claim -v\"", Says(&["write a list: [\"/sbin/claim\", …]"])),
+const NODES: &[Case] = &[
+    ("[\"10.77.0.100/24\"]", "\"10.77.0.100/24\"", Accepted),
+    ("10.77.0.100/24", "10.77.0.100", Rejected(&[":4: cluster.vip[0]", "prefix length"])),
+    ("#node", "cores = 2", Accepted),
+    ("#node", "cores = \"2\"", Accepted),
+    ("#node", "claim = \"/sbin/claim -v\"", Rejected(&["write a list: [\"/sbin/claim\", …]"])),
 ];
 
 /// The base with one form in it.
-fn typed(old: &str, new: &str) -> String {
+fn base_with(old: &str, new: &str) -> String {
     assert!(BASE.contains(old), "{old} is not in the base");
     BASE.replacen(old, new, 1)
 }
 
 /// Words of programmers, which help nobody who writes a file.
 fn is_jargon(message: &str) -> bool {
-    let mut words = message.split(|letter: char| !letter.is_ascii_alphanumeric());
+    let mut words = message.split(|ch: char| !ch.is_ascii_alphanumeric());
     let types = ["u8", "u16", "u32", "u64", "i64", "f64", "struct", "enum", "sequence", "Section"];
     let is_type = words.any(|word| types.contains(&word) || word.ends_with("Section"));
     is_type
@@ -322,33 +338,34 @@ fn is_jargon(message: &str) -> bool {
 }
 
 #[test]
-fn every_form_is_taken_or_told_in_words_that_help() {
-    let forms = [SYNTAX, TABLES, SERVICES, ROUTES, CHECKS, POOLS, SERVERS, NODES];
-    let mut wrong = Vec::new();
-    for (old, new, outcome) in forms.into_iter().flatten() {
-        let result = read(&typed(old, new)).map_err(|error| error.to_string());
-        let fits = match (&result, outcome) {
-            (Ok(_), Taken | Either(_)) => true,
-            (Ok(_), Says(_)) | (Err(_), Taken) => false,
-            (Err(message), Says(words) | Either(words)) => {
+fn every_case_is_accepted_or_has_a_helpful_error() {
+    let cases = [SYNTAX, TABLES, SERVICES, ROUTES, CHECKS, POOLS, BACKENDS, NODES];
+    let mut failures = Vec::new();
+    for (old, new, outcome) in cases.into_iter().flatten() {
+        let result = read(&base_with(old, new)).map_err(|error| error.to_string());
+        let passes = match (&result, outcome) {
+            (Ok(_), Accepted | Either(_)) => true,
+            (Ok(_), Rejected(_)) | (Err(_), Accepted) => false,
+            (Err(message), Rejected(words) | Either(words)) => {
                 let has_line = |line: &str| {
-                    let place = line.strip_prefix("/etc/holdfast/node.toml:");
-                    place.is_some_and(|place| place.starts_with(|it: char| it.is_ascii_digit()))
+                    let rest = line.strip_prefix("/etc/holdfast/node.toml:");
+                    rest.is_some_and(|rest| rest.starts_with(|it: char| it.is_ascii_digit()))
                 };
                 words.iter().all(|word| message.contains(word))
                     && message.lines().all(has_line)
                     && !is_jargon(message)
             }
         };
-        if !fits {
-            wrong.push(format!("{new}\n  -> {}", result.map_or_else(|it| it, |_| "taken".into())));
+        if !passes {
+            failures
+                .push(format!("{new}\n  -> {}", result.map_or_else(|it| it, |_| "taken".into())));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]
-fn lenient_forms_mean_what_the_strict_ones_mean() {
+fn lenient_forms_equal_strict_forms() {
     let manifest = |text: &str| read(text).unwrap().manifest().text().to_owned();
     for (old, strict, lenient) in [
         (PORT, PORT, "port = \"5432\""),
@@ -361,24 +378,28 @@ fn lenient_forms_mean_what_the_strict_ones_mean() {
         ("#pool", "balance = \"round_robin\"", "balance = \"Round-Robin\""),
         ("[[cluster.pool]]", "[[cluster.pool]]", "[cluster.pool]"),
     ] {
-        assert_eq!(manifest(&typed(old, lenient)), manifest(&typed(old, strict)), "{lenient}");
+        assert_eq!(
+            manifest(&base_with(old, lenient)),
+            manifest(&base_with(old, strict)),
+            "{lenient}"
+        );
     }
 }
 
 /// The same words as people, Windows editors and web pages leave them.
 #[test]
-fn files_are_read_as_editors_and_pages_leave_them() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("node.toml");
+fn encodings_and_pasted_text_are_accepted() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("node.toml");
     let read = |bytes: &[u8]| -> Result<NodeConfig, ConfigError> {
         fs::write(&path, bytes).unwrap();
         load(&path, &mut Vec::new())
     };
-    let meant = read(BASE.as_bytes()).unwrap().manifest();
+    let expected = read(BASE.as_bytes()).unwrap().manifest();
     let utf16 = |unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
         format!("\u{feff}{BASE}").encode_utf16().flat_map(unit).collect()
     };
-    for (how, bytes) in [
+    for (variant, bytes) in [
         ("CRLF", BASE.replace('\n', "\r\n").into_bytes()),
         ("CR", BASE.replace('\n', "\r").into_bytes()),
         ("byte order mark", format!("\u{feff}{BASE}").into_bytes()),
@@ -394,15 +415,15 @@ fn files_are_read_as_editors_and_pages_leave_them() {
         ("title", format!("/etc/holdfast/node.toml\n\n{BASE}").into_bytes()),
         ("comment in Latin-1", [b"# f\xfcr\n", BASE.as_bytes()].concat()),
     ] {
-        let config = read(&bytes).unwrap_or_else(|error| panic!("{how}: {error}"));
-        assert_eq!(config.manifest().text(), meant.text(), "{how}");
+        let config = read(&bytes).unwrap_or_else(|error| panic!("{variant}: {error}"));
+        assert_eq!(config.manifest().text(), expected.text(), "{variant}");
     }
     for rest in ["...\n", "…\n", "Then start the node:\n"] {
-        for ends in ["\n", "\r\n", "\r"] {
-            let text = format!("{BASE}{rest}").replace('\n', ends);
+        for line_ending in ["\n", "\r\n", "\r"] {
+            let text = format!("{BASE}{rest}").replace('\n', line_ending);
             let message = read(text.as_bytes()).unwrap_err().to_string();
-            let place = "node.toml:39: is neither `key = value` nor a [table]";
-            assert!(message.contains(place), "{message}");
+            let expected = "node.toml:39: is neither `key = value` nor a [table]";
+            assert!(message.contains(expected), "{message}");
         }
     }
     let message = read(&[BASE.as_bytes(), b"x = \"\xfc\"\n"].concat()).unwrap_err().to_string();
@@ -410,15 +431,15 @@ fn files_are_read_as_editors_and_pages_leave_them() {
 }
 
 #[test]
-fn every_wrong_value_has_the_line_of_its_key() {
-    let text = typed(PORT, "port = 0")
+fn invalid_values_report_the_line_of_their_key() {
+    let text = base_with(PORT, "port = 0")
         .replace("#server", "weight = 257")
         .replace("#node", "cores = [1, 1]");
     let message = read(&text).unwrap_err().to_string();
     let keys = ["cluster.pool[0].backend[0].weight", "cluster.service[0].port", "node.cores"];
     for (key, line) in keys.iter().zip([20, 9, 25]) {
-        let place = format!("/etc/holdfast/node.toml:{line}: {key}: ");
-        assert!(message.contains(&place), "{place} is not in {message}");
+        let expected = format!("/etc/holdfast/node.toml:{line}: {key}: ");
+        assert!(message.contains(&expected), "{expected} is not in {message}");
     }
     let several = BASE.replace("[peer]", "[[peer]]")
         + "\n[[peer]]\nname = \"c\"\nlan = \"10.77.0.x\"\nlink = \"10.78.0.3\"\n";
@@ -428,12 +449,12 @@ fn every_wrong_value_has_the_line_of_its_key() {
 
 /// A file of single keys for a profile is typed by people, too.
 #[test]
-fn a_profile_file_has_a_line_for_each_problem() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = typed("#node", "profile_file = \"site.toml\"");
+fn profile_file_errors_have_line_numbers() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = base_with("#node", "profile_file = \"site.toml\"");
     let read = |text: &str| {
-        fs::write(folder.path().join("site.toml"), text).unwrap();
-        parse(&node, &folder.path().join("node.toml"), &mut Vec::new())
+        fs::write(directory.path().join("site.toml"), text).unwrap();
+        parse(&node, &directory.path().join("node.toml"), &mut Vec::new())
             .map_err(|error| error.to_string())
     };
     let config =
@@ -450,34 +471,33 @@ fn a_profile_file_has_a_line_for_each_problem() {
 
 /// Nodes run with such files, where clients of that server wait in vain.
 #[test]
-fn a_server_that_no_router_leads_to_is_refused_at_the_check_alone() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("node.toml");
+fn unroutable_backend_is_rejected_only_by_check() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("node.toml");
     let refused = |text: &str| {
         fs::write(&path, text).unwrap();
         let starts = load(&path, &mut Vec::new()).unwrap();
-        let refused =
-            load_without_doubt(&path, &mut Vec::new()).err().map(|error| error.to_string());
-        assert_eq!(starts.doubts.len(), usize::from(refused.is_some()));
+        let refused = load_strict(&path, &mut Vec::new()).err().map(|error| error.to_string());
+        assert_eq!(starts.nonfatal.len(), usize::from(refused.is_some()));
         refused
     };
-    let far = typed(SERVER, "10.79.0.21:5432");
+    let far = base_with(BACKEND, "10.79.0.21:5432");
     let message = refused(&far).unwrap();
-    let place =
+    let expected =
         "node.toml:19: cluster.pool[0].backend[0].address: 10.79.0.21 is in another network";
-    assert!(message.contains(place) && message.contains("node.lan.gateway"), "{message}");
+    assert!(message.contains(expected) && message.contains("node.lan.gateway"), "{message}");
     let with_gateway =
         far.replace("device = \"lan0\"", "device = \"lan0\"\ngateway = \"10.77.0.254\"");
     assert_eq!(refused(&with_gateway), None);
-    assert_eq!(refused(&typed(SERVER, "db.example.org:5432")), None);
+    assert_eq!(refused(&base_with(BACKEND, "db.example.org:5432")), None);
     assert_eq!(refused(&far.replace("10.77.0.100/24", "10.79.0.100/24")), None, "on the same wire");
     assert_eq!(refused(BASE), None);
 }
 
 #[test]
-fn witness_and_keys_are_read_like_the_node() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, keys) = (folder.path().join("witness.toml"), folder.path().join("link.keys"));
+fn witness_and_key_files_are_parsed_leniently() {
+    let directory = tempfile::tempdir().unwrap();
+    let (path, keys) = (directory.path().join("witness.toml"), directory.path().join("link.keys"));
     let text = format!(
         "Witness\n[cluster]\nname = “lab”\nsecret = “{}”\n[register]\nkind = “raft”\n\
          voters = {{ a = “10.79.0.1:7500”, b = “10.79.0.2:7500”, w = “10.79.0.3:7500” }}\n[witness]\nname = “w”\n",
@@ -491,18 +511,18 @@ fn witness_and_keys_are_read_like_the_node() {
 
     let two = format!("{}\n\n{}\n", "cd".repeat(32), "ab".repeat(32));
     let node = GOOD.replace("cores = [0]", "key_file = \"link.keys\"");
-    let marked: Vec<u8> =
+    let utf16: Vec<u8> =
         format!("\u{feff}{two}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     let forms = [
         two.replace('\n', "\r\n").into_bytes(),
         two.replace('\n', "\r").into_bytes(),
         format!("\u{feff}\n {}", two.replace('\n', " \u{a0}\n")).into_bytes(),
-        marked,
+        utf16,
     ];
     for form in forms {
         fs::write(&keys, form).unwrap();
         assert_eq!(read_text(&keys).unwrap().matches("cd").count(), 32);
-        let config = parse(&node, &folder.path().join("node.toml"), &mut Vec::new()).unwrap();
+        let config = parse(&node, &directory.path().join("node.toml"), &mut Vec::new()).unwrap();
         assert_eq!(config.keys.ids().count(), 2);
     }
 }

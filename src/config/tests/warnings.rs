@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use super::super::{parse, witness};
-use super::{GOOD, assert_says};
+use super::{GOOD, assert_contains};
 
 #[test]
 fn ignored_setting_is_reported_with_its_table() {
@@ -37,6 +37,6 @@ fn profile_and_witness_files_have_warnings() {
     fs::write(path("witness.toml"), "level debug\n").unwrap();
     witness::load(&path("witness.toml"), &mut warnings).unwrap_err();
     assert_eq!(warnings.len(), 2, "{warnings:?}");
-    assert_says(&warnings[0], &["site.toml:2: ", "strategy = \"spin\" in [idle]"]);
-    assert_says(&warnings[1], &["witness.toml:1: ", "level = \"debug\" in [log]"]);
+    assert_contains(&warnings[0], &["site.toml:2: ", "strategy = \"spin\" in [idle]"]);
+    assert_contains(&warnings[1], &["witness.toml:1: ", "level = \"debug\" in [log]"]);
 }

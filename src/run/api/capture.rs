@@ -12,7 +12,7 @@ use std::{
 };
 
 use admin::{
-    CaptureRequest, CaptureStream, Declined, Filter, Unavailable,
+    CaptureRequest, CaptureStream, Filter, RequestError, Unavailable,
     filter::{Compare, Expression, Network, Side as End},
 };
 use crossbeam::channel::Sender;
@@ -22,20 +22,20 @@ use tracing::info;
 use worker::{
     Clock, Counter, MonotonicClock, Query,
     capture::{
-        self, Captured, Direction, Reader, Wanted,
+        self, CaptureConfig, Captured, Direction, Reader,
         condition::{self, Condition, Side},
     },
 };
 
-use super::sources::ask;
+use super::sources::send_query;
 use crate::pcapng;
 
 /// Room for frames at each worker: those of 10 ms at 6 Gbit/s.
 const RING_BYTES: usize = 8 << 20;
 /// Time between two looks into the rings.
-const PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Pieces of the file that wait for the client. While it reads no more, the rings fill.
-const PIECES: usize = 2;
+const MAX_QUEUED_CHUNKS: usize = 2;
 /// Room for the block that a file ends with.
 const LAST_BLOCK_BYTES: u64 = 64;
 /// Among so many frames before it, one is found again that was dropped later.
@@ -61,35 +61,36 @@ impl Captures {
     ///
     /// # Errors
     /// Another one runs, the filter asks for what a packet does not have, or a poll loop is stuck.
-    pub fn begin(
+    pub fn start(
         &self,
         (filter, request): (&Filter, CaptureRequest),
         (device, services): (&str, &[ServiceConfig]),
         workers: Vec<Sender<Query>>,
         clock: MonotonicClock,
-    ) -> Result<CaptureStream, Declined> {
-        let condition = filter.expression().map(|asked| condition(asked, services)).transpose();
-        let condition = condition.map_err(Declined::Wrong)?;
+    ) -> Result<CaptureStream, RequestError> {
+        let condition =
+            filter.expression().map(|expression| condition(expression, services)).transpose();
+        let condition = condition.map_err(RequestError::BadRequest)?;
         if self.running.swap(true, Ordering::Acquire) {
             let message = "another capture runs on this node: end it, or wait for its end";
-            return Err(Declined::Conflict(message.into()));
+            return Err(RequestError::Conflict(message.into()));
         }
         let running = Running(Arc::clone(&self.running));
         let snap_len = request.snaplen as usize;
-        let wanted = Wanted { condition, snap_len, room: RING_BYTES };
+        let settings = CaptureConfig { condition, snap_len, capacity: RING_BYTES };
         let mut taps = Taps { workers, readers: Vec::new(), _running: running };
         for worker in &taps.workers {
-            let (tap, reader) = capture::ends(&wanted);
-            ask(worker, |before| Query::Capture(Some(Box::new(tap)), before))?;
+            let (tap, reader) = capture::channel(&settings);
+            send_query(worker, |reply| Query::Capture(Some(Box::new(tap)), reply))?;
             taps.readers.push(reader);
         }
         let mut file = Vec::new();
-        pcapng::begin(&mut file, device, "service LAN", request.snaplen);
-        let (pieces, stream) = mpsc::channel(PIECES);
+        pcapng::header(&mut file, device, "service LAN", request.snaplen);
+        let (chunks, stream) = mpsc::channel(MAX_QUEUED_CHUNKS);
         let recording = Recording::new(request, taps, clock, file);
         thread::Builder::new()
             .name("capture".into())
-            .spawn(move || recording.run(&pieces))
+            .spawn(move || recording.run(&chunks))
             .map_err(|error| Unavailable(format!("no thread for the capture: {error}")))?;
         info!("a capture of packets has begun");
         Ok(CaptureStream(stream))
@@ -107,7 +108,7 @@ impl Drop for Taps {
     fn drop(&mut self) {
         for worker in &self.workers {
             // One that is stuck stops at its next look at the questions.
-            drop(ask(worker, |before| Query::Capture(None, before)));
+            drop(send_query(worker, |reply| Query::Capture(None, reply)));
         }
     }
 }
@@ -122,7 +123,7 @@ struct Recording {
     /// Frames that are not in the file yet.
     pending: Vec<Captured>,
     /// What the client has not got yet.
-    piece: Vec<u8>,
+    chunk: Vec<u8>,
     /// Bytes of the file so far.
     written: u64,
     packets: u64,
@@ -130,45 +131,45 @@ struct Recording {
 }
 
 impl Recording {
-    fn new(request: CaptureRequest, taps: Taps, mut clock: MonotonicClock, piece: Vec<u8>) -> Self {
-        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let origin = since_1970.saturating_sub(Duration::from_nanos(clock.now_ns()));
-        let (pending, written) = (Vec::new(), piece.len() as u64);
-        Self { request, taps, clock, origin, pending, piece, written, packets: 0, lost: 0 }
+    fn new(request: CaptureRequest, taps: Taps, mut clock: MonotonicClock, chunk: Vec<u8>) -> Self {
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let origin = since_epoch.saturating_sub(Duration::from_nanos(clock.now_ns()));
+        let (pending, written) = (Vec::new(), chunk.len() as u64);
+        Self { request, taps, clock, origin, pending, chunk, written, packets: 0, lost: 0 }
     }
 
-    fn run(mut self, pieces: &mpsc::Sender<Vec<u8>>) {
-        let ends_ns = self.clock.now_ns().saturating_add(self.request.seconds * 1_000_000_000);
+    fn run(mut self, chunks: &mpsc::Sender<Vec<u8>>) {
+        let deadline_ns = self.clock.now_ns().saturating_add(self.request.seconds * 1_000_000_000);
         let (mut before_ns, mut is_full) = (0, false);
-        while !is_full && self.clock.now_ns() < ends_ns {
-            if !self.piece.is_empty() {
-                match pieces.try_send(std::mem::take(&mut self.piece)) {
+        while !is_full && self.clock.now_ns() < deadline_ns {
+            if !self.chunk.is_empty() {
+                match chunks.try_send(std::mem::take(&mut self.chunk)) {
                     Ok(()) => {}
-                    Err(TrySendError::Full(piece)) => self.piece = piece,
+                    Err(TrySendError::Full(chunk)) => self.chunk = chunk,
                     Err(TrySendError::Closed(_)) => return,
                 }
             }
-            if pieces.is_closed() {
+            if chunks.is_closed() {
                 return;
             }
-            if self.piece.is_empty() {
+            if self.chunk.is_empty() {
                 let now_ns = self.clock.now_ns();
                 self.collect();
                 // Workers may still copy newer frames than the newest that are here.
                 is_full = !self.write(before_ns);
                 before_ns = now_ns;
             }
-            thread::sleep(PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
         if !is_full {
             self.collect();
             self.write(u64::MAX);
         }
-        self.note_lost(true);
-        let Self { taps, piece, .. } = self;
+        self.write_lost_count(true);
+        let Self { taps, chunk, .. } = self;
         drop(taps);
         // The client may be slow, or gone.
-        let _gone = pieces.blocking_send(piece);
+        let _gone = chunks.blocking_send(chunk);
     }
 
     /// Takes what the workers have copied.
@@ -192,7 +193,7 @@ impl Recording {
         self.pending.sort_by_key(|frame| frame.time_ns);
         let count = self.pending.partition_point(|frame| frame.time_ns <= until_ns);
         for frame in self.pending.drain(..count) {
-            let before = self.piece.len();
+            let start_len = self.chunk.len();
             let packet = pcapng::Packet {
                 time: self.origin + Duration::from_nanos(frame.time_ns),
                 outbound: frame.direction == Direction::Sent,
@@ -200,55 +201,58 @@ impl Recording {
                 bytes: &frame.bytes,
                 comment: frame.dropped.map(comment),
             };
-            pcapng::packet(&mut self.piece, &packet);
-            let written = self.written + (self.piece.len() - before) as u64;
-            let is_last = self.request.max_packets.is_some_and(|most| self.packets >= most);
+            pcapng::packet(&mut self.chunk, &packet);
+            let written = self.written + (self.chunk.len() - start_len) as u64;
+            let is_last = self.request.max_packets.is_some_and(|max| self.packets >= max);
             if is_last || written > self.request.max_bytes - LAST_BLOCK_BYTES {
-                self.piece.truncate(before);
+                self.chunk.truncate(start_len);
                 return false;
             }
             self.written = written;
             self.packets += 1;
         }
-        self.note_lost(false);
+        self.write_lost_count(false);
         true
     }
 
     /// Writes how many frames found no room, if that is news or has to be.
-    fn note_lost(&mut self, anyway: bool) {
+    fn write_lost_count(&mut self, force: bool) {
         let lost = self.taps.readers.iter().map(Reader::lost).sum();
-        if anyway || lost != self.lost {
+        if force || lost != self.lost {
             self.lost = lost;
-            let before = self.piece.len();
+            let start_len = self.chunk.len();
             let now = self.origin + Duration::from_nanos(self.clock.now_ns());
-            pcapng::statistics(&mut self.piece, now, lost);
-            self.written += (self.piece.len() - before) as u64;
+            pcapng::statistics(&mut self.chunk, now, lost);
+            self.written += (self.chunk.len() - start_len) as u64;
         }
     }
 }
 
-fn comment(why: Counter) -> String {
-    format!("Dropped ({}): {}", why.name(), why.about())
+fn comment(reason: Counter) -> String {
+    format!("Dropped ({}): {}", reason.name(), reason.about())
 }
 
 /// What a filter over connections asks of packets.
-fn condition(asked: &Expression, services: &[ServiceConfig]) -> Result<Condition, String> {
+fn condition(expression: &Expression, services: &[ServiceConfig]) -> Result<Condition, String> {
     let all = |parts: &[Expression]| -> Result<Vec<_>, String> {
         parts.iter().map(|part| condition(part, services)).collect()
     };
-    let found = match asked {
+    let found = match expression {
         Expression::Any(parts) => Condition::Any(all(parts)?),
         Expression::All(parts) => Condition::All(all(parts)?),
         Expression::Not(part) => Condition::Not(Box::new(condition(part, services)?)),
-        Expression::Address { side, network, port, wanted } => {
+        Expression::Address { side, network, port, equal: wanted } => {
             let network = network.map(|Network { address, prefix }| {
-                Condition::Network(end(*side), condition::Network::new(address.into(), prefix))
+                Condition::Network(
+                    packet_side(*side),
+                    condition::Network::new(address.into(), prefix),
+                )
             });
-            let port = port.map(|port| Condition::Ports(end(*side), port..=port));
-            wanted_or_not(Condition::All(network.into_iter().chain(port).collect()), *wanted)
+            let port = port.map(|port| Condition::Ports(packet_side(*side), port..=port));
+            negate_unless(Condition::All(network.into_iter().chain(port).collect()), *wanted)
         }
         Expression::Port { side, compare, port } => {
-            let (port, side) = (*port, end(*side));
+            let (port, side) = (*port, packet_side(*side));
             let none = RangeInclusive::new(1, 0);
             let ports = match compare {
                 Compare::Equal | Compare::NotEqual => port..=port,
@@ -257,15 +261,15 @@ fn condition(asked: &Expression, services: &[ServiceConfig]) -> Result<Condition
                 Compare::Greater => port.checked_add(1).map_or(none, |first| first..=u16::MAX),
                 Compare::GreaterOrEqual => port..=u16::MAX,
             };
-            wanted_or_not(Condition::Ports(side, ports), *compare != Compare::NotEqual)
+            negate_unless(Condition::Ports(side, ports), *compare != Compare::NotEqual)
         }
-        Expression::Service { name, wanted } => {
+        Expression::Service { name, equal: wanted } => {
             let service = services.iter().find(|service| service.name == *name);
             let service = service.ok_or_else(|| {
                 let known: Vec<_> = services.iter().map(|known| known.name.as_str()).collect();
                 format!("there is no service {name:?}; there are {}", known.join(", "))
             })?;
-            wanted_or_not(packets_of(service), *wanted)
+            negate_unless(packets_of(service), *wanted)
         }
         Expression::State(_) => {
             return Err("a packet has no state: ask for src, dst, sport, dport or service".into());
@@ -293,14 +297,14 @@ fn one_of(mut conditions: Vec<Condition>) -> Condition {
     }
 }
 
-fn end(side: End) -> Side {
+fn packet_side(side: End) -> Side {
     match side {
         End::Local => Side::Local,
         End::Remote => Side::Remote,
     }
 }
 
-fn wanted_or_not(condition: Condition, wanted: bool) -> Condition {
+fn negate_unless(condition: Condition, wanted: bool) -> Condition {
     if wanted { condition } else { Condition::Not(Box::new(condition)) }
 }
 
@@ -310,26 +314,29 @@ mod tests {
 
     use super::*;
 
-    fn asked(filter: &str) -> Result<Condition, String> {
+    fn parse_condition(filter: &str) -> Result<Condition, String> {
         let services = [ServiceConfig::new("web", 80, ServiceKind::Echo)];
         condition(Filter::parse(filter).unwrap().expression().unwrap(), &services)
     }
 
     #[test]
-    fn filter_of_connections_becomes_a_condition_on_packets() {
+    fn connection_filter_becomes_packet_condition() {
         let web = Condition::Ports(Side::Local, 80..=80);
-        assert_eq!(asked("service web"), Ok(web.clone()));
-        assert_eq!(asked("sport != 80"), Ok(Condition::Not(Box::new(web.clone()))));
-        assert_eq!(asked("dport > 1023"), Ok(Condition::Ports(Side::Remote, 1024..=u16::MAX)));
+        assert_eq!(parse_condition("service web"), Ok(web.clone()));
+        assert_eq!(parse_condition("sport != 80"), Ok(Condition::Not(Box::new(web.clone()))));
+        assert_eq!(
+            parse_condition("dport > 1023"),
+            Ok(Condition::Ports(Side::Remote, 1024..=u16::MAX))
+        );
         let net = condition::Network::new("10.0.0.0".parse().unwrap(), 8);
         let client =
             vec![Condition::Network(Side::Remote, net), Condition::Ports(Side::Remote, 7..=7)];
         let both = Condition::All(vec![web, Condition::All(client)]);
-        assert_eq!(asked("service web dst 10.0.0.0/8:7"), Ok(both));
+        assert_eq!(parse_condition("service web dst 10.0.0.0/8:7"), Ok(both));
     }
 
     #[test]
-    fn service_is_known_by_its_ports_and_addresses() {
+    fn service_matches_by_ports_and_addresses() {
         let mut ftp = ServiceConfig::new("ftp", 21, ServiceKind::Echo);
         ftp.ports = ["21", "50000-50100"].map(|range| range.parse().unwrap()).to_vec();
         let ports = Condition::Any(
@@ -343,8 +350,10 @@ mod tests {
     }
 
     #[test]
-    fn what_no_packet_has_is_refused() {
-        assert!(asked("state established").unwrap_err().contains("no state"));
-        assert!(asked("sport = 80 or service wbe").unwrap_err().contains("there are web"));
+    fn filter_not_applicable_to_packets_is_rejected() {
+        assert!(parse_condition("state established").unwrap_err().contains("no state"));
+        assert!(
+            parse_condition("sport = 80 or service wbe").unwrap_err().contains("there are web")
+        );
     }
 }

@@ -25,7 +25,7 @@ pub struct EventLog {
 impl EventLog {
     /// Keeps an event that happened just now.
     pub fn push(&self, group: Option<u8>, severity: Severity, name: &str, text: String) {
-        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let severity = match severity {
             Severity::Info => "info",
             Severity::Warning => "warning",
@@ -35,13 +35,13 @@ impl EventLog {
         let seq = records.back().map_or(1, |last| last.seq + 1);
         if records.len() == CAPACITY {
             let repeated = |record: &EventRecord| REPEATED.contains(&record.name.as_str());
-            let goes = records.iter().position(repeated).unwrap_or(0);
-            records.remove(goes);
+            let victim = records.iter().position(repeated).unwrap_or(0);
+            records.remove(victim);
         }
         records.push_back(EventRecord {
             seq,
             group,
-            unix_ms: u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX),
+            unix_ms: u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX),
             severity: severity.into(),
             name: name.into(),
             text,
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_the_newest_and_numbers_all() {
+    fn keeps_newest_events_with_sequential_numbers() {
         let log = EventLog::default();
         for after_us in 0..CAPACITY as u64 + 5 {
             log.push(None, Severity::Info, "doubt_settled", after_us.to_string());
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_repeated_pushes_nothing_else_out() {
+    fn recurring_events_do_not_evict_others() {
         let log = EventLog::default();
         log.push(None, Severity::Warning, "took_over", String::new());
         for _ in 0..2 * CAPACITY {

@@ -1,10 +1,10 @@
 //! A node's groups as one: their status summed up, and orders for all of them.
 
-use admin::OrderError;
-use controlplane::{Accepted, MemberStatus, NodeState, Order};
+use admin::CommandError;
+use controlplane::{Accepted, MemberStatus, NodeState, RoleCommand};
 
 /// The node's status, from that in each group.
-pub fn sum_up(members: &[MemberStatus]) -> MemberStatus {
+pub fn aggregate(members: &[MemberStatus]) -> MemberStatus {
     use NodeState::{Backup, Forming, Joining, Primary, Spare};
     if let [only] = members {
         return only.clone();
@@ -49,21 +49,21 @@ pub fn sum_up(members: &[MemberStatus]) -> MemberStatus {
     node
 }
 
-/// Has `give` pass an order to each group that it concerns, up to the first refusal. Served groups come first: a
+/// Has `send` pass an order to each group that it concerns, up to the first refusal. Served groups come first: a
 /// node that cannot hand them over stays a backup of the others.
-pub fn order(
-    order: Order,
+pub fn dispatch(
+    command: RoleCommand,
     members: &[MemberStatus],
-    mut give: impl FnMut(usize) -> Result<Accepted, OrderError>,
-) -> Result<Accepted, OrderError> {
+    mut send: impl FnMut(usize) -> Result<Accepted, CommandError>,
+) -> Result<Accepted, CommandError> {
     let (mut groups, others): (Vec<_>, Vec<_>) =
         (0..members.len()).partition(|group| members[*group].state == NodeState::Primary);
-    if groups.is_empty() || !matches!(order, Order::Switchover { .. }) {
+    if groups.is_empty() || !matches!(command, RoleCommand::Switchover { .. }) {
         groups.extend(others);
     }
     let mut outcome = Accepted::NothingToDo;
     for group in groups {
-        let accepted = give(group)?;
+        let accepted = send(group)?;
         if outcome == Accepted::NothingToDo {
             outcome = accepted;
         }
@@ -73,7 +73,7 @@ pub fn order(
 
 #[cfg(test)]
 mod tests {
-    use controlplane::OrderRefused;
+    use controlplane::RoleCommandError;
 
     use super::*;
     use crate::status::testing;
@@ -86,25 +86,25 @@ mod tests {
     fn node_is_primary_with_any_group_and_in_sync_with_all() {
         let mut members = members();
         members[0].pair_in_sync = false;
-        let node = sum_up(&members);
+        let node = aggregate(&members);
         assert_eq!((node.state, node.pair_in_sync), (NodeState::Primary, false));
         members[0].standby = true;
-        assert!(sum_up(&members).pair_in_sync);
+        assert!(aggregate(&members).pair_in_sync);
     }
 
     #[test]
-    fn orders_go_to_served_groups_first() {
-        let reached = |what, answer: Result<Accepted, OrderError>| {
+    fn commands_go_to_primary_groups_first() {
+        let reached = |command, response: Result<Accepted, CommandError>| {
             let mut reached = Vec::new();
-            let outcome = order(what, &members(), |group| {
+            let outcome = dispatch(command, &members(), |group| {
                 reached.push(group);
-                answer.clone()
+                response.clone()
             });
-            assert_eq!(outcome, answer);
+            assert_eq!(outcome, response);
             reached
         };
-        assert_eq!(reached(Order::Switchover { to: None }, Ok(Accepted::Done)), [1]);
-        assert_eq!(reached(Order::Drain, Ok(Accepted::Done)), [1, 0]);
-        assert_eq!(reached(Order::Drain, Err(OrderRefused::Busy.into())), [1]);
+        assert_eq!(reached(RoleCommand::Switchover { to: None }, Ok(Accepted::Done)), [1]);
+        assert_eq!(reached(RoleCommand::Drain, Ok(Accepted::Done)), [1, 0]);
+        assert_eq!(reached(RoleCommand::Drain, Err(RoleCommandError::Busy.into())), [1]);
     }
 }

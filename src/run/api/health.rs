@@ -7,7 +7,7 @@ use worker::{checks::Finding, query::Summary};
 pub fn add(backends: &mut [BackendStatus], pool: usize, summaries: &[Summary]) {
     let findings = summaries.iter().flat_map(|summary| &summary.findings);
     for finding in findings.filter(|finding| usize::from(finding.pool) == pool) {
-        if let Some(backend) = backends.get_mut(usize::from(finding.server)) {
+        if let Some(backend) = backends.get_mut(usize::from(finding.backend)) {
             backend.health = Some(health(finding));
         }
     }

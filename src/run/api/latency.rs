@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn cores_add_up_and_stand_alone() {
+    fn reports_totals_and_per_core_histograms() {
         let summaries = [summary(0, 7, &[100, 100, 50_000]), summary(1, 9, &[3_000])];
         let report = report(&summaries, &[2, 3], 1_000);
         assert_eq!((report.since_us, report.now_us), (7, 1_000));

@@ -40,7 +40,7 @@ pub fn start(socket: AdminSocket, sources: Arc<Sources>) -> anyhow::Result<Admin
         .build()
         .context("cannot start the admin API")?;
     let (stop, stopped) = oneshot::channel();
-    let answer = move || {
+    let run = move || {
         let ended = async {
             // A sender that is gone means the same as one that has spoken.
             let _gone = stopped.await;
@@ -53,7 +53,7 @@ pub fn start(socket: AdminSocket, sources: Arc<Sources>) -> anyhow::Result<Admin
     };
     let thread = thread::Builder::new()
         .name("admin".into())
-        .spawn(answer)
+        .spawn(run)
         .context("cannot start the admin thread")?;
     Ok(AdminThread { stop, thread })
 }
@@ -73,7 +73,7 @@ pub fn execute_peer_commands(
 
 impl AdminThread {
     /// Answers what was asked, closes the socket and removes its file.
-    pub fn end(self) {
+    pub fn stop(self) {
         let _ended = self.stop.send(());
         let _panicked = self.thread.join();
     }

@@ -8,12 +8,12 @@ use engine::{
     shard::{self, ConnectionInfo},
     tcp::State,
 };
-use worker::query::{Listed, ListedForwarded};
+use worker::query::{ListedConnection, ListedForwarded};
 
 use crate::config::Cluster;
 
 /// The row of a connection that ends here.
-pub fn row(shard: u16, listed: &Listed, cluster: &Cluster) -> ConnRow {
+pub fn row(shard: u16, listed: &ListedConnection, cluster: &Cluster) -> ConnRow {
     let info = &listed.client;
     ConnRow {
         group: None,
@@ -27,9 +27,9 @@ pub fn row(shard: u16, listed: &Listed, cluster: &Cluster) -> ConnRow {
             replay_cause: listed.replay_cause.map(|cause| cause.name().to_owned()),
             ..stats(info)
         },
-        client: listed.behind.as_ref().map(socket_address),
-        backend: listed.server.as_ref().map(|info| {
-            let name = listed.server_place.and_then(|place| backend_name(place, cluster));
+        client: listed.original_client.as_ref().map(socket_address),
+        backend: listed.backend.as_ref().map(|info| {
+            let name = listed.backend_index.and_then(|index| backend_name(index, cluster));
             Box::new(backend_leg(info, name))
         }),
         forwarded: false,
@@ -38,13 +38,13 @@ pub fn row(shard: u16, listed: &Listed, cluster: &Cluster) -> ConnRow {
 
 /// The row of a forwarded connection. Only its ends know queues and round-trip times.
 pub fn forwarded_row(shard: u16, listed: &ListedForwarded, cluster: &Cluster) -> ConnRow {
-    let ListedForwarded { info, state: known, idle_us } = listed;
+    let ListedForwarded { info, state: tcp_state, idle_us } = listed;
     let (bytes_in, bytes_out) = (info.reported.bytes_in, info.reported.bytes_out);
     let stats = ConnStats { bytes_in, bytes_out, idle_us: *idle_us, ..ConnStats::default() };
     let backend = BackendLeg {
         name: backend_name(info.server_place, cluster)
             .unwrap_or_else(|| info.server.remote.to_string()),
-        state: state(*known),
+        state: state(*tcp_state),
         local: socket_address(&info.server.local),
         remote: socket_address(&info.server.remote),
         stats: ConnStats { bytes_in: bytes_out, bytes_out: bytes_in, ..stats.clone() },
@@ -52,7 +52,7 @@ pub fn forwarded_row(shard: u16, listed: &ListedForwarded, cluster: &Cluster) ->
     ConnRow {
         group: None,
         shard,
-        state: state(*known),
+        state: state(*tcp_state),
         local: socket_address(&info.client.local),
         remote: socket_address(&info.client.remote),
         service: info.service_name.clone(),
@@ -74,9 +74,9 @@ fn backend_leg(info: &ConnectionInfo, name: Option<String>) -> BackendLeg {
 }
 
 /// The server's name. `None`: the pool has it no more.
-fn backend_name((pool, server): (u16, u16), cluster: &Cluster) -> Option<String> {
+fn backend_name((pool, backend): (u16, u16), cluster: &Cluster) -> Option<String> {
     let backends = &cluster.pools.get(usize::from(pool))?.backends;
-    Some(backends.get(usize::from(server))?.name.clone())
+    Some(backends.get(usize::from(backend))?.name.clone())
 }
 
 fn stats(info: &ConnectionInfo) -> ConnStats {

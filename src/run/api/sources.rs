@@ -10,13 +10,13 @@ use std::{
 };
 
 use admin::{
-    AdminSource, BackendOrder, BackendStatus, CaptureRequest, CaptureStream, ConnPage, ConnRow,
-    ConnectionCounts, Declined, EventRecord, Filter, GroupStatus, HandoverStatus, KeyNames,
-    LatencyReport, LinkStatus, MemoryStatus, OrderError, PoolStatus, ReloadReport, ServiceStatus,
-    Status, Unavailable, VipStatus, WorkerStatus, types::Counters,
+    AdminSource, BackendCommand, BackendStatus, CaptureRequest, CaptureStream, CommandError,
+    ConnPage, ConnRow, ConnectionCounts, EventRecord, Filter, GroupStatus, KeyNames, LatencyReport,
+    LinkStatus, MemoryStatus, PoolStatus, ReloadReport, RequestError, ServiceStatus,
+    StateTransferStatus, Status, Unavailable, VipStatus, WorkerStatus, types::Counters,
 };
 use controlplane::{
-    Accepted, MemberStatus, NodeName, Offer, Order, ReloadView, status::PeerStatus,
+    Accepted, MemberStatus, NodeName, Offer, ReloadView, RoleCommand, status::PeerStatus,
 };
 use crossbeam::channel::{Sender, bounded};
 use engine::addr::Endpoint;
@@ -24,57 +24,57 @@ use engine::config::{BackendConfig, PoolConfig, ServiceConfig};
 use tracing::info;
 use worker::{
     Clock, MonotonicClock, Query, Settings,
-    query::{AfterReading, Place, Summary},
+    query::{AfterReading, ListCursor, Summary},
 };
 
 use super::{EventLog, capture::Captures, groups, health, latency, rows};
 use crate::{
     config::{Cluster, KeySource, NodeConfig, versions},
     run::{
-        cards::CardStatus,
-        member::Question,
+        member::MemberQuery,
+        nics::NicStatus,
         register::Health,
-        reload::{Reading, Readings, Running},
+        reload::{ConfigStore, LoadedConfig, RunningNode},
     },
 };
 
 /// How long a poll loop may take to answer. It looks at its questions every few loops; one that
 /// needs this long is stuck.
-const PATIENCE: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The channels to all threads that the admin API queries.
 #[derive(Debug)]
 pub struct Sources {
-    readings: Arc<Readings>,
+    configs: Arc<ConfigStore>,
     keys: KeySource,
     cores: Vec<u16>,
     clock: MonotonicClock,
     /// One for each group.
-    members: Vec<Sender<Question>>,
+    members: Vec<Sender<MemberQuery>>,
     /// Those of the first group, then those of the next.
     workers: Vec<Sender<Query>>,
     events: Arc<EventLog>,
     register: Option<Health>,
     captures: Captures,
-    cards: CardStatus,
+    nics: NicStatus,
     /// A member carries one command at a time.
-    commanding: Mutex<()>,
+    command_lock: Mutex<()>,
 }
 
 impl Sources {
     /// Sources of a node whose time is `clock`'s.
     pub fn new(
         config: &NodeConfig,
-        readings: Arc<Readings>,
+        configs: Arc<ConfigStore>,
         clock: MonotonicClock,
-        (members, workers): (Vec<Sender<Question>>, Vec<Sender<Query>>),
+        (members, workers): (Vec<Sender<MemberQuery>>, Vec<Sender<Query>>),
         events: Arc<EventLog>,
         register: Option<Health>,
-        cards: CardStatus,
+        nics: NicStatus,
     ) -> Self {
         let (keys, cores) = (config.key_source.clone(), config.node.cores.clone());
         Self {
-            readings,
+            configs,
             keys,
             cores,
             clock,
@@ -83,8 +83,8 @@ impl Sources {
             events,
             register,
             captures: Captures::default(),
-            cards,
-            commanding: Mutex::new(()),
+            nics,
+            command_lock: Mutex::new(()),
         }
     }
 
@@ -94,15 +94,15 @@ impl Sources {
     }
 
     fn members(&self) -> Result<Vec<MemberStatus>, Unavailable> {
-        self.members.iter().map(|member| ask(member, Question::Status)).collect()
+        self.members.iter().map(|member| send_query(member, MemberQuery::Status)).collect()
     }
 
     fn summaries_of(&self, group: usize) -> Result<Vec<Summary>, Unavailable> {
-        self.workers_of(group).iter().map(|worker| ask(worker, Query::Summary)).collect()
+        self.workers_of(group).iter().map(|worker| send_query(worker, Query::Summary)).collect()
     }
 
     fn summaries(&self) -> Result<Vec<Summary>, Unavailable> {
-        self.workers.iter().map(|worker| ask(worker, Query::Summary)).collect()
+        self.workers.iter().map(|worker| send_query(worker, Query::Summary)).collect()
     }
 }
 
@@ -110,21 +110,22 @@ impl AdminSource for Sources {
     fn status(&self) -> Result<Status, Unavailable> {
         let members = self.members()?;
         let summaries = self.summaries()?;
-        let reading = self.reading_of(&summaries);
-        let cluster = &reading.config.cluster;
+        let loaded = self.active_config(&summaries);
+        let cluster = &loaded.config.cluster;
         // The clock starts with the node.
         let now_us = self.clock.clone().now_us();
         let cores = self.cores.len();
         let vip = |vip: &crate::config::Cidr| {
             // The lead claims a group's addresses for all workers.
             let group = cluster.announcer(vip.address.into());
-            let lead = &summaries[usize::from(group) * cores];
-            let rival = lead.rival.filter(|rival| rival.address == vip.address.into());
+            let main_worker = &summaries[usize::from(group) * cores];
+            let conflict =
+                main_worker.conflict.filter(|conflict| conflict.address == vip.address.into());
             VipStatus {
                 address: vip.to_string(),
                 mac: cluster.vmac_of(group).to_string(),
-                owned: lead.serving,
-                conflict: rival.map(|rival| rival.mac.to_string()),
+                owned: main_worker.serving,
+                conflict: conflict.map(|conflict| conflict.mac.to_string()),
             }
         };
         let several = members.iter().zip(summaries.chunks(cores)).filter(|_| members.len() > 1);
@@ -135,7 +136,7 @@ impl AdminSource for Sources {
             pid: process::id(),
             now_us,
             uptime_us: now_us,
-            member: groups::sum_up(&members),
+            member: groups::aggregate(&members),
             groups: several.map(|(member, own)| self.group_status(member, own)).collect(),
             vips: cluster.vips.iter().map(vip).collect(),
             connections: connection_counts(&summaries, cluster.max_connections),
@@ -145,7 +146,7 @@ impl AdminSource for Sources {
             link: link(&summaries, now_us),
             handover: handover(&summaries),
             register: self.register.as_ref().map(Health::status),
-            ports: self.cards.ports(),
+            ports: self.nics.ports(),
             workers: summaries[..cores]
                 .iter()
                 .map(|first| self.worker_status(first, &summaries))
@@ -156,27 +157,27 @@ impl AdminSource for Sources {
     fn connections(&self, filter: &Filter, limit: usize) -> Result<ConnPage, Unavailable> {
         let mut page = ConnPage::default();
         for (worker, summary) in self.workers.iter().zip(self.summaries()?) {
-            let reading = self.readings.of(summary.settings);
+            let loaded = self.configs.get(summary.settings);
             let group = (self.members.len() > 1).then_some(summary.group);
-            let mut next = Some(Place::default());
-            while let Some(place) = next {
-                let piece = ask(worker, |answer| Query::Connections(place, answer))?;
-                let cluster = &reading.config.cluster;
-                let own = piece.connections.iter();
+            let mut next = Some(ListCursor::default());
+            while let Some(cursor) = next {
+                let chunk = send_query(worker, |response| Query::Connections(cursor, response))?;
+                let cluster = &loaded.config.cluster;
+                let own = chunk.connections.iter();
                 let own = own.map(|(shard, listed)| rows::row(*shard, listed, cluster));
-                let forwarded = piece.forwarded.iter();
+                let forwarded = chunk.forwarded.iter();
                 let forwarded =
                     forwarded.map(|(shard, listed)| rows::forwarded_row(*shard, listed, cluster));
                 for row in own.chain(forwarded) {
                     page.total += 1;
-                    if filter.selects(&row) {
+                    if filter.matches(&row) {
                         page.matched += 1;
                         if page.rows.len() < limit {
                             page.rows.push(ConnRow { group, ..row });
                         }
                     }
                 }
-                next = piece.next;
+                next = chunk.next;
             }
         }
         Ok(page)
@@ -186,94 +187,99 @@ impl AdminSource for Sources {
         self.events.after(after, limit)
     }
 
-    fn order(&self, order: Order) -> Result<Accepted, OrderError> {
-        groups::order(order, &self.members()?, |group| self.give(group, order))
+    fn role_command(&self, command: RoleCommand) -> Result<Accepted, CommandError> {
+        groups::dispatch(command, &self.members()?, |group| self.send_command(group, command))
     }
 
-    fn switch_group(&self, group: u8, to: Option<NodeName>) -> Result<Accepted, Declined> {
+    fn switch_group(&self, group: u8, to: Option<NodeName>) -> Result<Accepted, RequestError> {
         if usize::from(group) >= self.members.len() {
-            return Err(Declined::no_group(group, self.members.len()));
+            return Err(RequestError::unknown_group(group, self.members.len()));
         }
-        Ok(self.give(group.into(), Order::Switchover { to })?)
+        Ok(self.send_command(group.into(), RoleCommand::Switchover { to })?)
     }
 
     fn latency(&self, reset: bool) -> Result<LatencyReport, Unavailable> {
-        let after = if reset { AfterReading::Reset } else { AfterReading::GoOn };
-        let ask_one = |worker| ask(worker, |answer| Query::Latency(after, answer));
-        let summaries = self.workers_of(0).iter().map(ask_one).collect::<Result<Vec<_>, _>>()?;
+        let after = if reset { AfterReading::Reset } else { AfterReading::Keep };
+        let query_worker = |worker| send_query(worker, |response| Query::Latency(after, response));
+        let summaries =
+            self.workers_of(0).iter().map(query_worker).collect::<Result<Vec<_>, _>>()?;
         Ok(latency::report(&summaries, &self.cores, self.clock.clone().now_us()))
     }
 
-    fn reload_keys(&self, force: bool) -> Result<KeyNames, Declined> {
+    fn reload_keys(&self, force: bool) -> Result<KeyNames, RequestError> {
         if self.keys.file.is_none() {
             let message = "node.key_file is not set: the only key is cluster.secret; put it into a \
                            file, name the file, and restart this node";
-            return Err(Declined::Conflict(message.into()));
+            return Err(RequestError::Conflict(message.into()));
         }
-        let ring = self.keys.read().map_err(|error| Declined::Conflict(error.to_string()))?;
+        let ring = self.keys.read().map_err(|error| RequestError::Conflict(error.to_string()))?;
         let keys: Vec<String> = ring.ids().map(|key| key.to_string()).collect();
         if !force {
-            let member = ask(&self.members[0], Question::Status)?;
+            let member = send_query(&self.members[0], MemberQuery::Status)?;
             for peer in &member.peers {
-                fits_peer(&keys, peer).map_err(Declined::Conflict)?;
+                check_peer_keys(&keys, peer).map_err(RequestError::Conflict)?;
             }
         }
         for member in &self.members {
-            ask(member, |done| Question::Keys(ring.clone(), done))?;
+            send_query(member, |done| MemberQuery::Keys(ring.clone(), done))?;
         }
         for worker in &self.workers {
-            ask(worker, |done| Query::Keys(ring.clone(), done))?;
+            send_query(worker, |done| Query::Keys(ring.clone(), done))?;
         }
         info!(?keys, "shared keys are read again");
         Ok(KeyNames { keys })
     }
 
-    fn reload(&self) -> Result<ReloadReport, Declined> {
+    fn reload(&self) -> Result<ReloadReport, RequestError> {
         let keys = self.keys.file.as_ref().map(|_| self.reload_keys(false)).transpose();
-        let keys = keys.map_err(|error| Declined::Conflict(format!("the keys stay: {error}")));
+        let keys = keys.map_err(|error| RequestError::Conflict(format!("the keys stay: {error}")));
         // Neither waits for the other: a corrected file must be read.
         let mut warnings = Vec::new();
-        let result = match (self.readings.reload(self, &mut warnings), keys) {
+        let result = match (self.configs.reload(self, &mut warnings), keys) {
             (Ok(report), keys) => keys.map(|_| report),
             (Err(error), Ok(_)) => Err(error),
-            (Err(error), Err(keys)) => Err(Declined::Conflict(format!("{error}\n{keys}"))),
+            (Err(error), Err(keys)) => Err(RequestError::Conflict(format!("{error}\n{keys}"))),
         };
         crate::warnings::log(&warnings);
         match result {
             Ok(report) => Ok(ReloadReport { warnings, ..report }),
-            Err(Declined::Conflict(error)) => {
-                Err(Declined::Conflict(crate::warnings::appended(&error, &warnings)))
+            Err(RequestError::Conflict(error)) => {
+                Err(RequestError::Conflict(crate::warnings::appended(&error, &warnings)))
             }
             Err(error) => Err(error),
         }
     }
 
-    fn order_backend(&self, order: BackendOrder) -> Result<BackendOrder, Declined> {
-        self.command_all_groups(order)
+    fn backend_command(&self, command: BackendCommand) -> Result<BackendCommand, RequestError> {
+        self.command_all_groups(command)
     }
 
-    fn capture(&self, filter: &Filter, request: CaptureRequest) -> Result<CaptureStream, Declined> {
-        let config = &self.readings.current().config;
-        let about = (config.node.lan.device.as_str(), &config.cluster.services[..]);
-        self.captures.begin((filter, request), about, self.workers_of(0).to_vec(), self.clock)
+    fn capture(
+        &self,
+        filter: &Filter,
+        request: CaptureRequest,
+    ) -> Result<CaptureStream, RequestError> {
+        let config = &self.configs.current().config;
+        let target = (config.node.lan.device.as_str(), &config.cluster.services[..]);
+        self.captures.start((filter, request), target, self.workers_of(0).to_vec(), self.clock)
     }
 }
 
-impl Running for Sources {
-    fn offer(&self, settings: &[Arc<Settings>], offer: Offer) -> Result<(), Declined> {
+impl RunningNode for Sources {
+    fn offer(&self, settings: &[Arc<Settings>], offer: Offer) -> Result<(), RequestError> {
         for (group, settings) in settings.iter().enumerate() {
             for worker in self.workers_of(group) {
-                ask(worker, |known| Query::Settings(Arc::clone(settings), known))?;
+                send_query(worker, |reply| Query::Settings(Arc::clone(settings), reply))?;
             }
         }
         for member in &self.members {
-            ask(member, |answer| Question::Offer(offer.clone(), answer))?;
+            send_query(member, |response| MemberQuery::Offer(offer.clone(), response))?;
         }
         Ok(())
     }
 
-    fn look(&self, number: u64) -> Result<(ReloadView, bool), Declined> {
-        let views = self.members.iter().map(|member| ask(member, Question::Reload));
+    fn progress(&self, number: u64) -> Result<(ReloadView, bool), RequestError> {
+        let views = self.members.iter().map(|member| send_query(member, MemberQuery::Reload));
         let mut views = views.collect::<Result<Vec<_>, _>>()?;
         // The group that is furthest behind speaks for the node.
         views.sort_by_key(|view| {
@@ -295,16 +301,18 @@ impl Running for Sources {
 
 impl Sources {
     /// What the node goes by.
-    fn reading_of(&self, summaries: &[Summary]) -> Arc<Reading> {
-        self.readings.of(summaries.first().map_or(0, |lead| lead.settings))
+    fn active_config(&self, summaries: &[Summary]) -> Arc<LoadedConfig> {
+        self.configs.get(summaries.first().map_or(0, |main_worker| main_worker.settings))
     }
 
-    fn give(&self, group: usize, order: Order) -> Result<Accepted, OrderError> {
-        Ok(ask(&self.members[group], |answer| Question::Order(order, answer))??)
+    fn send_command(&self, group: usize, command: RoleCommand) -> Result<Accepted, CommandError> {
+        Ok(send_query(&self.members[group], |response| {
+            MemberQuery::RoleCommand(command, response)
+        })??)
     }
 
     fn group_status(&self, member: &MemberStatus, own: &[Summary]) -> GroupStatus {
-        let cluster = &self.reading_of(own).config.cluster;
+        let cluster = &self.active_config(own).config.cluster;
         let worker = |summary| {
             let mut worker = self.worker_status(summary, own);
             worker.counters.retain(|name, _| name.starts_with("tcp_"));
@@ -324,14 +332,17 @@ impl Sources {
 
     /// The worker of `summary`, with its shards in `all`.
     fn worker_status(&self, summary: &Summary, all: &[Summary]) -> WorkerStatus {
-        let shards =
-            || all.iter().filter(|it| it.worker == summary.worker).flat_map(|it| &it.shards);
+        let shards = || {
+            all.iter()
+                .filter(|other| other.worker == summary.worker)
+                .flat_map(|other| &other.shards)
+        };
         let mut counters = named(summary.counters.iter());
         for shard in shards() {
             add(&mut counters, "tcp_", shard.counters.iter());
         }
         counters.insert("events_lost".into(), summary.events_lost);
-        let gauges = named([("neighbours", summary.neighbours as u64)].into_iter());
+        let gauges = named([("neighbours", summary.neighbors as u64)].into_iter());
         counters.extend(gauges.clone());
         WorkerStatus {
             index: summary.worker,
@@ -345,7 +356,7 @@ impl Sources {
 }
 
 /// Whether this node and its peer would go on understanding each other.
-fn fits_peer(keys: &[String], peer: &PeerStatus) -> Result<(), String> {
+fn check_peer_keys(keys: &[String], peer: &PeerStatus) -> Result<(), String> {
     let second = peer.second_link.is_some_and(|link| link.heard);
     if !(peer.link.heard || second || peer.lan.heard) {
         return Ok(());
@@ -367,17 +378,17 @@ fn fits_peer(keys: &[String], peer: &PeerStatus) -> Result<(), String> {
 }
 
 /// Puts a question with a channel for its answer, and waits for it.
-pub fn ask<Q, A>(
-    whom: &Sender<Q>,
-    question: impl FnOnce(Sender<A>) -> Q,
+pub fn send_query<Q, A>(
+    target: &Sender<Q>,
+    query: impl FnOnce(Sender<A>) -> Q,
 ) -> Result<A, Unavailable> {
     let stuck = |_| {
         let message = "a poll loop does not answer: it is stuck or frozen; see the node's log";
         Unavailable(message.into())
     };
-    let (answer, answered) = bounded(1);
-    whom.send_timeout(question(answer), PATIENCE).map_err(|_| ()).map_err(stuck)?;
-    answered.recv_timeout(PATIENCE).map_err(|_| ()).map_err(stuck)
+    let (reply_tx, reply_rx) = bounded(1);
+    target.send_timeout(query(reply_tx), QUERY_TIMEOUT).map_err(|_| ()).map_err(stuck)?;
+    reply_rx.recv_timeout(QUERY_TIMEOUT).map_err(|_| ()).map_err(stuck)
 }
 
 fn connection_counts(summaries: &[Summary], limit: u32) -> ConnectionCounts {
@@ -405,7 +416,7 @@ fn memory(summaries: &[Summary]) -> MemoryStatus {
 fn services(summaries: &[Summary], cluster: &Cluster) -> Vec<ServiceStatus> {
     let status = |(index, config): (usize, &ServiceConfig)| {
         let (name, port) = (config.name.clone(), config.port);
-        let listens = crate::config::listens(config);
+        let listens = crate::config::format_listeners(config);
         let mut all = ServiceStatus { name, port, listens, ..ServiceStatus::default() };
         for shard in summaries.iter().flat_map(|summary| &summary.shards) {
             let Some(service) = shard.services.get(index) else { continue };
@@ -423,14 +434,14 @@ fn services(summaries: &[Summary], cluster: &Cluster) -> Vec<ServiceStatus> {
 }
 
 /// A server's address, with its port unless that is the client's.
-fn shown(server: Endpoint) -> String {
-    if server.port == 0 { server.addr.to_string() } else { server.to_string() }
+fn format_endpoint(endpoint: Endpoint) -> String {
+    if endpoint.port == 0 { endpoint.addr.to_string() } else { endpoint.to_string() }
 }
 
 /// What the configuration calls a server's address.
 fn address(backend: &BackendConfig) -> String {
     match backend.host.as_str() {
-        "" => shown(backend.endpoint),
+        "" => format_endpoint(backend.endpoint),
         host if backend.endpoint.port == 0 => host.to_owned(),
         host => format!("{host}:{}", backend.endpoint.port),
     }
@@ -459,10 +470,14 @@ fn pools(summaries: &[Summary], cluster: &Cluster) -> Vec<PoolStatus> {
                     shard.replay_causes[index].iter().map(|(cause, count)| (cause.name(), *count));
                 add(&mut all.replay_causes, "", causes);
             }
-            for (place, (sum, counts)) in all.backends.iter_mut().zip(backends).enumerate() {
+            for (backend_index, (sum, counts)) in all.backends.iter_mut().zip(backends).enumerate()
+            {
                 sum.weight = counts.weight;
                 if let Some(addr) = counts.addr {
-                    sum.address = shown(Endpoint { addr, ..config.backends[place].endpoint });
+                    sum.address = format_endpoint(Endpoint {
+                        addr,
+                        ..config.backends[backend_index].endpoint
+                    });
                 }
                 sum.connections += u64::from(counts.connections);
                 sum.opened += counts.opened;
@@ -487,8 +502,8 @@ fn link(summaries: &[Summary], now_us: u64) -> LinkStatus {
         link.gate_waiting += summary.gate_len as u64;
         for session in &summary.sessions {
             add(&mut link.counters, "", session.counters.iter());
-            let most = ("window_high_water", session.counters.window_high_water);
-            add(&mut link.gauges, "", [most].into_iter());
+            let high_water = ("window_high_water", session.counters.window_high_water);
+            add(&mut link.gauges, "", [high_water].into_iter());
         }
         let gate = &summary.gate;
         let counters = [
@@ -502,9 +517,9 @@ fn link(summaries: &[Summary], now_us: u64) -> LinkStatus {
     link
 }
 
-fn handover(summaries: &[Summary]) -> HandoverStatus {
-    let longest_ns = summaries.iter().map(|summary| summary.handover_pause_ns).max();
-    HandoverStatus {
+fn handover(summaries: &[Summary]) -> StateTransferStatus {
+    let longest_ns = summaries.iter().map(|summary| summary.transfer_pause_ns).max();
+    StateTransferStatus {
         shards_given: summaries.iter().map(|summary| summary.counters.shards_given).sum(),
         shards_taken: summaries.iter().map(|summary| summary.counters.shards_taken).sum(),
         longest_pause_us: longest_ns.unwrap_or(0).div_ceil(1000),
@@ -527,8 +542,8 @@ mod tests {
 
     use super::*;
 
-    fn peer(keys: &[&str], heard: bool) -> PeerStatus {
-        let path = PathStatus { heard, last_heard_us_ago: None, timeout_us: 50_000 };
+    fn peer(keys: &[&str], reachable: bool) -> PeerStatus {
+        let path = PathStatus { heard: reachable, last_heard_us_ago: None, timeout_us: 50_000 };
         PeerStatus {
             name: "b".into(),
             incarnation: None,
@@ -546,19 +561,19 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_would_part_the_nodes_are_refused() {
-        let fits = |ours: &[&str], theirs: &[&str]| {
+    fn keys_that_would_partition_the_nodes_are_rejected() {
+        let accepts = |ours: &[&str], theirs: &[&str]| {
             let ours: Vec<String> = ours.iter().map(ToString::to_string).collect();
-            fits_peer(&ours, &peer(theirs, true)).is_ok()
+            check_peer_keys(&ours, &peer(theirs, true)).is_ok()
         };
         // The way from one key to another, node by node.
-        assert!(fits(&["old", "new"], &["old"]));
-        assert!(fits(&["old", "new"], &["old", "new"]));
-        assert!(fits(&["new", "old"], &["old", "new"]));
-        assert!(fits(&["new"], &["new", "old"]));
+        assert!(accepts(&["old", "new"], &["old"]));
+        assert!(accepts(&["old", "new"], &["old", "new"]));
+        assert!(accepts(&["new", "old"], &["old", "new"]));
+        assert!(accepts(&["new"], &["new", "old"]));
         // And the short cuts that would end in silence.
-        assert!(!fits(&["new", "old"], &["old"]), "it would not hear us");
-        assert!(!fits(&["new"], &["old", "new"]), "we would not hear it");
-        assert_eq!(fits_peer(&["new".into()], &peer(&["old"], false)), Ok(()));
+        assert!(!accepts(&["new", "old"], &["old"]), "it would not hear us");
+        assert!(!accepts(&["new"], &["old", "new"]), "we would not hear it");
+        assert_eq!(check_peer_keys(&["new".into()], &peer(&["old"], false)), Ok(()));
     }
 }

@@ -28,14 +28,14 @@ use tokio::{net::TcpListener, sync::oneshot, task::spawn_blocking, time::sleep};
 use tracing::{error, info};
 
 use crate::history::History;
-use served::Served;
+use served::ServedTotals;
 
 /// Stands alone: no script or style comes from elsewhere.
 const PAGE: &str = include_str!("page.html");
 /// Time between two samples of the history, which has ten minutes of them.
-const EVERY: Duration = Duration::from_secs(2);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Time between two tries to have the address.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Events on the page.
 const EVENTS: usize = 1000;
 
@@ -49,7 +49,7 @@ pub struct Metrics {
 struct Node<S> {
     source: Arc<S>,
     history: History,
-    served: Mutex<Served>,
+    served: Mutex<ServedTotals>,
 }
 
 /// Answers on `listen`, if there is such an address, as soon as it can be had. That is no reason not to serve
@@ -67,12 +67,12 @@ pub fn start<S: AdminSource>(
         .build()
         .context("cannot start the metrics")?;
     let (stop, stopped) = oneshot::channel::<()>();
-    let answer = move || {
+    let run = move || {
         let serving = async {
             let node = Node { source, history: History::default(), served: Mutex::default() };
             let node = Arc::new(node);
             tokio::spawn(watch(Arc::clone(&node)));
-            axum::serve(bind(listen, AGAIN).await, router(node)).await
+            axum::serve(bind(listen, RETRY_INTERVAL).await, router(node)).await
         };
         runtime.block_on(async {
             tokio::select! {
@@ -82,13 +82,13 @@ pub fn start<S: AdminSource>(
         });
         runtime.shutdown_background();
     };
-    let thread = thread::Builder::new().name("metrics".into()).spawn(answer);
+    let thread = thread::Builder::new().name("metrics".into()).spawn(run);
     let thread = thread.context("cannot start the metrics thread")?;
     Ok(Some(Metrics { stop, thread }))
 }
 
 /// Tries until it works: the address may come after the node, by DHCP or with a late VLAN.
-async fn bind(listen: SocketAddr, again: Duration) -> TcpListener {
+async fn bind(listen: SocketAddr, retry_interval: Duration) -> TcpListener {
     let mut last_error = None;
     loop {
         let error = match TcpListener::bind(listen).await {
@@ -109,16 +109,16 @@ async fn bind(listen: SocketAddr, again: Duration) -> TcpListener {
                 %listen,
                 "no metrics at metrics.listen, {listen}: {error}; {hint}. The node serves clients without \
                  them, and tries again every {} s",
-                again.as_secs()
+                retry_interval.as_secs()
             );
         }
-        sleep(again).await;
+        sleep(retry_interval).await;
     }
 }
 
 impl Metrics {
     /// Ends the thread, even if clients still read.
-    pub fn end(self) {
+    pub fn stop(self) {
         drop(self.stop);
         let _panicked = self.thread.join();
     }
@@ -126,7 +126,7 @@ impl Metrics {
 
 impl<S: AdminSource> Node<S> {
     /// Looks at the node, and counts what happened while it served.
-    fn look(&self) -> Result<(Status, LatencyReport), Unavailable> {
+    fn poll(&self) -> Result<(Status, LatencyReport), Unavailable> {
         let (mut status, latency) = (self.source.status()?, self.source.latency(false)?);
         self.served.lock().unwrap_or_else(PoisonError::into_inner).count(&mut status);
         Ok((status, latency))
@@ -136,11 +136,11 @@ impl<S: AdminSource> Node<S> {
 /// Has the history and the totals go on for as long as the thread runs, whether or not anybody asks.
 async fn watch<S: AdminSource>(node: Arc<Node<S>>) {
     loop {
-        let looking = Arc::clone(&node);
-        if let Ok((status, latency)) = ask(move || looking.look()).await {
+        let polled = Arc::clone(&node);
+        if let Ok((status, latency)) = run_query(move || polled.poll()).await {
             node.history.add(&status, &latency);
         }
-        sleep(EVERY).await;
+        sleep(SAMPLE_INTERVAL).await;
     }
 }
 
@@ -155,8 +155,8 @@ fn router<S: AdminSource>(node: Arc<Node<S>>) -> Router {
 }
 
 async fn metrics<S: AdminSource>(State(node): State<Arc<Node<S>>>) -> Response {
-    let text = move || node.look().map(|(status, latency)| prometheus::text(&status, &latency));
-    match ask(text).await {
+    let text = move || node.poll().map(|(status, latency)| prometheus::text(&status, &latency));
+    match run_query(text).await {
         Ok(text) => ([(header::CONTENT_TYPE, prometheus::CONTENT_TYPE)], text).into_response(),
         Err(unavailable) => unavailable,
     }
@@ -175,17 +175,19 @@ async fn history<S: AdminSource>(State(node): State<Arc<Node<S>>>) -> Response {
 }
 
 async fn json<T: Serialize + Send + 'static>(
-    question: impl FnOnce() -> Result<T, Unavailable> + Send + 'static,
+    query: impl FnOnce() -> Result<T, Unavailable> + Send + 'static,
 ) -> Response {
-    ask(question).await.map_or_else(|unavailable| unavailable, |found| Json(found).into_response())
+    run_query(query)
+        .await
+        .map_or_else(|unavailable| unavailable, |found| Json(found).into_response())
 }
 
 /// Asks the node, which may take a moment, and leaves the thread free meanwhile.
-async fn ask<T: Send + 'static>(
-    question: impl FnOnce() -> Result<T, Unavailable> + Send + 'static,
+async fn run_query<T: Send + 'static>(
+    query: impl FnOnce() -> Result<T, Unavailable> + Send + 'static,
 ) -> Result<T, Response> {
     let failed = |text: String| (StatusCode::SERVICE_UNAVAILABLE, text).into_response();
-    match spawn_blocking(question).await {
+    match spawn_blocking(query).await {
         Ok(found) => found.map_err(|error| failed(error.to_string())),
         Err(error) => Err(failed(error.to_string())),
     }
@@ -223,18 +225,18 @@ mod tests {
     }
 
     #[test]
-    fn address_that_can_be_had_later_is_taken_then_and_each_change_is_a_line() {
-        const AGAIN: Duration = Duration::from_millis(1);
+    fn bind_is_retried_and_each_change_is_logged_once() {
+        const RETRY_INTERVAL: Duration = Duration::from_millis(1);
         let taken = Port::bind("127.0.0.1:0").unwrap();
         let listen = taken.local_addr().unwrap();
         let (log, lines) = mpsc::channel();
         let subscriber = tracing_subscriber::fmt().with_writer(Log(log)).finish();
-        let _until_the_end = tracing::subscriber::set_default(subscriber);
+        let _guard = tracing::subscriber::set_default(subscriber);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let bound = runtime.block_on(async {
-            let bound = tokio::spawn(bind(listen, AGAIN));
+            let bound = tokio::spawn(bind(listen, RETRY_INTERVAL));
             // Some tries fail.
-            sleep(20 * AGAIN).await;
+            sleep(20 * RETRY_INTERVAL).await;
             assert!(!bound.is_finished());
             drop(taken);
             tokio::time::timeout(Duration::from_secs(10), bound).await.expect("it is tried again")

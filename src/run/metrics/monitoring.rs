@@ -13,7 +13,7 @@ use crate::{run::api::latency, status::testing};
 const DASHBOARD: &str = include_str!("../../../docs/monitoring/dashboard.json");
 const ALERTS: &str = include_str!("../../../docs/monitoring/alerts.yml");
 /// `promtool` runs these.
-const TRIED: &str = include_str!("../../../docs/monitoring/alerts.test.yml");
+const RULE_TESTS: &str = include_str!("../../../docs/monitoring/alerts.test.yml");
 
 fn panels() -> Vec<String> {
     let dashboard: Value = serde_json::from_str(DASHBOARD).expect("it is JSON");
@@ -23,19 +23,22 @@ fn panels() -> Vec<String> {
 }
 
 #[test]
-fn dashboard_fits_any_scrape_interval_and_what_it_takes_from_several_nodes_is_tried() {
+fn dashboard_uses_rate_interval_and_tests_aggregations() {
     const RANGE: &str = "[$__rate_interval]";
     let panels = panels();
     assert!(panels.iter().any(|panel| panel.contains(RANGE)));
     for panel in panels {
         assert_eq!(panel.matches('[').count(), panel.matches(RANGE).count(), "{panel}");
-        let tried = format!("- expr: {}\n", panel.replace(RANGE, "[1m]"));
-        assert!(!panel.contains("by (job") || TRIED.contains(&tried), "not tried: {panel}");
+        let test_line = format!("- expr: {}\n", panel.replace(RANGE, "[1m]"));
+        assert!(
+            !panel.contains("by (job") || RULE_TESTS.contains(&test_line),
+            "not tried: {panel}"
+        );
     }
 }
 
 #[test]
-fn dashboard_and_alerts_ask_for_what_there_is() {
+fn dashboard_and_alerts_use_only_existing_metrics() {
     let mut status = testing::two_groups();
     status.register = Some(RegisterStatus::Etcd(Default::default()));
     let replays = ReplayCounts::default();
@@ -46,8 +49,8 @@ fn dashboard_and_alerts_ask_for_what_there_is() {
     let latency = LatencySummary { worker: 0, since_us: 0, latency: Latency::default() };
     let text = prometheus::text(&status, &latency::report(&[latency], &[0], 0));
 
-    let asked = panels().join("\n") + ALERTS;
-    let words = asked.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+    let queries = panels().join("\n") + ALERTS;
+    let words = queries.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
     let names: BTreeSet<&str> = words.filter(|word| word.starts_with("holdfast_")).collect();
     assert!(names.len() > 10, "{names:?}");
     for name in names {

@@ -70,33 +70,34 @@ impl Metrics {
     /// Each gauge as a metric of its own, also by the name that it had as a counter, and the other counters.
     fn gauges_and_counters(
         &mut self,
-        (prefix, of): (&str, &str),
+        (prefix, component): (&str, &str),
         labels: Labels<'_>,
         gauges: &Counters,
         counters: &Counters,
     ) {
         for (name, &value) in gauges {
-            let help = format!("Gauge {name} of the {of}.");
+            let help = format!("Gauge {name} of the {component}.");
             let name = format!("{prefix}_{name}");
             self.gauge(&name, &help, labels, value as f64);
             let help = format!("Deprecated: use holdfast_{name}.");
             self.gauge(&format!("{name}_total"), &help, labels, value as f64);
         }
         let counters = counters.iter().filter(|(name, _)| !gauges.contains_key(*name));
-        self.counters((prefix, of), labels, counters);
+        self.counters((prefix, component), labels, counters);
     }
 
     /// Each counter as a metric of its own; refusals as one, by reason.
     fn counters<'a>(
         &mut self,
-        (prefix, of): (&str, &str),
+        (prefix, component): (&str, &str),
         labels: Labels<'_>,
         counters: impl IntoIterator<Item = (&'a String, &'a u64)>,
     ) {
         for (name, &value) in counters {
             if let Some(reason) = name.strip_prefix("refused_") {
                 let labels = [labels, &[("reason", reason)]].concat();
-                let help = format!("Connections refused, by the limit of the {of} that they met.");
+                let help =
+                    format!("Connections refused, by the limit of the {component} that they met.");
                 self.add(
                     "counter",
                     &format!("{prefix}_refused_total"),
@@ -106,13 +107,13 @@ impl Metrics {
                 );
                 continue;
             }
-            let help = format!("Counter {name} of the {of}.");
+            let help = format!("Counter {name} of the {component}.");
             self.add("counter", &format!("{prefix}_{name}_total"), &help, labels, value as f64);
         }
     }
 
-    fn histogram(&mut self, name: &str, found: &Distribution) {
-        let (name, unit, ends) = match name.strip_suffix("_ns") {
+    fn histogram(&mut self, name: &str, distribution: &Distribution) {
+        let (name, unit, bounds) = match name.strip_suffix("_ns") {
             Some(name) => (format!("{name}_seconds"), 1e9, &NANOSECONDS[..]),
             None => (name.to_owned(), 1.0, &SEGMENTS[..]),
         };
@@ -120,20 +121,20 @@ impl Metrics {
         let mut add = |suffix: &str, labels: Labels<'_>, value: f64| {
             self.sample("histogram", (&name, suffix), help, labels, value);
         };
-        for &end in ends {
-            let below = found.buckets.iter().filter(|bucket| bucket.to <= end);
+        for &bound in bounds {
+            let below = distribution.buckets.iter().filter(|bucket| bucket.to <= bound);
             let count: u64 = below.map(|bucket| bucket.count).sum();
-            let end = format!("{}", end as f64 / unit);
-            add("_bucket", &[("le", &end)], count as f64);
+            let bound = format!("{}", bound as f64 / unit);
+            add("_bucket", &[("le", &bound)], count as f64);
         }
-        add("_bucket", &[("le", "+Inf")], found.count as f64);
+        add("_bucket", &[("le", "+Inf")], distribution.count as f64);
         // From the buckets, like all else here, so that it never falls: a mean does.
         let doubled = |bucket: &Bucket| {
             u128::from(bucket.count) * (u128::from(bucket.from) + u128::from(bucket.to))
         };
-        let sum: u128 = found.buckets.iter().map(doubled).sum();
+        let sum: u128 = distribution.buckets.iter().map(doubled).sum();
         add("_sum", &[], sum as f64 / 2.0 / unit);
-        add("_count", &[], found.count as f64);
+        add("_count", &[], distribution.count as f64);
     }
 }
 
@@ -152,90 +153,95 @@ fn seconds(us: u64) -> f64 {
 
 /// All of it.
 pub fn text(status: &Status, latency: &LatencyReport) -> String {
-    let mut all = Metrics::default();
-    node(status, &mut all);
-    status.groups.iter().for_each(|one| group(one, &mut all));
-    peers(status, &mut all);
-    register(status, &mut all);
-    ports(status, &mut all);
-    services(status, &mut all);
-    pools(status, &mut all);
+    let mut metrics = Metrics::default();
+    node(status, &mut metrics);
+    status.groups.iter().for_each(|entry| group(entry, &mut metrics));
+    peers(status, &mut metrics);
+    register(status, &mut metrics);
+    ports(status, &mut metrics);
+    services(status, &mut metrics);
+    pools(status, &mut metrics);
     let link = &status.link;
-    all.gauge(
+    metrics.gauge(
         "gate_packets",
         "Packets that wait for a confirmation.",
         &[],
         link.gate_waiting as f64,
     );
-    all.gauges_and_counters(("link", "replication link"), &[], &link.gauges, &link.counters);
+    metrics.gauges_and_counters(("link", "replication link"), &[], &link.gauges, &link.counters);
     for worker in &status.workers {
         let index = worker.index.to_string();
         let labels = [("worker", &*index)];
-        let of = ("worker", "poll loop");
-        all.gauges_and_counters(of, &labels, &worker.gauges, &worker.counters);
+        let component = ("worker", "poll loop");
+        metrics.gauges_and_counters(component, &labels, &worker.gauges, &worker.counters);
     }
-    latency.all.iter().for_each(|(name, found)| all.histogram(name, found));
+    latency.all.iter().for_each(|(name, distribution)| metrics.histogram(name, distribution));
     let family = |(name, (kind, help, samples)): (&String, &(&str, String, String))| {
         format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{samples}")
     };
-    all.0.iter().map(family).collect()
+    metrics.0.iter().map(family).collect()
 }
 
-fn node(status: &Status, all: &mut Metrics) {
+fn node(status: &Status, metrics: &mut Metrics) {
     let member = &status.member;
     let labels =
         [("cluster", &*status.cluster), ("node", &member.node), ("version", &status.version)];
-    all.gauge("info", "The node.", &labels, 1.0);
+    metrics.gauge("info", "The node.", &labels, 1.0);
     let serves = crate::status::is_serving(status);
-    all.gauge("serving", "Whether this node owns the service address.", &[], number(serves));
+    metrics.gauge("serving", "Whether this node owns the service address.", &[], number(serves));
     let help = "Whether there is a backup, and all that are in sync agree on that.";
-    all.gauge("in_sync", help, &[], number(member.pair_in_sync));
+    metrics.gauge("in_sync", help, &[], number(member.pair_in_sync));
     let count = member.in_sync.len() as f64;
-    all.gauge("in_sync_nodes", "Nodes that hold the state of all connections.", &[], count);
-    all.gauge("epoch", "Grows by one at each change of roles.", &[], member.epoch as f64);
+    metrics.gauge("in_sync_nodes", "Nodes that hold the state of all connections.", &[], count);
+    metrics.gauge("epoch", "Grows by one at each change of roles.", &[], member.epoch as f64);
     for role in ["starting", "forming", "spare", "joining", "backup", "primary"] {
-        let is_it = role_of(&member.state) == role;
-        all.gauge("role", "1 for the role that the node has.", &[("role", role)], number(is_it));
+        let is_current = role_of(&member.state) == role;
+        metrics.gauge(
+            "role",
+            "1 for the role that the node has.",
+            &[("role", role)],
+            number(is_current),
+        );
     }
     let conflicts = status.vips.iter().filter(|vip| vip.conflict.is_some()).count();
     let help = "Service addresses for which another host answers.";
-    all.gauge("address_conflicts", help, &[], conflicts as f64);
-    all.gauge("uptime_seconds", "Since the node's start.", &[], seconds(status.uptime_us));
+    metrics.gauge("address_conflicts", help, &[], conflicts as f64);
+    metrics.gauge("uptime_seconds", "Since the node's start.", &[], seconds(status.uptime_us));
     let connections = &status.connections;
-    all.gauge("connections", "Connections in any state.", &[], connections.open as f64);
-    all.gauge("connections_limit", "Connections that may be.", &[], connections.limit as f64);
+    metrics.gauge("connections", "Connections in any state.", &[], connections.open as f64);
+    metrics.gauge("connections_limit", "Connections that may be.", &[], connections.limit as f64);
     let memory = &status.memory;
     let bytes = |blocks: u64| (blocks * memory.block_bytes) as f64;
-    all.gauge("buffer_bytes", "Buffers in use.", &[], bytes(memory.pool_blocks_used));
-    all.gauge("buffer_limit_bytes", "Buffers that there are.", &[], bytes(memory.pool_blocks));
+    metrics.gauge("buffer_bytes", "Buffers in use.", &[], bytes(memory.pool_blocks_used));
+    metrics.gauge("buffer_limit_bytes", "Buffers that there are.", &[], bytes(memory.pool_blocks));
     let stalls = member.counters.own_stalls as f64;
     let help = "Times that the poll loop stood still for longer than the detection timeout.";
-    all.add("counter", "own_stalls_total", help, &[], stalls);
+    metrics.add("counter", "own_stalls_total", help, &[], stalls);
 }
 
-fn group(group: &GroupStatus, all: &mut Metrics) {
+fn group(group: &GroupStatus, metrics: &mut Metrics) {
     let (member, index) = (&group.member, group.group.to_string());
     let label = ("group", &*index);
     let at_home = member.primary == member.home;
     for (name, help, value) in [
         ("serving", "Whether this node serves the group.", number(group.serving)),
-        ("in_sync", "Whether the group is in sync, or has its copies.", number(group.is_well())),
+        ("in_sync", "Whether the group is in sync, or has its copies.", number(group.is_healthy())),
         ("at_home", "Whether the group's home serves it.", number(at_home)),
         ("epoch", "Grows at each change of the group's roles.", member.epoch as f64),
         ("connections", "The group's connections in any state.", group.connections as f64),
     ] {
-        all.gauge(&format!("group_{name}"), help, &[label], value);
+        metrics.gauge(&format!("group_{name}"), help, &[label], value);
     }
     for service in &group.services {
         let (help, labels) =
             ("The group's connections of a service.", [label, ("service", &service.name)]);
-        all.gauge("group_service_connections", help, &labels, service.connections as f64);
+        metrics.gauge("group_service_connections", help, &labels, service.connections as f64);
     }
     for pool in &group.pools {
-        for server in &pool.backends {
-            let labels = [label, ("pool", &pool.name), ("backend", &server.name)];
+        for backend in &pool.backends {
+            let labels = [label, ("pool", &pool.name), ("backend", &backend.name)];
             let help = "The group's clients of a server.";
-            all.gauge("group_backend_connections", help, &labels, server.connections as f64);
+            metrics.gauge("group_backend_connections", help, &labels, backend.connections as f64);
         }
     }
 }
@@ -245,46 +251,46 @@ fn role_of(state: &NodeState) -> String {
     word.as_str().unwrap_or_default().to_owned()
 }
 
-fn peers(status: &Status, all: &mut Metrics) {
+fn peers(status: &Status, metrics: &mut Metrics) {
     for peer in &status.member.peers {
         let help = "Whether the peer is in the in-sync set.";
-        all.gauge("peer_in_sync", help, &[("peer", &peer.name)], number(peer.in_sync));
+        metrics.gauge("peer_in_sync", help, &[("peer", &peer.name)], number(peer.in_sync));
         let paths =
             [("link", Some(peer.link)), ("link 2", peer.second_link), ("LAN", Some(peer.lan))];
-        for (path, found) in paths {
-            let Some(PathStatus { heard, last_heard_us_ago, .. }) = found else { continue };
+        for (path, path_status) in paths {
+            let Some(PathStatus { heard, last_heard_us_ago, .. }) = path_status else { continue };
             let labels = [("peer", &*peer.name), ("path", path)];
             let help = "Whether the peer was heard on a path within the detection timeout.";
-            all.gauge("path_heard", help, &labels, number(heard));
+            metrics.gauge("path_heard", help, &labels, number(heard));
             if let Some(ago) = last_heard_us_ago {
                 let help = "Since the peer was last heard on a path.";
-                all.gauge("path_silence_seconds", help, &labels, seconds(ago));
+                metrics.gauge("path_silence_seconds", help, &labels, seconds(ago));
             }
         }
     }
 }
 
-fn register(status: &Status, all: &mut Metrics) {
-    let answers = match &status.register {
+fn register(status: &Status, metrics: &mut Metrics) {
+    let is_available = match &status.register {
         None => return,
         Some(RegisterStatus::Etcd(etcd)) => etcd.problem.is_none(),
         Some(RegisterStatus::Raft(voting)) => {
-            let heard = voting.others.iter().filter(|voter| voter.heard).count() + 1;
-            2 * heard > voting.others.len() + 1
+            let reachable = voting.others.iter().filter(|voter| voter.heard).count() + 1;
+            2 * reachable > voting.others.len() + 1
         }
     };
     let help = "Whether roles can change: etcd answers, or a majority of the voters is heard.";
-    all.gauge("register_answers", help, &[], number(answers));
+    metrics.gauge("register_answers", help, &[], number(is_available));
 }
 
-fn ports(status: &Status, all: &mut Metrics) {
+fn ports(status: &Status, metrics: &mut Metrics) {
     for port in &status.ports {
         let labels = [("port", &*port.name), ("device", &port.device)];
         let help = "Whether the card has a carrier: the cable is in, and the other end is up.";
-        all.gauge("port_up", help, &labels, number(port.carrier));
+        metrics.gauge("port_up", help, &labels, number(port.carrier));
         if let Some(mbit) = port.speed_mbit {
             let help = "What the card has agreed on with the other end.";
-            all.gauge("port_speed_bits_per_second", help, &labels, f64::from(mbit) * 1e6);
+            metrics.gauge("port_speed_bits_per_second", help, &labels, f64::from(mbit) * 1e6);
         }
         for (name, help, value) in [
             ("missed", "Received frames that nobody fetched in time.", port.missed),
@@ -293,47 +299,47 @@ fn ports(status: &Status, all: &mut Metrics) {
             ("send_errors", "Frames that the card did not send.", port.send_errors),
         ] {
             let name = format!("port_{name}_total");
-            all.add("counter", &name, help, &labels, value as f64);
+            metrics.add("counter", &name, help, &labels, value as f64);
         }
     }
 }
 
-fn services(status: &Status, all: &mut Metrics) {
+fn services(status: &Status, metrics: &mut Metrics) {
     for service in &status.services {
         let labels = [("service", &*service.name)];
         let connections = service.connections as f64;
-        all.gauge(
+        metrics.gauge(
             "service_connections",
             "Connections, TIME-WAIT not counted.",
             &labels,
             connections,
         );
         let half_open = service.half_open as f64;
-        all.gauge(
+        metrics.gauge(
             "service_half_open",
             "Connections without a whole handshake.",
             &labels,
             half_open,
         );
         let bytes = service.buffer_bytes as f64;
-        all.gauge("service_buffer_bytes", "What their buffers take.", &labels, bytes);
-        all.counters(("service", "service"), &labels, &service.counters);
+        metrics.gauge("service_buffer_bytes", "What their buffers take.", &labels, bytes);
+        metrics.counters(("service", "service"), &labels, &service.counters);
     }
 }
 
-fn pools(status: &Status, all: &mut Metrics) {
+fn pools(status: &Status, metrics: &mut Metrics) {
     for pool in &status.pools {
-        all.counters(("pool", "pool"), &[("pool", &pool.name)], &pool.counters);
+        metrics.counters(("pool", "pool"), &[("pool", &pool.name)], &pool.counters);
         for backend in &pool.backends {
             let labels = [("pool", &*pool.name), ("backend", &backend.name)];
             if let Some(health) = &backend.health {
                 let help = "Whether this node's checks find that the server serves.";
-                all.gauge("backend_up", help, &labels, number(health.state == "up"));
+                metrics.gauge("backend_up", help, &labels, number(health.state == "up"));
             }
             let help = "The server's share of new clients.";
-            all.gauge("backend_weight", help, &labels, backend.weight.into());
+            metrics.gauge("backend_weight", help, &labels, backend.weight.into());
             let connections = backend.connections as f64;
-            all.gauge("backend_connections", "Clients of the server.", &labels, connections);
+            metrics.gauge("backend_connections", "Clients of the server.", &labels, connections);
             for (name, help, value) in [
                 ("opened", "Connections opened to the server.", backend.opened),
                 ("failed", "Of these, those that it did not take.", backend.failed),
@@ -341,7 +347,7 @@ fn pools(status: &Status, all: &mut Metrics) {
                 ("sent_bytes", "From the server to clients.", backend.bytes_from),
             ] {
                 let name = format!("backend_{name}_total");
-                all.add("counter", &name, help, &labels, value as f64);
+                metrics.add("counter", &name, help, &labels, value as f64);
             }
         }
     }
@@ -356,7 +362,7 @@ mod tests {
     use crate::{run::api::latency, status::testing};
 
     #[test]
-    fn each_metric_has_its_type_once_and_labels_keep_their_text() {
+    fn metrics_have_one_type_line_and_escaped_labels() {
         let bucket = |to, count| Bucket { from: to, to, count };
         let buckets = vec![bucket(900, 3), bucket(7000, 1), bucket(2_000_000_000, 1)];
         let found = Distribution { count: 5, mean: 1000, buckets, ..Distribution::default() };
@@ -407,7 +413,7 @@ mod tests {
     }
     /// Prometheus takes a fall for a new start, and counts all again.
     #[test]
-    fn nothing_of_a_histogram_falls_while_values_are_recorded() {
+    fn histogram_series_never_decrease() {
         let status = testing::primary();
         for seed in 1..=4_u64 {
             // Xorshift: any value but 0, and often small ones.

@@ -11,7 +11,7 @@ use admin::{PoolStatus, ServiceStatus, Status, WorkerStatus};
 /// What was counted so far. What happens between two looks counts as a whole or not at all, so look every few
 /// seconds: a change of roles may be in between.
 #[derive(Debug, Default)]
-pub struct Served {
+pub struct ServedTotals {
     /// Totals as each group had them at the last look.
     previous: HashMap<(u8, String), u64>,
     /// The groups that it served then, and since when.
@@ -21,7 +21,7 @@ pub struct Served {
     shards_taken: u64,
 }
 
-impl Served {
+impl ServedTotals {
     /// Replaces the totals in `status` by what this node has counted of them.
     pub fn count(&mut self, status: &mut Status) {
         let serves = status.vips.iter().any(|vip| vip.owned);
@@ -85,12 +85,12 @@ fn totals<'a>(
         let totals = pool.counters.iter_mut();
         all.extend(totals.map(|(name, total)| (format!("pool {:?} {name}", pool.name), total)));
         for backend in &mut pool.backends {
-            let of = format!("server {:?} {:?}", pool.name, backend.name);
+            let prefix = format!("server {:?} {:?}", pool.name, backend.name);
             all.extend([
-                (format!("{of} opened"), &mut backend.opened),
-                (format!("{of} failed"), &mut backend.failed),
-                (format!("{of} bytes_to"), &mut backend.bytes_to),
-                (format!("{of} bytes_from"), &mut backend.bytes_from),
+                (format!("{prefix} opened"), &mut backend.opened),
+                (format!("{prefix} failed"), &mut backend.failed),
+                (format!("{prefix} bytes_to"), &mut backend.bytes_to),
+                (format!("{prefix} bytes_from"), &mut backend.bytes_from),
             ]);
         }
     }
@@ -115,23 +115,23 @@ mod tests {
     }
 
     /// What monitoring reads after each look.
-    fn read(looks: &[(bool, u64, u64)]) -> Vec<u64> {
-        let mut served = Served::default();
-        let look = |&(serves, shards_taken, total): &_| {
+    fn read(polls: &[(bool, u64, u64)]) -> Vec<u64> {
+        let mut served = ServedTotals::default();
+        let poll = |&(serves, shards_taken, total): &_| {
             let mut status = node(serves, shards_taken, total);
             served.count(&mut status);
             assert_eq!(status.workers[0].counters["lan_rx_frames"], total, "it is the node's own");
             let found: Vec<u64> =
                 replicated(&mut status).iter().map(|(_, found)| **found).collect();
-            assert!(found.len() == 8 && found.iter().all(|one| *one == found[0]), "{found:?}");
+            assert!(found.len() == 8 && found.iter().all(|value| *value == found[0]), "{found:?}");
             found[0]
         };
-        looks.iter().map(look).collect()
+        polls.iter().map(poll).collect()
     }
 
     #[test]
-    fn only_served_groups_count_even_while_another_joins() {
-        let mut served = Served::default();
+    fn only_primary_groups_count_while_another_joins() {
+        let mut served = ServedTotals::default();
         let counted = [(0, 0, 5), (4, 900, 8)].map(|(shards_taken, followed, own)| {
             let mut status = testing::two_groups();
             status.handover.shards_taken = shards_taken;
@@ -144,12 +144,12 @@ mod tests {
     }
 
     #[test]
-    fn node_that_serves_alone_counts_from_its_start_on() {
+    fn lone_primary_counts_from_startup() {
         assert_eq!(read(&[(true, 0, 3), (true, 0, 10), (true, 0, 10)]), [3, 10, 10]);
     }
 
     #[test]
-    fn totals_that_came_with_the_state_are_not_counted_again() {
+    fn transferred_totals_are_not_counted_again() {
         let joins = [(false, 0, 0), (false, 2, 5_000), (false, 4, 9_000), (false, 4, 9_100)];
         assert_eq!(read(&joins), [0; 4]);
         // It gets the state while nobody serves, and serves before the next look.
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_a_pair_add_up_to_what_happened() {
+    fn totals_of_a_pair_add_up_to_the_real_count() {
         // The second joins, the first hands over to it, it dies, and the first has the service again.
         let first =
             [(true, 0, 100), (true, 0, 200), (false, 0, 300), (false, 0, 400), (true, 0, 500)];
@@ -167,9 +167,9 @@ mod tests {
     }
 
     #[test]
-    fn totals_never_fall_when_a_node_loses_its_state() {
+    fn totals_never_decrease_after_state_loss() {
         // It steps down, holds nothing, and starts again without the other.
-        let looks = [(true, 0, 50), (false, 0, 0), (true, 0, 8), (true, 0, 9)];
-        assert_eq!(read(&looks), [50, 50, 58, 59]);
+        let polls = [(true, 0, 50), (false, 0, 0), (true, 0, 8), (true, 0, 9)];
+        assert_eq!(read(&polls), [50, 50, 58, 59]);
     }
 }

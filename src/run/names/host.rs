@@ -11,33 +11,33 @@ use std::{
 use domain::base::{Rtype, iana::Rcode};
 use engine::addr::Addr;
 
-use super::question::Answer;
-use crate::config::Misplaced;
+use super::query::Response;
+use crate::config::InvalidBackend;
 
 /// Names are asked for at most and at least so often, whatever their time to live.
-const SHORTEST: Duration = Duration::from_secs(2);
-const LONGEST: Duration = Duration::from_secs(300);
+const MIN_TTL: Duration = Duration::from_secs(2);
+const MAX_TTL: Duration = Duration::from_secs(300);
 /// Time until the next question after one that has led to no address.
-const AFTER_FAILURE: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// A name.
 #[derive(Debug)]
 pub struct Host {
     /// IPv4 comes first where a name has both: a server may listen on IPv4 alone, whatever DNS says.
-    halves: Vec<Half>,
+    families: Vec<Family>,
     /// The faults logged since its addresses were last certain.
     logged_faults: BTreeSet<String>,
 }
 
 /// Its addresses of one IP version.
 #[derive(Debug)]
-struct Half {
+struct Family {
     kind: Rtype,
-    is_asked: bool,
+    is_pending: bool,
     /// When the last question was settled, with success or without.
-    tried: Option<Instant>,
+    completed_at: Option<Instant>,
     /// How long that holds. Nothing: there is no address.
-    holds: Option<Duration>,
+    valid_for: Option<Duration>,
     /// The last ones that could be had.
     addresses: Option<BTreeSet<IpAddr>>,
     /// What is wrong, if anything is.
@@ -47,58 +47,62 @@ struct Half {
 impl Host {
     /// A name that is due, with the kinds of addresses that the service can use.
     pub fn new(kinds: &[Rtype]) -> Host {
-        let half = |&kind: &Rtype| Half {
+        let family = |&kind: &Rtype| Family {
             kind,
-            is_asked: false,
-            tried: None,
-            holds: None,
+            is_pending: false,
+            completed_at: None,
+            valid_for: None,
             addresses: None,
             fault: None,
         };
-        Host { halves: kinds.iter().map(half).collect(), logged_faults: BTreeSet::new() }
+        Host { families: kinds.iter().map(family).collect(), logged_faults: BTreeSet::new() }
     }
 
     /// What to ask for now, if one half is due. It counts as asked.
-    pub fn questions(&mut self, now: Instant) -> Vec<Rtype> {
-        let empty = if self.has_some() { LONGEST } else { AFTER_FAILURE };
-        let is_due = |half: &Half| {
-            let until = half.tried.map(|tried| tried + half.holds.unwrap_or(empty));
-            !half.is_asked && until.is_none_or(|until| until <= now)
+    pub fn queries(&mut self, now: Instant) -> Vec<Rtype> {
+        let negative_ttl = if self.has_addresses() { MAX_TTL } else { RETRY_DELAY };
+        let is_due = |family: &Family| {
+            let until = family
+                .completed_at
+                .map(|completed_at| completed_at + family.valid_for.unwrap_or(negative_ttl));
+            !family.is_pending && until.is_none_or(|until| until <= now)
         };
-        if !self.halves.iter().any(is_due) {
+        if !self.families.iter().any(is_due) {
             return Vec::new();
         }
-        let free = self.halves.iter_mut().filter(|half| !half.is_asked);
-        free.map(|half| {
-            half.is_asked = true;
-            half.kind
+        let free = self.families.iter_mut().filter(|family| !family.is_pending);
+        free.map(|family| {
+            family.is_pending = true;
+            family.kind
         })
         .collect()
     }
 
-    fn has_some(&self) -> bool {
-        self.halves.iter().any(Half::has_some)
+    fn has_addresses(&self) -> bool {
+        self.families.iter().any(Family::has_addresses)
     }
 
     /// DNS has no address of it.
     pub fn is_unknown(&self) -> bool {
-        self.halves.iter().all(|half| half.addresses == Some(BTreeSet::new()))
+        self.families.iter().all(|family| family.addresses == Some(BTreeSet::new()))
     }
 
     /// An answer has come, or none. `misplaced` says where no server can be.
-    pub fn hear(
+    pub fn record(
         &mut self,
         kind: Rtype,
-        result: Result<Answer, String>,
-        misplaced: impl Fn(IpAddr) -> Option<Misplaced>,
+        result: Result<Response, String>,
+        misplaced: impl Fn(IpAddr) -> Option<InvalidBackend>,
         now: Instant,
     ) {
-        let Some(half) = self.halves.iter_mut().find(|half| half.kind == kind) else { return };
-        (half.is_asked, half.tried) = (false, Some(now));
+        let Some(family) = self.families.iter_mut().find(|family| family.kind == kind) else {
+            return;
+        };
+        (family.is_pending, family.completed_at) = (false, Some(now));
         match result {
-            Ok(answer) => half.learn(answer, misplaced),
+            Ok(response) => family.learn(response, misplaced),
             Err(fault) => {
-                (half.holds, half.fault) = (Some(AFTER_FAILURE), Some(fault));
+                (family.valid_for, family.fault) = (Some(RETRY_DELAY), Some(fault));
             }
         }
     }
@@ -106,13 +110,13 @@ impl Host {
     /// Where servers of this name are. `known` is where they were: that holds for a half of which nothing was
     /// learned yet. Nothing: as before.
     pub fn addresses(&self, known: &[Addr]) -> BTreeSet<Addr> {
-        for half in &self.halves {
-            let is_ipv4 = half.kind == Rtype::A;
-            let all: BTreeSet<Addr> = match &half.addresses {
+        for family in &self.families {
+            let is_ipv4 = family.kind == Rtype::A;
+            let all: BTreeSet<Addr> = match &family.addresses {
                 Some(addresses) => addresses.iter().copied().map(Addr::from).collect(),
                 None => known.iter().copied().filter(|addr| addr.is_ipv4() == is_ipv4).collect(),
             };
-            if !all.is_empty() || half.tried.is_none() {
+            if !all.is_empty() || family.completed_at.is_none() {
                 return all;
             }
         }
@@ -120,15 +124,15 @@ impl Host {
     }
 
     /// What is wrong with the addresses that count, unless that is logged already.
-    pub fn news(&mut self) -> Option<String> {
+    pub fn new_fault(&mut self) -> Option<String> {
         let mut faults = Vec::new();
-        for half in &self.halves {
-            half.tried?;
+        for family in &self.families {
+            family.completed_at?;
             // Many names have addresses of one IP version alone.
-            if half.addresses != Some(BTreeSet::new()) || self.is_unknown() {
-                faults.extend(half.fault.clone());
+            if family.addresses != Some(BTreeSet::new()) || self.is_unknown() {
+                faults.extend(family.fault.clone());
             }
-            if half.has_some() || self.is_unknown() {
+            if family.has_addresses() || self.is_unknown() {
                 break;
             }
         }
@@ -141,29 +145,29 @@ impl Host {
     }
 }
 
-impl Half {
-    fn has_some(&self) -> bool {
+impl Family {
+    fn has_addresses(&self) -> bool {
         self.addresses.as_ref().is_some_and(|addresses| !addresses.is_empty())
     }
 
-    fn learn(&mut self, answer: Answer, misplaced: impl Fn(IpAddr) -> Option<Misplaced>) {
-        let Answer { server, code, addresses, ttl } = answer;
-        let wrong = addresses.iter().find_map(|&ip| Some((ip, misplaced(ip)?)));
-        let good: BTreeSet<IpAddr> =
+    fn learn(&mut self, response: Response, misplaced: impl Fn(IpAddr) -> Option<InvalidBackend>) {
+        let Response { server, code, addresses, ttl } = response;
+        let invalid = addresses.iter().find_map(|&ip| Some((ip, misplaced(ip)?)));
+        let valid: BTreeSet<IpAddr> =
             addresses.into_iter().filter(|&ip| misplaced(ip).is_none()).collect();
-        let fault = match wrong {
-            Some((ip, why)) => Some(format!("answered {ip}, but {}", why.what("that"))),
-            None if !good.is_empty() => None,
+        let fault = match invalid {
+            Some((ip, reason)) => Some(format!("answered {ip}, but {}", reason.message("that"))),
+            None if !valid.is_empty() => None,
             None if code == Rcode::NOERROR => {
                 Some("knows no address of an IP version of cluster.vip".into())
             }
             None => Some(format!("answered {code}")),
         };
         self.fault = fault.map(|fault| format!("the name server {server} {fault}"));
-        self.holds = ttl.filter(|_| !good.is_empty()).map(|ttl| ttl.clamp(SHORTEST, LONGEST));
+        self.valid_for = ttl.filter(|_| !valid.is_empty()).map(|ttl| ttl.clamp(MIN_TTL, MAX_TTL));
         // An unusable address does not locate the server.
-        if wrong.is_none() || !good.is_empty() {
-            self.addresses = Some(good);
+        if invalid.is_none() || !valid.is_empty() {
+            self.addresses = Some(valid);
         }
     }
 }

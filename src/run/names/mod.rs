@@ -1,13 +1,13 @@
 //! Servers that go by a name. Asks for their addresses again when the answers expire, and has the shards go
 //! on with new ones. Every node asks, so that one that takes over knows; only the serving one gives orders.
 //!
-//! [`resolver`] says which name servers there are, [`question`] asks them, [`host`] is what follows from the
-//! answers, and [`places`] which server gets which address.
+//! [`resolver`] says which name servers there are, [`query`] asks them, [`host`] is what follows from the
+//! answers, and [`slots`] which server gets which address.
 
 mod host;
-mod places;
-mod question;
+mod query;
 mod resolver;
+mod slots;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,93 +26,98 @@ use worker::query::{Query, ShardSummary, Summary};
 
 use self::{
     host::Host,
-    places::{Group, arrange},
-    question::Answer,
+    query::Response,
     resolver::Resolver,
+    slots::{NameGroup, assign},
 };
-use super::reload::{Reading, Readings};
+use super::reload::{ConfigStore, LoadedConfig};
 
 /// Time between two looks at what has expired, and at what the shards know.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a poll loop may take for an answer.
-const PATIENCE: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The thread that asks.
-pub struct Names {
+pub struct ResolverThread {
     thread: JoinHandle<()>,
     stop: oneshot::Sender<()>,
 }
 
-impl Names {
+impl ResolverThread {
     /// Starts the thread. `workers` are the poll loops.
     ///
     /// # Errors
     /// The thread or its timer cannot be created.
-    pub fn start(readings: &Arc<Readings>, workers: &[Sender<Query>]) -> std::io::Result<Names> {
-        let readings = Arc::clone(readings);
+    pub fn start(
+        configs: &Arc<ConfigStore>,
+        workers: &[Sender<Query>],
+    ) -> std::io::Result<ResolverThread> {
+        let configs = Arc::clone(configs);
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let (stop, stopped) = oneshot::channel();
         let workers = workers.to_vec();
-        let follow = move || {
+        let run = move || {
             runtime.block_on(async {
                 tokio::select! {
-                    () = follow(&readings, &workers) => {}
+                    () = run(&configs, &workers) => {}
                     _ = stopped => {}
                 }
             });
         };
-        let thread = thread::Builder::new().name("names".into()).spawn(follow)?;
-        Ok(Names { thread, stop })
+        let thread = thread::Builder::new().name("names".into()).spawn(run)?;
+        Ok(ResolverThread { thread, stop })
     }
 
     /// Ends the thread.
-    pub fn end(self) {
+    pub fn stop(self) {
         drop(self.stop);
         let _panicked = self.thread.join();
     }
 }
 
 /// A name, what was asked for, and what came of it.
-type Heard = (String, Rtype, Result<Answer, String>);
+type Lookup = (String, Rtype, Result<Response, String>);
 
 /// The names of a configuration, and whose they are.
-struct Known {
-    reading: Arc<Reading>,
-    groups: Vec<Group>,
+struct NameTable {
+    loaded: Arc<LoadedConfig>,
+    groups: Vec<NameGroup>,
     hosts: BTreeMap<String, Host>,
     /// Names that have more addresses than servers, once logged.
-    crowded: BTreeSet<String>,
+    overflow_logged: BTreeSet<String>,
     /// The lack of a name server has been logged.
-    is_guess_logged: bool,
+    is_fallback_logged: bool,
 }
 
-async fn follow(readings: &Readings, workers: &[Sender<Query>]) {
-    let mut known = Known::new(readings.current());
-    let mut asked: JoinSet<Heard> = JoinSet::new();
+async fn run(configs: &ConfigStore, workers: &[Sender<Query>]) {
+    let mut table = NameTable::new(configs.current());
+    let mut lookups: JoinSet<Lookup> = JoinSet::new();
     loop {
-        let summaries = match known.groups.is_empty() {
+        let summaries = match table.groups.is_empty() {
             true => Vec::new(),
-            false => workers.iter().filter_map(|worker| ask(worker, Query::Summary)).collect(),
+            false => {
+                workers.iter().filter_map(|worker| query_worker(worker, Query::Summary)).collect()
+            }
         };
         // The shards number their servers by the same configuration as the lead of a group that is served here.
         let current = summaries
             .iter()
-            .min_by_key(|it: &&Summary| !it.serving)
-            .map(|lead| readings.of(lead.settings));
-        known.renew(current.unwrap_or_else(|| readings.current()));
-        known.ask(&mut asked);
+            .min_by_key(|entry: &&Summary| !entry.serving)
+            .map(|main_worker| configs.get(main_worker.settings));
+        table.set_config(current.unwrap_or_else(|| configs.current()));
+        table.start_lookups(&mut lookups);
         if summaries.len() == workers.len() {
-            let cores = known.reading.config.node.cores.len();
+            let cores = table.loaded.config.node.cores.len();
             for (summaries, workers) in summaries.chunks(cores).zip(workers.chunks(cores)) {
-                known.give_orders(summaries, workers);
+                table.update_shards(summaries, workers);
             }
         }
-        let look = sleep(LOOK_EVERY);
-        tokio::pin!(look);
+        let tick = sleep(POLL_INTERVAL);
+        tokio::pin!(tick);
         loop {
             tokio::select! {
-                Some(heard) = asked.join_next() => {
-                    heard.into_iter().for_each(|heard| known.hear(heard));
+                Some(lookup) = lookups.join_next() => {
+                    lookup.into_iter().for_each(|lookup| table.handle_result(lookup));
                 }
                 () = &mut look => break,
             }
@@ -120,30 +125,30 @@ async fn follow(readings: &Readings, workers: &[Sender<Query>]) {
     }
 }
 
-impl Known {
-    fn new(reading: Arc<Reading>) -> Known {
-        let mut known = Known {
+impl NameTable {
+    fn new(loaded: Arc<LoadedConfig>) -> NameTable {
+        let mut table = NameTable {
             groups: Vec::new(),
             hosts: BTreeMap::new(),
-            crowded: BTreeSet::new(),
-            is_guess_logged: false,
-            reading,
+            overflow_logged: BTreeSet::new(),
+            is_fallback_logged: false,
+            loaded,
         };
-        known.find_names();
-        known
+        table.find_names();
+        table
     }
 
     /// Goes on by another configuration.
-    fn renew(&mut self, reading: Arc<Reading>) {
-        if !Arc::ptr_eq(&self.reading, &reading) {
-            self.reading = reading;
+    fn set_config(&mut self, loaded: Arc<LoadedConfig>) {
+        if !Arc::ptr_eq(&self.loaded, &loaded) {
+            self.loaded = loaded;
             self.find_names();
         }
     }
 
     fn find_names(&mut self) {
-        let cluster = &self.reading.config.cluster;
-        self.groups = places::groups(cluster);
+        let cluster = &self.loaded.config.cluster;
+        self.groups = slots::groups(cluster);
         let has = |is_ipv4| cluster.vips.iter().any(|vip| vip.address.is_ipv4() == is_ipv4);
         let kinds = [(Rtype::A, has(true)), (Rtype::AAAA, has(false))];
         let kinds: Vec<Rtype> =
@@ -156,55 +161,55 @@ impl Known {
     }
 
     /// Asks for what has expired.
-    fn ask(&mut self, asked: &mut JoinSet<Heard>) {
+    fn start_lookups(&mut self, lookups: &mut JoinSet<Lookup>) {
         let now = Instant::now();
         let due = self.hosts.iter_mut().flat_map(|(name, host)| {
-            host.questions(now).into_iter().map(move |kind| (name.clone(), kind))
+            host.queries(now).into_iter().map(move |kind| (name.clone(), kind))
         });
         let due: Vec<_> = due.collect();
         if due.is_empty() {
             return;
         }
         // The system's configuration is read each time: it may have changed.
-        let resolver = Arc::new(Resolver::of_system());
-        if resolver.is_a_guess && !self.is_guess_logged {
+        let resolver = Arc::new(Resolver::from_system());
+        if resolver.is_fallback && !self.is_fallback_logged {
             warn!(
                 event = "no_name_server",
                 "/etc/resolv.conf has no line such as \"nameserver 10.0.0.1\": 127.0.0.1 is asked for the addresses \
                  of servers"
             );
         }
-        self.is_guess_logged = resolver.is_a_guess;
+        self.is_fallback_logged = resolver.is_fallback;
         for (name, kind) in due {
             let resolver = Arc::clone(&resolver);
-            asked.spawn(async move {
-                let result = question::ask(&resolver, &name, kind).await;
+            lookups.spawn(async move {
+                let result = query::lookup(&resolver, &name, kind).await;
                 (name, kind, result)
             });
         }
     }
 
-    fn hear(&mut self, (name, kind, result): Heard) {
+    fn handle_result(&mut self, (name, kind, result): Lookup) {
         let Some(host) = self.hosts.get_mut(&name) else { return };
-        host.hear(kind, result, |ip| self.reading.config.misplaced(ip), Instant::now());
-        let Some(problem) = host.news() else { return };
-        let servers = self.groups.iter().filter(|group| group.host == name);
-        let servers: Vec<String> = servers.map(Group::label).collect();
+        host.record(kind, result, |ip| self.loaded.config.validate_backend(ip), Instant::now());
+        let Some(problem) = host.new_fault() else { return };
+        let backends = self.groups.iter().filter(|group| group.host == name);
+        let backends: Vec<String> = backends.map(NameGroup::label).collect();
         let hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
         let advice = if host.is_unknown() { advice(&name, &hosts) } else { String::new() };
         warn!(
             event = "backend_unnamed",
-            backend = servers.join(", "),
+            backend = backends.join(", "),
             host = name,
             "{name}: {problem}; the last address stays, if there was one{advice}"
         );
     }
 
     /// Has the shards of one group, if it is served here, go on with what they do not know yet.
-    fn give_orders(&mut self, summaries: &[Summary], workers: &[Sender<Query>]) {
-        let shards: Vec<&ShardSummary> = summaries.iter().flat_map(|it| &it.shards).collect();
-        let number = self.reading.number;
-        let serves = summaries.first().is_some_and(|lead| lead.serving);
+    fn update_shards(&mut self, summaries: &[Summary], workers: &[Sender<Query>]) {
+        let shards: Vec<&ShardSummary> = summaries.iter().flat_map(|entry| &entry.shards).collect();
+        let number = self.loaded.number;
+        let serves = summaries.first().is_some_and(|main_worker| main_worker.serving);
         let (true, Some(first)) = (serves, shards.first()) else { return };
         // Those that do not go by this configuration yet have other servers in these places.
         if shards.iter().any(|shard| shard.settings != number) {
@@ -212,28 +217,29 @@ impl Known {
         }
         for group in &self.groups {
             let Some(host) = self.hosts.get(&group.host) else { continue };
-            let known = group.known(first);
+            let known = group.current_addresses(first);
             let all: Vec<Addr> = known.iter().flatten().copied().collect();
             let addresses = host.addresses(&all);
-            note_crowd(&mut self.crowded, group, addresses.len());
-            for (place, address) in arrange(&known, &addresses).into_iter().enumerate() {
-                if shards.iter().all(|shard| group.known(shard)[place] == address) {
+            warn_unused_addresses(&mut self.overflow_logged, group, addresses.len());
+            for (index, address) in assign(&known, &addresses).into_iter().enumerate() {
+                if shards.iter().all(|shard| group.current_addresses(shard)[index] == address) {
                     continue;
                 }
-                let order = group.order(place, address);
+                let command = group.address_command(index, address);
                 // A worker that misses it gets it in the next round.
-                let taken =
-                    workers.iter().filter_map(|it| ask(it, |taken| Query::Server(order, taken)));
-                if taken.fold(false, |any, taken| any | taken) && known[place] != address {
-                    log_address(group, place, address);
+                let accepted = workers.iter().filter_map(|entry| {
+                    query_worker(entry, |accepted| Query::Backend(command, accepted))
+                });
+                if accepted.fold(false, |any, accepted| any | accepted) && known[index] != address {
+                    log_address(group, index, address);
                 }
             }
         }
     }
 }
 
-fn log_address(group: &Group, place: usize, address: Option<Addr>) {
-    let (backend, host) = (&group.labels[place], &group.host);
+fn log_address(group: &NameGroup, index: usize, address: Option<Addr>) {
+    let (backend, host) = (&group.labels[index], &group.host);
     match address {
         Some(address) => {
             let address = address.to_string();
@@ -250,16 +256,20 @@ fn log_address(group: &Group, place: usize, address: Option<Addr>) {
 }
 
 /// Says once that servers are left out. One address of several is what most names are for.
-fn note_crowd(crowded: &mut BTreeSet<String>, group: &Group, addresses: usize) {
-    let servers = group.labels.len();
-    if servers == 1 || addresses <= servers {
-        crowded.remove(&group.labels[0]);
-    } else if crowded.insert(group.labels[0].clone()) {
+fn warn_unused_addresses(
+    overflow_logged: &mut BTreeSet<String>,
+    group: &NameGroup,
+    addresses: usize,
+) {
+    let backends = group.labels.len();
+    if backends == 1 || addresses <= backends {
+        overflow_logged.remove(&group.labels[0]);
+    } else if overflow_logged.insert(group.labels[0].clone()) {
         warn!(
             event = "backends_left_out",
             backend = group.label(),
             host = group.host,
-            "{} has {addresses} addresses, of which {servers} get clients; set servers = {addresses}",
+            "{} has {addresses} addresses, of which {backends} get clients; set servers = {addresses}",
             group.host
         );
     }
@@ -284,10 +294,10 @@ fn advice(name: &str, hosts: &str) -> String {
     }
 }
 
-fn ask<A>(worker: &Sender<Query>, question: impl FnOnce(Sender<A>) -> Query) -> Option<A> {
-    let (answer, answered) = bounded(1);
-    worker.send_timeout(question(answer), PATIENCE).ok()?;
-    answered.recv_timeout(PATIENCE).ok()
+fn query_worker<A>(worker: &Sender<Query>, query: impl FnOnce(Sender<A>) -> Query) -> Option<A> {
+    let (reply_tx, reply_rx) = bounded(1);
+    worker.send_timeout(query(reply_tx), QUERY_TIMEOUT).ok()?;
+    reply_rx.recv_timeout(QUERY_TIMEOUT).ok()
 }
 
 #[cfg(test)]
@@ -295,7 +305,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_only_the_machine_itself_knows_get_advice() {
+    fn local_only_names_get_a_hint() {
         let hosts = "127.0.0.1 localhost\n10.0.5.11\tdb.lan DB # the database\n#10.0.5.12 old\n";
         assert!(advice("db", hosts).contains("/etc/hosts says 10.0.5.11"));
         assert!(advice("old", hosts).contains("the whole name"));

@@ -10,9 +10,9 @@ use std::{
 const PATH: &str = "/etc/resolv.conf";
 const PORT: u16 = 53;
 /// Further name servers are not asked.
-const MOST_SERVERS: usize = 3;
-const MOST_TIMEOUT_S: u64 = 30;
-const MOST_ROUNDS: u64 = 5;
+const MAX_SERVERS: usize = 3;
+const MAX_TIMEOUT_S: u64 = 30;
+const MAX_ROUNDS: u64 = 5;
 
 /// What the system's resolver goes by.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub struct Resolver {
     /// In the order in which they are asked.
     pub servers: Vec<SocketAddr>,
     /// Nobody has named one: this is the own machine, which glibc asks then.
-    pub is_a_guess: bool,
+    pub is_fallback: bool,
     /// How long each may take for an answer.
     pub timeout: Duration,
     /// How often all of them are asked. Twice at least: a datagram may be lost.
@@ -31,15 +31,15 @@ pub struct Resolver {
 
 impl Resolver {
     /// That of this machine, as it is now.
-    pub fn of_system() -> Resolver {
-        Resolver::read(&String::from_utf8_lossy(&fs::read(PATH).unwrap_or_default()))
+    pub fn from_system() -> Resolver {
+        Resolver::parse(&String::from_utf8_lossy(&fs::read(PATH).unwrap_or_default()))
     }
 
     /// What is not understood is left out, as is all that follows a value.
-    fn read(text: &str) -> Resolver {
+    fn parse(text: &str) -> Resolver {
         let mut resolver = Resolver {
             servers: Vec::new(),
-            is_a_guess: false,
+            is_fallback: false,
             timeout: Duration::from_secs(5),
             rounds: 2,
             tcp: false,
@@ -53,9 +53,9 @@ impl Resolver {
                 _ => {}
             }
         }
-        resolver.servers.truncate(MOST_SERVERS);
+        resolver.servers.truncate(MAX_SERVERS);
         if resolver.servers.is_empty() {
-            resolver.is_a_guess = true;
+            resolver.is_fallback = true;
             resolver.servers.push((Ipv4Addr::LOCALHOST, PORT).into());
         }
         resolver
@@ -64,8 +64,8 @@ impl Resolver {
     fn set(&mut self, option: &str) {
         let (name, value) = option.split_once(':').unwrap_or((option, ""));
         match (name, value.parse::<u64>()) {
-            ("timeout", Ok(s)) => self.timeout = Duration::from_secs(s.clamp(1, MOST_TIMEOUT_S)),
-            ("attempts", Ok(rounds)) => self.rounds = rounds.clamp(2, MOST_ROUNDS),
+            ("timeout", Ok(s)) => self.timeout = Duration::from_secs(s.clamp(1, MAX_TIMEOUT_S)),
+            ("attempts", Ok(rounds)) => self.rounds = rounds.clamp(2, MAX_ROUNDS),
             ("use-vc", _) => self.tcp = true,
             _ => {}
         }
@@ -93,13 +93,13 @@ mod tests {
     use super::*;
 
     fn servers(text: &str) -> Vec<String> {
-        let resolver = Resolver::read(text);
-        assert_eq!(resolver.is_a_guess, resolver.servers == ["127.0.0.1:53".parse().unwrap()]);
+        let resolver = Resolver::parse(text);
+        assert_eq!(resolver.is_fallback, resolver.servers == ["127.0.0.1:53".parse().unwrap()]);
         resolver.servers.iter().map(ToString::to_string).collect()
     }
 
     #[test]
-    fn name_servers_are_found_among_what_people_write() {
+    fn parses_name_servers_from_irregular_files() {
         for (text, expected) in [
             (
                 "nameserver 10.0.0.1 # office\nnameserver 10.0.0.2\n",
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn own_machine_is_asked_if_no_name_server_is_given() {
+    fn falls_back_to_localhost_without_name_servers() {
         for text in
             ["", "# nameserver 10.0.0.1", ";nameserver 10.0.0.1", "nameserver", "nameserver x%../x"]
         {
@@ -128,9 +128,9 @@ mod tests {
     }
 
     #[test]
-    fn options_are_kept_within_the_limits_of_glibc() {
+    fn options_are_clamped_to_glibc_limits() {
         let options = |text: &str| {
-            let resolver = Resolver::read(&format!("options {text}"));
+            let resolver = Resolver::parse(&format!("options {text}"));
             (resolver.timeout.as_secs(), resolver.rounds, resolver.tcp)
         };
         assert_eq!(options("ndots:5 timeout:x"), (5, 2, false));

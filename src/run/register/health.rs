@@ -18,8 +18,8 @@ impl Health {
         match self {
             Self::Raft(voter) => RegisterStatus::Raft(voting(&voter.borrow())),
             Self::Etcd(keys) => {
-                let troubled = keys.iter().find(|key| key.borrow().problem.is_some());
-                RegisterStatus::Etcd(in_etcd(&troubled.unwrap_or(&keys[0]).borrow()))
+                let failing = keys.iter().find(|key| key.borrow().problem.is_some());
+                RegisterStatus::Etcd(etcd_status(&failing.unwrap_or(&keys[0]).borrow()))
             }
         }
     }
@@ -32,26 +32,26 @@ fn voting(voter: &quorum::thread::Status) -> VotingStatus {
         Role::Candidate => "candidate",
         Role::Follower => "follower",
     };
-    let other = |(name, heard): &(controlplane::NodeName, bool)| VoterStatus {
+    let other = |(name, reachable): &(controlplane::NodeName, bool)| VoterStatus {
         name: name.to_string(),
-        heard: *heard,
+        heard: *reachable,
     };
     VotingStatus {
         role: role.into(),
         leader: state.leader.map(|leader| leader.to_string()),
         term: state.term,
-        others: voter.others.iter().map(other).collect(),
+        others: voter.peers.iter().map(other).collect(),
         datagrams_refused: voter.datagrams_refused,
     }
 }
 
-fn in_etcd(status: &etcd::thread::Status) -> EtcdStatus {
+fn etcd_status(status: &etcd::thread::Status) -> EtcdStatus {
     EtcdStatus {
         key: status.key.clone(),
         endpoint: status.endpoint.clone(),
         problem: status.problem.clone(),
-        answered_us_ago: status.answered.map(|at| at.elapsed().as_micros() as u64),
-        watches: status.watches,
+        answered_us_ago: status.last_response.map(|at| at.elapsed().as_micros() as u64),
+        watches: status.watching,
         view: status.view.to_json(),
         requests: status.requests,
         failures: status.failures,

@@ -14,10 +14,10 @@ use super::*;
 use crate::status::testing;
 
 /// So long that a slow machine does not make the node seem silent.
-const EVERY: Duration = Duration::from_secs(60);
+const INTERVAL: Duration = Duration::from_secs(60);
 
 /// A primary's status after so many seconds in which it moved 2 MiB each.
-fn answer(second: u64) -> Answer {
+fn response_at(second: u64) -> Response {
     let mut status = testing::primary();
     status.now_us = second * 1_000_000;
     let counters = [("lan_rx_bytes", 2 << 20), ("lan_tx_bytes", 3 << 20), ("lan_rx_frames", 1500)];
@@ -28,7 +28,7 @@ fn answer(second: u64) -> Answer {
     let found = Distribution { count: 9 * second, buckets, ..Distribution::default() };
     let mut latency = LatencyReport::default();
     latency.all.insert("rx_to_tx_ns".into(), found);
-    Answer { status, latency, news: Vec::new() }
+    Response { status, latency, new_events: Vec::new() }
 }
 
 fn event(seq: u64, text: &str) -> EventRecord {
@@ -38,9 +38,12 @@ fn event(seq: u64, text: &str) -> EventRecord {
 
 /// A screen that has had two answers.
 fn screen() -> Screen {
-    let mut screen = Screen::new(EVERY);
-    screen.take(Ok(answer(1)));
-    screen.take(Ok(Answer { news: vec![event(1, "old"), event(2, "new")], ..answer(2) }));
+    let mut screen = Screen::new(INTERVAL);
+    screen.update(Ok(response_at(1)));
+    screen.update(Ok(Response {
+        new_events: vec![event(1, "old"), event(2, "new")],
+        ..response_at(2)
+    }));
     screen
 }
 
@@ -50,7 +53,7 @@ fn buffer(screen: &mut Screen, width: u16, height: u16) -> Buffer {
 }
 
 /// The picture as lines of text.
-fn picture(screen: &mut Screen, width: u16, height: u16) -> Vec<String> {
+fn render(screen: &mut Screen, width: u16, height: u16) -> Vec<String> {
     let buffer = buffer(screen, width, height);
     let rows = buffer.content.chunks(width.into());
     rows.map(|row| row.iter().map(|cell| cell.symbol()).collect::<String>().trim_end().into())
@@ -62,7 +65,7 @@ fn press(screen: &mut Screen, key: KeyCode) -> bool {
 }
 
 #[test]
-fn a_primary_fits_the_smallest_usual_window() {
+fn primary_fits_an_80x24_window() {
     let expected = "\
 shop / a  primary for 2.0 s  serves clients  in sync: a, b
 throughput  2.0 MiB/s in, 3.0 MiB/s out                                        █
@@ -88,19 +91,19 @@ last events, times in UTC
 
 
 q: end";
-    let found = picture(&mut screen(), 80, 24);
+    let found = render(&mut screen(), 80, 24);
     assert_eq!(found.join("\n"), expected, "\n{}", found.join("\n"));
 }
 
 #[test]
-fn every_window_shows_what_it_can() {
+fn renders_at_any_window_size() {
     let mut screen = screen();
-    screen.take(Err(AdminError::NoSocket(PathBuf::from("/run/holdfast/a.sock"))));
+    screen.update(Err(AdminError::NoSocket(PathBuf::from("/run/holdfast/a.sock"))));
     for (width, height) in (1..40).flat_map(|width| (1..12).map(move |height| (width, height))) {
-        picture(&mut screen, width, height);
+        render(&mut screen, width, height);
     }
-    screen.take(Ok(answer(3)));
-    let found = picture(&mut screen, 30, 6);
+    screen.update(Ok(response_at(3)));
+    let found = render(&mut screen, 30, 6);
     assert_eq!(
         found[..3],
         [
@@ -112,18 +115,18 @@ fn every_window_shows_what_it_can() {
 }
 
 #[test]
-fn keys_scroll_to_the_last_line_and_end() {
+fn keys_scroll_and_quit() {
     let mut screen = screen();
-    let top = picture(&mut screen, 80, 10);
+    let top = render(&mut screen, 80, 10);
     assert_eq!(top[9], "q: end   arrows, page keys: scroll; 7 more lines below");
     press(&mut screen, KeyCode::Down);
-    assert_eq!(picture(&mut screen, 80, 10)[1..8], top[2..9]);
+    assert_eq!(render(&mut screen, 80, 10)[1..8], top[2..9]);
     (0..9).for_each(|_| assert!(press(&mut screen, KeyCode::PageDown)));
-    let end = picture(&mut screen, 80, 10);
+    let end = render(&mut screen, 80, 10);
     assert_eq!(end[0], top[0], "who serves is always seen");
     assert_eq!(end[8], "01:02:03  took_over  old");
     (0..9).for_each(|_| assert!(press(&mut screen, KeyCode::PageUp)));
-    assert_eq!(picture(&mut screen, 80, 10), top);
+    assert_eq!(render(&mut screen, 80, 10), top);
     assert!(!press(&mut screen, KeyCode::Char('q')));
     assert!(!press(&mut screen, KeyCode::Esc));
     assert!(press(&mut screen, KeyCode::Char('c')));
@@ -131,47 +134,47 @@ fn keys_scroll_to_the_last_line_and_end() {
 }
 
 #[test]
-fn a_silent_node_is_told_of_until_it_answers_again() {
-    let mut screen = Screen::new(EVERY);
-    assert_eq!(picture(&mut screen, 80, 5)[0], "asking the node …");
-    let gone = || Err(AdminError::NotAnswering(PathBuf::from("/run/a.sock")));
-    screen.take(gone());
-    let first = picture(&mut screen, 80, 5).join(" ");
+fn unresponsive_node_is_flagged_until_it_responds() {
+    let mut screen = Screen::new(INTERVAL);
+    assert_eq!(render(&mut screen, 80, 5)[0], "asking the node …");
+    let gone = || Err(AdminError::NotListening(PathBuf::from("/run/a.sock")));
+    screen.update(gone());
+    let first = render(&mut screen, 80, 5).join(" ");
     assert!(
         first.starts_with("this node does not answer: nobody answers on /run/a.sock"),
         "{first}"
     );
-    screen.take(Ok(answer(1)));
-    assert!(picture(&mut screen, 80, 5)[0].contains("serves clients"));
-    screen.take(gone());
-    let old = picture(&mut screen, 80, 24).join(" ");
+    screen.update(Ok(response_at(1)));
+    assert!(render(&mut screen, 80, 5)[0].contains("serves clients"));
+    screen.update(gone());
+    let old = render(&mut screen, 80, 24).join(" ");
     assert!(old.contains("what is below is old") && old.contains("web"), "{old}");
     assert!(!old.contains("serves clients"), "nobody knows that: {old}");
-    screen.take(Ok(answer(9)));
+    screen.update(Ok(response_at(9)));
     // Frozen: the question waits for an answer, and there is no error yet.
-    screen.heard = Instant::now().checked_sub(2 * EVERY).unwrap();
-    assert!(picture(&mut screen, 80, 5)[0].contains("does not answer, and what is below is old"));
+    screen.last_update = Instant::now().checked_sub(2 * INTERVAL).unwrap();
+    assert!(render(&mut screen, 80, 5)[0].contains("does not answer, and what is below is old"));
 }
 
 #[test]
-fn a_backup_names_the_primary_and_what_is_wrong() {
-    let mut answer = answer(1);
-    let member = &mut answer.status.member;
+fn spare_shows_the_primary_and_the_reason() {
+    let mut response = response_at(1);
+    let member = &mut response.status.member;
     (member.node, member.primary) = ("b".into(), Some("a".into()));
     (member.state, member.pair_in_sync) = (controlplane::NodeState::Spare, false);
     member.reason = Some("it is drained".into());
     member.peers[0].link.heard = false;
-    answer.status.vips[0].owned = false;
-    let mut screen = Screen::new(EVERY);
-    screen.take(Ok(answer));
-    let found = picture(&mut screen, 80, 24);
+    response.status.vips[0].owned = false;
+    let mut screen = Screen::new(INTERVAL);
+    screen.update(Ok(response));
+    let found = render(&mut screen, 80, 24);
     assert_eq!(found[0], "shop / b  spare for 1.0 s  primary is a  not in sync");
     assert_eq!(found[1], "it is drained");
     assert_eq!(found[9], "b     backup  yes      silent  -       heard");
 }
 
 #[test]
-fn an_older_node_lacks_some_parts() {
+fn status_of_older_release_is_rendered() {
     let mut status = serde_json::to_value(testing::primary()).unwrap();
     let fields = status.as_object_mut().unwrap();
     for name in ["versions", "services", "pools", "handover", "register"] {
@@ -181,47 +184,47 @@ fn an_older_node_lacks_some_parts() {
     status["workers"] =
         json!([{ "index": 0, "core": null, "shards": [], "connections": 0, "counters": {} }]);
     let parse = |value: Value| serde_json::from_value::<Status>(value).unwrap();
-    let mut screen = Screen::new(EVERY);
+    let mut screen = Screen::new(INTERVAL);
     for _ in 0..2 {
         let (status, latency) = (parse(status.clone()), LatencyReport::default());
-        screen.take(Ok(Answer { status, latency, news: Vec::new() }));
+        screen.update(Ok(Response { status, latency, new_events: Vec::new() }));
     }
-    let found = picture(&mut screen, 80, 12);
+    let found = render(&mut screen, 80, 12);
     assert_eq!(found[1].split("  ").next().unwrap(), "throughput");
     assert!(found[4].starts_with("latency     median -, 99 % below -"), "{}", found[4]);
     assert!(!found.iter().any(|line| line.starts_with("server")), "{found:?}");
 }
 
 #[test]
-fn text_of_others_is_only_text() {
+fn external_text_is_escaped() {
     const HOSTILE: &str = "x\x1b[2J\n\u{202e}y";
     const SHOWN: &str = r"x\u{1b}[2J\n\u{202e}y";
-    let mut answer = answer(1);
-    let status = &mut answer.status;
+    let mut response = response_at(1);
+    let status = &mut response.status;
     status.cluster = HOSTILE.into();
     status.member.reason = Some(HOSTILE.into());
     status.member.peers[0].name = HOSTILE.into();
     status.services[0].name = HOSTILE.into();
     status.pools[0].backends[0].name = HOSTILE.into();
-    answer.news = vec![event(1, HOSTILE)];
-    let mut screen = Screen::new(EVERY);
-    screen.take(Ok(answer));
-    let found = picture(&mut screen, 120, 30).join("\n");
+    response.new_events = vec![event(1, HOSTILE)];
+    let mut screen = Screen::new(INTERVAL);
+    screen.update(Ok(response));
+    let found = render(&mut screen, 120, 30).join("\n");
     assert_eq!(found.matches(SHOWN).count(), 6, "{found}");
 }
 
 #[test]
-fn colours_can_be_left_out() {
+fn colors_can_be_disabled() {
     let mut screen = screen();
-    let has_colours = |buffer: Buffer| buffer.content.iter().any(|cell| cell.fg != Color::Reset);
-    screen.colours = true;
-    assert!(has_colours(buffer(&mut screen, 80, 24)));
-    screen.colours = false;
-    assert!(!has_colours(buffer(&mut screen, 80, 24)));
+    let has_colors = |buffer: Buffer| buffer.content.iter().any(|cell| cell.fg != Color::Reset);
+    screen.colors = true;
+    assert!(has_colors(buffer(&mut screen, 80, 24)));
+    screen.colors = false;
+    assert!(!has_colors(buffer(&mut screen, 80, 24)));
 }
 
 #[test]
-fn bars_leave_a_gap_where_nothing_is_known() {
+fn bars_leave_gaps_for_missing_data() {
     let values = [(10, Some(7)), (10, Some(14)), (11, Some(0)), (13, Some(7)), (14, None)];
     assert_eq!(lines::bars(&values, 6), " █▁ ▄ ");
     assert_eq!(lines::bars(&values, 2), "█ ");

@@ -36,11 +36,11 @@ fn web() -> ConnRow {
 #[track_caller]
 fn check(expression: &str, expected: bool) {
     let filter = Filter::parse(expression).unwrap_or_else(|e| panic!("{expression}: {e}"));
-    assert_eq!(filter.selects(&web()), expected, "{expression}");
+    assert_eq!(filter.matches(&web()), expected, "{expression}");
 }
 
 #[test]
-fn selects_by_address_port_state_and_service() {
+fn matches_by_address_port_state_and_service() {
     check("", true);
     check("src 10.0.0.0/8 and sport = :80", true);
     check("dst 10.77.0.9", true);
@@ -64,7 +64,7 @@ fn selects_by_address_port_state_and_service() {
 }
 
 #[test]
-fn relayed_connection_is_found_by_either_end() {
+fn relayed_connection_matches_on_either_leg() {
     for (expression, expected) in [
         ("dst 10.77.0.9", true),
         ("dst 10.0.5.11:5432", true),
@@ -80,12 +80,12 @@ fn relayed_connection_is_found_by_either_end() {
         ("state close-wait", false),
     ] {
         let filter = Filter::parse(expression).unwrap();
-        assert_eq!(filter.selects(&relayed()), expected, "{expression}");
+        assert_eq!(filter.matches(&relayed()), expected, "{expression}");
     }
 }
 
 #[test]
-fn not_binds_tighter_than_and_and_than_or() {
+fn operator_precedence_is_not_then_and_then_or() {
     check("not service web or state established", true);
     check("not (service web or state established)", false);
     check("service echo and state closing or sport = 80", true);
@@ -151,7 +151,7 @@ proptest! {
     }
 
     #[test]
-    fn words_in_any_order_never_panic(words in prop::collection::vec(
+    fn arbitrary_token_sequences_never_panic(words in prop::collection::vec(
         prop::sample::select(vec![
             "src", "dst", "sport", "dport", "state", "service", "and", "or", "not", "(", ")",
             "=", "!=", "10.0.0.0/8", ":80", "established", "web", "[::1]:80", "*",
@@ -161,15 +161,15 @@ proptest! {
 
     #[test]
     fn combines_like_boolean_algebra(a in any_test(), b in any_test()) {
-        let one = |text: &str| Filter::parse(text).unwrap().selects(&web());
-        prop_assert_eq!(one(&format!("{a} and {b}")), one(&a) && one(&b));
-        prop_assert_eq!(one(&format!("{a} {b}")), one(&a) && one(&b));
-        prop_assert_eq!(one(&format!("{a} or {b}")), one(&a) || one(&b));
-        prop_assert_eq!(one(&format!("not ({a} or {b})")), !one(&a) && !one(&b));
+        let eval = |text: &str| Filter::parse(text).unwrap().matches(&web());
+        prop_assert_eq!(eval(&format!("{a} and {b}")), eval(&a) && eval(&b));
+        prop_assert_eq!(eval(&format!("{a} {b}")), eval(&a) && eval(&b));
+        prop_assert_eq!(eval(&format!("{a} or {b}")), eval(&a) || eval(&b));
+        prop_assert_eq!(eval(&format!("not ({a} or {b})")), !eval(&a) && !eval(&b));
     }
 
     #[test]
-    fn a_network_holds_what_shares_its_prefix(
+    fn network_contains_addresses_with_its_prefix(
         net in any::<u32>(), address in any::<u32>(), prefix in 0u8..=32,
     ) {
         let network = Network { address: IpAddr::V4(net.into()), prefix };

@@ -11,95 +11,97 @@ fn text(view: &View) -> Option<Vec<u8>> {
     Some(view.to_json().into_bytes())
 }
 
-fn follows(view: &View, primary: &str) -> Change {
+fn next_change(view: &View, primary: &str) -> Change {
     Change { expected: view.epoch, next: view.next(node(primary), &[]) }
 }
 
 /// A proposer that has read `view`.
 fn proposer_at(view: &View) -> Proposer {
     let mut proposer = Proposer::default();
-    assert_eq!(proposer.next(), Some(Ask::Read));
-    proposer.learn(&Ask::Read, Answer::Holds(text(view)));
+    assert_eq!(proposer.next(), Some(Operation::Read));
+    proposer.handle_reply(&Operation::Read, Reply::Value(text(view)));
     assert_eq!((proposer.next(), proposer.view()), (None, view));
     proposer
 }
 
 #[test]
-fn change_is_asked_for_until_it_is_made() {
+fn change_is_retried_until_it_is_written() {
     let old = View::default();
     let mut proposer = proposer_at(&old);
-    let change = follows(&old, "a");
-    proposer.want(change.clone());
-    let ask = Ask::Swap { held: text(&old).unwrap(), next: change.next.clone() };
+    let change = next_change(&old, "a");
+    proposer.propose(change.clone());
+    let operation = Operation::Swap { expected: text(&old).unwrap(), next: change.next.clone() };
     for _unanswered in 0..3 {
-        assert_eq!(proposer.next(), Some(ask.clone()));
+        assert_eq!(proposer.next(), Some(operation.clone()));
         assert_eq!(*proposer.view(), old, "nothing is decided before etcd says so");
     }
-    proposer.learn(&ask, Answer::Made);
+    proposer.handle_reply(&operation, Reply::Written);
     assert_eq!((proposer.next(), proposer.view()), (None, &change.next));
     assert!(!proposer.is_pending());
 }
 
 #[test]
-fn lost_answer_is_found_out_by_asking_again() {
+fn retry_recovers_from_a_lost_reply() {
     let old = View::default();
-    let (mut proposer, change) = (proposer_at(&old), follows(&old, "a"));
-    proposer.want(change.clone());
-    let ask = proposer.next().unwrap();
-    proposer.learn(&ask, Answer::Holds(text(&change.next)));
+    let (mut proposer, change) = (proposer_at(&old), next_change(&old, "a"));
+    proposer.propose(change.clone());
+    let operation = proposer.next().unwrap();
+    proposer.handle_reply(&operation, Reply::Value(text(&change.next)));
     assert_eq!((proposer.next(), proposer.view()), (None, &change.next));
 }
 
 #[test]
-fn conflict_brings_the_view_that_stands() {
+fn conflict_returns_the_decided_view() {
     let old = View::default();
     let mut proposer = proposer_at(&old);
-    proposer.want(follows(&old, "a"));
-    let ask = proposer.next().unwrap();
+    proposer.propose(next_change(&old, "a"));
+    let operation = proposer.next().unwrap();
     let theirs = old.next(node("b"), &[]);
-    proposer.learn(&ask, Answer::Holds(text(&theirs)));
+    proposer.handle_reply(&operation, Reply::Value(text(&theirs)));
     assert_eq!((proposer.next(), proposer.view()), (None, &theirs));
     assert!(!proposer.is_pending(), "it has an outcome");
 }
 
 #[test]
-fn change_of_a_view_that_is_not_known_yet_waits_for_a_read() {
+fn change_based_on_unknown_view_waits_for_a_read() {
     let old = View::default().next(node("a"), &[]);
     let mut proposer = Proposer::default();
-    let change = follows(&old, "b");
-    proposer.want(change.clone());
-    assert_eq!(proposer.next(), Some(Ask::Read));
-    proposer.learn(&Ask::Read, Answer::Holds(text(&old)));
-    let swap = Ask::Swap { held: text(&old).unwrap(), next: change.next };
+    let change = next_change(&old, "b");
+    proposer.propose(change.clone());
+    assert_eq!(proposer.next(), Some(Operation::Read));
+    proposer.handle_reply(&Operation::Read, Reply::Value(text(&old)));
+    let swap = Operation::Swap { expected: text(&old).unwrap(), next: change.next };
     assert_eq!(proposer.next(), Some(swap));
 }
 
 #[test]
 fn compares_the_bytes_that_were_read() {
     let old = View::default();
-    let by_hand = old.to_json().replace(',', ", ").into_bytes();
+    let reformatted = old.to_json().replace(',', ", ").into_bytes();
     let mut proposer = Proposer::default();
-    proposer.learn(&Ask::Read, Answer::Holds(Some(by_hand.clone())));
-    proposer.want(follows(&old, "a"));
-    assert!(matches!(proposer.next(), Some(Ask::Swap { held, .. }) if held == by_hand));
+    proposer.handle_reply(&Operation::Read, Reply::Value(Some(reformatted.clone())));
+    proposer.propose(next_change(&old, "a"));
+    assert!(
+        matches!(proposer.next(), Some(Operation::Swap { expected, .. }) if expected == reformatted)
+    );
 }
 
 #[test]
-fn key_that_is_missing_or_deleted_is_never_made_again() {
+fn missing_or_deleted_key_is_never_recreated() {
     let mut proposer = Proposer::default();
-    proposer.want(follows(&View::default(), "a"));
-    proposer.learn(&Ask::Read, Answer::Holds(None));
-    assert!(matches!(proposer.trouble(), Some(Trouble::Missing)));
+    proposer.propose(next_change(&View::default(), "a"));
+    proposer.handle_reply(&Operation::Read, Reply::Value(None));
+    assert!(matches!(proposer.error(), Some(KeyError::Missing)));
     assert_eq!(proposer.next(), None, "a change is no reason to make it");
     let view = View::default().next(node("a"), &[]);
     let mut proposer = proposer_at(&view);
-    proposer.look();
-    proposer.learn(&Ask::Read, Answer::Holds(None));
-    assert!(matches!(proposer.trouble(), Some(Trouble::Deleted(Epoch(1)))));
-    proposer.want(follows(&view, "a"));
-    assert_eq!(proposer.next(), Some(Ask::Read));
-    proposer.learn(&Ask::Read, Answer::Holds(text(&view)));
-    assert!(proposer.trouble().is_none() && matches!(proposer.next(), Some(Ask::Swap { .. })));
+    proposer.schedule_read();
+    proposer.handle_reply(&Operation::Read, Reply::Value(None));
+    assert!(matches!(proposer.error(), Some(KeyError::Deleted(Epoch(1)))));
+    proposer.propose(next_change(&view, "a"));
+    assert_eq!(proposer.next(), Some(Operation::Read));
+    proposer.handle_reply(&Operation::Read, Reply::Value(text(&view)));
+    assert!(proposer.error().is_none() && matches!(proposer.next(), Some(Operation::Swap { .. })));
 }
 
 #[test]
@@ -107,28 +109,28 @@ fn older_rewritten_and_foreign_values_change_nothing() {
     let first = View::default().next(node("a"), &[]);
     let second = first.next(node("a"), &[node("b")]);
     let mut proposer = proposer_at(&second);
-    let mut says = |value: Option<Vec<u8>>| {
-        proposer.look();
-        proposer.learn(&Ask::Read, Answer::Holds(value));
-        proposer.want(follows(&second, "a"));
-        assert_eq!((proposer.next(), proposer.view()), (Some(Ask::Read), &second));
-        proposer.trouble().unwrap().to_string()
+    let mut error_for = |value: Option<Vec<u8>>| {
+        proposer.schedule_read();
+        proposer.handle_reply(&Operation::Read, Reply::Value(value));
+        proposer.propose(next_change(&second, "a"));
+        assert_eq!((proposer.next(), proposer.view()), (Some(Operation::Read), &second));
+        proposer.error().unwrap().to_string()
     };
-    assert!(says(text(&first)).contains("epoch 1, and 2 was decided"));
-    assert!(says(text(&first.next(node("b"), &[]))).contains("another view of epoch 2"));
-    assert!(says(Some(b"hello".to_vec())).contains("no view"));
+    assert!(error_for(text(&first)).contains("epoch 1, and 2 was decided"));
+    assert!(error_for(text(&first.next(node("b"), &[]))).contains("another view of epoch 2"));
+    assert!(error_for(Some(b"hello".to_vec())).contains("no view"));
 }
 
 #[test]
-fn value_older_than_what_the_node_builds_on_is_no_base() {
+fn value_older_than_the_proposal_base_is_rejected() {
     let first = View::default().next(node("a"), &[]);
     let second = first.next(node("a"), &[node("b")]);
     let mut proposer = Proposer::default();
-    proposer.want(follows(&second, "b"));
-    proposer.learn(&Ask::Read, Answer::Holds(text(&first)));
-    assert!(proposer.trouble().is_none(), "the question may be older than the change");
-    assert_eq!(proposer.next(), Some(Ask::Read));
-    proposer.learn(&Ask::Read, Answer::Holds(text(&first)));
-    assert!(matches!(proposer.trouble(), Some(Trouble::WentBack { .. })));
+    proposer.propose(next_change(&second, "b"));
+    proposer.handle_reply(&Operation::Read, Reply::Value(text(&first)));
+    assert!(proposer.error().is_none(), "the question may be older than the change");
+    assert_eq!(proposer.next(), Some(Operation::Read));
+    proposer.handle_reply(&Operation::Read, Reply::Value(text(&first)));
+    assert!(matches!(proposer.error(), Some(KeyError::RolledBack { .. })));
     assert_eq!(proposer.next(), None);
 }

@@ -17,7 +17,7 @@ use process::Etcd;
 
 const KEY: &str = "/holdfast/lab/view";
 /// The request that is about it.
-const KEY_BYTES: &str = r#"{"key":"L2hvbGRmYXN0L2xhYi92aWV3"}"#;
+const KEY_REQUEST: &str = r#"{"key":"L2hvbGRmYXN0L2xhYi92aWV3"}"#;
 
 fn setup(ports: &[u16], key: &str) -> Setup {
     let endpoint = |port: &u16| format!("http://127.0.0.1:{port}").parse().unwrap();
@@ -26,7 +26,7 @@ fn setup(ports: &[u16], key: &str) -> Setup {
         key: key.into(),
         login: None,
         tls: None,
-        patience: Duration::from_millis(1_000),
+        timeout: Duration::from_millis(1_000),
     }
 }
 
@@ -44,7 +44,7 @@ impl Node {
         Node { me, register, thread: setup.start(channels).unwrap() }
     }
 
-    fn ask(&mut self, next: &View) -> Proposal {
+    fn propose(&mut self, next: &View) -> Proposal {
         self.register.refresh();
         self.register.compare_and_set(next.epoch.previous(), next)
     }
@@ -52,8 +52,8 @@ impl Node {
     /// The outcome of a change.
     fn change(&mut self, next: &View) -> Proposal {
         let mut outcome = Proposal::Pending;
-        until("an outcome", || {
-            outcome = self.ask(next);
+        wait_until("an outcome", || {
+            outcome = self.propose(next);
             outcome != Proposal::Pending
         });
         outcome
@@ -72,49 +72,49 @@ impl Node {
         self.thread.status().borrow().problem.clone().unwrap_or_default()
     }
 
-    fn is_well(&self) -> bool {
+    fn is_healthy(&self) -> bool {
         let status = self.thread.status();
         let status = status.borrow();
-        status.answered.is_some() && status.problem.is_none()
+        status.last_response.is_some() && status.problem.is_none()
     }
 }
 
-fn until(what: &str, mut holds: impl FnMut() -> bool) {
+fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
-    while !holds() {
-        assert!(Instant::now() < deadline, "gave up waiting for {what}");
+    while !condition() {
+        assert!(Instant::now() < deadline, "gave up waiting for {description}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
 
 #[test]
-fn two_nodes_agree_and_others_changes_are_heard_of_at_once() {
+fn nodes_agree_and_watch_reports_changes_promptly() {
     let etcd = Etcd::start();
-    thread::make(&setup(&[etcd.port], KEY)).unwrap();
+    thread::create_key(&setup(&[etcd.port], KEY)).unwrap();
     let mut a = Node::start("a", setup(&[etcd.port], KEY));
     let mut b = Node::start("b", setup(&[etcd.port], KEY));
     let (ours, theirs) = (a.next(), b.next());
-    let outcomes = [a.ask(&ours), b.ask(&theirs), a.change(&ours), b.change(&theirs)];
+    let outcomes = [a.propose(&ours), b.propose(&theirs), a.change(&ours), b.change(&theirs)];
     let won = outcomes.iter().filter(|outcome| **outcome == Proposal::Won).count();
     assert_eq!(won, 1, "{outcomes:?}");
-    until("a watch", || b.thread.status().borrow().watches);
+    wait_until("a watch", || b.thread.status().borrow().watching);
     // By looks at the clock ten changes would take as many seconds.
-    let began = Instant::now();
+    let started = Instant::now();
     for _ in 0..10 {
         let next = a.next();
         assert_eq!(a.change(&next), Proposal::Won);
-        until("the watch to tell", || b.epoch() == next.epoch.0);
+        wait_until("the watch to tell", || b.epoch() == next.epoch.0);
     }
-    assert!(began.elapsed() < Duration::from_secs(8), "{:?}", began.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(8), "{:?}", started.elapsed());
 }
 
 #[test]
-fn two_clusters_in_one_etcd_do_not_see_each_other() {
+fn clusters_that_share_an_etcd_are_isolated() {
     let etcd = Etcd::start();
     // Of different nodes, or what one writes could pass for the other's.
     let clusters = [("a", "/holdfast/one/view"), ("z", "/holdfast/one/viewer")];
     let [mut one, mut other] = clusters.map(|(node, key)| {
-        thread::make(&setup(&[etcd.port], key)).unwrap();
+        thread::create_key(&setup(&[etcd.port], key)).unwrap();
         Node::start(node, setup(&[etcd.port], key))
     });
     for _ in 0..3 {
@@ -126,39 +126,39 @@ fn two_clusters_in_one_etcd_do_not_see_each_other() {
 }
 
 #[test]
-fn change_waits_for_an_etcd_that_was_killed_and_nothing_is_forgotten() {
+fn pending_change_survives_an_etcd_restart() {
     let mut etcd = Etcd::start();
-    thread::make(&setup(&[etcd.port], KEY)).unwrap();
+    thread::create_key(&setup(&[etcd.port], KEY)).unwrap();
     let mut a = Node::start("a", setup(&[etcd.port], KEY));
     let next = a.next();
     assert_eq!(a.change(&next), Proposal::Won);
     etcd.kill();
     let next = a.next();
-    assert_eq!(a.ask(&next), Proposal::Pending);
-    until("the loss to be known", || !a.problem().is_empty());
-    assert_eq!(a.ask(&next), Proposal::Pending);
+    assert_eq!(a.propose(&next), Proposal::Pending);
+    wait_until("the loss to be known", || !a.problem().is_empty());
+    assert_eq!(a.propose(&next), Proposal::Pending);
     etcd.restart();
     assert_eq!((a.change(&next), a.epoch()), (Proposal::Won, 2));
-    until("all to be well", || a.is_well());
+    wait_until("all to be well", || a.is_healthy());
 }
 
 #[test]
-fn etcd_is_killed_again_and_again_while_changes_are_made() {
+fn changes_stay_consistent_across_repeated_etcd_crashes() {
     let mut etcd = Etcd::start();
-    thread::make(&setup(&[etcd.port], KEY)).unwrap();
+    thread::create_key(&setup(&[etcd.port], KEY)).unwrap();
     let mut nodes = ["a", "b"].map(|name| Node::start(name, setup(&[etcd.port], KEY)));
     let (mut won, mut proposed) = (Vec::new(), 0);
     for round in 0..6 {
-        let mut asked = [None, None];
+        let mut pending = [None, None];
         for _ in 0..40 {
-            for (node, asked) in nodes.iter_mut().zip(&mut asked) {
+            for (node, pending) in nodes.iter_mut().zip(&mut pending) {
                 node.register.refresh();
-                let next = asked.take().unwrap_or_else(|| {
+                let next = pending.take().unwrap_or_else(|| {
                     proposed += 1;
                     node.next()
                 });
-                match node.ask(&next) {
-                    Proposal::Pending => *asked = Some(next),
+                match node.propose(&next) {
+                    Proposal::Pending => *pending = Some(next),
                     Proposal::Lost => {}
                     Proposal::Won => won.push(next.epoch.0),
                 }
@@ -167,8 +167,8 @@ fn etcd_is_killed_again_and_again_while_changes_are_made() {
         }
         etcd.kill();
         etcd.restart();
-        for (node, asked) in nodes.iter_mut().zip(asked) {
-            if let Some(next) = asked
+        for (node, pending) in nodes.iter_mut().zip(pending) {
+            if let Some(next) = pending
                 && node.change(&next) == Proposal::Won
             {
                 won.push(next.epoch.0);
@@ -180,7 +180,7 @@ fn etcd_is_killed_again_and_again_while_changes_are_made() {
     won.dedup();
     assert_eq!(won.len(), wins, "each epoch was won once");
     let mut newcomer = Node::start("c", setup(&[etcd.port], KEY));
-    until("all to know the end", || {
+    wait_until("all to know the end", || {
         let [a, b] = &mut nodes;
         let end = newcomer.epoch();
         // A node may not hear that its change was made before it hears of the next one.
@@ -191,69 +191,69 @@ fn etcd_is_killed_again_and_again_while_changes_are_made() {
 }
 
 #[test]
-fn other_endpoint_is_tried_when_one_is_gone() {
+fn fails_over_to_the_next_endpoint() {
     let etcd = Etcd::start();
-    let nobody = Etcd::free_port();
-    let ports = [nobody, etcd.port];
-    thread::make(&setup(&ports, KEY)).unwrap();
+    let closed_port = Etcd::free_port();
+    let ports = [closed_port, etcd.port];
+    thread::create_key(&setup(&ports, KEY)).unwrap();
     let mut a = Node::start("a", setup(&ports, KEY));
     let next = a.next();
     assert_eq!(a.change(&next), Proposal::Won);
-    assert!(a.is_well());
+    assert!(a.is_healthy());
 }
 
 #[test]
-fn key_is_made_once_and_never_again() {
+fn key_is_created_once_and_never_recreated() {
     let etcd = Etcd::start();
     let setup = setup(&[etcd.port], KEY);
     let mut a = Node::start("a", setup.clone());
     let next = a.next();
-    assert_eq!(a.ask(&next), Proposal::Pending);
-    until("a word about the key", || a.problem().contains("--init"));
-    thread::make(&setup).unwrap();
+    assert_eq!(a.propose(&next), Proposal::Pending);
+    wait_until("a word about the key", || a.problem().contains("--init"));
+    thread::create_key(&setup).unwrap();
     assert_eq!(a.change(&next), Proposal::Won);
-    assert!(matches!(thread::make(&setup), Err(RegisterError::Exists { .. })));
+    assert!(matches!(thread::create_key(&setup), Err(RegisterError::Exists { .. })));
     // While nobody has used it, it is as new, whoever made it.
     let unused = Setup { key: "/holdfast/unused/view".into(), ..setup.clone() };
-    thread::make(&unused).unwrap();
-    thread::make(&unused).unwrap();
-    etcd.request("/v3/kv/deleterange", KEY_BYTES);
-    until("a word about its loss", || a.problem().contains("deleted"));
+    thread::create_key(&unused).unwrap();
+    thread::create_key(&unused).unwrap();
+    etcd.request("/v3/kv/deleterange", KEY_REQUEST);
+    wait_until("a word about its loss", || a.problem().contains("deleted"));
     let next = a.next();
-    assert_eq!(a.ask(&next), Proposal::Pending);
+    assert_eq!(a.propose(&next), Proposal::Pending);
     std::thread::sleep(Duration::from_millis(500));
-    assert_eq!(a.ask(&next), Proposal::Pending, "nobody makes it again by himself");
+    assert_eq!(a.propose(&next), Proposal::Pending, "nobody makes it again by himself");
 }
 
 #[test]
-fn added_group_gets_a_key_once_and_the_first_keeps_its_view() {
+fn adding_a_group_creates_only_its_key() {
     let etcd = Etcd::start();
     let setup = setup(&[etcd.port], KEY);
-    thread::make_groups(&setup, 1).unwrap();
+    thread::create_group_keys(&setup, 1).unwrap();
     let mut first = Node::start("a", setup.clone());
     assert_eq!(first.change(&first.next()), Proposal::Won);
-    let mut second = Node::start("b", setup.of_group(1));
-    until("a word about the key", || second.problem().contains("--init"));
-    thread::make_groups(&setup, 2).unwrap();
+    let mut second = Node::start("b", setup.for_group(1));
+    wait_until("a word about the key", || second.problem().contains("--init"));
+    thread::create_group_keys(&setup, 2).unwrap();
     assert_eq!((second.change(&second.next()), second.epoch()), (Proposal::Won, 1));
     assert_eq!((first.change(&first.next()), first.epoch()), (Proposal::Won, 2));
-    etcd.request("/v3/kv/deleterange", KEY_BYTES);
-    assert!(matches!(thread::make_groups(&setup, 2), Err(RegisterError::Exists { .. })));
-    thread::make_groups(&setup, 3).unwrap();
-    assert_eq!(thread::survey(&setup).unwrap()[0].is_there, Ok(false), "a lost key is not new");
+    etcd.request("/v3/kv/deleterange", KEY_REQUEST);
+    assert!(matches!(thread::create_group_keys(&setup, 2), Err(RegisterError::Exists { .. })));
+    thread::create_group_keys(&setup, 3).unwrap();
+    assert_eq!(thread::probe(&setup).unwrap()[0].exists, Ok(false), "a lost key is not new");
 }
 
 #[test]
-fn user_and_password_are_asked_for_and_a_lost_token_is_renewed() {
+fn authenticates_and_renews_an_invalidated_token() {
     let mut etcd = Etcd::start();
     etcd.require_login();
-    let without = setup(&[etcd.port], KEY);
+    let anonymous = setup(&[etcd.port], KEY);
     let login = etcd::Login { user: "root".into(), password: "secret".into() };
-    let with = Setup { login: Some(login), ..without.clone() };
-    thread::make(&with).unwrap();
-    let outsider = Node::start("s", without);
-    until("a refusal", || outsider.problem().contains("refused"));
-    let mut a = Node::start("a", with);
+    let authenticated = Setup { login: Some(login), ..anonymous.clone() };
+    thread::create_key(&authenticated).unwrap();
+    let outsider = Node::start("s", anonymous);
+    wait_until("a refusal", || outsider.problem().contains("refused"));
+    let mut a = Node::start("a", authenticated);
     let next = a.next();
     assert_eq!(a.change(&next), Proposal::Won);
     // Simple tokens do not outlive the process.
@@ -262,14 +262,14 @@ fn user_and_password_are_asked_for_and_a_lost_token_is_renewed() {
     let next = a.next();
     assert_eq!(a.change(&next), Proposal::Won);
     // etcd tells a watch of that with status 200.
-    until("a watch with a new token", || a.thread.status().borrow().watches);
+    wait_until("a watch with a new token", || a.thread.status().borrow().watching);
 }
 
 /// How a node reaches an etcd with these certificates, as somebody of those.
-fn secure(port: u16, ca: &Certificates, who: Option<(&Certificates, &str)>) -> Setup {
-    let identity = who.map(|(certificates, name)| Identity {
-        certificate: certificates.of(name),
-        key: certificates.key_of(name),
+fn tls_setup(port: u16, ca: &Certificates, client: Option<(&Certificates, &str)>) -> Setup {
+    let identity = client.map(|(certificates, name)| Identity {
+        certificate: certificates.cert_path(name),
+        key: certificates.key_path(name),
     });
     let endpoints = vec![format!("https://127.0.0.1:{port}").parse().unwrap()];
     let tls = Some(Tls { authorities: ca.ca(), identity });
@@ -277,31 +277,33 @@ fn secure(port: u16, ca: &Certificates, who: Option<(&Certificates, &str)>) -> S
 }
 
 #[test]
-fn both_ends_prove_who_they_are_and_a_renewed_certificate_counts() {
-    let folder = tempfile::tempdir().unwrap();
-    let ours = Certificates::make(&folder.path().join("ours"));
-    let others = Certificates::make(&folder.path().join("others"));
+fn mutual_tls_is_enforced_and_certificates_can_be_renewed() {
+    let directory = tempfile::tempdir().unwrap();
+    let ours = Certificates::generate(&directory.path().join("ours"));
+    let others = Certificates::generate(&directory.path().join("others"));
     let mut etcd = Etcd::start_with(Some(ours.clone()));
-    let right = secure(etcd.port, &ours, Some((&ours, "node")));
-    let outsider = secure(etcd.port, &others, Some((&ours, "node")));
-    let unknown = secure(etcd.port, &ours, Some((&others, "node")));
-    let nobody = secure(etcd.port, &ours, None);
-    let (by_us, by_etcd) = ("invalid peer certificate", "received fatal alert");
-    for (setup, why) in [(outsider, by_us), (unknown, by_etcd), (nobody, by_etcd)] {
-        let error = thread::survey(&setup).unwrap().remove(0).is_there.unwrap_err();
-        assert!(error.contains(why), "{error}");
+    let valid = tls_setup(etcd.port, &ours, Some((&ours, "node")));
+    let wrong_ca = tls_setup(etcd.port, &others, Some((&ours, "node")));
+    let wrong_cert = tls_setup(etcd.port, &ours, Some((&others, "node")));
+    let no_cert = tls_setup(etcd.port, &ours, None);
+    let (client_error, server_error) = ("invalid peer certificate", "received fatal alert");
+    for (setup, expected) in
+        [(wrong_ca, client_error), (wrong_cert, server_error), (no_cert, server_error)]
+    {
+        let error = thread::probe(&setup).unwrap().remove(0).exists.unwrap_err();
+        assert!(error.contains(expected), "{error}");
     }
-    thread::make(&right).unwrap();
-    assert_eq!(thread::survey(&right).unwrap().remove(0).is_there, Ok(true));
+    thread::create_key(&valid).unwrap();
+    assert_eq!(thread::probe(&valid).unwrap().remove(0).exists, Ok(true));
 
-    let mut a = Node::start("a", right);
+    let mut a = Node::start("a", valid);
     let next = a.next();
     assert_eq!(a.change(&next), Proposal::Won);
-    until("a watch", || a.thread.status().borrow().watches);
+    wait_until("a watch", || a.thread.status().borrow().watching);
     // Another authority from now on, in the same files.
     etcd.kill();
     for file in ["ca.pem", "etcd.pem", "etcd.key", "node.pem", "node.key"] {
-        let [from, to] = ["others", "ours"].map(|whose| folder.path().join(whose).join(file));
+        let [from, to] = ["others", "ours"].map(|owner| directory.path().join(owner).join(file));
         std::fs::copy(from, to).unwrap();
     }
     etcd.restart();

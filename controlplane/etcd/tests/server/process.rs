@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use crate::certificates::Certificates;
 
 /// Where `scripts/setup` puts it if the machine has none.
-const FETCHED: &str = "/usr/local/lib/holdfast/etcd";
+const FALLBACK_PATH: &str = "/usr/local/lib/holdfast/etcd";
 
 pub struct Etcd {
     pub port: u16,
     peer_port: u16,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     /// It speaks TLS alone, and to those alone who have a certificate of the same authority.
     certificates: Option<Certificates>,
     process: Option<Child>,
@@ -26,8 +26,8 @@ impl Etcd {
 
     pub fn start_with(certificates: Option<Certificates>) -> Etcd {
         let (port, peer_port) = (Etcd::free_port(), Etcd::free_port());
-        let folder = tempfile::tempdir().unwrap();
-        let mut etcd = Etcd { port, peer_port, folder, certificates, process: None };
+        let directory = tempfile::tempdir().unwrap();
+        let mut etcd = Etcd { port, peer_port, directory, certificates, process: None };
         etcd.restart();
         etcd
     }
@@ -40,16 +40,16 @@ impl Etcd {
     pub fn restart(&mut self) {
         let listen = self.url();
         let peers = format!("http://127.0.0.1:{}", self.peer_port);
-        let log = std::fs::File::create(self.folder.path().join("log")).unwrap();
+        let log = std::fs::File::create(self.directory.path().join("log")).unwrap();
         let mut command = Command::new(program());
-        command.arg("--data-dir").arg(self.folder.path().join("data"));
+        command.arg("--data-dir").arg(self.directory.path().join("data"));
         command.args(["--listen-client-urls", &listen, "--advertise-client-urls", &listen]);
         command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
         command.args(["--initial-cluster", &format!("default={peers}")]);
         if let Some(certificates) = &self.certificates {
             command.arg("--client-cert-auth").arg("--trusted-ca-file").arg(certificates.ca());
-            command.arg("--cert-file").arg(certificates.of("etcd"));
-            command.arg("--key-file").arg(certificates.key_of("etcd"));
+            command.arg("--cert-file").arg(certificates.cert_path("etcd"));
+            command.arg("--key-file").arg(certificates.key_path("etcd"));
         }
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         self.process = Some(command.spawn().expect("etcd starts: run scripts/setup"));
@@ -92,8 +92,8 @@ impl Etcd {
         curl.args(["-s", "-m", "5", "-d", body, &format!("{}{path}", self.url())]);
         if let Some(certificates) = &self.certificates {
             curl.arg("--cacert").arg(certificates.ca());
-            curl.arg("--cert").arg(certificates.of("etcd"));
-            curl.arg("--key").arg(certificates.key_of("etcd"));
+            curl.arg("--cert").arg(certificates.cert_path("etcd"));
+            curl.arg("--key").arg(certificates.key_path("etcd"));
         }
         let output = curl.output().expect("curl runs");
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
@@ -107,10 +107,12 @@ impl Drop for Etcd {
 }
 
 fn program() -> PathBuf {
-    let named = std::env::var_os("ETCD").map(PathBuf::from);
-    let found = || {
-        let folders = std::env::var_os("PATH")?;
-        std::env::split_paths(&folders).map(|folder| folder.join("etcd")).find(|path| path.exists())
+    let from_env = std::env::var_os("ETCD").map(PathBuf::from);
+    let from_path = || {
+        let directories = std::env::var_os("PATH")?;
+        std::env::split_paths(&directories)
+            .map(|directory| directory.join("etcd"))
+            .find(|path| path.exists())
     };
-    named.or_else(found).unwrap_or_else(|| FETCHED.into())
+    from_env.or_else(from_path).unwrap_or_else(|| FALLBACK_PATH.into())
 }

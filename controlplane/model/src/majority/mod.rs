@@ -24,7 +24,7 @@ use state::{Members, Node, Role};
 
 /// Rules of a majority that can be broken on purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum)]
-pub enum MajorityPlant {
+pub enum MajorityMutant {
     /// A backup asks to take over without collecting the others' logs.
     AsksNobody,
     /// A backup keeps confirming after it has shared its log.
@@ -55,7 +55,7 @@ pub struct Majority {
     pub inputs: u8,
     /// No change of the register goes beyond this epoch; at most 5.
     pub epochs: u8,
-    pub plant: Option<MajorityPlant>,
+    pub mutant: Option<MajorityMutant>,
 }
 
 /// A possible event. Nodes are identified by their index.
@@ -71,22 +71,22 @@ pub enum Step {
     /// The primary sends the answers that its gate releases.
     Release(usize),
     /// The backup suspects its primary.
-    Seal(usize),
+    Freeze(usize),
     /// A sealed backup shares its log with another one.
-    Give {
+    ShareLog {
         from: usize,
         to: usize,
     },
-    AskToTakeOver(usize),
+    ProposeTakeover(usize),
     /// The primary plans to remove these backups. An empty set cancels the plan.
-    Plan(usize, Members),
-    AskToLeaveOut(usize),
+    PlanRemoval(usize, Members),
+    ProposeRemoval(usize),
     /// The primary gives its state to a node that holds none.
     Admit {
         primary: usize,
         joining: usize,
     },
-    AskToCountIn(usize),
+    ProposeAddition(usize),
     /// The node's proposal takes effect.
     Commit(usize),
     /// The node learns the view of this epoch.
@@ -102,15 +102,17 @@ impl fmt::Debug for Step {
             Step::Deliver(node) => write!(f, "log reaches {}", name(node)),
             Step::Confirm(node) => write!(f, "confirmation of {} arrives", name(node)),
             Step::Release(node) => write!(f, "{} answers", name(node)),
-            Step::Seal(node) => write!(f, "{} suspects its primary", name(node)),
-            Step::Give { from, to } => write!(f, "{} gives to {}", name(from), name(to)),
-            Step::AskToTakeOver(node) => write!(f, "{} asks to take over", name(node)),
-            Step::Plan(node, lost) => write!(f, "{} means to leave out {lost:?}", name(node)),
-            Step::AskToLeaveOut(node) => write!(f, "{} asks to leave them out", name(node)),
+            Step::Freeze(node) => write!(f, "{} suspects its primary", name(node)),
+            Step::ShareLog { from, to } => write!(f, "{} gives to {}", name(from), name(to)),
+            Step::ProposeTakeover(node) => write!(f, "{} asks to take over", name(node)),
+            Step::PlanRemoval(node, lost) => {
+                write!(f, "{} means to leave out {lost:?}", name(node))
+            }
+            Step::ProposeRemoval(node) => write!(f, "{} asks to leave them out", name(node)),
             Step::Admit { primary, joining } => {
                 write!(f, "{} gives its state to {}", name(primary), name(joining))
             }
-            Step::AskToCountIn(node) => write!(f, "{} asks to count it in", name(node)),
+            Step::ProposeAddition(node) => write!(f, "{} asks to count it in", name(node)),
             Step::Commit(node) => write!(f, "the register takes what {} asked for", name(node)),
             Step::Learn(node, epoch) => write!(f, "{} learns of epoch {epoch}", name(node)),
         }
@@ -118,55 +120,64 @@ impl fmt::Debug for Step {
 }
 
 impl Majority {
-    fn planted(&self, plant: MajorityPlant) -> bool {
-        self.plant == Some(plant)
+    fn has_mutant(&self, mutant: MajorityMutant) -> bool {
+        self.mutant == Some(mutant)
     }
 
-    fn steps_of(&self, world: &World, at: usize, node: &Node, steps: &mut Vec<Step>) {
+    fn steps_of(&self, world: &World, index: usize, node: &Node, steps: &mut Vec<Step>) {
         if world.crashes_left > 0 {
-            steps.push(Step::Crash(at));
+            steps.push(Step::Crash(index));
         }
-        let others = (0..self.nodes).filter(|other| *other != at);
+        let others = (0..self.nodes).filter(|other| *other != index);
         match node.role {
-            Role::Primary(lead) => {
+            Role::Primary(primary_state) => {
                 if world.inputs_left > 0 {
-                    steps.push(Step::Input(at));
+                    steps.push(Step::Input(index));
                 }
-                steps.extend([Step::Release(at), Step::AskToLeaveOut(at), Step::AskToCountIn(at)]);
+                steps.extend([
+                    Step::Release(index),
+                    Step::ProposeRemoval(index),
+                    Step::ProposeAddition(index),
+                ]);
                 let set = world.view_of(node).in_sync;
-                let plans = set.without(at).parts().filter(|lost| *lost != lead.leaving);
-                steps.extend(plans.map(|lost| Step::Plan(at, lost)));
-                steps.extend(others.map(|joining| Step::Admit { primary: at, joining }));
+                let plans =
+                    set.without(index).subsets().filter(|lost| *lost != primary_state.leaving);
+                steps.extend(plans.map(|lost| Step::PlanRemoval(index, lost)));
+                steps.extend(others.map(|joining| Step::Admit { primary: index, joining }));
             }
             Role::Backup { .. } => {
-                steps.extend([Step::Deliver(at), Step::Seal(at), Step::AskToTakeOver(at)]);
-                steps.extend(others.map(|from| Step::Give { from, to: at }));
+                steps.extend([
+                    Step::Deliver(index),
+                    Step::Freeze(index),
+                    Step::ProposeTakeover(index),
+                ]);
+                steps.extend(others.map(|from| Step::ShareLog { from, to: index }));
             }
-            Role::Out => {}
+            Role::Spare => {}
         }
         let later = node.epoch + 1..=world.epoch;
-        steps.extend(later.map(|epoch| Step::Learn(at, epoch)));
+        steps.extend(later.map(|epoch| Step::Learn(index, epoch)));
     }
 
     fn apply(&self, world: &mut World, step: Step) -> Option<()> {
         match step {
-            Step::Crash(at) => {
-                world.nodes[at] = None;
+            Step::Crash(index) => {
+                world.nodes[index] = None;
                 world.crashes_left -= 1;
             }
-            Step::Input(at) => world.take_input(at)?,
-            Step::Deliver(at) => self.deliver(world, at)?,
-            Step::Confirm(at) => world.take_confirmation(at)?,
-            Step::Release(at) => self.release(world, at)?,
-            Step::Seal(at) => self.seal(world, at)?,
-            Step::Give { from, to } => self.give(world, from, to)?,
-            Step::AskToTakeOver(at) => self.ask_to_take_over(world, at)?,
-            Step::Plan(at, lost) => self.plan(world, at, lost)?,
-            Step::AskToLeaveOut(at) => self.ask_to_leave_out(world, at)?,
+            Step::Input(index) => world.apply_input(index)?,
+            Step::Deliver(index) => self.deliver(world, index)?,
+            Step::Confirm(index) => world.receive_confirmation(index)?,
+            Step::Release(index) => self.release(world, index)?,
+            Step::Freeze(index) => self.freeze(world, index)?,
+            Step::ShareLog { from, to } => self.share_log(world, from, to)?,
+            Step::ProposeTakeover(index) => self.propose_takeover(world, index)?,
+            Step::PlanRemoval(index, lost) => self.plan_removal(world, index, lost)?,
+            Step::ProposeRemoval(index) => self.propose_removal(world, index)?,
             Step::Admit { primary, joining } => self.admit(world, primary, joining)?,
-            Step::AskToCountIn(at) => self.ask_to_count_in(world, at)?,
-            Step::Commit(at) => world.commit(at)?,
-            Step::Learn(at, epoch) => world.learn(at, epoch)?,
+            Step::ProposeAddition(index) => self.propose_addition(world, index)?,
+            Step::Commit(index) => world.commit(index)?,
+            Step::Learn(index, epoch) => world.learn(index, epoch)?,
         }
         Some(())
     }
@@ -181,12 +192,12 @@ impl Model for Majority {
     }
 
     fn actions(&self, world: &World, steps: &mut Vec<Step>) {
-        for at in 0..self.nodes {
-            if let Some(node) = &world.nodes[at] {
-                self.steps_of(world, at, node, steps);
+        for index in 0..self.nodes {
+            if let Some(node) = &world.nodes[index] {
+                self.steps_of(world, index, node, steps);
             }
-            steps.extend(world.confirmations[at].map(|_| Step::Confirm(at)));
-            steps.extend(world.requests[at].map(|_| Step::Commit(at)));
+            steps.extend(world.confirmations[index].map(|_| Step::Confirm(index)));
+            steps.extend(world.requests[index].map(|_| Step::Commit(index)));
         }
     }
 
@@ -213,11 +224,11 @@ impl Model for Majority {
             ),
             Property::sometimes(
                 "a backup is left out, and the service goes on",
-                |_, world: &World| world.went_on,
+                |_, world: &World| world.served_after_removal,
             ),
             Property::sometimes("a node is counted in, and takes over", |model, world: &World| {
-                let joined = |at: usize| at >= model.in_sync && world.leads(at);
-                world.answered.len() > 0 && (0..model.nodes).any(joined)
+                let joined = |index: usize| index >= model.in_sync && world.is_primary(index);
+                world.released.len() > 0 && (0..model.nodes).any(joined)
             }),
         ]
     }

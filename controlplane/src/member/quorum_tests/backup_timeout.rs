@@ -18,7 +18,7 @@ fn with_waiting_packets(backup_timeout_us: Option<u64>) -> World {
 }
 
 #[test]
-fn silent_backup_is_removed_after_the_timeout_and_cannot_take_over() {
+fn timed_out_backup_is_removed_and_cannot_take_over() {
     let mut world = with_waiting_packets(Some(10_000));
     world.cut = true;
     world.run_ms(10);
@@ -30,7 +30,7 @@ fn silent_backup_is_removed_after_the_timeout_and_cannot_take_over() {
 }
 
 #[test]
-fn it_takes_the_setting_and_silence_and_waiting_packets() {
+fn timeout_requires_setting_silence_and_held_packets() {
     for (timeout_us, cut, waits) in
         [(None, true, true), (Some(10_000), false, true), (Some(10_000), true, false)]
     {
@@ -43,9 +43,9 @@ fn it_takes_the_setting_and_silence_and_waiting_packets() {
 }
 
 #[test]
-fn primary_without_the_register_releases_nothing_and_falls_silent() {
+fn primary_without_register_holds_packets_and_goes_silent() {
     let mut world = with_waiting_packets(Some(10_000));
-    (world.cut, world.unreached[A]) = (true, true);
+    (world.cut, world.register_cut[A]) = (true, true);
     world.run_ms(300);
     assert_eq!((world.role(A), world.role(B)), (CONFIRMED, OPEN));
     assert!(world.node(A).directive.silent);

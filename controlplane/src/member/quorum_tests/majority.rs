@@ -3,7 +3,7 @@
 use contract::{Epoch, GateMode, Role, Votes};
 
 use crate::events::{Event, SpareReason};
-use crate::order::Order;
+use crate::role_command::RoleCommand;
 
 use super::world::{World, id};
 
@@ -16,77 +16,77 @@ fn formed() -> World {
     World::formed_with(World { size: 3, by_majority: true, ..World::default() })
 }
 
-fn has(world: &World, side: usize) -> bool {
+fn is_in_sync(world: &World, side: usize) -> bool {
     world.decided.in_sync.iter().any(|node| node.name == id(side, 1).name)
 }
 
-fn is_sealed(world: &World, side: usize) -> bool {
-    world.node(side).directive.majority.sealed
+fn is_frozen(world: &World, side: usize) -> bool {
+    world.node(side).directive.majority.frozen
 }
 
 /// The workers of that backup have all that the only one it exchanges with holds.
-fn gather(world: &mut World, side: usize) {
+fn finish_tail_exchange(world: &mut World, side: usize) {
     let tails = world.node(side).directive.majority.tails;
     assert_eq!(tails.iter().flatten().count(), 1, "there is one to exchange with");
     world.report(side).exchanged = tails.map(|tail| tail.map(|log| log.epoch));
 }
 
 /// The workers of that primary say that a majority of the rest holds all that has left.
-fn part(world: &mut World, side: usize) {
+fn report_removal_ready(world: &mut World, side: usize) {
     world.report(side).removal_ready = world.node(side).directive.majority.removal;
 }
 
-fn votes(world: &World, of: usize) -> Option<Votes> {
+fn votes(world: &World, side: usize) -> Option<Votes> {
     let mut logs = world.node(A).directive.logs.into_iter().flatten();
-    logs.find(|log| log.run == id(of, of as u64 + 1).incarnation).map(|log| log.votes)
+    logs.find(|log| log.incarnation == id(side, side as u64 + 1).incarnation).map(|log| log.votes)
 }
 
 #[test]
-fn nobody_takes_over_before_it_has_what_another_backup_holds() {
+fn takeover_waits_for_another_backups_tail() {
     let mut world = formed();
     world.nodes[A] = None;
     world.run_ms(200);
     for side in [B, C] {
         assert_eq!(world.role(side), Role::Backup);
-        assert!(is_sealed(&world, side) && has(&world, side));
-        assert!(world.happened(side, |e| matches!(e, Event::Sealed { .. })));
+        assert!(is_frozen(&world, side) && is_in_sync(&world, side));
+        assert!(world.happened(side, |e| matches!(e, Event::Frozen { .. })));
     }
     let tails = |side: usize| world.node(side).directive.majority.tails.into_iter().flatten();
     let (of_b, of_c) = (tails(B).next().unwrap(), tails(C).next().unwrap());
-    assert_eq!((of_b.run, of_c.run), (id(C, 3).incarnation, id(B, 2).incarnation));
+    assert_eq!((of_b.incarnation, of_c.incarnation), (id(C, 3).incarnation, id(B, 2).incarnation));
     assert_eq!((of_b.epoch, of_c.epoch), (world.decided.epoch, world.decided.epoch));
     world.report(B).exchanged = [None, Some(Epoch(of_b.epoch.0 - 1)), None];
     world.run_ms(50);
     assert_eq!(world.role(B), Role::Backup, "that was of an earlier view");
-    gather(&mut world, B);
+    finish_tail_exchange(&mut world, B);
     world.run_ms(50);
     assert_eq!(world.role(B), Role::Primary(GateMode::Open));
-    assert!(!has(&world, C) && world.role(C) != Role::Backup, "it joins");
-    assert!(!is_sealed(&world, C));
+    assert!(!is_in_sync(&world, C) && world.role(C) != Role::Backup, "it joins");
+    assert!(!is_frozen(&world, C));
 }
 
 #[test]
-fn one_survivor_of_three_waits_and_says_so() {
+fn sole_survivor_of_three_waits_and_logs_it() {
     let mut world = formed();
     (world.nodes[A], world.nodes[C]) = (None, None);
     world.run_ms(2_000);
     assert_eq!(world.role(B), Role::Backup);
-    assert!(world.happened(B, |e| matches!(e, Event::AwaitsOthers { needed: 1 })));
+    assert!(world.happened(B, |e| matches!(e, Event::AwaitingTails { needed: 1 })));
     assert!(world.reason(B).contains("1 of the other backups"), "{}", world.reason(B));
     // What it may lack is gone with the runs that held it: the service begins anew.
     world.start(A, 4);
     world.start(C, 5);
     world.run_ms(100);
-    let gave_up =
+    let dropped_state =
         |event: &Event| matches!(event, Event::BecameSpare { reason: SpareReason::Incomplete, .. });
-    assert!(world.happened(B, gave_up));
+    assert!(world.happened(B, dropped_state));
     world.run_ms(2 * super::world::LONE_START_MS);
     let serves = |side: &usize| matches!(world.role(*side), Role::Primary(_));
     assert_eq!([A, B, C].iter().filter(|side| serves(side)).count(), 1);
 }
 
 #[test]
-fn register_is_asked_to_leave_a_backup_out_when_the_rest_holds_what_left() {
+fn removal_is_proposed_after_remaining_nodes_catch_up() {
     let mut world = formed();
     assert_eq!(votes(&world, C), Some(Votes::steady(true)));
     let epoch = world.decided.epoch;
@@ -97,13 +97,13 @@ fn register_is_asked_to_leave_a_backup_out_when_the_rest_holds_what_left() {
     assert_eq!(votes(&world, C), Some(Votes { now: true, next: false }));
     assert_eq!(votes(&world, B), Some(Votes::steady(true)));
     // The register does not answer: the votes stay what they are.
-    world.unheard[A] = true;
-    part(&mut world, A);
+    world.responses_lost[A] = true;
+    report_removal_ready(&mut world, A);
     world.run_ms(1);
     assert_eq!(votes(&world, C), Some(Votes { now: true, next: false }));
-    world.unheard[A] = false;
+    world.responses_lost[A] = false;
     world.run_ms(20);
-    assert!(!has(&world, C) && has(&world, B));
+    assert!(!is_in_sync(&world, C) && is_in_sync(&world, B));
     assert_eq!((world.role(A), votes(&world, C)), (CONFIRMED, None));
     assert_eq!(world.node(A).directive.majority.removal, 0);
     // Of two nodes each holds what left: nobody else is asked.
@@ -113,7 +113,7 @@ fn register_is_asked_to_leave_a_backup_out_when_the_rest_holds_what_left() {
 }
 
 #[test]
-fn all_that_are_lost_leave_at_once() {
+fn lost_backups_are_removed_in_one_change() {
     let mut world = formed();
     world.nodes[C] = None;
     world.run_ms(200);
@@ -124,58 +124,58 @@ fn all_that_are_lost_leave_at_once() {
     world.report(A).removal_ready = first;
     world.run_ms(20);
     assert_eq!(world.decided.in_sync.len(), 3, "the word on the first plan does not count");
-    part(&mut world, A);
+    report_removal_ready(&mut world, A);
     world.run_ms(20);
     assert_eq!(world.decided.in_sync.len(), 1);
     assert_eq!(world.role(A), Role::Primary(GateMode::Open));
 }
 
 #[test]
-fn switchover_to_a_node_that_dies_is_given_up_while_the_others_make_way() {
+fn switchover_aborts_if_successor_dies_during_removal() {
     let mut world = formed();
-    let order = Order::Switchover { to: Some(id(B, 2).name) };
+    let command = RoleCommand::Switchover { to: Some(id(B, 2).name) };
     let now_us = world.now_us;
     let primary = world.nodes[A].as_mut().unwrap();
-    primary.member.order(now_us, &order).unwrap();
+    primary.member.command(now_us, &command).unwrap();
     world.nodes[B] = None;
     world.run_ms(200);
     assert!(world.happened(A, |event| matches!(event, Event::SwitchoverFailed { .. })));
     assert_eq!(votes(&world, B), Some(Votes { now: true, next: false }), "it is left out");
     assert_eq!(votes(&world, C), Some(Votes::steady(true)), "it stays");
-    part(&mut world, A);
+    report_removal_ready(&mut world, A);
     world.run_ms(20);
-    assert!(!has(&world, B) && has(&world, C));
+    assert!(!is_in_sync(&world, B) && is_in_sync(&world, C));
     assert_eq!(world.role(A), CONFIRMED);
 }
 
 #[test]
-fn wrong_suspicion_costs_a_rejoin() {
+fn false_suspicion_costs_a_rejoin() {
     let mut world = formed();
     world.cut = true;
     world.run_ms(110);
-    assert!(is_sealed(&world, B) && is_sealed(&world, C));
+    assert!(is_frozen(&world, B) && is_frozen(&world, C));
     world.cut = false;
     world.run_ms(20);
-    part(&mut world, A);
+    report_removal_ready(&mut world, A);
     world.run_ms(20);
     assert_eq!(world.role(A), Role::Primary(GateMode::Open), "it serves on");
     for side in [B, C] {
-        assert!(!has(&world, side) && !is_sealed(&world, side));
+        assert!(!is_in_sync(&world, side) && !is_frozen(&world, side));
         assert!(world.happened(side, |e| matches!(e, Event::BecameSpare { .. })));
         assert!(!world.happened(side, |e| matches!(e, Event::TookOver { .. })));
     }
 }
 
 #[test]
-fn drained_backup_holds_the_state_until_it_is_left_out() {
+fn drained_backup_keeps_state_until_removed() {
     let mut world = formed();
     let now_us = world.now_us;
-    world.nodes[B].as_mut().unwrap().member.order(now_us, &Order::Drain).unwrap();
+    world.nodes[B].as_mut().unwrap().member.command(now_us, &RoleCommand::Drain).unwrap();
     world.run_ms(100);
     assert_eq!(world.role(B), Role::Backup, "others may need what it holds");
-    part(&mut world, A);
+    report_removal_ready(&mut world, A);
     world.run_ms(20);
-    assert_eq!((world.role(B), has(&world, B)), (Role::Spare, false));
+    assert_eq!((world.role(B), is_in_sync(&world, B)), (Role::Spare, false));
     assert!(
         world.happened(B, |e| matches!(e, Event::BecameSpare { reason: SpareReason::Drained, .. }))
     );

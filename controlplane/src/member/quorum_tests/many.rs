@@ -3,7 +3,7 @@
 use contract::{GateMode, PeerLog, Role, Transfer};
 
 use crate::events::Event;
-use crate::order::{Accepted, Order, OrderRefused};
+use crate::role_command::{Accepted, RoleCommand, RoleCommandError};
 use crate::status::LanState;
 
 use super::world::{World, id};
@@ -21,7 +21,7 @@ fn is_in_sync(world: &World, side: usize) -> bool {
     world.decided.in_sync.iter().any(|node| node.name == id(side, 1).name)
 }
 
-fn run_until_it_joins(world: &mut World, side: usize) {
+fn run_until_joining(world: &mut World, side: usize) {
     while world.role(side) != Role::Joining {
         assert!(world.now_us < 5_000_000);
         world.run_ms(1);
@@ -38,8 +38,8 @@ fn run_until_in_sync(world: &mut World, primary: usize, joining: usize) {
             _ => Transfer::Incomplete,
         };
         world.report(joining).transfer = transfer;
-        let closed = logs(world, primary).iter().all(|log| log.counts);
-        let settled = if closed { Transfer::Settled } else { transfer };
+        let gated = logs(world, primary).iter().all(|log| log.required);
+        let settled = if gated { Transfer::Settled } else { transfer };
         world.report(primary).transfer = settled;
     }
     assert_eq!(world.role(joining), Role::Backup);
@@ -48,12 +48,12 @@ fn run_until_in_sync(world: &mut World, primary: usize, joining: usize) {
 }
 
 #[test]
-fn all_that_start_together_are_in_sync() {
+fn nodes_started_together_are_all_in_sync() {
     let world = World::formed_of(3);
     assert_eq!(world.decided.in_sync.len(), 3);
     let logs = logs(&world, A);
     assert_eq!(logs.len(), 2);
-    assert!(logs.iter().all(|log| log.counts && !log.carries_state));
+    assert!(logs.iter().all(|log| log.required && !log.carries_state));
     for side in [A, B, C] {
         let status = world.node(side).member.status(world.now_us);
         assert!(status.pair_in_sync && status.peers.len() == 2);
@@ -62,17 +62,17 @@ fn all_that_start_together_are_in_sync() {
 
 /// The dead primary's last heartbeat still admits the node.
 #[test]
-fn node_that_was_joining_a_dead_primary_joins_its_successor() {
+fn joining_node_joins_successor_of_dead_primary() {
     let mut world = World::formed_of(3);
     world.start(C, 9);
-    run_until_it_joins(&mut world, C);
+    run_until_joining(&mut world, C);
     world.nodes[A] = None;
     world.run_ms(200);
     run_until_in_sync(&mut world, B, C);
 }
 
 #[test]
-fn backup_that_dies_leaves_the_other_one_in_sync() {
+fn backup_failure_leaves_other_backup_in_sync() {
     let mut world = World::formed_of(3);
     let before = world.node(C).directive;
     world.nodes[B] = None;
@@ -100,11 +100,11 @@ fn one_backup_takes_over_and_the_other_joins_it() {
     run_until_in_sync(&mut world, primary, A);
     assert_eq!(world.role(other), Role::Backup, "undisturbed");
     assert_eq!(world.decided.in_sync.len(), 3);
-    assert!(logs(&world, primary).iter().all(|log| log.counts));
+    assert!(logs(&world, primary).iter().all(|log| log.required));
 }
 
 #[test]
-fn backup_without_its_lan_lets_the_other_one_take_over() {
+fn backup_without_lan_defers_takeover() {
     for unplugged in [B, C] {
         let mut world = World::formed_of(3);
         world.unplugged[unplugged] = true;
@@ -126,25 +126,25 @@ fn backup_without_its_lan_lets_the_other_one_take_over() {
 }
 
 #[test]
-fn service_goes_to_a_backup_that_has_its_lan() {
-    for ordered in [false, true] {
+fn switchover_picks_backup_with_working_lan() {
+    for manual in [false, true] {
         let mut world = World::formed_of(3);
-        (world.unplugged[A], world.unplugged[B]) = (!ordered, true);
-        world.report(A).quiet = true;
+        (world.unplugged[A], world.unplugged[B]) = (!manual, true);
+        world.report(A).quiesced = true;
         [B, C].into_iter().for_each(|side| world.report(side).log_applied = true);
-        if ordered {
+        if manual {
             world.run_ms(500);
-            let (now_us, order) = (world.now_us, Order::Switchover { to: None });
+            let (now_us, command) = (world.now_us, RoleCommand::Switchover { to: None });
             let member = &mut world.nodes[A].as_mut().unwrap().member;
-            assert_eq!(member.order(now_us, &order), Ok(Accepted::Began { attempt: 1 }));
+            assert_eq!(member.command(now_us, &command), Ok(Accepted::Began { attempt: 1 }));
         }
         world.run_ms(500);
-        assert!(matches!(world.role(C), Role::Primary(_)), "ordered: {ordered}");
+        assert!(matches!(world.role(C), Role::Primary(_)), "ordered: {manual}");
     }
 }
 
 #[test]
-fn node_joins_while_another_one_is_in_sync() {
+fn node_joins_while_another_backup_is_in_sync() {
     let mut world = World { size: 3, ..World::default() };
     world.start(A, 1);
     world.start(B, 2);
@@ -152,9 +152,9 @@ fn node_joins_while_another_one_is_in_sync() {
     assert_eq!((world.role(A), world.role(B)), (CONFIRMED, Role::Backup));
     let of_b = world.node(B).directive.logs;
     world.start(C, 3);
-    run_until_it_joins(&mut world, C);
+    run_until_joining(&mut world, C);
     assert_eq!(world.role(A), CONFIRMED, "for the backup that it has");
-    let counting = |world: &World| logs(world, A).iter().filter(|log| log.counts).count();
+    let counting = |world: &World| logs(world, A).iter().filter(|log| log.required).count();
     assert_eq!((logs(&world, A).len(), counting(&world)), (2, 1));
     run_until_in_sync(&mut world, A, C);
     assert_eq!(counting(&world), 2);
@@ -166,13 +166,13 @@ fn node_joins_while_another_one_is_in_sync() {
 }
 
 #[test]
-fn backup_that_dies_while_another_node_joins_disturbs_neither() {
+fn backup_failure_does_not_disturb_a_join() {
     let mut world = World { size: 3, ..World::default() };
     world.start(A, 1);
     world.start(B, 2);
     world.run_ms(50);
     world.start(C, 3);
-    run_until_it_joins(&mut world, C);
+    run_until_joining(&mut world, C);
     let log = logs(&world, C)[0];
     world.nodes[B] = None;
     world.run_ms(200);
@@ -184,21 +184,21 @@ fn backup_that_dies_while_another_node_joins_disturbs_neither() {
 }
 
 #[test]
-fn service_goes_to_the_node_that_is_asked_for() {
+fn switchover_goes_to_requested_node() {
     let mut world = World::formed_of(3);
-    let order = Order::Switchover { to: Some(id(C, 3).name) };
+    let command = RoleCommand::Switchover { to: Some(id(C, 3).name) };
     let now_us = world.now_us;
     let member = &mut world.nodes[A].as_mut().unwrap().member;
-    assert_eq!(member.order(now_us, &order), Ok(Accepted::Began { attempt: 1 }));
+    assert_eq!(member.command(now_us, &command), Ok(Accepted::Began { attempt: 1 }));
     for side in [A, B, C] {
         world.report(side).log_applied = true;
     }
     world.run_ms(20);
     assert_ne!(world.node(A).directive.quiesce, 0);
-    world.report(A).quiet = true;
+    world.report(A).quiesced = true;
     world.run_ms(20);
     assert_eq!((world.role(C), world.role(A)), (CONFIRMED, Role::Backup));
-    world.report(A).quiet = false;
+    world.report(A).quiesced = false;
     assert!(!is_in_sync(&world, B));
     run_until_in_sync(&mut world, C, B);
     assert_eq!(world.role(A), Role::Backup);
@@ -206,13 +206,17 @@ fn service_goes_to_the_node_that_is_asked_for() {
 }
 
 #[test]
-fn order_waits_for_a_node_that_joins_whoever_else_is_gone() {
+fn drain_is_busy_during_join_even_if_other_peer_is_down() {
     let mut world = World::formed_of(3);
     (world.nodes[B], world.nodes[C]) = (None, None);
     world.run_ms(200);
     world.start(C, 5);
-    run_until_it_joins(&mut world, C);
+    run_until_joining(&mut world, C);
     let now_us = world.now_us;
     let member = &mut world.nodes[A].as_mut().unwrap().member;
-    assert_eq!(member.order(now_us, &Order::Drain), Err(OrderRefused::Busy), "not: B is not heard");
+    assert_eq!(
+        member.command(now_us, &RoleCommand::Drain),
+        Err(RoleCommandError::Busy),
+        "not: B is not heard"
+    );
 }

@@ -4,7 +4,7 @@ use contract::{Role, Transfer};
 
 use crate::config::MemberConfig;
 use crate::events::Event;
-use crate::order::Order;
+use crate::role_command::RoleCommand;
 
 use super::world::{LONE_START_MS, World, id};
 use super::{A, B};
@@ -30,13 +30,13 @@ fn started(mut world: World) -> World {
 fn run_ms(world: &mut World, ms: u64) {
     for _ in 0..ms {
         for node in world.nodes.iter_mut().flatten() {
-            let is_closed = node.directive.logs.iter().flatten().all(|log| log.counts);
+            let is_gated = node.directive.logs.iter().flatten().all(|log| log.required);
             node.report.transfer = match node.directive.role {
-                Role::Primary(_) if is_closed => Transfer::Settled,
+                Role::Primary(_) if is_gated => Transfer::Settled,
                 Role::Primary(_) | Role::Joining => Transfer::Complete,
                 _ => Transfer::Incomplete,
             };
-            node.report.quiet = node.directive.quiesce != 0;
+            node.report.quiesced = node.directive.quiesce != 0;
             node.report.log_applied = true;
         }
         world.run_ms(1);
@@ -44,11 +44,11 @@ fn run_ms(world: &mut World, ms: u64) {
 }
 
 #[track_caller]
-fn ms_until(world: &mut World, holds: impl Fn(&World) -> bool) -> u64 {
+fn ms_until(world: &mut World, condition: impl Fn(&World) -> bool) -> u64 {
     (1..5_000)
         .find(|_| {
             run_ms(world, 1);
-            holds(world)
+            condition(world)
         })
         .expect("it happens within 5 s")
 }
@@ -64,19 +64,19 @@ fn holders(world: &World) -> String {
     in_sync.iter().map(|node| node.name.as_str()).collect()
 }
 
-fn order(world: &mut World, side: usize, order: &Order) {
-    world.nodes[side].as_mut().unwrap().member.order(world.now_us, order).unwrap();
+fn command(world: &mut World, side: usize, command: &RoleCommand) {
+    world.nodes[side].as_mut().unwrap().member.command(world.now_us, command).unwrap();
 }
 
 fn move_from_b_to_a(world: &mut World) {
-    order(world, B, &Order::Switchover { to: None });
+    command(world, B, &RoleCommand::Switchover { to: None });
     ms_until(world, |world| serves(world, A));
 }
 
 #[track_caller]
-fn stays_at_a(world: &mut World) {
+fn assert_stays_on_a(world: &mut World) {
     run_ms(world, 3 * WAIT_MS);
-    assert!(serves(world, A) && !world.happened(A, |e| matches!(e, Event::GoesHome { .. })));
+    assert!(serves(world, A) && !world.happened(A, |e| matches!(e, Event::ReturningHome { .. })));
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn each_group_forms_at_its_home() {
 }
 
 #[test]
-fn group_comes_home_after_a_wait_that_doubles_until_it_has_stayed() {
+fn failback_delay_doubles_until_group_is_stable() {
     let mut world = started(unstarted(2, 1, None));
     for (stay_ms, times) in [(0, 1), (50, 2), (32 * WAIT_MS, 1), (50, 2), (50, 4)] {
         run_ms(&mut world, stay_ms);
@@ -102,37 +102,37 @@ fn group_comes_home_after_a_wait_that_doubles_until_it_has_stayed() {
 }
 
 #[test]
-fn group_stays_away_without_a_wait_and_from_a_drained_home() {
+fn no_failback_if_disabled_or_home_is_drained() {
     let mut never = unstarted(2, 1, None);
     never.config.home_after_us = None;
     let mut world = started(never);
     move_from_b_to_a(&mut world);
-    stays_at_a(&mut world);
+    assert_stays_on_a(&mut world);
 
     let mut world = started(unstarted(2, 1, None));
-    order(&mut world, B, &Order::Drain);
-    stays_at_a(&mut world);
+    command(&mut world, B, &RoleCommand::Drain);
+    assert_stays_on_a(&mut world);
 }
 
 #[test]
-fn wait_begins_anew_when_a_badly_heard_home_recovers() {
+fn failback_delay_restarts_when_home_recovers() {
     let mut world = started(unstarted(2, 1, None));
     move_from_b_to_a(&mut world);
     world.unplugged[B] = true;
-    stays_at_a(&mut world);
+    assert_stays_on_a(&mut world);
     assert_eq!(world.role(B), Role::Backup);
     world.unplugged[B] = false;
     assert!(ms_until(&mut world, |world| serves(world, B)) >= WAIT_MS);
 }
 
 #[test]
-fn standby_replaces_a_holder_and_only_the_home_gets_its_place_back() {
-    for (dies, meanwhile, at_last, standby) in [(B, "ca", "bc", A), (C, "ba", "ba", C)] {
+fn standby_replaces_failed_node_and_only_home_returns() {
+    for (dies, meanwhile, finally, standby) in [(B, "ca", "bc", A), (C, "ba", "ba", C)] {
         let mut world = started(unstarted(3, 1, Some(2)));
-        let stands_by = |world: &World, side| world.node(side).member.status(world.now_us).standby;
+        let is_standby = |world: &World, side| world.node(side).member.status(world.now_us).standby;
         run_ms(&mut world, WAIT_MS);
         assert_eq!(holders(&world), "bc");
-        assert!(stands_by(&world, A) && !stands_by(&world, C));
+        assert!(is_standby(&world, A) && !is_standby(&world, C));
         world.nodes[dies] = None;
         ms_until(&mut world, |world| holders(world) == meanwhile);
         world.start(dies, 9);
@@ -140,26 +140,26 @@ fn standby_replaces_a_holder_and_only_the_home_gets_its_place_back() {
             run_ms(&mut world, 1);
             assert!(holders(&world).len() >= 2, "never fewer copies on the way");
         }
-        assert_eq!(holders(&world), at_last);
-        assert!(serves(&world, B) && stands_by(&world, standby));
+        assert_eq!(holders(&world), finally);
+        assert!(serves(&world, B) && is_standby(&world, standby));
     }
 }
 
 #[test]
-fn message_opens_only_in_its_own_group() {
+fn message_decrypts_only_in_its_own_group() {
     for (from, to) in [(0, 1), (1, 0), (1, 2), (1, 1)] {
         let [mut sender, mut receiver] = [from, to].map(|group| unstarted(3, group, None));
         sender.start(A, 1);
         receiver.start(B, 2);
         ms_until(&mut sender, |world| !world.sent.is_empty());
         let (.., path, bytes) = sender.sent.iter().find(|sent| sent.1 == B).unwrap();
-        let taken = receiver.nodes[B].as_mut().unwrap().member.receive(1_000, *path, bytes);
-        assert_eq!(taken.is_ok(), from == to, "{from} to {to}: {taken:?}");
+        let result = receiver.nodes[B].as_mut().unwrap().member.receive(1_000, *path, bytes);
+        assert_eq!(result.is_ok(), from == to, "{from} to {to}: {result:?}");
     }
 }
 
 #[test]
-fn no_lone_start_while_the_first_group_differs_from_a_peer() {
+fn no_lone_start_while_first_group_differs_from_peer() {
     let mut world = unstarted(2, 1, None);
     world.start(B, 2);
     world.report(B).first_group_differs = true;

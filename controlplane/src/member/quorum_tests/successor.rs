@@ -12,8 +12,8 @@ fn proposed_by_log(workers: [u16; 3]) -> World {
     let mut world = World::formed_with(World { workers, ..World::default() });
     world.report(B).log_applied = true;
     world.run_ms(20);
-    world.unreached[A] = true;
-    world.order(A, &SWITCHOVER).unwrap();
+    world.register_cut[A] = true;
+    world.command(A, &SWITCHOVER).unwrap();
     world.run_ms(5);
     assert_eq!(world.node(A).waiting.len(), 1);
     world
@@ -26,10 +26,10 @@ fn proposed_by_snapshots() -> World {
     world.run_ms(3_100);
     world.start(B, 2);
     world.run_ms(100);
-    world.order(A, &SWITCHOVER).unwrap();
+    world.command(A, &SWITCHOVER).unwrap();
     world.run_ms(20);
-    world.unreached[A] = true;
-    *world.report(A) = Report { quiet: true, transfer: Transfer::Complete, ..Report::default() };
+    world.register_cut[A] = true;
+    *world.report(A) = Report { quiesced: true, transfer: Transfer::Complete, ..Report::default() };
     world.report(B).transfer = Transfer::Complete;
     world.run_ms(20);
     assert_eq!((world.node(A).waiting.len(), world.role(B)), (1, Role::Joining));
@@ -37,14 +37,14 @@ fn proposed_by_snapshots() -> World {
 }
 
 #[test]
-fn view_that_the_successor_proposed_is_not_a_win_for_the_primary() {
+fn successors_proposal_is_not_a_win_for_primary() {
     let cases: [fn() -> World; 3] =
         [|| proposed_by_log([1; 3]), || proposed_by_log([2, 1, 1]), proposed_by_snapshots];
     for (case, proposed) in cases.iter().enumerate() {
         for others in [&[][..], &[id(A, 1)]] {
             let mut world = proposed();
             world.decided = world.decided.next(id(B, 2), others);
-            (world.unreached[A], world.cut) = (false, true);
+            (world.register_cut[A], world.cut) = (false, true);
             world.run_ms(5);
             let lost = world.happened(A, |event| matches!(event, Event::SwitchoverFailed { .. }));
             assert!(lost, "case {case} with {others:?}");
@@ -54,14 +54,14 @@ fn view_that_the_successor_proposed_is_not_a_win_for_the_primary() {
 }
 
 #[test]
-fn successor_serves_when_the_register_has_removed_a_primary_that_cannot_follow() {
+fn successor_serves_after_old_primary_is_removed() {
     for mut world in [proposed_by_log([2, 1, 1]), proposed_by_snapshots()] {
-        world.report(A).quiet = true;
-        world.unreached = [false, true, true];
+        world.report(A).quiesced = true;
+        world.register_cut = [false, true, true];
         world.run_ms(30);
         assert_eq!(world.role(A), Role::Spare);
         assert!(matches!(world.role(B), Role::Backup | Role::Joining));
-        world.unreached[B] = false;
+        world.register_cut[B] = false;
         world.run_ms(2);
         assert_eq!(world.role(B), Role::Primary(GateMode::Open));
         assert_eq!(world.decided.in_sync.as_slice(), [id(B, 2)]);
@@ -91,12 +91,12 @@ fn stored_view_of_version_1_identifies_the_proposer() {
 }
 
 #[test]
-fn restored_successor_keeps_its_state_until_the_register_has_decided() {
+fn restored_successor_keeps_state_until_register_decides() {
     for primary_dies in [false, true] {
         let mut world = proposed_by_snapshots();
         world.cut = true;
         world.run_ms(5_000);
-        world.unreached[A] = false;
+        world.register_cut[A] = false;
         world.run_ms(1);
         world.nodes[A].take_if(|_| primary_dies);
         world.run_ms(20);
@@ -106,9 +106,9 @@ fn restored_successor_keeps_its_state_until_the_register_has_decided() {
 }
 
 #[test]
-fn restored_successor_drops_its_state_when_a_restarted_primary_starts_afresh() {
+fn restored_successor_drops_state_on_fresh_start() {
     let mut world = proposed_by_snapshots();
-    world.unreached[A] = false;
+    world.register_cut[A] = false;
     world.start(A, 7);
     world.run_ms(3_200);
     assert_eq!((world.role(A), world.role(B)), (Role::Primary(GateMode::Open), Role::Spare));

@@ -1,6 +1,6 @@
 //! Members over a register that others keep, joined by perfect paths that can be cut.
 
-use contract::{Directive, GateMode, Incarnation, LanAnswers, Path, PeerIndex, Report, Role};
+use contract::{Directive, GateMode, Incarnation, LanResponses, Path, PeerIndex, Report, Role};
 
 use crate::config::MemberConfig;
 use crate::events::Event;
@@ -8,13 +8,13 @@ use crate::identity::{Identity, NodeId, NodeName};
 use crate::member::Member;
 use crate::register::{Change, QuorumChannels, QuorumRegister, View};
 
-const MOST: usize = 3;
-const NAMES: [&str; MOST] = ["a", "b", "c"];
+const MAX_NODES: usize = 3;
+const NAMES: [&str; MAX_NODES] = ["a", "b", "c"];
 pub const LONE_START_MS: u64 = 3_000;
 
-pub fn id(side: usize, run: u64) -> NodeId {
+pub fn id(side: usize, incarnation: u64) -> NodeId {
     let name = NodeName::new(NAMES[side]).unwrap();
-    NodeId { name, incarnation: Incarnation(run) }
+    NodeId { name, incarnation: Incarnation(incarnation) }
 }
 
 pub struct Node {
@@ -31,21 +31,21 @@ pub struct World {
     pub now_us: u64,
     /// How many members there are.
     pub size: usize,
-    pub nodes: [Option<Node>; MOST],
+    pub nodes: [Option<Node>; MAX_NODES],
     pub decided: View,
     /// The register hears no changes of that side, and is not heard.
-    pub unreached: [bool; MOST],
+    pub register_cut: [bool; MAX_NODES],
     /// The register hears changes of that side, and is not heard.
-    pub unheard: [bool; MOST],
+    pub responses_lost: [bool; MAX_NODES],
     pub cut: bool,
     /// Sides whose service LAN carries nothing.
-    pub unplugged: [bool; MOST],
+    pub unplugged: [bool; MAX_NODES],
     /// Packets wait for a majority.
     pub by_majority: bool,
     /// The other settings of all members.
     pub config: MemberConfig,
-    pub workers: [u16; MOST],
-    pub log_versions: [u16; MOST],
+    pub workers: [u16; MAX_NODES],
+    pub log_versions: [u16; MAX_NODES],
     /// From, to.
     pub sent: Vec<(usize, usize, Path, Vec<u8>)>,
 }
@@ -57,14 +57,14 @@ impl Default for World {
             size: 2,
             nodes: Default::default(),
             decided: View::default(),
-            unreached: [false; MOST],
-            unheard: [false; MOST],
+            register_cut: [false; MAX_NODES],
+            responses_lost: [false; MAX_NODES],
             cut: false,
-            unplugged: [false; MOST],
+            unplugged: [false; MAX_NODES],
             by_majority: false,
             config: MemberConfig::default(),
-            workers: [1; MOST],
-            log_versions: [1; MOST],
+            workers: [1; MAX_NODES],
+            log_versions: [1; MAX_NODES],
             sent: Vec::new(),
         }
     }
@@ -76,11 +76,11 @@ fn others(side: usize, size: usize) -> impl Iterator<Item = usize> {
 }
 
 impl World {
-    pub fn start(&mut self, side: usize, run: u64) {
+    pub fn start(&mut self, side: usize, incarnation: u64) {
         let peers = others(side, self.size).map(|other| NAMES[other]);
         let (workers, log_version) = (self.workers[side], self.log_versions[side]);
         let identity =
-            Identity { workers, log_version, ..Identity::sample(NAMES[side], run, peers) };
+            Identity { workers, log_version, ..Identity::sample(NAMES[side], incarnation, peers) };
         let (lone_start_us, by_majority) = (LONE_START_MS * 1_000, self.by_majority);
         let config = MemberConfig { lone_start_us, by_majority, ..self.config.clone() };
         let (register, channels) = QuorumRegister::new(View::default());
@@ -122,7 +122,7 @@ impl World {
                 }
             }
             (0..self.size).for_each(|side| self.decide(side));
-            (0..self.size).for_each(|side| self.ask_neighbours(side));
+            (0..self.size).for_each(|side| self.probe_neighbors(side));
             (0..self.size).for_each(|side| self.poll_once(side));
         }
     }
@@ -130,7 +130,7 @@ impl World {
     fn decide(&mut self, side: usize) {
         let Some(node) = &mut self.nodes[side] else { return };
         node.waiting.extend(node.channels.changes.try_recv());
-        if self.unreached[side] {
+        if self.register_cut[side] {
             return;
         }
         for change in node.waiting.drain(..) {
@@ -138,30 +138,30 @@ impl World {
                 self.decided = change.next;
             }
         }
-        if !self.unheard[side] {
+        if !self.responses_lost[side] {
             node.channels.views.send_if_modified(|view| {
-                let news = view.epoch < self.decided.epoch;
+                let is_newer = view.epoch < self.decided.epoch;
                 view.clone_from(&self.decided);
-                news
+                is_newer
             });
         }
     }
 
-    fn ask_neighbours(&mut self, side: usize) {
-        let answered = !self.unplugged[side];
+    fn probe_neighbors(&mut self, side: usize) {
+        let responded = !self.unplugged[side];
         let now_us = self.now_us;
         let Some(node) = self.nodes[side].as_mut() else { return };
         let before = node.report.lan.and_then(|lan| lan.unanswered_since_us);
-        let unanswered_since_us = (!answered).then_some(before.unwrap_or(now_us));
-        let answers = LanAnswers { neighbours: 3, answered, unanswered_since_us };
-        node.report.lan = node.directive.probe_lan.then_some(answers);
+        let unanswered_since_us = (!responded).then_some(before.unwrap_or(now_us));
+        let responses = LanResponses { neighbors: 3, responded, unanswered_since_us };
+        node.report.lan = node.directive.probe_lan.then_some(responses);
     }
 
     fn poll_once(&mut self, side: usize) {
         let Some(node) = &mut self.nodes[side] else { return };
         let (sent, size) = (&mut self.sent, self.size);
         let mut emit = |path, to: PeerIndex, bytes: &[u8]| {
-            let to = others(side, size).nth(to.place()).unwrap();
+            let to = others(side, size).nth(to.as_usize()).unwrap();
             sent.push((side, to, path, bytes.to_vec()));
         };
         node.directive = node.member.poll(self.now_us, &node.report, &mut emit);

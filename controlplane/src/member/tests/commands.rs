@@ -58,7 +58,7 @@ fn late_outcome_does_not_count_for_the_next_command() {
 }
 
 #[test]
-fn restarted_node_numbers_its_commands_afresh() {
+fn restarted_node_resets_command_numbers() {
     let mut pair = Pair::formed();
     assert!(send(&mut pair, "before"));
     pair.run_ms(5);
@@ -77,7 +77,7 @@ fn restarted_node_numbers_its_commands_afresh() {
 }
 
 #[test]
-fn primary_of_another_release_gets_no_command() {
+fn command_is_not_sent_to_primary_of_other_release() {
     let older = Identity { log_version: 5, ..identity("a", 1) };
     let mut pair = Pair::new(Some(older), Some(identity("b", 2)));
     pair.run_ms(4_000);

@@ -1,6 +1,6 @@
 //! The service LAN fails at one node, in one direction or both, while the link lives.
 
-use contract::LanAnswers;
+use contract::LanResponses;
 
 use super::*;
 use crate::status::LanState;
@@ -13,12 +13,12 @@ const SERVING: Role = Role::Primary(GateMode::Confirmed);
 struct World {
     pair: Pair,
     /// What each node says on the LAN comes through, and what is said to it.
-    out: [bool; 2],
-    into: [bool; 2],
-    neighbours: [u8; 2],
+    tx: [bool; 2],
+    rx: [bool; 2],
+    neighbors: [u8; 2],
     unanswered_since_us: [Option<u64>; 2],
     /// Cards that tell when their cable is out.
-    cards_tell: bool,
+    reports_carrier: bool,
 }
 
 impl World {
@@ -27,17 +27,17 @@ impl World {
         pair.run_ms(100);
         World {
             pair,
-            out: [true; 2],
-            into: [true; 2],
-            neighbours: [3; 2],
+            tx: [true; 2],
+            rx: [true; 2],
+            neighbors: [3; 2],
             unanswered_since_us: [None; 2],
-            cards_tell: false,
+            reports_carrier: false,
         }
     }
 
     /// The cards are read every 10 ms.
-    fn with_cards_that_tell() -> World {
-        World { cards_tell: true, ..World::formed() }
+    fn with_carrier_detection() -> World {
+        World { reports_carrier: true, ..World::formed() }
     }
 
     fn run_ms(&mut self, ms: u64) {
@@ -46,22 +46,22 @@ impl World {
 
     fn poll_once(&mut self) {
         for side in [A, B] {
-            self.pair.unheard[side] = !(self.out[side] && self.into[1 - side]);
+            self.pair.lan_tx_down[side] = !(self.tx[side] && self.rx[1 - side]);
             let directive = self.pair.directives[side].unwrap();
-            let works = self.out[side] && self.into[side];
-            let asks = directive.probe_lan && self.neighbours[side] > 0;
+            let works = self.tx[side] && self.rx[side];
+            let probes = directive.probe_lan && self.neighbors[side] > 0;
             let since_us = self.unanswered_since_us[side].unwrap_or(self.pair.now_us);
-            self.unanswered_since_us[side] = (asks && !works).then_some(since_us);
-            let answers = LanAnswers {
-                neighbours: self.neighbours[side],
-                answered: asks && works,
+            self.unanswered_since_us[side] = (probes && !works).then_some(since_us);
+            let responses = LanResponses {
+                neighbors: self.neighbors[side],
+                responded: probes && works,
                 unanswered_since_us: self.unanswered_since_us[side],
             };
             let report = &mut self.pair.reports[side];
-            report.lan = directive.probe_lan.then_some(answers);
-            report.quiet = directive.quiesce != 0;
-            if self.cards_tell && (self.pair.now_us / 1_000).is_multiple_of(10) {
-                let carrier = self.out[side] || self.into[side];
+            report.lan = directive.probe_lan.then_some(responses);
+            report.quiesced = directive.quiesce != 0;
+            if self.reports_carrier && (self.pair.now_us / 1_000).is_multiple_of(10) {
+                let carrier = self.tx[side] || self.rx[side];
                 let now_us = self.pair.now_us;
                 self.pair.members[side].as_mut().unwrap().note_carrier(now_us, carrier);
             }
@@ -71,7 +71,7 @@ impl World {
 
     /// How many milliseconds until `side` serves.
     #[track_caller]
-    fn until_it_serves(&mut self, side: usize) -> u64 {
+    fn run_until_serving(&mut self, side: usize) -> u64 {
         for ms in 0..20_000 {
             if self.pair.role(side) == SERVING {
                 return ms;
@@ -82,11 +82,11 @@ impl World {
     }
 
     fn unplug(&mut self, side: usize) {
-        (self.out[side], self.into[side]) = (false, false);
+        (self.tx[side], self.rx[side]) = (false, false);
     }
 
     fn plug_in(&mut self, side: usize) {
-        (self.out[side], self.into[side]) = (true, true);
+        (self.tx[side], self.rx[side]) = (true, true);
     }
 
     fn count(&self, side: usize, name: &str) -> usize {
@@ -103,7 +103,7 @@ impl World {
     }
 
     #[track_caller]
-    fn assert_untouched(&self) {
+    fn assert_roles_unchanged(&self) {
         assert_eq!([self.pair.role(A), self.pair.role(B)], [SERVING, Role::Backup]);
         assert_eq!(self.pair.directives[A].unwrap().epoch, Epoch(1));
         assert_eq!(self.count(A, "switchover_began"), 0);
@@ -111,12 +111,12 @@ impl World {
 }
 
 #[test]
-fn primary_that_clients_cannot_reach_gives_the_service_to_a_backup_that_they_can() {
-    for (out, into) in [(false, false), (true, false), (false, true)] {
+fn unreachable_primary_switches_over_to_reachable_backup() {
+    for (tx, rx) in [(false, false), (true, false), (false, true)] {
         let mut world = World::formed();
-        (world.out[A], world.into[A]) = (out, into);
-        let after_ms = world.until_it_serves(B);
-        assert!((150..=180).contains(&after_ms), "{after_ms} ms, out {out}, in {}", into);
+        (world.tx[A], world.rx[A]) = (tx, rx);
+        let after_ms = world.run_until_serving(B);
+        assert!((150..=180).contains(&after_ms), "{after_ms} ms, out {tx}, in {}", rx);
         world.run_ms(5);
         assert_eq!(world.pair.role(A), Role::Backup, "both stay in sync");
         assert_eq!([world.lan(A), world.lan(B)], [LanState::Silent, LanState::Answers]);
@@ -137,71 +137,71 @@ fn primary_that_clients_cannot_reach_gives_the_service_to_a_backup_that_they_can
 }
 
 #[test]
-fn nobody_is_asked_while_the_lan_is_heard() {
+fn no_probes_while_lan_path_is_up() {
     let mut world = World::formed();
     for _ in 0..3_000 {
         world.poll_once();
         assert_eq!(world.probe_lan(), [false; 2]);
     }
-    world.assert_untouched();
-    world.into[A] = false;
+    world.assert_roles_unchanged();
+    world.rx[A] = false;
     world.run_ms(70);
     assert_eq!(world.probe_lan(), [true; 2], "both, whoever does not hear");
     world.plug_in(A);
     world.run_ms(20);
     assert_eq!(world.probe_lan(), [false; 2]);
     world.run_ms(1_000);
-    world.assert_untouched();
+    world.assert_roles_unchanged();
 }
 
 #[test]
-fn backup_that_loses_its_lan_moves_nothing() {
-    for (out, into) in [(false, false), (true, false), (false, true)] {
+fn backup_lan_loss_causes_no_switchover() {
+    for (tx, rx) in [(false, false), (true, false), (false, true)] {
         let mut world = World::formed();
-        (world.out[B], world.into[B]) = (out, into);
+        (world.tx[B], world.rx[B]) = (tx, rx);
         world.run_ms(30_000);
-        world.assert_untouched();
+        world.assert_roles_unchanged();
         assert_eq!([world.lan(A), world.lan(B)], [LanState::Answers, LanState::Silent]);
         assert_eq!((world.count(A, "lan_lost"), world.count(B, "lan_lost")), (0, 1));
     }
 }
 
 #[test]
-fn switch_that_dies_for_all_moves_nothing() {
+fn switch_failure_on_both_nodes_causes_no_switchover() {
     let mut world = World::formed();
     world.unplug(A);
     world.unplug(B);
     world.run_ms(30_000);
-    world.assert_untouched();
+    world.assert_roles_unchanged();
     assert_eq!([world.lan(A), world.lan(B)], [LanState::Silent; 2]);
     // The backup's port is the first to be back.
     world.plug_in(B);
-    world.until_it_serves(B);
+    world.run_until_serving(B);
 }
 
 #[test]
-fn where_nobody_is_there_to_be_asked_nothing_moves() {
-    for alone in [[0, 3], [3, 0], [0, 0]] {
+fn no_switchover_without_neighbors_to_probe() {
+    for neighbors in [[0, 3], [3, 0], [0, 0]] {
         let mut world = World::formed();
-        world.neighbours = alone;
+        world.neighbors = neighbors;
         world.unplug(A);
         world.run_ms(10_000);
-        world.assert_untouched();
-        assert_eq!(world.lan(A) == LanState::Silent, alone[0] > 0);
+        world.assert_roles_unchanged();
+        assert_eq!(world.lan(A) == LanState::Silent, neighbors[0] > 0);
     }
 }
 
 #[test]
-fn backup_whose_word_does_not_come_over_the_link_is_given_nothing() {
+fn no_switchover_to_backup_unreachable_on_link() {
     let mut world = World::formed();
     world.unplug(A);
-    world.pair.cut[Path::Link(Link::First).place()] = true;
+    world.pair.cut[Path::Link(Link::First).index()] = true;
     world.run_ms(1_000);
     assert_eq!(world.count(A, "switchover_began"), 0, "all paths are silent: a takeover");
 }
 
 #[test]
-fn service_does_not_go_to_and_fro() {
+fn alternating_lan_failures_cause_few_switchovers() {
     let mut world = World::formed();
     let mut moves = 0;
     for round in 0..120 {
@@ -215,7 +215,7 @@ fn service_does_not_go_to_and_fro() {
 }
 
 #[test]
-fn attempt_that_fails_is_repeated_with_patience() {
+fn failed_switchover_is_retried_with_backoff() {
     let mut world = World::formed();
     world.unplug(A);
     world.pair.reports[B].log_applied = false;
@@ -224,28 +224,28 @@ fn attempt_that_fails_is_repeated_with_patience() {
     assert!((3..=5).contains(&began), "{began} times");
     assert_eq!(world.count(A, "switchover_failed"), began);
     world.pair.reports[B].log_applied = true;
-    world.until_it_serves(B);
+    world.run_until_serving(B);
 }
 
 #[test]
-fn operator_may_choose_what_the_rule_would() {
+fn manual_switchover_follows_same_lan_rule() {
     let mut world = World::formed();
     world.unplug(A);
     world.run_ms(120);
     assert_eq!(world.lan(B), LanState::Answers);
     let now_us = world.pair.now_us;
-    let order = Order::Switchover { to: None };
-    let began = world.pair.members[A].as_mut().unwrap().order(now_us, &order);
+    let command = RoleCommand::Switchover { to: None };
+    let began = world.pair.members[A].as_mut().unwrap().command(now_us, &command);
     assert_eq!(began, Ok(Accepted::Began { attempt: 1 }));
-    world.until_it_serves(B);
+    world.run_until_serving(B);
     // And is refused what nobody could use.
     let now_us = world.pair.now_us;
-    let back = world.pair.members[B].as_mut().unwrap().order(now_us, &order);
-    assert!(matches!(back, Err(OrderRefused::PeerNotHeard { .. })), "{back:?}");
+    let back = world.pair.members[B].as_mut().unwrap().command(now_us, &command);
+    assert!(matches!(back, Err(RoleCommandError::PeerUnreachable { .. })), "{back:?}");
 }
 
 #[test]
-fn nothing_is_asked_or_moved_where_the_watch_is_off() {
+fn no_probes_or_switchover_if_lan_watch_is_off() {
     let config = MemberConfig { lan_watch: false, ..MemberConfig::default() };
     let mut pair = Pair::new(None, None);
     for (side, name) in ["a", "b"].into_iter().enumerate() {
@@ -254,23 +254,23 @@ fn nothing_is_asked_or_moved_where_the_watch_is_off() {
     }
     pair.run_ms(50);
     let unanswered_since_us = [None; 2];
-    let (out, into, neighbours) = ([true; 2], [true; 2], [3; 2]);
-    let mut world = World { pair, out, into, neighbours, unanswered_since_us, cards_tell: true };
+    let (tx, rx, neighbors) = ([true; 2], [true; 2], [3; 2]);
+    let mut world = World { pair, tx, rx, neighbors, unanswered_since_us, reports_carrier: true };
     world.unplug(A);
     for _ in 0..5_000 {
         world.poll_once();
         assert_eq!(world.probe_lan(), [false; 2]);
     }
-    world.assert_untouched();
+    world.assert_roles_unchanged();
 }
 
 #[test]
-fn primary_whose_card_has_no_carrier_gives_the_service_away_within_a_detection_timeout() {
-    for neighbours in [3, 0] {
-        let mut world = World::with_cards_that_tell();
-        world.neighbours = [neighbours; 2];
+fn carrier_loss_switches_over_within_detection_timeout() {
+    for neighbors in [3, 0] {
+        let mut world = World::with_carrier_detection();
+        world.neighbors = [neighbors; 2];
         world.unplug(A);
-        let after_ms = world.until_it_serves(B);
+        let after_ms = world.run_until_serving(B);
         assert!((25..50).contains(&after_ms), "{after_ms} ms");
         world.run_ms(5);
         assert_eq!(world.pair.role(A), Role::Backup, "both stay in sync");
@@ -287,44 +287,44 @@ fn primary_whose_card_has_no_carrier_gives_the_service_away_within_a_detection_t
 }
 
 #[test]
-fn carrier_that_flaps_moves_nothing() {
-    let mut world = World::with_cards_that_tell();
+fn flapping_carrier_causes_no_switchover() {
+    let mut world = World::with_carrier_detection();
     for _ in 0..100 {
         world.unplug(A);
         world.run_ms(20);
         world.plug_in(A);
         world.run_ms(30);
     }
-    world.assert_untouched();
+    world.assert_roles_unchanged();
     assert_eq!(world.count(A, "lan_lost"), 0);
 }
 
 #[test]
-fn card_that_is_wrong_about_its_carrier_moves_nothing() {
+fn spurious_carrier_loss_causes_no_switchover() {
     let mut world = World::formed();
     let now_us = world.pair.now_us;
     world.pair.members[A].as_mut().unwrap().note_carrier(now_us, false);
     world.run_ms(5_000);
-    world.assert_untouched();
+    world.assert_roles_unchanged();
     assert_eq!(world.count(A, "lan_lost"), 0);
     world.unplug(A);
-    let after_ms = world.until_it_serves(B);
+    let after_ms = world.run_until_serving(B);
     assert!((150..=180).contains(&after_ms), "{after_ms} ms, by what neighbours answer");
 }
 
 #[test]
-fn where_no_card_has_a_carrier_nothing_moves() {
+fn carrier_loss_on_both_nodes_causes_no_switchover() {
     // Both cards are read at their own times.
     for later_ms in [0, 3, 9] {
-        let mut world = World::with_cards_that_tell();
+        let mut world = World::with_carrier_detection();
         world.unplug(A);
         world.run_ms(later_ms);
         world.unplug(B);
         world.run_ms(30_000);
-        world.assert_untouched();
+        world.assert_roles_unchanged();
         assert_eq!([world.lan(A), world.lan(B)], [LanState::Silent; 2]);
         world.plug_in(B);
-        world.until_it_serves(B);
+        world.run_until_serving(B);
         world.plug_in(A);
         world.run_ms(30_000);
         assert_eq!(world.pair.role(B), SERVING, "it stays there");
@@ -332,18 +332,18 @@ fn where_no_card_has_a_carrier_nothing_moves() {
 }
 
 #[test]
-fn backup_without_a_carrier_is_given_nothing_and_told_of() {
-    let mut world = World::with_cards_that_tell();
+fn backup_without_carrier_reports_it_and_is_not_promoted() {
+    let mut world = World::with_carrier_detection();
     world.unplug(B);
     world.run_ms(100);
     assert_eq!([world.lan(A), world.lan(B)], [LanState::Answers, LanState::Silent]);
     world.unplug(A);
     world.run_ms(5_000);
-    world.assert_untouched();
+    world.assert_roles_unchanged();
 }
 
 #[test]
-fn node_that_serves_alone_has_its_lan_again_with_the_carrier() {
+fn lone_node_regains_lan_when_carrier_returns() {
     let mut pair = Pair::new(Some(identity("a", 1)), None);
     pair.run_ms(3_100);
     for (carrier, lan) in [(false, LanState::Silent), (true, LanState::Untested)] {

@@ -12,13 +12,13 @@ use crate::message::MessageError;
 const CONFIG: &str = "service[web].port = 80\nshards = 4\n";
 const POLL_US: u64 = 1_000;
 
-pub fn identity(name: &str, run: u64) -> Identity {
+pub fn identity(name: &str, incarnation: u64) -> Identity {
     let peer = if name == "a" { "b" } else { "a" };
     Identity {
         config: Manifest::new(CONFIG),
         content: Manifest::new("c0ffee 12 index.html\n"),
         workers: 2,
-        ..Identity::sample(name, run, [peer])
+        ..Identity::sample(name, incarnation, [peer])
     }
 }
 
@@ -31,7 +31,7 @@ pub struct Pair {
     pub events: [Vec<Event>; 2],
     pub cut: [bool; Path::ALL.len()],
     /// Nobody hears this side on the LAN.
-    pub unheard: [bool; 2],
+    pub lan_tx_down: [bool; 2],
     pub sent: Vec<(usize, Path, Vec<u8>)>,
 }
 
@@ -46,7 +46,7 @@ impl Pair {
             directives: [None, None],
             events: [Vec::new(), Vec::new()],
             cut: [false; Path::ALL.len()],
-            unheard: [false; 2],
+            lan_tx_down: [false; 2],
             sent: Vec::new(),
         }
     }
@@ -69,11 +69,11 @@ impl Pair {
     pub fn poll_once(&mut self) {
         for (from, path, bytes) in std::mem::take(&mut self.sent) {
             if let Some(member) = &mut self.members[1 - from]
-                && !self.cut[path.place()]
-                && !(path == Path::Lan && self.unheard[from])
+                && !self.cut[path.index()]
+                && !(path == Path::Lan && self.lan_tx_down[from])
             {
-                let taken = member.receive(self.now_us, path, &bytes);
-                assert!(matches!(taken, Ok(()) | Err(MessageError::UnknownKey(_))), "{taken:?}");
+                let result = member.receive(self.now_us, path, &bytes);
+                assert!(matches!(result, Ok(()) | Err(MessageError::UnknownKey(_))), "{result:?}");
             }
         }
         for side in 0..2 {

@@ -1,10 +1,10 @@
 //! A node comes back and is given the state.
 
 use super::*;
-use crate::order::Order;
+use crate::role_command::RoleCommand;
 
 /// Node a has died, b serves alone and hears a run of a that has just begun.
-fn came_back() -> Pair {
+fn with_restarted_node() -> Pair {
     let mut pair = Pair::formed();
     pair.members[0] = None;
     pair.run_ms(200);
@@ -16,11 +16,11 @@ fn came_back() -> Pair {
 }
 
 #[test]
-fn node_that_comes_back_is_given_the_state_and_then_counts() {
-    let mut pair = came_back();
+fn restarted_node_receives_state_and_becomes_backup() {
+    let mut pair = with_restarted_node();
     let (primary, joining) = (pair.log(1).unwrap(), pair.log(0).unwrap());
     assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
-    assert!(primary.carries_state && !primary.counts);
+    assert!(primary.carries_state && !primary.required);
     assert_eq!(pair.role(0), Role::Joining);
     assert_eq!(primary.epoch, joining.epoch, "both open the same log");
     // One end alone says too little.
@@ -45,7 +45,7 @@ fn node_that_comes_back_is_given_the_state_and_then_counts() {
 
 #[test]
 fn joining_node_never_takes_over() {
-    let mut pair = came_back();
+    let mut pair = with_restarted_node();
     pair.reports = [Transfer::Complete; 2].map(|transfer| Report { transfer, ..Report::default() });
     pair.run_ms(20);
     assert_eq!(pair.role(1), Role::Primary(GateMode::Confirmed));
@@ -55,8 +55,8 @@ fn joining_node_never_takes_over() {
 }
 
 #[test]
-fn node_that_stalled_while_it_was_counted_in_does_not_take_over() {
-    let mut pair = came_back();
+fn node_stalled_while_being_added_does_not_take_over() {
+    let mut pair = with_restarted_node();
     pair.reports = [Transfer::Complete; 2].map(|transfer| Report { transfer, ..Report::default() });
     pair.run_ms(20);
     // Its receive queue keeps the heartbeat that counts it in, and drops those that remove it.
@@ -72,8 +72,8 @@ fn node_that_stalled_while_it_was_counted_in_does_not_take_over() {
 }
 
 #[test]
-fn spare_that_is_left_alone_serves_afresh_and_gives_way_to_who_has_the_state() {
-    let mut pair = came_back();
+fn isolated_spare_starts_fresh_then_yields_to_primary() {
+    let mut pair = with_restarted_node();
     let serving = pair.directives[1].unwrap().epoch;
     pair.reports[0].transfer = Transfer::Failed;
     pair.run_ms(20);
@@ -94,15 +94,15 @@ fn spare_that_is_left_alone_serves_afresh_and_gives_way_to_who_has_the_state() {
 }
 
 #[test]
-fn spare_and_restarted_primary_form_a_pair_in_a_later_epoch() {
-    let mut pair = came_back();
+fn spare_and_restarted_primary_pair_in_later_epoch() {
+    let mut pair = with_restarted_node();
     let before = pair.directives[0].unwrap().epoch;
-    pair.members[0].as_mut().unwrap().order(pair.now_us, &Order::Drain).unwrap();
+    pair.members[0].as_mut().unwrap().command(pair.now_us, &RoleCommand::Drain).unwrap();
     pair.run_ms(20);
     pair.members[1] =
         Some(Member::new(MemberConfig::default(), identity("b", 8), pair.now_us).unwrap());
     pair.run_ms(50);
-    pair.members[0].as_mut().unwrap().order(pair.now_us, &Order::Undrain).unwrap();
+    pair.members[0].as_mut().unwrap().command(pair.now_us, &RoleCommand::Undrain).unwrap();
     for _ in 0..50 {
         pair.run_ms(1);
         // A poll loop runs more often than heartbeats arrive.
@@ -120,7 +120,7 @@ fn spare_and_restarted_primary_form_a_pair_in_a_later_epoch() {
 
 #[test]
 fn gate_opens_again_when_the_joining_node_dies() {
-    let mut pair = came_back();
+    let mut pair = with_restarted_node();
     pair.reports = [Transfer::Complete; 2].map(|transfer| Report { transfer, ..Report::default() });
     pair.run_ms(20);
     assert_eq!(pair.role(1), Role::Primary(GateMode::Confirmed));
@@ -131,8 +131,8 @@ fn gate_opens_again_when_the_joining_node_dies() {
 }
 
 #[test]
-fn each_attempt_to_join_has_an_epoch_of_its_own_and_comes_later() {
-    let mut pair = came_back();
+fn join_retry_uses_new_epoch_after_backoff() {
+    let mut pair = with_restarted_node();
     let first = pair.log(1).unwrap().epoch;
     pair.reports[0].transfer = Transfer::Failed;
     pair.run_ms(50);
@@ -147,7 +147,7 @@ fn each_attempt_to_join_has_an_epoch_of_its_own_and_comes_later() {
 }
 
 #[test]
-fn node_with_another_configuration_is_not_admitted() {
+fn node_with_different_config_is_not_admitted() {
     let mut pair = Pair::formed();
     pair.members[0] = None;
     pair.run_ms(200);
@@ -160,7 +160,7 @@ fn node_with_another_configuration_is_not_admitted() {
 }
 
 #[test]
-fn peer_that_leaves_again_and_again_is_admitted_less_and_less_often() {
+fn flapping_peer_is_admitted_with_growing_backoff() {
     let mut pair = Pair::formed();
     let mismatch = Mismatch { shard: 3, position: BatchNumber(9), primary: 1, ours: 2 };
     pair.reports[0].transfer = Transfer::Complete;
@@ -176,11 +176,12 @@ fn peer_that_leaves_again_and_again_is_admitted_less_and_less_often() {
 }
 
 #[test]
-fn nodes_that_were_both_restarted_form_a_pair_at_once() {
+fn restarted_nodes_form_pair_immediately() {
     let mut pair = Pair::new(Some(identity("a", 1)), None);
     pair.run_ms(3_100);
-    let changed = |name, run| {
-        let identity = Identity { config: Manifest::new("shards = 8\n"), ..identity(name, run) };
+    let changed = |name, incarnation| {
+        let identity =
+            Identity { config: Manifest::new("shards = 8\n"), ..identity(name, incarnation) };
         Some(Member::new(MemberConfig::default(), identity, 0).unwrap())
     };
     pair.members[1] = changed("b", 2);

@@ -4,7 +4,7 @@ use contract::{GateMode, Report, Role, Transfer};
 
 use super::pair::{Pair, identity};
 use crate::events::{Difference, Event};
-use crate::identity::Older;
+use crate::identity::LegacyManifests;
 use crate::manifest::{Manifest, difference};
 use crate::member::Offer;
 
@@ -27,7 +27,7 @@ fn settings(pair: &Pair) -> [u64; 2] {
 }
 
 #[test]
-fn configuration_holds_when_both_have_read_it() {
+fn config_takes_effect_after_both_nodes_reload() {
     for first in [0, 1] {
         let mut pair = Pair::formed();
         read(&mut pair, first, "new\n");
@@ -47,7 +47,7 @@ fn configuration_holds_when_both_have_read_it() {
 }
 
 #[test]
-fn what_the_other_one_has_read_instead_is_shown() {
+fn conflicting_offer_is_shown_as_diff() {
     let mut pair = Pair::formed();
     read(&mut pair, 0, "a = 1\nb = 2\n");
     read(&mut pair, 1, "a = 1\nb = 3\n");
@@ -65,7 +65,7 @@ fn what_the_other_one_has_read_instead_is_shown() {
 }
 
 #[test]
-fn next_primary_goes_by_what_it_has_read() {
+fn new_primary_adopts_its_pending_offer() {
     let mut pair = Pair::formed();
     read(&mut pair, 1, "new\n");
     pair.run_ms(100);
@@ -87,8 +87,8 @@ fn next_primary_goes_by_what_it_has_read() {
 }
 
 #[test]
-fn nodes_of_the_release_before_hear_nothing_of_it() {
-    let older = Older {
+fn offer_is_not_sent_to_previous_release() {
+    let older = LegacyManifests {
         log_version: 1,
         config: Manifest::new("service[web].port = 80\nshards = 4\n"),
         content: Manifest::new("c0ffee 12 index.html\n"),
@@ -100,7 +100,7 @@ fn nodes_of_the_release_before_hear_nothing_of_it() {
     // An unknown word would make the whole heartbeat worthless; `Pair` would fail at that.
     pair.run_ms(100);
     assert!(pair.members[1].as_ref().unwrap().status(pair.now_us).peers[0].link.heard);
-    let heard =
+    let heartbeat =
         pair.members[1].as_ref().unwrap().peers[contract::PeerIndex(0)].heartbeat().unwrap();
-    assert_eq!(heard.offered, None);
+    assert_eq!(heartbeat.offered, None);
 }

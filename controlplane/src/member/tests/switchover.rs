@@ -1,13 +1,17 @@
 //! What an operator orders: switchover, drain, upgrade.
 
 use super::*;
-use crate::identity::Older;
+use crate::identity::LegacyManifests;
 
-const SWITCHOVER: Order = Order::Switchover { to: None };
+const SWITCHOVER: RoleCommand = RoleCommand::Switchover { to: None };
 
-fn order(pair: &mut Pair, side: usize, order: Order) -> Result<Accepted, OrderRefused> {
+fn command(
+    pair: &mut Pair,
+    side: usize,
+    command: RoleCommand,
+) -> Result<Accepted, RoleCommandError> {
     let now_us = pair.now_us;
-    pair.members[side].as_mut().unwrap().order(now_us, &order)
+    pair.members[side].as_mut().unwrap().command(now_us, &command)
 }
 
 fn status(pair: &Pair, side: usize) -> MemberStatus {
@@ -15,23 +19,23 @@ fn status(pair: &Pair, side: usize) -> MemberStatus {
 }
 
 #[test]
-fn switchover_happens_between_two_steps_and_both_stay_in_sync() {
+fn switchover_quiesces_and_keeps_both_nodes_in_sync() {
     let mut pair = Pair::formed();
-    assert_eq!(order(&mut pair, 0, SWITCHOVER), Ok(Accepted::Began { attempt: 1 }));
+    assert_eq!(command(&mut pair, 0, SWITCHOVER), Ok(Accepted::Began { attempt: 1 }));
     pair.run_ms(5);
     let directive = pair.directives[0].unwrap();
     assert_eq!((directive.role, directive.quiesce), (Role::Primary(GateMode::Confirmed), 1));
     assert_eq!(pair.role(1), Role::Backup, "steps may still be unconfirmed");
-    pair.reports[0].quiet = true;
+    pair.reports[0].quiesced = true;
     pair.run_ms(1);
     assert_eq!((pair.role(0), pair.role(1)), (Role::Backup, Role::Backup), "nobody serves");
-    pair.reports[0].quiet = false;
+    pair.reports[0].quiesced = false;
     pair.run_ms(3);
     let (old, new) = (pair.directives[0].unwrap(), pair.directives[1].unwrap());
     assert_eq!((old.role, new.role), (Role::Backup, Role::Primary(GateMode::Confirmed)));
     let logs = [pair.log(0).unwrap(), pair.log(1).unwrap()];
     assert_eq!(logs.map(|log| log.epoch), [Epoch(2); 2], "a log of its own");
-    assert_eq!(logs.map(|log| log.run), [Incarnation(2), Incarnation(1)]);
+    assert_eq!(logs.map(|log| log.incarnation), [Incarnation(2), Incarnation(1)]);
     assert_eq!((old.forward_to, new.forward_to, old.quiesce), (Some(PeerIndex(0)), None, 0));
     let (old, new) = (status(&pair, 0), status(&pair, 1));
     assert!(old.pair_in_sync && new.pair_in_sync);
@@ -49,11 +53,11 @@ fn switchover_happens_between_two_steps_and_both_stay_in_sync() {
 }
 
 #[test]
-fn either_node_may_die_when_the_register_has_changed() {
+fn either_node_may_die_after_register_change() {
     for dead in [0, 1] {
         let mut pair = Pair::formed();
-        assert!(order(&mut pair, 0, SWITCHOVER).is_ok());
-        pair.reports[0].quiet = true;
+        assert!(command(&mut pair, 0, SWITCHOVER).is_ok());
+        pair.reports[0].quiesced = true;
         while pair.directives[0].unwrap().role != Role::Backup {
             pair.run_ms(1);
         }
@@ -65,16 +69,16 @@ fn either_node_may_die_when_the_register_has_changed() {
 }
 
 #[test]
-fn primary_serves_on_when_its_backup_does_not_confirm() {
+fn switchover_fails_if_backup_does_not_confirm() {
     let mut pair = Pair::formed();
-    assert!(order(&mut pair, 0, SWITCHOVER).is_ok());
-    assert_eq!(order(&mut pair, 0, SWITCHOVER), Err(OrderRefused::Busy));
+    assert!(command(&mut pair, 0, SWITCHOVER).is_ok());
+    assert_eq!(command(&mut pair, 0, SWITCHOVER), Err(RoleCommandError::Busy));
     pair.run_ms(110);
     let directive = pair.directives[0].unwrap();
     assert_eq!((directive.role, directive.quiesce), (Role::Primary(GateMode::Confirmed), 0));
     assert_eq!(directive.epoch, Epoch(1), "the same log goes on");
     assert!(status(&pair, 0).switchover.unwrap().failed.is_some());
-    assert_eq!(order(&mut pair, 0, SWITCHOVER), Ok(Accepted::Began { attempt: 2 }));
+    assert_eq!(command(&mut pair, 0, SWITCHOVER), Ok(Accepted::Began { attempt: 2 }));
     pair.run_ms(1);
     pair.members[1] = None;
     pair.run_ms(200);
@@ -82,11 +86,11 @@ fn primary_serves_on_when_its_backup_does_not_confirm() {
 }
 
 #[test]
-fn primary_serves_on_while_its_backup_is_behind() {
+fn primary_keeps_serving_while_backup_catches_up() {
     let mut pair = Pair::formed();
     pair.reports[1].log_applied = false;
     pair.run_ms(20);
-    assert!(order(&mut pair, 0, SWITCHOVER).is_ok());
+    assert!(command(&mut pair, 0, SWITCHOVER).is_ok());
     pair.run_ms(500);
     assert_eq!(pair.directives[0].unwrap().quiesce, 0, "clients need not wait for it");
     pair.reports[1].log_applied = true;
@@ -94,7 +98,7 @@ fn primary_serves_on_while_its_backup_is_behind() {
     assert_eq!(pair.directives[0].unwrap().quiesce, 1);
     pair.reports[1].log_applied = false;
     pair.run_ms(200);
-    assert!(order(&mut pair, 0, SWITCHOVER).is_ok(), "the first one failed");
+    assert!(command(&mut pair, 0, SWITCHOVER).is_ok(), "the first one failed");
     pair.run_ms(1_100);
     let failed = status(&pair, 0).switchover.unwrap().failed.unwrap();
     assert!(failed.contains("behind"), "{failed}");
@@ -102,62 +106,65 @@ fn primary_serves_on_while_its_backup_is_behind() {
 }
 
 #[test]
-fn orders_that_make_no_sense_are_refused_with_the_reason() {
+fn invalid_commands_are_rejected_with_reason() {
     let mut pair = Pair::formed();
-    let to = |name| Order::Switchover { to: Some(NodeName::new(name).unwrap()) };
+    let to = |name| RoleCommand::Switchover { to: Some(NodeName::new(name).unwrap()) };
     let primary = Some(NodeName::new("a").unwrap());
-    assert_eq!(order(&mut pair, 1, SWITCHOVER), Err(OrderRefused::NotPrimary { primary }));
-    assert_eq!(order(&mut pair, 1, to("b")), Err(OrderRefused::NotPrimary { primary }));
-    assert_eq!(order(&mut pair, 0, to("a")), Ok(Accepted::NothingToDo));
-    assert_eq!(order(&mut pair, 1, to("a")), Ok(Accepted::NothingToDo));
+    assert_eq!(command(&mut pair, 1, SWITCHOVER), Err(RoleCommandError::NotPrimary { primary }));
+    assert_eq!(command(&mut pair, 1, to("b")), Err(RoleCommandError::NotPrimary { primary }));
+    assert_eq!(command(&mut pair, 0, to("a")), Ok(Accepted::NothingToDo));
+    assert_eq!(command(&mut pair, 1, to("a")), Ok(Accepted::NothingToDo));
     let node = NodeName::new("c").unwrap();
-    assert_eq!(order(&mut pair, 0, to("c")), Err(OrderRefused::UnknownNode { node }));
+    assert_eq!(command(&mut pair, 0, to("c")), Err(RoleCommandError::UnknownNode { node }));
     let peer = NodeName::new("b").unwrap();
-    pair.cut[Path::Lan.place()] = true;
+    pair.cut[Path::Lan.index()] = true;
     pair.run_ms(200);
     assert_eq!(pair.role(0), Role::Primary(GateMode::Confirmed));
-    assert_eq!(order(&mut pair, 0, to("b")), Err(OrderRefused::PeerNotHeard { peer }));
-    pair.cut[Path::Lan.place()] = false;
+    assert_eq!(command(&mut pair, 0, to("b")), Err(RoleCommandError::PeerUnreachable { peer }));
+    pair.cut[Path::Lan.index()] = false;
     pair.members[1] = None;
     pair.run_ms(200);
-    assert_eq!(order(&mut pair, 0, Order::Drain), Err(OrderRefused::PeerNotHeard { peer }));
+    assert_eq!(
+        command(&mut pair, 0, RoleCommand::Drain),
+        Err(RoleCommandError::PeerUnreachable { peer })
+    );
     assert!(!status(&pair, 0).drained);
 }
 
 #[test]
-fn drained_backup_stays_out_until_it_is_let_in() {
+fn drained_backup_stays_out_until_undrained() {
     let mut pair = Pair::formed();
-    assert_eq!(order(&mut pair, 1, Order::Drain), Ok(Accepted::Done));
+    assert_eq!(command(&mut pair, 1, RoleCommand::Drain), Ok(Accepted::Done));
     pair.run_ms(3_000);
     assert_eq!((pair.role(0), pair.role(1)), (Role::Primary(GateMode::Open), Role::Spare));
     assert!(status(&pair, 1).drained && status(&pair, 0).peers[0].drained);
     let peer = NodeName::new("b").unwrap();
-    assert_eq!(order(&mut pair, 0, SWITCHOVER), Err(OrderRefused::PeerDrained { peer }));
-    assert_eq!(order(&mut pair, 1, Order::Undrain), Ok(Accepted::Done));
+    assert_eq!(command(&mut pair, 0, SWITCHOVER), Err(RoleCommandError::PeerDrained { peer }));
+    assert_eq!(command(&mut pair, 1, RoleCommand::Undrain), Ok(Accepted::Done));
     pair.run_ms(50);
     assert_eq!(pair.role(1), Role::Joining);
-    assert_eq!(order(&mut pair, 1, Order::Undrain), Ok(Accepted::NothingToDo));
+    assert_eq!(command(&mut pair, 1, RoleCommand::Undrain), Ok(Accepted::NothingToDo));
 }
 
 #[test]
-fn successor_that_is_drained_during_a_switchover_keeps_the_state() {
+fn successor_drained_during_switchover_keeps_state() {
     let (a, b) = (identity("a", 1), Identity { workers: 1, ..identity("b", 2) });
     let mut pair = Pair::new(Some(a), Some(b));
     pair.run_ms(50);
-    assert!(order(&mut pair, 0, SWITCHOVER).is_ok());
+    assert!(command(&mut pair, 0, SWITCHOVER).is_ok());
     pair.run_ms(5);
-    pair.reports[0].quiet = true;
-    assert_eq!(order(&mut pair, 1, Order::Drain), Ok(Accepted::Done));
+    pair.reports[0].quiesced = true;
+    assert_eq!(command(&mut pair, 1, RoleCommand::Drain), Ok(Accepted::Done));
     pair.run_ms(10);
     assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
     assert!(!status(&pair, 1).drained, "`drain --wait` must repeat the command");
 }
 
 #[test]
-fn drained_primary_hands_over_before_it_leaves() {
+fn drained_primary_switches_over_before_leaving() {
     let mut pair = Pair::formed();
-    assert_eq!(order(&mut pair, 0, Order::Drain), Ok(Accepted::Began { attempt: 1 }));
-    pair.reports[0].quiet = true;
+    assert_eq!(command(&mut pair, 0, RoleCommand::Drain), Ok(Accepted::Began { attempt: 1 }));
+    pair.reports[0].quiesced = true;
     pair.run_ms(20);
     assert_eq!((pair.role(0), pair.role(1)), (Role::Spare, Role::Primary(GateMode::Open)));
     assert!(pair.happened(0, |e| matches!(e, Event::HandedOver { epoch: Epoch(2), .. })));
@@ -170,12 +177,12 @@ fn drained_primary_hands_over_before_it_leaves() {
 }
 
 #[test]
-fn node_with_fewer_workers_takes_the_service_and_the_other_joins_anew() {
+fn old_primary_rejoins_successor_with_fewer_workers() {
     let (a, b) = (identity("a", 1), Identity { workers: 1, ..identity("b", 2) });
     let mut pair = Pair::new(Some(a), Some(b));
     pair.run_ms(50);
-    assert!(order(&mut pair, 0, SWITCHOVER).is_ok());
-    pair.reports[0].quiet = true;
+    assert!(command(&mut pair, 0, SWITCHOVER).is_ok());
+    pair.reports[0].quiesced = true;
     pair.run_ms(10);
     assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
     let reason = SpareReason::HandedOver;
@@ -201,15 +208,15 @@ fn upgraded_to(b: Identity) -> Pair {
 }
 
 #[test]
-fn peer_with_another_log_is_given_snapshots_while_nobody_serves() {
+fn different_log_version_switches_over_by_snapshot() {
     let mut pair = upgraded(1);
-    assert_eq!(order(&mut pair, 0, SWITCHOVER), Ok(Accepted::Began { attempt: 1 }));
+    assert_eq!(command(&mut pair, 0, SWITCHOVER), Ok(Accepted::Began { attempt: 1 }));
     pair.run_ms(20);
     let (old, new) = (pair.directives[0].unwrap(), pair.directives[1].unwrap());
     let logs = [pair.log(0).unwrap(), pair.log(1).unwrap()];
     assert!(logs[0].carries_state && old.quiesce == 1);
     assert_eq!((new.role, logs[1].epoch), (Role::Joining, logs[0].epoch));
-    pair.reports[0] = Report { quiet: true, transfer: Transfer::Complete, ..Report::default() };
+    pair.reports[0] = Report { quiesced: true, transfer: Transfer::Complete, ..Report::default() };
     pair.run_ms(20);
     assert_eq!(pair.role(1), Role::Joining, "it has not restored them");
     pair.reports[1].transfer = Transfer::Complete;
@@ -221,14 +228,14 @@ fn peer_with_another_log_is_given_snapshots_while_nobody_serves() {
 }
 
 #[test]
-fn restored_successor_keeps_its_state_while_the_primary_is_silent() {
+fn restored_successor_keeps_state_while_primary_is_silent() {
     let mut pair = upgraded(1);
-    order(&mut pair, 0, SWITCHOVER).unwrap();
+    command(&mut pair, 0, SWITCHOVER).unwrap();
     pair.run_ms(20);
     pair.reports[1].transfer = Transfer::Complete;
     pair.run_ms(20);
     pair.cut = [true; 3];
-    pair.reports[0] = Report { quiet: true, transfer: Transfer::Complete, ..Report::default() };
+    pair.reports[0] = Report { quiesced: true, transfer: Transfer::Complete, ..Report::default() };
     pair.run_ms(1_000);
     assert_eq!((pair.role(0), pair.role(1)), (Role::Spare, Role::Joining));
     pair.cut = [false; 3];
@@ -237,7 +244,7 @@ fn restored_successor_keeps_its_state_while_the_primary_is_silent() {
 }
 
 #[test]
-fn nodes_of_two_releases_compare_the_defaults_of_the_older_one() {
+fn mixed_releases_compare_older_defaults() {
     let a = identity("a", 1);
     let newer = Identity {
         log_version: 2,
@@ -245,21 +252,21 @@ fn nodes_of_two_releases_compare_the_defaults_of_the_older_one() {
         content: Manifest::new("other pages\n"),
         ..identity("b", 2)
     };
-    let older = Older { log_version: 1, config: a.config, content: a.content };
+    let older = LegacyManifests { log_version: 1, config: a.config, content: a.content };
     let mut pair = upgraded_to(Identity { older: Some(older), ..newer.clone() });
     let differs = |e: &Event| {
         matches!(e, Event::Refused { what: Difference::Config | Difference::Content, .. })
     };
     assert!(!pair.happened(1, differs));
-    assert_eq!(order(&mut pair, 0, SWITCHOVER), Ok(Accepted::Began { attempt: 1 }));
+    assert_eq!(command(&mut pair, 0, SWITCHOVER), Ok(Accepted::Began { attempt: 1 }));
     let mut pair = upgraded_to(newer);
-    assert!(pair.happened(1, differs) && order(&mut pair, 0, SWITCHOVER).is_err());
+    assert!(pair.happened(1, differs) && command(&mut pair, 0, SWITCHOVER).is_err());
 }
 
 #[test]
-fn peer_that_cannot_read_the_snapshots_is_given_nothing() {
+fn switchover_is_rejected_for_incompatible_snapshots() {
     let mut pair = upgraded(2);
-    let refused = order(&mut pair, 0, SWITCHOVER).unwrap_err();
-    assert!(matches!(&refused, OrderRefused::PeerUnfit { .. }), "{refused}");
+    let refused = command(&mut pair, 0, SWITCHOVER).unwrap_err();
+    assert!(matches!(&refused, RoleCommandError::PeerIncompatible { .. }), "{refused}");
     assert!(refused.to_string().contains("log version"), "{refused}");
 }

@@ -29,10 +29,10 @@ pub(super) fn attach(config: &PortConfig) -> Result<Attached, PortError> {
 
     let argument = c_string(&config.device)?;
     // SAFETY: EAL runs, and the argument is a C string that the call copies.
-    let (result, complaints) = log::record(|| unsafe { sys::rte_dev_probe(argument.as_ptr()) });
+    let (result, warnings) = log::record(|| unsafe { sys::rte_dev_probe(argument.as_ptr()) });
     match port_by_name(&name) {
         Some(id) if result == 0 => Ok(Attached { id, by_us: true }),
-        _ => Err(explain(config, result, &complaints)),
+        _ => Err(explain(config, result, &warnings)),
     }
 }
 
@@ -64,9 +64,11 @@ pub(super) fn check(config: &PortConfig) -> Result<(), PortError> {
     if is_pci_address(name) {
         return Err(match system::pci_driver(name) {
             None => PortError::NoSuchDevice { address: name.to_owned() },
-            Some(driver) if KERNEL_DRIVERS.contains(&driver.as_str()) => {
-                PortError::NotTaken { address: name.to_owned(), driver, log: log::of_start() }
-            }
+            Some(driver) if KERNEL_DRIVERS.contains(&driver.as_str()) => PortError::NotTaken {
+                address: name.to_owned(),
+                driver,
+                log: log::startup_warnings(),
+            },
             Some(driver) => PortError::NotBound { address: name.to_owned(), driver },
         });
     }
@@ -83,9 +85,9 @@ fn is_pci_address(name: &str) -> bool {
     })
 }
 
-fn explain(config: &PortConfig, result: i32, complaints: &[String]) -> PortError {
+fn explain(config: &PortConfig, result: i32, warnings: &[String]) -> PortError {
     let device = config.device.clone();
-    let log = complaints.join("; ");
+    let log = warnings.join("; ");
     // rte_dev_probe returns this when no driver matches the name.
     let unclaimed =
         ["failed to parse device", "failed to find driver", "annot find", "No such device"];
@@ -103,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tells_pci_addresses_from_names() {
+    fn pci_addresses_are_distinguished_from_names() {
         assert!(is_pci_address("0000:3b:00.0") && is_pci_address("3b:00.1"));
         assert!(!is_pci_address("net_tap0") && !is_pci_address("3b:zz.0"));
         assert!(!is_pci_address("eth0.100") && !is_pci_address("0000:3b:00"));

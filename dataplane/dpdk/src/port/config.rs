@@ -131,8 +131,8 @@ pub(super) fn configure(
     let device = config.name();
     let max_queues = info.max_rx_queues.min(info.max_tx_queues);
     if config.queues.min(max_queues) == 0 {
-        let (device, asked) = (device.to_owned(), config.queues);
-        return Err(PortError::TooFewQueues { device, asked, max: max_queues });
+        let (device, requested) = (device.to_owned(), config.queues);
+        return Err(PortError::TooFewQueues { device, asked: requested, max: max_queues });
     }
     let queues = Quirks::of(&driver_name(info)).queues(config.queues.min(max_queues));
     let config = &PortConfig { queues, ..config.clone() };
@@ -143,14 +143,14 @@ pub(super) fn configure(
         return Err(PortError::MtuTooLarge { device, mtu, max: max_mtu });
     }
 
-    let (offloads, rx, tx) = mask(info, config);
+    let (offloads, rx, tx) = supported_offloads(info, config);
     let key = rss_key(info, config).leak();
     let vlan_filter = vlan_filter(info);
     let mut conf = sys::rte_eth_conf::default();
     conf.rxmode.offloads = rx | vlan_filter;
     conf.txmode.offloads = tx;
     conf.rxmode.mtu = u32::from(config.mtu).min(max_mtu);
-    let long = ask_for_long_frames(info, offloads, long, &mut conf);
+    let long = request_tso_and_lro(info, offloads, long, &mut conf);
     if offloads.rss {
         conf.rxmode.mq_mode = sys::RTE_ETH_MQ_RX_RSS;
         conf.rx_adv_conf.rss_conf.rss_key = key.as_mut_ptr();
@@ -205,8 +205,9 @@ fn max_mtu(info: &sys::rte_eth_dev_info) -> u32 {
 /// Sets the MTU for drivers that ignore it at configuration, if they support the call.
 fn set_mtu(open: &OpenPort, config: &PortConfig) -> Result<(), PortError> {
     // Some drivers change the kernel's interface, which is shared and keeps the MTU afterwards.
-    let is_wide = |interface| system::interface_mtu(interface).is_some_and(|mtu| mtu >= config.mtu);
-    if config.option("iface").is_some_and(is_wide) {
+    let is_large_enough =
+        |interface| system::interface_mtu(interface).is_some_and(|mtu| mtu >= config.mtu);
+    if config.option("iface").is_some_and(is_large_enough) {
         return Ok(());
     }
     try_step(config.name(), "setting the MTU", || {
@@ -217,7 +218,7 @@ fn set_mtu(open: &OpenPort, config: &PortConfig) -> Result<(), PortError> {
 }
 
 /// The wanted offloads that the device has, and DPDK's flags for them.
-fn mask(info: &sys::rte_eth_dev_info, config: &PortConfig) -> (Offloads, u64, u64) {
+fn supported_offloads(info: &sys::rte_eth_dev_info, config: &PortConfig) -> (Offloads, u64, u64) {
     // SAFETY: constants of the shim, never written.
     let (rx_ipv4, rx_l4, rx_hash, tx_ipv4, tx_tcp, tx_udp) = unsafe {
         (
@@ -250,7 +251,7 @@ fn mask(info: &sys::rte_eth_dev_info, config: &PortConfig) -> (Offloads, u64, u6
 }
 
 /// Requests TSO and LRO if the device supports them and they have pools. Returns the pools in use.
-fn ask_for_long_frames(
+fn request_tso_and_lro(
     info: &sys::rte_eth_dev_info,
     offloads: Offloads,
     long: LongFrames,
@@ -309,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_device_has_is_asked_for() {
+    fn only_supported_offloads_are_requested() {
         let all = Offloads {
             rx_checksum: true,
             tx_ipv4_checksum: true,
@@ -318,41 +319,41 @@ mod tests {
             rss: true,
         };
         let mut info = sys::rte_eth_dev_info::default();
-        assert_eq!(mask(&info, &config(all)), (Offloads::default(), 0, 0));
+        assert_eq!(supported_offloads(&info, &config(all)), (Offloads::default(), 0, 0));
 
         // SAFETY: constants of the shim.
         unsafe {
             info.tx_offload_capa = sys::shim_tx_offload_tcp_cksum;
             info.flow_type_rss_offloads = sys::shim_rss_tcp;
         }
-        let (offloads, rx, tx) = mask(&info, &config(all));
+        let (offloads, rx, tx) = supported_offloads(&info, &config(all));
         assert_eq!(offloads, Offloads { tx_tcp_checksum: true, rss: true, ..Offloads::default() });
         assert_eq!((rx, tx), (0, info.tx_offload_capa));
-        assert_eq!(mask(&info, &config(Offloads::default())).2, 0);
+        assert_eq!(supported_offloads(&info, &config(Offloads::default())).2, 0);
         let one_queue = PortConfig { queues: 1, ..config(all) };
-        assert!(!mask(&info, &one_queue).0.rss);
+        assert!(!supported_offloads(&info, &one_queue).0.rss);
     }
 
     #[test]
-    fn checks_of_received_frames_do_not_need_that_of_the_ipv4_header() {
+    fn rx_checksum_offload_does_not_require_ipv4_header_support() {
         let wanted = config(Offloads { rx_checksum: true, ..Offloads::default() });
         // SAFETY: constants of the shim.
         let (ipv4, tcp, udp) = unsafe {
             let ipv4 = sys::shim_rx_offload_ipv4_cksum;
             (ipv4, sys::shim_rx_offload_tcp_cksum, sys::shim_rx_offload_udp_cksum)
         };
-        let asked = |rx_offload_capa| {
+        let enabled = |rx_offload_capa| {
             let info = sys::rte_eth_dev_info { rx_offload_capa, ..Default::default() };
-            let (offloads, rx, _) = mask(&info, &wanted);
+            let (offloads, rx, _) = supported_offloads(&info, &wanted);
             (offloads.rx_checksum, rx)
         };
-        assert_eq!(asked(tcp | udp), (true, tcp | udp));
-        assert_eq!(asked(ipv4 | tcp | udp), (true, ipv4 | tcp | udp));
-        assert_eq!(asked(ipv4 | tcp), (false, 0));
+        assert_eq!(enabled(tcp | udp), (true, tcp | udp));
+        assert_eq!(enabled(ipv4 | tcp | udp), (true, ipv4 | tcp | udp));
+        assert_eq!(enabled(ipv4 | tcp), (false, 0));
     }
 
     #[test]
-    fn only_the_vlan_filter_of_virtio_is_used() {
+    fn vlan_filter_is_enabled_only_for_virtio() {
         // SAFETY: a constant of the shim.
         let flag = unsafe { sys::shim_rx_offload_vlan_filter };
         let used = |driver: &CStr, rx_offload_capa| {
@@ -369,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_key_is_repeated_to_the_devices_length() {
+    fn rss_key_is_repeated_to_the_device_key_length() {
         let mut info = sys::rte_eth_dev_info::default();
         assert_eq!(rss_key(&info, &config(Offloads::default())).len(), 40);
         info.hash_key_size = 52;

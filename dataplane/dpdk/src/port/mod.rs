@@ -2,7 +2,7 @@
 
 mod attach;
 mod config;
-mod long;
+mod gso;
 mod queue;
 mod quirks;
 mod socket;
@@ -25,14 +25,14 @@ use quirks::{Quirks, driver_name};
 use socket::Interface;
 
 pub use config::{Offloads, PortConfig};
-pub use long::LongFrames;
+pub use gso::LongFrames;
 pub use queue::{QueueCounters, QueuePair, RxQueue, TxQueue};
 pub use stats::Stats;
 
 /// A started port. Its queues are handed out once, by [`Port::take_queues`], and may outlive it.
 #[derive(Debug)]
 pub struct Port {
-    open: Open,
+    handle: Handle,
     device: String,
     driver: String,
     mtu: u16,
@@ -68,7 +68,7 @@ pub struct Link {
 
 /// The device or socket behind a port.
 #[derive(Debug)]
-enum Open {
+enum Handle {
     Ethdev(Arc<OpenPort>),
     Kernel(Box<Interface>),
 }
@@ -105,8 +105,8 @@ impl Port {
         long: LongFrames,
     ) -> Result<Self, PortError> {
         let mut port = match config.name().starts_with(hw_profiles::PACKET_SOCKET) {
-            true => Self::of_interface(config, pool, long)?,
-            false => Self::of_ethdev(config, pool, long)?,
+            true => Self::open_interface(config, pool, long)?,
+            false => Self::open_ethdev(config, pool, long)?,
         };
         // A tag that gives a priority and names no VLAN (IEEE 802.1Q: VLAN 0).
         if port.filters_vlans
@@ -127,21 +127,27 @@ impl Port {
         Ok(port)
     }
 
-    fn of_interface(
+    fn open_interface(
         config: &PortConfig,
         pool: &Mempool,
         long: LongFrames,
     ) -> Result<Self, PortError> {
         attach::check(config)?;
         let configured = socket::configure(config, long);
-        let (interface, ends) = Interface::open(config, pool, &configured)?;
-        let queues =
-            ends.into_iter().map(|ends| QueuePair::of_socket(ends, &configured, pool)).collect();
+        let (interface, halves) = Interface::open(config, pool, &configured)?;
+        let queues = halves
+            .into_iter()
+            .map(|halves| QueuePair::from_socket(halves, &configured, pool))
+            .collect();
         let driver = hw_profiles::PACKET_SOCKET.to_owned();
-        Ok(Self::new(Open::Kernel(Box::new(interface)), driver, config, &configured, queues))
+        Ok(Self::new(Handle::Kernel(Box::new(interface)), driver, config, &configured, queues))
     }
 
-    fn of_ethdev(config: &PortConfig, pool: &Mempool, long: LongFrames) -> Result<Self, PortError> {
+    fn open_ethdev(
+        config: &PortConfig,
+        pool: &Mempool,
+        long: LongFrames,
+    ) -> Result<Self, PortError> {
         let device = config.name();
         let attached = match port_of(device) {
             Some(id) => attach::Attached { id, by_us: false },
@@ -165,13 +171,13 @@ impl Port {
 
         let driver = driver_name(&info);
         let queues = (0..configured.queues)
-            .map(|index| QueuePair::of_ethdev(&open, index, &configured, pool))
+            .map(|index| QueuePair::from_ethdev(&open, index, &configured, pool))
             .collect();
-        Ok(Self::new(Open::Ethdev(open), driver, config, &configured, queues))
+        Ok(Self::new(Handle::Ethdev(open), driver, config, &configured, queues))
     }
 
     fn new(
-        open: Open,
+        handle: Handle,
         driver: String,
         config: &PortConfig,
         configured: &Configured,
@@ -180,7 +186,7 @@ impl Port {
         let Configured { offloads, long, mtu, filters_vlans, .. } = *configured;
         let (device, filters) = (config.name().to_owned(), config.device_limits_mtu);
         Self {
-            open,
+            handle,
             device,
             driver,
             mtu,
@@ -239,17 +245,17 @@ impl Port {
     /// # Errors
     /// The new interface cannot be opened. A later call tries again.
     pub fn reattach(&mut self) -> Result<bool, PortError> {
-        match &mut self.open {
-            Open::Ethdev(_) => Ok(false),
-            Open::Kernel(interface) => interface.reattach(),
+        match &mut self.handle {
+            Handle::Ethdev(_) => Ok(false),
+            Handle::Kernel(interface) => interface.reattach(),
         }
     }
 
     /// The device's own address.
     pub fn mac(&self) -> Result<[u8; 6], PortError> {
-        let id = match &self.open {
-            Open::Ethdev(open) => open.id,
-            Open::Kernel(interface) => return Ok(interface.mac),
+        let id = match &self.handle {
+            Handle::Ethdev(open) => open.id,
+            Handle::Kernel(interface) => return Ok(interface.mac),
         };
         let mut mac = sys::rte_ether_addr::default();
         // SAFETY: the port is open; the address is ours to write.
@@ -260,9 +266,9 @@ impl Port {
     /// Receives frames to another address, through a filter if the device has one. A multicast
     /// address enables all multicast.
     pub fn add_mac(&mut self, mac: [u8; 6]) -> Result<MacFilter, PortError> {
-        let id = match &mut self.open {
-            Open::Ethdev(open) => open.id,
-            Open::Kernel(interface) => {
+        let id = match &mut self.handle {
+            Handle::Ethdev(open) => open.id,
+            Handle::Kernel(interface) => {
                 return interface.set_promiscuous(true).map(|()| MacFilter::Promiscuous);
             }
         };
@@ -288,9 +294,9 @@ impl Port {
 
     /// Turns promiscuous mode on or off.
     pub fn set_promiscuous(&mut self, on: bool) -> Result<(), PortError> {
-        let id = match &mut self.open {
-            Open::Ethdev(open) => open.id,
-            Open::Kernel(interface) => return interface.set_promiscuous(on),
+        let id = match &mut self.handle {
+            Handle::Ethdev(open) => open.id,
+            Handle::Kernel(interface) => return interface.set_promiscuous(on),
         };
         // SAFETY: the port is open.
         self.step_if_supported("promiscuous mode", || unsafe {
@@ -305,9 +311,9 @@ impl Port {
     /// Turns the reception of all multicast on or off. A device without that switch uses
     /// promiscuous mode.
     pub fn set_all_multicast(&mut self, on: bool) -> Result<(), PortError> {
-        let id = match &mut self.open {
-            Open::Ethdev(open) => open.id,
-            Open::Kernel(interface) => return interface.set_all_multicast(on),
+        let id = match &mut self.handle {
+            Handle::Ethdev(open) => open.id,
+            Handle::Kernel(interface) => return interface.set_all_multicast(on),
         };
         // SAFETY: the port is open.
         let result = unsafe {
@@ -329,14 +335,14 @@ impl Port {
     pub fn set_vlan(&mut self, vlan: u16) {
         self.offloads = Quirks::of(&self.driver).offloads_in_vlan(self.offloads);
         self.long.send = self.long.send.filter(|_| self.offloads.tx_tcp_checksum);
-        let passes = match HOST_FILTERS_VLANS.contains(&self.driver.as_str()) {
+        let result = match HOST_FILTERS_VLANS.contains(&self.driver.as_str()) {
             true => self.filter_vlans().and_then(|()| self.add_vlan(vlan)),
-            false if self.filters_vlans || matches!(self.open, Open::Kernel(_)) => {
+            false if self.filters_vlans || matches!(self.handle, Handle::Kernel(_)) => {
                 self.add_vlan(vlan)
             }
             false => Ok(()),
         };
-        if let Err(error) = passes {
+        if let Err(error) = result {
             tracing::warn!(%error, vlan, "the device may keep the VLAN's frames from the node");
         }
         self.queues.iter_mut().for_each(|queues| queues.set_vlan(vlan));
@@ -344,9 +350,9 @@ impl Port {
 
     /// Receives tagged frames of this VLAN, too.
     fn add_vlan(&mut self, vlan: u16) -> Result<(), PortError> {
-        let id = match &mut self.open {
-            Open::Ethdev(open) => open.id,
-            Open::Kernel(interface) => return interface.set_promiscuous(true),
+        let id = match &mut self.handle {
+            Handle::Ethdev(open) => open.id,
+            Handle::Kernel(interface) => return interface.set_promiscuous(true),
         };
         // SAFETY: the port is open.
         self.step("adding a VLAN", || unsafe { sys::rte_eth_dev_vlan_filter(id, vlan, 1) })
@@ -354,9 +360,9 @@ impl Port {
 
     /// Makes ethdev pass VLANs on to the device.
     fn filter_vlans(&mut self) -> Result<(), PortError> {
-        let id = match &self.open {
-            Open::Ethdev(open) => open.id,
-            Open::Kernel(_) => return Ok(()),
+        let id = match &self.handle {
+            Handle::Ethdev(open) => open.id,
+            Handle::Kernel(_) => return Ok(()),
         };
         // SAFETY: the port is open.
         self.step("switching its VLAN filter on", || unsafe {
@@ -369,9 +375,9 @@ impl Port {
 
     /// The link's state, without waiting for a negotiation.
     pub fn link(&self) -> Result<Link, PortError> {
-        let id = match &self.open {
-            Open::Ethdev(open) => open.id,
-            Open::Kernel(interface) => return Ok(interface.link()),
+        let id = match &self.handle {
+            Handle::Ethdev(open) => open.id,
+            Handle::Kernel(interface) => return Ok(interface.link()),
         };
         let mut link = sys::rte_eth_link::default();
         // SAFETY: the port is open; the struct is ours to write.
@@ -382,18 +388,18 @@ impl Port {
 
     /// What the device counted since it started.
     pub fn stats(&self) -> Result<Stats, PortError> {
-        let id = match &self.open {
-            Open::Ethdev(open) => open.id,
-            Open::Kernel(interface) => return Ok(interface.stats()),
+        let id = match &self.handle {
+            Handle::Ethdev(open) => open.id,
+            Handle::Kernel(interface) => return Ok(interface.stats()),
         };
         stats::stats(id, &self.device)
     }
 
     /// The driver's own counters, by name.
     pub fn xstats(&self) -> Result<Vec<(String, u64)>, PortError> {
-        let id = match &self.open {
-            Open::Ethdev(open) => open.id,
-            Open::Kernel(interface) => return Ok(interface.xstats()),
+        let id = match &self.handle {
+            Handle::Ethdev(open) => open.id,
+            Handle::Kernel(interface) => return Ok(interface.xstats()),
         };
         stats::xstats(id, &self.device)
     }
@@ -437,7 +443,7 @@ impl Drop for OpenPort {
 /// The first port of a device that EAL found. Most ports have their device's name. Those of mlx4 do
 /// not, since its device can have two.
 fn port_of(device: &str) -> Option<u16> {
-    let is_its = |id: &u16| {
+    let belongs_to_device = |id: &u16| {
         let mut info = sys::rte_eth_dev_info::default();
         // SAFETY: the first call takes any number. The second takes a port's number and writes to
         // our memory. Every existing device has a name.
@@ -448,7 +454,7 @@ fn port_of(device: &str) -> Option<u16> {
                 && CStr::from_ptr(sys::rte_dev_name(info.device)).to_bytes() == device.as_bytes()
         }
     };
-    (0..sys::RTE_MAX_ETHPORTS as u16).find(is_its)
+    (0..sys::RTE_MAX_ETHPORTS as u16).find(belongs_to_device)
 }
 
 fn dev_info(id: u16, device: &str) -> Result<sys::rte_eth_dev_info, PortError> {
@@ -462,7 +468,7 @@ fn dev_info(id: u16, device: &str) -> Result<sys::rte_eth_dev_info, PortError> {
 
 /// Runs a control call of DPDK, and puts its warnings into the error.
 fn try_step(device: &str, step: &'static str, call: impl FnOnce() -> i32) -> Result<(), PortError> {
-    let (result, complaints) = log::record(call);
+    let (result, warnings) = log::record(call);
     if result >= 0 {
         return Ok(());
     }
@@ -470,7 +476,7 @@ fn try_step(device: &str, step: &'static str, call: impl FnOnce() -> i32) -> Res
         device: device.to_owned(),
         step,
         reason: system::result_text(result),
-        log: complaints.join("; "),
+        log: warnings.join("; "),
     })
 }
 

@@ -14,11 +14,11 @@ use crate::mempool::Mempool;
 /// An Ethernet header with one VLAN tag, in bytes.
 const MAX_L2_LEN: u32 = 18;
 /// Cards get a long frame in pieces of this size, since most descriptors hold less than 16 KiB.
-const PIECE_BYTES: u16 = 4096;
+const CHUNK_BYTES: u16 = 4096;
 
 /// Where a queue's frames come from, or go.
 #[derive(Debug)]
-enum End<S> {
+enum Transport<S> {
     Ethdev(Ethdev),
     Socket(S),
 }
@@ -41,7 +41,7 @@ pub struct QueuePair {
 /// A receive queue. Not `Clone`, and used through `&mut`: it has one user at a time.
 #[derive(Debug)]
 pub struct RxQueue {
-    end: End<Receiver>,
+    transport: Transport<Receiver>,
     /// For chains that are too long for their first segment.
     long: Option<Mempool>,
     vlan: Option<u16>,
@@ -53,9 +53,9 @@ pub struct RxQueue {
 /// A transmit queue. Not `Clone`, and used through `&mut`: it has one user at a time.
 #[derive(Debug)]
 pub struct TxQueue {
-    end: End<Sender>,
+    transport: Transport<Sender>,
     /// For the pieces of long frames, if the device takes such frames.
-    pieces: Option<Mempool>,
+    chunk_pool: Option<Mempool>,
     /// Drivers with offloads must prepare frames before they send them.
     prepare: bool,
     /// Bytes of the longest frame.
@@ -79,31 +79,36 @@ pub struct QueueCounters {
 }
 
 impl QueuePair {
-    pub(super) fn of_ethdev(
+    pub(super) fn from_ethdev(
         open: &Arc<OpenPort>,
         queue: u16,
         configured: &Configured,
         pool: &Mempool,
     ) -> Self {
-        let end = || Ethdev { port: open.id, queue, _open: Arc::clone(open) };
-        Self::new(End::Ethdev(end()), End::Ethdev(end()), configured, pool)
+        let transport = || Ethdev { port: open.id, queue, _open: Arc::clone(open) };
+        Self::new(Transport::Ethdev(transport()), Transport::Ethdev(transport()), configured, pool)
     }
 
-    pub(super) fn of_socket(
+    pub(super) fn from_socket(
         (rx, tx): (Receiver, Sender),
         configured: &Configured,
         pool: &Mempool,
     ) -> Self {
-        Self::new(End::Socket(rx), End::Socket(tx), configured, pool)
+        Self::new(Transport::Socket(rx), Transport::Socket(tx), configured, pool)
     }
 
-    fn new(rx: End<Receiver>, tx: End<Sender>, configured: &Configured, pool: &Mempool) -> Self {
+    fn new(
+        rx: Transport<Receiver>,
+        tx: Transport<Sender>,
+        configured: &Configured,
+        pool: &Mempool,
+    ) -> Self {
         let Configured { offloads, long, mtu, .. } = *configured;
         let (counters, max_len) = (QueueCounters::default(), u32::from(mtu) + MAX_L2_LEN);
-        let (prepare, pieces) = (offloads.any_tx(), long.send.and(Some(*pool)));
+        let (prepare, chunk_pool) = (offloads.any_tx(), long.send.and(Some(*pool)));
         Self {
-            rx: RxQueue { end: rx, long: long.receive, vlan: None, foreign: 0, counters },
-            tx: TxQueue { end: tx, pieces, prepare, max_len, vlan: None, counters },
+            rx: RxQueue { transport: rx, long: long.receive, vlan: None, foreign: 0, counters },
+            tx: TxQueue { transport: tx, chunk_pool, prepare, max_len, vlan: None, counters },
         }
     }
 
@@ -118,9 +123,9 @@ impl RxQueue {
     #[inline]
     pub fn receive<const N: usize>(&mut self, into: &mut ArrayVec<Mbuf, N>) -> usize {
         let len = into.len();
-        match &mut self.end {
-            End::Ethdev(ethdev) => ethdev.receive(into),
-            End::Socket(socket) => socket.receive(into),
+        match &mut self.transport {
+            Transport::Ethdev(ethdev) => ethdev.receive(into),
+            Transport::Socket(socket) => socket.receive(into),
         }
         if into[len..].iter().any(|frame| frame.segments() != 1) {
             self.linearize(into, len);
@@ -143,7 +148,7 @@ impl RxQueue {
             let fits = frame.linearize()
                 || self
                     .long
-                    .and_then(|pool| frame.joined(&pool))
+                    .and_then(|pool| frame.to_contiguous(&pool))
                     .map(|whole| *frame = whole)
                     .is_some();
             *(if fits { &mut counters.linearized } else { &mut counters.chains_dropped }) += 1;
@@ -202,14 +207,14 @@ impl TxQueue {
     #[inline]
     fn send<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) -> usize {
         if frames.iter().any(|frame| frame.len() > self.max_len as usize) {
-            self.sort_out_long(frames);
+            self.handle_oversized(frames);
         }
         if frames.is_empty() {
             return 0;
         }
-        match &mut self.end {
-            End::Socket(socket) => socket.send(frames),
-            End::Ethdev(ethdev) => {
+        match &mut self.transport {
+            Transport::Socket(socket) => socket.send(frames),
+            Transport::Ethdev(ethdev) => {
                 if self.prepare {
                     self.counters.refused += ethdev.prepare(frames);
                 }
@@ -220,11 +225,11 @@ impl TxQueue {
 
     /// Drops frames beyond the MTU, unless the device will segment them.
     #[inline(never)]
-    fn sort_out_long<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) {
+    fn handle_oversized<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) {
         let before = frames.len();
-        frames.retain(|frame| match &self.pieces {
+        frames.retain(|frame| match &self.chunk_pool {
             Some(pool) if frame.wants_segmentation() => {
-                matches!(self.end, End::Socket(_)) || frame.split(PIECE_BYTES, pool)
+                matches!(self.transport, Transport::Socket(_)) || frame.split(CHUNK_BYTES, pool)
             }
             _ => frame.len() <= self.max_len as usize,
         });
@@ -240,13 +245,13 @@ impl Ethdev {
     #[inline]
     fn receive<const N: usize>(&mut self, into: &mut ArrayVec<Mbuf, N>) {
         let len = into.len();
-        let room = into.remaining_capacity().min(usize::from(u16::MAX)) as u16;
+        let capacity = into.remaining_capacity().min(usize::from(u16::MAX)) as u16;
         // SAFETY: the port is started and open (`_open`), this handle is the queue's only user;
         // there is room for that many pointers behind the first `len`, `Mbuf` is a transparent
         // pointer, and the received ones are live mbufs that are ours alone.
         unsafe {
             let frames = into.as_mut_ptr().add(len).cast();
-            let received = sys::shim_rx_burst(self.port, self.queue, frames, room);
+            let received = sys::shim_rx_burst(self.port, self.queue, frames, capacity);
             into.set_len(len + usize::from(received));
         }
     }

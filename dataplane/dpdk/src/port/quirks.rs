@@ -74,7 +74,7 @@ mod tests {
     const VMAC: [u8; 6] = [2, 0, 0, 0, 0, 0x64];
 
     #[test]
-    fn vmxnet3_gets_a_power_of_two_of_queues() {
+    fn vmxnet3_queue_count_is_a_power_of_two() {
         let queues = |driver| [1, 2, 3, 5, 6, 7, 8].map(|wanted| Quirks::of(driver).queues(wanted));
         assert_eq!(queues("net_vmxnet3"), [1, 2, 2, 4, 4, 4, 8]);
         assert_eq!(queues("net_ixgbe"), [1, 2, 3, 5, 6, 7, 8]);

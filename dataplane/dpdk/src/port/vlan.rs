@@ -20,7 +20,7 @@ pub(super) fn strip(frame: &mut Mbuf, vlan: u16) -> bool {
         return false;
     }
     data.copy_within(..ADDRESSES_LEN, TAG_LEN);
-    frame.lengthen_l2(-(TAG_LEN as i8));
+    frame.adjust_l2_len(-(TAG_LEN as i8));
     frame.trim_front(TAG_LEN)
 }
 
@@ -35,7 +35,7 @@ pub(super) fn insert(frame: &mut Mbuf, vlan: u16) -> bool {
     data.copy_within(TAG_LEN..TAG_LEN + ADDRESSES_LEN, 0);
     data[ADDRESSES_LEN..][..2].copy_from_slice(&TPID);
     data[ADDRESSES_LEN + 2..][..2].copy_from_slice(&vlan.to_be_bytes());
-    frame.lengthen_l2(TAG_LEN as i8);
+    frame.adjust_l2_len(TAG_LEN as i8);
     true
 }
 
@@ -53,11 +53,11 @@ mod tests {
 
     /// Runs `work` on a frame of these bytes, and gives its bytes and DPDK's `tx_offload` afterwards.
     fn change(bytes: &[u8], headroom: u16, work: impl FnOnce(&mut Mbuf)) -> (Vec<u8>, u64) {
-        let mut room = vec![0; usize::from(headroom) + bytes.len()];
-        room[usize::from(headroom)..].copy_from_slice(bytes);
+        let mut buffer = vec![0; usize::from(headroom) + bytes.len()];
+        buffer[usize::from(headroom)..].copy_from_slice(bytes);
         let mut raw = Box::new(sys::rte_mbuf::default());
-        raw.buf_addr = room.as_mut_ptr().cast();
-        raw.buf_len = room.len() as u16;
+        raw.buf_addr = buffer.as_mut_ptr().cast();
+        raw.buf_len = buffer.len() as u16;
         raw.data_off = headroom;
         raw.data_len = bytes.len() as u16;
         raw.pkt_len = bytes.len() as u32;
@@ -70,59 +70,59 @@ mod tests {
         (data, unsafe { Box::from_raw(raw.as_ptr()).__bindgen_anon_3.tx_offload })
     }
 
-    fn plain() -> Vec<u8> {
+    fn untagged() -> Vec<u8> {
         (0..12).chain([0x08, 0x00, 0x45, 1, 2, 3]).collect()
     }
 
     fn tagged(control: u8, vlan: u8) -> Vec<u8> {
-        [&plain()[..12], &[0x81, 0, control, vlan], &plain()[12..]].concat()
+        [&untagged()[..12], &[0x81, 0, control, vlan], &untagged()[12..]].concat()
     }
 
     #[test]
-    fn tag_comes_off_whatever_its_priority() {
+    fn tag_is_stripped_regardless_of_priority() {
         for priority in [0, 0xe0, 0x10] {
             let (bytes, _) =
                 change(&tagged(priority | 1, 44), HEADROOM, |frame| assert!(strip(frame, 300)));
-            assert_eq!(bytes, plain());
+            assert_eq!(bytes, untagged());
         }
     }
 
     #[test]
-    fn frames_of_another_vlan_or_none_stay_as_they_are() {
-        for frame in [tagged(0, 121), tagged(1, 120), tagged(0, 0), plain(), vec![0x81; 15]] {
+    fn untagged_and_foreign_vlan_frames_are_unchanged() {
+        for frame in [tagged(0, 121), tagged(1, 120), tagged(0, 0), untagged(), vec![0x81; 15]] {
             let (bytes, _) = change(&frame, HEADROOM, |frame| assert!(!strip(frame, 120)));
             assert_eq!(bytes, frame);
         }
     }
 
     #[test]
-    fn tag_goes_between_the_addresses_and_the_type() {
-        let (bytes, _) = change(&plain(), HEADROOM, |frame| assert!(insert(frame, 0x0fa0)));
+    fn tag_is_inserted_between_addresses_and_ethertype() {
+        let (bytes, _) = change(&untagged(), HEADROOM, |frame| assert!(insert(frame, 0x0fa0)));
         assert_eq!(bytes, tagged(0x0f, 0xa0));
     }
 
     #[test]
-    fn frame_without_room_or_addresses_gets_no_tag() {
-        for (frame, headroom) in [(plain(), 3), (vec![7; 11], HEADROOM)] {
+    fn frame_without_headroom_or_addresses_is_not_tagged() {
+        for (frame, headroom) in [(untagged(), 3), (vec![7; 11], HEADROOM)] {
             let (bytes, _) = change(&frame, headroom, |frame| assert!(!insert(frame, 120)));
             assert_eq!(bytes, frame);
         }
     }
 
     #[test]
-    fn card_that_fills_in_checksums_looks_behind_the_tag() {
+    fn checksum_offsets_account_for_the_tag() {
         let (l2, l3) = (14, 20 << 7);
         let work = TxChecksum { l2_len: 14, l3_len: 20, tcp: true, ..Default::default() };
-        let ask = |frame: &mut Mbuf| {
+        let tag = |frame: &mut Mbuf| {
             frame.request_tx_checksum(work);
             assert!(insert(frame, 120));
         };
-        assert_eq!(change(&plain(), HEADROOM, ask).1, l3 | (l2 + 4));
-        let back = |frame: &mut Mbuf| {
-            ask(frame);
+        assert_eq!(change(&untagged(), HEADROOM, tag).1, l3 | (l2 + 4));
+        let tag_and_strip = |frame: &mut Mbuf| {
+            tag(frame);
             assert!(strip(frame, 120));
         };
-        assert_eq!(change(&plain(), HEADROOM, back), (plain(), l3 | l2));
-        assert_eq!(change(&plain(), HEADROOM, |frame| assert!(insert(frame, 120))).1, 0);
+        assert_eq!(change(&untagged(), HEADROOM, tag_and_strip), (untagged(), l3 | l2));
+        assert_eq!(change(&untagged(), HEADROOM, |frame| assert!(insert(frame, 120))).1, 0);
     }
 }

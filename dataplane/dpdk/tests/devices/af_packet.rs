@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use arrayvec::ArrayVec;
 use dpdk::Mbuf;
 
-use crate::isolate::{self, Player};
+use crate::isolate::{self, TestProcess};
 use crate::netns::Namespace;
 use crate::{echo, node};
 
 const CLIENT: &str = "10.99.0.1/24";
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const SERVER: &str = "10.99.0.2";
 const SERVER_AND_PORT: &str = "10.99.0.2:7";
 
@@ -30,16 +30,16 @@ impl Lab {
 
     fn connect(&self, mtu: &str) {
         const MAC: &str = "02:00:00:00:00:02";
-        self.server.join("srv0", &self.client, "cli0", mtu);
+        self.server.connect("srv0", &self.client, "cli0", mtu);
         self.server.run(&["ip", "link", "set", "srv0", "address", MAC]);
         self.client.run(&["ip", "address", "add", CLIENT, "dev", "cli0"]);
         self.client.run(&["ip", "neigh", "add", SERVER, "lladdr", MAC, "dev", "cli0"]);
     }
 
     /// Runs client and server in two processes. Stops the server when the client has finished.
-    fn play(&self, test: &str) {
-        let _server = Player::start(test, "server", &self.server.exec());
-        Player::start(test, "client", &self.client.exec()).succeed();
+    fn run_test(&self, test: &str) {
+        let _server = TestProcess::start(test, "server", &self.server.exec());
+        TestProcess::start(test, "client", &self.client.exec()).expect_success();
     }
 }
 
@@ -56,9 +56,9 @@ fn echoes_datagrams_of_a_kernel_client() {
         return;
     }
     match isolate::role().as_deref() {
-        None => Lab::new("1500").play("af_packet::echoes_datagrams_of_a_kernel_client"),
+        None => Lab::new("1500").run_test("af_packet::echoes_datagrams_of_a_kernel_client"),
         Some("server") => serve(1500),
-        Some(_) => echo::talk(SERVER_AND_PORT, &[1, 64, 500, 1472, 10, 1472]),
+        Some(_) => echo::assert_echoes(SERVER_AND_PORT, &[1, 64, 500, 1472, 10, 1472]),
     }
 }
 
@@ -68,16 +68,18 @@ fn each_worker_serves_the_flows_of_its_own_queue() {
         return;
     }
     match isolate::role().as_deref() {
-        None => Lab::new("1500").play("af_packet::each_worker_serves_the_flows_of_its_own_queue"),
+        None => {
+            Lab::new("1500").run_test("af_packet::each_worker_serves_the_flows_of_its_own_queue")
+        }
         Some("server") => {
-            let mut node = node::node_of("af_packet", "srv0", 2, 1500);
+            let mut node = node::node_with_workers("af_packet", "srv0", 2, 1500);
             let (eal, never) = (&node.eal, &AtomicBool::new(false));
             std::thread::scope(|scope| {
-                scope.spawn(move || echo::serve(eal, &mut node.more_queues[0], never));
+                scope.spawn(move || echo::serve(eal, &mut node.extra_queues[0], never));
                 scope.spawn(move || echo::serve(eal, &mut node.queues, never));
             });
         }
-        Some(_) => (0..16).for_each(|_flow| echo::talk(SERVER_AND_PORT, &[100])),
+        Some(_) => (0..16).for_each(|_flow| echo::assert_echoes(SERVER_AND_PORT, &[100])),
     }
 }
 
@@ -90,16 +92,16 @@ fn queues_do_not_receive_what_the_host_sends() {
         let lab = Lab::new("1500");
         lab.server.run(&["ip", "address", "add", "10.99.0.3/24", "dev", "srv0"]);
         let test = "af_packet::queues_do_not_receive_what_the_host_sends";
-        return Player::start(test, "server", &lab.server.exec()).succeed();
+        return TestProcess::start(test, "server", &lab.server.exec()).expect_success();
     }
-    let mut node = node::node_of("af_packet", "srv0", 2, 1500);
+    let mut node = node::node_with_workers("af_packet", "srv0", 2, 1500);
     // The host sends an ARP request for the client, and the reply comes in.
     UdpSocket::bind("10.99.0.3:0").unwrap().send_to(b"hello", "10.99.0.1:9").unwrap();
-    let (mut frames, deadline) = (ArrayVec::<Mbuf, 32>::new(), Instant::now() + PATIENCE);
+    let (mut frames, deadline) = (ArrayVec::<Mbuf, 32>::new(), Instant::now() + TIMEOUT);
     while !frames.iter().any(|frame| frame.data()[12..14] == [0x08, 0x06]) {
         assert!(Instant::now() < deadline, "no ARP frame was received");
         node.queues.rx.receive(&mut frames);
-        node.more_queues[0].rx.receive(&mut frames);
+        node.extra_queues[0].rx.receive(&mut frames);
     }
     let own = node.port.mac().unwrap();
     assert!(frames.iter().all(|frame| frame.data()[6..12] != own));
@@ -114,17 +116,17 @@ fn queues_follow_an_interface_that_is_recreated() {
     match isolate::role().as_deref() {
         None => {
             let lab = Lab::new("1500");
-            let _server = Player::start(test, "server", &lab.server.exec());
-            Player::start(test, "client", &lab.client.exec()).succeed();
+            let _server = TestProcess::start(test, "server", &lab.server.exec());
+            TestProcess::start(test, "client", &lab.client.exec()).expect_success();
             lab.server.run(&["ip", "link", "delete", "srv0"]);
             lab.connect("1500");
-            Player::start(test, "client", &lab.client.exec()).succeed();
+            TestProcess::start(test, "client", &lab.client.exec()).expect_success();
         }
         Some("server") => {
-            let mut node = node::node_of("af_packet", "srv0", 2, 1500);
+            let mut node = node::node_with_workers("af_packet", "srv0", 2, 1500);
             let (eal, never) = (&node.eal, &AtomicBool::new(false));
             std::thread::scope(|scope| {
-                scope.spawn(move || echo::serve(eal, &mut node.more_queues[0], never));
+                scope.spawn(move || echo::serve(eal, &mut node.extra_queues[0], never));
                 scope.spawn(move || echo::serve(eal, &mut node.queues, never));
                 loop {
                     // It can fail while the parent still sets the interface up.
@@ -133,7 +135,7 @@ fn queues_follow_an_interface_that_is_recreated() {
                 }
             });
         }
-        Some(_) => (0..16).for_each(|_flow| echo::talk(SERVER_AND_PORT, &[100])),
+        Some(_) => (0..16).for_each(|_flow| echo::assert_echoes(SERVER_AND_PORT, &[100])),
     }
 }
 
@@ -143,9 +145,9 @@ fn carries_jumbo_frames() {
         return;
     }
     match isolate::role().as_deref() {
-        None => Lab::new("9000").play("af_packet::carries_jumbo_frames"),
+        None => Lab::new("9000").run_test("af_packet::carries_jumbo_frames"),
         Some("server") => serve(9000),
-        Some(_) => echo::talk(SERVER_AND_PORT, &[1, 1472, 4000, 8972, 8972, 3]),
+        Some(_) => echo::assert_echoes(SERVER_AND_PORT, &[1, 1472, 4000, 8972, 8972, 3]),
     }
 }
 
@@ -170,27 +172,29 @@ fn loses_frames_that_nftables_diverts_at_egress() {
                  add chain netdev loss out { type filter hook egress device srv0 priority 0; }; \
                  add rule netdev loss out numgen inc mod 3 < 1 fwd to sink0",
             ]);
-            lab.play("af_packet::loses_frames_that_nftables_diverts_at_egress");
+            lab.run_test("af_packet::loses_frames_that_nftables_diverts_at_egress");
         }
         Some("server") => serve(9000),
-        Some(_) => lose_a_third(),
+        Some(_) => expect_one_third_lost(),
     }
 }
 
-fn lose_a_third() {
+fn expect_one_third_lost() {
     let socket = echo::connect(SERVER_AND_PORT);
-    assert!(echo::ask(&socket, b"is anybody there?"));
+    assert!(echo::round_trip(&socket, b"is anybody there?"));
     let rounds = 60u8;
-    let answered = (0..rounds)
+    let echoed = (0..rounds)
         .filter(|round| {
             socket.send(&[*round]).unwrap();
             // Late answers to the question above come first.
-            let mut answer = [0; 64];
-            std::iter::from_fn(|| socket.recv(&mut answer).ok().map(|len| answer[..len].to_vec()))
-                .any(|answer| answer == [*round])
+            let mut response = [0; 64];
+            std::iter::from_fn(|| {
+                socket.recv(&mut response).ok().map(|len| response[..len].to_vec())
+            })
+            .any(|response| response == [*round])
         })
         .count();
-    assert_eq!(answered, usize::from(rounds) * 2 / 3);
+    assert_eq!(echoed, usize::from(rounds) * 2 / 3);
 }
 
 #[test]
@@ -202,7 +206,7 @@ fn frames_return_to_the_pool_when_the_port_is_closed() {
         None => {
             let lab = Lab::new("1500");
             let test = "af_packet::frames_return_to_the_pool_when_the_port_is_closed";
-            Player::start(test, "server", &lab.server.exec()).succeed();
+            TestProcess::start(test, "server", &lab.server.exec()).expect_success();
         }
         Some(_) => {
             let mut node = node::node("af_packet", "srv0", 1500);

@@ -5,7 +5,7 @@ use dpdk::{
     ThreadRegistration,
 };
 
-use crate::isolate::{self, Player};
+use crate::isolate::{self, TestProcess};
 use crate::node;
 
 fn config(file_prefix: &str) -> EalConfig {
@@ -29,27 +29,32 @@ fn af_packet(interface: &str) -> PortConfig {
 
 #[test]
 fn pools_of_standard_and_jumbo_frames_fit_without_hugepages() {
-    isolate::alone("eal::pools_of_standard_and_jumbo_frames_fit_without_hugepages", || {
-        let mut profile = hw_profiles::load("af_packet", None).unwrap();
-        profile.eal.memory_mib = 1024;
-        let eal = node::eal(&profile);
-        for (name, mbufs, data_room) in
-            [("lan0", 16_383, 2176), ("lan1", 32_767, 2176), ("link", 16_383, 12_416)]
-        {
-            let config = MempoolConfig { mbufs, cache: 256, data_room };
-            let pool = Mempool::new(&eal, name, &config).unwrap();
-            let frames: Vec<_> = std::iter::from_fn(|| pool.allocate()).collect();
-            assert_eq!(frames.len() as u32, mbufs);
-            assert!(frames.iter().all(|frame| frame.tailroom() == usize::from(data_room) - 128));
-            drop(frames);
-            assert_eq!(pool.in_use(), 0);
-        }
-    });
+    isolate::in_child_process(
+        "eal::pools_of_standard_and_jumbo_frames_fit_without_hugepages",
+        || {
+            let mut profile = hw_profiles::load("af_packet", None).unwrap();
+            profile.eal.memory_mib = 1024;
+            let eal = node::eal(&profile);
+            for (name, mbufs, data_room) in
+                [("lan0", 16_383, 2176), ("lan1", 32_767, 2176), ("link", 16_383, 12_416)]
+            {
+                let config = MempoolConfig { mbufs, cache: 256, data_room };
+                let pool = Mempool::new(&eal, name, &config).unwrap();
+                let frames: Vec<_> = std::iter::from_fn(|| pool.allocate()).collect();
+                assert_eq!(frames.len() as u32, mbufs);
+                assert!(
+                    frames.iter().all(|frame| frame.tailroom() == usize::from(data_room) - 128)
+                );
+                drop(frames);
+                assert_eq!(pool.in_use(), 0);
+            }
+        },
+    );
 }
 
 #[test]
-fn a_pool_that_does_not_fit_says_what_to_change() {
-    isolate::alone("eal::a_pool_that_does_not_fit_says_what_to_change", || {
+fn oversized_pool_error_names_the_setting() {
+    isolate::in_child_process("eal::a_pool_that_does_not_fit_says_what_to_change", || {
         let eal = Eal::init(&config(&own_prefix())).unwrap();
         let large = MempoolConfig { mbufs: 65_535, cache: 0, data_room: 9344 };
         let error = Mempool::new(&eal, "large", &large).unwrap_err();
@@ -69,34 +74,40 @@ fn a_pool_that_does_not_fit_says_what_to_change() {
 }
 
 #[test]
-fn starts_once_and_registers_any_number_of_threads_in_turn() {
-    isolate::alone("eal::starts_once_and_registers_any_number_of_threads_in_turn", || {
-        let eal = Eal::init(&config(&own_prefix())).unwrap();
-        assert_eq!(Eal::init(&config("other")).unwrap_err(), EalError::AlreadyStarted);
-        // The thread that started EAL is known already, and stays known.
-        drop(ThreadRegistration::new(&eal).unwrap());
-        std::thread::scope(|scope| {
-            scope.spawn(|| {
-                for _ in 0..300 {
-                    let _one_of_128_places = ThreadRegistration::new(&eal).unwrap();
-                }
+fn starts_once_and_reuses_lcore_ids() {
+    isolate::in_child_process(
+        "eal::starts_once_and_registers_any_number_of_threads_in_turn",
+        || {
+            let eal = Eal::init(&config(&own_prefix())).unwrap();
+            assert_eq!(Eal::init(&config("other")).unwrap_err(), EalError::AlreadyStarted);
+            // The thread that started EAL is known already, and stays known.
+            drop(ThreadRegistration::new(&eal).unwrap());
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    for _ in 0..300 {
+                        let _one_of_128_lcores = ThreadRegistration::new(&eal).unwrap();
+                    }
+                });
             });
-        });
-    });
+        },
+    );
 }
 
 #[test]
-fn leaves_the_processors_of_the_calling_thread_as_they_were() {
-    isolate::alone("eal::leaves_the_processors_of_the_calling_thread_as_they_were", || {
-        let allowed = || {
-            let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
-            let line = status.lines().find(|line| line.starts_with("Cpus_allowed:"));
-            line.unwrap().to_owned()
-        };
-        let before = allowed();
-        Eal::init(&config(&own_prefix())).unwrap();
-        assert_eq!(allowed(), before);
-    });
+fn init_preserves_the_cpu_affinity() {
+    isolate::in_child_process(
+        "eal::leaves_the_processors_of_the_calling_thread_as_they_were",
+        || {
+            let allowed = || {
+                let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
+                let line = status.lines().find(|line| line.starts_with("Cpus_allowed:"));
+                line.unwrap().to_owned()
+            };
+            let before = allowed();
+            Eal::init(&config(&own_prefix())).unwrap();
+            assert_eq!(allowed(), before);
+        },
+    );
 }
 
 #[test]
@@ -106,10 +117,10 @@ fn a_prefix_in_use_is_refused() {
     }
     let test = "eal::a_prefix_in_use_is_refused";
     match isolate::role().as_deref() {
-        None => Player::start(test, "first", &[]).succeed(),
+        None => TestProcess::start(test, "first", &[]).expect_success(),
         Some("first") => {
             Eal::init(&config(&own_prefix())).unwrap();
-            Player::start(test, &own_prefix(), &[]).succeed();
+            TestProcess::start(test, &own_prefix(), &[]).expect_success();
         }
         Some(prefix) => {
             let error = Eal::init(&config(prefix)).unwrap_err();
@@ -119,8 +130,8 @@ fn a_prefix_in_use_is_refused() {
 }
 
 #[test]
-fn missing_hugepages_are_named_before_eal_is_tried() {
-    isolate::alone("eal::missing_hugepages_are_named_before_eal_is_tried", || {
+fn missing_hugepages_are_detected_before_init() {
+    isolate::in_child_process("eal::missing_hugepages_are_named_before_eal_is_tried", || {
         let pools = std::fs::read_dir("/sys/kernel/mm/hugepages").unwrap().flatten();
         let free = |pool: std::fs::DirEntry| {
             std::fs::read_to_string(pool.path().join("free_hugepages")).unwrap() != "0\n"
@@ -135,8 +146,8 @@ fn missing_hugepages_are_named_before_eal_is_tried() {
 }
 
 #[test]
-fn unknown_arguments_and_devices_are_named() {
-    isolate::alone("eal::unknown_arguments_and_devices_are_named", || {
+fn invalid_arguments_and_devices_are_reported() {
+    isolate::in_child_process("eal::unknown_arguments_and_devices_are_named", || {
         let absent = EalConfig { pci: vec!["0000:ff:1f.7".into()], ..config(&own_prefix()) };
         let error = Eal::init(&absent).unwrap_err();
         assert_eq!(error, EalError::NoSuchDevice { address: "0000:ff:1f.7".into() });
@@ -149,11 +160,11 @@ fn unknown_arguments_and_devices_are_named() {
 }
 
 #[test]
-fn a_port_that_cannot_be_had_is_explained() {
+fn port_open_failures_are_reported() {
     if !isolate::is_root() {
         return;
     }
-    isolate::alone("eal::a_port_that_cannot_be_had_is_explained", || {
+    isolate::in_child_process("eal::a_port_that_cannot_be_had_is_explained", || {
         let eal = Eal::init(&config(&own_prefix())).unwrap();
         let small = MempoolConfig { mbufs: 2047, cache: 0, data_room: 2176 };
         let pool = Mempool::new(&eal, "small", &small).unwrap();
@@ -192,15 +203,16 @@ fn a_port_that_cannot_be_had_is_explained() {
 }
 
 #[test]
-fn an_interface_that_is_down_is_named() {
+fn down_interface_is_reported() {
     if !isolate::is_root() {
         return;
     }
     let test = "eal::an_interface_that_is_down_is_named";
     if isolate::role().is_none() {
         // In a new network namespace `lo` is down; its own /sys shows that.
-        let own = r#"mount -t sysfs none /sys && exec "$0" "$@""#;
-        return Player::start(test, "alone", &["unshare", "-n", "-m", "sh", "-c", own]).succeed();
+        let mount_sys = r#"mount -t sysfs none /sys && exec "$0" "$@""#;
+        return TestProcess::start(test, "alone", &["unshare", "-n", "-m", "sh", "-c", mount_sys])
+            .expect_success();
     }
     let eal = Eal::init(&config(&own_prefix())).unwrap();
     let small = MempoolConfig { mbufs: 2047, cache: 0, data_room: 2176 };
@@ -210,14 +222,14 @@ fn an_interface_that_is_down_is_named() {
 }
 
 #[test]
-fn a_missing_permission_is_named() {
+fn missing_permission_is_reported() {
     if !isolate::is_root() {
         return;
     }
     let test = "eal::a_missing_permission_is_named";
     if isolate::role().is_none() {
         let drop_all = ["setpriv", "--bounding-set=-all", "--inh-caps=-all"];
-        return Player::start(test, "powerless", &drop_all).succeed();
+        return TestProcess::start(test, "powerless", &drop_all).expect_success();
     }
     let eal = Eal::init(&config(&own_prefix())).unwrap();
     let small = MempoolConfig { mbufs: 2047, cache: 0, data_room: 2176 };

@@ -15,18 +15,18 @@ const UDP: usize = ETHERNET + 20;
 pub fn serve(eal: &Eal, queues: &mut QueuePair, stop: &AtomicBool) {
     let _registration = ThreadRegistration::new(eal).unwrap();
     let mut received = ArrayVec::<Mbuf, 32>::new();
-    let mut answers = ArrayVec::<Mbuf, 32>::new();
+    let mut responses = ArrayVec::<Mbuf, 32>::new();
     while !stop.load(Ordering::Relaxed) {
         if queues.rx.receive(&mut received) == 0 {
             std::thread::yield_now();
         }
         for mut frame in received.drain(..) {
             if swap(frame.data_mut()) {
-                answers.push(frame);
+                responses.push(frame);
             }
         }
-        while !answers.is_empty() {
-            queues.tx.transmit(&mut answers);
+        while !responses.is_empty() {
+            queues.tx.transmit(&mut responses);
         }
     }
 }
@@ -47,11 +47,11 @@ fn swap_halves(bytes: &mut [u8]) {
 }
 
 /// Sends datagrams of these sizes to the address and expects each back.
-pub fn talk(to: &str, sizes: &[usize]) {
+pub fn assert_echoes(to: &str, sizes: &[usize]) {
     let socket = connect(to);
     for (number, size) in sizes.iter().enumerate() {
         let sent: Vec<u8> = (0..*size).map(|index| (index + number) as u8).collect();
-        assert!(ask(&socket, &sent), "no answer to a datagram of {size} bytes");
+        assert!(round_trip(&socket, &sent), "no answer to a datagram of {size} bytes");
     }
 }
 
@@ -64,10 +64,10 @@ pub fn connect(to: &str) -> UdpSocket {
 
 /// Whether the same datagram comes back. Tries a few times, since a new link may lose its first
 /// frames.
-pub fn ask(socket: &UdpSocket, sent: &[u8]) -> bool {
-    let mut answer = vec![0; sent.len() + 1];
+pub fn round_trip(socket: &UdpSocket, sent: &[u8]) -> bool {
+    let mut response = vec![0; sent.len() + 1];
     (0..10).any(|_| {
         socket.send(sent).unwrap();
-        matches!(socket.recv(&mut answer), Ok(len) if answer[..len] == *sent)
+        matches!(socket.recv(&mut response), Ok(len) if response[..len] == *sent)
     })
 }

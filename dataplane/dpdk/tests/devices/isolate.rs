@@ -4,7 +4,7 @@ use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 const ROLE: &str = "DPDK_TEST_ROLE";
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// This process's role in the test; `None` in the parent.
 pub fn role() -> Option<String> {
@@ -12,12 +12,12 @@ pub fn role() -> Option<String> {
 }
 
 /// A process that plays a role; stopped when dropped.
-pub struct Player {
+pub struct TestProcess {
     name: String,
     child: Child,
 }
 
-impl Player {
+impl TestProcess {
     /// Starts this executable for `test` (its full path). `prefix` is empty, or a command that
     /// execs it, such as `ip netns exec NAME`.
     pub fn start(test: &str, role: &str, prefix: &[&str]) -> Self {
@@ -36,20 +36,20 @@ impl Player {
     }
 
     /// Waits for its exit, and asserts success.
-    pub fn succeed(mut self) {
-        let deadline = Instant::now() + PATIENCE;
+    pub fn expect_success(mut self) {
+        let deadline = Instant::now() + TIMEOUT;
         let status: ExitStatus = loop {
             if let Some(status) = self.child.try_wait().unwrap() {
                 break status;
             }
-            assert!(Instant::now() < deadline, "{} did not end in {PATIENCE:?}", self.name);
+            assert!(Instant::now() < deadline, "{} did not end in {TIMEOUT:?}", self.name);
             std::thread::sleep(Duration::from_millis(5));
         };
         assert!(status.success(), "{}: {status}", self.name);
     }
 }
 
-impl Drop for Player {
+impl Drop for TestProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -60,9 +60,9 @@ impl Drop for Player {
 }
 
 /// Runs `body` in a child process, in this network namespace.
-pub fn alone(test: &str, body: impl FnOnce()) {
+pub fn in_child_process(test: &str, body: impl FnOnce()) {
     match role() {
-        None => Player::start(test, "alone", &[]).succeed(),
+        None => TestProcess::start(test, "alone", &[]).expect_success(),
         Some(_) => body(),
     }
 }

@@ -6,7 +6,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use arrayvec::ArrayVec;
 use dpdk::{Mbuf, ThreadRegistration};
 
-use crate::isolate::{self, Player};
+use crate::isolate::{self, TestProcess};
 use crate::node::{self, Node};
 
 const FRAMES: u32 = 5_000;
@@ -26,28 +26,28 @@ fn exchange(test: &str, mtu: u16) {
         return;
     }
     let role = isolate::role();
-    let socket = |director: u32| format!("/tmp/hf-t-memif-{director}-{mtu}.sock");
+    let socket = |parent_pid: u32| format!("/tmp/hf-t-memif-{parent_pid}-{mtu}.sock");
     match role.as_deref() {
         None => {
             let path = socket(std::process::id());
             // A server that was killed leaves its socket behind; the next one takes it over.
             drop(UnixListener::bind(&path).unwrap());
-            let server = Player::start(test, &format!("server {path}"), &[]);
+            let server = TestProcess::start(test, &format!("server {path}"), &[]);
             let listens = || UnixStream::connect(&path).is_err_and(|error| error.kind() != REFUSED);
             isolate::wait_for("the server's socket", || listens().then_some(()));
-            Player::start(test, &format!("client {path}"), &[]).succeed();
+            TestProcess::start(test, &format!("client {path}"), &[]).expect_success();
             drop(server);
             let _ = std::fs::remove_file(path);
         }
         Some(role) => match role.split_once(' ') {
-            Some(("server", path)) => reflect(up("server", path, mtu)),
-            Some((_, path)) => send_and_compare(up("client", path, mtu)),
+            Some(("server", path)) => reflect(start_and_wait_for_link("server", path, mtu)),
+            Some((_, path)) => send_and_compare(start_and_wait_for_link("client", path, mtu)),
             None => panic!("unknown role {role}"),
         },
     }
 }
 
-fn up(role: &str, path: &str, mtu: u16) -> Node {
+fn start_and_wait_for_link(role: &str, path: &str, mtu: u16) -> Node {
     let node = node::node("memif", &format!("role={role},socket={path}"), mtu);
     isolate::wait_for("the memif link", || node.port.link().unwrap().up.then_some(()));
     node

@@ -28,7 +28,7 @@ impl Namespace {
     }
 
     /// A pair of interfaces, one here and one there, without offloads, up.
-    pub fn join(&self, name: &str, other: &Self, other_name: &str, mtu: &str) {
+    pub fn connect(&self, name: &str, other: &Self, other_name: &str, mtu: &str) {
         let ends = [(self, name), (other, other_name)];
         run(&[
             "ip", "link", "add", name, "netns", &self.0, "type", "veth", "peer", other_name,

@@ -8,7 +8,7 @@ pub struct Node {
     pub port: Port,
     pub queues: QueuePair,
     /// The queues of further workers.
-    pub more_queues: Vec<QueuePair>,
+    pub extra_queues: Vec<QueuePair>,
     pub eal: Eal,
 }
 
@@ -28,11 +28,11 @@ fn show_log() {
 
 /// A port with one queue pair on `device`, by the profile of that name.
 pub fn node(profile: &str, device: &str, mtu: u16) -> Node {
-    node_of(profile, device, 1, mtu)
+    node_with_workers(profile, device, 1, mtu)
 }
 
 /// The same for this number of workers.
-pub fn node_of(profile: &str, device: &str, workers: u16, mtu: u16) -> Node {
+pub fn node_with_workers(profile: &str, device: &str, workers: u16, mtu: u16) -> Node {
     open(profile, device, workers, mtu, |_| ())
 }
 
@@ -59,5 +59,5 @@ fn open(
     let mut queues = port.take_queues();
     assert!(port.take_queues().is_empty(), "queues are handed out once");
     assert_eq!(queues.len(), usize::from(workers));
-    Node { pool, port, queues: queues.remove(0), more_queues: queues, eal }
+    Node { pool, port, queues: queues.remove(0), extra_queues: queues, eal }
 }

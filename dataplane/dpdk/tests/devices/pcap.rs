@@ -9,11 +9,11 @@ const GLOBAL_HEADER: usize = 24;
 const RECORD_HEADER: usize = 16;
 
 #[test]
-fn replays_a_capture_into_another() {
-    isolate::alone("pcap::replays_a_capture_into_another", || {
-        let folder = std::env::temp_dir().join(format!("hf-t-pcap-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
-        let (from, to) = (folder.join("in.pcap"), folder.join("out.pcap"));
+fn copies_frames_between_capture_files() {
+    isolate::in_child_process("pcap::replays_a_capture_into_another", || {
+        let directory = std::env::temp_dir().join(format!("hf-t-pcap-{}", std::process::id()));
+        std::fs::create_dir_all(&directory).unwrap();
+        let (from, to) = (directory.join("in.pcap"), directory.join("out.pcap"));
         let frames: Vec<Vec<u8>> = [60usize, 333, 1514]
             .iter()
             .map(|len| (0..*len).map(|index| (index ^ len) as u8).collect())
@@ -32,21 +32,21 @@ fn replays_a_capture_into_another() {
         drop((node.port, node.queues));
         assert_eq!(node.pool.in_use(), 0);
         assert_eq!(read(&std::fs::read(&to).unwrap()), frames);
-        std::fs::remove_dir_all(folder).unwrap();
+        std::fs::remove_dir_all(directory).unwrap();
     });
 }
 
 #[test]
-fn port_in_a_vlan_receives_its_frames_alone_and_tags_what_it_sends() {
+fn vlan_port_filters_rx_frames_and_tags_tx_frames() {
     let test = "pcap::port_in_a_vlan_receives_its_frames_alone_and_tags_what_it_sends";
-    isolate::alone(test, || {
-        let folder = std::env::temp_dir().join(format!("hf-t-vlan-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
-        let (from, to) = (folder.join("in.pcap"), folder.join("out.pcap"));
-        let plain: Vec<u8> = (0..60).collect();
+    isolate::in_child_process(test, || {
+        let directory = std::env::temp_dir().join(format!("hf-t-vlan-{}", std::process::id()));
+        std::fs::create_dir_all(&directory).unwrap();
+        let (from, to) = (directory.join("in.pcap"), directory.join("out.pcap"));
+        let untagged: Vec<u8> = (0..60).collect();
         let tagged =
-            |control, vlan| [&plain[..12], &[0x81, 0, control, vlan], &plain[12..]].concat();
-        let incoming = [tagged(0, 121), plain.clone(), tagged(0xe0, 0), tagged(0xa0, 120)];
+            |control, vlan| [&untagged[..12], &[0x81, 0, control, vlan], &untagged[12..]].concat();
+        let incoming = [tagged(0, 121), untagged.clone(), tagged(0xe0, 0), tagged(0xa0, 120)];
         std::fs::write(&from, capture(&incoming)).unwrap();
 
         let device = format!("rx_pcap={},tx_pcap={}", from.display(), to.display());
@@ -57,12 +57,12 @@ fn port_in_a_vlan_receives_its_frames_alone_and_tags_what_it_sends() {
             (!received.is_empty()).then_some(())
         });
         assert_eq!((received.len(), node.queues.rx.foreign_frames()), (1, 3));
-        assert_eq!(received[0].data(), plain);
+        assert_eq!(received[0].data(), untagged);
         assert_eq!(node.queues.tx.transmit(&mut received), 1);
         drop((node.port, node.queues));
         assert_eq!(node.pool.in_use(), 0);
         assert_eq!(read(&std::fs::read(&to).unwrap()), [tagged(0, 120)]);
-        std::fs::remove_dir_all(folder).unwrap();
+        std::fs::remove_dir_all(directory).unwrap();
     });
 }
 

@@ -6,8 +6,8 @@ use dpdk::{ChecksumStatus, Mbuf, QueueCounters, TxChecksum, free_burst};
 use crate::{isolate, node};
 
 #[test]
-fn frames_keep_their_bytes_and_their_owner() {
-    isolate::alone("ring::frames_keep_their_bytes_and_their_owner", || {
+fn loopback_preserves_data_and_transfers_ownership() {
+    isolate::in_child_process("ring::frames_keep_their_bytes_and_their_owner", || {
         let mut node = node::node("ring", "", 1500);
         let pool = node.pool;
         let total = pool.available();
@@ -36,43 +36,46 @@ fn frames_keep_their_bytes_and_their_owner() {
 }
 
 #[test]
-fn what_a_full_queue_does_not_take_stays_with_the_caller_in_order() {
-    isolate::alone("ring::what_a_full_queue_does_not_take_stays_with_the_caller_in_order", || {
-        let mut node = node::node("ring", "", 1500);
-        let (mut accepted, mut frames) = (0u32, ArrayVec::<Mbuf, 30>::new());
-        loop {
-            let first = accepted;
-            while !frames.is_full() {
-                let mut frame = node.pool.allocate().unwrap();
-                frame.extend_from_slice(&(first + frames.len() as u32).to_be_bytes());
-                frames.push(frame);
+fn full_queue_leaves_unsent_frames_with_the_caller_in_order() {
+    isolate::in_child_process(
+        "ring::what_a_full_queue_does_not_take_stays_with_the_caller_in_order",
+        || {
+            let mut node = node::node("ring", "", 1500);
+            let (mut accepted, mut frames) = (0u32, ArrayVec::<Mbuf, 30>::new());
+            loop {
+                let first = accepted;
+                while !frames.is_full() {
+                    let mut frame = node.pool.allocate().unwrap();
+                    frame.extend_from_slice(&(first + frames.len() as u32).to_be_bytes());
+                    frames.push(frame);
+                }
+                let sent = node.queues.tx.transmit(&mut frames) as u32;
+                accepted += sent;
+                assert_eq!(frames.len() as u32, 30 - sent);
+                if let Some(frame) = frames.first() {
+                    assert_eq!(frame.data(), accepted.to_be_bytes());
+                    break;
+                }
             }
-            let sent = node.queues.tx.transmit(&mut frames) as u32;
-            accepted += sent;
-            assert_eq!(frames.len() as u32, 30 - sent);
-            if let Some(frame) = frames.first() {
-                assert_eq!(frame.data(), accepted.to_be_bytes());
-                break;
+            assert_eq!(node.pool.in_use(), accepted + frames.len() as u32);
+            let mut next = 0u32;
+            let mut looped_back = ArrayVec::<Mbuf, 32>::new();
+            while node.queues.rx.receive(&mut looped_back) > 0 {
+                for frame in looped_back.drain(..) {
+                    assert_eq!(frame.data(), next.to_be_bytes());
+                    next += 1;
+                }
             }
-        }
-        assert_eq!(node.pool.in_use(), accepted + frames.len() as u32);
-        let mut next = 0u32;
-        let mut back = ArrayVec::<Mbuf, 32>::new();
-        while node.queues.rx.receive(&mut back) > 0 {
-            for frame in back.drain(..) {
-                assert_eq!(frame.data(), next.to_be_bytes());
-                next += 1;
-            }
-        }
-        assert_eq!(next, accepted);
-        drop(frames);
-        assert_eq!(node.pool.in_use(), 0);
-    });
+            assert_eq!(next, accepted);
+            drop(frames);
+            assert_eq!(node.pool.in_use(), 0);
+        },
+    );
 }
 
 #[test]
-fn what_a_full_queue_does_not_take_is_not_tagged_twice() {
-    isolate::alone("ring::what_a_full_queue_does_not_take_is_not_tagged_twice", || {
+fn unsent_frames_are_not_tagged_twice() {
+    isolate::in_child_process("ring::what_a_full_queue_does_not_take_is_not_tagged_twice", || {
         let mut node = node::node_in_vlan("ring", "", 120);
         let mut frames = ArrayVec::<Mbuf, 30>::new();
         let mut accepted = 0;
@@ -82,21 +85,21 @@ fn what_a_full_queue_does_not_take_is_not_tagged_twice() {
             accepted += node.queues.tx.transmit(&mut frames);
         }
         assert!(frames.iter().all(|frame| frame.data() == [7; 60]), "they are as they were");
-        let (mut received, mut back) = (0, ArrayVec::<Mbuf, 32>::new());
+        let (mut received, mut looped_back) = (0, ArrayVec::<Mbuf, 32>::new());
         accepted += frames.len();
         while received < accepted {
             node.queues.tx.transmit(&mut frames);
-            assert!(node.queues.rx.receive(&mut back) > 0);
-            received += back.len();
-            assert!(back.drain(..).all(|frame| frame.data() == [7; 60]));
+            assert!(node.queues.rx.receive(&mut looped_back) > 0);
+            received += looped_back.len();
+            assert!(looped_back.drain(..).all(|frame| frame.data() == [7; 60]));
         }
         assert_eq!(node.queues.rx.foreign_frames(), 0);
     });
 }
 
 #[test]
-fn received_frames_are_put_behind_those_already_held() {
-    isolate::alone("ring::received_frames_are_put_behind_those_already_held", || {
+fn receive_appends_to_the_burst() {
+    isolate::in_child_process("ring::received_frames_are_put_behind_those_already_held", || {
         let mut node = node::node("ring", "", 1500);
         let mut frames = ArrayVec::<Mbuf, 8>::new();
         assert!(node.pool.allocate_burst(&mut frames));
@@ -114,7 +117,7 @@ fn received_frames_are_put_behind_those_already_held() {
 
 #[test]
 fn jumbo_frames_have_one_segment() {
-    isolate::alone("ring::jumbo_frames_have_one_segment", || {
+    isolate::in_child_process("ring::jumbo_frames_have_one_segment", || {
         let mut node = node::node("ring", "", 9000);
         let mut frames = ArrayVec::<Mbuf, 1>::new();
         frames.push(node.pool.allocate().unwrap());
@@ -127,16 +130,16 @@ fn jumbo_frames_have_one_segment() {
 }
 
 #[test]
-fn a_frame_never_leaves_its_buffer() {
-    isolate::alone("ring::a_frame_never_leaves_its_buffer", || {
+fn frame_stays_within_its_buffer() {
+    isolate::in_child_process("ring::a_frame_never_leaves_its_buffer", || {
         let node = node::node("ring", "", 1500);
         let mut frame = node.pool.allocate().unwrap();
         assert_eq!((frame.len(), frame.headroom(), frame.tailroom()), (0, 128, 2048));
         assert!(frame.append(2049).is_none() && frame.prepend(129).is_none());
         assert!(!frame.extend_from_slice(&[0; 2049]) && !frame.trim_front(1));
         assert!(frame.is_empty());
-        assert_eq!(frame.append(2048).map(|room| room.len()), Some(2048));
-        assert_eq!(frame.prepend(128).map(|room| room.len()), Some(128));
+        assert_eq!(frame.append(2048).map(|space| space.len()), Some(2048));
+        assert_eq!(frame.prepend(128).map(|space| space.len()), Some(128));
         assert!(frame.append(1).is_none() && frame.prepend(1).is_none());
         frame.truncate(3000);
         assert_eq!(frame.len(), 2176);
@@ -151,15 +154,18 @@ fn a_frame_never_leaves_its_buffer() {
 }
 
 #[test]
-fn a_port_stays_open_as_long_as_one_of_its_queues_is_held() {
-    isolate::alone("ring::a_port_stays_open_as_long_as_one_of_its_queues_is_held", || {
-        let mut node = node::node("ring", "", 1500);
-        drop(node.port);
-        let mut frames = ArrayVec::<Mbuf, 4>::new();
-        assert!(node.pool.allocate_burst(&mut frames));
-        assert_eq!(node.queues.tx.transmit(&mut frames), 4);
-        assert_eq!(node.queues.rx.receive(&mut frames), 4);
-        drop((frames, node.queues));
-        assert_eq!(node.pool.in_use(), 0);
-    });
+fn port_stays_open_while_a_queue_is_held() {
+    isolate::in_child_process(
+        "ring::a_port_stays_open_as_long_as_one_of_its_queues_is_held",
+        || {
+            let mut node = node::node("ring", "", 1500);
+            drop(node.port);
+            let mut frames = ArrayVec::<Mbuf, 4>::new();
+            assert!(node.pool.allocate_burst(&mut frames));
+            assert_eq!(node.queues.tx.transmit(&mut frames), 4);
+            assert_eq!(node.queues.rx.receive(&mut frames), 4);
+            drop((frames, node.queues));
+            assert_eq!(node.pool.in_use(), 0);
+        },
+    );
 }

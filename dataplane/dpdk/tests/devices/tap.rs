@@ -5,19 +5,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use arrayvec::ArrayVec;
 use dpdk::Mbuf;
 
-use crate::isolate::{self, Player};
+use crate::isolate::{self, TestProcess};
 use crate::netns::{self, Namespace};
 use crate::{echo, node};
 
 #[test]
-fn echoes_datagrams_of_the_kernel_and_gives_all_frames_back() {
+fn echoes_kernel_datagrams_and_frees_all_frames() {
     let test = "tap::echoes_datagrams_of_the_kernel_and_gives_all_frames_back";
     if !isolate::is_root() {
         return;
     }
     if isolate::role().is_none() {
         let namespace = Namespace::new("tap");
-        return Player::start(test, "node", &namespace.exec()).succeed();
+        return TestProcess::start(test, "node", &namespace.exec()).expect_success();
     }
     let mut node = node::node("tap", "hft0", 1500);
     let sizes = [1, 64, 500, 1472, 10, 1472];
@@ -31,7 +31,7 @@ fn echoes_datagrams_of_the_kernel_and_gives_all_frames_back() {
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| echo::serve(&node.eal, &mut node.queues, &stop));
-        echo::talk("10.99.0.2:7", &sizes);
+        echo::assert_echoes("10.99.0.2:7", &sizes);
         stop.store(true, Ordering::Relaxed);
     });
     assert!(node.port.stats().unwrap().tx_packets >= sizes.len() as u64);
@@ -40,14 +40,14 @@ fn echoes_datagrams_of_the_kernel_and_gives_all_frames_back() {
 }
 
 #[test]
-fn a_frame_longer_than_the_mtu_does_not_block_those_behind_it() {
+fn oversized_frame_does_not_block_later_frames() {
     if !isolate::is_root() {
         return;
     }
     let test = "tap::a_frame_longer_than_the_mtu_does_not_block_those_behind_it";
     if isolate::role().is_none() {
         let namespace = Namespace::new("tap");
-        return Player::start(test, "node", &namespace.exec()).succeed();
+        return TestProcess::start(test, "node", &namespace.exec()).expect_success();
     }
     let mut node = node::node("tap", "hft0", 1500);
     netns::run(&["ip", "link", "set", "hft0", "up"]);

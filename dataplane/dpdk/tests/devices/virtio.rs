@@ -4,7 +4,7 @@
 use arrayvec::ArrayVec;
 use dpdk::{ChecksumStatus, Mbuf, Mempool, Offloads, Port, PortConfig, TxChecksum};
 
-use crate::isolate::{self, Player};
+use crate::isolate::{self, TestProcess};
 use crate::node;
 
 /// The last byte of a frame says what is expected of it.
@@ -12,7 +12,7 @@ const STATUSES: [ChecksumStatus; 3] =
     [ChecksumStatus::Unknown, ChecksumStatus::Good, ChecksumStatus::Bad];
 
 #[test]
-fn frames_of_neighbours_on_the_host_are_sound_though_their_tcp_checksum_is_not_filled_in() {
+fn host_frames_with_partial_tcp_checksums_are_valid() {
     if !isolate::is_root() {
         return;
     }
@@ -20,11 +20,11 @@ fn frames_of_neighbours_on_the_host_are_sound_though_their_tcp_checksum_is_not_f
     match isolate::role().as_deref() {
         None => {
             let path = format!("/tmp/hf-t-vhost-{}.sock", std::process::id());
-            let host = Player::start(test, &format!("host {path}"), &[]);
+            let host = TestProcess::start(test, &format!("host {path}"), &[]);
             isolate::wait_for("the host's socket", || {
                 std::path::Path::new(&path).exists().then_some(())
             });
-            Player::start(test, &format!("guest {path}"), &[]).succeed();
+            TestProcess::start(test, &format!("guest {path}"), &[]).expect_success();
             drop(host);
             let _ = std::fs::remove_file(path);
         }
@@ -54,7 +54,7 @@ fn send(device: &str) {
     let mut queues = port.take_queues();
     let mut frames = ArrayVec::<Mbuf, 8>::new();
     loop {
-        for (is_ipv6, ipv4_sum, left_to_card, expected) in [
+        for (is_ipv6, ipv4_sum, offload, expected) in [
             (false, 0x26cd, true, 1),
             (false, 0x26ce, true, 2),
             (true, 0, true, 1),
@@ -62,10 +62,10 @@ fn send(device: &str) {
         ] {
             let mut frame = pool.allocate().unwrap();
             frame.extend_from_slice(&tcp_frame(is_ipv6, ipv4_sum, expected));
-            if left_to_card {
+            if offload {
                 let l3_len = if is_ipv6 { 40 } else { 20 };
-                let work = TxChecksum { l2_len: 14, l3_len, l4_len: 20, ..Default::default() };
-                frame.request_tx_checksum(TxChecksum { is_ipv6, tcp: true, ..work });
+                let lengths = TxChecksum { l2_len: 14, l3_len, l4_len: 20, ..Default::default() };
+                frame.request_tx_checksum(TxChecksum { is_ipv6, tcp: true, ..lengths });
             }
             frames.push(frame);
         }

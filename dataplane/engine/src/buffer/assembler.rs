@@ -4,7 +4,7 @@ use arrayvec::ArrayVec;
 
 use super::chain::Chain;
 use super::slab::NONE;
-use super::{Buffers, Held};
+use super::{BufferUsage, Buffers};
 use crate::seq::SeqNumber;
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::wire::tcp::{MAX_SACK_BLOCKS, SackBlock};
@@ -33,7 +33,7 @@ pub(super) struct Range {
     start: SeqNumber,
     data: Chain,
     /// Orders the ranges by when they last grew.
-    touched: u32,
+    recency: u32,
 }
 
 impl Range {
@@ -119,21 +119,21 @@ impl Assembler {
             }
             let gap_end = if next == NONE { end } else { buffers.ranges.get(next).start.min(end) };
             let gap = &data[(at - seq) as usize..(gap_end - seq) as usize];
-            let room = limit.saturating_sub(self.bytes) as usize;
-            let fits = &gap[..gap.len().min(room)];
-            let Some((range, taken)) = self.store(buffers, (previous, next), at, fits) else {
+            let space = limit.saturating_sub(self.bytes) as usize;
+            let fits = &gap[..gap.len().min(space)];
+            let Some((range, stored)) = self.store(buffers, (previous, next), at, fits) else {
                 break;
             };
-            self.bytes += taken as u32;
+            self.bytes += stored as u32;
             last = range;
-            if taken < gap.len() {
+            if stored < gap.len() {
                 break;
             }
             (at, next) = (gap_end, range);
         }
         if last != NONE {
-            let newest = self.iter(buffers).map(|range| range.touched).max().unwrap_or(0);
-            buffers.ranges.get_mut(last).touched = newest.saturating_add(1);
+            let newest = self.iter(buffers).map(|range| range.recency).max().unwrap_or(0);
+            buffers.ranges.get_mut(last).recency = newest.saturating_add(1);
         }
         (self.bytes - before) as usize
     }
@@ -155,36 +155,36 @@ impl Assembler {
         let Buffers { blocks, ranges, .. } = &mut *buffers;
         let touches_next = next != NONE && ranges.get(next).start == at + bytes.len() as u32;
         if previous != NONE && ranges.get(previous).end() == at {
-            let taken = ranges.get_mut(previous).data.push(blocks, bytes);
-            if touches_next && taken == bytes.len() {
+            let stored = ranges.get_mut(previous).data.push(blocks, bytes);
+            if touches_next && stored == bytes.len() {
                 let joined = std::mem::take(&mut ranges.get_mut(next).data);
                 ranges.get_mut(previous).data.append(blocks, joined);
-                let behind = ranges.remove(next);
-                ranges.link(previous, behind);
+                let successor = ranges.remove(next);
+                ranges.link(previous, successor);
             }
-            return (taken > 0).then_some((previous, taken));
+            return (stored > 0).then_some((previous, stored));
         }
         if touches_next {
             let range = ranges.get_mut(next);
-            let taken = range.data.push_front(blocks, bytes);
-            range.start -= taken as u32;
-            return (taken > 0).then_some((next, taken));
+            let stored = range.data.push_front(blocks, bytes);
+            range.start -= stored as u32;
+            return (stored > 0).then_some((next, stored));
         }
-        if !self.may_have_another(self.ranges(buffers)) {
+        if !self.can_add_range(self.ranges(buffers)) {
             return None;
         }
         let mut data = Chain::new();
-        let taken = data.push(&mut buffers.blocks, bytes);
-        if taken == 0 {
+        let stored = data.push(&mut buffers.blocks, bytes);
+        if stored == 0 {
             return None;
         }
-        let range = Range { start: at, data, touched: 0 };
-        Some((self.link_after(buffers, previous, range), taken))
+        let range = Range { start: at, data, recency: 0 };
+        Some((self.link_after(buffers, previous, range), stored))
     }
 
-    fn may_have_another(&self, ranges: usize) -> bool {
-        let worth = ranges < SMALL_RANGES || self.bytes as usize >= ranges * SEGMENT_BYTES;
-        worth && ranges < MAX_RANGES
+    fn can_add_range(&self, ranges: usize) -> bool {
+        let worthwhile = ranges < SMALL_RANGES || self.bytes as usize >= ranges * SEGMENT_BYTES;
+        worthwhile && ranges < MAX_RANGES
     }
 
     fn link_after(&mut self, buffers: &mut Buffers, previous: u32, range: Range) -> u32 {
@@ -227,11 +227,11 @@ impl Assembler {
     pub fn sack_blocks(&self, buffers: &Buffers) -> ArrayVec<SackBlock, MAX_SACK_BLOCKS> {
         let mut newest: ArrayVec<(u32, SackBlock), MAX_SACK_BLOCKS> = ArrayVec::new();
         for range in self.iter(buffers) {
-            let touched = range.touched;
-            let place = newest.partition_point(|(other, _)| *other > touched);
-            if place < MAX_SACK_BLOCKS {
+            let recency = range.recency;
+            let index = newest.partition_point(|(other, _)| *other > recency);
+            if index < MAX_SACK_BLOCKS {
                 newest.truncate(MAX_SACK_BLOCKS - 1);
-                newest.insert(place, (touched, (range.start, range.end())));
+                newest.insert(index, (recency, (range.start, range.end())));
             }
         }
         newest.into_iter().map(|(_, block)| block).collect()
@@ -243,10 +243,10 @@ impl Assembler {
     }
 
     /// Adds what it holds.
-    pub(crate) fn count(&self, buffers: &Buffers, held: &mut Held) {
+    pub(crate) fn count(&self, buffers: &Buffers, usage: &mut BufferUsage) {
         for range in self.iter(buffers) {
-            held.ranges += 1;
-            range.data.count(&buffers.blocks, held);
+            usage.ranges += 1;
+            range.data.count(&buffers.blocks, usage);
         }
     }
 
@@ -264,7 +264,7 @@ impl Assembler {
         out.u8(self.ranges(buffers) as u8);
         for range in self.iter(buffers) {
             out.u32(range.start.0);
-            out.u32(range.touched);
+            out.u32(range.recency);
             range.data.save(&buffers.blocks, out);
         }
     }
@@ -282,14 +282,14 @@ impl Assembler {
         let (mut previous, mut end) = (NONE, None);
         for _ in 0..count {
             let start = SeqNumber(input.u32("start of a range")?);
-            let touched = input.u32("age of a range")?;
+            let recency = input.u32("age of a range")?;
             let data = Chain::restore(&mut buffers.blocks, input)?;
             let ordered = end.is_none_or(|end| start.gt(end));
             if data.is_empty() || data.len() >= 1 << 30 || !ordered {
                 return Err(input.invalid("range", start.0.into()));
             }
             assembler.bytes += data.len() as u32;
-            let range = Range { start, data, touched };
+            let range = Range { start, data, recency };
             end = Some(range.end());
             previous = assembler.link_after(buffers, previous, range);
         }

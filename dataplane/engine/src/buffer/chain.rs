@@ -1,6 +1,6 @@
 //! A first-in, first-out queue of bytes in pool blocks.
 
-use super::Held;
+use super::BufferUsage;
 use super::pool::{BLOCK_BYTES, Pool};
 use super::slab::NONE;
 use crate::snapshot::{Reader, SnapshotError, Writer};
@@ -52,24 +52,24 @@ impl Chain {
     /// Adds bytes at the end; returns how many the pool had room for.
     #[inline]
     pub fn push(&mut self, pool: &mut Pool, bytes: &[u8]) -> usize {
-        let mut taken = 0;
+        let mut stored = 0;
         if self.tail != NONE {
-            taken = pool.fill_back(self.tail, bytes);
+            stored = pool.fill_back(self.tail, bytes);
         }
-        while taken < bytes.len() {
+        while stored < bytes.len() {
             let Some(block) = pool.allocate(0) else { break };
-            taken += pool.fill_back(block, &bytes[taken..]);
+            stored += pool.fill_back(block, &bytes[stored..]);
             self.link_back(pool, block);
         }
-        self.len += taken as u32;
-        taken
+        self.len += stored as u32;
+        stored
     }
 
     /// Adds bytes before the first; returns how many of them, counted from their end, the pool had
     /// room for.
     pub fn push_front(&mut self, pool: &mut Pool, bytes: &[u8]) -> usize {
-        let mut left = bytes;
-        while !left.is_empty() {
+        let mut remaining = bytes;
+        while !remaining.is_empty() {
             if self.head == NONE || pool.start(self.head) == 0 {
                 // Filled from its end on, so that many small additions share it.
                 let Some(block) = pool.allocate(BLOCK_BYTES) else { break };
@@ -77,12 +77,12 @@ impl Chain {
                 self.head = block;
                 self.tail = if self.tail == NONE { block } else { self.tail };
             }
-            let taken = pool.fill_front(self.head, left);
-            left = &left[..left.len() - taken];
+            let stored = pool.fill_front(self.head, remaining);
+            remaining = &remaining[..remaining.len() - stored];
         }
-        let taken = bytes.len() - left.len();
-        self.len += taken as u32;
-        taken
+        let stored = bytes.len() - remaining.len();
+        self.len += stored as u32;
+        stored
     }
 
     /// Moves the bytes of `other` behind its own without copying more than one block.
@@ -153,14 +153,14 @@ impl Chain {
     #[inline]
     pub fn consume(&mut self, pool: &mut Pool, n: usize) {
         assert!(n <= self.len(), "{n} bytes consumed of {}", self.len);
-        let mut left = n;
-        while left > 0 {
+        let mut remaining = n;
+        while remaining > 0 {
             let len = pool.len(self.head);
-            if left < len {
-                pool.trim_front(self.head, left);
+            if remaining < len {
+                pool.trim_front(self.head, remaining);
                 break;
             }
-            left -= len;
+            remaining -= len;
             self.head = pool.release(self.head);
         }
         self.len -= n as u32;
@@ -174,10 +174,10 @@ impl Chain {
         self.consume(pool, self.len());
     }
 
-    /// The first block, if it holds at most `most` bytes.
+    /// The first block, if it holds at most `max_len` bytes.
     #[inline]
-    pub(super) fn first_block(&self, pool: &Pool, most: u64) -> Option<u32> {
-        (self.head != NONE && pool.len(self.head) as u64 <= most).then_some(self.head)
+    pub(super) fn first_block(&self, pool: &Pool, max_len: u64) -> Option<u32> {
+        (self.head != NONE && pool.len(self.head) as u64 <= max_len).then_some(self.head)
     }
 
     /// Detaches the first block with its bytes.
@@ -193,8 +193,8 @@ impl Chain {
     }
 
     /// Adds the blocks that it holds.
-    pub(crate) fn count(&self, pool: &Pool, held: &mut Held) {
-        held.blocks += self.slices(pool, 0).count() as u32;
+    pub(crate) fn count(&self, pool: &Pool, usage: &mut BufferUsage) {
+        usage.blocks += self.slices(pool, 0).count() as u32;
     }
 
     /// Appends the bytes, and how they lie in blocks, to a snapshot.
@@ -347,13 +347,13 @@ mod tests {
         }
 
         #[test]
-        fn restoring_any_bytes_is_safe(bytes in prop::collection::vec(0u8..4, 0..200)) {
+        fn restore_handles_arbitrary_bytes(bytes in prop::collection::vec(0u8..4, 0..200)) {
             let _ = Chain::restore(&mut Pool::new(4), &mut Reader::new(&bytes));
         }
     }
 
     #[test]
-    fn single_bytes_share_blocks_from_whichever_side_they_come() {
+    fn single_bytes_share_blocks_at_both_ends() {
         let mut pool = Pool::new(8);
         let mut chain = Chain::new();
         for i in 0..3000 {

@@ -50,8 +50,8 @@ impl Buffers {
     }
 
     /// The memory in use.
-    pub(crate) fn used(&self) -> Held {
-        Held {
+    pub(crate) fn used(&self) -> BufferUsage {
+        BufferUsage {
             blocks: self.blocks.used(),
             extents: self.extents.used(),
             ranges: self.ranges.used(),
@@ -72,7 +72,7 @@ impl Buffers {
 
 /// The parts of a [`Buffers`] that are in use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct BufferUsage {
     pub blocks: u32,
     pub extents: u32,
     pub ranges: u32,

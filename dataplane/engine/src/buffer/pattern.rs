@@ -9,7 +9,7 @@ const FACTOR: u32 = 2_654_435_761;
 const PERIOD: usize = 1 << 16;
 
 /// Bytes compared at a time.
-const PIECE: usize = 1024;
+const CHUNK_BYTES: usize = 1024;
 
 /// The first period. Every other one adds a constant to each of these bytes.
 static FIRST_PERIOD: [u8; PERIOD] = {
@@ -35,28 +35,29 @@ pub fn fill(offset: u64, out: &mut [u8]) {
     let (mut offset, mut out) = (offset, out);
     while !out.is_empty() {
         let (from, added) = base(offset);
-        let (now, later) = out.split_at_mut(out.len().min(from.len()));
-        for (byte, first) in now.iter_mut().zip(from) {
+        let (head, rest) = out.split_at_mut(out.len().min(from.len()));
+        for (byte, first) in head.iter_mut().zip(from) {
             *byte = first.wrapping_add(added);
         }
-        offset = offset.wrapping_add(now.len() as u64);
-        out = later;
+        offset = offset.wrapping_add(head.len() as u64);
+        out = rest;
     }
 }
 
 /// How many leading `bytes` match the pattern at stream position `offset`.
 #[must_use]
 pub fn matching(offset: u64, bytes: &[u8]) -> usize {
-    let mut expected = [0; PIECE];
+    let mut expected = [0; CHUNK_BYTES];
     let mut matched = 0;
-    for piece in bytes.chunks(PIECE) {
-        let expected = &mut expected[..piece.len()];
+    for chunk in bytes.chunks(CHUNK_BYTES) {
+        let expected = &mut expected[..chunk.len()];
         fill(offset.wrapping_add(matched as u64), expected);
-        if piece != expected {
-            let right = piece.iter().zip(expected).take_while(|(is, should)| is == should).count();
-            return matched + right;
+        if chunk != expected {
+            let common =
+                chunk.iter().zip(expected).take_while(|(actual, wanted)| actual == wanted).count();
+            return matched + common;
         }
-        matched += piece.len();
+        matched += chunk.len();
     }
     matched
 }
@@ -82,7 +83,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn is_the_documented_one(offset in offsets(), len in 0usize..600) {
+        fn matches_the_documented_formula(offset in offsets(), len in 0usize..600) {
             let mut out = vec![0; len];
             fill(offset, &mut out);
             for (i, byte) in out.into_iter().enumerate() {
@@ -91,23 +92,23 @@ mod tests {
         }
 
         #[test]
-        fn first_wrong_byte_is_found(
+        fn first_mismatch_is_found(
             offset in offsets(),
             len in 1usize..600,
-            wrong: prop::sample::Index,
-            by in 1..=255_u8,
+            corrupt_at: prop::sample::Index,
+            delta in 1..=255_u8,
         ) {
             let mut bytes: Vec<u8> =
                 (0..len as u64).map(|i| documented(offset.wrapping_add(i))).collect();
             prop_assert_eq!(matching(offset, &bytes), len);
-            let wrong = wrong.index(len);
-            bytes[wrong] = bytes[wrong].wrapping_add(by);
-            prop_assert_eq!(matching(offset, &bytes), wrong);
+            let corrupt_at = corrupt_at.index(len);
+            bytes[corrupt_at] = bytes[corrupt_at].wrapping_add(delta);
+            prop_assert_eq!(matching(offset, &bytes), corrupt_at);
         }
     }
 
     #[test]
-    fn more_than_a_turn_is_made_in_one_go() {
+    fn fill_spans_multiple_periods() {
         let mut bytes = vec![0; 3 * PERIOD];
         fill(PERIOD as u64 - 5, &mut bytes);
         assert!((PERIOD as u64 - 5..).zip(&bytes).all(|(at, &byte)| byte == documented(at)));

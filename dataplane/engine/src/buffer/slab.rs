@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hands_out_each_slot_once_and_the_last_freed_first() {
+    fn slots_are_unique_and_reused_in_lifo_order() {
         let mut slab = Slab::new(3);
         let ids: Vec<u32> = (0..3).map(|value| slab.insert(value).unwrap()).collect();
         assert_eq!((ids, slab.insert(9)), (vec![0, 1, 2], None));

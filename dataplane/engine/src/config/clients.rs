@@ -60,19 +60,19 @@ impl Clients {
     /// The pool for a client that asks for this server.
     #[must_use]
     pub fn route(&self, server_name: &str) -> Option<u16> {
-        let fitting = self.routes.iter().flat_map(|route| {
-            let fits = |name: &&String| match name.strip_prefix('*') {
-                Some(end) => {
-                    let at = server_name.len().checked_sub(end.len()).filter(|&at| at > 0);
+        let matching = self.routes.iter().flat_map(|route| {
+            let is_match = |name: &&String| match name.strip_prefix('*') {
+                Some(suffix) => {
+                    let at = server_name.len().checked_sub(suffix.len()).filter(|&at| at > 0);
                     at.and_then(|at| server_name.as_bytes().get(at..))
-                        .is_some_and(|last| last.eq_ignore_ascii_case(end.as_bytes()))
+                        .is_some_and(|last| last.eq_ignore_ascii_case(suffix.as_bytes()))
                 }
                 None => name.eq_ignore_ascii_case(server_name),
             };
-            route.server_names.iter().filter(fits).map(|name| (name, route.pool))
+            route.server_names.iter().filter(is_match).map(|name| (name, route.pool))
         });
         // The first route wins a tie.
-        let best = fitting.min_by_key(|(name, _)| (name.starts_with('*'), Reverse(name.len())));
+        let best = matching.min_by_key(|(name, _)| (name.starts_with('*'), Reverse(name.len())));
         best.map(|(_, pool)| pool)
     }
 
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn denied_networks_may_not_come_whatever_is_allowed() {
+    fn deny_overrides_allow() {
         let network = |text: &str| text.parse::<Network>().unwrap();
         let addr = |text: &str| text.parse::<Addr>().unwrap();
         let mut clients = Clients { deny: vec![network("10.1.0.0/16")], ..Clients::default() };
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn closest_name_decides() {
+    fn most_specific_server_name_wins() {
         let route = |names: &[&str], pool| {
             let server_names = names.iter().map(|&name| name.to_owned()).collect();
             Route { server_names, pool }

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::bounds::{self, Bounds, between};
-use super::{ConfigError, range};
+use super::{ConfigError, check_range};
 use crate::addr::Addr;
 
 /// Limits for the connections of one service. `None` means unlimited.
@@ -78,25 +78,29 @@ impl SourceLimits {
     }
 
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
-        range("sources.ipv4_prefix", self.ipv4_prefix, between!(1, 32))?;
-        range("sources.ipv6_prefix", self.ipv6_prefix, between!(1, 128))?;
-        range("sources.max_connections", self.max_connections, bounds::CONNECTIONS)?;
+        check_range("sources.ipv4_prefix", self.ipv4_prefix, between!(1, 32))?;
+        check_range("sources.ipv6_prefix", self.ipv6_prefix, between!(1, 128))?;
+        check_range("sources.max_connections", self.max_connections, bounds::CONNECTIONS)?;
         self.rate.map_or(Ok(()), |rate| rate.validate("sources"))
     }
 }
 
 impl ServiceLimits {
     pub(super) fn validate(&self, field: &str) -> Result<(), ConfigError> {
-        range(&format!("{field}.max_connections"), self.max_connections, bounds::CONNECTIONS)?;
-        range(&format!("{field}.max_blocks"), self.max_blocks, bounds::BLOCKS)?;
+        check_range(
+            &format!("{field}.max_connections"),
+            self.max_connections,
+            bounds::CONNECTIONS,
+        )?;
+        check_range(&format!("{field}.max_blocks"), self.max_blocks, bounds::BLOCKS)?;
         self.rate.map_or(Ok(()), |rate| rate.validate(field))
     }
 }
 
 impl Rate {
     fn validate(&self, field: &str) -> Result<(), ConfigError> {
-        range(&format!("{field}.rate.per_second"), self.per_second, bounds::RATE)?;
-        range(&format!("{field}.rate.burst"), self.burst, bounds::CONNECTIONS)
+        check_range(&format!("{field}.rate.per_second"), self.per_second, bounds::RATE)?;
+        check_range(&format!("{field}.rate.burst"), self.burst, bounds::CONNECTIONS)
     }
 }
 
@@ -105,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_source_is_a_prefix_of_the_address() {
+    fn source_is_the_masked_address() {
         let limits = SourceLimits { ipv4_prefix: 24, ..SourceLimits::default() };
         let source = |text: &str| limits.source_of(text.parse().unwrap()).to_string();
         assert_eq!(source("192.0.2.77"), "192.0.2.0");
@@ -117,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_out_of_range_are_refused_by_name() {
+    fn out_of_range_limit_error_names_the_field() {
         let rate = Rate { per_second: 0, burst: 1 };
         let limits = ServiceLimits { rate: Some(rate), ..ServiceLimits::default() };
         let message = limits.validate("limits").unwrap_err().to_string();

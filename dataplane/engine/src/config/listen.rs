@@ -45,8 +45,8 @@ impl FromStr for PortRange {
 
     fn from_str(text: &str) -> Result<PortRange, ()> {
         let port = |digits: &str| -> Result<u16, ()> {
-            let plain = digits.bytes().all(|byte| byte.is_ascii_digit());
-            digits.parse().ok().filter(|_| plain).ok_or(())
+            let all_digits = digits.bytes().all(|byte| byte.is_ascii_digit());
+            digits.parse().ok().filter(|_| all_digits).ok_or(())
         };
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         PortRange::new(port(first)?, port(last)?).ok_or(())
@@ -88,8 +88,8 @@ impl ServiceConfig {
     /// The first port on which both would listen at the same address.
     #[must_use]
     pub fn clash(&self, other: &ServiceConfig) -> Option<u16> {
-        let meets = self.vips.is_empty() || self.vips.iter().any(|&vip| other.has_vip(vip));
-        if !meets {
+        let shares_vip = self.vips.is_empty() || self.vips.iter().any(|&vip| other.has_vip(vip));
+        if !shares_vip {
             return None;
         }
         let pairs =
@@ -104,13 +104,13 @@ impl Config {
     /// Index of the service that listens at `local`.
     #[must_use]
     pub fn service_at(&self, local: Endpoint) -> Option<u16> {
-        self.service_that(|service| service.has_port(local.port) && service.has_vip(local.addr))
+        self.find_service(|service| service.has_port(local.port) && service.has_vip(local.addr))
     }
 
     /// Index of the first service that listens on `port`, at whichever address.
     #[must_use]
     pub fn service_on(&self, port: u16) -> Option<u16> {
-        self.service_that(|service| service.has_port(port))
+        self.find_service(|service| service.has_port(port))
     }
 
     /// Whether a segment to `port` may concern a shard: a service listens there, or a relay may
@@ -121,7 +121,7 @@ impl Config {
     }
 
     #[inline]
-    fn service_that(&self, listens: impl Fn(&ServiceConfig) -> bool) -> Option<u16> {
+    fn find_service(&self, listens: impl Fn(&ServiceConfig) -> bool) -> Option<u16> {
         u16::try_from(self.services.iter().position(listens)?).ok()
     }
 }
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn services_clash_where_a_client_could_mean_both() {
+    fn services_conflict_on_overlapping_address_and_port() {
         let ranges = service("a", &["80", "50000-50100"], &["10.0.0.100", "10.0.0.101"]);
         for (ports, vips, expected) in [
             (&["50100-50200"][..], &[][..], Some(50_100)),
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_says_nothing_is_not_serialized() {
+    fn empty_ports_and_vips_are_not_serialized() {
         let text = toml::to_string(&ServiceConfig::new("a", 7, ServiceKind::Echo)).unwrap();
         assert!(!text.contains("vip") && !text.contains("ports"), "{text}");
         let some = service("a", &["80", "50000-50100"], &["10.0.0.100"]);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_range_of_ports_is_refused() {
+    fn invalid_port_ranges_are_rejected() {
         for text in ["", "0", "0-5", "9-8", "65536", "+80", "80-", "-80", "1-2-3", "80, 443"] {
             assert_eq!(text.parse::<PortRange>(), Err(()), "{text}");
         }

@@ -76,7 +76,7 @@ mod tests {
     use crate::config::ServiceKind;
 
     #[test]
-    fn finds_the_same_conflicts_as_a_comparison_of_all_pairs() {
+    fn matches_pairwise_comparison() {
         let [a, b] = ["10.0.0.1", "10.0.0.2"].map(|vip| vip.parse::<Addr>().unwrap());
         let mut services = Vec::new();
         for ports in ["1", "2", "3", "1-3", "2-65535", "65535", "1 3", "1-4 2"] {
@@ -91,11 +91,11 @@ mod tests {
             let three = [1, count, count * count].map(|step| &services[case / step % count]);
             let mut map = PortMap::default();
             for (index, service) in three.iter().enumerate() {
-                let clashes = |other: &&ServiceConfig| other.clash(service).is_some();
+                let conflicts = |other: &&ServiceConfig| other.clash(service).is_some();
                 let conflict = map.insert(index, service);
-                assert_eq!(conflict.is_some(), three[..index].iter().any(clashes), "case {case}");
+                assert_eq!(conflict.is_some(), three[..index].iter().any(conflicts), "case {case}");
                 if let Some((other, port)) = conflict {
-                    assert!(other < index && clashes(&three[other]), "case {case}");
+                    assert!(other < index && conflicts(&three[other]), "case {case}");
                     assert!(three[other].has_port(port) && service.has_port(port), "case {case}");
                 }
             }

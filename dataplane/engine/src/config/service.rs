@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::bounds::{self, Bounds, between};
-use super::{Clients, ConfigError, PortRange, ServiceLimits, range};
+use super::{Clients, ConfigError, PortRange, ServiceLimits, check_range};
 use crate::addr::Addr;
 
 /// One service.
@@ -220,28 +220,36 @@ impl ServiceConfig {
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
         let field = |name: &str| format!("service \"{}\" {name}", self.name);
         let min = u16::from(self.kind != ServiceKind::External);
-        range(&field("port"), self.port, Bounds { min, ..between!(1, 65_535) })?;
+        check_range(&field("port"), self.port, Bounds { min, ..between!(1, 65_535) })?;
         let first = self.ports.first().map_or(self.port, |range| range.first());
         let expected = "the first one of its ports";
-        range(&field("port"), self.port, Bounds { min: first, max: first, expected })?;
-        range(&field("dscp"), self.dscp, bounds::DSCP)?;
-        range(&field("send_buffer_bytes"), self.send_buffer_bytes, bounds::BUFFER_BYTES)?;
-        range(&field("recv_buffer_bytes"), self.recv_buffer_bytes, bounds::BUFFER_BYTES)?;
+        check_range(&field("port"), self.port, Bounds { min: first, max: first, expected })?;
+        check_range(&field("dscp"), self.dscp, bounds::DSCP)?;
+        check_range(&field("send_buffer_bytes"), self.send_buffer_bytes, bounds::BUFFER_BYTES)?;
+        check_range(&field("recv_buffer_bytes"), self.recv_buffer_bytes, bounds::BUFFER_BYTES)?;
         let initial = self.initial_recv_buffer_bytes;
-        range(&field("initial_recv_buffer_bytes"), initial, bounds::BUFFER_BYTES)?;
+        check_range(&field("initial_recv_buffer_bytes"), initial, bounds::BUFFER_BYTES)?;
         if matches!(self.kind, ServiceKind::Http { .. }) {
-            range(&field("recv_buffer_bytes"), self.recv_buffer_bytes, bounds::HTTP_BUFFER_BYTES)?;
+            check_range(
+                &field("recv_buffer_bytes"),
+                self.recv_buffer_bytes,
+                bounds::HTTP_BUFFER_BYTES,
+            )?;
         }
-        range(&field("backlog"), self.backlog, bounds::CONNECTIONS)?;
+        check_range(&field("backlog"), self.backlog, bounds::CONNECTIONS)?;
         self.limits.validate(&field("limits"))?;
         if let Some(keepalive) = self.keepalive {
-            range(&field("keepalive.idle_us"), keepalive.idle_us, between!(1000, 2 ^ 40))?;
-            range(&field("keepalive.interval_us"), keepalive.interval_us, between!(1000, 2 ^ 40))?;
+            check_range(&field("keepalive.idle_us"), keepalive.idle_us, between!(1000, 2 ^ 40))?;
+            check_range(
+                &field("keepalive.interval_us"),
+                keepalive.interval_us,
+                between!(1000, 2 ^ 40),
+            )?;
             // RFC 9293 3.8.4: no single unanswered probe means a dead peer.
-            range(&field("keepalive.probes"), keepalive.probes, between!(2, 255))?;
+            check_range(&field("keepalive.probes"), keepalive.probes, between!(2, 255))?;
         }
-        range(&field("idle_timeout_us"), self.idle_timeout_us, between!(1000, 2 ^ 44))?;
-        range(&field("user_timeout_us"), self.user_timeout_us, between!(1000, 2 ^ 44))?;
-        range(&field("max_segment_bytes"), self.max_segment_bytes, between!(88, 9176))
+        check_range(&field("idle_timeout_us"), self.idle_timeout_us, between!(1000, 2 ^ 44))?;
+        check_range(&field("user_timeout_us"), self.user_timeout_us, between!(1000, 2 ^ 44))?;
+        check_range(&field("max_segment_bytes"), self.max_segment_bytes, between!(88, 9176))
     }
 }

@@ -30,9 +30,9 @@ impl Index {
         Index { slots, shift }
     }
 
-    /// The file with this key. `is_it` confirms a candidate.
+    /// The file with this key. `is_match` confirms a candidate.
     #[inline]
-    pub fn find(&self, root: &str, path: &[u8], is_it: impl Fn(u32) -> bool) -> Option<u32> {
+    pub fn find(&self, root: &str, path: &[u8], is_match: impl Fn(u32) -> bool) -> Option<u32> {
         let mut at = (hash(root, path) >> self.shift) as usize;
         loop {
             // A power of two, so this takes no division.
@@ -40,7 +40,7 @@ impl Index {
             if file == EMPTY {
                 return None;
             }
-            if is_it(file) {
+            if is_match(file) {
                 return Some(file);
             }
             at += 1;
@@ -72,8 +72,8 @@ mod tests {
             let keys = || paths.iter().map(|path| ("www", path.as_str()));
             let index = Index::new(keys().map(Some));
             let find = |root: &str, path: &str| {
-                let is_it = |file: u32| (root, path) == ("www", paths[file as usize].as_str());
-                index.find(root, path.as_bytes(), is_it)
+                let is_match = |file: u32| (root, path) == ("www", paths[file as usize].as_str());
+                index.find(root, path.as_bytes(), is_match)
             };
             for (file, (root, path)) in (0..).zip(keys()) {
                 assert_eq!(find(root, path), Some(file));
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_differ_little_spread() {
+    fn similar_keys_do_not_cluster() {
         let paths: Vec<String> = (0..10_000).map(|number| format!("/a/{number:06}")).collect();
         let index = Index::new(paths.iter().map(|path| Some(("", path.as_str()))));
         let runs = index.slots.split(|slot| *slot == EMPTY);

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use super::SourceFile;
 
 #[derive(Default)]
-struct Folder<'a> {
+struct Directory<'a> {
     /// Names of files, and of folders with a `/` at the end.
     names: BTreeSet<&'a str>,
     /// Date of the newest file below.
@@ -20,28 +20,28 @@ pub fn listings<'a>(
     root: &str,
     files: impl IntoIterator<Item = &'a SourceFile>,
 ) -> Vec<SourceFile> {
-    let mut folders: BTreeMap<&str, Folder<'_>> = BTreeMap::new();
+    let mut directories: BTreeMap<&str, Directory<'_>> = BTreeMap::new();
     for file in files {
         let path = file.path.as_str();
         for (slash, _) in path.match_indices('/') {
             let next = path[slash + 1..].find('/').map_or(path.len(), |at| slash + 1 + at + 1);
-            let folder = folders.entry(&path[..=slash]).or_default();
-            folder.names.insert(&path[slash + 1..next]);
-            folder.modified_unix_s = folder.modified_unix_s.max(file.modified_unix_s);
+            let directory = directories.entry(&path[..=slash]).or_default();
+            directory.names.insert(&path[slash + 1..next]);
+            directory.modified_unix_s = directory.modified_unix_s.max(file.modified_unix_s);
         }
     }
-    let page = |(path, folder): (&str, Folder<'_>)| {
-        let bytes = page(path, &folder).into_bytes().into_boxed_slice();
-        SourceFile::new(root, path, bytes, folder.modified_unix_s)
+    let page = |(path, directory): (&str, Directory<'_>)| {
+        let bytes = page(path, &directory).into_bytes().into_boxed_slice();
+        SourceFile::new(root, path, bytes, directory.modified_unix_s)
     };
-    folders.into_iter().map(page).collect()
+    directories.into_iter().map(page).collect()
 }
 
-fn page(path: &str, folder: &Folder<'_>) -> String {
+fn page(path: &str, directory: &Directory<'_>) -> String {
     let title = escape(path);
     let mut page = format!("<!doctype html>\n<meta charset=\"utf-8\">\n<title>{title}</title>\n");
     let _ = writeln!(page, "<h1>{title}</h1>\n<ul>");
-    for name in &folder.names {
+    for name in &directory.names {
         let _ = writeln!(page, "<li><a href=\"./{}\">{}</a>", encode(name), escape(name));
     }
     page.push_str("</ul>\n");
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn every_folder_has_a_page_with_its_own_names() {
+    fn each_directory_lists_only_its_own_entries() {
         let pages = listings("www", &[file("/a/b/c.txt", 5), file("/a/<d> &", 9), file("/e", 2)]);
         let paths: Vec<_> = pages.iter().map(SourceFile::path).collect();
         assert_eq!(paths, ["/", "/a/", "/a/b/"]);

@@ -5,7 +5,7 @@ fn file(root: &str, path: &str, text: &str) -> SourceFile {
 }
 
 #[test]
-fn order_of_loading_does_not_matter() {
+fn load_order_does_not_matter() {
     let files = [file("a", "/x", "1"), file("a", "/y", "2"), file("b", "/x", "3")];
     let forward = Content::new(files.clone()).unwrap();
     let backward = Content::new(files.into_iter().rev()).unwrap();
@@ -18,7 +18,7 @@ fn order_of_loading_does_not_matter() {
 }
 
 #[test]
-fn digest_tells_bytes_dates_and_names_apart() {
+fn digest_depends_on_bytes_dates_and_names() {
     let digest = |file: SourceFile| Content::new([file]).unwrap().digest();
     let base = digest(file("a", "/x", "1"));
     assert_ne!(base, Content::default().digest());
@@ -38,7 +38,7 @@ fn manifest_has_one_line_for_each_file() {
 }
 
 #[test]
-fn file_info_is_what_http_says() {
+fn file_info_uses_http_formats() {
     let content = Content::new([file("www", "/a", "abc")]).unwrap();
     let info = content.info(FileId(0));
     assert_eq!(info.size, 3);
@@ -47,18 +47,18 @@ fn file_info_is_what_http_says() {
 }
 
 #[test]
-fn dates_beyond_four_digit_years_are_cut() {
+fn dates_after_year_9999_are_clamped() {
     let content = Content::new([SourceFile::new("w", "/a", Box::default(), u64::MAX)]).unwrap();
     let info = content.info(FileId(0));
     assert_eq!(info.last_modified.as_str(), "Fri, 31 Dec 9999 23:59:59 GMT");
 }
 
 #[test]
-fn paths_that_no_url_has_are_refused() {
+fn invalid_and_duplicate_paths_are_rejected() {
     for path in ["a", "", "/a\nb", "/\u{7f}"] {
         let error = Content::new([file("www", path, "")]).unwrap_err();
         assert!(matches!(error, ContentError::BadPath { .. }), "{path:?}: {error}");
     }
-    let twice = Content::new([file("www", "/a", "1"), file("www", "/a", "2")]).unwrap_err();
-    assert_eq!(twice, ContentError::Duplicate { root: "www".into(), path: "/a".into() });
+    let duplicate = Content::new([file("www", "/a", "1"), file("www", "/a", "2")]).unwrap_err();
+    assert_eq!(duplicate, ContentError::Duplicate { root: "www".into(), path: "/a".into() });
 }

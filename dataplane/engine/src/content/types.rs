@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn own_names_are_sorted_and_differ_from_the_table() {
+    fn overrides_are_sorted_and_differ_from_mime_guess() {
         assert!(TYPES.is_sorted_by(|a, b| a.0 < b.0));
         for (extension, name) in TYPES {
             assert_ne!(mime_guess::from_ext(extension).first_raw(), Some(*name), "{extension}");
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn extension_decides_whatever_its_case() {
+    fn extension_match_is_case_insensitive() {
         assert_eq!(of("/a/b.HTML", b""), "text/html; charset=utf-8");
         assert_eq!(of("/a.b/c", b""), UNKNOWN);
         assert_eq!(of("/archive.tar.gz", b""), "application/gzip");
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn charset_is_told_only_if_the_file_has_it() {
+    fn charset_is_declared_only_for_utf8_text() {
         assert_eq!(of("/a.html", "caf\u{e9}".as_bytes()), "text/html; charset=utf-8");
         assert_eq!(of("/a.html", b"caf\xe9"), "text/html");
         assert_eq!(of("/a.txt", b"\x1b$B$3\x1b(B"), "text/plain");

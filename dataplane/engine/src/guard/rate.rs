@@ -98,14 +98,14 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_gives_its_burst_and_then_its_rate() {
+    fn bucket_allows_burst_then_sustained_rate() {
         let mut bucket = Bucket::new(Rate { per_second: 10, burst: 5 });
         let mut take = |now| {
-            let may = !bucket.is_empty(now);
-            if may {
+            let allowed = !bucket.is_empty(now);
+            if allowed {
                 bucket.take(now);
             }
-            may
+            allowed
         };
         assert_eq!(taken(1000, 1005, &mut take), 5);
         assert_eq!(taken(1005, 1100, &mut take), 0);
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn each_source_has_its_own_and_many_forget_only_the_least_used() {
+    fn buckets_are_per_source_and_fullest_is_evicted() {
         let mut sources = SourceRates::new(Rate { per_second: 1, burst: 3 });
         let address = |i: u32| Addr::from_ipv4_octets(i.to_be_bytes());
         let now = Instant::from_micros(5_000_000);

@@ -18,7 +18,7 @@ use crate::wire::{Checksums, ipv4};
 const PORT: u16 = 7;
 const CLOSED_PORT: u16 = 8;
 
-struct Door {
+struct Harness {
     shard: Shard,
     guard: Guard,
     now_us: u64,
@@ -41,7 +41,7 @@ impl Egress for Packets {
 
 /// What came back.
 #[derive(Debug, PartialEq)]
-enum Answer {
+enum Response {
     Nothing,
     Reset,
     /// From the guard, and from the shard.
@@ -103,20 +103,20 @@ fn syn(client: u32, options: Options) -> Vec<u8> {
 }
 
 /// The client's next segment after a SYN-ACK.
-fn answer_to(syn_ack: &[u8], data: &[u8]) -> Vec<u8> {
-    let theirs = Segment::parse(syn_ack, Checksums::Trusted).expect("it is well-formed");
-    assert!(theirs.flags.syn() && theirs.flags.ack());
+fn ack_for(syn_ack: &[u8], data: &[u8]) -> Vec<u8> {
+    let parsed = Segment::parse(syn_ack, Checksums::Trusted).expect("it is well-formed");
+    assert!(parsed.flags.syn() && parsed.flags.ack());
     let echo = |t: Timestamps| Timestamps { value: 78, echo: t.value };
-    let options = Options { timestamps: theirs.options.timestamps.map(echo), ..Options::default() };
-    let (flow, seq, ack) = (theirs.flow, theirs.ack, theirs.seq + 1);
+    let options = Options { timestamps: parsed.options.timestamps.map(echo), ..Options::default() };
+    let (flow, seq, ack) = (parsed.flow, parsed.ack, parsed.seq + 1);
     packet(&SegmentHeader { flow, seq, ack, flags: Flags::ACK, window: 8000, options }, data)
 }
 
-impl Door {
-    fn new(config: Config) -> Door {
+impl Harness {
+    fn new(config: Config) -> Harness {
         let config = Arc::new(config);
         let shard = Shard::new(0, Arc::clone(&config), Arc::new(Content::default()));
-        Door { shard, guard: Guard::new(&config, 64), now_us: 5_000_000, logged: 0 }
+        Harness { shard, guard: Guard::new(&config, 64), now_us: 5_000_000, logged: 0 }
     }
 
     fn now(&self) -> Instant {
@@ -131,7 +131,7 @@ impl Door {
         out.0
     }
 
-    fn give(&mut self, packet: &[u8]) -> Answer {
+    fn receive(&mut self, packet: &[u8]) -> Response {
         if self.guard.wants_step(&self.shard, self.now()) {
             self.step(&[]);
         }
@@ -141,17 +141,17 @@ impl Door {
             let now = self.now();
             match self.guard.screen(&self.shard, now, &segments[0], &mut out) {
                 Verdict::Log => {}
-                Verdict::Answer(len) => return Answer::Cookie(out[..len].to_vec()),
-                Verdict::Reset => return Answer::Reset,
-                Verdict::Drop => return Answer::Nothing,
+                Verdict::Answer(len) => return Response::Cookie(out[..len].to_vec()),
+                Verdict::Reset => return Response::Reset,
+                Verdict::Drop => return Response::Nothing,
             }
         }
-        Answer::Packets(self.step(&segments))
+        Response::Packets(self.step(&segments))
     }
 
     fn cookie(&mut self, client: u32, options: Options) -> Vec<u8> {
-        match self.give(&syn(client, options)) {
-            Answer::Cookie(packet) => packet,
+        match self.receive(&syn(client, options)) {
+            Response::Cookie(packet) => packet,
             other => panic!("expected a cookie: {other:?}"),
         }
     }
@@ -175,36 +175,39 @@ impl Door {
     }
 }
 
-fn refused(door: &Door, refusal: Refusal) -> u64 {
-    door.counters().refused.0[refusal as usize]
+fn refused(harness: &Harness, refusal: Refusal) -> u64 {
+    harness.counters().refused.0[refusal as usize]
 }
 
 #[test]
-fn below_the_threshold_a_syn_is_the_shards() {
-    let mut door = Door::new(config());
+fn syn_below_threshold_reaches_the_shard() {
+    let mut harness = Harness::new(config());
     for client in 0..10 {
-        assert!(matches!(door.give(&syn(client, options())), Answer::Packets(_)), "{client}");
+        assert!(
+            matches!(harness.receive(&syn(client, options())), Response::Packets(_)),
+            "{client}"
+        );
     }
-    let cookie = door.cookie(10, options());
-    assert_eq!(door.shard.services()[0].half_open, 10);
-    assert_eq!(door.shard.services()[0].connections, 10);
-    assert!(matches!(door.give(&answer_to(&cookie, b"")), Answer::Packets(_)));
-    assert_eq!(door.established(), 1);
-    assert_eq!(door.counters().cookie_periods, 1);
+    let cookie = harness.cookie(10, options());
+    assert_eq!(harness.shard.services()[0].half_open, 10);
+    assert_eq!(harness.shard.services()[0].connections, 10);
+    assert!(matches!(harness.receive(&ack_for(&cookie, b"")), Response::Packets(_)));
+    assert_eq!(harness.established(), 1);
+    assert_eq!(harness.counters().cookie_periods, 1);
 }
 
 /// RFC 4987 3.6, with what Linux and FreeBSD keep in the timestamp.
 #[test]
-fn cookie_brings_back_the_options() {
-    let mut door = Door::new(always_cookies());
-    let cookie = door.cookie(1, options());
+fn cookie_preserves_tcp_options() {
+    let mut harness = Harness::new(always_cookies());
+    let cookie = harness.cookie(1, options());
     let segment = Segment::parse(&cookie, Checksums::Verify).unwrap();
     assert_eq!(segment.options.mss, Some(1460));
     assert_eq!(segment.options.window_scale, Some(5));
     assert!(segment.options.sack_permitted);
     assert_eq!(segment.options.timestamps.map(|t| t.echo), Some(77));
-    door.now_us += 30_000;
-    let Answer::Packets(replies) = door.give(&answer_to(&cookie, b"hello")) else {
+    harness.now_us += 30_000;
+    let Response::Packets(replies) = harness.receive(&ack_for(&cookie, b"hello")) else {
         panic!("the cookie is good");
     };
     let reply = Segment::parse(&replies[0], Checksums::Trusted).unwrap();
@@ -212,14 +215,14 @@ fn cookie_brings_back_the_options() {
     // RFC 7323: no timestamp is below the cookie's.
     let (first, next) = (segment.options.timestamps, reply.options.timestamps);
     assert!(first.unwrap().value <= next.unwrap().value);
-    let info = door.shard.connections(0).next().unwrap();
+    let info = harness.shard.connections(0).next().unwrap();
     assert_eq!((info.state, info.mss), (State::Established, 1360 - 12));
     assert_eq!(info.send_window, 8000 << 9);
     assert_eq!((info.srtt_us, info.retransmissions), (0, 0), "a cookie's clock is not exact");
 }
 
 #[test]
-fn cookie_goes_over_ipv6_as_well() {
+fn cookie_works_over_ipv6() {
     let address = |last: u16| Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, last);
     let flow =
         Flow { local: Endpoint::new(address(9), 4000), remote: Endpoint::new(address(1), PORT) };
@@ -227,66 +230,66 @@ fn cookie_goes_over_ipv6_as_well() {
     // Such a client names no size, and so gets what RFC 9293 3.7.1 says of IPv6.
     let options = Options { mss: None, ..options() };
     let syn = packet(&SegmentHeader { flow, seq, ack, flags, window: 8000, options }, &[]);
-    let mut door = Door::new(always_cookies());
-    let Answer::Cookie(cookie) = door.give(&syn) else { panic!("cookies are always made") };
+    let mut harness = Harness::new(always_cookies());
+    let Response::Cookie(cookie) = harness.receive(&syn) else { panic!("cookies are always made") };
     let segment = Segment::parse(&cookie, Checksums::Verify).unwrap();
     assert_eq!(segment.options.mss, Some(1440));
-    assert!(matches!(door.give(&answer_to(&cookie, b"")), Answer::Packets(_)));
-    let info = door.shard.connections(0).next().unwrap();
+    assert!(matches!(harness.receive(&ack_for(&cookie, b"")), Response::Packets(_)));
+    let info = harness.shard.connections(0).next().unwrap();
     assert_eq!((info.state, info.mss), (State::Established, 1220 - 12));
 }
 
 #[test]
-fn client_without_timestamps_gets_no_option_but_its_segment_size() {
-    let mut door = Door::new(always_cookies());
-    let cookie = door.cookie(1, Options { timestamps: None, ..options() });
+fn cookie_without_timestamps_keeps_only_mss() {
+    let mut harness = Harness::new(always_cookies());
+    let cookie = harness.cookie(1, Options { timestamps: None, ..options() });
     let segment = Segment::parse(&cookie, Checksums::Verify).unwrap();
     assert_eq!(segment.options, Options { mss: Some(1460), ..Options::default() });
-    assert!(matches!(door.give(&answer_to(&cookie, b"")), Answer::Packets(_)));
-    let info = door.shard.connections(0).next().unwrap();
+    assert!(matches!(harness.receive(&ack_for(&cookie, b"")), Response::Packets(_)));
+    let info = harness.shard.connections(0).next().unwrap();
     assert_eq!((info.mss, info.send_window), (1360, 8000));
 }
 
 #[test]
-fn cookies_leave_neither_memory_nor_log() {
-    let mut door = Door::new(config());
-    (0..10).for_each(|client| drop(door.give(&syn(client, options()))));
-    let (digest, memory) = (door.shard.full_digest(), door.shard.memory());
+fn cookies_use_no_memory_or_log_records() {
+    let mut harness = Harness::new(config());
+    (0..10).for_each(|client| drop(harness.receive(&syn(client, options()))));
+    let (digest, memory) = (harness.shard.full_digest(), harness.shard.memory());
     for client in 10..100_010 {
-        door.cookie(client, options());
+        harness.cookie(client, options());
     }
-    assert_eq!((door.shard.full_digest(), door.shard.memory()), (digest, memory));
-    assert_eq!(door.logged, 10);
-    assert_eq!(door.counters().cookies_sent, 100_000);
+    assert_eq!((harness.shard.full_digest(), harness.shard.memory()), (digest, memory));
+    assert_eq!(harness.logged, 10);
+    assert_eq!(harness.counters().cookies_sent, 100_000);
 }
 
 #[test]
-fn cookie_is_good_for_its_client_and_its_time_only() {
-    let mut door = Door::new(always_cookies());
-    let cookie = door.cookie(1, options());
-    let good = answer_to(&cookie, b"");
-    for (at, what) in [(7, "sequence"), (11, "acknowledgment"), (3, "port")] {
-        let mut wrong = good.clone();
-        let at = if what == "port" { 20 + 1 } else { 20 + at };
-        wrong[at] ^= 2;
-        refresh_checksum(&mut wrong);
-        assert_eq!(door.give(&wrong), Answer::Nothing, "{what}");
+fn cookie_is_bound_to_its_client_and_expires() {
+    let mut harness = Harness::new(always_cookies());
+    let cookie = harness.cookie(1, options());
+    let valid = ack_for(&cookie, b"");
+    for (at, field) in [(7, "sequence"), (11, "acknowledgment"), (3, "port")] {
+        let mut corrupted = valid.clone();
+        let at = if field == "port" { 20 + 1 } else { 20 + at };
+        corrupted[at] ^= 2;
+        refresh_checksum(&mut corrupted);
+        assert_eq!(harness.receive(&corrupted), Response::Nothing, "{field}");
     }
     // The echo with the options.
-    let mut wrong = good.clone();
-    let last = wrong.len() - 1;
-    wrong[last] ^= 1;
-    refresh_checksum(&mut wrong);
-    assert_eq!(door.give(&wrong), Answer::Nothing);
-    assert_eq!(door.counters().cookies_invalid, 4);
-    door.now_us += 32_000_000;
-    assert!(matches!(door.give(&good), Answer::Packets(_)), "after one tick");
-    let mut door = Door::new(always_cookies());
-    let good = answer_to(&door.cookie(1, options()), b"");
-    door.now_us += 68_000_000;
-    door.cookie(2, options());
-    assert_eq!(door.give(&good), Answer::Nothing, "after two ticks");
-    assert_eq!(door.established(), 0);
+    let mut corrupted = valid.clone();
+    let last = corrupted.len() - 1;
+    corrupted[last] ^= 1;
+    refresh_checksum(&mut corrupted);
+    assert_eq!(harness.receive(&corrupted), Response::Nothing);
+    assert_eq!(harness.counters().cookies_invalid, 4);
+    harness.now_us += 32_000_000;
+    assert!(matches!(harness.receive(&valid), Response::Packets(_)), "after one tick");
+    let mut harness = Harness::new(always_cookies());
+    let valid = ack_for(&harness.cookie(1, options()), b"");
+    harness.now_us += 68_000_000;
+    harness.cookie(2, options());
+    assert_eq!(harness.receive(&valid), Response::Nothing, "after two ticks");
+    assert_eq!(harness.established(), 0);
 }
 
 fn refresh_checksum(packet: &mut [u8]) {
@@ -297,48 +300,50 @@ fn refresh_checksum(packet: &mut [u8]) {
 
 /// Whoever guesses must guess during an attack.
 #[test]
-fn cookie_is_taken_only_while_some_are_out() {
-    let mut door = Door::new(config());
-    let mut other = Door::new(always_cookies());
-    let good = answer_to(&other.cookie(1, options()), b"");
-    assert_eq!(door.give(&good), Answer::Reset);
-    assert_eq!(door.counters().strays, 1);
+fn cookie_is_accepted_only_while_cookies_are_outstanding() {
+    let mut harness = Harness::new(config());
+    let mut other = Harness::new(always_cookies());
+    let valid = ack_for(&other.cookie(1, options()), b"");
+    assert_eq!(harness.receive(&valid), Response::Reset);
+    assert_eq!(harness.counters().strays, 1);
     // But the one that takes over can't know whether its predecessor has made some.
-    door.guard.take_over(door.now());
-    assert!(matches!(door.give(&good), Answer::Packets(_)));
-    assert_eq!(door.established(), 1);
+    harness.guard.take_over(harness.now());
+    assert!(matches!(harness.receive(&valid), Response::Packets(_)));
+    assert_eq!(harness.established(), 1);
 }
 
 #[test]
-fn node_that_takes_over_accepts_what_its_predecessor_made() {
-    let mut old = Door::new(always_cookies());
-    old.give(&syn(1, options()));
+fn new_primary_accepts_cookies_of_previous_primary() {
+    let mut old = Harness::new(always_cookies());
+    old.receive(&syn(1, options()));
     // Nothing but cookies for a long time: still the log tells the time.
     for second in 0..3600 {
         old.now_us += 1_000_000;
         old.cookie(1000 + second, options());
     }
     old.now_us += 900_000;
-    let good = answer_to(&old.cookie(2, options()), b"data");
+    let valid = ack_for(&old.cookie(2, options()), b"data");
     let logged = old.shard.now();
-    assert!(old.now().since_us(logged) < PULSE_US);
-    let mut new = Door::new(always_cookies());
+    assert!(old.now().since_us(logged) < MAX_TIME_LAG_US);
+    let mut new = Harness::new(always_cookies());
     // The last that it got of the log is a little older.
     new.now_us = logged.as_micros() - 900_000;
     new.step(&[]);
     new.guard.take_over(new.now());
-    let Answer::Packets(replies) = new.give(&good) else { panic!("it must be good there too") };
+    let Response::Packets(replies) = new.receive(&valid) else {
+        panic!("it must be good there too")
+    };
     let reply = Segment::parse(&replies[0], Checksums::Trusted).unwrap();
-    let cookie_clock = Segment::parse(&good, Checksums::Trusted).unwrap().options.timestamps;
+    let cookie_clock = Segment::parse(&valid, Checksums::Trusted).unwrap().options.timestamps;
     assert!(reply.options.timestamps.unwrap().value >= cookie_clock.unwrap().echo);
 }
 
 #[test]
-fn segments_behind_an_answer_belong_to_its_connection() {
-    let mut door = Door::new(always_cookies());
-    let cookie = door.cookie(1, options());
-    let ack = answer_to(&cookie, b"");
-    let first = answer_to(&cookie, b"first");
+fn segments_after_cookie_ack_belong_to_its_connection() {
+    let mut harness = Harness::new(always_cookies());
+    let cookie = harness.cookie(1, options());
+    let ack = ack_for(&cookie, b"");
+    let first = ack_for(&cookie, b"first");
     let later = {
         let segment = Segment::parse(&first, Checksums::Trusted).unwrap();
         let header = SegmentHeader {
@@ -352,17 +357,17 @@ fn segments_behind_an_answer_belong_to_its_connection() {
         packet(&header, b" and second")
     };
     // Alone it proves nothing, and is not refused either: the other may still come.
-    assert_eq!(door.give(&later), Answer::Nothing);
+    assert_eq!(harness.receive(&later), Response::Nothing);
     let mut segments: Vec<_> =
         [&ack, &later].map(|packet| Segment::parse(packet, Checksums::Verify).unwrap()).into();
-    assert!(door.shard.look_up(&mut segments));
-    let (now, mut out) = (door.now(), [0; MAX_ANSWER_LEN]);
+    assert!(harness.shard.look_up(&mut segments));
+    let (now, mut out) = (harness.now(), [0; MAX_ANSWER_LEN]);
     for segment in &segments {
-        assert_eq!(door.guard.screen(&door.shard, now, segment, &mut out), Verdict::Log);
+        assert_eq!(harness.guard.screen(&harness.shard, now, segment, &mut out), Verdict::Log);
     }
-    door.step(&segments);
+    harness.step(&segments);
     drop(segments);
-    let Answer::Packets(replies) = door.give(&first) else { panic!("it has a connection") };
+    let Response::Packets(replies) = harness.receive(&first) else { panic!("it has a connection") };
     let echoed: Vec<u8> = replies
         .iter()
         .flat_map(|reply| Segment::parse(reply, Checksums::Trusted).unwrap().payload.to_vec())
@@ -371,10 +376,10 @@ fn segments_behind_an_answer_belong_to_its_connection() {
 }
 
 #[test]
-fn client_whose_first_segments_were_lost_is_not_refused() {
-    let mut door = Door::new(always_cookies());
-    let cookie = door.cookie(1, options());
-    let ack = answer_to(&cookie, b"");
+fn client_whose_first_segments_were_lost_is_not_reset() {
+    let mut harness = Harness::new(always_cookies());
+    let cookie = harness.cookie(1, options());
+    let ack = ack_for(&cookie, b"");
     let segment = Segment::parse(&ack, Checksums::Trusted).unwrap();
     let header = |flags| SegmentHeader {
         flow: Flow { local: segment.flow.remote, remote: segment.flow.local },
@@ -385,48 +390,52 @@ fn client_whose_first_segments_were_lost_is_not_refused() {
         options: segment.options.clone(),
     };
     let fin = packet(&header(segment.flags | Flags::FIN), b"");
-    assert_eq!(door.give(&fin), Answer::Nothing);
+    assert_eq!(harness.receive(&fin), Response::Nothing);
     // It answers a second SYN-ACK from further on, and sends its data again.
-    assert_eq!(door.give(&packet(&header(segment.flags), b"")), Answer::Nothing);
-    assert!(matches!(door.give(&answer_to(&cookie, b"first")), Answer::Packets(_)));
-    assert_eq!(door.established(), 1);
+    assert_eq!(harness.receive(&packet(&header(segment.flags), b"")), Response::Nothing);
+    assert!(matches!(harness.receive(&ack_for(&cookie, b"first")), Response::Packets(_)));
+    assert_eq!(harness.established(), 1);
 }
 
 /// The RST came from behind bytes that the client lacks: it asks whether it is meant.
 #[test]
-fn client_that_asks_about_its_reset_gets_another() {
+fn challenge_ack_after_reset_gets_another_rst() {
     let mut config = config();
     config.services[0].idle_timeout_us = Some(300_000);
-    let mut door = Door::new(config);
-    let Answer::Packets(syn_ack) = door.give(&syn(1, options())) else { panic!("let in") };
-    door.give(&answer_to(&syn_ack[0], b"data"));
+    let mut harness = Harness::new(config);
+    let Response::Packets(syn_ack) = harness.receive(&syn(1, options())) else { panic!("let in") };
+    harness.receive(&ack_for(&syn_ack[0], b"data"));
     // The next node, which has the same log, knows nothing of cookies.
-    door.guard.take_over(door.now());
-    door.wait(400_000);
-    assert_eq!(door.established(), 0);
-    let question = |client| {
+    harness.guard.take_over(harness.now());
+    harness.wait(400_000);
+    assert_eq!(harness.established(), 0);
+    let challenge_ack = |client| {
         let (seq, ack) = (SeqNumber(client * 1000 + 5), SeqNumber(1));
         let flags = Flags::ACK;
         let options = Options::default();
         packet(&SegmentHeader { flow: flow(client), seq, ack, flags, window: 8000, options }, &[])
     };
-    assert_eq!(door.give(&question(1)), Answer::Reset);
-    assert_eq!(door.give(&question(2)), Answer::Nothing, "it may be an answer to a cookie");
+    assert_eq!(harness.receive(&challenge_ack(1)), Response::Reset);
+    assert_eq!(
+        harness.receive(&challenge_ack(2)),
+        Response::Nothing,
+        "it may be an answer to a cookie"
+    );
 }
 
 #[test]
-fn strangers_other_than_clients_are_refused_and_not_logged() {
-    let mut door = Door::new(config());
+fn unmatched_segments_are_rejected_and_not_logged() {
+    let mut harness = Harness::new(config());
     for flags in 0..=255_u8 {
         let flags = Flags(flags);
         let (seq, ack, options) = (SeqNumber(1), SeqNumber(2), Options::default());
         let segment =
             packet(&SegmentHeader { flow: flow(1), seq, ack, flags, window: 100, options }, &[]);
         let refused = flags.ack() && !flags.rst();
-        let expected = if refused { Answer::Reset } else { Answer::Nothing };
-        let opens = is_opening(&Segment::parse(&segment, Checksums::Verify).unwrap());
+        let expected = if refused { Response::Reset } else { Response::Nothing };
+        let opens = is_initial_syn(&Segment::parse(&segment, Checksums::Verify).unwrap());
         if !opens {
-            assert_eq!(door.give(&segment), expected, "{flags:?}");
+            assert_eq!(harness.receive(&segment), expected, "{flags:?}");
         }
         let mut closed = flow(1);
         closed.remote.port = CLOSED_PORT;
@@ -441,48 +450,49 @@ fn strangers_other_than_clients_are_refused_and_not_logged() {
             },
             &[],
         );
-        assert_eq!(door.give(&segment), Answer::Reset);
+        assert_eq!(harness.receive(&segment), Response::Reset);
     }
-    assert_eq!((door.logged, door.shard.memory().connections), (0, 0));
+    assert_eq!((harness.logged, harness.shard.memory().connections), (0, 0));
 }
 
 #[test]
-fn backlog_pushes_out_the_oldest() {
+fn full_backlog_evicts_the_oldest_connection() {
     let mut config = config();
     config.services[0].cookies_above = config.services[0].backlog;
-    let mut door = Door::new(config);
+    let mut harness = Harness::new(config);
     for client in 0..150 {
-        door.now_us += 1000;
-        door.give(&syn(client, options()));
+        harness.now_us += 1000;
+        harness.receive(&syn(client, options()));
     }
-    assert_eq!(door.shard.services()[0].half_open, 100);
-    assert_eq!(door.shard.counters().half_open_recycled, 50);
-    let oldest = door.shard.connections(0).map(|info| info.flow.remote).min();
+    assert_eq!(harness.shard.services()[0].half_open, 100);
+    assert_eq!(harness.shard.counters().half_open_recycled, 50);
+    let oldest = harness.shard.connections(0).map(|info| info.flow.remote).min();
     assert_eq!(oldest, Some(flow(50).local));
 }
 
 #[test]
-fn service_has_no_more_connections_than_it_may() {
-    for (at_limit, expected) in [(AtLimit::Drop, Answer::Nothing), (AtLimit::Reset, Answer::Reset)]
+fn service_connection_limit_is_enforced() {
+    for (at_limit, expected) in
+        [(AtLimit::Drop, Response::Nothing), (AtLimit::Reset, Response::Reset)]
     {
         let mut config = config();
         config.services[0].limits.max_connections = Some(3);
         config.services[0].limits.at_limit = at_limit;
-        let mut door = Door::new(config);
+        let mut harness = Harness::new(config);
         for client in 0..3 {
-            assert!(matches!(door.give(&syn(client, options())), Answer::Packets(_)));
+            assert!(matches!(harness.receive(&syn(client, options())), Response::Packets(_)));
         }
-        assert_eq!(door.give(&syn(4, options())), expected);
-        assert_eq!(refused(&door, Refusal::Connections), 1);
+        assert_eq!(harness.receive(&syn(4, options())), expected);
+        assert_eq!(refused(&harness, Refusal::Connections), 1);
         // One gives up.
-        door.wait(120_000_000);
-        assert!(matches!(door.give(&syn(5, options())), Answer::Packets(_)));
+        harness.wait(120_000_000);
+        assert!(matches!(harness.receive(&syn(5, options())), Response::Packets(_)));
     }
 }
 
 /// What waits for late segments only keeps nobody out.
 #[test]
-fn time_wait_does_not_count() {
+fn time_wait_does_not_count_toward_limits() {
     let mut config = always_cookies();
     config.services[0].limits.max_connections = Some(1);
     config.sources.max_connections = Some(1);
@@ -491,35 +501,35 @@ fn time_wait_does_not_count() {
         rate_bps: None,
         seed: 0,
     };
-    let mut door = Door::new(config);
-    let cookie = door.cookie(1, Options { timestamps: None, ..options() });
-    assert!(matches!(door.give(&answer_to(&cookie, b"0\n")), Answer::Packets(_)));
-    assert_eq!(door.shard.services()[0].connections, 1);
-    let theirs = Segment::parse(&cookie, Checksums::Trusted).unwrap();
+    let mut harness = Harness::new(config);
+    let cookie = harness.cookie(1, Options { timestamps: None, ..options() });
+    assert!(matches!(harness.receive(&ack_for(&cookie, b"0\n")), Response::Packets(_)));
+    assert_eq!(harness.shard.services()[0].connections, 1);
+    let parsed = Segment::parse(&cookie, Checksums::Trusted).unwrap();
     let fin = SegmentHeader {
-        flow: theirs.flow,
-        seq: theirs.ack + 2,
-        ack: theirs.seq + 2,
+        flow: parsed.flow,
+        seq: parsed.ack + 2,
+        ack: parsed.seq + 2,
         flags: Flags::FIN | Flags::ACK,
         window: 8000,
         options: Options::default(),
     };
-    door.give(&packet(&fin, &[]));
-    assert_eq!(door.shard.count_in(State::TimeWait), 1);
-    assert_eq!(door.shard.services()[0].connections, 0);
+    harness.receive(&packet(&fin, &[]));
+    assert_eq!(harness.shard.count_in(State::TimeWait), 1);
+    assert_eq!(harness.shard.services()[0].connections, 0);
     let mut other = syn(1, options());
     other[20] ^= 1;
     refresh_checksum(&mut other);
-    assert!(matches!(door.give(&other), Answer::Cookie(_)));
+    assert!(matches!(harness.receive(&other), Response::Cookie(_)));
 }
 
 /// The guard sees none of them in the shard yet; the step must count.
 #[test]
-fn limit_holds_within_one_step() {
+fn limits_apply_within_one_step() {
     let mut config = config();
     config.services[0].limits.max_connections = Some(3);
     config.sources.max_connections = Some(2);
-    let mut door = Door::new(config);
+    let mut harness = Harness::new(config);
     let packets: Vec<_> = (0..8).map(|client| syn(client / 3, options())).collect();
     let mut packets = packets;
     for (at, packet) in packets.iter_mut().enumerate() {
@@ -528,75 +538,75 @@ fn limit_holds_within_one_step() {
     }
     let segments: Vec<_> =
         packets.iter().map(|p| Segment::parse(p, Checksums::Verify).unwrap()).collect();
-    door.step(&segments);
-    let usage = &door.shard.services()[0];
+    harness.step(&segments);
+    let usage = &harness.shard.services()[0];
     assert_eq!(usage.connections, 3);
     let refused = |refusal: Refusal| usage.refused.0[refusal as usize];
     assert_eq!((refused(Refusal::SourceConnections), refused(Refusal::Connections)), (1, 4));
 }
 
 #[test]
-fn source_has_no_more_connections_than_it_may() {
+fn source_connection_limit_is_enforced() {
     let mut config = config();
     config.sources.max_connections = Some(2);
     config.sources.ipv4_prefix = 31;
-    let mut door = Door::new(config);
+    let mut harness = Harness::new(config);
     for client in [0, 1, 2] {
-        assert!(matches!(door.give(&syn(client, options())), Answer::Packets(_)));
+        assert!(matches!(harness.receive(&syn(client, options())), Response::Packets(_)));
     }
     let mut third = syn(0, options());
     third[20] ^= 1;
     refresh_checksum(&mut third);
-    assert_eq!(door.give(&third), Answer::Nothing, "10.0.0.0/31 has two");
-    assert!(matches!(door.give(&syn(3, options())), Answer::Packets(_)));
-    assert_eq!(refused(&door, Refusal::SourceConnections), 1);
+    assert_eq!(harness.receive(&third), Response::Nothing, "10.0.0.0/31 has two");
+    assert!(matches!(harness.receive(&syn(3, options())), Response::Packets(_)));
+    assert_eq!(refused(&harness, Refusal::SourceConnections), 1);
 }
 
 #[test]
-fn new_connections_come_at_the_rate_of_service_and_source() {
+fn service_and_source_rate_limits_are_enforced() {
     let mut config = config();
     config.services[0].limits.rate = Some(Rate { per_second: 2, burst: 4 });
     config.sources.rate = Some(Rate { per_second: 1, burst: 2 });
-    let mut door = Door::new(config);
-    let syn_of = |door: &mut Door, client: u32, port: u16| {
+    let mut harness = Harness::new(config);
+    let syn_of = |harness: &mut Harness, client: u32, port: u16| {
         let mut packet = syn(client, options());
         packet[20..22].copy_from_slice(&port.to_be_bytes());
         refresh_checksum(&mut packet);
-        matches!(door.give(&packet), Answer::Packets(_))
+        matches!(harness.receive(&packet), Response::Packets(_))
     };
-    let greedy: Vec<_> = (0..4).map(|port| syn_of(&mut door, 1, 5000 + port)).collect();
+    let greedy: Vec<_> = (0..4).map(|port| syn_of(&mut harness, 1, 5000 + port)).collect();
     assert_eq!(greedy, [true, true, false, false]);
-    let others: Vec<_> = (2..6).map(|client| syn_of(&mut door, client, 5000)).collect();
+    let others: Vec<_> = (2..6).map(|client| syn_of(&mut harness, client, 5000)).collect();
     assert_eq!(others, [true, true, false, false]);
-    assert_eq!((refused(&door, Refusal::SourceRate), refused(&door, Refusal::Rate)), (2, 2));
-    door.now_us += 1_000_000;
-    assert!(syn_of(&mut door, 1, 6000) && !syn_of(&mut door, 1, 6001));
+    assert_eq!((refused(&harness, Refusal::SourceRate), refused(&harness, Refusal::Rate)), (2, 2));
+    harness.now_us += 1_000_000;
+    assert!(syn_of(&mut harness, 1, 6000) && !syn_of(&mut harness, 1, 6001));
 }
 
 /// Forged SYNs must not use up what clients may have.
 #[test]
-fn cookies_cost_no_rate_and_their_answers_do() {
+fn only_returned_cookies_count_toward_the_rate() {
     let mut config = always_cookies();
     config.services[0].limits.rate = Some(Rate { per_second: 1, burst: 3 });
-    let mut door = Door::new(config);
+    let mut harness = Harness::new(config);
     for client in 100..1100 {
-        door.cookie(client, options());
+        harness.cookie(client, options());
     }
-    let cookies: Vec<_> = (0..4).map(|client| door.cookie(client, options())).collect();
+    let cookies: Vec<_> = (0..4).map(|client| harness.cookie(client, options())).collect();
     for cookie in &cookies[..3] {
-        assert!(matches!(door.give(&answer_to(cookie, b"")), Answer::Packets(_)));
+        assert!(matches!(harness.receive(&ack_for(cookie, b"")), Response::Packets(_)));
     }
-    assert_eq!(door.give(&answer_to(&cookies[3], b"")), Answer::Reset);
-    assert_eq!((door.established(), refused(&door, Refusal::Rate)), (3, 1));
+    assert_eq!(harness.receive(&ack_for(&cookies[3], b"")), Response::Reset);
+    assert_eq!((harness.established(), refused(&harness, Refusal::Rate)), (3, 1));
 }
 
 #[test]
-fn snapshot_keeps_what_is_counted() {
+fn snapshot_preserves_limit_accounting() {
     let mut config = config();
     config.sources.max_connections = Some(3);
     config.services[0].limits.max_connections = Some(6);
     let shared = Arc::new(config.clone());
-    let mut door = Door::new(config);
+    let mut harness = Harness::new(config);
     let packets: Vec<_> = (0..16_u32)
         .map(|number| {
             let mut packet = syn(number / 5, options());
@@ -607,60 +617,60 @@ fn snapshot_keeps_what_is_counted() {
         .collect();
     let segments: Vec<_> =
         packets.iter().map(|p| Segment::parse(p, Checksums::Verify).unwrap()).collect();
-    door.step(&segments);
-    assert_eq!(door.shard.services()[0].connections, 6);
-    assert_ne!(door.shard.services()[0].refused, Refusals::default());
+    harness.step(&segments);
+    assert_eq!(harness.shard.services()[0].connections, 6);
+    assert_ne!(harness.shard.services()[0].refused, Refusals::default());
     let mut bytes = Vec::new();
-    door.shard.save(&mut bytes);
+    harness.shard.save(&mut bytes);
     let restored = Shard::restore(shared, Arc::new(Content::default()), &bytes).unwrap();
-    assert_eq!(restored.services(), door.shard.services());
-    assert_eq!(restored.full_digest(), door.shard.full_digest());
+    assert_eq!(restored.services(), harness.shard.services());
+    assert_eq!(restored.full_digest(), harness.shard.full_digest());
     for client in 0..8 {
         let address: Addr = flow(client).local.addr;
-        assert_eq!(restored.refusal(0, address), door.shard.refusal(0, address));
+        assert_eq!(restored.refusal(0, address), harness.shard.refusal(0, address));
     }
 }
 
 proptest! {
     /// Whatever comes, a step after the guard does what a step of a replica without one does.
     #[test]
-    fn replica_needs_the_log_only(
+    fn replica_needs_only_the_log(
         steps in prop::collection::vec((0u32..30, 0u8..6, 0u64..4_000_000), 1..120)
     ) {
-        let mut door = Door::new(config());
-        let mut replica = Door::new(config());
+        let mut harness = Harness::new(config());
+        let mut replica = Harness::new(config());
         let mut cookies: Vec<Vec<u8>> = Vec::new();
-        for (client, what, us) in steps {
-            door.now_us += us;
-            let sent = match what {
+        for (client, action, us) in steps {
+            harness.now_us += us;
+            let sent = match action {
                 0..=3 => syn(client, options()),
                 _ => match cookies.pop() {
-                    Some(cookie) => answer_to(&cookie, b"x"),
+                    Some(cookie) => ack_for(&cookie, b"x"),
                     None => continue,
                 },
             };
-            let before = door.logged;
-            let stale = door.guard.wants_step(&door.shard, door.now());
-            match door.give(&sent) {
-                Answer::Cookie(packet) => cookies.push(packet),
-                Answer::Packets(packets) => {
+            let before = harness.logged;
+            let stale = harness.guard.wants_step(&harness.shard, harness.now());
+            match harness.receive(&sent) {
+                Response::Cookie(packet) => cookies.push(packet),
+                Response::Packets(packets) => {
                     let syn_acks = packets.into_iter().filter(|packet| {
                         let segment = Segment::parse(packet, Checksums::Trusted).unwrap();
                         segment.flags.syn() && segment.flags.ack()
                     });
                     cookies.extend(syn_acks);
                 }
-                Answer::Nothing | Answer::Reset => {}
+                Response::Nothing | Response::Reset => {}
             }
-            replica.now_us = door.now_us;
+            replica.now_us = harness.now_us;
             if stale {
                 replica.step(&[]);
             }
-            if door.logged > before {
+            if harness.logged > before {
                 replica.step(&[Segment::parse(&sent, Checksums::Trusted).unwrap()]);
             }
-            prop_assert_eq!(replica.shard.digest(), door.shard.digest());
+            prop_assert_eq!(replica.shard.digest(), harness.shard.digest());
         }
-        prop_assert_eq!(replica.shard.full_digest(), door.shard.full_digest());
+        prop_assert_eq!(replica.shard.full_digest(), harness.shard.full_digest());
     }
 }

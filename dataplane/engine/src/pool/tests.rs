@@ -4,9 +4,9 @@ use crate::addr::Endpoint;
 const KEY: [u8; 16] = [7; 16];
 
 fn pool(weights: &[u16]) -> PoolConfig {
-    let server = |place| Endpoint::new(Addr::from_ipv4_octets([10, 0, 0, place]), 80);
-    let servers: Vec<_> = (0..weights.len() as u8).map(server).collect();
-    let mut pool = PoolConfig::new("web", &servers);
+    let backend = |index| Endpoint::new(Addr::from_ipv4_octets([10, 0, 0, index]), 80);
+    let backends: Vec<_> = (0..weights.len() as u8).map(backend).collect();
+    let mut pool = PoolConfig::new("web", &backends);
     pool.backends.iter_mut().zip(weights).for_each(|(backend, &weight)| backend.weight = weight);
     pool
 }
@@ -21,23 +21,23 @@ fn choices(pool: &mut Pool, config: &PoolConfig, clients: u32, now_us: u64) -> V
     let client = |number: u32| Addr::from_ipv4_octets(number.to_be_bytes());
     let now = Instant::from_micros(now_us);
     let chosen = |number| match pool.choose(config, &KEY, client(number), now) {
-        Choice::Server(server) => Some(server),
-        Choice::Full | Choice::Nobody => None,
+        Choice::Backend(backend) => Some(backend),
+        Choice::Full | Choice::Unavailable => None,
     };
     (0..clients).filter_map(chosen).collect()
 }
 
 #[test]
-fn turns_follow_the_weights_and_are_spread() {
+fn round_robin_is_weighted_and_interleaved() {
     let config = pool(&[3, 1, 0, 2]);
     let order = choices(&mut new(&config), &config, 12, 0);
     assert_eq!(order, [0, 3, 0, 1, 3, 0, 0, 3, 0, 1, 3, 0]);
-    let nobody = pool(&[0, 0]);
-    assert_eq!(choices(&mut new(&nobody), &nobody, 1, 0), []);
+    let zero_weights = pool(&[0, 0]);
+    assert_eq!(choices(&mut new(&zero_weights), &zero_weights, 1, 0), []);
 }
 
 #[test]
-fn server_without_an_address_gets_nobody_until_it_has_one() {
+fn backend_gets_no_clients_until_it_has_an_address() {
     let config = pool(&[1, 1]);
     let mut pool = new(&config);
     pool.move_to(0, Addr::UNSPECIFIED_IPV4);
@@ -47,24 +47,24 @@ fn server_without_an_address_gets_nobody_until_it_has_one() {
 }
 
 #[test]
-fn who_has_fewest_connections_for_its_weight_gets_the_next() {
+fn least_connections_accounts_for_weights() {
     let config = PoolConfig { balance: Balance::Least, ..pool(&[1, 2, 1]) };
     let mut pool = new(&config);
     pool.backend(0).unwrap().connections = 2;
     for _ in 0..8 {
-        let server = choices(&mut pool, &config, 1, 0)[0];
-        pool.backend(server).unwrap().connections += 1;
+        let backend = choices(&mut pool, &config, 1, 0)[0];
+        pool.backend(backend).unwrap().connections += 1;
     }
-    let connections: Vec<u32> = pool.backends().map(|server| server.connections).collect();
+    let connections: Vec<u32> = pool.backends().map(|backend| backend.connections).collect();
     assert_eq!(connections, [2, 6, 2]);
 }
 
 #[test]
-fn client_stays_with_its_server_and_few_move_when_one_goes() {
+fn source_hash_is_sticky_and_consistent() {
     let mut config = PoolConfig { balance: Balance::Source, ..pool(&[1, 3, 1]) };
     let before = choices(&mut new(&config), &config, 10_000, 0);
     assert_eq!(choices(&mut new(&config), &config, 10_000, 0), before);
-    let share = |server| before.iter().filter(|&&chosen| chosen == server).count();
+    let share = |backend| before.iter().filter(|&&chosen| chosen == backend).count();
     assert!((5_800..6_200).contains(&share(1)), "{}", share(1));
     assert!((1_800..2_200).contains(&share(0)), "{}", share(0));
     config.backends[2].weight = 0;
@@ -74,7 +74,7 @@ fn client_stays_with_its_server_and_few_move_when_one_goes() {
 }
 
 #[test]
-fn who_refuses_again_and_again_rests() {
+fn repeated_failures_start_a_cooldown() {
     let mut config = pool(&[1, 1, 1]);
     config.backends[2].backup = true;
     let mut pool = new(&config);
@@ -84,8 +84,8 @@ fn who_refuses_again_and_again_rests() {
         chosen.dedup();
         chosen
     };
-    let refuse = |pool: &mut Pool, server, times| {
-        (0..times).for_each(|_| pool.refused(server, Instant::ZERO));
+    let refuse = |pool: &mut Pool, backend, times| {
+        (0..times).for_each(|_| pool.refused(backend, Instant::ZERO));
     };
     refuse(&mut pool, 0, 2);
     pool.taken(0);
@@ -97,42 +97,42 @@ fn who_refuses_again_and_again_rests() {
     assert_eq!(chosen(&mut pool, 1), [2], "the backup serves");
     refuse(&mut pool, 2, 3);
     assert_eq!(chosen(&mut pool, 1), [0, 1], "better than nobody");
-    assert_eq!(chosen(&mut pool, REST_US), [0, 1]);
+    assert_eq!(chosen(&mut pool, COOLDOWN_US), [0, 1]);
 }
 
 #[test]
-fn shards_share_a_servers_limit_exactly_and_full_servers_get_nobody() {
+fn backend_limit_is_split_across_shards_and_enforced() {
     let mut config = pool(&[1, 1]);
     config.backends[0].max_connections = Some(7);
     let all = Config { pools: vec![config.clone()], shards: 3, ..Config::default() };
-    let of_shard = |shard| {
+    let connections_in_shard = |shard| {
         let mut pool = Pool::all_of(&all, shard).remove(0);
         for _ in 0..10 {
-            let server = choices(&mut pool, &config, 1, 0)[0];
-            pool.backend(server).unwrap().connections += 1;
+            let backend = choices(&mut pool, &config, 1, 0)[0];
+            pool.backend(backend).unwrap().connections += 1;
         }
         pool.backends().next().unwrap().connections
     };
-    assert_eq!([0, 1, 2].map(of_shard), [3, 2, 2]);
+    assert_eq!([0, 1, 2].map(connections_in_shard), [3, 2, 2]);
     config.backends[1].max_connections = Some(3);
     let mut pool = new(&config);
-    for server in 0..2 {
-        pool.backend(server).unwrap().connections = 7;
+    for backend in 0..2 {
+        pool.backend(backend).unwrap().connections = 7;
     }
     let client = Addr::from_ipv4_octets([10, 0, 0, 9]);
     assert_eq!(pool.choose(&config, &KEY, client, Instant::ZERO), Choice::Full);
     assert_eq!(pool.next_after(0, 1), Choice::Full);
-    assert_eq!(pool.next_after(0, 2), Choice::Nobody);
+    assert_eq!(pool.next_after(0, 2), Choice::Unavailable);
 }
 
 #[test]
-fn server_that_is_up_again_gets_its_share_little_by_little() {
+fn recovered_backend_ramps_up_its_share() {
     let config = PoolConfig { slow_start_us: 1_000_000, ..pool(&[1, 1]) };
     let mut pool = new(&config);
     let at = Instant::from_micros;
     let share = |pool: &mut Pool, now_us| {
         let chosen = choices(pool, &config, 1000, now_us);
-        chosen.iter().filter(|&&server| server == 0).count()
+        chosen.iter().filter(|&&backend| backend == 0).count()
     };
     assert_eq!(share(&mut pool, 5), 500, "from the start on");
     pool.set_health(0, false, at(10));
@@ -144,15 +144,15 @@ fn server_that_is_up_again_gets_its_share_little_by_little() {
 }
 
 #[test]
-fn each_other_server_is_tried_once_whoever_was_first() {
+fn retries_try_each_other_backend_once() {
     let mut config = pool(&[1, 1, 1]);
     config.backends[2].backup = true;
     let mut pool = new(&config);
     let after = |pool: &Pool, first| {
         (1..4)
             .map_while(|failed| match pool.next_after(first, failed) {
-                Choice::Server(server) => Some(server),
-                Choice::Full | Choice::Nobody => None,
+                Choice::Backend(backend) => Some(backend),
+                Choice::Full | Choice::Unavailable => None,
             })
             .collect::<Vec<_>>()
     };
@@ -163,7 +163,7 @@ fn each_other_server_is_tried_once_whoever_was_first() {
 }
 
 #[test]
-fn logarithm_is_exact_enough() {
+fn minus_log2_is_accurate() {
     for number in [1, 2, 3, 1 << 63, u64::MAX, 0x1234_5678_9abc_def0] {
         let expected = (64.0 - (number as f64).log2()) * 65_536.0;
         assert!((minus_log2(number) as f64 - expected).abs() <= 2.0, "{number}");

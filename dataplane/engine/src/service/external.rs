@@ -52,58 +52,58 @@ impl Events {
 pub struct External {
     events: Events,
     /// The end has been reported; no event follows.
-    over: bool,
+    finished: bool,
 }
 
 impl External {
-    /// Takes the pending events. `over` makes this the last report.
+    /// Takes the pending events. `finished` makes this the last report.
     #[inline]
-    pub(crate) fn take(&mut self, over: bool) -> Option<Events> {
-        if self.over {
+    pub(crate) fn take(&mut self, finished: bool) -> Option<Events> {
+        if self.finished {
             return None;
         }
-        self.over = over;
+        self.finished = finished;
         let events = std::mem::take(&mut self.events);
-        (over || !events.is_empty()).then_some(events)
+        (finished || !events.is_empty()).then_some(events)
     }
 
-    fn note(&mut self, events: Events) {
+    fn record(&mut self, events: Events) {
         self.events.0 |= events.0;
     }
 
     pub(super) fn save(self, out: &mut Writer<'_>) {
         out.u8(self.events.0);
-        out.bool(self.over);
+        out.bool(self.finished);
     }
 
     pub(super) fn restore(input: &mut Reader<'_>) -> Result<External, SnapshotError> {
         let events = Events(input.u8("events of a connection")? & Events::ALL);
-        Ok(External { events, over: input.bool("end of a connection")? })
+        Ok(External { events, finished: input.bool("end of a connection")? })
     }
 }
 
 impl Service for External {
     fn accept<S: ByteStream>(&mut self, _: Context<'_>, _: &mut S) {
-        self.note(Events::OPENED);
+        self.record(Events::OPENED);
     }
 
     fn data<S: ByteStream>(&mut self, _: Context<'_>, _: &mut S) {
-        self.note(Events::READABLE);
+        self.record(Events::READABLE);
     }
 
     fn writable<S: ByteStream>(&mut self, _: Context<'_>, _: &mut S) {
-        self.note(Events::WRITABLE);
+        self.record(Events::WRITABLE);
     }
 
     fn closed<S: ByteStream>(&mut self, _: Context<'_>, _: &mut S) {
-        self.note(Events::PEER_CLOSED);
+        self.record(Events::PEER_CLOSED);
     }
 
     fn timer<S: ByteStream>(&mut self, _: Context<'_>, _: &mut S) {
-        self.note(Events::TIMER);
+        self.record(Events::TIMER);
     }
 
     fn urgent<S: ByteStream>(&mut self, _: Context<'_>, _: &mut S) {
-        self.note(Events::URGENT);
+        self.record(Events::URGENT);
     }
 }

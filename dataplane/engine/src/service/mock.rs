@@ -73,9 +73,9 @@ impl ByteStream for Wire {
     fn consume(&mut self, mut n: usize) {
         while n > 0 {
             let first = self.input.front_mut().expect("only readable bytes can be consumed");
-            let taken = n.min(first.len());
-            first.drain(..taken);
-            n -= taken;
+            let len = n.min(first.len());
+            first.drain(..len);
+            n -= len;
             if first.is_empty() {
                 self.input.pop_front();
             }
@@ -99,13 +99,13 @@ impl ByteStream for Wire {
     }
 
     fn write(&mut self, bytes: &[u8]) -> usize {
-        let taken = bytes.len().min(self.writable()).min(self.memory.unwrap_or(usize::MAX));
-        self.memory = self.memory.map(|memory| memory - taken);
-        self.room -= taken;
-        if taken > 0 {
-            self.queue.push(Extent::Bytes(bytes[..taken].to_vec()));
+        let len = bytes.len().min(self.writable()).min(self.memory.unwrap_or(usize::MAX));
+        self.memory = self.memory.map(|memory| memory - len);
+        self.room -= len;
+        if len > 0 {
+            self.queue.push(Extent::Bytes(bytes[..len].to_vec()));
         }
-        taken
+        len
     }
 
     fn write_content(&mut self, file: FileId, offset: u64, len: u64) -> bool {

@@ -42,18 +42,18 @@ pub struct Progress {
 }
 
 /// The fields of the configuration that count here.
-struct Plan {
+struct Settings {
     length: StreamLength,
     rate_bps: Option<u64>,
     seed: u64,
 }
 
-impl Plan {
-    fn of(context: Context<'_>) -> Plan {
+impl Settings {
+    fn from_context(context: Context<'_>) -> Settings {
         match context.config.kind {
-            ServiceKind::Stream { length, rate_bps, seed } => Plan { length, rate_bps, seed },
+            ServiceKind::Stream { length, rate_bps, seed } => Settings { length, rate_bps, seed },
             // A state comes from the kind of its own service: anything else sends seed 0.
-            _ => Plan { length: StreamLength::Endless, rate_bps: None, seed: 0 },
+            _ => Settings { length: StreamLength::Endless, rate_bps: None, seed: 0 },
         }
     }
 
@@ -64,33 +64,33 @@ impl Plan {
 }
 
 impl Stream {
-    fn start<S: ByteStream>(&mut self, plan: &Plan, total: u64, stream: &mut S) {
+    fn start<S: ByteStream>(&mut self, settings: &Settings, total: u64, stream: &mut S) {
         *self = Stream::Sending(Progress { start: stream.now(), sent: 0, total });
-        if let Some(tick_us) = plan.tick_us() {
+        if let Some(tick_us) = settings.tick_us() {
             stream.set_timer(tick_us);
         }
-        self.push(plan, stream);
+        self.push(settings, stream);
     }
 
     /// Queues what is due, and FIN behind the last byte.
-    fn push<S: ByteStream>(&mut self, plan: &Plan, stream: &mut S) {
+    fn push<S: ByteStream>(&mut self, settings: &Settings, stream: &mut S) {
         let Stream::Sending(progress) = self else { return };
-        let len = progress.due(plan, stream.now(), stream.queued());
-        if len > 0 && stream.write_pattern(plan.seed.wrapping_add(progress.sent), len) {
+        let len = progress.due(settings, stream.now(), stream.queued());
+        if len > 0 && stream.write_pattern(settings.seed.wrapping_add(progress.sent), len) {
             progress.sent += len;
         }
-        if progress.is_over() {
+        if progress.is_complete() {
             stream.close();
         }
     }
 
     /// Reads the request line once it is there.
-    fn read_request<S: ByteStream>(&mut self, plan: &Plan, stream: &mut S) {
+    fn read_request<S: ByteStream>(&mut self, settings: &Settings, stream: &mut S) {
         let mut line = [0; MAX_LINE];
         let copied = stream.peek(0, &mut line);
         let Some(end) = line[..copied].iter().position(|&byte| byte == b'\n') else {
             if copied == 0 && stream.peer_closed() {
-                self.start(plan, 0, stream);
+                self.start(settings, 0, stream);
             } else if copied == MAX_LINE || stream.peer_closed() {
                 stream.abort();
             }
@@ -99,7 +99,7 @@ impl Stream {
         match parse_count(&line[..end]) {
             Some(total) => {
                 stream.consume(end + 1);
-                self.start(plan, total, stream);
+                self.start(settings, total, stream);
                 stream.consume(stream.readable());
             }
             None => stream.abort(),
@@ -135,14 +135,14 @@ impl Stream {
 }
 
 impl Progress {
-    fn is_over(&self) -> bool {
+    fn is_complete(&self) -> bool {
         self.sent == self.total
     }
 
     /// Bytes to queue now. Without a pace the queue is filled up once half of it is gone, so that
     /// an acknowledgment rarely means a new extent.
-    fn due(&self, plan: &Plan, now: Instant, queued: u64) -> u64 {
-        let room = match plan.rate_bps {
+    fn due(&self, settings: &Settings, now: Instant, queued: u64) -> u64 {
+        let allowed = match settings.rate_bps {
             Some(rate) => {
                 let elapsed_us = u128::from(now.since_us(self.start));
                 let due = elapsed_us * u128::from(rate) / 8_000_000;
@@ -152,27 +152,27 @@ impl Progress {
             None if queued > AHEAD_BYTES / 2 => 0,
             None => AHEAD_BYTES - queued,
         };
-        room.min(self.total - self.sent)
+        allowed.min(self.total - self.sent)
     }
 }
 
 impl Service for Stream {
     fn accept<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) {
-        let plan = Plan::of(context);
-        if plan.length == StreamLength::Endless {
-            self.start(&plan, u64::MAX, stream);
+        let settings = Settings::from_context(context);
+        if settings.length == StreamLength::Endless {
+            self.start(&settings, u64::MAX, stream);
         }
     }
 
     fn data<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) {
         match self {
-            Stream::Asked => self.read_request(&Plan::of(context), stream),
+            Stream::Asked => self.read_request(&Settings::from_context(context), stream),
             Stream::Sending(_) => stream.consume(stream.readable()),
         }
     }
 
     fn writable<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) {
-        self.push(&Plan::of(context), stream);
+        self.push(&Settings::from_context(context), stream);
     }
 
     fn closed<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) {
@@ -180,10 +180,10 @@ impl Service for Stream {
     }
 
     fn timer<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) {
-        let plan = Plan::of(context);
-        self.push(&plan, stream);
-        if let (Stream::Sending(progress), Some(tick_us)) = (self, plan.tick_us())
-            && !progress.is_over()
+        let settings = Settings::from_context(context);
+        self.push(&settings, stream);
+        if let (Stream::Sending(progress), Some(tick_us)) = (self, settings.tick_us())
+            && !progress.is_complete()
         {
             stream.set_timer(tick_us);
         }

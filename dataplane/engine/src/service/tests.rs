@@ -15,7 +15,7 @@ fn stream(length: StreamLength, rate_bps: Option<u64>, seed: u64) -> ServiceConf
 }
 
 #[test]
-fn echo_closes_once_all_is_sent_back() {
+fn echo_closes_after_returning_all_data() {
     let (config, content) = (config(ServiceKind::Echo), Content::default());
     let mut mock = Mock::with_room(&config, &content, 10, 0);
     mock.feed(b"hello, world");
@@ -27,7 +27,7 @@ fn echo_closes_once_all_is_sent_back() {
 }
 
 #[test]
-fn discard_takes_everything_and_closes_after_the_peer() {
+fn discard_consumes_all_data_and_closes_after_peer() {
     let (config, content) = (config(ServiceKind::Discard), Content::default());
     let mut mock = Mock::new(&config, &content);
     mock.feed(b"nothing");
@@ -51,7 +51,7 @@ fn requested_stream_sends_the_pattern_and_closes() {
 }
 
 #[test]
-fn requested_stream_of_no_bytes_closes_at_once() {
+fn zero_length_stream_closes_immediately() {
     let (config, content) = (stream(StreamLength::Requested, None, 0), Content::default());
     let mut mock = Mock::new(&config, &content);
     mock.feed(b"0\n");
@@ -71,7 +71,7 @@ fn bad_request_line_aborts() {
 }
 
 #[test]
-fn peer_that_goes_before_it_asked_gets_a_fin() {
+fn peer_closing_before_request_gets_fin() {
     let (config, content) = (stream(StreamLength::Requested, None, 0), Content::default());
     let mut mock = Mock::new(&config, &content);
     mock.finish();
@@ -83,20 +83,22 @@ fn peer_that_goes_before_it_asked_gets_a_fin() {
 }
 
 #[test]
-fn endless_stream_stays_ahead_even_of_a_peer_that_shut_down() {
+fn endless_stream_continues_after_peer_shutdown() {
     let (config, content) = (stream(StreamLength::Endless, None, u64::MAX), Content::default());
     let mut mock = Mock::new(&config, &content);
     mock.feed(b"ignored");
     mock.finish();
     assert_eq!(mock.wire.readable(), 0);
-    let mut at = u64::MAX;
+    let mut expected_offset = u64::MAX;
     for _ in 0..3 {
         let ahead = mock.wire.queued();
         assert!(ahead > 0 && !mock.wire.closed);
-        assert!(matches!(mock.wire.queue[0], mock::Extent::Pattern { offset, .. } if offset == at));
+        assert!(
+            matches!(mock.wire.queue[0], mock::Extent::Pattern { offset, .. } if offset == expected_offset)
+        );
         mock.wire.queue.clear();
         mock.state.writable(&config, &content, &mut mock.wire);
-        at = at.wrapping_add(ahead);
+        expected_offset = expected_offset.wrapping_add(ahead);
     }
 }
 
@@ -117,7 +119,7 @@ fn paced_stream_keeps_its_average_rate() {
 }
 
 #[test]
-fn slow_stream_waits_until_a_tick_is_worth_a_byte() {
+fn slow_stream_extends_tick_to_one_byte() {
     let (config, content) = (stream(StreamLength::Requested, Some(8), 0), Content::default());
     let mut mock = Mock::new(&config, &content);
     mock.feed(b"2\n");
@@ -130,7 +132,7 @@ fn slow_stream_waits_until_a_tick_is_worth_a_byte() {
 }
 
 #[test]
-fn stream_without_a_free_extent_tries_again() {
+fn stream_retries_when_no_extent_is_free() {
     let (config, content) = (stream(StreamLength::Requested, None, 0), Content::default());
     let mut mock = Mock::with_room(&config, &content, 0, 0);
     mock.feed(b"5\n");
@@ -142,17 +144,17 @@ fn stream_without_a_free_extent_tries_again() {
 }
 
 #[test]
-fn restore_refuses_what_no_state_is() {
+fn restore_rejects_invalid_state() {
     let content = Content::default();
     let restore = |bytes: &[u8]| ServiceState::restore(&mut Reader::new(bytes), &content);
     assert!(restore(&[]).is_err());
     assert!(restore(&[9]).is_err());
     assert!(restore(&[2, 1, 0, 0]).is_err());
-    let mut past_its_end = vec![2, 1];
-    past_its_end.extend([0, 1, 0].map(u64::to_le_bytes).concat());
-    assert!(restore(&past_its_end).is_err());
-    let file_that_is_not_there = [&[3, 1][..], &[0; 23]].concat();
-    assert!(restore(&file_that_is_not_there).is_err());
+    let mut past_end = vec![2, 1];
+    past_end.extend([0, 1, 0].map(u64::to_le_bytes).concat());
+    assert!(restore(&past_end).is_err());
+    let missing_file = [&[3, 1][..], &[0; 23]].concat();
+    assert!(restore(&missing_file).is_err());
 }
 
 proptest! {
@@ -162,20 +164,20 @@ proptest! {
     }
 
     #[test]
-    fn echo_returns_every_byte_however_little_room_there_is(
-        pieces in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..3000), 0..6),
-        room in 1_usize..5000,
+    fn echo_returns_all_data_with_any_buffer_size(
+        chunks in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..3000), 0..6),
+        space in 1_usize..5000,
     ) {
         let (config, content) = (config(ServiceKind::Echo), Content::default());
-        let mut mock = Mock::with_room(&config, &content, room, 0);
-        let mut back = Vec::new();
-        for piece in &pieces {
-            mock.feed(piece);
-            back.extend(mock.acknowledge());
+        let mut mock = Mock::with_room(&config, &content, space, 0);
+        let mut echoed = Vec::new();
+        for chunk in &chunks {
+            mock.feed(chunk);
+            echoed.extend(mock.acknowledge());
         }
         mock.finish();
-        back.extend(mock.drain());
-        prop_assert_eq!(back, pieces.concat());
+        echoed.extend(mock.drain());
+        prop_assert_eq!(echoed, chunks.concat());
         prop_assert!(mock.wire.closed);
     }
 }

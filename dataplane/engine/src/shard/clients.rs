@@ -18,7 +18,7 @@ use crate::wire::hello::{self, Hello};
 use crate::wire::proxy::{self, Told};
 
 /// The outcome of reading a client's first bytes.
-pub(super) enum First {
+pub(super) enum Routing {
     /// More has to come.
     Wait,
     /// The client's pool.
@@ -56,7 +56,7 @@ impl RelayClients {
         self.proxied.get(&client)
     }
 
-    pub fn forget(&mut self, client: u32) {
+    pub fn remove(&mut self, client: u32) {
         self.proxied.remove(&client);
     }
 
@@ -75,49 +75,49 @@ impl RelayClients {
     }
 
     /// Consumes a PROXY header, and peeks at the server name in a TLS hello.
-    pub fn read_first(
+    pub fn route(
         &mut self,
         slots: &mut Slots,
         mut context: Context<'_>,
         client: u32,
         clients: &Clients,
-        usual: u16,
-    ) -> First {
+        default_pool: u16,
+    ) -> Routing {
         let Some((tcb, relay)) = slots.leg(client) else {
-            return First::Wait;
+            return Routing::Wait;
         };
         context.charge_to(tcb);
-        let (flow, ended) = (tcb.flow, relay.late || tcb.has(TcbFlags::FIN_RECEIVED));
+        let (flow, ended) = (tcb.flow, relay.timer_fired || tcb.has(TcbFlags::FIN_RECEIVED));
         let mut stream = Stream::new(tcb, context);
         let bytes = &mut self.first_bytes;
-        let mut is_all = copy_first(&stream, bytes) || ended;
+        let mut is_final = copy_initial_bytes(&stream, bytes) || ended;
         if clients.is_proxy(flow.remote.addr) && !self.proxied.contains_key(&client) {
             let proxied = match proxy::read(bytes) {
                 Told::Header(len, proxied) => {
                     stream.consume(len);
                     proxied.unwrap_or(flow)
                 }
-                Told::Partial if !is_all => return First::Wait,
-                Told::Partial | Told::Other => return First::BadProxy,
+                Told::Partial if !is_final => return Routing::Wait,
+                Told::Partial | Told::Other => return Routing::BadProxy,
             };
             if proxied != flow && !clients.may_come(proxied.remote.addr) {
-                return First::BadProxy;
+                return Routing::BadProxy;
             }
             self.proxied.insert(client, proxied);
-            is_all = copy_first(&stream, bytes) || ended;
+            is_final = copy_initial_bytes(&stream, bytes) || ended;
         }
         if clients.routes.is_empty() {
-            return First::Pool(usual);
+            return Routing::Pool(default_pool);
         }
         let name = match hello::read(bytes) {
             Hello::Server(name) => name,
-            Hello::Partial if !is_all => return First::Wait,
+            Hello::Partial if !is_final => return Routing::Wait,
             Hello::Partial | Hello::Other => "",
         };
         match clients.route(name) {
-            Some(pool) => First::Pool(pool),
-            None if clients.routes_only => First::NoRoute,
-            None => First::Pool(usual),
+            Some(pool) => Routing::Pool(pool),
+            None if clients.routes_only => Routing::NoRoute,
+            None => Routing::Pool(default_pool),
         }
     }
 
@@ -127,7 +127,7 @@ impl RelayClients {
         for client in waiting {
             let Some((tcb, relay)) = slots.leg(client) else { continue };
             (relay.side, tcb.deadlines.service) = (Side::Client, NEVER);
-            relay.decide(None);
+            relay.set_pool(None);
             scheduler.push(client, tcb);
         }
         *self = Self { proxied: std::mem::take(&mut self.proxied), ..Self::new(config) };
@@ -135,14 +135,14 @@ impl RelayClients {
 
     /// Checks that each pool's queue holds exactly its waiting clients.
     pub fn check(&self, slots: &Slots) -> Result<(), &'static str> {
-        let waits = |id: u32| slots.relay(id).filter(|relay| relay.side == Side::Queued);
+        let queued = |id: u32| slots.relay(id).filter(|relay| relay.side == Side::Queued);
         let mut listed = 0;
         for (pool, queue) in self.queues.iter().enumerate() {
             listed += queue.ids(slots).count();
-            let own = |id| waits(id).and_then(Relay::pool) == Some(pool);
+            let own = |id| queued(id).and_then(Relay::pool) == Some(pool);
             ensure(queue.ids(slots).all(own), "queue of a pool")?;
         }
-        let waiting = (0..slots.all().len() as u32).filter(|&id| waits(id).is_some()).count();
+        let waiting = (0..slots.all().len() as u32).filter(|&id| queued(id).is_some()).count();
         let is_leg = |&id: &u32| slots.relay(id).is_some();
         ensure(listed == waiting && self.proxied.keys().all(is_leg), "clients without a server")
     }
@@ -165,12 +165,12 @@ impl RelayClients {
         for pool in 0..self.queues.len() {
             for _ in 0..input.u32("clients that wait")? {
                 let id = input.u32("client that waits")?;
-                let waits =
+                let is_queued =
                     |relay: &Relay| relay.side == Side::Queued && relay.pool() == Some(pool);
                 // A listed client has a neighbour or is the first.
                 let is_new = self.queues[pool].oldest != id
                     && slots.tcb(id).is_some_and(|tcb| (tcb.older, tcb.newer) == (NONE, NONE));
-                if !(is_new && slots.relay(id).is_some_and(waits)) {
+                if !(is_new && slots.relay(id).is_some_and(is_queued)) {
                     return Err(input.invalid("client that waits", id.into()));
                 }
                 self.queues[pool].append(slots, id);
@@ -188,7 +188,7 @@ impl RelayClients {
 }
 
 /// Copies a client's first bytes into one buffer. Returns whether that is full.
-fn copy_first(stream: &Stream<'_>, bytes: &mut Vec<u8>) -> bool {
+fn copy_initial_bytes(stream: &Stream<'_>, bytes: &mut Vec<u8>) -> bool {
     bytes.resize(stream.readable().min(hello::MAX_LEN), 0);
     stream.peek(0, bytes);
     bytes.len() == hello::MAX_LEN

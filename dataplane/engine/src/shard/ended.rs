@@ -51,7 +51,7 @@ pub struct EndRecord {
 #[derive(Debug, Default)]
 pub(super) struct EndLog {
     entries: Vec<EndRecord>,
-    lost: u64,
+    dropped: u64,
 }
 
 impl EndLog {
@@ -62,7 +62,7 @@ impl EndLog {
             return 0;
         }
         self.entries.drain(..).for_each(report);
-        std::mem::take(&mut self.lost)
+        std::mem::take(&mut self.dropped)
     }
 
     /// Adds an entry if `service` logs its connections.
@@ -74,7 +74,8 @@ impl EndLog {
         replay_cause: Option<ReplayCause>,
     ) {
         let service = config.services.get(usize::from(service));
-        let Some(clients) = service.map(|service| &service.clients).filter(|one| one.log) else {
+        let Some(clients) = service.map(|service| &service.clients).filter(|settings| settings.log)
+        else {
             return;
         };
         // Failures are logged even without payload.
@@ -83,7 +84,7 @@ impl EndLog {
             return;
         }
         if self.entries.len() >= CAPACITY {
-            self.lost += 1;
+            self.dropped += 1;
             return;
         }
         self.entries.push(EndRecord { ended, replay_cause });
@@ -113,22 +114,22 @@ pub(super) fn end(tcb: &Tcb, now: Instant, config: &Config) -> Option<End> {
         _ => return None,
     }
     let opened = tcb.has(TcbFlags::ACCEPTED);
-    let received = tcb.has(TcbFlags::FIN_RECEIVED);
-    let waited = tcb.active_at.plus_us(config.tcp.fin_wait_2_us) <= now;
+    let fin_received = tcb.has(TcbFlags::FIN_RECEIVED);
+    let fin_wait_2_expired = tcb.active_at.plus_us(config.tcp.fin_wait_2_us) <= now;
     Some(match () {
-        () if received && tcb.fin_acknowledged() => End::Closed,
-        () if tcb.has(TcbFlags::RESET) && gave_up(tcb, now, config) => End::TimedOut,
+        () if fin_received && tcb.fin_acknowledged() => End::Closed,
+        () if tcb.has(TcbFlags::RESET) && timed_out(tcb, now, config) => End::TimedOut,
         () if tcb.has(TcbFlags::RESET) => End::Aborted,
-        () if !opened && opening_gave_up(tcb, now, config) => End::TimedOut,
+        () if !opened && handshake_timed_out(tcb, now, config) => End::TimedOut,
         () if !opened => End::Refused,
         // FIN-WAIT-2 has its own limit.
-        () if !received && tcb.fin_acknowledged() && waited => End::TimedOut,
+        () if !fin_received && tcb.fin_acknowledged() && fin_wait_2_expired => End::TimedOut,
         () => End::Reset,
     })
 }
 
 /// Whether retries, keepalives or the user timeout have run out.
-fn gave_up(tcb: &Tcb, now: Instant, config: &Config) -> bool {
+fn timed_out(tcb: &Tcb, now: Instant, config: &Config) -> bool {
     let keepalive = config.services[usize::from(tcb.service)].keepalive;
     let unanswered = tcb.unanswered;
     tcb.rtt.backoff() >= config.tcp.max_data_retries
@@ -137,7 +138,7 @@ fn gave_up(tcb: &Tcb, now: Instant, config: &Config) -> bool {
         || keepalive.is_some_and(|keepalive| unanswered >= keepalive.probes)
 }
 
-fn opening_gave_up(tcb: &Tcb, now: Instant, config: &Config) -> bool {
+fn handshake_timed_out(tcb: &Tcb, now: Instant, config: &Config) -> bool {
     tcb.rtt.backoff() >= config.tcp.max_syn_retries
         || user_timeout_at(tcb, config).is_some_and(|end| end <= now)
 }

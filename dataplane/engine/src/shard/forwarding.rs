@@ -29,14 +29,14 @@ mod table;
 
 use std::sync::Arc;
 
-use super::opening::{MOST_TRIES, port_leap};
+use super::opening::{MAX_TRIES, port_stride};
 use super::{Refusal, ServerOrder, Shard};
 use crate::addr::{Addr, Endpoint, Flow};
 use crate::config::{Config, Keepalive, ProxyHeader};
 use crate::egress::Egress;
 use crate::pool::{Choice, Pool};
 use crate::service::relay::Why;
-use crate::tcp::judge::is_opening;
+use crate::tcp::validate::is_initial_syn;
 use crate::time::Instant;
 use crate::wire::segment::Segment;
 pub use account::ForwardedInfo;
@@ -44,7 +44,8 @@ pub use connection::{ForwardReport, Forwarded, Origin};
 pub(super) use table::ForwardTable;
 
 /// The keepalive for services that set none.
-const KEEPALIVE: Keepalive = Keepalive { idle_us: 300_000_000, interval_us: 60_000_000, probes: 5 };
+const DEFAULT_KEEPALIVE: Keepalive =
+    Keepalive { idle_us: 300_000_000, interval_us: 60_000_000, probes: 5 };
 
 /// An event on a forwarded connection, observed by the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,11 +88,11 @@ impl ForwardChange {
 
 /// Why a client's connection is not forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Obstacle {
+pub(super) enum NotForwarded {
     /// A limit is reached.
     Limit,
     /// No server takes it, or no port is left.
-    NoServer,
+    NoBackend,
     /// It has to be relayed.
     Relayed,
 }
@@ -103,7 +104,10 @@ impl Shard {
         let service = self.forwarded(id).map(|connection| usize::from(connection.service));
         let service = service.and_then(|service| self.config.services.get(service));
         let keepalive = service.and_then(|service| service.keepalive);
-        (service.and_then(|service| service.idle_timeout_us), keepalive.unwrap_or(KEEPALIVE))
+        (
+            service.and_then(|service| service.idle_timeout_us),
+            keepalive.unwrap_or(DEFAULT_KEEPALIVE),
+        )
     }
 
     /// How many closed connections may linger without using up entries and ports.
@@ -118,14 +122,14 @@ impl Shard {
     pub fn prospects(&self, id: u32) -> Option<(u64, bool)> {
         let connection = self.forwarded(id)?;
         let config = self.config.pools.get(usize::from(connection.pool))?;
-        let next = self.next_server(connection);
+        let next = self.next_backend(connection);
         Some((config.connect_timeout_us, next.is_some()))
     }
 
-    fn next_server(&self, connection: &Forwarded) -> Option<u16> {
+    fn next_backend(&self, connection: &Forwarded) -> Option<u16> {
         let pool = self.pools.get(usize::from(connection.pool))?;
         match pool.next_after(connection.first, connection.tries) {
-            Choice::Server(server) if connection.tries < MOST_TRIES => Some(server),
+            Choice::Backend(backend) if connection.tries < MAX_TRIES => Some(backend),
             _ => None,
         }
     }
@@ -138,7 +142,7 @@ impl Shard {
         pool: u16,
         egress: &mut E,
         budget: &mut u32,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), NotForwarded> {
         // Without budget the SYN is dropped, and the client retransmits it.
         if *budget > 0 {
             let connection = self.open_forwarded(syn, service, pool)?;
@@ -156,7 +160,7 @@ impl Shard {
         egress: &mut E,
         budget: &mut u32,
     ) {
-        let is_syn = is_opening(segment) && segment.flow == connection.client;
+        let is_syn = is_initial_syn(segment) && segment.flow == connection.client;
         // Any other SYN would open a connection at the backend that this entry does not describe.
         let is_pending = connection.half_open && segment.seq + 1 == connection.first_byte;
         if is_syn && is_pending && *budget > 0 {
@@ -172,88 +176,94 @@ impl Shard {
         syn: &Segment<'_>,
         service: u16,
         pool: u16,
-    ) -> Result<Forwarded, Obstacle> {
+    ) -> Result<Forwarded, NotForwarded> {
         let (config, client) = (Arc::clone(&self.config), syn.flow);
-        let (index, from) = (usize::from(pool), client.remote.addr);
-        if let Some(refusal) = self.refusal_to_forward(service, from) {
+        let (pool_index, client_addr) = (usize::from(pool), client.remote.addr);
+        if let Some(refusal) = self.refusal_to_forward(service, client_addr) {
             self.usage.count_refusal(service, refusal);
-            return Err(Obstacle::Limit);
+            return Err(NotForwarded::Limit);
         }
-        let many = self.usage.services()[usize::from(service)].half_open
+        let backlog_full = self.usage.services()[usize::from(service)].half_open
             >= config.services[usize::from(service)].backlog;
-        let has_to_wait =
-            many || self.clients.first(index).is_some() || !self.has_ip_version_of(index, &from);
-        if has_to_wait && config.pools[index].can_relay() {
-            return Err(Obstacle::Relayed);
+        let needs_relay = backlog_full
+            || self.clients.first(pool_index).is_some()
+            || !self.has_ip_version_of(pool_index, &client_addr);
+        if needs_relay && config.pools[pool_index].can_relay() {
+            return Err(NotForwarded::Relayed);
         }
-        let choice =
-            self.pools[index].choose(&config.pools[index], &config.isn_key, from, self.now);
-        let place = match choice {
-            Choice::Server(place) => place,
-            Choice::Full if !config.pools[index].can_relay() => {
+        let choice = self.pools[pool_index].choose(
+            &config.pools[pool_index],
+            &config.isn_key,
+            client_addr,
+            self.now,
+        );
+        let backend_index = match choice {
+            Choice::Backend(backend_index) => backend_index,
+            Choice::Full if !config.pools[pool_index].can_relay() => {
                 // It cannot wait, like a relayed client of a pool without a queue.
-                self.pools[index].counts.queued += 1;
-                self.pools[index].counts.queue_timeouts += 1;
-                return Err(Obstacle::Limit);
+                self.pools[pool_index].counts.queued += 1;
+                self.pools[pool_index].counts.queue_timeouts += 1;
+                return Err(NotForwarded::Limit);
             }
-            Choice::Full => return Err(Obstacle::Relayed),
-            Choice::Nobody => {
-                self.pools[index].counts.no_backend += 1;
-                return Err(Obstacle::NoServer);
+            Choice::Full => return Err(NotForwarded::Relayed),
+            Choice::Unavailable => {
+                self.pools[pool_index].counts.no_backend += 1;
+                return Err(NotForwarded::NoBackend);
             }
         };
-        self.pools[index].counts.opened += 1;
-        let Some(server) = self.flow_to_server(&config, &client, index, place) else {
-            self.pools[index].counts.no_port += 1;
-            return Err(Obstacle::NoServer);
+        self.pools[pool_index].counts.opened += 1;
+        let Some(backend) = self.flow_to_backend(&config, &client, pool_index, backend_index)
+        else {
+            self.pools[pool_index].counts.no_port += 1;
+            return Err(NotForwarded::NoBackend);
         };
         let connection = Forwarded {
             client,
-            server,
+            server: backend,
             service,
             pool,
-            place,
-            first: place,
+            index: backend_index,
+            first: backend_index,
             tries: 1,
             half_open: true,
             closed: false,
-            direct: config.pools[index].direct,
-            header: config.pools[index].proxy_header,
+            direct: config.pools[pool_index].direct,
+            header: config.pools[pool_index].proxy_header,
             first_byte: syn.seq + 1,
         };
-        let id = self.forwarding.insert(connection, self.now).ok_or(Obstacle::Limit)?;
-        self.usage.enter(&config, service, from, true);
-        self.note_server(id, &connection);
+        let id = self.forwarding.insert(connection, self.now).ok_or(NotForwarded::Limit)?;
+        self.usage.add_connection(&config, service, client_addr, true);
+        self.record_backend(id, &connection);
         Ok(connection)
     }
 
     /// Whether all servers of a pool have the client's IP version, as far as their addresses are
     /// known.
     fn has_ip_version_of(&self, pool: usize, client: &Addr) -> bool {
-        let mut known = self.pools[pool].backends().filter_map(|server| server.addr);
-        known.all(|server| server.is_same_version(client))
+        let mut known = self.pools[pool].backends().filter_map(|backend| backend.addr);
+        known.all(|backend| backend.is_same_version(client))
     }
 
     /// A free flow to a server for a client.
-    fn flow_to_server(
+    fn flow_to_backend(
         &mut self,
         config: &Config,
         client: &Flow,
         pool: usize,
-        place: u16,
+        index: u16,
     ) -> Option<Flow> {
         let flow = if config.pools[pool].direct {
-            let server = self.pools[pool].endpoint(&config.pools[pool], place.into())?;
-            Flow { local: client.remote, remote: Endpoint::new(server.addr, client.local.port) }
+            let backend = self.pools[pool].endpoint(&config.pools[pool], index.into())?;
+            Flow { local: client.remote, remote: Endpoint::new(backend.addr, client.local.port) }
         } else {
-            self.free_flow(config, client.local, pool, place)?.0
+            self.free_flow(config, client.local, pool, index)?.0
         };
         Some(flow).filter(|flow| flow.remote.addr.is_same_version(&client.remote.addr))
     }
 
     /// Counts a connection at its server, and folds the decision into the digest.
-    fn note_server(&mut self, id: u32, connection: &Forwarded) {
-        if let Some(counts) = self.pools[usize::from(connection.pool)].backend(connection.place) {
+    fn record_backend(&mut self, id: u32, connection: &Forwarded) {
+        if let Some(counts) = self.pools[usize::from(connection.pool)].backend(connection.index) {
             counts.opened += 1;
             counts.connections += 1;
         }
@@ -261,8 +271,8 @@ impl Shard {
         let [.., a, b, c, d] = addr.octets();
         let ports = u32::from(connection.server.local.port) << 16 | u32::from(port);
         let addr = u32::from_be_bytes([a, b, c, d]);
-        let both = u64::from(addr) << 32 | u64::from(ports);
-        self.shared.digest.fold_all(&[id.into(), both]);
+        let packed = u64::from(addr) << 32 | u64::from(ports);
+        self.shared.digest.fold_all(&[id.into(), packed]);
     }
 
     /// Applies events that the primary observed. Replicated like a step, but sends nothing.
@@ -276,12 +286,12 @@ impl Shard {
             self.shared.digest.fold(u64::from(id) << 8 | change as u64);
             match change {
                 ForwardChange::HeaderTaken => {
-                    self.note_established(id);
+                    self.mark_established(id);
                     if let Some(connection) = self.forwarding.get_mut(id) {
                         connection.header = ProxyHeader::None;
                     }
                 }
-                ForwardChange::Established => self.note_established(id),
+                ForwardChange::Established => self.mark_established(id),
                 ForwardChange::Closed => self.close_forwarded(id, change),
                 ForwardChange::Ended => self.remove_forwarded(id, change),
                 ForwardChange::Unanswered => self.fail_forwarded(id, change),
@@ -296,7 +306,8 @@ impl Shard {
 
     /// Removes a connection that has found no backend or no port.
     fn fail_forwarded(&mut self, id: u32, change: ForwardChange) {
-        let pool = self.forwarded(id).filter(|one| !one.closed).map(|one| usize::from(one.pool));
+        let pool =
+            self.forwarded(id).filter(|entry| !entry.closed).map(|entry| usize::from(entry.pool));
         if let Some(Pool { counts, .. }) = pool.and_then(|pool| self.pools.get_mut(pool)) {
             let is_port = change == ForwardChange::PortInUse;
             *if is_port { &mut counts.no_port } else { &mut counts.no_backend } += 1;
@@ -304,54 +315,59 @@ impl Shard {
         self.remove_forwarded(id, change);
     }
 
-    fn note_established(&mut self, id: u32) {
-        let Some(connection) = self.forwarding.get_mut(id).filter(|one| one.half_open) else {
+    fn mark_established(&mut self, id: u32) {
+        let Some(connection) = self.forwarding.get_mut(id).filter(|entry| entry.half_open) else {
             return;
         };
         connection.half_open = false;
-        let Forwarded { service, pool, place, .. } = *connection;
+        let Forwarded { service, pool, index, .. } = *connection;
         self.usage.establish_forwarded(service);
         let account = self.forwarding.account_mut(id);
         let waited_ms = self.now.as_micros().saturating_sub(account.opened_us) / 1000;
         account.waited_ms = u32::try_from(waited_ms).unwrap_or(u32::MAX);
         if let Some(pool) = self.pools.get_mut(usize::from(pool)) {
-            pool.taken(place);
+            pool.taken(index);
         }
     }
 
     /// Stops counting a connection at its server.
-    fn leave_server(&mut self, old: &Forwarded, change: ForwardChange) {
+    fn leave_backend(&mut self, old: &Forwarded, change: ForwardChange) {
         use ForwardChange::{NextRound, Refused, Unanswered};
         let Some(pool) = self.pools.get_mut(usize::from(old.pool)) else { return };
-        if let Some(counts) = pool.backend(old.place) {
+        if let Some(counts) = pool.backend(old.index) {
             counts.connections -= 1;
         }
         if matches!(change, Refused | Unanswered | NextRound) {
-            pool.refused(old.place, self.now);
+            pool.refused(old.index, self.now);
         }
         self.wake_first(old.pool.into());
     }
 
     /// Frees a connection's share of all limits, and notes its end for the log of connections.
     fn close_forwarded(&mut self, id: u32, change: ForwardChange) {
-        let Some(connection) = self.forwarding.get_mut(id).filter(|one| !one.closed) else {
+        let Some(connection) = self.forwarding.get_mut(id).filter(|entry| !entry.closed) else {
             return;
         };
         let old = *connection;
         (connection.closed, connection.half_open) = (true, false);
-        self.leave_server(&old, change);
+        self.leave_backend(&old, change);
         self.forwarding.account_mut(id).active_at = self.now;
         // A direct connection can go on receiving, so its end is logged when it is removed.
         if !(old.direct && change == ForwardChange::Closed) {
-            self.note_forwarded_end(id, &old, change);
+            self.log_forwarded_end(id, &old, change);
         }
-        self.usage.leave(&self.config, old.service, old.client.remote.addr, old.half_open);
+        self.usage.remove_connection(
+            &self.config,
+            old.service,
+            old.client.remote.addr,
+            old.half_open,
+        );
     }
 
     fn remove_forwarded(&mut self, id: u32, change: ForwardChange) {
         match self.forwarded(id).copied() {
             Some(old) if old.closed && old.direct => {
-                self.note_forwarded_end(id, &old, ForwardChange::Ended)
+                self.log_forwarded_end(id, &old, ForwardChange::Ended)
             }
             _ => self.close_forwarded(id, change),
         }
@@ -360,71 +376,72 @@ impl Shard {
 
     /// Moves a half-open connection to another server or port. `None` if there is none.
     fn move_forwarded(&mut self, id: u32, change: ForwardChange) -> Option<()> {
-        let old = *self.forwarded(id).filter(|one| !one.closed)?;
-        let (config, index) = (Arc::clone(&self.config), usize::from(old.pool));
-        let (place, first, tries) = match change {
-            ForwardChange::Refused => (self.next_server(&old)?, old.first, old.tries + 1),
+        let old = *self.forwarded(id).filter(|entry| !entry.closed)?;
+        let (config, pool_index) = (Arc::clone(&self.config), usize::from(old.pool));
+        let (backend_index, first, tries) = match change {
+            ForwardChange::Refused => (self.next_backend(&old)?, old.first, old.tries + 1),
             ForwardChange::NextRound => {
-                let (pool, client) = (self.pools.get_mut(index)?, old.client.remote.addr);
-                let place =
-                    match pool.choose(&config.pools[index], &config.isn_key, client, self.now) {
-                        Choice::Server(place) => place,
+                let (pool, client) = (self.pools.get_mut(pool_index)?, old.client.remote.addr);
+                let backend_index =
+                    match pool.choose(&config.pools[pool_index], &config.isn_key, client, self.now)
+                    {
+                        Choice::Backend(backend_index) => backend_index,
                         // The client still has its place there.
-                        Choice::Full => old.place,
-                        Choice::Nobody => return None,
+                        Choice::Full => old.index,
+                        Choice::Unavailable => return None,
                     };
-                (place, place, 1)
+                (backend_index, backend_index, 1)
             }
-            _ => (old.place, old.first, old.tries),
+            _ => (old.index, old.first, old.tries),
         };
-        let pool = self.pools.get_mut(index)?;
+        let pool = self.pools.get_mut(pool_index)?;
         if change == ForwardChange::PortInUse {
             // Ports are used in turn, so the next ones are probably in the same state.
             let ports = self.division.halves_of(self.index, config.shards).count;
-            pool.backend(place)?;
-            pool.next_port(place, ports, port_leap(ports));
+            pool.backend(backend_index)?;
+            pool.next_port(backend_index, ports, port_stride(ports));
         }
-        let server = self.flow_to_server(&config, &old.client, index, place)?;
-        let connection = Forwarded { server, place, first, tries, ..old };
-        self.leave_server(&old, change);
+        let backend = self.flow_to_backend(&config, &old.client, pool_index, backend_index)?;
+        let connection = Forwarded { server: backend, index: backend_index, first, tries, ..old };
+        self.leave_backend(&old, change);
         self.forwarding.replace(id, connection);
         let counts = &mut self.pools[usize::from(old.pool)].counts;
         counts.opened += 1;
         counts.retried += 1;
-        self.note_server(id, &connection);
+        self.record_backend(id, &connection);
         Some(())
     }
 
     /// Whether an order ends this connection.
     #[must_use]
-    pub fn is_forwarded_to(&self, id: u32, order: &ServerOrder) -> bool {
+    pub fn is_forwarded_to(&self, id: u32, command: &ServerOrder) -> bool {
         let connection = self.forwarded(id);
-        let may_be_open = |one: &&Forwarded| !one.closed || one.direct;
+        let may_be_open = |entry: &&Forwarded| !entry.closed || entry.direct;
         connection
             .filter(may_be_open)
-            .is_some_and(|one| self.ends_at(order, one.pool.into(), one.place))
+            .is_some_and(|entry| self.command_terminates(command, entry.pool.into(), entry.index))
     }
 
     /// Whether a connection's service or backend has reached half of its connection limit.
     #[must_use]
     pub fn is_forwarded_near_a_limit(&self, id: u32) -> bool {
-        let Some(&Forwarded { service, pool, place, .. }) = self.forwarded(id) else {
+        let Some(&Forwarded { service, pool, index, .. }) = self.forwarded(id) else {
             return false;
         };
         let service = self.config.services.iter().zip(self.usage.services()).nth(service.into());
         let service_is_near = service.is_some_and(|(config, usage)| {
-            config.limits.max_connections.is_some_and(|most| usage.connections >= most / 2)
+            config.limits.max_connections.is_some_and(|max| usage.connections >= max / 2)
         });
         service_is_near
-            || self.pools.get(usize::from(pool)).is_some_and(|pool| pool.is_half_full(place))
+            || self.pools.get(usize::from(pool)).is_some_and(|pool| pool.is_half_full(index))
     }
 
     /// Ends the connections that an order ends.
-    pub(super) fn end_forwarded(&mut self, order: &ServerOrder) {
+    pub(super) fn end_forwarded(&mut self, command: &ServerOrder) {
         for id in 0..self.forwarded_places().0 as u32 {
-            if self.is_forwarded_to(id, order) {
+            if self.is_forwarded_to(id, command) {
                 self.shared.digest.fold(u64::from(id) << 8 | ForwardChange::Ended as u64);
-                if self.forwarded(id).is_some_and(|one| !one.closed) {
+                if self.forwarded(id).is_some_and(|entry| !entry.closed) {
                     let sum = &mut self.forwarding.account_mut(id).sum;
                     sum.why = sum.why.or(Why::Ordered);
                 }
@@ -438,7 +455,7 @@ impl Shard {
         self.usage
             .service_refusal(&self.config, &self.files, service)
             .or_else(|| self.usage.source_refusal(&self.config, client))
-            .or_else(|| (!self.forwarding.has_room()).then_some(Refusal::Full))
+            .or_else(|| (!self.forwarding.has_capacity()).then_some(Refusal::Full))
     }
 }
 

@@ -170,7 +170,7 @@ impl Shard {
 
     /// Whether the connection of `flow` was just reset, and the peer may not know.
     pub(crate) fn has_reset(&self, flow: &Flow) -> bool {
-        self.shared.resets.has(flow)
+        self.shared.resets.contains(flow)
     }
 
     /// The state of each connection.
@@ -284,7 +284,7 @@ mod tests {
 
     /// Every byte here is paid per connection. The smallest size is that of a default shard.
     #[test]
-    fn an_idle_connection_costs_at_most_512_bytes() {
+    fn idle_connection_uses_at_most_512_bytes() {
         assert_eq!(size_of::<Option<Slot>>(), 464);
         for connections in [7_516, 100_003, 1 << 20] {
             let config = Config { max_connections: connections, ..Config::default() };

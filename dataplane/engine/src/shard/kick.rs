@@ -18,9 +18,9 @@ const CLASSES: usize = OCTAVES << FINE_BITS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    Rest,
+    Idle,
     Count,
-    Place,
+    Sort,
     Send,
 }
 
@@ -29,7 +29,7 @@ enum Phase {
 pub(super) struct Kick {
     phase: Phase,
     /// When it began: idle times count back from here.
-    at: Instant,
+    started_at: Instant,
     /// The number of slots at that time.
     slots: usize,
     /// The next slot to be looked at, or place in the order.
@@ -49,8 +49,8 @@ pub(super) struct Round {
 impl Kick {
     pub fn with_capacity(connections: usize) -> Kick {
         Kick {
-            phase: Phase::Rest,
-            at: Instant::ZERO,
+            phase: Phase::Idle,
+            started_at: Instant::ZERO,
             slots: 0,
             next: 0,
             classes: vec![0; CLASSES].into_boxed_slice(),
@@ -59,7 +59,7 @@ impl Kick {
     }
 
     /// Turns class sizes into positions.
-    fn lay_out(&mut self) {
+    fn compute_positions(&mut self) {
         let mut sum = 0;
         for class in &mut self.classes {
             sum += std::mem::replace(class, sum);
@@ -73,8 +73,8 @@ impl Kick {
             let end = self.order.len().min(self.next + SLOTS_PER_CALL);
             return Some(Round { end, prefetched: self.next, octave: None });
         }
-        if self.phase == Phase::Rest {
-            (self.at, self.slots) = (now, slots.all().len());
+        if self.phase == Phase::Idle {
+            (self.started_at, self.slots) = (now, slots.all().len());
             self.classes.fill(0);
             self.enter(Phase::Count);
         }
@@ -82,14 +82,14 @@ impl Kick {
         if self.phase == Phase::Count {
             self.count(slots, &mut budget);
         }
-        if self.phase == Phase::Place {
-            self.place(slots, &mut budget);
+        if self.phase == Phase::Sort {
+            self.sort(slots, &mut budget);
         }
         None
     }
 
     fn count(&mut self, slots: &mut Slots, budget: &mut usize) {
-        for id in self.portion(budget) {
+        for id in self.next_batch(budget) {
             let Some(tcb) = slots.tcb_mut(id as u32) else { continue };
             if !matches!(tcb.state, State::Closed | State::TimeWait) {
                 tcb.set(TcbFlags::KICK);
@@ -97,19 +97,19 @@ impl Kick {
             }
         }
         if self.next == self.slots {
-            self.lay_out();
-            self.enter(Phase::Place);
+            self.compute_positions();
+            self.enter(Phase::Sort);
         }
     }
 
-    fn place(&mut self, slots: &Slots, budget: &mut usize) {
-        for id in self.portion(budget) {
+    fn sort(&mut self, slots: &Slots, budget: &mut usize) {
+        for id in self.next_batch(budget) {
             let Some(tcb) = slots.tcb(id as u32).filter(|tcb| is_pending(tcb)) else { continue };
-            let place = &mut self.classes[self.class(tcb)];
+            let index = &mut self.classes[self.class(tcb)];
             // Counts from a snapshot may not match the connections.
-            if let Some(entry) = self.order.get_mut(*place as usize) {
+            if let Some(entry) = self.order.get_mut(*index as usize) {
                 *entry = id as u32;
-                *place += 1;
+                *index += 1;
             }
         }
         if self.next == self.slots {
@@ -141,7 +141,7 @@ impl Kick {
 
     pub fn end_if_done(&mut self) {
         if self.phase == Phase::Send && self.next == self.order.len() {
-            self.enter(Phase::Rest);
+            self.enter(Phase::Idle);
             self.order.clear();
         }
     }
@@ -149,8 +149,8 @@ impl Kick {
     #[inline]
     pub fn next_rank(&self, slots: &Slots) -> Option<u16> {
         match self.phase {
-            Phase::Rest => None,
-            Phase::Count | Phase::Place => Some(0),
+            Phase::Idle => None,
+            Phase::Count | Phase::Sort => Some(0),
             Phase::Send => {
                 let tcb = self.order.get(self.next).and_then(|&id| slots.tcb(id));
                 Some(tcb.map_or(1, |tcb| 1 + octave_of(self.class(tcb))))
@@ -159,16 +159,16 @@ impl Kick {
     }
 
     fn class(&self, tcb: &Tcb) -> usize {
-        class_of(self.at.since_us(tcb.active_at))
+        class_of(self.started_at.since_us(tcb.active_at))
     }
 
     /// The next portion of slots.
-    fn portion(&mut self, budget: &mut usize) -> std::ops::Range<usize> {
+    fn next_batch(&mut self, budget: &mut usize) -> std::ops::Range<usize> {
         let end = self.slots.min(self.next + *budget);
-        let portion = self.next..end;
-        *budget -= portion.len();
+        let batch = self.next..end;
+        *budget -= batch.len();
         self.next = end;
-        portion
+        batch
     }
 
     fn enter(&mut self, phase: Phase) {
@@ -177,22 +177,26 @@ impl Kick {
 
     /// Checks that all positions lie within the shard's `slots`.
     pub fn check(&self, slots: usize) -> Result<(), &'static str> {
-        let places = self.classes.iter().map(|&class| class as usize);
-        let holds = match self.phase {
-            Phase::Rest => self.order.is_empty(),
-            Phase::Count => self.next <= self.slots && places.sum::<usize>() <= self.slots,
-            Phase::Place => self.next <= self.slots && places.max() <= Some(self.order.len()),
+        let indices = self.classes.iter().map(|&class| class as usize);
+        let is_valid = match self.phase {
+            Phase::Idle => self.order.is_empty(),
+            Phase::Count => self.next <= self.slots && indices.sum::<usize>() <= self.slots,
+            Phase::Sort => self.next <= self.slots && indices.max() <= Some(self.order.len()),
             Phase::Send => self.next <= self.order.len(),
         };
-        if holds && self.slots <= slots && self.order.len() <= slots { Ok(()) } else { Err("kick") }
+        if is_valid && self.slots <= slots && self.order.len() <= slots {
+            Ok(())
+        } else {
+            Err("kick")
+        }
     }
 
     pub fn save(&self, out: &mut Writer<'_>) {
         out.u8(self.phase as u8);
-        if self.phase == Phase::Rest {
+        if self.phase == Phase::Idle {
             return;
         }
-        out.u64(self.at.as_micros());
+        out.u64(self.started_at.as_micros());
         out.u32(self.slots as u32);
         out.u32(self.next as u32);
         self.classes.iter().for_each(|class| out.u32(*class));
@@ -204,13 +208,13 @@ impl Kick {
         self.phase = match input.u8("phase of a kick")? {
             0 => return Ok(()),
             1 => Phase::Count,
-            2 => Phase::Place,
+            2 => Phase::Sort,
             3 => Phase::Send,
             other => return Err(input.invalid("phase of a kick", other.into())),
         };
-        self.at = Instant::from_micros(input.u64("time of a kick")?);
-        let mut number = |what, most: usize| match input.u32(what)? {
-            number if number as usize <= most => Ok(number),
+        self.started_at = Instant::from_micros(input.u64("time of a kick")?);
+        let mut number = |what, max: usize| match input.u32(what)? {
+            number if number as usize <= max => Ok(number),
             number => Err(input.invalid(what, number.into())),
         };
         self.slots = number("slots to be kicked", slots)? as usize;
@@ -250,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn classes_keep_the_order_of_idle_times_and_tell_three_percent_apart() {
+    fn classes_are_monotonic_with_3_percent_resolution() {
         let mut last = 0;
         for idle_us in (0..100_000).chain((100_000..10_000_000_000).step_by(777_777)) {
             let class = class_of(idle_us);

@@ -36,7 +36,7 @@ impl Shard {
     #[inline(always)]
     #[must_use]
     pub fn find_plain(&self, segment: &Plain<'_>) -> Option<u32> {
-        self.slots.table().find_plain(segment, |id| self.slots.has_plain(id, segment))
+        self.slots.table().find_fast_path(segment, |id| self.slots.matches_fast_path(id, segment))
     }
 
     /// Whether its connections exceed a core's cache. If so, prefetch each burst with
@@ -51,28 +51,28 @@ impl Shard {
     #[inline(always)]
     #[must_use]
     pub fn seek(&self, segment: &Plain<'_>, prefetch: impl Fn(*const u8)) -> Place {
-        Place(self.slots.table().seek(segment, prefetch))
+        Place(self.slots.table().prefetch_bucket(segment, prefetch))
     }
 
     /// Prefetches the connections at these places, then their buffers.
     #[inline]
     pub fn fetch_all<'s>(
-        places: impl Iterator<Item = (&'s Shard, Place)> + Clone,
+        positions: impl Iterator<Item = (&'s Shard, Place)> + Clone,
         prefetch: impl Fn(*const u8),
     ) {
-        let slot_at = |(shard, place): (&'s Shard, Place)| {
-            let id = shard.slots.table().likely(place.0)?;
+        let slot_at = |(shard, position): (&'s Shard, Place)| {
+            let id = shard.slots.table().likely_id(position.0)?;
             Some((shard, shard.slots.all().get(id as usize)?))
         };
-        for (_, slot) in places.clone().filter_map(slot_at) {
+        for (_, slot) in positions.clone().filter_map(slot_at) {
             let first = std::ptr::from_ref(slot).cast::<u8>();
             let lines = (0..size_of::<Option<Slot>>() + LINE_BYTES).step_by(LINE_BYTES);
-            lines.for_each(|at| prefetch(first.wrapping_add(at)));
+            lines.for_each(|offset| prefetch(first.wrapping_add(offset)));
         }
-        for (shard, slot) in places.filter_map(slot_at) {
+        for (shard, slot) in positions.filter_map(slot_at) {
             if let Some(Slot { tcb, .. }) = slot {
-                tcb.send.fetch(&shard.shared.buffers, &prefetch);
-                tcb.sent.fetch(&shard.shared.sent, &prefetch);
+                tcb.send.prefetch(&shard.shared.buffers, &prefetch);
+                tcb.sent.prefetch_head(&shard.shared.sent, &prefetch);
             }
         }
     }
@@ -92,7 +92,7 @@ impl Shard {
         self.fire_timers();
         let result =
             packets.try_for_each(|arrival| self.receive_packet(&arrival, egress, &mut budget));
-        self.revive();
+        self.wake_starved();
         self.send_all(egress, &mut budget);
         result
     }
@@ -105,24 +105,24 @@ impl Shard {
         budget: &mut u32,
     ) -> Result<(), Malformed> {
         if let Some(segment) = Plain::read(arrival.packet) {
-            let known = Some(arrival.slot).filter(|&id| self.slots.has_plain(id, &segment));
+            let known = Some(arrival.slot).filter(|&id| self.slots.matches_fast_path(id, &segment));
             if let Some(id) = known.or_else(|| self.find_plain(&segment)) {
-                let expected = Expected::of_plain(&segment);
-                if !expected.is_some_and(|segment| self.take_expected(id, &segment)) {
-                    self.receive_generally(&segment.segment(), Some(id), egress, budget);
+                let expected = Expected::from_fast_path(&segment);
+                if !expected.is_some_and(|segment| self.try_fast_path(id, &segment)) {
+                    self.receive_slow_path(&segment.segment(), Some(id), egress, budget);
                 }
                 return Ok(());
             }
         }
         let segment = Segment::parse(arrival.packet, Checksums::Trusted)?;
         let found = self.slots.find(&segment);
-        self.receive_generally(&segment, found, egress, budget);
+        self.receive_slow_path(&segment, found, egress, budget);
         Ok(())
     }
 
     /// Disables the fast path, which must not change any result. For tests.
     #[doc(hidden)]
     pub fn take_general_way(&mut self) {
-        self.shared.general = true;
+        self.shared.fast_path_disabled = true;
     }
 }

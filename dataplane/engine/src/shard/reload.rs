@@ -11,10 +11,10 @@ use super::{Shard, Slot, context};
 use crate::config::{CommitRule, Config, ConfigError, ServiceKind};
 use crate::content::Content;
 use crate::egress::Egress;
-use crate::former::Plan;
+use crate::retired::Plan;
 use crate::service::ServiceState;
 use crate::tcp::State;
-use crate::tcp::stream::{Event, Stream, call};
+use crate::tcp::stream::{Event, Stream, dispatch};
 use crate::tcp::tcb::TcbFlags;
 use crate::time::Instant;
 
@@ -42,19 +42,19 @@ impl Config {
     /// The reason why they cannot.
     pub fn may_become(&self, new: &Config) -> Result<(), ReloadError> {
         new.validate()?;
-        let loose = |config: &Config| Config {
+        let fixed_settings = |config: &Config| Config {
             services: Vec::new(),
             pools: Vec::new(),
             sources: crate::config::SourceLimits::default(),
             ..config.clone()
         };
-        if loose(self) != loose(new) {
+        if fixed_settings(self) != fixed_settings(new) {
             return Err(ReloadError::Fixed);
         }
-        let by_majority = |config: &Config| {
+        let uses_majority = |config: &Config| {
             config.services.iter().any(|service| service.commit == CommitRule::Majority)
         };
-        if by_majority(self) != by_majority(new) { Err(ReloadError::Majority) } else { Ok(()) }
+        if uses_majority(self) != uses_majority(new) { Err(ReloadError::Majority) } else { Ok(()) }
     }
 }
 
@@ -79,9 +79,9 @@ impl Shard {
         let old = std::mem::replace(&mut self.config, Arc::new(new));
         self.files = files;
         self.renumber(&old, &numbers);
-        self.find_servers(&old);
+        self.reload_pools(&old);
         for id in 0..self.slots.all().len() as u32 {
-            self.renew(id);
+            self.migrate_http(id);
         }
         let mut budget = self.config.max_packets_per_step;
         self.send_all(egress, &mut budget);
@@ -102,7 +102,7 @@ impl Shard {
         }
         self.forwarding.reload(old, config);
         self.usage.reload(old, config, self.forwarding.capacity(), &mut self.slots);
-        self.forwarding.count_in(&mut self.usage, config);
+        self.forwarding.add_to_usage(&mut self.usage, config);
         let blocks = &mut self.shared.buffers.blocks;
         blocks.renumber_accounts(config.services.len(), |service| numbers[service]);
         blocks.adjust_accounts(config.block_limits());
@@ -111,30 +111,30 @@ impl Shard {
     /// Moves an `http` connection to the current service between responses, and answers any pending
     /// request.
     #[cold]
-    pub(super) fn renew(&mut self, id: u32) {
+    pub(super) fn migrate_http(&mut self, id: u32) {
         let Some(Slot { tcb, service }) = self.slots.get_mut(id) else { return };
-        let Some(former) = self.files.former(tcb.service) else { return };
-        let ready = service.is_between_answers()
+        let Some(retired) = self.files.retired(tcb.service) else { return };
+        let ready = service.is_between_responses()
             && matches!(tcb.state, State::Established | State::CloseWait)
             && !tcb.has(TcbFlags::CLOSING)
             && !tcb.send.has_content(&self.shared.buffers);
-        let asked = !tcb.recv.is_empty() || tcb.has(TcbFlags::FIN_RECEIVED);
+        let has_input = !tcb.recv.is_empty() || tcb.has(TcbFlags::FIN_RECEIVED);
         let services = &self.config.services;
         let commit = services[usize::from(tcb.service)].commit;
         let serves_files = |service: &u16| {
             let service = &services[usize::from(*service)];
             matches!(service.kind, ServiceKind::Http { .. }) && service.commit == commit
         };
-        match former.successor.filter(serves_files) {
+        match retired.successor.filter(serves_files) {
             _ if !ready => return,
             Some(successor) => {
                 let buffers = &mut self.shared.buffers;
                 let blocks = tcb.blocks(buffers);
                 let (from, to) = (tcb.service.into(), successor.into());
                 buffers.blocks.rebill_anyway(blocks, from, to);
-                self.rename_service(id, successor);
+                self.move_to_service(id, successor);
             }
-            None if !asked => return,
+            None if !has_input => return,
             None => {
                 let context = context!(self);
                 if let ServiceState::Http(http) = service {
@@ -144,10 +144,10 @@ impl Shard {
         }
         let mut context = context!(self);
         if let Some(Slot { tcb, service }) = self.slots.get_mut(id)
-            && asked
+            && has_input
         {
             context.charge_to(tcb);
-            call(Event::Data, tcb, service, &mut context, &[]);
+            dispatch(Event::Data, tcb, service, &mut context, &[]);
         }
     }
 
@@ -162,9 +162,9 @@ impl Shard {
     pub fn forsake<E: Egress>(&mut self, now: Instant, service: u16, egress: &mut E) {
         self.now = self.now.max(now);
         for id in 0..self.slots.all().len() as u32 {
-            self.renew(id);
+            self.migrate_http(id);
             let own = self.slots.tcb(id).is_some_and(|tcb| tcb.service == service);
-            if own && self.files.is_former(service) {
+            if own && self.files.is_retired(service) {
                 self.abort(id);
             }
         }
@@ -189,7 +189,7 @@ impl Shard {
     /// Whether a reload has left former services.
     #[must_use]
     pub fn has_former_services(&self) -> bool {
-        self.files.former(self.files.configured().end).is_some()
+        self.files.retired(self.files.configured().end).is_some()
     }
 
     /// Whether a reload has left connections on ports where no service listens.

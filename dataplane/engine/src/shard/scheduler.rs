@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::slots::Slots;
 use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
-use crate::tcp::stream::{Event, call, reserved_blocks};
+use crate::tcp::stream::{Event, dispatch, reserved_blocks};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
 use crate::tcp::{Context, State};
@@ -12,7 +12,7 @@ use crate::time::Instant;
 use crate::timer::TimerWheel;
 
 /// Most starved connections that resume at once.
-const REVIVED_PER_STEP: usize = 64;
+const MAX_WAKEUPS_PER_STEP: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct Scheduler {
@@ -111,17 +111,17 @@ impl Scheduler {
     }
 
     /// Moves starved connections to the front of the run queue once memory is free.
-    pub fn revive(&mut self, slots: &mut Slots, context: &mut Context<'_>) {
+    pub fn wake_starved(&mut self, slots: &mut Slots, context: &mut Context<'_>) {
         let buffers = &context.shared.buffers;
         // With less, a write would fail and the connection would starve again.
         let enough = buffers.blocks.unused() as usize > reserved_blocks(buffers.blocks.capacity())
             && buffers.free_references() > 0
-            && context.shared.sent.has_room(false);
+            && context.shared.sent.has_space(false);
         if !enough {
             return;
         }
         let before = self.run_queue.len();
-        for _ in 0..REVIVED_PER_STEP.min(self.starved.len()) {
+        for _ in 0..MAX_WAKEUPS_PER_STEP.min(self.starved.len()) {
             let Some(id) = self.starved.pop_front() else { break };
             let Some(slot) = slots.get_mut(id) else { continue };
             // The slot may have another connection by now, which does not wait.
@@ -137,7 +137,7 @@ impl Scheduler {
             }
             slot.tcb.clear(TcbFlags(TcbFlags::WAITING.0 | TcbFlags::STARVED.0));
             if slot.tcb.state.is_synchronized() && slot.tcb.state != State::TimeWait {
-                call(Event::Writable, &mut slot.tcb, &mut slot.service, context, &[]);
+                dispatch(Event::Writable, &mut slot.tcb, &mut slot.service, context, &[]);
             }
             self.push(id, &mut slot.tcb);
         }

@@ -1,7 +1,7 @@
 //! For the guard: predicts how a step would treat a segment of a known connection.
 
 use super::{Shard, State};
-use crate::tcp::judge::{Judgement, judge, reopens};
+use crate::tcp::validate::{Validation, reopens, validate};
 use crate::time::Instant;
 use crate::wire::segment::Segment;
 
@@ -15,20 +15,20 @@ impl Shard {
     }
 
     /// How a step at `now` would judge a [looked-up](Self::look_up) segment, if it came first.
-    pub(crate) fn judge(&self, now: Instant, segment: &Segment<'_>) -> Judgement {
-        let Some(tcb) = self.slots.tcb(segment.place) else { return Judgement::Acceptable };
+    pub(crate) fn validate(&self, now: Instant, segment: &Segment<'_>) -> Validation {
+        let Some(tcb) = self.slots.tcb(segment.slot_hint) else { return Validation::Acceptable };
         match tcb.state {
-            State::Closed | State::SynSent => Judgement::Acceptable,
+            State::Closed | State::SynSent => Validation::Acceptable,
             State::TimeWait if reopens(tcb, segment, self.config.tcp.timestamps) => {
-                Judgement::Acceptable
+                Validation::Acceptable
             }
-            _ => judge(tcb, &self.shared, &self.config, self.now.max(now), segment),
+            _ => validate(tcb, &self.shared, &self.config, self.now.max(now), segment),
         }
     }
 
     /// Whether a step at `now` may still send a challenge (RFC 5961 7).
     pub(crate) fn may_challenge(&self, now: Instant) -> bool {
-        !self.shared.challenges.is_used_up(self.now.max(now))
+        !self.shared.challenges.is_exhausted(self.now.max(now))
     }
 }
 

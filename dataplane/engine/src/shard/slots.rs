@@ -69,9 +69,9 @@ impl Slots {
     }
 
     #[inline(always)]
-    pub fn pair_mut(&mut self, one: u32, other: u32) -> Option<(&mut Tcb, &mut Tcb)> {
-        let [one, other] = self.all.get_disjoint_mut([one as usize, other as usize]).ok()?;
-        Some((&mut one.as_mut()?.tcb, &mut other.as_mut()?.tcb))
+    pub fn pair_mut(&mut self, first: u32, second: u32) -> Option<(&mut Tcb, &mut Tcb)> {
+        let [first, second] = self.all.get_disjoint_mut([first as usize, second as usize]).ok()?;
+        Some((&mut first.as_mut()?.tcb, &mut second.as_mut()?.tcb))
     }
 
     #[inline]
@@ -92,11 +92,11 @@ impl Slots {
     }
 
     /// Records why a relay's client loses its connection.
-    pub fn set_end_reason(&mut self, client: u32, why: Why) {
+    pub fn set_end_reason(&mut self, client: u32, reason: Why) {
         if let Some((_, relay)) = self.leg(client)
-            && relay.side != Side::Server
+            && relay.side != Side::Backend
         {
-            relay.why = relay.why.or(why);
+            relay.end_reason = relay.end_reason.or(reason);
         }
     }
 
@@ -115,7 +115,7 @@ impl Slots {
     }
 
     #[inline(always)]
-    pub fn has_plain(&self, id: u32, segment: &Plain<'_>) -> bool {
+    pub fn matches_fast_path(&self, id: u32, segment: &Plain<'_>) -> bool {
         self.get(id).is_some_and(|slot| segment.is_of(&slot.tcb.flow))
     }
 
@@ -177,8 +177,9 @@ impl Slots {
 
     /// Whether `ids` lists exactly the connections that have `flag`, each once.
     pub fn is_list_of<'a>(&self, flag: TcbFlags, ids: impl IntoIterator<Item = &'a u32>) -> bool {
-        let mut due: Vec<_> = (0..self.all.len() as u32).map(|id| self.has(id, flag)).collect();
-        let take = |&id: &u32| due.get_mut(id as usize).is_some_and(std::mem::take);
-        ids.into_iter().all(take) && !due.contains(&true)
+        let mut expected: Vec<_> =
+            (0..self.all.len() as u32).map(|id| self.has(id, flag)).collect();
+        let take = |&id: &u32| expected.get_mut(id as usize).is_some_and(std::mem::take);
+        ids.into_iter().all(take) && !expected.contains(&true)
     }
 }

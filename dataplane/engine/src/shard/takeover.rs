@@ -45,6 +45,6 @@ impl Shard {
         let mut quota = 1;
         let more = slot.send(id, &mut context, egress, &mut quota);
         *budget -= 1 - quota;
-        self.settle(id, more);
+        self.finish_send(id, more);
     }
 }

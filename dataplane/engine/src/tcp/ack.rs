@@ -3,13 +3,13 @@
 use crate::seq::SeqNumber;
 use crate::service::ServiceState;
 use crate::tcp::congestion::Acked;
-use crate::tcp::judge::is_probe;
-use crate::tcp::rack::{Echo, Rack, timestamp};
-use crate::tcp::recovery::{self, DUP_ACKS, Forward, Phase, Recovery};
+use crate::tcp::rack::{AckTiming, Rack, timestamp};
+use crate::tcp::recovery::{self, DUP_ACKS, Frto, Phase, Recovery};
 use crate::tcp::scoreboard::Sent;
-use crate::tcp::stream::{Event, call};
+use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
+use crate::tcp::validate::is_probe;
 use crate::tcp::{Context, State, ecn, path};
 use crate::time::Instant;
 use crate::wire::segment::Segment;
@@ -17,7 +17,7 @@ use crate::wire::tcp::Flags;
 
 /// The information in an acknowledgment.
 #[derive(Debug)]
-struct News {
+struct AckInfo {
     /// SND.UNA moved.
     advanced: bool,
     /// It is a duplicate in the sense of RFC 5681 2.
@@ -25,19 +25,19 @@ struct News {
     /// Bytes that have reached the peer, as far as we now know.
     delivered: u32,
     /// When the oldest newly acknowledged segment was sent, unless one of them was sent twice.
-    sampled: Option<Instant>,
+    sample_sent_at: Option<Instant>,
     /// A segment that was sent twice has been acknowledged.
-    resent: bool,
+    acked_retransmission: bool,
     /// It acknowledges a SYN cookie.
-    of_cookie: bool,
+    acked_cookie: bool,
     /// A segment that had timed out was acknowledged without a retransmission.
-    original: bool,
+    acked_original: bool,
     /// The end of the data that timed out, while the timeout may still prove spurious.
-    doubted: Option<SeqNumber>,
+    frto_end: Option<SeqNumber>,
     /// Payload length of an acknowledged MTU probe, or 0.
-    proved: u16,
+    mtu_probe_len: u16,
     /// It has a D-SACK block (RFC 2883).
-    duplicate_reported: bool,
+    has_dsack: bool,
     /// FlightSize before.
     flight: u32,
     /// Bytes that can leave the send queue.
@@ -59,25 +59,25 @@ pub(crate) fn process(
     }
     // In a SYN-ACK, ECE negotiates ECN instead (RFC 3168 6.1.1).
     if tcb.has(TcbFlags::ECN) && segment.flags.contains(Flags::ECE) && !segment.flags.syn() {
-        ecn::echoed(tcb, cx);
+        ecn::on_ece(tcb, cx);
     }
     if !segment.ack.gt(tcb.snd_una) && !duplicate && segment.options.sack.is_empty() {
         return;
     }
-    let news = take(tcb, cx, segment, duplicate);
-    let sample_us = sample_rtt(tcb, cx, segment, &news);
-    if !tcb.recovery.is_open() || news.duplicate_reported {
-        detect_spurious(tcb, cx, segment, &news);
+    let info = apply_ack(tcb, cx, segment, duplicate);
+    let sample_us = sample_rtt(tcb, cx, segment, &info);
+    if !tcb.recovery.is_open() || info.has_dsack {
+        detect_spurious(tcb, cx, segment, &info);
     }
     let lost = tcb.sent.lost;
-    let again = find_losses(tcb, cx, &news);
-    probe_answered(tcb, segment.ack, &news);
-    adjust_window(tcb, cx, &news, lost, sample_us);
-    set_timers(tcb, cx, &news, again);
-    if news.bytes > 0 {
+    let recheck_at = find_losses(tcb, cx, &info);
+    process_tlp_ack(tcb, segment.ack, &info);
+    adjust_window(tcb, cx, &info, lost, sample_us);
+    set_timers(tcb, cx, &info, recheck_at);
+    if info.bytes > 0 {
         tcb.progress_at = cx.now;
-        tcb.bytes_out += news.bytes;
-        call(Event::Writable, tcb, service, cx, &[]);
+        tcb.bytes_out += info.bytes;
+        dispatch(Event::Writable, tcb, service, cx, &[]);
     }
 }
 
@@ -123,7 +123,7 @@ fn resend_into_reopened_window(tcb: &mut Tcb, cx: &mut Context<'_>) {
     }
     tcb.sent.mark_lost(&mut cx.shared.sent, |_| Some(true));
     // The timeout was not spurious, and the duplicate ACKs reported no arrivals.
-    tcb.recovery.forward = Forward::Off;
+    tcb.recovery.frto = Frto::Off;
     tcb.recovery.dup_acks = 0;
     tcb.rtt.reset_backoff();
     tcb.deadlines.retransmit = cx.now.plus_us(tcb.rtt.rto_us(&cx.config.tcp));
@@ -139,22 +139,28 @@ pub(crate) fn updates_window(tcb: &Tcb, seq: SeqNumber) -> bool {
 }
 
 /// Moves SND.UNA and marks what was sacked.
-fn take(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>, duplicate: bool) -> News {
+fn apply_ack(
+    tcb: &mut Tcb,
+    cx: &mut Context<'_>,
+    segment: &Segment<'_>,
+    duplicate: bool,
+) -> AckInfo {
     let advanced = segment.ack.gt(tcb.snd_una);
     let tsecr =
         segment.options.timestamps.map(|t| t.echo).filter(|_| tcb.has(TcbFlags::TIMESTAMPS));
-    let echo = Echo { now: cx.now, tsecr, ts_offset: tcb.ts_offset, min_rtt_us: tcb.rtt.min_us() };
-    let mut news = News {
+    let echo =
+        AckTiming { now: cx.now, tsecr, ts_offset: tcb.ts_offset, min_rtt_us: tcb.rtt.min_us() };
+    let mut info = AckInfo {
         advanced,
         duplicate,
         delivered: 0,
-        sampled: None,
-        resent: false,
-        of_cookie: false,
-        original: false,
-        doubted: (tcb.recovery.forward != Forward::Off).then_some(tcb.recovery.point),
-        proved: 0,
-        duplicate_reported: false,
+        sample_sent_at: None,
+        acked_retransmission: false,
+        acked_cookie: false,
+        acked_original: false,
+        frto_end: (tcb.recovery.frto != Frto::Off).then_some(tcb.recovery.point),
+        mtu_probe_len: 0,
+        has_dsack: false,
         flight: tcb.flight(),
         bytes: 0,
     };
@@ -164,25 +170,25 @@ fn take(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>, duplicate: b
     let mut delivered = |sent: &Sent| {
         rack.delivered(sent, &echo);
         if sent.is_special() {
-            news.resent |= sent.is_retransmitted();
+            info.acked_retransmission |= sent.is_retransmitted();
             if sent.is_mtu_probe() {
-                news.proved = sent.payload_len();
+                info.mtu_probe_len = sent.payload_len();
             }
-        } else if news.doubted.is_some_and(|end| sent.end().le(end)) {
-            news.original = true;
+        } else if info.frto_end.is_some_and(|end| sent.end().le(end)) {
+            info.acked_original = true;
         }
         oldest = oldest.min(sent.at);
     };
     if advanced {
         let count = tcb.sent.count;
-        news.delivered = tcb.sent.acknowledge(&mut shared.sent, segment.ack, &mut delivered);
+        info.delivered = tcb.sent.acknowledge(&mut shared.sent, segment.ack, &mut delivered);
         if !tcb.flags.contains(TcbFlags::SACK) && tcb.recovery.dup_acks > 0 {
             // This ACK covers segments that duplicate ACKs had already accounted for.
-            let known = (count - tcb.sent.count).saturating_sub(1).min(255) as u8;
-            let known = known.min(tcb.recovery.dup_acks);
-            tcb.recovery.dup_acks -= known;
-            let known = u32::from(known) * u32::from(tcb.mss);
-            news.delivered = news.delivered.saturating_sub(known);
+            let counted = (count - tcb.sent.count).saturating_sub(1).min(255) as u8;
+            let counted = counted.min(tcb.recovery.dup_acks);
+            tcb.recovery.dup_acks -= counted;
+            let counted = u32::from(counted) * u32::from(tcb.mss);
+            info.delivered = info.delivered.saturating_sub(counted);
         }
     }
     let sack = &segment.options.sack;
@@ -190,34 +196,34 @@ fn take(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>, duplicate: b
         // RFC 2883 4: the first block is a D-SACK if it is below the ACK or within the second.
         let (start, end) = sack[0];
         let within = sack.get(1).is_some_and(|second| start.ge(second.0) && end.le(second.1));
-        news.duplicate_reported = end.le(segment.ack) || within;
+        info.has_dsack = end.le(segment.ack) || within;
         for block in sack {
             if block.0.lt(block.1) && block.0.ge(segment.ack) && block.1.le(tcb.snd_nxt) {
-                news.delivered += tcb.sent.sack(&mut shared.sent, *block, &mut delivered);
+                info.delivered += tcb.sent.sack(&mut shared.sent, *block, &mut delivered);
             }
         }
     }
-    if news.proved > 0 {
-        path::probe_arrived(tcb, cx, news.proved);
+    if info.mtu_probe_len > 0 {
+        path::on_probe_acked(tcb, cx, info.mtu_probe_len);
     }
-    if !news.resent && oldest != NEVER {
-        news.sampled = Some(oldest);
+    if !info.acked_retransmission && oldest != NEVER {
+        info.sample_sent_at = Some(oldest);
     }
     if advanced {
-        release(tcb, cx, segment.ack, &mut news);
+        release(tcb, cx, segment.ack, &mut info);
     }
-    news
+    info
 }
 
 /// Gives back the acknowledged part of the send queue.
-fn release(tcb: &mut Tcb, cx: &mut Context<'_>, ack: SeqNumber, news: &mut News) {
+fn release(tcb: &mut Tcb, cx: &mut Context<'_>, ack: SeqNumber, info: &mut AckInfo) {
     let syn = u32::from(tcb.has(TcbFlags::SYN_UNACKED));
-    news.of_cookie = syn > 0 && news.delivered == 0;
+    info.acked_cookie = syn > 0 && info.delivered == 0;
     let fin = u32::from(tcb.has(TcbFlags::FIN_SENT) && ack == tcb.snd_nxt);
-    let numbers = ack.distance(tcb.snd_una).unsigned_abs();
-    let bytes = u64::from(numbers.saturating_sub(syn + fin));
-    news.bytes = bytes.min(tcb.send.len());
-    tcb.send.advance(&mut cx.shared.buffers, news.bytes);
+    let seq_len = ack.distance(tcb.snd_una).unsigned_abs();
+    let bytes = u64::from(seq_len.saturating_sub(syn + fin));
+    info.bytes = bytes.min(tcb.send.len());
+    tcb.send.advance(&mut cx.shared.buffers, info.bytes);
     tcb.clear(TcbFlags::SYN_UNACKED);
     tcb.snd_una = ack;
     tcb.rack.advance(ack);
@@ -227,14 +233,14 @@ fn release(tcb: &mut Tcb, cx: &mut Context<'_>, ack: SeqNumber, news: &mut News)
 
 /// RFC 6298 3 (Karn), RFC 7323 4: a segment that was sent twice is timed by its echo only. Returns
 /// what was measured to the microsecond, or 0.
-fn sample_rtt(tcb: &mut Tcb, cx: &Context<'_>, segment: &Segment<'_>, news: &News) -> u32 {
-    if let Some(at) = news.sampled {
+fn sample_rtt(tcb: &mut Tcb, cx: &Context<'_>, segment: &Segment<'_>, info: &AckInfo) -> u32 {
+    if let Some(at) = info.sample_sent_at {
         let rtt_us = cx.now.since_us(at);
         tcb.rtt.sample(cx.now, rtt_us);
         return u32::try_from(rtt_us).unwrap_or(u32::MAX);
     }
     // The clock of a cookie's timestamp is not exact.
-    if !news.advanced || news.of_cookie || !tcb.has(TcbFlags::TIMESTAMPS) {
+    if !info.advanced || info.acked_cookie || !tcb.has(TcbFlags::TIMESTAMPS) {
         return 0;
     }
     let Some(timestamps) = segment.options.timestamps else { return 0 };
@@ -246,76 +252,76 @@ fn sample_rtt(tcb: &mut Tcb, cx: &Context<'_>, segment: &Segment<'_>, news: &New
 }
 
 /// Checks whether this ACK shows a recovery or timeout to be spurious.
-fn detect_spurious(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>, news: &News) {
+fn detect_spurious(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>, info: &AckInfo) {
     let echo = segment.options.timestamps.filter(|_| tcb.has(TcbFlags::TIMESTAMPS));
-    let late = news.advanced
-        && news.resent
-        && echo.is_some_and(|timestamps| tcb.recovery.original_answered(timestamps.echo));
+    let by_timestamp = info.advanced
+        && info.acked_retransmission
+        && echo.is_some_and(|timestamps| tcb.recovery.is_echo_of_original(timestamps.echo));
     // A duplicated tail loss probe does not belong to a recovery.
     let probe = tcb.rack.probe_end().is_some() && tcb.has(TcbFlags::PROBE_RESENT);
-    let twice = news.duplicate_reported && !probe && tcb.recovery.duplicate_reported();
-    if late || twice || forward(tcb, news) {
+    let by_dsack = info.has_dsack && !probe && tcb.recovery.on_dsack();
+    if by_timestamp || by_dsack || process_frto(tcb, info) {
         recovery::undo(tcb, cx);
     }
 }
 
 /// F-RTO (RFC 5682 2.1, 3.1). Returns whether the timeout was spurious.
-fn forward(tcb: &mut Tcb, news: &News) -> bool {
-    let has_evidence = news.advanced || news.delivered > 0;
-    if tcb.recovery.forward == Forward::Off || !has_evidence && !news.duplicate {
+fn process_frto(tcb: &mut Tcb, info: &AckInfo) -> bool {
+    let has_evidence = info.advanced || info.delivered > 0;
+    if tcb.recovery.frto == Frto::Off || !has_evidence && !info.duplicate {
         return false;
     }
     // Steps 2a and 3a: an ACK of nothing, or of everything, is no evidence.
-    if !news.advanced || tcb.snd_una.ge(tcb.recovery.point) {
-        let needless = tcb.recovery.forward == Forward::Second && news.original;
-        tcb.recovery.forward = Forward::Off;
-        return needless;
+    if !info.advanced || tcb.snd_una.ge(tcb.recovery.point) {
+        let spurious = tcb.recovery.frto == Frto::Second && info.acked_original;
+        tcb.recovery.frto = Frto::Off;
+        return spurious;
     }
-    if tcb.recovery.forward == Forward::Second {
-        tcb.recovery.forward = Forward::Off;
+    if tcb.recovery.frto == Frto::Second {
+        tcb.recovery.frto = Frto::Off;
         // Step 3b: data arrived without a retransmission.
-        return news.original;
+        return info.acked_original;
     }
     // Step 2b, if there is new data and a window for it.
     let edge = tcb.snd_una + tcb.snd_wnd;
-    let room = edge.distance(tcb.snd_nxt) >= i32::from(tcb.mss);
-    let possible = room && tcb.unsent() > 0 && tcb.state.can_send();
-    tcb.recovery.forward = if possible { Forward::Second } else { Forward::Off };
+    let window_open = edge.distance(tcb.snd_nxt) >= i32::from(tcb.mss);
+    let can_send_new = window_open && tcb.unsent() > 0 && tcb.state.can_send();
+    tcb.recovery.frto = if can_send_new { Frto::Second } else { Frto::Off };
     false
 }
 
 /// Marks lost segments, and enters or leaves recovery. Returns when to check again.
-fn find_losses(tcb: &mut Tcb, cx: &mut Context<'_>, news: &News) -> Option<Instant> {
-    if news.duplicate_reported {
-        tcb.rack.duplicate_reported(tcb.snd_nxt);
+fn find_losses(tcb: &mut Tcb, cx: &mut Context<'_>, info: &AckInfo) -> Option<Instant> {
+    if info.has_dsack {
+        tcb.rack.on_dsack(tcb.snd_nxt);
     }
-    if news.advanced && tcb.recovery.phase != Phase::Open {
+    if info.advanced && tcb.recovery.phase != Phase::Open {
         // The new head has had no probe yet.
-        tcb.rack.forget_probe();
-        if is_over(tcb) {
-            leave(tcb);
+        tcb.rack.clear_probe();
+        if is_recovery_complete(tcb) {
+            exit_recovery(tcb);
         }
     }
     if tcb.kicked_at.is_some() && tcb.snd_una.ge(tcb.recovery.point) {
         tcb.kicked_at = None;
     }
-    let mut again = None;
+    let mut recheck_at = None;
     // Without SACK, RACK applies only after a takeover, when all earlier data may be lost.
-    let has_evidence = tcb.sent.sacked > 0 || !tcb.recovery.is_open() || news.resent;
+    let has_evidence = tcb.sent.sacked > 0 || !tcb.recovery.is_open() || info.acked_retransmission;
     if has_evidence && (tcb.has(TcbFlags::SACK) || tcb.kicked_at.is_some()) {
-        again = detect(tcb, cx);
+        recheck_at = rack_detect_loss(tcb, cx);
     }
     if !tcb.has(TcbFlags::SACK) {
-        count_duplicates(tcb, cx, news);
+        count_duplicates(tcb, cx, info);
     }
-    again
+    recheck_at
 }
 
 /// The reordering timer of RACK has fired (RFC 8985 6.3).
 pub(crate) fn reordering_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
-    if let Some(again) = detect(tcb, cx) {
-        tcb.deadlines.loss = again;
-        tcb.set(TcbFlags::RACK_LOOK);
+    if let Some(recheck_at) = rack_detect_loss(tcb, cx) {
+        tcb.deadlines.loss = recheck_at;
+        tcb.set(TcbFlags::RACK_TIMER);
     }
     let Recovery { phase, rate, .. } = &mut tcb.recovery;
     if *phase == Phase::Recovery && rate.sent == 0 {
@@ -324,22 +330,22 @@ pub(crate) fn reordering_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
     }
 }
 
-fn detect(tcb: &mut Tcb, cx: &mut Context<'_>) -> Option<Instant> {
+fn rack_detect_loss(tcb: &mut Tcb, cx: &mut Context<'_>) -> Option<Instant> {
     let recovering = !tcb.recovery.is_open();
-    let found =
+    let losses =
         tcb.rack.detect_loss(&mut tcb.sent, &mut cx.shared.sent, cx.now, &tcb.rtt, recovering);
-    if let Some(newest) = found.newest_lost {
-        enter(tcb, cx, newest);
-    } else if found.probe_lost {
-        path::repair(tcb);
+    if let Some(newest) = losses.newest_lost {
+        enter_recovery(tcb, cx, newest);
+    } else if losses.probe_lost {
+        path::enter_repair(tcb);
     }
-    found.again
+    losses.recheck_at
 }
 
 /// Loss detection without SACK (RFC 5681 3.2, RFC 6582 3.2).
-fn count_duplicates(tcb: &mut Tcb, cx: &mut Context<'_>, news: &News) {
+fn count_duplicates(tcb: &mut Tcb, cx: &mut Context<'_>, info: &AckInfo) {
     let recovery = &mut tcb.recovery;
-    if news.advanced {
+    if info.advanced {
         match recovery.phase {
             Phase::Open | Phase::Reduced => recovery.dup_acks = 0,
             // A partial acknowledgment: the next segment is missing too.
@@ -348,10 +354,10 @@ fn count_duplicates(tcb: &mut Tcb, cx: &mut Context<'_>, news: &News) {
             }
             Phase::Loss | Phase::Repair => {}
         }
-    } else if news.duplicate {
+    } else if info.duplicate {
         recovery.dup_acks = recovery.dup_acks.saturating_add(1);
         if recovery.dup_acks == DUP_ACKS && recovery.is_open() && mark_head_lost(tcb, cx) {
-            enter(tcb, cx, cx.now);
+            enter_recovery(tcb, cx, cx.now);
         }
     }
 }
@@ -365,7 +371,7 @@ fn mark_head_lost(tcb: &mut Tcb, cx: &mut Context<'_>) -> bool {
 }
 
 /// Reacts to new losses. The latest lost segment was sent at `newest`.
-fn enter(tcb: &mut Tcb, cx: &mut Context<'_>, newest: Instant) {
+fn enter_recovery(tcb: &mut Tcb, cx: &mut Context<'_>, newest: Instant) {
     let before_kick = tcb.kicked_at.is_some_and(|kicked_at| newest < kicked_at);
     match tcb.recovery.phase {
         Phase::Open if before_kick => {
@@ -385,59 +391,60 @@ fn enter(tcb: &mut Tcb, cx: &mut Context<'_>, newest: Instant) {
         }
         Phase::Recovery | Phase::Loss => {}
     }
-    tcb.rack.forget_probe();
+    tcb.rack.clear_probe();
 }
 
 /// Whether the recovery point is acknowledged. With ECN, later data must be too, since it carries
 /// CWR (RFC 3168 6.1.2).
-fn is_over(tcb: &Tcb) -> bool {
+fn is_recovery_complete(tcb: &Tcb) -> bool {
     let point = tcb.recovery.point;
     tcb.snd_una.gt(point)
         || tcb.snd_una == point && (!tcb.has(TcbFlags::ECN) || tcb.sent.count == 0)
 }
 
-fn leave(tcb: &mut Tcb) {
+fn exit_recovery(tcb: &mut Tcb) {
     if tcb.recovery.is_reducing() {
         tcb.congestion.recovered(tcb.mss);
     }
     if tcb.recovery.phase == Phase::Recovery {
         tcb.rack.recovered();
     }
-    tcb.recovery.forward = Forward::Off;
+    tcb.recovery.frto = Frto::Off;
     tcb.recovery.phase = Phase::Open;
     tcb.recovery.dup_acks = 0;
 }
 
 /// RFC 8985 7.4.2: a tail loss probe may itself have repaired a loss, which means congestion.
-fn probe_answered(tcb: &mut Tcb, ack: SeqNumber, news: &News) {
+fn process_tlp_ack(tcb: &mut Tcb, ack: SeqNumber, info: &AckInfo) {
     let Some(end) = tcb.rack.probe_end().filter(|&end| ack.ge(end)) else { return };
-    if !tcb.has(TcbFlags::PROBE_RESENT) || news.duplicate_reported {
-        tcb.rack.forget_probe();
+    if !tcb.has(TcbFlags::PROBE_RESENT) || info.has_dsack {
+        tcb.rack.clear_probe();
     } else if ack.gt(end) {
-        tcb.rack.forget_probe();
-        recovery::reduce_at_once(tcb, news.flight);
-    } else if news.duplicate {
-        tcb.rack.forget_probe();
+        tcb.rack.clear_probe();
+        recovery::reduce_immediately(tcb, info.flight);
+    } else if info.duplicate {
+        tcb.rack.clear_probe();
     }
 }
 
 /// Updates the congestion window. `lost` counts the entries marked lost before this ACK.
-fn adjust_window(tcb: &mut Tcb, cx: &Context<'_>, news: &News, lost: u32, sample_us: u32) {
+fn adjust_window(tcb: &mut Tcb, cx: &Context<'_>, info: &AckInfo, lost: u32, sample_us: u32) {
     let pipe = tcb.pipe();
     let mss = tcb.mss;
     match tcb.recovery.phase {
         Phase::Recovery | Phase::Reduced => {
             let rate = &mut tcb.recovery.rate;
-            let lone = if news.duplicate && news.delivered == 0 { u32::from(mss) } else { 0 };
+            let dup_ack_bytes =
+                if info.duplicate && info.delivered == 0 { u32::from(mss) } else { 0 };
             let delivered = if tcb.flags.contains(TcbFlags::SACK) {
-                news.delivered
+                info.delivered
             } else {
-                news.delivered.max(lone)
+                info.delivered.max(dup_ack_bytes)
             };
             let ssthresh = tcb.congestion.ssthresh;
-            let safe = news.advanced && tcb.sent.lost <= lost;
+            let safe = info.advanced && tcb.sent.lost <= lost;
             let mut window = rate.window(delivered, pipe, ssthresh, mss, safe);
-            if news.advanced && !tcb.flags.contains(TcbFlags::SACK) {
+            if info.advanced && !tcb.flags.contains(TcbFlags::SACK) {
                 // RFC 6582 3.2 step 3: a partial acknowledgment lets the next hole be filled.
                 window = window.max(pipe + u32::from(mss));
             }
@@ -448,12 +455,12 @@ fn adjust_window(tcb: &mut Tcb, cx: &Context<'_>, news: &News, lost: u32, sample
         Phase::Open | Phase::Loss => {
             // RFC 9438 5.8, RFC 7661: a window that is not used does not grow.
             let congestion = &mut tcb.congestion;
-            let used = tcb.flags.contains(TcbFlags::CWND_LIMITED)
-                || (congestion.in_slow_start() && news.flight > congestion.cwnd / 2);
-            if news.advanced && used && news.delivered > 0 {
+            let cwnd_limited = tcb.flags.contains(TcbFlags::CWND_LIMITED)
+                || (congestion.in_slow_start() && info.flight > congestion.cwnd / 2);
+            if info.advanced && cwnd_limited && info.delivered > 0 {
                 congestion.acknowledged(&Acked {
                     now: cx.now,
-                    bytes: news.delivered,
+                    bytes: info.delivered,
                     mss,
                     srtt_us: tcb.rtt.srtt_us(),
                     sample_us,
@@ -466,18 +473,18 @@ fn adjust_window(tcb: &mut Tcb, cx: &Context<'_>, news: &News, lost: u32, sample
 }
 
 /// RFC 6298 5.2, 5.3; RFC 8985 7.2 for the probe.
-fn set_timers(tcb: &mut Tcb, cx: &Context<'_>, news: &News, again: Option<Instant>) {
-    if news.advanced {
+fn set_timers(tcb: &mut Tcb, cx: &Context<'_>, info: &AckInfo, recheck_at: Option<Instant>) {
+    if info.advanced {
         tcb.deadlines.retransmit = if tcb.sent.count == 0 {
             NEVER
         } else {
             cx.now.plus_us(tcb.rtt.rto_us(&cx.config.tcp))
         };
     }
-    match again {
+    match recheck_at {
         Some(at) => {
             tcb.deadlines.loss = at;
-            tcb.set(TcbFlags::RACK_LOOK);
+            tcb.set(TcbFlags::RACK_TIMER);
         }
         None => schedule_probe(tcb, cx),
     }
@@ -486,17 +493,17 @@ fn set_timers(tcb: &mut Tcb, cx: &Context<'_>, news: &News, again: Option<Instan
 /// Schedules a probe for the tail of a flight (RFC 8985 7.2), or of a recovery.
 #[inline]
 pub(crate) fn schedule_probe(tcb: &mut Tcb, cx: &Context<'_>) {
-    tcb.clear(TcbFlags::RACK_LOOK);
+    tcb.clear(TcbFlags::RACK_TIMER);
     tcb.deadlines.loss = NEVER;
-    let possible = tcb.has(TcbFlags::SACK)
+    let can_probe = tcb.has(TcbFlags::SACK)
         && tcb.sent.count > 0
         && tcb.rack.probe_end().is_none()
         && tcb.state != State::SynReceived;
-    if !possible {
+    if !can_probe {
         return;
     }
     let tail = tcb.sent.sacked == 0 && tcb.recovery.is_open();
-    if !tail && !repair_is_under_way(tcb, cx) {
+    if !tail && !all_losses_retransmitted(tcb, cx) {
         return;
     }
     let rto_us = tcb.rtt.rto_us(&cx.config.tcp);
@@ -509,7 +516,7 @@ pub(crate) fn schedule_probe(tcb: &mut Tcb, cx: &Context<'_>) {
 /// Whether all lost data has been retransmitted. RFC 8985 leaves a loss of the last retransmission
 /// to the RTO. Like QUIC (RFC 9002 6.2), we send one probe first.
 #[inline]
-pub(crate) fn repair_is_under_way(tcb: &Tcb, cx: &Context<'_>) -> bool {
+pub(crate) fn all_losses_retransmitted(tcb: &Tcb, cx: &Context<'_>) -> bool {
     matches!(tcb.recovery.phase, Phase::Recovery | Phase::Repair)
         && tcb.sent.lost == 0
         && tcb.sent.first(&cx.shared.sent).is_some_and(|sent| !sent.is_sacked())

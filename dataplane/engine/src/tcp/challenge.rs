@@ -19,22 +19,26 @@ pub(crate) struct ChallengeLimit {
     pub allowed: u32,
     pub sent: u32,
     /// Suspicious segments in this second: those that get at most a challenge ACK.
-    pub suspects: u32,
+    pub suspicious: u32,
 }
 
 impl ChallengeLimit {
     /// Counts a suspicious segment.
-    pub(crate) fn suspect(&mut self, now: Instant, config: &Config) {
+    pub(crate) fn count_suspicious(&mut self, now: Instant, config: &Config) {
         let second = second_of(now);
-        if second != self.second || self.suspects == 0 {
-            *self =
-                ChallengeLimit { second, allowed: allowed(config, second), sent: 0, suspects: 0 };
+        if second != self.second || self.suspicious == 0 {
+            *self = ChallengeLimit {
+                second,
+                allowed: limit_for_second(config, second),
+                sent: 0,
+                suspicious: 0,
+            };
         }
-        self.suspects = self.suspects.saturating_add(1);
+        self.suspicious = self.suspicious.saturating_add(1);
     }
 
-    fn take(&mut self, now: Instant, config: &Config) -> bool {
-        self.suspect(now, config);
+    fn try_acquire(&mut self, now: Instant, config: &Config) -> bool {
+        self.count_suspicious(now, config);
         let allowed = self.sent < self.allowed;
         self.sent += u32::from(allowed);
         allowed
@@ -43,12 +47,12 @@ impl ChallengeLimit {
     /// Whether this second had so many suspicious segments that the guard should screen the rest.
     #[inline]
     pub(crate) fn is_flooded(&self, now: Instant, config: &Config) -> bool {
-        self.suspects >= config.tcp.challenge_acks_per_second && self.second == second_of(now)
+        self.suspicious >= config.tcp.challenge_acks_per_second && self.second == second_of(now)
     }
 
     /// Whether there is no challenge left in this second.
-    pub(crate) fn is_used_up(&self, now: Instant) -> bool {
-        self.suspects > 0 && self.sent >= self.allowed && self.second == second_of(now)
+    pub(crate) fn is_exhausted(&self, now: Instant) -> bool {
+        self.suspicious > 0 && self.sent >= self.allowed && self.second == second_of(now)
     }
 }
 
@@ -56,18 +60,18 @@ fn second_of(now: Instant) -> u64 {
     now.as_micros() / 1_000_000
 }
 
-fn allowed(config: &Config, second: u64) -> u32 {
+fn limit_for_second(config: &Config, second: u64) -> u32 {
     let per_second = config.tcp.challenge_acks_per_second;
     if per_second < EXACT_BELOW {
         return per_second;
     }
-    let lot = isn::lot(&config.isn_key, second) % u64::from(per_second);
-    per_second / 2 + lot as u32
+    let jitter = isn::random_for_second(&config.isn_key, second) % u64::from(per_second);
+    per_second / 2 + jitter as u32
 }
 
 /// Answers a suspicious segment with an ACK that a genuine peer can react to (RFC 5961 3.2).
 pub(crate) fn challenge(tcb: &mut Tcb, cx: &mut Context<'_>) {
-    if cx.shared.challenges.take(cx.now, cx.config) {
+    if cx.shared.challenges.try_acquire(cx.now, cx.config) {
         cx.shared.counters.challenge_acks += 1;
         tcb.ack_now();
     } else {
@@ -79,28 +83,28 @@ pub(crate) fn challenge(tcb: &mut Tcb, cx: &mut Context<'_>) {
 mod tests {
     use super::*;
 
-    fn in_second(second: u64, config: &Config) -> u32 {
+    fn acks_sent_in_second(second: u64, config: &Config) -> u32 {
         let now = Instant::from_micros(second * 1_000_000);
         let mut limit = ChallengeLimit::default();
-        let sent = (0..10_000).filter(|_| limit.take(now, config)).count();
-        assert!(limit.is_used_up(now) && limit.is_flooded(now, config));
+        let sent = (0..10_000).filter(|_| limit.try_acquire(now, config)).count();
+        assert!(limit.is_exhausted(now) && limit.is_flooded(now, config));
         sent as u32
     }
 
     #[test]
-    fn limit_is_another_in_each_second_and_for_each_key() {
+    fn limit_varies_by_second_and_by_key() {
         let mut config = Config { isn_key: [1; 16], ..Config::default() };
         config.tcp.challenge_acks_per_second = 1000;
-        let sent: Vec<u32> = (0..50).map(|second| in_second(second, &config)).collect();
+        let sent: Vec<u32> = (0..50).map(|second| acks_sent_in_second(second, &config)).collect();
         assert!(sent.iter().all(|sent| (500..1500).contains(sent)), "{sent:?}");
-        let mut kinds = sent.clone();
-        kinds.sort_unstable();
-        kinds.dedup();
-        assert!(kinds.len() > 40, "{sent:?}");
+        let mut distinct = sent.clone();
+        distinct.sort_unstable();
+        distinct.dedup();
+        assert!(distinct.len() > 40, "{sent:?}");
         config.isn_key = [2; 16];
-        let other: Vec<u32> = (0..50).map(|second| in_second(second, &config)).collect();
+        let other: Vec<u32> = (0..50).map(|second| acks_sent_in_second(second, &config)).collect();
         assert_ne!(sent, other);
         config.tcp.challenge_acks_per_second = 5;
-        assert!((0..50).all(|second| in_second(second, &config) == 5));
+        assert!((0..50).all(|second| acks_sent_in_second(second, &config) == 5));
     }
 }

@@ -6,36 +6,44 @@ use crate::config::Config;
 use crate::seq::SeqNumber;
 use crate::snapshot::ensure;
 use crate::tcp::scoreboard::Sent;
-use crate::tcp::tcb::{MAX_DUP_ACKS_OWED, TIMESTAMPS_LEN, Tcb, TcbFlags, largest_mss};
+use crate::tcp::tcb::{MAX_PENDING_DUP_ACKS, TIMESTAMPS_LEN, Tcb, TcbFlags, largest_mss};
 use crate::tcp::timers::NEVER;
 use crate::tcp::{Shared, State};
 
 /// Smallest segment size that a connection can have.
 const MIN_MSS: u16 = 64;
 /// The largest distance at which sequence numbers can still be compared.
-const HALF: i32 = 1 << 30;
+const MAX_SEQ_DISTANCE: i32 = 1 << 30;
 
 /// The first rule that the connection breaks.
 pub(crate) fn connection(tcb: &Tcb, shared: &Shared, config: &Config) -> Result<(), &'static str> {
-    let most = largest_payload(tcb, config);
+    let max_payload = largest_payload(tcb, config);
     ensure((MIN_MSS..=tcb.path.limit).contains(&tcb.mss), "segment size")?;
-    ensure(tcb.path.limit <= most, "largest segment size")?;
-    ensure((0..=HALF).contains(&tcb.snd_nxt.distance(tcb.snd_una)), "SND.NXT")?;
-    ensure(!tcb.has(TcbFlags::AHEAD) || is_ahead(tcb), "what a peer has of a former primary")?;
-    opening(tcb)?;
-    closing(tcb)?;
+    ensure(tcb.path.limit <= max_payload, "largest segment size")?;
+    ensure((0..=MAX_SEQ_DISTANCE).contains(&tcb.snd_nxt.distance(tcb.snd_una)), "SND.NXT")?;
+    ensure(
+        !tcb.has(TcbFlags::AHEAD) || is_valid_ahead_state(tcb),
+        "what a peer has of a former primary",
+    )?;
+    check_handshake(tcb)?;
+    check_close(tcb)?;
     ensure(u64::from(tcb.queue_sent()) <= tcb.send.len(), "length of a send queue")?;
     ensure(!tcb.has(TcbFlags::FIN_SENT) || tcb.unsent() == 0, "data behind our FIN")?;
     tcb.sent.check(&shared.sent, tcb.snd_una, tcb.snd_nxt)?;
-    ensure(tcb.sent.iter(&shared.sent).all(|sent| fits(sent, tcb, most)), "sent segment")?;
-    receiving(tcb, &shared.buffers)?;
-    waiting(tcb)
+    ensure(
+        tcb.sent.iter(&shared.sent).all(|sent| is_valid_entry(sent, tcb, max_payload)),
+        "sent segment",
+    )?;
+    check_receive(tcb, &shared.buffers)?;
+    check_pending_work(tcb)
 }
 
 /// While the peer is ahead of us, nothing may be in flight.
-fn is_ahead(tcb: &Tcb) -> bool {
+fn is_valid_ahead_state(tcb: &Tcb) -> bool {
     let ahead = tcb.recovery.point.distance(tcb.snd_nxt);
-    (1..=HALF).contains(&ahead) && tcb.snd_una == tcb.snd_nxt && !tcb.has(TcbFlags::FIN_SENT)
+    (1..=MAX_SEQ_DISTANCE).contains(&ahead)
+        && tcb.snd_una == tcb.snd_nxt
+        && !tcb.has(TcbFlags::FIN_SENT)
 }
 
 /// What a packet has room for beside its headers.
@@ -45,13 +53,13 @@ fn largest_payload(tcb: &Tcb, config: &Config) -> u16 {
 }
 
 /// It can be sent again, with SYN and FIN where they belong.
-fn fits(sent: &Sent, tcb: &Tcb, most: u16) -> bool {
+fn is_valid_entry(sent: &Sent, tcb: &Tcb, max_payload: u16) -> bool {
     let syn = tcb.has(TcbFlags::SYN_UNACKED) && sent.seq == tcb.snd_una;
     let fin = tcb.has(TcbFlags::FIN_SENT) && sent.end() == tcb.snd_nxt;
-    sent.has_syn() == syn && sent.has_fin() == fin && sent.payload_len() <= most
+    sent.has_syn() == syn && sent.has_fin() == fin && sent.payload_len() <= max_payload
 }
 
-fn opening(tcb: &Tcb) -> Result<(), &'static str> {
+fn check_handshake(tcb: &Tcb) -> Result<(), &'static str> {
     let opening = matches!(tcb.state, State::SynSent | State::SynReceived);
     if tcb.state != State::Closed && tcb.has(TcbFlags::SYN_UNACKED) != opening {
         return Err("state of our SYN");
@@ -63,7 +71,7 @@ fn opening(tcb: &Tcb) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn closing(tcb: &Tcb) -> Result<(), &'static str> {
+fn check_close(tcb: &Tcb) -> Result<(), &'static str> {
     use State::{CloseWait, Closing, FinWait1, FinWait2, LastAck, TimeWait};
     if tcb.has(TcbFlags::FIN_SENT) && !tcb.has(TcbFlags::CLOSING) {
         return Err("our FIN");
@@ -86,32 +94,32 @@ fn closing(tcb: &Tcb) -> Result<(), &'static str> {
 }
 
 /// RCV.NXT and what lies around it. The peer's FIN may stand behind the window's last byte.
-fn receiving(tcb: &Tcb, buffers: &Buffers) -> Result<(), &'static str> {
+fn check_receive(tcb: &Tcb, buffers: &Buffers) -> Result<(), &'static str> {
     let offered = tcb.rcv_adv.distance(tcb.rcv_nxt);
-    if tcb.state != State::SynSent && !(-1..=HALF).contains(&offered) {
+    if tcb.state != State::SynSent && !(-1..=MAX_SEQ_DISTANCE).contains(&offered) {
         return Err("receive window");
     }
-    if !(0..=HALF).contains(&tcb.rcv_nxt.distance(tcb.last_ack)) {
+    if !(0..=MAX_SEQ_DISTANCE).contains(&tcb.rcv_nxt.distance(tcb.last_ack)) {
         return Err("Last.ACK.sent");
     }
-    if tcb.dup_acks_owed > MAX_DUP_ACKS_OWED {
+    if tcb.pending_dup_acks > MAX_PENDING_DUP_ACKS {
         return Err("duplicate ACKs owed");
     }
     if tcb.assembler.ranges(buffers) > MAX_RANGES {
         return Err("number of ranges");
     }
-    let mut before: SeqNumber = tcb.rcv_nxt;
+    let mut previous_end: SeqNumber = tcb.rcv_nxt;
     for (start, end) in tcb.assembler.bounds(buffers) {
-        if !start.gt(before) || !end.gt(start) || end.gt(tcb.rcv_adv) {
+        if !start.gt(previous_end) || !end.gt(start) || end.gt(tcb.rcv_adv) {
             return Err("range out of order");
         }
-        before = end;
+        previous_end = end;
     }
     Ok(())
 }
 
 /// All pending work has a queue entry or a timer.
-fn waiting(tcb: &Tcb) -> Result<(), &'static str> {
+fn check_pending_work(tcb: &Tcb) -> Result<(), &'static str> {
     if tcb.has(TcbFlags::QUEUED) || tcb.state == State::Closed {
         return Ok(());
     }
@@ -120,6 +128,6 @@ fn waiting(tcb: &Tcb) -> Result<(), &'static str> {
     }
     let to_send = tcb.state.can_send() && (tcb.unsent() > 0 || tcb.fin_due());
     let in_flight = tcb.sent.count > 0;
-    let timed = tcb.deadlines.retransmit != NEVER || tcb.has(TcbFlags::STARVED);
-    if (to_send || in_flight) && !timed { Err("retransmission timer") } else { Ok(()) }
+    let will_wake = tcb.deadlines.retransmit != NEVER || tcb.has(TcbFlags::STARVED);
+    if (to_send || in_flight) && !will_wake { Err("retransmission timer") } else { Ok(()) }
 }

@@ -17,7 +17,7 @@
 use crate::config::{Config, Ecn};
 use crate::seq::SeqNumber;
 use crate::tcp::rack::timestamp;
-use crate::tcp::tcb::{default_mss, initial_recv_limit, largest_segment, window_scale};
+use crate::tcp::tcb::{advertised_mss, default_mss, initial_recv_limit, window_scale};
 use crate::tcp::{ecn, isn};
 use crate::time::Instant;
 use crate::wire::segment::{Segment, SegmentHeader};
@@ -72,7 +72,7 @@ impl Cookie {
 }
 
 /// The stateless SYN-ACK for `syn`. `logged` is the shard's time.
-pub(crate) fn answer(
+pub(crate) fn syn_ack(
     config: &Config,
     service: u16,
     syn: &Segment<'_>,
@@ -90,7 +90,7 @@ pub(crate) fn answer(
         options: timestamps.map_or(NO_TIMESTAMPS, |_| option_bits(config, syn)),
     };
     let service = &config.services[usize::from(service)];
-    let options = restored(cookie, timestamps);
+    let options = decode_options(cookie, timestamps);
     let ts_clock = || timestamp(clock, isn::timestamp_offset(&config.isn_key, &syn.flow));
     SegmentHeader {
         flow: syn.flow,
@@ -99,10 +99,10 @@ pub(crate) fn answer(
         flags: Flags::SYN | Flags::ACK | if cookie.ecn() { Flags::ECE } else { Flags(0) },
         window: initial_recv_limit(service).min(0xffff) as u16,
         options: Options {
-            mss: Some(largest_segment(&syn.flow, config, service)),
+            mss: Some(advertised_mss(&syn.flow, config, service)),
             window_scale: options.window_scale.map(|_| window_scale(config, service)),
             timestamps: timestamps.map(|theirs| Timestamps {
-                value: below(ts_clock(), cookie.options),
+                value: encode_timestamp(ts_clock(), cookie.options),
                 echo: theirs.value,
             }),
             sack_permitted: options.sack_permitted,
@@ -112,7 +112,11 @@ pub(crate) fn answer(
 }
 
 /// Reconstructs the SYN that `ack` completes, if its cookie is valid at `now`.
-pub(crate) fn syn_of<'a>(config: &Config, ack: &Segment<'a>, now: Instant) -> Option<Segment<'a>> {
+pub(crate) fn reconstruct_syn<'a>(
+    config: &Config,
+    ack: &Segment<'a>,
+    now: Instant,
+) -> Option<Segment<'a>> {
     let flags = ack.flags;
     if !flags.ack() || flags.syn() || flags.rst() {
         return None;
@@ -131,8 +135,8 @@ pub(crate) fn syn_of<'a>(config: &Config, ack: &Segment<'a>, now: Instant) -> Op
     Some(Segment {
         seq: cookie.client_isn,
         ack: SeqNumber(0),
-        flags: if cookie.ecn() { Flags::SYN | ecn::ASKS } else { Flags::SYN },
-        options: restored(cookie, ack.options.timestamps),
+        flags: if cookie.ecn() { Flags::SYN | ecn::SETUP_FLAGS } else { Flags::SYN },
+        options: decode_options(cookie, ack.options.timestamps),
         payload: &[],
         ..ack.clone()
     })
@@ -146,14 +150,14 @@ fn option_bits(config: &Config, syn: &Segment<'_>) -> u8 {
     let offered = &syn.options;
     let scale = offered.window_scale.filter(|_| config.tcp.window_scaling);
     let sack = offered.sack_permitted && config.tcp.sack;
-    let ecn = config.tcp.ecn != Ecn::Off && ecn::asks(syn);
+    let ecn = config.tcp.ecn != Ecn::Off && ecn::is_requested(syn);
     scale.map_or(UNSCALED, |scale| scale.min(14))
         | if sack { SACK } else { 0 }
         | if ecn { ECN } else { 0 }
 }
 
 /// The options of a SYN that a cookie stands for.
-fn restored(cookie: Cookie, timestamps: Option<Timestamps>) -> Options {
+fn decode_options(cookie: Cookie, timestamps: Option<Timestamps>) -> Options {
     let bits = if cookie.options == NO_TIMESTAMPS { UNSCALED } else { cookie.options };
     let scale = bits & 0xf;
     Options {
@@ -166,7 +170,7 @@ fn restored(cookie: Cookie, timestamps: Option<Timestamps>) -> Options {
 }
 
 /// The latest value not above `clock` whose last bits are `options`.
-fn below(clock: u32, options: u8) -> u32 {
+fn encode_timestamp(clock: u32, options: u8) -> u32 {
     let value = clock & !OPTION_BITS | u32::from(options);
     if clock.wrapping_sub(value) as i32 >= 0 { value } else { value.wrapping_sub(OPTION_BITS + 1) }
 }

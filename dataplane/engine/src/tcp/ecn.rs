@@ -10,33 +10,33 @@ use crate::tcp::{Context, recovery};
 use crate::wire::segment::Segment;
 use crate::wire::tcp::Flags;
 
-const BOTH: u8 = Flags::ECE.0 | Flags::CWR.0;
+const ECE_CWR: u8 = Flags::ECE.0 | Flags::CWR.0;
 
 /// Negotiates ECN from the peer's SYN or SYN-ACK (RFC 3168 6.1.1). On entry the `ECN` flag shows
 /// whether our SYN requested it.
 pub(crate) fn negotiate(tcb: &mut Tcb, syn: &Segment<'_>, config: Ecn) {
-    let bits = syn.flags.0 & BOTH;
+    let bits = syn.flags.0 & ECE_CWR;
     let agreed = if syn.flags.ack() {
         tcb.has(TcbFlags::ECN) && bits == Flags::ECE.0
     } else {
-        config != Ecn::Off && bits == BOTH
+        config != Ecn::Off && bits == ECE_CWR
     };
-    tcb.put(TcbFlags::ECN, agreed);
+    tcb.set_to(TcbFlags::ECN, agreed);
 }
 
 /// RFC 3168 6.1.1.1: a peer may retransmit its SYN without ECN.
-pub(crate) fn asked_again(tcb: &mut Tcb, syn: &Segment<'_>) {
-    if syn.flags.0 & BOTH != BOTH {
+pub(crate) fn on_retransmitted_syn(tcb: &mut Tcb, syn: &Segment<'_>) {
+    if syn.flags.0 & ECE_CWR != ECE_CWR {
         tcb.clear(TcbFlags::ECN);
     }
 }
 
 /// The flags of a SYN that asks (RFC 3168 6.1.1).
-pub(crate) const ASKS: Flags = Flags(BOTH);
+pub(crate) const SETUP_FLAGS: Flags = Flags(ECE_CWR);
 
 /// Whether a SYN requests ECN.
-pub(crate) fn asks(syn: &Segment<'_>) -> bool {
-    syn.flags.0 & BOTH == BOTH
+pub(crate) fn is_requested(syn: &Segment<'_>) -> bool {
+    syn.flags.0 & ECE_CWR == ECE_CWR
 }
 
 /// The flags that request or accept ECN.
@@ -44,11 +44,11 @@ pub(crate) fn handshake_flags(tcb: &Tcb, flags: Flags) -> Flags {
     if !tcb.has(TcbFlags::ECN) {
         return flags;
     }
-    if flags.ack() { flags | Flags::ECE } else { flags | Flags(BOTH) }
+    if flags.ack() { flags | Flags::ECE } else { flags | Flags(ECE_CWR) }
 }
 
 /// The receiver's part (RFC 3168 6.1.3): CWR stops the echo, and CE starts it, in that order.
-pub(crate) fn arrived(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>) {
+pub(crate) fn on_segment(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>) {
     if !tcb.has(TcbFlags::ECN) || segment.payload.is_empty() {
         return;
     }
@@ -64,7 +64,7 @@ pub(crate) fn arrived(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>
 }
 
 /// Reduces the window for ECE, at most once per window of data (RFC 3168 6.1.2).
-pub(crate) fn echoed(tcb: &mut Tcb, cx: &mut Context<'_>) {
+pub(crate) fn on_ece(tcb: &mut Tcb, cx: &mut Context<'_>) {
     let reducing = tcb.recovery.phase != recovery::Phase::Open || tcb.has(TcbFlags::ECN_REDUCED);
     if reducing || tcb.flight() == 0 {
         return;

@@ -9,14 +9,14 @@ use crate::wire::tcp::Flags;
 /// Handles in-order data or a plain ACK on an established connection. Returns false, without
 /// changes, if the segment needs full processing.
 #[inline]
-pub(crate) fn predicted(
+pub(crate) fn try_header_prediction(
     tcb: &mut Tcb,
     service: &mut ServiceState,
     cx: &mut Context<'_>,
     segment: &Segment<'_>,
 ) -> bool {
-    let plain = segment.flags.0 & !Flags::PSH.0 == Flags::ACK.0;
-    if !plain
+    let ack_flag_only = segment.flags.0 & !Flags::PSH.0 == Flags::ACK.0;
+    if !ack_flag_only
         || segment.payload.len() > cx.config.mtu.into()
         || segment.congestion_experienced
         || tcb.state != State::Established

@@ -11,27 +11,27 @@
 use crate::config::{CommitRule, Config};
 use crate::seq::SeqNumber;
 use crate::service::ServiceState;
-use crate::tcp::stream::{Event, call};
+use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
 use crate::tcp::{Context, Shared, State};
 use crate::time::Instant;
 
 /// How long a peer may be ahead after a takeover: longer than it retransmits (Linux: 924 s).
-const INHERITANCE_US: u64 = 1_000_000_000;
+const MAX_AHEAD_US: u64 = 1_000_000_000;
 /// How far it may be ahead while sequence numbers stay comparable.
-const MOST: i32 = 1 << 30;
+const MAX_AHEAD_BYTES: i32 = 1 << 30;
 
 /// Whether a former primary may have sent data that this node has not produced yet. If so, any
 /// segment may be a retransmission.
-pub(crate) fn inherited(tcb: &Tcb, shared: &Shared, config: &Config, now: Instant) -> bool {
-    let since_takeover = |at| tcb.opened_at <= at && now.since_us(at) < INHERITANCE_US;
+pub(crate) fn is_inherited(tcb: &Tcb, shared: &Shared, config: &Config, now: Instant) -> bool {
+    let since_takeover = |at| tcb.opened_at <= at && now.since_us(at) < MAX_AHEAD_US;
     shared.took_over_at.is_some_and(since_takeover)
         && config.services[usize::from(tcb.service)].commit == CommitRule::Early
 }
 
 /// Whether an ACK beyond SND.NXT may cover data from a former primary.
-pub(crate) fn may_know(
+pub(crate) fn is_plausible_ack(
     tcb: &Tcb,
     shared: &Shared,
     config: &Config,
@@ -39,15 +39,15 @@ pub(crate) fn may_know(
     ack: SeqNumber,
 ) -> bool {
     // A connection that has sent no SYN was opened after the takeover, at the same shard time.
-    let spoke = !tcb.has(TcbFlags::SYN_UNACKED) || tcb.snd_nxt != tcb.snd_una;
-    inherited(tcb, shared, config, now)
-        && spoke
+    let syn_sent = !tcb.has(TcbFlags::SYN_UNACKED) || tcb.snd_nxt != tcb.snd_una;
+    is_inherited(tcb, shared, config, now)
+        && syn_sent
         && !tcb.has(TcbFlags::FIN_SENT)
-        && ack.distance(tcb.snd_nxt) <= MOST
+        && ack.distance(tcb.snd_nxt) <= MAX_AHEAD_BYTES
 }
 
 /// The peer acknowledges `ack`, which lies beyond SND.NXT, and with it all that was sent.
-pub(crate) fn note(tcb: &mut Tcb, ack: SeqNumber) {
+pub(crate) fn record_ack(tcb: &mut Tcb, ack: SeqNumber) {
     let is_new = !tcb.has(TcbFlags::AHEAD) || ack.gt(tcb.recovery.point);
     if is_new && tcb.state != State::Closed {
         tcb.recovery.point = ack;
@@ -56,7 +56,7 @@ pub(crate) fn note(tcb: &mut Tcb, ack: SeqNumber) {
 }
 
 /// The sequence number that the peer expects, for segments without data.
-pub(crate) fn next(tcb: &Tcb) -> SeqNumber {
+pub(crate) fn next_seq(tcb: &Tcb) -> SeqNumber {
     if tcb.has(TcbFlags::AHEAD) { tcb.recovery.point } else { tcb.snd_nxt }
 }
 
@@ -69,7 +69,7 @@ pub(crate) fn catch_up(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Conte
             break;
         }
         skip(tcb, cx, bytes);
-        call(Event::Writable, tcb, service, cx, &[]);
+        dispatch(Event::Writable, tcb, service, cx, &[]);
     }
     if tcb.has(TcbFlags::AHEAD) && tcb.fin_due() {
         // Our stream is shorter than what the peer received, so no FIN can be correct.

@@ -2,9 +2,9 @@
 
 use crate::config::ServiceKind;
 use crate::service::ServiceState;
-use crate::tcp::judge::{Flaw, Judgement, judge};
-use crate::tcp::stream::{Event, call};
+use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
+use crate::tcp::validate::{RejectReason, Validation, validate};
 use crate::tcp::{
     Context, State, ack, challenge, ecn, established, inherited, receive, timers, urgent,
 };
@@ -18,7 +18,7 @@ pub(crate) enum Verdict {
     /// Nothing more.
     Done,
     /// The segment belongs to no connection that we know: answer with a RST.
-    Stray,
+    Unmatched,
 }
 
 /// Handles a segment for this connection.
@@ -29,13 +29,13 @@ pub(crate) fn segment(
     cx: &mut Context<'_>,
     segment: &Segment<'_>,
 ) -> Verdict {
-    if established::predicted(tcb, service, cx, segment) {
+    if established::try_header_prediction(tcb, service, cx, segment) {
         return Verdict::Done;
     }
     match tcb.state {
         State::Closed => Verdict::Done,
         State::SynSent => syn_sent(tcb, service, cx, segment),
-        _ => otherwise(tcb, service, cx, segment),
+        _ => other_states(tcb, service, cx, segment),
     }
 }
 
@@ -48,7 +48,7 @@ fn syn_sent(
 ) -> Verdict {
     let flags = segment.flags;
     if flags.ack() && (segment.ack.le(tcb.snd_una) || segment.ack.gt(tcb.snd_nxt)) {
-        return if flags.rst() { Verdict::Done } else { Verdict::Stray };
+        return if flags.rst() { Verdict::Done } else { Verdict::Unmatched };
     }
     if flags.rst() {
         if flags.ack() {
@@ -60,7 +60,7 @@ fn syn_sent(
     if !flags.syn() {
         return Verdict::Done;
     }
-    tcb.take_syn(segment, cx.config);
+    tcb.apply_syn(segment, cx.config);
     tcb.active_at = cx.now;
     tcb.ack_now();
     if flags.ack() {
@@ -82,74 +82,74 @@ fn resend_syn(tcb: &mut Tcb, cx: &mut Context<'_>) {
 fn establish(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'_>) {
     cx.shared.counters.established += 1;
     tcb.progress_at = cx.now;
-    timers::start_life(tcb, cx);
+    timers::arm_liveness_timer(tcb, cx);
     tcb.set(TcbFlags::ACCEPTED);
-    call(Event::Accept, tcb, service, cx, &[]);
+    dispatch(Event::Accept, tcb, service, cx, &[]);
 }
 
 /// RFC 9293 3.10.7.4.
-fn otherwise(
+fn other_states(
     tcb: &mut Tcb,
     service: &mut ServiceState,
     cx: &mut Context<'_>,
     segment: &Segment<'_>,
 ) -> Verdict {
-    match judge(tcb, cx.shared, cx.config, cx.now, segment) {
-        Judgement::Acceptable if segment.ack.gt(tcb.snd_nxt) => {
+    match validate(tcb, cx.shared, cx.config, cx.now, segment) {
+        Validation::Acceptable if segment.ack.gt(tcb.snd_nxt) => {
             cx.shared.counters.ahead += 1;
-            let known = Segment { ack: tcb.snd_nxt, ..segment.clone() };
-            acceptable(tcb, service, cx, &known);
-            inherited::note(tcb, segment.ack);
+            let clamped = Segment { ack: tcb.snd_nxt, ..segment.clone() };
+            process_acceptable(tcb, service, cx, &clamped);
+            inherited::record_ack(tcb, segment.ack);
         }
-        Judgement::Acceptable => acceptable(tcb, service, cx, segment),
-        Judgement::SynAgain => {
-            ecn::asked_again(tcb, segment);
+        Validation::Acceptable => process_acceptable(tcb, service, cx, segment),
+        Validation::RetransmittedSyn => {
+            ecn::on_retransmitted_syn(tcb, segment);
             resend_syn(tcb, cx);
         }
-        Judgement::Repeated(flaw) => {
-            count(flaw, cx);
-            report_repeated(tcb, segment, flaw);
+        Validation::Duplicate(reason) => {
+            count_rejection(reason, cx);
+            report_duplicate(tcb, segment, reason);
             tcb.ack_now();
         }
-        Judgement::Reset => {
+        Validation::Reset => {
             cx.shared.counters.resets_received += 1;
             tcb.drop_silently();
         }
-        Judgement::Challenge(flaw) => {
-            count(flaw, cx);
+        Validation::Challenge(reason) => {
+            count_rejection(reason, cx);
             challenge(tcb, cx);
         }
-        Judgement::Stray => {
-            cx.shared.challenges.suspect(cx.now, cx.config);
-            return Verdict::Stray;
+        Validation::Unmatched => {
+            cx.shared.challenges.count_suspicious(cx.now, cx.config);
+            return Verdict::Unmatched;
         }
-        Judgement::Ignore(flaw) => {
-            count(flaw, cx);
-            cx.shared.challenges.suspect(cx.now, cx.config);
+        Validation::Ignore(reason) => {
+            count_rejection(reason, cx);
+            cx.shared.challenges.count_suspicious(cx.now, cx.config);
         }
     }
     Verdict::Done
 }
 
-fn count(flaw: Flaw, cx: &mut Context<'_>) {
-    match flaw {
-        Flaw::Window => cx.shared.counters.out_of_window += 1,
-        Flaw::Timestamp => cx.shared.counters.paws_rejected += 1,
-        Flaw::Ack | Flaw::Flags => {}
+fn count_rejection(reason: RejectReason, cx: &mut Context<'_>) {
+    match reason {
+        RejectReason::Window => cx.shared.counters.out_of_window += 1,
+        RejectReason::Timestamp => cx.shared.counters.paws_rejected += 1,
+        RejectReason::Ack | RejectReason::Flags => {}
     }
 }
 
 /// Reports duplicate data with D-SACK (RFC 2883 4).
-fn report_repeated(tcb: &mut Tcb, segment: &Segment<'_>, flaw: Flaw) {
+fn report_duplicate(tcb: &mut Tcb, segment: &Segment<'_>, reason: RejectReason) {
     let end = segment.seq + segment.payload.len() as u32;
-    if flaw == Flaw::Window && !segment.payload.is_empty() && end.le(tcb.rcv_nxt) {
+    if reason == RejectReason::Window && !segment.payload.is_empty() && end.le(tcb.rcv_nxt) {
         tcb.dsack = (segment.seq, end);
         tcb.set(TcbFlags::DSACK);
     }
 }
 
 /// Processes an acceptable segment in the RFC's order.
-fn acceptable(
+fn process_acceptable(
     tcb: &mut Tcb,
     service: &mut ServiceState,
     cx: &mut Context<'_>,
@@ -159,7 +159,7 @@ fn acceptable(
     // Answer a keepalive, window probe or repeated FIN with a pure ACK. A data segment might exceed
     // the path MTU, and the peer would give up.
     if segment.seq.lt(tcb.rcv_nxt) && (segment.seq + segment.len_seq()).le(tcb.rcv_nxt) {
-        tcb.ack_alone();
+        tcb.pure_ack_now();
     }
     if tcb.state == State::SynReceived {
         update_ts_recent(tcb, segment);
@@ -172,7 +172,7 @@ fn acceptable(
         tcb.active_at = cx.now;
         ack::process(tcb, service, cx, segment);
         establish(tcb, service, cx);
-    } else if !acknowledged(tcb, service, cx, segment) {
+    } else if !process_ack_field(tcb, service, cx, segment) {
         return;
     }
     if tcb.state == State::TimeWait {
@@ -183,9 +183,9 @@ fn acceptable(
         }
         return;
     }
-    ecn::arrived(tcb, cx, segment);
+    ecn::on_segment(tcb, cx, segment);
     if flags.contains(Flags::URG) {
-        urgent::sixth_check_urg(tcb, service, cx, segment);
+        urgent::process_urg(tcb, service, cx, segment);
     }
     if segment.len_seq() > 0 && (tcb.state.can_receive() || tcb.has(TcbFlags::FIN_RECEIVED)) {
         receive::segment_text(tcb, service, cx, segment.seq, segment.payload, flags.fin());
@@ -204,12 +204,12 @@ fn update_ts_recent(tcb: &mut Tcb, segment: &Segment<'_>) {
 }
 
 /// A program around the shard has bytes left to read.
-fn is_unread(tcb: &Tcb, cx: &Context<'_>) -> bool {
+fn has_unread_data(tcb: &Tcb, cx: &Context<'_>) -> bool {
     !tcb.recv.is_empty() && cx.service(tcb).kind == ServiceKind::External
 }
 
 /// Fifth: the acknowledgment, and what it does to our FIN. False: the connection is over.
-fn acknowledged(
+fn process_ack_field(
     tcb: &mut Tcb,
     service: &mut ServiceState,
     cx: &mut Context<'_>,
@@ -226,7 +226,7 @@ fn acknowledged(
     tcb.state = before.fin_acknowledged();
     match (before, tcb.state) {
         // Both ends have closed, but the program has unread data. Hold it as long as TIME-WAIT.
-        (State::LastAck, State::Closed) if is_unread(tcb, cx) => {
+        (State::LastAck, State::Closed) if has_unread_data(tcb, cx) => {
             cx.shared.counters.closed += 1;
             tcb.state = State::TimeWait;
             timers::time_wait(tcb, cx);
@@ -235,9 +235,11 @@ fn acknowledged(
             cx.shared.counters.closed += u64::from(before == State::LastAck);
             return false;
         }
-        (State::FinWait1, State::FinWait2) if service.is_relayed() => timers::start_life(tcb, cx),
+        (State::FinWait1, State::FinWait2) if service.is_relayed() => {
+            timers::arm_liveness_timer(tcb, cx)
+        }
         (State::FinWait1, State::FinWait2) => {
-            tcb.deadlines.life = cx.now.plus_us(cx.config.tcp.fin_wait_2_us);
+            tcb.deadlines.liveness = cx.now.plus_us(cx.config.tcp.fin_wait_2_us);
         }
         (State::Closing, State::TimeWait) => {
             cx.shared.counters.closed += 1;

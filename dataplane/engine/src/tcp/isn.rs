@@ -16,8 +16,8 @@ const TIMESTAMP: u8 = 1;
 const TABLE: u8 = 2;
 const COOKIE: u8 = 3;
 const SOURCE: u8 = 4;
-const LOT: u8 = 5;
-const SERVER: u8 = 6;
+const RANDOM: u8 = 5;
+const BACKEND: u8 = 6;
 
 /// ISN = M + F(local, remote, key), M being a clock of 4 µs (RFC 6528 3).
 pub(crate) fn initial_sequence(key: &[u8; 16], flow: &Flow, now: Instant) -> SeqNumber {
@@ -53,20 +53,20 @@ pub(crate) fn source_id(key: &[u8; 16], source: Addr) -> u64 {
 }
 
 /// The rendezvous hash of a client address and a server.
-pub(crate) fn attraction(key: &[u8; 16], client: Addr, server: Endpoint) -> u64 {
-    let mut bytes = [SERVER; 35];
+pub(crate) fn rendezvous_hash(key: &[u8; 16], client: Addr, backend: Endpoint) -> u64 {
+    let mut bytes = [BACKEND; 35];
     bytes[1..17].copy_from_slice(&client.octets());
-    bytes[17..33].copy_from_slice(&server.addr.octets());
-    bytes[33..].copy_from_slice(&server.port.to_be_bytes());
+    bytes[17..33].copy_from_slice(&backend.addr.octets());
+    bytes[33..].copy_from_slice(&backend.port.to_be_bytes());
     let mut hasher = SipHasher24::new_with_key(key);
     hasher.write(&bytes);
     hasher.finish()
 }
 
 /// An unpredictable number for each second of shard time.
-pub(crate) fn lot(key: &[u8; 16], second: u64) -> u64 {
+pub(crate) fn random_for_second(key: &[u8; 16], second: u64) -> u64 {
     let mut hasher = SipHasher24::new_with_key(key);
-    hasher.write(&[LOT]);
+    hasher.write(&[RANDOM]);
     hasher.write(&second.to_be_bytes());
     hasher.finish()
 }
@@ -100,13 +100,13 @@ mod tests {
     }
 
     #[test]
-    fn sequence_grows_with_the_clock_of_four_microseconds() {
+    fn isn_advances_every_four_microseconds() {
         let at = |us| initial_sequence(&[1; 16], &flow(1), Instant::from_micros(us));
         assert_eq!(at(4_000_000) - at(0), 1_000_000);
     }
 
     #[test]
-    fn flows_and_keys_and_domains_give_unrelated_numbers() {
+    fn values_differ_by_flow_key_and_domain() {
         let isn = |key, port| initial_sequence(&[key; 16], &flow(port), Instant::ZERO).0;
         assert_ne!(isn(1, 1), isn(1, 2));
         assert_ne!(isn(1, 1), isn(2, 1));

@@ -27,15 +27,15 @@ pub(crate) fn send<E: Egress>(
     tcb.last_ack = tcb.rcv_nxt;
     match tcb.sent.head(&cx.shared.sent) {
         Some((index, sent)) => {
-            output::send_again(tcb, cx, egress, index, &sent);
-            ack_timers(tcb, cx);
+            output::retransmit_entry(tcb, cx, egress, index, &sent);
+            restart_timers(tcb, cx);
         }
         None if tcb.snd_wnd == 0 && tcb.unsent() > 0 => {
             // The former primary may have received a window update.
             transmit::segment(tcb, cx, egress, tcb.snd_una - 1, Flags::ACK, 0, 0);
         }
         None => {
-            transmit::segment(tcb, cx, egress, inherited::next(tcb), Flags::ACK, 0, 0);
+            transmit::segment(tcb, cx, egress, inherited::next_seq(tcb), Flags::ACK, 0, 0);
         }
     }
 }
@@ -48,16 +48,16 @@ fn prepare(tcb: &mut Tcb, cx: &Context<'_>) {
     // The outage was ours, so it does not count against the peer.
     tcb.rtt.reset_backoff();
     tcb.unanswered = 0;
-    tcb.rack.forget_probe();
+    tcb.rack.clear_probe();
     tcb.clear(TcbFlags::TAIL_PROBE);
     tcb.kicked_at = Some(cx.now);
-    tcb.recovery.point = inherited::next(tcb);
+    tcb.recovery.point = inherited::next_seq(tcb);
     if tcb.deadlines.retransmit != NEVER {
         tcb.deadlines.retransmit = cx.now.plus_us(tcb.rtt.rto_us(&cx.config.tcp));
     }
 }
 
-fn ack_timers(tcb: &mut Tcb, cx: &Context<'_>) {
+fn restart_timers(tcb: &mut Tcb, cx: &Context<'_>) {
     tcb.deadlines.retransmit = cx.now.plus_us(tcb.rtt.rto_us(&cx.config.tcp));
     crate::tcp::ack::schedule_probe(tcb, cx);
 }

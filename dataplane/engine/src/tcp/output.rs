@@ -3,11 +3,11 @@
 
 use crate::egress::Egress;
 use crate::tcp::rack::timestamp;
-use crate::tcp::recovery::Forward;
+use crate::tcp::recovery::Frto;
 use crate::tcp::scoreboard::{Controls, Sent};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
-use crate::tcp::{Context, State, ack, ecn, inherited, kick, long, path, receive, transmit};
+use crate::tcp::{Context, State, ack, ecn, gso, inherited, kick, path, receive, transmit};
 use crate::wire::tcp::Flags;
 
 /// Lets this connection send up to `quota` packets, which is counted down. True: it has more.
@@ -19,7 +19,7 @@ pub(crate) fn run<E: Egress>(
     quota: &mut u32,
 ) -> bool {
     if tcb.state == State::Closed {
-        return closed(tcb, cx, egress, quota);
+        return send_pending_reset(tcb, cx, egress, quota);
     }
     if tcb.has(TcbFlags::KICK) {
         if *quota == 0 {
@@ -29,40 +29,45 @@ pub(crate) fn run<E: Egress>(
     }
     let mut more = false;
     if tcb.has(TcbFlags::ACK_NOW)
-        && (tcb.dup_acks_owed > 0 || tcb.has(TcbFlags::DSACK))
+        && (tcb.pending_dup_acks > 0 || tcb.has(TcbFlags::DSACK))
         && !tcb.has(TcbFlags::SYN_UNACKED)
     {
         // Report gaps now. Data may be late, lack room for SACK, or exceed the path MTU.
-        more |= acknowledge(tcb, cx, egress, quota);
+        more |= send_acks(tcb, cx, egress, quota);
     }
-    let held_back = tcb.sent.lost > 0 && tcb.recovery.forward == Forward::Second;
+    let held_back = tcb.sent.lost > 0 && tcb.recovery.frto == Frto::Second;
     if tcb.sent.lost > 0 && !held_back {
         more |= retransmit(tcb, cx, egress, quota);
     }
     if tcb.has(TcbFlags::SYN_UNACKED) {
-        more |= syn(tcb, cx, egress, quota);
+        more |= send_syn(tcb, cx, egress, quota);
     } else {
         if (tcb.sent.lost == 0 || held_back) && (tcb.unsent() > 0 || tcb.fin_due()) {
-            more |= new_data(tcb, cx, egress, quota);
+            more |= send_new_data(tcb, cx, egress, quota);
         }
         if tcb.has(TcbFlags::TAIL_PROBE) {
-            more |= tail_probe(tcb, cx, egress, quota);
+            more |= send_tail_probe(tcb, cx, egress, quota);
         }
         if tcb.has(TcbFlags::PROBE) {
-            more |= probe(tcb, cx, egress, quota);
+            more |= send_probe(tcb, cx, egress, quota);
         }
     }
     // Nothing may precede our SYN, which may still wait for a scoreboard entry.
-    let silent = tcb.has(TcbFlags::SYN_UNACKED) && tcb.snd_nxt == tcb.snd_una;
-    if (tcb.has(TcbFlags::ACK_NOW) || receive::window_update_due(tcb, cx)) && !silent {
-        more |= acknowledge(tcb, cx, egress, quota);
+    let syn_unsent = tcb.has(TcbFlags::SYN_UNACKED) && tcb.snd_nxt == tcb.snd_una;
+    if (tcb.has(TcbFlags::ACK_NOW) || receive::window_update_due(tcb, cx)) && !syn_unsent {
+        more |= send_acks(tcb, cx, egress, quota);
     }
-    tcb.clear(TcbFlags::OVERRIDE);
+    tcb.clear(TcbFlags::SWS_OVERRIDE);
     arm_persist(tcb, cx);
     more
 }
 
-fn closed<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E, quota: &mut u32) -> bool {
+fn send_pending_reset<E: Egress>(
+    tcb: &mut Tcb,
+    cx: &mut Context<'_>,
+    egress: &mut E,
+    quota: &mut u32,
+) -> bool {
     if !tcb.has(TcbFlags::RESET) {
         return false;
     }
@@ -76,7 +81,12 @@ fn closed<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E, quota:
 }
 
 /// The first transmission of our SYN, with an ACK in answer to one (RFC 9293 3.5).
-fn syn<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E, quota: &mut u32) -> bool {
+fn send_syn<E: Egress>(
+    tcb: &mut Tcb,
+    cx: &mut Context<'_>,
+    egress: &mut E,
+    quota: &mut u32,
+) -> bool {
     if tcb.snd_nxt != tcb.snd_una {
         return false;
     }
@@ -85,7 +95,7 @@ fn syn<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E, quota: &m
     }
     let controls = Controls { syn: true, fin: false };
     if !tcb.sent.push(&mut cx.shared.sent, cx.now, tcb.snd_una, 1, controls) {
-        starve(tcb, cx);
+        mark_starved(tcb, cx);
         return false;
     }
     *quota -= 1;
@@ -123,7 +133,7 @@ fn retransmit<E: Egress>(
             return true;
         }
         *quota -= 1;
-        send_again(tcb, cx, egress, index, &sent);
+        retransmit_entry(tcb, cx, egress, index, &sent);
     }
     if tcb.deadlines.loss == NEVER {
         ack::schedule_probe(tcb, cx);
@@ -132,7 +142,7 @@ fn retransmit<E: Egress>(
 }
 
 /// Retransmits scoreboard entry `index`, cut to the current MSS.
-pub(crate) fn send_again<E: Egress>(
+pub(crate) fn retransmit_entry<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
     egress: &mut E,
@@ -144,11 +154,11 @@ pub(crate) fn send_again<E: Egress>(
     } else {
         *sent
     };
-    tcb.sent.resent(&mut cx.shared.sent, index, cx.now);
+    tcb.sent.mark_retransmitted(&mut cx.shared.sent, index, cx.now);
     tcb.retransmissions = tcb.retransmissions.saturating_add(1);
     cx.shared.counters.retransmissions += 1;
     tcb.recovery.sent(sent.len);
-    tcb.recovery.sent_again(timestamp(cx.now, tcb.ts_offset));
+    tcb.recovery.on_retransmit(timestamp(cx.now, tcb.ts_offset));
     let mut flags = if sent.has_syn() { syn_flags(tcb) } else { Flags::ACK };
     if sent.has_fin() {
         flags |= Flags::FIN;
@@ -166,7 +176,7 @@ pub(crate) fn send_again<E: Egress>(
 }
 
 /// Sends new data as far as both windows allow.
-fn new_data<E: Egress>(
+fn send_new_data<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
     egress: &mut E,
@@ -178,7 +188,7 @@ fn new_data<E: Egress>(
     restart_after_idle(tcb, cx);
     tcb.clear(TcbFlags::CWND_LIMITED);
     if tcb.mss < tcb.path.limit && *quota > 0 {
-        *quota -= u32::from(mtu_probe(tcb, cx, egress));
+        *quota -= u32::from(send_mtu_probe(tcb, cx, egress));
     }
     while tcb.unsent() > 0 || tcb.fin_due() {
         let Some(len) = sendable(tcb, cx) else { break };
@@ -190,7 +200,7 @@ fn new_data<E: Egress>(
         if *quota == 0 {
             return true;
         }
-        if tcb.unsent() > u64::from(tcb.mss) && long::send(tcb, cx, egress, quota) {
+        if tcb.unsent() > u64::from(tcb.mss) && gso::send(tcb, cx, egress, quota) {
             continue;
         }
         if !first_transmission(tcb, cx, egress, len) {
@@ -202,12 +212,12 @@ fn new_data<E: Egress>(
 }
 
 /// Sends an MTU probe if one is due, and returns whether it did.
-fn mtu_probe<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) -> bool {
+fn send_mtu_probe<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) -> bool {
     let Some(len) = path::probe_len(tcb, cx.now) else { return false };
     if !first_transmission(tcb, cx, egress, len) {
         return false;
     }
-    path::probe_left(tcb, cx);
+    path::on_probe_sent(tcb, cx);
     true
 }
 
@@ -239,14 +249,14 @@ fn sendable(tcb: &Tcb, cx: &Context<'_>) -> Option<u16> {
     if len == mss {
         return Some(len);
     }
-    let everything = u64::from(len) == unsent;
-    if everything {
-        let hurry = tcb.has(TcbFlags::CLOSING) || tcb.flight() == 0 || !cx.service(tcb).nagle;
-        return hurry.then_some(len);
+    let empties_queue = u64::from(len) == unsent;
+    if empties_queue {
+        let send_now = tcb.has(TcbFlags::CLOSING) || tcb.flight() == 0 || !cx.service(tcb).nagle;
+        return send_now.then_some(len);
     }
     // Half of the largest window the peer ever had is worth a segment.
-    let worth = u32::from(len) >= tcb.max_window / 2;
-    (worth || tcb.has(TcbFlags::OVERRIDE)).then_some(len)
+    let large_enough = u32::from(len) >= tcb.max_window / 2;
+    (large_enough || tcb.has(TcbFlags::SWS_OVERRIDE)).then_some(len)
 }
 
 /// Sends `len` new bytes, and our FIN if it comes right behind. False if the scoreboard is full.
@@ -256,8 +266,8 @@ fn first_transmission<E: Egress>(
     egress: &mut E,
     len: u16,
 ) -> bool {
-    if !cx.shared.sent.has_room(tcb.sent.count == 0) {
-        starve(tcb, cx);
+    if !cx.shared.sent.has_space(tcb.sent.count == 0) {
+        mark_starved(tcb, cx);
         return false;
     }
     let offset = u64::from(tcb.queue_sent());
@@ -271,26 +281,26 @@ fn first_transmission<E: Egress>(
         flags |= Flags::FIN;
     }
     let seq = tcb.snd_nxt;
-    let (wanted, len) = (len, transmit::segment(tcb, cx, egress, seq, flags, offset, len));
-    let fin = fin && len == wanted;
+    let (requested, len) = (len, transmit::segment(tcb, cx, egress, seq, flags, offset, len));
+    let fin = fin && len == requested;
     let controls = Controls { syn: false, fin };
-    let numbers = len + u16::from(fin);
-    tcb.sent.push(&mut cx.shared.sent, cx.now, seq, numbers, controls);
+    let seq_len = len + u16::from(fin);
+    tcb.sent.push(&mut cx.shared.sent, cx.now, seq, seq_len, controls);
     cx.shared.counters.bytes_out += u64::from(len);
     if fin {
         tcb.set(TcbFlags::FIN_SENT);
         tcb.state = tcb.state.fin_sent();
     }
-    advance(tcb, cx, numbers);
+    advance(tcb, cx, seq_len);
     true
 }
 
 /// Advances SND.NXT over data that is already on the scoreboard.
 #[inline]
-pub(super) fn advance(tcb: &mut Tcb, cx: &mut Context<'_>, numbers: u16) {
-    tcb.snd_nxt += u32::from(numbers);
+pub(super) fn advance(tcb: &mut Tcb, cx: &mut Context<'_>, seq_len: u16) {
+    tcb.snd_nxt += u32::from(seq_len);
     tcb.sent_at = cx.now;
-    tcb.recovery.sent(numbers);
+    tcb.recovery.sent(seq_len);
     arm_retransmission(tcb, cx);
     if tcb.recovery.is_open() && tcb.sent.sacked == 0 {
         ack::schedule_probe(tcb, cx);
@@ -304,17 +314,17 @@ const DELAYED_ACK_US: u32 = 40_000;
 
 /// RFC 8985 7.3: new data if there is some, or else the last segment again; on a short path always
 /// that. In a repair: the head.
-fn tail_probe<E: Egress>(
+fn send_tail_probe<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
     egress: &mut E,
     quota: &mut u32,
 ) -> bool {
     let repair = !tcb.recovery.is_open();
-    let moot = tcb.sent.count == 0
+    let unnecessary = tcb.sent.count == 0
         || tcb.rack.probe_end().is_some()
-        || repair && !ack::repair_is_under_way(tcb, cx);
-    if moot {
+        || repair && !ack::all_losses_retransmitted(tcb, cx);
+    if unnecessary {
         tcb.clear(TcbFlags::TAIL_PROBE);
         return false;
     }
@@ -323,31 +333,31 @@ fn tail_probe<E: Egress>(
     }
     tcb.clear(TcbFlags::TAIL_PROBE);
     if repair {
-        repair_probe(tcb, cx, egress);
+        send_repair_probe(tcb, cx, egress);
         *quota -= 1;
         return false;
     }
-    let far = tcb.rtt.srtt_us() >= DELAYED_ACK_US;
-    let fresh = far && tcb.unsent() > 0 && tcb.state.can_send();
-    let len = if fresh { sendable(tcb, cx) } else { None };
+    let high_rtt = tcb.rtt.srtt_us() >= DELAYED_ACK_US;
+    let use_new_data = high_rtt && tcb.unsent() > 0 && tcb.state.can_send();
+    let len = if use_new_data { sendable(tcb, cx) } else { None };
     let sent_new = len.is_some_and(|len| first_transmission(tcb, cx, egress, len));
     if !sent_new && let Some((index, sent)) = tcb.sent.tail(&cx.shared.sent) {
-        send_again(tcb, cx, egress, index, &sent);
+        retransmit_entry(tcb, cx, egress, index, &sent);
     }
     *quota -= 1;
     cx.shared.counters.tail_loss_probes += 1;
-    tcb.rack.probe_left(tcb.snd_nxt);
-    tcb.put(TcbFlags::PROBE_RESENT, !sent_new);
+    tcb.rack.on_probe_sent(tcb.snd_nxt);
+    tcb.set_to(TcbFlags::PROBE_RESENT, !sent_new);
     tcb.deadlines.loss = NEVER;
     tcb.deadlines.retransmit = cx.now.plus_us(tcb.rtt.rto_us(&cx.config.tcp));
     false
 }
 
-fn repair_probe<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) {
+fn send_repair_probe<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) {
     let Some((index, sent)) = tcb.sent.head(&cx.shared.sent) else { return };
-    send_again(tcb, cx, egress, index, &sent);
+    retransmit_entry(tcb, cx, egress, index, &sent);
     cx.shared.counters.tail_loss_probes += 1;
-    tcb.rack.probe_left(tcb.snd_nxt);
+    tcb.rack.on_probe_sent(tcb.snd_nxt);
     // The window has shrunk for this loss already.
     tcb.clear(TcbFlags::PROBE_RESENT);
     tcb.deadlines.loss = NEVER;
@@ -356,7 +366,12 @@ fn repair_probe<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) 
 /// A segment below the peer's window, which it must answer with an ACK: asks for the window
 /// (RFC 9293 3.8.6.1) or whether the peer is there (3.8.4). It takes no byte of the queue, so
 /// that a closed window leaves nothing to repair.
-fn probe<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E, quota: &mut u32) -> bool {
+fn send_probe<E: Egress>(
+    tcb: &mut Tcb,
+    cx: &mut Context<'_>,
+    egress: &mut E,
+    quota: &mut u32,
+) -> bool {
     if *quota == 0 {
         return true;
     }
@@ -367,22 +382,22 @@ fn probe<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E, quota: 
 }
 
 /// Sends pure ACKs. A peer without SACK gets one per out-of-order segment (RFC 5681 4.2).
-fn acknowledge<E: Egress>(
+fn send_acks<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
     egress: &mut E,
     quota: &mut u32,
 ) -> bool {
     if tcb.has(TcbFlags::SACK) {
-        tcb.dup_acks_owed = tcb.dup_acks_owed.min(1);
+        tcb.pending_dup_acks = tcb.pending_dup_acks.min(1);
     }
     loop {
         if *quota == 0 {
             return true;
         }
         *quota -= 1;
-        transmit::segment(tcb, cx, egress, inherited::next(tcb), Flags::ACK, 0, 0);
-        if tcb.dup_acks_owed == 0 {
+        transmit::segment(tcb, cx, egress, inherited::next_seq(tcb), Flags::ACK, 0, 0);
+        if tcb.pending_dup_acks == 0 {
             return false;
         }
     }
@@ -409,7 +424,7 @@ fn arm_persist(tcb: &mut Tcb, cx: &Context<'_>) {
 }
 
 /// Marks the connection as waiting for a scoreboard entry.
-fn starve(tcb: &mut Tcb, cx: &mut Context<'_>) {
+fn mark_starved(tcb: &mut Tcb, cx: &mut Context<'_>) {
     cx.shared.counters.scoreboard_exhausted += 1;
     tcb.set(TcbFlags::STARVED);
 }

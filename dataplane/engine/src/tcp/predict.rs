@@ -11,10 +11,10 @@ use crate::egress::{Egress, PlainOutgoing};
 use crate::seq::SeqNumber;
 use crate::service::ServiceState;
 use crate::tcp::congestion::Acked;
-use crate::tcp::rack::{Echo, Rack, timestamp};
-use crate::tcp::recovery::{Forward, Phase};
+use crate::tcp::rack::{AckTiming, Rack, timestamp};
+use crate::tcp::recovery::{Frto, Phase};
 use crate::tcp::scoreboard::{Controls, Sent};
-use crate::tcp::stream::{Event, blocks_for, call};
+use crate::tcp::stream::{Event, blocks_for, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
 use crate::tcp::{Context, State, ack, inherited, receive, transmit};
@@ -34,35 +34,35 @@ pub(crate) struct Expected<'a> {
 
 impl<'a> Expected<'a> {
     #[inline(always)]
-    pub(crate) fn of_plain(plain: &Plain<'a>) -> Option<Expected<'a>> {
-        (!plain.fin()).then(|| Expected {
-            seq: plain.seq(),
-            ack: plain.ack(),
-            window: plain.window(),
-            timestamps: plain.timestamps(),
-            payload: plain.payload,
+    pub(crate) fn from_fast_path(segment: &Plain<'a>) -> Option<Expected<'a>> {
+        (!segment.fin()).then(|| Expected {
+            seq: segment.seq(),
+            ack: segment.ack(),
+            window: segment.window(),
+            timestamps: segment.timestamps(),
+            payload: segment.payload,
         })
     }
 
     #[inline(always)]
-    pub(crate) fn of_segment(segment: &Segment<'a>) -> Option<Expected<'a>> {
+    pub(crate) fn from_segment(segment: &Segment<'a>) -> Option<Expected<'a>> {
         let &Segment { seq, ack, window, payload, ref options, .. } = segment;
-        let plain = segment.flags.0 & !Flags::PSH.0 == Flags::ACK.0
+        let eligible = segment.flags.0 & !Flags::PSH.0 == Flags::ACK.0
             && !segment.congestion_experienced
             && options.sack.is_empty();
-        plain.then_some(Expected { seq, ack, window, timestamps: options.timestamps, payload })
+        eligible.then_some(Expected { seq, ack, window, timestamps: options.timestamps, payload })
     }
 }
 
 /// Flags that rule out the fast path for input.
-const UNEXPECTED: u32 = TcbFlags::FIN_AHEAD.0
+const SLOW_INPUT_FLAGS: u32 = TcbFlags::FIN_AHEAD.0
     | TcbFlags::SYN_UNACKED.0
     | TcbFlags::FIN_SENT.0
     | TcbFlags::AHEAD.0
     | TcbFlags::URGENT.0
     | TcbFlags::DSACK.0;
 /// Flags that rule out the fast path for output.
-const UNUSUAL: u32 = UNEXPECTED
+const SLOW_OUTPUT_FLAGS: u32 = SLOW_INPUT_FLAGS
     | TcbFlags::KICK.0
     | TcbFlags::RESET.0
     | TcbFlags::PROBE.0
@@ -73,13 +73,13 @@ const UNUSUAL: u32 = UNEXPECTED
 
 /// Whether no recovery, probe or reassembly is in progress.
 #[inline(always)]
-fn is_calm(tcb: &Tcb) -> bool {
+fn is_steady_state(tcb: &Tcb) -> bool {
     tcb.state == State::Established
         && (tcb.sent.sacked | tcb.sent.lost) == 0
         && tcb.recovery.phase == Phase::Open
-        && tcb.recovery.forward == Forward::Off
+        && tcb.recovery.frto == Frto::Off
         && tcb.recovery.dup_acks == 0
-        && tcb.rack.is_calm()
+        && tcb.rack.is_idle()
         && tcb.kicked_at.is_none()
         && tcb.assembler.is_empty()
 }
@@ -87,15 +87,15 @@ fn is_calm(tcb: &Tcb) -> bool {
 /// Takes in a segment that is the next in order, and acknowledges nothing or just the oldest one in
 /// flight. False: nothing was done.
 #[inline(always)]
-pub(crate) fn take_in(
+pub(crate) fn try_receive(
     tcb: &mut Tcb,
     service: &mut ServiceState,
     cx: &mut Context<'_>,
     segment: &Expected<'_>,
 ) -> bool {
     let &Expected { seq, ack, window, timestamps, payload } = segment;
-    if tcb.flags.0 & UNEXPECTED != 0
-        || !is_calm(tcb)
+    if tcb.flags.0 & SLOW_INPUT_FLAGS != 0
+        || !is_steady_state(tcb)
         || seq != tcb.rcv_nxt
         || payload.len() as i64 > i64::from(tcb.rcv_adv.distance(tcb.rcv_nxt))
         || !payload.is_empty()
@@ -103,13 +103,13 @@ pub(crate) fn take_in(
     {
         return false;
     }
-    let answered = if ack == tcb.snd_una {
+    let acked = if ack == tcb.snd_una {
         if payload.is_empty() {
             return false;
         }
         None
     } else {
-        let Some(sent) = tcb.sent.head_up_to(&cx.shared.sent, ack) else { return false };
+        let Some(sent) = tcb.sent.head_ending_at(&cx.shared.sent, ack) else { return false };
         Some(sent)
     };
     if tcb.has(TcbFlags::TIMESTAMPS) {
@@ -126,7 +126,7 @@ pub(crate) fn take_in(
     tcb.active_at = cx.now;
     tcb.unanswered = 0;
     // RFC 9293 3.10.7.4, as in `ack::update_window`.
-    if answered.is_some() || ack::updates_window(tcb, seq) {
+    if acked.is_some() || ack::updates_window(tcb, seq) {
         let window = u32::from(window) << tcb.snd_scale;
         if tcb.sent.count == 0 && window > tcb.snd_wnd {
             tcb.deadlines.retransmit = NEVER;
@@ -136,10 +136,10 @@ pub(crate) fn take_in(
         tcb.max_window = tcb.max_window.max(window);
         tcb.snd_wl1 = seq;
     }
-    if let Some(sent) = answered {
-        acknowledged(tcb, cx, &sent, timestamps);
-        if !(service.only_answers() && tcb.recv.is_empty()) {
-            call(Event::Writable, tcb, service, cx, &[]);
+    if let Some(sent) = acked {
+        on_head_acked(tcb, cx, &sent, timestamps);
+        if !(service.is_input_driven() && tcb.recv.is_empty()) {
+            dispatch(Event::Writable, tcb, service, cx, &[]);
         }
     }
     if !payload.is_empty() && tcb.state != State::Closed {
@@ -150,11 +150,11 @@ pub(crate) fn take_in(
 
 /// The oldest segment in flight has arrived: what `ack::process` does for it.
 #[inline(always)]
-fn acknowledged(tcb: &mut Tcb, cx: &mut Context<'_>, sent: &Sent, echo: Option<Timestamps>) {
+fn on_head_acked(tcb: &mut Tcb, cx: &mut Context<'_>, sent: &Sent, echo: Option<Timestamps>) {
     let flight = tcb.flight();
     let tsecr = echo.map(|timestamps| timestamps.echo).filter(|_| tcb.has(TcbFlags::TIMESTAMPS));
     let (min_rtt_us, ts_offset) = (tcb.rtt.min_us(), tcb.ts_offset);
-    tcb.rack.delivered(sent, &Echo { now: cx.now, tsecr, ts_offset, min_rtt_us });
+    tcb.rack.delivered(sent, &AckTiming { now: cx.now, tsecr, ts_offset, min_rtt_us });
     tcb.sent.drop_head(&mut cx.shared.sent, sent);
     let bytes = u64::from(sent.len);
     tcb.send.advance_block(&mut cx.shared.buffers, bytes);
@@ -176,7 +176,7 @@ fn acknowledged(tcb: &mut Tcb, cx: &mut Context<'_>, sent: &Sent, echo: Option<T
             nxt: tcb.snd_nxt,
         });
     }
-    tcb.clear(TcbFlags::RACK_LOOK);
+    tcb.clear(TcbFlags::RACK_TIMER);
     if tcb.sent.count == 0 {
         (tcb.deadlines.retransmit, tcb.deadlines.loss) = (NEVER, NEVER);
     } else {
@@ -201,13 +201,17 @@ fn schedule_probe(tcb: &mut Tcb, cx: &Context<'_>, rto_us: u64) {
 /// Sends if the output is nothing, a pure ACK, or one segment with all queued data. Otherwise
 /// returns false without changes. Window updates take the general path.
 #[inline(always)]
-pub(crate) fn send<E: Egress>(
+pub(crate) fn try_send<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
     egress: &mut E,
     quota: &mut u32,
 ) -> bool {
-    if tcb.flags.0 & UNUSUAL != 0 || !is_calm(tcb) || tcb.dup_acks_owed != 0 || *quota == 0 {
+    if tcb.flags.0 & SLOW_OUTPUT_FLAGS != 0
+        || !is_steady_state(tcb)
+        || tcb.pending_dup_acks != 0
+        || *quota == 0
+    {
         return false;
     }
     let flight = tcb.flight();
@@ -215,9 +219,9 @@ pub(crate) fn send<E: Egress>(
     if unsent != 0 {
         return send_data(tcb, cx, egress, quota, flight, unsent);
     }
-    tcb.clear(TcbFlags::OVERRIDE);
+    tcb.clear(TcbFlags::SWS_OVERRIDE);
     if tcb.has(TcbFlags::ACK_NOW) {
-        acknowledge(tcb, cx, egress);
+        send_ack(tcb, cx, egress);
         *quota -= 1;
     }
     true
@@ -233,7 +237,7 @@ fn send_data<E: Egress>(
     unsent: u64,
 ) -> bool {
     let idle = tcb.sent.count == 0;
-    if unsent > u64::from(tcb.mss) || tcb.mss < tcb.path.limit || !cx.shared.sent.has_room(idle) {
+    if unsent > u64::from(tcb.mss) || tcb.mss < tcb.path.limit || !cx.shared.sent.has_space(idle) {
         return false;
     }
     let len = unsent as u32;
@@ -250,15 +254,15 @@ fn send_data<E: Egress>(
     let Some(span) = tcb.send.span(&cx.shared.buffers, flight, len) else { return false };
 
     let (seq, ack, len) = (tcb.snd_nxt, tcb.rcv_nxt, len as u16);
-    let marked = tcb.has(TcbFlags::ECN) && !inherited::inherited(tcb, cx.shared, cx.config, cx.now);
-    let reply = Reply { seq, ack, flags: Flags::ACK | Flags::PSH, len, marked };
+    let ect = tcb.has(TcbFlags::ECN) && !inherited::is_inherited(tcb, cx.shared, cx.config, cx.now);
+    let reply = Reply { seq, ack, flags: Flags::ACK | Flags::PSH, len, ect };
     emit(tcb, cx, egress, reply, Some(span));
     cx.shared.counters.bytes_out += u64::from(len);
     tcb.clear(TcbFlags(
         TcbFlags::ACK_NOW.0
             | TcbFlags::CWND_LIMITED.0
-            | TcbFlags::RACK_LOOK.0
-            | TcbFlags::OVERRIDE.0,
+            | TcbFlags::RACK_TIMER.0
+            | TcbFlags::SWS_OVERRIDE.0,
     ));
     tcb.deadlines.ack = NEVER;
     tcb.last_ack = ack;
@@ -275,15 +279,15 @@ fn send_data<E: Egress>(
 
 /// Sends an ACK without data.
 #[inline(always)]
-fn acknowledge<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) {
+fn send_ack<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) {
     let withheld = receive::withheld(tcb);
     let (seq, ack) = (tcb.snd_nxt, tcb.rcv_nxt - withheld);
-    emit(tcb, cx, egress, Reply { seq, ack, flags: Flags::ACK, len: 0, marked: false }, None);
+    emit(tcb, cx, egress, Reply { seq, ack, flags: Flags::ACK, len: 0, ect: false }, None);
     tcb.clear(TcbFlags::ACK_NOW);
     tcb.last_ack = tcb.rcv_nxt;
     tcb.deadlines.ack = NEVER;
     if withheld > 0 {
-        let delay_us = cx.config.tcp.delayed_ack_us.min(receive::WITHHELD_FOR_US);
+        let delay_us = cx.config.tcp.delayed_ack_us.min(receive::MAX_WITHHOLD_US);
         tcb.deadlines.ack = cx.now.plus_us(delay_us);
     }
 }
@@ -296,7 +300,7 @@ struct Reply {
     flags: Flags,
     len: u16,
     /// Routers may mark it (RFC 3168 5).
-    marked: bool,
+    ect: bool,
 }
 
 #[inline(always)]
@@ -325,7 +329,7 @@ fn emit_as<E: Egress, const WORDS: usize>(
     reply: Reply,
     span: Option<Span>,
 ) {
-    let Reply { seq, ack, flags, len, marked } = reply;
+    let Reply { seq, ack, flags, len, ect } = reply;
     let service = cx.service(tcb);
     let window = receive::window_field(tcb, cx, ack);
     let header = PlainHeader::<WORDS>::new(
@@ -338,10 +342,10 @@ fn emit_as<E: Egress, const WORDS: usize>(
             timestamps: Timestamps { value: timestamp(cx.now, tcb.ts_offset), echo: tcb.ts_recent },
             payload_len: len,
             ttl: cx.config.tcp.ttl,
-            traffic_class: service.dscp << 2 | if marked { 0b10 } else { 0 },
+            traffic_class: service.dscp << 2 | if ect { 0b10 } else { 0 },
         },
     );
-    let swfr = transmit::place(tcb, cx);
+    let swfr = transmit::early_commit_id(tcb, cx);
     let shared = &mut *cx.shared;
     shared.digest.fold_words(header.words());
     shared.counters.packets_out += 1;

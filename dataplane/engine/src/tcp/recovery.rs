@@ -65,7 +65,7 @@ impl ProportionalRate {
 
 /// The state of F-RTO (RFC 5682 2.1), which detects spurious timeouts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Forward {
+pub(crate) enum Frto {
     /// Not in progress.
     #[default]
     Off,
@@ -81,21 +81,21 @@ pub(crate) struct Recovery {
     pub phase: Phase,
     /// Duplicate acknowledgments in a row; only without SACK.
     pub dup_acks: u8,
-    pub forward: Forward,
-    /// Retransmissions since the last reduction that no D-SACK has covered, or `MANY` or `FINAL`.
-    resent: u8,
+    pub frto: Frto,
+    /// Retransmissions since the last reduction that no D-SACK has covered, or `TOO_MANY` or `NO_UNDO`.
+    retransmits: u8,
     /// The phase ends when this is acknowledged (RecoveryPoint of RFC 6675).
     pub point: SeqNumber,
     /// Our timestamp clock at the first of these retransmissions (RetransmitTS of RFC 3522 3.2).
-    resent_at: u32,
+    retransmit_ts: u32,
     /// Valid only during a reduction.
     pub rate: ProportionalRate,
 }
 
 /// Too many retransmissions to count.
-const MANY: u8 = 254;
+const TOO_MANY: u8 = 254;
 /// The last reduction can't be undone, or was.
-const FINAL: u8 = 255;
+const NO_UNDO: u8 = 255;
 
 impl Recovery {
     /// Nothing lost, and `iss` the first number to be sent.
@@ -103,10 +103,10 @@ impl Recovery {
         Recovery {
             phase: Phase::Open,
             dup_acks: 0,
-            forward: Forward::Off,
-            resent: FINAL,
+            frto: Frto::Off,
+            retransmits: NO_UNDO,
             point: iss,
-            resent_at: 0,
+            retransmit_ts: 0,
             rate: ProportionalRate::default(),
         }
     }
@@ -125,43 +125,43 @@ impl Recovery {
 
     /// Counts sequence numbers as sent.
     #[inline]
-    pub(crate) fn sent(&mut self, numbers: u16) {
+    pub(crate) fn sent(&mut self, seq_len: u16) {
         if self.is_reducing() {
-            self.rate.sent = self.rate.sent.saturating_add(numbers.into());
+            self.rate.sent = self.rate.sent.saturating_add(seq_len.into());
         }
     }
 
     /// Starts watching for evidence that the reduction is spurious.
-    fn watch(&mut self) {
-        self.resent = 0;
+    fn enable_undo(&mut self) {
+        self.retransmits = 0;
     }
 
     /// A segment was sent again, when our timestamp clock was `clock`.
-    pub(crate) fn sent_again(&mut self, clock: u32) {
-        if self.resent == FINAL || !matches!(self.phase, Phase::Recovery | Phase::Loss) {
+    pub(crate) fn on_retransmit(&mut self, clock: u32) {
+        if self.retransmits == NO_UNDO || !matches!(self.phase, Phase::Recovery | Phase::Loss) {
             return;
         }
-        if self.resent == 0 {
-            self.resent_at = clock;
+        if self.retransmits == 0 {
+            self.retransmit_ts = clock;
         }
-        self.resent = (self.resent + 1).min(MANY);
+        self.retransmits = (self.retransmits + 1).min(TOO_MANY);
     }
 
     /// RFC 3522 3.2 (Eifel): the acknowledgment of a segment that was sent twice echoes a timestamp
     /// from before the first retransmission, so it is the original's.
-    pub(crate) fn original_answered(&self, echo: u32) -> bool {
-        (1..=MANY).contains(&self.resent)
+    pub(crate) fn is_echo_of_original(&self, echo: u32) -> bool {
+        (1..=TOO_MANY).contains(&self.retransmits)
             && echo != 0
-            && (echo.wrapping_sub(self.resent_at) as i32) < 0
+            && (echo.wrapping_sub(self.retransmit_ts) as i32) < 0
     }
 
     /// Counts a D-SACK. Returns whether all retransmissions have now proved spurious.
-    pub(crate) fn duplicate_reported(&mut self) -> bool {
-        if !(1..MANY).contains(&self.resent) {
+    pub(crate) fn on_dsack(&mut self) -> bool {
+        if !(1..TOO_MANY).contains(&self.retransmits) {
             return false;
         }
-        self.resent -= 1;
-        self.resent == 0
+        self.retransmits -= 1;
+        self.retransmits == 0
     }
 }
 
@@ -173,19 +173,19 @@ pub(crate) fn reduce(tcb: &mut Tcb, phase: Phase) {
     tcb.congestion.lost(flight, tcb.mss);
     tcb.recovery.phase = phase;
     tcb.recovery.rate = ProportionalRate { delivered: 0, sent: 0, flight };
-    tcb.recovery.point = inherited::next(tcb);
-    tcb.recovery.resent = FINAL;
+    tcb.recovery.point = inherited::next_seq(tcb);
+    tcb.recovery.retransmits = NO_UNDO;
     if phase == Phase::Recovery {
-        tcb.recovery.watch();
+        tcb.recovery.enable_undo();
     }
     request_cwr(tcb);
 }
 
 /// Lowers the window for a loss that is repaired already. `flight`: what was out.
-pub(crate) fn reduce_at_once(tcb: &mut Tcb, flight: u32) {
+pub(crate) fn reduce_immediately(tcb: &mut Tcb, flight: u32) {
     tcb.congestion.lost(flight, tcb.mss);
     tcb.congestion.recovered(tcb.mss);
-    tcb.recovery.resent = FINAL;
+    tcb.recovery.retransmits = NO_UNDO;
     request_cwr(tcb);
 }
 
@@ -197,18 +197,18 @@ fn request_cwr(tcb: &mut Tcb) {
 }
 
 /// The retransmission timer fired (RFC 5681 3.1).
-pub(crate) fn timed_out(tcb: &mut Tcb) {
-    let again = tcb.rtt.backoff() > 0 || tcb.recovery.phase == Phase::Loss;
+pub(crate) fn on_timeout(tcb: &mut Tcb) {
+    let repeated = tcb.rtt.backoff() > 0 || tcb.recovery.phase == Phase::Loss;
     // The window has shrunk already for what was in flight then.
-    let reduced = again || tcb.recovery.is_reducing();
+    let reduced = repeated || tcb.recovery.is_reducing();
     tcb.congestion.timed_out(tcb.flight(), tcb.mss, !reduced);
     if !reduced {
-        tcb.recovery.watch();
+        tcb.recovery.enable_undo();
         request_cwr(tcb);
     }
     // RFC 5682 2.1: a repeated timeout counts as real.
-    let ask = !again && tcb.state.is_synchronized();
-    tcb.recovery.forward = if ask { Forward::First } else { Forward::Off };
+    let use_frto = !repeated && tcb.state.is_synchronized();
+    tcb.recovery.frto = if use_frto { Frto::First } else { Frto::Off };
     tcb.recovery.phase = Phase::Loss;
     tcb.recovery.point = tcb.snd_nxt;
     tcb.recovery.dup_acks = 0;
@@ -221,10 +221,10 @@ pub(crate) fn undo(tcb: &mut Tcb, cx: &mut Context<'_>) {
     tcb.congestion.undo();
     tcb.sent.unmark_lost(&mut cx.shared.sent);
     if tcb.recovery.phase != Phase::Loss {
-        tcb.rack.was_hasty();
+        tcb.rack.mark_reordering();
     }
     let recovery = &mut tcb.recovery;
-    (recovery.phase, recovery.forward, recovery.resent) = (Phase::Open, Forward::Off, FINAL);
+    (recovery.phase, recovery.frto, recovery.retransmits) = (Phase::Open, Frto::Off, NO_UNDO);
     recovery.dup_acks = 0;
 }
 
@@ -232,9 +232,9 @@ impl Snapshot for Recovery {
     fn save(&self, out: &mut Writer<'_>) {
         out.u32(self.point.0);
         out.u8(self.dup_acks);
-        out.u8(self.forward as u8);
-        out.u8(self.resent);
-        out.u32(self.resent_at);
+        out.u8(self.frto as u8);
+        out.u8(self.retransmits);
+        out.u32(self.retransmit_ts);
         out.u8(self.phase as u8);
         if self.is_reducing() {
             out.u32(self.rate.delivered);
@@ -246,14 +246,14 @@ impl Snapshot for Recovery {
     fn restore(input: &mut Reader<'_>) -> Result<Recovery, SnapshotError> {
         let mut recovery = Recovery::new(SeqNumber(input.u32("recovery point")?));
         recovery.dup_acks = input.u8("duplicate acknowledgments")?;
-        recovery.forward = match input.u8("step of F-RTO")? {
-            0 => Forward::Off,
-            1 => Forward::First,
-            2 => Forward::Second,
+        recovery.frto = match input.u8("step of F-RTO")? {
+            0 => Frto::Off,
+            1 => Frto::First,
+            2 => Frto::Second,
             other => return Err(input.invalid("step of F-RTO", other.into())),
         };
-        recovery.resent = input.u8("retransmissions of a recovery")?;
-        recovery.resent_at = input.u32("time of a recovery's first retransmission")?;
+        recovery.retransmits = input.u8("retransmissions of a recovery")?;
+        recovery.retransmit_ts = input.u32("time of a recovery's first retransmission")?;
         recovery.phase = match input.u8("recovery phase")? {
             0 => Phase::Open,
             1 => Phase::Recovery,
@@ -278,7 +278,7 @@ mod tests {
     /// RFC 9937's example in short: half of what is delivered is sent while pipe is above
     /// ssthresh.
     #[test]
-    fn sends_in_proportion_to_what_is_delivered() {
+    fn sends_in_proportion_to_delivered_data() {
         let mut rate = ProportionalRate { delivered: 0, sent: 1000, flight: 20_000 };
         let mut sent = 0;
         for i in 1..=8 {
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_retransmission_leaves_at_once() {
+    fn first_retransmission_is_sent_immediately() {
         let mut rate = ProportionalRate { delivered: 0, sent: 0, flight: 20_000 };
         assert_eq!(rate.window(100, 19_000, 10_000, 1000, false), 20_000);
     }

@@ -21,7 +21,7 @@ impl Resets {
     }
 
     /// Records a reset.
-    pub fn note(&mut self, flow: Flow) {
+    pub fn record(&mut self, flow: Flow) {
         match self.flows.get_mut(self.next) {
             Some(oldest) => *oldest = flow,
             None => self.flows.push(flow),
@@ -30,7 +30,7 @@ impl Resets {
     }
 
     /// Whether this flow was reset recently.
-    pub fn has(&self, flow: &Flow) -> bool {
+    pub fn contains(&self, flow: &Flow) -> bool {
         self.flows.contains(flow)
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::buffer::{Assembler, Chain, SendQueue};
 use crate::config::Config;
-use crate::former::Files;
+use crate::retired::Files;
 use crate::seq::SeqNumber;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::tcp::congestion::Congestion;
@@ -23,13 +23,13 @@ pub(crate) fn save(tcb: &Tcb, shared: &Shared, out: &mut Writer<'_>) {
     for byte in [tcb.state as u8, tcb.snd_scale, tcb.rcv_scale, tcb.quick_acks] {
         out.u8(byte);
     }
-    for byte in [tcb.dup_acks_owed, tcb.unanswered] {
+    for byte in [tcb.pending_dup_acks, tcb.unanswered] {
         out.u8(byte);
     }
-    for seq in numbers(tcb) {
+    for seq in sequence_numbers(tcb) {
         out.u32(seq.0);
     }
-    for value in [tcb.snd_wnd, tcb.ts_recent, tcb.ts_offset, tcb.rcv_limit, tcb.rcv_taken] {
+    for value in [tcb.snd_wnd, tcb.ts_recent, tcb.ts_offset, tcb.rcv_limit, tcb.rcv_consumed] {
         out.u32(value);
     }
     out.u32(tcb.max_window);
@@ -37,7 +37,7 @@ pub(crate) fn save(tcb: &Tcb, shared: &Shared, out: &mut Writer<'_>) {
     out.u16(tcb.mss);
     out.u16(tcb.rcv_mss);
     out.u16(tcb.path.limit);
-    out.u16(tcb.path.raise_at);
+    out.u16(tcb.path.probe_at);
     for at in [tcb.active_at, tcb.opened_at, tcb.sent_at, tcb.progress_at] {
         out.u64(at.as_micros());
     }
@@ -55,7 +55,7 @@ pub(crate) fn save(tcb: &Tcb, shared: &Shared, out: &mut Writer<'_>) {
     tcb.assembler.save(&shared.buffers, out);
 }
 
-fn numbers(tcb: &Tcb) -> [SeqNumber; 10] {
+fn sequence_numbers(tcb: &Tcb) -> [SeqNumber; 10] {
     [
         tcb.snd_una,
         tcb.snd_nxt,
@@ -93,7 +93,8 @@ pub(crate) fn restore(
     tcb.rack = Rack::restore(input)?;
     tcb.sent = SentQueue::restore(&mut shared.sent, input)?;
     tcb.recv = Chain::restore(&mut shared.buffers.blocks, input)?;
-    let exists = |file, offset, len| files.have(service, crate::content::FileId(file), offset, len);
+    let exists =
+        |file, offset, len| files.contain_range(service, crate::content::FileId(file), offset, len);
     tcb.send = SendQueue::restore(&mut shared.buffers, input, exists)?;
     tcb.assembler = Assembler::restore(&mut shared.buffers, input)?;
     check(&tcb, input)?;
@@ -107,7 +108,7 @@ fn restore_fields(tcb: &mut Tcb, input: &mut Reader<'_>) -> Result<(), SnapshotE
     tcb.snd_scale = input.u8("send window scale")?.min(14);
     tcb.rcv_scale = input.u8("receive window scale")?.min(14);
     tcb.quick_acks = input.u8("quick ACKs")?;
-    tcb.dup_acks_owed = input.u8("duplicate ACKs owed")?;
+    tcb.pending_dup_acks = input.u8("duplicate ACKs owed")?;
     tcb.unanswered = input.u8("unanswered probes")?;
     let mut seq = |what| input.u32(what).map(SeqNumber);
     tcb.snd_una = seq("SND.UNA")?;
@@ -123,13 +124,13 @@ fn restore_fields(tcb: &mut Tcb, input: &mut Reader<'_>) -> Result<(), SnapshotE
     tcb.ts_recent = input.u32("TS.Recent")?;
     tcb.ts_offset = input.u32("timestamp offset")?;
     tcb.rcv_limit = input.u32("receive buffer")?;
-    tcb.rcv_taken = input.u32("bytes read")?;
+    tcb.rcv_consumed = input.u32("bytes read")?;
     tcb.max_window = input.u32("largest window")?;
     tcb.retransmissions = input.u32("retransmissions")?;
     tcb.mss = input.u16("segment size")?;
     tcb.rcv_mss = input.u16("peer's segment size")?;
     tcb.path.limit = input.u16("largest segment size")?;
-    tcb.path.raise_at = input.u16("time of the next larger segment")?;
+    tcb.path.probe_at = input.u16("time of the next larger segment")?;
     let mut at = |what| input.u64(what).map(Instant::from_micros);
     tcb.active_at = at("time of the last segment")?;
     tcb.opened_at = at("time of the opening")?;

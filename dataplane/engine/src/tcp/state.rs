@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_stable_for_snapshots() {
+    fn discriminants_are_stable_for_snapshots() {
         for (number, state) in State::ALL.into_iter().enumerate() {
             assert_eq!(state as usize, number);
             assert_eq!(State::from_u8(number as u8), Some(state));
@@ -140,7 +140,7 @@ mod tests {
 
     /// The closing half of the diagram in RFC 9293 3.3.2, row by row.
     #[test]
-    fn closing_transitions_are_those_of_the_diagram() {
+    fn closing_transitions_match_the_rfc_diagram() {
         use State::*;
         assert_eq!(Established.fin_sent().fin_acknowledged().fin_received(), TimeWait);
         assert_eq!(Established.fin_sent().fin_received().fin_acknowledged(), TimeWait);

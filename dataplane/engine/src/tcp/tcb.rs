@@ -29,7 +29,7 @@ const MAX_WINDOW_SCALE: u8 = 14;
 /// Distance between the numbers of a connection and those of its successor on the same flow.
 const REOPEN_GAP: u32 = 1 << 17;
 /// Duplicate ACKs that one step sends at most, to a peer without SACK.
-pub(crate) const MAX_DUP_ACKS_OWED: u8 = 8;
+pub(crate) const MAX_PENDING_DUP_ACKS: u8 = 8;
 
 /// The boolean state of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,7 +73,7 @@ impl TcbFlags {
     /// A write took less than it was given, for want of blocks or extents.
     pub const SHORT_WRITE: TcbFlags = TcbFlags(1 << 17);
     /// A segment may leave although it is short: the override timeout of SWS avoidance.
-    pub const OVERRIDE: TcbFlags = TcbFlags(1 << 18);
+    pub const SWS_OVERRIDE: TcbFlags = TcbFlags(1 << 18);
     /// `dsack` names a range that came twice (RFC 2883).
     pub const DSACK: TcbFlags = TcbFlags(1 << 19);
     /// Counted as half-open.
@@ -81,11 +81,11 @@ impl TcbFlags {
     /// Our SYN is not acknowledged.
     pub const SYN_UNACKED: TcbFlags = TcbFlags(1 << 21);
     /// In the list of TIME-WAITs.
-    pub const LISTED: TcbFlags = TcbFlags(1 << 22);
+    pub const IN_TIME_WAIT_LIST: TcbFlags = TcbFlags(1 << 22);
     /// In the queue of those that wait for memory.
     pub const WAITING: TcbFlags = TcbFlags(1 << 23);
     /// `deadlines.loss` is RACK's reordering timer, not the tail loss probe.
-    pub const RACK_LOOK: TcbFlags = TcbFlags(1 << 24);
+    pub const RACK_TIMER: TcbFlags = TcbFlags(1 << 24);
     /// The outstanding tail loss probe was a retransmission.
     pub const PROBE_RESENT: TcbFlags = TcbFlags(1 << 25);
     /// The peer has acknowledged a former primary's data up to `recovery.point`, beyond SND.NXT.
@@ -151,7 +151,7 @@ pub(crate) struct Tcb {
     /// Bytes of the receive queue that the service may leave unread before the window closes.
     pub rcv_limit: u32,
     /// Bytes that the service has taken since the limit last grew.
-    pub rcv_taken: u32,
+    pub rcv_consumed: u32,
     /// Largest window that the peer ever gave us (RFC 9293 3.8.6.2.1, Max(SND.WND)).
     pub max_window: u32,
     pub recv: Chain,
@@ -163,7 +163,7 @@ pub(crate) struct Tcb {
     pub flow: Flow,
     pub service: u16,
     /// Pure ACKs to send. A peer without SACK gets one for each out-of-order segment.
-    pub dup_acks_owed: u8,
+    pub pending_dup_acks: u8,
     /// Probes and timeouts since the peer's last segment.
     pub unanswered: u8,
     /// The end of the peer's urgent data; valid with `TcbFlags::URGENT`.
@@ -193,7 +193,7 @@ impl Tcb {
         let mut tcb = Tcb::new(flow, now, config, index);
         tcb.state = State::SynSent;
         tcb.set(TcbFlags::ACTIVE);
-        tcb.put(TcbFlags::ECN, config.tcp.ecn == Ecn::Ask);
+        tcb.set_to(TcbFlags::ECN, config.tcp.ecn == Ecn::Ask);
         tcb.rcv_scale = window_scale(config, &config.services[usize::from(index)]);
         tcb
     }
@@ -217,14 +217,14 @@ impl Tcb {
         let mut tcb = Tcb::new(syn.flow, now, config, index);
         tcb.state = State::SynReceived;
         tcb.rcv_scale = window_scale(config, &config.services[usize::from(index)]);
-        tcb.take_syn(syn, config);
+        tcb.apply_syn(syn, config);
         tcb
     }
 
     fn new(flow: Flow, now: Instant, config: &Config, index: u16) -> Tcb {
         let service = &config.services[usize::from(index)];
         let iss = isn::initial_sequence(&config.isn_key, &flow, now);
-        let mss = default_mss(&flow).min(largest_segment(&flow, config, service));
+        let mss = default_mss(&flow).min(advertised_mss(&flow, config, service));
         Tcb {
             flags: TcbFlags::SYN_UNACKED,
             state: State::Closed,
@@ -241,7 +241,7 @@ impl Tcb {
             ts_recent: 0,
             ts_offset: isn::timestamp_offset(&config.isn_key, &flow),
             mss,
-            path: Path { limit: mss, raise_at: 0 },
+            path: Path { limit: mss, probe_at: 0 },
             rcv_mss: 0,
             active_at: now,
             sent: SentQueue::default(),
@@ -250,7 +250,7 @@ impl Tcb {
             deadlines: Deadlines::default(),
             recovery: Recovery::new(iss),
             rcv_limit: initial_recv_limit(service),
-            rcv_taken: 0,
+            rcv_consumed: 0,
             max_window: 0,
             recv: Chain::default(),
             send: SendQueue::default(),
@@ -258,7 +258,7 @@ impl Tcb {
             rack: Rack::new(iss),
             flow,
             service: index,
-            dup_acks_owed: 0,
+            pending_dup_acks: 0,
             unanswered: 0,
             urgent_at: SeqNumber(0),
             fin_at: SeqNumber(0),
@@ -276,27 +276,27 @@ impl Tcb {
     }
 
     /// Gives a connection that has sent nothing another initial sequence number.
-    pub(crate) fn renumber(&mut self, iss: SeqNumber) {
+    pub(crate) fn set_isn(&mut self, iss: SeqNumber) {
         (self.snd_una, self.snd_nxt) = (iss, iss);
         self.recovery = Recovery::new(iss);
         self.rack = Rack::new(iss);
     }
 
     /// Moves its ISN above `last`, where the previous connection on this flow ended.
-    pub(crate) fn number_above(&mut self, last: SeqNumber) {
+    pub(crate) fn raise_isn_above(&mut self, last: SeqNumber) {
         if self.snd_una.le(last + REOPEN_GAP) {
-            self.renumber(last + REOPEN_GAP);
+            self.set_isn(last + REOPEN_GAP);
         }
     }
 
     /// Notes that a SYN cookie with the number `iss` has already answered the SYN.
-    pub(crate) fn answered_before(&mut self, iss: SeqNumber) {
-        self.renumber(iss);
+    pub(crate) fn set_cookie_isn(&mut self, iss: SeqNumber) {
+        self.set_isn(iss);
         self.snd_nxt = iss + 1;
     }
 
     /// Takes numbers and options of the peer's SYN.
-    pub(crate) fn take_syn(&mut self, syn: &Segment<'_>, config: &Config) {
+    pub(crate) fn apply_syn(&mut self, syn: &Segment<'_>, config: &Config) {
         let options = &syn.options;
         self.rcv_nxt = syn.seq + 1;
         self.last_ack = self.rcv_nxt;
@@ -314,8 +314,8 @@ impl Tcb {
         }
         let window = self.rcv_limit.min(0xffff);
         // Later segments advertise our SYN's window in scaled form, rounded up.
-        let again = config.services[usize::from(self.service)].commit == CommitRule::Early;
-        let step = if again { 1 << self.rcv_scale } else { 1 };
+        let early_commit = config.services[usize::from(self.service)].commit == CommitRule::Early;
+        let step = if early_commit { 1 << self.rcv_scale } else { 1 };
         self.rcv_adv = self.rcv_nxt + window.next_multiple_of(step);
         if config.tcp.sack && options.sack_permitted {
             self.set(TcbFlags::SACK);
@@ -324,7 +324,7 @@ impl Tcb {
         // RFC 9293 3.7.1, RFC 6691 2: the option counts neither IP nor TCP options.
         let offered = options.mss.unwrap_or(default_mss(&self.flow)).max(MIN_MSS);
         let service = &config.services[usize::from(self.service)];
-        self.mss = offered.min(largest_segment(&self.flow, config, service));
+        self.mss = offered.min(advertised_mss(&self.flow, config, service));
         if config.tcp.timestamps
             && let Some(timestamps) = options.timestamps
         {
@@ -355,7 +355,7 @@ impl Tcb {
 
     /// Sets or clears.
     #[inline]
-    pub(crate) fn put(&mut self, flags: TcbFlags, on: bool) {
+    pub(crate) fn set_to(&mut self, flags: TcbFlags, on: bool) {
         self.flags.0 = self.flags.0 & !flags.0 | if on { flags.0 } else { 0 };
     }
 
@@ -368,9 +368,9 @@ impl Tcb {
     /// Bytes of the send queue that were sent before.
     #[inline]
     pub(crate) fn queue_sent(&self) -> u32 {
-        let numbers = self.snd_nxt.distance(self.queue_start()).max(0).unsigned_abs();
+        let seq_len = self.snd_nxt.distance(self.queue_start()).max(0).unsigned_abs();
         // Our FIN takes a number but no byte.
-        numbers - u32::from(self.has(TcbFlags::FIN_SENT) && numbers > 0)
+        seq_len - u32::from(self.has(TcbFlags::FIN_SENT) && seq_len > 0)
     }
 
     /// Bytes of the send queue that were never sent.
@@ -421,9 +421,9 @@ impl Tcb {
     }
 
     /// Requests a pure ACK in this step.
-    pub(crate) fn ack_alone(&mut self) {
+    pub(crate) fn pure_ack_now(&mut self) {
         self.ack_now();
-        self.dup_acks_owed = (self.dup_acks_owed + 1).min(MAX_DUP_ACKS_OWED);
+        self.pending_dup_acks = (self.pending_dup_acks + 1).min(MAX_PENDING_DUP_ACKS);
     }
 
     /// Ends the connection without sending anything.
@@ -452,9 +452,9 @@ pub(crate) fn initial_recv_limit(service: &ServiceConfig) -> u32 {
 }
 
 /// The value of our MSS option, limited by the MTU and by the service.
-pub(crate) fn largest_segment(flow: &Flow, config: &Config, service: &ServiceConfig) -> u16 {
-    let fitting = largest_mss(flow, config);
-    service.max_segment_bytes.map_or(fitting, |bytes| fitting.min(bytes))
+pub(crate) fn advertised_mss(flow: &Flow, config: &Config, service: &ServiceConfig) -> u16 {
+    let link_mss = largest_mss(flow, config);
+    service.max_segment_bytes.map_or(link_mss, |bytes| link_mss.min(bytes))
 }
 
 /// The MTU minus the IP and TCP headers without options (RFC 6691 2).

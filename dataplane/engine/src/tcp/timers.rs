@@ -6,13 +6,13 @@ use crate::buffer::Chain;
 use crate::config::{Config, ServiceKind, TcpConfig};
 use crate::service::ServiceState;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
-use crate::tcp::stream::{Event, call};
+use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{Context, State, ack, path, recovery};
 use crate::time::Instant;
 
 /// How long the peer has to answer the FIN after an idle timeout.
-const LAST_ANSWER_US: u64 = 10_000_000;
+const IDLE_CLOSE_TIMEOUT_US: u64 = 10_000_000;
 /// No deadline.
 pub(crate) const NEVER: Instant = Instant::from_micros(u64::MAX);
 
@@ -21,14 +21,14 @@ pub(crate) const NEVER: Instant = Instant::from_micros(u64::MAX);
 pub(crate) struct Deadlines {
     /// Retransmission timeout, or with nothing in flight the persist timeout.
     pub retransmit: Instant,
-    /// RACK's reordering timer (`TcbFlags::RACK_LOOK`), or the tail loss probe.
+    /// RACK's reordering timer (`TcbFlags::RACK_TIMER`), or the tail loss probe.
     pub loss: Instant,
     /// Delayed acknowledgment.
     pub ack: Instant,
     /// The service's own timer.
     pub service: Instant,
     /// Keepalive, idle timeout, end of FIN-WAIT-2 or TIME-WAIT.
-    pub life: Instant,
+    pub liveness: Instant,
     /// When the wheel's entry fires.
     pub armed: Instant,
 }
@@ -40,7 +40,7 @@ impl Default for Deadlines {
             loss: NEVER,
             ack: NEVER,
             service: NEVER,
-            life: NEVER,
+            liveness: NEVER,
             armed: NEVER,
         }
     }
@@ -49,13 +49,13 @@ impl Default for Deadlines {
 impl Deadlines {
     #[inline]
     pub(crate) fn earliest(&self) -> Instant {
-        self.retransmit.min(self.loss).min(self.ack).min(self.service).min(self.life)
+        self.retransmit.min(self.loss).min(self.ack).min(self.service).min(self.liveness)
     }
 }
 
 impl Snapshot for Deadlines {
     fn save(&self, out: &mut Writer<'_>) {
-        for at in [self.retransmit, self.loss, self.ack, self.service, self.life, self.armed] {
+        for at in [self.retransmit, self.loss, self.ack, self.service, self.liveness, self.armed] {
             out.u64(at.as_micros());
         }
     }
@@ -63,8 +63,8 @@ impl Snapshot for Deadlines {
     fn restore(input: &mut Reader<'_>) -> Result<Deadlines, SnapshotError> {
         let mut at = || input.u64("deadline").map(Instant::from_micros);
         let (retransmit, loss, ack) = (at()?, at()?, at()?);
-        let (service, life, armed) = (at()?, at()?, at()?);
-        Ok(Deadlines { retransmit, loss, ack, service, life, armed })
+        let (service, liveness, armed) = (at()?, at()?, at()?);
+        Ok(Deadlines { retransmit, loss, ack, service, liveness, armed })
     }
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn fire(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'
     }
     if tcb.deadlines.loss <= now {
         tcb.deadlines.loss = NEVER;
-        if tcb.has(TcbFlags::RACK_LOOK) {
+        if tcb.has(TcbFlags::RACK_TIMER) {
             ack::reordering_timeout(tcb, cx);
         } else {
             tcb.set(TcbFlags::TAIL_PROBE);
@@ -89,9 +89,10 @@ pub(crate) fn fire(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'
     }
     if tcb.deadlines.retransmit <= now {
         // Timers that expired during the outage are no sign of loss.
-        let unserved = cx.shared.took_over_at.is_some_and(|at| tcb.deadlines.retransmit <= at);
+        let expired_in_outage =
+            cx.shared.took_over_at.is_some_and(|at| tcb.deadlines.retransmit <= at);
         tcb.deadlines.retransmit = NEVER;
-        if unserved {
+        if expired_in_outage {
             tcb.set(TcbFlags::KICK);
         } else if tcb.sent.count > 0 {
             retransmission_timeout(tcb, cx);
@@ -100,25 +101,26 @@ pub(crate) fn fire(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'
         }
     }
     if tcb.deadlines.service <= now {
-        let unserved = cx.shared.took_over_at.is_some_and(|at| tcb.deadlines.service <= at);
+        let expired_in_outage =
+            cx.shared.took_over_at.is_some_and(|at| tcb.deadlines.service <= at);
         tcb.deadlines.service = NEVER;
-        if unserved && tcb.state == State::SynSent {
+        if expired_in_outage && tcb.state == State::SynSent {
             // The kick has just repeated the SYN to a pending server.
             tcb.deadlines.service = now.plus_us(cx.config.tcp.initial_rto_us);
         } else if tcb.state != State::Closed {
-            call(Event::Timer, tcb, service, cx, &[]);
+            dispatch(Event::Timer, tcb, service, cx, &[]);
         }
     }
-    if tcb.deadlines.life <= now {
-        tcb.deadlines.life = NEVER;
-        life(tcb, service, cx);
+    if tcb.deadlines.liveness <= now {
+        tcb.deadlines.liveness = NEVER;
+        liveness_timeout(tcb, service, cx);
     }
 }
 
 /// RFC 6298 5.4 to 5.6, RFC 5681 3.1.
 fn retransmission_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
     let config = &cx.config.tcp;
-    if tries(tcb) >= max_retries(tcb, config) {
+    if retries(tcb) >= max_retries(tcb, config) {
         return give_up(tcb, cx);
     }
     cx.shared.counters.timeouts += 1;
@@ -127,23 +129,23 @@ fn retransmission_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
         tcb.clear(TcbFlags::ECN);
     }
     if !is_window_closed(tcb) {
-        path::timed_out(tcb, cx);
+        path::on_timeout(tcb, cx);
     }
-    recovery::timed_out(tcb);
+    recovery::on_timeout(tcb);
     let slab = &mut cx.shared.sent;
     // RFC 2018 8: a peer that does not acknowledge what it has sacked may have dropped it.
     if tcb.sent.first(slab).is_some_and(|sent| sent.is_sacked()) {
-        tcb.sent.forget_sacks(slab);
+        tcb.sent.clear_sacks(slab);
     }
     tcb.sent.mark_lost(slab, |_| Some(true));
-    tcb.rack.forget_probe();
+    tcb.rack.clear_probe();
     tcb.clear(TcbFlags::TAIL_PROBE);
     tcb.deadlines.loss = NEVER;
     tcb.rtt.back_off();
     tcb.unanswered = tcb.unanswered.saturating_add(u8::from(is_window_closed(tcb)));
     tcb.deadlines.retransmit = cx.now.plus_us(tcb.rtt.rto_us(config));
     if let Some(end) = user_timeout_at(tcb, cx.config) {
-        tcb.deadlines.life = tcb.deadlines.life.min(end);
+        tcb.deadlines.liveness = tcb.deadlines.liveness.min(end);
     }
 }
 
@@ -160,7 +162,7 @@ pub(crate) fn user_timeout_at(tcb: &Tcb, config: &Config) -> Option<Instant> {
 
 /// Timeouts that count towards giving up. Those of a peer that answers with a closed window do not
 /// (RFC 9293 3.8.6, SHLD-17).
-fn tries(tcb: &Tcb) -> u8 {
+fn retries(tcb: &Tcb) -> u8 {
     if is_window_closed(tcb) { tcb.unanswered } else { tcb.rtt.backoff() }
 }
 
@@ -193,7 +195,7 @@ fn persist_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
         tcb.unanswered = tcb.unanswered.saturating_add(1);
         tcb.rtt.back_off();
     } else {
-        tcb.set(TcbFlags::OVERRIDE);
+        tcb.set(TcbFlags::SWS_OVERRIDE);
     }
     tcb.deadlines.retransmit = cx.now.plus_us(tcb.rtt.rto_us(&cx.config.tcp));
 }
@@ -204,7 +206,7 @@ fn give_up(tcb: &mut Tcb, cx: &mut Context<'_>) {
     if tcb.state.is_synchronized() { tcb.reset() } else { tcb.drop_silently() }
 }
 
-fn life(tcb: &mut Tcb, service: &ServiceState, cx: &mut Context<'_>) {
+fn liveness_timeout(tcb: &mut Tcb, service: &ServiceState, cx: &mut Context<'_>) {
     match tcb.state {
         // RFC 9293 3.10.8.
         State::TimeWait => tcb.drop_silently(),
@@ -217,7 +219,7 @@ fn life(tcb: &mut Tcb, service: &ServiceState, cx: &mut Context<'_>) {
                 cx.shared.counters.idle_timeouts += 1;
                 return tcb.drop_silently();
             }
-            tcb.deadlines.life = end;
+            tcb.deadlines.liveness = end;
         }
         State::Closed => {}
         _ if user_timeout_at(tcb, cx.config).is_some_and(|end| end <= cx.now) => give_up(tcb, cx),
@@ -227,7 +229,7 @@ fn life(tcb: &mut Tcb, service: &ServiceState, cx: &mut Context<'_>) {
 }
 
 /// Starts the keepalive and idle timers.
-pub(crate) fn start_life(tcb: &mut Tcb, cx: &Context<'_>) {
+pub(crate) fn arm_liveness_timer(tcb: &mut Tcb, cx: &Context<'_>) {
     let service = cx.service(tcb);
     let keepalive = service.keepalive.map_or(NEVER, |keepalive| {
         let probes = u64::from(tcb.unanswered) * keepalive.interval_us;
@@ -235,7 +237,7 @@ pub(crate) fn start_life(tcb: &mut Tcb, cx: &Context<'_>) {
     });
     let idle = service.idle_timeout_us.map_or(NEVER, |idle_us| tcb.progress_at.plus_us(idle_us));
     let user = user_timeout_at(tcb, cx.config).unwrap_or(NEVER);
-    tcb.deadlines.life = keepalive.min(idle).min(user);
+    tcb.deadlines.liveness = keepalive.min(idle).min(user);
 }
 
 /// Keepalive (RFC 9293 3.8.4) and idle timeout. An idle peer gets a FIN, so that it does not reuse
@@ -249,17 +251,17 @@ fn keep_alive(tcb: &mut Tcb, cx: &mut Context<'_>) {
         }
         cx.shared.counters.idle_timeouts += 1;
         tcb.set(TcbFlags::CLOSING);
-        tcb.deadlines.life = cx.now.plus_us(LAST_ANSWER_US);
+        tcb.deadlines.liveness = cx.now.plus_us(IDLE_CLOSE_TIMEOUT_US);
         return;
     }
-    start_life(tcb, cx);
-    if tcb.deadlines.life > cx.now {
+    arm_liveness_timer(tcb, cx);
+    if tcb.deadlines.liveness > cx.now {
         return;
     }
     let Some(keepalive) = service.keepalive else { return };
     // With data in flight the retransmission timer watches the peer.
     if tcb.sent.count > 0 {
-        tcb.deadlines.life = cx.now.plus_us(keepalive.interval_us);
+        tcb.deadlines.liveness = cx.now.plus_us(keepalive.interval_us);
         return;
     }
     if tcb.unanswered >= keepalive.probes {
@@ -269,7 +271,7 @@ fn keep_alive(tcb: &mut Tcb, cx: &mut Context<'_>) {
     tcb.unanswered += 1;
     cx.shared.counters.keepalive_probes += 1;
     tcb.set(TcbFlags::PROBE);
-    start_life(tcb, cx);
+    arm_liveness_timer(tcb, cx);
 }
 
 /// Enters or restarts TIME-WAIT (RFC 9293 3.6.1). An external program or the other leg of a relay
@@ -283,7 +285,7 @@ pub(crate) fn time_wait(tcb: &mut Tcb, cx: &mut Context<'_>) {
     tcb.recv = unread;
     let armed = tcb.deadlines.armed;
     tcb.deadlines = Deadlines { armed, ..Deadlines::default() };
-    tcb.deadlines.life = cx.now.plus_us(2 * cx.config.tcp.msl_us);
+    tcb.deadlines.liveness = cx.now.plus_us(2 * cx.config.tcp.msl_us);
 }
 
 /// Gives back all that the connection holds of the shard's memory.

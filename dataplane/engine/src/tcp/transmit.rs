@@ -7,7 +7,7 @@ use crate::config::CommitRule;
 use crate::egress::{Egress, MAX_LONG_PARTS, Outgoing, Place};
 use crate::seq::SeqNumber;
 use crate::tcp::rack::timestamp;
-use crate::tcp::tcb::{Tcb, TcbFlags, largest_segment};
+use crate::tcp::tcb::{Tcb, TcbFlags, advertised_mss};
 use crate::tcp::timers::NEVER;
 use crate::tcp::{Context, State, ecn, inherited, receive};
 use crate::wire::segment::{
@@ -16,7 +16,7 @@ use crate::wire::segment::{
 use crate::wire::tcp::{Flags, MAX_SACK_BLOCKS, Options, SackBlock, Timestamps};
 
 /// Length of a SACK option's head, padding included, and of each block.
-const SACK_HEAD_LEN: usize = 4;
+const SACK_HEADER_LEN: usize = 4;
 const SACK_BLOCK_LEN: usize = 8;
 
 /// Sends a segment with up to `len` bytes of the send queue from `offset` on. Returns how many:
@@ -34,7 +34,7 @@ pub(crate) fn segment<E: Egress>(
 }
 
 /// The same for new data of several segments, which leave as one long one.
-pub(crate) fn long_segment<E: Egress>(
+pub(crate) fn gso_segment<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
     egress: &mut E,
@@ -54,12 +54,12 @@ fn emit<E: Egress, const PARTS: usize>(
     offset: u64,
     len: u16,
 ) -> u16 {
-    let (mut flags, mut may_be_marked) = (flags, false);
+    let (mut flags, mut ect) = (flags, false);
     if tcb.has(TcbFlags::ECN) {
         let fresh = len > 0 && seq == tcb.snd_nxt;
-        (flags, may_be_marked) = ecn::outgoing(tcb, flags, fresh);
+        (flags, ect) = ecn::outgoing(tcb, flags, fresh);
         // After a takeover this may be a retransmission, which must not have ECT (RFC 3168 6.1.5).
-        may_be_marked = may_be_marked && !inherited::inherited(tcb, cx.shared, cx.config, cx.now);
+        ect = ect && !inherited::is_inherited(tcb, cx.shared, cx.config, cx.now);
     }
     let withheld = if flags == Flags::ACK && len == 0 { receive::withheld(tcb) } else { 0 };
     let acknowledged = tcb.rcv_nxt - withheld;
@@ -70,19 +70,19 @@ fn emit<E: Egress, const PARTS: usize>(
         receive::window_field(tcb, cx, acknowledged)
     };
     let options = if flags.syn() { syn_options(tcb, cx) } else { options(tcb, cx, len) };
-    let swfr = place(tcb, cx);
+    let swfr = early_commit_id(tcb, cx);
     let quorum = cx.service(tcb).commit == CommitRule::Majority;
     let mut parts: ArrayVec<Part<'_>, PARTS> = ArrayVec::new();
     let shared = &mut *cx.shared;
-    let wanted = len;
-    let len = tcb.send.gather_up_to(&shared.buffers, offset, wanted.into(), &mut parts) as u16;
+    let requested = len;
+    let len = tcb.send.gather_up_to(&shared.buffers, offset, requested.into(), &mut parts) as u16;
     // The FIN must wait for the data that did not fit.
-    let flags = if len < wanted { flags.without(Flags::FIN | Flags::PSH) } else { flags };
+    let flags = if len < requested { flags.without(Flags::FIN | Flags::PSH) } else { flags };
     let ack = if flags.ack() { acknowledged } else { SeqNumber(0) };
     let header = SegmentHeader { flow: tcb.flow, seq, ack, flags, window, options };
     let mut bytes = [0; MAX_HEADER_LEN];
     let header_len = header.emit(len, &mut bytes);
-    if may_be_marked {
+    if ect {
         allow_marks(&mut bytes);
     }
     let dscp = cx.config.services[usize::from(tcb.service)].dscp;
@@ -112,9 +112,9 @@ fn emit<E: Egress, const PARTS: usize>(
         egress.emit(&outgoing);
     }
     if flags.ack() {
-        has_left(tcb);
+        on_ack_sent(tcb);
         if withheld > 0 {
-            let delay_us = cx.config.tcp.delayed_ack_us.min(receive::WITHHELD_FOR_US);
+            let delay_us = cx.config.tcp.delayed_ack_us.min(receive::MAX_WITHHOLD_US);
             tcb.deadlines.ack = cx.now.plus_us(delay_us);
         }
     }
@@ -123,17 +123,17 @@ fn emit<E: Egress, const PARTS: usize>(
 
 /// Identifies the connection to the egress, for the commit rule *early*.
 #[inline(always)]
-pub(crate) fn place(tcb: &Tcb, cx: &Context<'_>) -> Option<Place> {
+pub(crate) fn early_commit_id(tcb: &Tcb, cx: &Context<'_>) -> Option<Place> {
     let opened_us = tcb.opened_at.as_micros() as u32;
-    let place = Place { slot: cx.shared.sending_slot, opened_us, window_shift: tcb.rcv_scale };
-    (cx.service(tcb).commit == CommitRule::Early).then_some(place)
+    let id = Place { slot: cx.shared.sending_slot, opened_us, window_shift: tcb.rcv_scale };
+    (cx.service(tcb).commit == CommitRule::Early).then_some(id)
 }
 
 /// Updates the connection after it has sent an ACK.
 #[inline]
-fn has_left(tcb: &mut Tcb) {
+fn on_ack_sent(tcb: &mut Tcb) {
     tcb.clear(TcbFlags(TcbFlags::ACK_NOW.0 | TcbFlags::DSACK.0));
-    tcb.dup_acks_owed = tcb.dup_acks_owed.saturating_sub(1);
+    tcb.pending_dup_acks = tcb.pending_dup_acks.saturating_sub(1);
     tcb.deadlines.ack = NEVER;
     tcb.last_ack = tcb.rcv_nxt;
 }
@@ -141,9 +141,9 @@ fn has_left(tcb: &mut Tcb) {
 /// Sends a RST. With ACK, and with the number that the peer expects next (RFC 9293 3.10.7).
 pub(crate) fn reset<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) {
     cx.shared.counters.resets_sent += 1;
-    let seq = inherited::next(tcb);
+    let seq = inherited::next_seq(tcb);
     if seq != tcb.snd_una {
-        cx.shared.resets.note(tcb.flow);
+        cx.shared.resets.record(tcb.flow);
     }
     segment(tcb, cx, egress, seq, Flags::RST | Flags::ACK, 0, 0);
 }
@@ -151,17 +151,17 @@ pub(crate) fn reset<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut
 /// Options of a SYN: what we offer, or in a SYN-ACK what both have.
 fn syn_options(tcb: &Tcb, cx: &Context<'_>) -> Options {
     let config = &cx.config.tcp;
-    let answer = tcb.state != State::SynSent;
-    let timestamps = if answer { tcb.has(TcbFlags::TIMESTAMPS) } else { config.timestamps };
-    let scaled = if answer { tcb.has(TcbFlags::SCALED) } else { config.window_scaling };
+    let is_syn_ack = tcb.state != State::SynSent;
+    let timestamps = if is_syn_ack { tcb.has(TcbFlags::TIMESTAMPS) } else { config.timestamps };
+    let scaled = if is_syn_ack { tcb.has(TcbFlags::SCALED) } else { config.window_scaling };
     Options {
-        mss: Some(largest_segment(&tcb.flow, cx.config, cx.service(tcb))),
+        mss: Some(advertised_mss(&tcb.flow, cx.config, cx.service(tcb))),
         window_scale: scaled.then_some(tcb.rcv_scale),
         timestamps: timestamps.then(|| Timestamps {
             value: timestamp(cx.now, tcb.ts_offset),
-            echo: if answer { tcb.ts_recent } else { 0 },
+            echo: if is_syn_ack { tcb.ts_recent } else { 0 },
         }),
-        sack_permitted: if answer { tcb.has(TcbFlags::SACK) } else { config.sack },
+        sack_permitted: if is_syn_ack { tcb.has(TcbFlags::SACK) } else { config.sack },
         ..Options::default()
     }
 }
@@ -176,8 +176,8 @@ fn options(tcb: &Tcb, cx: &Context<'_>, payload_len: u16) -> Options {
     if tcb.has(TcbFlags::SACK) && (tcb.has(TcbFlags::DSACK) || !tcb.assembler.is_empty()) {
         options.sack = sack_blocks(tcb, cx);
         // A full segment has no room for blocks; an ACK beside it has them.
-        let room = usize::from(tcb.mss.saturating_sub(payload_len));
-        options.sack.truncate(room.saturating_sub(SACK_HEAD_LEN) / SACK_BLOCK_LEN);
+        let space = usize::from(tcb.mss.saturating_sub(payload_len));
+        options.sack.truncate(space.saturating_sub(SACK_HEADER_LEN) / SACK_BLOCK_LEN);
     }
     options
 }

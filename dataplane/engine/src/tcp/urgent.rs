@@ -3,31 +3,31 @@
 use crate::seq::SeqNumber;
 use crate::service::ServiceState;
 use crate::tcp::Context;
-use crate::tcp::stream::{Event, call};
+use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::wire::segment::Segment;
 
 /// Sixth check of RFC 9293 3.10.7.4: notifies the service when the urgent pointer advances, even
 /// ahead of the data or with a closed window.
 #[cold]
-pub(crate) fn sixth_check_urg(
+pub(crate) fn process_urg(
     tcb: &mut Tcb,
     service: &mut ServiceState,
     cx: &mut Context<'_>,
     segment: &Segment<'_>,
 ) {
     let at = segment.seq + u32::from(segment.urgent);
-    let known = tcb.has(TcbFlags::URGENT) && at.le(tcb.urgent_at);
+    let already_seen = tcb.has(TcbFlags::URGENT) && at.le(tcb.urgent_at);
     let read = tcb.rcv_nxt - tcb.recv.len() as u32;
-    if known || at.le(read) || !tcb.state.can_receive() {
+    if already_seen || at.le(read) || !tcb.state.can_receive() {
         return;
     }
     tcb.set(TcbFlags::URGENT);
     tcb.urgent_at = at;
-    call(Event::Urgent, tcb, service, cx, &[]);
+    dispatch(Event::Urgent, tcb, service, cx, &[]);
 }
 
 /// Bytes from `next`, the first unread one, to the end of the urgent data.
-pub(crate) fn left(tcb: &Tcb, next: SeqNumber) -> u32 {
+pub(crate) fn remaining(tcb: &Tcb, next: SeqNumber) -> u32 {
     if tcb.has(TcbFlags::URGENT) { tcb.urgent_at.distance(next).max(0).unsigned_abs() } else { 0 }
 }

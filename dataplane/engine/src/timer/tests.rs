@@ -110,7 +110,7 @@ proptest! {
     }
 
     #[test]
-    fn waiting_for_next_deadline_fires_on_time_after_few_wakeups(
+    fn next_deadline_fires_on_time_with_few_wakeups(
         us in span_us(), start in span_us()
     ) {
         let mut wheel = TimerWheel::with_capacity(1);
@@ -130,7 +130,7 @@ proptest! {
     }
 
     #[test]
-    fn restoring_any_bytes_is_safe(
+    fn restoring_arbitrary_bytes_does_not_panic(
         bytes in prop::collection::vec(prop_oneof![Just(0u8), any::<u8>()], 0..200)
     ) {
         if let Ok(mut wheel) = TimerWheel::restore(20, &mut Reader::new(&bytes)) {
@@ -140,7 +140,7 @@ proptest! {
 }
 
 #[test]
-fn fires_at_the_first_tick_that_is_not_early() {
+fn fires_at_the_first_tick_at_or_after_the_deadline() {
     let mut wheel = TimerWheel::with_capacity(1);
     wheel.schedule(0, Instant::from_micros(1_001));
     assert_eq!(wheel.pop_expired(Instant::from_micros(1_999)), None);
@@ -148,7 +148,7 @@ fn fires_at_the_first_tick_that_is_not_early() {
 }
 
 #[test]
-fn the_end_of_time_can_be_scheduled() {
+fn maximum_instant_can_be_scheduled() {
     let mut wheel = TimerWheel::with_capacity(1);
     wheel.schedule(0, Instant::from_micros(u64::MAX));
     assert_eq!(wheel.pop_expired(Instant::from_micros(u64::MAX - TICK_US)), None);
@@ -156,7 +156,7 @@ fn the_end_of_time_can_be_scheduled() {
 }
 
 #[test]
-fn a_deadline_set_while_expiring_may_fire_at_once() {
+fn past_deadline_set_during_expiry_fires_immediately() {
     let mut wheel = TimerWheel::with_capacity(2);
     let now = Instant::from_micros(5_000);
     wheel.schedule(0, now);
@@ -167,7 +167,7 @@ fn a_deadline_set_while_expiring_may_fire_at_once() {
 }
 
 #[test]
-fn a_snapshot_with_an_id_beyond_the_configured_ones_is_refused() {
+fn snapshot_with_out_of_range_id_is_rejected() {
     let mut bytes = Vec::new();
     let mut out = Writer::new(&mut bytes);
     out.u64(0);

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_answers_what_was_asked() {
+    fn reply_mirrors_the_request() {
         let mac = Mac([2, 0, 0, 0, 0, 2]);
         let reply = sample().reply(mac);
         assert_eq!((reply.operation, reply.sender_mac), (Operation::Reply, mac));
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn other_networks_are_refused() {
+    fn unsupported_types_and_operations_are_rejected() {
         for at in 0..8 {
             let mut bytes = sample().to_bytes();
             bytes[at] ^= 0x40;
@@ -136,7 +136,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_parses_comes_back(
+        fn parsed_packets_round_trip(
             mut bytes in prop::collection::vec(any::<u8>(), 0..40), op in 1u8..3
         ) {
             if bytes.len() >= 8 {

@@ -97,23 +97,23 @@ pub fn identify(header: &mut [u8], ip_len: usize) {
 
 /// Where TSval is (RFC 7323 3.2), as this stack places it on an established connection.
 #[inline]
-fn clock_at(header: &[u8], ip_len: usize) -> Option<usize> {
+fn tsval_offset(header: &[u8], ip_len: usize) -> Option<usize> {
     let options_at = ip_len + tcp::HEADER_LEN;
-    let is_there = field(header, options_at) == tcp::ALIGNED_TIMESTAMPS;
-    is_there.then_some(options_at + tcp::ALIGNED_TIMESTAMPS.len())
+    let has_timestamps = field(header, options_at) == tcp::ALIGNED_TIMESTAMPS;
+    has_timestamps.then_some(options_at + tcp::ALIGNED_TIMESTAMPS.len())
 }
 
 /// TSval, if there is one.
 #[inline]
 #[must_use]
 pub fn clock(header: &[u8], ip_len: usize) -> Option<u32> {
-    Some(u32::from_be_bytes(field(header, clock_at(header, ip_len)?)))
+    Some(u32::from_be_bytes(field(header, tsval_offset(header, ip_len)?)))
 }
 
 /// Sets TSval, if the header has timestamps.
 #[inline]
 pub fn set_clock(header: &mut [u8], ip_len: usize, value: u32) {
-    if let Some(at) = clock_at(header, ip_len) {
+    if let Some(at) = tsval_offset(header, ip_len) {
         put(header, at, &value.to_be_bytes());
     }
 }
@@ -197,12 +197,12 @@ mod tests {
         /// A segment whose payload is taken off and whose numbers are changed reads as one that was
         /// built so.
         #[test]
-        fn edited_header_is_the_one_that_would_have_been_built(
+        fn edited_header_matches_a_newly_built_one(
             is_ipv6: bool, seq: u32, ack: u32, other: u32, payload_len in 1..1400_u16,
-            windows: (u16, u16), stamped: bool, marked: bool, echoes_mark: bool,
+            windows: (u16, u16), has_timestamps: bool, marked: bool, echoes_mark: bool,
         ) {
             let options = Options {
-                timestamps: stamped.then_some(Timestamps { value: 7, echo: 9 }),
+                timestamps: has_timestamps.then_some(Timestamps { value: 7, echo: 9 }),
                 ..Options::default()
             };
             let header = |seq, ack, window, flags| SegmentHeader {
@@ -222,7 +222,7 @@ mod tests {
             prop_assert_eq!(acknowledgment(edited, ip_len), fields);
             prop_assert_eq!(super::flags(edited, ip_len), flags);
             prop_assert_eq!(header_lens(edited), (ip_len, len - ip_len));
-            prop_assert_eq!(clock(edited, ip_len), stamped.then_some(7));
+            prop_assert_eq!(clock(edited, ip_len), has_timestamps.then_some(7));
             strip_payload(edited, ip_len, payload_len);
             let fields = Acknowledgment { ack: SeqNumber(other), window: windows.1, echoes_mark };
             set_acknowledgment(edited, ip_len, fields);
@@ -239,12 +239,12 @@ mod tests {
             checksum::finish_tcp(edited, ip_len, &[]);
             let read = Segment::parse(edited, Checksums::Verify).unwrap();
             prop_assert_eq!((read.seq, read.window), (SeqNumber(other), windows.1));
-            prop_assert_eq!(read.options.timestamps.map(|t| t.value), stamped.then_some(8));
+            prop_assert_eq!(read.options.timestamps.map(|t| t.value), has_timestamps.then_some(8));
         }
     }
 
     #[test]
-    fn short_headers_are_left_alone() {
+    fn short_headers_do_not_panic() {
         for len in 0..40 {
             let mut bytes = vec![0xff; len];
             strip_payload(&mut bytes, 20, 5);

@@ -132,7 +132,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_mac_keeps_its_text_form_and_refuses_others() {
+    fn mac_round_trips_and_rejects_invalid_text() {
         let mac: Mac = "02:48:46:00:00:64".parse().unwrap();
         assert_eq!(mac.to_string(), "02:48:46:00:00:64");
         assert!(mac.is_unicast() && !Mac::BROADCAST.is_unicast());
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_of_ipv6_have_a_mac() {
+    fn ipv6_group_maps_to_multicast_mac() {
         let all_nodes = Mac::of_group("ff02::1".parse().unwrap());
         assert_eq!(all_nodes.to_string(), "33:33:00:00:00:01");
         assert!(!all_nodes.is_unicast());
@@ -163,7 +163,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_safe(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
+        fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
             prop_assert_eq!(Header::parse(&bytes).is_ok(), bytes.len() >= HEADER_LEN);
         }
     }

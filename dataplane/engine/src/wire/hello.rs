@@ -27,7 +27,7 @@ pub enum Hello<'a> {
 pub fn read(bytes: &mut [u8]) -> Hello<'_> {
     let (mut from, mut len) = (0, 0);
     loop {
-        if needed(&bytes[..len]).is_some_and(|needed| len >= needed) {
+        if message_len(&bytes[..len]).is_some_and(|needed| len >= needed) {
             break;
         }
         let Some(&[kind, major, _, high, low]) = bytes[from..].first_chunk::<RECORD_HEADER_LEN>()
@@ -41,51 +41,51 @@ pub fn read(bytes: &mut [u8]) -> Hello<'_> {
             return Hello::Other;
         }
         from += RECORD_HEADER_LEN;
-        let there = record.min(bytes.len() - from);
-        bytes.copy_within(from..from + there, len);
-        (from, len) = (from + there, len + there);
+        let available = record.min(bytes.len() - from);
+        bytes.copy_within(from..from + available, len);
+        (from, len) = (from + available, len + available);
         if len > 0 && bytes[0] != CLIENT_HELLO {
             return Hello::Other;
         }
-        if there < record && needed(&bytes[..len]).is_none_or(|needed| len < needed) {
+        if available < record && message_len(&bytes[..len]).is_none_or(|needed| len < needed) {
             return Hello::Partial;
         }
     }
-    let message = &bytes[..needed(&bytes[..len]).unwrap_or(len)];
+    let message = &bytes[..message_len(&bytes[..len]).unwrap_or(len)];
     server_name(message).map_or(Hello::Other, Hello::Server)
 }
 
 /// Bytes of the handshake message that begins here, with its header.
-fn needed(message: &[u8]) -> Option<usize> {
+fn message_len(message: &[u8]) -> Option<usize> {
     let &[_, a, b, c] = message.first_chunk()?;
     Some(4 + u32::from_be_bytes([0, a, b, c]) as usize)
 }
 
 /// The server name in a complete hello: empty if absent, `None` if malformed.
 fn server_name(message: &[u8]) -> Option<&str> {
-    let mut rest = Rest(message.get(4..)?);
+    let mut rest = Cursor(message.get(4..)?);
     let (_version, _random) = (rest.take(2)?, rest.take(32)?);
-    let session = rest.byte()?;
+    let session = rest.read_u8()?;
     rest.take(session.into())?;
-    let ciphers = rest.number()?;
+    let ciphers = rest.read_u16()?;
     rest.take(ciphers.into())?;
-    let compressions = rest.byte()?;
+    let compressions = rest.read_u8()?;
     rest.take(compressions.into())?;
     if rest.0.is_empty() {
         return Some("");
     }
-    let len = rest.number()?;
-    let mut extensions = Rest(rest.take(len.into())?);
+    let len = rest.read_u16()?;
+    let mut extensions = Cursor(rest.take(len.into())?);
     while !extensions.0.is_empty() {
-        let (kind, len) = (extensions.number()?, extensions.number()?);
-        let mut extension = Rest(extensions.take(len.into())?);
+        let (kind, len) = (extensions.read_u16()?, extensions.read_u16()?);
+        let mut extension = Cursor(extensions.take(len.into())?);
         if kind != SERVER_NAME {
             continue;
         }
-        let len = extension.number()?;
-        let mut names = Rest(extension.take(len.into())?);
+        let len = extension.read_u16()?;
+        let mut names = Cursor(extension.take(len.into())?);
         while !names.0.is_empty() {
-            let (kind, len) = (names.byte()?, names.number()?);
+            let (kind, len) = (names.read_u8()?, names.read_u16()?);
             let name = names.take(len.into())?;
             if kind == HOST_NAME {
                 return std::str::from_utf8(name).ok().filter(|name| name.is_ascii());
@@ -96,20 +96,20 @@ fn server_name(message: &[u8]) -> Option<&str> {
 }
 
 /// What is left to be read.
-struct Rest<'a>(&'a [u8]);
+struct Cursor<'a>(&'a [u8]);
 
-impl<'a> Rest<'a> {
+impl<'a> Cursor<'a> {
     fn take(&mut self, n: usize) -> Option<&'a [u8]> {
         let (taken, rest) = self.0.split_at_checked(n)?;
         self.0 = rest;
         Some(taken)
     }
 
-    fn byte(&mut self) -> Option<u8> {
+    fn read_u8(&mut self) -> Option<u8> {
         self.take(1).map(|taken| taken[0])
     }
 
-    fn number(&mut self) -> Option<u16> {
+    fn read_u16(&mut self) -> Option<u16> {
         self.take(2).map(|taken| u16::from_be_bytes([taken[0], taken[1]]))
     }
 }
@@ -139,7 +139,7 @@ mod tests {
         [&[CLIENT_HELLO], &len[1..], &body].concat()
     }
 
-    fn named(name: &str) -> (u16, Vec<u8>) {
+    fn server_name_extension(name: &str) -> (u16, Vec<u8>) {
         let len = name.len() as u16;
         let entry = [&[HOST_NAME][..], &len.to_be_bytes(), name.as_bytes()].concat();
         (SERVER_NAME, [&(len + 3).to_be_bytes()[..], &entry].concat())
@@ -155,14 +155,14 @@ mod tests {
     }
 
     #[test]
-    fn name_is_found_in_any_number_of_records_and_segments() {
+    fn name_is_found_across_records_and_segments() {
         let keys = (51, vec![5; 1200]);
-        let whole = message(&[keys, named("api.example.org"), (43, vec![2, 3, 4])]);
+        let whole = message(&[keys, server_name_extension("api.example.org"), (43, vec![2, 3, 4])]);
         for size in [1, 3, 100, 1300, 16_000] {
             let bytes = records(&whole, size);
             assert_eq!(read(&mut bytes.clone()), Hello::Server("api.example.org"), "{size}");
-            for cut in [0, 1, 4, 5, 6, 9, bytes.len() / 2, bytes.len() - 1] {
-                assert_eq!(read(&mut bytes[..cut].to_vec()), Hello::Partial, "{size} {cut}");
+            for len in [0, 1, 4, 5, 6, 9, bytes.len() / 2, bytes.len() - 1] {
+                assert_eq!(read(&mut bytes[..len].to_vec()), Hello::Partial, "{size} {len}");
             }
         }
         let mut more = records(&whole, 16_000);
@@ -171,28 +171,28 @@ mod tests {
     }
 
     #[test]
-    fn hello_may_name_no_server() {
+    fn server_name_is_optional() {
         assert_eq!(read(&mut records(&message(&[(51, vec![5; 40])]), 100)), Hello::Server(""));
     }
 
     #[test]
-    fn other_protocols_are_told_by_their_first_bytes() {
+    fn other_protocols_are_detected_from_first_bytes() {
         for first in ["GET / HTTP/1.1\r\n", "S", "SSH-2.0-x\r\n", "\x16\x01"] {
             assert_eq!(read(&mut first.as_bytes().to_vec()), Hello::Other, "{first:?}");
         }
-        let mut torn = message(&[named("a")]);
-        let at = torn.len() - 3;
-        torn[at] = 200;
-        assert_eq!(read(&mut records(&torn, 1000)), Hello::Other, "lengths that do not fit");
+        let mut corrupted = message(&[server_name_extension("a")]);
+        let at = corrupted.len() - 3;
+        corrupted[at] = 200;
+        assert_eq!(read(&mut records(&corrupted, 1000)), Hello::Other, "lengths that do not fit");
     }
 
     proptest! {
         #[test]
         fn arbitrary_bytes_never_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..300), at in 0_usize..120) {
             let _ = read(&mut bytes);
-            let mut hello = records(&message(&[named("a.b"), (1, vec![1; 9])]), 60);
-            let place = at.min(hello.len() - 1);
-            hello[place] = bytes.first().copied().unwrap_or(0xff);
+            let mut hello = records(&message(&[server_name_extension("a.b"), (1, vec![1; 9])]), 60);
+            let index = at.min(hello.len() - 1);
+            hello[index] = bytes.first().copied().unwrap_or(0xff);
             let _ = read(&mut hello);
         }
     }

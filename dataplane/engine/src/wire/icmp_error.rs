@@ -28,9 +28,14 @@ impl IcmpError {
     }
 
     /// An error about the segment from `local` to `remote` whose TCP header begins with `tcp`.
-    pub(super) fn about(local: Addr, remote: Addr, tcp: &[u8; 8], kind: IcmpErrorKind) -> Self {
-        let end = |addr, at| Endpoint::new(addr, be16(tcp, at));
-        let flow = Flow { local: end(local, 0), remote: end(remote, 2) };
+    pub(super) fn for_segment(
+        local: Addr,
+        remote: Addr,
+        tcp: &[u8; 8],
+        kind: IcmpErrorKind,
+    ) -> Self {
+        let endpoint = |addr, at| Endpoint::new(addr, be16(tcp, at));
+        let flow = Flow { local: endpoint(local, 0), remote: endpoint(remote, 2) };
         IcmpError { flow, seq: SeqNumber(be32(tcp, 4)), kind }
     }
 }

@@ -82,7 +82,7 @@ pub fn parse_error(ip: &ipv4::Packet<'_>) -> Result<IcmpError, Malformed> {
         (TYPE_UNREACHABLE, code) if HARD_CODES.contains(&code) => IcmpErrorKind::Hard,
         _ => IcmpErrorKind::Soft,
     };
-    Ok(IcmpError::about(local.into(), remote.into(), tcp, kind))
+    Ok(IcmpError::for_segment(local.into(), remote.into(), tcp, kind))
 }
 
 /// RFC 1191 5: if an old router reports no MTU, use the next plateau below the packet's length.
@@ -117,7 +117,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn etherparse_finds_the_reply_right(
+        fn echo_reply_agrees_with_etherparse(
             payload in prop::collection::vec(any::<u8>(), 0..100), padding in 0usize..20
         ) {
             let mut bytes = [request(&payload), vec![0; padding]].concat();
@@ -134,20 +134,20 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_safe(mut bytes in prop::collection::vec(any::<u8>(), 0..100)) {
+        fn arbitrary_bytes_never_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..100)) {
             prop_assert!(reply_in_place(&mut bytes).is_err());
         }
     }
 
     #[test]
-    fn a_reply_is_not_answered_again() {
+    fn echo_reply_gets_no_reply() {
         let mut bytes = request(b"x");
         reply_in_place(&mut bytes).unwrap();
         assert_eq!(reply_in_place(&mut bytes), Err(Malformed::Protocol));
     }
 
     #[test]
-    fn a_damaged_request_is_left_alone() {
+    fn corrupted_request_is_not_modified() {
         let mut bytes = request(b"x");
         bytes[28] ^= 1;
         let before = bytes.clone();
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn error_names_the_connection_and_what_became_of_the_segment() {
+    fn error_identifies_connection_and_kind() {
         let tcp = quoted(ipv4::PROTOCOL_TCP);
         for (kind, code, mtu, expected) in [
             (3, 4, 1400, IcmpErrorKind::TooBig { mtu: 1400 }),
@@ -203,13 +203,13 @@ mod tests {
     }
 
     #[test]
-    fn errors_about_others_and_damaged_ones_are_left_alone() {
+    fn non_tcp_and_corrupted_errors_are_rejected() {
         let udp = quoted(ipv4::PROTOCOL_UDP);
         assert_eq!(parsed(&error(3, 3, 0, &udp)), Err(Malformed::Protocol));
         let tcp = quoted(ipv4::PROTOCOL_TCP);
         assert_eq!(parsed(&error(3, 3, 0, &tcp[..27])), Err(Malformed::Truncated));
-        let mut damaged = error(3, 4, 1400, &tcp);
-        damaged[27] ^= 1;
-        assert_eq!(parsed(&damaged), Err(Malformed::Checksum));
+        let mut corrupted = error(3, 4, 1400, &tcp);
+        corrupted[27] ^= 1;
+        assert_eq!(parsed(&corrupted), Err(Malformed::Checksum));
     }
 }

@@ -112,7 +112,7 @@ pub fn parse_error(ip: &ipv6::Packet<'_>) -> Result<IcmpError, Malformed> {
         | (PARAMETER_PROBLEM, CODE_NEXT_HEADER) => IcmpErrorKind::Hard,
         _ => IcmpErrorKind::Soft,
     };
-    Ok(IcmpError::about(local.into(), remote.into(), tcp, kind))
+    Ok(IcmpError::for_segment(local.into(), remote.into(), tcp, kind))
 }
 
 /// Fills in the checksum of the message at `message_at` in an IPv6 packet.
@@ -143,12 +143,12 @@ mod tests {
     use crate::seq::SeqNumber;
     use proptest::prelude::*;
 
-    const US: [u8; 16] = [0xfd, 0x77, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1];
+    const LOCAL: [u8; 16] = [0xfd, 0x77, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1];
     const PEER: [u8; 16] = [0xfd, 0x77, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2];
 
     fn request(payload: &[u8]) -> Vec<u8> {
         let mut bytes = Vec::new();
-        etherparse::PacketBuilder::ipv6(PEER, US, 3)
+        etherparse::PacketBuilder::ipv6(PEER, LOCAL, 3)
             .icmpv6_echo_request(7, 9)
             .write(&mut bytes, payload)
             .unwrap();
@@ -157,13 +157,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn etherparse_finds_the_reply_right(
+        fn echo_reply_agrees_with_etherparse(
             payload in prop::collection::vec(any::<u8>(), 0..100), padding in 0usize..20
         ) {
             let mut bytes = [request(&payload), vec![0; padding]].concat();
             let len = reply_in_place(&mut bytes).unwrap();
             let (ip, rest) = etherparse::Ipv6Header::from_slice(&bytes[..len]).unwrap();
-            prop_assert_eq!((ip.source, ip.destination), (US, PEER));
+            prop_assert_eq!((ip.source, ip.destination), (LOCAL, PEER));
             prop_assert_eq!(ip.hop_limit, ipv6::DEFAULT_HOP_LIMIT);
             let (icmp, data) = etherparse::Icmpv6Header::from_slice(rest).unwrap();
             let reply = etherparse::IcmpEchoHeader { id: 7, seq: 9 };
@@ -174,7 +174,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_safe(mut bytes in prop::collection::vec(any::<u8>(), 0..100)) {
+        fn arbitrary_bytes_never_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..100)) {
             prop_assert!(reply_in_place(&mut bytes).is_err());
         }
     }
@@ -189,10 +189,10 @@ mod tests {
             traffic_class: 0,
             flow_label: 0,
         };
-        let segment = header(US, PEER, ipv6::PROTOCOL_TCP).to_bytes(1460);
+        let segment = header(LOCAL, PEER, ipv6::PROTOCOL_TCP).to_bytes(1460);
         let segment = [&segment[..], &[0, 80, 0xc3, 0x50, 1, 2, 3, 4, 9, 9]].concat();
         let message = [&[kind, code, 0, 0][..], &word.to_be_bytes(), &segment[..quoted]].concat();
-        let ip = header([0xfe; 16], US, ipv6::PROTOCOL_ICMPV6).to_bytes(message.len() as u16);
+        let ip = header([0xfe; 16], LOCAL, ipv6::PROTOCOL_ICMPV6).to_bytes(message.len() as u16);
         let mut bytes = [&ip[..], &message].concat();
         finish(&mut bytes, ipv6::HEADER_LEN);
         bytes
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn error_names_the_connection_and_what_became_of_the_segment() {
+    fn error_identifies_connection_and_kind() {
         for (kind, code, word, expected) in [
             (2, 0, 1400, IcmpErrorKind::TooBig { mtu: 1400 }),
             (2, 7, 1280, IcmpErrorKind::TooBig { mtu: 1280 }),
@@ -221,18 +221,18 @@ mod tests {
             let error = parsed(&error(kind, code, word, 50)).unwrap();
             assert_eq!(error.kind, expected);
             assert_eq!(error.seq, SeqNumber(0x0102_0304));
-            assert_eq!(error.flow.local, Endpoint::new(std::net::Ipv6Addr::from(US), 80));
+            assert_eq!(error.flow.local, Endpoint::new(std::net::Ipv6Addr::from(LOCAL), 80));
             assert_eq!(error.flow.remote, Endpoint::new(std::net::Ipv6Addr::from(PEER), 50_000));
         }
     }
 
     #[test]
-    fn errors_about_others_and_damaged_ones_are_left_alone() {
+    fn non_tcp_and_corrupted_errors_are_rejected() {
         assert_eq!(parsed(&error(2, 0, 1400, 47)), Err(Malformed::Truncated));
         assert_eq!(parsed(&error(2, 0, 1400, 39)), Err(Malformed::Truncated));
-        let mut damaged = error(2, 0, 1400, 50);
-        damaged[47] ^= 1;
-        assert_eq!(parsed(&damaged), Err(Malformed::Checksum));
+        let mut corrupted = error(2, 0, 1400, 50);
+        corrupted[47] ^= 1;
+        assert_eq!(parsed(&corrupted), Err(Malformed::Checksum));
         assert_eq!(parsed(&request(&[0; 60])), Err(Malformed::Protocol));
         let mut other = error(2, 0, 1400, 50);
         other[48 + 6] = ipv6::PROTOCOL_UDP;
@@ -241,14 +241,14 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_is_not_answered_again() {
+    fn echo_reply_gets_no_reply() {
         let mut bytes = request(b"x");
         reply_in_place(&mut bytes).unwrap();
         assert_eq!(reply_in_place(&mut bytes), Err(Malformed::Protocol));
     }
 
     #[test]
-    fn a_damaged_request_is_left_alone() {
+    fn corrupted_request_is_not_modified() {
         let mut bytes = request(b"x");
         bytes[48] ^= 1;
         let before = bytes.clone();

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn padding_is_cut_off() {
+    fn padding_is_stripped() {
         let padded = [sample(), vec![0; 30]].concat();
         let packet = Packet::parse(&padded, Checksums::Verify).unwrap();
         assert_eq!((packet.payload, packet.bytes), (&b"abc"[..], &sample()[..]));
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn each_broken_field_has_its_name() {
+    fn each_invalid_field_has_its_own_error() {
         for (at, value, expected) in [
             (0, 0x65, Malformed::Version),
             (0, 0x44, Malformed::HeaderLength),
@@ -204,7 +204,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_safe(mut bytes in prop::collection::vec(any::<u8>(), 0..100), fix: bool) {
+        fn arbitrary_bytes_never_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..100), fix: bool) {
             if let (true, Some(first)) = (fix, bytes.first_mut()) {
                 *first = 0x45;
             }

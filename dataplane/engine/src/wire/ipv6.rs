@@ -131,16 +131,16 @@ pub(super) fn address(header: &[u8; HEADER_LEN], at: usize) -> Ipv6Addr {
 
 /// Which protocol follows a chain of extension headers, and its bytes (RFC 8200 section 4).
 fn walk_extensions(mut next: u8, mut rest: &[u8]) -> Result<(u8, &[u8]), Malformed> {
-    for place in 0..=MAX_EXTENSIONS {
+    for index in 0..=MAX_EXTENSIONS {
         match next {
             // Section 4.1: hop-by-hop options come first or not at all.
-            HOP_BY_HOP if place > 0 => return Err(Malformed::ExtensionHeader),
+            HOP_BY_HOP if index > 0 => return Err(Malformed::ExtensionHeader),
             HOP_BY_HOP | DESTINATION_OPTIONS | ROUTING | FRAGMENT => {}
             _ => return Ok((next, rest)),
         }
         let (head, _) = split::<8>(rest)?;
         let len = if next == FRAGMENT { 8 } else { 8 + usize::from(head[1]) * 8 };
-        let (extension, behind) = rest.split_at_checked(len).ok_or(Malformed::Truncated)?;
+        let (extension, remainder) = rest.split_at_checked(len).ok_or(Malformed::Truncated)?;
         match next {
             // RFC 6946: with no offset and nothing to follow it is a whole packet.
             FRAGMENT if be16(head, 2) & OFFSET_OR_MORE_FRAGMENTS != 0 => {
@@ -152,7 +152,7 @@ fn walk_extensions(mut next: u8, mut rest: &[u8]) -> Result<(u8, &[u8]), Malform
             HOP_BY_HOP | DESTINATION_OPTIONS => check_options(&extension[2..])?,
             _ => {}
         }
-        (next, rest) = (head[0], behind);
+        (next, rest) = (head[0], remainder);
     }
     Err(Malformed::ExtensionHeader)
 }
@@ -228,8 +228,8 @@ mod tests {
     /// The sample with extension headers before its payload: type and bytes from the length on.
     fn extended(extensions: &[(u8, &[u8])]) -> Vec<u8> {
         let mut chain = Vec::new();
-        for (place, (_, body)) in extensions.iter().enumerate() {
-            let next = extensions.get(place + 1).map_or(PROTOCOL_UDP, |(kind, _)| *kind);
+        for (index, (_, body)) in extensions.iter().enumerate() {
+            let next = extensions.get(index + 1).map_or(PROTOCOL_UDP, |(kind, _)| *kind);
             chain.push(next);
             chain.extend_from_slice(body);
         }
@@ -243,7 +243,7 @@ mod tests {
     const PADDING: &[u8] = &[0, 1, 4, 0, 0, 0, 0];
 
     #[test]
-    fn padding_is_cut_off() {
+    fn padding_is_stripped() {
         let padded = [sample(), vec![0; 30]].concat();
         let packet = Packet::parse(&padded).unwrap();
         assert_eq!((packet.payload, packet.bytes), (&b"abc"[..], &sample()[..]));
@@ -252,16 +252,20 @@ mod tests {
     #[test]
     fn extension_headers_are_skipped() {
         let skippable: &[u8] = &[0, 0x1e, 2, 7, 7, 0, 0];
-        let spent_route: &[u8] = &[0, 0, 0, 0, 0, 0, 0];
-        let whole: &[u8] = &[0, 0, 0, 1, 2, 3, 4];
+        let no_segments_left: &[u8] = &[0, 0, 0, 0, 0, 0, 0];
+        let atomic_fragment: &[u8] = &[0, 0, 0, 1, 2, 3, 4];
         let long = [&[1_u8, 1, 12][..], &[0; 12]].concat();
         for extensions in [
             vec![(HOP_BY_HOP, PADDING)],
             vec![(DESTINATION_OPTIONS, skippable)],
             vec![(DESTINATION_OPTIONS, &long[..])],
-            vec![(ROUTING, spent_route)],
-            vec![(FRAGMENT, whole)],
-            vec![(HOP_BY_HOP, PADDING), (ROUTING, spent_route), (DESTINATION_OPTIONS, PADDING)],
+            vec![(ROUTING, no_segments_left)],
+            vec![(FRAGMENT, atomic_fragment)],
+            vec![
+                (HOP_BY_HOP, PADDING),
+                (ROUTING, no_segments_left),
+                (DESTINATION_OPTIONS, PADDING),
+            ],
             vec![(DESTINATION_OPTIONS, PADDING); MAX_EXTENSIONS],
         ] {
             let bytes = extended(&extensions);
@@ -271,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn what_must_not_be_skipped_is_refused() {
+    fn unskippable_extension_headers_are_rejected() {
         for (extensions, expected) in [
             (vec![(ROUTING, &[0, 0, 1, 0, 0, 0, 0][..])], Malformed::RoutingHeader),
             (vec![(FRAGMENT, &[0, 0, 1, 0, 0, 0, 0][..])], Malformed::Fragment),
@@ -305,13 +309,13 @@ mod tests {
     }
 
     #[test]
-    fn solicited_node_group_holds_the_last_three_bytes() {
+    fn solicited_node_address_keeps_the_last_three_bytes() {
         let address = "2001:db8::12:3456:789a".parse::<Addr>().unwrap();
         assert_eq!(solicited_node(address).to_string(), "ff02::1:ff56:789a");
     }
 
     #[test]
-    fn a_card_has_a_link_local_address() {
+    fn link_local_address_is_derived_from_mac() {
         let mac = Mac([0x02, 0x48, 0x46, 0x00, 0x00, 0x64]);
         assert_eq!(link_local(mac).to_string(), "fe80::48:46ff:fe00:64");
     }
@@ -340,7 +344,7 @@ mod tests {
         }
 
         #[test]
-        fn extension_headers_are_walked_as_etherparse_walks_them(
+        fn extension_header_parsing_agrees_with_etherparse(
             chain in prop::collection::vec((0usize..3, 0u8..3), 1..6)
         ) {
             let kinds = [DESTINATION_OPTIONS, ROUTING, FRAGMENT];
@@ -358,7 +362,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_safe(
+        fn arbitrary_bytes_never_panic(
             mut bytes in prop::collection::vec(any::<u8>(), 0..160), shape: Option<[u8; 2]>
         ) {
             // Random bytes alone would hardly ever get to an extension header.

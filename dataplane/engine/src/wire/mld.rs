@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn smoltcp_reads_a_report_as_it_was_meant() {
+    fn report_agrees_with_smoltcp() {
         use smoltcp::wire::{
             Icmpv6Packet, Icmpv6Repr, Ipv6Packet, MldAddressRecord, MldRecordType, MldRepr,
         };
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn queries_are_checked() {
+    fn queries_are_validated() {
         let query = |source: &str, hop_limit, len: usize| {
             let header = ipv6::Header {
                 source: source.parse().unwrap(),

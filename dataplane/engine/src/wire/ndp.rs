@@ -59,7 +59,7 @@ impl Message {
     /// It is not a valid solicitation or advertisement.
     pub fn parse(ip: &ipv6::Packet<'_>, checks: Checksums) -> Result<Message, Malformed> {
         let (kind, code, bytes) = icmpv6::message(ip, checks)?;
-        let (solicits, option) = match (kind, code) {
+        let (is_solicitation, option) = match (kind, code) {
             (icmpv6::NEIGHBOUR_SOLICITATION, 0) => (true, SOURCE_LINK_LAYER_ADDRESS),
             (icmpv6::NEIGHBOUR_ADVERTISEMENT, 0) => (false, TARGET_LINK_LAYER_ADDRESS),
             _ => return Err(Malformed::Protocol),
@@ -76,7 +76,7 @@ impl Message {
             return Err(Malformed::Address);
         }
         let (source, destination) = (ip.header.source, ip.header.destination);
-        if solicits {
+        if is_solicitation {
             let probe = source.is_unspecified();
             if probe && (destination != ipv6::solicited_node(target.into()) || mac.is_some()) {
                 return Err(Malformed::Address);
@@ -186,7 +186,7 @@ mod tests {
     }
 
     /// Changes one byte, and fixes the checksum.
-    fn spoilt(bytes: &[u8], at: usize, value: u8) -> Vec<u8> {
+    fn with_byte(bytes: &[u8], at: usize, value: u8) -> Vec<u8> {
         let mut bytes = bytes.to_vec();
         bytes[at] = value;
         icmpv6::finish(&mut bytes, ipv6::HEADER_LEN);
@@ -194,19 +194,19 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_back() {
-        let asked = solicitation();
-        let group = ipv6::solicited_node(asked.target.into());
-        assert_eq!(parse(&asked.to_bytes(group)), Ok(Message::Solicitation(asked)));
+    fn messages_round_trip() {
+        let request = solicitation();
+        let group = ipv6::solicited_node(request.target.into());
+        assert_eq!(parse(&request.to_bytes(group)), Ok(Message::Solicitation(request)));
         for (solicited, replaces) in [(true, true), (false, true), (true, false)] {
             let sent = Advertisement { solicited, replaces, ..advertisement() };
-            let to = if solicited { asked.source } else { ipv6::ALL_NODES };
+            let to = if solicited { request.source } else { ipv6::ALL_NODES };
             assert_eq!(parse(&sent.to_bytes(to)), Ok(Message::Advertisement(sent)));
         }
     }
 
     #[test]
-    fn smoltcp_reads_them_as_they_were_meant() {
+    fn messages_agree_with_smoltcp() {
         use smoltcp::wire::{
             Icmpv6Packet, Icmpv6Repr, Ipv6Packet, NdiscNeighborFlags, NdiscRepr, RawHardwareAddress,
         };
@@ -231,10 +231,10 @@ mod tests {
     }
 
     #[test]
-    fn each_check_of_rfc_4861_section_7_1_is_made() {
-        let asked = solicitation();
-        let group = ipv6::solicited_node(asked.target.into());
-        let good = asked.to_bytes(group);
+    fn rfc_4861_section_7_1_checks_are_enforced() {
+        let request = solicitation();
+        let group = ipv6::solicited_node(request.target.into());
+        let valid = request.to_bytes(group);
         for (at, value, expected) in [
             (7, 254, Malformed::HopLimit),
             (40, 133, Malformed::Protocol),
@@ -243,12 +243,12 @@ mod tests {
             (65, 0, Malformed::Option),
             (65, 2, Malformed::Option),
         ] {
-            assert_eq!(parse(&spoilt(&good, at, value)), Err(expected), "byte {at} = {value}");
+            assert_eq!(parse(&with_byte(&valid, at, value)), Err(expected), "byte {at} = {value}");
         }
-        let mut bytes = good;
+        let mut bytes = valid;
         bytes[50] ^= 1;
         assert_eq!(parse(&bytes), Err(Malformed::Checksum));
-        let probe = Solicitation { source: Ipv6Addr::UNSPECIFIED, ..asked };
+        let probe = Solicitation { source: Ipv6Addr::UNSPECIFIED, ..request };
         assert_eq!(parse(&probe.to_bytes(group)), Err(Malformed::Address), "a probe with a MAC");
         let without_option = |bytes: &[u8]| {
             let mut bytes = bytes[..PACKET_LEN - OPTION_LEN].to_vec();
@@ -258,18 +258,18 @@ mod tests {
         };
         let bare = Solicitation { source_mac: None, ..probe };
         assert_eq!(parse(&without_option(&probe.to_bytes(group))), Ok(Message::Solicitation(bare)));
-        let astray = without_option(&probe.to_bytes(asked.target));
-        assert_eq!(parse(&astray), Err(Malformed::Address), "a probe to no group");
-        let shouted = advertisement().to_bytes(ipv6::ALL_NODES);
-        assert_eq!(parse(&shouted), Err(Malformed::Address), "solicited, but to all nodes");
+        let unicast_probe = without_option(&probe.to_bytes(request.target));
+        assert_eq!(parse(&unicast_probe), Err(Malformed::Address), "a probe to no group");
+        let multicast = advertisement().to_bytes(ipv6::ALL_NODES);
+        assert_eq!(parse(&multicast), Err(Malformed::Address), "solicited, but to all nodes");
     }
 
     proptest! {
         #[test]
-        fn any_message_is_safe(
-            mut bytes in prop::collection::vec(any::<u8>(), 4..80), solicits: bool
+        fn arbitrary_messages_never_panic(
+            mut bytes in prop::collection::vec(any::<u8>(), 4..80), is_solicitation: bool
         ) {
-            bytes[..2].copy_from_slice(&[if solicits { 135 } else { 136 }, 0]);
+            bytes[..2].copy_from_slice(&[if is_solicitation { 135 } else { 136 }, 0]);
             let header = ipv6::Header {
                 source: address("fd77::9"),
                 destination: address("fd77::64"),

@@ -81,13 +81,13 @@ pub enum Told {
 /// Reads the header that a proxy has sent, of either version.
 #[must_use]
 pub fn read(bytes: &[u8]) -> Told {
-    let begins = |with: &[u8]| {
-        let len = with.len().min(bytes.len());
-        with[..len] == bytes[..len]
+    let may_start_with = |prefix: &[u8]| {
+        let len = prefix.len().min(bytes.len());
+        prefix[..len] == bytes[..len]
     };
-    if begins(b"PROXY ") {
+    if may_start_with(b"PROXY ") {
         read_text(bytes)
-    } else if begins(&SIGNATURE) {
+    } else if may_start_with(&SIGNATURE) {
         read_binary(bytes).unwrap_or(Told::Partial)
     } else {
         Told::Other
@@ -110,11 +110,11 @@ fn read_text(bytes: &[u8]) -> Told {
                 let addr: Addr = addr.parse().ok()?;
                 // Proxies that listen to both versions write IPv4 clients as `::ffff:192.0.2.1`, or
                 // plainly.
-                let fits = family == "TCP6" || family == "TCP4" && addr.is_ipv4();
-                fits.then_some(Endpoint::new(addr, port))
+                let matches_family = family == "TCP6" || family == "TCP4" && addr.is_ipv4();
+                matches_family.then_some(Endpoint::new(addr, port))
             };
-            let ends = (endpoint(to, to_port), endpoint(from, from_port));
-            let (Some(local), Some(remote)) = ends else { return Told::Other };
+            let endpoints = (endpoint(to, to_port), endpoint(from, from_port));
+            let (Some(local), Some(remote)) = endpoints else { return Told::Other };
             Told::Header(end + 2, Some(Flow { local, remote }))
         }
         _ => Told::Other,
@@ -158,21 +158,24 @@ mod tests {
     use super::*;
 
     fn flow(client: &str, vip: &str) -> Flow {
-        let end = |text: &str, port| Endpoint::new(text.parse::<Addr>().unwrap(), port);
-        Flow { local: end(vip, 443), remote: end(client, 56_324) }
+        let endpoint = |text: &str, port| Endpoint::new(text.parse::<Addr>().unwrap(), port);
+        Flow { local: endpoint(vip, 443), remote: endpoint(client, 56_324) }
     }
 
     #[test]
-    fn text_is_the_one_of_the_specification() {
-        let of = |client, vip| header(ProxyHeader::V1, &flow(client, vip)).to_vec();
-        assert_eq!(of("192.0.2.9", "192.0.2.1"), b"PROXY TCP4 192.0.2.9 192.0.2.1 56324 443\r\n");
-        assert_eq!(of("2001:db8::9", "::1"), b"PROXY TCP6 2001:db8::9 ::1 56324 443\r\n");
+    fn v1_header_matches_the_specification() {
+        let build = |client, vip| header(ProxyHeader::V1, &flow(client, vip)).to_vec();
+        assert_eq!(
+            build("192.0.2.9", "192.0.2.1"),
+            b"PROXY TCP4 192.0.2.9 192.0.2.1 56324 443\r\n"
+        );
+        assert_eq!(build("2001:db8::9", "::1"), b"PROXY TCP6 2001:db8::9 ::1 56324 443\r\n");
         let longest = "ffff:ffff:ffff:ffff:ffff:ffff:ffff:fffe";
-        assert!(of(longest, longest).len() <= MAX_LEN);
+        assert!(build(longest, longest).len() <= MAX_LEN);
     }
 
     #[test]
-    fn binary_is_the_one_of_the_specification() {
+    fn v2_header_matches_the_specification() {
         let ipv4 = header(ProxyHeader::V2, &flow("192.0.2.9", "192.0.2.1"));
         let expected = [
             0x0d, 0x0a, 0x0d, 0x0a, 0x00, 0x0d, 0x0a, 0x51, 0x55, 0x49, 0x54, 0x0a, 0x21, 0x11, 0,
@@ -185,14 +188,18 @@ mod tests {
     }
 
     #[test]
-    fn header_is_read_as_it_was_written_once_it_is_whole() {
+    fn header_round_trips_once_complete() {
         for (client, vip) in [("192.0.2.9", "192.0.2.1"), ("2001:db8::9", "2001:db8::1")] {
             for version in [ProxyHeader::V1, ProxyHeader::V2] {
                 let flow = flow(client, vip);
                 let mut bytes = header(version, &flow).to_vec();
                 let len = bytes.len();
-                for cut in 0..len {
-                    assert_eq!(read(&bytes[..cut]), Told::Partial, "{version:?} {cut}");
+                for prefix_len in 0..len {
+                    assert_eq!(
+                        read(&bytes[..prefix_len]),
+                        Told::Partial,
+                        "{version:?} {prefix_len}"
+                    );
                 }
                 bytes.extend(b"GET /");
                 assert_eq!(read(&bytes), Told::Header(len, Some(flow)));
@@ -201,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn proxy_may_speak_for_itself_or_not_know() {
+    fn local_and_unknown_headers_have_no_flow() {
         let local = [&SIGNATURE[..], &[LOCAL, 0, 0, 3, 1, 2, 3]].concat();
         assert_eq!(read(&local), Told::Header(19, None));
         assert_eq!(read(&OWN), Told::Header(OWN.len(), None));
@@ -210,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn ends_may_be_of_two_ip_versions() {
+    fn endpoints_may_have_different_ip_versions() {
         let mixed = flow("2001:db8::9", "192.0.2.1");
         let line = b"PROXY TCP6 2001:db8::9 ::ffff:192.0.2.1 56324 443\r\n";
         assert_eq!(header(ProxyHeader::V1, &mixed)[..], line[..]);
@@ -230,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_header_is_told_at_once() {
+    fn invalid_headers_are_rejected_immediately() {
         let short = [&SIGNATURE[..], &[PROXY, TCP_OVER_IPV4, 0, 2, 1, 1]].concat();
         let long = [b"PROXY TCP4 ".to_vec(), vec![b'1'; 100]].concat();
         for bytes in [
@@ -249,8 +256,8 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
-            for begin in [&b""[..], b"PROXY ", &SIGNATURE, b"PROXY TCP4 1.2.3.4 "] {
-                let _ = read(&[begin, &bytes].concat());
+            for prefix in [&b""[..], b"PROXY ", &SIGNATURE, b"PROXY TCP4 1.2.3.4 "] {
+                let _ = read(&[prefix, &bytes].concat());
             }
         }
     }

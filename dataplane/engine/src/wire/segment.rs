@@ -42,11 +42,11 @@ pub struct Segment<'a> {
     /// The whole L3 packet without Ethernet padding: what gets logged.
     pub packet: &'a [u8],
     /// Where the shard has its connection, if that was looked up; a hint that may be outdated.
-    pub(crate) place: u32,
+    pub(crate) slot_hint: u32,
 }
 
 /// The segment's connection is unknown or has not been looked up.
-pub(crate) const NO_PLACE: u32 = u32::MAX;
+pub(crate) const UNKNOWN_SLOT: u32 = u32::MAX;
 
 impl<'a> Segment<'a> {
     /// Parses an IPv4 or IPv6 packet. Ignores bytes beyond its total length.
@@ -126,7 +126,7 @@ impl<'a> Segment<'a> {
             options: header.options,
             payload,
             packet,
-            place: NO_PLACE,
+            slot_hint: UNKNOWN_SLOT,
         })
     }
 
@@ -135,7 +135,7 @@ impl<'a> Segment<'a> {
     /// [`Shard::look_up`]: crate::shard::Shard::look_up
     #[inline]
     pub fn is_stranger(&self) -> bool {
-        self.place == NO_PLACE
+        self.slot_hint == UNKNOWN_SLOT
     }
 
     /// The slot that [`Shard::look_up`] found for it, or [`NO_SLOT`].
@@ -144,7 +144,7 @@ impl<'a> Segment<'a> {
     /// [`NO_SLOT`]: crate::shard::NO_SLOT
     #[inline]
     pub fn slot(&self) -> u32 {
-        self.place
+        self.slot_hint
     }
 
     /// The sequence space that it takes (SEG.LEN): data, SYN and FIN.

@@ -161,7 +161,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn etherparse_finds_our_datagrams_right(
+        fn datagrams_agree_with_etherparse(
             parts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..100), 0..4)
         ) {
             let parts: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
@@ -174,7 +174,7 @@ mod tests {
         }
 
         #[test]
-        fn etherparse_finds_our_datagrams_over_ipv6_right(
+        fn ipv6_datagrams_agree_with_etherparse(
             parts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..100), 0..4)
         ) {
             let parts: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
@@ -187,7 +187,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_safe(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
+        fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
             let over_ipv6 = [&ipv6_header().to_bytes(bytes.len() as u16)[..], &bytes].concat();
             let _ = parse_ipv6(&over_ipv6);
             let bytes = [&ip_header().to_bytes(bytes.len() as u16)[..], &bytes].concat();
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn over_ipv6_a_checksum_must_be_there_and_right() {
+    fn ipv6_requires_a_valid_checksum() {
         let mut bytes = packet_ipv6(&[b"abc"]);
         bytes[50] ^= 1;
         assert_eq!(parse_ipv6(&bytes), Err(Malformed::Checksum));
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_checksum_is_refused_and_a_missing_one_is_not() {
+    fn ipv4_checksum_is_optional_but_must_be_valid() {
         let mut bytes = packet(&[b"abc"]);
         bytes[30] ^= 1;
         assert_eq!(parse(&bytes), Err(Malformed::Checksum));
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn the_length_field_counts() {
+    fn length_field_determines_the_payload() {
         let mut bytes = packet(&[b"abc"]);
         bytes[26..28].fill(0);
         for (len, expected) in [

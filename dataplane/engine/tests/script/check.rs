@@ -7,46 +7,46 @@ use super::syntax::{Number, Opt, Segment};
 /// The first thing about `got` that is not as expected.
 pub fn compare(expected: &Segment, got: &Packet, flow: &Flow) -> Result<(), String> {
     let tcp = &got.tcp;
-    let differ = |what: &str, expected: String, got: String| {
+    let check_field = |field: &str, expected: String, got: String| {
         if expected == got {
             Ok(())
         } else {
-            Err(format!("{what}: expected {expected}, got {got}"))
+            Err(format!("{field}: expected {expected}, got {got}"))
         }
     };
-    differ("flags", letters(expected.flags), letters(tcp.flags))?;
+    check_field("flags", letters(expected.flags), letters(tcp.flags))?;
     if let Some(seq) = expected.seq.filter(|seq| *seq != Number::Any) {
-        let expected = flow.relative_to_iss(flow.our_number(seq));
-        differ("sequence number", expected, flow.relative_to_iss(tcp.seq))?;
+        let expected = flow.relative_to_iss(flow.shard_number(seq));
+        check_field("sequence number", expected, flow.relative_to_iss(tcp.seq))?;
     }
     if let Some(len) = expected.len {
-        differ("length", len.to_string(), got.payload.len().to_string())?;
+        check_field("length", len.to_string(), got.payload.len().to_string())?;
     }
     if let Some(ack) = expected.ack.filter(|ack| *ack != Number::Any) {
         let expected = flow.relative_to_isn(flow.peer_number(ack));
-        differ("acknowledgment", expected, flow.relative_to_isn(tcp.ack))?;
+        check_field("acknowledgment", expected, flow.relative_to_isn(tcp.ack))?;
     }
     if let Some(window) = expected.window {
-        differ("window", window.to_string(), tcp.window.to_string())?;
+        check_field("window", window.to_string(), tcp.window.to_string())?;
     }
     let urgent = expected.urgent.unwrap_or(0);
     if expected.flags & URG != 0 || urgent != 0 {
-        differ("urgent pointer", urgent.to_string(), tcp.urgent.to_string())?;
+        check_field("urgent pointer", urgent.to_string(), tcp.urgent.to_string())?;
     }
     if let Some(expected) = &expected.options {
         compare_options(expected, got, flow)?;
     }
     if let Some(ecn) = expected.ip.ecn {
-        differ("ECN", ecn.to_string(), (got.ip.traffic_class & 3).to_string())?;
+        check_field("ECN", ecn.to_string(), (got.ip.traffic_class & 3).to_string())?;
     }
     if let Some(dscp) = expected.ip.dscp {
-        differ("DSCP", dscp.to_string(), (got.ip.traffic_class >> 2).to_string())?;
+        check_field("DSCP", dscp.to_string(), (got.ip.traffic_class >> 2).to_string())?;
     }
     if let Some(ttl) = expected.ip.ttl {
-        differ("TTL", ttl.to_string(), got.ip.ttl.to_string())?;
+        check_field("TTL", ttl.to_string(), got.ip.ttl.to_string())?;
     }
     if let Some(fragment) = expected.ip.fragment {
-        differ("fragment field", fragment.to_string(), got.ip.fragment.to_string())?;
+        check_field("fragment field", fragment.to_string(), got.ip.fragment.to_string())?;
     }
     compare_content(expected, got, flow)
 }
@@ -69,30 +69,32 @@ fn compare_options(expected: &[Opt], got: &Packet, flow: &Flow) -> Result<(), St
     let found = options(&got.tcp.options)?;
     let expected: Vec<&Opt> = expected.iter().filter(|option| **option != Opt::Nop).collect();
     for option in &expected {
-        if !found.iter().any(|other| is_option(option, other, flow)) {
-            return Err(format!("options: no {}", text_of(option, flow)));
+        if !found.iter().any(|other| option_matches(option, other, flow)) {
+            return Err(format!("options: no {}", format_option(option, flow)));
         }
     }
     if found.len() == expected.len() { Ok(()) } else { Err("options: there are more".to_owned()) }
 }
 
-fn is_option(expected: &Opt, found: &Opt, flow: &Flow) -> bool {
+fn option_matches(expected: &Opt, found: &Opt, flow: &Flow) -> bool {
     match (expected, found) {
         (
             Opt::Timestamps { value, echo },
             Opt::Timestamps { value: Number::Raw(found_value), echo: Number::Raw(found_echo) },
         ) => {
-            let value_fits = match value {
-                Number::Relative(n) => found_value.wrapping_sub(flow.first_stamp()) == *n as u32,
+            let value_matches = match value {
+                Number::Relative(n) => {
+                    found_value.wrapping_sub(flow.first_timestamp()) == *n as u32
+                }
                 Number::Raw(raw) => raw == found_value,
                 Number::Last | Number::Any => true,
             };
-            let echo_fits = match echo {
+            let echo_matches = match echo {
                 Number::Relative(n) => *found_echo == *n as u32,
                 Number::Raw(raw) => raw == found_echo,
                 Number::Last | Number::Any => true,
             };
-            value_fits && echo_fits
+            value_matches && echo_matches
         }
         (Opt::Sack(expected), Opt::Sack(found)) => {
             let raw = |(start, end): &(Number, Number)| {
@@ -120,7 +122,8 @@ pub fn render(packet: &Packet, flow: &Flow) -> String {
     }
     let options = options(&tcp.options).unwrap_or_default();
     if !options.is_empty() {
-        let options: Vec<String> = options.iter().map(|option| text_of(option, flow)).collect();
+        let options: Vec<String> =
+            options.iter().map(|option| format_option(option, flow)).collect();
         text += &format!(" <{}>", options.join(","));
     }
     match packet.ip.traffic_class & 3 {
@@ -129,17 +132,17 @@ pub fn render(packet: &Packet, flow: &Flow) -> String {
     }
 }
 
-fn text_of(option: &Opt, flow: &Flow) -> String {
+fn format_option(option: &Opt, flow: &Flow) -> String {
     match option {
         Opt::Mss(mss) => format!("mss {mss}"),
         Opt::WindowScale(shift) => format!("wscale {shift}"),
         Opt::SackPermitted => "sackOK".to_owned(),
         Opt::Timestamps { value, echo } => {
             let value = match value {
-                Number::Raw(raw) => relative_stamp(*raw, flow),
-                other => number(*other),
+                Number::Raw(raw) => relative_timestamp(*raw, flow),
+                other => format_number(*other),
             };
-            format!("TS val {value} ecr {}", number(*echo))
+            format!("TS val {value} ecr {}", format_number(*echo))
         }
         Opt::Sack(blocks) => {
             let raw = |number: Number| flow.relative_to_isn(flow.peer_number(number));
@@ -153,12 +156,12 @@ fn text_of(option: &Opt, flow: &Flow) -> String {
     }
 }
 
-fn relative_stamp(raw: u32, flow: &Flow) -> String {
-    raw.wrapping_sub(flow.first_stamp()).to_string()
+fn relative_timestamp(raw: u32, flow: &Flow) -> String {
+    raw.wrapping_sub(flow.first_timestamp()).to_string()
 }
 
-fn number(number: Number) -> String {
-    match number {
+fn format_number(format_number: Number) -> String {
+    match format_number {
         Number::Relative(n) => n.to_string(),
         Number::Raw(raw) => raw.to_string(),
         Number::Last => "last".to_owned(),

@@ -13,7 +13,7 @@ use super::syntax::{Number, Opt, Segment};
 const DEFAULT_MSS: u16 = 536;
 const DEFAULT_MSS_IPV6: u16 = 1220;
 /// The shard sends no smaller full segments than this, whatever the peer names.
-const LEAST_MSS: u16 = 88;
+const MIN_MSS: u16 = 88;
 /// Window of the peer until a line gives another one.
 const DEFAULT_WINDOW: u16 = 65_535;
 
@@ -47,22 +47,22 @@ pub struct Flow {
     /// What the service was told.
     pub events: BTreeSet<&'static str>,
     /// The peer's first TSval and when it was sent.
-    offered: Option<(u32, u64)>,
+    peer_timestamp: Option<(u32, u64)>,
     /// The shard's first TSval, and its last.
-    stamps: Option<(u32, u32)>,
+    shard_timestamps: Option<(u32, u32)>,
     /// Segment size and window scale that the peer named.
     peer_mss: u16,
     peer_scales: bool,
     /// Window scale that the shard named.
     scale: Option<u8>,
     /// The highest acknowledgment number and the right edge that the shard has told.
-    told: Option<(u32, u32)>,
+    advertised: Option<(u32, u32)>,
     /// The flow label of the shard's packets.
     label: Option<u32>,
 }
 
-fn default_mss(end: Endpoint) -> u16 {
-    if end.addr.is_ipv4() { DEFAULT_MSS } else { DEFAULT_MSS_IPV6 }
+fn default_mss(endpoint: Endpoint) -> u16 {
+    if endpoint.addr.is_ipv4() { DEFAULT_MSS } else { DEFAULT_MSS_IPV6 }
 }
 
 /// Byte `at` of any stream, if a script does not say otherwise.
@@ -84,12 +84,12 @@ impl Flow {
             written: Vec::new(),
             read: 0,
             events: BTreeSet::new(),
-            offered: None,
-            stamps: None,
+            peer_timestamp: None,
+            shard_timestamps: None,
             peer_mss,
             peer_scales: false,
             scale: None,
-            told: None,
+            advertised: None,
             label: None,
         }
     }
@@ -99,7 +99,7 @@ impl Flow {
         self.isn = isn;
         self.peer_end = isn;
         self.read = 0;
-        self.offered = None;
+        self.peer_timestamp = None;
         (self.peer_mss, self.peer_scales) = (default_mss(self.local), false);
     }
 
@@ -113,7 +113,7 @@ impl Flow {
     }
 
     /// A number of the shard's.
-    pub fn our_number(&self, number: Number) -> u32 {
+    pub fn shard_number(&self, number: Number) -> u32 {
         match number {
             Number::Relative(n) => self.iss.unwrap_or(0).wrapping_add(n as u32),
             Number::Raw(raw) => raw,
@@ -131,8 +131,8 @@ impl Flow {
     }
 
     /// The shard's first TSval.
-    pub fn first_stamp(&self) -> u32 {
-        self.stamps.map_or(0, |(first, _)| first)
+    pub fn first_timestamp(&self) -> u32 {
+        self.shard_timestamps.map_or(0, |(first, _)| first)
     }
 
     /// The bytes of a segment that the peer sends.
@@ -157,32 +157,32 @@ impl Flow {
         let ack = if segment.flags & ACK != 0 { Some(Number::Last) } else { None };
         let options = match &segment.options {
             Some(options) => self.encode(options),
-            None => self.usual_options(segment.flags, now_us),
+            None => self.default_options(segment.flags, now_us),
         };
         if segment.flags & SYN != 0 {
-            self.note_syn(segment.options.as_deref().unwrap_or_default(), now_us);
+            self.record_syn_options(segment.options.as_deref().unwrap_or_default(), now_us);
         }
         TcpFields {
             source_port: self.remote.port,
             destination_port: self.local.port,
             seq,
-            ack: segment.ack.or(ack).map_or(0, |ack| self.our_number(ack)),
+            ack: segment.ack.or(ack).map_or(0, |ack| self.shard_number(ack)),
             flags: segment.flags,
             window: self.window,
             urgent: segment.urgent.unwrap_or(0),
             options,
-            data_offset: segment.damage.data_offset,
-            reserved: segment.damage.reserved,
+            data_offset: segment.corruption.data_offset,
+            reserved: segment.corruption.reserved,
         }
     }
 
-    fn note_syn(&mut self, options: &[Opt], now_us: u64) {
+    fn record_syn_options(&mut self, options: &[Opt], now_us: u64) {
         for option in options {
             match option {
                 Opt::Mss(mss) => self.peer_mss = *mss,
                 Opt::WindowScale(_) => self.peer_scales = true,
                 Opt::Timestamps { value: Number::Relative(value), .. } => {
-                    self.offered = Some((*value as u32, now_us));
+                    self.peer_timestamp = Some((*value as u32, now_us));
                 }
                 _ => {}
             }
@@ -190,8 +190,10 @@ impl Flow {
     }
 
     /// Timestamps, once both sides have them.
-    fn usual_options(&self, flags: u8, now_us: u64) -> Vec<u8> {
-        let (Some((value, since_us)), Some((_, last))) = (self.offered, self.stamps) else {
+    fn default_options(&self, flags: u8, now_us: u64) -> Vec<u8> {
+        let (Some((value, since_us)), Some((_, last))) =
+            (self.peer_timestamp, self.shard_timestamps)
+        else {
             return Vec::new();
         };
         if flags & (SYN | RST) != 0 {
@@ -216,14 +218,14 @@ impl Flow {
                 Opt::SackPermitted => bytes.extend([SACK_PERMITTED, 2]),
                 Opt::Timestamps { value, echo } => {
                     bytes.extend([TIMESTAMPS, 10]);
-                    bytes.extend(self.stamp_of_peer(*value).to_be_bytes());
-                    bytes.extend(self.stamp_of_ours(*echo).to_be_bytes());
+                    bytes.extend(self.peer_timestamp_value(*value).to_be_bytes());
+                    bytes.extend(self.shard_timestamp_value(*echo).to_be_bytes());
                 }
                 Opt::Sack(blocks) => {
                     bytes.extend([SACK, 2 + 8 * blocks.len() as u8]);
                     for (start, end) in blocks {
-                        bytes.extend(self.our_number(*start).to_be_bytes());
-                        bytes.extend(self.our_number(*end).to_be_bytes());
+                        bytes.extend(self.shard_number(*start).to_be_bytes());
+                        bytes.extend(self.shard_number(*end).to_be_bytes());
                     }
                 }
                 Opt::Nop => bytes.push(NOP),
@@ -236,20 +238,20 @@ impl Flow {
     }
 
     /// The peer's timestamps are written as they are.
-    fn stamp_of_peer(&self, number: Number) -> u32 {
+    fn peer_timestamp_value(&self, number: Number) -> u32 {
         match number {
             Number::Relative(value) => value as u32,
             Number::Raw(value) => value,
-            Number::Last | Number::Any => self.offered.map_or(0, |(value, _)| value),
+            Number::Last | Number::Any => self.peer_timestamp.map_or(0, |(value, _)| value),
         }
     }
 
     /// The shard's are written as time since its first one.
-    fn stamp_of_ours(&self, number: Number) -> u32 {
+    fn shard_timestamp_value(&self, number: Number) -> u32 {
         match number {
-            Number::Relative(value) => self.first_stamp().wrapping_add(value as u32),
+            Number::Relative(value) => self.first_timestamp().wrapping_add(value as u32),
             Number::Raw(value) => value,
-            Number::Last | Number::Any => self.stamps.map_or(0, |(_, last)| last),
+            Number::Last | Number::Any => self.shard_timestamps.map_or(0, |(_, last)| last),
         }
     }
 
@@ -264,9 +266,9 @@ impl Flow {
         for option in &options {
             match option {
                 Opt::Timestamps { value, .. } => {
-                    let value = self.stamp_of_peer(*value);
-                    let first = self.stamps.map_or(value, |(first, _)| first);
-                    self.stamps = Some((first, value));
+                    let value = self.peer_timestamp_value(*value);
+                    let first = self.shard_timestamps.map_or(value, |(first, _)| first);
+                    self.shard_timestamps = Some((first, value));
                 }
                 Opt::WindowScale(shift) if syn => self.scale = Some(*shift),
                 Opt::Mss(_) | Opt::WindowScale(_) | Opt::SackPermitted if !syn => {
@@ -284,7 +286,7 @@ impl Flow {
             return Err(format!("it comes from {source}"));
         }
         self.check_label(packet)?;
-        if len > 0 && len + tcp.options.len() > usize::from(self.peer_mss.max(LEAST_MSS)) {
+        if len > 0 && len + tcp.options.len() > usize::from(self.peer_mss.max(MIN_MSS)) {
             return Err("the segment is larger than the peer's MSS (RFC 9293 MUST-16)".to_owned());
         }
         let controls = (tcp.flags & SYN != 0) as u32 + (tcp.flags & 1) as u32;
@@ -302,8 +304,8 @@ impl Flow {
         if label != first {
             return Err(format!("the flow label changes from {first:#x} to {label:#x}"));
         }
-        let none = packet.ip.family() == Family::V6 && label == 0;
-        if none { Err("no flow label".to_owned()) } else { Ok(()) }
+        let missing = packet.ip.family() == Family::V6 && label == 0;
+        if missing { Err("no flow label".to_owned()) } else { Ok(()) }
     }
 
     /// A new incarnation of the connection.
@@ -311,14 +313,14 @@ impl Flow {
         self.iss.get_or_insert(iss);
         self.sent_end = iss;
         self.written.clear();
-        (self.stamps, self.scale, self.told) = (None, None, None);
+        (self.shard_timestamps, self.scale, self.advertised) = (None, None, None);
     }
 
     fn check_window(&mut self, tcp: &TcpFields, syn: bool) -> Result<(), String> {
         let scaled = self.peer_scales && !syn;
         let shift = if scaled { self.scale.unwrap_or(0) } else { 0 };
         let edge = tcp.ack.wrapping_add(u32::from(tcp.window) << shift);
-        if let Some((ack, right)) = self.told {
+        if let Some((ack, right)) = self.advertised {
             if (tcp.ack.wrapping_sub(ack) as i32) < 0 {
                 return Err("the acknowledgment number goes back".to_owned());
             }
@@ -326,7 +328,7 @@ impl Flow {
                 return Err("the window shrinks (RFC 9293 SHLD-14)".to_owned());
             }
         }
-        self.told = Some((tcp.ack, edge));
+        self.advertised = Some((tcp.ack, edge));
         Ok(())
     }
 }
@@ -339,16 +341,16 @@ fn relative(raw: u32, base: u32) -> String {
 /// Options of a packet of the shard's, numbers as they stand there.
 pub fn options(bytes: &[u8]) -> Result<Vec<Opt>, String> {
     let (mut options, mut rest) = (Vec::new(), bytes);
-    while let [kind, behind @ ..] = rest {
+    while let [kind, tail @ ..] = rest {
         if *kind == END {
-            let zeros = behind.iter().all(|byte| *byte == 0);
+            let zeros = tail.iter().all(|byte| *byte == 0);
             return if zeros { Ok(options) } else { Err("padding (RFC 9293 MUST-69)".to_owned()) };
         }
         if *kind == NOP {
-            rest = behind;
+            rest = tail;
             continue;
         }
-        let len = usize::from(*behind.first().ok_or("an option without length")?);
+        let len = usize::from(*tail.first().ok_or("an option without length")?);
         let data = rest.get(2..len).ok_or("an option of an impossible length")?;
         options.push(match (*kind, data.len()) {
             (MSS, 2) => Opt::Mss(be16(data, 0)),

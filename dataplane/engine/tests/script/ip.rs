@@ -116,8 +116,8 @@ impl IpFields {
     }
 
     fn encode_ipv6(&self, protocol: u8, payload: &[u8]) -> Vec<u8> {
-        let behind = self.extensions.iter().skip(1).map(|(kind, _)| *kind).chain([protocol]);
-        let chain: Vec<u8> = (self.extensions.iter().zip(behind))
+        let next_headers = self.extensions.iter().skip(1).map(|(kind, _)| *kind).chain([protocol]);
+        let chain: Vec<u8> = (self.extensions.iter().zip(next_headers))
             .flat_map(|((_, body), next)| [&[next], body.as_slice()].concat())
             .collect();
         let first = self.extensions.first().map_or(protocol, |(kind, _)| *kind);
@@ -159,7 +159,7 @@ fn decode_ipv4(bytes: &[u8]) -> Result<(IpFields, &[u8]), String> {
     if checksum(&[header]) != 0 {
         return Err("the IP checksum is wrong".to_owned());
     }
-    carries_tcp(header[9])?;
+    ensure_tcp(header[9])?;
     let address = |at: usize| IpAddr::from(<[u8; 4]>::try_from(&header[at..at + 4]).expect("four"));
     let fields = IpFields {
         traffic_class: header[1],
@@ -175,7 +175,7 @@ fn decode_ipv6(bytes: &[u8]) -> Result<(IpFields, &[u8]), String> {
     if usize::from(be16(bytes, 4)) != rest.len() {
         return Err("the payload length is wrong".to_owned());
     }
-    carries_tcp(header[6])?;
+    ensure_tcp(header[6])?;
     let address =
         |at: usize| IpAddr::from(<[u8; 16]>::try_from(&header[at..at + 16]).expect("sixteen"));
     let word = be32(header, 0);
@@ -188,7 +188,7 @@ fn decode_ipv6(bytes: &[u8]) -> Result<(IpFields, &[u8]), String> {
     Ok((fields, rest))
 }
 
-fn carries_tcp(protocol: u8) -> Result<(), String> {
+fn ensure_tcp(protocol: u8) -> Result<(), String> {
     if protocol == PROTOCOL_TCP { Ok(()) } else { Err(format!("protocol {protocol}")) }
 }
 

@@ -23,8 +23,8 @@ use super::ip::{Family, IpFields};
 use super::packet::{self, ACK, Packet, SYN};
 use super::setup::{self, Setup};
 use super::syntax::{
-    Assertion, Command, Connect, Content, Icmp, Inbound, Line, Number, Script, Segment, Service,
-    Test,
+    Assertion, Command, Comparison, Connect, Content, Icmp, Inbound, Line, Number, Script, Segment,
+    Service,
 };
 
 /// When a script begins: a whole second, so that timers fire on whole milliseconds.
@@ -32,13 +32,13 @@ const START_US: u64 = 1_000_000;
 /// How far a packet may be from its time: timers fire on whole milliseconds.
 const TOLERANCE_US: u64 = 1_000;
 /// Steps at one moment, after which it is not work any more but a loop.
-const MANY_STEPS: usize = 10_000;
+const MAX_STEPS_PER_INSTANT: usize = 10_000;
 /// Segments that one line sends together at most.
-const MANY_SEGMENTS: usize = 64;
+const MAX_SEGMENTS_PER_STEP: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    Plain,
+    Normal,
     /// The shard is saved and restored before each line.
     Restored,
 }
@@ -48,12 +48,12 @@ pub enum Mode {
 pub fn run(script: &Script, mode: Mode) -> Result<(), String> {
     let families = setup::families(&script.header);
     let families = families.map_err(|error| format!("{}: {error}", script.path))?;
-    families.into_iter().try_for_each(|family| run_over(script, mode, family))
+    families.into_iter().try_for_each(|family| run_for_family(script, mode, family))
 }
 
-fn run_over(script: &Script, mode: Mode, family: Family) -> Result<(), String> {
+fn run_for_family(script: &Script, mode: Mode, family: Family) -> Result<(), String> {
     let path = format!("{} over {}", script.path, family.name());
-    let at = |line: &Line, error: String| {
+    let line_error = |line: &Line, error: String| {
         format!("{path}:{}: {}\n  {}", line.number, line.text, error.replace('\n', "\n  "))
     };
     let setup = Setup::new(&script.header, family).map_err(|error| format!("{path}: {error}"))?;
@@ -61,19 +61,21 @@ fn run_over(script: &Script, mode: Mode, family: Family) -> Result<(), String> {
     let mut lines = script.lines.iter().peekable();
     while let Some(line) = lines.next() {
         let mut together = Vec::new();
-        while let Some(next) = lines.next_if(|next| next.is_together()) {
+        while let Some(next) = lines.next_if(|next| next.joins_previous_step()) {
             together.push(next);
         }
-        world.run(line, &together).map_err(|error| at(line, error))?;
+        world.run(line, &together).map_err(|error| line_error(line, error))?;
     }
     let Some(last) = script.lines.last() else {
         return Err(format!("{path}: nothing happens in it"));
     };
-    world.settled().map_err(|error| at(last, format!("after the last line: {error}")))
+    world
+        .check_no_unexpected()
+        .map_err(|error| line_error(last, format!("after the last line: {error}")))
 }
 
 impl Line {
-    fn is_together(&self) -> bool {
+    fn joins_previous_step(&self) -> bool {
         matches!(self.command, Command::Send { together: true, .. })
     }
 }
@@ -112,21 +114,21 @@ struct World {
     sent: VecDeque<Sent>,
     malformed: BTreeMap<&'static str, u64>,
     /// The first packet that must never be sent.
-    offence: Option<String>,
+    violation: Option<String>,
 }
 
 impl World {
     fn new(setup: Setup, mode: Mode) -> World {
         World {
             shard: Shard::new(0, Arc::clone(&setup.config), Arc::clone(&setup.content)),
-            guard: setup.guarded.then(|| Guard::new(&setup.config, MANY_SEGMENTS)),
+            guard: setup.guarded.then(|| Guard::new(&setup.config, MAX_SEGMENTS_PER_STEP)),
             setup,
             mode,
             now_us: START_US,
             flows: BTreeMap::new(),
             sent: VecDeque::new(),
             malformed: BTreeMap::new(),
-            offence: None,
+            violation: None,
         }
     }
 
@@ -134,21 +136,21 @@ impl World {
         if self.mode == Mode::Restored {
             self.restore()?;
         }
-        let (least, most) = line.wait_us;
+        let (min, max) = line.wait_us;
         let start_us = self.now_us;
         self.add_flow(&line.flow)?;
         for other in together {
             self.add_flow(&other.flow)?;
         }
         if let Command::Expect(expected) = &line.command {
-            return self.expect(&line.flow, expected, (start_us + least, start_us + most));
+            return self.expect(&line.flow, expected, (start_us + min, start_us + max));
         }
-        self.advance(start_us + least)?;
+        self.advance(start_us + min)?;
         if !matches!(line.command, Command::Drain) {
-            self.settled()?;
+            self.check_no_unexpected()?;
         }
         self.perform(line, together)?;
-        self.offence.take().map_or(Ok(()), Err)
+        self.violation.take().map_or(Ok(()), Err)
     }
 
     fn perform(&mut self, line: &Line, together: &[&Line]) -> Result<(), String> {
@@ -167,7 +169,7 @@ impl World {
                 Ok(())
             }
             Command::Handshake(syn) => self.handshake(name, syn),
-            Command::Connected(answer) => self.connected(name, answer),
+            Command::Connected(response) => self.connected(name, response),
             Command::Connect(connect) => self.connect(name, connect),
             Command::Feed { from, to, each } => self.feed(name, *from, *to, *each),
             Command::PeerIsn(number) => {
@@ -176,15 +178,15 @@ impl World {
                 flow.restart(isn);
                 Ok(())
             }
-            Command::Service(action) => self.serve(name, action),
+            Command::Service(action) => self.perform_service_action(name, action),
             Command::Assert(assertion) => self.assert(name, assertion),
         }
     }
 
     /// Nothing has been sent that no line asked for.
-    fn settled(&mut self) -> Result<(), String> {
-        if let Some(offence) = self.offence.take() {
-            return Err(offence);
+    fn check_no_unexpected(&mut self) -> Result<(), String> {
+        if let Some(violation) = self.violation.take() {
+            return Err(violation);
         }
         match self.sent.front() {
             None => Ok(()),
@@ -231,7 +233,7 @@ impl World {
                 break;
             }
             steps = if due > self.now_us { 0 } else { steps + 1 };
-            if steps > MANY_STEPS {
+            if steps > MAX_STEPS_PER_INSTANT {
                 return Err(format!("the shard does not come to rest at {}", self.seconds(due)));
             }
             self.now_us = self.now_us.max(due);
@@ -271,19 +273,19 @@ impl World {
         let Some(guard) = &mut self.guard else { return Ok(()) };
         guard.stepped();
         let mut out = Recorder::default();
-        let _strangers = self.shard.look_up(segments);
+        let _unmatched = self.shard.look_up(segments);
         segments.retain(|segment| {
-            let mut answer = [0; MAX_ANSWER_LEN];
+            let mut response = [0; MAX_ANSWER_LEN];
             let len = match segment.is_stranger() {
-                true => match guard.screen(&self.shard, now, segment, &mut answer) {
+                true => match guard.screen(&self.shard, now, segment, &mut response) {
                     Verdict::Log => return true,
                     Verdict::Answer(len) => len,
-                    Verdict::Reset => reset_for(segment, &mut answer),
+                    Verdict::Reset => reset_for(segment, &mut response),
                     Verdict::Drop => 0,
                 },
                 false => return true,
             };
-            out.packets.extend((len > 0).then(|| answer[..len].to_vec()));
+            out.packets.extend((len > 0).then(|| response[..len].to_vec()));
             false
         });
         self.collect(out);
@@ -298,22 +300,22 @@ impl World {
     ) -> Result<(), String> {
         let mut out = Recorder::default();
         self.shard.take_in(Instant::from_micros(self.now_us), segments, &mut out);
-        self.hear();
+        self.collect_events();
         let result = act(&mut self.shard);
-        self.hear();
+        self.collect_events();
         self.shard.flush(&mut out);
         self.collect(out);
         result
     }
 
     /// What the program around the shard is told.
-    fn hear(&mut self) {
+    fn collect_events(&mut self) {
         while let Some(ready) = self.shard.next_ready() {
             let info = self.shard.connections(ready.id.0).find(|info| info.id == ready.id.0);
             let Some(info) = info else { continue };
             let flow = self.flows.values_mut().find(|flow| flow.remote == info.flow.remote);
             if let Some(flow) = flow {
-                flow.events.extend(names_of(&ready));
+                flow.events.extend(event_names(&ready));
             }
         }
     }
@@ -323,19 +325,19 @@ impl World {
             let packet = match packet::decode(&bytes) {
                 Ok(packet) => packet,
                 Err(error) => {
-                    self.offence.get_or_insert(format!("{error}: {bytes:02x?}"));
+                    self.violation.get_or_insert(format!("{error}: {bytes:02x?}"));
                     continue;
                 }
             };
             let remote = Endpoint::new(packet.ip.destination, packet.tcp.destination_port);
             let flow = self.flows.iter_mut().find(|(_, flow)| flow.remote == remote);
             let name = flow.as_ref().map(|(name, _)| (*name).clone());
-            let judged = flow
+            let validated = flow
                 .map_or(Ok(()), |(_, flow)| flow.observe(&packet, self.setup.config.mtu.into()));
             let sent = Sent { at_us: self.now_us, flow: name, packet };
-            if let Err(error) = judged {
-                let offence = format!("{error}: {}", self.describe(&sent));
-                self.offence.get_or_insert(offence);
+            if let Err(error) = validated {
+                let violation = format!("{error}: {}", self.describe(&sent));
+                self.violation.get_or_insert(violation);
             }
             self.sent.push_back(sent);
         }
@@ -356,10 +358,10 @@ impl World {
     // What the peer sends.
 
     fn inbound(&mut self, line: &Line) -> Result<Vec<u8>, String> {
-        let Command::Send { what, .. } = &line.command else {
+        let Command::Send { packet, .. } = &line.command else {
             return Err("only what the peer sends can be together".to_owned());
         };
-        match what {
+        match packet {
             Inbound::Segment(segment) => self.peer_segment(&line.flow, segment),
             Inbound::Icmp(icmp) => self.icmp(&line.flow, icmp),
             Inbound::Raw(bytes) => Ok(bytes.clone()),
@@ -379,31 +381,31 @@ impl World {
         }
         let ip = ip_fields(segment, remote, local)?;
         let mut bytes = packet::encode(&ip, &tcp, &content);
-        if segment.damage.tcp_checksum {
+        if segment.corruption.tcp_checksum {
             bytes[ip.header_len() + 16] ^= 0x55;
         }
-        if segment.damage.ip_checksum {
+        if segment.corruption.ip_checksum {
             bytes[10] ^= 0x55;
         }
-        bytes.truncate(bytes.len() - segment.damage.cut);
-        bytes.resize(bytes.len() + segment.damage.padding, 0xee);
+        bytes.truncate(bytes.len() - segment.corruption.truncate);
+        bytes.resize(bytes.len() + segment.corruption.padding, 0xee);
         Ok(bytes)
     }
 
     /// An ICMP error about a packet that the shard has sent, or may have.
     fn icmp(&mut self, name: &str, icmp: &Icmp) -> Result<Vec<u8>, String> {
-        let Setup { local, remote, wider, .. } = self.setup;
+        let Setup { local, remote, extra_mtu, .. } = self.setup;
         let flow = self.flow_mut(name);
         let tcp = packet::TcpFields {
             source_port: flow.local.port,
             destination_port: flow.remote.port,
-            seq: flow.our_number(icmp.quote.seq.unwrap_or(Number::Last)),
+            seq: flow.shard_number(icmp.quote.seq.unwrap_or(Number::Last)),
             flags: icmp.quote.flags,
             ..packet::TcpFields::default()
         };
         let content = vec![0; icmp.quote.len.unwrap_or(0)];
         let quoted = packet::encode(&ip_fields(&icmp.quote, local, remote)?, &tcp, &content);
-        let mtu = icmp.mtu + if icmp.mtu > 0 { u32::from(wider) } else { 0 };
+        let mtu = icmp.mtu + if icmp.mtu > 0 { u32::from(extra_mtu) } else { 0 };
         let ip = IpFields::new(remote, local);
         let mut bytes = icmp::encode(&ip, icmp.kind, mtu, &quoted, icmp.quoted)?;
         if icmp.badsum {
@@ -430,12 +432,12 @@ impl World {
         };
         self.send(name, &with(flags, None, syn.options.clone()))?;
         let one = Some(Number::Relative(1));
-        let answer = Segment { window: None, ..with(SYN | ACK, one, None) };
-        self.expect(name, &answer, (self.now_us, self.now_us))?;
+        let response = Segment { window: None, ..with(SYN | ACK, one, None) };
+        self.expect(name, &response, (self.now_us, self.now_us))?;
         self.send(name, &Segment { seq: one, ..with(ACK, one, None) })
     }
 
-    fn connected(&mut self, name: &str, answer: &Segment) -> Result<(), String> {
+    fn connected(&mut self, name: &str, response: &Segment) -> Result<(), String> {
         self.connect(name, &Connect { to: None, fails: None })?;
         let first = Some(Number::Relative(0));
         let one = Some(Number::Relative(1));
@@ -447,8 +449,8 @@ impl World {
             seq: first,
             len: Some(0),
             ack: one,
-            window: answer.window,
-            options: answer.options.clone(),
+            window: response.window,
+            options: response.options.clone(),
             ..Segment::default()
         };
         self.send(name, &syn_ack)?;
@@ -466,7 +468,7 @@ impl World {
                 ..Segment::default()
             };
             self.send(name, &segment)?;
-            self.serve(name, &Service::Read(Content::All))?;
+            self.perform_service_action(name, &Service::Read(Content::All))?;
             self.sent.clear();
             at += each as i64;
         }
@@ -490,7 +492,7 @@ impl World {
         match (&connect.fails, opened) {
             (None, Ok(_)) => self.advance(self.now_us),
             (None, Err(error)) => Err(error.to_string()),
-            (Some(name), Err(error)) if *name == name_of(&error) => Ok(()),
+            (Some(name), Err(error)) if *name == variant_name(&error) => Ok(()),
             (Some(name), other) => Err(format!("expected {name}, got {other:?}")),
         }
     }
@@ -502,27 +504,27 @@ impl World {
             .find(|info| info.flow.local == flow.local && info.flow.remote == flow.remote)
     }
 
-    fn serve(&mut self, name: &str, action: &Service) -> Result<(), String> {
+    fn perform_service_action(&mut self, name: &str, action: &Service) -> Result<(), String> {
         let id = ConnectionId(self.connection(name).ok_or("there is no connection")?.id);
         let written = self.flows[name].written.len();
-        let mut did = Did::Nothing;
+        let mut outcome = ActionOutcome::Nothing;
         self.step(&[], |shard| {
             let mut stream = shard.stream(id).ok_or("the connection is over")?;
-            did = act(&mut stream, action, written)?;
+            outcome = act(&mut stream, action, written)?;
             Ok(())
         })?;
         let flow = self.flow_mut(name);
-        match (did, action) {
-            (Did::Wrote { bytes, of }, Service::Write { takes, .. }) => {
+        match (outcome, action) {
+            (ActionOutcome::Wrote { bytes, requested }, Service::Write { takes, .. }) => {
                 flow.written.extend_from_slice(&bytes);
-                let (taken, expected) = (bytes.len(), takes.unwrap_or(of));
-                if taken != expected {
-                    return Err(format!("expected {expected} bytes to be taken, got {taken}"));
+                let (accepted, expected) = (bytes.len(), takes.unwrap_or(requested));
+                if accepted != expected {
+                    return Err(format!("expected {expected} bytes to be taken, got {accepted}"));
                 }
             }
-            (Did::Read(bytes), Service::Read(content)) => {
+            (ActionOutcome::Read(bytes), Service::Read(content)) => {
                 flow.read += bytes.len();
-                judge(&bytes, content, flow.read - bytes.len())?;
+                validate(&bytes, content, flow.read - bytes.len())?;
             }
             _ => {}
         }
@@ -535,25 +537,25 @@ impl World {
         &mut self,
         name: &str,
         expected: &Segment,
-        (least_us, most_us): (u64, u64),
+        (earliest_us, latest_us): (u64, u64),
     ) -> Result<(), String> {
-        let mine = |sent: &Sent| sent.flow.as_deref() == Some(name);
-        let last_us = most_us + TOLERANCE_US;
-        while !self.sent.iter().any(mine) {
+        let is_on_flow = |sent: &Sent| sent.flow.as_deref() == Some(name);
+        let deadline_us = latest_us + TOLERANCE_US;
+        while !self.sent.iter().any(is_on_flow) {
             let due = self.shard.next_deadline().map(Instant::as_micros);
-            let Some(due) = due.filter(|due| *due <= last_us) else { break };
+            let Some(due) = due.filter(|due| *due <= deadline_us) else { break };
             self.advance(due.max(self.now_us))?;
         }
-        if let Some(offence) = self.offence.take() {
-            return Err(offence);
+        if let Some(violation) = self.violation.take() {
+            return Err(violation);
         }
-        let Some(at) = self.sent.iter().position(mine) else {
+        let Some(at) = self.sent.iter().position(is_on_flow) else {
             return Err("expected this, got nothing".to_owned());
         };
         let sent = self.sent.remove(at).expect("it was just found");
         let text = self.describe(&sent);
-        if sent.at_us + TOLERANCE_US < least_us || sent.at_us > last_us {
-            let due = self.seconds(least_us);
+        if sent.at_us + TOLERANCE_US < earliest_us || sent.at_us > deadline_us {
+            let due = self.seconds(earliest_us);
             return Err(format!("expected at {due}\ngot {text}"));
         }
         let flow = self.flow_mut(name);
@@ -563,12 +565,12 @@ impl World {
         }
         compare(expected, &sent.packet, flow).map_err(|error| format!("{error}\ngot {text}"))?;
         // Not beyond what was sent: the next line counts from here.
-        let until_us = least_us.max(sent.at_us.min(most_us));
+        let until_us = earliest_us.max(sent.at_us.min(latest_us));
         self.advance(until_us)
     }
 
     /// What the service sees of its stream: readable bytes, and urgent ones.
-    fn look(&mut self, name: &str) -> Result<(usize, u32), String> {
+    fn stream_status(&mut self, name: &str) -> Result<(usize, u32), String> {
         let id = ConnectionId(self.connection(name).ok_or("there is no connection")?.id);
         let mut seen = (0, 0);
         self.step(&[], |shard| {
@@ -581,30 +583,30 @@ impl World {
 
     fn assert(&mut self, name: &str, assertion: &Assertion) -> Result<(), String> {
         let info = self.connection(name);
-        let differ = |expected: String, got: String| {
+        let check_equal = |expected: String, got: String| {
             if expected == got { Ok(()) } else { Err(format!("expected {expected}, got {got}")) }
         };
         match assertion {
             Assertion::State(state) => {
                 let got = info.map_or("none", |info| info.state.name());
-                differ(state.clone(), got.to_owned())
+                check_equal(state.clone(), got.to_owned())
             }
             Assertion::Events(expected) => {
                 let got = std::mem::take(&mut self.flow_mut(name).events);
                 let mut expected: Vec<&str> = expected.iter().map(String::as_str).collect();
                 expected.retain(|event| *event != "nothing");
                 expected.sort_unstable();
-                differ(expected.join(" "), got.into_iter().collect::<Vec<_>>().join(" "))
+                check_equal(expected.join(" "), got.into_iter().collect::<Vec<_>>().join(" "))
             }
             Assertion::Readable(expected) => {
-                let (readable, _) = self.look(name)?;
-                differ(expected.to_string(), readable.to_string())
+                let (readable, _) = self.stream_status(name)?;
+                check_equal(expected.to_string(), readable.to_string())
             }
             Assertion::Urgent(expected) => {
-                let (_, urgent) = self.look(name)?;
-                differ(expected.to_string(), urgent.to_string())
+                let (_, urgent) = self.stream_status(name)?;
+                check_equal(expected.to_string(), urgent.to_string())
             }
-            Assertion::Counter(counter, test) => {
+            Assertion::Counter(counter, comparison) => {
                 let found = self.shard.counters().iter().find(|(name, _)| name == counter);
                 let guard = self.guard.as_ref().map(|guard| guard.of_service(0).0);
                 let found = found.map(|(_, value)| value).or_else(|| {
@@ -612,20 +614,20 @@ impl World {
                         .and_then(|guard| guard.iter().find(|(name, _)| name == counter))
                         .map(|c| c.1)
                 });
-                test.check(found.ok_or_else(|| format!("there is no {counter}"))?)
+                comparison.check(found.ok_or_else(|| format!("there is no {counter}"))?)
             }
-            Assertion::Malformed(kind, test) => {
+            Assertion::Malformed(kind, comparison) => {
                 if !Malformed::ALL.iter().any(|known| known.name() == kind) {
                     return Err(format!("there is no {kind}"));
                 }
-                test.check(self.malformed.get(kind.as_str()).copied().unwrap_or(0))
+                comparison.check(self.malformed.get(kind.as_str()).copied().unwrap_or(0))
             }
-            Assertion::Info(field, test) => {
-                test.check(field_of(&info.ok_or("there is no connection")?, field)?)
+            Assertion::Info(field, comparison) => {
+                comparison.check(info_field(&info.ok_or("there is no connection")?, field)?)
             }
-            Assertion::Memory(field, test) => {
+            Assertion::Memory(field, comparison) => {
                 let memory = self.shard.memory();
-                test.check(match field.as_str() {
+                comparison.check(match field.as_str() {
                     "connections" => memory.connections.into(),
                     "half_open" => memory.half_open.into(),
                     "pool_used" => memory.pool_used.into(),
@@ -637,14 +639,14 @@ impl World {
     }
 }
 
-impl Test {
+impl Comparison {
     fn check(&self, got: u64) -> Result<(), String> {
-        let holds = match self.relation.as_str() {
+        let satisfied = match self.relation.as_str() {
             "at-least" => got >= self.value,
             "at-most" => got <= self.value,
             _ => got == self.value,
         };
-        if holds {
+        if satisfied {
             Ok(())
         } else {
             Err(format!("expected: {} {}, got {got}", self.relation, self.value))
@@ -653,14 +655,18 @@ impl Test {
 }
 
 /// What a service has done.
-enum Did {
+enum ActionOutcome {
     Nothing,
-    Wrote { bytes: Vec<u8>, of: usize },
+    Wrote { bytes: Vec<u8>, requested: usize },
     Read(Vec<u8>),
 }
 
 /// Does what a line says to a stream of which `written` bytes were written before.
-fn act(stream: &mut impl ByteStream, action: &Service, written: usize) -> Result<Did, String> {
+fn act(
+    stream: &mut impl ByteStream,
+    action: &Service,
+    written: usize,
+) -> Result<ActionOutcome, String> {
     match action {
         Service::Write { content, .. } => {
             let mut bytes = match content {
@@ -668,10 +674,10 @@ fn act(stream: &mut impl ByteStream, action: &Service, written: usize) -> Result
                 Content::Len(len) => (written..written + len).map(pattern).collect(),
                 Content::All => return Err("write how much?".to_owned()),
             };
-            let of = bytes.len();
-            let taken = stream.write(&bytes);
-            bytes.truncate(taken);
-            return Ok(Did::Wrote { bytes, of });
+            let requested = bytes.len();
+            let accepted = stream.write(&bytes);
+            bytes.truncate(accepted);
+            return Ok(ActionOutcome::Wrote { bytes, requested });
         }
         Service::Read(content) => {
             let len = match content {
@@ -683,16 +689,16 @@ fn act(stream: &mut impl ByteStream, action: &Service, written: usize) -> Result
             let read = stream.peek(0, &mut bytes);
             stream.consume(read);
             bytes.truncate(read);
-            return Ok(Did::Read(bytes));
+            return Ok(ActionOutcome::Read(bytes));
         }
         Service::Close => stream.close(),
         Service::Abort => stream.abort(),
     }
-    Ok(Did::Nothing)
+    Ok(ActionOutcome::Nothing)
 }
 
 /// Whether what was read from place `at` of the stream on is what should be there.
-fn judge(bytes: &[u8], content: &Content, at: usize) -> Result<(), String> {
+fn validate(bytes: &[u8], content: &Content, at: usize) -> Result<(), String> {
     let expected: Vec<u8> = match content {
         Content::Bytes(expected) => expected.clone(),
         Content::Len(len) => (at..at + len).map(pattern).collect(),
@@ -713,11 +719,12 @@ fn ip_fields(segment: &Segment, source: IpAddr, destination: IpAddr) -> Result<I
     let ip = &segment.ip;
     let source = ip.source.unwrap_or(source);
     let destination = ip.destination.unwrap_or(destination);
-    let of_ipv4 = ip.fragment.is_some() || !ip.options.is_empty() || segment.damage.ip_checksum;
-    let of_ipv6 = ip.flow_label.is_some() || !ip.extensions.is_empty();
+    let uses_ipv4_fields =
+        ip.fragment.is_some() || !ip.options.is_empty() || segment.corruption.ip_checksum;
+    let uses_ipv6_fields = ip.flow_label.is_some() || !ip.extensions.is_empty();
     let family = Family::of(source);
-    let foreign = if family == Family::V4 { of_ipv6 } else { of_ipv4 };
-    if foreign || Family::of(destination) != family {
+    let wrong_family = if family == Family::V4 { uses_ipv6_fields } else { uses_ipv4_fields };
+    if wrong_family || Family::of(destination) != family {
         return Err(format!("that is not of {}", family.name()));
     }
     let mut fields = IpFields::new(source, destination);
@@ -731,7 +738,7 @@ fn ip_fields(segment: &Segment, source: IpAddr, destination: IpAddr) -> Result<I
 }
 
 /// Names of what the program was told.
-fn names_of(ready: &Ready) -> impl Iterator<Item = &'static str> {
+fn event_names(ready: &Ready) -> impl Iterator<Item = &'static str> {
     let events = [
         (Events::OPENED, "opened"),
         (Events::READABLE, "readable"),
@@ -747,17 +754,21 @@ fn names_of(ready: &Ready) -> impl Iterator<Item = &'static str> {
         End::TimedOut => "timed-out",
         End::Aborted => "aborted",
     });
-    let told = ready.events;
-    events.into_iter().filter(move |(event, _)| told.has(*event)).map(|(_, name)| name).chain(end)
+    let delivered = ready.events;
+    events
+        .into_iter()
+        .filter(move |(event, _)| delivered.has(*event))
+        .map(|(_, name)| name)
+        .chain(end)
 }
 
 /// The variant of an error.
-fn name_of(error: &ConnectError) -> String {
+fn variant_name(error: &ConnectError) -> String {
     let debug = format!("{error:?}");
     debug.split('(').next().unwrap_or_default().to_owned()
 }
 
-fn field_of(info: &ConnectionInfo, field: &str) -> Result<u64, String> {
+fn info_field(info: &ConnectionInfo, field: &str) -> Result<u64, String> {
     Ok(match field {
         "recv_queue" => info.recv_queue,
         "send_queue" => info.send_queue,

@@ -21,7 +21,7 @@ const PEER_PORT: u16 = 50_000;
 /// The peer's initial number: near the end, so that numbers wrap early.
 const PEER_ISN: u32 = 0xffff_fff0;
 /// Name of the kind that is driven by the script's own lines.
-const DRIVEN: &str = "external";
+const SCRIPTED_KIND: &str = "external";
 
 pub struct Setup {
     pub config: Arc<Config>,
@@ -32,7 +32,7 @@ pub struct Setup {
     pub local: IpAddr,
     pub remote: IpAddr,
     /// By how much MTUs are larger than the script has them.
-    pub wider: u16,
+    pub extra_mtu: u16,
 }
 
 /// The families that a script is for: those that its header names, or both.
@@ -49,14 +49,16 @@ impl Setup {
     /// everything else the engine's own configuration.
     pub fn new(header: &Table, family: Family) -> Result<Setup, String> {
         // A script for both has segments of one size, though the headers are not.
-        let both = families(header)?.len() > 1 && family == Family::V6;
-        let wider = if both { Family::V6.header_len() - Family::V4.header_len() } else { 0 } as u16;
+        let needs_extra_mtu = families(header)?.len() > 1 && family == Family::V6;
+        let extra_mtu =
+            if needs_extra_mtu { Family::V6.header_len() - Family::V4.header_len() } else { 0 }
+                as u16;
         let mut header = header.clone();
         let peer = table(header.remove("peer"))?;
         let service = service(table(header.remove("service"))?)?;
         let mut config = overlay(&base(), header)?;
         config.services = vec![service];
-        config.mtu += wider;
+        config.mtu += extra_mtu;
         config.validate().map_err(|error| error.to_string())?;
         let isn = match peer.get("isn") {
             None => PEER_ISN,
@@ -76,14 +78,14 @@ impl Setup {
             guarded: peer.get("guarded").and_then(Value::as_bool).unwrap_or(false),
             local,
             remote,
-            wider,
+            extra_mtu,
         })
     }
 
     /// Both ends of flow number `index`, ours first.
     pub fn endpoints(&self, index: u16) -> (Endpoint, Endpoint) {
-        let end = |address: IpAddr, port| Endpoint::new(Addr::from(address), port);
-        (end(self.local, SERVICE_PORT), end(self.remote, PEER_PORT + index))
+        let endpoint = |address: IpAddr, port| Endpoint::new(Addr::from(address), port);
+        (endpoint(self.local, SERVICE_PORT), endpoint(self.remote, PEER_PORT + index))
     }
 }
 
@@ -99,16 +101,16 @@ fn base() -> Config {
 }
 
 fn service(mut changes: Table) -> Result<ServiceConfig, String> {
-    let driven = match changes.get("kind") {
-        Some(kind) => kind.as_str() == Some(DRIVEN),
+    let scripted = match changes.get("kind") {
+        Some(kind) => kind.as_str() == Some(SCRIPTED_KIND),
         None => true,
     };
-    if driven {
+    if scripted {
         changes.remove("kind");
     }
     let mut service =
         overlay(&ServiceConfig::new("script", SERVICE_PORT, ServiceKind::Echo), changes)?;
-    if driven {
+    if scripted {
         service.kind = ServiceKind::External;
     }
     Ok(service)

@@ -27,7 +27,7 @@ pub struct Line {
 pub enum Command {
     /// The peer sends; `together`: within the step of the line before.
     Send {
-        what: Inbound,
+        packet: Inbound,
         together: bool,
     },
     /// The shard must send.
@@ -86,14 +86,14 @@ pub enum Assertion {
     Events(Vec<String>),
     Readable(usize),
     Urgent(usize),
-    Counter(String, Test),
-    Malformed(String, Test),
-    Info(String, Test),
-    Memory(String, Test),
+    Counter(String, Comparison),
+    Malformed(String, Comparison),
+    Info(String, Comparison),
+    Memory(String, Comparison),
 }
 
 /// A comparison with a number.
-pub struct Test {
+pub struct Comparison {
     pub relation: String,
     pub value: u64,
 }
@@ -142,7 +142,7 @@ pub struct Segment {
     pub options: Option<Vec<Opt>>,
     pub content: Option<Vec<u8>>,
     pub ip: Ip,
-    pub damage: Damage,
+    pub corruption: Corruption,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -181,7 +181,7 @@ pub struct Ip {
 
 /// What is wrong with a packet on purpose.
 #[derive(Default)]
-pub struct Damage {
+pub struct Corruption {
     pub tcp_checksum: bool,
     pub ip_checksum: bool,
     /// Bytes behind the packet, as Ethernet adds them.
@@ -191,5 +191,5 @@ pub struct Damage {
     /// The reserved bits of the TCP header.
     pub reserved: u8,
     /// Bytes cut off at the end, the IP header's length left as it was.
-    pub cut: usize,
+    pub truncate: usize,
 }

@@ -3,7 +3,7 @@
 /// A word of a line.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Word {
-    Plain(String),
+    Bare(String),
     /// What stands between `<` and `>`.
     Options(String),
     /// What stands between quotes, as often as `*N` says.
@@ -15,35 +15,35 @@ pub fn split(line: &str) -> Result<Vec<Word>, String> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
     while let Some(first) = rest.chars().next() {
-        let (word, behind) = match first {
+        let (word, tail) = match first {
             '#' => break,
             '"' => text(&rest[1..])?,
             // The signs of direction stand alone at the start of a command.
             '<' if !rest.starts_with("< ") && !rest.starts_with("<+ ") => {
-                let (inner, behind) = rest[1..].split_once('>').ok_or("\"<\" without \">\"")?;
-                (Word::Options(inner.to_owned()), behind)
+                let (inner, tail) = rest[1..].split_once('>').ok_or("\"<\" without \">\"")?;
+                (Word::Options(inner.to_owned()), tail)
             }
             _ => {
                 let end = rest.find(char::is_whitespace).unwrap_or(rest.len());
-                (Word::Plain(rest[..end].to_owned()), &rest[end..])
+                (Word::Bare(rest[..end].to_owned()), &rest[end..])
             }
         };
         words.push(word);
-        rest = behind.trim_start();
+        rest = tail.trim_start();
     }
     Ok(words)
 }
 
 /// A text, its opening quote left out, and what follows it.
 fn text(rest: &str) -> Result<(Word, &str), String> {
-    let (inner, mut behind) = rest.split_once('"').ok_or("a quote without its end")?;
+    let (inner, mut tail) = rest.split_once('"').ok_or("a quote without its end")?;
     let mut bytes = unescape(inner)?;
-    if let Some(count) = behind.strip_prefix('*') {
+    if let Some(count) = tail.strip_prefix('*') {
         let end = count.find(|c: char| !c.is_ascii_digit()).unwrap_or(count.len());
         bytes = bytes.repeat(number(&count[..end])?);
-        behind = &count[end..];
+        tail = &count[end..];
     }
-    Ok((Word::Text(bytes), behind))
+    Ok((Word::Text(bytes), tail))
 }
 
 /// `\n`, `\r` and `\xHH`.
@@ -107,31 +107,31 @@ impl Reader {
     }
 
     /// The next word, which must be a plain one.
-    pub fn plain(&mut self, what: &str) -> Result<String, String> {
+    pub fn word(&mut self, what: &str) -> Result<String, String> {
         match self.next() {
-            Some(Word::Plain(word)) => Ok(word),
+            Some(Word::Bare(word)) => Ok(word),
             other => Err(format!("expected {what}, found {other:?}")),
         }
     }
 
     pub fn number<T: TryFrom<i128>>(&mut self, what: &str) -> Result<T, String> {
-        number(&self.plain(what)?)
+        number(&self.word(what)?)
     }
 
     /// Takes the next word if it is this one.
-    pub fn takes(&mut self, word: &str) -> bool {
-        let there = matches!(self.peek(), Some(Word::Plain(next)) if next == word);
-        if there {
+    pub fn accept(&mut self, word: &str) -> bool {
+        let matched = matches!(self.peek(), Some(Word::Bare(next)) if next == word);
+        if matched {
             self.next();
         }
-        there
+        matched
     }
 
     /// All plain words that are left.
     pub fn rest(&mut self) -> Result<Vec<String>, String> {
         let mut rest = Vec::new();
         while self.peek().is_some() {
-            rest.push(self.plain("a word")?);
+            rest.push(self.word("a word")?);
         }
         Ok(rest)
     }

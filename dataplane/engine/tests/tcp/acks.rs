@@ -2,11 +2,11 @@
 
 use engine::wire::tcp::Options;
 
-use crate::support::peer::{ACK, Peer, plain_options, sack_options};
+use crate::support::peer::{ACK, Peer, basic_options, sack_options};
 use crate::support::{DISCARD, config};
 
 /// A connection past its quick ACKs.
-fn settled(options: &Options) -> (Peer, i64) {
+fn past_quick_acks(options: &Options) -> (Peer, i64) {
     let mut peer = Peer::new(config(), DISCARD);
     peer.handshake(options);
     let mut seq = 1;
@@ -19,7 +19,7 @@ fn settled(options: &Options) -> (Peer, i64) {
 }
 
 #[test]
-fn first_segments_are_acknowledged_at_once() {
+fn first_segments_are_acked_immediately() {
     let mut peer = Peer::established(config(), DISCARD);
     for i in 0..10 {
         assert_eq!(peer.send(ACK, 1 + i * 1000, 1, &[0; 1000]).len(), 1);
@@ -27,8 +27,8 @@ fn first_segments_are_acknowledged_at_once() {
 }
 
 #[test]
-fn lone_segment_is_acknowledged_after_the_delay() {
-    let (mut peer, seq) = settled(&sack_options());
+fn single_segment_gets_a_delayed_ack() {
+    let (mut peer, seq) = past_quick_acks(&sack_options());
     assert!(peer.send(ACK, seq, 1, &[0; 1000]).is_empty());
     assert!(peer.wait(38_000).is_empty());
     let replies = peer.wait(4_000);
@@ -37,15 +37,15 @@ fn lone_segment_is_acknowledged_after_the_delay() {
 
 #[test]
 fn every_second_full_segment_is_acknowledged() {
-    let (mut peer, seq) = settled(&sack_options());
+    let (mut peer, seq) = past_quick_acks(&sack_options());
     assert!(peer.send(ACK, seq, 1, &[0; 1000]).is_empty());
     let replies = peer.send(ACK, seq + 1000, 1, &[0; 1000]);
     assert_eq!((replies.len(), replies[0].ack), (1, seq + 2000));
 }
 
 #[test]
-fn one_step_acknowledges_all_its_segments_together() {
-    let (mut peer, seq) = settled(&sack_options());
+fn segments_in_one_step_share_one_ack() {
+    let (mut peer, seq) = past_quick_acks(&sack_options());
     let burst: Vec<Vec<u8>> = (0..6)
         .map(|i| peer.packet(ACK, seq + i * 1000, 1, &[0; 1000], Options::default()))
         .collect();
@@ -54,8 +54,8 @@ fn one_step_acknowledges_all_its_segments_together() {
 }
 
 #[test]
-fn last_segments_of_a_bulk_transfer_are_acknowledged_after_the_delay() {
-    let (mut peer, seq) = settled(&sack_options());
+fn bulk_transfer_tail_gets_a_delayed_ack() {
+    let (mut peer, seq) = past_quick_acks(&sack_options());
     let burst: Vec<Vec<u8>> = (0..16)
         .map(|i| peer.packet(ACK, seq + i * 1000, 1, &[0; 1000], Options::default()))
         .collect();
@@ -67,8 +67,8 @@ fn last_segments_of_a_bulk_transfer_are_acknowledged_after_the_delay() {
 }
 
 #[test]
-fn out_of_order_data_is_sacked_at_once_the_latest_block_first() {
-    let (mut peer, seq) = settled(&sack_options());
+fn out_of_order_data_is_sacked_latest_block_first() {
+    let (mut peer, seq) = past_quick_acks(&sack_options());
     let replies = peer.send(ACK, seq + 1000, 1, &[0; 1000]);
     assert_eq!(replies.len(), 1);
     assert_eq!((replies[0].ack, replies[0].sack(peer.isn)), (seq, vec![(seq + 1000, seq + 2000)]));
@@ -83,8 +83,8 @@ fn out_of_order_data_is_sacked_at_once_the_latest_block_first() {
 }
 
 #[test]
-fn peer_without_sack_gets_a_duplicate_ack_for_each_segment_out_of_order() {
-    let (mut peer, seq) = settled(&plain_options());
+fn non_sack_peer_gets_dup_ack_per_out_of_order_segment() {
+    let (mut peer, seq) = past_quick_acks(&basic_options());
     let burst: Vec<Vec<u8>> = (1..4)
         .map(|i| peer.packet(ACK, seq + i * 1000, 1, &[0; 1000], Options::default()))
         .collect();
@@ -95,8 +95,8 @@ fn peer_without_sack_gets_a_duplicate_ack_for_each_segment_out_of_order() {
 
 /// RFC 2883: the first block tells what came twice.
 #[test]
-fn duplicate_data_is_reported() {
-    let (mut peer, seq) = settled(&sack_options());
+fn duplicate_data_is_reported_with_dsack() {
+    let (mut peer, seq) = past_quick_acks(&sack_options());
     let replies = peer.send(ACK, seq - 1000, 1, &[0; 1000]);
     assert_eq!(replies.len(), 1);
     assert_eq!((replies[0].ack, replies[0].sack(peer.isn)), (seq, vec![(seq - 1000, seq)]));
@@ -114,7 +114,7 @@ fn overlapping_segments_deliver_each_byte_once() {
 }
 
 #[test]
-fn acknowledgment_rides_on_data() {
+fn ack_is_piggybacked_on_data() {
     let mut peer = Peer::established(config(), crate::support::ECHO);
     let replies = peer.send(ACK, 1, 1, b"ping");
     assert_eq!((replies.len(), replies[0].ack, replies[0].len()), (1, 5, 4));
@@ -122,8 +122,8 @@ fn acknowledgment_rides_on_data() {
 }
 
 #[test]
-fn probe_below_the_window_is_answered() {
-    let (mut peer, seq) = settled(&sack_options());
+fn probe_below_the_window_is_acked() {
+    let (mut peer, seq) = past_quick_acks(&sack_options());
     let replies = peer.send(ACK, seq - 1, 1, &[]);
     assert_eq!((replies.len(), replies[0].ack), (1, seq));
     let replies = peer.send(ACK, seq - 1, 1, &[0]);

@@ -24,7 +24,7 @@ fn peer_closes_first() {
 }
 
 #[test]
-fn we_close_first_and_wait_out_late_segments() {
+fn active_close_passes_through_time_wait() {
     let mut peer = Peer::established(config(), STREAM_N);
     let replies = peer.send(ACK, 1, 1, b"10\n");
     assert!(replies[0].flags.fin());
@@ -44,7 +44,7 @@ fn we_close_first_and_wait_out_late_segments() {
 }
 
 #[test]
-fn both_close_at_once() {
+fn simultaneous_close() {
     let mut peer = Peer::established(config(), STREAM_N);
     peer.send(ACK, 1, 1, b"10\n");
     // Their FIN crosses ours.
@@ -55,7 +55,7 @@ fn both_close_at_once() {
 }
 
 #[test]
-fn fin_that_acknowledges_our_fin_leads_straight_to_time_wait() {
+fn fin_that_acks_our_fin_enters_time_wait_directly() {
     let mut peer = Peer::established(config(), STREAM_N);
     peer.send(ACK, 1, 1, b"10\n");
     peer.send(FIN_ACK, 4, 12, &[]);
@@ -64,25 +64,25 @@ fn fin_that_acknowledges_our_fin_leads_straight_to_time_wait() {
 
 /// The peer has closed its direction and still gets all that it asked for.
 #[test]
-fn data_flows_to_a_peer_that_has_closed() {
+fn data_is_sent_after_peer_half_close() {
     let mut peer = Peer::established(config(), STREAM_N);
     let replies = peer.send(FIN_ACK, 1, 1, b"100000\n");
-    let mut got: i64 = replies.iter().map(|reply| reply.len() as i64).sum();
-    assert_eq!((replies[0].ack, got), (9, 10_000));
+    let mut received: i64 = replies.iter().map(|reply| reply.len() as i64).sum();
+    assert_eq!((replies[0].ack, received), (9, 10_000));
     let mut fin = false;
     while !fin {
-        let replies = peer.send(ACK, 9, 1 + got, &[]);
-        assert!(!replies.is_empty(), "stalled at {got}");
-        got += replies.iter().map(|reply| reply.len() as i64).sum::<i64>();
+        let replies = peer.send(ACK, 9, 1 + received, &[]);
+        assert!(!replies.is_empty(), "stalled at {received}");
+        received += replies.iter().map(|reply| reply.len() as i64).sum::<i64>();
         fin = replies.iter().any(|reply| reply.flags.fin());
     }
-    assert_eq!(got, 100_000);
+    assert_eq!(received, 100_000);
     assert_eq!(state(&peer), Some(State::LastAck));
 }
 
 /// We have closed our direction, and the peer goes on sending.
 #[test]
-fn data_from_a_peer_is_taken_after_our_fin() {
+fn data_is_accepted_after_our_fin() {
     let mut peer = Peer::established(config(), STREAM_N);
     peer.send(ACK, 1, 1, b"10\n");
     peer.send(ACK, 4, 12, &[]);
@@ -99,7 +99,7 @@ fn data_from_a_peer_is_taken_after_our_fin() {
 }
 
 #[test]
-fn fin_before_its_turn_waits_for_the_data_before_it() {
+fn out_of_order_fin_waits_for_preceding_data() {
     let mut peer = Peer::established(config(), ECHO);
     peer.send(FIN_ACK, 4, 1, b"def");
     assert_eq!(state(&peer), Some(State::Established));
@@ -110,7 +110,7 @@ fn fin_before_its_turn_waits_for_the_data_before_it() {
 }
 
 #[test]
-fn lost_fin_is_sent_again() {
+fn lost_fin_is_retransmitted() {
     let mut peer = Peer::established(config(), ECHO);
     peer.send(FIN_ACK, 1, 1, &[]);
     let replies = peer.wait(1_200_000);
@@ -119,7 +119,7 @@ fn lost_fin_is_sent_again() {
 }
 
 #[test]
-fn peer_that_never_closes_is_forgotten_in_fin_wait_2() {
+fn fin_wait_2_times_out_if_peer_never_closes() {
     let mut peer = Peer::established(config(), STREAM_N);
     peer.send(ACK, 1, 1, b"10\n");
     peer.send(ACK, 4, 12, &[]);
@@ -130,7 +130,7 @@ fn peer_that_never_closes_is_forgotten_in_fin_wait_2() {
 }
 
 #[test]
-fn newer_syn_takes_over_a_flow_in_time_wait() {
+fn newer_syn_reuses_a_flow_in_time_wait() {
     let mut peer = Peer::established(config(), STREAM_N);
     peer.send(ACK, 1, 1, b"10\n");
     peer.send(FIN_ACK, 4, 12, &[]);
@@ -147,7 +147,7 @@ fn newer_syn_takes_over_a_flow_in_time_wait() {
 }
 
 #[test]
-fn only_the_exact_reset_ends_time_wait() {
+fn only_rst_at_rcv_nxt_ends_time_wait() {
     let mut peer = Peer::established(config(), STREAM_N);
     peer.send(ACK, 1, 1, b"10\n");
     peer.send(FIN_ACK, 4, 12, &[]);
@@ -158,7 +158,7 @@ fn only_the_exact_reset_ends_time_wait() {
 }
 
 #[test]
-fn time_waits_make_room_for_new_connections() {
+fn time_wait_slots_are_recycled_for_new_connections() {
     let mut config = config();
     config.max_connections = 2;
     let mut peer = Peer::new(config, STREAM_N);
@@ -174,7 +174,7 @@ fn time_waits_make_room_for_new_connections() {
 }
 
 #[test]
-fn service_that_aborts_resets_the_connection() {
+fn service_abort_resets_the_connection() {
     let mut peer = Peer::established(config(), STREAM_N);
     let replies = peer.send(ACK, 1, 1, b"no number\n");
     assert_eq!(replies.len(), 1);
@@ -183,9 +183,9 @@ fn service_that_aborts_resets_the_connection() {
 }
 
 #[test]
-fn active_side_closes_when_its_peer_has() {
+fn active_opener_closes_after_peer_fin() {
     let mut peer = Peer::new(config(), DISCARD);
-    peer.be_connected(DISCARD_INDEX);
+    peer.connect_from_shard(DISCARD_INDEX);
     peer.send_with(SYN_ACK, 0, 1, &[], Options::default());
     let replies = peer.send(FIN_ACK, 1, 1, &[]);
     assert!(replies[0].flags.fin());
@@ -195,7 +195,7 @@ fn active_side_closes_when_its_peer_has() {
 
 /// Each answer is a head in a block and a byte of a file: more pieces than a packet is made of.
 #[test]
-fn fin_comes_behind_all_pieces_however_small() {
+fn fin_follows_all_data_of_a_fragmented_queue() {
     let mut peer = Peer::new(Config { mtu: 9000, ..config() }, HTTP);
     peer.handshake(&Options { mss: Some(8000), ..sack_options() });
     let line = "GET /file.bin HTTP/1.1\r\nHost: h\r\nRange: bytes=0-0\r\n";

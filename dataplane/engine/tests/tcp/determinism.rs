@@ -17,12 +17,12 @@ use crate::support::{DISCARD, DISCARD_INDEX, ECHO, STREAM, STREAM_N, config, par
 const ROLE: &str = "ENGINE_DETERMINISM_REPLICA";
 const TEST: &str = "determinism::equal_log_gives_equal_states_in_another_process";
 
-fn put(out: &mut Vec<u8>, bytes: &[u8]) {
+fn put_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
     out.extend_from_slice(bytes);
 }
 
-fn take<'a>(input: &mut &'a [u8]) -> &'a [u8] {
+fn take_prefixed<'a>(input: &mut &'a [u8]) -> &'a [u8] {
     let (len, rest) = input.split_first_chunk::<4>().expect("a length");
     let (bytes, rest) = rest.split_at(u32::from_le_bytes(*len) as usize);
     *input = rest;
@@ -50,7 +50,7 @@ fn traffic(seed: u64, us: u64) -> Pair {
 }
 
 /// Runs the log that comes on standard input and prints the full digest after each step.
-fn replay() {
+fn apply_log() {
     // Proves that this process has a hash seed of its own.
     let seed = RandomState::new().build_hasher().finish();
     eprintln!("hash seed {seed:x}");
@@ -63,11 +63,11 @@ fn replay() {
     let mut input = bytes.as_slice();
     let mut digests = String::new();
     while !input.is_empty() {
-        let now = u64::from_le_bytes(take(&mut input).try_into().expect("8 bytes"));
-        let mut body = take(&mut input);
+        let now = u64::from_le_bytes(take_prefixed(&mut input).try_into().expect("8 bytes"));
+        let mut body = take_prefixed(&mut input);
         let mut packets = Vec::new();
         while !body.is_empty() {
-            packets.push(take(&mut body));
+            packets.push(take_prefixed(&mut body));
         }
         let segments: Vec<_> = packets.iter().map(|packet| parse(packet)).collect();
         replica.step(Instant::from_micros(now), &segments, &mut egress);
@@ -79,7 +79,7 @@ fn replay() {
 #[test]
 fn equal_log_gives_equal_states_in_another_process() {
     if std::env::var_os(ROLE).is_some() {
-        return replay();
+        return apply_log();
     }
     let pair = traffic(42, 400_000);
     let mut log = Vec::new();
@@ -87,10 +87,10 @@ fn equal_log_gives_equal_states_in_another_process() {
     let mut egress = crate::support::Recorder::default();
     let mut expected = Vec::new();
     for (now_us, packets) in &pair.log {
-        put(&mut log, &now_us.to_le_bytes());
+        put_prefixed(&mut log, &now_us.to_le_bytes());
         let mut body = Vec::new();
-        packets.iter().for_each(|packet| put(&mut body, packet));
-        put(&mut log, &body);
+        packets.iter().for_each(|packet| put_prefixed(&mut body, packet));
+        put_prefixed(&mut log, &body);
         let segments: Vec<_> = packets.iter().map(|packet| parse(packet)).collect();
         first.step(Instant::from_micros(*now_us), &segments, &mut egress);
         let (full, running) = (first.full_digest(), first.digest());

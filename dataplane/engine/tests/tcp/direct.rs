@@ -24,8 +24,8 @@ fn v6(last: u16) -> Addr {
 
 /// A service at .100, of which the servers .1 and .2 know; .101 is ours alone.
 fn config(addr: impl Fn(u8) -> Addr) -> Config {
-    let servers = [1, 2].map(|last| Endpoint::new(addr(last), 80));
-    let pool = PoolConfig { forward: true, direct: true, ..PoolConfig::new("web", &servers) };
+    let backends = [1, 2].map(|last| Endpoint::new(addr(last), 80));
+    let pool = PoolConfig { forward: true, direct: true, ..PoolConfig::new("web", &backends) };
     let mut service = ServiceConfig::new("web", 80, ServiceKind::Relay { pool: 0 });
     service.vips = vec![addr(100)];
     Config {
@@ -51,17 +51,17 @@ impl Egress for Sent {
     }
 }
 
-struct Bench {
+struct Harness {
     shard: Shard,
     config: Arc<Config>,
     now_us: u64,
 }
 
-impl Bench {
-    fn new(config: Config) -> Bench {
+impl Harness {
+    fn new(config: Config) -> Harness {
         let config = Arc::new(config);
         let shard = Shard::new(0, Arc::clone(&config), Arc::default());
-        Bench { shard, config, now_us: 1_000_000 }
+        Harness { shard, config, now_us: 1_000_000 }
     }
 
     fn step(&mut self, packet: &[u8]) -> Vec<(Addr, Vec<u8>)> {
@@ -79,9 +79,9 @@ impl Bench {
         self.shard.forwarded_of(&segment).map(|origin| origin.id)
     }
 
-    fn see(&mut self, id: u32, what: ForwardChange) {
+    fn apply_change(&mut self, id: u32, change: ForwardChange) {
         let now = Instant::from_micros(self.now_us);
-        self.shard.take_forward_changes(now, [(id, what)].into_iter());
+        self.shard.take_forward_changes(now, [(id, change)].into_iter());
         self.shard.check().expect("a sound shard");
     }
 }
@@ -106,102 +106,105 @@ fn syn(addr: impl Fn(u8) -> Addr, port: u16) -> Vec<u8> {
 
 /// The server has to find on it what the client has put there: it answers to that.
 #[test]
-fn a_syn_goes_on_to_a_server_as_it_is() {
-    fn goes_on(addr: impl Fn(u8) -> Addr + Copy) {
-        let mut bench = Bench::new(config(addr));
-        let mut servers = Vec::new();
+fn syn_is_forwarded_to_a_backend_unmodified() {
+    fn check_forwarding(addr: impl Fn(u8) -> Addr + Copy) {
+        let mut harness = Harness::new(config(addr));
+        let mut backends = Vec::new();
         for port in 4000..4010 {
             let packet = syn(addr, port);
-            let sent = bench.step(&packet);
-            let [(server, syn)] = &sent[..] else { panic!("{sent:?}") };
+            let sent = harness.step(&packet);
+            let [(backend, syn)] = &sent[..] else { panic!("{sent:?}") };
             assert_eq!(*syn, packet);
-            assert_eq!(bench.step(&packet), sent, "the same once more");
-            servers.push(*server);
+            assert_eq!(harness.step(&packet), sent, "the same once more");
+            backends.push(*backend);
         }
-        servers.sort_unstable();
-        assert_eq!(servers, [[addr(1); 5], [addr(2); 5]].concat());
-        assert_eq!(bench.shard.forwarded_count(), 10);
+        backends.sort_unstable();
+        assert_eq!(backends, [[addr(1); 5], [addr(2); 5]].concat());
+        assert_eq!(harness.shard.forwarded_count(), 10);
     }
-    goes_on(v4);
-    goes_on(|last| v6(last.into()));
+    check_forwarding(v4);
+    check_forwarding(|last| v6(last.into()));
 }
 
 #[test]
-fn a_client_may_get_another_server_and_leave_for_good() {
-    let mut bench = Bench::new(config(v4));
+fn refused_client_gets_another_backend_then_is_removed() {
+    let mut harness = Harness::new(config(v4));
     let packet = syn(v4, 4000);
-    let first = bench.step(&packet)[0].0;
-    let id = bench.id(&packet).expect("a forwarded one");
-    bench.see(id, ForwardChange::Refused);
-    let second = bench.step(&packet)[0].0;
+    let first = harness.step(&packet)[0].0;
+    let id = harness.id(&packet).expect("a forwarded one");
+    harness.apply_change(id, ForwardChange::Refused);
+    let second = harness.step(&packet)[0].0;
     assert_ne!(first, second);
-    bench.see(id, ForwardChange::Ended);
-    assert_eq!((bench.id(&packet), bench.shard.forwarded_count()), (None, 0));
+    harness.apply_change(id, ForwardChange::Ended);
+    assert_eq!((harness.id(&packet), harness.shard.forwarded_count()), (None, 0));
 }
 
 #[test]
-fn a_snapshot_knows_who_answers_clients() {
-    let mut bench = Bench::new(config(v4));
-    (4000..4020).for_each(|port| drop(bench.step(&syn(v4, port))));
-    bench.see(7, ForwardChange::Ended);
+fn snapshot_preserves_direct_return_connections() {
+    let mut harness = Harness::new(config(v4));
+    (4000..4020).for_each(|port| drop(harness.step(&syn(v4, port))));
+    harness.apply_change(7, ForwardChange::Ended);
     let mut bytes = Vec::new();
-    bench.shard.save(&mut bytes);
-    let restored = Shard::restore(Arc::clone(&bench.config), Arc::default(), &bytes);
-    let (config, now_us) = (Arc::clone(&bench.config), bench.now_us);
-    let mut other = Bench { shard: restored.expect("a snapshot"), config, now_us };
+    harness.shard.save(&mut bytes);
+    let restored = Shard::restore(Arc::clone(&harness.config), Arc::default(), &bytes);
+    let (config, now_us) = (Arc::clone(&harness.config), harness.now_us);
+    let mut other = Harness { shard: restored.expect("a snapshot"), config, now_us };
     for port in 4000..4030 {
-        assert_eq!(bench.step(&syn(v4, port)), other.step(&syn(v4, port)));
-        assert_eq!(bench.shard.digest(), other.shard.digest());
+        assert_eq!(harness.step(&syn(v4, port)), other.step(&syn(v4, port)));
+        assert_eq!(harness.shard.digest(), other.shard.digest());
     }
 }
 
 /// Servers take nothing from an address that is their own.
 #[test]
-fn in_a_flood_who_proves_a_cookie_is_relayed_from_another_address() {
+fn valid_cookie_in_flood_is_relayed_from_another_source() {
     let mut config = config(v4);
     config.services[0].cookies_above = 0;
     config.pools[0].sources = vec![v4(101)];
-    let mut bench = Bench::new(config);
-    let mut guard = Guard::new(&bench.config, 64);
-    let (mut answer, now) = ([0; MAX_ANSWER_LEN], Instant::from_micros(bench.now_us));
+    let mut harness = Harness::new(config);
+    let mut guard = Guard::new(&harness.config, 64);
+    let (mut response, now) = ([0; MAX_ANSWER_LEN], Instant::from_micros(harness.now_us));
     let first = syn(v4, 4000);
     let segment = Segment::parse(&first, Checksums::Verify).unwrap();
-    let verdict = guard.screen(&bench.shard, now, &segment, &mut answer);
+    let verdict = guard.screen(&harness.shard, now, &segment, &mut response);
     let Verdict::Answer(len) = verdict else { panic!("{verdict:?}") };
-    let cookie = Segment::parse(&answer[..len], Checksums::Verify).expect("a sound SYN-ACK");
-    let proof = packet(cookie.flow, cookie.ack.0, cookie.seq + 1, Flags::ACK);
-    let sent = bench.step(&proof);
-    let to_server = sent.iter().find(|(to, _)| [v4(1), v4(2)].contains(to)).expect("a SYN");
-    let read = Segment::parse(&to_server.1, Checksums::Verify).expect("a sound SYN");
-    assert_eq!((read.flow.remote.addr, read.flow.local), (v4(101), Endpoint::new(to_server.0, 80)));
-    assert_eq!(bench.shard.forwarded_count(), 0);
+    let cookie = Segment::parse(&response[..len], Checksums::Verify).expect("a sound SYN-ACK");
+    let cookie_ack = packet(cookie.flow, cookie.ack.0, cookie.seq + 1, Flags::ACK);
+    let sent = harness.step(&cookie_ack);
+    let to_backend = sent.iter().find(|(to, _)| [v4(1), v4(2)].contains(to)).expect("a SYN");
+    let parsed = Segment::parse(&to_backend.1, Checksums::Verify).expect("a sound SYN");
+    assert_eq!(
+        (parsed.flow.remote.addr, parsed.flow.local),
+        (v4(101), Endpoint::new(to_backend.0, 80))
+    );
+    assert_eq!(harness.shard.forwarded_count(), 0);
 }
 
 /// It cannot wait here.
 #[test]
-fn a_client_that_finds_all_servers_full_asks_again() {
+fn syn_is_dropped_while_all_backends_are_full() {
     let mut config = config(v4);
-    config.pools[0].backends.iter_mut().for_each(|server| server.max_connections = Some(1));
-    let mut bench = Bench::new(config);
-    (4000..4002).for_each(|port| assert_eq!(bench.step(&syn(v4, port)).len(), 1));
-    assert_eq!(bench.step(&syn(v4, 4002)), []);
+    config.pools[0].backends.iter_mut().for_each(|backend| backend.max_connections = Some(1));
+    let mut harness = Harness::new(config);
+    (4000..4002).for_each(|port| assert_eq!(harness.step(&syn(v4, port)).len(), 1));
+    assert_eq!(harness.step(&syn(v4, 4002)), []);
     let refusals =
-        bench.shard.pools().next().map(|counts| (counts.queue_timeouts, counts.no_backend));
+        harness.shard.pools().next().map(|counts| (counts.queue_timeouts, counts.no_backend));
     assert_eq!(refusals, Some((1, 0)), "the counter names the limit");
-    bench.see(0, ForwardChange::Ended);
-    assert_eq!(bench.step(&syn(v4, 4002)).len(), 1);
+    harness.apply_change(0, ForwardChange::Ended);
+    assert_eq!(harness.step(&syn(v4, 4002)).len(), 1);
 }
 
 /// Else its server would get a SYN from an address of its own.
 #[test]
-fn without_another_address_all_clients_are_forwarded() {
+fn all_clients_are_forwarded_without_a_source_address() {
     let mut config = config(v4);
     config.services[0].backlog = 2;
     config.services[0].cookies_above = 2;
-    let mut bench = Bench::new(config);
+    let mut harness = Harness::new(config);
     for port in 4000..4010 {
         let packet = syn(v4, port);
-        assert_eq!(bench.step(&packet)[0].1, packet);
+        assert_eq!(harness.step(&packet)[0].1, packet);
     }
-    assert_eq!(bench.shard.forwarded_count(), 10);
+    assert_eq!(harness.shard.forwarded_count(), 10);
 }

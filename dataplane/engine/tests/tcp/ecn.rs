@@ -11,35 +11,35 @@ use crate::support::{DISCARD_INDEX, STREAM, config, parse};
 const ECN_SYN: Flags = Flags(Flags::SYN.0 | Flags::ECE.0 | Flags::CWR.0);
 const ECE: Flags = Flags(Flags::ACK.0 | Flags::ECE.0);
 
-fn with(ecn: Ecn) -> Config {
+fn config_with_ecn(ecn: Ecn) -> Config {
     let mut config = config();
     config.tcp.ecn = ecn;
     config
 }
 
 #[test]
-fn is_accepted_when_asked_for_and_allowed() {
-    for (ecn, asked, answer) in [
+fn ecn_is_negotiated_if_requested_and_enabled() {
+    for (ecn, syn_flags, response) in [
         (Ecn::Accept, ECN_SYN, SYN_ACK | Flags::ECE),
         (Ecn::Accept, Flags::SYN, SYN_ACK),
         (Ecn::Accept, Flags::SYN | Flags::ECE, SYN_ACK),
         (Ecn::Off, ECN_SYN, SYN_ACK),
     ] {
-        let mut peer = Peer::new(with(ecn), STREAM);
-        let replies = peer.send_with(asked, 0, 0, &[], sack_options());
-        assert_eq!(replies[0].flags, answer, "{ecn:?} {asked:?}");
+        let mut peer = Peer::new(config_with_ecn(ecn), STREAM);
+        let replies = peer.send_with(syn_flags, 0, 0, &[], sack_options());
+        assert_eq!(replies[0].flags, response, "{ecn:?} {syn_flags:?}");
     }
 }
 
 #[test]
-fn second_syn_of_ours_does_not_ask_any_more() {
-    let mut peer = Peer::new(with(Ecn::Ask), STREAM);
-    assert_eq!(peer.be_connected(DISCARD_INDEX)[0].flags, ECN_SYN);
+fn retransmitted_syn_does_not_request_ecn() {
+    let mut peer = Peer::new(config_with_ecn(Ecn::Ask), STREAM);
+    assert_eq!(peer.connect_from_shard(DISCARD_INDEX)[0].flags, ECN_SYN);
     assert_eq!(peer.wait(2_000_000)[0].flags, Flags::SYN);
 }
 
 #[test]
-fn echo_of_a_mark_lowers_the_window_once_in_a_round_trip() {
+fn ece_reduces_cwnd_once_per_round_trip() {
     let mut peer = Peer::new(config(), STREAM);
     peer.send_with(ECN_SYN, 0, 0, &[], sack_options());
     peer.now_us += 20_000;
@@ -59,13 +59,14 @@ fn echo_of_a_mark_lowers_the_window_once_in_a_round_trip() {
 }
 
 #[test]
-fn bulk_over_a_marking_bottleneck_loses_nothing_and_fills_it() {
-    let pair = || Pair::unlike(with(Ecn::Ask), config(), Quality::perfect(10_000), 1);
-    loses_nothing_and_fills_it(pair());
-    loses_nothing_and_fills_it(pair().over_ipv6());
+fn bulk_transfer_fills_ecn_bottleneck_without_loss() {
+    let pair =
+        || Pair::with_configs(config_with_ecn(Ecn::Ask), config(), Quality::perfect(10_000), 1);
+    assert_fills_link_without_loss(pair());
+    assert_fills_link_without_loss(pair().over_ipv6());
 }
 
-fn loses_nothing_and_fills_it(mut pair: Pair) {
+fn assert_fills_link_without_loss(mut pair: Pair) {
     const RATE_BPS: u64 = 50_000_000;
     let shape = Shape { rate_bps: RATE_BPS, queue_bytes: 1 << 20, mark_bytes: Some(60_000) };
     pair.link.shape = Some(shape);
@@ -76,14 +77,15 @@ fn loses_nothing_and_fills_it(mut pair: Pair) {
     assert!(counters.ecn_reductions < 100, "{}", counters.ecn_reductions);
     assert_eq!((pair.link.lost, counters.retransmissions), (0, 0));
     assert!(pair.client.counters().ecn_marks > 0);
-    let bytes = pair.of_client(local).map_or(0, |info| info.bytes_in);
+    let bytes = pair.client_info(local).map_or(0, |info| info.bytes_in);
     assert!(bytes * 8 > RATE_BPS * 6 * 8 / 10, "{bytes}");
 }
 
 /// RFC 3168 6.1.4 to 6.1.6.
 #[test]
-fn only_new_data_may_be_marked() {
-    let mut pair = Pair::unlike(with(Ecn::Ask), config(), Quality::lossy(5_000, 30), 3);
+fn only_new_data_is_ecn_capable() {
+    let mut pair =
+        Pair::with_configs(config_with_ecn(Ecn::Ask), config(), Quality::lossy(5_000, 30), 3);
     pair.connect(STREAM, DISCARD_INDEX);
     pair.run(500_000);
     let mut next = None;

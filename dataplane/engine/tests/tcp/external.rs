@@ -10,7 +10,7 @@ use engine::wire::segment::Segment;
 use super::support::{DISCARD, ECHO, Recorder, STREAM_N, client, config, parse, server, shard};
 
 /// Far more steps than anything here needs.
-const MANY: usize = 10_000;
+const MAX_STEPS: usize = 10_000;
 
 /// The program: a client shard with one service, a server, and nothing between them.
 struct Program {
@@ -20,7 +20,7 @@ struct Program {
     to_client: Vec<Vec<u8>>,
     /// Whether packets reach the server.
     connected: bool,
-    told: Vec<Ready>,
+    report_count: Vec<Ready>,
 }
 
 impl Program {
@@ -33,7 +33,7 @@ impl Program {
             server: shard(config()),
             to_client: Vec::new(),
             connected: true,
-            told: Vec::new(),
+            report_count: Vec::new(),
         }
     }
 
@@ -53,7 +53,7 @@ impl Program {
         let segments: Vec<Segment<'_>> = arrived.iter().map(|packet| parse(packet)).collect();
         self.client.take_in(Instant::from_micros(self.now_us), &segments, &mut out);
         while let Some(ready) = self.client.next_ready() {
-            self.told.push(ready);
+            self.report_count.push(ready);
             act(&mut self.client, ready);
         }
         self.client.flush(&mut out);
@@ -67,7 +67,7 @@ impl Program {
     }
 
     fn run(&mut self, done: impl Fn(&Program) -> bool, mut act: impl FnMut(&mut Shard, Ready)) {
-        for _ in 0..MANY {
+        for _ in 0..MAX_STEPS {
             if done(self) {
                 return;
             }
@@ -77,13 +77,13 @@ impl Program {
                 self.now_us = deadline;
             }
         }
-        panic!("it never came to that: {:?}", self.told);
+        panic!("it never came to that: {:?}", self.report_count);
     }
 
     /// Runs until a connection has ended.
     fn end(&mut self, act: impl FnMut(&mut Shard, Ready)) -> End {
-        self.run(|program| program.told.iter().any(|ready| ready.end.is_some()), act);
-        self.told.iter().find_map(|ready| ready.end).expect("just seen")
+        self.run(|program| program.report_count.iter().any(|ready| ready.end.is_some()), act);
+        self.report_count.iter().find_map(|ready| ready.end).expect("just seen")
     }
 }
 
@@ -100,33 +100,34 @@ fn read(shard: &mut Shard, id: ConnectionId) -> Vec<u8> {
 }
 
 #[test]
-fn request_response_and_close_are_told_once_each() {
+fn open_data_and_close_are_each_reported_once() {
     let mut program = Program::new();
     let id = program.open(4000, ECHO);
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let end = program.end(|shard, ready| {
         assert_eq!(ready.id, id);
         if ready.events.has(Events::OPENED) {
             assert_eq!(write(shard, id, b"hello"), 5);
         }
         if ready.events.has(Events::READABLE) {
-            answer.extend(read(shard, id));
+            response.extend(read(shard, id));
             shard.stream(id).expect("it lives").close();
         }
     });
-    assert_eq!((end, answer.as_slice()), (End::Closed, b"hello".as_slice()));
-    let times = |events| program.told.iter().filter(|ready| ready.events.has(events)).count();
-    assert_eq!((times(Events::OPENED), times(Events::READABLE)), (1, 1));
-    assert_eq!(times(Events::PEER_CLOSED), 1);
+    assert_eq!((end, response.as_slice()), (End::Closed, b"hello".as_slice()));
+    let count =
+        |events| program.report_count.iter().filter(|ready| ready.events.has(events)).count();
+    assert_eq!((count(Events::OPENED), count(Events::READABLE)), (1, 1));
+    assert_eq!(count(Events::PEER_CLOSED), 1);
 
     // TIME-WAIT and what comes after it are no business of the program's.
-    let told = program.told.len();
+    let report_count = program.report_count.len();
     program.run(|program| program.client.memory().connections == 0, |_, _| {});
-    assert_eq!(program.told.len(), told);
+    assert_eq!(program.report_count.len(), report_count);
 }
 
 #[test]
-fn last_bytes_can_be_read_although_the_end_came_with_them() {
+fn data_received_with_final_fin_is_readable() {
     let mut program = Program::new();
     let id = program.open(4000, STREAM_N);
     let mut bytes = 0;
@@ -145,7 +146,7 @@ fn last_bytes_can_be_read_although_the_end_came_with_them() {
 }
 
 #[test]
-fn bytes_are_there_to_be_read_when_both_have_closed() {
+fn data_is_readable_after_both_sides_close() {
     let mut program = Program::new();
     let id = program.open(4000, STREAM_N);
     let end = program.end(|shard, ready| {
@@ -162,14 +163,14 @@ fn bytes_are_there_to_be_read_when_both_have_closed() {
 }
 
 #[test]
-fn port_without_a_service_is_refused() {
+fn connect_to_unused_port_is_refused() {
     let mut program = Program::new();
     program.open(4000, 4);
     assert_eq!(program.end(|_, _| {}), End::Refused);
 }
 
 #[test]
-fn peer_that_never_answers_is_given_up() {
+fn connect_to_unresponsive_peer_times_out() {
     let mut program = Program::new();
     program.connected = false;
     program.open(4000, ECHO);
@@ -177,17 +178,17 @@ fn peer_that_never_answers_is_given_up() {
 }
 
 #[test]
-fn peer_that_stops_answering_is_given_up() {
+fn connection_times_out_when_peer_stops_responding() {
     let mut program = Program::new();
     let id = program.open(4000, ECHO);
-    program.run(|program| !program.told.is_empty(), |_, _| {});
+    program.run(|program| !program.report_count.is_empty(), |_, _| {});
     program.connected = false;
     write(&mut program.client, id, b"anybody there?");
     assert_eq!(program.end(|_, _| {}), End::TimedOut);
 }
 
 #[test]
-fn reset_by_the_peer_is_told() {
+fn peer_reset_is_reported() {
     let mut program = Program::new();
     let id = program.open(4000, STREAM_N);
     let end = program.end(|shard, ready| {
@@ -202,7 +203,7 @@ fn reset_by_the_peer_is_told() {
 fn abort_resets_the_peer_and_frees_the_flow() {
     let mut program = Program::new();
     let id = program.open(4000, ECHO);
-    program.run(|program| !program.told.is_empty(), |_, _| {});
+    program.run(|program| !program.report_count.is_empty(), |_, _| {});
     program.client.stream(id).expect("it lives").abort();
     assert!(program.client.stream(id).is_none());
     assert_eq!(program.end(|_, _| {}), End::Aborted);
@@ -211,7 +212,7 @@ fn abort_resets_the_peer_and_frees_the_flow() {
 }
 
 #[test]
-fn flow_is_busy_until_its_time_wait_is_over() {
+fn flow_is_in_use_during_time_wait() {
     let mut program = Program::new();
     let id = program.open(4000, DISCARD);
     let end = program.end(|shard, ready| {
@@ -225,7 +226,7 @@ fn flow_is_busy_until_its_time_wait_is_over() {
 }
 
 #[test]
-fn upload_goes_on_whenever_there_is_room() {
+fn upload_resumes_when_writable() {
     const TOTAL: usize = 3_000_000;
     let mut program = Program::new();
     let id = program.open(4000, DISCARD);
@@ -236,9 +237,9 @@ fn upload_goes_on_whenever_there_is_room() {
         }
         let mut stream = shard.stream(id).expect("it lives");
         while left > 0 {
-            let taken = stream.write(&[1; 10_000][..left.min(10_000)]);
-            left -= taken;
-            if taken == 0 {
+            let written = stream.write(&[1; 10_000][..left.min(10_000)]);
+            left -= written;
+            if written == 0 {
                 return;
             }
         }
@@ -249,7 +250,7 @@ fn upload_goes_on_whenever_there_is_room() {
 }
 
 #[test]
-fn two_halves_make_a_step() {
+fn take_in_plus_flush_equals_step() {
     let (mut whole, mut halves) = (Program::new(), shard(config()));
     let id = whole.open(4000, ECHO);
     let mut packets = Vec::new();
@@ -265,19 +266,19 @@ fn two_halves_make_a_step() {
         }
         whole.client.flush(&mut sent);
         let segments: Vec<Segment<'_>> = sent.packets.iter().map(|packet| parse(packet)).collect();
-        let (mut one, mut two) = (Recorder::default(), Recorder::default());
-        whole.server.step(now, &segments, &mut one);
-        halves.take_in(now, &segments, &mut two);
-        halves.flush(&mut two);
-        assert_eq!(one.packets, two.packets);
-        packets = one.packets;
+        let (mut step_output, mut flush_output) = (Recorder::default(), Recorder::default());
+        whole.server.step(now, &segments, &mut step_output);
+        halves.take_in(now, &segments, &mut flush_output);
+        halves.flush(&mut flush_output);
+        assert_eq!(step_output.packets, flush_output.packets);
+        packets = step_output.packets;
     }
     assert_eq!(whole.server.full_digest(), halves.full_digest());
     assert!(whole.server.counters().bytes_in > 0);
 }
 
 #[test]
-fn snapshot_keeps_what_was_not_told() {
+fn snapshot_preserves_unreported_events() {
     let mut program = Program::new();
     let id = program.open(4000, ECHO);
     program.run(|program| !program.to_client.is_empty(), |_, _| {});

@@ -23,14 +23,15 @@ fn addr(last: u8) -> Addr {
     Addr::from_ipv4_octets([10, 0, 0, last])
 }
 
-fn config(servers: u8) -> Config {
-    let servers: Vec<Endpoint> = (1..=servers).map(|last| Endpoint::new(addr(last), 80)).collect();
+fn config(endpoints: u8) -> Config {
+    let endpoints: Vec<Endpoint> =
+        (1..=endpoints).map(|last| Endpoint::new(addr(last), 80)).collect();
     Config {
         vips: vec![addr(100)],
         shards: SHARDS,
         max_connections: 64,
         services: vec![ServiceConfig::new("web", 80, ServiceKind::Relay { pool: 0 })],
-        pools: vec![PoolConfig { forward: true, ..PoolConfig::new("web", &servers) }],
+        pools: vec![PoolConfig { forward: true, ..PoolConfig::new("web", &endpoints) }],
         ..Config::default()
     }
 }
@@ -49,17 +50,17 @@ impl Egress for Sent {
     }
 }
 
-struct Bench {
+struct Harness {
     shard: Shard,
     config: Arc<Config>,
     now_us: u64,
 }
 
-impl Bench {
-    fn new(config: Config) -> Bench {
+impl Harness {
+    fn new(config: Config) -> Harness {
         let config = Arc::new(config);
         let shard = Shard::new(SHARD, Arc::clone(&config), Arc::default());
-        Bench { shard, config, now_us: 1_000_000 }
+        Harness { shard, config, now_us: 1_000_000 }
     }
 
     fn now(&mut self) -> Instant {
@@ -76,13 +77,13 @@ impl Bench {
         self.shard.check().expect("a sound shard");
         let packet = sent.0.pop()?;
         assert!(sent.0.is_empty());
-        let read = Segment::parse(&packet, Checksums::Verify).expect("a sound answer");
-        Some((read.flow, read.flags, read.options))
+        let parsed = Segment::parse(&packet, Checksums::Verify).expect("a sound answer");
+        Some((parsed.flow, parsed.flags, parsed.options))
     }
 
-    fn sight(&mut self, id: u32, what: ForwardChange) {
+    fn apply_change(&mut self, id: u32, change: ForwardChange) {
         let now = self.now();
-        self.shard.take_forward_changes(now, [(id, what)].into_iter());
+        self.shard.take_forward_changes(now, [(id, change)].into_iter());
         self.shard.check().expect("a sound shard");
     }
 
@@ -91,10 +92,10 @@ impl Bench {
         self.shard.forwarded_of(&Segment::parse(&packet, Checksums::Verify).expect("a SYN"))
     }
 
-    fn order(&mut self, server: u16, change: ServerChange) {
+    fn command(&mut self, backend: u16, change: ServerChange) {
         let now = self.now();
-        let order = ServerOrder { pool: 0, server, change, ends: true };
-        self.shard.take_order(now, &order, &mut Sent::default());
+        let command = ServerOrder { pool: 0, server: backend, change, ends: true };
+        self.shard.take_order(now, &command, &mut Sent::default());
         self.shard.check().expect("a sound shard");
     }
 
@@ -107,27 +108,27 @@ impl Bench {
     /// What the guard says of a client's segment, and its answer.
     fn screen(&mut self, guard: &mut Guard, packet: &[u8]) -> (Verdict, Vec<u8>) {
         let segment = Segment::parse(packet, Checksums::Verify).expect("a sound segment");
-        let mut answer = [0; MAX_ANSWER_LEN];
+        let mut response = [0; MAX_ANSWER_LEN];
         let now = self.now();
-        let verdict = guard.screen(&self.shard, now, &segment, &mut answer);
+        let verdict = guard.screen(&self.shard, now, &segment, &mut response);
         guard.stepped();
         let len = if let Verdict::Answer(len) = verdict { len } else { 0 };
-        (verdict, answer[..len].to_vec())
+        (verdict, response[..len].to_vec())
     }
 
     fn connections(&self) -> Vec<u32> {
-        self.shard.backends().flatten().map(|server| server.connections).collect()
+        self.shard.backends().flatten().map(|backend| backend.connections).collect()
     }
 }
 
 /// The client's answer to a SYN-ACK.
-fn answer_to(packet: &[u8]) -> Vec<u8> {
-    let read = Segment::parse(packet, Checksums::Verify).expect("a sound SYN-ACK");
-    let Flow { local, remote } = read.flow;
+fn ack_for(packet: &[u8]) -> Vec<u8> {
+    let parsed = Segment::parse(packet, Checksums::Verify).expect("a sound SYN-ACK");
+    let Flow { local, remote } = parsed.flow;
     let header = SegmentHeader {
         flow: Flow { local, remote },
-        seq: read.ack,
-        ack: read.seq + 1,
+        seq: parsed.ack,
+        ack: parsed.seq + 1,
         flags: Flags::ACK,
         window: 500,
         options: Options::default(),
@@ -161,86 +162,89 @@ fn syn(number: u16) -> Vec<u8> {
 }
 
 #[test]
-fn a_syn_goes_on_to_a_server_from_a_port_of_the_same_shard() {
-    let mut bench = Bench::new(config(2));
+fn syn_is_forwarded_from_port_of_same_shard() {
+    let mut harness = Harness::new(config(2));
     let mut ports = Vec::new();
     for number in 0..10 {
-        let (flow, flags, options) = bench.syn(number).expect("a SYN");
+        let (flow, flags, options) = harness.syn(number).expect("a SYN");
         assert_eq!((flags, flow.local.port), (Flags::SYN, 80));
         assert_eq!(flow.remote.addr, addr(100));
         assert_eq!(Division::default().shard_of(flow_hash(&flow), SHARDS), SHARD);
         // As the client has it, but for what our port cannot carry.
         assert_eq!((options.mss, options.window_scale), (Some(1460), Some(9)));
-        assert_eq!(bench.syn(number).expect("the same once more").0, flow);
+        assert_eq!(harness.syn(number).expect("the same once more").0, flow);
         ports.push((flow.local, flow.remote));
     }
     ports.sort_unstable();
     ports.dedup();
-    assert_eq!((ports.len(), bench.connections()), (10, vec![5, 5]));
-    assert_eq!(bench.shard.count_in(engine::tcp::State::SynReceived), 0);
+    assert_eq!((ports.len(), harness.connections()), (10, vec![5, 5]));
+    assert_eq!(harness.shard.count_in(engine::tcp::State::SynReceived), 0);
 }
 
 #[test]
-fn a_client_whose_server_refuses_gets_the_next_one() {
-    let mut bench = Bench::new(config(3));
-    let mut servers = Vec::new();
+fn refused_connection_tries_next_backend() {
+    let mut harness = Harness::new(config(3));
+    let mut backends = Vec::new();
     for left in (0..3).rev() {
-        servers.push(bench.syn(0).expect("a SYN").0.local.addr);
-        let id = bench.id(0).expect("a forwarded one").id;
-        assert_eq!(bench.shard.prospects(id).expect("it is there").1, left > 0);
-        bench.sight(id, ForwardChange::Refused);
+        backends.push(harness.syn(0).expect("a SYN").0.local.addr);
+        let id = harness.id(0).expect("a forwarded one").id;
+        assert_eq!(harness.shard.prospects(id).expect("it is there").1, left > 0);
+        harness.apply_change(id, ForwardChange::Refused);
     }
-    servers.sort_unstable();
-    assert_eq!(servers, [addr(1), addr(2), addr(3)]);
-    assert_eq!((bench.id(0), bench.connections()), (None, vec![0; 3]));
+    backends.sort_unstable();
+    assert_eq!(backends, [addr(1), addr(2), addr(3)]);
+    assert_eq!((harness.id(0), harness.connections()), (None, vec![0; 3]));
 }
 
 /// The server numbers the header's bytes as if the client had sent them before its own.
 #[test]
-fn a_proxy_header_has_room_before_the_first_byte() {
+fn syn_seq_leaves_space_for_proxy_header() {
     let mut config = config(1);
     config.pools[0].proxy_header = ProxyHeader::V2;
-    let mut bench = Bench::new(config);
+    let mut harness = Harness::new(config);
     let packet = syn(0);
-    let (now, mut sent) = (bench.now(), Sent::default());
+    let (now, mut sent) = (harness.now(), Sent::default());
     let arrival = Arrival { packet: &packet, slot: NO_SLOT };
-    bench.shard.step_packets(now, [arrival].into_iter(), &mut sent).expect("a sound packet");
-    let read = Segment::parse(&sent.0[0], Checksums::Verify).expect("a sound SYN");
-    let id = bench.id(0).expect("a forwarded one").id;
-    let connection = bench.shard.forwarded(id).expect("it is there");
+    harness.shard.step_packets(now, [arrival].into_iter(), &mut sent).expect("a sound packet");
+    let parsed = Segment::parse(&sent.0[0], Checksums::Verify).expect("a sound SYN");
+    let id = harness.id(0).expect("a forwarded one").id;
+    let connection = harness.shard.forwarded(id).expect("it is there");
     let (header, first_byte) = (connection.header(), connection.introduced_at());
     assert_eq!((header.len(), first_byte), (28, Some(SeqNumber(8))));
-    assert_eq!(read.seq + 1 + header.len() as u32, SeqNumber(8));
-    bench.sight(id, ForwardChange::HeaderTaken);
-    assert_eq!(bench.shard.forwarded(id).expect("it is there").introduced_at(), None);
+    assert_eq!(parsed.seq + 1 + header.len() as u32, SeqNumber(8));
+    harness.apply_change(id, ForwardChange::HeaderTaken);
+    assert_eq!(harness.shard.forwarded(id).expect("it is there").introduced_at(), None);
 }
 
 #[test]
-fn another_port_leads_to_the_same_server() {
-    let mut bench = Bench::new(config(3));
-    let before = bench.syn(0).expect("a SYN").0;
-    bench.sight(bench.id(0).expect("a forwarded one").id, ForwardChange::PortInUse);
-    let after = bench.syn(0).expect("a SYN").0;
+fn port_in_use_retries_same_backend_from_new_port() {
+    let mut harness = Harness::new(config(3));
+    let before = harness.syn(0).expect("a SYN").0;
+    harness.apply_change(harness.id(0).expect("a forwarded one").id, ForwardChange::PortInUse);
+    let after = harness.syn(0).expect("a SYN").0;
     assert_eq!(before.local, after.local);
     assert_ne!(before.remote, after.remote);
 }
 
 #[test]
-fn a_snapshot_has_the_connections_and_their_numbers() {
-    let mut bench = Bench::new(config(2));
-    (0..20).for_each(|number| drop(bench.syn(number)));
+fn snapshot_preserves_connections_and_ids() {
+    let mut harness = Harness::new(config(2));
+    (0..20).for_each(|number| drop(harness.syn(number)));
     for number in [3, 17, 4] {
-        bench.sight(bench.id(number).expect("a forwarded one").id, ForwardChange::Ended);
+        harness.apply_change(harness.id(number).expect("a forwarded one").id, ForwardChange::Ended);
     }
     let mut bytes = Vec::new();
-    bench.shard.save(&mut bytes);
-    let restored = Shard::restore(Arc::clone(&bench.config), Arc::<Content>::default(), &bytes);
-    let mut other =
-        Bench { shard: restored.expect("a snapshot"), config: Arc::clone(&bench.config), ..bench };
+    harness.shard.save(&mut bytes);
+    let restored = Shard::restore(Arc::clone(&harness.config), Arc::<Content>::default(), &bytes);
+    let mut other = Harness {
+        shard: restored.expect("a snapshot"),
+        config: Arc::clone(&harness.config),
+        ..harness
+    };
     let mut again = Vec::new();
     other.shard.save(&mut again);
     assert_eq!(bytes, again);
-    let mut first = Bench {
+    let mut first = Harness {
         shard: Shard::restore(Arc::clone(&other.config), Arc::default(), &bytes).expect("the same"),
         config: Arc::clone(&other.config),
         now_us: other.now_us,
@@ -249,50 +253,50 @@ fn a_snapshot_has_the_connections_and_their_numbers() {
         assert_eq!(first.syn(number), other.syn(number));
         assert_eq!(first.shard.digest(), other.shard.digest());
     }
-    for cut in (0..bytes.len()).step_by(97) {
-        assert!(Shard::restore(Arc::clone(&other.config), Arc::default(), &bytes[..cut]).is_err());
+    for len in (0..bytes.len()).step_by(97) {
+        assert!(Shard::restore(Arc::clone(&other.config), Arc::default(), &bytes[..len]).is_err());
     }
 }
 
 #[test]
-fn connections_know_their_servers_by_other_places_after_a_reload() {
-    let mut bench = Bench::new(config(3));
-    (0..9).for_each(|number| drop(bench.syn(number)));
-    let before: Vec<_> = (0..9).map(|number| bench.syn(number).expect("a SYN").0).collect();
+fn reload_remaps_backend_indices() {
+    let mut harness = Harness::new(config(3));
+    (0..9).for_each(|number| drop(harness.syn(number)));
+    let before: Vec<_> = (0..9).map(|number| harness.syn(number).expect("a SYN").0).collect();
     let mut new = config(3);
     new.pools[0].backends.remove(0);
     new.pools[0].backends.reverse();
     new.pools.insert(0, PoolConfig::new("other", &[Endpoint::new(addr(9), 9)]));
     new.services[0].kind = ServiceKind::Relay { pool: 1 };
-    let now = bench.now();
-    bench.shard.reload(now, &new, &Arc::default(), &mut Sent::default()).expect("it may follow");
-    bench.shard.check().expect("a sound shard");
-    assert_eq!(bench.connections(), [0, 3, 3]);
-    let after: Vec<_> = (0..9).map(|number| bench.syn(number).expect("a SYN").0).collect();
+    let now = harness.now();
+    harness.shard.reload(now, &new, &Arc::default(), &mut Sent::default()).expect("it may follow");
+    harness.shard.check().expect("a sound shard");
+    assert_eq!(harness.connections(), [0, 3, 3]);
+    let after: Vec<_> = (0..9).map(|number| harness.syn(number).expect("a SYN").0).collect();
     assert_eq!(before, after);
     (0..9).for_each(|number| {
-        bench.sight(bench.id(number).expect("a forwarded one").id, ForwardChange::Ended)
+        harness.apply_change(harness.id(number).expect("a forwarded one").id, ForwardChange::Ended)
     });
-    assert_eq!(bench.connections(), [0, 0, 0]);
+    assert_eq!(harness.connections(), [0, 0, 0]);
 }
 
 #[test]
-fn a_full_table_refuses_and_counts() {
+fn full_table_rejects_and_counts_new_connections() {
     let mut config = config(1);
     config.services[0].limits.at_limit = AtLimit::Reset;
-    let mut bench = Bench::new(config);
+    let mut harness = Harness::new(config);
     for number in 0..64 {
-        assert_eq!(bench.syn(number).expect("a SYN").1, Flags::SYN);
+        assert_eq!(harness.syn(number).expect("a SYN").1, Flags::SYN);
     }
-    assert!(bench.syn(64).expect("a RST").1.rst());
-    let refused = |bench: &Bench| bench.shard.services()[0].refused.iter().last();
-    assert_eq!(refused(&bench), Some(("full", 1)));
-    bench.sight(0, ForwardChange::Ended);
-    assert_eq!(bench.syn(64).expect("a SYN").1, Flags::SYN);
+    assert!(harness.syn(64).expect("a RST").1.rst());
+    let refused = |harness: &Harness| harness.shard.services()[0].refused.iter().last();
+    assert_eq!(refused(&harness), Some(("full", 1)));
+    harness.apply_change(0, ForwardChange::Ended);
+    assert_eq!(harness.syn(64).expect("a SYN").1, Flags::SYN);
 }
 
 #[test]
-fn a_service_and_a_source_get_no_more_connections_than_they_may() {
+fn service_and_source_connection_limits_are_enforced() {
     for by_source in [false, true] {
         let mut config = config(1);
         if by_source {
@@ -300,133 +304,139 @@ fn a_service_and_a_source_get_no_more_connections_than_they_may() {
         } else {
             config.services[0].limits.max_connections = Some(3);
         }
-        let mut bench = Bench::new(config);
-        (0..3).for_each(|number| assert!(bench.syn(number).is_some()));
-        assert_eq!(bench.syn(3), None);
-        assert!(bench.syn(1).is_some(), "a repeated SYN is no new connection");
-        bench.sight(1, ForwardChange::Ended);
-        assert!(bench.syn(3).is_some());
-        assert_eq!(bench.usage(), (3, 3));
+        let mut harness = Harness::new(config);
+        (0..3).for_each(|number| assert!(harness.syn(number).is_some()));
+        assert_eq!(harness.syn(3), None);
+        assert!(harness.syn(1).is_some(), "a repeated SYN is no new connection");
+        harness.apply_change(1, ForwardChange::Ended);
+        assert!(harness.syn(3).is_some());
+        assert_eq!(harness.usage(), (3, 3));
     }
 }
 
 /// Where it can wait, which a forwarded connection cannot.
 #[test]
-fn a_client_that_finds_all_servers_full_is_relayed() {
+fn client_is_relayed_when_all_backends_are_full() {
     let mut config = config(2);
     // Four shards: one connection for each server here.
-    config.pools[0].backends.iter_mut().for_each(|server| server.max_connections = Some(4));
-    let mut bench = Bench::new(config);
-    assert_eq!(bench.syn(0).expect("a SYN").1, Flags::SYN);
-    assert_eq!(bench.syn(1).expect("a SYN").1, Flags::SYN);
-    let now = bench.now();
+    config.pools[0].backends.iter_mut().for_each(|backend| backend.max_connections = Some(4));
+    let mut harness = Harness::new(config);
+    assert_eq!(harness.syn(0).expect("a SYN").1, Flags::SYN);
+    assert_eq!(harness.syn(1).expect("a SYN").1, Flags::SYN);
+    let now = harness.now();
     let mut sent = Sent::default();
     let packet = syn(2);
     let arrival = |packet| [Arrival { packet, slot: NO_SLOT }].into_iter();
-    bench.shard.step_packets(now, arrival(&packet), &mut sent).expect("a sound packet");
-    let packet = answer_to(&sent.0[0]);
-    bench.shard.step_packets(now, arrival(&packet), &mut Sent::default()).expect("a sound packet");
-    let queued = |bench: &Bench| bench.shard.pools().next().map(|counts| counts.queued);
-    assert_eq!((queued(&bench), bench.connections()), (Some(1), vec![1, 1]));
+    harness.shard.step_packets(now, arrival(&packet), &mut sent).expect("a sound packet");
+    let packet = ack_for(&sent.0[0]);
+    harness
+        .shard
+        .step_packets(now, arrival(&packet), &mut Sent::default())
+        .expect("a sound packet");
+    let queued = |harness: &Harness| harness.shard.pools().next().map(|counts| counts.queued);
+    assert_eq!((queued(&harness), harness.connections()), (Some(1), vec![1, 1]));
     // Nobody goes past it.
-    bench.sight(0, ForwardChange::Ended);
-    let now = bench.now();
-    bench.shard.step(now, &[], &mut Sent::default());
-    bench.shard.check().expect("a sound shard");
-    assert_eq!(bench.connections(), [1, 1]);
-    assert_eq!(bench.shard.forwarded_count(), 1);
+    harness.apply_change(0, ForwardChange::Ended);
+    let now = harness.now();
+    harness.shard.step(now, &[], &mut Sent::default());
+    harness.shard.check().expect("a sound shard");
+    assert_eq!(harness.connections(), [1, 1]);
+    assert_eq!(harness.shard.forwarded_count(), 1);
 }
 
 #[test]
-fn a_connection_is_half_open_until_its_client_has_answered() {
-    let mut bench = Bench::new(config(2));
-    (0..3).for_each(|number| drop(bench.syn(number)));
-    assert_eq!(bench.usage(), (3, 3));
-    bench.sight(0, ForwardChange::Established);
-    bench.sight(0, ForwardChange::Established);
-    assert_eq!(bench.usage(), (3, 2));
-    (0..3).for_each(|id| bench.sight(id, ForwardChange::Ended));
-    assert_eq!(bench.usage(), (0, 0));
+fn connection_is_half_open_until_client_acks() {
+    let mut harness = Harness::new(config(2));
+    (0..3).for_each(|number| drop(harness.syn(number)));
+    assert_eq!(harness.usage(), (3, 3));
+    harness.apply_change(0, ForwardChange::Established);
+    harness.apply_change(0, ForwardChange::Established);
+    assert_eq!(harness.usage(), (3, 2));
+    (0..3).for_each(|id| harness.apply_change(id, ForwardChange::Ended));
+    assert_eq!(harness.usage(), (0, 0));
 }
 
 /// So a flood reaches no server, and fills no table.
 #[test]
-fn in_a_flood_who_proves_a_cookie_is_relayed() {
+fn client_with_valid_cookie_is_relayed_during_flood() {
     let mut config = config(2);
     config.services[0].cookies_above = 3;
-    let mut bench = Bench::new(config);
-    let mut guard = Guard::new(&bench.config, 64);
+    let mut harness = Harness::new(config);
+    let mut guard = Guard::new(&harness.config, 64);
     for number in 0..3 {
-        assert_eq!(bench.screen(&mut guard, &syn(number)).0, Verdict::Log);
-        assert_eq!(bench.syn(number).expect("a SYN").1, Flags::SYN);
+        assert_eq!(harness.screen(&mut guard, &syn(number)).0, Verdict::Log);
+        assert_eq!(harness.syn(number).expect("a SYN").1, Flags::SYN);
     }
-    let (verdict, cookie) = bench.screen(&mut guard, &syn(3));
+    let (verdict, cookie) = harness.screen(&mut guard, &syn(3));
     assert!(matches!(verdict, Verdict::Answer(_)), "{verdict:?}");
     // Known clients go on.
-    assert_eq!(bench.screen(&mut guard, &syn(1)).0, Verdict::Log);
-    let proof = answer_to(&cookie);
-    assert_eq!(bench.screen(&mut guard, &proof).0, Verdict::Log);
-    let (now, mut sent) = (bench.now(), Sent::default());
-    let arrival = [Arrival { packet: &proof, slot: NO_SLOT }].into_iter();
-    bench.shard.step_packets(now, arrival, &mut sent).expect("a sound packet");
-    bench.shard.check().expect("a sound shard");
-    assert_eq!((bench.shard.forwarded_count(), bench.shard.counters().cookies_accepted), (3, 1));
-    assert_eq!(bench.connections().iter().sum::<u32>(), 4);
+    assert_eq!(harness.screen(&mut guard, &syn(1)).0, Verdict::Log);
+    let cookie_ack = ack_for(&cookie);
+    assert_eq!(harness.screen(&mut guard, &cookie_ack).0, Verdict::Log);
+    let (now, mut sent) = (harness.now(), Sent::default());
+    let arrival = [Arrival { packet: &cookie_ack, slot: NO_SLOT }].into_iter();
+    harness.shard.step_packets(now, arrival, &mut sent).expect("a sound packet");
+    harness.shard.check().expect("a sound shard");
+    assert_eq!(
+        (harness.shard.forwarded_count(), harness.shard.counters().cookies_accepted),
+        (3, 1)
+    );
+    assert_eq!(harness.connections().iter().sum::<u32>(), 4);
 }
 
 #[test]
-fn a_client_whose_pool_has_the_other_ip_version_is_relayed() {
+fn client_is_relayed_if_pool_has_other_ip_version() {
     let mut config = config(2);
     config.pools[0].backends[1].endpoint.addr = "fd00::1".parse::<Ipv6Addr>().unwrap().into();
     config.vips.push("fd00::100".parse::<Ipv6Addr>().unwrap().into());
-    let mut bench = Bench::new(config);
-    assert_eq!(bench.syn(0).expect("a SYN-ACK").1, Flags::SYN | Flags::ACK);
-    assert_eq!(bench.shard.forwarded_count(), 0);
+    let mut harness = Harness::new(config);
+    assert_eq!(harness.syn(0).expect("a SYN-ACK").1, Flags::SYN | Flags::ACK);
+    assert_eq!(harness.shard.forwarded_count(), 0);
 }
 
 #[test]
-fn an_order_ends_the_connections_to_a_server() {
+fn command_terminates_backend_connections() {
     let mut config = config(3);
     config.pools[0].backends[2].backup = true;
-    let mut bench = Bench::new(config);
-    (0..6).for_each(|number| drop(bench.syn(number)));
-    assert_eq!(bench.connections(), [3, 3, 0]);
-    bench.order(0, ServerChange::Down);
-    assert_eq!((bench.connections(), bench.usage()), (vec![0, 3, 0], (3, 3)));
-    bench.order(1, ServerChange::Down);
-    (0..6).for_each(|number| drop(bench.syn(number)));
-    assert_eq!(bench.connections(), [0, 0, 6]);
+    let mut harness = Harness::new(config);
+    (0..6).for_each(|number| drop(harness.syn(number)));
+    assert_eq!(harness.connections(), [3, 3, 0]);
+    harness.command(0, ServerChange::Down);
+    assert_eq!((harness.connections(), harness.usage()), (vec![0, 3, 0], (3, 3)));
+    harness.command(1, ServerChange::Down);
+    (0..6).for_each(|number| drop(harness.syn(number)));
+    assert_eq!(harness.connections(), [0, 0, 6]);
     // Backups have stood in for it.
-    bench.order(0, ServerChange::Up);
-    assert_eq!(bench.connections(), [0, 0, 0]);
+    harness.command(0, ServerChange::Up);
+    assert_eq!(harness.connections(), [0, 0, 0]);
 }
 
 /// Nodes of the last release read it.
 #[test]
-fn a_snapshot_without_forwarded_connections_has_the_old_format() {
-    let snapshot = |bench: &Bench| {
+fn snapshot_without_forwarded_connections_uses_old_format() {
+    let snapshot = |harness: &Harness| {
         let mut bytes = Vec::new();
-        bench.shard.save(&mut bytes);
+        harness.shard.save(&mut bytes);
         bytes
     };
-    let mut bench = Bench::new(config(1));
-    let before = snapshot(&bench);
+    let mut harness = Harness::new(config(1));
+    let before = snapshot(&harness);
     let mut relayed = config(1);
     relayed.pools[0].forward = false;
-    assert_eq!(before, snapshot(&Bench::new(relayed)));
-    drop(bench.syn(0));
-    assert_ne!(before[..2], snapshot(&bench)[..2]);
+    assert_eq!(before, snapshot(&Harness::new(relayed)));
+    drop(harness.syn(0));
+    assert_ne!(before[..2], snapshot(&harness)[..2]);
 }
 
 #[test]
-fn a_long_row_of_ports_in_use_refuses_nobody() {
-    let mut bench = Bench::new(Config { max_connections: 300, ..config(1) });
+fn port_search_skips_long_range_of_used_ports() {
+    let mut harness = Harness::new(Config { max_connections: 300, ..config(1) });
     for number in 1..=200 {
-        bench.syn(number).expect("a SYN");
-        bench.sight(u32::from(number) - 1, ForwardChange::Established);
+        harness.syn(number).expect("a SYN");
+        harness.apply_change(u32::from(number) - 1, ForwardChange::Established);
     }
     for _ in 0..u16::MAX / SHARDS {
-        assert_eq!(bench.syn(0).expect("an answer").1, Flags::SYN);
-        bench.sight(200, ForwardChange::Ended);
+        assert_eq!(harness.syn(0).expect("an answer").1, Flags::SYN);
+        harness.apply_change(200, ForwardChange::Ended);
     }
 }

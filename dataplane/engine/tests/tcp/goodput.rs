@@ -37,7 +37,7 @@ fn download(control: CongestionControl, rtt_ms: u64, loss_permille: u64, seed: u
     pair.link.shape = Some(shape(rtt_ms));
     let local = pair.connect(STREAM, DISCARD_INDEX);
     pair.run(SECONDS * 1_000_000);
-    let bytes = pair.of_client(local).map_or(0, |info| info.bytes_in);
+    let bytes = pair.client_info(local).map_or(0, |info| info.bytes_in);
     (bytes * 8) as f64 / (SECONDS * 1_000_000) as f64
 }
 
@@ -60,8 +60,8 @@ fn floors(control: CongestionControl) -> [[f64; 4]; 3] {
 }
 
 #[test]
-fn goodput_over_loss_and_round_trip_is_what_it_was() {
-    let mut short = Vec::new();
+fn goodput_does_not_regress() {
+    let mut regressions = Vec::new();
     for control in [CongestionControl::Cubic, CongestionControl::NewReno] {
         println!("{control:?}, Mbit/s of {}:", RATE_BPS / 1_000_000);
         println!("| round trip | 0 % | 0.1 % | 1 % | 5 % |\n|---:|---:|---:|---:|---:|");
@@ -71,11 +71,11 @@ fn goodput_over_loss_and_round_trip_is_what_it_was() {
                 let mbps = mean(control, rtt_ms, loss);
                 print!(" {mbps:.2} |");
                 if mbps < floor {
-                    short.push((control, rtt_ms, loss, mbps, floor));
+                    regressions.push((control, rtt_ms, loss, mbps, floor));
                 }
             }
             println!();
         }
     }
-    assert!(short.is_empty(), "{short:?}");
+    assert!(regressions.is_empty(), "{regressions:?}");
 }

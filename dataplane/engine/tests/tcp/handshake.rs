@@ -3,36 +3,36 @@
 use engine::tcp::State;
 use engine::wire::tcp::{Flags, Options, Timestamps};
 
-use crate::support::peer::{ACK, Peer, RST_ACK, SYN, SYN_ACK, plain_options, sack_options};
+use crate::support::peer::{ACK, Peer, RST_ACK, SYN, SYN_ACK, basic_options, sack_options};
 use crate::support::{DISCARD, DISCARD_INDEX, ECHO, STREAM_N, config};
 
 #[test]
-fn syn_is_answered_and_the_third_segment_establishes() {
+fn three_way_handshake_establishes_connection() {
     let mut peer = Peer::new(config(), ECHO);
-    let answer = peer.handshake(&sack_options());
-    assert_eq!((answer.seq, answer.ack, answer.options.mss), (0, 1, Some(1460)));
+    let response = peer.handshake(&sack_options());
+    assert_eq!((response.seq, response.ack, response.options.mss), (0, 1, Some(1460)));
     assert_eq!(peer.info().map(|info| info.state), Some(State::Established));
     assert_eq!(peer.shard.counters().established, 1);
 }
 
 #[test]
-fn options_are_answered_only_when_offered() {
+fn syn_ack_has_only_offered_options() {
     let mut peer = Peer::new(config(), ECHO);
-    let answer = peer.handshake(&plain_options());
+    let response = peer.handshake(&basic_options());
     let only_mss = Options { mss: Some(1460), ..Options::default() };
-    assert_eq!(answer.options, only_mss);
+    assert_eq!(response.options, only_mss);
 
     let mut peer = Peer::new(config(), ECHO);
     peer.ts = Some(77);
     let all = Options { window_scale: Some(7), ..sack_options() };
-    let answer = peer.handshake(&all).options;
+    let response = peer.handshake(&all).options;
     // 1 MiB of receive buffer needs a shift of 5 (RFC 7323 2.2).
-    assert_eq!((answer.sack_permitted, answer.window_scale), (true, Some(5)));
-    assert_eq!(answer.timestamps.map(|timestamps| timestamps.echo), Some(77));
+    assert_eq!((response.sack_permitted, response.window_scale), (true, Some(5)));
+    assert_eq!(response.timestamps.map(|timestamps| timestamps.echo), Some(77));
 }
 
 #[test]
-fn segment_size_follows_the_peer_and_leaves_room_for_timestamps() {
+fn mss_follows_peer_and_excludes_timestamp_option() {
     let mut peer = Peer::new(config(), ECHO);
     peer.ts = Some(1);
     peer.handshake(&sack_options());
@@ -44,19 +44,19 @@ fn segment_size_follows_the_peer_and_leaves_room_for_timestamps() {
 }
 
 #[test]
-fn repeated_syn_gets_the_same_answer_again() {
+fn retransmitted_syn_gets_same_syn_ack() {
     let mut peer = Peer::new(config(), ECHO);
     let first = peer.send_with(SYN, 0, 0, &[], sack_options());
-    let at_once = peer.send_with(SYN, 0, 0, &[], sack_options());
+    let immediate = peer.send_with(SYN, 0, 0, &[], sack_options());
     peer.now_us += 200_000;
     let again = peer.send_with(SYN, 0, 0, &[], sack_options());
-    assert_eq!((first.len(), at_once.len(), again.len()), (1, 0, 1));
+    assert_eq!((first.len(), immediate.len(), again.len()), (1, 0, 1));
     assert_eq!((again[0].seq, again[0].ack, again[0].flags), (0, 1, SYN_ACK));
     assert_eq!(peer.shard.memory().connections, 1);
 }
 
 #[test]
-fn unanswered_syn_ack_is_repeated_with_backoff_and_given_up() {
+fn syn_ack_is_retransmitted_with_backoff_until_timeout() {
     let mut peer = Peer::new(config(), ECHO);
     peer.send_with(SYN, 0, 0, &[], sack_options());
     assert_eq!(peer.wait(990_000).len(), 0);
@@ -69,7 +69,7 @@ fn unanswered_syn_ack_is_repeated_with_backoff_and_given_up() {
 }
 
 #[test]
-fn wrong_acknowledgment_of_the_syn_is_reset() {
+fn invalid_handshake_ack_gets_rst() {
     let mut peer = Peer::new(config(), ECHO);
     peer.send_with(SYN, 0, 0, &[], sack_options());
     let replies = peer.send(ACK, 1, 1000, &[]);
@@ -88,9 +88,9 @@ fn data_on_the_third_segment_is_delivered() {
 }
 
 #[test]
-fn active_open_completes_and_takes_options() {
+fn active_open_completes_and_negotiates_options() {
     let mut peer = Peer::new(config(), DISCARD);
-    let syn = peer.be_connected(DISCARD_INDEX);
+    let syn = peer.connect_from_shard(DISCARD_INDEX);
     assert_eq!(syn.len(), 1);
     assert_eq!(syn[0].flags, SYN);
     assert!(syn[0].options.sack_permitted && syn[0].options.timestamps.is_some());
@@ -103,7 +103,7 @@ fn active_open_completes_and_takes_options() {
 #[test]
 fn window_of_a_syn_ack_is_not_scaled() {
     let mut peer = Peer::new(config(), DISCARD);
-    peer.be_connected(DISCARD_INDEX);
+    peer.connect_from_shard(DISCARD_INDEX);
     peer.window = 1000;
     let options = Options { window_scale: Some(7), ..sack_options() };
     peer.send_with(SYN_ACK, 0, 1, &[], options);
@@ -111,9 +111,9 @@ fn window_of_a_syn_ack_is_not_scaled() {
 }
 
 #[test]
-fn refused_active_open_is_forgotten() {
+fn refused_active_open_is_removed() {
     let mut peer = Peer::new(config(), DISCARD);
-    peer.be_connected(DISCARD_INDEX);
+    peer.connect_from_shard(DISCARD_INDEX);
     let replies = peer.send(RST_ACK, 0, 1, &[]);
     assert_eq!((replies.len(), peer.shard.memory().connections), (0, 0));
 }
@@ -121,7 +121,7 @@ fn refused_active_open_is_forgotten() {
 #[test]
 fn reset_that_does_not_acknowledge_our_syn_is_ignored() {
     let mut peer = Peer::new(config(), DISCARD);
-    peer.be_connected(DISCARD_INDEX);
+    peer.connect_from_shard(DISCARD_INDEX);
     peer.send(RST_ACK, 0, 77, &[]);
     assert_eq!(peer.info().map(|info| info.state), Some(State::SynSent));
 }
@@ -130,7 +130,7 @@ fn reset_that_does_not_acknowledge_our_syn_is_ignored() {
 #[test]
 fn simultaneous_open_establishes_one_connection() {
     let mut peer = Peer::new(config(), DISCARD);
-    peer.be_connected(DISCARD_INDEX);
+    peer.connect_from_shard(DISCARD_INDEX);
     let replies = peer.send_with(SYN, 0, 0, &[], sack_options());
     assert_eq!(replies.len(), 1);
     assert_eq!((replies[0].flags, replies[0].seq, replies[0].ack), (SYN_ACK, 0, 1));
@@ -140,7 +140,7 @@ fn simultaneous_open_establishes_one_connection() {
 }
 
 #[test]
-fn initial_numbers_differ_by_flow_and_grow_with_time() {
+fn isn_differs_by_flow_and_increases_with_time() {
     let isn = |port, now_us| {
         let mut peer = Peer::new(config(), ECHO);
         peer.local.port = port;
@@ -154,7 +154,7 @@ fn initial_numbers_differ_by_flow_and_grow_with_time() {
 }
 
 #[test]
-fn segment_for_no_connection_is_reset() {
+fn unmatched_segment_gets_rst() {
     let mut peer = Peer::new(config(), 4444);
     let replies = peer.send_with(SYN, 0, 0, &[], sack_options());
     assert_eq!((replies.len(), replies[0].flags, replies[0].ack), (1, RST_ACK, 1));

@@ -60,7 +60,7 @@ impl Device for Wire {
     }
 }
 
-struct Bench {
+struct Harness {
     now_us: u64,
     server: Shard,
     link: Link,
@@ -70,8 +70,8 @@ struct Bench {
     handle: SocketHandle,
 }
 
-impl Bench {
-    fn new(port: u16, (quality, ipv6): (Quality, bool), seed: u64) -> Bench {
+impl Harness {
+    fn new(port: u16, (quality, ipv6): (Quality, bool), seed: u64) -> Harness {
         let (client, server) = match ipv6 {
             false => (IpCidr::new(CLIENT.into(), 24), IpAddress::from(SERVER)),
             true => (IpCidr::new(CLIENT_V6.into(), 64), IpAddress::from(SERVER_V6)),
@@ -91,7 +91,7 @@ impl Bench {
         socket.connect(interface.context(), remote, 40_000).expect("it connects");
         let server = shard(config());
         let link = Link::new(quality, seed);
-        Bench { now_us: 1_000_000, server, link, wire, interface, sockets, handle }
+        Harness { now_us: 1_000_000, server, link, wire, interface, sockets, handle }
     }
 
     fn socket(&mut self) -> &mut tcp::Socket<'static> {
@@ -135,21 +135,26 @@ impl Bench {
     }
 
     /// Reads what is there, and compares it with what `expected` says of each position.
-    fn read(socket: &mut tcp::Socket<'static>, got: &mut u64, expected: impl Fn(u64) -> u8) {
+    fn read(socket: &mut tcp::Socket<'static>, received: &mut u64, expected: impl Fn(u64) -> u8) {
         while socket.can_recv() {
-            let taken = socket.recv(|bytes| {
+            let result = socket.recv(|bytes| {
                 for (i, byte) in bytes.iter().enumerate() {
-                    assert_eq!(*byte, expected(*got + i as u64), "byte {}", *got + i as u64);
+                    assert_eq!(
+                        *byte,
+                        expected(*received + i as u64),
+                        "byte {}",
+                        *received + i as u64
+                    );
                 }
                 (bytes.len(), bytes.len())
             });
-            *got += taken.expect("it can receive") as u64;
+            *received += result.expect("it can receive") as u64;
         }
     }
 }
 
 /// Links of all kinds, each with IPv4 and with IPv6.
-fn ways() -> impl Iterator<Item = (Quality, bool)> {
+fn link_variants() -> impl Iterator<Item = (Quality, bool)> {
     let both = |quality| [(quality, false), (quality, true)];
     qualities().into_iter().flat_map(both)
 }
@@ -165,25 +170,25 @@ fn qualities() -> [Quality; 3] {
 }
 
 #[test]
-fn downloads_the_pattern_byte_by_byte() {
-    for (seed, way) in (0..).zip(ways()) {
-        let mut bench = Bench::new(STREAM, way, seed);
-        let mut got = 0;
-        let done = bench.run(120_000_000, |socket| {
-            Bench::read(socket, &mut got, pattern);
-            got >= 1 << 20
+fn download_matches_pattern() {
+    for (seed, link) in (0..).zip(link_variants()) {
+        let mut harness = Harness::new(STREAM, link, seed);
+        let mut received = 0;
+        let done = harness.run(120_000_000, |socket| {
+            Harness::read(socket, &mut received, pattern);
+            received >= 1 << 20
         });
-        assert!(done, "{got}");
+        assert!(done, "{received}");
     }
 }
 
 #[test]
 fn echoes_half_a_megabyte_and_closes() {
     const TOTAL: u64 = 1 << 19;
-    for (seed, way) in (0..).zip(ways()) {
-        let mut bench = Bench::new(ECHO, way, seed);
-        let (mut sent, mut got) = (0, 0);
-        let done = bench.run(240_000_000, |socket| {
+    for (seed, link) in (0..).zip(link_variants()) {
+        let mut harness = Harness::new(ECHO, link, seed);
+        let (mut sent, mut received) = (0, 0);
+        let done = harness.run(240_000_000, |socket| {
             while sent < TOTAL && socket.can_send() {
                 let chunk: Vec<u8> = (sent..TOTAL.min(sent + 4096)).map(pattern).collect();
                 sent += socket.send_slice(&chunk).expect("it can send") as u64;
@@ -191,62 +196,62 @@ fn echoes_half_a_megabyte_and_closes() {
                     socket.close();
                 }
             }
-            Bench::read(socket, &mut got, pattern);
+            Harness::read(socket, &mut received, pattern);
             // The echo of everything, and the server's FIN.
-            got == TOTAL && !socket.may_recv()
+            received == TOTAL && !socket.may_recv()
         });
-        assert!(done, "sent {sent}, got {got}");
-        bench.run(1_000_000, |_| false);
-        assert_eq!(bench.server.counters().resets_sent, 0);
-        assert_eq!(bench.server.memory().connections, 0, "LAST-ACK ends with the client's ACK");
+        assert!(done, "sent {sent}, got {received}");
+        harness.run(1_000_000, |_| false);
+        assert_eq!(harness.server.counters().resets_sent, 0);
+        assert_eq!(harness.server.memory().connections, 0, "LAST-ACK ends with the client's ACK");
     }
 }
 
 #[test]
 fn requested_stream_ends_with_fin() {
-    for (seed, way) in (0..).zip(ways()) {
-        let mut bench = Bench::new(STREAM_N, way, seed);
-        let (mut asked, mut got) = (false, 0);
-        let done = bench.run(120_000_000, |socket| {
-            if !asked && socket.can_send() {
+    for (seed, link) in (0..).zip(link_variants()) {
+        let mut harness = Harness::new(STREAM_N, link, seed);
+        let (mut requested, mut received) = (false, 0);
+        let done = harness.run(120_000_000, |socket| {
+            if !requested && socket.can_send() {
                 socket.send_slice(b"300000\n").expect("it can send");
-                asked = true;
+                requested = true;
             }
-            Bench::read(socket, &mut got, pattern);
-            got == 300_000 && !socket.may_recv()
+            Harness::read(socket, &mut received, pattern);
+            received == 300_000 && !socket.may_recv()
         });
-        assert!(done, "{got}");
+        assert!(done, "{received}");
     }
 }
 
 #[test]
-fn file_is_served_by_reference_and_arrives_whole() {
-    for (seed, way) in (0..).zip(ways()) {
-        let mut bench = Bench::new(HTTP, way, seed);
-        let (mut asked, mut answer) = (false, Vec::new());
-        let done = bench.run(120_000_000, |socket| {
-            if !asked && socket.can_send() {
+fn file_served_by_reference_arrives_intact() {
+    for (seed, link) in (0..).zip(link_variants()) {
+        let mut harness = Harness::new(HTTP, link, seed);
+        let (mut requested, mut response) = (false, Vec::new());
+        let done = harness.run(120_000_000, |socket| {
+            if !requested && socket.can_send() {
                 let request = b"GET /file.bin HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
                 socket.send_slice(request).expect("it can send");
-                asked = true;
+                requested = true;
             }
             while socket.can_recv() {
-                let taken = socket.recv(|bytes| {
-                    answer.extend_from_slice(bytes);
+                let result = socket.recv(|bytes| {
+                    response.extend_from_slice(bytes);
                     (bytes.len(), ())
                 });
-                taken.expect("it can receive");
+                result.expect("it can receive");
             }
-            asked && !socket.may_recv()
+            requested && !socket.may_recv()
         });
-        assert!(done, "{}", answer.len());
-        let body = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n").expect("a head") + 4;
+        assert!(done, "{}", response.len());
+        let body = response.windows(4).position(|bytes| bytes == b"\r\n\r\n").expect("a head") + 4;
         assert!(
-            answer.starts_with(b"HTTP/1.1 200"),
+            response.starts_with(b"HTTP/1.1 200"),
             "{}",
-            String::from_utf8_lossy(&answer[..body])
+            String::from_utf8_lossy(&response[..body])
         );
         let expected: Vec<u8> = (7..7 + FILE_LEN).map(pattern).collect();
-        assert!(answer[body..] == expected, "{} bytes", answer.len() - body);
+        assert!(response[body..] == expected, "{} bytes", response.len() - body);
     }
 }

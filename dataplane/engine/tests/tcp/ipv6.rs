@@ -19,15 +19,15 @@ use crate::support::{
 };
 
 #[test]
-fn mss_leaves_room_for_the_longer_header() {
+fn mss_accounts_for_ipv6_header() {
     let mut peer = Peer::over_ipv6(config(), STREAM);
-    let answer = peer.handshake(&Options { mss: Some(9000), ..Options::default() });
-    assert_eq!(answer.options.mss, Some(1440));
+    let response = peer.handshake(&Options { mss: Some(9000), ..Options::default() });
+    assert_eq!(response.options.mss, Some(1440));
     assert_eq!(peer.info().map(|info| info.mss), Some(1440));
 }
 
 #[test]
-fn peer_that_names_no_mss_gets_1220_bytes_at_a_time() {
+fn default_mss_is_1220() {
     let mut peer = Peer::over_ipv6(config(), STREAM);
     peer.handshake(&Options::default());
     assert_eq!(peer.info().map(|info| info.mss), Some(1220), "RFC 9293 3.7.1, MUST-15");
@@ -39,7 +39,7 @@ fn peer_that_names_no_mss_gets_1220_bytes_at_a_time() {
 }
 
 #[test]
-fn full_packets_take_the_mtu() {
+fn full_packets_fill_mtu() {
     let mut pair = Pair::new(config(), Quality::perfect(1_000), 1).over_ipv6();
     pair.connect(STREAM, DISCARD_INDEX);
     pair.run(100_000);
@@ -47,23 +47,23 @@ fn full_packets_take_the_mtu() {
 }
 
 #[test]
-fn packets_of_a_connection_carry_one_flow_label_which_others_do_not() {
+fn flow_label_is_stable_and_differs_per_connection() {
     let mut pair = Pair::new(config(), Quality::perfect(1_000), 1).over_ipv6();
     let labels = |pair: &mut Pair| {
         let local = pair.connect(STREAM, DISCARD_INDEX);
         pair.run(20_000);
-        let of_it = |packet: &&Vec<u8>| parse(packet).flow.local == local;
-        let packets = pair.sent.iter().map(|(_, packet)| packet).filter(of_it);
+        let is_own = |packet: &&Vec<u8>| parse(packet).flow.local == local;
+        let packets = pair.sent.iter().map(|(_, packet)| packet).filter(is_own);
         let labels = packets.map(|p| ipv6::Packet::parse(p).expect("it is").header.flow_label);
         labels.collect::<std::collections::BTreeSet<_>>()
     };
-    let (one, other) = (labels(&mut pair), labels(&mut pair));
-    assert_eq!((one.len(), other.len()), (1, 1));
-    assert!(one != other && !one.contains(&0));
+    let (first, second) = (labels(&mut pair), labels(&mut pair));
+    assert_eq!((first.len(), second.len()), (1, 1));
+    assert!(first != second && !first.contains(&0));
 }
 
 #[test]
-fn segment_for_nobody_is_reset() {
+fn unmatched_segment_gets_rst() {
     let mut peer = Peer::over_ipv6(config(), ECHO);
     let replies = peer.send(ACK, 1, 1, b"who?");
     assert_eq!((replies.len(), replies[0].flags), (1, RST));
@@ -72,7 +72,7 @@ fn segment_for_nobody_is_reset() {
 }
 
 #[test]
-fn connections_of_both_versions_with_equal_ports_are_two() {
+fn ipv4_and_ipv6_connections_with_same_ports_are_distinct() {
     let mut pair = Pair::new(config(), Quality::perfect(1_000), 1);
     let over_ipv4 = pair.connect(DISCARD, 2);
     let mut pair = pair.over_ipv6();
@@ -83,7 +83,7 @@ fn connections_of_both_versions_with_equal_ports_are_two() {
 }
 
 #[test]
-fn both_ends_are_of_one_version() {
+fn mixed_ip_versions_are_rejected() {
     let mut shard = shard(config());
     let (local, remote) = (Endpoint::new(CLIENT, 1), Endpoint::new(SERVER_V6, 7));
     let refused = shard.open(Instant::ZERO, local, remote, 0);
@@ -93,14 +93,14 @@ fn both_ends_are_of_one_version() {
 }
 
 #[test]
-fn ipv6_wants_an_mtu_of_1280() {
-    let with = |vip: &str, mtu| {
+fn ipv6_requires_mtu_of_1280() {
+    let validate = |vip: &str, mtu| {
         let config = Config { vips: vec![vip.parse().expect("an address")], mtu, ..config() };
         config.validate()
     };
-    assert_eq!(with("10.0.0.1", 576), Ok(()));
-    assert_eq!(with("fd77::1", 1280), Ok(()));
-    let refused = with("fd77::1", 1279);
+    assert_eq!(validate("10.0.0.1", 576), Ok(()));
+    assert_eq!(validate("fd77::1", 1280), Ok(()));
+    let refused = validate("fd77::1", 1279);
     assert!(matches!(refused, Err(ConfigError::OutOfRange { value: 1279, .. })), "{refused:?}");
 }
 
@@ -120,7 +120,7 @@ fn busy(seed: u64) -> Pair {
 }
 
 #[test]
-fn replica_and_snapshot_are_equal_and_a_kick_goes_on_from_either() {
+fn replica_and_snapshot_match_and_resume_after_kick() {
     for seed in 0..8 {
         let mut pair = busy(seed);
         pair.run(100_000 + 7_919 * seed);
@@ -137,10 +137,10 @@ fn replica_and_snapshot_are_equal_and_a_kick_goes_on_from_either() {
         let mut restored =
             Shard::restore(Arc::new(config()), content(), &bytes).expect("it was saved");
         let now = Instant::from_micros(pair.now_us + 50_000);
-        let [mut one, mut other] = [Recorder::default(), Recorder::default()];
-        crate::support::kick(&mut replica, now, &mut one);
-        crate::support::kick(&mut restored, now, &mut other);
-        assert!(one.packets.len() >= 3 && one.packets == other.packets, "seed {seed}");
+        let [mut first, mut second] = [Recorder::default(), Recorder::default()];
+        crate::support::kick(&mut replica, now, &mut first);
+        crate::support::kick(&mut restored, now, &mut second);
+        assert!(first.packets.len() >= 3 && first.packets == second.packets, "seed {seed}");
         pair.server = restored;
         let before = pair.server.counters().bytes_in;
         pair.run(2_000_000);
@@ -150,11 +150,11 @@ fn replica_and_snapshot_are_equal_and_a_kick_goes_on_from_either() {
 }
 
 #[test]
-fn handshake_with_sack_and_timestamps_is_the_same() {
+fn handshake_negotiates_sack_and_timestamps() {
     let mut peer = Peer::over_ipv6(config(), ECHO);
     peer.ts = Some(7);
-    let answer = peer.handshake(&sack_options());
-    assert!(answer.options.sack_permitted && answer.options.timestamps.is_some());
+    let response = peer.handshake(&sack_options());
+    assert!(response.options.sack_permitted && response.options.timestamps.is_some());
     let replies = peer.send(ACK, 1, 1, b"hello");
     assert!(replies.iter().any(|reply| reply.payload == b"hello"));
 }

@@ -42,15 +42,15 @@ fn service_at(remote: Endpoint) -> Option<String> {
     let (now, mut out) = (Instant::from_micros(peer.now_us), [0; MAX_ANSWER_LEN]);
     let mut guard = Guard::new(&Arc::new(config), 1);
     let verdict = guard.screen(&peer.shard, now, &parse(&syn), &mut out);
-    let answer = peer.deliver(&[syn]).remove(0);
+    let response = peer.deliver(&[syn]).remove(0);
     let service = peer.info().map(|info| info.service_name);
     assert_eq!(verdict == Verdict::Reset, service.is_none(), "{remote}: {verdict:?}");
-    assert_eq!(answer.flags == RST_ACK, service.is_none(), "{remote}: {answer:?}");
+    assert_eq!(response.flags == RST_ACK, service.is_none(), "{remote}: {response:?}");
     service
 }
 
 #[test]
-fn clients_reach_the_service_that_listens_at_their_address() {
+fn client_reaches_service_listening_on_its_destination() {
     for (remote, expected) in [
         (Endpoint::new(SERVER, PORT), Some("orders")),
         (Endpoint::new(SERVER_V6, PORT), Some("orders")),
@@ -68,7 +68,7 @@ fn clients_reach_the_service_that_listens_at_their_address() {
 }
 
 #[test]
-fn open_connections_stay_when_their_service_moves_to_another_address() {
+fn connections_survive_service_address_change() {
     let mut peer = Peer::established(shared(), PORT);
     let mut moved = shared();
     (moved.services[0].vips, moved.services[1].vips) =
@@ -85,22 +85,26 @@ fn open_connections_stay_when_their_service_moves_to_another_address() {
 }
 
 /// What is told of a client that connects, says this, and then ends it so.
-fn told(config: &Config, word: &[u8], ends: impl Fn(&mut Peer, i64)) -> Vec<&'static str> {
+fn logged_reasons(
+    config: &Config,
+    payload: &[u8],
+    close: impl Fn(&mut Peer, i64),
+) -> Vec<&'static str> {
     let mut peer = Peer::new(config.clone(), PORT);
     peer.send(SYN, 0, 0, &[]);
     peer.send(ACK, 1, 1, &[]);
-    if !word.is_empty() {
-        peer.send(ACK, 1, 1, word);
+    if !payload.is_empty() {
+        peer.send(ACK, 1, 1, payload);
     }
-    ends(&mut peer, 1 + word.len() as i64);
+    close(&mut peer, 1 + payload.len() as i64);
     peer.wait(20_000_000);
-    let mut whys = Vec::new();
-    assert_eq!(peer.shard.take_ended(|ended| whys.push(ended.why.name())), 0);
-    whys
+    let mut reasons = Vec::new();
+    assert_eq!(peer.shard.take_ended(|ended| reasons.push(ended.why.name())), 0);
+    reasons
 }
 
 #[test]
-fn clients_that_come_and_go_without_a_word_may_be_left_out_of_the_log() {
+fn empty_connections_can_be_omitted_from_log() {
     let closes = |peer: &mut Peer, seq| {
         peer.send(FIN_ACK, seq, seq, &[]);
         peer.send(ACK, seq + 1, seq + 1, &[]);
@@ -108,17 +112,17 @@ fn clients_that_come_and_go_without_a_word_may_be_left_out_of_the_log() {
     let resets = |peer: &mut Peer, seq| drop(peer.send(RST, seq, 0, &[]));
     let mut config = shared();
     config.services[0].clients.log = true;
-    assert_eq!(told(&config, b"", closes), ["closed"]);
-    assert_eq!(told(&config, b"", resets), ["client_reset"]);
+    assert_eq!(logged_reasons(&config, b"", closes), ["closed"]);
+    assert_eq!(logged_reasons(&config, b"", resets), ["client_reset"]);
     config.services[0].clients.log_skips_empty = true;
-    assert_eq!(told(&config, b"", closes), [""; 0]);
-    assert_eq!(told(&config, b"", resets), [""; 0]);
-    assert_eq!(told(&config, b"x", closes), ["closed"]);
-    assert_eq!(told(&config, b"x", resets), ["client_reset"]);
+    assert_eq!(logged_reasons(&config, b"", closes), [""; 0]);
+    assert_eq!(logged_reasons(&config, b"", resets), [""; 0]);
+    assert_eq!(logged_reasons(&config, b"x", closes), ["closed"]);
+    assert_eq!(logged_reasons(&config, b"x", resets), ["client_reset"]);
     // No server answers: that is news, unless the client did not wait for it.
-    let nobody = Endpoint::new(Ipv4Addr::new(10, 77, 1, 1), PORT);
-    config.pools = vec![PoolConfig::new("down", &[nobody])];
+    let unreachable = Endpoint::new(Ipv4Addr::new(10, 77, 1, 1), PORT);
+    config.pools = vec![PoolConfig::new("down", &[unreachable])];
     config.services[0].kind = ServiceKind::Relay { pool: 0 };
-    assert_eq!(told(&config, b"", |_, _| ()), ["no_backend"]);
-    assert_eq!(told(&config, b"", resets), [""; 0]);
+    assert_eq!(logged_reasons(&config, b"", |_, _| ()), ["no_backend"]);
+    assert_eq!(logged_reasons(&config, b"", resets), [""; 0]);
 }

@@ -2,7 +2,7 @@
 
 use engine::wire::tcp::Options;
 
-use crate::support::peer::{ACK, Peer, Reply, SYN, plain_options, sack_options};
+use crate::support::peer::{ACK, Peer, Reply, SYN, basic_options, sack_options};
 use crate::support::{DISCARD, STREAM, STREAM_N, config};
 
 const MSS: i64 = 1000;
@@ -105,19 +105,19 @@ fn lost_tail_is_probed_after_two_round_trips() {
 }
 
 #[test]
-fn lost_repair_of_the_last_hole_is_probed_before_the_timeout() {
+fn lost_retransmission_is_probed_before_timeout() {
     let mut peer = streaming(&sack_options());
     // All but the first segment are there.
     peer.window = 10_000;
     let resent = data(&peer.sack(1, 1, &[(1 + MSS, 1 + 10 * MSS)]));
     assert_eq!(resent, [1], "the hole, for the window has no room for more");
     let (start, window) = (peer.now_us, peer.info().map(|info| info.ssthresh));
-    let again = loop {
+    let probe = loop {
         if let Some(&seq) = data(&peer.wait(1_000)).first() {
             break seq;
         }
     };
-    assert_eq!(again, 1);
+    assert_eq!(probe, 1);
     assert!(peer.now_us - start < 60_000, "two round trips, not a timeout");
     // One probe, then the timeout.
     assert_eq!(data(&peer.wait(100_000)), []);
@@ -127,7 +127,7 @@ fn lost_repair_of_the_last_hole_is_probed_before_the_timeout() {
 }
 
 #[test]
-fn probe_that_repaired_a_loss_lowers_the_window() {
+fn loss_repaired_by_probe_reduces_cwnd() {
     let mut peer = Peer::new(config(), STREAM_N);
     peer.handshake(&sack_options());
     peer.send(ACK, 1, 1, b"5000\n");
@@ -142,8 +142,8 @@ fn probe_that_repaired_a_loss_lowers_the_window() {
 }
 
 #[test]
-fn silence_leads_to_timeout_with_exponential_backoff() {
-    let mut peer = streaming(&plain_options());
+fn retransmission_timeout_backs_off_exponentially() {
+    let mut peer = streaming(&basic_options());
     let mut times = Vec::new();
     while times.len() < 4 {
         let replies = peer.wait(1_000);
@@ -161,7 +161,7 @@ fn silence_leads_to_timeout_with_exponential_backoff() {
 }
 
 #[test]
-fn peer_that_never_answers_is_given_up_with_a_reset() {
+fn unresponsive_peer_is_reset_after_max_retries() {
     let mut config = config();
     config.tcp.max_data_retries = 4;
     let mut peer = Peer::established(config, STREAM);
@@ -173,8 +173,8 @@ fn peer_that_never_answers_is_given_up_with_a_reset() {
 }
 
 #[test]
-fn three_duplicate_acks_resend_the_first_segment_to_a_peer_without_sack() {
-    let mut peer = streaming(&plain_options());
+fn three_dup_acks_trigger_fast_retransmit_without_sack() {
+    let mut peer = streaming(&basic_options());
     assert!(data(&peer.send(ACK, 1, 1, &[])).iter().all(|seq| *seq != 1));
     assert!(data(&peer.send(ACK, 1, 1, &[])).iter().all(|seq| *seq != 1));
     let replies = peer.send(ACK, 1, 1, &[]);
@@ -184,7 +184,7 @@ fn three_duplicate_acks_resend_the_first_segment_to_a_peer_without_sack() {
 /// RFC 6582 3.2: an ACK within the recovery names the next hole.
 #[test]
 fn partial_acknowledgment_resends_the_next_hole_without_sack() {
-    let mut peer = streaming(&plain_options());
+    let mut peer = streaming(&basic_options());
     for _ in 0..3 {
         peer.send(ACK, 1, 1, &[]);
     }
@@ -218,7 +218,7 @@ fn recovery_after_a_timeout_resends_everything_in_slow_start() {
 }
 
 #[test]
-fn data_the_peer_took_back_is_sent_again_after_a_timeout() {
+fn reneged_data_is_retransmitted_after_timeout() {
     let mut peer = streaming(&sack_options());
     peer.sack(1, 1, &[(1 + MSS, 1 + 10 * MSS)]);
     // The hole is filled, but the peer has thrown away what it had sacked (RFC 2018 8).
@@ -233,8 +233,8 @@ fn data_the_peer_took_back_is_sent_again_after_a_timeout() {
 
 /// RFC 5682 2.1: the answers were only late.
 #[test]
-fn needless_timeout_is_undone_when_originals_are_acknowledged() {
-    let mut peer = streaming(&plain_options());
+fn spurious_timeout_is_undone_when_originals_are_acked() {
+    let mut peer = streaming(&basic_options());
     let before = peer.info().expect("it lives");
     let resent = data(&peer.wait(400_000));
     assert_eq!(resent, [1]);
@@ -249,7 +249,7 @@ fn needless_timeout_is_undone_when_originals_are_acknowledged() {
 
 /// RFC 3522 3.2: the echo of the original's timestamp tells at once.
 #[test]
-fn needless_retransmission_is_undone_by_the_echo_of_the_original() {
+fn spurious_retransmission_is_undone_by_timestamp_echo() {
     let mut peer = Peer::new(config(), STREAM);
     peer.ts = Some(1);
     peer.handshake(&sack_options());
@@ -268,7 +268,7 @@ fn needless_retransmission_is_undone_by_the_echo_of_the_original() {
 
 /// RFC 2883 5: the peer had everything.
 #[test]
-fn needless_retransmission_is_undone_by_a_report_of_the_duplicate() {
+fn spurious_retransmission_is_undone_by_dsack() {
     let mut peer = streaming(&sack_options());
     let before = peer.info().expect("it lives");
     peer.sack(1, 1, &[(1 + MSS, 1 + 4 * MSS)]);
@@ -285,7 +285,7 @@ fn needless_retransmission_is_undone_by_a_report_of_the_duplicate() {
 
 /// Else much of what did arrive would have to be sent again.
 #[test]
-fn flight_of_which_one_segment_in_twenty_is_lost_is_kept_but_for_these() {
+fn reassembly_keeps_large_flight_with_5_percent_loss() {
     const SEGMENTS: i64 = 2000;
     let mut config = config();
     config.pool_blocks = 4096;

@@ -11,35 +11,35 @@ use crate::support::link::Quality;
 use crate::support::pair::Pair;
 use crate::support::peer::{ACK, FIN_ACK, Peer};
 use crate::support::{
-    Chance, DISCARD, DISCARD_INDEX, ECHO, HTTP, Recorder, STREAM, config, kick, parse, shard,
+    DISCARD, DISCARD_INDEX, ECHO, HTTP, Recorder, Rng, STREAM, config, kick, parse, shard,
 };
 
 const STREAM_INDEX: u16 = 2;
 
 /// Three shards that get the same: parsed segments, segments as packets, and parsed segments the
 /// general way alone.
-struct Triplets {
-    quick: Shard,
+struct ShardTrio {
+    fast: Shard,
     packets: Shard,
-    general: Shard,
+    slow: Shard,
     steps: u64,
     /// Segments whose connections were found by their packets.
     found: u64,
 }
 
-impl Triplets {
-    fn new(config: &Config) -> Triplets {
-        let [quick, packets, mut general] = [(); 3].map(|()| shard(config.clone()));
-        general.take_general_way();
-        Triplets { quick, packets, general, steps: 0, found: 0 }
+impl ShardTrio {
+    fn new(config: &Config) -> ShardTrio {
+        let [fast, packets, mut slow] = [(); 3].map(|()| shard(config.clone()));
+        slow.take_general_way();
+        ShardTrio { fast, packets, slow, steps: 0, found: 0 }
     }
 
     fn step(&mut self, now_us: u64, packets: &[Vec<u8>]) {
         let now = Instant::from_micros(now_us);
         let segments: Vec<_> = packets.iter().map(|packet| parse(packet)).collect();
         let mut out = [(); 3].map(|()| Recorder::default());
-        self.quick.step(now, &segments, &mut out[0]);
-        self.general.step(now, &segments, &mut out[2]);
+        self.fast.step(now, &segments, &mut out[0]);
+        self.slow.step(now, &segments, &mut out[2]);
         let arrivals: Vec<_> = packets
             .iter()
             .enumerate()
@@ -63,7 +63,7 @@ impl Triplets {
     fn take_over(&mut self, now_us: u64) -> Vec<Vec<u8>> {
         let now = Instant::from_micros(now_us);
         let mut out = [(); 3].map(|()| Recorder::default());
-        let shards = [&mut self.quick, &mut self.packets, &mut self.general];
+        let shards = [&mut self.fast, &mut self.packets, &mut self.slow];
         for (shard, out) in shards.into_iter().zip(&mut out) {
             shard.take_over(now);
             kick(shard, now, out);
@@ -77,12 +77,12 @@ impl Triplets {
         let step = self.steps;
         assert_eq!(out[0].packets, out[2].packets, "packets of step {step}");
         assert_eq!(out[1].packets, out[2].packets, "packets of step {step}");
-        for shard in [&self.quick, &self.packets] {
-            assert_eq!(shard.digest(), self.general.digest(), "step {step}");
-            assert_eq!(shard.next_deadline(), self.general.next_deadline(), "step {step}");
+        for shard in [&self.fast, &self.packets] {
+            assert_eq!(shard.digest(), self.slow.digest(), "step {step}");
+            assert_eq!(shard.next_deadline(), self.slow.next_deadline(), "step {step}");
             if step.is_multiple_of(16) {
-                assert_eq!(shard.counters(), self.general.counters(), "step {step}");
-                assert_eq!(shard.full_digest(), self.general.full_digest(), "step {step}");
+                assert_eq!(shard.counters(), self.slow.counters(), "step {step}");
+                assert_eq!(shard.full_digest(), self.slow.full_digest(), "step {step}");
             }
         }
         self.steps += 1;
@@ -91,9 +91,9 @@ impl Triplets {
 
 /// Everything that a plain segment can have or lack, by the bits of `number`.
 fn variant(number: u64) -> Config {
-    let on = |bit: u32| number >> bit & 1 == 0;
-    let ecn = if on(2) { Ecn::Ask } else { Ecn::Off };
-    let tcp = TcpConfig { timestamps: on(0), sack: on(1), ecn, ..config().tcp };
+    let enabled = |bit: u32| number >> bit & 1 == 0;
+    let ecn = if enabled(2) { Ecn::Ask } else { Ecn::Off };
+    let tcp = TcpConfig { timestamps: enabled(0), sack: enabled(1), ecn, ..config().tcp };
     let mut config = Config { tcp, ..config() };
     let commit =
         [CommitRule::All, CommitRule::Early, CommitRule::Majority][(number / 8) as usize % 3];
@@ -102,7 +102,7 @@ fn variant(number: u64) -> Config {
 }
 
 #[test]
-fn streams_over_good_and_bad_paths() {
+fn fast_path_matches_for_streams_over_lossy_links() {
     let mut found = 0;
     for seed in 0..48 {
         let config = variant(seed);
@@ -117,69 +117,71 @@ fn streams_over_good_and_bad_paths() {
             pair.connect(port, index);
         }
         pair.run(60_000);
-        let mut triplets = Triplets::new(&config);
+        let mut trio = ShardTrio::new(&config);
         for (now_us, packets) in &pair.log {
-            triplets.step(*now_us, packets);
+            trio.step(*now_us, packets);
         }
-        found += triplets.found;
+        found += trio.found;
     }
     assert!(found > 10_000, "the connections of {found} segments were found");
 }
 
 /// Requests and answers by a client that is mostly, but not always, as one should be.
 #[test]
-fn requests_of_a_client_with_whims() {
+fn fast_path_matches_for_erratic_client() {
     let mut found = 0;
     for seed in 0..240 {
-        found += whims(seed);
+        found += run_erratic_client(seed);
     }
     assert!(found > 20_000, "the connections of {found} segments were found");
 }
 
-fn whims(seed: u64) -> u64 {
-    let mut chance = Chance(seed);
+fn run_erratic_client(seed: u64) -> u64 {
+    let mut rng = Rng(seed);
     let config = variant(seed);
     let port = if seed % 4 == 3 { HTTP } else { ECHO };
     let mut peer = match seed % 5 {
         0 | 1 => Peer::over_ipv6(config.clone(), port),
         _ => Peer::new(config.clone(), port),
     };
-    let mut triplets = Triplets::new(&config);
+    let mut trio = ShardTrio::new(&config);
     peer.ts = (!seed.is_multiple_of(7)).then_some(77);
-    let open =
+    let syn_options =
         Options { mss: Some(1000), sack_permitted: !seed.is_multiple_of(3), ..Options::default() };
     let mut deliver = |peer: &mut Peer, packets: &[Vec<u8>]| {
-        triplets.step(peer.now_us, packets);
+        trio.step(peer.now_us, packets);
         peer.deliver(packets)
     };
     let ecn = if seed.is_multiple_of(2) { Flags::ECE | Flags::CWR } else { Flags::default() };
-    let syn = peer.packet(Flags::SYN | ecn, 0, 0, &[], open);
+    let syn = peer.packet(Flags::SYN | ecn, 0, 0, &[], syn_options);
     deliver(&mut peer, &[syn]);
     let (mut seq, mut ack, mut last) = (1, 1, Vec::new());
     for _ in 0..300 {
-        let pause = if chance.one_in(50) { 400_000 } else { 5_000 };
-        peer.now_us += chance.below(pause);
-        peer.ts = peer.ts.map(|ts| ts + chance.below(3) as u32);
-        if chance.one_in(20) {
-            peer.window = chance.below(3_000) as u16;
-        } else if chance.one_in(4) {
+        let pause = if rng.one_in(50) { 400_000 } else { 5_000 };
+        peer.now_us += rng.below(pause);
+        peer.ts = peer.ts.map(|ts| ts + rng.below(3) as u32);
+        if rng.one_in(20) {
+            peer.window = rng.below(3_000) as u16;
+        } else if rng.one_in(4) {
             peer.window = 65_535;
         }
         let mut packets = Vec::new();
-        for _ in 0..=u64::from(chance.one_in(5)) {
+        for _ in 0..=u64::from(rng.one_in(5)) {
             let data = match port {
                 HTTP => b"GET /file.bin HTTP/1.1\r\nHost: a\r\nRange: bytes=5-204\r\n\r\n".to_vec(),
-                _ => vec![7; [64, 1, 500, 1000][chance.below(4) as usize]],
+                _ => vec![7; [64, 1, 500, 1000][rng.below(4) as usize]],
             };
-            let said = if chance.one_in(10) { ack.max(64) - 63 } else { ack };
-            let flags = if chance.one_in(3) { ACK } else { ACK | Flags::PSH };
-            let flags = if chance.one_in(60) { flags | ecn } else { flags };
-            match chance.below(20) {
+            let sent_ack = if rng.one_in(10) { ack.max(64) - 63 } else { ack };
+            let flags = if rng.one_in(3) { ACK } else { ACK | Flags::PSH };
+            let flags = if rng.one_in(60) { flags | ecn } else { flags };
+            match rng.below(20) {
                 0 => packets.push(last.clone()),
-                1 | 2 => packets.push(peer.packet(ACK, seq, said, &[], Options::default())),
-                3 => packets.push(peer.packet(flags, seq + 100, said, &data, Options::default())),
+                1 | 2 => packets.push(peer.packet(ACK, seq, sent_ack, &[], Options::default())),
+                3 => {
+                    packets.push(peer.packet(flags, seq + 100, sent_ack, &data, Options::default()))
+                }
                 _ => {
-                    packets.push(peer.packet(flags, seq, said, &data, Options::default()));
+                    packets.push(peer.packet(flags, seq, sent_ack, &data, Options::default()));
                     seq += data.len() as i64;
                 }
             }
@@ -187,15 +189,15 @@ fn whims(seed: u64) -> u64 {
             last = packets.last().cloned().unwrap_or_default();
         }
         for reply in deliver(&mut peer, &packets) {
-            if !chance.one_in(30) {
+            if !rng.one_in(30) {
                 ack = ack.max(reply.seq + reply.len() as i64);
             }
         }
     }
-    triplets.take_over(peer.now_us);
+    trio.take_over(peer.now_us);
     let more = peer.packet(ACK | Flags::PSH, seq, ack, &[7; 64], Options::default());
     let fin = peer.packet(FIN_ACK, seq + 64, ack, &[], Options::default());
-    triplets.step(peer.now_us + 10, &[more]);
-    triplets.step(peer.now_us + 20, &[fin]);
-    triplets.found
+    trio.step(peer.now_us + 10, &[more]);
+    trio.step(peer.now_us + 20, &[fin]);
+    trio.found
 }

@@ -38,8 +38,8 @@ struct World {
 
 impl World {
     fn new(config: Config) -> World {
-        let program = ServiceConfig::new("program", 1, ServiceKind::External);
-        let clients = Config { services: vec![program], isn_key: [7; 16], ..config.clone() };
+        let app = ServiceConfig::new("program", 1, ServiceKind::External);
+        let clients = Config { services: vec![app], isn_key: [7; 16], ..config.clone() };
         let server = || Shard::new(0, Arc::new(config.clone()), files(OLD));
         World {
             now_us: 1_000_000,
@@ -58,7 +58,7 @@ impl World {
     }
 
     /// One round: the clients', then the servers'.
-    fn turn(&mut self) {
+    fn round(&mut self) {
         self.now_us += 10;
         let (now, mut out) = (self.now(), Recorder::default());
         let arrived = std::mem::take(&mut self.to_clients);
@@ -93,8 +93,8 @@ impl World {
         assert_eq!((self.server.check(), self.backup.check()), (Ok(()), Ok(())));
     }
 
-    fn run(&mut self, turns: usize) {
-        (0..turns).for_each(|_| self.turn());
+    fn run(&mut self, rounds: usize) {
+        (0..rounds).for_each(|_| self.round());
     }
 
     fn open(&mut self, port: u16) -> ConnectionId {
@@ -107,16 +107,16 @@ impl World {
         id
     }
 
-    fn say(&mut self, id: ConnectionId, bytes: &[u8]) {
+    fn send_bytes(&mut self, id: ConnectionId, bytes: &[u8]) {
         assert_eq!(self.clients.stream(id).expect("it lives").write(bytes), bytes.len());
     }
 
     fn get(&mut self, id: ConnectionId, path: &str) {
-        self.say(id, format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes());
+        self.send_bytes(id, format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes());
     }
 
     /// What has come since the last look.
-    fn heard(&mut self, id: ConnectionId) -> Vec<u8> {
+    fn take_received(&mut self, id: ConnectionId) -> Vec<u8> {
         let (_, bytes) =
             self.received.iter_mut().find(|(known, _)| *known == id).expect("it was opened here");
         std::mem::take(bytes)
@@ -144,20 +144,20 @@ impl World {
     }
 }
 
-fn body(answer: &[u8]) -> &[u8] {
-    let end = answer.windows(4).position(|four| four == b"\r\n\r\n").expect("a whole head");
-    assert!(answer.starts_with(b"HTTP/1.1 200 "), "{}", answer[..end].escape_ascii());
-    &answer[end + 4..]
+fn body(response: &[u8]) -> &[u8] {
+    let end = response.windows(4).position(|four| four == b"\r\n\r\n").expect("a whole head");
+    assert!(response.starts_with(b"HTTP/1.1 200 "), "{}", response[..end].escape_ascii());
+    &response[end + 4..]
 }
 
 #[test]
-fn download_ends_with_the_old_bytes_and_the_next_one_has_the_new() {
+fn running_download_keeps_old_file_and_next_gets_new() {
     let mut world = World::new(config());
     let (busy, idle) = (world.open(HTTP), world.open(HTTP));
     world.get(busy, "/large");
     world.get(idle, "/small");
     world.run(8);
-    assert_eq!(body(&world.heard(idle)), [OLD; 10]);
+    assert_eq!(body(&world.take_received(idle)), [OLD; 10]);
     let new = files(NEW);
     world.reload(&config(), &new);
     assert!(world.server.has_former_services());
@@ -165,18 +165,18 @@ fn download_ends_with_the_old_bytes_and_the_next_one_has_the_new() {
     world.get(busy, "/small");
     world.get(idle, "/small");
     world.run(4);
-    assert_eq!(body(&world.heard(idle)), [NEW; 10]);
+    assert_eq!(body(&world.take_received(idle)), [NEW; 10]);
     world.replace_backup(&config(), &new);
     world.run(1000);
-    let answers = world.heard(busy);
-    let (first, second) = body(&answers).split_at(LEN);
+    let responses = world.take_received(busy);
+    let (first, second) = body(&responses).split_at(LEN);
     assert!(first.iter().all(|&byte| byte == OLD), "the old file");
     assert_eq!(body(second), [NEW; 10]);
     assert_eq!(world.ended, []);
 }
 
 #[test]
-fn node_without_the_old_files_resets_only_what_needs_them() {
+fn node_without_old_files_resets_only_their_downloads() {
     let mut world = World::new(config());
     let (busy, idle) = (world.open(HTTP), world.open(HTTP));
     let echo = world.open(ECHO);
@@ -194,15 +194,18 @@ fn node_without_the_old_files_resets_only_what_needs_them() {
     world.backup.forsake(now, missing[0], &mut CountingEgress::default());
     world.to_clients.extend(out.packets);
     world.get(idle, "/small");
-    world.say(echo, b"here");
+    world.send_bytes(echo, b"here");
     world.run(20);
     assert_eq!(world.ended, [busy]);
-    assert!(world.heard(busy).iter().skip(1000).all(|&byte| byte == OLD));
-    assert_eq!((body(&world.heard(idle)), &world.heard(echo)[..]), (&[NEW; 10][..], &b"here"[..]));
+    assert!(world.take_received(busy).iter().skip(1000).all(|&byte| byte == OLD));
+    assert_eq!(
+        (body(&world.take_received(idle)), &world.take_received(echo)[..]),
+        (&[NEW; 10][..], &b"here"[..])
+    );
 }
 
 #[test]
-fn services_come_and_go_and_their_connections_stay() {
+fn connections_survive_adding_and_removing_services() {
     let mut world = World::new(config());
     let (echo, discard, web) = (world.open(ECHO), world.open(DISCARD), world.open(HTTP));
     // Echo has gone, discard listens elsewhere and is another service, and a new one comes first.
@@ -215,28 +218,28 @@ fn services_come_and_go_and_their_connections_stay() {
     world.replace_backup(&new, &files(OLD));
     let newer = [world.open(78), world.open(NEW_PORT)];
     for id in [echo, discard, newer[0], newer[1]] {
-        world.say(id, b"still here");
+        world.send_bytes(id, b"still here");
     }
     world.run(20);
-    let answers = [echo, newer[0], newer[1]].map(|id| world.heard(id));
-    assert!(answers.iter().all(|answer| answer == b"still here"), "{answers:?}");
-    assert_eq!((world.heard(discard), &world.ended[..]), (Vec::new(), &[][..]));
+    let responses = [echo, newer[0], newer[1]].map(|id| world.take_received(id));
+    assert!(responses.iter().all(|response| response == b"still here"), "{responses:?}");
+    assert_eq!((world.take_received(discard), &world.ended[..]), (Vec::new(), &[][..]));
     let refused = world.open(ECHO);
     world.run(5);
     assert_eq!(world.ended, [refused]);
     // There are no files for who asks now.
     world.get(web, "/small");
     world.run(20);
-    assert_eq!(world.heard(web), b"");
+    assert_eq!(world.take_received(web), b"");
     // All comes back.
     world.reload(&config(), &files(OLD));
-    world.say(echo, b"again");
+    world.send_bytes(echo, b"again");
     world.run(20);
-    assert_eq!(world.heard(echo), b"again");
+    assert_eq!(world.take_received(echo), b"again");
 }
 
 #[test]
-fn limits_count_the_connections_that_there_are() {
+fn new_limits_count_existing_connections() {
     let mut world = World::new(config());
     let old = [world.open(ECHO), world.open(ECHO)];
     let mut new = config();
@@ -251,31 +254,31 @@ fn limits_count_the_connections_that_there_are() {
     assert_eq!(world.ended, [fourth]);
     // A source has its own limit, which counts all services.
     world.open(DISCARD);
-    let beyond = world.open(DISCARD);
+    let over_limit = world.open(DISCARD);
     world.run(5);
-    world.say(third, b"x");
-    old.into_iter().for_each(|id| world.say(id, b"x"));
+    world.send_bytes(third, b"x");
+    old.into_iter().for_each(|id| world.send_bytes(id, b"x"));
     world.run(5);
-    assert_eq!([third, old[0], old[1]].map(|id| world.heard(id)), [b"x"; 3]);
-    assert_eq!(world.heard(beyond), b"");
+    assert_eq!([third, old[0], old[1]].map(|id| world.take_received(id)), [b"x"; 3]);
+    assert_eq!(world.take_received(over_limit), b"");
     assert_eq!(world.server.counters().passive_opens, 4);
 }
 
 #[test]
-fn what_cannot_change_is_refused_and_changes_nothing() {
+fn invalid_reload_is_rejected_without_effect() {
     let mut world = World::new(config());
     let before = world.server.digest();
-    let mut refuse = |new: &Config| {
+    let mut reload_error = |new: &Config| {
         let now = world.now();
         let error = world.server.reload(now, new, &files(NEW), &mut Recorder::default());
         assert_eq!(world.server.digest(), before);
         error.unwrap_err()
     };
-    assert_eq!(refuse(&Config { mtu: 1400, ..config() }), ReloadError::Fixed);
-    let mut quorum = config();
-    quorum.services[0].commit = engine::config::CommitRule::Majority;
-    assert_eq!(refuse(&quorum), ReloadError::Majority);
-    let mut twice = config();
-    twice.services[0].port = DISCARD;
-    assert!(matches!(refuse(&twice), ReloadError::Invalid(_)));
+    assert_eq!(reload_error(&Config { mtu: 1400, ..config() }), ReloadError::Fixed);
+    let mut majority = config();
+    majority.services[0].commit = engine::config::CommitRule::Majority;
+    assert_eq!(reload_error(&majority), ReloadError::Majority);
+    let mut duplicate_port = config();
+    duplicate_port.services[0].port = DISCARD;
+    assert!(matches!(reload_error(&duplicate_port), ReloadError::Invalid(_)));
 }

@@ -5,7 +5,7 @@ use engine::seq::SeqNumber;
 use engine::tcp::State;
 use engine::wire::tcp::{Flags, Options};
 
-use crate::support::peer::{ACK, Peer, RST, SYN, plain_options, sack_options};
+use crate::support::peer::{ACK, Peer, RST, SYN, basic_options, sack_options};
 use crate::support::{DISCARD, ECHO, STREAM, config};
 
 fn state(peer: &Peer) -> Option<State> {
@@ -13,7 +13,7 @@ fn state(peer: &Peer) -> Option<State> {
 }
 
 #[test]
-fn reset_with_the_very_next_number_ends_the_connection() {
+fn rst_with_exact_sequence_number_ends_connection() {
     let mut peer = Peer::established(config(), ECHO);
     assert!(peer.send(RST, 1, 0, &[]).is_empty());
     assert_eq!(state(&peer), None);
@@ -22,7 +22,7 @@ fn reset_with_the_very_next_number_ends_the_connection() {
 
 /// RFC 5961 3.2.
 #[test]
-fn reset_elsewhere_in_the_window_is_challenged() {
+fn inexact_in_window_rst_gets_challenge_ack() {
     let mut peer = Peer::established(config(), ECHO);
     let replies = peer.send(RST, 100, 0, &[]);
     assert_eq!((replies.len(), replies[0].flags, replies[0].ack), (1, ACK, 1));
@@ -32,7 +32,7 @@ fn reset_elsewhere_in_the_window_is_challenged() {
 
 /// RFC 5961 4.2.
 #[test]
-fn syn_on_a_connection_is_challenged() {
+fn syn_on_open_connection_gets_challenge_ack() {
     let mut peer = Peer::established(config(), ECHO);
     for seq in [0, 1, 100, 200_000] {
         let replies = peer.send_with(SYN, seq, 0, &[], sack_options());
@@ -43,7 +43,7 @@ fn syn_on_a_connection_is_challenged() {
 
 /// RFC 5961 5.2.
 #[test]
-fn data_with_an_impossible_acknowledgment_is_not_taken() {
+fn data_with_invalid_ack_number_is_rejected() {
     let mut peer = Peer::established(config(), ECHO);
     for ack in [2, 100_000, -70_000] {
         let replies = peer.send(ACK, 1, ack, b"evil");
@@ -54,15 +54,15 @@ fn data_with_an_impossible_acknowledgment_is_not_taken() {
 
 /// RFC 5961 7.
 #[test]
-fn challenge_acks_are_limited_in_each_second() {
+fn challenge_acks_are_limited_per_second() {
     let mut config = config();
     config.tcp.challenge_acks_per_second = 5;
     let mut peer = Peer::established(config, ECHO);
-    let answers =
+    let responses =
         |peer: &mut Peer| -> usize { (0..20).map(|_| peer.send(RST, 100, 0, &[]).len()).sum() };
-    assert_eq!(answers(&mut peer), 5);
+    assert_eq!(responses(&mut peer), 5);
     peer.now_us += 1_000_000;
-    assert_eq!(answers(&mut peer), 5);
+    assert_eq!(responses(&mut peer), 5);
     assert_eq!(peer.shard.counters().challenge_acks_limited, 30);
 }
 
@@ -83,7 +83,7 @@ fn segment_with_an_old_timestamp_is_dropped_and_acknowledged() {
 
 /// RFC 7323 5.5: after 24 days the timestamp says nothing.
 #[test]
-fn old_timestamp_is_believed_again_after_24_days() {
+fn old_timestamp_is_accepted_after_24_idle_days() {
     let mut config = config();
     config.tcp.max_data_retries = 100;
     let mut peer = Peer::new(config, DISCARD);
@@ -96,7 +96,7 @@ fn old_timestamp_is_believed_again_after_24_days() {
 }
 
 #[test]
-fn segment_without_the_negotiated_timestamp_is_taken() {
+fn segment_without_negotiated_timestamp_is_accepted() {
     let mut peer = Peer::new(config(), ECHO);
     peer.ts = Some(1000);
     peer.handshake(&sack_options());
@@ -127,7 +127,7 @@ fn silent_peer_is_probed_and_then_reset() {
 }
 
 #[test]
-fn idle_connection_is_closed_after_the_timeout_of_its_service() {
+fn idle_connection_is_closed_after_service_timeout() {
     let mut config = config();
     config.services[1].idle_timeout_us = Some(5_000_000);
     let mut peer = Peer::established(config, DISCARD);
@@ -143,22 +143,22 @@ fn idle_connection_is_closed_after_the_timeout_of_its_service() {
 
 /// RFC 4987 3.3.
 #[test]
-fn backlog_of_a_service_is_bounded_and_the_oldest_makes_room() {
+fn full_backlog_evicts_oldest_half_open_connection() {
     let mut config = config();
     config.services[0].backlog = 3;
     let mut peer = Peer::new(config, ECHO);
-    let mut answered = 0;
+    let mut syn_acks = 0;
     for port in 50_000..50_010 {
         peer.local.port = port;
-        answered += peer.send_with(SYN, 0, 0, &[], plain_options()).len();
+        syn_acks += peer.send_with(SYN, 0, 0, &[], basic_options()).len();
     }
-    assert_eq!((answered, peer.shard.memory().half_open), (10, 3));
+    assert_eq!((syn_acks, peer.shard.memory().half_open), (10, 3));
     assert_eq!(peer.shard.counters().half_open_recycled, 7);
     // The newest one completes its handshake, which makes room for one more.
     peer.send(ACK, 1, 1, &[]);
     assert_eq!((state(&peer), peer.shard.memory().half_open), (Some(State::Established), 2));
     peer.local.port = 50_005;
-    peer.send_with(SYN, 0, 0, &[], plain_options());
+    peer.send_with(SYN, 0, 0, &[], basic_options());
     assert_eq!(peer.shard.counters().half_open_recycled, 7);
 }
 
@@ -169,7 +169,7 @@ fn connections_are_bounded() {
     let mut peer = Peer::new(config, ECHO);
     for port in 50_000..50_010 {
         peer.local.port = port;
-        peer.send_with(SYN, 0, 0, &[], plain_options());
+        peer.send_with(SYN, 0, 0, &[], basic_options());
     }
     assert_eq!(peer.shard.memory().connections, 3);
     let refused: Vec<_> = peer.shard.services()[0].refused.iter().filter(|r| r.1 > 0).collect();
@@ -177,7 +177,7 @@ fn connections_are_bounded() {
 }
 
 #[test]
-fn exhausted_pool_drops_data_and_takes_it_when_it_comes_again() {
+fn exhausted_pool_drops_data_and_accepts_retransmission() {
     let mut config = config();
     config.pool_blocks = 16;
     let mut peer = Peer::established(config, ECHO);
@@ -191,26 +191,26 @@ fn exhausted_pool_drops_data_and_takes_it_when_it_comes_again() {
     assert!(peer.shard.memory().pool_used <= 16);
     // The peer takes what was echoed, bit by bit, and everything moves on.
     peer.window = 65_535;
-    let (mut got, end) = (1, seq + 20_000);
+    let (mut received, end) = (1, seq + 20_000);
     for _ in 0..500 {
         let replies = if seq < end {
-            peer.send(ACK, seq, got, &[1; 1000])
+            peer.send(ACK, seq, received, &[1; 1000])
         } else {
-            peer.send(ACK, seq, got, &[])
+            peer.send(ACK, seq, received, &[])
         };
         for reply in replies {
             seq = seq.max(reply.ack);
-            if reply.seq == got {
-                got += reply.len() as i64;
+            if reply.seq == received {
+                received += reply.len() as i64;
             }
         }
         peer.now_us += 1000;
     }
-    assert!(seq >= end && got == seq, "{seq} {got} {end}");
+    assert!(seq >= end && received == seq, "{seq} {received} {end}");
 }
 
 /// Turns the peer to another one of its connections.
-fn turn_to(peer: &mut Peer, (port, their_isn): (u16, SeqNumber), window: u16) {
+fn switch_to(peer: &mut Peer, (port, their_isn): (u16, SeqNumber), window: u16) {
     (peer.local.port, peer.their_isn, peer.window) = (port, their_isn, window);
 }
 
@@ -230,7 +230,7 @@ fn connections(count: u16, pool_blocks: u32) -> (Peer, Vec<(u16, SeqNumber)>) {
 
 /// Sends to a service that cannot answer, until it takes no more; returns where that is.
 fn fill(peer: &mut Peer, connection: (u16, SeqNumber)) -> i64 {
-    turn_to(peer, connection, 0);
+    switch_to(peer, connection, 0);
     let mut seq = 1;
     for _ in 0..300 {
         let replies = peer.send(ACK, seq, 1, &[1; 1000]);
@@ -240,21 +240,21 @@ fn fill(peer: &mut Peer, connection: (u16, SeqNumber)) -> i64 {
 }
 
 #[test]
-fn an_echo_goes_on_while_other_connections_take_what_it_frees() {
+fn echo_progresses_while_others_compete_for_memory() {
     let (mut peer, all) = connections(8, 64);
     let seq = fill(&mut peer, all[0]);
     let mut others: Vec<_> =
         all[1..].iter().map(|other| (*other, fill(&mut peer, *other))).collect();
-    let mut got = 1;
+    let mut received = 1;
     for _ in 0..200 {
-        turn_to(&mut peer, all[0], 1_000);
-        for reply in peer.send(ACK, seq, got, &[]) {
-            if reply.seq == got {
-                got += reply.len() as i64;
+        switch_to(&mut peer, all[0], 1_000);
+        for reply in peer.send(ACK, seq, received, &[]) {
+            if reply.seq == received {
+                received += reply.len() as i64;
             }
         }
         for (other, other_seq) in &mut others {
-            turn_to(&mut peer, *other, 0);
+            switch_to(&mut peer, *other, 0);
             for reply in peer.send(ACK, *other_seq, 1, &[2; 1000]) {
                 *other_seq = reply.ack.max(*other_seq);
             }
@@ -262,32 +262,32 @@ fn an_echo_goes_on_while_other_connections_take_what_it_frees() {
         peer.now_us += 1000;
     }
     assert!(peer.shard.memory().pool_used > 60, "{:?}", peer.shard.memory());
-    assert_eq!(got, seq, "all that was taken comes back");
+    assert_eq!(received, seq, "all that was taken comes back");
 }
 
 #[test]
-fn a_gap_is_filled_even_if_what_waits_behind_it_must_go() {
+fn gap_is_filled_by_evicting_out_of_order_data() {
     let (mut peer, all) = connections(2, 16);
-    turn_to(&mut peer, all[0], 65_535);
+    switch_to(&mut peer, all[0], 65_535);
     for number in 1..20 {
         peer.send(ACK, 1 + 1000 * number, 1, &[2; 1000]);
     }
     fill(&mut peer, all[1]);
     assert!(peer.shard.memory().pool_used >= 15);
-    turn_to(&mut peer, all[0], 65_535);
+    switch_to(&mut peer, all[0], 65_535);
     let replies = peer.send(ACK, 1, 1, &[2; 1000]);
     assert_eq!(replies.iter().map(|reply| reply.ack).max(), Some(1001), "{replies:?}");
 }
 
 #[test]
-fn exhausted_scoreboard_slows_down_but_stops_nobody() {
+fn exhausted_scoreboard_does_not_stall_any_connection() {
     let mut config = config();
     config.tx_segments = 64;
     let mut peer = Peer::new(config, STREAM);
     let mut first = None;
     for port in 50_000..50_008 {
         peer.local.port = port;
-        peer.handshake(&plain_options());
+        peer.handshake(&basic_options());
         first.get_or_insert(peer.their_isn);
     }
     let first = first.expect("there were some");
@@ -352,33 +352,33 @@ fn idle_connection_costs_less_than_a_kibibyte() {
 
 #[test]
 fn garbage_never_panics() {
-    let mut chance = crate::support::Chance(1);
+    let mut rng = crate::support::Rng(1);
     let mut peer = Peer::established(config(), ECHO);
     for _ in 0..20_000 {
-        let flags = Flags(chance.next() as u8);
-        let near = |chance: &mut crate::support::Chance| {
-            let span = 1 << chance.below(33);
-            chance.below(span) as i64 - (span / 2) as i64
+        let flags = Flags(rng.next() as u8);
+        let near = |rng: &mut crate::support::Rng| {
+            let span = 1 << rng.below(33);
+            rng.below(span) as i64 - (span / 2) as i64
         };
-        let (seq, ack) = (near(&mut chance), near(&mut chance));
-        let data = vec![0; chance.below(100) as usize];
+        let (seq, ack) = (near(&mut rng), near(&mut rng));
+        let data = vec![0; rng.below(100) as usize];
         let block =
-            (peer.their_isn + near(&mut chance) as u32, peer.their_isn + near(&mut chance) as u32);
+            (peer.their_isn + near(&mut rng) as u32, peer.their_isn + near(&mut rng) as u32);
         let mut options = Options::default();
-        if chance.one_in(3) {
+        if rng.one_in(3) {
             options.sack.push(block);
         }
-        if chance.one_in(5) {
-            options.mss = Some(chance.next() as u16);
-            options.window_scale = Some(chance.next() as u8);
+        if rng.one_in(5) {
+            options.mss = Some(rng.next() as u16);
+            options.window_scale = Some(rng.next() as u8);
         }
-        peer.window = chance.next() as u16;
+        peer.window = rng.next() as u16;
         peer.send_with(flags, seq, ack, &data, options);
-        if chance.one_in(10) {
-            peer.wait(chance.below(1_000_000));
+        if rng.one_in(10) {
+            peer.wait(rng.below(1_000_000));
         }
-        if chance.one_in(50) {
-            peer.local.port = 50_000 + chance.below(4) as u16;
+        if rng.one_in(50) {
+            peer.local.port = 50_000 + rng.below(4) as u16;
         }
     }
 }
@@ -401,7 +401,7 @@ fn memory_of_a_service_is_bounded() {
     assert_eq!(held, peer.shard.memory().pool_used);
     let (greedy, iss) = (peer.local.port, peer.their_isn);
     peer.local.port += 1;
-    assert!(peer.send_with(SYN, 0, 0, &[], plain_options()).is_empty());
+    assert!(peer.send_with(SYN, 0, 0, &[], basic_options()).is_empty());
     let refused: Vec<_> = peer.shard.services()[0].refused.iter().filter(|r| r.1 > 0).collect();
     assert_eq!(refused, [("memory", 1)]);
     // Another service.

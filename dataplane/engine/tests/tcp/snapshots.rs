@@ -22,11 +22,11 @@ fn saved(shard: &Shard) -> Vec<u8> {
     bytes
 }
 
-/// In portions of `most` connections.
-fn restored(config: Config, bytes: &[u8], most: u32) -> Shard {
+/// In portions of `batch_size` connections.
+fn restored(config: Config, bytes: &[u8], batch_size: u32) -> Shard {
     let begun = Restoring::begin(Arc::new(config), content(), bytes);
     let mut shard = begun.expect("it was saved");
-    while shard.advance(bytes, most).expect("it was saved") {}
+    while shard.advance(bytes, batch_size).expect("it was saved") {}
     shard.finish(bytes).expect("it was saved")
 }
 
@@ -51,11 +51,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn restored_shard_equals_the_saved_one_now_and_later(seed: u64, at_us in 0_u64..1_500_000, most in 1_u32..5) {
+    fn restored_shard_has_same_state_and_behavior(seed: u64, at_us in 0_u64..1_500_000, batch_size in 1_u32..5) {
         let mut pair = busy(seed);
         pair.run(at_us);
         let bytes = saved(&pair.server);
-        let copy = restored(small(), &bytes, most);
+        let copy = restored(small(), &bytes, batch_size);
         prop_assert!(saved(&copy) == bytes, "equal bytes");
         // The copy goes on in the place of the original; a twin run keeps the original.
         let mut twin = busy(seed);
@@ -70,16 +70,16 @@ proptest! {
     }
 
     #[test]
-    fn bytes_that_are_no_snapshot_are_refused_without_panic(
+    fn corrupted_snapshot_never_panics(
         seed: u64,
-        cut in 0_usize..4000,
+        len in 0_usize..4000,
         at in 0_usize..4000,
         value: u8,
     ) {
         let mut pair = busy(seed);
         pair.run(60_000);
         let mut bytes = saved(&pair.server);
-        let short = &bytes[..cut.min(bytes.len() - 1)];
+        let short = &bytes[..len.min(bytes.len() - 1)];
         prop_assert!(Shard::restore(Arc::new(small()), content(), short).is_err());
         let at = at % bytes.len();
         bytes[at] = value;
@@ -95,7 +95,7 @@ proptest! {
 }
 
 #[test]
-fn timer_of_a_connection_that_is_not_there_is_refused() {
+fn timer_of_missing_connection_is_rejected() {
     let peer = Peer::established(small(), ECHO);
     let mut bytes = saved(&peer.shard);
     // A snapshot ends with the timers: id and tick.
@@ -107,7 +107,7 @@ fn timer_of_a_connection_that_is_not_there_is_refused() {
 }
 
 #[test]
-fn snapshot_of_another_version_is_refused_in_words() {
+fn version_mismatch_is_reported_in_error_message() {
     let mut bytes = saved(&busy(1).server);
     bytes[0] ^= 0xff;
     let error = Shard::restore(Arc::new(small()), content(), &bytes).expect_err("another version");
@@ -116,7 +116,7 @@ fn snapshot_of_another_version_is_refused_in_words() {
 
 /// A cluster that was upgraded divides its flows as before.
 #[test]
-fn division_of_flows_is_that_of_the_snapshot() {
+fn flow_division_is_restored_from_snapshot() {
     let config = Config { shards: 2, ..small() };
     let mut bytes = saved(&Shard::new(1, Arc::new(config.clone()), content()));
     assert_eq!(restored(config.clone(), &bytes, 1).division(), Division::Remainder);

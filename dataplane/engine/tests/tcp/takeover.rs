@@ -34,7 +34,7 @@ fn replica(pair: &Pair) -> Shard {
 fn take_over(pair: &mut Pair, pause_us: u64) {
     pair.server = replica(pair);
     let end = pair.now_us + pause_us;
-    pair.link.cut(false);
+    pair.link.drop_in_flight(false);
     while pair.now_us < end {
         let client = pair.client.next_deadline().map_or(end, Instant::as_micros).min(end);
         let arrival = pair.link.next_arrival_us().unwrap_or(end).min(end);
@@ -43,59 +43,59 @@ fn take_over(pair: &mut Pair, pause_us: u64) {
         if pair.now_us < end {
             pair.step_client(Vec::new());
         }
-        pair.link.cut(true);
+        pair.link.drop_in_flight(true);
     }
     pair.kick_server();
 }
 
 #[test]
-fn download_goes_on_within_a_few_round_trips_and_keeps_its_window() {
+fn download_resumes_quickly_and_keeps_its_cwnd() {
     let mut pair = Pair::new(config(), Quality::perfect(5_000), 1);
     let local = pair.connect(STREAM, DISCARD_INDEX);
     pair.run(200_000);
-    let before = pair.of_server(local).expect("it lives");
-    let got = pair.of_client(local).map_or(0, |info| info.bytes_in);
+    let before = pair.server_info(local).expect("it lives");
+    let got = pair.client_info(local).map_or(0, |info| info.bytes_in);
     take_over(&mut pair, 60_000);
     let flight = u64::from(before.in_flight);
     assert!(flight > 50_000, "{before:?}");
     let start = pair.now_us;
     assert!(pair.run_until(1_000_000, |pair| {
-        pair.of_client(local).is_some_and(|info| info.bytes_in >= got + flight)
+        pair.client_info(local).is_some_and(|info| info.bytes_in >= got + flight)
     }));
     let us = pair.now_us - start;
     assert!(us <= 40_000, "{us} us for a flight of {flight} bytes, round trip 10 ms");
-    let after = pair.of_server(local).expect("it lives");
+    let after = pair.server_info(local).expect("it lives");
     assert!(after.cwnd >= before.cwnd, "{} -> {}", before.cwnd, after.cwnd);
     assert_eq!(pair.server.counters().timeouts, 0);
 }
 
 #[test]
-fn upload_goes_on_after_takeover() {
+fn upload_resumes_after_takeover() {
     let mut pair = Pair::new(config(), Quality::perfect(5_000), 1);
     let local = pair.connect(DISCARD, 2);
     pair.run(200_000);
     take_over(&mut pair, 60_000);
-    let before = pair.of_server(local).map_or(0, |info| info.bytes_in);
+    let before = pair.server_info(local).map_or(0, |info| info.bytes_in);
     assert!(pair.run_until(2_000_000, |pair| {
-        pair.of_server(local).is_some_and(|info| info.bytes_in > before + (1 << 20))
+        pair.server_info(local).is_some_and(|info| info.bytes_in > before + (1 << 20))
     }));
     // The kick's ACK had news, so the client learned of its loss without waiting for its own timer.
     assert_eq!(pair.client.counters().timeouts, 0);
 }
 
 #[test]
-fn takeovers_at_random_moments_under_loss_lose_no_connection() {
+fn connections_survive_random_takeovers_under_loss() {
     for seed in 0..12 {
         let mut pair = Pair::new(config(), Quality::lossy(2_000, 10), seed);
         let down = pair.connect(STREAM, DISCARD_INDEX);
         let up = pair.connect(DISCARD, 2);
         pair.run(50_000 + 7_919 * seed);
         take_over(&mut pair, 55_000);
-        let (d, u) = (pair.of_client(down), pair.of_server(up));
+        let (d, u) = (pair.client_info(down), pair.server_info(up));
         let (d, u) = (d.map_or(0, |i| i.bytes_in), u.map_or(0, |i| i.bytes_in));
         let done = pair.run_until(20_000_000, |pair| {
-            pair.of_client(down).is_some_and(|info| info.bytes_in > d + (1 << 18))
-                && pair.of_server(up).is_some_and(|info| info.bytes_in > u + (1 << 18))
+            pair.client_info(down).is_some_and(|info| info.bytes_in > d + (1 << 18))
+                && pair.server_info(up).is_some_and(|info| info.bytes_in > u + (1 << 18))
         });
         assert!(done, "seed {seed}");
         assert_eq!(pair.server.counters().resets_sent, 0);
@@ -113,7 +113,7 @@ fn kick_sends_the_first_unacknowledged_segment() {
 }
 
 #[test]
-fn kick_sends_an_ack_when_nothing_is_in_flight_and_takes_delayed_ones_along() {
+fn kick_flushes_the_delayed_ack_if_nothing_is_in_flight() {
     let mut peer = Peer::established(config(), DISCARD);
     let mut seq = 1;
     for _ in 0..21 {
@@ -126,7 +126,7 @@ fn kick_sends_an_ack_when_nothing_is_in_flight_and_takes_delayed_ones_along() {
 }
 
 #[test]
-fn kick_goes_to_the_most_recently_active_first_and_is_paced() {
+fn kick_is_paced_and_starts_with_the_most_recently_active() {
     let mut config = config();
     config.max_packets_per_step = 4;
     let mut peer = Peer::new(config, DISCARD);
@@ -154,33 +154,34 @@ fn kick_goes_to_the_most_recently_active_first_and_is_paced() {
 /// More than one portion looks at.
 const MANY: u16 = 9000;
 
-fn roomy() -> Config {
+fn large_config() -> Config {
     let mut config = Config { max_connections: 2 * u32::from(MANY), ..config() };
     config.services.iter_mut().for_each(|service| service.backlog = MANY.into());
     config
 }
 
 /// A shard with so many connections, on ports from 1 on, of which every tenth is active.
-struct Crowd {
+struct ManyConnections {
     peer: Peer,
     isns: Vec<SeqNumber>,
 }
 
-impl Crowd {
-    fn new() -> Crowd {
-        let mut crowd = Crowd { peer: Peer::new(roomy(), DISCARD), isns: vec![SeqNumber(0)] };
+impl ManyConnections {
+    fn new() -> ManyConnections {
+        let mut many =
+            ManyConnections { peer: Peer::new(large_config(), DISCARD), isns: vec![SeqNumber(0)] };
         for port in 1..=MANY {
-            crowd.peer.local.port = port;
-            crowd.peer.handshake(&sack_options());
-            crowd.isns.push(crowd.peer.their_isn);
+            many.peer.local.port = port;
+            many.peer.handshake(&sack_options());
+            many.isns.push(many.peer.their_isn);
         }
-        crowd.peer.now_us += 3_000_000;
-        (10..=MANY).step_by(10).for_each(|port| drop(crowd.say_something(port)));
-        crowd.peer.wait(100_000);
-        crowd
+        many.peer.now_us += 3_000_000;
+        (10..=MANY).step_by(10).for_each(|port| drop(many.send_byte(port)));
+        many.peer.wait(100_000);
+        many
     }
 
-    fn say_something(&mut self, port: u16) -> Vec<Reply> {
+    fn send_byte(&mut self, port: u16) -> Vec<Reply> {
         self.peer.local.port = port;
         self.peer.their_isn = self.isns[usize::from(port)];
         self.peer.send(ACK, 1, 1, b"x")
@@ -196,35 +197,35 @@ impl Crowd {
 }
 
 #[test]
-fn kick_of_many_connections_takes_many_portions_and_loses_none() {
-    let mut crowd = Crowd::new();
-    let mut order = crowd.kick();
-    let mut portions = 1;
-    while crowd.peer.shard.kicks_next().is_some() {
-        order.extend(crowd.kick());
-        portions += 1;
+fn large_kick_runs_in_batches_and_reaches_every_connection() {
+    let mut many = ManyConnections::new();
+    let mut order = many.kick();
+    let mut batches = 1;
+    while many.peer.shard.kicks_next().is_some() {
+        order.extend(many.kick());
+        batches += 1;
     }
-    assert!(portions > MANY / 256, "{portions}");
+    assert!(batches > MANY / 256, "{batches}");
     let (active, idle) = order.split_at(usize::from(MANY / 10));
     assert!(active.iter().all(|port| port % 10 == 0) && idle.iter().all(|port| port % 10 != 0));
     order.sort_unstable();
     assert_eq!(order, (1..=MANY).collect::<Vec<u16>>());
-    assert_eq!(crowd.peer.shard.counters().kicks, u64::from(MANY));
+    assert_eq!(many.peer.shard.counters().kicks, u64::from(MANY));
 }
 
 #[test]
-fn connection_that_has_something_to_do_is_kicked_with_it_and_not_again() {
-    let mut crowd = Crowd::new();
-    assert_eq!(crowd.kick(), [], "this portion only looks");
-    assert_eq!(crowd.say_something(7).len(), 1);
-    assert_eq!(crowd.peer.shard.counters().kicks, 1);
+fn connection_with_new_input_is_kicked_early_and_only_once() {
+    let mut many = ManyConnections::new();
+    assert_eq!(many.kick(), [], "this portion only looks");
+    assert_eq!(many.send_byte(7).len(), 1);
+    assert_eq!(many.peer.shard.counters().kicks, 1);
     // One that comes after the takeover needs no kick.
-    crowd.peer.local.port = MANY + 1;
-    crowd.peer.handshake(&sack_options());
+    many.peer.local.port = MANY + 1;
+    many.peer.handshake(&sack_options());
     let mut order = Vec::new();
-    while crowd.peer.shard.kicks_next().is_some() {
-        order.extend(crowd.kick());
-        assert!(crowd.peer.deliver(&[]).is_empty());
+    while many.peer.shard.kicks_next().is_some() {
+        order.extend(many.kick());
+        assert!(many.peer.deliver(&[]).is_empty());
     }
     order.sort_unstable();
     let others: Vec<u16> = (1..=MANY).filter(|&port| port != 7).collect();
@@ -232,22 +233,22 @@ fn connection_that_has_something_to_do_is_kicked_with_it_and_not_again() {
 }
 
 #[test]
-fn kick_under_way_goes_on_in_a_restored_shard() {
-    let mut crowd = Crowd::new();
-    for portion in 0..20 {
+fn kick_in_progress_continues_in_a_restored_shard() {
+    let mut many = ManyConnections::new();
+    for batch in 0..20 {
         let mut bytes = Vec::new();
-        crowd.peer.shard.save(&mut bytes);
-        let mut copy =
-            Shard::restore(Arc::new(roomy()), content(), &bytes).expect("a snapshot of ours");
-        crowd.kick();
-        copy.kick(Instant::from_micros(crowd.peer.now_us), &mut CountingEgress::default());
-        assert_eq!(copy.kicks_next(), crowd.peer.shard.kicks_next());
-        assert_eq!(copy.full_digest(), crowd.peer.shard.full_digest(), "portion {portion}");
+        many.peer.shard.save(&mut bytes);
+        let mut copy = Shard::restore(Arc::new(large_config()), content(), &bytes)
+            .expect("a snapshot of ours");
+        many.kick();
+        copy.kick(Instant::from_micros(many.peer.now_us), &mut CountingEgress::default());
+        assert_eq!(copy.kicks_next(), many.peer.shard.kicks_next());
+        assert_eq!(copy.full_digest(), many.peer.shard.full_digest(), "portion {batch}");
     }
 }
 
 #[test]
-fn kick_repeats_syn_acks_and_fins_but_leaves_time_wait_alone() {
+fn kick_retransmits_syn_ack_and_fin_but_skips_time_wait() {
     let mut peer = Peer::new(config(), ECHO);
     peer.send_with(SYN, 0, 0, &[], sack_options());
     let replies = peer.kick();
@@ -266,7 +267,7 @@ fn kick_repeats_syn_acks_and_fins_but_leaves_time_wait_alone() {
 }
 
 #[test]
-fn kick_resets_the_backoff_of_the_timeout() {
+fn kick_resets_the_rto_backoff() {
     let mut peer = Peer::established(config(), STREAM);
     peer.wait(20_000_000);
     let before = peer.info().map_or(0, |info| info.rto_us);
@@ -276,7 +277,7 @@ fn kick_resets_the_backoff_of_the_timeout() {
 }
 
 #[test]
-fn flight_lost_in_the_takeover_is_resent_when_the_kick_is_acknowledged() {
+fn lost_flight_is_retransmitted_when_the_kick_is_acked() {
     let mut peer = Peer::new(config(), STREAM);
     peer.send_with(SYN, 0, 0, &[], sack_options());
     peer.now_us += 20_000;
@@ -294,7 +295,7 @@ fn flight_lost_in_the_takeover_is_resent_when_the_kick_is_acknowledged() {
 }
 
 #[test]
-fn peer_that_has_everything_gets_no_more_than_the_kick_again() {
+fn only_the_kick_is_retransmitted_if_nothing_was_lost() {
     let mut peer = Peer::new(config(), STREAM);
     peer.send_with(SYN, 0, 0, &[], sack_options());
     peer.now_us += 80_000;
@@ -307,7 +308,7 @@ fn peer_that_has_everything_gets_no_more_than_the_kick_again() {
 }
 
 #[test]
-fn out_of_order_data_after_the_takeover_is_sacked_at_once() {
+fn out_of_order_data_after_takeover_is_sacked_immediately() {
     let mut peer = Peer::established(config(), DISCARD);
     peer.kick();
     let replies = peer.send(ACK, 2001, 1, &[0; 1000]);

@@ -15,9 +15,10 @@ const STREAM_INDEX: u16 = 2;
 fn download(pair: &mut Pair, bytes: u64, limit_us: u64) -> u64 {
     let start = pair.now_us;
     let local = pair.connect(STREAM, DISCARD_INDEX);
-    let got = |pair: &Pair, local: Endpoint| pair.of_client(local).map_or(0, |info| info.bytes_in);
+    let got =
+        |pair: &Pair, local: Endpoint| pair.client_info(local).map_or(0, |info| info.bytes_in);
     let done = pair.run_until(limit_us, |pair| got(pair, local) >= bytes);
-    let info = pair.of_server(local);
+    let info = pair.server_info(local);
     assert!(done, "{} bytes in {limit_us} us: {info:?}", got(pair, local));
     pair.now_us - start
 }
@@ -25,9 +26,9 @@ fn download(pair: &mut Pair, bytes: u64, limit_us: u64) -> u64 {
 fn upload(pair: &mut Pair, bytes: u64, limit_us: u64) -> u64 {
     let start = pair.now_us;
     let local = pair.connect(DISCARD, STREAM_INDEX);
-    let got = |pair: &Pair| pair.of_server(local).map_or(0, |info| info.bytes_in);
+    let got = |pair: &Pair| pair.server_info(local).map_or(0, |info| info.bytes_in);
     let done = pair.run_until(limit_us, |pair| got(pair) >= bytes);
-    let info = pair.of_client(local);
+    let info = pair.client_info(local);
     assert!(done, "{} bytes in {limit_us} us: {info:?}", got(pair));
     pair.now_us - start
 }
@@ -50,7 +51,7 @@ fn upload_over_a_good_link_never_retransmits() {
 }
 
 #[test]
-fn megabyte_each_way_survives_five_percent_loss() {
+fn transfers_in_both_directions_survive_five_percent_loss() {
     for seed in 0..8 {
         let mut pair = Pair::new(config(), Quality::lossy(5_000, 50), seed);
         let us = download(&mut pair, MB, 60_000_000);
@@ -61,7 +62,7 @@ fn megabyte_each_way_survives_five_percent_loss() {
 }
 
 #[test]
-fn reordering_and_duplication_cost_time_only() {
+fn transfers_survive_reordering_and_duplication() {
     for seed in 0..4 {
         let quality = Quality {
             delay_us: 2_000,
@@ -76,7 +77,7 @@ fn reordering_and_duplication_cost_time_only() {
 }
 
 #[test]
-fn every_set_of_options_and_controls_completes_under_loss() {
+fn all_option_and_congestion_settings_complete_under_loss() {
     for bits in 0..16_u32 {
         let mut config = config();
         config.tcp.sack = bits & 1 != 0;
@@ -92,15 +93,15 @@ fn every_set_of_options_and_controls_completes_under_loss() {
 }
 
 #[test]
-fn ends_with_different_options_agree() {
-    let mut plain = config();
-    plain.tcp.sack = false;
-    plain.tcp.timestamps = false;
-    plain.tcp.window_scaling = false;
+fn endpoints_with_different_options_interoperate() {
+    let mut basic = config();
+    basic.tcp.sack = false;
+    basic.tcp.timestamps = false;
+    basic.tcp.window_scaling = false;
     let quality = Quality::lossy(3_000, 20);
-    let mut pair = Pair::unlike(plain.clone(), config(), quality, 5);
+    let mut pair = Pair::with_configs(basic.clone(), config(), quality, 5);
     download(&mut pair, MB / 4, 120_000_000);
-    let mut pair = Pair::unlike(config(), plain, quality, 6);
+    let mut pair = Pair::with_configs(config(), basic, quality, 6);
     download(&mut pair, MB / 4, 120_000_000);
 }
 
@@ -110,9 +111,9 @@ fn many_connections_share_a_shard() {
     let mut pair = Pair::new(config, Quality::lossy(1_000, 10), 7);
     let locals: Vec<Endpoint> = (0..20).map(|_| pair.connect(STREAM, DISCARD_INDEX)).collect();
     let done = pair.run_until(60_000_000, |pair| {
-        locals.iter().all(|local| pair.of_client(*local).is_some_and(|i| i.bytes_in > MB / 8))
+        locals.iter().all(|local| pair.client_info(*local).is_some_and(|i| i.bytes_in > MB / 8))
     });
     let progress: Vec<u64> =
-        locals.iter().filter_map(|l| pair.of_client(*l)).map(|i| i.bytes_in).collect();
+        locals.iter().filter_map(|l| pair.client_info(*l)).map(|i| i.bytes_in).collect();
     assert!(done, "{progress:?} {:?}", pair.server.counters());
 }

@@ -32,8 +32,8 @@ fn closed_window_is_probed_with_backoff_until_it_opens() {
 fn sender_never_exceeds_the_window() {
     let mut peer = Peer::new(config(), STREAM);
     peer.window = 2500;
-    let answer = peer.send_with(crate::support::peer::SYN, 0, 0, &[], sack_options());
-    assert_eq!(answer.len(), 1);
+    let response = peer.send_with(crate::support::peer::SYN, 0, 0, &[], sack_options());
+    assert_eq!(response.len(), 1);
     let replies = peer.send(ACK, 1, 1, &[]);
     let sent: usize = replies.iter().map(|reply| reply.len()).sum();
     assert!(sent <= 2500, "{sent}");
@@ -41,7 +41,7 @@ fn sender_never_exceeds_the_window() {
 
 /// The peer sends an old segment again, with a new ACK and the window that is left.
 #[test]
-fn window_beside_an_ack_of_more_counts_in_a_retransmission_too() {
+fn window_is_updated_by_a_retransmission_with_a_new_ack() {
     let mut peer = Peer::new(config(), ECHO);
     peer.window = 4000;
     peer.handshake(&sack_options());
@@ -57,7 +57,7 @@ fn window_beside_an_ack_of_more_counts_in_a_retransmission_too() {
 
 /// RFC 9293 3.8.6.2.1: no small segments into a small opening.
 #[test]
-fn sender_waits_for_a_window_worth_a_segment() {
+fn sender_waits_for_a_window_of_one_segment() {
     let mut peer = Peer::new(config(), STREAM);
     peer.window = 10_000;
     peer.handshake(&sack_options());
@@ -99,7 +99,7 @@ fn receiver_closes_its_window_and_opens_it_in_large_steps() {
 
 /// The same, when room comes back in crumbs.
 #[test]
-fn receiver_offers_no_crumbs() {
+fn receiver_does_not_advertise_small_window_increments() {
     let mut config = config();
     config.services[0].recv_buffer_bytes = 8192;
     config.services[0].send_buffer_bytes = 4096;
@@ -112,9 +112,9 @@ fn receiver_offers_no_crumbs() {
     }
     let edge = |peer: &Peer| seq + i64::from(peer.info().map_or(0, |info| info.recv_window));
     let (start, mut before) = (edge(&peer), edge(&peer));
-    for crumb in 1..=40 {
+    for step in 1..=40 {
         // Each acknowledgment of 100 bytes lets the service read 100 more.
-        peer.send(ACK, seq, 1 + crumb * 100, &[]);
+        peer.send(ACK, seq, 1 + step * 100, &[]);
         let now = edge(&peer);
         assert!(now == before || now - before >= 1000, "{before} -> {now}");
         before = now;
@@ -123,7 +123,7 @@ fn receiver_offers_no_crumbs() {
 }
 
 #[test]
-fn data_beyond_the_window_is_cut_off() {
+fn data_beyond_the_window_is_trimmed() {
     let mut config = config();
     config.services[0].recv_buffer_bytes = 4096;
     config.services[0].send_buffer_bytes = 4096;
@@ -153,7 +153,7 @@ fn nagle_holds_small_segments_back_while_data_is_in_flight() {
 }
 
 #[test]
-fn last_short_segment_leaves_at_once_when_closing_in_spite_of_nagle() {
+fn nagle_does_not_delay_the_last_segment_before_close() {
     let mut config = config();
     config.services[3].nagle = true;
     let mut peer = Peer::established(config, STREAM_N);
@@ -190,13 +190,13 @@ fn window_without_scaling_stays_within_16_bits() {
 
 /// Between the step that frees a block and the one that a write needs, there is nothing to do.
 #[test]
-fn starved_connection_waits_for_memory_that_it_can_use() {
+fn starved_connection_is_idle_until_enough_memory_is_free() {
     let mut peer = Peer::established(Config { pool_blocks: 16, ..config() }, HTTP);
     let request = b"GET /file.bin HTTP/1.1\r\nHost: h\r\nRange: bytes=0-0\r\n\r\n".repeat(15);
     let mut seq = 1;
-    for piece in [&request, &request, &request] {
-        peer.send(ACK, seq, 1, piece);
-        seq += piece.len() as i64;
+    for chunk in [&request, &request, &request] {
+        peer.send(ACK, seq, 1, chunk);
+        seq += chunk.len() as i64;
     }
     for ack in (1..2000).step_by(100) {
         peer.send(ACK, seq, ack, &[]);

@@ -43,7 +43,7 @@ pub struct Network {
 }
 
 /// The two ends of a packet, source first.
-type Ends = [(Addr, u16); 2];
+type Endpoints = [(Addr, u16); 2];
 
 impl Network {
     /// The network of `address` with a prefix of so many bits.
@@ -61,20 +61,22 @@ impl Network {
 }
 
 impl Condition {
-    fn holds(&self, direction: Direction, ends: &Ends) -> bool {
+    fn matches(&self, direction: Direction, endpoints: &Endpoints) -> bool {
         match self {
-            Condition::All(parts) => parts.iter().all(|part| part.holds(direction, ends)),
-            Condition::Any(parts) => parts.iter().any(|part| part.holds(direction, ends)),
-            Condition::Not(part) => !part.holds(direction, ends),
-            Condition::Network(side, network) => network.contains(ends[side.place(direction)].0),
-            Condition::Ports(side, ports) => ports.contains(&ends[side.place(direction)].1),
+            Condition::All(parts) => parts.iter().all(|part| part.matches(direction, endpoints)),
+            Condition::Any(parts) => parts.iter().any(|part| part.matches(direction, endpoints)),
+            Condition::Not(part) => !part.matches(direction, endpoints),
+            Condition::Network(side, network) => {
+                network.contains(endpoints[side.index(direction)].0)
+            }
+            Condition::Ports(side, ports) => ports.contains(&endpoints[side.index(direction)].1),
         }
     }
 }
 
 impl Side {
     /// 0 if it is the source of a packet that goes this way, 1 if it is the destination.
-    fn place(self, direction: Direction) -> usize {
+    fn index(self, direction: Direction) -> usize {
         usize::from((self == Side::Local) != (direction == Direction::Sent))
     }
 }
@@ -82,57 +84,57 @@ impl Side {
 /// Bits that a wanted packet has in its source address, its destination address and its ports. IPv4
 /// addresses are in the lower bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Common {
+struct Pattern {
     mask: [u128; 3],
     value: [u128; 3],
 }
 
 /// Alternatives of which a packet is compared with each.
-const MOST_COMMON: usize = 8;
+const MAX_PATTERNS: usize = 8;
 
-impl Common {
+impl Pattern {
     /// Each packet of this IP version that meets the condition has the bits of one of these.
-    fn of(condition: &Condition, direction: Direction, ipv4: bool) -> Vec<Common> {
-        let of = |part| Common::of(part, direction, ipv4);
+    fn of(condition: &Condition, direction: Direction, ipv4: bool) -> Vec<Pattern> {
+        let of = |part| Pattern::of(part, direction, ipv4);
         let one = |word: usize, mask, value: u128| {
-            let mut common = Common::default();
-            (common.mask[word], common.value[word]) = (mask, value & mask);
-            vec![common]
+            let mut pattern = Pattern::default();
+            (pattern.mask[word], pattern.value[word]) = (mask, value & mask);
+            vec![pattern]
         };
         match condition {
             Condition::All(parts) => {
-                parts.iter().map(of).fold(vec![Common::default()], |all, part| {
+                parts.iter().map(of).fold(vec![Pattern::default()], |all, part| {
                     // With a part left out the others still hold.
-                    if all.len() * part.len() > MOST_COMMON {
+                    if all.len() * part.len() > MAX_PATTERNS {
                         return all;
                     }
-                    all.iter().flat_map(|a| part.iter().map(|b| a.with(b))).collect()
+                    all.iter().flat_map(|a| part.iter().map(|b| a.and(b))).collect()
                 })
             }
             Condition::Any(parts) => {
                 let all: Vec<_> = parts.iter().flat_map(of).collect();
-                if all.len() > MOST_COMMON { vec![Common::default()] } else { all }
+                if all.len() > MAX_PATTERNS { vec![Pattern::default()] } else { all }
             }
             Condition::Network(_, network) if network.address.is_ipv4() != ipv4 => Vec::new(),
             Condition::Network(side, Network { address, mask }) => {
-                one(side.place(direction), *mask, u128::from_be_bytes(address.octets()))
+                one(side.index(direction), *mask, u128::from_be_bytes(address.octets()))
             }
             Condition::Ports(side, ports) if ports.start() == ports.end() => {
-                let place = if side.place(direction) == 0 { 16 } else { 0 };
-                one(2, 0xffff << place, u128::from(*ports.start()) << place)
+                let shift = if side.index(direction) == 0 { 16 } else { 0 };
+                one(2, 0xffff << shift, u128::from(*ports.start()) << shift)
             }
-            Condition::Not(_) | Condition::Ports(..) => vec![Common::default()],
+            Condition::Not(_) | Condition::Ports(..) => vec![Pattern::default()],
         }
     }
 
     /// What has the bits of both. If they contradict each other, no packet is wanted, whatever it has.
-    fn with(&self, other: &Common) -> Common {
+    fn and(&self, other: &Pattern) -> Pattern {
         let both = |a: [u128; 3], b: [u128; 3]| [a[0] | b[0], a[1] | b[1], a[2] | b[2]];
-        Common { mask: both(self.mask, other.mask), value: both(self.value, other.value) }
+        Pattern { mask: both(self.mask, other.mask), value: both(self.value, other.value) }
     }
 
     /// As packets have it in memory. Of IPv4, one word has it all, so that most packets take one comparison.
-    fn in_memory(self, ipv4: bool) -> Common {
+    fn to_wire_layout(self, ipv4: bool) -> Pattern {
         let words = |[source, destination, ports]: [u128; 3]| {
             let short = |word: u128| u128::from(word as u32);
             if ipv4 {
@@ -142,15 +144,15 @@ impl Common {
                 [source.to_be(), destination.to_be(), u128::from((ports as u32).to_be())]
             }
         };
-        Common { mask: words(self.mask), value: words(self.value) }
+        Pattern { mask: words(self.mask), value: words(self.value) }
     }
 
     /// `word` ends with the addresses and the ports.
-    fn is_in_ipv4(&self, word: u128) -> bool {
+    fn matches_ipv4(&self, word: u128) -> bool {
         (word ^ self.value[0]) & self.mask[0] == 0
     }
 
-    fn is_in_ipv6(&self, words: [u128; 3]) -> bool {
+    fn matches_ipv6(&self, words: [u128; 3]) -> bool {
         let differs = |word: usize| (words[word] ^ self.value[word]) & self.mask[word];
         differs(0) | differs(1) | differs(2) == 0
     }
@@ -160,25 +162,25 @@ impl Common {
 #[derive(Clone, Debug)]
 pub(super) struct Selection {
     condition: Option<Condition>,
-    received: Quick,
-    sent: Quick,
+    received: Prefilter,
+    sent: Prefilter,
 }
 
 /// What plain packets that go one way are compared with first.
 #[derive(Clone, Debug)]
-struct Quick {
-    ipv4: Vec<Common>,
-    ipv6: Vec<Common>,
+struct Prefilter {
+    ipv4: Vec<Pattern>,
+    ipv6: Vec<Pattern>,
 }
 
-impl Quick {
-    fn new(condition: Option<&Condition>, direction: Direction) -> Quick {
-        let common = |ipv4| {
-            let found = condition.map(|condition| Common::of(condition, direction, ipv4));
-            let found = found.unwrap_or_else(|| vec![Common::default()]);
-            found.into_iter().map(|common| common.in_memory(ipv4)).collect()
+impl Prefilter {
+    fn new(condition: Option<&Condition>, direction: Direction) -> Prefilter {
+        let pattern = |ipv4| {
+            let found = condition.map(|condition| Pattern::of(condition, direction, ipv4));
+            let found = found.unwrap_or_else(|| vec![Pattern::default()]);
+            found.into_iter().map(|pattern| pattern.to_wire_layout(ipv4)).collect()
         };
-        Quick { ipv4: common(true), ipv6: common(false) }
+        Prefilter { ipv4: pattern(true), ipv6: pattern(false) }
     }
 
     /// Whether the condition may hold. In a frame, an IPv4 packet without options has its addresses at 26
@@ -192,12 +194,12 @@ impl Quick {
         match frame {
             [_, _, _, _, _, _, _, _, _, _, _, _, 0x08, 0x00, 0x45, ..] if frame.len() >= 38 => {
                 let word = word(22);
-                self.ipv4.iter().any(|common| common.is_in_ipv4(word))
+                self.ipv4.iter().any(|pattern| pattern.matches_ipv4(word))
             }
             [_, _, _, _, _, _, _, _, _, _, _, _, 0x86, 0xdd, ..] if frame.len() >= 58 => {
                 let ports = frame[54..].first_chunk().map_or(0, |word| u32::from_ne_bytes(*word));
                 let words = [word(22), word(38), ports.into()];
-                self.ipv6.iter().any(|common| common.is_in_ipv6(words))
+                self.ipv6.iter().any(|pattern| pattern.matches_ipv6(words))
             }
             _ => true,
         }
@@ -206,26 +208,26 @@ impl Quick {
 
 impl Selection {
     pub fn new(condition: Option<Condition>) -> Selection {
-        let quick = |direction| Quick::new(condition.as_ref(), direction);
-        let (received, sent) = (quick(Direction::Received), quick(Direction::Sent));
+        let prefilter = |direction| Prefilter::new(condition.as_ref(), direction);
+        let (received, sent) = (prefilter(Direction::Received), prefilter(Direction::Sent));
         Selection { condition, received, sent }
     }
 
     /// Whether the condition holds for a frame that goes this way.
     #[inline]
-    pub fn wants(&self, direction: Direction, frame: &[u8]) -> bool {
-        let quick = if direction == Direction::Sent { &self.sent } else { &self.received };
-        quick.allows(frame) && self.holds(direction, frame)
+    pub fn selects(&self, direction: Direction, frame: &[u8]) -> bool {
+        let prefilter = if direction == Direction::Sent { &self.sent } else { &self.received };
+        prefilter.allows(frame) && self.matches(direction, frame)
     }
 
-    fn holds(&self, direction: Direction, frame: &[u8]) -> bool {
+    fn matches(&self, direction: Direction, frame: &[u8]) -> bool {
         let Some(condition) = &self.condition else { return true };
-        ends(frame).is_some_and(|ends| condition.holds(direction, &ends))
+        parse_endpoints(frame).is_some_and(|endpoints| condition.matches(direction, &endpoints))
     }
 }
 
 /// The ends of an IP packet; a VLAN tag is skipped.
-fn ends(frame: &[u8]) -> Option<Ends> {
+fn parse_endpoints(frame: &[u8]) -> Option<Endpoints> {
     let (header, mut packet) = frame.split_at_checked(ethernet::HEADER_LEN)?;
     let mut ethertype = [header[12], header[13]];
     if ethertype == [0x81, 0x00] {
@@ -238,8 +240,8 @@ fn ends(frame: &[u8]) -> Option<Ends> {
             let [.., a, b, c, d, e, f, g, h] = *header;
             let first = (u16::from_be_bytes([header[6], header[7]]) & 0x1fff) == 0;
             let protocol = if first { header[9] } else { 0 };
-            let ends = [[a, b, c, d], [e, f, g, h]].map(Addr::from_ipv4_octets);
-            (ends, protocol, usize::from(header[0] & 0xf) * 4)
+            let pair = [[a, b, c, d], [e, f, g, h]].map(Addr::from_ipv4_octets);
+            (pair, protocol, usize::from(header[0] & 0xf) * 4)
         }
         ethernet::ETHERTYPE_IPV6 => {
             let header = packet.first_chunk::<{ ipv6::HEADER_LEN }>()?;
@@ -282,33 +284,37 @@ mod tests {
         frame
     }
 
-    fn wants(condition: &Condition, direction: Direction, frame: &[u8]) -> bool {
-        Selection::new(Some(condition.clone())).wants(direction, frame)
+    fn selects(condition: &Condition, direction: Direction, frame: &[u8]) -> bool {
+        Selection::new(Some(condition.clone())).selects(direction, frame)
     }
 
     #[test]
-    fn both_directions_of_a_connection_are_wanted() {
+    fn filter_matches_both_directions_of_a_connection() {
         let request = frame((CLIENT, 4000), (VIP, 80), 0);
-        let answer = frame((VIP, 80), (CLIENT, 4000), 0);
+        let response = frame((VIP, 80), (CLIENT, 4000), 0);
         let local = Condition::Ports(Side::Local, 80..=80);
         let remote = Condition::Network(Side::Remote, Network::new(CLIENT, 32));
         for condition in [&local, &remote, &Condition::All(vec![local.clone(), remote.clone()])] {
-            assert!(wants(condition, Direction::Received, &request));
-            assert!(wants(condition, Direction::Sent, &answer));
-            assert!(!wants(condition, Direction::Sent, &request));
-            assert!(!wants(condition, Direction::Received, &answer));
+            assert!(selects(condition, Direction::Received, &request));
+            assert!(selects(condition, Direction::Sent, &response));
+            assert!(!selects(condition, Direction::Sent, &request));
+            assert!(!selects(condition, Direction::Received, &response));
         }
     }
 
     /// What plain IPv4 packets are first compared with must never change the answer.
     #[test]
-    fn quick_look_agrees_with_the_condition() {
+    fn prefilter_agrees_with_the_condition() {
         let v6: Addr = "fd77::9".parse().unwrap();
-        let ends = [(CLIENT, 80), (CLIENT, 4000), (VIP, 80), (VIP, 443)];
-        let mut frames: Vec<_> = ends
+        let endpoints = [(CLIENT, 80), (CLIENT, 4000), (VIP, 80), (VIP, 443)];
+        let mut frames: Vec<_> = endpoints
             .iter()
-            .flat_map(|a| ends.iter().map(|b| frame(*a, *b, 0)))
-            .chain([frame(ends[1], ends[2], 3), frame((v6, 80), (v6, 4000), 0), vec![0; 9]])
+            .flat_map(|a| endpoints.iter().map(|b| frame(*a, *b, 0)))
+            .chain([
+                frame(endpoints[1], endpoints[2], 3),
+                frame((v6, 80), (v6, 4000), 0),
+                vec![0; 9],
+            ])
             .collect();
         frames.push([&frames[0][..12], &[0x81, 0, 0, 7], &frames[0][12..]].concat());
         let tests = [
@@ -327,16 +333,20 @@ mod tests {
         }
         for condition in conditions {
             let selection = Selection::new(Some(condition));
-            let mut wanted = 0;
+            let mut matched = 0;
             for (direction, frame) in frames
                 .iter()
-                .flat_map(|frame| [Direction::Received, Direction::Sent].map(|way| (way, frame)))
+                .flat_map(|frame| [Direction::Received, Direction::Sent].map(|dir| (dir, frame)))
             {
-                let exact = selection.holds(direction, frame);
-                assert_eq!(selection.wants(direction, frame), exact, "{selection:?} {frame:02x?}");
-                wanted += usize::from(exact);
+                let exact = selection.matches(direction, frame);
+                assert_eq!(
+                    selection.selects(direction, frame),
+                    exact,
+                    "{selection:?} {frame:02x?}"
+                );
+                matched += usize::from(exact);
             }
-            assert!(wanted < 2 * frames.len(), "{selection:?} wants all");
+            assert!(matched < 2 * frames.len(), "{selection:?} wants all");
         }
     }
 

@@ -35,13 +35,13 @@ pub enum Direction {
 
 /// What a capture wants.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct CaptureConfig {
     /// Which frames; without it all.
     pub condition: Option<Condition>,
     /// Bytes of each frame that are copied at most.
     pub snap_len: usize,
     /// Room for frames that have not been read yet, in bytes.
-    pub room: usize,
+    pub capacity: usize,
 }
 
 /// The worker's end of a capture.
@@ -87,19 +87,19 @@ pub struct Captured {
 
 /// The two ends of a capture at one worker. Allocates all that they will need.
 #[must_use]
-pub fn ends(wanted: &Wanted) -> (Tap, Reader) {
-    let (mut ring, mut read) = RingBuffer::new(wanted.room);
+pub fn channel(config: &CaptureConfig) -> (Tap, Reader) {
+    let (mut ring, mut read) = RingBuffer::new(config.capacity);
     // The kernel gives memory at its first use, which must not be in the poll loop.
-    let touched = ring.push_entire_slice(&vec![0; wanted.room]).is_ok();
+    let touched = ring.push_entire_slice(&vec![0; config.capacity]).is_ok();
     debug_assert!(touched, "the ring is empty");
-    if let Ok(all) = read.read_chunk(wanted.room) {
+    if let Ok(all) = read.read_chunk(config.capacity) {
         all.commit_all();
     }
     let lost = Arc::new(AtomicU64::new(0));
-    let entry = || Entry(Vec::with_capacity(HEADER_LEN + wanted.snap_len));
+    let entry = || Entry(Vec::with_capacity(HEADER_LEN + config.snap_len));
     let tap = Tap {
-        selection: Selection::new(wanted.condition.clone()),
-        snap_len: wanted.snap_len,
+        selection: Selection::new(config.condition.clone()),
+        snap_len: config.snap_len,
         ring,
         lost: Arc::clone(&lost),
         received: entry(),
@@ -113,8 +113,8 @@ impl Tap {
     /// Which frames of a received burst are wanted: bit `i` for frame `i`.
     pub(crate) fn select<F: Frame>(&self, frames: &[F]) -> u32 {
         const { assert!(BURST <= u32::BITS as usize) };
-        let wanted = |frame: &F| self.selection.wants(Direction::Received, frame.bytes());
-        let bit = |(place, frame): (usize, &F)| u32::from(wanted(frame)) << place;
+        let matches = |frame: &F| self.selection.selects(Direction::Received, frame.bytes());
+        let bit = |(index, frame): (usize, &F)| u32::from(matches(frame)) << index;
         frames.iter().enumerate().map(bit).fold(0, |all, bit| all | bit)
     }
 
@@ -132,16 +132,16 @@ impl Tap {
     /// Copies what goes to the card.
     pub(crate) fn sent<F: Frame>(&mut self, frames: &[F]) {
         for frame in frames {
-            if self.selection.wants(Direction::Sent, frame.bytes()) {
+            if self.selection.selects(Direction::Sent, frame.bytes()) {
                 self.put(Direction::Sent, frame.bytes(), None);
             }
         }
     }
 
     /// Copies a frame that was dropped instead of sent, or some time after it had been received.
-    pub(crate) fn dropped(&mut self, direction: Direction, frame: &[u8], why: Counter) {
-        if self.selection.wants(direction, frame) {
-            self.put(direction, frame, Some(why));
+    pub(crate) fn dropped(&mut self, direction: Direction, frame: &[u8], reason: Counter) {
+        if self.selection.selects(direction, frame) {
+            self.put(direction, frame, Some(reason));
         }
     }
 
@@ -154,17 +154,17 @@ impl Tap {
 
 impl Entry {
     fn fill(&mut self, now_ns: u64, direction: Direction, frame: &[u8], snap_len: usize) {
-        let taken = &frame[..frame.len().min(snap_len)];
+        let captured = &frame[..frame.len().min(snap_len)];
         self.0.clear();
         self.0.extend_from_slice(&now_ns.to_le_bytes());
         self.0.extend_from_slice(&(frame.len() as u32).to_le_bytes());
-        self.0.extend_from_slice(&(taken.len() as u32).to_le_bytes());
+        self.0.extend_from_slice(&(captured.len() as u32).to_le_bytes());
         self.0.extend_from_slice(&[direction as u8, NOT_DROPPED]);
-        self.0.extend_from_slice(taken);
+        self.0.extend_from_slice(captured);
     }
 
     fn set_reason(&mut self, dropped: Option<Counter>) {
-        self.0[HEADER_LEN - 1] = dropped.map_or(NOT_DROPPED, |why| why as u8);
+        self.0[HEADER_LEN - 1] = dropped.map_or(NOT_DROPPED, |reason| reason as u8);
     }
 }
 
@@ -214,12 +214,12 @@ impl Iterator for Reader {
 mod tests {
     use super::*;
 
-    fn capture(room: usize) -> (Tap, Reader) {
-        ends(&Wanted { condition: None, snap_len: 20, room })
+    fn capture(capacity: usize) -> (Tap, Reader) {
+        channel(&CaptureConfig { condition: None, snap_len: 20, capacity })
     }
 
     #[test]
-    fn frame_arrives_cut_and_with_its_reason() {
+    fn frame_is_truncated_and_keeps_its_drop_reason() {
         let (mut tap, mut reader) = capture(1000);
         tap.now_ns = 7;
         tap.dropped(Direction::Sent, &[9; 60], Counter::drop_tx_full);

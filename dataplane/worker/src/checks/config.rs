@@ -34,7 +34,7 @@ pub struct PoolCheck {
 
 impl PoolCheck {
     /// Whether connections end when a server has gone up, or down: its own, or those to the pool's backups.
-    pub(crate) fn ends(&self, is_up: bool, is_backup: bool) -> bool {
+    pub(crate) fn resets_connections(&self, is_up: bool, is_backup: bool) -> bool {
         if is_up { self.resets_backups && !is_backup } else { self.resets }
     }
 }
@@ -128,12 +128,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn server_that_comes_up_ends_connections_to_backups_unless_it_is_one() {
-        let usual = check(CheckKind::Connect);
-        let other = PoolCheck { resets_backups: true, ..usual.clone() };
-        assert!(!usual.ends(true, false) && !usual.ends(false, false));
-        assert!(other.ends(true, false) && !other.ends(true, true) && !other.ends(false, false));
-        let resets = PoolCheck { resets: true, ..usual };
-        assert!(resets.ends(false, false) && resets.ends(false, true) && !resets.ends(true, false));
+    fn only_a_regular_backend_coming_up_resets_backups() {
+        let base = check(CheckKind::Connect);
+        let resets_backups = PoolCheck { resets_backups: true, ..base.clone() };
+        assert!(!base.resets_connections(true, false) && !base.resets_connections(false, false));
+        assert!(
+            resets_backups.resets_connections(true, false)
+                && !resets_backups.resets_connections(true, true)
+                && !resets_backups.resets_connections(false, false)
+        );
+        let resets = PoolCheck { resets: true, ..base };
+        assert!(
+            resets.resets_connections(false, false)
+                && resets.resets_connections(false, true)
+                && !resets.resets_connections(true, false)
+        );
     }
 }

@@ -13,7 +13,7 @@ pub enum Fault {
     Refused,
     /// It said nothing in time.
     #[error("no answer")]
-    NoAnswer,
+    NoResponse,
     /// It reset the connection.
     #[error("connection reset")]
     Reset,
@@ -31,7 +31,7 @@ pub enum Fault {
     Tls(Excerpt),
     /// It refuses, and says why.
     #[error("it says \"{0}\"")]
-    Refuses(Excerpt),
+    Rejected(Excerpt),
     /// It said something else. This is how that begins.
     #[error("unexpected answer \"{0}\"")]
     Unexpected(Excerpt),
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn excerpt_is_short_and_does_nothing_to_a_terminal() {
+    fn excerpt_is_truncated_and_escaped() {
         let text = |bytes: &[u8]| Excerpt::new(bytes).to_string();
         assert_eq!(text(b"-ERR it's full\r\n"), "-ERR it's full");
         assert_eq!(text(b"a\x1b[2J\0\"\xff\n."), r#"a\u{1b}[2J\0\"\xff\n."#);

@@ -25,7 +25,7 @@ const DOWN: u8 = 2;
 pub struct Findings {
     pub(crate) checks: Box<[PoolCheck]>,
     /// For each of these the servers of its pool: [`UP`], [`DOWN`] or zero.
-    servers: Box<[Box<[AtomicU8]>]>,
+    backends: Box<[Box<[AtomicU8]>]>,
     /// Where checks go to, in the same order.
     pub(super) remotes: Box<[Remote]>,
     /// For each check, the indices of its backends in `remotes`.
@@ -42,7 +42,7 @@ pub(super) struct Remote {
     /// What it is called there: its address, or the name by which it goes.
     pub host: String,
     /// As clients know it.
-    server: BackendConfig,
+    backend: BackendConfig,
     /// The header that its connections begin with.
     proxy_header: ProxyHeader,
     port: u16,
@@ -51,18 +51,18 @@ pub(super) struct Remote {
 }
 
 impl Remote {
-    fn new(server: &BackendConfig, check: &PoolCheck, pool: &PoolConfig) -> Remote {
-        let port = check.port.unwrap_or(server.endpoint.port);
-        let host = match server.host.as_str() {
-            "" => Endpoint { port, ..server.endpoint }.to_string(),
+    fn new(backend: &BackendConfig, check: &PoolCheck, pool: &PoolConfig) -> Remote {
+        let port = check.port.unwrap_or(backend.endpoint.port);
+        let host = match backend.host.as_str() {
+            "" => Endpoint { port, ..backend.endpoint }.to_string(),
             host => format!("{host}:{port}"),
         };
         // A separate check port expects no PROXY header.
         let proxied = check.port.is_none() && check.kind != CheckKind::Connect;
         let proxy_header = if proxied { pool.proxy_header } else { ProxyHeader::None };
-        let (server, addr) = (server.clone(), [AtomicU64::new(0), AtomicU64::new(0)]);
-        let remote = Remote { host, server, proxy_header, port, addr };
-        remote.move_to(remote.server.endpoint.addr);
+        let (backend, addr) = (backend.clone(), [AtomicU64::new(0), AtomicU64::new(0)]);
+        let remote = Remote { host, backend, proxy_header, port, addr };
+        remote.set_addr(remote.backend.endpoint.addr);
         remote
     }
 
@@ -83,11 +83,11 @@ impl Remote {
 
     /// What identifies the backend across a reload, regardless of its settings.
     fn key(&self) -> (Endpoint, &str, u16) {
-        (self.server.endpoint, &self.server.host, self.server.place)
+        (self.backend.endpoint, &self.backend.host, self.backend.place)
     }
 
     /// The lead alone does this.
-    fn move_to(&self, addr: Addr) {
+    fn set_addr(&self, addr: Addr) {
         let bits = u128::from_be_bytes(addr.octets());
         self.addr[0].store((bits >> 64) as u64, Ordering::Relaxed);
         self.addr[1].store(bits as u64, Ordering::Relaxed);
@@ -101,11 +101,11 @@ impl Findings {
         let checked =
             || checks.iter().filter_map(|check| Some((check, pools.get(usize::from(check.pool))?)));
         let remotes = checked().flat_map(|(check, pool)| {
-            pool.backends.iter().map(move |server| Remote::new(server, check, pool))
+            pool.backends.iter().map(move |backend| Remote::new(backend, check, pool))
         });
         let remotes: Box<[_]> = remotes.collect();
         let checks: Box<[_]> = checked().map(|(check, _)| check.clone()).collect();
-        let servers = |pool: &PoolConfig| pool.backends.iter().map(|_| AtomicU8::new(0)).collect();
+        let backends = |pool: &PoolConfig| pool.backends.iter().map(|_| AtomicU8::new(0)).collect();
         let ranges = checked().scan(0, |end, (_, pool)| {
             let start = *end;
             *end += pool.backends.len();
@@ -114,7 +114,7 @@ impl Findings {
         Findings {
             ranges: ranges.collect(),
             tls_thread: TlsThread::new(&checks, remotes.len()),
-            servers: checked().map(|(_, pool)| servers(pool)).collect(),
+            backends: checked().map(|(_, pool)| backends(pool)).collect(),
             remotes,
             flows: (0..if checks.is_empty() { 0 } else { PORTS })
                 .map(|_| AtomicU32::new(0))
@@ -127,27 +127,28 @@ impl Findings {
     pub(crate) fn pools(
         &self,
     ) -> impl Iterator<Item = (&PoolCheck, impl ExactSizeIterator<Item = Option<bool>>)> {
-        let is_up = |server: &AtomicU8| match server.load(Ordering::Relaxed) {
+        let is_up = |backend: &AtomicU8| match backend.load(Ordering::Relaxed) {
             UP => Some(true),
             DOWN => Some(false),
             _ => None,
         };
-        self.checks.iter().zip(self.servers.iter().map(move |servers| servers.iter().map(is_up)))
+        self.checks.iter().zip(self.backends.iter().map(move |backends| backends.iter().map(is_up)))
     }
 
     /// Whether no server of a check's pool is up. Places for which a name has no address do not count.
     pub(crate) fn all_are_down(&self, check: usize) -> bool {
         let remotes = self.remotes_of(check);
-        let mut servers = self.servers[check].iter().zip(remotes);
-        let is_there = |remote: &Remote| remote.endpoint().addr.is_host();
-        remotes.iter().any(is_there)
-            && servers
-                .all(|(state, remote)| state.load(Ordering::Relaxed) == DOWN || !is_there(remote))
+        let mut backends = self.backends[check].iter().zip(remotes);
+        let is_resolved = |remote: &Remote| remote.endpoint().addr.is_host();
+        remotes.iter().any(is_resolved)
+            && backends.all(|(state, remote)| {
+                state.load(Ordering::Relaxed) == DOWN || !is_resolved(remote)
+            })
     }
 
-    pub(super) fn note(&self, check: usize, server: usize, is_up: Option<bool>) {
+    pub(super) fn set_state(&self, check: usize, backend: usize, is_up: Option<bool>) {
         let state = is_up.map_or(0, |up| if up { UP } else { DOWN });
-        self.servers[check][server].store(state, Ordering::Relaxed);
+        self.backends[check][backend].store(state, Ordering::Relaxed);
     }
 
     fn remotes_of(&self, check: usize) -> &[Remote] {
@@ -167,25 +168,25 @@ impl Findings {
             let (mut by_name, mut by_key) = (BTreeMap::new(), BTreeMap::new());
             for old in range {
                 let remote = &earlier.remotes[old];
-                by_name.entry((remote.key(), &remote.server.name)).or_insert(old);
+                by_name.entry((remote.key(), &remote.backend.name)).or_insert(old);
                 by_key.entry(remote.key()).or_insert(old);
             }
             indices.extend(self.remotes_of(index).iter().map(|remote| {
-                let named = by_name.get(&(remote.key(), &remote.server.name));
+                let named = by_name.get(&(remote.key(), &remote.backend.name));
                 named.or_else(|| by_key.get(&remote.key())).copied()
             }));
         }
         indices
     }
 
-    pub(super) fn open(&self, port: u16, target: usize) {
+    pub(super) fn register_flow(&self, port: u16, target: usize) {
         self.flows[usize::from(port - FIRST_PORT)].store(target as u32 + 1, Ordering::Relaxed);
     }
 
     /// Whether a check has gone out on this flow, and none on a later one from the same port.
-    pub(crate) fn has(&self, flow: &Flow) -> bool {
-        let place = flow.local.port.checked_sub(FIRST_PORT).map(usize::from);
-        let target = place.and_then(|place| self.flows.get(place));
+    pub(crate) fn is_check_flow(&self, flow: &Flow) -> bool {
+        let index = flow.local.port.checked_sub(FIRST_PORT).map(usize::from);
+        let target = index.and_then(|index| self.flows.get(index));
         let target = target.map_or(0, |target| target.load(Ordering::Relaxed)) as usize;
         let remote = target.checked_sub(1).and_then(|target| self.remotes.get(target));
         remote.is_some_and(|remote| remote.endpoint() == flow.remote)
@@ -193,11 +194,14 @@ impl Findings {
 
     /// Updates the addresses of backends that have a host name. `addresses` returns those of a
     /// pool's backends, as logged. An address is unspecified while the name is unresolved.
-    pub(crate) fn follow<A: IntoIterator<Item = Addr>>(&self, addresses: impl Fn(u16) -> A) {
+    pub(crate) fn update_addresses<A: IntoIterator<Item = Addr>>(
+        &self,
+        addresses: impl Fn(u16) -> A,
+    ) {
         for (index, check) in self.checks.iter().enumerate() {
             for (remote, addr) in self.remotes_of(index).iter().zip(addresses(check.pool)) {
                 if addr != remote.endpoint().addr {
-                    remote.move_to(addr);
+                    remote.set_addr(addr);
                 }
             }
         }

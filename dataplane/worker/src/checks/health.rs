@@ -13,22 +13,22 @@ pub(super) struct Health {
     /// Why it failed last.
     pub fault: Option<Fault>,
     /// Checks in a row that say otherwise.
-    against: u8,
+    streak: u8,
 }
 
 impl Health {
     /// Takes the result of a check. The first one decides at once, later ones as the pool's `rise` and `fall` say.
-    pub fn take(&mut self, now_us: u64, result: Result<(), Fault>, check: &PoolCheck) {
+    pub fn record(&mut self, now_us: u64, result: Result<(), Fault>, check: &PoolCheck) {
         let passed = result.is_ok();
         self.fault = result.err().or(self.fault);
         if self.is_up == Some(passed) {
-            self.against = 0;
+            self.streak = 0;
             return;
         }
-        self.against = self.against.saturating_add(1);
+        self.streak = self.streak.saturating_add(1);
         let needed = if passed { check.rise } else { check.fall };
-        if self.is_up.is_none() || self.against >= needed {
-            (self.is_up, self.since_us, self.against) = (Some(passed), now_us, 0);
+        if self.is_up.is_none() || self.streak >= needed {
+            (self.is_up, self.since_us, self.streak) = (Some(passed), now_us, 0);
         }
     }
 }
@@ -39,13 +39,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn first_check_decides_and_later_ones_need_company() {
+    fn first_check_sets_state_then_rise_and_fall_apply() {
         let check = check(super::super::CheckKind::Connect);
         let after = |results: &str| {
             let mut health = Health::default();
             for (at_us, result) in (1..).zip(results.chars()) {
                 let result = if result == '+' { Ok(()) } else { Err(Fault::Refused) };
-                health.take(at_us, result, &check);
+                health.record(at_us, result, &check);
             }
             (health.is_up, health.since_us)
         };

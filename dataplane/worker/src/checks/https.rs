@@ -15,11 +15,11 @@ use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, Error, Signa
 use tracing::warn;
 
 use super::config::{CheckKind, PoolCheck, Trust};
-use super::dialog::MOST_READ;
+use super::dialog::MAX_RESPONSE_LEN;
 use super::fault::{Excerpt, Fault};
 
 /// Received bytes that a session takes at once: as much as the connection's own buffer has.
-const MOST_RECEIVED: usize = 2 * MOST_READ;
+const MAX_RECEIVED: usize = 2 * MAX_RESPONSE_LEN;
 
 /// A session, and the channel that returns it.
 type Job = (Box<Session>, Sender<Box<Session>>);
@@ -34,16 +34,16 @@ pub(super) struct TlsThread {
 
 impl TlsThread {
     /// For these checks, with so many servers in all. None: none of them needs it.
-    pub fn new(checks: &[PoolCheck], servers: usize) -> Option<TlsThread> {
+    pub fn new(checks: &[PoolCheck], backends: usize) -> Option<TlsThread> {
         let configs: Box<[_]> = checks.iter().map(|check| client_config(&check.kind)).collect();
         configs.iter().any(Option::is_some).then_some(())?;
         // Sessions of the settings before may still be there.
-        let (jobs, inbox) = bounded::<Job>(2 * servers);
+        let (jobs, inbox) = bounded::<Job>(2 * backends);
         let work = move || {
-            for (mut session, home) in inbox {
-                session.work();
+            for (mut session, reply_to) in inbox {
+                session.process();
                 // Nobody waits for it after a reload.
-                let _gone = home.send(session);
+                let _gone = reply_to.send(session);
             }
         };
         if let Err(error) = thread::Builder::new().name("tls-checks".into()).spawn(work) {
@@ -56,21 +56,21 @@ impl TlsThread {
     pub fn session(
         &self,
         check: usize,
-        place: usize,
+        index: usize,
         host: &str,
         request: &[u8],
     ) -> Option<Session> {
         let config = Arc::clone(self.configs[check].as_ref()?);
         Some(Session {
-            place,
+            index,
             config,
             name: server_name(host),
             request: request.into(),
-            begins: false,
+            needs_handshake: false,
             tls: None,
-            received: Vec::with_capacity(MOST_RECEIVED),
+            received: Vec::with_capacity(MAX_RECEIVED),
             to_send: Vec::new(),
-            answer: Vec::new(),
+            response: Vec::new(),
             fault: None,
         })
     }
@@ -78,7 +78,7 @@ impl TlsThread {
 
 /// A prober's way to the thread and back.
 pub(super) struct TlsJobs {
-    home: Sender<Box<Session>>,
+    reply_to: Sender<Box<Session>>,
     done: Receiver<Box<Session>>,
     /// Sessions that the thread has.
     pub pending: usize,
@@ -86,9 +86,9 @@ pub(super) struct TlsJobs {
 
 impl TlsJobs {
     /// For so many servers.
-    pub fn new(servers: usize) -> TlsJobs {
-        let (home, done) = bounded(servers);
-        TlsJobs { home, done, pending: 0 }
+    pub fn new(backends: usize) -> TlsJobs {
+        let (reply_to, done) = bounded(backends);
+        TlsJobs { reply_to, done, pending: 0 }
     }
 
     /// Gives a session to the thread; gives it back if that has too much to do.
@@ -97,7 +97,7 @@ impl TlsJobs {
         tls_thread: &TlsThread,
         session: Box<Session>,
     ) -> Option<Box<Session>> {
-        match tls_thread.jobs.try_send((session, self.home.clone())) {
+        match tls_thread.jobs.try_send((session, self.reply_to.clone())) {
             Ok(()) => {
                 self.pending += 1;
                 None
@@ -126,18 +126,18 @@ impl TlsJobs {
 /// TLS with one server.
 pub(super) struct Session {
     /// The server's place among the prober's.
-    pub place: usize,
+    pub index: usize,
     config: Arc<ClientConfig>,
     name: ServerName<'static>,
     request: Box<[u8]>,
     /// A new connection is open.
-    pub begins: bool,
+    pub needs_handshake: bool,
     tls: Option<ClientConnection>,
     received: Vec<u8>,
     /// What the server is to get.
     pub to_send: Vec<u8>,
     /// Its decrypted answer.
-    pub answer: Vec<u8>,
+    pub response: Vec<u8>,
     /// Why nothing more comes of it.
     pub fault: Option<Fault>,
 }
@@ -145,29 +145,29 @@ pub(super) struct Session {
 impl Session {
     /// Forgets the connection before.
     pub fn clear(&mut self) {
-        self.begins = false;
+        self.needs_handshake = false;
         self.received.clear();
         self.to_send.clear();
-        self.answer.clear();
+        self.response.clear();
         self.fault = None;
     }
 
     /// Calls `read` with the free room; it returns the number of bytes read.
     pub fn receive(&mut self, len: usize, read: impl FnOnce(&mut [u8]) -> usize) -> usize {
         let before = self.received.len();
-        self.received.resize(before + len.min(MOST_RECEIVED - before), 0);
-        let taken = read(&mut self.received[before..]);
-        self.received.truncate(before + taken);
-        taken
+        self.received.resize(before + len.min(MAX_RECEIVED - before), 0);
+        let count = read(&mut self.received[before..]);
+        self.received.truncate(before + count);
+        count
     }
 
     /// Whether there is something to do for the thread.
     pub fn has_work(&self) -> bool {
-        self.begins || !self.received.is_empty()
+        self.needs_handshake || !self.received.is_empty()
     }
 
-    fn work(&mut self) {
-        if std::mem::take(&mut self.begins) {
+    fn process(&mut self) {
+        if std::mem::take(&mut self.needs_handshake) {
             self.tls = self.connection().map_err(|error| self.fault = Some(fault(&error))).ok();
         }
         let Some(tls) = &mut self.tls else { return self.received.clear() };
@@ -181,8 +181,8 @@ impl Session {
                 Err(error) => self.fault = Some(fault(&error)),
             }
             // An error says that there is no more for the moment.
-            let _end = tls.reader().read_to_end(&mut self.answer);
-            self.answer.truncate(MOST_READ);
+            let _end = tls.reader().read_to_end(&mut self.response);
+            self.response.truncate(MAX_RESPONSE_LEN);
             if !matches!(read, Ok(1..)) {
                 break;
             }
@@ -211,8 +211,8 @@ fn server_name(host: &str) -> ServerName<'static> {
     let without_port = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
     let name = without_port.map_or(host, |(name, _)| name);
     let name = name.trim_start_matches('[').trim_end_matches(']');
-    let nobody = || ServerName::IpAddress(IpAddr::from(Ipv4Addr::UNSPECIFIED).into());
-    ServerName::try_from(name.to_owned()).unwrap_or_else(|_| nobody())
+    let fallback = || ServerName::IpAddress(IpAddr::from(Ipv4Addr::UNSPECIFIED).into());
+    ServerName::try_from(name.to_owned()).unwrap_or_else(|_| fallback())
 }
 
 fn client_config(kind: &CheckKind) -> Option<Arc<ClientConfig>> {
@@ -223,7 +223,7 @@ fn client_config(kind: &CheckKind) -> Option<Arc<ClientConfig>> {
         .expect("ring has ciphers for them");
     let config = match trust {
         Trust::Anyone => {
-            config.dangerous().with_custom_certificate_verifier(Arc::new(Anyone(provider)))
+            config.dangerous().with_custom_certificate_verifier(Arc::new(NoVerification(provider)))
         }
         Trust::Authorities(authorities) => {
             config.with_root_certificates(authorities.store().expect("they were read into one"))
@@ -237,9 +237,9 @@ fn client_config(kind: &CheckKind) -> Option<Arc<ClientConfig>> {
 
 /// Accepts any certificate, so it need not verify signatures either.
 #[derive(Debug)]
-struct Anyone(Arc<CryptoProvider>);
+struct NoVerification(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anyone {
+impl ServerCertVerifier for NoVerification {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

@@ -14,7 +14,7 @@ use engine::time::Instant;
 use engine::wire::segment::Segment;
 
 use super::config::{CheckKind, PoolCheck};
-use super::dialog::{self, MOST_READ, Verdict};
+use super::dialog::{self, MAX_RESPONSE_LEN, Verdict};
 use super::fault::{Excerpt, Fault};
 use super::findings::{FIRST_PORT, Findings, PORTS, Remote};
 use super::health::Health;
@@ -25,22 +25,22 @@ const ORIGIN_US: u64 = 1_000_000;
 /// The first checks of all servers are spread over this time, if they are not more frequent.
 const FIRST_ROUND_US: u64 = 1_000_000;
 /// A loop that comes later than this has stood still.
-const PAUSE_US: u64 = 50_000;
+const STALL_THRESHOLD_US: u64 = 50_000;
 /// Time between two looks for what the thread that computes TLS has done.
-const LOOK_US: u64 = 200;
+const TLS_POLL_INTERVAL_US: u64 = 200;
 /// Local ports that are tried for one check.
-const MOST_PORTS: u16 = 16;
+const MAX_PORT_ATTEMPTS: u16 = 16;
 /// Bytes of an answer that are taken in behind the verdict, so that a server can end in peace.
-const MOST_DROPPED: usize = 64 << 10;
+const MAX_DISCARDED: usize = 64 << 10;
 /// Nobody's connection.
-const NOBODY: u32 = u32::MAX;
+const NO_OWNER: u32 = u32::MAX;
 
 /// Checks all servers, each at its time.
 pub(crate) struct Prober {
     shard: Shard,
     findings: Arc<Findings>,
     targets: Box<[Target]>,
-    /// Of each connection its target, or [`NOBODY`].
+    /// Of each connection its target, or [`NO_OWNER`].
     owners: Box<[u32]>,
     own: ArrayVec<Addr, 2>,
     /// Counts the local ports that were used.
@@ -48,10 +48,10 @@ pub(crate) struct Prober {
     started_us: Option<u64>,
     /// The first time at which a target is due.
     due_us: u64,
-    answer: Box<[u8]>,
+    response: Box<[u8]>,
     tls_jobs: TlsJobs,
     /// When to look there; never while nothing is away.
-    look_us: u64,
+    tls_poll_us: u64,
 }
 
 /// One server.
@@ -59,13 +59,13 @@ struct Target {
     /// Place of its pool's check.
     check: usize,
     /// Its place in the pool.
-    server: usize,
+    backend: usize,
     /// The lines to send, in order.
-    lines: Box<[Vec<u8>]>,
+    messages: Box<[Vec<u8>]>,
     /// Where it was checked last: what is known of it is of that address.
     addr: Addr,
     /// Whether it is spoken to over TLS.
-    is_secure: bool,
+    uses_tls: bool,
     /// That TLS, unless it is away to be computed.
     session: Option<Box<Session>>,
     /// When its next check begins, or the one that runs ends.
@@ -83,11 +83,11 @@ struct Running {
     /// When the next check begins.
     next_us: u64,
     /// The line that the server answers now.
-    line: usize,
+    message_index: usize,
     /// It has passed, or not.
-    is_judged: bool,
+    has_result: bool,
     /// Bytes that came behind that.
-    dropped: usize,
+    discarded: usize,
 }
 
 /// What is known of a server.
@@ -96,7 +96,7 @@ pub struct Finding {
     /// Its pool's place in the configuration.
     pub pool: u16,
     /// Its own place there.
-    pub server: u16,
+    pub backend: u16,
     /// Whether it serves, once a check has said so.
     pub is_up: Option<bool>,
     /// Since when, in microseconds before now.
@@ -108,26 +108,26 @@ pub struct Finding {
 impl Prober {
     /// `own` has the node's own addresses; `seed` makes it start with other ports than the run before.
     pub fn new(findings: Arc<Findings>, own: impl IntoIterator<Item = Addr>, seed: u64) -> Prober {
-        let targets = findings.pools().enumerate().flat_map(|(check, (_, servers))| {
-            (0..servers.len()).map(move |server| (check, server))
+        let targets = findings.pools().enumerate().flat_map(|(check, (_, backends))| {
+            (0..backends.len()).map(move |backend| (check, backend))
         });
-        let target = |(place, ((check, server), remote)): (usize, ((usize, usize), &Remote))| {
+        let target = |(index, ((check, backend), remote)): (usize, ((usize, usize), &Remote))| {
             let kind = &findings.checks[check].kind;
-            let lines: Box<[_]> = dialog::lines(kind, &remote.host).into();
+            let messages: Box<[_]> = dialog::lines(kind, &remote.host).into();
             let host = match kind {
                 CheckKind::Http { host: Some(host), .. } => host,
                 _ => &remote.host,
             };
-            let request = lines.first().map_or(&[][..], Vec::as_slice);
+            let request = messages.first().map_or(&[][..], Vec::as_slice);
             let tls_thread = findings.tls_thread.as_ref();
             let session =
-                tls_thread.and_then(|tls_thread| tls_thread.session(check, place, host, request));
+                tls_thread.and_then(|tls_thread| tls_thread.session(check, index, host, request));
             Target {
                 check,
-                server,
-                lines,
+                backend,
+                messages,
                 addr: remote.endpoint().addr,
-                is_secure: session.is_some(),
+                uses_tls: session.is_some(),
                 session: session.map(Box::new),
                 due_us: 0,
                 running: None,
@@ -137,23 +137,23 @@ impl Prober {
         let targets: Box<[_]> = targets.zip(&findings.remotes).enumerate().map(target).collect();
         let config = config(targets.len() as u32, seed);
         Prober {
-            owners: vec![NOBODY; config.max_connections as usize].into(),
+            owners: vec![NO_OWNER; config.max_connections as usize].into(),
             shard: Shard::new(0, Arc::new(config), Arc::new(Content::default())),
             findings,
             tls_jobs: TlsJobs::new(targets.len()),
-            look_us: u64::MAX,
+            tls_poll_us: u64::MAX,
             targets,
             own: own.into_iter().collect(),
             next_port: (seed % u64::from(PORTS)) as u16,
             started_us: None,
             due_us: 0,
-            answer: vec![0; MOST_READ].into(),
+            response: vec![0; MAX_RESPONSE_LEN].into(),
         }
     }
 
     /// Copies another prober's results for the same servers. A server that failed a different check must first pass the
     /// new one.
-    pub fn learn_from(&mut self, other: &Prober) {
+    pub fn inherit_results(&mut self, other: &Prober) {
         self.next_port = other.next_port;
         let indices = self.findings.indices_in(&other.findings);
         for (target, index) in self.targets.iter_mut().zip(indices) {
@@ -163,7 +163,7 @@ impl Prober {
             if earlier.health.is_up == Some(true) || (&new.kind, new.port) == (&old.kind, old.port)
             {
                 (target.health, target.addr) = (earlier.health, earlier.addr);
-                self.findings.note(target.check, target.server, target.health.is_up);
+                self.findings.set_state(target.check, target.backend, target.health.is_up);
             }
         }
     }
@@ -173,8 +173,8 @@ impl Prober {
         if self.started_us.is_none() {
             self.start(now_us);
         }
-        if now_us.saturating_sub(self.next_deadline_us()) > PAUSE_US {
-            self.extend(now_us);
+        if now_us.saturating_sub(self.next_deadline_us()) > STALL_THRESHOLD_US {
+            self.restart_timeouts(now_us);
         }
         if segments.is_empty() && self.next_deadline_us() > now_us {
             return;
@@ -191,16 +191,16 @@ impl Prober {
             self.shard.flush(egress);
             part = next;
         }
-        if self.look_us <= now_us {
-            self.take_back(now_us);
+        if self.tls_poll_us <= now_us {
+            self.collect_tls_sessions(now_us);
         }
         if self.due_us <= now_us {
-            for place in 0..self.targets.len() {
-                if self.targets[place].due_us <= now_us {
-                    self.end(now_us, place);
+            for index in 0..self.targets.len() {
+                if self.targets[index].due_us <= now_us {
+                    self.end(now_us, index);
                 }
-                if self.targets[place].due_us <= now_us {
-                    self.begin(now_us, place);
+                if self.targets[index].due_us <= now_us {
+                    self.begin(now_us, index);
                 }
             }
             let due = self.targets.iter().map(|target| target.due_us);
@@ -213,18 +213,18 @@ impl Prober {
     pub fn next_deadline_us(&self) -> u64 {
         let shard = self.shard.next_deadline();
         let shard_us = shard.map_or(u64::MAX, |at| at.as_micros().saturating_sub(ORIGIN_US));
-        self.due_us.min(shard_us).min(self.look_us)
+        self.due_us.min(shard_us).min(self.tls_poll_us)
     }
 
     /// Abandons the running checks: this node may not send, so they prove nothing.
     pub fn pause(&mut self, now_us: u64) {
-        for place in 0..self.targets.len() {
-            let Some(Running { id, end, .. }) = self.targets[place].running.take() else {
+        for index in 0..self.targets.len() {
+            let Some(Running { id, end, .. }) = self.targets[index].running.take() else {
                 continue;
             };
-            self.targets[place].due_us = self.next_turn_us(now_us, place);
+            self.targets[index].due_us = self.next_start_us(now_us, index);
             if end.is_none() {
-                self.owners[id.0 as usize] = NOBODY;
+                self.owners[id.0 as usize] = NO_OWNER;
                 self.shard.stream(id).iter_mut().for_each(ByteStream::abort);
             }
         }
@@ -240,7 +240,7 @@ impl Prober {
     pub fn findings(&self, now_us: u64) -> impl Iterator<Item = Finding> {
         self.targets.iter().map(move |target| Finding {
             pool: self.findings.checks[target.check].pool,
-            server: target.server as u16,
+            backend: target.backend as u16,
             is_up: target.health.is_up,
             for_us: now_us.saturating_sub(target.health.since_us),
             fault: target.health.fault,
@@ -267,31 +267,31 @@ impl Prober {
 
     fn start(&mut self, now_us: u64) {
         self.started_us = Some(now_us);
-        for place in 0..self.targets.len() {
-            let round_us = self.check(place).every_us.min(FIRST_ROUND_US);
-            self.targets[place].due_us = now_us + self.share_of(place, round_us);
+        for index in 0..self.targets.len() {
+            let round_us = self.check(index).every_us.min(FIRST_ROUND_US);
+            self.targets[index].due_us = now_us + self.offset_of(index, round_us);
         }
     }
 
     /// Restarts the timeouts of running checks after a stall.
-    fn extend(&mut self, now_us: u64) {
+    fn restart_timeouts(&mut self, now_us: u64) {
         for target in self.targets.iter_mut().filter(|target| target.running.is_some()) {
             target.due_us = now_us + self.findings.checks[target.check].timeout_us;
         }
     }
 
-    fn check(&self, place: usize) -> &PoolCheck {
-        &self.findings.checks[self.targets[place].check]
+    fn check(&self, index: usize) -> &PoolCheck {
+        &self.findings.checks[self.targets[index].check]
     }
 
     /// A target's offset within `round_us`, which spreads the checks.
-    fn share_of(&self, place: usize, round_us: u64) -> u64 {
-        round_us * place as u64 / self.targets.len() as u64
+    fn offset_of(&self, index: usize, round_us: u64) -> u64 {
+        round_us * index as u64 / self.targets.len() as u64
     }
 
-    fn next_turn_us(&self, now_us: u64, place: usize) -> u64 {
-        let every_us = self.check(place).every_us;
-        let first_us = self.started_us.unwrap_or(now_us) + self.share_of(place, every_us);
+    fn next_start_us(&self, now_us: u64, index: usize) -> u64 {
+        let every_us = self.check(index).every_us;
+        let first_us = self.started_us.unwrap_or(now_us) + self.offset_of(index, every_us);
         match now_us.checked_sub(first_us) {
             Some(since_us) => first_us + (since_us / every_us + 1) * every_us,
             None => first_us,
@@ -299,32 +299,32 @@ impl Prober {
     }
 
     /// Begins a check. Without a free port or connection it is left out.
-    fn begin(&mut self, now_us: u64, place: usize) {
-        let target = &self.targets[place];
-        let is_away = target.is_secure && target.session.is_none();
-        let remote = self.findings.remotes[place].endpoint();
-        let timeout_us = self.check(place).timeout_us;
-        self.targets[place].due_us = self.next_turn_us(now_us, place);
+    fn begin(&mut self, now_us: u64, index: usize) {
+        let target = &self.targets[index];
+        let tls_busy = target.uses_tls && target.session.is_none();
+        let remote = self.findings.remotes[index].endpoint();
+        let timeout_us = self.check(index).timeout_us;
+        self.targets[index].due_us = self.next_start_us(now_us, index);
         // Its name may have no address yet.
-        if is_away || !remote.addr.is_host() {
+        if tls_busy || !remote.addr.is_host() {
             return;
         }
-        let target = &mut self.targets[place];
+        let target = &mut self.targets[index];
         if std::mem::replace(&mut target.addr, remote.addr) != remote.addr {
             target.health = Health::default();
-            self.findings.note(target.check, target.server, None);
+            self.findings.set_state(target.check, target.backend, None);
         }
         let Some(&own) = self.own.iter().find(|own| own.is_same_version(&remote.addr)) else {
             return;
         };
-        for _ in 0..MOST_PORTS {
+        for _ in 0..MAX_PORT_ATTEMPTS {
             self.next_port = (self.next_port + 1) % PORTS;
             let local = Endpoint { addr: own, port: FIRST_PORT + self.next_port };
             match self.shard.open(shard_time(now_us), local, remote, 0) {
                 Ok(id) => {
-                    self.findings.open(local.port, place);
-                    self.owners[id.0 as usize] = place as u32;
-                    let target = &mut self.targets[place];
+                    self.findings.register_flow(local.port, index);
+                    self.owners[id.0 as usize] = index as u32;
+                    let target = &mut self.targets[index];
                     let next_us = std::mem::replace(&mut target.due_us, now_us + timeout_us);
                     target.session.iter_mut().for_each(|session| session.clear());
                     target.running = Some(Running {
@@ -332,9 +332,9 @@ impl Prober {
                         own: local,
                         end: None,
                         next_us,
-                        line: 0,
-                        is_judged: false,
-                        dropped: 0,
+                        message_index: 0,
+                        has_result: false,
+                        discarded: 0,
                     });
                     return;
                 }
@@ -345,61 +345,61 @@ impl Prober {
     }
 
     /// Ends a check that timed out. A server that answered but does not close gets a RST.
-    fn end(&mut self, now_us: u64, place: usize) {
-        let target = &mut self.targets[place];
+    fn end(&mut self, now_us: u64, index: usize) {
+        let target = &mut self.targets[index];
         let Some(running) = target.running.take() else { return };
         target.due_us = running.next_us;
         let mut excerpt = match &target.session {
-            Some(session) => Excerpt::new(&session.answer),
+            Some(session) => Excerpt::new(&session.response),
             None => Excerpt::default(),
         };
         if running.end.is_none() {
-            self.owners[running.id.0 as usize] = NOBODY;
+            self.owners[running.id.0 as usize] = NO_OWNER;
             if let Some(mut stream) = self.shard.stream(running.id) {
-                if !target.is_secure {
-                    let len = stream.peek(0, &mut self.answer);
-                    excerpt = Excerpt::new(&self.answer[..len]);
+                if !target.uses_tls {
+                    let len = stream.peek(0, &mut self.response);
+                    excerpt = Excerpt::new(&self.response[..len]);
                 }
                 stream.abort();
             }
         }
-        if !running.is_judged {
-            let nothing = excerpt == Excerpt::default();
-            let fault = if nothing { Fault::NoAnswer } else { Fault::Unexpected(excerpt) };
-            self.conclude(now_us, place, Err(fault));
+        if !running.has_result {
+            let is_empty = excerpt == Excerpt::default();
+            let fault = if is_empty { Fault::NoResponse } else { Fault::Unexpected(excerpt) };
+            self.record_result(now_us, index, Err(fault));
         }
     }
 
-    fn conclude(&mut self, now_us: u64, place: usize, result: Result<(), Fault>) {
-        let target = &mut self.targets[place];
+    fn record_result(&mut self, now_us: u64, index: usize, result: Result<(), Fault>) {
+        let target = &mut self.targets[index];
         if let Some(running) = &mut target.running {
-            running.is_judged = true;
+            running.has_result = true;
         }
-        target.health.take(now_us, result, &self.findings.checks[target.check]);
-        self.findings.note(target.check, target.server, target.health.is_up);
+        target.health.record(now_us, result, &self.findings.checks[target.check]);
+        self.findings.set_state(target.check, target.backend, target.health.is_up);
     }
 
     /// Handles an event of a connection.
     fn handle_ready(&mut self, now_us: u64, ready: Ready) {
         let Ready { id, events, end } = ready;
-        let place = self.owners[id.0 as usize] as usize;
-        let Some(Target { running: Some(running), .. }) = self.targets.get_mut(place) else {
+        let index = self.owners[id.0 as usize] as usize;
+        let Some(Target { running: Some(running), .. }) = self.targets.get_mut(index) else {
             return;
         };
         running.end = end;
         if end.is_some() {
             // The number may soon be another connection's.
-            self.owners[id.0 as usize] = NOBODY;
+            self.owners[id.0 as usize] = NO_OWNER;
         }
         if events.has(Events::OPENED) {
-            self.greet(now_us, place);
+            self.handle_connected(now_us, index);
         }
-        self.go_on(now_us, place);
+        self.advance(now_us, index);
     }
 
     /// The server accepts the connection.
-    fn greet(&mut self, now_us: u64, place: usize) {
-        let target = &mut self.targets[place];
+    fn handle_connected(&mut self, now_us: u64, index: usize) {
+        let target = &mut self.targets[index];
         let Some(running) = &mut target.running else { return };
         if self.findings.checks[target.check].kind == CheckKind::Connect {
             // A RST in place of the handshake's last ACK: no program of the server wakes, or logs it.
@@ -407,29 +407,29 @@ impl Prober {
                 && let Some(mut stream) = self.shard.stream(running.id)
             {
                 stream.abort();
-                self.owners[running.id.0 as usize] = NOBODY;
+                self.owners[running.id.0 as usize] = NO_OWNER;
                 running.end = Some(End::Aborted);
             }
-            return self.conclude(now_us, place, Ok(()));
+            return self.record_result(now_us, index, Ok(()));
         }
         let Some(mut stream) = self.shard.stream(running.id) else { return };
-        stream.write(&self.findings.remotes[place].proxy_header(running.own));
+        stream.write(&self.findings.remotes[index].proxy_header(running.own));
         match &mut target.session {
-            Some(session) => session.begins = true,
+            Some(session) => session.needs_handshake = true,
             None => {
-                stream.write(target.lines.first().map_or(&[], Vec::as_slice));
+                stream.write(target.messages.first().map_or(&[], Vec::as_slice));
             }
         }
     }
 
     /// Processes what a connection has received.
-    fn go_on(&mut self, now_us: u64, place: usize) {
-        if self.targets[place].is_secure && !self.exchange(now_us, place) {
+    fn advance(&mut self, now_us: u64, index: usize) {
+        if self.targets[index].uses_tls && !self.exchange_tls(now_us, index) {
             return;
         }
-        while self.listen(now_us, place) {}
-        self.part(place);
-        let target = &mut self.targets[place];
+        while self.evaluate_response(now_us, index) {}
+        self.drain_and_close(index);
+        let target = &mut self.targets[index];
         if let Some(Running { next_us, end: Some(_), .. }) = target.running {
             (target.running, target.due_us) = (None, next_us);
             self.due_us = self.due_us.min(next_us);
@@ -437,8 +437,8 @@ impl Prober {
     }
 
     /// Moves bytes between a connection and its TLS. False: there is more to compute before anybody can judge.
-    fn exchange(&mut self, now_us: u64, place: usize) -> bool {
-        let target = &mut self.targets[place];
+    fn exchange_tls(&mut self, now_us: u64, index: usize) -> bool {
+        let target = &mut self.targets[index];
         let Some(running) = &mut target.running else { return false };
         let Some(mut session) = target.session.take() else { return false };
         if running.end.is_none()
@@ -446,9 +446,9 @@ impl Prober {
         {
             let sent = stream.write(&session.to_send);
             session.to_send.drain(..sent);
-            let taken = session.receive(stream.readable(), |room| stream.peek(0, room));
-            stream.consume(taken);
-            running.dropped += if running.is_judged { taken } else { 0 };
+            let received = session.receive(stream.readable(), |buffer| stream.peek(0, buffer));
+            stream.consume(received);
+            running.discarded += if running.has_result { received } else { 0 };
         }
         let tls_thread = self.findings.tls_thread.as_ref().filter(|_| session.has_work());
         target.session = match tls_thread {
@@ -456,27 +456,28 @@ impl Prober {
             None => Some(session),
         };
         if target.session.is_none() {
-            self.look_us = self.look_us.min(now_us + LOOK_US);
+            self.tls_poll_us = self.tls_poll_us.min(now_us + TLS_POLL_INTERVAL_US);
         }
         target.session.is_some()
     }
 
     /// Takes back the TLS that was computed.
-    fn take_back(&mut self, now_us: u64) {
+    fn collect_tls_sessions(&mut self, now_us: u64) {
         while let Some(session) = self.tls_jobs.completed() {
-            let place = session.place;
-            self.targets[place].session = Some(session);
-            if self.targets[place].running.is_some() {
-                self.go_on(now_us, place);
+            let index = session.index;
+            self.targets[index].session = Some(session);
+            if self.targets[index].running.is_some() {
+                self.advance(now_us, index);
             }
         }
-        self.look_us = if self.tls_jobs.pending > 0 { now_us + LOOK_US } else { u64::MAX };
+        self.tls_poll_us =
+            if self.tls_jobs.pending > 0 { now_us + TLS_POLL_INTERVAL_US } else { u64::MAX };
     }
 
     /// Judges a server's answer. True: another line was sent, whose answer may be here already.
-    fn listen(&mut self, now_us: u64, place: usize) -> bool {
-        let target = &mut self.targets[place];
-        let Some(running) = target.running.as_mut().filter(|running| !running.is_judged) else {
+    fn evaluate_response(&mut self, now_us: u64, index: usize) -> bool {
+        let target = &mut self.targets[index];
+        let Some(running) = target.running.as_mut().filter(|running| !running.has_result) else {
             return false;
         };
         let mut stream = match running.end {
@@ -484,54 +485,56 @@ impl Prober {
             Some(_) => None,
         };
         let closed = stream.as_ref().is_none_or(ByteStream::peer_closed);
-        let (answer, failed) = match &target.session {
-            Some(session) => (&session.answer[..], session.fault),
+        let (response, failed) = match &target.session {
+            Some(session) => (&session.response[..], session.fault),
             None => {
-                let len = stream.as_ref().map_or(0, |stream| stream.peek(0, &mut self.answer));
-                (&self.answer[..len], None)
+                let len = stream.as_ref().map_or(0, |stream| stream.peek(0, &mut self.response));
+                (&self.response[..len], None)
             }
         };
         let kind = &self.findings.checks[target.check].kind;
-        match dialog::judge(kind, running.line, answer) {
+        match dialog::validate(kind, running.message_index, response) {
             Verdict::Wait => {
-                let cut_off = || closed.then(|| dialog::cut_off(answer));
-                let fault = failed.or_else(|| running.fault()).or_else(cut_off);
-                fault.into_iter().for_each(|fault| self.conclude(now_us, place, Err(fault)));
+                let truncated = || closed.then(|| dialog::truncated(response));
+                let fault = failed.or_else(|| running.fault()).or_else(truncated);
+                fault.into_iter().for_each(|fault| self.record_result(now_us, index, Err(fault)));
                 false
             }
             Verdict::Next(len) => {
-                running.line += 1;
+                running.message_index += 1;
                 if let Some(stream) = &mut stream {
                     stream.consume(len);
-                    stream.write(target.lines.get(running.line).map_or(&[], Vec::as_slice));
+                    stream.write(
+                        target.messages.get(running.message_index).map_or(&[], Vec::as_slice),
+                    );
                 }
                 true
             }
-            Verdict::Over(result, goodbye) => {
+            Verdict::Done(result, closing_message) => {
                 if let Some(stream) = &mut stream {
-                    stream.write(goodbye);
+                    stream.write(closing_message);
                 }
-                self.conclude(now_us, place, result);
+                self.record_result(now_us, index, result);
                 false
             }
         }
     }
 
     /// Ends a connection whose server is judged. Nobody needs the rest of the answer.
-    fn part(&mut self, place: usize) {
-        let target = &mut self.targets[place];
+    fn drain_and_close(&mut self, index: usize) {
+        let target = &mut self.targets[index];
         let Some(running) = &mut target.running else { return };
-        if !running.is_judged || running.end.is_some() {
+        if !running.has_result || running.end.is_some() {
             return;
         }
         let Some(mut stream) = self.shard.stream(running.id) else { return };
         let len = stream.readable();
         stream.consume(len);
-        running.dropped += len;
+        running.discarded += len;
         // A web server takes a client that closes first for one that has lost patience.
         let waits = matches!(self.findings.checks[target.check].kind, CheckKind::Http { .. });
         let failed = target.session.as_ref().is_some_and(|session| session.fault.is_some());
-        if running.dropped > MOST_DROPPED {
+        if running.discarded > MAX_DISCARDED {
             stream.abort();
         } else if stream.peer_closed() || !waits || failed {
             stream.close();
@@ -544,7 +547,7 @@ impl Running {
     fn fault(&self) -> Option<Fault> {
         match self.end? {
             End::Refused => Some(Fault::Refused),
-            End::TimedOut | End::Aborted => Some(Fault::NoAnswer),
+            End::TimedOut | End::Aborted => Some(Fault::NoResponse),
             End::Reset => Some(Fault::Reset),
             End::Closed => None,
         }
@@ -556,16 +559,16 @@ fn shard_time(now_us: u64) -> Instant {
 }
 
 /// Each server has a connection, and one that ends.
-fn config(servers: u32, seed: u64) -> Config {
+fn config(backends: u32, seed: u64) -> Config {
     let mut service = ServiceConfig::new("check", 0, ServiceKind::External);
     service.send_buffer_bytes = 16 << 10;
-    service.recv_buffer_bytes = 2 * MOST_READ as u32;
-    service.initial_recv_buffer_bytes = 2 * MOST_READ as u32;
+    service.recv_buffer_bytes = 2 * MAX_RESPONSE_LEN as u32;
+    service.initial_recv_buffer_bytes = 2 * MAX_RESPONSE_LEN as u32;
     let half = seed.to_le_bytes();
     Config {
-        max_connections: 2 * servers + 16,
-        pool_blocks: 4 * servers + 64,
-        tx_segments: 4 * servers + 64,
+        max_connections: 2 * backends + 16,
+        pool_blocks: 4 * backends + 64,
+        tx_segments: 4 * backends + 64,
         isn_key: std::array::from_fn(|i| half[i % 8]),
         // A SYN that was lost has to be sent again within a short time limit.
         tcp: TcpConfig { initial_rto_us: 100_000, msl_us: 1000, ..TcpConfig::default() },

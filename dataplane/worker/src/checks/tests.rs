@@ -38,7 +38,7 @@ pub(super) fn check(kind: CheckKind) -> PoolCheck {
 }
 
 const NODE: &str = "10.77.0.1";
-const SERVER: &str = "10.77.0.20";
+const BACKEND: &str = "10.77.0.20";
 /// Where the scripted server listens. Nobody does at the next port.
 const PORT: u16 = 80;
 
@@ -67,13 +67,13 @@ struct Script {
     is_dead: bool,
     greeting: &'static [u8],
     /// What it says once it has heard something.
-    answer: &'static [u8],
+    response: &'static [u8],
     /// It closes behind its answer; else when the client has.
     closes: bool,
     /// It sends a RST behind its answer.
     resets: bool,
     /// It never closes.
-    stays: bool,
+    stays_open: bool,
 }
 
 /// The checks of one server, and that server.
@@ -81,13 +81,13 @@ struct World {
     now_us: u64,
     prober: Prober,
     findings: Arc<Findings>,
-    server: Shard,
+    backend: Shard,
     script: Script,
     to_prober: Wire,
     /// Connections that it accepted, how they ended, and what it heard.
     accepted: usize,
     ends: Vec<End>,
-    heard: Vec<u8>,
+    received: Vec<u8>,
     /// Of an `https` server, for the connection of now.
     tls: Option<(Arc<ServerConfig>, ServerConnection)>,
     syns: Vec<u64>,
@@ -95,8 +95,8 @@ struct World {
 
 impl World {
     fn new(check: PoolCheck, port: u16, script: Script) -> World {
-        let server = Endpoint { addr: SERVER.parse().unwrap(), port };
-        World::with_pool(check, PoolConfig::new("pool", &[server]), script)
+        let backend = Endpoint { addr: BACKEND.parse().unwrap(), port };
+        World::with_pool(check, PoolConfig::new("pool", &[backend]), script)
     }
 
     fn with_pool(check: PoolCheck, pool: PoolConfig, script: Script) -> World {
@@ -107,12 +107,12 @@ impl World {
             now_us: 0,
             prober: Prober::new(Arc::clone(&findings), [NODE.parse().unwrap()], 7),
             findings,
-            server: Shard::new(0, Arc::new(config), Arc::new(Content::default())),
+            backend: Shard::new(0, Arc::new(config), Arc::new(Content::default())),
             script,
             to_prober: Wire::default(),
             accepted: 0,
             ends: Vec::new(),
-            heard: Vec::new(),
+            received: Vec::new(),
             tls: None,
             syns: Vec::new(),
         }
@@ -121,29 +121,29 @@ impl World {
     fn run_for(&mut self, us: u64) {
         let until_us = self.now_us + us;
         while self.now_us < until_us {
-            self.turn();
-            let server_us = self.server.next_deadline().map_or(u64::MAX, |at| at.as_micros());
-            let next_us = self.prober.next_deadline_us().min(server_us);
+            self.run_once();
+            let backend_us = self.backend.next_deadline().map_or(u64::MAX, |at| at.as_micros());
+            let next_us = self.prober.next_deadline_us().min(backend_us);
             let busy = !self.to_prober.0.is_empty();
             self.now_us = if busy { 0 } else { next_us }.clamp(self.now_us + 10, until_us);
         }
     }
 
-    fn turn(&mut self) {
-        let (mut to_server, arrived) = (Wire::default(), std::mem::take(&mut self.to_prober.0));
+    fn run_once(&mut self) {
+        let (mut to_backend, arrived) = (Wire::default(), std::mem::take(&mut self.to_prober.0));
         self.prober.await_tls();
-        self.prober.step(self.now_us, &parse(&arrived), &mut to_server);
-        let segments = parse(&to_server.0);
+        self.prober.step(self.now_us, &parse(&arrived), &mut to_backend);
+        let segments = parse(&to_backend.0);
         let syns = segments.iter().filter(|segment| segment.flags.syn());
         self.syns.extend(syns.map(|_| self.now_us));
         if self.script.is_dead {
             return;
         }
         let now = Instant::from_micros(self.now_us);
-        self.server.take_in(now, &segments, &mut self.to_prober);
-        while let Some(ready) = self.server.next_ready() {
+        self.backend.take_in(now, &segments, &mut self.to_prober);
+        while let Some(ready) = self.backend.next_ready() {
             self.ends.extend(ready.end);
-            let Some(mut stream) = self.server.stream(ready.id) else { continue };
+            let Some(mut stream) = self.backend.stream(ready.id) else { continue };
             if ready.events.has(Events::OPENED) {
                 self.accepted += 1;
                 stream.write(self.script.greeting);
@@ -155,28 +155,28 @@ impl World {
             stream.peek(0, &mut bytes);
             stream.consume(bytes.len());
             if let Some((_, tls)) = &mut self.tls {
-                bytes = talk(tls, &bytes, &self.script, &mut stream);
+                bytes = serve_tls(tls, &bytes, &self.script, &mut stream);
             } else if !bytes.is_empty() {
-                stream.write(self.script.answer);
+                stream.write(self.script.response);
             }
             if self.script.resets && !bytes.is_empty() {
                 // What it has written leaves first.
-                self.server.flush(&mut self.to_prober);
-                self.server.stream(ready.id).unwrap().abort();
-                self.heard.extend(bytes);
+                self.backend.flush(&mut self.to_prober);
+                self.backend.stream(ready.id).unwrap().abort();
+                self.received.extend(bytes);
                 continue;
             }
-            let answered = self.script.closes && !bytes.is_empty();
-            if answered || stream.peer_closed() && !self.script.stays {
+            let responded = self.script.closes && !bytes.is_empty();
+            if responded || stream.peer_closed() && !self.script.stays_open {
                 stream.close();
             }
-            self.heard.extend(bytes);
+            self.received.extend(bytes);
         }
-        self.server.flush(&mut self.to_prober);
+        self.backend.flush(&mut self.to_prober);
     }
 
     /// What is held of the server.
-    fn known(&self) -> (Option<bool>, Option<Fault>) {
+    fn status(&self) -> (Option<bool>, Option<Fault>) {
         let finding = self.prober.findings(self.now_us).next().unwrap();
         let (_, mut shared) = self.findings.pools().next().unwrap();
         assert_eq!(shared.next(), Some(finding.is_up), "all workers know it");
@@ -185,21 +185,21 @@ impl World {
 }
 
 /// Has a server speak TLS: says what it is told in clear, and answers that.
-fn talk(
+fn serve_tls(
     tls: &mut ServerConnection,
     mut bytes: &[u8],
     script: &Script,
     stream: &mut impl ByteStream,
 ) -> Vec<u8> {
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     while !bytes.is_empty() {
         tls.read_tls(&mut bytes).unwrap();
         // Whoever does not trust it says so.
         let _refused = tls.process_new_packets();
-        let _end = tls.reader().read_to_end(&mut heard);
+        let _end = tls.reader().read_to_end(&mut received);
     }
-    if !heard.is_empty() {
-        tls.writer().write_all(script.answer).unwrap();
+    if !received.is_empty() {
+        tls.writer().write_all(script.response).unwrap();
         tls.send_close_notify();
     }
     let mut to_send = Vec::new();
@@ -207,7 +207,7 @@ fn talk(
         tls.write_tls(&mut to_send).unwrap();
     }
     stream.write(&to_send);
-    heard
+    received
 }
 
 fn http() -> CheckKind {
@@ -230,9 +230,9 @@ fn unexpected(bytes: &[u8]) -> Fault {
 }
 
 #[test]
-fn answers_decide_and_servers_that_answered_see_a_clean_end() {
-    let closing = |answer| Script { answer, closes: true, ..Script::default() };
-    let open = |answer| Script { answer, ..Script::default() };
+fn response_sets_state_and_connection_closes_cleanly() {
+    let closing = |response| Script { response, closes: true, ..Script::default() };
+    let open = |response| Script { response, ..Script::default() };
     let tls = || CheckKind::Tls { host: None };
     let smtp = || CheckKind::Expect { send: "".into(), expect: "220".into() };
     let greeting = Script { greeting: b"220 mail ESMTP\r\n", ..Script::default() };
@@ -248,39 +248,39 @@ fn answers_decide_and_servers_that_answered_see_a_clean_end() {
     ] {
         let mut world = World::new(check(kind.clone()), PORT, script);
         world.run_for(900_000);
-        assert_eq!(world.known(), expected, "{kind:?}");
+        assert_eq!(world.status(), expected, "{kind:?}");
         assert_eq!(world.ends, [End::Closed], "{kind:?}");
     }
 }
 
 #[test]
-fn server_that_says_nothing_is_down_when_its_time_is_over() {
+fn unresponsive_backend_is_down_after_the_timeout() {
     let dead = Script { is_dead: true, ..Script::default() };
     for (kind, port, script, fault, at_us) in [
         (CheckKind::Connect, PORT + 1, Script::default(), Fault::Refused, 1_000),
-        (CheckKind::Connect, PORT, dead, Fault::NoAnswer, 500_100),
-        (http(), PORT, Script::default(), Fault::NoAnswer, 500_100),
-        (redis(), PORT, Script { answer: b"-ERR", ..dead }, Fault::NoAnswer, 500_100),
+        (CheckKind::Connect, PORT, dead, Fault::NoResponse, 500_100),
+        (http(), PORT, Script::default(), Fault::NoResponse, 500_100),
+        (redis(), PORT, Script { response: b"-ERR", ..dead }, Fault::NoResponse, 500_100),
         (
             redis(),
             PORT,
-            Script { answer: b"-ERR", ..Script::default() },
+            Script { response: b"-ERR", ..Script::default() },
             unexpected(b"-ERR"),
             500_100,
         ),
     ] {
         let mut world = World::new(check(kind.clone()), port, script);
         world.run_for(at_us - 200);
-        assert!(fault == Fault::Refused || world.known() == (None, None), "{kind:?}: too early");
+        assert!(fault == Fault::Refused || world.status() == (None, None), "{kind:?}: too early");
         world.run_for(300);
-        assert_eq!(world.known(), down(fault), "{kind:?}");
+        assert_eq!(world.status(), down(fault), "{kind:?}");
     }
 }
 
 #[test]
-fn next_check_begins_in_time_whatever_became_of_the_last() {
-    let stays = Script { stays: true, ..Script::default() };
-    for script in [Script::default(), stays, Script { is_dead: true, ..stays }] {
+fn next_check_starts_on_time_regardless_of_the_last() {
+    let stays_open = Script { stays_open: true, ..Script::default() };
+    for script in [Script::default(), stays_open, Script { is_dead: true, ..stays_open }] {
         let mut world = World::new(check(CheckKind::Connect), PORT, script);
         world.run_for(20_500_000);
         let mut seconds: Vec<_> = world.syns.iter().map(|at_us| at_us / 1_000_000).collect();
@@ -291,61 +291,61 @@ fn next_check_begins_in_time_whatever_became_of_the_last() {
 }
 
 #[test]
-fn server_goes_down_after_three_bad_checks_and_up_after_two_good_ones() {
+fn backend_is_down_after_three_failures_up_after_two_passes() {
     let mut world = World::new(check(CheckKind::Connect), PORT, Script::default());
     world.run_for(900_000);
-    assert_eq!(world.known().0, Some(true));
+    assert_eq!(world.status().0, Some(true));
     world.script.is_dead = true;
     world.run_for(2_000_000);
-    assert_eq!(world.known().0, Some(true), "two are not enough");
+    assert_eq!(world.status().0, Some(true), "two are not enough");
     world.run_for(1_000_000);
-    assert_eq!(world.known(), down(Fault::NoAnswer));
+    assert_eq!(world.status(), down(Fault::NoResponse));
     world.script.is_dead = false;
     world.run_for(1_000_000);
-    assert_eq!(world.known().0, Some(false), "one is not enough");
+    assert_eq!(world.status().0, Some(false), "one is not enough");
     world.run_for(1_000_000);
-    assert_eq!(world.known().0, Some(true));
+    assert_eq!(world.status().0, Some(true));
 }
 
 /// The server answers at once, but the loop stands still.
 #[test]
-fn pause_of_the_node_is_not_the_servers_fault() {
-    let answers = Script { answer: b"HTTP/1.1 200 OK\r\n", closes: true, ..Script::default() };
-    let mut world = World::new(check(http()), PORT, answers);
-    world.turn();
+fn local_stall_does_not_fail_the_check() {
+    let script = Script { response: b"HTTP/1.1 200 OK\r\n", closes: true, ..Script::default() };
+    let mut world = World::new(check(http()), PORT, script);
+    world.run_once();
     assert!(!world.to_prober.0.is_empty(), "an answer is there, and another has to come");
     world.now_us = 10_000_000;
     world.run_for(1_000);
-    assert_eq!(world.known(), UP);
+    assert_eq!(world.status(), UP);
 
     let mut world = World::new(check(CheckKind::Connect), PORT, Script::default());
-    world.turn();
+    world.run_once();
     world.prober.pause(world.now_us);
     world.to_prober.0.clear();
     world.run_for(900_000);
-    assert_eq!(world.known(), (None, None), "a check that was given up says nothing");
+    assert_eq!(world.status(), (None, None), "a check that was given up says nothing");
     world.run_for(1_000_000);
-    assert_eq!(world.known(), UP);
+    assert_eq!(world.status(), UP);
 }
 
 #[test]
-fn long_answer_is_not_read_to_its_end() {
+fn long_response_is_not_read_to_the_end() {
     const LONG: &[u8] = &[b'x'; 200_000];
     let mut world = World::new(
         check(http()),
         PORT,
-        Script { greeting: b"HTTP/1.1 200 ", answer: LONG, ..Script::default() },
+        Script { greeting: b"HTTP/1.1 200 ", response: LONG, ..Script::default() },
     );
     world.run_for(400_000);
-    assert_eq!((world.known(), &world.ends[..]), (UP, &[End::Reset][..]));
+    assert_eq!((world.status(), &world.ends[..]), (UP, &[End::Reset][..]));
 }
 
 #[test]
 fn checks_are_spread_over_the_interval() {
-    let server = |last| Endpoint { addr: Addr::from_ipv4_octets([10, 77, 1, last]), port: 80 };
-    let servers: Vec<_> = (1..=200).map(server).collect();
+    let backend = |last| Endpoint { addr: Addr::from_ipv4_octets([10, 77, 1, last]), port: 80 };
+    let backends: Vec<_> = (1..=200).map(backend).collect();
     let slow = PoolCheck { every_us: 4_000_000, ..check(CheckKind::Connect) };
-    let findings = Arc::new(Findings::new(&[slow], &[PoolConfig::new("pool", &servers)]));
+    let findings = Arc::new(Findings::new(&[slow], &[PoolConfig::new("pool", &backends)]));
     let mut prober = Prober::new(findings, [NODE.parse().unwrap()], 1);
     let mut syns = vec![0; 12];
     for now_us in (0..12_000_000).step_by(10_000) {
@@ -363,91 +363,98 @@ fn checks_are_spread_over_the_interval() {
 }
 
 #[test]
-fn only_segments_of_checks_are_known() {
+fn only_flows_of_checks_are_recognized() {
     let mut world = World::new(check(CheckKind::Connect), PORT, Script::default());
     let flow = |local, last, port| Flow {
         local: Endpoint { addr: NODE.parse().unwrap(), port: local },
         remote: Endpoint { addr: Addr::from_ipv4_octets([10, 77, 0, last]), port },
     };
-    let all = || (1..=u16::MAX).filter(|&local| world.findings.has(&flow(local, 20, PORT)));
+    let all =
+        || (1..=u16::MAX).filter(|&local| world.findings.is_check_flow(&flow(local, 20, PORT)));
     assert_eq!(all().count(), 0);
-    world.turn();
-    let local = (1..=u16::MAX).find(|&local| world.findings.has(&flow(local, 20, PORT))).unwrap();
+    world.run_once();
+    let local =
+        (1..=u16::MAX).find(|&local| world.findings.is_check_flow(&flow(local, 20, PORT))).unwrap();
     assert!(
-        !world.findings.has(&flow(local, 21, PORT)) && !world.findings.has(&flow(local, 20, 81))
+        !world.findings.is_check_flow(&flow(local, 21, PORT))
+            && !world.findings.is_check_flow(&flow(local, 20, 81))
     );
-    assert!(!world.findings.has(&flow(local + 1, 20, PORT)));
+    assert!(!world.findings.is_check_flow(&flow(local + 1, 20, PORT)));
 }
 
 /// So the server's kernel forgets it, and no program is told.
 #[test]
-fn check_of_a_port_never_comes_to_be_a_connection() {
+fn connect_check_never_completes_the_handshake() {
     let mut world = World::new(check(CheckKind::Connect), PORT, Script::default());
     world.run_for(5_900_000);
-    assert_eq!((world.known(), world.syns.len()), (UP, 6));
-    assert_eq!((world.accepted, &world.ends[..], &world.heard[..]), (0, &[][..], &b""[..]));
+    assert_eq!((world.status(), world.syns.len()), (UP, 6));
+    assert_eq!((world.accepted, &world.ends[..], &world.received[..]), (0, &[][..], &b""[..]));
     // Should the RST be lost, the server says again that it accepts, and gets another.
     world.run_for(100_010);
-    let accepts = std::mem::take(&mut world.to_prober.0);
-    assert!(parse(&accepts)[0].flags.syn(), "it accepts");
+    let syn_acks = std::mem::take(&mut world.to_prober.0);
+    assert!(parse(&syn_acks)[0].flags.syn(), "it accepts");
     for _ in 0..2 {
-        let mut answer = Wire::default();
-        world.prober.step(world.now_us, &parse(&accepts), &mut answer);
-        let flags: Vec<_> = parse(&answer.0).iter().map(|segment| segment.flags.rst()).collect();
+        let mut response = Wire::default();
+        world.prober.step(world.now_us, &parse(&syn_acks), &mut response);
+        let flags: Vec<_> = parse(&response.0).iter().map(|segment| segment.flags.rst()).collect();
         assert_eq!(flags, [true]);
     }
 }
 
 #[test]
-fn checks_begin_with_the_header_that_servers_expect() {
-    let server = Endpoint { addr: SERVER.parse().unwrap(), port: PORT };
-    let heard = |proxy_header, change: fn(&mut PoolCheck)| {
-        let pool = PoolConfig { proxy_header, ..PoolConfig::new("pool", &[server]) };
+fn check_starts_with_the_configured_proxy_header() {
+    let backend = Endpoint { addr: BACKEND.parse().unwrap(), port: PORT };
+    let received = |proxy_header, change: fn(&mut PoolCheck)| {
+        let pool = PoolConfig { proxy_header, ..PoolConfig::new("pool", &[backend]) };
         let mut check = check(redis());
         change(&mut check);
-        let script = Script { answer: b"+PONG\r\n", ..Script::default() };
+        let script = Script { response: b"+PONG\r\n", ..Script::default() };
         let mut world = World::with_pool(check, pool, script);
         world.run_for(900_000);
-        assert_eq!(world.known(), UP);
-        world.heard
+        assert_eq!(world.status(), UP);
+        world.received
     };
-    assert_eq!(heard(ProxyHeader::None, |_| {}), b"PING\r\n");
-    assert_eq!(heard(ProxyHeader::V2, |_| {}), [&proxy::OWN[..], b"PING\r\n"].concat());
-    assert_eq!(heard(ProxyHeader::V2, |check| check.port = Some(PORT)), b"PING\r\n");
-    let text = String::from_utf8(heard(ProxyHeader::V1, |_| {})).unwrap();
+    assert_eq!(received(ProxyHeader::None, |_| {}), b"PING\r\n");
+    assert_eq!(received(ProxyHeader::V2, |_| {}), [&proxy::OWN[..], b"PING\r\n"].concat());
+    assert_eq!(received(ProxyHeader::V2, |check| check.port = Some(PORT)), b"PING\r\n");
+    let text = String::from_utf8(received(ProxyHeader::V1, |_| {})).unwrap();
     let port = text.strip_prefix("PROXY TCP4 10.77.0.1 10.77.0.20 ").expect(&text);
     let port: u16 = port.strip_suffix(" 80\r\nPING\r\n").expect(&text).parse().unwrap();
     assert!(port >= super::findings::FIRST_PORT);
 }
 
 #[test]
-fn databases_hear_a_goodbye() {
+fn mysql_check_sends_quit() {
     let script = Script {
         greeting: b"\x0c\0\0\0\x0a5.5.5-10.11",
-        answer: b"\x07\0\0\x02\0\0\0\x02\0\0\0",
+        response: b"\x07\0\0\x02\0\0\0\x02\0\0\0",
         ..Script::default()
     };
     let mut world = World::new(check(CheckKind::MySql { user: "check".into() }), PORT, script);
     world.run_for(900_000);
-    assert_eq!((world.known(), &world.ends[..]), (UP, &[End::Closed][..]));
-    assert!(world.heard.ends_with(b"mysql_native_password\0\x01\0\0\0\x01"), "{:?}", world.heard);
+    assert_eq!((world.status(), &world.ends[..]), (UP, &[End::Closed][..]));
+    assert!(
+        world.received.ends_with(b"mysql_native_password\0\x01\0\0\0\x01"),
+        "{:?}",
+        world.received
+    );
 }
 
 /// A server that has not read all that it got ends so.
 #[test]
-fn answer_counts_though_a_rst_follows_it() {
-    let script = Script { answer: b"HTTP/1.1 200 OK\r\n\r\n", resets: true, ..Script::default() };
+fn response_followed_by_rst_is_evaluated() {
+    let script = Script { response: b"HTTP/1.1 200 OK\r\n\r\n", resets: true, ..Script::default() };
     let mut world = World::new(check(http()), PORT, script);
     world.run_for(900_000);
-    assert_eq!(world.known(), UP);
+    assert_eq!(world.status(), UP);
 }
 
 /// `https` with a server whose certificate is for `db.example.org`.
-fn secure(host: Option<&str>, trust: Trust, answer: &'static [u8]) -> World {
+fn run_https_check(host: Option<&str>, trust: Trust, response: &'static [u8]) -> World {
     let (method, path, host) = ("GET".into(), "/ready".into(), host.map(str::to_owned));
     let status = vec![(200, 399)];
     let kind = CheckKind::Http { method, path, host, status, tls: Some(trust) };
-    let script = Script { answer, closes: true, ..Script::default() };
+    let script = Script { response, closes: true, ..Script::default() };
     let mut world = World::new(check(kind), PORT, script);
     let certificate = CertificateDer::from_pem_slice(include_bytes!("testdata/server.pem"));
     let key = PrivateKeyDer::from_pem_slice(include_bytes!("testdata/server.key"));
@@ -463,45 +470,46 @@ fn secure(host: Option<&str>, trust: Trust, answer: &'static [u8]) -> World {
 }
 
 #[test]
-fn status_decides_over_tls_too() {
-    let world = secure(None, Trust::Anyone, b"HTTP/1.1 200 OK\r\n\r\n");
-    assert_eq!((world.known(), &world.ends[..]), (UP, &[End::Closed][..]));
-    let heard = String::from_utf8(world.heard).unwrap();
-    assert!(heard.starts_with("GET /ready HTTP/1.1\r\nHost: 10.77.0.20:80\r\n"), "{heard}");
-    let world = secure(None, Trust::Anyone, b"HTTP/1.1 500 No\r\n\r\n");
-    assert_eq!(world.known(), down(Fault::Status(500)));
+fn https_check_evaluates_the_status_code() {
+    let world = run_https_check(None, Trust::Anyone, b"HTTP/1.1 200 OK\r\n\r\n");
+    assert_eq!((world.status(), &world.ends[..]), (UP, &[End::Closed][..]));
+    let received = String::from_utf8(world.received).unwrap();
+    assert!(received.starts_with("GET /ready HTTP/1.1\r\nHost: 10.77.0.20:80\r\n"), "{received}");
+    let world = run_https_check(None, Trust::Anyone, b"HTTP/1.1 500 No\r\n\r\n");
+    assert_eq!(world.status(), down(Fault::Status(500)));
     let mut world = World::new(check(world.prober.kind()), PORT, Script::default());
     world.script.greeting = b"220 mail.example.org ESMTP\r\n";
     world.run_for(900_000);
-    let (state, fault) = world.known();
+    let (state, fault) = world.status();
     assert!(state == Some(false) && matches!(fault, Some(Fault::Tls(_))), "{fault:?}");
 }
 
 #[test]
-fn certificate_has_to_be_of_a_known_authority_if_there_are_any() {
-    let known = Authorities::from_pem(include_bytes!("testdata/ca.pem")).unwrap();
-    let others = Authorities::from_pem(include_bytes!("testdata/server.pem")).unwrap();
-    let says = |host, authorities: &Authorities| {
+fn certificate_is_verified_against_the_configured_cas() {
+    let trusted = Authorities::from_pem(include_bytes!("testdata/ca.pem")).unwrap();
+    let untrusted = Authorities::from_pem(include_bytes!("testdata/server.pem")).unwrap();
+    let result = |host, authorities: &Authorities| {
         let trust = Trust::Authorities(authorities.clone());
-        let (is_up, fault) = secure(Some(host), trust, b"HTTP/1.1 200 OK\r\n\r\n").known();
+        let (is_up, fault) =
+            run_https_check(Some(host), trust, b"HTTP/1.1 200 OK\r\n\r\n").status();
         (is_up, fault.map(|fault| fault.to_string()).unwrap_or_default())
     };
-    assert_eq!(says("db.example.org:8443", &known), (Some(true), String::new()));
-    let (is_up, fault) = says("web.example.org", &known);
+    assert_eq!(result("db.example.org:8443", &trusted), (Some(true), String::new()));
+    let (is_up, fault) = result("web.example.org", &trusted);
     assert!(is_up == Some(false) && fault.contains("not valid for name"), "{fault}");
-    let (is_up, fault) = says("db.example.org", &others);
+    let (is_up, fault) = result("db.example.org", &untrusted);
     assert!(is_up == Some(false) && fault.contains("UnknownIssuer"), "{fault}");
 }
 
 #[test]
-fn what_is_known_outlives_a_change_of_the_pool() {
+fn results_survive_a_pool_change() {
     let mut world = World::new(check(CheckKind::Connect), PORT, Script::default());
     world.run_for(900_000);
-    let server = |last| Endpoint { addr: Addr::from_ipv4_octets([10, 77, 0, last]), port: PORT };
-    let pool = PoolConfig::new("pool", &[server(19), server(20)]);
+    let backend = |last| Endpoint { addr: Addr::from_ipv4_octets([10, 77, 0, last]), port: PORT };
+    let pool = PoolConfig::new("pool", &[backend(19), backend(20)]);
     let findings = Arc::new(Findings::new(&[check(CheckKind::Connect)], &[pool]));
     let mut prober = Prober::new(Arc::clone(&findings), [NODE.parse().unwrap()], 7);
-    prober.learn_from(&world.prober);
+    prober.inherit_results(&world.prober);
     let (_, known) = findings.pools().next().unwrap();
     assert_eq!(known.collect::<Vec<_>>(), [None, Some(true)]);
 }
@@ -533,7 +541,7 @@ fn backends_are_matched_by_pool_then_address_then_name() {
 
 #[test]
 fn results_are_looked_up_in_the_right_pool() {
-    let at = |port| Endpoint { addr: SERVER.parse().unwrap(), port };
+    let at = |port| Endpoint { addr: BACKEND.parse().unwrap(), port };
     let pools = [PoolConfig::new("a", &[at(PORT); 2]), PoolConfig::new("b", &[at(PORT + 1)])];
     let first = check(CheckKind::Connect);
     let checks = [first.clone(), PoolCheck { name: "b".into(), pool: 1, ..first.clone() }];
@@ -547,55 +555,56 @@ fn results_are_looked_up_in_the_right_pool() {
 
 /// Of the addresses of a name, one goes and another one comes.
 #[test]
-fn what_is_known_of_a_server_is_of_its_address() {
-    let nowhere = Endpoint { addr: Addr::UNSPECIFIED_IPV4, port: PORT };
-    let mut pool = PoolConfig::new("pool", &[nowhere, nowhere]);
-    for (place, server) in (0..).zip(&mut pool.backends) {
-        (server.host, server.place) = ("web.example.org".into(), place);
+fn health_state_is_reset_when_the_address_changes() {
+    let unresolved = Endpoint { addr: Addr::UNSPECIFIED_IPV4, port: PORT };
+    let mut pool = PoolConfig::new("pool", &[unresolved, unresolved]);
+    for (index, backend) in (0..).zip(&mut pool.backends) {
+        (backend.host, backend.place) = ("web.example.org".into(), index);
     }
     let mut world = World::with_pool(check(CheckKind::Connect), pool, Script::default());
-    let at = |world: &World, first: Option<&str>| {
+    let resolve_to = |world: &World, first: Option<&str>| {
         let first = first.map_or(Addr::UNSPECIFIED_IPV4, |addr| addr.parse().unwrap());
         let addresses = [first, Addr::UNSPECIFIED_IPV4];
-        world.findings.follow(|_| addresses);
+        world.findings.update_addresses(|_| addresses);
     };
-    let known = |world: &World| world.findings.pools().next().unwrap().1.collect::<Vec<_>>();
+    let states = |world: &World| world.findings.pools().next().unwrap().1.collect::<Vec<_>>();
     world.run_for(900_000);
-    assert_eq!(known(&world), [None, None]);
+    assert_eq!(states(&world), [None, None]);
     assert!(!world.findings.all_are_down(0), "nobody is there");
-    at(&world, Some(SERVER));
+    resolve_to(&world, Some(BACKEND));
     world.run_for(900_000);
-    assert_eq!(known(&world), [Some(true), None]);
+    assert_eq!(states(&world), [Some(true), None]);
     // The next one says nothing, and the first check of an address decides.
     world.script.is_dead = true;
-    at(&world, Some("10.77.0.77"));
+    resolve_to(&world, Some("10.77.0.77"));
     world.run_for(1_900_000);
-    assert_eq!(known(&world), [Some(false), None]);
+    assert_eq!(states(&world), [Some(false), None]);
     assert!(world.findings.all_are_down(0), "the place without an address does not count");
-    at(&world, None);
+    resolve_to(&world, None);
     assert!(!world.findings.all_are_down(0));
 }
 
 /// A pool's new question is no reason to send its clients away, but one that was wrong is none to keep them away.
 #[test]
-fn another_question_forgets_only_who_was_down() {
+fn changed_check_discards_only_down_results() {
     let after = |script, port, change: fn(PoolCheck) -> PoolCheck| {
         let mut world = World::new(check(http()), port, script);
         world.run_for(900_000);
-        let server = Endpoint { addr: SERVER.parse().unwrap(), port };
+        let backend = Endpoint { addr: BACKEND.parse().unwrap(), port };
         let checks = [change(check(http()))];
-        let findings = Arc::new(Findings::new(&checks, &[PoolConfig::new("pool", &[server])]));
-        Prober::new(Arc::clone(&findings), [NODE.parse().unwrap()], 7).learn_from(&world.prober);
+        let findings = Arc::new(Findings::new(&checks, &[PoolConfig::new("pool", &[backend])]));
+        Prober::new(Arc::clone(&findings), [NODE.parse().unwrap()], 7)
+            .inherit_results(&world.prober);
         findings.pools().next().unwrap().1.next().unwrap()
     };
-    let good = Script { answer: b"HTTP/1.1 200 OK\r\n", closes: true, ..Script::default() };
-    let bad = Script { answer: b"HTTP/1.1 404 No\r\n", ..good };
+    let good = Script { response: b"HTTP/1.1 200 OK\r\n", closes: true, ..Script::default() };
+    let bad = Script { response: b"HTTP/1.1 404 No\r\n", ..good };
     let slower = |check| PoolCheck { every_us: 9_000_000, ..check };
     let connect = |check| PoolCheck { kind: CheckKind::Connect, ..check };
-    let elsewhere = |check| PoolCheck { port: Some(81), ..check };
+    let other_port = |check| PoolCheck { port: Some(81), ..check };
     assert_eq!(after(good, PORT, slower), Some(true));
     assert_eq!(after(good, PORT, connect), Some(true));
-    assert_eq!(after(good, PORT, elsewhere), Some(true));
+    assert_eq!(after(good, PORT, other_port), Some(true));
     assert_eq!(after(bad, PORT, slower), Some(false));
     assert_eq!(after(bad, PORT, connect), None);
     let other_pool = |check| PoolCheck { name: "other".into(), ..check };
@@ -603,7 +612,7 @@ fn another_question_forgets_only_who_was_down() {
 }
 
 #[test]
-fn checks_that_end_with_the_settings_are_told_to_the_servers() {
+fn stopping_the_prober_resets_running_checks() {
     let mut world = World::new(check(http()), PORT, Script::default());
     world.run_for(400_000);
     assert_eq!((world.accepted, world.ends.len()), (1, 0));

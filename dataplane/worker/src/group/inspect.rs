@@ -5,14 +5,14 @@ mod forwarded;
 use engine::shard::{ConnectionId, ConnectionInfo, Shard};
 use replication::Tail;
 
-use crate::board::earliest;
 use crate::control_plane::ControlPlane;
 use crate::counters::Counters;
 use crate::io::{Io, Ports};
+use crate::mailbox::earliest;
 use crate::nic::Nic;
 use crate::query::{
-    AfterReading, CONNECTIONS_PER_PIECE, ConnectionsPiece, LatencySummary, Listed, Place, Query,
-    ServiceSummary, SessionSummary, ShardSummary, Summary,
+    AfterReading, CONNECTIONS_PER_CHUNK, ConnectionsChunk, LatencySummary, ListCursor,
+    ListedConnection, Query, ServiceSummary, SessionSummary, ShardSummary, Summary,
 };
 use crate::replica::shards::{Shards, Slot};
 use crate::replica::{Fault, apply_log};
@@ -32,33 +32,33 @@ fn services<F>(slot: &Slot<F>) -> Vec<ServiceSummary> {
 
 impl<N: Nic, S: ControlPlane> Group<N, S> {
     /// Answers what was asked. An answer that nobody waits for any more is dropped.
-    pub(crate) fn answer_queries(&mut self, now_us: u64, io: &mut Io<N>) {
+    pub(crate) fn handle_queries(&mut self, now_us: u64, io: &mut Io<N>) {
         while let Ok(query) = self.queries.try_recv() {
             match query {
-                Query::Summary(to) => drop(to.try_send(self.summary(now_us, io))),
-                Query::Connections(place, to) => {
-                    drop(to.try_send(self.connections(place, now_us)));
+                Query::Summary(reply_to) => drop(reply_to.try_send(self.summary(now_us, io))),
+                Query::Connections(index, reply_to) => {
+                    drop(reply_to.try_send(self.connections(index, now_us)));
                 }
-                Query::Latency(after, to) => {
-                    drop(to.try_send(Self::read_latency(after, now_us, io)))
+                Query::Latency(after, reply_to) => {
+                    drop(reply_to.try_send(Self::read_latency(after, now_us, io)))
                 }
-                Query::Server(order, to) => {
-                    let taken = self.replica.take_order(order);
-                    let _gone = to.try_send(taken);
+                Query::Backend(command, reply_to) => {
+                    let accepted = self.replica.queue_command(command);
+                    let _gone = reply_to.try_send(accepted);
                 }
-                Query::Settings(settings, to) => {
-                    self.replica.learn_settings(settings);
-                    let _gone = to.try_send(());
+                Query::Settings(settings, reply_to) => {
+                    self.replica.register_settings(settings);
+                    let _gone = reply_to.try_send(());
                 }
-                Query::Capture(mut tap, to) => {
+                Query::Capture(mut tap, reply_to) => {
                     if let Some(tap) = &mut tap {
                         tap.now_ns = io.recorder.began_ns();
                     }
-                    let _gone = to.try_send(std::mem::replace(&mut io.ports.lan.tap, tap));
+                    let _gone = reply_to.try_send(std::mem::replace(&mut io.ports.lan.tap, tap));
                 }
-                Query::Keys(keys, to) => {
+                Query::Keys(keys, reply_to) => {
                     self.replica.log.change_keys(keys);
-                    let _gone = to.try_send(());
+                    let _gone = reply_to.try_send(());
                 }
             }
         }
@@ -96,12 +96,16 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
             self.replica.log.channels.iter().filter(|channel| channel.session.is_open()).count();
         let since =
             self.replica.log.channels.iter().map(|channel| channel.session.unconfirmed_since_us());
-        let rival =
-            self.replica.presence.conflict.as_ref().and_then(|conflict| conflict.rival(now_us));
+        let conflicting_host = self
+            .replica
+            .ownership
+            .conflict
+            .as_ref()
+            .and_then(|conflict| conflict.conflicting_host(now_us));
         let Ports { lan, links, .. } = &io.ports;
         let mut counters = io.counters;
         [lan].into_iter().chain(links).for_each(|port| port.nic.add_drops(&mut counters));
-        let group = self.replica.presence.group;
+        let group = self.replica.ownership.group;
         let (counters, events_lost) =
             if group == 0 { (counters, io.events.lost()) } else { Default::default() };
         Summary {
@@ -109,7 +113,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
             group,
             directive: self.replica.directive,
             settings: self.replica.shards.known.current,
-            serving: self.replica.presence.serves(),
+            serving: self.replica.ownership.serves(),
             counters,
             gate_len: self.replica.log.gate.len(),
             gate: *self.replica.log.gate.counters(),
@@ -117,56 +121,62 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
             sessions_open: open,
             unconfirmed_since_us: since.fold(None, earliest),
             shards: shards.collect(),
-            neighbours: io.ports.lan.neighbours.known(),
-            handover_pause_ns: self.replica.transfer_pause_ns,
+            neighbors: io.ports.lan.neighbors.known(),
+            transfer_pause_ns: self.replica.transfer_pause_ns,
             events_lost,
-            rival,
+            conflict: conflicting_host,
             findings: self.monitor.findings(now_us).collect(),
         }
     }
 
-    fn connections(&mut self, place: Place, now_us: u64) -> ConnectionsPiece {
-        let own_time = self.replica.presence.serves().then(|| self.replica.shards.time(now_us));
-        let Some(slot) = self.replica.shards.slots.get(place.shard) else {
-            return forwarded::piece(&self.replica, place, now_us, 0, false);
+    fn connections(&mut self, cursor: ListCursor, now_us: u64) -> ConnectionsChunk {
+        let own_time = self.replica.ownership.serves().then(|| self.replica.shards.time(now_us));
+        let Some(slot) = self.replica.shards.slots.get(cursor.shard) else {
+            return forwarded::chunk(&self.replica, cursor, now_us, 0, false);
         };
         // A shard's clock stands while it has nothing to do.
         let now = own_time.or_else(|| slot.clock_offset.shard_time(now_us));
-        let late_us = now.map_or(0, |now| now.since_us(slot.shard.now()));
-        if place.forwarded {
-            return forwarded::piece(&self.replica, place, now_us, late_us, own_time.is_some());
+        let lag_us = now.map_or(0, |now| now.since_us(slot.shard.now()));
+        if cursor.forwarded {
+            return forwarded::chunk(&self.replica, cursor, now_us, lag_us, own_time.is_some());
         }
-        let late = |info: ConnectionInfo| ConnectionInfo {
-            age_us: info.age_us + late_us,
-            idle_us: info.idle_us + late_us,
+        let adjust_for_lag = |info: ConnectionInfo| ConnectionInfo {
+            age_us: info.age_us + lag_us,
+            idle_us: info.idle_us + lag_us,
             ..info
         };
-        let (mut connections, mut looked_at) = (Vec::new(), 0);
-        let mut next = place;
-        for client in slot.shard.connections(place.from).take(CONNECTIONS_PER_PIECE) {
-            looked_at += 1;
+        let (mut connections, mut scanned) = (Vec::new(), 0);
+        let mut next = cursor;
+        for client in slot.shard.connections(cursor.from).take(CONNECTIONS_PER_CHUNK) {
+            scanned += 1;
             next.from = client.id + 1;
             let id = ConnectionId(client.id);
             if !slot.shard.is_server_leg(id) {
-                let server = slot.shard.server_leg(id).map(late);
+                let backend = slot.shard.server_leg(id).map(adjust_for_lag);
                 let behind = slot.shard.client_behind(id);
-                let server_place = slot.shard.server_place(id);
-                let client = late(client);
+                let backend_index = slot.shard.server_place(id);
+                let client = adjust_for_lag(client);
                 let (coverage, replay_cause) =
                     (slot.shard.coverage(id), slot.shard.replay_cause(id));
-                let listed =
-                    Listed { client, behind, server, server_place, coverage, replay_cause };
+                let listed = ListedConnection {
+                    client,
+                    original_client: behind,
+                    backend,
+                    backend_index,
+                    coverage,
+                    replay_cause,
+                };
                 connections.push((slot.index, listed));
             }
         }
-        if looked_at < CONNECTIONS_PER_PIECE {
+        if scanned < CONNECTIONS_PER_CHUNK {
             next = match slot.shard.has_forwarded() {
-                true => Place { from: 0, forwarded: true, ..place },
-                false => Place { shard: place.shard + 1, ..Place::default() },
+                true => ListCursor { from: 0, forwarded: true, ..cursor },
+                false => ListCursor { shard: cursor.shard + 1, ..ListCursor::default() },
             };
         }
         let next = Some(next).filter(|next| next.shard < self.replica.shards.slots.len());
-        ConnectionsPiece { connections, forwarded: Vec::new(), next }
+        ConnectionsChunk { connections, forwarded: Vec::new(), next }
     }
 }
 
@@ -184,15 +194,15 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
 
     /// Frames of clients that it keeps, because another node serves.
     #[must_use]
-    pub fn kept_frames(&self) -> usize {
-        self.replica.replay_buffer.len()
+    pub fn flood_buffer_len(&self) -> usize {
+        self.replica.flood_buffer.len()
     }
 
     /// Copies of its shards as a takeover at this moment would make them: all that was received is
     /// applied. None if the log cannot be followed. Slow.
     #[must_use]
-    pub fn foresee(&self) -> Option<Vec<Shard>> {
-        let mut copies: Shards<N::Frame> = Shards::none(self.replica.config.shard.shards);
+    pub fn preview_takeover(&self) -> Option<Vec<Shard>> {
+        let mut copies: Shards<N::Frame> = Shards::empty(self.replica.config.shard.shards);
         copies.known = self.replica.shards.known.clone();
         for slot in &self.replica.shards.slots {
             let (config, content) = slot.shard.settings();
@@ -209,7 +219,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         let mut counters = Counters::default();
         for channel in self.replica.log.channels.iter().filter(|channel| channel.exchange.is_none())
         {
-            let (mut log, mut tail) = (channel.log.clone(), Tail::none());
+            let (mut log, mut tail) = (channel.log.clone(), Tail::disabled());
             apply_log(&mut log, &mut tail, copies, u64::MAX, &mut counters)?;
         }
         Ok(())

@@ -1,22 +1,22 @@
 //! One worker's part of a group: its replica, and what gives that frames, directives and queries.
 
 mod inspect;
-mod lead;
+mod main_worker;
 mod receive;
 
 use crossbeam::channel::Receiver;
 use replication::Directive;
 
-use crate::board::earliest;
 use crate::control_plane::ControlPlane;
-use crate::io::{Io, LEAD};
+use crate::io::{Io, MAIN_WORKER};
+use crate::mailbox::earliest;
 use crate::monitor::Monitor;
 use crate::monitor::unserved::Unserved;
 use crate::nic::Nic;
 use crate::query::Query;
 use crate::replica::{Replica, State};
 
-use self::lead::Lead;
+use self::main_worker::MainWorker;
 pub(crate) use self::receive::strip_priority;
 
 /// One worker's part of a group.
@@ -24,7 +24,7 @@ pub struct Group<N: Nic, S: ControlPlane> {
     pub(crate) replica: Replica<N>,
     pub(crate) monitor: Monitor<N::Frame>,
     /// Worker 0 has it.
-    lead: Option<Lead<S>>,
+    main: Option<MainWorker<S>>,
     queries: Receiver<Query>,
     unserved: Unserved,
     /// The end of the last stall. No directive from before counts.
@@ -40,34 +40,34 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         io: &Io<N>,
     ) -> Group<N, S> {
         let monitor = Monitor::new(
-            io.index == LEAD && replica.presence.group == 0,
+            io.index == MAIN_WORKER && replica.ownership.group == 0,
             &io.node,
             &replica.config.checks,
         );
-        let lead = control_plane.map(Lead::new);
-        Group { replica, monitor, lead, queries, unserved, stalled_until_us: 0 }
+        let main = control_plane.map(MainWorker::new);
+        Group { replica, monitor, main, queries, unserved, stalled_until_us: 0 }
     }
 
     /// The loop stood still for longer than the detection timeout.
     pub(crate) fn note_stall(&mut self, now_us: u64, for_us: u64) {
-        self.replica.board.stalled(for_us);
-        self.replica.presence.trusted = false;
+        self.replica.mailbox.record_stall(for_us);
+        self.replica.ownership.trusted = false;
         self.stalled_until_us = now_us;
     }
 
     /// Gets the directive and follows it: the lead from the control plane, the others from the lead.
-    pub(crate) fn consult(&mut self, now_us: u64, gap_us: u64, io: &mut Io<N>) {
-        let (trusted, directive): (bool, Directive) = match &mut self.lead {
-            Some(lead) => (true, lead.consult(now_us, gap_us, &mut self.replica, io)),
+    pub(crate) fn update_directive(&mut self, now_us: u64, gap_us: u64, io: &mut Io<N>) {
+        let (trusted, directive): (bool, Directive) = match &mut self.main {
+            Some(main) => (true, main.poll(now_us, gap_us, &mut self.replica, io)),
             None => {
-                let Some((given_us, directive)) = self.replica.board.read() else { return };
+                let Some((published_us, directive)) = self.replica.mailbox.read() else { return };
                 // A lead that stands still cannot know whether this node is still the primary.
-                let fresh = now_us.saturating_sub(given_us) <= io.node.detection_timeout_us;
-                (fresh && given_us >= self.stalled_until_us, directive)
+                let fresh = now_us.saturating_sub(published_us) <= io.node.detection_timeout_us;
+                (fresh && published_us >= self.stalled_until_us, directive)
             }
         };
-        self.replica.presence.trusted = trusted;
-        self.replica.obey(now_us, directive, io);
+        self.replica.ownership.trusted = trusted;
+        self.replica.apply_directive(now_us, directive, io);
     }
 
     /// Does one loop's work of the role, and sends the log. True: there was some.
@@ -79,12 +79,12 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
             State::Following => replica.follow(now_us, io),
             State::Applying { .. } | State::Ready => {
                 replica.take_over(now_us, io);
-                if replica.presence.serves() {
+                if replica.ownership.serves() {
                     replica.serve(now_us, io);
                 }
                 true
             }
-            State::Serving => replica.presence.serves() && replica.serve(now_us, io),
+            State::Serving => replica.ownership.serves() && replica.serve(now_us, io),
         };
         replica.log.send(now_us, io);
         busy
@@ -92,35 +92,35 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
 
     /// Does what need not be done in each loop.
     pub(crate) fn housekeeping(&mut self, now_us: u64, io: &mut Io<N>) {
-        self.answer_queries(now_us, io);
-        self.replica.log.learn_ways(now_us, io);
+        self.handle_queries(now_us, io);
+        self.replica.log.resolve_peers(now_us, io);
         // All shards know the same servers.
         let backends = self.shards().take(1).flat_map(|shard| shard.backends().flatten());
-        io.learn_backends(now_us, backends.filter_map(|server| server.addr));
-        self.unserved.look(now_us, &self.replica, io);
-        self.monitor.follow(now_us, &mut self.replica, io);
+        io.resolve_backends(now_us, backends.filter_map(|backend| backend.addr));
+        self.unserved.poll(now_us, &self.replica, io);
+        self.monitor.sync_shards(now_us, &mut self.replica, io);
     }
 
     /// Takes over what only the first group can find out.
-    pub(crate) fn learn_from(&mut self, first: &Replica<N>) {
-        let (Some(lead), presence) = (&mut self.lead, &mut self.replica.presence) else { return };
-        lead.first_group_differs = first.directive.differs;
+    pub(crate) fn sync_from_first_group(&mut self, first: &Replica<N>) {
+        let (Some(main), ownership) = (&mut self.main, &mut self.replica.ownership) else { return };
+        main.first_group_differs = first.directive.differs;
         if let (true, Some(own), Some(first)) =
-            (presence.vips.is_empty(), &mut presence.conflict, &first.presence.conflict)
+            (ownership.vips.is_empty(), &mut ownership.conflict, &first.ownership.conflict)
         {
             own.served_elsewhere_us = first.served_elsewhere_us;
         }
     }
 
     pub(crate) fn next_deadline_us(&self, io: &Io<N>) -> Option<u64> {
-        let Replica { presence, log, shards, .. } = &self.replica;
-        let serves = presence.serves();
+        let Replica { ownership, log, shards, .. } = &self.replica;
+        let serves = ownership.serves();
         let sessions = log.channels.iter().map(|channel| channel.session.next_deadline_us());
         let others = [
             shards.next_deadline_us().filter(|_| serves),
-            self.lead.as_ref().and_then(|lead| lead.control_plane.next_deadline_us()),
-            presence.claim.map(|claim| claim.announcer.next_deadline_us()),
-            presence.conflict.as_ref().map(|conflict| conflict.next_deadline_us(serves)),
+            self.main.as_ref().and_then(|main| main.control_plane.next_deadline_us()),
+            ownership.claim.map(|claim| claim.announcer.next_deadline_us()),
+            ownership.conflict.as_ref().map(|conflict| conflict.next_deadline_us(serves)),
             self.monitor.next_deadline_us().filter(|_| !io.silent),
         ];
         sessions.chain(others).fold(None, earliest)

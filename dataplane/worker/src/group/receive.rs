@@ -7,24 +7,24 @@ use engine::wire::ethernet;
 use engine::wire::plain::Plain;
 use replication::Path;
 
-use crate::board::worker_of_channel;
 use crate::control_plane::ControlPlane;
-use crate::io::classify::{Class, classify, is_for_service, is_for_us, plain_segment};
-use crate::io::port::came_to;
-use crate::io::{Io, LEAD};
+use crate::io::classify::{Class, classify, fast_path_segment, is_for_service, is_for_us};
+use crate::io::port::is_addressed_to;
+use crate::io::{Io, MAIN_WORKER};
+use crate::mailbox::worker_of_channel;
 use crate::nic::{BURST, Frame, Nic, RxChecksum};
-use crate::replica::replay::{FRAMES_PER_LOOP, Replayed};
+use crate::replica::flood::{FRAMES_PER_ITERATION, NextBuffered};
 use crate::replica::shards::Waiting;
 
 use super::Group;
 
 /// Which ways there are for frames from the service LAN.
 #[derive(Clone, Copy, Debug)]
-struct Ways {
+struct RxMode {
     /// Clients' frames are kept while another node serves.
-    keeps: bool,
+    buffers: bool,
     /// Plain segments have a quick way while this node serves.
-    quick: bool,
+    fast_path: bool,
 }
 
 impl<N: Nic, S: ControlPlane> Group<N, S> {
@@ -41,15 +41,15 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         };
         let lan = &mut io.ports.lan;
         let Some(&to) =
-            self.replica.directive.primary.and_then(|peer| lan.net.peers.get(peer.place()))
+            self.replica.directive.primary.and_then(|peer| lan.net.peers.get(peer.as_usize()))
         else {
             return;
         };
         for frame in frames.take() {
-            if came_to(&frame, self.replica.presence.vmac) {
+            if is_addressed_to(&frame, self.replica.ownership.vmac) {
                 io.counters.lan_rx_bytes += frame.bytes().len() as u64;
                 io.counters.passed_on += 1;
-                lan.send_on(now_us, frame, from, to, &mut io.counters);
+                lan.forward(now_us, frame, from, to, &mut io.counters);
             } else {
                 frames.push(frame);
             }
@@ -58,47 +58,48 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
 
     /// Takes in a burst from the service LAN.
     #[inline(never)]
-    pub(crate) fn take_burst(
+    pub(crate) fn receive_burst(
         &mut self,
         now_us: u64,
         frames: &mut ArrayVec<N::Frame, BURST>,
         io: &mut Io<N>,
     ) {
-        let keeps = self.replica.keeps();
-        let quick = !keeps && self.replica.presence.serves();
-        let ways = Ways { keeps, quick };
-        if quick && self.replica.shards.slots.first().is_some_and(|slot| slot.shard.is_large()) {
-            self.fetch_connections(frames);
+        let buffers = self.replica.is_buffering();
+        let fast_path = !buffers && self.replica.ownership.serves();
+        let mode = RxMode { buffers, fast_path };
+        if fast_path && self.replica.shards.slots.first().is_some_and(|slot| slot.shard.is_large())
+        {
+            self.prefetch_connections(frames);
         }
-        let wanted = io.ports.lan.tap.as_ref().map_or(0, |tap| tap.select(frames));
-        if wanted != 0 {
-            self.capture(now_us, ways, wanted, frames, io);
-        } else if quick && self.replica.has_forwarded() {
+        let selected = io.ports.lan.tap.as_ref().map_or(0, |tap| tap.select(frames));
+        if selected != 0 {
+            self.capture(now_us, mode, selected, frames, io);
+        } else if fast_path && self.replica.has_forwarded() {
             self.forward_burst(now_us, frames, io);
         } else {
-            frames.drain(..).for_each(|frame| self.take_from_lan(now_us, ways, frame, io));
+            frames.drain(..).for_each(|frame| self.receive_lan_frame(now_us, mode, frame, io));
         }
     }
 
-    /// Takes in a burst of which somebody captures the `wanted` frames.
+    /// Takes in a burst of which somebody captures the `selected` frames.
     #[cold]
     fn capture(
         &mut self,
         now_us: u64,
-        ways: Ways,
-        wanted: u32,
+        mode: RxMode,
+        selected: u32,
         frames: &mut ArrayVec<N::Frame, BURST>,
         io: &mut Io<N>,
     ) {
-        for (place, frame) in frames.drain(..).enumerate() {
+        for (index, frame) in frames.drain(..).enumerate() {
             let before = io.counters;
-            let is_wanted = wanted >> place & 1 != 0;
-            if let Some(tap) = io.ports.lan.tap.as_mut().filter(|_| is_wanted) {
+            let is_selected = selected >> index & 1 != 0;
+            if let Some(tap) = io.ports.lan.tap.as_mut().filter(|_| is_selected) {
                 tap.now_ns = io.recorder.began_ns();
                 tap.received(frame.bytes());
             }
-            self.take_from_lan(now_us, ways, frame, io);
-            if let Some(tap) = io.ports.lan.tap.as_mut().filter(|_| is_wanted) {
+            self.receive_lan_frame(now_us, mode, frame, io);
+            if let Some(tap) = io.ports.lan.tap.as_mut().filter(|_| is_selected) {
                 tap.handled(io.counters.dropped_since(&before));
             }
         }
@@ -106,36 +107,37 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
 
     /// Takes in a frame from the service LAN.
     #[inline(always)]
-    fn take_from_lan(&mut self, now_us: u64, ways: Ways, frame: N::Frame, io: &mut Io<N>) {
+    fn receive_lan_frame(&mut self, now_us: u64, mode: RxMode, frame: N::Frame, io: &mut Io<N>) {
         io.counters.lan_rx_bytes += frame.bytes().len() as u64;
-        if ways.keeps && is_for_service(frame.bytes(), self.replica.presence.vmac) {
-            self.replica.board.clients_heard(now_us);
-            let at_us = self.replica.replay_buffer.earliest_arrival_us(now_us);
-            return self.replica.keep(at_us, frame, io);
+        if mode.buffers && is_for_service(frame.bytes(), self.replica.ownership.vmac) {
+            self.replica.mailbox.record_clients_seen(now_us);
+            let at_us = self.replica.flood_buffer.earliest_arrival_us(now_us);
+            return self.replica.buffer_frame(at_us, frame, io);
         }
         let checksum = frame.rx_checksum();
-        let left = if ways.quick { self.take_plain(frame, checksum, io) } else { Some(frame) };
-        if let Some(frame) = left {
-            self.take(now_us, Path::Lan, frame, checksum, io);
+        let unhandled =
+            if mode.fast_path { self.receive_fast_path(frame, checksum, io) } else { Some(frame) };
+        if let Some(frame) = unhandled {
+            self.receive_frame(now_us, Path::Lan, frame, checksum, io);
         }
     }
 
     /// Replays some buffered frames, or drops expired ones. Returns whether there were any to replay.
-    pub(crate) fn replay(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
-        if !self.replica.presence.serves() {
-            self.replica.expire_kept(now_us);
+    pub(crate) fn drain_flood_buffer(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
+        if !self.replica.ownership.serves() {
+            self.replica.expire_buffered(now_us);
             return false;
         }
-        if self.replica.replay_buffer.is_empty() {
-            self.replica.end_replay(now_us, io);
+        if self.replica.flood_buffer.is_empty() {
+            self.replica.end_reinjection(now_us, io);
             return false;
         }
-        for _ in 0..FRAMES_PER_LOOP {
-            match self.replica.next_kept(io) {
-                Replayed::None => break,
-                Replayed::Done => {}
-                Replayed::Frame(frame, checksum) => {
-                    self.take(now_us, Path::Lan, frame, checksum, io)
+        for _ in 0..FRAMES_PER_ITERATION {
+            match self.replica.next_buffered(io) {
+                NextBuffered::None => break,
+                NextBuffered::Done => {}
+                NextBuffered::Frame(frame, checksum) => {
+                    self.receive_frame(now_us, Path::Lan, frame, checksum, io)
                 }
             }
         }
@@ -143,18 +145,18 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
     }
 
     /// Prefetches the connections of a burst, so that their cache misses overlap.
-    fn fetch_connections(&self, frames: &[N::Frame]) {
+    fn prefetch_connections(&self, frames: &[N::Frame]) {
         let shards = &self.replica.shards;
-        let mut places: ArrayVec<(&Shard, Place), BURST> = ArrayVec::new();
+        let mut lookups: ArrayVec<(&Shard, Place), BURST> = ArrayVec::new();
         for frame in frames {
             let packet = frame.bytes().get(ethernet::HEADER_LEN..).unwrap_or_default();
             if let Some(segment) = Plain::read(packet)
                 && let Some(slot) = shards.slot(shards.of_hash(segment.hash()))
             {
-                places.push((&slot.shard, slot.shard.seek(&segment, N::Frame::prefetch)));
+                lookups.push((&slot.shard, slot.shard.seek(&segment, N::Frame::prefetch)));
             }
         }
-        Shard::fetch_all(places.iter().copied(), N::Frame::prefetch);
+        Shard::fetch_all(lookups.iter().copied(), N::Frame::prefetch);
     }
 
     /// Takes in a burst while this node serves forwarded connections. Their plain segments leave at once.
@@ -165,39 +167,43 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         frames: &mut ArrayVec<N::Frame, BURST>,
         io: &mut Io<N>,
     ) {
-        self.replica.fetch_forwarded(frames);
+        self.replica.prefetch_forwarded(frames);
         for frame in frames.drain(..) {
             let replica = &mut self.replica;
             let len = frame.bytes().len() as u64;
-            let left = match is_for_us(frame.bytes(), &replica.presence.vmac, &io.ports.lan.local) {
-                true => replica.forward_plain(now_us, frame, io),
-                false => Some(frame),
-            };
-            match left {
+            let unhandled =
+                match is_for_us(frame.bytes(), &replica.ownership.vmac, &io.ports.lan.local) {
+                    true => replica.forward_fast(now_us, frame, io),
+                    false => Some(frame),
+                };
+            match unhandled {
                 None => io.counters.lan_rx_bytes += len,
-                Some(frame) => self.take_unforwarded(now_us, frame, io),
+                Some(frame) => self.receive_unforwarded(now_us, frame, io),
             }
         }
     }
 
     /// Keeps the code for all other frames out of the loop above.
     #[inline(never)]
-    fn take_unforwarded(&mut self, now_us: u64, frame: N::Frame, io: &mut Io<N>) {
-        self.take_from_lan(now_us, Ways { keeps: false, quick: true }, frame, io);
+    fn receive_unforwarded(&mut self, now_us: u64, frame: N::Frame, io: &mut Io<N>) {
+        self.receive_lan_frame(now_us, RxMode { buffers: false, fast_path: true }, frame, io);
     }
 
     /// Takes in a plain segment of a connection that a shard here has. Anything else comes back.
     #[inline(always)]
-    fn take_plain(
+    fn receive_fast_path(
         &mut self,
         mut frame: N::Frame,
         checksum: RxChecksum,
         io: &mut Io<N>,
     ) -> Option<N::Frame> {
         let replica = &mut self.replica;
-        let Some(segment) =
-            plain_segment(frame.bytes(), checksum, &replica.presence.vmac, &io.ports.lan.local)
-        else {
+        let Some(segment) = fast_path_segment(
+            frame.bytes(),
+            checksum,
+            &replica.ownership.vmac,
+            &io.ports.lan.local,
+        ) else {
             return Some(frame);
         };
         let shard = replica.shards.of_hash(segment.hash());
@@ -209,13 +215,13 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         let (connection, slot) = found;
         let end = ethernet::HEADER_LEN + segment.packet.len();
         frame.truncate(end);
-        let taken = slot.wait(Waiting { frame, slot: connection }, io.recorder.began_ns());
-        io.counters.drop_back_pressure += u64::from(!taken);
+        let accepted = slot.enqueue(Waiting { frame, slot: connection }, io.recorder.began_ns());
+        io.counters.drop_back_pressure += u64::from(!accepted);
         None
     }
 
     /// Dispatches a frame by its class.
-    pub(crate) fn take(
+    pub(crate) fn receive_frame(
         &mut self,
         now_us: u64,
         path: Path,
@@ -224,43 +230,52 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         io: &mut Io<N>,
     ) {
         strip_priority(&mut frame);
-        let Group { replica, lead, .. } = self;
+        let Group { replica, main: lead, .. } = self;
         match classify(frame.bytes(), checksum, &io.ports.at(path).local) {
             Class::Drop(reason) => reason.count(&mut io.counters),
-            Class::Arp(packet) => io.answer_arp(&mut replica.presence, now_us, path, &packet),
-            Class::Neighbour { from, service, message } => {
-                io.answer_neighbour(&mut replica.presence, now_us, path, from, service, &message);
+            Class::Arp(packet) => io.handle_arp(&mut replica.ownership, now_us, path, &packet),
+            Class::Neighbor { from, service, message } => {
+                io.handle_neighbor_message(
+                    &mut replica.ownership,
+                    now_us,
+                    path,
+                    from,
+                    service,
+                    &message,
+                );
             }
-            Class::ListenerQuery => io.report_groups(&replica.presence, path),
+            Class::ListenerQuery => io.report_groups(&replica.ownership, path),
             Class::Icmp { service } => {
-                io.answer_icmp(&replica.presence, now_us, path, frame, service)
+                io.handle_icmp(&replica.ownership, now_us, path, frame, service)
             }
-            Class::IcmpError { packet } => replica.take_icmp_error(now_us, path, frame, packet, io),
+            Class::IcmpError { packet } => {
+                replica.queue_icmp_error(now_us, path, frame, packet, io)
+            }
             Class::Control { source, payload, .. } => {
-                learn_from(now_us, path, source, &frame, io);
+                learn_peer_mac(now_us, path, source, &frame, io);
                 match lead {
                     Some(lead) => lead.control_plane.receive(now_us, path, &frame.bytes()[payload]),
-                    None => io.hand_over(LEAD, path, frame),
+                    None => io.hand_off(MAIN_WORKER, path, frame),
                 }
             }
             Class::Session { peer, channel, payload, .. } => {
                 let owner = worker_of_channel(channel, io.workers);
                 if owner != io.index {
-                    return io.hand_over(owner, path, frame);
+                    return io.hand_off(owner, path, frame);
                 }
                 let datagram = &mut frame.bytes_mut()[payload];
-                let taken = replica.log.receive(now_us, peer, channel, datagram);
-                io.counters.drop_session_datagram += u64::from(!taken);
+                let accepted = replica.log.receive(now_us, peer, channel, datagram);
+                io.counters.drop_session_datagram += u64::from(!accepted);
             }
             Class::ToNode { flow, packet } => {
                 self.monitor.receive(&flow, packet, frame, io);
             }
             Class::Segment { hash, port, packet } => {
                 frame.truncate(packet.end);
-                if !replica.presence.serves() {
-                    replica.take_early(now_us, hash, port, frame, io);
+                if !replica.ownership.serves() {
+                    replica.receive_while_inactive(now_us, hash, port, frame, io);
                 } else if !replica.may_be_ours(port) {
-                    io.refuse_segment(&replica.presence, now_us, &frame, packet);
+                    io.refuse_segment(&replica.ownership, now_us, &frame, packet);
                 } else if let Some(frame) = replica.forward_any(now_us, hash, frame, packet, io) {
                     replica.route(hash, frame, io);
                 }
@@ -269,11 +284,11 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
     }
 }
 
-fn learn_from<N: Nic>(now_us: u64, path: Path, source: Addr, frame: &N::Frame, io: &mut Io<N>) {
+fn learn_peer_mac<N: Nic>(now_us: u64, path: Path, source: Addr, frame: &N::Frame, io: &mut Io<N>) {
     let Ok((link, _)) = ethernet::Header::parse(frame.bytes()) else { return };
     let port = io.ports.at(path);
     if port.net.is_peer(source) {
-        port.see(now_us, source, link.source, &mut io.counters);
+        port.observe(now_us, source, link.source, &mut io.counters);
     }
 }
 

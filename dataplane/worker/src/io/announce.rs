@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn announces_at_once_then_follows_the_schedule() {
+    fn announces_immediately_then_follows_the_schedule() {
         let mut announcer = Announcer::claimed_at(7);
         let times: Vec<u64> = (0..7)
             .map(|_| {

@@ -15,15 +15,15 @@ use engine::wire::{ipv6, mld};
 use replication::Path;
 
 use super::rings::Handoff;
-use super::{Io, Presence};
+use super::{Io, Ownership};
 use crate::nic::Nic;
 
 impl<N: Nic> Io<N> {
     /// Learns from what a neighbour says, and answers it if it asks for an address that we own at
     /// the moment. `service`: it is about a service address.
-    pub(crate) fn answer_neighbour(
+    pub(crate) fn handle_neighbor_message(
         &mut self,
-        presence: &mut Presence,
+        ownership: &mut Ownership,
         now_us: u64,
         path: Path,
         from: Mac,
@@ -31,54 +31,54 @@ impl<N: Nic> Io<N> {
         message: &Message,
     ) {
         match message {
-            Message::Solicitation(asked) => {
-                self.answer_solicitation(presence, now_us, path, from, service, asked);
+            Message::Solicitation(solicitation) => {
+                self.handle_solicitation(ownership, now_us, path, from, service, solicitation);
             }
             Message::Advertisement(advert) if service => {
                 if let (Path::Lan, Some(mac)) = (path, advert.target_mac) {
-                    self.hear_claim(presence, now_us, advert.target.into(), mac);
+                    self.handle_claim(ownership, now_us, advert.target.into(), mac);
                 }
             }
             Message::Advertisement(advert) => {
-                self.hear_advertisement(now_us, path, advert);
+                self.handle_advertisement(now_us, path, advert);
                 if path == Path::Lan && advert.solicited {
-                    self.hear_answer(advert.target.into());
+                    self.handle_probe_reply(advert.target.into());
                 }
             }
         }
     }
 
-    fn answer_solicitation(
+    fn handle_solicitation(
         &mut self,
-        presence: &Presence,
+        ownership: &Ownership,
         now_us: u64,
         path: Path,
         from: Mac,
         service: bool,
-        asked: &Solicitation,
+        solicitation: &Solicitation,
     ) {
-        let serving = presence.serves();
+        let serving = ownership.serves();
         let silent = path == Path::Lan && self.silent;
-        let source = Addr::from(asked.source);
-        let probe = asked.source.is_unspecified();
+        let source = Addr::from(solicitation.source);
+        let probe = solicitation.source.is_unspecified();
         let port = self.ports.at(path);
         // As with ARP, a backup learns from solicitations for the service, so it knows the clients at a takeover.
-        if let Some(mac) = asked.source_mac
+        if let Some(mac) = solicitation.source_mac
             && port.net.on_link(source)
         {
             port.learn(now_us, source, mac, &mut self.counters);
-            self.rings.hand_to_all(|| Handoff::Learned(path, source, mac));
+            self.rings.broadcast(|| Handoff::Learned(path, source, mac));
         }
         let (sender, mac) = if service && serving {
-            (presence.source, presence.vmac)
+            (ownership.source, ownership.vmac)
         } else if !service && (!silent || port.net.is_peer(source)) {
             // Silence is for the service's sake; the peers must be able to tell us our epoch.
             (port.local.mac, port.local.mac)
         } else {
             return;
         };
-        let answer = Advertisement {
-            target: asked.target,
+        let response = Advertisement {
+            target: solicitation.target,
             target_mac: Some(mac),
             solicited: !probe,
             replaces: true,
@@ -86,31 +86,31 @@ impl<N: Nic> Io<N> {
         // RFC 4861 7.2.4: the answer to a sender without an address goes to all nodes.
         let (destination, link) = match probe {
             true => (ipv6::ALL_NODES, Mac::of_group(ipv6::ALL_NODES)),
-            false => (asked.source, asked.source_mac.unwrap_or(from)),
+            false => (solicitation.source, solicitation.source_mac.unwrap_or(from)),
         };
-        let packet = answer.to_bytes(destination);
+        let packet = response.to_bytes(destination);
         if port.send_packet(sender, link, ETHERTYPE_IPV6, &packet, &mut self.counters) {
             self.counters.neighbour_advertisements += 1;
         }
     }
 
     /// RFC 4861 7.2.5. Any worker may have asked, so an answer counts for all of them.
-    fn hear_advertisement(&mut self, now_us: u64, path: Path, advert: &Advertisement) {
+    fn handle_advertisement(&mut self, now_us: u64, path: Path, advert: &Advertisement) {
         let (Some(mac), address) = (advert.target_mac, Addr::from(advert.target)) else { return };
         let port = self.ports.at(path);
-        let heeded = match port.neighbours.known_mac(address) {
+        let accepted = match port.neighbors.known_mac(address) {
             Some(known) => advert.replaces || known == mac,
             None => advert.solicited,
         };
-        if heeded && port.net.on_link(address) {
+        if accepted && port.net.on_link(address) {
             port.learn(now_us, address, mac, &mut self.counters);
-            self.rings.hand_to_all(|| Handoff::Learned(path, address, mac));
+            self.rings.broadcast(|| Handoff::Learned(path, address, mac));
         }
     }
 
     /// Tells all nodes of the LAN that a service address is at our VMAC (RFC 4861 7.2.6).
-    pub(crate) fn advertise(&mut self, presence: &Presence, vip: Addr, from: Mac) {
-        let vmac = presence.vmac;
+    pub(crate) fn advertise(&mut self, ownership: &Ownership, vip: Addr, from: Mac) {
+        let vmac = ownership.vmac;
         let advert = Advertisement {
             target: vip.octets().into(),
             target_mac: Some(vmac),
@@ -126,12 +126,12 @@ impl<N: Nic> Io<N> {
 
     /// Reports the groups in which solicitations for our addresses come, to switches that forward
     /// by listener: those of the service addresses while this node serves.
-    pub(crate) fn report_groups(&mut self, presence: &Presence, path: Path) {
+    pub(crate) fn report_groups(&mut self, ownership: &Ownership, path: Path) {
         if path == Path::Lan && self.silent {
             return;
         }
         // Only the first group gets queries, and answers for all.
-        let serving = presence.serves() || self.ports.lan.local.layout.groups > 1;
+        let serving = ownership.serves() || self.ports.lan.local.layout.groups > 1;
         let port = self.ports.at(path);
         let local = &port.local;
         let Some(source) = local.link_local else { return };

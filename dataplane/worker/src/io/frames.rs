@@ -8,12 +8,12 @@ use engine::wire::{checksum, edit, ethernet, ipv6};
 use crate::nic::{Frame, Nic, Offloads, TxChecksum};
 
 /// Cards refuse to cut a long segment into much smaller ones than these.
-const SMALLEST_TSO_MSS: u16 = 500;
+const MIN_TSO_MSS: u16 = 500;
 
 /// Builds the frame of a plain segment; `address` writes the two MAC addresses of its Ethernet header. `None`: the card
 /// has no frame for it.
 #[inline(always)]
-pub fn plain_frame<N: Nic, const WORDS: usize>(
+pub fn fast_path_frame<N: Nic, const WORDS: usize>(
     nic: &mut N,
     packet: &PlainOutgoing<'_, WORDS>,
     address: impl FnOnce(&mut [u8; ethernet::HEADER_LEN]),
@@ -22,7 +22,7 @@ pub fn plain_frame<N: Nic, const WORDS: usize>(
     let offloads = nic.offloads().for_ip_header(PlainHeader::<WORDS>::IP_LEN);
     let mut frame = nic.allocate()?;
     let len = ethernet::HEADER_LEN + PlainHeader::<WORDS>::LEN + first.len() + second.len();
-    let (link, room) = frame.grow(len)?.split_first_chunk_mut::<{ ethernet::HEADER_LEN }>()?;
+    let (link, buffer) = frame.grow(len)?.split_first_chunk_mut::<{ ethernet::HEADER_LEN }>()?;
     address(link);
     let is_ipv6 = PlainHeader::<WORDS>::IP_LEN == ipv6::HEADER_LEN;
     let ethertype = if is_ipv6 { ethernet::ETHERTYPE_IPV6 } else { ethernet::ETHERTYPE_IPV4 };
@@ -33,16 +33,21 @@ pub fn plain_frame<N: Nic, const WORDS: usize>(
         (true, true) => header.with_pseudo_sum(packet.payload_len),
         (true, false) => header.with_pseudo_sum(packet.payload_len).with_ip_checksum(),
     };
-    header.write(room);
-    let (_, room) = room.split_at_mut(PlainHeader::<WORDS>::LEN);
-    let (room, rest) = room.split_at_mut(first.len());
-    room.copy_from_slice(first);
+    header.write(buffer);
+    let (_, buffer) = buffer.split_at_mut(PlainHeader::<WORDS>::LEN);
+    let (buffer, rest) = buffer.split_at_mut(first.len());
+    buffer.copy_from_slice(first);
     if !second.is_empty() {
         rest.copy_from_slice(second);
     }
     if offloads.tx_tcp_checksum {
         let ip_len = PlainHeader::<WORDS>::IP_LEN;
-        frame.request_tx_checksum(card_work(offloads, ip_len, PlainHeader::<WORDS>::LEN, None));
+        frame.request_tx_checksum(offload_request(
+            offloads,
+            ip_len,
+            PlainHeader::<WORDS>::LEN,
+            None,
+        ));
     }
     Some(frame)
 }
@@ -60,22 +65,22 @@ pub fn segment_frame<N: Nic>(
 
 /// The same for a long segment. `None`: the card will not cut it, so the caller has to.
 #[inline]
-pub fn long_frame<N: Nic>(
+pub fn gso_frame<N: Nic>(
     nic: &mut N,
     packet: &Outgoing<'_>,
     macs: (Mac, Mac),
     mss: u16,
 ) -> Option<N::Frame> {
     let offloads = nic.offloads().for_ip_header(packet.ip_header_len.into());
-    if !cuts(offloads, mss) {
+    if !supports_tso(offloads, mss) {
         return None;
     }
-    fill(nic.allocate_long()?, offloads, packet, macs, Some(mss))
+    fill(nic.allocate_gso()?, offloads, packet, macs, Some(mss))
 }
 
 /// Whether the card cuts long segments into those of this size.
-pub(super) fn cuts(offloads: Offloads, mss: u16) -> bool {
-    offloads.tso && mss >= SMALLEST_TSO_MSS
+pub(super) fn supports_tso(offloads: Offloads, mss: u16) -> bool {
+    offloads.tso && mss >= MIN_TSO_MSS
 }
 
 #[inline(always)]
@@ -91,13 +96,13 @@ fn fill<F: Frame>(
         ipv6::HEADER_LEN => ethernet::ETHERTYPE_IPV6,
         _ => ethernet::ETHERTYPE_IPV4,
     };
-    let room = frame.grow(ethernet::HEADER_LEN + packet.header.len())?;
-    let (link, header) = room.split_first_chunk_mut()?;
+    let buffer = frame.grow(ethernet::HEADER_LEN + packet.header.len())?;
+    let (link, header) = buffer.split_first_chunk_mut()?;
     *link = ethernet::Header { destination, source, ethertype }.to_bytes();
     header.copy_from_slice(packet.header);
     edit::identify(header, ip_len);
-    if let Some(work) = fill_checksums(header, ip_len, packet.payload, offloads, mss) {
-        frame.request_tx_checksum(work);
+    if let Some(offload) = fill_checksums(header, ip_len, packet.payload, offloads, mss) {
+        frame.request_tx_checksum(offload);
     }
     packet.payload.iter().all(|part| frame.append(part)).then_some(frame)
 }
@@ -121,12 +126,12 @@ pub(super) fn fill_checksums(
     if ip_len != ipv6::HEADER_LEN && !offloads.tx_ipv4_checksum {
         checksum::finish_ipv4(&mut header[..ip_len]);
     }
-    Some(card_work(offloads, ip_len, header.len(), mss))
+    Some(offload_request(offloads, ip_len, header.len(), mss))
 }
 
 /// What a card that fills in TCP checksums has to do for a segment.
 #[inline(always)]
-fn card_work(
+fn offload_request(
     offloads: Offloads,
     ip_len: usize,
     headers_len: usize,

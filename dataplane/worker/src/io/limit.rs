@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn allows_its_share_in_each_window() {
+    fn limit_applies_per_window() {
         let mut limit = RateLimit::per_second(30);
         let mut allowed = |now_us| (0..10).filter(|_| limit.allows(now_us)).count();
         assert_eq!(allowed(0), 3);

@@ -1,17 +1,17 @@
 //! Frames in and out of one worker: its ports, the rings to the other workers, and what the node
-//! answers by itself. It belongs to the machine. A group shows it only its [`Presence`].
+//! answers by itself. It belongs to the machine. A group shows it only its [`Ownership`].
 
 pub(crate) mod announce;
-pub(crate) mod answers;
 pub(crate) mod classify;
 pub(crate) mod conflict;
 mod discovery;
 pub mod frames;
 pub(crate) mod lan_probe;
 pub(crate) mod limit;
-pub(crate) mod neighbours;
+pub(crate) mod neighbors;
+mod ownership;
 pub(crate) mod port;
-mod presence;
+pub(crate) mod responses;
 pub(crate) mod rings;
 mod steer;
 
@@ -30,12 +30,12 @@ use crate::nic::Nic;
 
 use self::lan_probe::LanProbe;
 use self::limit::RateLimit;
+pub(crate) use self::ownership::{Claim, Ownership};
 use self::port::Port;
-pub(crate) use self::presence::{Claim, Presence};
 use self::rings::{Handoff, Rings};
 
 /// The worker that runs the control plane.
-pub(crate) const LEAD: u16 = 0;
+pub(crate) const MAIN_WORKER: u16 = 0;
 /// Echo replies of a worker: enough for any monitoring, too few to be of use to a flood.
 const ECHO_REPLIES_PER_SECOND: u32 = 50_000;
 /// Stateless resets of a worker.
@@ -99,7 +99,7 @@ impl<N: Nic> Ports<N> {
     pub fn at(&mut self, path: Path) -> &mut Port<N> {
         match path {
             Path::Lan => &mut self.lan,
-            Path::Link(link) => &mut self.links[link.place()],
+            Path::Link(link) => &mut self.links[link.index()],
         }
     }
 
@@ -112,15 +112,15 @@ impl<N: Nic> Ports<N> {
 
 impl<N: Nic> Io<N> {
     /// Gives a frame to the worker that it is for.
-    pub fn hand_over(&mut self, worker: u16, path: Path, frame: N::Frame) {
-        match self.rings.hand(worker, Handoff::Received(path, frame)) {
+    pub fn hand_off(&mut self, worker: u16, path: Path, frame: N::Frame) {
+        match self.rings.send(worker, Handoff::Received(path, frame)) {
             Ok(()) => self.counters.handed_over += 1,
             Err(_) => self.counters.drop_ring_full += 1,
         }
     }
 
     /// Asks where the servers behind relays are, before a connection to one has to wait for that.
-    pub fn learn_backends(&mut self, now_us: u64, backends: impl Iterator<Item = Addr>) {
+    pub fn resolve_backends(&mut self, now_us: u64, backends: impl Iterator<Item = Addr>) {
         if self.silent {
             return;
         }
@@ -128,10 +128,10 @@ impl<N: Nic> Io<N> {
         backends.for_each(|backend| lan.warm_up(now_us, backend, counters));
     }
 
-    /// Asks neighbours on the service LAN whether they hear this node, if that is `wanted` and due. A
+    /// Asks neighbours on the service LAN whether they hear this node, if that is `enabled` and due. A
     /// silent node asks nobody.
-    pub fn probe_lan(&mut self, now_us: u64, wanted: bool) {
-        if !wanted || self.silent || self.index != LEAD {
+    pub fn probe_lan(&mut self, now_us: u64, enabled: bool) {
+        if !enabled || self.silent || self.index != MAIN_WORKER {
             self.probe = None;
             return;
         }
@@ -140,19 +140,19 @@ impl<N: Nic> Io<N> {
             return;
         }
         let lan = &mut self.ports.lan;
-        let directly = probe.ask(now_us, &lan.worth_asking(now_us));
-        for neighbour in probe.asked() {
-            lan.solicit(*neighbour, directly, &mut self.counters);
+        let unicast = probe.start_round(now_us, &lan.probe_targets(now_us));
+        for neighbor in probe.targets() {
+            lan.solicit(*neighbor, unicast, &mut self.counters);
         }
     }
 
     /// A neighbour on the service LAN has answered a question of this node.
-    pub fn hear_answer(&mut self, by: Addr) {
-        if self.index != LEAD {
+    pub fn handle_probe_reply(&mut self, from: Addr) {
+        if self.index != MAIN_WORKER {
             // A full ring means a busy lead; the next answer will find room.
-            let _full = self.rings.hand(LEAD, Handoff::Answered(by));
+            let _full = self.rings.send(MAIN_WORKER, Handoff::ProbeReply(from));
         } else if let Some(probe) = &mut self.probe {
-            probe.answered(by);
+            probe.record_reply(from);
         }
     }
 }

@@ -4,7 +4,7 @@
 //! A frame of the service is recognised by its IP address. Its source MAC may be the node's own.
 
 mod received;
-mod ways;
+mod resolution;
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ use engine::egress::Outgoing;
 use engine::wire::ethernet::{self, Mac};
 use engine::wire::segment::ip_header_len;
 use engine::wire::{arp, ipv4, ipv6, udp};
-use replication::{MAX_PEERS, PeerIndex, Sending};
+use replication::{MAX_PEERS, OutgoingFrame, PeerIndex};
 
 use crate::capture::{Direction, Tap};
 use crate::config::NetworkConfig;
@@ -23,7 +23,7 @@ use crate::counters::{Counter, Counters};
 use super::classify::Local;
 use super::frames::segment_frame;
 use super::limit::RateLimit;
-use super::neighbours::{Lookup, MOST_WAITING, Neighbours, Waiting};
+use super::neighbors::{Lookup, MAX_WAITING, Neighbors, Waiting};
 use super::rings::{Handoff, Rings};
 use crate::nic::{BURST, Frame, Nic};
 
@@ -45,7 +45,7 @@ pub(crate) struct Port<N: Nic> {
     pub local: Local,
     pub net: NetworkConfig,
     /// The worker that transmits for this one when the card has no queue for it.
-    relay: u16,
+    tx_worker: u16,
     queue: VecDeque<N::Frame>,
     capacity: usize,
     burst: ArrayVec<N::Frame, BURST>,
@@ -55,9 +55,9 @@ pub(crate) struct Port<N: Nic> {
     /// Who the last packet went to.
     last: Option<Recipient>,
     /// Who was learned last, and when.
-    heard: Option<(u64, Addr, Mac)>,
+    last_seen: Option<(u64, Addr, Mac)>,
     single_requests: RateLimit,
-    pub neighbours: Neighbours<N::Frame>,
+    pub neighbors: Neighbors<N::Frame>,
     /// Empty. Packets that waited for a neighbour are in here on their way to the queue.
     ready: Vec<N::Frame>,
     /// Neighbours that were heard last, other nodes apart; the latest first.
@@ -82,32 +82,38 @@ const RECENT: usize = 4;
 /// Requests for senders that may be forged. Each one is a broadcast.
 const SINGLE_REQUESTS_PER_SECOND: u32 = 200;
 /// Those that are worth asking at once: gateways, other nodes, and the above.
-pub(crate) const MOST_ASKED: usize = 2 + MAX_PEERS + RECENT;
+pub(crate) const MAX_PROBE_TARGETS: usize = 2 + MAX_PEERS + RECENT;
 
 impl<N: Nic> Port<N> {
     /// `capacity` frames wait for the card at most.
-    pub fn new(nic: N, local: Local, net: NetworkConfig, relay: u16, capacity: usize) -> Port<N> {
+    pub fn new(
+        nic: N,
+        local: Local,
+        net: NetworkConfig,
+        tx_worker: u16,
+        capacity: usize,
+    ) -> Port<N> {
         Port {
             nic,
             local,
             net,
-            relay,
+            tx_worker,
             queue: VecDeque::with_capacity(capacity),
             capacity,
             burst: ArrayVec::new(),
             refused: 0,
             last: None,
-            heard: None,
+            last_seen: None,
             single_requests: RateLimit::per_second(SINGLE_REQUESTS_PER_SECOND),
-            neighbours: Neighbours::default(),
-            ready: Vec::with_capacity(MOST_WAITING),
+            neighbors: Neighbors::default(),
+            ready: Vec::with_capacity(MAX_WAITING),
             recent: ArrayVec::new(),
             tap: None,
         }
     }
 
     /// Frames that the queue still takes.
-    pub fn room(&self) -> usize {
+    pub fn free_space(&self) -> usize {
         self.capacity - self.backlog()
     }
 
@@ -186,18 +192,18 @@ impl<N: Nic> Port<N> {
             set_destination(&mut frame, last.mac);
             return self.push(frame, counters);
         }
-        let mac = match self.neighbours.lookup(now_us, hop) {
+        let mac = match self.neighbors.lookup(now_us, hop) {
             Lookup::Known(mac) => mac,
             Lookup::Stale(mac) => {
                 // An IPv4 neighbour that has moved receives only broadcasts.
-                self.ask(hop, Some(mac).filter(|_| !hop.is_ipv4()), counters);
+                self.send_request(hop, Some(mac).filter(|_| !hop.is_ipv4()), counters);
                 mac
             }
             Lookup::Unknown => {
-                let service = is_of(&self.local.vips, frame.bytes());
-                match self.neighbours.wait(now_us, hop, service, frame) {
-                    Waiting::Ask => self.ask(hop, None, counters),
-                    Waiting::Asked => {}
+                let service = is_from_vip(&self.local.vips, frame.bytes());
+                match self.neighbors.wait(now_us, hop, service, frame) {
+                    Waiting::SendRequest => self.send_request(hop, None, counters),
+                    Waiting::Pending => {}
                     Waiting::Dropped(frame) => {
                         counters.drop_neighbour_waiting += 1;
                         self.note_dropped(frame.bytes(), Counter::drop_neighbour_waiting);
@@ -276,11 +282,11 @@ impl<N: Nic> Port<N> {
         &mut self,
         now_us: u64,
         to: Destination,
-        sending: Sending<'_>,
+        sending: OutgoingFrame<'_>,
         counters: &mut Counters,
     ) -> bool {
         // Its seal covers more than UDP's checksum would.
-        let (sum, most) = (UdpChecksum::Zero, sending.max_bytes());
+        let (sum, max_len) = (UdpChecksum::Zero, sending.max_bytes());
         let fill = |frame: &mut N::Frame| {
             let start = frame.bytes().len();
             sending.parts().into_iter().all(|part| frame.append(part)) && {
@@ -288,24 +294,24 @@ impl<N: Nic> Port<N> {
                 frame.append(&trailer)
             }
         };
-        self.build_datagram(now_us, to, sum, most, fill, counters)
+        self.build_datagram(now_us, to, sum, max_len, fill, counters)
     }
 
-    /// Sends a datagram that `fill` appends, `most` bytes long at most. False, and nothing sent,
+    /// Sends a datagram that `fill` appends, `max_len` bytes long at most. False, and nothing sent,
     /// when there is no frame for it, it does not fit into one, or there is no address to send it from or to.
     fn build_datagram(
         &mut self,
         now_us: u64,
         to: Destination,
         sum: UdpChecksum,
-        most: usize,
+        max_len: usize,
         fill: impl FnOnce(&mut N::Frame) -> bool,
         counters: &mut Counters,
     ) -> bool {
-        let Some(&destination) = self.net.peers.get(to.peer.place()) else { return false };
-        let Some(own) = self.net.address_beside(destination) else { return false };
+        let Some(&destination) = self.net.peers.get(to.peer.as_usize()) else { return false };
+        let Some(own) = self.net.own_address_for(destination) else { return false };
         let source = own.address;
-        if most > self.max_datagram(to.peer) {
+        if max_len > self.max_datagram(to.peer) {
             counters.drop_too_long += 1;
             return false;
         }
@@ -329,7 +335,7 @@ impl<N: Nic> Port<N> {
     /// Payload of the longest datagram to another node, in bytes. Both ends come to the same, as
     /// they speak the same IP version with each other.
     pub fn max_datagram(&self, peer: PeerIndex) -> usize {
-        let address = self.net.peers.get(peer.place());
+        let address = self.net.peers.get(peer.as_usize());
         let headers =
             address.map_or(ipv6::HEADER_LEN, |peer| ip_header_len(*peer)) + udp::HEADER_LEN;
         usize::from(self.nic.mtu()).saturating_sub(headers)
@@ -382,7 +388,7 @@ impl<N: Nic> Port<N> {
     pub fn holds_service_packet(&self, group: u8) -> bool {
         self.queue.iter().chain(&self.burst).any(|frame| {
             ethernet::Header::parse(frame.bytes()).is_ok_and(|(header, packet)| {
-                is_of_group(&self.local, group, frame.bytes())
+                is_from_group(&self.local, group, frame.bytes())
                     && match header.ethertype {
                         ethernet::ETHERTYPE_IPV4 => true,
                         ethernet::ETHERTYPE_IPV6 => ipv6::Packet::parse(packet)
@@ -395,18 +401,18 @@ impl<N: Nic> Port<N> {
 
     /// Drops the waiting frames of a group, which this node may not send for any more. `None`, or the only group: those
     /// of all groups and of checks.
-    pub fn forget_service(&mut self, group: Option<u8>, counters: &mut Counters) {
+    pub fn drop_service_frames(&mut self, group: Option<u8>, counters: &mut Counters) {
         let (local, before) = (&self.local, self.waiting());
         let is_other = |frame: &N::Frame| match group.filter(|_| local.layout.groups > 1) {
             // Dispatched and directly forwarded frames carry a client's address, and would draw the VMAC back here.
             Some(group) if frame.bytes()[6..12] == local.layout.vmac(local.vmac, group).0 => false,
-            Some(group) => !is_of_group(local, group, frame.bytes()),
-            None => !is_of(&local.vips, frame.bytes()) && !is_tcp(frame.bytes()),
+            Some(group) => !is_from_group(local, group, frame.bytes()),
+            None => !is_from_vip(&local.vips, frame.bytes()) && !is_tcp(frame.bytes()),
         };
         self.queue.retain(is_other);
         self.refused = self.burst[..self.refused].iter().filter(|frame| is_other(frame)).count();
         self.burst.retain(|frame| is_other(frame));
-        let unresolved = self.neighbours.keep_waiting(is_other);
+        let unresolved = self.neighbors.retain_waiting(is_other);
         counters.drop_role_ended += (before - self.waiting() + unresolved) as u64;
     }
 
@@ -417,9 +423,9 @@ impl<N: Nic> Port<N> {
 
     /// Records in the capture that a frame was dropped.
     #[cold]
-    pub fn note_dropped(&mut self, frame: &[u8], why: Counter) {
+    pub fn note_dropped(&mut self, frame: &[u8], reason: Counter) {
         if let Some(tap) = &mut self.tap {
-            tap.dropped(Direction::Sent, frame, why);
+            tap.dropped(Direction::Sent, frame, reason);
         }
     }
 
@@ -446,7 +452,7 @@ impl<N: Nic> Port<N> {
                 }
                 self.nic.transmit(&mut self.burst);
             } else {
-                self.hand_over(rings);
+                self.hand_off(rings);
             }
             if !self.burst.is_empty() {
                 return;
@@ -454,14 +460,14 @@ impl<N: Nic> Port<N> {
         }
     }
 
-    fn hand_over(&mut self, rings: &mut Rings<N::Frame>) {
+    fn hand_off(&mut self, rings: &mut Rings<N::Frame>) {
         let mut kept: ArrayVec<N::Frame, BURST> = ArrayVec::new();
         for frame in self.burst.drain(..) {
             if !kept.is_empty() {
                 kept.push(frame);
                 continue;
             }
-            match rings.hand(self.relay, Handoff::Transmit(self.local.path, frame)) {
+            match rings.send(self.tx_worker, Handoff::Transmit(self.local.path, frame)) {
                 Ok(()) => {}
                 Err(Handoff::Transmit(_, frame)) => kept.push(frame),
                 Err(_) => unreachable!("the ring gives back what it was given"),
@@ -493,12 +499,12 @@ fn emit_without_checksum(ip: &ipv4::Header, ports: (u16, u16), len: usize, out: 
 }
 
 /// Whether a frame speaks in the name of one of `vips`: a packet from there, or an announcement.
-fn is_of(vips: &[Addr], frame: &[u8]) -> bool {
+fn is_from_vip(vips: &[Addr], frame: &[u8]) -> bool {
     sender(frame).is_some_and(|from| vips.contains(&from))
 }
 
-fn is_of_group(local: &Local, group: u8, frame: &[u8]) -> bool {
-    sender(frame).and_then(|from| local.sender_of(frame, from)) == Some(group)
+fn is_from_group(local: &Local, group: u8, frame: &[u8]) -> bool {
+    sender(frame).and_then(|from| local.sending_group(frame, from)) == Some(group)
 }
 
 /// The IP address in whose name a frame is sent.
@@ -533,7 +539,7 @@ const IPV6_SOURCE: usize = 8;
 
 /// Whether a frame was sent to `mac`. Segments for the service that were not sent to its own have
 /// been passed on by the peer: their source says nothing of who sent them.
-pub(crate) fn came_to(frame: &impl Frame, mac: Mac) -> bool {
+pub(crate) fn is_addressed_to(frame: &impl Frame, mac: Mac) -> bool {
     frame.bytes().get(..6) == Some(&mac.0[..])
 }
 

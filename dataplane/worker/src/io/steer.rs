@@ -19,53 +19,53 @@ impl Local {
     pub fn group_of(&self, frame: &[u8]) -> u8 {
         let packet = frame.get(ethernet::HEADER_LEN..).unwrap_or_default();
         let group = match Plain::read(packet) {
-            Some(segment) => self.of_flow(segment.flow().local.addr, segment.hash()),
-            None => self.of_other(frame, packet),
+            Some(segment) => self.group_of_flow(segment.flow().local.addr, segment.hash()),
+            None => self.group_of_other(frame, packet),
         };
         group.unwrap_or(0)
     }
 
     #[inline(never)]
-    fn of_other(&self, frame: &[u8], ip: &[u8]) -> Option<u8> {
+    fn group_of_other(&self, frame: &[u8], ip: &[u8]) -> Option<u8> {
         match classify(frame, RxChecksum::Good, self) {
             Class::Control { group, .. } | Class::Session { group, .. } => Some(group),
-            Class::Segment { hash, .. } => self.of_flow(destination_of(ip)?, hash),
+            Class::Segment { hash, .. } => self.group_of_flow(destination_of(ip)?, hash),
             Class::IcmpError { packet } => {
                 let flow = IcmpError::parse(&frame[packet]).ok()?.flow;
-                self.of_flow(flow.local.addr, flow_hash(&flow))
+                self.group_of_flow(flow.local.addr, flow_hash(&flow))
             }
-            Class::Icmp { .. } => self.of_address(destination_of(ip)?),
-            Class::Arp(arp) => {
-                self.of_address(arp.sender_ip.into()).or(self.of_address(arp.target_ip.into()))
+            Class::Icmp { .. } => self.group_of_address(destination_of(ip)?),
+            Class::Arp(arp) => self
+                .group_of_address(arp.sender_ip.into())
+                .or(self.group_of_address(arp.target_ip.into())),
+            Class::Neighbor { message: ndp::Message::Solicitation(message), .. } => {
+                self.group_of_address(message.target.into())
             }
-            Class::Neighbour { message: ndp::Message::Solicitation(it), .. } => {
-                self.of_address(it.target.into())
-            }
-            Class::Neighbour { message: ndp::Message::Advertisement(it), .. } => {
-                self.of_address(it.target.into())
+            Class::Neighbor { message: ndp::Message::Advertisement(message), .. } => {
+                self.group_of_address(message.target.into())
             }
             Class::ListenerQuery | Class::ToNode { .. } | Class::Drop(_) => None,
         }
     }
 
     /// The group that sends this frame from the service address `vip`.
-    pub fn sender_of(&self, frame: &[u8], vip: Addr) -> Option<u8> {
+    pub fn sending_group(&self, frame: &[u8], vip: Addr) -> Option<u8> {
         match Segment::parse(frame.get(ethernet::HEADER_LEN..)?, Checksums::Trusted) {
-            Ok(segment) => self.of_flow(vip, segment.hash),
-            Err(_) => self.of_address(vip),
+            Ok(segment) => self.group_of_flow(vip, segment.hash),
+            Err(_) => self.group_of_address(vip),
         }
     }
 
     /// The group that announces a service address.
-    pub fn of_address(&self, vip: Addr) -> Option<u8> {
-        self.layout.of_address(&self.vips, vip)
+    pub fn group_of_address(&self, vip: Addr) -> Option<u8> {
+        self.layout.group_of_address(&self.vips, vip)
     }
 
     #[inline]
-    fn of_flow(&self, vip: Addr, hash: u32) -> Option<u8> {
+    fn group_of_flow(&self, vip: Addr, hash: u32) -> Option<u8> {
         match self.layout.split {
-            Split::Address => self.of_address(vip),
-            Split::Hash => self.vips.contains(&vip).then(|| self.layout.of_hash(hash)),
+            Split::Address => self.group_of_address(vip),
+            Split::Hash => self.vips.contains(&vip).then(|| self.layout.group_of_hash(hash)),
         }
     }
 }

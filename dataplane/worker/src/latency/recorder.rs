@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use replication::{Lane, Lsn};
+use replication::{GateQueue, Lsn};
 
 use super::Latency;
 use super::runs::{Run, Runs};
@@ -24,14 +24,14 @@ pub(crate) struct Recorder {
     ready_ns: u64,
     /// The segments that the shards had been given before this poll.
     segments: u64,
-    to_card: Runs,
-    logs: Box<[OfLog]>,
+    to_nic: Runs,
+    logs: Box<[LogState]>,
 }
 
 /// What waits for the log of one group.
 #[derive(Debug)]
-struct OfLog {
-    in_gate: [Runs; Lane::ALL.len()],
+struct LogState {
+    in_gate: [Runs; GateQueue::ALL.len()],
     /// The polls that handed something to the link, and when they did.
     batches: VecDeque<(Lsn, u64)>,
     last: Lsn,
@@ -39,8 +39,8 @@ struct OfLog {
 
 impl Recorder {
     pub fn new(groups: u8) -> Recorder {
-        let log = |_| OfLog {
-            in_gate: Lane::ALL.map(|_| Runs::new(MAX_RUNS)),
+        let log = |_| LogState {
+            in_gate: GateQueue::ALL.map(|_| Runs::new(MAX_RUNS)),
             batches: VecDeque::with_capacity(MAX_BATCHES),
             last: Lsn::START,
         };
@@ -50,7 +50,7 @@ impl Recorder {
             began_ns: 0,
             ready_ns: 0,
             segments: 0,
-            to_card: Runs::new(MAX_RUNS),
+            to_nic: Runs::new(MAX_RUNS),
             logs: (0..groups).map(log).collect(),
         }
     }
@@ -83,11 +83,11 @@ impl Recorder {
     /// All that count hold what was logged up to the poll with this LSN.
     pub fn confirmed(&mut self, group: u8, lsn: Lsn) {
         let log = &mut self.logs[usize::from(group)];
-        while let Some((last, handed_ns)) = log.batches.front() {
+        while let Some((last, sent_ns)) = log.batches.front() {
             if *last > lsn {
                 break;
             }
-            let rtt_ns = self.began_ns.saturating_sub(*handed_ns);
+            let rtt_ns = self.began_ns.saturating_sub(*sent_ns);
             self.latency.link_rtt_ns.saturating_record(rtt_ns);
             log.batches.pop_front();
         }
@@ -99,15 +99,15 @@ impl Recorder {
         &mut self,
         group: u8,
         rx_ns: Option<u64>,
-        into_gate: [usize; Lane::ALL.len()],
+        into_gate: [usize; GateQueue::ALL.len()],
         into_queue: usize,
     ) {
         let log = &mut self.logs[usize::from(group)];
         let run = |packets: usize| Run { rx_ns, step_ns: self.began_ns, packets: packets as u64 };
-        for (in_lane, packets) in log.in_gate.iter_mut().zip(into_gate) {
-            in_lane.push(run(packets));
+        for (in_queue, packets) in log.in_gate.iter_mut().zip(into_gate) {
+            in_queue.push(run(packets));
         }
-        self.to_card.push(run(into_queue));
+        self.to_nic.push(run(into_queue));
     }
 
     /// What was logged up to the poll with LSN `last` was handed to the link. `segments`: all that
@@ -129,20 +129,20 @@ impl Recorder {
     }
 
     /// The gate let so many packets of a lane go, to the LAN port's queue.
-    pub fn released(&mut self, group: u8, lane: Lane, packets: usize) {
+    pub fn released(&mut self, group: u8, queue: GateQueue, packets: usize) {
         let log = &mut self.logs[usize::from(group)];
-        let Recorder { latency, ready_ns, to_card, .. } = self;
-        log.in_gate[lane.place()].take(packets as u64, |run| {
+        let Recorder { latency, ready_ns, to_nic, .. } = self;
+        log.in_gate[queue.index()].take(packets as u64, |run| {
             let waited_ns = ready_ns.saturating_sub(run.step_ns);
             latency.gate_ns.saturating_record_n(waited_ns, run.packets);
-            to_card.push(run);
+            to_nic.push(run);
         });
     }
 
     /// A busy poll ends. The card took `frames` of the LAN port's queue, in which nothing is left if `drained`.
     pub fn end(&mut self, now_ns: u64, frames: usize, drained: bool) {
-        let Recorder { latency, to_card, began_ns, .. } = self;
-        to_card.take(frames as u64, |run| {
+        let Recorder { latency, to_nic, began_ns, .. } = self;
+        to_nic.take(frames as u64, |run| {
             if let Some(rx_ns) = run.rx_ns {
                 let took_ns = now_ns.saturating_sub(rx_ns);
                 latency.rx_to_tx_ns.saturating_record_n(took_ns, run.packets);
@@ -150,7 +150,7 @@ impl Recorder {
         });
         if drained {
             // What is left was dropped or waits for its neighbour's address.
-            to_card.clear();
+            to_nic.clear();
         }
         latency.poll_ns.saturating_record(now_ns.saturating_sub(*began_ns));
     }
@@ -184,18 +184,18 @@ mod tests {
 
     /// One poll with two packets into the gate, a later one that sets them free.
     #[test]
-    fn confirmed_packets_are_timed_from_their_input_to_the_card() {
+    fn confirmed_packets_are_timed_from_their_input_to_the_nic() {
         let mut recorder = Recorder::new(1);
         recorder.begin(1_000);
         recorder.stepped(0, Some(400), [2, 0], 0);
         recorder.ready(0, 3_000, 5, Lsn(1));
-        recorder.released(0, Lane::All, 0);
+        recorder.released(0, GateQueue::All, 0);
         recorder.end(4_000, 0, true);
 
         recorder.begin(50_000);
         recorder.confirmed(0, Lsn(1));
         recorder.ready(0, 51_000, 5, Lsn(1));
-        recorder.released(0, Lane::All, 2);
+        recorder.released(0, GateQueue::All, 2);
         recorder.end(54_000, 2, true);
 
         let latency = recorder.latency();
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_that_pass_others_keep_their_own_times() {
+    fn packets_released_out_of_order_keep_their_timestamps() {
         let mut recorder = Recorder::new(1);
         recorder.begin(1_000);
         recorder.stepped(0, None, [1, 0], 0);
@@ -215,14 +215,14 @@ mod tests {
         recorder.stepped(0, None, [0, 1], 0);
         recorder.begin(50_000);
         recorder.ready(0, 51_000, 0, Lsn(1));
-        recorder.released(0, Lane::Majority, 1);
+        recorder.released(0, GateQueue::Majority, 1);
         assert_about(&recorder.latency().gate_ns, 1, 10_000, 10_000);
-        recorder.released(0, Lane::All, 1);
+        recorder.released(0, GateQueue::All, 1);
         assert_about(&recorder.latency().gate_ns, 2, 10_000, 50_000);
     }
 
     #[test]
-    fn packets_that_wait_for_the_card_are_timed_when_it_takes_them() {
+    fn queued_packets_are_timed_when_the_nic_accepts_them() {
         let mut recorder = Recorder::new(1);
         recorder.begin(1_000);
         recorder.stepped(0, Some(1_000), [0, 0], 3);
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_of_timers_have_no_input_and_dropped_ones_no_end() {
+    fn timer_packets_and_dropped_packets_are_not_timed() {
         let mut recorder = Recorder::new(1);
         recorder.begin(1_000);
         recorder.stepped(0, None, [0, 0], 1);
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ended_log_and_an_emptied_gate_are_forgotten() {
+    fn ended_log_and_discarded_packets_are_not_timed() {
         let mut recorder = Recorder::new(1);
         recorder.begin(1_000);
         recorder.stepped(0, Some(1_000), [1, 0], 0);
@@ -257,13 +257,13 @@ mod tests {
         recorder.ready(0, 3_500, 1, Lsn(7));
         recorder.begin(5_000);
         recorder.confirmed(0, Lsn(7));
-        recorder.released(0, Lane::All, 1);
+        recorder.released(0, GateQueue::All, 1);
         assert_about(&recorder.latency().link_rtt_ns, 1, 1_500, 1_500);
         assert!(recorder.latency().gate_ns.is_empty());
     }
 
     #[test]
-    fn each_polls_batch_is_timed_once_however_they_are_confirmed() {
+    fn each_batch_is_timed_exactly_once() {
         let mut recorder = Recorder::new(1);
         for (began_ns, last) in [(1_000, 1), (2_000, 3), (3_000, 3)] {
             recorder.begin(began_ns);

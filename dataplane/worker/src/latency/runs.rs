@@ -13,7 +13,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    fn is_like(&self, other: &Run) -> bool {
+    fn has_same_times(&self, other: &Run) -> bool {
         self.rx_ns == other.rx_ns && self.step_ns == other.step_ns
     }
 }
@@ -38,7 +38,7 @@ impl Runs {
         }
         let full = self.runs.len() == self.capacity;
         match self.runs.back_mut() {
-            Some(last) if full || last.is_like(&run) => last.packets += run.packets,
+            Some(last) if full || last.has_same_times(&run) => last.packets += run.packets,
             _ => self.runs.push_back(run),
         }
     }
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_keep_their_order_and_their_times() {
+    fn packets_keep_their_order_and_timestamps() {
         let mut runs = Runs::new(4);
         for step in [run(1, 2), run(1, 3), run(2, 0), run(2, 4)] {
             runs.push(step);

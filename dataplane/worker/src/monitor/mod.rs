@@ -1,6 +1,6 @@
 //! Runs the health checks in the lead's loop. Each node checks from its own address, whatever its role, so a backup
 //! knows whether it could serve. Checks are neither logged nor gated. The primary logs their results as orders to its
-//! shards ([`Monitor::follow`]).
+//! shards ([`Monitor::sync_shards`]).
 
 mod egress;
 pub(crate) mod unserved;
@@ -18,7 +18,7 @@ use replication::Path;
 
 use crate::checks::{Finding, Findings, Prober};
 use crate::config::WorkerConfig;
-use crate::io::{Io, LEAD};
+use crate::io::{Io, MAIN_WORKER};
 use crate::nic::{BURST, Frame, Nic};
 use crate::replica::Replica;
 use crate::replica::shards::Shards;
@@ -27,19 +27,19 @@ use self::egress::CheckEgress;
 use self::watch::Watch;
 
 /// Time between two looks at what shards think of the servers.
-const LOOK_EVERY_US: u64 = 10_000;
+const SYNC_INTERVAL_US: u64 = 10_000;
 
 /// One worker's part in the checks.
 pub(crate) struct Monitor<F> {
     findings: Arc<Findings>,
     /// This one makes the checks for the node.
-    leads: bool,
+    runs_checks: bool,
     /// The lead's, if there is something to check.
-    lead: Option<Lead<F>>,
-    next_look_us: u64,
+    checker: Option<Checker<F>>,
+    next_sync_us: u64,
 }
 
-struct Lead<F> {
+struct Checker<F> {
     prober: Prober,
     watch: Watch,
     /// Frames with segments of checks that came in this loop.
@@ -48,9 +48,9 @@ struct Lead<F> {
 
 impl<F: Frame> Monitor<F> {
     /// Those of a node's worker.
-    pub fn new(leads: bool, node: &WorkerConfig, findings: &Arc<Findings>) -> Monitor<F> {
+    pub fn new(runs_checks: bool, node: &WorkerConfig, findings: &Arc<Findings>) -> Monitor<F> {
         let findings = Arc::clone(findings);
-        let lead = || Lead {
+        let checker = || Checker {
             prober: Prober::new(
                 Arc::clone(&findings),
                 node.lan.addresses.iter().map(|own| own.address),
@@ -59,16 +59,21 @@ impl<F: Frame> Monitor<F> {
             watch: Watch::new(findings.checks.len()),
             received: ArrayVec::new(),
         };
-        let lead = (leads && !findings.checks.is_empty()).then(lead);
-        Monitor { findings, leads, lead, next_look_us: 0 }
+        let checker = (runs_checks && !findings.checks.is_empty()).then(checker);
+        Monitor { findings, runs_checks, checker, next_sync_us: 0 }
     }
 
     /// Switches to the current configuration, and keeps the results of servers that remain.
-    fn renew<N: Nic<Frame = F>>(&mut self, now_us: u64, findings: &Arc<Findings>, io: &mut Io<N>) {
-        let old = std::mem::replace(self, Monitor::new(self.leads, &io.node, findings));
-        let Some(mut old) = old.lead else { return };
-        if let Some(new) = &mut self.lead {
-            new.prober.learn_from(&old.prober);
+    fn reconfigure<N: Nic<Frame = F>>(
+        &mut self,
+        now_us: u64,
+        findings: &Arc<Findings>,
+        io: &mut Io<N>,
+    ) {
+        let old = std::mem::replace(self, Monitor::new(self.runs_checks, &io.node, findings));
+        let Some(mut old) = old.checker else { return };
+        if let Some(new) = &mut self.checker {
+            new.prober.inherit_results(&old.prober);
         }
         if !io.silent {
             let Io { ports, counters, .. } = io;
@@ -84,18 +89,20 @@ impl<F: Frame> Monitor<F> {
         mut frame: F,
         io: &mut Io<N>,
     ) {
-        if !self.findings.has(flow) {
+        if !self.findings.is_check_flow(flow) {
             io.counters.drop_protocol += 1;
             return;
         }
-        let Some(lead) = &mut self.lead else { return io.hand_over(LEAD, Path::Lan, frame) };
+        let Some(checker) = &mut self.checker else {
+            return io.hand_off(MAIN_WORKER, Path::Lan, frame);
+        };
         frame.truncate(packet.end);
-        io.counters.drop_back_pressure += u64::from(lead.received.try_push(frame).is_err());
+        io.counters.drop_back_pressure += u64::from(checker.received.try_push(frame).is_err());
     }
 
     /// Has the lead check what is due.
     pub fn run<N: Nic<Frame = F>>(&mut self, now_us: u64, io: &mut Io<N>) {
-        let Some(Lead { prober, received, .. }) = &mut self.lead else { return };
+        let Some(Checker { prober, received, .. }) = &mut self.checker else { return };
         if io.silent {
             received.clear();
             return prober.pause(now_us);
@@ -112,48 +119,48 @@ impl<F: Frame> Monitor<F> {
     }
 
     /// Passes the results of the checks to the shards, while this node serves.
-    pub fn follow<N: Nic<Frame = F>>(
+    pub fn sync_shards<N: Nic<Frame = F>>(
         &mut self,
         now_us: u64,
         replica: &mut Replica<N>,
         io: &mut Io<N>,
     ) {
         if !Arc::ptr_eq(&self.findings, &replica.config.checks) {
-            self.renew(now_us, &replica.config.checks, io);
+            self.reconfigure(now_us, &replica.config.checks, io);
         }
-        if now_us < self.next_look_us {
+        if now_us < self.next_sync_us {
             return;
         }
-        let Monitor { findings, lead, next_look_us, .. } = self;
+        let Monitor { findings, checker, next_sync_us, .. } = self;
         let Shards { slots, known, .. } = &replica.shards;
         // Pools may have other places in settings that it does not go by yet.
         let slot = slots.first().filter(|slot| slot.settings == known.current);
-        if let (LEAD, Some(shard)) = (io.index, slot.map(|slot| &slot.shard)) {
-            findings.follow(|pool| {
+        if let (MAIN_WORKER, Some(shard)) = (io.index, slot.map(|slot| &slot.shard)) {
+            findings.update_addresses(|pool| {
                 shard
                     .backends_of(pool)
                     .map(|backend| backend.addr.unwrap_or(Addr::UNSPECIFIED_IPV4))
             });
         }
-        let all = replica.apply_findings(findings, io, |order, check, io| {
-            if let Some(Lead { prober, .. }) = lead {
-                let fault = check.and_then(|check| prober.fault(check, order.server));
-                watch::report(now_us, order, fault, io);
+        let all_applied = replica.apply_findings(findings, io, |command, check, io| {
+            if let Some(Checker { prober, .. }) = checker {
+                let fault = check.and_then(|check| prober.fault(check, command.server));
+                watch::report(now_us, command, fault, io);
             }
         });
-        *next_look_us = if all { now_us + LOOK_EVERY_US } else { now_us };
-        if let Some(Lead { watch, .. }) = lead {
-            watch.look(now_us, findings, replica, io);
+        *next_sync_us = if all_applied { now_us + SYNC_INTERVAL_US } else { now_us };
+        if let Some(Checker { watch, .. }) = checker {
+            watch.poll(now_us, findings, replica, io);
         }
     }
 
     /// When the lead's next check is due.
     pub fn next_deadline_us(&self) -> Option<u64> {
-        self.lead.as_ref().map(|lead| lead.prober.next_deadline_us())
+        self.checker.as_ref().map(|checker| checker.prober.next_deadline_us())
     }
 
     /// What the lead knows of each server.
     pub fn findings(&self, now_us: u64) -> impl Iterator<Item = Finding> {
-        self.lead.iter().flat_map(move |lead| lead.prober.findings(now_us))
+        self.checker.iter().flat_map(move |checker| checker.prober.findings(now_us))
     }
 }

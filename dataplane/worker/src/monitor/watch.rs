@@ -26,23 +26,23 @@ struct Pool {
 /// Emits the event for an order that the primary's checks gave.
 pub(super) fn report<N: Nic>(
     now_us: u64,
-    order: &ServerOrder,
+    command: &ServerOrder,
     fault: Option<Fault>,
     io: &mut Io<N>,
 ) {
-    let ServerOrder { pool, server, change, .. } = *order;
-    let fault = fault.unwrap_or(Fault::NoAnswer);
+    let ServerOrder { pool, server: backend, change, .. } = *command;
+    let fault = fault.unwrap_or(Fault::NoResponse);
     io.events.emit(
         now_us,
         match change {
-            ServerChange::Down => Event::BackendDown { pool, server, fault },
-            _ => Event::BackendUp { pool, server },
+            ServerChange::Down => Event::BackendDown { pool, backend, fault },
+            _ => Event::BackendUp { pool, backend },
         },
     );
 }
 
 /// Time in which a primary finds out, too, that a server is gone.
-fn patience_us(check: &PoolCheck) -> u64 {
+fn detection_time_us(check: &PoolCheck) -> u64 {
     u64::from(check.fall + 1) * check.every_us + check.timeout_us
 }
 
@@ -53,27 +53,27 @@ impl Watch {
     }
 
     /// Looks for pools of which no server is up.
-    pub fn look<N: Nic>(
+    pub fn poll<N: Nic>(
         &mut self,
         now_us: u64,
         findings: &Findings,
         replica: &Replica<N>,
         io: &mut Io<N>,
     ) {
-        let (serves, follows) = (replica.presence.serves(), replica.state == State::Following);
-        for ((place, check), watched) in findings.checks.iter().enumerate().zip(&mut self.pools) {
+        let (serves, follows) = (replica.ownership.serves(), replica.state == State::Following);
+        for ((index, check), watched) in findings.checks.iter().enumerate().zip(&mut self.pools) {
             let pool = check.pool;
-            let none_is_up = findings.all_are_down(place);
-            if serves && none_is_up && !watched.is_down {
+            let all_down = findings.all_are_down(index);
+            if serves && all_down && !watched.is_down {
                 io.events.emit(now_us, Event::PoolDown { pool });
             }
-            watched.is_down = serves && none_is_up;
-            if !(follows && none_is_up && replica.has_server_up(pool)) {
+            watched.is_down = serves && all_down;
+            if !(follows && all_down && replica.has_backend_up(pool)) {
                 (watched.unreachable_since_us, watched.is_reported) = (None, false);
                 continue;
             }
             let since_us = *watched.unreachable_since_us.get_or_insert(now_us);
-            if !watched.is_reported && now_us - since_us >= patience_us(check) {
+            if !watched.is_reported && now_us - since_us >= detection_time_us(check) {
                 watched.is_reported = true;
                 io.events.emit(now_us, Event::BackendsUnreachable { pool });
             }

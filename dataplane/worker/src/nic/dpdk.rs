@@ -13,7 +13,7 @@ use crate::counters::Counters;
 pub struct DpdkNic {
     queues: Option<QueuePair>,
     pool: Mempool,
-    long: Option<Mempool>,
+    gso_pool: Option<Mempool>,
     mac: Mac,
     mtu: u16,
     offloads: Offloads,
@@ -23,14 +23,14 @@ impl DpdkNic {
     /// A share of `port`, whose address is `mac`.
     #[must_use]
     pub fn new(port: &dpdk::Port, mac: Mac, queues: Option<QueuePair>, pool: Mempool) -> DpdkNic {
-        let (has, long) = (port.offloads(), port.long_frames().send);
+        let (supported, gso_pool) = (port.offloads(), port.long_frames().send);
         let offloads = Offloads {
-            tx_ipv4_checksum: has.tx_ipv4_checksum,
-            tx_tcp_checksum: has.tx_tcp_checksum,
-            tso: long.is_some(),
+            tx_ipv4_checksum: supported.tx_ipv4_checksum,
+            tx_tcp_checksum: supported.tx_tcp_checksum,
+            tso: gso_pool.is_some(),
             ipv4_only: !port.offloads_ipv6(),
         };
-        DpdkNic { queues, pool, long, mac, mtu: port.mtu(), offloads }
+        DpdkNic { queues, pool, gso_pool, mac, mtu: port.mtu(), offloads }
     }
 }
 
@@ -73,8 +73,8 @@ impl Nic for DpdkNic {
     }
 
     #[inline]
-    fn allocate_long(&mut self) -> Option<Mbuf> {
-        self.long?.allocate()
+    fn allocate_gso(&mut self) -> Option<Mbuf> {
+        self.gso_pool?.allocate()
     }
 
     #[inline]
@@ -126,7 +126,7 @@ impl Frame for Mbuf {
     }
 
     #[inline]
-    fn is_unfinished(&self) -> bool {
+    fn needs_offload(&self) -> bool {
         Mbuf::is_unfinished(self)
     }
 
@@ -141,8 +141,8 @@ impl Frame for Mbuf {
     }
 
     #[inline]
-    fn request_tx_checksum(&mut self, work: TxChecksum) {
-        let TxChecksum { l2_len, l3_len, is_ipv6, ipv4, tcp, l4_len, mss } = work;
+    fn request_tx_checksum(&mut self, request: TxChecksum) {
+        let TxChecksum { l2_len, l3_len, is_ipv6, ipv4, tcp, l4_len, mss } = request;
         Mbuf::request_tx_checksum(
             self,
             dpdk::TxChecksum { l2_len, l3_len, l4_len, is_ipv6, ipv4, tcp, udp: false },

@@ -14,18 +14,18 @@ pub struct MemoryFrame<T = ()> {
     /// From the Ethernet header on.
     pub bytes: Vec<u8>,
     /// Its greatest length.
-    pub room: usize,
+    pub capacity: usize,
     /// It arrived as several segments of this size.
     pub mss: Option<u16>,
     /// What the card is asked to do.
-    pub work: Option<TxChecksum>,
+    pub tx_request: Option<TxChecksum>,
     _lease: T,
 }
 
 impl<T> MemoryFrame<T> {
-    /// A frame that may grow to `room` bytes.
-    pub fn new(bytes: Vec<u8>, room: usize, lease: T) -> Self {
-        MemoryFrame { bytes, room, mss: None, work: None, _lease: lease }
+    /// A frame that may grow to `capacity` bytes.
+    pub fn new(bytes: Vec<u8>, capacity: usize, lease: T) -> Self {
+        MemoryFrame { bytes, capacity, mss: None, tx_request: None, _lease: lease }
     }
 }
 
@@ -39,7 +39,7 @@ impl<T: Send> Frame for MemoryFrame<T> {
     }
 
     fn append(&mut self, bytes: &[u8]) -> bool {
-        let fits = self.bytes.len() + bytes.len() <= self.room;
+        let fits = self.bytes.len() + bytes.len() <= self.capacity;
         if fits {
             self.bytes.extend_from_slice(bytes);
         }
@@ -47,12 +47,12 @@ impl<T: Send> Frame for MemoryFrame<T> {
     }
 
     fn grow(&mut self, count: usize) -> Option<&mut [u8]> {
-        let old = self.bytes.len();
-        if old + count > self.room {
+        let old_len = self.bytes.len();
+        if old_len + count > self.capacity {
             return None;
         }
-        self.bytes.resize(old + count, 0xaa);
-        Some(&mut self.bytes[old..])
+        self.bytes.resize(old_len + count, 0xaa);
+        Some(&mut self.bytes[old_len..])
     }
 
     fn truncate(&mut self, len: usize) {
@@ -71,8 +71,8 @@ impl<T: Send> Frame for MemoryFrame<T> {
         self.mss = None;
     }
 
-    fn request_tx_checksum(&mut self, work: TxChecksum) {
-        self.work = Some(work);
+    fn request_tx_checksum(&mut self, tx_request: TxChecksum) {
+        self.tx_request = Some(tx_request);
     }
 }
 
@@ -102,12 +102,12 @@ impl Wire {
     }
 
     /// While it is not plugged in, the card takes no frames.
-    pub fn plug_in(&self, plugged: bool) {
+    pub fn set_plugged(&self, plugged: bool) {
         self.lock().unplugged = !plugged;
     }
 
     /// Loses the frames that wait to be received by the card.
-    pub fn forget_input(&self) {
+    pub fn discard_input(&self) {
         self.lock().to_nic.clear();
     }
 
@@ -169,19 +169,22 @@ impl Nic for MemoryNic {
         let mut queues = self.wire.lock();
         while !into.is_full() {
             let Some(bytes) = queues.to_nic.pop_front() else { break };
-            let room = bytes.len();
-            into.push(MemoryFrame::new(bytes, room, ()));
+            let capacity = bytes.len();
+            into.push(MemoryFrame::new(bytes, capacity, ()));
         }
     }
 
     fn allocate(&mut self) -> Option<MemoryFrame> {
-        let room = ethernet::HEADER_LEN + usize::from(self.mtu);
-        Some(MemoryFrame::new(Vec::with_capacity(room), room, ()))
+        let capacity = ethernet::HEADER_LEN + usize::from(self.mtu);
+        Some(MemoryFrame::new(Vec::with_capacity(capacity), capacity, ()))
     }
 
     fn transmit(&mut self, burst: &mut ArrayVec<MemoryFrame, BURST>) {
         assert!(self.has_queues, "a share without queues is asked to transmit");
-        assert!(burst.iter().all(|frame| frame.work.is_none()), "this card offers no offloads");
+        assert!(
+            burst.iter().all(|frame| frame.tx_request.is_none()),
+            "this card offers no offloads"
+        );
         let mut queues = self.wire.lock();
         if !queues.unplugged {
             queues.from_nic.extend(burst.drain(..).map(|frame| frame.bytes));

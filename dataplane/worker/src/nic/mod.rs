@@ -85,7 +85,7 @@ pub trait Frame: Send + Sized {
     /// What the card says about a received frame's checksums.
     fn rx_checksum(&self) -> RxChecksum;
     /// Whether a received frame cannot go onto a wire as it is: it is a long segment, or its checksum is partial.
-    fn is_unfinished(&self) -> bool {
+    fn needs_offload(&self) -> bool {
         self.rx_mss().is_some()
     }
     /// Payload bytes of the segments that a received long one stands for.
@@ -96,7 +96,7 @@ pub trait Frame: Send + Sized {
     fn reuse(&mut self);
     /// Asks the card to fill in checksums when it sends the frame. Only what
     /// [`Nic::offloads`] promises may be asked for.
-    fn request_tx_checksum(&mut self, work: TxChecksum);
+    fn request_tx_checksum(&mut self, request: TxChecksum);
 }
 
 /// One worker's share of a port: a receive queue, a transmit queue and frames to fill.
@@ -120,7 +120,7 @@ pub trait Nic {
     /// An empty frame; nothing when the pool is exhausted.
     fn allocate(&mut self) -> Option<Self::Frame>;
     /// The same for a long segment; nothing without [`Offloads::tso`].
-    fn allocate_long(&mut self) -> Option<Self::Frame> {
+    fn allocate_gso(&mut self) -> Option<Self::Frame> {
         None
     }
     /// Sends frames from the front of `burst`. What the card has no room for stays in `burst`.

@@ -1,8 +1,8 @@
 //! A backup: confirms what it received, then applies it. Also takes in the shards while it joins.
 
 use super::apply::{Fault, apply_channel};
-use super::joining::Made;
-use super::{RECORDS_PER_LOOP, Replica, State};
+use super::joining::RestoreContext;
+use super::{RECORDS_PER_ITERATION, Replica, State};
 use crate::events::Event;
 use crate::io::Io;
 use crate::nic::Nic;
@@ -12,27 +12,27 @@ impl<N: Nic> Replica<N> {
     pub fn follow(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
         // Confirmations first: what is held need not be applied to be safe.
         self.log.send(now_us, io);
-        let applied = self.apply(now_us, RECORDS_PER_LOOP, io);
-        if self.directive.majority.sealed && self.fault.is_none() {
-            self.log.give_tails();
+        let applied = self.apply(now_us, RECORDS_PER_ITERATION, io);
+        if self.directive.majority.frozen && self.fault.is_none() {
+            self.log.send_tails();
         }
         applied > 0
     }
 
-    /// Applies up to `most` records of what was received, and returns how many it applied. After
+    /// Applies up to `max` records of what was received, and returns how many it applied. After
     /// a fault it applies nothing any more and confirms nothing any more.
-    pub fn apply(&mut self, now_us: u64, most: u64, io: &mut Io<N>) -> u64 {
+    pub fn apply(&mut self, now_us: u64, max: u64, io: &mut Io<N>) -> u64 {
         if self.fault.is_some() {
             return 0;
         }
         let mut applied = 0;
         // A backup resolves, in its own name, the clients that it would answer after a takeover.
-        let silent = self.presence.is_silent();
+        let silent = self.ownership.is_silent();
         let segments_before = io.counters.segments_applied;
         let (channels, shards) = (&mut self.log.channels, &mut self.shards);
         shards.applied_us = now_us;
-        for place in 0..channels.len() {
-            match apply_channel(channels, place, shards, most - applied, &mut io.counters) {
+        for index in 0..channels.len() {
+            match apply_channel(channels, index, shards, max - applied, &mut io.counters) {
                 Ok((records, remote)) => {
                     applied += records;
                     if let Some(remote) = remote.filter(|_| !silent) {
@@ -45,8 +45,8 @@ impl<N: Nic> Replica<N> {
                 }
             }
         }
-        if self.replay_buffer.is_on() && io.counters.segments_applied > segments_before {
-            self.board.clients_logged(now_us);
+        if self.flood_buffer.is_enabled() && io.counters.segments_applied > segments_before {
+            self.mailbox.record_clients_logged(now_us);
         }
         applied
     }
@@ -59,9 +59,9 @@ impl<N: Nic> Replica<N> {
         }
         self.shards.applied_us = now_us;
         let (config, counters) = (&self.config, &mut io.counters);
-        let made = Made { config, board: &self.board };
+        let context = RestoreContext { config, mailbox: &self.mailbox };
         let admitted =
-            self.incoming.admit(&mut self.log.channels, &mut self.shards, &made, counters);
+            self.incoming.poll(&mut self.log.channels, &mut self.shards, &context, counters);
         admitted.unwrap_or_else(|fault| {
             self.fail(now_us, fault, io);
             true
@@ -75,20 +75,20 @@ impl<N: Nic> Replica<N> {
             Fault::Mismatch(mismatch) => Event::DigestMismatch(mismatch),
             Fault::Refused { shard, reason } => Event::RecordRefused { shard, reason },
         };
-        io.events.emit_of(self.presence.group, now_us, event);
+        io.events.emit_for_group(self.ownership.group, now_us, event);
     }
 
     /// Whether the switch floods, as far as the lead of a backup can tell.
-    pub fn watch_flooding(&mut self, now_us: u64, io: &mut Io<N>) {
-        if !self.replay_buffer.is_on() || self.state != State::Following {
+    pub fn check_flooding(&mut self, now_us: u64, io: &mut Io<N>) {
+        if !self.flood_buffer.is_enabled() || self.state != State::Following {
             return;
         }
-        let (heard_us, logged_us) = self.board.clients_heard_and_logged();
+        let (received_us, logged_us) = self.mailbox.clients_seen_and_logged();
         // A node without its LAN receives nothing, whatever the switch does.
         if self.directive.probe_lan {
             self.flooding.ignore_until(logged_us);
-        } else if self.flooding.look(heard_us, logged_us) {
-            io.events.emit_of(self.presence.group, now_us, Event::NotFlooded);
+        } else if self.flooding.update(received_us, logged_us) {
+            io.events.emit_for_group(self.ownership.group, now_us, Event::NotFlooded);
         }
     }
 }

@@ -5,14 +5,14 @@ use engine::egress::{Egress, Outgoing, PlainOutgoing};
 use engine::wire::edit::{self, Acknowledgment};
 use engine::wire::ethernet::{self, Mac};
 use engine::wire::{checksum, segment};
-use replication::{Gate, Lane, Lsn};
+use replication::{Gate, GateQueue, Lsn};
 
 use crate::counters::Counters;
-use crate::io::frames::{long_frame, plain_frame, segment_frame};
+use crate::io::frames::{fast_path_frame, gso_frame, segment_frame};
 use crate::io::port::Port;
 use crate::nic::{Frame, Nic, Offloads};
 
-use super::early::{Amendment, LastSent, Leave, PacketNote};
+use super::early::{HeaderUpdate, LastSent, PacketInfo, SendDecision};
 
 /// A frame that lacks only its destination MAC, which is looked up when it leaves.
 #[derive(Debug)]
@@ -20,12 +20,12 @@ pub(crate) struct Held<F> {
     pub frame: F,
     pub remote: Addr,
     /// Its numbers, under the rule *early*.
-    pub note: Option<PacketNote>,
+    pub info: Option<PacketInfo>,
 }
 
 /// Where a step's packets go.
 #[derive(Debug)]
-pub(crate) enum Way<'a, F> {
+pub(crate) enum Output<'a, F> {
     /// Into the gate, until what is logged in the loop with this LSN is confirmed.
     Gate(&'a mut Gate<Held<F>>, Lsn),
     /// To the port at once.
@@ -34,12 +34,12 @@ pub(crate) enum Way<'a, F> {
 
 impl<F: Frame> Held<F> {
     /// Updates the fields that became stale while the packet waited.
-    pub fn amend(&mut self, amendment: Amendment, offloads: Offloads) {
+    pub fn update_header(&mut self, update: HeaderUpdate, offloads: Offloads) {
         let packet = self.frame.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
         let (ip_len, tcp_len) = edit::header_lens(packet);
         let Some((header, payload)) = packet.split_at_mut_checked(ip_len + tcp_len) else { return };
-        edit::set_seq(header, ip_len, amendment.seq);
-        if let Some(clock) = amendment.clock {
+        edit::set_seq(header, ip_len, update.seq);
+        if let Some(clock) = update.tsval {
             edit::set_clock(header, ip_len, clock);
         }
         // A checksum that the card finishes covers neither field yet.
@@ -54,7 +54,7 @@ impl<F: Frame> Held<F> {
 pub(crate) struct FrameEgress<'a, N: Nic> {
     pub lan: &'a mut Port<N>,
     pub source: Mac,
-    pub way: Way<'a, N::Frame>,
+    pub output: Output<'a, N::Frame>,
     /// The shard's place among the worker's, and what it sent last.
     pub shard: usize,
     pub last_sent: &'a mut LastSent,
@@ -67,15 +67,18 @@ impl<N: Nic> Egress for FrameEgress<'_, N> {
 
     fn emit(&mut self, packet: &Outgoing<'_>) {
         self.counters.packets += 1;
-        let note = if self.last_sent.is_on() { PacketNote::of(packet, self.shard) } else { None };
-        match (&self.way, note) {
-            (Way::Gate(..), Some(note)) => match self.last_sent.decide(packet, note) {
-                Leave::Later(note) => self.hold(packet, Some(note)),
-                Leave::Now { acked, news } => self.send_early(packet, acked, news),
+        let info =
+            if self.last_sent.is_enabled() { PacketInfo::of(packet, self.shard) } else { None };
+        match (&self.output, info) {
+            (Output::Gate(..), Some(info)) => match self.last_sent.decide(packet, info) {
+                SendDecision::Later(info) => self.hold(packet, Some(info)),
+                SendDecision::Now { acked, ack_update } => {
+                    self.send_early(packet, acked, ack_update)
+                }
             },
-            (Way::Gate(..), None) => self.hold(packet, None),
-            (Way::Port, note) => {
-                note.map(|note| self.last_sent.left(&note));
+            (Output::Gate(..), None) => self.hold(packet, None),
+            (Output::Port, info) => {
+                info.map(|info| self.last_sent.record_sent(&info));
                 self.send(packet);
             }
         }
@@ -89,26 +92,27 @@ impl<N: Nic> Egress for FrameEgress<'_, N> {
         self.counters.packets += 1;
         let (nic, source) = (&mut self.lan.nic, &self.source);
         // Its destination is filled in when it leaves.
-        let Some(frame) = plain_frame(nic, packet, |link| link[6..12].copy_from_slice(&source.0))
+        let Some(frame) =
+            fast_path_frame(nic, packet, |link| link[6..12].copy_from_slice(&source.0))
         else {
             self.counters.drop_no_frame += 1;
             return;
         };
-        self.pass(frame, packet.remote, packet.quorum);
+        self.enqueue(frame, packet.remote, packet.quorum);
     }
 
     fn emit_long(&mut self, packet: &Outgoing<'_>, mss: u16) {
         let macs = (self.source, Mac::default());
         // Early payload is judged segment by segment.
         let frame = if packet.swfr.is_none() {
-            long_frame(&mut self.lan.nic, packet, macs, mss)
+            gso_frame(&mut self.lan.nic, packet, macs, mss)
         } else {
             None
         };
         let Some(frame) = frame else { return packet.cut(mss, |segment| self.emit(segment)) };
         self.counters.packets += u64::from(packet.payload_len.div_ceil(mss));
         self.counters.long_segments += 1;
-        self.pass(frame, packet.remote, packet.quorum);
+        self.enqueue(frame, packet.remote, packet.quorum);
     }
 }
 
@@ -117,29 +121,29 @@ impl<N: Nic> FrameEgress<'_, N> {
     // alike, and TCP sends it again.
 
     #[inline(always)]
-    fn pass(&mut self, frame: N::Frame, remote: Addr, quorum: bool) {
-        match &mut self.way {
-            Way::Gate(gate, lsn) => {
-                let lane = if quorum { Lane::Majority } else { Lane::All };
-                if gate.hold(lane, *lsn, Held { frame, remote, note: None }).is_err() {
+    fn enqueue(&mut self, frame: N::Frame, remote: Addr, majority: bool) {
+        match &mut self.output {
+            Output::Gate(gate, lsn) => {
+                let queue = if majority { GateQueue::Majority } else { GateQueue::All };
+                if gate.hold(queue, *lsn, Held { frame, remote, info: None }).is_err() {
                     self.counters.drop_tx_full += 1;
                 }
             }
-            Way::Port => self.lan.send_ip(self.now_us, frame, remote, self.counters),
+            Output::Port => self.lan.send_ip(self.now_us, frame, remote, self.counters),
         }
     }
 
-    fn hold(&mut self, packet: &Outgoing<'_>, note: Option<PacketNote>) {
-        let Some(frame) = self.frame(packet) else { return };
-        let Way::Gate(gate, lsn) = &mut self.way else { return };
-        let lane = if packet.quorum { Lane::Majority } else { Lane::All };
-        if gate.hold(lane, *lsn, Held { frame, remote: packet.remote, note }).is_err() {
+    fn hold(&mut self, packet: &Outgoing<'_>, info: Option<PacketInfo>) {
+        let Some(frame) = self.build_frame(packet) else { return };
+        let Output::Gate(gate, lsn) = &mut self.output else { return };
+        let queue = if packet.quorum { GateQueue::Majority } else { GateQueue::All };
+        if gate.hold(queue, *lsn, Held { frame, remote: packet.remote, info }).is_err() {
             self.counters.drop_tx_full += 1;
         }
     }
 
     fn send(&mut self, packet: &Outgoing<'_>) {
-        let Some(frame) = self.frame(packet) else { return };
+        let Some(frame) = self.build_frame(packet) else { return };
         self.lan.send_ip(self.now_us, frame, packet.remote, self.counters);
     }
 
@@ -148,7 +152,7 @@ impl<N: Nic> FrameEgress<'_, N> {
         &mut self,
         packet: &Outgoing<'_>,
         acked: Acknowledgment,
-        news: Option<PacketNote>,
+        ack_update: Option<PacketInfo>,
     ) {
         let ip_len = usize::from(packet.ip_header_len);
         let mut buffer = [0; segment::MAX_HEADER_LEN];
@@ -157,14 +161,14 @@ impl<N: Nic> FrameEgress<'_, N> {
         edit::set_acknowledgment(header, ip_len, acked);
         self.send(&Outgoing { header, ..*packet });
         self.counters.packets_early += 1;
-        if news.is_some() {
+        if ack_update.is_some() {
             header.copy_from_slice(packet.header);
             edit::strip_payload(header, ip_len, packet.payload_len);
-            self.hold(&Outgoing { header, payload: &[], payload_len: 0, ..*packet }, news);
+            self.hold(&Outgoing { header, payload: &[], payload_len: 0, ..*packet }, ack_update);
         }
     }
 
-    fn frame(&mut self, packet: &Outgoing<'_>) -> Option<N::Frame> {
+    fn build_frame(&mut self, packet: &Outgoing<'_>) -> Option<N::Frame> {
         let frame = segment_frame(&mut self.lan.nic, packet, (self.source, Mac::default()));
         self.counters.drop_no_frame += u64::from(frame.is_none());
         frame

@@ -27,10 +27,10 @@ use crate::nic::{BURST, Frame, Nic, RxChecksum};
 use super::Replica;
 use super::shards::{Slot, Waiting};
 use packets::{
-    Sender, forward, forward_error, forward_error_unchanged, forward_unchanged, introduce,
+    Sender, forward, forward_error, forward_error_unchanged, forward_unchanged, forward_with_header,
 };
 pub(crate) use tracker::Tracker;
-use tracker::{BACKEND, Fate};
+use tracker::{BACKEND, Disposition};
 
 impl<N: Nic> Replica<N> {
     /// Whether any connection is forwarded here.
@@ -41,30 +41,30 @@ impl<N: Nic> Replica<N> {
 
     /// Has the cache fetch the forwarded connections of a burst side by side, if there are many.
     #[inline]
-    pub fn fetch_forwarded(&self, frames: &[N::Frame]) {
+    pub fn prefetch_forwarded(&self, frames: &[N::Frame]) {
         if !self.shards.slots.iter().any(|slot| slot.shard.has_many_forwarded()) {
             return;
         }
-        let mut places: ArrayVec<(&Slot<N::Frame>, u32), BURST> = ArrayVec::new();
+        let mut indices: ArrayVec<(&Slot<N::Frame>, u32), BURST> = ArrayVec::new();
         for frame in frames {
             let packet = frame.bytes().get(ethernet::HEADER_LEN..).unwrap_or_default();
             if let Some(segment) = Plain::read(packet)
                 && let Some(slot) = self.shards.slot(self.shards.of_hash(segment.hash()))
                 && slot.shard.has_forwarded()
             {
-                places.push((slot, slot.shard.seek_forwarded(&segment, N::Frame::prefetch)));
+                indices.push((slot, slot.shard.seek_forwarded(&segment, N::Frame::prefetch)));
             }
         }
-        for (slot, place) in places {
-            if let Some(id) = slot.shard.fetch_forwarded(place, N::Frame::prefetch) {
-                slot.tracker.fetch(id, N::Frame::prefetch);
+        for (slot, index) in indices {
+            if let Some(id) = slot.shard.fetch_forwarded(index, N::Frame::prefetch) {
+                slot.tracker.prefetch(id, N::Frame::prefetch);
             }
         }
     }
 
     /// Forwards a plain segment whose checksums nobody has looked at. Any other frame comes back.
     #[inline(always)]
-    pub fn forward_plain(
+    pub fn forward_fast(
         &mut self,
         now_us: u64,
         frame: N::Frame,
@@ -72,13 +72,13 @@ impl<N: Nic> Replica<N> {
     ) -> Option<N::Frame> {
         // Compiled once for each IP version, so that all offsets are constants.
         match frame.bytes().get(ethernet::HEADER_LEN) {
-            Some(0x45) => self.forward_behind(ipv4::HEADER_LEN, now_us, frame, io),
-            _ => self.forward_behind(ipv6::HEADER_LEN, now_us, frame, io),
+            Some(0x45) => self.forward_fast_inner(ipv4::HEADER_LEN, now_us, frame, io),
+            _ => self.forward_fast_inner(ipv6::HEADER_LEN, now_us, frame, io),
         }
     }
 
     #[inline(always)]
-    fn forward_behind(
+    fn forward_fast_inner(
         &mut self,
         ip_len: usize,
         now_us: u64,
@@ -93,11 +93,11 @@ impl<N: Nic> Replica<N> {
         let Some((origin, connection)) = slot.shard.forwarded_of_plain(&segment) else {
             return Some(frame);
         };
-        let from = self.presence.source;
+        let from = self.ownership.source;
         if !slot.tracker.advance(now_us, origin, connection, &segment) {
             return slot.forward_unverified(now_us, from, origin, frame, io);
         }
-        pass(now_us, from, frame, ip_len, origin, connection, io);
+        forward_packet(now_us, from, frame, ip_len, origin, connection, io);
         None
     }
 
@@ -114,16 +114,16 @@ impl<N: Nic> Replica<N> {
         let Some(slot) = slot.filter(|slot| slot.shard.has_forwarded()) else { return Some(frame) };
         let segment = Segment::parse(&frame.bytes()[packet], Checksums::Trusted);
         match segment.ok().and_then(|segment| slot.shard.forwarded_of(&segment)) {
-            Some(origin) => slot.forward_tracked(now_us, self.presence.source, origin, frame, io),
+            Some(origin) => slot.forward_tracked(now_us, self.ownership.source, origin, frame, io),
             None => Some(frame),
         }
     }
 
     /// This node serves from now on. It forwards the packets that have waited for that.
-    pub(super) fn begin_to_forward(&mut self, now_us: u64, io: &mut Io<N>) {
+    pub(super) fn start_forwarding(&mut self, now_us: u64, io: &mut Io<N>) {
         let shard_now = self.shards.time(now_us);
-        for place in 0..self.shards.slots.len() {
-            let slot = &mut self.shards.slots[place];
+        for index in 0..self.shards.slots.len() {
+            let slot = &mut self.shards.slots[index];
             slot.tracker.begin(now_us, shard_now, &slot.shard);
             if !slot.shard.has_forwarded() {
                 continue;
@@ -132,12 +132,12 @@ impl<N: Nic> Replica<N> {
             for Waiting { frame, .. } in std::mem::take(&mut slot.waiting) {
                 let packet = ethernet::HEADER_LEN..frame.bytes().len();
                 let segment = Segment::parse(&frame.bytes()[packet.clone()], Checksums::Trusted);
-                let left = match segment.map(|segment| segment.hash) {
+                let unforwarded = match segment.map(|segment| segment.hash) {
                     Ok(hash) => self.forward_any(now_us, hash, frame, packet, io),
                     Err(_) => Some(frame),
                 };
-                if let Some(frame) = left {
-                    self.shards.slots[place].waiting.push(Waiting { frame, slot: NO_SLOT });
+                if let Some(frame) = unforwarded {
+                    self.shards.slots[index].waiting.push(Waiting { frame, slot: NO_SLOT });
                 }
             }
         }
@@ -180,13 +180,13 @@ impl<F: Frame> Slot<F> {
         else {
             return Some(frame);
         };
-        let verdict = self.tracker.note(now_us, origin, &segment, &self.shard);
+        let verdict = self.tracker.observe(now_us, origin, &segment, &self.shard);
         if let Some(seq) = verdict.reset_backend {
             Sender { now_us, from, connection, io }.reset(BACKEND, seq);
         }
-        match verdict.fate {
-            Fate::Step => return Some(frame),
-            Fate::Drop => {
+        match verdict.disposition {
+            Disposition::Step => return Some(frame),
+            Disposition::Drop => {
                 io.counters.drop_forwarded_answer += 1;
                 return None;
             }
@@ -197,13 +197,17 @@ impl<F: Frame> Slot<F> {
             _ => ipv6::Packet::parse(bytes).map_or(0, |ip| ip.bytes.len() - ip.payload.len()),
         };
         if segment.flags.syn() && !connection.is_direct() {
-            let (len, most) =
+            let (len, max_mss) =
                 (segment.packet.len(), self.shard.largest_forwarded(&segment.flow.remote.addr));
-            limit_segments(&mut frame.bytes_mut()[ethernet::HEADER_LEN..][ip_len..len], most);
+            limit_segments(&mut frame.bytes_mut()[ethernet::HEADER_LEN..][ip_len..len], max_mss);
         }
-        match verdict.fate {
-            Fate::Forward => pass(now_us, from, frame, ip_len, origin, connection, io),
-            fate => introduce(now_us, from, frame, ip_len, connection, fate, io),
+        match verdict.disposition {
+            Disposition::Forward => {
+                forward_packet(now_us, from, frame, ip_len, origin, connection, io)
+            }
+            disposition => {
+                forward_with_header(now_us, from, frame, ip_len, connection, disposition, io)
+            }
         }
         None
     }
@@ -223,32 +227,32 @@ impl<F: Frame> Slot<F> {
         if connection.is_direct() {
             forward_error_unchanged(now_us, from, frame, connection.server.remote.addr, io);
         } else if origin.from_server
-            && self.tracker.note_error(now_us, origin.id, error, &self.shard)
+            && self.tracker.observe_error(now_us, origin.id, error, &self.shard)
         {
             io.counters.drop_forwarded_answer += 1;
         } else {
-            let back = if origin.from_server { &connection.client } else { &connection.server };
-            forward_error(now_us, from, frame, packet, back, io);
+            let flow = if origin.from_server { &connection.client } else { &connection.server };
+            forward_error(now_us, from, frame, packet, flow, io);
         }
         None
     }
 
     /// Notes the connections that a step has forwarded of the first `count` waiting frames, but for the refused ones.
-    pub(super) fn note_forwarded(&mut self, now_us: u64, count: usize, refused: u64) {
+    pub(super) fn track_forwarded(&mut self, now_us: u64, count: usize, refused: u64) {
         let Self { tracker, shard, waiting, .. } = self;
-        let strangers = waiting[..count]
+        let unmatched = waiting[..count]
             .iter()
             .enumerate()
             .filter(|(number, waiting)| waiting.slot == NO_SLOT && refused >> number & 1 == 0);
         let packets =
-            strangers.filter_map(|(_, waiting)| waiting.frame.bytes().get(ethernet::HEADER_LEN..));
-        tracker.note_step(now_us, shard, packets);
+            unmatched.filter_map(|(_, waiting)| waiting.frame.bytes().get(ethernet::HEADER_LEN..));
+        tracker.track_opened(now_us, shard, packets);
     }
 }
 
 /// Sends a packet to the other end of its connection.
 #[inline(always)]
-fn pass<N: Nic>(
+fn forward_packet<N: Nic>(
     now_us: u64,
     from: Mac,
     frame: N::Frame,
@@ -260,7 +264,7 @@ fn pass<N: Nic>(
     if connection.is_direct() {
         forward_unchanged(now_us, from, frame, connection.server.remote.addr, io);
     } else {
-        let ends = if origin.from_server { &connection.client } else { &connection.server };
-        forward(now_us, from, frame, ip_len, ends, io);
+        let flow = if origin.from_server { &connection.client } else { &connection.server };
+        forward(now_us, from, frame, ip_len, flow, io);
     }
 }

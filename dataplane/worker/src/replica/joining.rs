@@ -7,13 +7,13 @@
 use engine::shard::{Restoring, Shard};
 use engine::snapshot::SnapshotError;
 use replication::record::{Records, header};
-use replication::snapshot::Collected;
+use replication::snapshot::SnapshotAssembler;
 use replication::{BatchNumber, Record, RecordKind};
 
-use crate::board::Board;
 use crate::config::GroupConfig;
 use crate::counters::Counters;
 use crate::events::RefusedRecord;
+use crate::mailbox::Mailbox;
 use crate::nic::Frame;
 
 use super::apply::{Fault, apply_record};
@@ -21,32 +21,32 @@ use super::log::channel::Channel;
 use super::shards::Shards;
 
 /// Records that one loop takes, so that confirmations and heartbeats never wait for long.
-const RECORDS_PER_LOOP: u64 = 128;
+const RECORDS_PER_ITERATION: u64 = 128;
 
 /// Connections that one loop restores for each shard: some 100 µs.
-const SLOTS_PER_LOOP: u32 = 64;
+const SLOTS_PER_ITERATION: u32 = 64;
 /// Bytes of one snapshot, or of the log that waits behind it, at most.
-const MOST_BYTES: usize = 1 << 30;
+const MAX_BYTES: usize = 1 << 30;
 
 /// A shard on its way to this node.
 #[derive(Debug)]
 struct IncomingShard {
     shard: u16,
     /// When its first piece was taken, soon after the primary's shard had been saved.
-    begun_us: u64,
+    started_us: u64,
     state: State,
     /// Records that came behind the snapshot, one after the other.
-    behind: Vec<u8>,
+    backlog: Vec<u8>,
     /// Bytes of these that were applied.
     applied: usize,
 }
 
 #[derive(Debug)]
 enum State {
-    Collecting(Box<Collected>),
+    Collecting(Box<SnapshotAssembler>),
     Restoring {
         bytes: Vec<u8>,
-        begun: Box<Restoring>,
+        restoring: Box<Restoring>,
     },
     /// The shard is held; what came behind its snapshot is being applied.
     CatchingUp,
@@ -63,61 +63,61 @@ impl IncomingShards {
     }
 
     /// Takes in what the primary handed over. Says whether there was anything to do.
-    pub fn admit<F: Frame>(
+    pub fn poll<F: Frame>(
         &mut self,
         channels: &mut [Channel],
         shards: &mut Shards<F>,
-        made: &Made<'_>,
+        context: &RestoreContext<'_>,
         counters: &mut Counters,
     ) -> Result<bool, Fault> {
-        let mut left = RECORDS_PER_LOOP;
+        let mut budget = RECORDS_PER_ITERATION;
         for channel in channels {
-            while left > 0 {
+            while budget > 0 {
                 let Some((position, record)) = channel.log.pop_record() else { break };
-                channel.tail.note(&record);
-                self.take(position, &record, made, shards, counters)?;
+                channel.tail.observe(&record);
+                self.handle_record(position, &record, context, shards, counters)?;
                 counters.records_applied += 1;
-                left -= 1;
+                budget -= 1;
             }
         }
-        self.advance(made, shards, counters)?;
-        Ok(left < RECORDS_PER_LOOP || !self.is_idle())
+        self.advance(context, shards, counters)?;
+        Ok(budget < RECORDS_PER_ITERATION || !self.is_idle())
     }
 
     /// Takes a record: into a snapshot, behind one, or to its shard.
-    fn take<F: Frame>(
+    fn handle_record<F: Frame>(
         &mut self,
         position: BatchNumber,
         record: &Record<'_>,
-        made: &Made<'_>,
+        context: &RestoreContext<'_>,
         shards: &mut Shards<F>,
         counters: &mut Counters,
     ) -> Result<(), Fault> {
-        let refuse = |reason| Fault::Refused { shard: record.shard, reason };
+        let reject = |reason| Fault::Refused { shard: record.shard, reason };
         let incoming = self.0.iter_mut().find(|incoming| incoming.shard == record.shard);
         match (record.kind, incoming) {
-            (RecordKind::SnapshotPiece, None) if shards.slot(record.shard).is_none() => {
-                let mut collected = Box::<Collected>::default();
+            (RecordKind::SnapshotChunk, None) if shards.slot(record.shard).is_none() => {
+                let mut collected = Box::<SnapshotAssembler>::default();
                 collected
-                    .piece(record.body, MOST_BYTES)
-                    .map_err(|why| refuse(RefusedRecord::Arrived(why)))?;
+                    .add_chunk(record.body, MAX_BYTES)
+                    .map_err(|error| reject(RefusedRecord::Transfer(error)))?;
                 self.0.push(IncomingShard {
                     shard: record.shard,
-                    begun_us: shards.applied_us,
+                    started_us: shards.applied_us,
                     state: State::Collecting(collected),
-                    behind: Vec::new(),
+                    backlog: Vec::new(),
                     applied: 0,
                 });
                 Ok(())
             }
-            (RecordKind::SnapshotPiece | RecordKind::SnapshotEnd, Some(incoming)) => {
-                incoming.extend(record, made).map_err(refuse)
+            (RecordKind::SnapshotChunk | RecordKind::SnapshotEnd, Some(incoming)) => {
+                incoming.extend(record, context).map_err(reject)
             }
-            (RecordKind::SnapshotPiece | RecordKind::SnapshotEnd, None) => {
-                Err(refuse(RefusedRecord::Snapshot))
+            (RecordKind::SnapshotChunk | RecordKind::SnapshotEnd, None) => {
+                Err(reject(RefusedRecord::Snapshot))
             }
-            (RecordKind::Milestone, _) => Ok(()),
-            (_, Some(incoming)) => incoming.keep(record).map_err(refuse),
+            (RecordKind::Watermark, _) => Ok(()),
+            (_, Some(incoming)) => incoming.push_backlog(record).map_err(reject),
             (_, None) => apply_record(position, record, shards, counters).map(|_| ()),
         }
     }
@@ -125,78 +125,84 @@ impl IncomingShards {
     /// Goes on restoring what is whole, and with the log behind it.
     fn advance<F: Frame>(
         &mut self,
-        made: &Made<'_>,
+        context: &RestoreContext<'_>,
         shards: &mut Shards<F>,
         counters: &mut Counters,
     ) -> Result<(), Fault> {
         for incoming in &mut self.0 {
             let shard = incoming.shard;
             let restored = incoming.restore();
-            let refuse =
-                |why: SnapshotError| Fault::Refused { shard, reason: RefusedRecord::State(why) };
-            if let Some(restored) = restored.map_err(refuse)? {
-                made.board.own(&restored);
+            let reject = |error: SnapshotError| Fault::Refused {
+                shard,
+                reason: RefusedRecord::State(error),
+            };
+            if let Some(restored) = restored.map_err(reject)? {
+                context.mailbox.set_owner(&restored);
                 if restored.keeps_ports() {
-                    made.board.keep_ports();
+                    context.mailbox.keep_ports();
                 }
                 let saved_at = restored.now();
-                shards.insert(restored, &made.config.shard, &made.config.pool_options);
+                shards.insert(restored, &context.config.shard, &context.config.pool_options);
                 if let Some(slot) = shards.slot_mut(shard) {
-                    slot.clock_offset.note(incoming.begun_us, saved_at);
+                    slot.clock_offset.update(incoming.started_us, saved_at);
                 }
                 counters.shards_taken += 1;
             }
             incoming.catch_up(shards, counters)?;
         }
-        self.0.retain(|incoming| !incoming.is_over());
+        self.0.retain(|incoming| !incoming.is_complete());
         Ok(())
     }
 }
 
 /// What a restored shard is made with, and whose it is.
-pub(crate) struct Made<'a> {
+pub(crate) struct RestoreContext<'a> {
     pub config: &'a GroupConfig,
-    pub board: &'a Board,
+    pub mailbox: &'a Mailbox,
 }
 
 impl IncomingShard {
-    fn extend(&mut self, record: &Record<'_>, made: &Made<'_>) -> Result<(), RefusedRecord> {
+    fn extend(
+        &mut self,
+        record: &Record<'_>,
+        context: &RestoreContext<'_>,
+    ) -> Result<(), RefusedRecord> {
         let State::Collecting(collected) = &mut self.state else {
             return Err(RefusedRecord::Snapshot);
         };
-        if record.kind == RecordKind::SnapshotPiece {
-            return collected.piece(record.body, MOST_BYTES).map_err(RefusedRecord::Arrived);
+        if record.kind == RecordKind::SnapshotChunk {
+            return collected.add_chunk(record.body, MAX_BYTES).map_err(RefusedRecord::Transfer);
         }
-        let bytes = collected.end(record.body).map_err(RefusedRecord::Arrived)?;
-        let begun =
-            Restoring::begin(made.config.shard.clone(), made.config.content.clone(), &bytes);
-        let begun = begun.map_err(RefusedRecord::State)?;
-        if begun.index() != self.shard {
+        let bytes = collected.end(record.body).map_err(RefusedRecord::Transfer)?;
+        let restoring =
+            Restoring::begin(context.config.shard.clone(), context.config.content.clone(), &bytes);
+        let restoring = restoring.map_err(RefusedRecord::State)?;
+        if restoring.index() != self.shard {
             return Err(RefusedRecord::Snapshot);
         }
-        self.state = State::Restoring { bytes, begun: Box::new(begun) };
+        self.state = State::Restoring { bytes, restoring: Box::new(restoring) };
         Ok(())
     }
 
-    fn keep(&mut self, record: &Record<'_>) -> Result<(), RefusedRecord> {
+    fn push_backlog(&mut self, record: &Record<'_>) -> Result<(), RefusedRecord> {
         let header = header(record.shard, record.kind, record.body.len() as u32);
-        if MOST_BYTES - self.behind.len() < header.len() + record.body.len() {
-            return Err(RefusedRecord::Behind);
+        if MAX_BYTES - self.backlog.len() < header.len() + record.body.len() {
+            return Err(RefusedRecord::BacklogFull);
         }
-        self.behind.extend_from_slice(&header);
-        self.behind.extend_from_slice(record.body);
+        self.backlog.extend_from_slice(&header);
+        self.backlog.extend_from_slice(record.body);
         Ok(())
     }
 
     /// Another portion; the shard, once it is whole.
     fn restore(&mut self) -> Result<Option<Shard>, SnapshotError> {
-        let State::Restoring { bytes, begun } = &mut self.state else { return Ok(None) };
-        if begun.advance(bytes, SLOTS_PER_LOOP)? {
+        let State::Restoring { bytes, restoring } = &mut self.state else { return Ok(None) };
+        if restoring.advance(bytes, SLOTS_PER_ITERATION)? {
             return Ok(None);
         }
         let restored = std::mem::replace(&mut self.state, State::CatchingUp);
-        let State::Restoring { bytes, begun } = restored else { return Ok(None) };
-        begun.finish(&bytes).map(Some)
+        let State::Restoring { bytes, restoring } = restored else { return Ok(None) };
+        restoring.finish(&bytes).map(Some)
     }
 
     fn catch_up<F: Frame>(
@@ -207,9 +213,9 @@ impl IncomingShard {
         if !matches!(self.state, State::CatchingUp) {
             return Ok(());
         }
-        let left = Records::new(&self.behind[self.applied..]);
+        let remaining = Records::new(&self.backlog[self.applied..]);
         let mut applied = 0;
-        for record in left.take(RECORDS_PER_LOOP as usize).filter_map(Result::ok) {
+        for record in remaining.take(RECORDS_PER_ITERATION as usize).filter_map(Result::ok) {
             apply_record(BatchNumber::START, &record, shards, counters)?;
             self.applied += replication::record::HEADER_BYTES + record.body.len();
             applied += 1;
@@ -218,7 +224,7 @@ impl IncomingShard {
         Ok(())
     }
 
-    fn is_over(&self) -> bool {
-        matches!(self.state, State::CatchingUp) && self.applied == self.behind.len()
+    fn is_complete(&self) -> bool {
+        matches!(self.state, State::CatchingUp) && self.applied == self.backlog.len()
     }
 }

@@ -17,21 +17,21 @@ pub(crate) struct LoggedPackets {
 }
 
 impl LoggedPackets {
-    /// Remembers `most` segments with payload and as many without.
-    pub fn new(most: usize) -> LoggedPackets {
-        LoggedPackets { data: Ring::new(most), empty: Ring::new(most) }
+    /// Remembers `capacity` segments with payload and as many without.
+    pub fn new(capacity: usize) -> LoggedPackets {
+        LoggedPackets { data: Ring::new(capacity), empty: Ring::new(capacity) }
     }
 
     /// Records an L3 packet, and evicts the oldest of its kind if necessary.
     #[inline]
-    pub fn note(&mut self, packet: &[u8]) {
-        if self.data.most > 0 {
+    pub fn insert(&mut self, packet: &[u8]) {
+        if self.data.capacity > 0 {
             self.ring_for(packet).push(fingerprint(packet));
         }
     }
 
     /// Whether an L3 packet, without Ethernet padding, is among the recorded ones.
-    pub fn has(&mut self, packet: &[u8]) -> bool {
+    pub fn contains(&mut self, packet: &[u8]) -> bool {
         self.ring_for(packet).contains(fingerprint(packet))
     }
 
@@ -43,12 +43,12 @@ impl LoggedPackets {
     }
 }
 
-/// The newest `most` fingerprints, in no particular order.
+/// The newest `capacity` fingerprints, in no particular order.
 #[derive(Debug, Default)]
 struct Ring {
     fingerprints: Vec<u64>,
-    most: usize,
-    /// The oldest, once there are `most`.
+    capacity: usize,
+    /// The oldest, once there are `capacity`.
     next: usize,
     sorted: bool,
 }
@@ -57,8 +57,8 @@ struct Ring {
 const PREFIX_BYTES: usize = 80;
 
 impl Ring {
-    fn new(most: usize) -> Ring {
-        Ring { fingerprints: Vec::with_capacity(most), most, ..Ring::default() }
+    fn new(capacity: usize) -> Ring {
+        Ring { fingerprints: Vec::with_capacity(capacity), capacity, ..Ring::default() }
     }
 
     fn push(&mut self, fingerprint: u64) {
@@ -66,7 +66,7 @@ impl Ring {
             Some(oldest) => *oldest = fingerprint,
             None => self.fingerprints.push(fingerprint),
         }
-        self.next = (self.next + 1) % self.most;
+        self.next = (self.next + 1) % self.capacity;
         self.sorted = false;
     }
 
@@ -94,17 +94,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn last_packets_are_known_and_older_ones_forgotten() {
+    fn oldest_fingerprints_are_evicted() {
         let packet = |number: u8| [[7; 40], [number; 40]].concat();
         let mut seen = LoggedPackets::new(3);
-        (1..=5).for_each(|number| seen.note(&packet(number)));
-        let known: Vec<_> = (0..=6).filter(|number| seen.has(&packet(*number))).collect();
+        (1..=5).for_each(|number| seen.insert(&packet(number)));
+        let known: Vec<_> = (0..=6).filter(|number| seen.contains(&packet(*number))).collect();
         assert_eq!(known, [3, 4, 5]);
-        seen.note(&packet(6));
-        assert!(seen.has(&packet(6)));
-        let mut nobody = LoggedPackets::default();
-        nobody.note(&packet(1));
-        assert!(!nobody.has(&packet(1)));
+        seen.insert(&packet(6));
+        assert!(seen.contains(&packet(6)));
+        let mut disabled = LoggedPackets::default();
+        disabled.insert(&packet(1));
+        assert!(!disabled.contains(&packet(1)));
     }
 
     #[test]
@@ -116,21 +116,21 @@ mod tests {
             [&ip[..], &tcp, &vec![0; payload_len.into()]].concat()
         };
         let mut seen = LoggedPackets::new(2);
-        seen.note(&segment(1, 0));
-        (1..=3).for_each(|seq| seen.note(&segment(seq, 1)));
-        assert!(seen.has(&segment(1, 0)));
-        assert!(!seen.has(&segment(1, 1)));
+        seen.insert(&segment(1, 0));
+        (1..=3).for_each(|seq| seen.insert(&segment(seq, 1)));
+        assert!(seen.contains(&segment(1, 0)));
+        assert!(!seen.contains(&segment(1, 1)));
     }
 
     #[test]
-    fn each_byte_of_the_headers_tells() {
+    fn fingerprint_depends_on_every_header_byte() {
         let packet = [5; PREFIX_BYTES - 3];
         let mut seen = LoggedPackets::new(1);
-        seen.note(&packet);
+        seen.insert(&packet);
         for at in 0..packet.len() {
             let mut other = packet;
             other[at] ^= 1;
-            assert!(!seen.has(&other), "byte {at}");
+            assert!(!seen.contains(&other), "byte {at}");
         }
     }
 }

@@ -22,30 +22,30 @@ use super::step::Now;
 
 impl<F> Shards<F> {
     /// Frees older settings once all shards use the current ones.
-    pub(super) fn forget_settings(&mut self) {
+    pub(super) fn drop_old_settings(&mut self) {
         if self.slots.iter().all(|slot| slot.settings == self.known.current) {
-            self.known.forget_older();
+            self.known.drop_older();
         }
     }
 }
 
 impl<F> Slot<F> {
     /// The shard goes by these settings now, and so does what is around it.
-    pub(super) fn follow(&mut self, now: Instant, settings: &Settings) {
+    pub(super) fn apply_settings(&mut self, now: Instant, settings: &Settings) {
         self.guard.reload(&settings.config, now);
-        self.tracker.make_room(&self.shard);
-        if !self.last_sent.is_on() {
+        self.tracker.reserve(&self.shard);
+        if !self.last_sent.is_enabled() {
             self.last_sent = LastSent::new(&settings.config);
         }
         // They name servers by the places that these had before.
-        self.orders.clear();
+        self.commands.clear();
         self.settings = settings.number;
     }
 }
 
 impl<N: Nic> Replica<N> {
     /// Gets to know settings that may come in the log.
-    pub fn learn_settings(&mut self, settings: Arc<Settings>) {
+    pub fn register_settings(&mut self, settings: Arc<Settings>) {
         self.shards.known.add(settings);
     }
 
@@ -57,15 +57,15 @@ impl<N: Nic> Replica<N> {
         let pool_options = Arc::clone(&settings.pool_options);
         self.config = GroupConfig { shard, pool_options, content, checks };
         // No new service may listen where connections are, of this worker or another.
-        self.board.keep_ports();
+        self.mailbox.keep_ports();
         self.shards.known.current = number;
-        self.shards.forget_settings();
-        self.made_ahead = None;
+        self.shards.drop_old_settings();
+        self.preallocated = None;
         self.settings_due = true;
     }
 
     /// Puts other shards in the place of those that there are.
-    pub(super) fn hold(&mut self, shards: Shards<N::Frame>) {
+    pub(super) fn replace_shards(&mut self, shards: Shards<N::Frame>) {
         let known = std::mem::take(&mut self.shards.known);
         self.shards = shards;
         for slot in &mut self.shards.slots {
@@ -76,28 +76,28 @@ impl<N: Nic> Replica<N> {
 
     /// A primary: has all shards go by the node's settings, and ends what it lacks the files for. False: some
     /// have to wait for room, and must not make another step before.
-    pub(super) fn settle_settings(&mut self, now: Now, io: &mut Io<N>) -> bool {
+    pub(super) fn sync_settings(&mut self, now: Now, io: &mut Io<N>) -> bool {
         let known = &self.shards.known;
         let settings = known.find(known.current).cloned();
-        for place in 0..self.shards.slots.len() {
+        for index in 0..self.shards.slots.len() {
             loop {
-                let shard = &self.shards.slots[place].shard;
+                let shard = &self.shards.slots[index].shard;
                 let Some(service) = shard.services_without_files().next() else { break };
-                if !self.log_and_step(place, now, Input::EndDownloads(service), io) {
+                if !self.log_and_step(index, now, Input::EndDownloads(service), io) {
                     return false;
                 }
             }
             let Some(settings) = &settings else { continue };
-            if self.shards.slots[place].settings == settings.number {
+            if self.shards.slots[index].settings == settings.number {
                 continue;
             }
-            if !self.log_and_step(place, now, Input::Settings(settings), io) {
+            if !self.log_and_step(index, now, Input::Settings(settings), io) {
                 return false;
             }
-            self.shards.slots[place].follow(now.shard, settings);
+            self.shards.slots[index].apply_settings(now.shard, settings);
         }
         self.settings_due = false;
-        self.shards.forget_settings();
+        self.shards.drop_old_settings();
         true
     }
 }

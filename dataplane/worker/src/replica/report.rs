@@ -6,8 +6,8 @@ use super::apply::Fault;
 use super::log::channel::Channel;
 use super::log::transfer::StateTransfer;
 use super::{Replica, State};
-use crate::board::WorkerReport;
 use crate::io::Io;
+use crate::mailbox::WorkerReport;
 use crate::nic::Nic;
 
 impl<N: Nic> Replica<N> {
@@ -16,18 +16,18 @@ impl<N: Nic> Replica<N> {
         let open = log.channels.iter().all(|channel| channel.session.is_open());
         let held = if self.incoming.is_idle() { self.shards.slots.len() } else { 0 };
         let refused = matches!(self.fault, Some(Fault::Refused { .. }))
-            || log.channels.iter().any(|channel| channel.session.refused_log());
+            || log.channels.iter().any(|channel| channel.session.is_out_of_sync());
         let joiner = log.joiner();
         let settled = joiner.is_some_and(|(to, channel)| {
-            let held = |lsn| lsn <= channel.progress.confirmed() && log.all_have_come_to(lsn);
+            let held = |lsn| lsn <= channel.progress.confirmed() && log.all_have_reached(lsn);
             to.settles_at().is_some_and(held)
         });
-        let handed_over =
+        let transferred =
             joiner.is_some_and(|(to, channel)| to.is_complete(channel.session.confirmed()));
         let majority = self.directive.majority;
-        let sealed = self.state == State::Following && majority.sealed && self.fault.is_none();
-        let parts = match self.state {
-            State::Serving => log.may_part(),
+        let frozen = self.state == State::Following && majority.frozen && self.fault.is_none();
+        let may_remove = match self.state {
+            State::Serving => log.may_remove_backups(),
             // No confirmation has released a packet yet. A node that is silent after a stall serves only once its dead
             // backup is removed.
             State::Ready => true,
@@ -42,13 +42,13 @@ impl<N: Nic> Replica<N> {
                 State::Serving => open,
                 State::Spare | State::Applying { .. } | State::Ready => false,
             },
-            held: u16::try_from(held).unwrap_or(u16::MAX),
-            handed_over,
-            settled: handed_over && settled,
-            quiet: self.quiet(io),
-            removal_ready: if parts { majority.removal } else { 0 },
-            exchanged: if sealed { log.exchanged() } else { [None; MAX_PEERS] },
-            handover_failed: log.transfer.as_ref().is_some_and(StateTransfer::has_failed),
+            shards_held: u16::try_from(held).unwrap_or(u16::MAX),
+            transfer_complete: transferred,
+            settled: transferred && settled,
+            quiesce_id: self.completed_quiesce(io),
+            removal_ready: if may_remove { majority.removal } else { 0 },
+            exchanged: if frozen { log.exchanged() } else { [None; MAX_PEERS] },
+            transfer_failed: log.transfer.as_ref().is_some_and(StateTransfer::has_failed),
             refused_log: refused,
             log_applied: log.is_applied(),
             mismatch: match self.fault {
@@ -63,7 +63,7 @@ impl<N: Nic> Replica<N> {
         let mut since_us = [None; MAX_PEERS];
         let outgoing = self.log.channels.iter().filter(|_| self.state == State::Serving);
         for Channel { peer, session, .. } in outgoing {
-            since_us[peer.place()] = session.unconfirmed_since_us();
+            since_us[peer.as_usize()] = session.unconfirmed_since_us();
         }
         since_us
     }

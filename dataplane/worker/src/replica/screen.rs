@@ -16,7 +16,7 @@ use crate::capture::Direction;
 use crate::counters::{Counter, Counters};
 use crate::io::limit::RateLimit;
 use crate::io::port::Port;
-use crate::io::{Presence, answers};
+use crate::io::{Ownership, responses};
 use crate::nic::{Frame, Nic};
 
 use super::input::MAX_SEGMENTS;
@@ -27,7 +27,7 @@ const _: () = assert!(MAX_SEGMENTS <= u64::BITS as usize && segment::RESET_LEN <
 /// Filters a shard's waiting segments, and answers those without a connection.
 pub(crate) struct Screen<'a, N: Nic> {
     pub lan: &'a mut Port<N>,
-    pub presence: &'a Presence,
+    pub ownership: &'a Ownership,
     pub resets: &'a mut RateLimit,
     pub now_us: u64,
     pub counters: &'a mut Counters,
@@ -52,10 +52,10 @@ impl<N: Nic> Screen<'_, N> {
             }
             let frame = &waiting[number].frame;
             let Some(mut segment) = parse(frame) else { continue };
-            let stranger = shard.look_up(std::slice::from_mut(&mut segment));
-            let mut answer = [0; MAX_ANSWER_LEN];
-            let verdict = if stranger {
-                guard.screen(shard, now, &segment, &mut answer)
+            let unmatched = shard.look_up(std::slice::from_mut(&mut segment));
+            let mut response = [0; MAX_ANSWER_LEN];
+            let verdict = if unmatched {
+                guard.screen(shard, now, &segment, &mut response)
             } else if flooded {
                 let before = waiting[..number].iter().enumerate();
                 let first = before
@@ -68,28 +68,28 @@ impl<N: Nic> Screen<'_, N> {
             let len = match verdict {
                 Verdict::Log => 0,
                 Verdict::Answer(len) => len,
-                Verdict::Reset => self.reset(&segment, &mut answer),
+                Verdict::Reset => self.reset(&segment, &mut response),
                 Verdict::Drop => 0,
             };
             if len > 0 {
-                answers::return_to_sender(
+                responses::return_to_sender(
                     self.now_us,
                     self.lan,
-                    self.presence,
+                    self.ownership,
                     frame,
-                    &answer[..len],
+                    &response[..len],
                     self.counters,
                 );
             }
             if !matches!(verdict, Verdict::Log) {
                 refused |= 1 << number;
-                self.counters.strangers += u64::from(stranger);
-                self.counters.suspects += u64::from(!stranger);
+                self.counters.strangers += u64::from(unmatched);
+                self.counters.suspects += u64::from(!unmatched);
                 if len == 0
                     && let Some(tap) = &mut self.lan.tap
                 {
-                    let why = if stranger { Counter::strangers } else { Counter::suspects };
-                    tap.dropped(Direction::DroppedLater, frame.bytes(), why);
+                    let reason = if unmatched { Counter::strangers } else { Counter::suspects };
+                    tap.dropped(Direction::DroppedLater, frame.bytes(), reason);
                 }
             }
             waiting[number].slot = segment.slot();
@@ -97,12 +97,12 @@ impl<N: Nic> Screen<'_, N> {
         refused
     }
 
-    fn reset(&mut self, segment: &Segment<'_>, answer: &mut [u8]) -> usize {
+    fn reset(&mut self, segment: &Segment<'_>, response: &mut [u8]) -> usize {
         if !self.resets.allows(self.now_us) {
             self.counters.drop_rate_limited += 1;
             return 0;
         }
-        let len = segment::reset_for(segment, answer);
+        let len = segment::reset_for(segment, response);
         self.counters.resets += u64::from(len > 0);
         len
     }

@@ -10,7 +10,7 @@ use crate::nic::Nic;
 
 use super::Replica;
 use super::early::LastSent;
-use super::egress::{FrameEgress, Held, Way};
+use super::egress::{FrameEgress, Held, Output};
 use super::input::Input;
 use super::log::WorkerLog;
 use super::shards::{Slot, Waiting};
@@ -24,7 +24,7 @@ pub(crate) struct Now {
 
 /// All that a step of one shard changes.
 pub(super) struct Step<'a, N: Nic> {
-    place: usize,
+    index: usize,
     source: Mac,
     shard: &'a mut Shard,
     last_sent: &'a mut LastSent,
@@ -41,21 +41,21 @@ impl<N: Nic> Step<'_, N> {
         input: Input<'i, impl Iterator<Item = Arrival<'i>> + Clone>,
         io: &mut Io<N>,
     ) -> bool {
-        let Step { place, source, shard, last_sent, touched, log } = self;
+        let Step { index: slot_index, source, shard, last_sent, touched, log } = self;
         let index = shard.index();
-        if log.wants(place)
-            && !input.encode(now.shard, |kind, parts| log.record(place, index, kind, parts))
+        if log.needs_records(slot_index)
+            && !input.encode(now.shard, |kind, parts| log.record(slot_index, index, kind, parts))
         {
             return false;
         }
-        let way = match log.gate.mode() {
-            GateMode::Confirmed => Way::Gate(&mut log.gate, log.lsn),
-            GateMode::Open => Way::Port,
+        let output = match log.gate.mode() {
+            GateMode::Confirmed => Output::Gate(&mut log.gate, log.lsn),
+            GateMode::Open => Output::Port,
         };
         let (lan, counters, now_us) = (&mut io.ports.lan, &mut io.counters, now.local_us);
         counters.steps += 1;
         let mut egress =
-            FrameEgress { lan, source, way, shard: place, last_sent, now_us, counters };
+            FrameEgress { lan, source, output, shard: slot_index, last_sent, now_us, counters };
         let parsed = input.step(now.shard, shard, &mut egress);
         debug_assert_eq!(parsed, Ok(()), "segments were parsed when they came in");
         *touched = true;
@@ -67,23 +67,23 @@ impl<N: Nic> Replica<N> {
     /// Logs an input and steps the shard at `place`. False: the input has to wait for room.
     pub(super) fn log_and_step(
         &mut self,
-        place: usize,
+        index: usize,
         now: Now,
         input: Input<'_>,
         io: &mut Io<N>,
     ) -> bool {
-        self.has_room(place, input.body_len(), input.sends(), io)
-            && self.step_of(place).0.run(now, input, io)
+        self.has_capacity(index, input.body_len(), input.may_send(), io)
+            && self.step_of(index).0.run(now, input, io)
     }
 
     /// The next step of the shard at `place`, and the segments that wait for it.
     #[inline(always)]
-    pub(super) fn step_of(&mut self, place: usize) -> (Step<'_, N>, &[Waiting<N::Frame>]) {
-        let Slot { shard, last_sent, touched, waiting, .. } = &mut self.shards.slots[place];
+    pub(super) fn step_of(&mut self, index: usize) -> (Step<'_, N>, &[Waiting<N::Frame>]) {
+        let Slot { shard, last_sent, touched, waiting, .. } = &mut self.shards.slots[index];
         (
             Step {
-                place,
-                source: self.presence.source,
+                index,
+                source: self.ownership.source,
                 shard,
                 last_sent,
                 touched,
@@ -93,18 +93,25 @@ impl<N: Nic> Replica<N> {
         )
     }
 
-    /// Whether the log has room for a record, and gate and port for the packets of a step that `sends`.
+    /// Whether the log has room for a record, and gate and port for the packets of a step that `may_send`.
     #[inline]
-    pub(super) fn has_room(&self, place: usize, body_len: usize, sends: bool, io: &Io<N>) -> bool {
+    pub(super) fn has_capacity(
+        &self,
+        index: usize,
+        body_len: usize,
+        may_send: bool,
+        io: &Io<N>,
+    ) -> bool {
         let (log, slots, lan) = (&self.log, &self.shards.slots, &io.ports.lan);
-        let most = if sends { self.config.shard.max_packets_per_step as usize } else { 0 };
+        let max_packets =
+            if may_send { self.config.shard.max_packets_per_step as usize } else { 0 };
         match log.gate.mode() {
             GateMode::Confirmed => {
-                log.room() >= log.need(body_len, slots.len())
-                    && log.gate.room() >= most
-                    && (!slots[place].last_sent.is_on() || lan.room() >= most)
+                log.free_space() >= log.space_needed(body_len, slots.len())
+                    && log.gate.free_slots() >= max_packets
+                    && (!slots[index].last_sent.is_enabled() || lan.free_space() >= max_packets)
             }
-            GateMode::Open => lan.room() >= most,
+            GateMode::Open => lan.free_space() >= max_packets,
         }
     }
 }

@@ -12,11 +12,11 @@ use crate::network::Random;
 
 /// What a client does with its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
+pub enum Workload {
     /// Sends so many bytes, wants them back, then a FIN.
     Echo(u64),
     /// As `Echo`, but a few bytes at a time, the next when the last are back.
-    Ask(u64),
+    PingPong(u64),
     /// Asks for so many bytes of the pattern.
     Download(u64),
     /// Sends so many bytes that nobody answers.
@@ -27,35 +27,35 @@ pub enum Work {
     Refused,
 }
 
-impl Work {
+impl Workload {
     fn port(self) -> u16 {
         match self {
-            Work::Echo(_) | Work::Ask(_) | Work::Idle(_) => 7,
-            Work::Upload(_) => 9,
-            Work::Download(_) => 20,
-            Work::Refused => 443,
+            Workload::Echo(_) | Workload::PingPong(_) | Workload::Idle(_) => 7,
+            Workload::Upload(_) => 9,
+            Workload::Download(_) => 20,
+            Workload::Refused => 443,
         }
     }
 
     /// Bytes in all.
     fn total(self) -> u64 {
         match self {
-            Work::Echo(total)
-            | Work::Ask(total)
-            | Work::Download(total)
-            | Work::Upload(total)
-            | Work::Idle(total) => total,
-            Work::Refused => 0,
+            Workload::Echo(total)
+            | Workload::PingPong(total)
+            | Workload::Download(total)
+            | Workload::Upload(total)
+            | Workload::Idle(total) => total,
+            Workload::Refused => 0,
         }
     }
 }
 
-/// Bytes of one question of [`Work::Ask`].
-const QUESTION: u64 = 64;
+/// Bytes of one question of [`Workload::PingPong`].
+const REQUEST_BYTES: u64 = 64;
 
 #[derive(Debug)]
 struct Job {
-    work: Work,
+    workload: Workload,
     handle: SocketHandle,
     sent: u64,
     received: u64,
@@ -70,7 +70,7 @@ pub struct Client {
     sockets: SocketSet<'static>,
     jobs: Vec<Job>,
     /// Accept a connection each, and close it with the peer.
-    servers: Vec<(u16, SocketHandle)>,
+    listeners: Vec<(u16, SocketHandle)>,
 }
 
 /// Byte `i` of the stream, as it is documented.
@@ -96,29 +96,30 @@ impl Client {
             interface,
             sockets: SocketSet::new(Vec::new()),
             jobs: Vec::new(),
-            servers: Vec::new(),
+            listeners: Vec::new(),
         }
     }
 
     /// Accepts connections at this port, and nowhere else.
     pub fn serve(&mut self, port: Option<u16>) {
-        for (_, handle) in self.servers.drain(..) {
+        for (_, handle) in self.listeners.drain(..) {
             self.sockets.remove(handle);
         }
         let buffer = || SocketBuffer::new(vec![0; 1024]);
         let sockets = port.into_iter().flat_map(|port| [port; 4]);
-        self.servers
+        self.listeners
             .extend(sockets.map(|port| (port, self.sockets.add(Socket::new(buffer(), buffer())))));
     }
 
-    pub fn start(&mut self, work: Work, vip: IpAddress, random: &mut Random) {
+    pub fn start(&mut self, workload: Workload, vip: IpAddress, random: &mut Random) {
         let buffer = || SocketBuffer::new(vec![0; 32 * 1024]);
         let mut socket = Socket::new(buffer(), buffer());
         let port = 40_000 + (random.below(1000) * 16) as u16 + self.jobs.len() as u16;
-        socket.connect(self.interface.context(), (vip, work.port()), port).unwrap();
+        socket.connect(self.interface.context(), (vip, workload.port()), port).unwrap();
         let handle = self.sockets.add(socket);
-        let asleep = matches!(work, Work::Idle(_));
-        let job = Job { work, handle, sent: 0, received: 0, closed: false, done: false, asleep };
+        let asleep = matches!(workload, Workload::Idle(_));
+        let job =
+            Job { workload, handle, sent: 0, received: 0, closed: false, done: false, asleep };
         self.jobs.push(job);
     }
 
@@ -132,7 +133,7 @@ impl Client {
         loop {
             self.interface.poll(now, &mut self.device, &mut self.sockets);
             let mut moved = false;
-            for &(port, handle) in &self.servers {
+            for &(port, handle) in &self.listeners {
                 let socket = self.sockets.get_mut::<Socket<'_>>(handle);
                 match socket.state() {
                     State::Closed => socket.listen(port).unwrap(),
@@ -159,20 +160,21 @@ impl Client {
     /// The local port of each connection, and the service's.
     pub fn ports(&self) -> Vec<(u16, u16)> {
         let local = |job: &Job| self.sockets.get::<Socket<'_>>(job.handle).local_endpoint();
-        let ports = self.jobs.iter().filter_map(|job| Some((local(job)?.port, job.work.port())));
+        let ports =
+            self.jobs.iter().filter_map(|job| Some((local(job)?.port, job.workload.port())));
         ports.collect()
     }
 
     /// What each connection has got through so far, in bytes: what is acknowledged, or is back.
     pub fn progress(&self) -> Vec<u64> {
-        let of = |job: &Job| match job.work {
-            Work::Upload(_) => {
+        let progress_of = |job: &Job| match job.workload {
+            Workload::Upload(_) => {
                 let socket = self.sockets.get::<Socket<'_>>(job.handle);
                 job.sent - socket.send_queue() as u64
             }
             _ => job.received,
         };
-        self.jobs.iter().map(of).collect()
+        self.jobs.iter().map(progress_of).collect()
     }
 
     /// Idle connections go on.
@@ -197,13 +199,16 @@ impl Job {
         if self.done {
             return false;
         }
-        if self.work == Work::Refused {
+        if self.workload == Workload::Refused {
             self.done = socket.state() == State::Closed;
             return false;
         }
         let moved = self.send(socket) | self.receive(socket);
-        match self.work {
-            Work::Echo(total) | Work::Ask(total) | Work::Idle(total) | Work::Download(total) => {
+        match self.workload {
+            Workload::Echo(total)
+            | Workload::PingPong(total)
+            | Workload::Idle(total)
+            | Workload::Download(total) => {
                 let ended = !socket.may_recv() && socket.state() != State::SynSent;
                 if self.received == total && ended {
                     self.done = true;
@@ -212,10 +217,10 @@ impl Job {
                 }
             }
             // All of it is acknowledged, our FIN too.
-            Work::Upload(_) => {
+            Workload::Upload(_) => {
                 self.done = matches!(socket.state(), State::FinWait2 | State::TimeWait);
             }
-            Work::Refused => {}
+            Workload::Refused => {}
         }
         assert!(self.done || socket.state() != State::Closed, "the connection was reset: {self:?}");
         moved
@@ -223,13 +228,13 @@ impl Job {
 
     fn send(&mut self, socket: &mut Socket<'_>) -> bool {
         let before = self.sent;
-        let total = match self.work {
-            Work::Echo(total) | Work::Upload(total) => total,
-            Work::Ask(_) if self.received < self.sent => return false,
-            Work::Ask(total) => total.min(self.sent + QUESTION),
-            Work::Idle(total) if self.asleep => total / 2,
-            Work::Idle(total) => total,
-            Work::Download(total) => {
+        let total = match self.workload {
+            Workload::Echo(total) | Workload::Upload(total) => total,
+            Workload::PingPong(_) if self.received < self.sent => return false,
+            Workload::PingPong(total) => total.min(self.sent + REQUEST_BYTES),
+            Workload::Idle(total) if self.asleep => total / 2,
+            Workload::Idle(total) => total,
+            Workload::Download(total) => {
                 if self.sent == 0 && socket.can_send() {
                     let line = format!("{total}\n");
                     assert_eq!(socket.send_slice(line.as_bytes()), Ok(line.len()));
@@ -237,14 +242,14 @@ impl Job {
                 }
                 return self.sent != before;
             }
-            Work::Refused => return false,
+            Workload::Refused => return false,
         };
         while self.sent < total && socket.can_send() {
             let len = (total - self.sent).min(1000);
             let bytes: Vec<u8> = (self.sent..self.sent + len).map(pattern).collect();
             self.sent += socket.send_slice(&bytes).unwrap() as u64;
         }
-        if self.sent == self.work.total() && !self.asleep && !self.closed && socket.may_send() {
+        if self.sent == self.workload.total() && !self.asleep && !self.closed && socket.may_send() {
             self.closed = true;
             socket.close();
         }
@@ -259,7 +264,7 @@ impl Job {
                 .recv(|bytes| {
                     for (i, byte) in bytes.iter().enumerate() {
                         let at = from + i as u64;
-                        assert_eq!(*byte, pattern(at), "byte {at} of {:?}", self.work);
+                        assert_eq!(*byte, pattern(at), "byte {at} of {:?}", self.workload);
                     }
                     (bytes.len(), bytes.len())
                 })

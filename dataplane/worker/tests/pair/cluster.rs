@@ -4,23 +4,23 @@ use engine::config::Config;
 use replication::{Directive, Epoch, GateMode, Incarnation, Link, PeerIndex, PeerLog, Role, Votes};
 use worker::Event;
 
-use crate::client::Work;
+use crate::client::Workload;
 use crate::manual::Manual;
-use crate::network::Weather;
+use crate::network::Impairments;
 use crate::start_all;
 use crate::world::{World, shard_config};
 
 pub const FIRST: Epoch = Epoch(1);
 pub const CONFIRMED: Role = Role::Primary(GateMode::Confirmed);
-pub const WEATHER: Weather =
-    Weather { lan_loss: 20, link_loss: 50, link_reorder: 100, link_duplicate: 20 };
+pub const LOSSY: Impairments =
+    Impairments { lan_loss: 20, link_loss: 50, link_reorder: 100, link_duplicate: 20 };
 
 pub fn directive(role: Role) -> Directive {
     Directive { epoch: FIRST, role, ..Directive::SPARE }
 }
 
 /// The place of `node` among the peers of another one.
-pub fn place(node: usize, at: usize) -> PeerIndex {
+pub fn peer_index(node: usize, at: usize) -> PeerIndex {
     PeerIndex(if node < at { node } else { node - 1 } as u8)
 }
 
@@ -28,16 +28,24 @@ pub fn place(node: usize, at: usize) -> PeerIndex {
 pub fn log_with(node: usize, workers: u16, epoch: Epoch) -> PeerLog {
     let run = Incarnation(100 + node as u64);
     let votes = Votes::steady(true);
-    PeerLog { epoch, run, workers, link: Link::First, counts: true, carries_state: false, votes }
+    PeerLog {
+        epoch,
+        incarnation: run,
+        workers,
+        link: Link::First,
+        required: true,
+        carries_state: false,
+        votes,
+    }
 }
 
 /// Node 0 serves, and the others follow as far as they are `in_sync`.
 pub fn cluster(seed: u64, clients: usize, workers: &[u16], in_sync: &[usize]) -> World {
-    cluster_of(&shard_config(), seed, clients, workers, in_sync)
+    cluster_with(&shard_config(), seed, clients, workers, in_sync)
 }
 
 /// The same, of another configuration.
-pub fn cluster_of(
+pub fn cluster_with(
     shard: &Config,
     seed: u64,
     clients: usize,
@@ -49,14 +57,14 @@ pub fn cluster_of(
             let mut primary = directive(CONFIRMED);
             for &backup in in_sync {
                 let log = log_with(backup, workers[backup], FIRST);
-                primary.logs[place(backup, 0).place()] = Some(log);
+                primary.logs[peer_index(backup, 0).as_usize()] = Some(log);
             }
             primary
         }
         node if in_sync.contains(&node) => {
             let mut backup = directive(Role::Backup);
-            let log = PeerLog { counts: false, ..log_with(0, workers[0], FIRST) };
-            backup.logs[place(0, node).place()] = Some(log);
+            let log = PeerLog { required: false, ..log_with(0, workers[0], FIRST) };
+            backup.logs[peer_index(0, node).as_usize()] = Some(log);
             backup
         }
         _ => directive(Role::Spare),
@@ -73,15 +81,17 @@ pub fn manual(world: &World, node: usize) -> &Manual {
 }
 
 /// Changes what a node is told.
-pub fn tell(world: &World, node: usize, change: impl FnOnce(&mut Directive)) {
+pub fn update_directive(world: &World, node: usize, change: impl FnOnce(&mut Directive)) {
     let mut directive = manual(world, node).directive();
     change(&mut directive);
     manual(world, node).set(directive);
 }
 
 /// Changes what node 0 is told of its log with `backup`.
-pub fn tell_of(world: &World, backup: usize, change: impl FnOnce(&mut Option<PeerLog>)) {
-    tell(world, 0, |primary| change(&mut primary.logs[place(backup, 0).place()]));
+pub fn update_log(world: &World, backup: usize, change: impl FnOnce(&mut Option<PeerLog>)) {
+    update_directive(world, 0, |primary| {
+        change(&mut primary.logs[peer_index(backup, 0).as_usize()])
+    });
 }
 
 /// Packets that wait at node 0, and those that ever left there.
@@ -106,14 +116,14 @@ pub fn assert_no_fault(world: &World) {
     let fault =
         |event: &Event| matches!(event, Event::DigestMismatch(_) | Event::RecordRefused { .. });
     for node in &world.nodes {
-        let faults: Vec<_> = node.happened.iter().filter(|event| fault(event)).collect();
+        let faults: Vec<_> = node.event_log.iter().filter(|event| fault(event)).collect();
         assert!(faults.is_empty(), "{faults:?}");
     }
 }
 
-pub fn ask_much(world: &mut World) {
+pub fn start_mixed_load(world: &mut World) {
     for client in 0..world.clients.len() {
-        world.start(client, Work::Ask(20_000));
+        world.start(client, Workload::PingPong(20_000));
     }
     start_all(world);
 }

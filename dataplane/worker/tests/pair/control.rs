@@ -21,7 +21,7 @@ const HEARTBEAT_US: u64 = 10_000;
 const PEER: PeerIndex = PeerIndex(0);
 const DATAGRAM_LEN: usize = 21;
 /// Flags: the primary gives its state away; the joining node has it; it is in sync.
-const HANDS_OVER: u8 = 1;
+const TRANSFERRING: u8 = 1;
 const RESTORED: u8 = 2;
 const IN_SYNC: u8 = 4;
 /// The sender has made the receiver primary, and follows it.
@@ -41,7 +41,7 @@ pub struct TestControl {
     carries_state: bool,
     restored: bool,
     peer_restored: bool,
-    order: Arc<AtomicU8>,
+    command: Arc<AtomicU8>,
     settings: u64,
     /// The last order to quiesce, and whether it holds.
     quiesce: (u32, bool),
@@ -51,7 +51,7 @@ pub struct TestControl {
     yielded: bool,
     peer_serves: bool,
     peer: Option<(Incarnation, u16)>,
-    heard_us: u64,
+    last_seen_us: u64,
     sent_us: Option<u64>,
 }
 
@@ -60,7 +60,7 @@ impl TestControl {
         node: usize,
         workers: u16,
         incarnation: Incarnation,
-        order: Arc<AtomicU8>,
+        command: Arc<AtomicU8>,
     ) -> TestControl {
         TestControl {
             node,
@@ -73,14 +73,14 @@ impl TestControl {
             carries_state: false,
             restored: false,
             peer_restored: false,
-            order,
+            command,
             settings: 0,
             quiesce: (0, false),
             by_snapshot: false,
             yielded: false,
             peer_serves: false,
             peer: None,
-            heard_us: 0,
+            last_seen_us: 0,
             sent_us: None,
         }
     }
@@ -99,7 +99,7 @@ impl TestControl {
         datagram[18..20].copy_from_slice(&self.workers.to_le_bytes());
         let in_sync = self.role == Role::Primary(GateMode::Confirmed) && !self.carries_state;
         let flags = [
-            (self.carries_state, HANDS_OVER),
+            (self.carries_state, TRANSFERRING),
             (self.restored, RESTORED),
             (in_sync, IN_SYNC),
             (self.yielded, MAKES_PRIMARY),
@@ -109,12 +109,12 @@ impl TestControl {
     }
 
     /// Not the first run of this node, and one that can join.
-    fn is_back(&self) -> bool {
+    fn can_rejoin(&self) -> bool {
         self.incarnation.0 >= 200 && !self.failed
     }
 
-    fn is_late(&self, now_us: u64) -> bool {
-        now_us.saturating_sub(self.heard_us) > DETECTION_US
+    fn peer_timed_out(&self, now_us: u64) -> bool {
+        now_us.saturating_sub(self.last_seen_us) > DETECTION_US
     }
 
     /// Hands the service to the peer as soon as the workers are quiet.
@@ -130,19 +130,19 @@ impl TestControl {
             self.next_epoch(Role::Backup);
             self.yielded = true;
             self.sent_us = None;
-        } else if self.ordered(SWITCH_OVER) {
+        } else if self.take_command(SWITCH_OVER) {
             self.quiesce = (self.quiesce.0 + 1, true);
         }
     }
 
-    fn ordered(&self, what: u8) -> bool {
-        self.order.compare_exchange(what, 0, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+    fn take_command(&self, command: u8) -> bool {
+        self.command.compare_exchange(command, 0, Ordering::Relaxed, Ordering::Relaxed).is_ok()
     }
 
     /// Gives service and state away once the peer has restored all of it.
     fn yield_state(&mut self, report: &Report) {
         let complete = report.transfer == Transfer::Complete && self.peer_restored;
-        if self.by_snapshot && report.quiet && complete {
+        if self.by_snapshot && report.quiesced && complete {
             (self.by_snapshot, self.carries_state, self.quiesce.1) = (false, false, false);
             self.next_epoch(Role::Spare);
             self.yielded = true;
@@ -159,15 +159,15 @@ impl TestControl {
         let (epoch, link) = (self.epoch, Link::First);
         let log = |(run, workers)| PeerLog {
             epoch,
-            run,
+            incarnation: run,
             workers,
             link,
-            counts,
+            required: counts,
             carries_state,
             votes: Votes::NONE,
         };
         let mut logs = [None; MAX_PEERS];
-        logs[PEER.place()] = self.peer.filter(|_| exists).map(log);
+        logs[PEER.as_usize()] = self.peer.filter(|_| exists).map(log);
         logs
     }
 
@@ -188,18 +188,18 @@ impl ControlPlane for TestControl {
         let flags = datagram[20];
         self.peer_restored = flags & RESTORED != 0;
         self.peer_serves = role == 2 && epoch == self.epoch;
-        self.heard_us = now_us;
+        self.last_seen_us = now_us;
         self.silent = false;
         self.peer = Some((Incarnation(incarnation), workers));
         let fresh = self.epoch == Epoch(0);
         // A run that was never heard before comes while this node serves alone.
-        let alone = self.role == Role::Primary(GateMode::Open) && !self.carries_state;
-        let back = incarnation >= 200;
+        let standalone = self.role == Role::Primary(GateMode::Open) && !self.carries_state;
+        let restarted = incarnation >= 200;
         match (self.role, role) {
-            (Role::Primary(_), 0) if alone && back && !failed => {
+            (Role::Primary(_), 0) if standalone && restarted && !failed => {
                 self.next_epoch(Role::Primary(GateMode::Open));
                 self.carries_state = true;
-                if self.ordered(SWITCH_OVER_BY_SNAPSHOT) {
+                if self.take_command(SWITCH_OVER_BY_SNAPSHOT) {
                     self.by_snapshot = true;
                     self.quiesce = (self.quiesce.0 + 1, true);
                 }
@@ -209,7 +209,7 @@ impl ControlPlane for TestControl {
                 self.role = Role::Primary(GateMode::Open);
                 self.sent_us = None;
             }
-            (Role::Spare, 2) if self.is_back() && flags & HANDS_OVER != 0 => {
+            (Role::Spare, 2) if self.can_rejoin() && flags & TRANSFERRING != 0 => {
                 self.epoch = epoch;
                 self.role = Role::Joining;
             }
@@ -220,7 +220,7 @@ impl ControlPlane for TestControl {
                 self.next_epoch(Role::Primary(GateMode::Confirmed));
                 self.sent_us = None;
             }
-            (Role::Spare, 2) if fresh && self.node == 1 && !self.is_back() => {
+            (Role::Spare, 2) if fresh && self.node == 1 && !self.can_rejoin() => {
                 self.epoch = epoch;
                 self.role = Role::Backup;
             }
@@ -246,9 +246,9 @@ impl ControlPlane for TestControl {
     ) -> Directive {
         if report.stalled_for_us > DETECTION_US {
             self.silent = true;
-            self.heard_us = now_us;
+            self.last_seen_us = now_us;
         }
-        if self.role == Role::Backup && (report.digest_mismatch.is_some() || report.refused_log) {
+        if self.role == Role::Backup && (report.digest_mismatch.is_some() || report.log_rejected) {
             self.failed = true;
             self.role = Role::Spare;
         }
@@ -264,7 +264,7 @@ impl ControlPlane for TestControl {
             Transfer::Settled if self.carries_state => self.carries_state = false,
             _ => {}
         }
-        if self.is_late(now_us) && !self.silent {
+        if self.peer_timed_out(now_us) && !self.silent {
             match self.role {
                 Role::Primary(_) if self.carries_state => {
                     self.carries_state = false;
@@ -276,16 +276,16 @@ impl ControlPlane for TestControl {
                 Role::Primary(GateMode::Open) | Role::Spare | Role::Joining => {}
             }
         }
-        self.switch_over(report.quiet);
+        self.switch_over(report.quiesced);
         self.yield_state(report);
         if self.sent_us.is_none_or(|at| now_us.saturating_sub(at) >= HEARTBEAT_US) {
             self.sent_us = Some(now_us);
             emit(Path::Link(Link::First), PEER, &self.heartbeat());
             emit(Path::Lan, PEER, &self.heartbeat());
         }
-        let order = self.order.load(Ordering::Relaxed);
-        if order >= RELOAD {
-            self.settings = order.into();
+        let command = self.command.load(Ordering::Relaxed);
+        if command >= RELOAD {
+            self.settings = command.into();
         }
         Directive {
             settings: self.settings,

@@ -11,19 +11,19 @@ use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
 use engine::wire::{Checksums, arp, checksum, ipv4};
 
-use crate::forwarding::{says, usage};
-use crate::network::Place;
+use crate::forwarding::{client_segment, usage};
+use crate::network::Location;
 use crate::world::{VIP, VMAC, World, shard_config};
-use crate::{STRANGER, STRANGER_MAC, frame, syn};
+use crate::{TEST_HOST, TEST_HOST_MAC, frame, syn};
 
-const SERVER_MACS: [Mac; 2] = [Mac([2, 0, 0, 0, 9, 10]), Mac([2, 0, 0, 0, 9, 11])];
+const BACKEND_MACS: [Mac; 2] = [Mac([2, 0, 0, 0, 9, 10]), Mac([2, 0, 0, 0, 9, 11])];
 /// Where TCP has its flags, in a packet without IP options.
-const FLAGS_AT: usize = ipv4::HEADER_LEN + 13;
+const FLAGS_OFFSET: usize = ipv4::HEADER_LEN + 13;
 
-fn config(servers: u8) -> Config {
+fn config(backends: u8) -> Config {
     let mut config = shard_config();
-    let servers = (10..10 + servers).map(|last| Endpoint::new(Ipv4Addr::new(10, 77, 0, last), 7));
-    let pool = PoolConfig::new("servers", &servers.collect::<Vec<_>>());
+    let backends = (10..10 + backends).map(|last| Endpoint::new(Ipv4Addr::new(10, 77, 0, last), 7));
+    let pool = PoolConfig::new("servers", &backends.collect::<Vec<_>>());
     config.pools =
         vec![PoolConfig { forward: true, direct: true, connect_timeout_us: 500_000, ..pool }];
     config.services[0].kind = ServiceKind::Relay { pool: 0 };
@@ -33,88 +33,88 @@ fn config(servers: u8) -> Config {
     config
 }
 
-fn world(seed: u64, workers: [u16; 2], servers: u8) -> World {
-    let shards = [config(servers), config(servers)];
-    let mut world = World::with(seed, servers.into(), workers, shards);
-    (0..usize::from(servers)).for_each(|server| world.clients[server].serve(Some(7)));
+fn world(seed: u64, workers: [u16; 2], backends: u8) -> World {
+    let shards = [config(backends), config(backends)];
+    let mut world = World::with(seed, backends.into(), workers, shards);
+    (0..usize::from(backends)).for_each(|backend| world.clients[backend].serve(Some(7)));
     world.run_for(5_000_000);
     world
 }
 
 /// What this server gets of a packet that the stranger sends to the service.
-fn gets(world: &mut World, node: usize, server: usize, packet: &[u8]) -> Vec<Vec<u8>> {
-    world.network.watch(&SERVER_MACS[server].0);
-    world.inject(Place::Lan(node), frame(VMAC, ETHERTYPE_IPV4, packet));
+fn forwarded(world: &mut World, node: usize, backend: usize, packet: &[u8]) -> Vec<Vec<u8>> {
+    world.network.watch(&BACKEND_MACS[backend].0);
+    world.inject(Location::Lan(node), frame(VMAC, ETHERTYPE_IPV4, packet));
     world.run_for(20_000);
-    let heard = world.network.watched().into_iter();
-    let packets = heard.filter_map(|heard| {
-        let (link, packet) = Header::parse(&heard).ok()?;
+    let captured = world.network.watched().into_iter();
+    let packets = captured.filter_map(|captured| {
+        let (link, packet) = Header::parse(&captured).ok()?;
         (link.ethertype == ETHERTYPE_IPV4).then(|| packet.to_vec())
     });
-    packets.filter(|packet| packet[12..16] == STRANGER.octets()).collect()
+    packets.filter(|packet| packet[12..16] == TEST_HOST.octets()).collect()
 }
 
 /// The same words with other flags.
 pub fn with_flags(mut packet: Vec<u8>, flags: Flags) -> Vec<u8> {
-    packet[FLAGS_AT] = [(Flags::FIN, 1), (Flags::RST, 4), (Flags::ACK, 16)]
+    packet[FLAGS_OFFSET] = [(Flags::FIN, 1), (Flags::RST, 4), (Flags::ACK, 16)]
         .into_iter()
         .filter(|(flag, _)| flags | *flag == flags)
         .map(|(_, bit)| bit)
         .sum();
-    packet[FLAGS_AT + 3..FLAGS_AT + 5].fill(0);
+    packet[FLAGS_OFFSET + 3..FLAGS_OFFSET + 5].fill(0);
     packet[10..12].fill(0);
     checksum::finish_tcp(&mut packet, ipv4::HEADER_LEN, &[]);
     packet
 }
 
 fn connect(world: &mut World) {
-    assert_eq!(gets(world, 0, 0, &syn(7)).len(), 1);
+    assert_eq!(forwarded(world, 0, 0, &syn(7)).len(), 1);
     assert_eq!(usage(world, 0), (1, 1));
-    assert_eq!(gets(world, 0, 0, &says(2, SeqNumber(100), &[])).len(), 1);
+    assert_eq!(forwarded(world, 0, 0, &client_segment(2, SeqNumber(100), &[])).len(), 1);
     assert_eq!((usage(world, 0), usage(world, 1)), ((1, 0), (1, 0)));
 }
 
 /// At the next primary, too, however many workers there are.
 #[test]
-fn a_server_gets_what_its_client_has_sent() {
+fn backend_receives_the_clients_segments() {
     for workers in [[1, 1], [2, 3], [4, 2]] {
         let mut world = world(1, workers, 1);
-        let got = gets(&mut world, 0, 0, &syn(7));
-        let read = Segment::parse(&got[0], Checksums::Verify).expect("a sound SYN");
+        let got = forwarded(&mut world, 0, 0, &syn(7));
+        let parsed = Segment::parse(&got[0], Checksums::Verify).expect("a sound SYN");
         assert_eq!(
-            (read.flow.local, read.flow.remote.addr),
-            (Endpoint::new(VIP, 7), STRANGER.into())
+            (parsed.flow.local, parsed.flow.remote.addr),
+            (Endpoint::new(VIP, 7), TEST_HOST.into())
         );
-        assert_eq!((read.seq, read.flags), (SeqNumber(1), Flags::SYN));
-        let hello = says(2, SeqNumber(100), b"hello");
-        assert_eq!(gets(&mut world, 0, 0, &hello), [&hello[..]]);
+        assert_eq!((parsed.seq, parsed.flags), (SeqNumber(1), Flags::SYN));
+        let hello = client_segment(2, SeqNumber(100), b"hello");
+        assert_eq!(forwarded(&mut world, 0, 0, &hello), [&hello[..]]);
         world.kill(0);
         world.run(1_000_000, |world| world.is_serving(1));
-        let answer = arp::Packet::request(STRANGER_MAC, STRANGER, VIP).to_bytes();
-        world.inject(Place::Lan(1), frame(Mac::BROADCAST, ETHERTYPE_ARP, &answer));
-        let world_says = says(7, SeqNumber(100), b"world");
-        let got = gets(&mut world, 1, 0, &world_says);
-        assert!(got.contains(&world_says), "{got:?}");
+        let request = arp::Packet::request(TEST_HOST_MAC, TEST_HOST, VIP).to_bytes();
+        world.inject(Location::Lan(1), frame(Mac::BROADCAST, ETHERTYPE_ARP, &request));
+        let second = client_segment(7, SeqNumber(100), b"world");
+        let got = forwarded(&mut world, 1, 0, &second);
+        assert!(got.contains(&second), "{got:?}");
     }
 }
 
 #[test]
-fn a_client_that_asks_again_gets_another_server() {
+fn retransmitted_syn_goes_to_another_backend() {
     let mut world = world(2, [1, 1], 2);
-    let first = usize::from(gets(&mut world, 0, 0, &syn(7)).is_empty());
-    assert_eq!(gets(&mut world, 0, first, &syn(7)).len(), 1, "it has time to answer");
+    let first = usize::from(forwarded(&mut world, 0, 0, &syn(7)).is_empty());
+    assert_eq!(forwarded(&mut world, 0, first, &syn(7)).len(), 1, "it has time to answer");
     world.run_for(500_000);
-    assert_eq!(gets(&mut world, 0, 1 - first, &syn(7)).len(), 1);
+    assert_eq!(forwarded(&mut world, 0, 1 - first, &syn(7)).len(), 1);
     assert_eq!((usage(&mut world, 0), usage(&mut world, 1)), ((1, 1), (1, 1)));
 }
 
 #[test]
-fn repeated_syn_does_not_overtake_the_first_one_in_the_gate() {
+fn retransmitted_syn_does_not_bypass_the_gate() {
     let mut world = world(2, [1, 1], 1);
-    world.freeze(1, 45_000);
-    assert!(gets(&mut world, 0, 0, &syn(7)).is_empty());
-    assert!(gets(&mut world, 0, 0, &syn(7)).is_empty());
-    assert_eq!(gets(&mut world, 0, 0, &syn(7)).len(), 3, "the backup has confirmed");
+    world.pause(1, 45_000);
+    assert!(forwarded(&mut world, 0, 0, &syn(7)).is_empty());
+    assert!(forwarded(&mut world, 0, 0, &syn(7)).is_empty());
+    assert_eq!(forwarded(&mut world, 0, 0, &syn(7)).len(), 3, "the backup has confirmed");
 }
 
 #[test]
@@ -122,8 +122,8 @@ fn connection_stops_counting_when_its_client_closes_or_resets() {
     for flags in [Flags::RST, Flags::FIN | Flags::ACK] {
         let mut world = world(3, [1, 1], 1);
         connect(&mut world);
-        let last = with_flags(says(2, SeqNumber(100), &[]), flags);
-        assert_eq!(gets(&mut world, 0, 0, &last), [last]);
+        let last = with_flags(client_segment(2, SeqNumber(100), &[]), flags);
+        assert_eq!(forwarded(&mut world, 0, 0, &last), [last]);
         assert_eq!((usage(&mut world, 0), usage(&mut world, 1)), ((0, 0), (0, 0)), "{flags:?}");
     }
 }
@@ -133,8 +133,11 @@ fn connection_stops_counting_when_its_client_closes_or_resets() {
 fn probe_acknowledges_none_of_the_clients_bytes() {
     let mut world = world(6, [1, 1], 1);
     connect(&mut world);
-    world.network.watch(&STRANGER_MAC.0);
-    world.inject(Place::Lan(0), frame(VMAC, ETHERTYPE_IPV4, &says(2, SeqNumber(100), b"lost")));
+    world.network.watch(&TEST_HOST_MAC.0);
+    world.inject(
+        Location::Lan(0),
+        frame(VMAC, ETHERTYPE_IPV4, &client_segment(2, SeqNumber(100), b"lost")),
+    );
     world.run_for(1_400_000);
     let frames = world.network.watched();
     let packets = frames.iter().filter_map(|frame| Some(Header::parse(frame).ok()?.1));
@@ -144,27 +147,32 @@ fn probe_acknowledges_none_of_the_clients_bytes() {
 }
 
 #[test]
-fn half_closed_connection_outlasts_a_response_of_one_byte() {
+fn half_closed_connection_survives_a_one_byte_response() {
     let mut world = world(4, [1, 1], 1);
     connect(&mut world);
-    gets(&mut world, 0, 0, &with_flags(says(2, SeqNumber(100), &[]), Flags::FIN | Flags::ACK));
+    forwarded(
+        &mut world,
+        0,
+        0,
+        &with_flags(client_segment(2, SeqNumber(100), &[]), Flags::FIN | Flags::ACK),
+    );
     for ack in [101, 102] {
-        let acknowledgment = says(3, SeqNumber(ack), &[]);
-        assert_eq!(gets(&mut world, 0, 0, &acknowledgment), [acknowledgment]);
+        let acknowledgment = client_segment(3, SeqNumber(ack), &[]);
+        assert_eq!(forwarded(&mut world, 0, 0, &acknowledgment), [acknowledgment]);
         world.run_for(30_000_000);
     }
 }
 
 #[test]
-fn clients_that_have_vanished_make_room() {
+fn dead_clients_are_removed() {
     let mut world = world(5, [1, 1], 1);
-    gets(&mut world, 0, 0, &syn(7));
+    forwarded(&mut world, 0, 0, &syn(7));
     world.run_for(12_000_000);
     assert_eq!((usage(&mut world, 0), usage(&mut world, 1)), ((0, 0), (0, 0)));
     connect(&mut world);
     for _ in 0..10 {
         world.run_for(400_000);
-        gets(&mut world, 0, 0, &says(2, SeqNumber(100), &[]));
+        forwarded(&mut world, 0, 0, &client_segment(2, SeqNumber(100), &[]));
     }
     assert_eq!(usage(&mut world, 0), (1, 0), "it answers probes");
     world.run_for(5_000_000);
@@ -173,16 +181,17 @@ fn clients_that_have_vanished_make_room() {
 }
 
 #[test]
-fn bytes_are_read_off_the_clients_numbers() {
+fn byte_counts_follow_the_clients_sequence_numbers() {
     let mut world = world(6, [1, 1], 1);
     connect(&mut world);
     for _ in 0..2 {
-        gets(&mut world, 0, 0, &says(2, SeqNumber(1100), b"hello"));
+        forwarded(&mut world, 0, 0, &client_segment(2, SeqNumber(1100), b"hello"));
     }
     world.run_for(2_000_000);
     let summaries = world.summaries(1);
     let shards = summaries.iter().flat_map(|summary| &summary.shards);
-    let servers = shards.flat_map(|shard| &shard.pools[0].1);
-    let bytes = servers.fold((0, 0), |sum, one| (sum.0 + one.bytes_to, sum.1 + one.bytes_from));
+    let backends = shards.flat_map(|shard| &shard.pools[0].1);
+    let bytes = backends
+        .fold((0, 0), |sum, backend| (sum.0 + backend.bytes_to, sum.1 + backend.bytes_from));
     assert_eq!(bytes, (5, 1000));
 }

@@ -11,16 +11,16 @@ use engine::wire::tcp::{Flags, Options};
 use engine::wire::{Checksums, arp, checksum, ipv4};
 
 use crate::direct::with_flags;
-use crate::network::Place;
+use crate::network::Location;
 use crate::world::{VIP, VMAC, World, shard_config};
-use crate::{STRANGER, STRANGER_MAC, frame, syn};
+use crate::{TEST_HOST, TEST_HOST_MAC, frame, syn};
 
 /// The first client.
-const SERVER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
+const BACKEND: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
 
 pub fn config() -> Config {
     let mut config = shard_config();
-    let pool = PoolConfig::new("servers", &[Endpoint::new(SERVER, 7)]);
+    let pool = PoolConfig::new("servers", &[Endpoint::new(BACKEND, 7)]);
     config.pools = vec![PoolConfig { forward: true, ..pool }];
     config.services[0].kind = ServiceKind::Relay { pool: 0 };
     let keepalive = Keepalive { idle_us: 1_000_000, interval_us: 500_000, probes: 3 };
@@ -42,23 +42,23 @@ pub fn serving_world(seed: u64, workers: [u16; 2], config: &Config) -> World {
 }
 
 /// What the stranger hears after a frame to the service, its last segment.
-pub fn hears(
+pub fn exchange(
     world: &mut World,
     node: usize,
     packet: &[u8],
 ) -> Option<(SeqNumber, SeqNumber, Flags)> {
-    world.network.watch(&STRANGER_MAC.0);
-    world.inject(Place::Lan(node), frame(VMAC, ETHERTYPE_IPV4, packet));
+    world.network.watch(&TEST_HOST_MAC.0);
+    world.inject(Location::Lan(node), frame(VMAC, ETHERTYPE_IPV4, packet));
     world.run_for(20_000);
-    let heard = world.network.watched().pop()?;
-    let (_, packet) = Header::parse(&heard).unwrap();
+    let captured = world.network.watched().pop()?;
+    let (_, packet) = Header::parse(&captured).unwrap();
     let segment = Segment::parse(packet, Checksums::Verify).unwrap();
     Some((segment.seq, segment.ack, segment.flags))
 }
 
-pub fn says(seq: u32, ack: SeqNumber, data: &[u8]) -> Vec<u8> {
+pub fn client_segment(seq: u32, ack: SeqNumber, data: &[u8]) -> Vec<u8> {
     let header = SegmentHeader {
-        flow: Flow { local: Endpoint::new(STRANGER, 4000), remote: Endpoint::new(VIP, 7) },
+        flow: Flow { local: Endpoint::new(TEST_HOST, 4000), remote: Endpoint::new(VIP, 7) },
         seq: SeqNumber(seq),
         ack,
         flags: Flags::ACK,
@@ -74,9 +74,9 @@ pub fn says(seq: u32, ack: SeqNumber, data: &[u8]) -> Vec<u8> {
 
 /// The stranger connects. Returns the number that it expects next.
 pub fn connect(world: &mut World) -> SeqNumber {
-    let (seq, ack, flags) = hears(world, 0, &syn(7)).expect("the server's answer");
+    let (seq, ack, flags) = exchange(world, 0, &syn(7)).expect("the server's answer");
     assert_eq!((ack, flags), (SeqNumber(2), Flags::SYN | Flags::ACK));
-    hears(world, 0, &says(2, seq + 1, &[]));
+    exchange(world, 0, &client_segment(2, seq + 1, &[]));
     seq + 1
 }
 
@@ -85,11 +85,14 @@ pub fn usage(world: &mut World, node: usize) -> (u32, u32) {
     let summaries = world.summaries(node);
     let shards = || summaries.iter().flat_map(|summary| &summary.shards);
     let services = || shards().map(|shard| &shard.services[0]);
-    (services().map(|one| one.connections).sum(), services().map(|one| one.half_open).sum())
+    (
+        services().map(|service| service.connections).sum(),
+        services().map(|service| service.half_open).sum(),
+    )
 }
 
 #[test]
-fn a_client_that_has_vanished_makes_room() {
+fn dead_client_is_removed() {
     let mut world = world(1, [1, 1]);
     connect(&mut world);
     assert_eq!((usage(&mut world, 0), usage(&mut world, 1)), ((1, 0), (1, 0)));
@@ -101,85 +104,87 @@ fn a_client_that_has_vanished_makes_room() {
 }
 
 #[test]
-fn a_client_that_answers_probes_stays() {
+fn client_that_replies_to_probes_stays_connected() {
     let mut world = world(2, [1, 1]);
     let next = connect(&mut world);
     for _ in 0..20 {
         world.run_for(400_000);
-        world.inject(Place::Lan(0), frame(VMAC, ETHERTYPE_IPV4, &says(2, next, &[])));
+        world.inject(Location::Lan(0), frame(VMAC, ETHERTYPE_IPV4, &client_segment(2, next, &[])));
     }
     assert_eq!((usage(&mut world, 0), world.counters(0).forwarded_silent), ((1, 0), 0));
 }
 
 #[test]
-fn a_client_that_never_answers_its_server_makes_room() {
+fn incomplete_handshake_times_out() {
     let mut world = world(3, [1, 1]);
-    assert!(hears(&mut world, 0, &syn(7)).is_some());
+    assert!(exchange(&mut world, 0, &syn(7)).is_some());
     assert_eq!((usage(&mut world, 0), usage(&mut world, 1)), ((1, 1), (1, 1)));
     world.run_for(70_000_000);
     assert_eq!((usage(&mut world, 0), usage(&mut world, 1)), ((0, 0), (0, 0)));
 }
 
 #[test]
-fn a_connection_goes_on_at_the_next_primary() {
+fn connection_survives_takeover() {
     for workers in [[1, 1], [2, 3], [4, 2]] {
         let mut world = world(4, workers);
         let next = connect(&mut world);
         world.kill(0);
-        world.network.watch(&STRANGER_MAC.0);
+        world.network.watch(&TEST_HOST_MAC.0);
         world.run(1_000_000, |world| world.is_serving(1));
         // The node asks where the stranger is.
-        let answer = arp::Packet::request(STRANGER_MAC, STRANGER, VIP).to_bytes();
-        world.inject(Place::Lan(1), frame(Mac::BROADCAST, ETHERTYPE_ARP, &answer));
+        let request = arp::Packet::request(TEST_HOST_MAC, TEST_HOST, VIP).to_bytes();
+        world.inject(Location::Lan(1), frame(Mac::BROADCAST, ETHERTYPE_ARP, &request));
         world.run_for(5_000);
         let is_segment = |frame: &Vec<u8>| frame[12..14] == ETHERTYPE_IPV4.to_be_bytes();
         assert!(world.network.watched().iter().any(is_segment), "it is asked what it has got");
-        let answer = hears(&mut world, 1, &says(2, next, b"hello"));
-        assert_eq!(answer.expect("the server's answer").1, SeqNumber(7));
+        let response = exchange(&mut world, 1, &client_segment(2, next, b"hello"));
+        assert_eq!(response.expect("the server's answer").1, SeqNumber(7));
     }
 }
 
 #[test]
-fn a_connection_that_is_over_counts_against_no_limit() {
+fn closed_connection_does_not_count_toward_limits() {
     let mut world = world(5, [1, 1]);
     let next = connect(&mut world);
-    hears(&mut world, 0, &with_flags(says(2, next, &[]), Flags::RST));
+    exchange(&mut world, 0, &with_flags(client_segment(2, next, &[]), Flags::RST));
     assert_eq!((usage(&mut world, 0), usage(&mut world, 1)), ((0, 0), (0, 0)));
     let before = world.counters(0).forwarded;
-    hears(&mut world, 0, &says(2, next, &[]));
+    exchange(&mut world, 0, &client_segment(2, next, &[]));
     assert!(world.counters(0).forwarded > before, "late packets still pass");
 }
 
 #[test]
-fn a_client_waits_for_a_server_that_restarts() {
-    for (port, answer) in [(Some(7), Flags::SYN), (None, Flags::RST)] {
+fn client_waits_for_a_restarting_backend() {
+    for (port, response) in [(Some(7), Flags::SYN), (None, Flags::RST)] {
         let mut world = world(6, [1, 1]);
         world.clients[0].serve(None);
-        assert_eq!(hears(&mut world, 0, &syn(7)), None);
-        world.network.watch(&STRANGER_MAC.0);
+        assert_eq!(exchange(&mut world, 0, &syn(7)), None);
+        world.network.watch(&TEST_HOST_MAC.0);
         world.run_for(3_000_000);
         world.clients[0].serve(port);
         world.run_for(2_500_000);
-        let heard = world.network.watched();
-        let mut segments =
-            heard.iter().filter_map(|frame| Segment::parse(&frame[14..], Checksums::Verify).ok());
-        assert_eq!(segments.next().map(|segment| segment.flags), Some(answer | Flags::ACK));
+        let captured = world.network.watched();
+        let mut segments = captured
+            .iter()
+            .filter_map(|frame| Segment::parse(&frame[14..], Checksums::Verify).ok());
+        assert_eq!(segments.next().map(|segment| segment.flags), Some(response | Flags::ACK));
     }
 }
 
 /// A firewall on the way would drop others, and a silent connection would be taken for dead.
 #[test]
-fn the_next_primary_probes_with_the_connections_own_numbers() {
+fn new_primary_probes_with_the_logged_sequence_numbers() {
     let mut world = world(7, [1, 1]);
     let next = connect(&mut world);
     world.run_for(500_000);
     world.kill(0);
-    world.network.watch(&STRANGER_MAC.0);
+    world.network.watch(&TEST_HOST_MAC.0);
     world.run(1_000_000, |world| world.is_serving(1));
-    let answer = arp::Packet::request(STRANGER_MAC, STRANGER, VIP).to_bytes();
-    world.inject(Place::Lan(1), frame(Mac::BROADCAST, ETHERTYPE_ARP, &answer));
+    let request = arp::Packet::request(TEST_HOST_MAC, TEST_HOST, VIP).to_bytes();
+    world.inject(Location::Lan(1), frame(Mac::BROADCAST, ETHERTYPE_ARP, &request));
     world.run_for(5_000);
-    let heard = world.network.watched();
-    let probe = heard.iter().find_map(|frame| Segment::parse(&frame[14..], Checksums::Verify).ok());
+    let captured = world.network.watched();
+    let probe =
+        captured.iter().find_map(|frame| Segment::parse(&frame[14..], Checksums::Verify).ok());
     assert_eq!(probe.map(|probe| (probe.seq + 1, probe.ack)), Some((next, SeqNumber(2))));
 }

@@ -11,36 +11,36 @@ use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader, ip_header_le
 use engine::wire::{Checksums, checksum, icmpv6, ipv6, mld, tcp, udp};
 use replication::Role;
 
-use crate::client::{Client, Work};
+use crate::client::{Client, Workload};
 use crate::control::DETECTION_US;
-use crate::network::{Place, Weather};
+use crate::network::{Impairments, Location};
 use crate::world::{self, VIP_V6, VMAC, World, own_v6};
-use crate::{OPEN, STRANGER_MAC, frame};
+use crate::{OPEN, TEST_HOST_MAC, frame};
 
-const STRANGER: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x77);
+const TEST_HOST: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x77);
 
 /// Every kind of work, over both versions.
 fn start_all(world: &mut World) {
     for client in 0..world.clients.len() {
-        world.start_over_ipv6(client, Work::Echo(400_000));
-        world.start_over_ipv6(client, Work::Download(1_500_000));
-        world.start_over_ipv6(client, Work::Upload(800_000));
-        world.start(client, Work::Echo(200_000));
+        world.start_over_ipv6(client, Workload::Echo(400_000));
+        world.start_over_ipv6(client, Workload::Download(1_500_000));
+        world.start_over_ipv6(client, Workload::Upload(800_000));
+        world.start(client, Workload::Echo(200_000));
     }
 }
 
 #[test]
-fn clients_of_a_quiet_pair_get_every_byte() {
+fn healthy_pair_delivers_all_data() {
     let mut world = World::new(41, 2);
     start_all(&mut world);
     world.run_clients();
     let backup = world.counters(1);
     assert!(backup.records_applied > 100 && backup.digests_equal > 100, "{backup:?}");
-    assert_eq!(world.network.spoken[1].frames, 0, "the backup is silent");
+    assert_eq!(world.network.service_tx[1].frames, 0, "the backup is silent");
 }
 
 #[test]
-fn clients_get_every_byte_when_the_primary_dies_at_any_moment() {
+fn all_data_survives_primary_failure_at_any_time() {
     for seed in 100..160 {
         let mut world = World::new(seed, 2);
         start_all(&mut world);
@@ -53,10 +53,10 @@ fn clients_get_every_byte_when_the_primary_dies_at_any_moment() {
 }
 
 #[test]
-fn clients_get_every_byte_when_the_primary_dies_in_bad_weather() {
+fn all_data_survives_primary_failure_on_lossy_network() {
     for seed in 1100..1140 {
         let mut world = World::new(seed, 1);
-        world.bad_weather();
+        world.make_lossy();
         start_all(&mut world);
         world.run_up_to(300_000);
         world.kill(0);
@@ -66,7 +66,7 @@ fn clients_get_every_byte_when_the_primary_dies_in_bad_weather() {
 }
 
 #[test]
-fn workers_of_both_nodes_may_differ_in_number() {
+fn nodes_may_have_different_worker_counts() {
     let shards = [world::shard_config(), world::shard_config()];
     let mut world = World::with(3100, 3, [3, 2], shards);
     start_all(&mut world);
@@ -83,18 +83,18 @@ fn without_ipv4(seed: u64, workers: [u16; 2]) -> World {
 }
 
 #[test]
-fn lan_may_be_ipv6_alone_and_carries_the_heartbeats() {
+fn ipv6_only_lan_carries_heartbeats() {
     let mut world = without_ipv4(50, [1, 1]);
-    world.start_over_ipv6(0, Work::Echo(400_000));
+    world.start_over_ipv6(0, Workload::Echo(400_000));
     world.run_clients();
     // Nothing passes the link any more: the backup knows by the LAN that the primary lives.
-    world.weather(Weather { link_loss: 1000, ..Weather::default() });
+    world.impairments(Impairments { link_loss: 1000, ..Impairments::default() });
     world.run_for(10 * DETECTION_US);
     assert_eq!((world.role(1), world.is_serving(0)), (Role::Backup, true));
     let counters = world.counters(0);
     assert_eq!((counters.arp_requests, counters.gratuitous_arps), (0, 0));
-    world.weather(Weather::default());
-    world.start_over_ipv6(0, Work::Download(1_500_000));
+    world.impairments(Impairments::default());
+    world.start_over_ipv6(0, Workload::Download(1_500_000));
     world.run_for(10_000);
     world.kill(0);
     world.run_clients();
@@ -102,9 +102,9 @@ fn lan_may_be_ipv6_alone_and_carries_the_heartbeats() {
 }
 
 #[test]
-fn datagrams_of_a_log_over_ipv6_fit_the_link_and_have_their_checksum() {
+fn ipv6_log_datagrams_fit_the_mtu_and_have_checksums() {
     let mut world = without_ipv4(55, [1, 1]);
-    (0..4).for_each(|_| world.start_over_ipv6(0, Work::Upload(200_000)));
+    (0..4).for_each(|_| world.start_over_ipv6(0, Workload::Upload(200_000)));
     world.network.watch(&world::mac(1, 2).0);
     world.run_clients();
     let log = world.network.watched();
@@ -121,13 +121,20 @@ fn datagrams_of_a_log_over_ipv6_fit_the_link_and_have_their_checksum() {
 }
 
 #[test]
-fn log_goes_over_ipv6_also_in_bad_weather() {
+fn log_over_ipv6_tolerates_a_lossy_link() {
     for seed in 2100..2120 {
         let mut world = without_ipv4(seed, [2, 1]);
         let (link_loss, link_reorder) = (10 + world.random.below(200), 100);
-        world.weather(Weather { link_loss, link_reorder, link_duplicate: 20, lan_loss: 10 });
-        for work in [Work::Echo(400_000), Work::Download(1_500_000), Work::Upload(2_000_000)] {
-            world.start_over_ipv6(0, work);
+        world.impairments(Impairments {
+            link_loss,
+            link_reorder,
+            link_duplicate: 20,
+            lan_loss: 10,
+        });
+        for workload in
+            [Workload::Echo(400_000), Workload::Download(1_500_000), Workload::Upload(2_000_000)]
+        {
+            world.start_over_ipv6(0, workload);
         }
         world.run_up_to(100_000);
         world.kill(0);
@@ -138,16 +145,16 @@ fn log_goes_over_ipv6_also_in_bad_weather() {
 }
 
 #[test]
-fn narrower_path_is_learned_by_both_nodes() {
+fn reduced_path_mtu_is_replicated() {
     let mut world = World::new(51, 1);
     world.network.mtu = 1300;
-    (0..2).for_each(|_| world.start_over_ipv6(0, Work::Download(1_500_000)));
+    (0..2).for_each(|_| world.start_over_ipv6(0, Workload::Download(1_500_000)));
     world.run_for(12_000);
     assert!(world.counters(0).icmp_errors > 0);
     world.kill(0);
     world.run_clients();
-    let heir = world.counters(1);
-    assert!(heir.digests_equal > 0 && heir.records_refused == 0, "{heir:?}");
+    let successor = world.counters(1);
+    assert!(successor.digests_equal > 0 && successor.records_refused == 0, "{successor:?}");
 }
 
 fn messages(frames: &[Vec<u8>]) -> Vec<(Mac, Message)> {
@@ -160,19 +167,19 @@ fn messages(frames: &[Vec<u8>]) -> Vec<(Mac, Message)> {
 }
 
 /// How a stranger asks for an address, by its group.
-fn question(source: Ipv6Addr, target: Ipv6Addr) -> Vec<u8> {
+fn solicitation(source: Ipv6Addr, target: Ipv6Addr) -> Vec<u8> {
     let group = ipv6::solicited_node(target.into());
-    let source_mac = (!source.is_unspecified()).then_some(STRANGER_MAC);
+    let source_mac = (!source.is_unspecified()).then_some(TEST_HOST_MAC);
     let mut packet = Solicitation { source, target, source_mac }.to_bytes(group).to_vec();
     if source_mac.is_none() {
         packet.truncate(packet.len() - 8);
         packet[5] -= 8;
-        refill_checksum(&mut packet);
+        update_checksum(&mut packet);
     }
     frame(Mac::of_group(group), ETHERTYPE_IPV6, &packet)
 }
 
-fn refill_checksum(packet: &mut [u8]) {
+fn update_checksum(packet: &mut [u8]) {
     packet[42..44].fill(0);
     let (addresses, len) = (packet[8..40].first_chunk().unwrap(), packet.len() - 40);
     let protocol = ipv6::PROTOCOL_ICMPV6;
@@ -182,7 +189,7 @@ fn refill_checksum(packet: &mut [u8]) {
 }
 
 #[test]
-fn node_answers_for_its_own_addresses_always_and_for_the_service_while_it_serves() {
+fn node_replies_for_own_addresses_and_for_vip_if_active() {
     let mut world = World::new(42, 1);
     for node in [0, 1] {
         let mac = world::mac(node, 1);
@@ -192,8 +199,8 @@ fn node_answers_for_its_own_addresses_always_and_for_the_service_while_it_serves
             (VIP_V6, (node == 0).then_some(VMAC)),
             ("fd77::1:64".parse().unwrap(), None),
         ] {
-            let replies = messages(&world.ask(node, &question(STRANGER, target)));
-            let answer = expected.map(|mac| {
+            let replies = messages(&world.replies_to(node, &solicitation(TEST_HOST, target)));
+            let response = expected.map(|mac| {
                 let (target_mac, solicited, replaces) = (Some(mac), true, true);
                 (
                     mac,
@@ -205,8 +212,8 @@ fn node_answers_for_its_own_addresses_always_and_for_the_service_while_it_serves
                     }),
                 )
             });
-            assert_eq!(replies, Vec::from_iter(answer), "node {node}, {target}");
-            let replies = world.ask(node, &echo_request(expected.unwrap_or(VMAC), target));
+            assert_eq!(replies, Vec::from_iter(response), "node {node}, {target}");
+            let replies = world.replies_to(node, &echo_request(expected.unwrap_or(VMAC), target));
             let sources = replies.iter().map(|reply| {
                 let (link, packet) = Header::parse(reply).unwrap();
                 let ip = ipv6::Packet::parse(packet).unwrap();
@@ -221,7 +228,7 @@ fn node_answers_for_its_own_addresses_always_and_for_the_service_while_it_serves
 
 fn echo_request(to: Mac, destination: Ipv6Addr) -> Vec<u8> {
     let message = [icmpv6::ECHO_REQUEST, 0, 0, 0, 0, 1, 0, 1];
-    icmpv6_frame(to, (STRANGER, destination), 64, &message)
+    icmpv6_frame(to, (TEST_HOST, destination), 64, &message)
 }
 
 fn icmpv6_frame(
@@ -239,12 +246,12 @@ fn icmpv6_frame(
         flow_label: 0,
     };
     let mut packet = [&header.to_bytes(message.len() as u16)[..], message].concat();
-    refill_checksum(&mut packet);
+    update_checksum(&mut packet);
     frame(to, ETHERTYPE_IPV6, &packet)
 }
 
 #[test]
-fn routers_and_who_passes_for_one_tell_a_node_nothing() {
+fn router_messages_and_multicast_pings_are_ignored() {
     let router: Ipv6Addr = "fe80::77".parse().unwrap();
     let prefix = [3, 4, 64, 0xc0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
     let advertisement = [
@@ -254,26 +261,27 @@ fn routers_and_who_passes_for_one_tell_a_node_nothing() {
         &[5, 1, 0, 0, 0, 0, 5, 0],
     ]
     .concat();
-    let redirect = [&[137, 0, 0, 0, 0, 0, 0, 0], &router.octets()[..], &STRANGER.octets()].concat();
+    let redirect =
+        [&[137, 0, 0, 0, 0, 0, 0, 0], &router.octets()[..], &TEST_HOST.octets()].concat();
     let (all, group) = (ipv6::ALL_NODES, Mac::of_group(ipv6::ALL_NODES));
     let echo = [icmpv6::ECHO_REQUEST, 0, 0, 0, 0, 1, 0, 1];
     let mut world = World::new(53, 1);
-    world.inject(Place::Lan(0), frame(VMAC, ETHERTYPE_IPV6, &syn(7)));
+    world.inject(Location::Lan(0), frame(VMAC, ETHERTYPE_IPV6, &syn(7)));
     world.run_for(2_000);
     let before = world.counters(0);
-    for (to, ends, message) in [
+    for (to, addresses, message) in [
         (group, (router, all), &advertisement),
         (VMAC, (router, VIP_V6), &redirect),
         (group, (router, all), &[133, 0, 0, 0, 0, 0, 0, 0].to_vec()),
-        (group, (STRANGER, all), &echo.to_vec()),
+        (group, (TEST_HOST, all), &echo.to_vec()),
     ] {
-        let replies = world.ask(0, &icmpv6_frame(to, ends, 255, message));
+        let replies = world.replies_to(0, &icmpv6_frame(to, addresses, 255, message));
         assert_eq!(replies, Vec::<Vec<u8>>::new(), "{}", message[0]);
     }
     let after = world.counters(0);
     assert_eq!(after.drop_protocol - before.drop_protocol, 4);
     // The SYN-ACK that nobody acknowledges goes where it went.
-    world.network.watch(&STRANGER_MAC.0);
+    world.network.watch(&TEST_HOST_MAC.0);
     world.run_for(1_500_000);
     assert!(world.network.watched().iter().any(|frame| frame[6..12] == VMAC.0));
 }
@@ -281,29 +289,30 @@ fn routers_and_who_passes_for_one_tell_a_node_nothing() {
 #[test]
 fn solicitations_that_crossed_a_router_are_dropped() {
     let mut world = World::new(54, 1);
-    let mut question = question(STRANGER, VIP_V6);
-    assert_eq!(messages(&world.ask(0, &question)).len(), 1);
-    question[14 + 7] = 254;
+    let mut query = solicitation(TEST_HOST, VIP_V6);
+    assert_eq!(messages(&world.replies_to(0, &query)).len(), 1);
+    query[14 + 7] = 254;
     let before = world.counters(0).drop_malformed;
-    assert_eq!(world.ask(0, &question), Vec::<Vec<u8>>::new());
+    assert_eq!(world.replies_to(0, &query), Vec::<Vec<u8>>::new());
     assert_eq!(world.counters(0).drop_malformed - before, 1);
 }
 
 #[test]
-fn who_wants_to_take_the_service_address_is_told_together_with_all() {
+fn duplicate_address_probe_for_vip_gets_multicast_reply() {
     let mut world = World::new(43, 1);
-    let probe = question(Ipv6Addr::UNSPECIFIED, VIP_V6);
+    let probe = solicitation(Ipv6Addr::UNSPECIFIED, VIP_V6);
     world.network.watch(&Mac::of_group(ipv6::ALL_NODES).0);
-    world.inject(Place::Lan(0), probe);
+    world.inject(Location::Lan(0), probe);
     world.run_for(2_000);
     let found = messages(&world.network.watched());
     let target_mac = Some(VMAC);
-    let taken = Advertisement { target: VIP_V6, target_mac, solicited: false, replaces: true };
-    assert!(found.contains(&(VMAC, Message::Advertisement(taken))), "{found:?}");
+    let advertisement =
+        Advertisement { target: VIP_V6, target_mac, solicited: false, replaces: true };
+    assert!(found.contains(&(VMAC, Message::Advertisement(advertisement))), "{found:?}");
 }
 
 #[test]
-fn takeover_is_announced_in_both_versions_and_the_groups_are_reported() {
+fn takeover_is_announced_over_ipv4_and_ipv6() {
     let mut world = World::new(44, 1);
     start_all(&mut world);
     world.run_for(10_000);
@@ -317,7 +326,7 @@ fn takeover_is_announced_in_both_versions_and_the_groups_are_reported() {
         Advertisement { target: VIP_V6, target_mac: Some(VMAC), solicited: false, replaces: true };
     assert_eq!(found.last(), Some(&(VMAC, Message::Advertisement(expected))));
     assert!(before.unsolicited_advertisements >= 1 && before.gratuitous_arps >= 1);
-    let first = world.network.spoken[1].first.clone().expect("it serves");
+    let first = world.network.service_tx[1].first.clone().expect("it serves");
     let (link, _) = Header::parse(&first).unwrap();
     assert_eq!(link.ethertype, ETHERTYPE_ARP, "announcements come before any packet");
 }
@@ -333,7 +342,7 @@ fn groups(frame: &[u8]) -> Vec<Ipv6Addr> {
 }
 
 #[test]
-fn switches_hear_which_groups_a_node_is_in() {
+fn mld_query_gets_a_report_of_the_nodes_groups() {
     let mut world = World::new(45, 1);
     let query = {
         let header = ipv6::Header {
@@ -346,27 +355,27 @@ fn switches_hear_which_groups_a_node_is_in() {
         };
         let mut packet = [&header.to_bytes(28)[..], &[0; 28]].concat();
         packet[40] = icmpv6::MULTICAST_LISTENER_QUERY;
-        refill_checksum(&mut packet);
+        update_checksum(&mut packet);
         frame(Mac::of_group(ipv6::ALL_NODES), ETHERTYPE_IPV6, &packet)
     };
     for node in [0, 1] {
         world.network.watch(&Mac::of_group(mld::ALL_ROUTERS).0);
-        world.inject(Place::Lan(node), query.clone());
+        world.inject(Location::Lan(node), query.clone());
         world.run_for(2_000);
         let reports = world.network.watched();
-        let of_node = reports.iter().find(|frame| frame[6..12] == world::mac(node, 1).0);
-        let groups = groups(of_node.expect("it reports"));
-        let of = |address: Ipv6Addr| ipv6::solicited_node(address.into());
+        let report = reports.iter().find(|frame| frame[6..12] == world::mac(node, 1).0);
+        let groups = groups(report.expect("it reports"));
+        let group_of = |address: Ipv6Addr| ipv6::solicited_node(address.into());
         assert!(
-            groups.contains(&of(own_v6(node)))
-                && groups.contains(&of(ipv6::link_local(world::mac(node, 1))))
+            groups.contains(&group_of(own_v6(node)))
+                && groups.contains(&group_of(ipv6::link_local(world::mac(node, 1))))
         );
-        assert_eq!(groups.contains(&of(VIP_V6)), node == 0, "only who serves");
+        assert_eq!(groups.contains(&group_of(VIP_V6)), node == 0, "only who serves");
     }
 }
 
 fn syn(port: u16) -> Vec<u8> {
-    let flow = Flow { local: Endpoint::new(STRANGER, 4000), remote: Endpoint::new(VIP_V6, port) };
+    let flow = Flow { local: Endpoint::new(TEST_HOST, 4000), remote: Endpoint::new(VIP_V6, port) };
     let header = SegmentHeader {
         flow,
         seq: SeqNumber(1),
@@ -383,39 +392,39 @@ fn syn(port: u16) -> Vec<u8> {
 }
 
 #[test]
-fn port_without_service_is_refused_by_the_primary_and_ignored_by_the_backup() {
+fn closed_port_gets_rst_only_from_the_primary() {
     let mut world = World::new(46, 1);
     let syn = frame(VMAC, ETHERTYPE_IPV6, &syn(99));
-    let replies = world.ask(0, &syn);
+    let replies = world.replies_to(0, &syn);
     assert_eq!(replies.len(), 1);
     let (link, packet) = Header::parse(&replies[0]).unwrap();
     assert_eq!((link.source, link.ethertype), (VMAC, ETHERTYPE_IPV6));
     let reset = Segment::parse(packet, Checksums::Verify).unwrap();
     assert!(reset.flags.rst() && reset.flags.ack());
-    assert_eq!(world.ask(1, &syn), Vec::<Vec<u8>>::new());
+    assert_eq!(world.replies_to(1, &syn), Vec::<Vec<u8>>::new());
 }
 
 #[test]
-fn neighbour_that_was_silent_for_long_is_asked_directly() {
+fn stale_neighbor_is_probed_by_unicast() {
     let mut world = World::new(47, 1);
-    world.inject(Place::Lan(0), frame(VMAC, ETHERTYPE_IPV6, &syn(7)));
-    world.network.watch(&STRANGER_MAC.0);
+    world.inject(Location::Lan(0), frame(VMAC, ETHERTYPE_IPV6, &syn(7)));
+    world.network.watch(&TEST_HOST_MAC.0);
     // Nobody acknowledges the SYN-ACK; when it is sent for the last time, the entry is old.
     world.run_for(40_000_000);
-    let asked = messages(&world.network.watched());
+    let solicitations = messages(&world.network.watched());
     let (source, source_mac) = (own_v6(0), Some(world::mac(0, 1)));
-    let question = Solicitation { source, target: STRANGER, source_mac };
-    assert_eq!(asked, [(world::mac(0, 1), Message::Solicitation(question))]);
+    let query = Solicitation { source, target: TEST_HOST, source_mac };
+    assert_eq!(solicitations, [(world::mac(0, 1), Message::Solicitation(query))]);
 }
 
 #[test]
-fn backup_knows_the_clients_before_it_has_to_answer_them() {
+fn backup_resolves_clients_before_takeover() {
     let mut world = World::new(48, 2);
     // What clients ask the whole LAN would tell the backup too; so let it have heard nothing.
-    world.freeze(1, 30_000);
-    (0..2).for_each(|client| world.start_over_ipv6(client, Work::Download(1_500_000)));
+    world.pause(1, 30_000);
+    (0..2).for_each(|client| world.start_over_ipv6(client, Workload::Download(1_500_000)));
     world.run_for(10_000);
-    world.forget_input(1);
+    world.discard_input(1);
     world.run_for(30_000);
     let before = world.counters(1).neighbour_solicitations;
     assert!(before > 0, "it has asked for them in its own name");
@@ -427,18 +436,18 @@ fn backup_knows_the_clients_before_it_has_to_answer_them() {
 }
 
 #[test]
-fn advertisements_replace_what_is_known_only_if_they_say_so() {
+fn advertisement_replaces_entry_only_with_override_flag() {
     const OTHER: Mac = Mac([2, 0, 0, 0, 7, 8]);
     let moves_to_other = |replaces| {
         let mut world = World::new(49, 1);
-        world.inject(Place::Lan(0), frame(VMAC, ETHERTYPE_IPV6, &syn(7)));
+        world.inject(Location::Lan(0), frame(VMAC, ETHERTYPE_IPV6, &syn(7)));
         world.run_for(2_000);
         let (target_mac, solicited) = (Some(OTHER), true);
-        let found = Advertisement { target: STRANGER, target_mac, solicited, replaces };
+        let found = Advertisement { target: TEST_HOST, target_mac, solicited, replaces };
         let header =
             Header { destination: world::mac(0, 1), source: OTHER, ethertype: ETHERTYPE_IPV6 };
         let packet = found.to_bytes(own_v6(0));
-        world.inject(Place::Lan(0), [&header.to_bytes()[..], &packet].concat());
+        world.inject(Location::Lan(0), [&header.to_bytes()[..], &packet].concat());
         world.network.watch(&OTHER.0);
         // Nobody acknowledges the SYN-ACK, so it is sent again.
         world.run_for(1_500_000);

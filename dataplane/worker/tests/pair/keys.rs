@@ -4,8 +4,8 @@ use crossbeam::channel::Sender;
 use replication::{KeyRing, SessionCounters};
 use worker::Query;
 
-use crate::client::Work;
-use crate::network::{Place, Weather};
+use crate::client::Workload;
+use crate::network::{Impairments, Location};
 use crate::start_all;
 use crate::world::{VIP, VMAC, World, mac};
 
@@ -22,7 +22,7 @@ fn forged(frame: &[u8], bit: usize) -> Vec<u8> {
 }
 
 #[test]
-fn link_shows_nothing_of_what_clients_and_service_say() {
+fn link_does_not_expose_client_traffic() {
     let mut world = World::new(31, 2);
     start_all(&mut world);
     world.network.watch(&mac(1, 2).0);
@@ -38,27 +38,28 @@ fn link_shows_nothing_of_what_clients_and_service_say() {
 }
 
 #[test]
-fn keys_change_under_load_and_no_frame_is_sent_again() {
+fn key_rotation_under_load_causes_no_retransmission() {
     let mut world = World::new(32, 2);
     start_all(&mut world);
-    world.start(0, Work::Ask(40_000));
+    world.start(0, Workload::PingPong(40_000));
     // The backup opens its end a moment after the primary.
     world.run_for(5_000);
-    let sent_again = |counters: SessionCounters| (counters.frames_retransmitted, counters.timeouts);
-    let before = [0, 1].map(|node| sent_again(sessions(&mut world, node)));
+    let retransmissions =
+        |counters: SessionCounters| (counters.frames_retransmitted, counters.timeouts);
+    let before = [0, 1].map(|node| retransmissions(sessions(&mut world, node)));
     let ring = |secrets: &[&[u8]]| KeyRing::new("lab", secrets).unwrap();
     for keys in [ring(&[b"secret", b"new"]), ring(&[b"new", b"secret"]), ring(&[b"new"])] {
         for node in [0, 1] {
             world.run_for(5_000);
             let change = |done: Sender<()>| Query::Keys(keys.clone(), done);
-            assert_eq!(world.question(node, change).len(), 1);
+            assert_eq!(world.query(node, change).len(), 1);
         }
     }
     assert!(!world.clients.iter().all(crate::Client::is_done), "it happened under load");
     world.run_clients();
     for node in [0, 1] {
         let counters = sessions(&mut world, node);
-        assert_eq!(sent_again(counters), before[node], "node {node}");
+        assert_eq!(retransmissions(counters), before[node], "node {node}");
         assert_eq!((counters.rejected_unknown_key, counters.rejected_unauthentic), (0, 0));
     }
     world.kill(0);
@@ -66,7 +67,7 @@ fn keys_change_under_load_and_no_frame_is_sent_again() {
 }
 
 #[test]
-fn recorded_and_forged_datagrams_are_counted_and_change_nothing() {
+fn replayed_and_forged_datagrams_are_counted_and_ignored() {
     let mut world = World::new(33, 1);
     world.network.watch(&mac(1, 2).0);
     start_all(&mut world);
@@ -74,11 +75,11 @@ fn recorded_and_forged_datagrams_are_counted_and_change_nothing() {
     let recorded = world.network.watched();
     assert!(recorded.len() > 20);
     for (at, frame) in recorded.iter().enumerate() {
-        world.inject(Place::Link(1), frame.clone());
-        world.inject(Place::Link(1), forged(frame, at % 300));
+        world.inject(Location::Link(1), frame.clone());
+        world.inject(Location::Link(1), forged(frame, at % 300));
         world.run_for(100);
     }
-    world.weather(Weather { link_duplicate: 200, ..Weather::default() });
+    world.impairments(Impairments { link_duplicate: 200, ..Impairments::default() });
     world.run_clients();
     let counters = sessions(&mut world, 1);
     assert!(counters.rejected_replayed as usize > recorded.len() / 2, "{counters:?}");

@@ -2,19 +2,22 @@
 
 use replication::{GateMode, Role};
 
-use crate::client::Work;
+use crate::client::Workload;
 use crate::world::World;
 
 #[test]
-fn packets_are_timed_through_the_gate_and_without_one() {
+fn latency_is_recorded_with_and_without_the_gate() {
     let mut world = World::new(31, 1);
-    world.start(0, Work::Echo(100_000));
+    world.start(0, Workload::Echo(100_000));
     world.run_clients();
 
     let primary = world.latency(0);
     // Nearly all packets of an echo answer a segment; the others are delayed ACKs.
-    let (way, gate) = (primary.rx_to_tx_ns.len(), primary.gate_ns.len());
-    assert!(way <= gate && gate - way < gate / 4 && way > 50, "{way} of {gate} packets");
+    let (responses, gate) = (primary.rx_to_tx_ns.len(), primary.gate_ns.len());
+    assert!(
+        responses <= gate && gate - responses < gate / 4 && responses > 50,
+        "{responses} of {gate} packets"
+    );
     let link_ns = primary.link_rtt_ns.min();
     assert!(link_ns > 0 && link_ns <= primary.gate_ns.min(), "{link_ns} ns");
     assert!(primary.gate_ns.min() <= primary.rx_to_tx_ns.min());
@@ -26,8 +29,11 @@ fn packets_are_timed_through_the_gate_and_without_one() {
 
     world.kill(0);
     world.run(1_000_000, |world| world.role(1) == Role::Primary(GateMode::Open));
-    world.start(0, Work::Echo(100_000));
+    world.start(0, Workload::Echo(100_000));
     world.run_clients();
-    let alone = world.latency(1);
-    assert!(alone.rx_to_tx_ns.len() > 50 && alone.gate_ns.is_empty(), "nobody to wait for");
+    let standalone = world.latency(1);
+    assert!(
+        standalone.rx_to_tx_ns.len() > 50 && standalone.gate_ns.is_empty(),
+        "nobody to wait for"
+    );
 }

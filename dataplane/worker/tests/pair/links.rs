@@ -7,13 +7,13 @@ use replication::{
 };
 use worker::Event;
 
-use crate::client::Work;
+use crate::client::Workload;
 use crate::start_all;
 use crate::world::{World, shard_config};
 
 const CONFIRMED: Role = Role::Primary(GateMode::Confirmed);
 /// How long a control plane takes to see that a link is lost.
-const UNSEEN_US: u64 = 20_000;
+const LINK_DETECTION_US: u64 = 20_000;
 
 /// How often [`cluster`] moves each log, to show it the way on both links.
 const WARM_UP_MOVES: u64 = 2;
@@ -24,10 +24,10 @@ fn directives(nodes: usize) -> Vec<Directive> {
         let (epoch, run) = (Epoch(1), Incarnation(100 + node as u64));
         PeerLog {
             epoch,
-            run,
+            incarnation: run,
             workers: 1,
             link: Link::First,
-            counts,
+            required: counts,
             carries_state: false,
             votes: Votes::NONE,
         }
@@ -52,25 +52,25 @@ fn cluster(seed: u64, nodes: usize) -> World {
     world.run(100_000, |world| world.is_serving(0));
     // Heartbeats would have shown the way on each link.
     for link in [Link::Second, Link::First] {
-        (1..nodes.len()).for_each(|node| take_both(&world, node, link));
-        world.start(0, Work::Echo(2_000));
+        (1..nodes.len()).for_each(|node| use_link_both_ways(&world, node, link));
+        world.start(0, Workload::Echo(2_000));
         world.run_clients();
     }
     world
 }
 
 /// Lets what `node` sends to its peer at `place` take `link`.
-fn take(world: &World, node: usize, place: PeerIndex, link: Link) {
+fn use_link(world: &World, node: usize, index: PeerIndex, link: Link) {
     let manual = world.nodes[node].manual.as_ref().unwrap();
     let mut directive = manual.directive();
-    directive.logs[place.place()].as_mut().unwrap().link = link;
+    directive.logs[index.as_usize()].as_mut().unwrap().link = link;
     manual.set(directive);
 }
 
 /// Both ways between node 0 and one of its backups.
-fn take_both(world: &World, backup: usize, link: Link) {
-    take(world, 0, PeerIndex(backup as u8 - 1), link);
-    take(world, backup, PeerIndex(0), link);
+fn use_link_both_ways(world: &World, backup: usize, link: Link) {
+    use_link(world, 0, PeerIndex(backup as u8 - 1), link);
+    use_link(world, backup, PeerIndex(0), link);
 }
 
 /// How often the logs of a node have moved since the test began.
@@ -92,7 +92,7 @@ fn finish(world: &mut World, context: &str) {
     assert!(world.is_serving(0) && world.role(1) == Role::Backup, "{context}");
     let fault =
         |event: &Event| matches!(event, Event::DigestMismatch(_) | Event::RecordRefused { .. });
-    let faulty = |node: &crate::world::Node| node.happened.iter().any(fault);
+    let faulty = |node: &crate::world::Node| node.event_log.iter().any(fault);
     assert!(!world.nodes.iter().any(faulty), "{context}");
 }
 
@@ -102,27 +102,27 @@ fn released(world: &mut World) -> u64 {
 }
 
 #[test]
-fn idle_link_costs_nothing() {
+fn standby_link_carries_no_traffic() {
     let mut world = cluster(1, 2);
     start_all(&mut world);
-    let before = world.network.crossed;
+    let before = world.network.link_frames;
     world.run_clients();
-    let after = world.network.crossed;
+    let after = world.network.link_frames;
     assert!(after[0] > before[0] + 500, "the log takes the first link: {after:?}");
     assert_eq!(after[1], before[1], "and nothing of it the second");
 }
 
 #[test]
-fn clients_get_every_byte_when_a_link_is_lost_in_either_way_or_both() {
+fn all_data_survives_one_way_and_two_way_link_failure() {
     for (seed, nodes) in (0..12).flat_map(|seed| [&[0, 1][..], &[0], &[1]].map(|cut| (seed, cut))) {
         let mut world = cluster(seed, 2);
         start_all(&mut world);
         world.run_up_to(20_000);
         cut(&mut world, Link::First, nodes);
-        world.run_for(UNSEEN_US);
+        world.run_for(LINK_DETECTION_US);
         // Each node learns from the other one, at a time of its own.
         for node in nodes {
-            take(&world, *node, PeerIndex(0), Link::Second);
+            use_link(&world, *node, PeerIndex(0), Link::Second);
             world.run_for(1_000);
         }
         finish(&mut world, &format!("seed {seed}, cut for {nodes:?}"));
@@ -133,7 +133,7 @@ fn clients_get_every_byte_when_a_link_is_lost_in_either_way_or_both() {
 }
 
 #[test]
-fn all_that_a_lost_link_had_is_sent_again_at_once() {
+fn link_change_retransmits_immediately() {
     let mut world = cluster(7, 2);
     start_all(&mut world);
     world.run_for(5_000);
@@ -141,7 +141,7 @@ fn all_that_a_lost_link_had_is_sent_again_at_once() {
     // The timer has backed off to its longest: without being told the log would wait for it.
     world.run_for(40_000);
     let stuck = released(&mut world);
-    take_both(&world, 1, Link::Second);
+    use_link_both_ways(&world, 1, Link::Second);
     // There and back, and a few loops.
     world.run_for(300);
     assert!(released(&mut world) > stuck, "nothing has left within a round trip");
@@ -149,17 +149,17 @@ fn all_that_a_lost_link_had_is_sent_again_at_once() {
 }
 
 #[test]
-fn nodes_may_take_different_links() {
+fn nodes_may_use_different_links() {
     let mut world = cluster(3, 2);
     cut(&mut world, Link::First, &[1]);
     cut(&mut world, Link::Second, &[0]);
-    take(&world, 1, PeerIndex(0), Link::Second);
+    use_link(&world, 1, PeerIndex(0), Link::Second);
     start_all(&mut world);
     finish(&mut world, "batches on one, confirmations on the other");
 }
 
 #[test]
-fn links_that_come_and_go_lose_nothing() {
+fn flapping_links_lose_no_data() {
     for seed in 100..106 {
         let mut world = cluster(seed, 2);
         start_all(&mut world);
@@ -168,10 +168,10 @@ fn links_that_come_and_go_lose_nothing() {
             world.network.cut.clear();
             cut(&mut world, link, &[0, 1]);
             link = link.other();
-            let pause_us = world.random.below(UNSEEN_US);
+            let pause_us = world.random.below(LINK_DETECTION_US);
             world.run_for(pause_us);
-            take_both(&world, 1, link);
-            let pause_us = world.random.below(UNSEEN_US);
+            use_link_both_ways(&world, 1, link);
+            let pause_us = world.random.below(LINK_DETECTION_US);
             world.run_for(pause_us);
         }
         finish(&mut world, &format!("seed {seed}"));
@@ -179,7 +179,7 @@ fn links_that_come_and_go_lose_nothing() {
 }
 
 #[test]
-fn nothing_leaves_while_both_links_are_lost() {
+fn nothing_is_released_while_both_links_are_down() {
     let mut world = cluster(5, 2);
     start_all(&mut world);
     world.run_for(5_000);
@@ -188,7 +188,7 @@ fn nothing_leaves_while_both_links_are_lost() {
     }
     world.run_for(5_000);
     let before = released(&mut world);
-    take_both(&world, 1, Link::Second);
+    use_link_both_ways(&world, 1, Link::Second);
     world.run_for(200_000);
     assert_eq!(released(&mut world), before, "something left that the backup does not hold");
     world.network.cut.clear();
@@ -196,15 +196,15 @@ fn nothing_leaves_while_both_links_are_lost() {
 }
 
 #[test]
-fn each_backup_has_a_link_of_its_own() {
+fn link_is_selected_per_backup() {
     let mut world = cluster(9, 3);
     start_all(&mut world);
     world.run_for(5_000);
     // Node 2 is reached on the second link alone, node 1 on both.
     cut(&mut world, Link::First, &[2]);
-    world.run_for(UNSEEN_US);
-    take(&world, 2, PeerIndex(0), Link::Second);
-    take(&world, 0, PeerIndex(1), Link::Second);
+    world.run_for(LINK_DETECTION_US);
+    use_link(&world, 2, PeerIndex(0), Link::Second);
+    use_link(&world, 0, PeerIndex(1), Link::Second);
     world.run_for(1_000);
     finish(&mut world, "one backup moved");
     assert_eq!(world.counters(0).logs_moved, 2 * WARM_UP_MOVES + 1);

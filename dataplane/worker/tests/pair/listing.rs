@@ -3,28 +3,28 @@
 use engine::addr::{Addr, Endpoint};
 use engine::config::{PoolConfig, ServiceConfig, ServiceKind};
 use engine::tcp::State;
-use worker::query::{Listed, Place, Query};
+use worker::query::{ListCursor, ListedConnection, Query};
 
-use crate::client::Work;
+use crate::client::Workload;
 use crate::world::{World, shard_config};
 
-fn listing(world: &mut World, node: usize) -> Vec<Listed> {
+fn listing(world: &mut World, node: usize) -> Vec<ListedConnection> {
     let mut rows = Vec::new();
-    let mut next = Some(Place::default());
-    while let Some(place) = next {
-        for piece in world.question(node, |to| Query::Connections(place, to)) {
-            rows.extend(piece.connections.into_iter().map(|(_, row)| row));
-            next = piece.next;
+    let mut next = Some(ListCursor::default());
+    while let Some(cursor) = next {
+        for chunk in world.query(node, |to| Query::Connections(cursor, to)) {
+            rows.extend(chunk.connections.into_iter().map(|(_, row)| row));
+            next = chunk.next;
         }
     }
     rows
 }
 
 #[test]
-fn connection_is_idle_by_the_nodes_clock() {
+fn idle_time_follows_the_nodes_clock() {
     const IDLE_US: u64 = 1_000_000;
     let mut world = World::new(34, 1);
-    world.start(0, Work::Idle(1000));
+    world.start(0, Workload::Idle(1000));
     world.run_for(IDLE_US + 100_000);
     for node in [0, 1] {
         let idle: Vec<_> = listing(&mut world, node).iter().map(|row| row.client.idle_us).collect();
@@ -33,26 +33,26 @@ fn connection_is_idle_by_the_nodes_clock() {
 }
 
 #[test]
-fn relayed_connection_is_one_row_with_both_ends() {
-    let silent = Endpoint::new(Addr::from_ipv4_octets([10, 77, 0, 99]), 9);
+fn relayed_connection_is_one_row_with_both_legs() {
+    let unresponsive = Endpoint::new(Addr::from_ipv4_octets([10, 77, 0, 99]), 9);
     let mut config = shard_config();
-    config.pools = vec![PoolConfig::new("back", &[silent])];
+    config.pools = vec![PoolConfig::new("back", &[unresponsive])];
     config.services.push(ServiceConfig::new("front", 443, ServiceKind::Relay { pool: 0 }));
     let mut world = World::with(35, 1, [1, 1], [config.clone(), config]);
-    world.start(0, Work::Refused);
-    world.start(0, Work::Idle(1000));
+    world.start(0, Workload::Refused);
+    world.start(0, Workload::Idle(1000));
     world.run_for(100_000);
     for node in [0, 1] {
         let mut rows = listing(&mut world, node);
         rows.sort_by_key(|row| row.client.flow.local.port);
-        let ends = rows.iter().map(|row| {
-            let server = row.server.as_ref().map(|server| (server.flow.remote, server.state));
-            (row.client.flow.local.port, row.client.state, server)
+        let legs = rows.iter().map(|row| {
+            let backend = row.backend.as_ref().map(|backend| (backend.flow.remote, backend.state));
+            (row.client.flow.local.port, row.client.state, backend)
         });
         let expected = [
             (7, State::Established, None),
-            (443, State::Established, Some((silent, State::SynSent))),
+            (443, State::Established, Some((unresponsive, State::SynSent))),
         ];
-        assert_eq!(ends.collect::<Vec<_>>(), expected, "node {node}");
+        assert_eq!(legs.collect::<Vec<_>>(), expected, "node {node}");
     }
 }

@@ -21,7 +21,7 @@ mod links;
 mod listing;
 mod majority;
 mod manual;
-mod neighbours;
+mod neighbors;
 mod network;
 mod queues;
 mod rejoin;
@@ -48,25 +48,25 @@ use engine::wire::{Checksums, arp, checksum, ipv4, tcp};
 use replication::{Directive, Epoch, GateMode, Incarnation, Path, PeerIndex, Report, Role};
 use worker::{ControlPlane, Event, MonotonicClock, spawn};
 
-use client::{Client, Work};
+use client::{Client, Workload};
 use control::DETECTION_US;
-use network::{Place, Random, Weather};
+use network::{Impairments, Location, Random};
 use world::{VIP, VMAC, World, shard_config};
 
 const OPEN: Role = Role::Primary(GateMode::Open);
 
-const STRANGER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 77);
-const STRANGER_MAC: Mac = Mac([2, 0, 0, 0, 7, 7]);
+const TEST_HOST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 77);
+const TEST_HOST_MAC: Mac = Mac([2, 0, 0, 0, 7, 7]);
 
 fn frame(destination: Mac, ethertype: u16, packet: &[u8]) -> Vec<u8> {
-    let header = Header { destination, source: STRANGER_MAC, ethertype };
+    let header = Header { destination, source: TEST_HOST_MAC, ethertype };
     [&header.to_bytes()[..], packet].concat()
 }
 
 fn echo_request(destination: Ipv4Addr) -> Vec<u8> {
     let message = [8, 0, 0xf7, 0xfd, 0, 1, 0, 1];
     let protocol = ipv4::PROTOCOL_ICMP;
-    let header = ipv4::Header { source: STRANGER, destination, protocol, ttl: 64 };
+    let header = ipv4::Header { source: TEST_HOST, destination, protocol, ttl: 64 };
     [&header.to_bytes(8)[..], &message].concat()
 }
 
@@ -75,7 +75,7 @@ fn syn(port: u16) -> Vec<u8> {
 }
 
 fn syn_from(from: u16, port: u16) -> Vec<u8> {
-    let flow = Flow { local: Endpoint::new(STRANGER, from), remote: Endpoint::new(VIP, port) };
+    let flow = Flow { local: Endpoint::new(TEST_HOST, from), remote: Endpoint::new(VIP, port) };
     let header = SegmentHeader {
         flow,
         seq: SeqNumber(1),
@@ -94,9 +94,9 @@ fn syn_from(from: u16, port: u16) -> Vec<u8> {
 /// Every kind of work, in sizes that are under way for some tenths of a second.
 fn start_all(world: &mut World) {
     for client in 0..world.clients.len() {
-        world.start(client, Work::Echo(400_000));
-        world.start(client, Work::Download(1_500_000));
-        world.start(client, Work::Upload(800_000));
+        world.start(client, Workload::Echo(400_000));
+        world.start(client, Workload::Download(1_500_000));
+        world.start(client, Workload::Upload(800_000));
     }
 }
 
@@ -104,31 +104,31 @@ fn start_all(world: &mut World) {
 fn survive_kill(world: &mut World, node: usize, within_us: u64, seed: u64) {
     start_all(world);
     world.run_up_to(within_us);
-    kill_in_the_middle(world, node);
+    kill_under_load(world, node);
     world.run_clients();
     assert_eq!(world.role(1 - node), OPEN, "seed {seed}");
 }
 
-fn kill_in_the_middle(world: &mut World, node: usize) {
+fn kill_under_load(world: &mut World, node: usize) {
     assert!(!world.clients.iter().any(Client::is_done), "there is something to lose");
     world.kill(node);
 }
 
 #[test]
-fn clients_of_a_quiet_pair_get_every_byte() {
+fn healthy_pair_delivers_all_data() {
     let mut world = World::new(1, 2);
     start_all(&mut world);
     world.run_clients();
     let backup = world.counters(1);
     assert!(backup.records_applied > 100 && backup.digests_equal > 100, "{backup:?}");
     assert_eq!(world.role(0), Role::Primary(GateMode::Confirmed));
-    assert_eq!(world.network.spoken[1].frames, 0, "the backup is silent");
+    assert_eq!(world.network.service_tx[1].frames, 0, "the backup is silent");
     world.run_for(3_000_000);
     assert!(world.converges(0, 1));
 }
 
 #[test]
-fn clients_get_every_byte_when_the_primary_dies_at_any_moment() {
+fn all_data_survives_primary_failure_at_any_time() {
     for seed in 0..120 {
         let mut world = World::new(seed, 2);
         survive_kill(&mut world, 0, 20_000, seed);
@@ -136,16 +136,16 @@ fn clients_get_every_byte_when_the_primary_dies_at_any_moment() {
 }
 
 #[test]
-fn clients_get_every_byte_when_the_primary_dies_in_bad_weather() {
+fn all_data_survives_primary_failure_on_lossy_network() {
     for seed in 1000..1100 {
         let mut world = World::new(seed, 1);
-        world.bad_weather();
+        world.make_lossy();
         survive_kill(&mut world, 0, 300_000, seed);
     }
 }
 
 #[test]
-fn clients_get_every_byte_when_the_backup_dies() {
+fn all_data_survives_backup_failure() {
     for seed in 2000..2040 {
         let mut world = World::new(seed, 1);
         survive_kill(&mut world, 1, 20_000, seed);
@@ -153,30 +153,30 @@ fn clients_get_every_byte_when_the_backup_dies() {
 }
 
 #[test]
-fn workers_of_both_nodes_may_differ_in_number() {
+fn nodes_may_have_different_worker_counts() {
     for (seed, workers) in [[2, 1], [1, 3], [3, 2], [2, 4]].into_iter().enumerate() {
         let shards = [shard_config(), shard_config()];
         let mut world = World::with(3000 + seed as u64, 3, workers, shards);
         start_all(&mut world);
         world.run_for(10_000);
-        kill_in_the_middle(&mut world, 0);
+        kill_under_load(&mut world, 0);
         world.run_clients();
         assert_eq!(world.role(1), OPEN);
     }
 }
 
 #[test]
-fn frozen_primary_steps_back_and_disturbs_nobody() {
+fn stalled_primary_steps_down_without_sending() {
     for seed in 4000..4040 {
         let mut world = World::new(seed, 1);
         start_all(&mut world);
         world.run_up_to(20_000);
-        world.freeze(0, 200_000);
+        world.pause(0, 200_000);
         world.run_for(60_000);
-        let before = world.network.spoken[0].frames;
+        let before = world.network.service_tx[0].frames;
         world.run_for(300_000);
         assert_eq!((world.role(0), world.role(1)), (Role::Spare, OPEN), "seed {seed}");
-        assert_eq!(world.network.spoken[0].frames, before, "a sleeper speaks, seed {seed}");
+        assert_eq!(world.network.service_tx[0].frames, before, "a sleeper speaks, seed {seed}");
         world.run_clients();
     }
 }
@@ -184,48 +184,48 @@ fn frozen_primary_steps_back_and_disturbs_nobody() {
 /// Until it has heard its peer it cannot know what it is; to speak to the peer is how it learns
 /// that.
 #[test]
-fn node_that_stood_still_says_nothing_but_to_its_peer() {
+fn stalled_node_sends_only_to_its_peer() {
     let mut world = World::new(6, 1);
     start_all(&mut world);
     world.run_for(5_000);
     // The peer dies, too: so the doubt lasts.
-    world.freeze(0, 200_000);
+    world.pause(0, 200_000);
     world.kill(1);
     let own = Ipv4Addr::new(10, 77, 0, 1);
-    let questions = [
+    let queries = [
         frame(
             Mac::BROADCAST,
             ETHERTYPE_ARP,
-            &arp::Packet::request(STRANGER_MAC, STRANGER, own).to_bytes(),
+            &arp::Packet::request(TEST_HOST_MAC, TEST_HOST, own).to_bytes(),
         ),
         frame(
             Mac::BROADCAST,
             ETHERTYPE_ARP,
-            &arp::Packet::request(STRANGER_MAC, STRANGER, VIP).to_bytes(),
+            &arp::Packet::request(TEST_HOST_MAC, TEST_HOST, VIP).to_bytes(),
         ),
         frame(world::mac(0, 1), ETHERTYPE_IPV4, &echo_request(own)),
         frame(VMAC, ETHERTYPE_IPV4, &echo_request(VIP)),
         frame(VMAC, ETHERTYPE_IPV4, &syn(7)),
         frame(VMAC, ETHERTYPE_IPV4, &syn(99)),
     ];
-    world.network.tap(Place::Lan(0));
+    world.network.tap(Location::Lan(0));
     for at_us in [0, 100_000, 200_000, 400_000] {
-        questions.iter().for_each(|question| world.inject(Place::Lan(0), question.clone()));
+        queries.iter().for_each(|query| world.inject(Location::Lan(0), query.clone()));
         world.run_for(at_us);
     }
-    let said = world.network.tapped();
-    assert!(!said.is_empty(), "heartbeats");
+    let sent = world.network.tapped();
+    assert!(!sent.is_empty(), "heartbeats");
     let peer = world::mac(1, 1);
-    for frame in said {
+    for frame in sent {
         assert!(frame[..6] == peer.0 && frame[6..12] == world::mac(0, 1).0, "{frame:02x?}");
     }
 }
 
 #[test]
-fn idle_connections_live_on_after_the_takeover() {
+fn idle_connections_survive_takeover() {
     for idle_us in [1_000, 400_000, 90_000_000] {
         let mut world = World::new(5, 2);
-        (0..2).for_each(|client| world.start(client, Work::Idle(20_000)));
+        (0..2).for_each(|client| world.start(client, Workload::Idle(20_000)));
         world.run_for(100_000);
         world.kill(0);
         world.run(1_000_000, |world| world.is_serving(1));
@@ -244,7 +244,7 @@ fn new_connections_wait_for_the_takeover() {
 }
 
 #[test]
-fn pause_is_the_detection_timeout_and_little_more() {
+fn failover_pause_is_close_to_the_detection_timeout() {
     for seed in 5000..5020 {
         let mut world = World::new(seed, 1);
         start_all(&mut world);
@@ -259,30 +259,30 @@ fn pause_is_the_detection_timeout_and_little_more() {
 }
 
 #[test]
-fn backup_with_another_state_says_so_and_never_serves() {
+fn diverged_backup_reports_mismatch_and_never_serves() {
     let other = Config { isn_key: [7; 16], ..shard_config() };
     let mut world = World::with(6, 1, [1, 1], [shard_config(), other]);
     start_all(&mut world);
     world.run_clients();
-    let is_wanted = |event: &Event| matches!(event, Event::DigestMismatch(_));
-    assert!(world.nodes[1].happened.iter().any(is_wanted));
+    let is_mismatch = |event: &Event| matches!(event, Event::DigestMismatch(_));
+    assert!(world.nodes[1].event_log.iter().any(is_mismatch));
     assert_eq!((world.role(0), world.role(1)), (OPEN, Role::Spare));
     world.kill(0);
     world.run_for(500_000);
-    assert_eq!(world.network.spoken[1].frames, 0);
+    assert_eq!(world.network.service_tx[1].frames, 0);
 }
 
 #[test]
-fn backup_knows_the_clients_before_it_has_to_answer_them() {
+fn backup_resolves_clients_before_takeover() {
     let mut world = World::new(13, 2);
     // What clients ask the whole LAN would tell the backup too; so let it have heard nothing.
-    world.freeze(1, 30_000);
+    world.pause(1, 30_000);
     start_all(&mut world);
     world.run_for(10_000);
-    world.forget_input(1);
+    world.discard_input(1);
     world.run_for(30_000);
     let before = world.counters(1).arp_requests;
-    kill_in_the_middle(&mut world, 0);
+    kill_under_load(&mut world, 0);
     world.run(100_000, |world| world.is_serving(1));
     world.run_clients();
     let after = world.counters(1);
@@ -290,16 +290,16 @@ fn backup_knows_the_clients_before_it_has_to_answer_them() {
 }
 
 #[test]
-fn service_address_is_announced_only_by_who_holds_the_state() {
+fn vip_is_announced_only_after_the_log_is_applied() {
     let mut world = World::new(7, 1);
     start_all(&mut world);
     world.run_for(10_000);
     world.kill(0);
     world.run_for(40_000);
-    assert_eq!(world.network.spoken[1].frames, 0, "before the timeout the backup is silent");
+    assert_eq!(world.network.service_tx[1].frames, 0, "before the timeout the backup is silent");
     world.run(100_000, |world| world.is_serving(1));
     world.run_for(1_000);
-    let first = world.network.spoken[1].first.clone().expect("it serves");
+    let first = world.network.service_tx[1].first.clone().expect("it serves");
     let packet = arp::Packet::parse(&first[14..]).expect("the announcement comes first");
     assert_eq!(packet, arp::Packet::announcement(VMAC, VIP));
     let order = |event: &Event| match event {
@@ -308,23 +308,23 @@ fn service_address_is_announced_only_by_who_holds_the_state() {
         Event::FirstPacket { .. } => Some(3),
         _ => None,
     };
-    let steps: Vec<_> = world.nodes[1].happened.iter().filter_map(order).collect();
+    let steps: Vec<_> = world.nodes[1].event_log.iter().filter_map(order).collect();
     assert_eq!(steps, [1, 2, 3]);
 }
 
 #[test]
-fn garbage_on_every_port_harms_nobody() {
+fn garbage_frames_do_not_affect_clients() {
     let mut world = World::new(8, 1);
     start_all(&mut world);
     let mut random = Random(99);
     for _ in 0..300 {
-        for place in [Place::Lan(0), Place::Lan(1), Place::Link(0), Place::Link(1)] {
+        for location in [Location::Lan(0), Location::Lan(1), Location::Link(0), Location::Link(1)] {
             let mut frame: Vec<u8> = (0..random.below(200)).map(|_| random.next() as u8).collect();
             if random.permille(700) && frame.len() > 14 {
                 frame[..6].copy_from_slice(&VMAC.0);
                 frame[12..14].copy_from_slice(&[8, (random.below(2) * 6) as u8]);
             }
-            world.inject(place, frame);
+            world.inject(location, frame);
         }
         world.run_for(500);
     }
@@ -335,22 +335,22 @@ fn garbage_on_every_port_harms_nobody() {
 }
 
 #[test]
-fn node_answers_for_its_own_address_always_and_for_the_service_while_it_serves() {
+fn node_replies_for_own_address_and_for_vip_if_active() {
     let mut world = World::new(11, 1);
     for node in [0, 1] {
         let own = Ipv4Addr::new(10, 77, 0, 1 + node as u8);
         for (address, expected) in
             [(own, Some(world::mac(node, 1))), (VIP, (node == 0).then_some(VMAC))]
         {
-            let request = arp::Packet::request(STRANGER_MAC, STRANGER, address);
+            let request = arp::Packet::request(TEST_HOST_MAC, TEST_HOST, address);
             let replies =
-                world.ask(node, &frame(Mac::BROADCAST, ETHERTYPE_ARP, &request.to_bytes()));
+                world.replies_to(node, &frame(Mac::BROADCAST, ETHERTYPE_ARP, &request.to_bytes()));
             let macs =
                 replies.iter().map(|reply| arp::Packet::parse(&reply[14..]).unwrap().sender_mac);
             assert_eq!(macs.collect::<Vec<_>>(), Vec::from_iter(expected), "{address}");
             let destination = expected.unwrap_or(VMAC);
             let replies =
-                world.ask(node, &frame(destination, ETHERTYPE_IPV4, &echo_request(address)));
+                world.replies_to(node, &frame(destination, ETHERTYPE_IPV4, &echo_request(address)));
             let sources = replies.iter().map(|reply| Header::parse(reply).unwrap().0.source);
             assert_eq!(sources.collect::<Vec<_>>(), Vec::from_iter(expected), "{address}");
         }
@@ -358,24 +358,25 @@ fn node_answers_for_its_own_address_always_and_for_the_service_while_it_serves()
 }
 
 #[test]
-fn port_without_service_is_refused_by_the_primary_and_ignored_by_the_backup() {
+fn closed_port_gets_rst_only_from_the_primary() {
     let mut world = World::new(12, 1);
     let syn = frame(VMAC, ETHERTYPE_IPV4, &syn(99));
-    let replies = world.ask(0, &syn);
+    let replies = world.replies_to(0, &syn);
     assert_eq!(replies.len(), 1);
     let (link, packet) = Header::parse(&replies[0]).unwrap();
     assert_eq!(link.source, VMAC);
     let reset = Segment::parse(packet, Checksums::Verify).unwrap();
     assert!(reset.flags.rst() && reset.flags.ack());
-    assert_eq!(world.ask(1, &syn), Vec::<Vec<u8>>::new());
+    assert_eq!(world.replies_to(1, &syn), Vec::<Vec<u8>>::new());
     assert_eq!(world.counters(1).drop_not_serving, 1);
 }
 
 #[test]
-fn replayed_and_corrupted_log_changes_nothing() {
+fn duplicated_and_reordered_log_is_harmless() {
     let mut world = World::new(9, 1);
-    let weather = Weather { link_duplicate: 500, link_reorder: 500, ..Weather::default() };
-    world.weather(weather);
+    let impairments =
+        Impairments { link_duplicate: 500, link_reorder: 500, ..Impairments::default() };
+    world.impairments(impairments);
     start_all(&mut world);
     world.run_clients();
     assert_eq!(world.role(1), Role::Backup);
@@ -384,33 +385,33 @@ fn replayed_and_corrupted_log_changes_nothing() {
 }
 
 #[test]
-fn narrower_path_is_learned_by_both_nodes() {
+fn reduced_path_mtu_is_replicated() {
     let mut world = World::new(17, 2);
     world.network.mtu = 1000;
     start_all(&mut world);
     world.run_for(12_000);
     assert!(world.counters(0).icmp_errors > 0);
-    kill_in_the_middle(&mut world, 0);
+    kill_under_load(&mut world, 0);
     world.run_clients();
-    let heir = world.counters(1);
-    assert!(heir.digests_equal > 0 && heir.records_refused == 0, "{heir:?}");
+    let successor = world.counters(1);
+    assert!(successor.digests_equal > 0 && successor.records_refused == 0, "{successor:?}");
 }
 
 #[test]
-fn icmp_about_what_is_not_in_flight_never_reaches_the_log() {
+fn icmp_error_for_no_segment_in_flight_is_not_logged() {
     const FLOOD: u64 = 500;
     let mut world = World::new(18, 1);
     start_all(&mut world);
     world.run_for(5_000);
     let before = world.counters(0).batches;
-    let forged = frame(STRANGER_MAC, ETHERTYPE_IPV4, &syn(7));
+    let forged = frame(TEST_HOST_MAC, ETHERTYPE_IPV4, &syn(7));
     for number in 0..FLOOD {
         let mut quoted = forged.clone();
         quoted[6..12].copy_from_slice(&VMAC.0);
         quoted[26..34].copy_from_slice(&[10, 77, 0, 100, 10, 77, 0, 10]);
         quoted[34..36].copy_from_slice(&[0, 7]);
         quoted[36..38].copy_from_slice(&(40_000 + number as u16).to_be_bytes());
-        world.inject(Place::Lan(0), network::fragmentation_needed(&quoted, 600));
+        world.inject(Location::Lan(0), network::fragmentation_needed(&quoted, 600));
     }
     world.run_for(3_000);
     let counters = world.counters(0);
@@ -421,9 +422,9 @@ fn icmp_about_what_is_not_in_flight_never_reaches_the_log() {
 
 /// A primary without a peer.
 #[derive(Debug)]
-struct Alone;
+struct Standalone;
 
-impl ControlPlane for Alone {
+impl ControlPlane for Standalone {
     fn receive(&mut self, _now_us: u64, _path: Path, _datagram: &[u8]) {}
 
     fn poll(
@@ -443,7 +444,7 @@ impl ControlPlane for Alone {
 /// The one test with threads and a real clock: followers hear the lead, frames change workers.
 #[test]
 fn workers_on_threads_serve_together() {
-    let (built, lan, _link) = world::build_of(0, Incarnation(100), 3, shard_config(), Alone);
+    let (built, lan, _link) = world::build_of(0, Incarnation(100), 3, shard_config(), Standalone);
     let stop = Arc::new(AtomicBool::new(false));
     let clock = MonotonicClock::since(Instant::now());
     let threads: Vec<_> = built
@@ -452,8 +453,8 @@ fn workers_on_threads_serve_together() {
         .map(|worker| spawn(worker, None, clock, Arc::clone(&stop), || ()).unwrap())
         .collect();
     let deadline = Instant::now() + Duration::from_secs(60);
-    let mut answered = HashSet::new();
-    while answered.len() < 40 && Instant::now() < deadline {
+    let mut replied_ports = HashSet::new();
+    while replied_ports.len() < 40 && Instant::now() < deadline {
         for port in 1..=40 {
             lan.deliver(frame(VMAC, ETHERTYPE_IPV4, &syn_from(5000 + port, 7)));
         }
@@ -463,11 +464,11 @@ fn workers_on_threads_serve_together() {
             if link.ethertype == ETHERTYPE_IPV4 {
                 let segment = Segment::parse(packet, Checksums::Verify).unwrap();
                 assert!(segment.flags.syn() && segment.flags.ack());
-                answered.insert(segment.flow.local.port);
+                replied_ports.insert(segment.flow.local.port);
             }
         }
     }
     stop.store(true, Ordering::Relaxed);
     let workers: Vec<_> = threads.into_iter().map(|thread| thread.join().unwrap()).collect();
-    assert_eq!(answered.len(), 40, "{workers:?}");
+    assert_eq!(replied_ports.len(), 40, "{workers:?}");
 }

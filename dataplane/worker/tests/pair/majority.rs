@@ -8,8 +8,8 @@ use replication::{
 
 use crate::client::Client;
 use crate::cluster::{
-    FIRST, ask_much, assert_equal_state, assert_no_fault, cluster_of, directive, gate, log_with,
-    manual, place, tell, tell_of,
+    FIRST, assert_equal_state, assert_no_fault, cluster_with, directive, gate, log_with, manual,
+    peer_index, start_mixed_load, update_directive, update_log,
 };
 use crate::world::{World, shard_config};
 
@@ -17,24 +17,26 @@ use crate::world::{World, shard_config};
 fn trio(seed: u64, workers: [u16; 3]) -> World {
     let mut shard: Config = shard_config();
     shard.services.iter_mut().for_each(|service| service.commit = CommitRule::Majority);
-    let mut world = cluster_of(&shard, seed, 2, &workers, &[1, 2]);
-    ask_much(&mut world);
+    let mut world = cluster_with(&shard, seed, 2, &workers, &[1, 2]);
+    start_mixed_load(&mut world);
     world.run_for(5_000);
     world
 }
 
-fn left(world: &mut World) -> u64 {
+fn released(world: &mut World) -> u64 {
     gate(world).1
 }
 
 /// Neither confirms anything more, and they give each other what they hold.
-fn seal_both(world: &World, workers: [u16; 3]) {
+fn freeze_backups(world: &World, workers: [u16; 3]) {
     for (backup, other) in [(1, 2), (2, 1)] {
         let log =
-            PeerLog { counts: false, votes: Votes::NONE, ..log_with(other, workers[0], FIRST) };
+            PeerLog { required: false, votes: Votes::NONE, ..log_with(other, workers[0], FIRST) };
         let mut tails = [None; MAX_PEERS];
-        tails[place(other, backup).place()] = Some(log);
-        tell(world, backup, |own| own.majority = Majority { sealed: true, tails, ..own.majority });
+        tails[peer_index(other, backup).as_usize()] = Some(log);
+        update_directive(world, backup, |own| {
+            own.majority = Majority { frozen: true, tails, ..own.majority }
+        });
     }
 }
 
@@ -42,54 +44,54 @@ fn report(world: &World, node: usize) -> Report {
     manual(world, node).report()
 }
 
-fn has_gathered(world: &World, node: usize, from: usize) -> bool {
-    report(world, node).exchanged[place(from, node).place()] == Some(FIRST)
+fn has_received_tail(world: &World, node: usize, from: usize) -> bool {
+    report(world, node).exchanged[peer_index(from, node).as_usize()] == Some(FIRST)
 }
 
-/// `heir` serves alone, in the state that it has.
-fn take_over(world: &mut World, heir: usize) {
-    tell(world, heir, |own| {
+/// `successor` serves alone, in the state that it has.
+fn take_over(world: &mut World, successor: usize) {
+    update_directive(world, successor, |own| {
         let role = Role::Primary(GateMode::Open);
         *own = Directive { epoch: Epoch(2), ..directive(role) };
     });
-    world.run(200_000, |world| world.is_serving(heir));
+    world.run(200_000, |world| world.is_serving(successor));
 }
 
 #[test]
-fn packets_wait_for_the_quicker_of_two_backups() {
+fn packets_wait_for_the_faster_of_two_backups() {
     for (seed, slow) in (1100..).zip([1, 2]) {
         let mut world = trio(seed, [1, 1, 1]);
-        world.freeze(slow, 30_000);
+        world.pause(slow, 30_000);
         world.run_for(1_000);
-        let before = left(&mut world);
+        let before = released(&mut world);
         world.run_for(10_000);
-        assert!(left(&mut world) > before + 20, "node {slow} holds nobody up");
-        world.freeze(3 - slow, 10_000);
+        assert!(released(&mut world) > before + 20, "node {slow} holds nobody up");
+        world.pause(3 - slow, 10_000);
         world.run_for(1_000);
         let (waiting, before) = gate(&mut world);
         assert!(waiting > 0);
         world.run_for(5_000);
-        assert_eq!(left(&mut world), before, "nobody else holds it");
+        assert_eq!(released(&mut world), before, "nobody else holds it");
         world.run_clients();
         assert_equal_state(&mut world, &[0, 1, 2]);
     }
 }
 
 #[test]
-fn heir_is_given_what_it_lacks() {
+fn successor_receives_missing_records() {
     for (seed, workers) in (1110..).zip([[1, 1, 1], [2, 1, 3], [3, 2, 1], [1, 2, 2]]) {
-        for (heir, other) in [(1, 2), (2, 1)] {
+        for (successor, other) in [(1, 2), (2, 1)] {
             let mut world = trio(seed, workers);
-            world.freeze(heir, 5_000);
+            world.pause(successor, 5_000);
             world.run_for(4_000);
             assert!(!world.clients.iter().all(Client::is_done), "there is something to lose");
             world.kill(0);
             world.run_for(500);
-            world.forget_link_input(heir);
-            seal_both(&world, workers);
-            world.run(200_000, |world| has_gathered(world, heir, other));
-            assert!(world.counters(heir).records_gathered > 0, "it lacked something");
-            take_over(&mut world, heir);
+            world.discard_link_input(successor);
+            freeze_backups(&world, workers);
+            world.run(200_000, |world| has_received_tail(world, successor, other));
+            assert!(world.counters(successor).records_gathered > 0, "it lacked something");
+            take_over(&mut world, successor);
             world.run_clients();
             assert_no_fault(&world);
         }
@@ -97,16 +99,16 @@ fn heir_is_given_what_it_lacks() {
 }
 
 #[test]
-fn heir_that_lacks_nothing_takes_nothing_twice() {
+fn up_to_date_successor_applies_no_record_twice() {
     let workers = [1, 1, 1];
     let mut world = trio(1120, workers);
-    world.freeze(2, 5_000);
+    world.pause(2, 5_000);
     world.run_for(4_000);
     world.kill(0);
     world.run_for(500);
-    world.forget_link_input(2);
-    seal_both(&world, workers);
-    world.run(200_000, |world| has_gathered(world, 1, 2));
+    world.discard_link_input(2);
+    freeze_backups(&world, workers);
+    world.run(200_000, |world| has_received_tail(world, 1, 2));
     assert_eq!(world.counters(1).records_gathered, 0);
     take_over(&mut world, 1);
     world.run_clients();
@@ -114,49 +116,49 @@ fn heir_that_lacks_nothing_takes_nothing_twice() {
 }
 
 #[test]
-fn sealed_backup_confirms_nothing_more() {
+fn frozen_backup_stops_confirming() {
     let mut world = trio(1130, [1, 1, 1]);
-    tell(&world, 1, |own| own.majority.sealed = true);
+    update_directive(&world, 1, |own| own.majority.frozen = true);
     world.run_for(5_000);
-    let waits = |world: &World, backup: usize| {
-        let PeerIndex(at) = place(backup, 0);
+    let is_unconfirmed = |world: &World, backup: usize| {
+        let PeerIndex(at) = peer_index(backup, 0);
         report(world, 0).unconfirmed_since_us[usize::from(at)].is_some()
     };
-    assert!(waits(&world, 1));
-    let before = left(&mut world);
+    assert!(is_unconfirmed(&world, 1));
+    let before = released(&mut world);
     world.run_for(5_000);
-    assert!(left(&mut world) > before, "the other one does");
-    tell(&world, 2, |own| own.majority.sealed = true);
+    assert!(released(&mut world) > before, "the other one does");
+    update_directive(&world, 2, |own| own.majority.frozen = true);
     world.run_for(1_000);
-    let before = left(&mut world);
+    let before = released(&mut world);
     world.run_for(10_000);
-    assert_eq!(left(&mut world), before);
-    assert!(waits(&world, 2));
+    assert_eq!(released(&mut world), before);
+    assert!(is_unconfirmed(&world, 2));
 }
 
 #[test]
-fn backup_is_left_out_once_the_rest_holds_what_has_left() {
+fn removal_waits_until_the_rest_covers_released_packets() {
     let mut world = trio(1140, [1, 1, 1]);
-    world.freeze(1, 20_000);
+    world.pause(1, 20_000);
     world.run_for(5_000);
-    tell_of(&world, 2, |log| log.as_mut().unwrap().votes.next = false);
-    tell(&world, 0, |own| own.majority.removal = 7);
+    update_log(&world, 2, |log| log.as_mut().unwrap().votes.next = false);
+    update_directive(&world, 0, |own| own.majority.removal = 7);
     world.run_for(5_000);
     assert_eq!(report(&world, 0).removal_ready, 0, "node 2 alone holds what has left");
     world.run(50_000, |world| report(world, 0).removal_ready == 7);
-    tell_of(&world, 2, |log| *log = None);
-    tell(&world, 0, |own| own.majority = Majority::NONE);
+    update_log(&world, 2, |log| *log = None);
+    update_directive(&world, 0, |own| own.majority = Majority::NONE);
     world.kill(2);
     world.run_clients();
     assert_equal_state(&mut world, &[0, 1]);
 }
 
 #[test]
-fn heir_that_has_to_be_silent_can_leave_out_a_dead_backup() {
+fn silent_successor_can_remove_a_dead_backup() {
     let mut world = trio(1150, [1, 1, 1]);
     world.kill(0);
     world.run_for(500);
-    tell(&world, 1, |own| {
+    update_directive(&world, 1, |own| {
         let majority = Majority { removal: 3, ..Majority::NONE };
         let role = Role::Primary(GateMode::Confirmed);
         *own = Directive { epoch: Epoch(2), silent: true, majority, ..directive(role) };

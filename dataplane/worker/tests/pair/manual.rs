@@ -37,14 +37,14 @@ impl Manual {
 /// Who decides for a node.
 #[derive(Clone, Debug)]
 pub enum AnyControl {
-    Own(TestControl),
+    Auto(TestControl),
     Manual(Manual),
 }
 
 impl ControlPlane for AnyControl {
     fn receive(&mut self, now_us: u64, path: Path, datagram: &[u8]) {
-        if let AnyControl::Own(own) = self {
-            own.receive(now_us, path, datagram);
+        if let AnyControl::Auto(auto) = self {
+            auto.receive(now_us, path, datagram);
         }
     }
 
@@ -55,7 +55,7 @@ impl ControlPlane for AnyControl {
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) -> Directive {
         match self {
-            AnyControl::Own(own) => own.poll(now_us, report, emit),
+            AnyControl::Auto(auto) => auto.poll(now_us, report, emit),
             AnyControl::Manual(manual) => {
                 let mut manual = manual.0.lock().unwrap();
                 manual.1 = *report;
@@ -66,7 +66,7 @@ impl ControlPlane for AnyControl {
 
     fn next_deadline_us(&self) -> Option<u64> {
         match self {
-            AnyControl::Own(own) => own.next_deadline_us(),
+            AnyControl::Auto(auto) => auto.next_deadline_us(),
             AnyControl::Manual(_) => None,
         }
     }

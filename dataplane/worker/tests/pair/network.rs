@@ -8,7 +8,7 @@ use engine::wire::ethernet::Mac;
 use engine::wire::{checksum, ipv4, ipv6};
 use replication::Link;
 
-use crate::world::{LINK_CARDS, VIP, VIP_V6, mac};
+use crate::world::{LINK_NICS, VIP, VIP_V6, mac};
 
 /// SplitMix64: enough for weather, and the same on every machine.
 #[derive(Clone, Debug)]
@@ -34,7 +34,7 @@ impl Random {
 
 /// Where a frame can come out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Place {
+pub enum Location {
     Lan(usize),
     Link(usize),
     SecondLink(usize),
@@ -43,7 +43,7 @@ pub enum Place {
 
 /// What the wires do to frames, in permille.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Weather {
+pub struct Impairments {
     pub lan_loss: u64,
     pub link_loss: u64,
     pub link_reorder: u64,
@@ -53,57 +53,57 @@ pub struct Weather {
 const LAN_DELAY_US: u64 = 250;
 const LINK_DELAY_US: u64 = 20;
 
-pub type Arrival = Reverse<(u64, u64, Place, Vec<u8>)>;
+pub type Arrival = Reverse<(u64, u64, Location, Vec<u8>)>;
 
 /// Frames in the service's name.
 #[derive(Debug, Default)]
-pub struct Spoken {
+pub struct ServiceTx {
     pub frames: u64,
     pub first: Option<Vec<u8>>,
 }
 
 pub struct Network {
-    pub weather: Weather,
+    pub impairments: Impairments,
     /// Links, and nodes of which they carry nothing.
     pub cut: HashSet<(Link, usize)>,
     /// A node that hears nothing on the LAN.
-    pub deaf: Option<usize>,
+    pub rx_blocked: Option<usize>,
     /// Frames that each link was given.
-    pub crossed: [u64; 2],
+    pub link_frames: [u64; 2],
     random: Random,
     nodes: usize,
     /// Which place a MAC address was last seen at.
-    stations: HashMap<Vec<u8>, Place>,
-    places: Vec<Place>,
-    under_way: BinaryHeap<Arrival>,
+    mac_table: HashMap<Vec<u8>, Location>,
+    locations: Vec<Location>,
+    in_flight: BinaryHeap<Arrival>,
     sequence: u64,
     /// What each node sent in the service's name.
-    pub spoken: Vec<Spoken>,
+    pub service_tx: Vec<ServiceTx>,
     pub vmac: [u8; 6],
     /// What the service's packets may be long on their way; a router tells of longer ones.
     pub mtu: usize,
     /// A MAC address, and what was sent to it.
     watch: Option<(Vec<u8>, Vec<Vec<u8>>)>,
     /// Who is listened to, and what it says to the switch.
-    tapped: Option<(Place, Vec<Vec<u8>>)>,
+    tapped: Option<(Location, Vec<Vec<u8>>)>,
 }
 
 impl Network {
     pub fn new(seed: u64, nodes: usize, clients: usize, vmac: [u8; 6]) -> Network {
-        let mut places: Vec<_> = (0..nodes).map(Place::Lan).collect();
-        places.extend((0..clients).map(Place::Client));
+        let mut locations: Vec<_> = (0..nodes).map(Location::Lan).collect();
+        locations.extend((0..clients).map(Location::Client));
         Network {
-            weather: Weather::default(),
+            impairments: Impairments::default(),
             cut: HashSet::new(),
-            deaf: None,
-            crossed: [0; 2],
+            rx_blocked: None,
+            link_frames: [0; 2],
             random: Random(seed),
             nodes,
-            stations: HashMap::new(),
-            places,
-            under_way: BinaryHeap::new(),
+            mac_table: HashMap::new(),
+            locations,
+            in_flight: BinaryHeap::new(),
             sequence: 0,
-            spoken: (0..nodes).map(|_| Spoken::default()).collect(),
+            service_tx: (0..nodes).map(|_| ServiceTx::default()).collect(),
             vmac,
             mtu: usize::MAX,
             watch: None,
@@ -112,29 +112,29 @@ impl Network {
     }
 
     /// A frame that came out of a node or a client.
-    pub fn send(&mut self, now_us: u64, from: Place, frame: Vec<u8>) {
+    pub fn send(&mut self, now_us: u64, from: Location, frame: Vec<u8>) {
         if let Some((_, frames)) = self.watch.as_mut().filter(|(mac, _)| frame[..6] == mac[..]) {
             frames.push(frame.clone());
         }
         match from {
-            Place::Link(node) => self.send_on_link(now_us, Link::First, node, &frame),
-            Place::SecondLink(node) => self.send_on_link(now_us, Link::Second, node, &frame),
-            Place::Lan(_) | Place::Client(_) => self.switch(now_us, from, frame),
+            Location::Link(node) => self.send_on_link(now_us, Link::First, node, &frame),
+            Location::SecondLink(node) => self.send_on_link(now_us, Link::Second, node, &frame),
+            Location::Lan(_) | Location::Client(_) => self.switch(now_us, from, frame),
         }
     }
 
     fn send_on_link(&mut self, now_us: u64, link: Link, from: usize, frame: &[u8]) {
-        self.crossed[link.place()] += 1;
+        self.link_frames[link.index()] += 1;
         if self.cut.contains(&(link, from)) {
             return;
         }
         for to in (0..self.nodes).filter(|to| *to != from) {
             if self.nodes == 2 || frame[0] & 1 == 1 || frame[..6] == link_mac(link, to) {
-                let place = match link {
-                    Link::First => Place::Link(to),
-                    Link::Second => Place::SecondLink(to),
+                let location = match link {
+                    Link::First => Location::Link(to),
+                    Link::Second => Location::SecondLink(to),
                 };
-                self.cross_link(now_us, place, frame.to_vec());
+                self.cross_link(now_us, location, frame.to_vec());
             }
         }
     }
@@ -143,12 +143,12 @@ impl Network {
     /// died, its card with it.
     pub fn lose_last_on_link(&mut self, node: usize) {
         let lost = |arrival: &Arrival| {
-            matches!(arrival.0.2, Place::Link(_))
+            matches!(arrival.0.2, Location::Link(_))
                 && arrival.0.3[6..12] == link_mac(Link::First, node)
         };
-        let count = self.under_way.iter().filter(|arrival| lost(arrival)).count() as u64;
+        let count = self.in_flight.iter().filter(|arrival| lost(arrival)).count() as u64;
         let mut kept = self.random.below(count + 1);
-        let mut in_order = std::mem::take(&mut self.under_way).into_sorted_vec();
+        let mut in_order = std::mem::take(&mut self.in_flight).into_sorted_vec();
         // `Reverse` sorts the last one first.
         in_order.reverse();
         in_order.retain(|arrival| {
@@ -156,7 +156,7 @@ impl Network {
             kept -= u64::from(lost(arrival) && keep);
             keep
         });
-        self.under_way = in_order.into();
+        self.in_flight = in_order.into();
     }
 
     /// From now on keeps what is sent to this MAC address.
@@ -169,16 +169,16 @@ impl Network {
     }
 
     /// From now on keeps what comes out of this place.
-    pub fn tap(&mut self, place: Place) {
-        self.tapped = Some((place, Vec::new()));
+    pub fn tap(&mut self, location: Location) {
+        self.tapped = Some((location, Vec::new()));
     }
 
     pub fn tapped(&mut self) -> Vec<Vec<u8>> {
         self.tapped.take().map_or_else(Vec::new, |(_, frames)| frames)
     }
 
-    fn cross_link(&mut self, now_us: u64, to: Place, frame: Vec<u8>) {
-        let Weather { link_loss, link_reorder, link_duplicate, .. } = self.weather;
+    fn cross_link(&mut self, now_us: u64, to: Location, frame: Vec<u8>) {
+        let Impairments { link_loss, link_reorder, link_duplicate, .. } = self.impairments;
         if self.random.permille(link_loss) {
             return;
         }
@@ -190,78 +190,78 @@ impl Network {
         self.deliver(now_us + LINK_DELAY_US + late_us, to, frame);
     }
 
-    fn switch(&mut self, now_us: u64, from: Place, frame: Vec<u8>) {
-        let of_service = frame[6..12] == self.vmac || speaks_for_service(&frame);
-        if let (Place::Lan(node), true) = (from, of_service) {
-            self.spoken[node].frames += 1;
-            self.spoken[node].first.get_or_insert_with(|| frame.clone());
+    fn switch(&mut self, now_us: u64, from: Location, frame: Vec<u8>) {
+        let from_service = frame[6..12] == self.vmac || is_from_vip(&frame);
+        if let (Location::Lan(node), true) = (from, from_service) {
+            self.service_tx[node].frames += 1;
+            self.service_tx[node].first.get_or_insert_with(|| frame.clone());
         }
-        if let Some((_, frames)) = self.tapped.as_mut().filter(|(place, _)| *place == from) {
+        if let Some((_, frames)) = self.tapped.as_mut().filter(|(location, _)| *location == from) {
             frames.push(frame.clone());
         }
-        self.stations.insert(frame[6..12].to_vec(), from);
-        if of_service && frame.len() > ETHERNET_LEN.saturating_add(self.mtu) {
-            let answer = match frame[12..14] {
+        self.mac_table.insert(frame[6..12].to_vec(), from);
+        if from_service && frame.len() > ETHERNET_LEN.saturating_add(self.mtu) {
+            let response = match frame[12..14] {
                 [0x86, 0xdd] => packet_too_big(&frame, self.mtu),
                 _ => fragmentation_needed(&frame, self.mtu),
             };
-            return self.deliver(now_us + LAN_DELAY_US, from, answer);
+            return self.deliver(now_us + LAN_DELAY_US, from, response);
         }
-        let known = self.stations.get(&frame[..6]).copied();
-        let to: Vec<Place> = match known {
-            Some(place) => vec![place],
-            None => self.places.iter().copied().filter(|place| *place != from).collect(),
+        let known = self.mac_table.get(&frame[..6]).copied();
+        let to: Vec<Location> = match known {
+            Some(location) => vec![location],
+            None => self.locations.iter().copied().filter(|location| *location != from).collect(),
         };
-        let deaf = self.deaf.map(Place::Lan);
-        let hears = |place: &Place| *place != from && deaf != Some(*place);
-        for place in to.into_iter().filter(hears) {
-            if !self.random.permille(self.weather.lan_loss) {
-                self.deliver(now_us + LAN_DELAY_US, place, frame.clone());
+        let rx_blocked = self.rx_blocked.map(Location::Lan);
+        let receives = |location: &Location| *location != from && rx_blocked != Some(*location);
+        for location in to.into_iter().filter(receives) {
+            if !self.random.permille(self.impairments.lan_loss) {
+                self.deliver(now_us + LAN_DELAY_US, location, frame.clone());
             }
         }
     }
 
     /// Where the switch believes an address to be.
-    pub fn learned(&self, mac: Mac) -> Option<Place> {
-        self.stations.get(&mac.0[..]).copied()
+    pub fn learned(&self, mac: Mac) -> Option<Location> {
+        self.mac_table.get(&mac.0[..]).copied()
     }
 
     /// Lets the switch believe that an address is there.
-    pub fn teach(&mut self, mac: Mac, place: Place) {
-        self.stations.insert(mac.0.to_vec(), place);
+    pub fn learn(&mut self, mac: Mac, location: Location) {
+        self.mac_table.insert(mac.0.to_vec(), location);
     }
 
     /// The switch's table entry ages.
     pub fn forget(&mut self, mac: Mac) {
-        self.stations.remove(&mac.0[..]);
+        self.mac_table.remove(&mac.0[..]);
     }
 
-    fn deliver(&mut self, at_us: u64, to: Place, frame: Vec<u8>) {
+    fn deliver(&mut self, at_us: u64, to: Location, frame: Vec<u8>) {
         self.sequence += 1;
-        self.under_way.push(Reverse((at_us, self.sequence, to, frame)));
+        self.in_flight.push(Reverse((at_us, self.sequence, to, frame)));
     }
 
     /// The next frame that has arrived by `now_us`.
-    pub fn arrived(&mut self, now_us: u64) -> Option<(Place, Vec<u8>)> {
+    pub fn arrived(&mut self, now_us: u64) -> Option<(Location, Vec<u8>)> {
         if self.next_arrival_us()? > now_us {
             return None;
         }
-        self.under_way.pop().map(|Reverse((_, _, place, frame))| (place, frame))
+        self.in_flight.pop().map(|Reverse((_, _, location, frame))| (location, frame))
     }
 
     pub fn next_arrival_us(&self) -> Option<u64> {
-        self.under_way.peek().map(|Reverse((at_us, ..))| *at_us)
+        self.in_flight.peek().map(|Reverse((at_us, ..))| *at_us)
     }
 }
 
 const ETHERNET_LEN: usize = 14;
 
 fn link_mac(link: Link, node: usize) -> [u8; 6] {
-    mac(node, LINK_CARDS[link.place()]).0
+    mac(node, LINK_NICS[link.index()]).0
 }
 
 /// Whether a packet comes from one of the service's addresses, or says where one is.
-fn speaks_for_service(frame: &[u8]) -> bool {
+fn is_from_vip(frame: &[u8]) -> bool {
     match frame[12..14] {
         [0x08, 0x00] => frame[26..30] == VIP.octets(),
         [0x08, 0x06] => frame[28..32] == VIP.octets(),

@@ -14,7 +14,7 @@ use crate::world::{VMAC, config_of, mac, shard_config};
 use crate::{OPEN, frame, syn_from};
 
 /// Entries of the table by which cards choose a queue.
-const TABLE: u32 = 128;
+const RSS_TABLE_SIZE: u32 = 128;
 
 fn run(built: &mut Workers<MemoryNic, AnyControl>, from_us: u64) {
     for turn in 0..100 {
@@ -25,14 +25,14 @@ fn run(built: &mut Workers<MemoryNic, AnyControl>, from_us: u64) {
 }
 
 #[test]
-fn each_queue_brings_segments_of_its_own_worker() {
+fn rss_delivers_segments_to_the_owning_worker() {
     let workers = 2;
     let config = config_of(0, Incarnation(1), shard_config());
-    let cards = (0..workers).map(|_| MemoryNic::new(mac(0, 1), 1500));
-    let (cards, wires): (Vec<_>, Vec<_>) = cards.unzip();
+    let nics = (0..workers).map(|_| MemoryNic::new(mac(0, 1), 1500));
+    let (nics, wires): (Vec<_>, Vec<_>) = nics.unzip();
     let (link, _link_wire) = MemoryNic::new(mac(0, 2), 1500);
     let share = |lan| Shares { lan, links: [link.without_queues()].into_iter().collect() };
-    let mut shares: Vec<_> = cards.into_iter().map(share).collect();
+    let mut shares: Vec<_> = nics.into_iter().map(share).collect();
     shares[0].links = [link].into_iter().collect();
     let control = AnyControl::Manual(Manual::new(directive(OPEN)));
     let mut built = build(config, shares, [control]).unwrap();
@@ -40,17 +40,17 @@ fn each_queue_brings_segments_of_its_own_worker() {
     for port in 4000..4200 {
         let packet = syn_from(port, 7);
         let segment = Segment::parse(&packet, Checksums::Verify).unwrap();
-        let queue = flow_hash(&segment.flow) % TABLE % workers;
+        let queue = flow_hash(&segment.flow) % RSS_TABLE_SIZE % workers;
         wires[queue as usize].deliver(frame(VMAC, ETHERTYPE_IPV4, &packet));
     }
     run(&mut built, 1_001_000);
     let queries = built.queries.clone();
     let counters: Vec<_> = (queries.iter())
         .map(|queries| {
-            let (answer, answered) = bounded(1);
-            queries.send(Query::Summary(answer)).unwrap();
+            let (sender, receiver) = bounded(1);
+            queries.send(Query::Summary(sender)).unwrap();
             run(&mut built, 1_002_000);
-            answered.try_recv().unwrap().counters
+            receiver.try_recv().unwrap().counters
         })
         .collect();
     assert!(counters.iter().all(|counters| counters.segments > 50), "{counters:?}");

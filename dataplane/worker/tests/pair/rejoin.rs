@@ -2,31 +2,36 @@
 
 use replication::{GateMode, Role};
 
-use crate::network::Weather;
+use crate::network::Impairments;
 use crate::world::World;
-use crate::{OPEN, kill_in_the_middle, start_all};
+use crate::{OPEN, kill_under_load, start_all};
 
 const PAIRED: Role = Role::Primary(GateMode::Confirmed);
 
 /// Node 0 has died and come back; node 1 serves, and both are a pair again.
-fn come_back(world: &mut World, workers: u16) {
-    world.revive(0, workers);
+fn rejoin(world: &mut World, workers: u16) {
+    world.restart(0, workers);
     world.run(3_000_000, |world| world.role(0) == Role::Backup);
     assert_eq!(world.role(1), PAIRED);
 }
 
-fn survive_both(seed: u64, workers: [u16; 2], back: u16, weather: Option<Weather>) {
+fn survive_both(
+    seed: u64,
+    workers: [u16; 2],
+    rejoin_workers: u16,
+    impairments: Option<Impairments>,
+) {
     let shards = [crate::shard_config(), crate::shard_config()];
     let mut world = World::with(seed, 2, workers, shards);
-    if let Some(weather) = weather {
-        world.weather(weather);
+    if let Some(impairments) = impairments {
+        world.impairments(impairments);
     }
     start_all(&mut world);
     world.run_up_to(20_000);
-    kill_in_the_middle(&mut world, 0);
+    kill_under_load(&mut world, 0);
     world.run(1_000_000, |world| world.role(1) == OPEN);
     world.run_up_to(100_000);
-    come_back(&mut world, back);
+    rejoin(&mut world, rejoin_workers);
     start_all(&mut world);
     world.run_up_to(20_000);
     world.kill(1);
@@ -35,37 +40,38 @@ fn survive_both(seed: u64, workers: [u16; 2], back: u16, weather: Option<Weather
 }
 
 #[test]
-fn clients_get_every_byte_when_both_nodes_die_one_after_the_other() {
+fn all_data_survives_successive_failures_of_both_nodes() {
     for seed in 0..40 {
         survive_both(seed, [1, 1], 1, None);
     }
 }
 
 #[test]
-fn nodes_with_other_numbers_of_workers_can_come_back() {
-    for (seed, (workers, back)) in (100..).zip([([2, 1], 2), ([1, 3], 2), ([3, 2], 3), ([2, 3], 1)])
+fn node_can_rejoin_with_a_different_worker_count() {
+    for (seed, (workers, rejoin_workers)) in
+        (100..).zip([([2, 1], 2), ([1, 3], 2), ([3, 2], 3), ([2, 3], 1)])
     {
-        survive_both(seed, workers, back, None);
+        survive_both(seed, workers, rejoin_workers, None);
     }
 }
 
 #[test]
-fn state_is_handed_over_in_bad_weather() {
+fn state_transfer_tolerates_a_lossy_network() {
     for seed in 200..220 {
-        let weather =
-            Weather { lan_loss: 20, link_loss: 50, link_reorder: 100, link_duplicate: 20 };
-        survive_both(seed, [1, 1], 1, Some(weather));
+        let impairments =
+            Impairments { lan_loss: 20, link_loss: 50, link_reorder: 100, link_duplicate: 20 };
+        survive_both(seed, [1, 1], 1, Some(impairments));
     }
 }
 
 #[test]
-fn digests_are_equal_after_a_handover() {
+fn digests_match_after_state_transfer() {
     let mut world = World::new(300, 2);
     start_all(&mut world);
     world.run_for(5_000);
-    kill_in_the_middle(&mut world, 0);
+    kill_under_load(&mut world, 0);
     world.run(1_000_000, |world| world.role(1) == OPEN);
-    come_back(&mut world, 1);
+    rejoin(&mut world, 1);
     world.run_clients();
     world.run_for(3_000_000);
     assert!(world.converges(0, 1));
@@ -73,18 +79,18 @@ fn digests_are_equal_after_a_handover() {
 }
 
 #[test]
-fn node_that_dies_while_it_joins_costs_nothing() {
+fn failure_of_a_joining_node_does_not_affect_clients() {
     for seed in 400..440 {
         let mut world = World::new(seed, 2);
         start_all(&mut world);
         world.run_for(5_000);
-        kill_in_the_middle(&mut world, 0);
+        kill_under_load(&mut world, 0);
         world.run(1_000_000, |world| world.role(1) == OPEN);
-        world.revive(0, 1);
+        world.restart(0, 1);
         world.run_up_to(40_000);
         world.kill(0);
         world.run_clients();
-        come_back(&mut world, 1);
+        rejoin(&mut world, 1);
         start_all(&mut world);
         world.run_for(5_000);
         world.kill(1);

@@ -8,7 +8,7 @@ use engine::content::Content;
 use replication::Role;
 use worker::{Query, Settings};
 
-use crate::client::Work;
+use crate::client::Workload;
 use crate::control::{RELOAD, SWITCH_OVER};
 use crate::start_all;
 use crate::world::{World, shard_config};
@@ -25,7 +25,7 @@ fn changed() -> Config {
     config
 }
 
-fn learn(world: &mut World, node: usize, number: u8, config: Config) {
+fn register_settings(world: &mut World, node: usize, number: u8, config: Config) {
     let content = Arc::new(Content::new([]).unwrap());
     let checks = Arc::default();
     let settings = Settings {
@@ -36,7 +36,7 @@ fn learn(world: &mut World, node: usize, number: u8, config: Config) {
         checks,
     };
     let settings = Arc::new(settings);
-    world.question(node, |done: Sender<()>| Query::Settings(Arc::clone(&settings), done));
+    world.query(node, |done: Sender<()>| Query::Settings(Arc::clone(&settings), done));
 }
 
 /// Numbers of the settings that a node's shards go by.
@@ -46,69 +46,69 @@ fn settings(world: &mut World, node: usize) -> Vec<u64> {
 }
 
 #[test]
-fn services_change_under_load_whenever_the_primary_dies() {
+fn reload_under_load_survives_primary_failure_at_any_time() {
     for after_us in (0..400).step_by(20) {
         let mut world = World::new(71 + after_us, 3);
         start_all(&mut world);
-        world.start(0, Work::Upload(60_000));
+        world.start(0, Workload::Upload(60_000));
         world.run_for(3_000);
-        (0..2).for_each(|node| learn(&mut world, node, NUMBER, changed()));
-        world.order(0, NUMBER);
+        (0..2).for_each(|node| register_settings(&mut world, node, NUMBER, changed()));
+        world.send_command(0, NUMBER);
         world.run_for(after_us);
         world.kill(0);
         // What has come to some of the shards comes to all.
-        world.order(1, NUMBER);
+        world.send_command(1, NUMBER);
         world.run(1_000_000, |world| world.is_serving(1));
         // What port 9 was for these clients it is to the end.
         world.run_clients();
         assert_eq!(settings(&mut world, 1), [u64::from(NUMBER); 4], "after {after_us} us");
-        world.start(1, Work::Echo(20_000));
+        world.start(1, Workload::Echo(20_000));
         world.run_clients();
     }
 }
 
 #[test]
-fn node_that_joins_finds_the_services_of_before() {
+fn joining_node_receives_retired_services() {
     let mut world = World::new(72, 3);
     start_all(&mut world);
-    world.start(0, Work::Upload(10_000_000));
-    (0..2).for_each(|node| learn(&mut world, node, NUMBER, changed()));
-    world.order(0, NUMBER);
+    world.start(0, Workload::Upload(10_000_000));
+    (0..2).for_each(|node| register_settings(&mut world, node, NUMBER, changed()));
+    world.send_command(0, NUMBER);
     world.run_for(2_000);
     world.kill(1);
     world.run_for(60_000);
     // It has nothing but the file of today.
-    world.revive_with(1, 1, changed());
+    world.restart_with(1, 1, changed());
     world.run(5_000_000, |world| world.role(1) == Role::Backup);
     world.run_for(1_000);
-    world.order(0, SWITCH_OVER);
+    world.send_command(0, SWITCH_OVER);
     world.run(1_000_000, |world| world.is_serving(1));
     assert!(!world.clients.iter().all(crate::Client::is_done), "it happened under load");
     world.run_clients();
 }
 
 #[test]
-fn connections_stay_when_their_service_moves_to_another_port() {
+fn connections_survive_a_change_of_service_port() {
     // Of two workers each hands frames over to the other one.
     let mut world = World::with(74, 3, [2, 2], [shard_config(), shard_config()]);
     start_all(&mut world);
-    world.start(0, Work::Upload(60_000));
+    world.start(0, Workload::Upload(60_000));
     world.run_for(3_000);
     let mut moved = shard_config();
     moved.services.iter_mut().for_each(|service| service.port += 1000);
-    (0..2).for_each(|node| learn(&mut world, node, NUMBER, moved.clone()));
-    world.order(0, NUMBER);
+    (0..2).for_each(|node| register_settings(&mut world, node, NUMBER, moved.clone()));
+    world.send_command(0, NUMBER);
     world.run_for(100);
     assert!(!world.clients.iter().all(crate::Client::is_done), "it happened under load");
     world.run_clients();
 }
 
 #[test]
-fn backup_that_does_not_know_the_settings_leaves_and_the_service_goes_on() {
+fn backup_with_unknown_settings_leaves_without_outage() {
     let mut world = World::new(73, 2);
     start_all(&mut world);
-    learn(&mut world, 0, NUMBER, changed());
-    world.order(0, NUMBER);
+    register_settings(&mut world, 0, NUMBER, changed());
+    world.send_command(0, NUMBER);
     world.run(1_000_000, |world| world.role(1) == Role::Spare);
     world.run_clients();
     assert_eq!(settings(&mut world, 0), [u64::from(NUMBER); 4]);

@@ -17,7 +17,7 @@ use worker::{At, Event};
 
 use crate::manual::Manual;
 use crate::world::{VIP, VMAC, build_of, mac, protection, shard_config};
-use crate::{STRANGER, STRANGER_MAC, frame, syn_from};
+use crate::{TEST_HOST, TEST_HOST_MAC, frame, syn_from};
 
 /// Of an MTU of 1500, beside the headers of IPv4 and UDP.
 const MAX_DATAGRAM: usize = 1472;
@@ -31,10 +31,10 @@ const FOLLOWING: Directive = Directive {
 };
 const FOLLOWED: PeerLog = PeerLog {
     epoch: Epoch(1),
-    run: Incarnation(100),
+    incarnation: Incarnation(100),
     workers: 1,
     link: Link::First,
-    counts: false,
+    required: false,
     carries_state: false,
     votes: Votes::NONE,
 };
@@ -57,8 +57,8 @@ fn log_of(steps: u64) -> Vec<Vec<u8>> {
 fn datagrams_of(mut session: Session) -> Vec<Vec<u8>> {
     session.close_batch();
     let mut datagrams = Vec::new();
-    let nothing = ReceivedLog::new(1 << 18, 1 << 10);
-    session.poll_transmit(0, true, &nothing, &mut Nonces::default(), &mut |sending| {
+    let empty_log = ReceivedLog::new(1 << 18, 1 << 10);
+    session.poll_transmit(0, true, &empty_log, &mut Nonces::default(), &mut |sending| {
         datagrams.push(sending.to_vec());
         true
     });
@@ -84,7 +84,7 @@ fn log_of_syns(times_us: &[[u64; 4]]) -> Vec<Vec<u8>> {
 
 const FIRST_PORT: u16 = 4000;
 
-fn on_the_link(datagram: &[u8]) -> Vec<u8> {
+fn link_frame(datagram: &[u8]) -> Vec<u8> {
     let (source, destination) = ([10, 78, 0, 1].into(), [10, 78, 0, 2].into());
     let protocol = ipv4::PROTOCOL_UDP;
     let ip = ipv4::Header { source, destination, protocol, ttl: 64 };
@@ -94,69 +94,69 @@ fn on_the_link(datagram: &[u8]) -> Vec<u8> {
     frame(mac(1, 2), ETHERTYPE_IPV4, &packet)
 }
 
-fn speaks_for_the_service(frame: &[u8]) -> bool {
+fn is_from_vmac(frame: &[u8]) -> bool {
     Header::parse(frame).unwrap().0.source == VMAC
 }
 
 #[test]
-fn takeover_applies_the_rest_of_the_log_before_it_announces() {
+fn takeover_applies_remaining_log_before_announcing() {
     const STEPS: u64 = 6000;
     let control = Manual::new(FOLLOWING);
     let (mut built, lan, link) = build_of(1, Incarnation(101), 1, shard_config(), control.plane());
     let worker = &mut built.workers[0];
     worker.run_once(&mut At(0));
     for datagram in log_of(STEPS) {
-        link.deliver(on_the_link(&datagram));
+        link.deliver(link_frame(&datagram));
     }
     // All of it is received in a few loops, and only some of it applied.
-    for loops in 1..=8 {
-        worker.run_once(&mut At(loops));
+    for iterations in 1..=8 {
+        worker.run_once(&mut At(iterations));
     }
     let end = Instant::from_micros(STEPS);
     assert!(worker.groups()[0].pending_log_bytes() > 0);
     assert!(worker.groups()[0].shards().next().is_some_and(|shard| shard.now() < end));
-    assert!(worker.groups()[0].foresee().is_some_and(|shards| shards[0].now() == end));
+    assert!(worker.groups()[0].preview_takeover().is_some_and(|shards| shards[0].now() == end));
     control.set(SERVING);
-    let mut loops = 0;
+    let mut iterations = 0;
     let records = loop {
-        worker.run_once(&mut At(100 + loops));
-        loops += 1;
-        let spoken = std::iter::from_fn(|| lan.take()).any(|frame| speaks_for_the_service(&frame));
+        worker.run_once(&mut At(100 + iterations));
+        iterations += 1;
+        let announced = std::iter::from_fn(|| lan.take()).any(|frame| is_from_vmac(&frame));
         let found = built.events.try_iter().find_map(|(_, _, event)| match event {
             Event::LogApplied { records, .. } => Some(records),
             _ => None,
         });
-        assert_eq!(spoken, found.is_some(), "announced before the log was applied");
+        assert_eq!(announced, found.is_some(), "announced before the log was applied");
         if let Some(records) = found {
             break records;
         }
     };
-    assert!(loops > 1 && records > STEPS / 2, "{loops} loops, {records} records");
+    assert!(iterations > 1 && records > STEPS / 2, "{iterations} loops, {records} records");
     assert!(format!("{worker:?}").contains("digests_equal: 1,"));
 }
 
 #[test]
-fn loop_that_stood_still_answers_nothing_for_the_service_before_it_has_asked() {
+fn stalled_worker_needs_a_new_directive_before_replying() {
     let control = Manual::new(SERVING);
     let (mut built, lan, _link) = build_of(0, Incarnation(100), 1, shard_config(), control.plane());
     let worker = &mut built.workers[0];
-    let mut answers = |now_us| {
-        let request = arp::Packet::request(STRANGER_MAC, STRANGER, VIP);
+    let mut responses = |now_us| {
+        let request = arp::Packet::request(TEST_HOST_MAC, TEST_HOST, VIP);
         lan.deliver(frame(Mac::BROADCAST, ETHERTYPE_ARP, &request.to_bytes()));
         worker.run_once(&mut At(now_us));
         let frames = std::iter::from_fn(|| lan.take());
-        frames.filter(|frame| frame[..6] == STRANGER_MAC.0).count()
+        frames.filter(|frame| frame[..6] == TEST_HOST_MAC.0).count()
     };
-    assert_eq!((answers(0), answers(1)), (0, 1), "it serves from the first loop's end on");
-    assert_eq!(answers(200_000), 0, "it has just woken up");
-    assert_eq!(answers(200_001), 1, "the control plane had nothing against it");
+    assert_eq!((responses(0), responses(1)), (0, 1), "it serves from the first loop's end on");
+    assert_eq!(responses(200_000), 0, "it has just woken up");
+    assert_eq!(responses(200_001), 1, "the control plane had nothing against it");
     control.set(Directive { silent: true, ..SERVING });
-    answers(200_002);
-    assert_eq!(answers(200_003), 0);
+    responses(200_002);
+    assert_eq!(responses(200_003), 0);
 }
 
 #[test]
-fn takeover_kicks_active_connections_of_all_shards_before_idle_ones_of_any() {
+fn takeover_kicks_active_connections_first_across_shards() {
     // One connection of each shard that has been idle for long, one for less, one for hardly at
     // all.
     let times =
@@ -166,19 +166,20 @@ fn takeover_kicks_active_connections_of_all_shards_before_idle_ones_of_any() {
     let worker = &mut built.workers[0];
     worker.run_once(&mut At(0));
     for datagram in log_of_syns(&times) {
-        link.deliver(on_the_link(&datagram));
+        link.deliver(link_frame(&datagram));
     }
     worker.run_once(&mut At(1));
-    let question = arp::Packet::request(mac(1, 1), [10, 77, 0, 2].into(), STRANGER);
-    lan.deliver(frame(mac(1, 1), ETHERTYPE_ARP, &question.reply(STRANGER_MAC).to_bytes()));
+    let query = arp::Packet::request(mac(1, 1), [10, 77, 0, 2].into(), TEST_HOST);
+    lan.deliver(frame(mac(1, 1), ETHERTYPE_ARP, &query.reply(TEST_HOST_MAC).to_bytes()));
     worker.run_once(&mut At(2));
     control.set(SERVING);
     let mut order = Vec::new();
-    for loops in 0..40 {
-        worker.run_once(&mut At(3 + loops));
+    for iterations in 0..40 {
+        worker.run_once(&mut At(3 + iterations));
         order.extend(std::iter::from_fn(|| lan.take()).filter_map(|frame| kicked(&frame)));
     }
-    let [idle, less, active] = [0, 4, 8].map(|first| (first..first + 4).collect::<Vec<u16>>());
+    let [idle, briefly_idle, active] =
+        [0, 4, 8].map(|first| (first..first + 4).collect::<Vec<u16>>());
     let sorted = |part: &[u16]| {
         let mut part = part.to_vec();
         part.sort_unstable();
@@ -186,7 +187,7 @@ fn takeover_kicks_active_connections_of_all_shards_before_idle_ones_of_any() {
     };
     assert_eq!(order.len(), 12, "{order:?}");
     assert_eq!(order[..4], [9, 10, 11, 8], "{order:?}");
-    assert_eq!((sorted(&order[4..8]), sorted(&order[8..])), (less, idle), "{order:?}");
+    assert_eq!((sorted(&order[4..8]), sorted(&order[8..])), (briefly_idle, idle), "{order:?}");
     assert_eq!(sorted(&order[..4]), active);
 }
 

@@ -3,26 +3,26 @@
 use replication::{GateMode, Role};
 use worker::Event;
 
-use crate::client::Work;
+use crate::client::Workload;
 use crate::control::{SWITCH_OVER, SWITCH_OVER_BY_SNAPSHOT};
-use crate::network::Weather;
+use crate::network::Impairments;
 use crate::world::{World, shard_config};
-use crate::{OPEN, kill_in_the_middle, start_all};
+use crate::{OPEN, kill_under_load, start_all};
 
 const PAIRED: Role = Role::Primary(GateMode::Confirmed);
 
 /// Hands the service from node `from` to the other one.
 fn switch_over(world: &mut World, from: usize) {
-    world.order(from, SWITCH_OVER);
+    world.send_command(from, SWITCH_OVER);
     world.run(200_000, |world| world.role(from) == Role::Backup);
     world.run(200_000, |world| world.is_serving(1 - from));
     assert_eq!(world.role(1 - from), PAIRED);
 }
 
-fn go_to_and_fro(seed: u64, workers: [u16; 2], weather: Option<Weather>) -> World {
+fn switch_back_and_forth(seed: u64, workers: [u16; 2], impairments: Option<Impairments>) -> World {
     let mut world = World::with(seed, 2, workers, [shard_config(), shard_config()]);
-    if let Some(weather) = weather {
-        world.weather(weather);
+    if let Some(impairments) = impairments {
+        world.impairments(impairments);
     }
     start_all(&mut world);
     for turn in 0..6 {
@@ -35,47 +35,47 @@ fn go_to_and_fro(seed: u64, workers: [u16; 2], weather: Option<Weather>) -> Worl
     world.run_clients();
     world.run_for(3_000_000);
     assert!(world.converges(0, 1), "seed {seed}");
-    let is_wanted = |event: &Event| matches!(event, Event::DigestMismatch(_));
-    assert!(!world.nodes.iter().any(|node| node.happened.iter().any(is_wanted)), "seed {seed}");
+    let is_mismatch = |event: &Event| matches!(event, Event::DigestMismatch(_));
+    assert!(!world.nodes.iter().any(|node| node.event_log.iter().any(is_mismatch)), "seed {seed}");
     world
 }
 
 #[test]
-fn service_goes_to_and_fro_and_no_frame_is_lost() {
-    let mut passed_on = 0;
+fn repeated_switchovers_lose_no_frames() {
+    let mut forwarded = 0;
     for seed in 0..20 {
-        let mut world = go_to_and_fro(seed, [1, 1], None);
+        let mut world = switch_back_and_forth(seed, [1, 1], None);
         for node in 0..2 {
             let counters = world.counters(node);
-            passed_on += counters.passed_on;
+            forwarded += counters.passed_on;
             let lost = counters.drop_not_serving + counters.drop_back_pressure;
             let waiting = counters.drop_neighbour_waiting + counters.drop_gate_discarded;
             assert_eq!((lost, waiting), (0, 0), "seed {seed}, node {node}");
             let kicked = |event: &Event| matches!(event, Event::LastKick { .. });
-            assert!(!world.nodes[node].happened.iter().any(kicked), "nobody had to be woken");
+            assert!(!world.nodes[node].event_log.iter().any(kicked), "nobody had to be woken");
         }
     }
-    assert!(passed_on > 50, "frames came to who had served before: {passed_on}");
+    assert!(forwarded > 50, "frames came to who had served before: {forwarded}");
 }
 
 #[test]
-fn service_goes_to_and_fro_between_several_workers() {
+fn repeated_switchovers_work_with_several_workers() {
     for (seed, workers) in (100..).zip([[2, 2], [1, 2], [3, 3], [1, 3]]) {
-        go_to_and_fro(seed, workers, None);
+        switch_back_and_forth(seed, workers, None);
     }
 }
 
 #[test]
-fn service_goes_to_and_fro_in_bad_weather() {
+fn repeated_switchovers_tolerate_a_lossy_network() {
     for seed in 200..220 {
-        let weather =
-            Weather { lan_loss: 20, link_loss: 50, link_reorder: 100, link_duplicate: 20 };
-        go_to_and_fro(seed, [1, 1], Some(weather));
+        let impairments =
+            Impairments { lan_loss: 20, link_loss: 50, link_reorder: 100, link_duplicate: 20 };
+        switch_back_and_forth(seed, [1, 1], Some(impairments));
     }
 }
 
 #[test]
-fn pause_is_a_few_ways_over_the_link() {
+fn switchover_pause_is_a_few_link_round_trips() {
     for seed in 300..320 {
         let mut world = World::new(seed, 2);
         start_all(&mut world);
@@ -89,12 +89,12 @@ fn pause_is_a_few_ways_over_the_link() {
 }
 
 #[test]
-fn clients_get_every_byte_when_a_node_dies_at_any_moment_of_it() {
+fn all_data_survives_node_failure_during_switchover() {
     for seed in 400..460 {
         let mut world = World::new(seed, 2);
         start_all(&mut world);
         world.run_up_to(8_000);
-        world.order(0, SWITCH_OVER);
+        world.send_command(0, SWITCH_OVER);
         world.run_up_to(600);
         let dead = world.random.below(2) as usize;
         world.kill(dead);
@@ -104,7 +104,7 @@ fn clients_get_every_byte_when_a_node_dies_at_any_moment_of_it() {
 }
 
 #[test]
-fn node_that_gave_the_service_away_takes_over_when_the_other_one_dies() {
+fn old_primary_takes_over_if_its_successor_fails() {
     for seed in 600..620 {
         let mut world = World::new(seed, 2);
         start_all(&mut world);
@@ -118,13 +118,13 @@ fn node_that_gave_the_service_away_takes_over_when_the_other_one_dies() {
 }
 
 #[test]
-fn clients_that_come_during_a_switchover_get_in_at_once() {
+fn clients_connect_without_delay_during_switchover() {
     for seed in 700..720 {
         let mut world = World::new(seed, 2);
-        world.order(0, SWITCH_OVER);
+        world.send_command(0, SWITCH_OVER);
         world.run_up_to(300);
         for client in 0..2 {
-            world.start(client, Work::Echo(2_000));
+            world.start(client, Workload::Echo(2_000));
         }
         // Less than what a SYN waits for its answer until it is sent again.
         world.run(900_000, |world| world.clients.iter().all(crate::Client::is_done));
@@ -134,16 +134,16 @@ fn clients_that_come_during_a_switchover_get_in_at_once() {
 
 /// A node whose successor cannot follow its log: it gives the state away while it does not serve.
 #[test]
-fn connections_go_with_the_state_to_a_node_that_cannot_follow() {
+fn switchover_by_snapshot_preserves_connections() {
     for (seed, workers) in (800..).zip([1, 1, 1, 1, 1, 1, 2, 2, 3]) {
         let mut world = World::with(seed, 2, [1, 1], [shard_config(), shard_config()]);
         start_all(&mut world);
         world.run_for(5_000);
-        kill_in_the_middle(&mut world, 1);
+        kill_under_load(&mut world, 1);
         world.run(1_000_000, |world| world.role(0) == OPEN);
         world.run_up_to(60_000);
-        world.order(0, SWITCH_OVER_BY_SNAPSHOT);
-        world.revive(1, workers);
+        world.send_command(0, SWITCH_OVER_BY_SNAPSHOT);
+        world.restart(1, workers);
         world.run(3_000_000, |world| world.is_serving(1));
         assert_eq!((world.role(0), world.role(1)), (Role::Spare, OPEN), "seed {seed}");
         world.run_clients();

@@ -4,14 +4,14 @@ use engine::addr::{Addr, Endpoint};
 use engine::config::{Config, PoolConfig, ServiceConfig, ServiceKind};
 use worker::Event;
 
-use crate::client::Work;
+use crate::client::Workload;
 use crate::world::{World, shard_config};
 
 /// A relay to a port of the second client's host, where nobody listens.
 fn relay() -> Config {
-    let nobody = Endpoint::new(Addr::from_ipv4_octets([10, 77, 0, 11]), 9);
+    let closed_port = Endpoint::new(Addr::from_ipv4_octets([10, 77, 0, 11]), 9);
     let mut config = shard_config();
-    config.pools = vec![PoolConfig::new("back", &[nobody])];
+    config.pools = vec![PoolConfig::new("back", &[closed_port])];
     // Clients are refused at once, and do not wait for a server that may be starting again.
     config.pools[0].connect_timeout_us = 100_000;
     config.services.push(ServiceConfig::new("front", 443, ServiceKind::Relay { pool: 0 }));
@@ -24,16 +24,16 @@ fn reported(world: &World, node: usize) -> Vec<u64> {
         Event::NoBackend { pool: 0, clients } => Some(clients),
         _ => None,
     };
-    world.nodes[node].happened.iter().filter_map(clients).collect()
+    world.nodes[node].event_log.iter().filter_map(clients).collect()
 }
 
 fn refuse(world: &mut World, clients: usize) {
-    (0..clients).for_each(|_| world.start(0, Work::Refused));
+    (0..clients).for_each(|_| world.start(0, Workload::Refused));
     world.run(3_000_000, |world| world.clients[0].is_done());
 }
 
 #[test]
-fn one_event_tells_of_many_refused_clients() {
+fn refused_clients_are_aggregated_into_one_event() {
     let mut world = World::with(5, 2, [2, 1], [relay(), relay()]);
     refuse(&mut world, 1);
     world.run(500_000, |world| reported(world, 0) == [1]);

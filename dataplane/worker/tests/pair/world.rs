@@ -20,36 +20,36 @@ use worker::{
     NetworkConfig, Query, Shares, Wire, Worker, WorkerConfig, Workers, build,
 };
 
-use crate::client::{Client, Work};
+use crate::client::{Client, Workload};
 use crate::control::{DETECTION_US, TestControl};
 use crate::manual::{AnyControl, Manual};
-use crate::network::{Network, Place, Random, Weather};
+use crate::network::{Impairments, Location, Network, Random};
 
 /// The numbers of the links' cards in their MAC addresses.
-pub const LINK_CARDS: [u8; 2] = [2, 3];
+pub const LINK_NICS: [u8; 2] = [2, 3];
 pub const VMAC: Mac = Mac([2, 0x48, 0x46, 0, 0, 0x64]);
 pub const VIP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
 pub const VIP_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x64);
 /// Nodes' clocks have nothing in common.
 const CLOCK_ORIGIN_US: [u64; 3] = [1_000, 7_000_000_000, 300_000_000];
 /// Time that a loop with work takes.
-const BUSY_LOOP_US: u64 = 10;
-const LONGEST_STEP_US: u64 = 1_000;
+const BUSY_ITERATION_US: u64 = 10;
+const MAX_STEP_US: u64 = 1_000;
 
 pub struct Node {
     pub workers: Vec<Worker<MemoryNic, AnyControl>>,
     pub queries: Vec<Sender<Query>>,
     pub events: Receiver<worker::events::Stamped>,
     /// Connections that are over, for the log.
-    pub ends: Receiver<EndRecord>,
+    pub ended: Receiver<EndRecord>,
     lan: Wire,
     /// One of each link.
     links: Vec<Wire>,
     pub alive: bool,
-    frozen_until_us: u64,
-    pub happened: Vec<Event>,
+    paused_until_us: u64,
+    pub event_log: Vec<Event>,
     /// To its control plane.
-    order: Arc<AtomicU8>,
+    command: Arc<AtomicU8>,
     /// By which the test decides for it.
     pub manual: Option<Manual>,
 }
@@ -103,11 +103,11 @@ pub fn protection() -> Protection {
 
 /// Of one of two nodes.
 pub fn config_of(index: usize, incarnation: Incarnation, shard: Config) -> WorkerConfig {
-    config_among(2, 1, index, incarnation, shard)
+    cluster_config(2, 1, index, incarnation, shard)
 }
 
 /// LAN and link have IPv6 alone if the service has.
-fn config_among(
+fn cluster_config(
     nodes: usize,
     links: usize,
     index: usize,
@@ -117,9 +117,9 @@ fn config_among(
     let others = || (0..nodes).filter(move |node| *node != index);
     let own = |net: u8, node: usize| Ipv4Addr::new(10, net, 0, 1 + node as u8);
     let port = |net| {
-        let place =
+        let address =
             AddressConfig { address: own(net, index).into(), prefix_len: 24, gateway: None };
-        NetworkConfig::new(place, others().map(|node| own(net, node)))
+        NetworkConfig::new(address, others().map(|node| own(net, node)))
     };
     let v6 = |own: fn(usize) -> Ipv6Addr| {
         let address = own(index).into();
@@ -152,13 +152,13 @@ fn config_among(
             coalesce_us: 0,
         },
         pending_log_bytes: 0,
-        handover_bytes_per_second: 20 << 20,
+        transfer_bytes_per_second: 20 << 20,
         gate_frames: 1024,
         vmac: VMAC,
         split: worker::Split::Hash,
         groups: vec![worker::GroupConfig {
             pool_options: Arc::default(),
-            checks: Arc::new(Findings::new(&crate::checks::of(&shard), &shard.pools)),
+            checks: Arc::new(Findings::new(&crate::checks::for_config(&shard), &shard.pools)),
             shard: Arc::new(shard),
             content: Arc::new(Content::new([]).unwrap()),
         }],
@@ -186,9 +186,9 @@ pub fn build_from<S: ControlPlane>(
     control: S,
 ) -> (Workers<MemoryNic, S>, Wire, Vec<Wire>) {
     let (lan, lan_wire) = MemoryNic::new(mac(index, 1), 1500);
-    let cards = LINK_CARDS.iter().take(config.links.len());
+    let nics = LINK_NICS.iter().take(config.links.len());
     let (links, link_wires): (Vec<_>, Vec<_>) =
-        cards.map(|card| MemoryNic::new(mac(index, *card), 1500)).unzip();
+        nics.map(|nic| MemoryNic::new(mac(index, *nic), 1500)).unzip();
     let without_queues = || Shares {
         lan: lan.without_queues(),
         links: links.iter().map(MemoryNic::without_queues).collect(),
@@ -198,40 +198,40 @@ pub fn build_from<S: ControlPlane>(
     (build(config, shares, [control]).unwrap(), lan_wire, link_wires)
 }
 
-fn run_of(
+fn start_node(
     index: usize,
     incarnation: Incarnation,
     workers: u16,
     shard: Config,
     ingress: Ingress,
 ) -> Node {
-    let order = Arc::new(AtomicU8::new(0));
-    let control = TestControl::new(index, workers, incarnation, Arc::clone(&order));
-    let control = AnyControl::Own(control);
+    let command = Arc::new(AtomicU8::new(0));
+    let control = TestControl::new(index, workers, incarnation, Arc::clone(&command));
+    let control = AnyControl::Auto(control);
     let config = WorkerConfig { ingress, ..config_of(index, incarnation, shard) };
-    node_of(build_from(config, index, workers, control), order)
+    node_of(build_from(config, index, workers, control), command)
 }
 
 type Built = (Workers<MemoryNic, AnyControl>, Wire, Vec<Wire>);
 
-fn node_of((built, lan, links): Built, order: Arc<AtomicU8>) -> Node {
+fn node_of((built, lan, links): Built, command: Arc<AtomicU8>) -> Node {
     Node {
         workers: built.workers,
         queries: built.queries,
         events: built.events,
-        ends: built.ends,
+        ended: built.ends,
         lan,
         links,
         alive: true,
-        frozen_until_us: 0,
-        happened: Vec::new(),
-        order,
+        paused_until_us: 0,
+        event_log: Vec::new(),
+        command,
         manual: None,
     }
 }
 
 /// One of several nodes, for which the test decides.
-fn told_node(config: WorkerConfig, index: usize, workers: u16, directive: Directive) -> Node {
+fn manual_node(config: WorkerConfig, index: usize, workers: u16, directive: Directive) -> Node {
     let manual = Manual::new(directive);
     let built = build_from(config, index, workers, manual.plane());
     Node { manual: Some(manual), ..node_of(built, Arc::default()) }
@@ -244,8 +244,8 @@ fn incarnation_of(index: usize) -> Incarnation {
 
 impl Node {
     /// Clients' frames that it keeps.
-    pub fn kept(&self) -> usize {
-        self.workers.iter().flat_map(Worker::groups).map(worker::Group::kept_frames).sum()
+    pub fn buffered_frames(&self) -> usize {
+        self.workers.iter().flat_map(Worker::groups).map(worker::Group::flood_buffer_len).sum()
     }
 }
 
@@ -256,10 +256,10 @@ impl World {
     }
 
     pub fn with(seed: u64, clients: usize, workers: [u16; 2], shards: [Config; 2]) -> World {
-        World::made(seed, clients, workers, shards, Ingress::Switch)
+        World::with_ingress(seed, clients, workers, shards, Ingress::Switch)
     }
 
-    pub fn made(
+    pub fn with_ingress(
         seed: u64,
         clients: usize,
         workers: [u16; 2],
@@ -268,15 +268,15 @@ impl World {
     ) -> World {
         let [first, second] = shards;
         let node = |index: usize, shard| {
-            run_of(index, incarnation_of(index), workers[index], shard, ingress)
+            start_node(index, incarnation_of(index), workers[index], shard, ingress)
         };
-        World::of_nodes(seed, clients, vec![node(0, first), node(1, second)], ingress)
+        World::from_nodes(seed, clients, vec![node(0, first), node(1, second)], ingress)
     }
 
     /// A pair without clients.
-    pub fn of_crews(crews: [Built; 2]) -> World {
-        let nodes = crews.map(|built| node_of(built, Arc::default()));
-        World::of_nodes(0, 0, nodes.into(), Ingress::Switch)
+    pub fn from_workers(workers: [Built; 2]) -> World {
+        let nodes = workers.map(|built| node_of(built, Arc::default()));
+        World::from_nodes(0, 0, nodes.into(), Ingress::Switch)
     }
 
     /// Nodes with so many workers each, and one or two links, for which the test decides.
@@ -289,14 +289,14 @@ impl World {
     ) -> World {
         let manual = |(index, (workers, directive)): (usize, &(u16, Directive))| {
             let config =
-                config_among(nodes.len(), links, index, incarnation_of(index), shard.clone());
-            told_node(config, index, *workers, *directive)
+                cluster_config(nodes.len(), links, index, incarnation_of(index), shard.clone());
+            manual_node(config, index, *workers, *directive)
         };
         let nodes = nodes.iter().enumerate().map(manual).collect();
-        World::at_start(seed, clients, nodes, Ingress::Switch)
+        World::unstarted(seed, clients, nodes, Ingress::Switch)
     }
 
-    fn at_start(seed: u64, clients: usize, nodes: Vec<Node>, ingress: Ingress) -> World {
+    fn unstarted(seed: u64, clients: usize, nodes: Vec<Node>, ingress: Ingress) -> World {
         let mut random = Random(seed);
         World {
             now_us: 0,
@@ -308,23 +308,23 @@ impl World {
         }
     }
 
-    fn of_nodes(seed: u64, clients: usize, nodes: Vec<Node>, ingress: Ingress) -> World {
-        let mut world = World::at_start(seed, clients, nodes, ingress);
+    fn from_nodes(seed: u64, clients: usize, nodes: Vec<Node>, ingress: Ingress) -> World {
+        let mut world = World::unstarted(seed, clients, nodes, ingress);
         world.run(100_000, |world| world.is_serving(0) && world.role(1) == Role::Backup);
         world.run_for(20_000);
         world
     }
 
-    pub fn weather(&mut self, weather: Weather) {
-        self.network.weather = weather;
+    pub fn impairments(&mut self, impairments: Impairments) {
+        self.network.impairments = impairments;
     }
 
-    pub fn start(&mut self, client: usize, work: Work) {
-        self.clients[client].start(work, VIP.into(), &mut self.random);
+    pub fn start(&mut self, client: usize, workload: Workload) {
+        self.clients[client].start(workload, VIP.into(), &mut self.random);
     }
 
-    pub fn start_over_ipv6(&mut self, client: usize, work: Work) {
-        self.clients[client].start(work, VIP_V6.into(), &mut self.random);
+    pub fn start_over_ipv6(&mut self, client: usize, workload: Workload) {
+        self.clients[client].start(workload, VIP_V6.into(), &mut self.random);
     }
 
     /// Runs until `until` holds; fails after `limit_us`.
@@ -349,22 +349,22 @@ impl World {
 
     fn step(&mut self) {
         let now_us = self.now_us;
-        while let Some((place, frame)) = self.network.arrived(now_us) {
-            match place {
-                Place::Client(client) => self.clients[client].deliver(frame),
+        while let Some((location, frame)) = self.network.arrived(now_us) {
+            match location {
+                Location::Client(client) => self.clients[client].deliver(frame),
                 // A dead or frozen node's card still fills its ring.
-                Place::Lan(node) => self.nodes[node].lan.deliver(frame),
-                Place::Link(node) => self.nodes[node].links[0].deliver(frame),
-                Place::SecondLink(node) => self.nodes[node].links[1].deliver(frame),
+                Location::Lan(node) => self.nodes[node].lan.deliver(frame),
+                Location::Link(node) => self.nodes[node].links[0].deliver(frame),
+                Location::SecondLink(node) => self.nodes[node].links[1].deliver(frame),
             }
         }
-        let mut next_us = now_us + LONGEST_STEP_US;
+        let mut next_us = now_us + MAX_STEP_US;
         for index in 0..self.nodes.len() {
             next_us = next_us.min(self.run_node(index));
         }
         for (index, client) in self.clients.iter_mut().enumerate() {
             for frame in client.poll(now_us) {
-                self.network.send(now_us, Place::Client(index), frame);
+                self.network.send(now_us, Location::Client(index), frame);
             }
             next_us = next_us.min(client.next_deadline_us(now_us).unwrap_or(u64::MAX));
         }
@@ -375,26 +375,26 @@ impl World {
     fn run_node(&mut self, index: usize) -> u64 {
         let now_us = self.now_us;
         let node = &mut self.nodes[index];
-        if !node.alive || node.frozen_until_us > now_us {
+        if !node.alive || node.paused_until_us > now_us {
             return u64::MAX;
         }
         let origin_us = CLOCK_ORIGIN_US[index];
         let mut next_us = u64::MAX;
         for worker in &mut node.workers {
-            let turn = worker.run_once(&mut At(now_us + origin_us));
-            if turn.busy {
-                next_us = next_us.min(now_us + BUSY_LOOP_US);
+            let outcome = worker.run_once(&mut At(now_us + origin_us));
+            if outcome.busy {
+                next_us = next_us.min(now_us + BUSY_ITERATION_US);
             }
-            let deadline_us = turn.deadline_us.map(|at| at.saturating_sub(origin_us));
+            let deadline_us = outcome.deadline_us.map(|at| at.saturating_sub(origin_us));
             next_us = next_us.min(deadline_us.unwrap_or(u64::MAX));
         }
-        node.happened.extend(node.events.try_iter().map(|(_, _, event)| event));
+        node.event_log.extend(node.events.try_iter().map(|(_, _, event)| event));
         while let Some(frame) = node.lan.take() {
-            self.network.send(now_us, Place::Lan(index), frame);
+            self.network.send(now_us, Location::Lan(index), frame);
         }
-        for (wire, place) in node.links.iter().zip([Place::Link, Place::SecondLink]) {
+        for (wire, location_of) in node.links.iter().zip([Location::Link, Location::SecondLink]) {
             while let Some(frame) = wire.take() {
-                self.network.send(now_us, place(index), frame);
+                self.network.send(now_us, location_of(index), frame);
             }
         }
         next_us.max(now_us + 1)
@@ -407,26 +407,31 @@ impl World {
     }
 
     /// Starts a node again that was killed; the other one will give it its state.
-    pub fn revive(&mut self, index: usize, workers: u16) {
-        self.revive_with(index, workers, shard_config());
+    pub fn restart(&mut self, index: usize, workers: u16) {
+        self.restart_with(index, workers, shard_config());
     }
 
     /// The same with another configuration than it had.
-    pub fn revive_with(&mut self, index: usize, workers: u16, shard: Config) {
+    pub fn restart_with(&mut self, index: usize, workers: u16, shard: Config) {
         let incarnation = Incarnation(200 + self.random.below(1_000_000));
-        self.nodes[index] = run_of(index, incarnation, workers, shard, self.ingress);
+        self.nodes[index] = start_node(index, incarnation, workers, shard, self.ingress);
     }
 
-    /// Runs for a random time below `most_us`.
-    pub fn run_up_to(&mut self, most_us: u64) {
-        let time_us = self.random.below(most_us);
+    /// Runs for a random time below `max_us`.
+    pub fn run_up_to(&mut self, max_us: u64) {
+        let time_us = self.random.below(max_us);
         self.run_for(time_us);
     }
 
     /// Random loss on LAN and link. The link also reorders and duplicates.
-    pub fn bad_weather(&mut self) {
+    pub fn make_lossy(&mut self) {
         let (lan_loss, link_loss) = (10 + self.random.below(40), 10 + self.random.below(200));
-        self.weather(Weather { lan_loss, link_loss, link_reorder: 100, link_duplicate: 20 });
+        self.impairments(Impairments {
+            lan_loss,
+            link_loss,
+            link_reorder: 100,
+            link_duplicate: 20,
+        });
     }
 
     /// Whether two nodes have the same state. An idle primary logs the time, and that record may be in flight once.
@@ -444,45 +449,45 @@ impl World {
     }
 
     /// Gives an order to a node's control plane.
-    pub fn order(&mut self, node: usize, order: u8) {
-        self.nodes[node].order.store(order, Ordering::Relaxed);
+    pub fn send_command(&mut self, node: usize, send_command: u8) {
+        self.nodes[node].command.store(send_command, Ordering::Relaxed);
     }
 
-    pub fn freeze(&mut self, node: usize, time_us: u64) {
-        self.nodes[node].frozen_until_us = self.now_us + time_us;
+    pub fn pause(&mut self, node: usize, time_us: u64) {
+        self.nodes[node].paused_until_us = self.now_us + time_us;
     }
 
     /// Loses what waits for a node on the LAN.
-    pub fn forget_input(&mut self, node: usize) {
-        self.nodes[node].lan.forget_input();
+    pub fn discard_input(&mut self, node: usize) {
+        self.nodes[node].lan.discard_input();
     }
 
     /// The same of its first link.
-    pub fn forget_link_input(&mut self, node: usize) {
-        self.nodes[node].links[0].forget_input();
+    pub fn discard_link_input(&mut self, node: usize) {
+        self.nodes[node].links[0].discard_input();
     }
 
     /// Lets a frame come out of a node's port as if it had been on the wire.
-    pub fn inject(&mut self, place: Place, frame: Vec<u8>) {
-        match place {
-            Place::Lan(node) => self.nodes[node].lan.deliver(frame),
-            Place::Link(node) => self.nodes[node].links[0].deliver(frame),
-            Place::SecondLink(node) => self.nodes[node].links[1].deliver(frame),
-            Place::Client(client) => self.clients[client].deliver(frame),
+    pub fn inject(&mut self, location: Location, frame: Vec<u8>) {
+        match location {
+            Location::Lan(node) => self.nodes[node].lan.deliver(frame),
+            Location::Link(node) => self.nodes[node].links[0].deliver(frame),
+            Location::SecondLink(node) => self.nodes[node].links[1].deliver(frame),
+            Location::Client(client) => self.clients[client].deliver(frame),
         }
     }
 
     /// What a node answers to a frame on the LAN, to whoever sent it.
-    pub fn ask(&mut self, node: usize, frame: &[u8]) -> Vec<Vec<u8>> {
-        self.inject(Place::Lan(node), frame.to_vec());
+    pub fn replies_to(&mut self, node: usize, frame: &[u8]) -> Vec<Vec<u8>> {
+        self.inject(Location::Lan(node), frame.to_vec());
         self.network.watch(&frame[6..12]);
         self.run_for(2_000);
         self.network.watched()
     }
 
     pub fn role(&self, node: usize) -> Role {
-        let happened = self.nodes[node].happened.iter().rev();
-        let directives = happened.filter_map(|event| match event {
+        let event_log = self.nodes[node].event_log.iter().rev();
+        let directives = event_log.filter_map(|event| match event {
             Event::Directive(directive) => Some(directive.role),
             _ => None,
         });
@@ -491,24 +496,25 @@ impl World {
 
     pub fn is_serving(&self, node: usize) -> bool {
         let claimed = |event: &Event| matches!(event, Event::Claimed { .. });
-        matches!(self.role(node), Role::Primary(_)) && self.nodes[node].happened.iter().any(claimed)
+        matches!(self.role(node), Role::Primary(_))
+            && self.nodes[node].event_log.iter().any(claimed)
     }
 
     /// What each worker of a node says of itself.
     pub fn summaries(&mut self, node: usize) -> Vec<Summary> {
-        self.question(node, Query::Summary)
+        self.query(node, Query::Summary)
     }
 
     /// The latencies of a node, all workers together.
     pub fn latency(&mut self, node: usize) -> Latency {
         let mut sum = Latency::default();
-        let ask = |answer| Query::Latency(AfterReading::GoOn, answer);
-        self.question(node, ask).iter().for_each(|worker| sum.add(&worker.latency));
+        let query = |response| Query::Latency(AfterReading::Keep, response);
+        self.query(node, query).iter().for_each(|worker| sum.add(&worker.latency));
         sum
     }
 
-    pub fn question<T>(&mut self, node: usize, question: impl Fn(Sender<T>) -> Query) -> Vec<T> {
-        let [responses] = self.query_at_once([node], question);
+    pub fn query<T>(&mut self, node: usize, query: impl Fn(Sender<T>) -> Query) -> Vec<T> {
+        let [responses] = self.query_at_once([node], query);
         responses
     }
 
@@ -543,7 +549,7 @@ impl World {
             for worker in &node.workers {
                 text += &format!("{worker:?}\n");
             }
-            text += &format!("{:?}\n", node.happened);
+            text += &format!("{:?}\n", node.event_log);
         }
         self.clients.iter().for_each(|client| text += &client.describe());
         text

@@ -1,33 +1,33 @@
 //! Opens the device that the command line names, and reports its error counters.
 
-use crate::card;
+use crate::nic;
 use anyhow::Context;
 use dpdk::Port;
 use engine::wire::ethernet::Mac;
 use worker::DpdkNic;
 
-use super::rest::Rest;
+use super::backoff::IdleBackoff;
 use crate::cli::load::BackendArgs;
 
 /// An open card and its description.
-pub(super) struct Opened {
+pub(super) struct OpenedDevice {
     pub nic: DpdkNic,
-    pub rest: Rest,
+    pub backoff: IdleBackoff,
     /// The profile's name.
     pub name: String,
     /// For messages.
     pub description: String,
-    pub card: Card,
+    pub device: Device,
 }
 
 /// The device itself.
-pub(super) struct Card(Port);
+pub(super) struct Device(Port);
 
 /// Starts EAL in this thread, pins the thread and opens the device.
-pub(super) fn open(args: &BackendArgs) -> anyhow::Result<Opened> {
+pub(super) fn open(args: &BackendArgs) -> anyhow::Result<OpenedDevice> {
     let name = args.profile.as_deref().context("--profile is missing")?;
     let prefix = format!("holdfast-perf-{}", std::process::id());
-    let request = card::Request {
+    let request = nic::Request {
         device: args.device.as_deref().context("--device is missing")?,
         profile: name,
         profile_file: args.profile_file.as_deref(),
@@ -36,28 +36,28 @@ pub(super) fn open(args: &BackendArgs) -> anyhow::Result<Opened> {
         file_prefix: args.file_prefix.as_deref().unwrap_or(&prefix),
         memory_mib: args.eal_memory_mib,
     };
-    let card::Card { port, queues, pool, profile } = card::Card::open(&request)?;
+    let nic::Nic { port, queues, pool, profile } = nic::Nic::open(&request)?;
     let nic = DpdkNic::new(&port, Mac(port.mac()?), Some(queues), pool);
-    Ok(Opened {
+    Ok(OpenedDevice {
         nic,
-        rest: Rest::new(profile.idle),
+        backoff: IdleBackoff::new(profile.idle),
         name: name.to_owned(),
         description: request.describe(),
-        card: Card(port),
+        device: Device(port),
     })
 }
 
-impl Card {
+impl Device {
     /// The device's error counters, as remarks.
-    pub fn remarks(&self) -> Vec<String> {
+    pub fn warnings(&self) -> Vec<String> {
         let Ok(stats) = self.0.stats() else { return Vec::new() };
-        let counted = [
+        let counts = [
             (stats.rx_missed, "frames were missed by the device: its receive queue was full"),
             (stats.rx_no_mbuf, "frames were missed for want of a free mbuf (`mempool.mbufs`)"),
             (stats.rx_errors, "frames came in with an error, says the device"),
             (stats.tx_errors, "frames could not be sent, says the device"),
         ];
-        let counted = counted.into_iter().filter(|(count, _)| *count > 0);
-        counted.map(|(count, what)| format!("{count} {what}")).collect()
+        let counts = counts.into_iter().filter(|(count, _)| *count > 0);
+        counts.map(|(count, description)| format!("{count} {description}")).collect()
     }
 }

@@ -15,19 +15,19 @@ use engine::wire::{Checksums, Malformed, arp, ipv6, ndp};
 use worker::nic::BURST;
 use worker::{Frame, Nic, RxChecksum};
 
-use super::book::{Book, Entry};
-use super::local_ends::LocalEnds;
-use super::neighbour::{Neighbour, Note};
-use super::rest::Rest;
+use super::backoff::IdleBackoff;
+use super::connection_map::{ConnectionMap, Entry};
+use super::local_endpoints::LocalEndpoints;
+use super::neighbor::{Neighbor, NeighborMessage};
 use super::wire::Wire;
 use crate::load::transport::{Events, Failure, Index, Notice, Stream, Transport};
 
 /// Local ends tried for one connection: those in TIME-WAIT are passed over.
-const ENDS_TRIED: usize = 16;
+const MAX_ENDPOINT_ATTEMPTS: usize = 16;
 /// Interval between two ARP requests or neighbour solicitations.
-const ASK_EVERY: Duration = Duration::from_millis(50);
+const RESOLVE_INTERVAL: Duration = Duration::from_millis(50);
 /// The least room in the send buffer that is worth a write.
-const PATTERN_PIECE: u64 = 64 * 1024;
+const MIN_PATTERN_WRITE: u64 = 64 * 1024;
 /// Shard time at the start. It leaves room for timestamps in the past.
 const ORIGIN_US: u64 = 1_000_000;
 
@@ -35,16 +35,16 @@ const ORIGIN_US: u64 = 1_000_000;
 pub struct Generator<N: Nic> {
     wire: Wire<N>,
     shard: Shard,
-    book: Book,
-    neighbour: Neighbour,
+    connections: ConnectionMap,
+    neighbor: Neighbor,
     target: Endpoint,
-    rest: Rest,
+    backoff: IdleBackoff,
     started: Moment,
     now_ns: u64,
     name: String,
     dropped: Dropped,
     /// Supplies the device's remarks at the end.
-    device_remarks: Box<dyn Fn() -> Vec<String>>,
+    device_warnings: Box<dyn Fn() -> Vec<String>>,
 }
 
 /// Received frames that were dropped.
@@ -58,47 +58,47 @@ impl<N: Nic> Generator<N> {
     pub(super) fn new(
         nic: N,
         shard: Shard,
-        ends: LocalEnds,
-        neighbour: Neighbour,
+        endpoints: LocalEndpoints,
+        neighbor: Neighbor,
         target: Endpoint,
-        rest: Rest,
+        backoff: IdleBackoff,
         name: String,
     ) -> Generator<N> {
         Generator {
             wire: Wire::new(nic, !target.addr.is_ipv4()),
             shard,
-            book: Book::new(ends),
-            neighbour,
+            connections: ConnectionMap::new(endpoints),
+            neighbor,
             target,
-            rest,
+            backoff,
             started: Moment::now(),
             now_ns: 0,
             name,
             dropped: Dropped::default(),
-            device_remarks: Box::new(Vec::new),
+            device_warnings: Box::new(Vec::new),
         }
     }
 
     /// Adds the device's remarks to those of the transport.
-    pub(super) fn watch(&mut self, remarks: impl Fn() -> Vec<String> + 'static) {
-        self.device_remarks = Box::new(remarks);
+    pub(super) fn set_device_warnings(&mut self, warnings: impl Fn() -> Vec<String> + 'static) {
+        self.device_warnings = Box::new(warnings);
     }
 
     /// Resolves the next hop. Returns false if it does not answer in time.
     pub(super) fn resolve_next_hop(&mut self, timeout: Duration) -> bool {
         let start = Moment::now();
-        let mut asked = None;
-        while self.neighbour.mac.is_none() {
+        let mut last_request = None;
+        while self.neighbor.mac.is_none() {
             if start.elapsed() >= timeout {
                 return false;
             }
             // While the link is down the last request is still queued, and one is enough.
-            let due = asked.is_none_or(|at: Moment| at.elapsed() >= ASK_EVERY);
-            if due && self.wire.is_clear() {
+            let due = last_request.is_none_or(|at: Moment| at.elapsed() >= RESOLVE_INTERVAL);
+            if due && self.wire.is_empty() {
                 let mac = self.wire.nic.mac();
-                let question = self.neighbour.question(mac);
-                self.wire.send_note(&question);
-                asked = Some(Moment::now());
+                let query = self.neighbor.query(mac);
+                self.wire.send_neighbor_message(&query);
+                last_request = Some(Moment::now());
             }
             self.wire.transmit();
             self.receive(&mut Vec::new());
@@ -120,7 +120,7 @@ impl<N: Nic> Generator<N> {
     #[inline]
     fn send(&mut self) {
         // While the card is busy the data stays in the shard, so we drop nothing.
-        if self.wire.is_clear() {
+        if self.wire.is_empty() {
             self.shard.flush(&mut self.wire);
         }
         self.wire.transmit();
@@ -135,9 +135,9 @@ impl<N: Nic> Generator<N> {
         let now = self.shard_time();
         let mut segments: ArrayVec<Segment<'_>, BURST> = ArrayVec::new();
         for frame in &frames {
-            match self.sort(frame) {
+            match self.parse_segment(frame) {
                 Some(segment) => segments.push(segment),
-                None => self.other(frame.bytes()),
+                None => self.handle_other_frame(frame.bytes()),
             }
         }
         if segments.is_empty() && self.shard.next_deadline().is_none_or(|at| at > now) {
@@ -152,7 +152,7 @@ impl<N: Nic> Generator<N> {
 
     /// A segment for us.
     #[inline]
-    fn sort<'f>(&self, frame: &'f N::Frame) -> Option<Segment<'f>> {
+    fn parse_segment<'f>(&self, frame: &'f N::Frame) -> Option<Segment<'f>> {
         let (header, packet) = ethernet::Header::parse(frame.bytes()).ok()?;
         let checks = match frame.rx_checksum() {
             RxChecksum::Good => Checksums::Trusted,
@@ -164,20 +164,20 @@ impl<N: Nic> Generator<N> {
         }
         let segment = Segment::parse(packet, checks).ok()?;
         // Segments of an earlier run also go to the shard, which resets their connections.
-        let ours = self.neighbour.is_ours(segment.flow.local.addr);
+        let ours = self.neighbor.is_ours(segment.flow.local.addr);
         (ours && segment.flow.remote.addr == self.target.addr).then_some(segment)
     }
 
     /// Handles a frame that is not a segment for us.
     #[cold]
-    fn other(&mut self, frame: &[u8]) {
+    fn handle_other_frame(&mut self, frame: &[u8]) {
         let Ok((header, packet)) = ethernet::Header::parse(frame) else {
             self.dropped.malformed += 1;
             return;
         };
-        let answer = match header.ethertype {
+        let response = match header.ethertype {
             ethernet::ETHERTYPE_ARP => arp::Packet::parse(packet)
-                .map(|packet| self.neighbour.receive_arp(&packet, self.wire.nic.mac())),
+                .map(|packet| self.neighbor.receive_arp(&packet, self.wire.nic.mac())),
             ethernet::ETHERTYPE_IPV6 if is_icmpv6(packet) => {
                 self.receive_icmpv6(header.source, packet)
             }
@@ -186,36 +186,40 @@ impl<N: Nic> Generator<N> {
             }
             _ => Err(Malformed::Protocol),
         };
-        match answer {
-            Ok(Some(note)) => self.wire.send_note(&note),
+        match response {
+            Ok(Some(message)) => self.wire.send_neighbor_message(&message),
             Ok(None) => {}
             // The packet is valid, but not for us.
             Err(Malformed::Protocol) => self.dropped.foreign += 1,
             Err(_) => self.dropped.malformed += 1,
         }
-        if let Some(mac) = self.neighbour.mac {
-            self.wire.send_to(mac);
+        if let Some(mac) = self.neighbor.mac {
+            self.wire.set_destination(mac);
         }
     }
 
-    fn receive_icmpv6(&mut self, from: Mac, packet: &[u8]) -> Result<Option<Note>, Malformed> {
+    fn receive_icmpv6(
+        &mut self,
+        from: Mac,
+        packet: &[u8],
+    ) -> Result<Option<NeighborMessage>, Malformed> {
         let message = ndp::Message::parse(&ipv6::Packet::parse(packet)?, Checksums::Verify)?;
-        Ok(self.neighbour.receive_ndp(from, &message, self.wire.nic.mac()))
+        Ok(self.neighbor.receive_ndp(from, &message, self.wire.nic.mac()))
     }
 
     /// Reports a connection's events to the load.
     #[inline]
     fn notify(&mut self, ready: Ready, notices: &mut Vec<Notice>) {
         // The load gets no events for connections that it has aborted.
-        let Some(index) = self.book.index(ready.id) else { return };
-        let Some((_, entry)) = self.book.entry(index) else { return };
+        let Some(index) = self.connections.index(ready.id) else { return };
+        let Some((_, entry)) = self.connections.entry(index) else { return };
         let mut events = Events::NONE;
-        for (happened, event) in [
+        for (shard_event, event) in [
             (Happened::OPENED, Events::OPENED),
             (Happened::READABLE, Events::READABLE),
             (Happened::PEER_CLOSED, Events::PEER_CLOSED),
         ] {
-            if ready.events.has(happened) {
+            if ready.events.has(shard_event) {
                 events = events.and(event);
             }
         }
@@ -225,11 +229,13 @@ impl<N: Nic> Generator<N> {
         }
         let mut failure = None;
         match ready.end {
-            Some(End::Closed) if ready.events.has(Happened::READABLE) => self.book.over.push(index),
+            Some(End::Closed) if ready.events.has(Happened::READABLE) => {
+                self.connections.closed.push(index)
+            }
             Some(end) => {
-                events = events.and(Events::OVER);
+                events = events.and(Events::CLOSED);
                 failure = failure_of(end);
-                self.book.remove(index);
+                self.connections.remove(index);
             }
             None => {}
         }
@@ -239,10 +245,10 @@ impl<N: Nic> Generator<N> {
     }
 
     /// Reports the end of connections whose last bytes an earlier poll reported.
-    fn notify_ended(&mut self, notices: &mut Vec<Notice>) {
-        while let Some(index) = self.book.over.pop() {
-            self.book.remove(index);
-            notices.push(Notice { index, events: Events::OVER, failure: None });
+    fn notify_closed(&mut self, notices: &mut Vec<Notice>) {
+        while let Some(index) = self.connections.closed.pop() {
+            self.connections.remove(index);
+            notices.push(Notice { index, events: Events::CLOSED, failure: None });
         }
     }
 }
@@ -252,8 +258,8 @@ fn is_ip(ethertype: u16) -> bool {
 }
 
 fn is_icmpv6(packet: &[u8]) -> bool {
-    let carries = |ip: ipv6::Packet<'_>| ip.header.protocol == ipv6::PROTOCOL_ICMPV6;
-    ipv6::Packet::parse(packet).is_ok_and(carries)
+    let has_icmpv6 = |ip: ipv6::Packet<'_>| ip.header.protocol == ipv6::PROTOCOL_ICMPV6;
+    ipv6::Packet::parse(packet).is_ok_and(has_icmpv6)
 }
 
 fn failure_of(end: End) -> Option<Failure> {
@@ -277,22 +283,22 @@ impl<N: Nic> Transport for Generator<N> {
     }
 
     #[inline]
-    fn is_clear(&self) -> bool {
-        self.wire.is_clear()
+    fn can_send(&self) -> bool {
+        self.wire.is_empty()
     }
 
     fn open(&mut self, index: Index) -> Result<(), Failure> {
-        for _ in 0..ENDS_TRIED {
-            let (number, local) = self.book.ends.take().ok_or(Failure::NoPorts)?;
+        for _ in 0..MAX_ENDPOINT_ATTEMPTS {
+            let (number, local) = self.connections.endpoints.allocate().ok_or(Failure::NoPorts)?;
             match self.shard.open(self.shard_time(), local, self.target, 0) {
                 Ok(id) => {
-                    self.book.enter(index, id, number);
+                    self.connections.insert(index, id, number);
                     return Ok(());
                 }
                 Err(error) => {
-                    self.book.ends.put_back(number);
+                    self.connections.endpoints.release(number);
                     if error == ConnectError::Full {
-                        return Err(Failure::NoRoom);
+                        return Err(Failure::NoCapacity);
                     }
                 }
             }
@@ -302,19 +308,19 @@ impl<N: Nic> Transport for Generator<N> {
 
     #[inline]
     fn stream(&mut self, index: Index) -> Option<EngineStream<'_>> {
-        let (id, _) = self.book.entry(index)?;
+        let (id, _) = self.connections.entry(index)?;
         let stream = self.shard.stream(id)?;
-        Some(EngineStream { stream, book: &mut self.book, index })
+        Some(EngineStream { stream, connections: &mut self.connections, index })
     }
 
     fn poll(&mut self, until_ns: u64, notices: &mut Vec<Notice>) -> anyhow::Result<()> {
         let before = notices.len();
-        self.notify_ended(notices);
+        self.notify_closed(notices);
         loop {
             self.send();
             let busy = self.receive(notices);
             if busy {
-                self.rest.reset();
+                self.backoff.reset();
             }
             if notices.len() > before || self.now_ns >= until_ns {
                 return Ok(());
@@ -322,7 +328,7 @@ impl<N: Nic> Transport for Generator<N> {
             if !busy {
                 let due_us = self.shard.next_deadline().map_or(u64::MAX, Instant::as_micros);
                 let due_ns = due_us.saturating_sub(ORIGIN_US).saturating_mul(1000);
-                self.rest.take(until_ns.min(due_ns).saturating_sub(self.now_ns));
+                self.backoff.wait(until_ns.min(due_ns).saturating_sub(self.now_ns));
             }
         }
     }
@@ -331,13 +337,13 @@ impl<N: Nic> Transport for Generator<N> {
         &self.name
     }
 
-    fn local_ends(&self) -> String {
-        self.book.ends.to_string()
+    fn local_endpoints(&self) -> String {
+        self.connections.endpoints.to_string()
     }
 
-    fn remarks(&self) -> Vec<String> {
+    fn warnings(&self) -> Vec<String> {
         let counters = self.shard.counters();
-        let counted = [
+        let counts = [
             (self.wire.lost, "packets could not be sent: no free frame (raise `mempool.mbufs`)"),
             (self.dropped.malformed, "frames came in that are malformed or have a wrong checksum"),
             (self.dropped.foreign, "frames came in that are for somebody else"),
@@ -345,11 +351,11 @@ impl<N: Nic> Transport for Generator<N> {
             (counters.pool_exhausted, "segments were dropped for want of buffers"),
             (counters.scoreboard_exhausted, "times there was no room to note a sent segment"),
         ];
-        let counted = counted.into_iter().filter(|(count, _)| *count > 0);
-        let mut remarks: Vec<String> =
-            counted.map(|(count, what)| format!("{count} {what}")).collect();
-        remarks.extend((self.device_remarks)());
-        remarks
+        let counts = counts.into_iter().filter(|(count, _)| *count > 0);
+        let mut warnings: Vec<String> =
+            counts.map(|(count, description)| format!("{count} {description}")).collect();
+        warnings.extend((self.device_warnings)());
+        warnings
     }
 }
 
@@ -363,13 +369,13 @@ impl<N: Nic> fmt::Debug for Generator<N> {
 #[derive(Debug)]
 pub struct EngineStream<'a> {
     stream: engine::shard::Stream<'a>,
-    book: &'a mut Book,
+    connections: &'a mut ConnectionMap,
     index: Index,
 }
 
 impl EngineStream<'_> {
     fn block(&mut self) {
-        if let Some((_, Entry { blocked, .. })) = self.book.entry(self.index) {
+        if let Some((_, Entry { blocked, .. })) = self.connections.entry(self.index) {
             *blocked = true;
         }
     }
@@ -393,22 +399,22 @@ impl Stream for EngineStream<'_> {
 
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> usize {
-        let taken = self.stream.write(bytes);
-        if taken < bytes.len() {
+        let written = self.stream.write(bytes);
+        if written < bytes.len() {
             self.block();
         }
-        taken
+        written
     }
 
     fn write_pattern(&mut self, offset: u64, len: u64) -> u64 {
-        let room = self.stream.writable() as u64;
-        let piece = len.min(room);
-        let worth = room >= len.min(PATTERN_PIECE);
-        if worth && self.stream.write_pattern(offset, piece) {
-            if piece < len {
+        let space = self.stream.writable() as u64;
+        let chunk_len = len.min(space);
+        let has_space = space >= len.min(MIN_PATTERN_WRITE);
+        if has_space && self.stream.write_pattern(offset, chunk_len) {
+            if chunk_len < len {
                 self.block();
             }
-            return piece;
+            return chunk_len;
         }
         self.block();
         0
@@ -424,7 +430,7 @@ impl Stream for EngineStream<'_> {
 
     fn abort(&mut self) {
         self.stream.abort();
-        self.book.over.retain(|index| *index != self.index);
-        self.book.remove(self.index);
+        self.connections.closed.retain(|index| *index != self.index);
+        self.connections.remove(self.index);
     }
 }

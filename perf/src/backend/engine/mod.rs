@@ -4,12 +4,12 @@
 //! On the packet path there is no heap, no lock and no system call but the clock's. Start with
 //! [`start`], then `generator`, which is the poll loop.
 
-mod book;
+mod backoff;
+mod connection_map;
 mod device;
 mod generator;
-mod local_ends;
-mod neighbour;
-mod rest;
+mod local_endpoints;
+mod neighbor;
 mod wire;
 
 #[cfg(test)]
@@ -29,10 +29,10 @@ use worker::{DpdkNic, Nic};
 
 use crate::cli::load::BackendArgs;
 use crate::cli::ranges::AddressRange;
+use backoff::IdleBackoff;
 use generator::Generator;
-pub use local_ends::LocalEnds;
-use neighbour::Neighbour;
-use rest::Rest;
+pub use local_endpoints::LocalEndpoints;
+use neighbor::Neighbor;
 
 /// The transport of a real device.
 pub type Engine = Generator<DpdkNic>;
@@ -57,12 +57,12 @@ pub struct Unreachable {
 impl fmt::Display for Unreachable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Unreachable { hop, target, device } = self;
-        let who = if hop == target { "the target" } else { "the gateway" };
-        let question = if hop.is_ipv4() { "ARP" } else { "a neighbour solicitation" };
+        let subject = if hop == target { "the target" } else { "the gateway" };
+        let query = if hop.is_ipv4() { "ARP" } else { "a neighbour solicitation" };
         let seconds = HOP_TIMEOUT.as_secs();
         write!(
             f,
-            "{who} {hop} did not answer {question} within {seconds} s on {device}: is it up, and "
+            "{subject} {hop} did not answer {query} within {seconds} s on {device}: is it up, and "
         )?;
         f.write_str("on the other end of this device? Is it the primary?")
     }
@@ -80,10 +80,10 @@ pub fn start(args: &BackendArgs, target: SocketAddr, connections: u32) -> anyhow
     let plan = Plan::new(args, target, connections)?;
     let opened = device::open(args)?;
     let device = opened.description.clone();
-    let (hop, target) = (plan.neighbour.hop(), plan.target_address);
-    let mut engine = plan.generator(opened.nic, opened.rest, opened.name);
-    let card = opened.card;
-    engine.watch(move || card.remarks());
+    let (hop, target) = (plan.neighbor.hop(), plan.target_address);
+    let mut engine = plan.generator(opened.nic, opened.backoff, opened.name);
+    let nic = opened.device;
+    engine.set_device_warnings(move || nic.warnings());
     ensure!(engine.resolve_next_hop(HOP_TIMEOUT), Unreachable { hop, target, device });
     Ok(engine)
 }
@@ -91,8 +91,8 @@ pub fn start(args: &BackendArgs, target: SocketAddr, connections: u32) -> anyhow
 /// What is decided before a device is opened.
 struct Plan {
     config: Config,
-    ends: LocalEnds,
-    neighbour: Neighbour,
+    endpoints: LocalEndpoints,
+    neighbor: Neighbor,
     target: Endpoint,
     target_address: IpAddr,
 }
@@ -102,24 +102,24 @@ impl Plan {
         let network = args.address.context("--address is missing")?;
         let sources = args.sources.unwrap_or_else(|| AddressRange::single(network.address));
         let [a, b, c, d, ..] = random_key();
-        let ends =
-            LocalEnds::new(sources, args.ports).starting_at(u32::from_le_bytes([a, b, c, d]));
+        let endpoints =
+            LocalEndpoints::new(sources, args.ports).starting_at(u32::from_le_bytes([a, b, c, d]));
         ensure!(
-            connections <= ends.total(),
+            connections <= endpoints.total(),
             "{connections} connections are wanted, which is more than local addresses and ports \
-             allow ({ends}): widen --sources or --ports"
+             allow ({endpoints}): widen --sources or --ports"
         );
-        let neighbour = Neighbour::new(network, sources, args.gateway, target.ip())?;
+        let neighbor = Neighbor::new(network, sources, args.gateway, target.ip())?;
         let config = config(connections, args);
         config.validate()?;
         let target_address = target.ip();
         let target = Endpoint::new(target_address, target.port());
-        Ok(Plan { config, ends, neighbour, target, target_address })
+        Ok(Plan { config, endpoints, neighbor, target, target_address })
     }
 
-    fn generator<N: Nic>(self, nic: N, rest: Rest, name: String) -> Generator<N> {
+    fn generator<N: Nic>(self, nic: N, backoff: IdleBackoff, name: String) -> Generator<N> {
         let shard = Shard::new(0, Arc::new(self.config), Arc::new(Content::default()));
-        Generator::new(nic, shard, self.ends, self.neighbour, self.target, rest, name)
+        Generator::new(nic, shard, self.endpoints, self.neighbor, self.target, backoff, name)
     }
 }
 

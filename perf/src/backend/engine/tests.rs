@@ -15,21 +15,21 @@ use engine::wire::{Checksums, arp, checksum, ipv6, ndp};
 use hw_profiles::{Idle, IdleStrategy};
 use worker::{MemoryNic, Wire};
 
+use super::backoff::IdleBackoff;
 use super::generator::Generator;
-use super::rest::Rest;
 use super::{Plan, Unreachable};
 use crate::cli::{Cli, Command, load::BackendArgs};
 use crate::load::transport::{Events, Failure, Notice, Stream, Transport};
 use engine::buffer::pattern;
 
-const OURS: Mac = Mac([2, 0, 0, 0, 0, 1]);
-const THEIRS: Mac = Mac([2, 0, 0, 0, 0, 2]);
+const CLIENT_MAC: Mac = Mac([2, 0, 0, 0, 0, 1]);
+const SERVER_MAC: Mac = Mac([2, 0, 0, 0, 0, 2]);
 const SERVER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 100);
 const SERVER_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x100);
 const ECHO: u16 = 7;
 const STREAM: u16 = 19;
 /// Far more polls than anything here needs.
-const MANY: usize = 100_000;
+const MAX_POLLS: usize = 100_000;
 
 /// The server: a shard behind a wire, that answers ARP and neighbour solicitations.
 struct Server {
@@ -46,7 +46,7 @@ impl Egress for Server {
             true => ethernet::ETHERTYPE_IPV4,
             false => ethernet::ETHERTYPE_IPV6,
         };
-        let link = ethernet::Header { destination: OURS, source: THEIRS, ethertype };
+        let link = ethernet::Header { destination: CLIENT_MAC, source: SERVER_MAC, ethertype };
         let mut header = packet.header.to_vec();
         checksum::finish_tcp(&mut header, packet.ip_header_len.into(), packet.payload);
         let payload = packet.payload.concat();
@@ -74,14 +74,14 @@ impl Server {
         for frame in &frames {
             let (header, packet) = ethernet::Header::parse(frame).unwrap();
             if header.ethertype == ethernet::ETHERTYPE_ARP {
-                let question = arp::Packet::parse(packet).unwrap();
-                assert_eq!((question.target_ip, header.destination), (SERVER, Mac::BROADCAST));
-                self.wire.deliver(arp_frame(THEIRS, OURS, &question.reply(THEIRS)));
-            } else if let Some(ndp::Message::Solicitation(asked)) = neighbours_message(packet) {
-                assert_eq!(asked.target, SERVER_V6);
+                let query = arp::Packet::parse(packet).unwrap();
+                assert_eq!((query.target_ip, header.destination), (SERVER, Mac::BROADCAST));
+                self.wire.deliver(arp_frame(SERVER_MAC, CLIENT_MAC, &query.reply(SERVER_MAC)));
+            } else if let Some(ndp::Message::Solicitation(solicitation)) = parse_ndp(packet) {
+                assert_eq!(solicitation.target, SERVER_V6);
                 self.wire.deliver(advertisement());
             } else {
-                assert_eq!((header.destination, header.source), (THEIRS, OURS));
+                assert_eq!((header.destination, header.source), (SERVER_MAC, CLIENT_MAC));
                 segments.push(Segment::parse(packet, Checksums::Verify).unwrap());
             }
         }
@@ -100,27 +100,27 @@ fn arp_frame(source: Mac, destination: Mac, packet: &arp::Packet) -> Vec<u8> {
     [link.to_bytes().as_slice(), &packet.to_bytes()].concat()
 }
 
-fn neighbours_message(packet: &[u8]) -> Option<ndp::Message> {
+fn parse_ndp(packet: &[u8]) -> Option<ndp::Message> {
     ndp::Message::parse(&ipv6::Packet::parse(packet).ok()?, Checksums::Verify).ok()
 }
 
 /// Advertises the server's MAC address.
 fn advertisement() -> Vec<u8> {
-    let (target, target_mac) = (SERVER_V6, Some(THEIRS));
-    let answer = ndp::Advertisement { target, target_mac, solicited: true, replaces: true };
+    let (target, target_mac) = (SERVER_V6, Some(SERVER_MAC));
+    let response = ndp::Advertisement { target, target_mac, solicited: true, replaces: true };
     let ethertype = ethernet::ETHERTYPE_IPV6;
-    let link = ethernet::Header { destination: OURS, source: THEIRS, ethertype };
-    [&link.to_bytes()[..], &answer.to_bytes("fd77::2".parse().unwrap())].concat()
+    let link = ethernet::Header { destination: CLIENT_MAC, source: SERVER_MAC, ethertype };
+    [&link.to_bytes()[..], &response.to_bytes("fd77::2".parse().unwrap())].concat()
 }
 
-fn args(more: &str) -> BackendArgs {
-    args_with("10.0.0.2/24", more)
+fn args(extra_args: &str) -> BackendArgs {
+    args_with("10.0.0.2/24", extra_args)
 }
 
-fn args_with(address: &str, more: &str) -> BackendArgs {
+fn args_with(address: &str, extra_args: &str) -> BackendArgs {
     use clap::Parser;
     let line = format!(
-        "holdfast-perf rpc --target {SERVER}:7 --device x --profile memif --address {address} {more}"
+        "holdfast-perf rpc --target {SERVER}:7 --device x --profile memif --address {address} {extra_args}"
     );
     match Cli::parse_from(line.split_whitespace()).command {
         Command::Rpc(args) => args.common.backend,
@@ -135,20 +135,20 @@ struct World {
 }
 
 impl World {
-    fn new(port: u16, connections: u32, more: &str) -> World {
-        let question = arp::Packet::request(OURS, Ipv4Addr::new(10, 0, 0, 2), SERVER);
-        let answer = arp_frame(THEIRS, OURS, &question.reply(THEIRS));
-        World::with(&args(more), (SERVER, port).into(), connections, answer)
+    fn new(port: u16, connections: u32, extra_args: &str) -> World {
+        let query = arp::Packet::request(CLIENT_MAC, Ipv4Addr::new(10, 0, 0, 2), SERVER);
+        let response = arp_frame(SERVER_MAC, CLIENT_MAC, &query.reply(SERVER_MAC));
+        World::with(&args(extra_args), (SERVER, port).into(), connections, response)
     }
 
-    fn over_ipv6(port: u16, connections: u32, more: &str) -> World {
-        let args = args_with("fd77::2/64", more);
+    fn over_ipv6(port: u16, connections: u32, extra_args: &str) -> World {
+        let args = args_with("fd77::2/64", extra_args);
         World::with(&args, (SERVER_V6, port).into(), connections, advertisement())
     }
 
-    /// `answer` gives the generator the server's MAC address.
-    fn with(args: &BackendArgs, target: SocketAddr, connections: u32, answer: Vec<u8>) -> World {
-        let (nic, wire) = MemoryNic::new(OURS, 1500);
+    /// `response` gives the generator the server's MAC address.
+    fn with(args: &BackendArgs, target: SocketAddr, connections: u32, response: Vec<u8>) -> World {
+        let (nic, wire) = MemoryNic::new(CLIENT_MAC, 1500);
         let plan = Plan::new(args, target, connections).unwrap();
         let idle = Idle {
             strategy: IdleStrategy::Spin,
@@ -157,20 +157,20 @@ impl World {
             sleep_us: 1,
             coalesce_us: 0,
         };
-        let mut generator = plan.generator(nic, Rest::new(idle), "memory".to_owned());
+        let mut generator = plan.generator(nic, IdleBackoff::new(idle), "memory".to_owned());
         let server = Server::new(wire);
         assert!(!generator.resolve_next_hop(Duration::ZERO), "nobody has answered yet");
-        server.wire.deliver(answer);
+        server.wire.deliver(response);
         assert!(generator.resolve_next_hop(Duration::from_secs(1)));
         World { generator, server, notices: Vec::new() }
     }
 
-    /// Polls and passes every notice to `act`, until that is done.
-    fn run(&mut self, mut act: impl FnMut(&mut Generator<MemoryNic>, Notice) -> bool) {
-        for _ in 0..MANY {
+    /// Polls and passes every notice to `handle`, until that is done.
+    fn run(&mut self, mut handle: impl FnMut(&mut Generator<MemoryNic>, Notice) -> bool) {
+        for _ in 0..MAX_POLLS {
             self.generator.poll(0, &mut self.notices).unwrap();
             for notice in std::mem::take(&mut self.notices) {
-                if act(&mut self.generator, notice) {
+                if handle(&mut self.generator, notice) {
                     return;
                 }
             }
@@ -186,14 +186,14 @@ fn connections_from_all_sources_exchange_and_close() {
     let mut world =
         World::new(ECHO, CONNECTIONS, "--sources 10.0.0.3-10.0.0.8 --ports 65436-65535");
     assert_eq!(
-        world.generator.local_ends(),
+        world.generator.local_endpoints(),
         "10.0.0.3-10.0.0.8, ports 65436-65535: 600 connections"
     );
     for index in 0..CONNECTIONS {
         world.generator.open(index).unwrap();
     }
     assert_eq!(world.generator.open(CONNECTIONS), Err(Failure::NoPorts));
-    let (mut opened, mut over) = (0, 0);
+    let (mut opened, mut closed) = (0, 0);
     world.run(|generator, notice| {
         let index = notice.index;
         let text = index.to_string();
@@ -208,12 +208,12 @@ fn connections_from_all_sources_exchange_and_close() {
             assert_eq!(len, text.len());
             stream.shut_down();
         }
-        if notice.events.has(Events::OVER) {
+        if notice.events.has(Events::CLOSED) {
             assert_eq!(notice.failure, None);
             assert!(generator.stream(index).is_none());
-            over += 1;
+            closed += 1;
         }
-        over == CONNECTIONS
+        closed == CONNECTIONS
     });
     assert_eq!(opened, CONNECTIONS);
     for _ in 0..CONNECTIONS {
@@ -224,21 +224,21 @@ fn connections_from_all_sources_exchange_and_close() {
 }
 
 #[test]
-fn pattern_goes_up_and_comes_back_whole() {
-    up_and_back(World::new(ECHO, 1, ""));
+fn pattern_is_echoed_intact() {
+    check_pattern_echo(World::new(ECHO, 1, ""));
 }
 
 #[test]
-fn pattern_goes_up_and_comes_back_whole_over_ipv6() {
-    up_and_back(World::over_ipv6(ECHO, 1, ""));
+fn pattern_is_echoed_intact_over_ipv6() {
+    check_pattern_echo(World::over_ipv6(ECHO, 1, ""));
 }
 
-fn up_and_back(mut world: World) {
+fn check_pattern_echo(mut world: World) {
     const TOTAL: u64 = 5_000_000;
     world.generator.open(0).unwrap();
     let (mut up, mut down) = (0, 0);
     world.run(|generator, notice| {
-        if notice.events.has(Events::OVER) {
+        if notice.events.has(Events::CLOSED) {
             assert_eq!(notice.failure, None);
             return true;
         }
@@ -261,7 +261,7 @@ fn up_and_back(mut world: World) {
 }
 
 #[test]
-fn abort_ends_it_there_and_frees_the_port_here() {
+fn abort_resets_the_peer_and_frees_the_local_port() {
     let mut world = World::new(STREAM, 1, "--ports 5000-5000");
     world.generator.open(0).unwrap();
     assert_eq!(world.generator.open(1), Err(Failure::NoPorts));
@@ -278,7 +278,7 @@ fn abort_ends_it_there_and_frees_the_port_here() {
 }
 
 #[test]
-fn closed_port_refuses() {
+fn connection_to_closed_port_is_refused() {
     let mut world = World::new(8, 1, "");
     world.generator.open(0).unwrap();
     world.run(|_, notice| {
@@ -292,7 +292,7 @@ fn connections_of_an_earlier_run_are_reset() {
     let mut world = World::new(STREAM, 1, "");
     world.generator.open(0).unwrap();
     world.run(|_, notice| notice.events.has(Events::READABLE));
-    let (nic, wire) = MemoryNic::new(OURS, 1500);
+    let (nic, wire) = MemoryNic::new(CLIENT_MAC, 1500);
     let plan = Plan::new(&args(""), (SERVER, ECHO).into(), 1).unwrap();
     let idle = Idle {
         strategy: IdleStrategy::Spin,
@@ -301,10 +301,10 @@ fn connections_of_an_earlier_run_are_reset() {
         sleep_us: 1,
         coalesce_us: 0,
     };
-    world.generator = plan.generator(nic, Rest::new(idle), "memory".to_owned());
+    world.generator = plan.generator(nic, IdleBackoff::new(idle), "memory".to_owned());
     world.server.wire = wire;
-    let question = arp::Packet::request(OURS, Ipv4Addr::new(10, 0, 0, 2), SERVER);
-    world.server.wire.deliver(arp_frame(THEIRS, OURS, &question.reply(THEIRS)));
+    let query = arp::Packet::request(CLIENT_MAC, Ipv4Addr::new(10, 0, 0, 2), SERVER);
+    world.server.wire.deliver(arp_frame(SERVER_MAC, CLIENT_MAC, &query.reply(SERVER_MAC)));
     for round in 0..10 {
         world.generator.poll(0, &mut world.notices).unwrap();
         // The server's timers need time to pass.
@@ -314,7 +314,7 @@ fn connections_of_an_earlier_run_are_reset() {
 }
 
 #[test]
-fn damaged_and_foreign_frames_are_counted() {
+fn malformed_and_unrelated_frames_are_counted() {
     let mut world = World::new(ECHO, 1, "");
     world.generator.open(0).unwrap();
     world.run(|_, notice| notice.events.has(Events::OPENED));
@@ -323,24 +323,24 @@ fn damaged_and_foreign_frames_are_counted() {
     lldp[12..14].copy_from_slice(&[0x88, 0xcc]);
     world.server.wire.deliver(lldp);
     world.generator.poll(0, &mut world.notices).unwrap();
-    let remarks = world.generator.remarks();
-    assert!(remarks[0].starts_with("1 frames came in that are malformed"), "{remarks:?}");
-    assert!(remarks[1].starts_with("1 frames came in that are for somebody else"), "{remarks:?}");
+    let warnings = world.generator.warnings();
+    assert!(warnings[0].starts_with("1 frames came in that are malformed"), "{warnings:?}");
+    assert!(warnings[1].starts_with("1 frames came in that are for somebody else"), "{warnings:?}");
 }
 
 #[test]
-fn what_cannot_work_is_refused_before_a_device_is_opened() {
-    let refused = |more: &str, connections| {
-        Plan::new(&args(more), (SERVER, ECHO).into(), connections).err().unwrap().to_string()
+fn invalid_options_are_rejected_before_opening_the_device() {
+    let error_for = |extra_args: &str, connections| {
+        Plan::new(&args(extra_args), (SERVER, ECHO).into(), connections).err().unwrap().to_string()
     };
-    assert!(refused("--ports 1-10", 11).contains("10.0.0.2, ports 1-10: 10 connections"));
-    assert!(refused("--sources 10.0.0.90-10.0.0.110", 1).contains("--sources"));
+    assert!(error_for("--ports 1-10", 11).contains("10.0.0.2, ports 1-10: 10 connections"));
+    assert!(error_for("--sources 10.0.0.90-10.0.0.110", 1).contains("--sources"));
     let v6 = Plan::new(&args(""), "[::1]:7".parse().unwrap(), 1).err().unwrap();
     assert!(v6.to_string().contains("two IP versions"), "{v6}");
 }
 
 #[test]
-fn connections_over_ipv6_from_many_addresses_are_opened_and_answered() {
+fn ipv6_connections_open_from_multiple_addresses() {
     let mut world = World::over_ipv6(ECHO, 60, "--sources fd77::10-fd77::15 --ports 5000-5009");
     (0..60).for_each(|index| world.generator.open(index).unwrap());
     let mut opened = 0;
@@ -348,11 +348,14 @@ fn connections_over_ipv6_from_many_addresses_are_opened_and_answered() {
         opened += u32::from(notice.events.has(Events::OPENED));
         opened == 60
     });
-    assert_eq!(world.generator.local_ends(), "fd77::10-fd77::15, ports 5000-5009: 60 connections");
+    assert_eq!(
+        world.generator.local_endpoints(),
+        "fd77::10-fd77::15, ports 5000-5009: 60 connections"
+    );
 }
 
 #[test]
-fn silence_names_who_was_asked() {
+fn unreachable_error_names_the_next_hop() {
     let unreachable = |hop| {
         let hop = IpAddr::from([10, 0, 0, hop]);
         Unreachable { hop, target: SERVER.into(), device: "eth0".to_owned() }.to_string()

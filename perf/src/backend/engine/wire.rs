@@ -6,11 +6,11 @@ use std::collections::VecDeque;
 use arrayvec::ArrayVec;
 use engine::egress::{Egress, Outgoing, PlainOutgoing};
 use engine::wire::ethernet::{self, Mac};
-use worker::frames::{long_frame, plain_frame, segment_frame};
+use worker::frames::{fast_path_frame, gso_frame, segment_frame};
 use worker::nic::BURST;
 use worker::{Frame, Nic};
 
-use super::neighbour::Note;
+use super::neighbor::NeighborMessage;
 
 /// The most frames that wait for the card. The shard sends nothing while any waits, so only answers
 /// to stray segments can come close.
@@ -42,19 +42,19 @@ impl<N: Nic> Wire<N> {
             link_header: [0; ethernet::HEADER_LEN],
             lost: 0,
         };
-        wire.send_to(Mac::BROADCAST);
+        wire.set_destination(Mac::BROADCAST);
         wire
     }
 
     /// Packets go to this neighbour from now on.
-    pub fn send_to(&mut self, destination: Mac) {
+    pub fn set_destination(&mut self, destination: Mac) {
         let (source, ethertype) = (self.nic.mac(), self.ethertype);
         self.link_header = ethernet::Header { destination, source, ethertype }.to_bytes();
     }
 
     /// Whether no frame waits for the card.
     #[inline]
-    pub fn is_clear(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.burst.is_empty()
     }
 
@@ -75,14 +75,15 @@ impl<N: Nic> Wire<N> {
     }
 
     /// Sends an ARP or neighbour discovery message.
-    pub fn send_note(&mut self, note: &Note) {
-        let (source, ethertype, destination) = (self.nic.mac(), note.ethertype, note.destination);
+    pub fn send_neighbor_message(&mut self, message: &NeighborMessage) {
+        let (source, ethertype, destination) =
+            (self.nic.mac(), message.ethertype, message.destination);
         let header = ethernet::Header { destination, source, ethertype };
         let Some(mut frame) = self.nic.allocate() else {
             self.lost += 1;
             return;
         };
-        if frame.append(&header.to_bytes()) && frame.append(&note.packet) {
+        if frame.append(&header.to_bytes()) && frame.append(&message.packet) {
             self.push(frame);
         }
     }
@@ -124,7 +125,7 @@ impl<N: Nic> Egress for Wire<N> {
 
     fn emit_long(&mut self, packet: &Outgoing<'_>, mss: u16) {
         let macs = self.macs();
-        match long_frame(&mut self.nic, packet, macs, mss) {
+        match gso_frame(&mut self.nic, packet, macs, mss) {
             Some(frame) => self.push(frame),
             None => packet.cut(mss, |segment| self.emit(segment)),
         }
@@ -132,7 +133,7 @@ impl<N: Nic> Egress for Wire<N> {
 
     #[inline]
     fn emit_plain<const WORDS: usize>(&mut self, packet: &PlainOutgoing<'_, WORDS>) {
-        match plain_frame(&mut self.nic, packet, |link| *link = self.link_header) {
+        match fast_path_frame(&mut self.nic, packet, |link| *link = self.link_header) {
             Some(frame) => self.push(frame),
             None => self.lost += 1,
         }

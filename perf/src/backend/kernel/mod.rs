@@ -16,30 +16,30 @@ use rustix::event::epoll::{self, CreateFlags, EventFlags};
 use rustix::io::Errno;
 use rustix::thread::set_current_timer_slack;
 
-use crate::backend::engine::LocalEnds;
+use crate::backend::engine::LocalEndpoints;
 use crate::cli::load::BackendArgs;
 use crate::cli::ranges::AddressRange;
 use crate::load::transport::{Events, Failure, Index, Notice, Stream, Transport};
-use crate::system::{allow_files, pin, queue_depth::QueueDepth, timespec};
+use crate::system::{pin, queue_depth::QueueDepth, raise_file_limit, timespec};
 use socket::Socket;
 
 /// Events taken from the kernel at once.
-const EVENTS: usize = 1024;
+const MAX_EVENTS: usize = 1024;
 /// Bytes read from a socket at once.
-const READ: usize = 128 << 10;
+const READ_BUFFER_BYTES: usize = 128 << 10;
 /// The most bytes read from one socket before the next is served.
-const FAIR: usize = 1 << 20;
+const READ_BUDGET_BYTES: usize = 1 << 20;
 /// A sleep may overrun by this much, so the loop spins for the last part of a wait.
 const OVERSLEEP_NS: u64 = 60_000;
 /// File descriptors beyond those of connections.
 const SPARE_FILES: u64 = 64;
 /// Local ends to try for one connection, since others may hold them.
-const TRIES: u32 = 70_000;
+const MAX_ENDPOINT_ATTEMPTS: u32 = 70_000;
 
 /// Connections over sockets.
 pub struct Kernel {
     target: SocketAddr,
-    ends: Option<LocalEnds>,
+    endpoints: Option<LocalEndpoints>,
     epoll: OwnedFd,
     queue_depth: QueueDepth,
     start: Instant,
@@ -64,23 +64,23 @@ impl Kernel {
             pin(core)?;
         }
         let needed = u64::from(connections) + SPARE_FILES;
-        if let Err((limit, error)) = allow_files(needed) {
+        if let Err((limit, error)) = raise_file_limit(needed) {
             bail!(
                 "this run needs {needed} open files and the limit is {limit}: raise it with \
                  `ulimit -n` (as root), and `sysctl fs.nr_open` if that is below: {error}"
             );
         }
-        let ends = match args.bind {
+        let endpoints = match args.bind {
             Some(range) => {
                 check_addresses(range, target)?;
-                let ends = LocalEnds::new(range, args.ports);
+                let endpoints = LocalEndpoints::new(range, args.ports);
                 ensure!(
-                    connections <= ends.total(),
+                    connections <= endpoints.total(),
                     "{connections} connections are wanted, and there are local ends for {} of \
-                     them ({ends}): widen --bind or --ports",
-                    ends.total()
+                     them ({endpoints}): widen --bind or --ports",
+                    endpoints.total()
                 );
-                Some(ends)
+                Some(endpoints)
             }
             None => None,
         };
@@ -88,26 +88,28 @@ impl Kernel {
         let _ = set_current_timer_slack(NonZeroU64::new(1));
         Ok(Kernel {
             target,
-            ends,
+            endpoints,
             epoll: epoll::create(CreateFlags::CLOEXEC).context("cannot create an epoll set")?,
             queue_depth: QueueDepth::open().context("cannot open a socket to sock_diag(7)")?,
             start: Instant::now(),
             sockets: Vec::new(),
-            events: Vec::with_capacity(EVENTS),
+            events: Vec::with_capacity(MAX_EVENTS),
             ended: Vec::new(),
-            buffer: vec![0; READ],
+            buffer: vec![0; READ_BUFFER_BYTES],
         })
     }
 
     fn connect(&mut self) -> Result<Socket, Errno> {
-        let Some(ends) = &mut self.ends else { return Socket::connect(self.target, None) };
-        for _ in 0..TRIES.min(ends.total()) {
-            let (number, end) = ends.take().ok_or(Errno::ADDRNOTAVAIL)?;
-            match Socket::connect(self.target, Some((number, end))) {
+        let Some(endpoints) = &mut self.endpoints else {
+            return Socket::connect(self.target, None);
+        };
+        for _ in 0..MAX_ENDPOINT_ATTEMPTS.min(endpoints.total()) {
+            let (number, endpoint) = endpoints.allocate().ok_or(Errno::ADDRNOTAVAIL)?;
+            match Socket::connect(self.target, Some((number, endpoint))) {
                 // In TIME-WAIT, or somebody else's.
-                Err(Errno::ADDRNOTAVAIL | Errno::ADDRINUSE) => ends.put_back(number),
+                Err(Errno::ADDRNOTAVAIL | Errno::ADDRINUSE) => endpoints.release(number),
                 Err(errno) => {
-                    ends.put_back(number);
+                    endpoints.release(number);
                     return Err(errno);
                 }
                 connected => return connected,
@@ -119,8 +121,8 @@ impl Kernel {
     /// Closes a socket and forgets it.
     fn close(&mut self, index: Index) -> Option<Socket> {
         let socket = self.sockets.get_mut(index as usize)?.take()?;
-        if let (Some(ends), Some(number)) = (&mut self.ends, socket.end) {
-            ends.put_back(number);
+        if let (Some(endpoints), Some(number)) = (&mut self.endpoints, socket.endpoint) {
+            endpoints.release(number);
         }
         Some(socket)
     }
@@ -128,30 +130,34 @@ impl Kernel {
     fn fail(&mut self, index: Index, errno: Errno) {
         if self.close(index).is_some() {
             let failure = Some(failure(errno));
-            self.ended.push(Notice { index, events: Events::OVER, failure });
+            self.ended.push(Notice { index, events: Events::CLOSED, failure });
         }
     }
 
     /// What an event of epoll means for a connection.
-    fn interpret(&mut self, index: Index, flags: EventFlags) -> Option<Notice> {
+    fn handle_event(&mut self, index: Index, flags: EventFlags) -> Option<Notice> {
         let socket = self.sockets.get_mut(index as usize)?.as_mut()?;
         let mut notice = Notice { index, events: Events::NONE, failure: None };
         if flags.contains(EventFlags::ERR)
             && let Some(errno) = socket.error()
         {
             self.close(index);
-            return Some(Notice { events: Events::OVER, failure: Some(failure(errno)), ..notice });
+            return Some(Notice {
+                events: Events::CLOSED,
+                failure: Some(failure(errno)),
+                ..notice
+            });
         }
         if flags.contains(EventFlags::OUT) {
             let event = if socket.is_open { Events::WRITABLE } else { Events::OPENED };
             notice.events = notice.events.and(event);
             socket.is_open = true;
-            socket.wants_room = false;
+            socket.write_blocked = false;
         }
         let is_closed = flags.intersects(EventFlags::RDHUP.union(EventFlags::HUP));
-        if is_closed && socket.is_shut {
+        if is_closed && socket.is_shut_down {
             self.close(index);
-            notice.events = notice.events.and(Events::OVER);
+            notice.events = notice.events.and(Events::CLOSED);
             return Some(notice);
         }
         if flags.contains(EventFlags::IN) && !socket.peer_closed {
@@ -163,7 +169,11 @@ impl Kernel {
         }
         if let Err(errno) = socket.watch(&self.epoll, index) {
             self.close(index);
-            return Some(Notice { events: Events::OVER, failure: Some(failure(errno)), ..notice });
+            return Some(Notice {
+                events: Events::CLOSED,
+                failure: Some(failure(errno)),
+                ..notice
+            });
         }
         (notice.events != Events::NONE).then_some(notice)
     }
@@ -177,14 +187,14 @@ impl Transport for Kernel {
     }
 
     fn open(&mut self, index: Index) -> Result<(), Failure> {
-        let place = index as usize;
-        if place >= self.sockets.len() {
-            self.sockets.resize_with(place + 1, || None);
+        let slot = index as usize;
+        if slot >= self.sockets.len() {
+            self.sockets.resize_with(slot + 1, || None);
         }
         self.ended.retain(|notice| notice.index != index);
         let mut socket = self.connect().map_err(failure)?;
         let watched = socket.watch(&self.epoll, index);
-        self.sockets[place] = Some(socket);
+        self.sockets[slot] = Some(socket);
         if let Err(errno) = watched {
             self.close(index);
             return Err(failure(errno));
@@ -203,17 +213,17 @@ impl Transport for Kernel {
             let asleep_ns = if self.ended.is_empty() { left_ns } else { 0 };
             let timeout = timespec(Duration::from_nanos(asleep_ns.saturating_sub(OVERSLEEP_NS)));
             self.events.clear();
-            let room = rustix::buffer::spare_capacity(&mut self.events);
-            match epoll::wait(&self.epoll, room, Some(&timeout)) {
+            let spare = rustix::buffer::spare_capacity(&mut self.events);
+            match epoll::wait(&self.epoll, spare, Some(&timeout)) {
                 Ok(_) => {}
                 Err(Errno::INTR) => return Ok(()),
                 Err(errno) => bail!("epoll_wait failed: {}", io::Error::from(errno)),
             }
             notices.append(&mut self.ended);
-            for place in 0..self.events.len() {
-                let (data, flags) = (self.events[place].data, self.events[place].flags);
+            for event_index in 0..self.events.len() {
+                let (data, flags) = (self.events[event_index].data, self.events[event_index].flags);
                 let index = Index::try_from(data.u64()).expect("an index of ours");
-                notices.extend(self.interpret(index, flags));
+                notices.extend(self.handle_event(index, flags));
             }
             if !notices.is_empty() || left_ns == 0 {
                 return Ok(());
@@ -225,9 +235,9 @@ impl Transport for Kernel {
         "kernel"
     }
 
-    fn local_ends(&self) -> String {
-        match &self.ends {
-            Some(ends) => ends.to_string(),
+    fn local_endpoints(&self) -> String {
+        match &self.endpoints {
+            Some(endpoints) => endpoints.to_string(),
             None => "the kernel's choice of address, ports of ip_local_port_range: \
                      see --bind for more"
                 .to_owned(),
@@ -254,9 +264,9 @@ impl KernelStream<'_> {
 impl Stream for KernelStream<'_> {
     fn read(&mut self, mut sink: impl FnMut(&[u8])) -> usize {
         let mut total = 0;
-        while total < FAIR {
-            let place = self.index as usize;
-            let Some(socket) = self.kernel.sockets.get(place).and_then(Option::as_ref) else {
+        while total < READ_BUDGET_BYTES {
+            let index = self.index as usize;
+            let Some(socket) = self.kernel.sockets.get(index).and_then(Option::as_ref) else {
                 break;
             };
             match rustix::io::read(&socket.fd, &mut self.kernel.buffer[..]) {
@@ -264,7 +274,7 @@ impl Stream for KernelStream<'_> {
                     sink(&self.kernel.buffer[..len]);
                     total += len;
                     // A short read means that the socket is empty.
-                    if len < READ {
+                    if len < READ_BUFFER_BYTES {
                         break;
                     }
                 }
@@ -280,24 +290,24 @@ impl Stream for KernelStream<'_> {
 
     fn write(&mut self, bytes: &[u8]) -> usize {
         let Some(socket) = self.socket() else { return 0 };
-        let took = match socket.send(bytes) {
-            Ok(took) => took,
+        let written = match socket.send(bytes) {
+            Ok(written) => written,
             Err(Errno::AGAIN | Errno::INTR) => 0,
             Err(errno) => {
                 self.kernel.fail(self.index, errno);
                 return 0;
             }
         };
-        if took < bytes.len() {
+        if written < bytes.len() {
             let index = self.index;
             if let Some(socket) = self.kernel.sockets[index as usize].as_mut() {
-                socket.wants_room = true;
+                socket.write_blocked = true;
                 if let Err(errno) = socket.watch(&self.kernel.epoll, index) {
                     self.kernel.fail(index, errno);
                 }
             }
         }
-        took
+        written
     }
 
     /// Each write leaves at once, so short ones would never fill a long segment.
@@ -320,7 +330,7 @@ impl Stream for KernelStream<'_> {
         let Some(socket) = self.socket_mut() else { return };
         socket.shut_down();
         if socket.peer_closed {
-            let (index, events) = (self.index, Events::OVER);
+            let (index, events) = (self.index, Events::CLOSED);
             self.kernel.close(index);
             self.kernel.ended.push(Notice { index, events, failure: None });
         }
@@ -340,7 +350,7 @@ fn failure(errno: Errno) -> Failure {
         Errno::TIMEDOUT => Failure::TimedOut,
         Errno::HOSTUNREACH | Errno::NETUNREACH => Failure::Unreachable,
         Errno::ADDRNOTAVAIL => Failure::NoPorts,
-        Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM => Failure::NoRoom,
+        Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM => Failure::NoCapacity,
         other => Failure::System(other.raw_os_error()),
     }
 }
@@ -351,8 +361,8 @@ fn check_addresses(range: AddressRange, target: SocketAddr) -> anyhow::Result<()
         target.is_ipv4() == range.first.is_ipv4(),
         "--bind {range} and the target {target} are of two IP versions"
     );
-    let places = u32::try_from(range.count()).unwrap_or(u32::MAX);
-    for address in (0..places).map(|place| range.at(place)) {
+    let count = u32::try_from(range.count()).unwrap_or(u32::MAX);
+    for address in (0..count).map(|index| range.at(index)) {
         check_address(address).with_context(|| {
             format!(
                 "cannot connect from {address} of --bind {range}: is it an address of this host?"

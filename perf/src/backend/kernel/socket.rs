@@ -17,15 +17,15 @@ use crate::system;
 pub(super) struct Socket {
     pub fd: OwnedFd,
     /// Number of the local end that was chosen for it.
-    pub end: Option<u32>,
+    pub endpoint: Option<u32>,
     /// The handshake is complete.
     pub is_open: bool,
     /// A write was cut short.
-    pub wants_room: bool,
+    pub write_blocked: bool,
     /// FIN came.
     pub peer_closed: bool,
     /// FIN was sent.
-    pub is_shut: bool,
+    pub is_shut_down: bool,
     /// What epoll watches; None: nothing yet.
     watched: Option<EventFlags>,
 }
@@ -34,18 +34,18 @@ impl Socket {
     /// Begins a connection, from a local end and its number if given.
     pub fn connect(target: SocketAddr, from: Option<(u32, Endpoint)>) -> Result<Socket, Errno> {
         let fd = system::connect(target, |fd| {
-            let Some((_, end)) = from else { return Ok(()) };
+            let Some((_, endpoint)) = from else { return Ok(()) };
             // Allows a port whose previous connection is in TIME-WAIT.
             sockopt::set_socket_reuseaddr(fd, true)?;
-            rustix::net::bind(fd, &SocketAddr::new(end.addr.to_ip(), end.port))
+            rustix::net::bind(fd, &SocketAddr::new(endpoint.addr.to_ip(), endpoint.port))
         })?;
         Ok(Socket {
             fd,
-            end: from.map(|(number, _)| number),
+            endpoint: from.map(|(number, _)| number),
             is_open: false,
-            wants_room: false,
+            write_blocked: false,
             peer_closed: false,
-            is_shut: false,
+            is_shut_down: false,
             watched: None,
         })
     }
@@ -53,7 +53,7 @@ impl Socket {
     /// Updates the events that epoll watches.
     pub fn watch(&mut self, epoll: &OwnedFd, index: Index) -> Result<(), Errno> {
         let mut flags = EventFlags::empty();
-        flags.set(EventFlags::OUT, !self.is_open || self.wants_room);
+        flags.set(EventFlags::OUT, !self.is_open || self.write_blocked);
         flags.set(EventFlags::IN | EventFlags::RDHUP, self.is_open && !self.peer_closed);
         if self.watched == Some(flags) {
             return Ok(());
@@ -81,7 +81,7 @@ impl Socket {
     }
 
     pub fn shut_down(&mut self) {
-        self.is_shut = true;
+        self.is_shut_down = true;
         // It fails only if the connection is over, which epoll reports.
         let _ = rustix::net::shutdown(&self.fd, Shutdown::Write);
     }

@@ -37,7 +37,7 @@ fn next(kernel: &mut Kernel) -> Notice {
 }
 
 #[test]
-fn bytes_come_and_go_and_both_ends_close() {
+fn exchanges_data_and_closes_cleanly() {
     let (mut kernel, mut server) = connected("");
     assert_eq!(kernel.stream(0).unwrap().write(b"question"), 8);
     let mut bytes = [0; 8];
@@ -45,26 +45,26 @@ fn bytes_come_and_go_and_both_ends_close() {
     assert_eq!(&bytes, b"question");
     server.write_all(b"answer").unwrap();
     assert_eq!(next(&mut kernel).events, Events::READABLE);
-    let mut got = Vec::new();
-    kernel.stream(0).unwrap().read(|bytes| got.extend_from_slice(bytes));
-    assert_eq!(got, b"answer");
+    let mut received = Vec::new();
+    kernel.stream(0).unwrap().read(|bytes| received.extend_from_slice(bytes));
+    assert_eq!(received, b"answer");
     server.shutdown(Shutdown::Write).unwrap();
     assert!(next(&mut kernel).events.has(Events::PEER_CLOSED));
     kernel.stream(0).unwrap().shut_down();
     let last = next(&mut kernel);
-    assert_eq!((last.events, last.failure), (Events::OVER, None));
+    assert_eq!((last.events, last.failure), (Events::CLOSED, None));
     assert!(kernel.stream(0).is_none());
 }
 
 #[test]
-fn room_is_reported_after_a_short_write_and_acknowledgements_are_known() {
+fn short_write_reports_unacked_bytes_and_writable() {
     let (mut kernel, mut server) = connected("");
-    let piece = vec![7; 1 << 20];
+    let chunk = vec![7; 1 << 20];
     let mut written = 0;
     loop {
-        let took = kernel.stream(0).unwrap().write(&piece);
-        written += took;
-        if took < piece.len() {
+        let accepted = kernel.stream(0).unwrap().write(&chunk);
+        written += accepted;
+        if accepted < chunk.len() {
             break;
         }
     }
@@ -76,11 +76,11 @@ fn room_is_reported_after_a_short_write_and_acknowledgements_are_known() {
 }
 
 #[test]
-fn resets_are_reported_both_ways() {
+fn resets_are_reported_in_both_directions() {
     let (mut kernel, server) = connected("");
     sockopt_reset(server);
     let notice = next(&mut kernel);
-    assert_eq!((notice.events, notice.failure), (Events::OVER, Some(Failure::Reset)));
+    assert_eq!((notice.events, notice.failure), (Events::CLOSED, Some(Failure::Reset)));
     assert!(kernel.stream(0).is_none());
 
     let (mut kernel, mut server) = connected("");
@@ -95,7 +95,7 @@ fn sockopt_reset(server: TcpStream) {
 }
 
 #[test]
-fn nobody_listening_is_a_refusal() {
+fn connection_to_closed_port_is_refused() {
     let target = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let mut kernel = Kernel::start(&backend(""), target, 1).unwrap();
     match kernel.open(0) {
@@ -105,7 +105,7 @@ fn nobody_listening_is_a_refusal() {
 }
 
 #[test]
-fn local_ends_are_used_up_and_used_again() {
+fn local_endpoints_are_exhausted_and_reused() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let target = listener.local_addr().unwrap();
     let options = "--bind 127.0.0.2-127.0.0.3 --ports 40000-40001";
@@ -120,7 +120,7 @@ fn local_ends_are_used_up_and_used_again() {
 }
 
 #[test]
-fn addresses_of_others_are_reported_at_once() {
+fn invalid_bind_addresses_are_rejected_at_startup() {
     let target = "127.0.0.1:7".parse().unwrap();
     let mixed = Kernel::start(&backend("--bind ::1"), target, 1).err().unwrap();
     assert!(mixed.to_string().contains("two IP versions"), "{mixed}");

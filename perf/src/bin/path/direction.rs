@@ -55,7 +55,7 @@ impl<F> Direction<F> {
     }
 
     /// A frame of `bytes` enters.
-    pub fn enter(&mut self, now_ns: u64, frame: F, bytes: usize) {
+    pub fn enqueue(&mut self, now_ns: u64, frame: F, bytes: usize) {
         if self.random.f64() < self.shape.loss {
             self.counts.lost += 1;
             return;
@@ -74,12 +74,12 @@ impl<F> Direction<F> {
     }
 
     fn drops_early(&mut self, fill: f64) -> bool {
-        let share = self.shape.early_drop * (2.0 * fill - 1.0);
-        share > 0.0 && self.random.f64() < share
+        let probability = self.shape.early_drop * (2.0 * fill - 1.0);
+        probability > 0.0 && self.random.f64() < probability
     }
 
     /// The next frame that has arrived.
-    pub fn leave(&mut self, now_ns: u64) -> Option<F> {
+    pub fn dequeue(&mut self, now_ns: u64) -> Option<F> {
         let (arrives_ns, _) = self.in_flight.front()?;
         if *arrives_ns > now_ns {
             return None;
@@ -108,38 +108,38 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     #[test]
-    fn frames_wait_for_each_other_and_then_for_the_delay() {
+    fn frames_incur_queueing_and_propagation_delay() {
         let mut direction = Direction::new(SHAPE, 1);
-        direction.enter(0, 'a', 1000);
-        direction.enter(0, 'b', 500);
-        assert_eq!(direction.leave(11 * MS - 1), None);
-        assert_eq!(direction.leave(11 * MS), Some('a'));
-        assert_eq!(direction.leave(11 * MS), None);
-        assert_eq!(direction.leave(11 * MS + MS / 2), Some('b'));
+        direction.enqueue(0, 'a', 1000);
+        direction.enqueue(0, 'b', 500);
+        assert_eq!(direction.dequeue(11 * MS - 1), None);
+        assert_eq!(direction.dequeue(11 * MS), Some('a'));
+        assert_eq!(direction.dequeue(11 * MS), None);
+        assert_eq!(direction.dequeue(11 * MS + MS / 2), Some('b'));
     }
 
     #[test]
-    fn full_queue_drops_the_newest_and_drains_with_time() {
+    fn full_queue_tail_drops_and_drains_over_time() {
         let mut direction = Direction::new(SHAPE, 1);
         for frame in 0..5 {
-            direction.enter(0, frame, 1000);
+            direction.enqueue(0, frame, 1000);
         }
         assert_eq!(direction.counts().dropped, 2);
-        direction.enter(2 * MS, 5, 1000);
-        let left: Vec<_> = std::iter::from_fn(|| direction.leave(u64::MAX)).collect();
-        assert_eq!(left, [0, 1, 2, 5]);
+        direction.enqueue(2 * MS, 5, 1000);
+        let delivered: Vec<_> = std::iter::from_fn(|| direction.dequeue(u64::MAX)).collect();
+        assert_eq!(delivered, [0, 1, 2, 5]);
     }
 
     #[test]
-    fn early_drop_begins_at_half_of_the_queue_and_hits_its_share() {
+    fn early_drop_starts_at_half_occupancy() {
         let shape = Shape { queue_bytes: 4000, early_drop: 0.2, ..SHAPE };
         // Keeps the queue at this level by adding a frame whenever one leaves.
         let dropped = |waiting: u64| {
             let mut direction = Direction::new(shape, 1);
-            (0..waiting).for_each(|_| direction.enter(0, (), 1000));
+            (0..waiting).for_each(|_| direction.enqueue(0, (), 1000));
             for frame in 1..=10_000_u64 {
                 direction.free_at_ns = frame * MS + waiting * MS;
-                direction.enter(frame * MS, (), 1000);
+                direction.enqueue(frame * MS, (), 1000);
             }
             direction.counts().dropped
         };
@@ -151,18 +151,18 @@ mod tests {
     #[test]
     fn frame_longer_than_the_queue_passes_an_idle_bottleneck() {
         let mut direction = Direction::new(Shape { queue_bytes: 100, ..SHAPE }, 1);
-        direction.enter(0, (), 1000);
+        direction.enqueue(0, (), 1000);
         assert_eq!(direction.counts().dropped, 0);
     }
 
     #[test]
-    fn loses_the_share_that_was_asked_for_and_the_same_frames_again() {
+    fn loss_matches_configured_rate_and_is_reproducible() {
         let lost = |seed| {
             let mut direction = Direction::new(Shape { loss: 0.05, ..SHAPE }, seed);
             let mut lost = Vec::new();
             for frame in 0..10_000_u64 {
                 let before = direction.counts().lost;
-                direction.enter(frame * MS, (), 1000);
+                direction.enqueue(frame * MS, (), 1000);
                 if direction.counts().lost > before {
                     lost.push(frame);
                 }

@@ -91,19 +91,19 @@ fn main() -> anyhow::Result<()> {
         .context("DPDK did not start")?;
     let (mut left, left_port) = open(&eal, &args, &profile, 0, &args.left)?;
     let (mut right, right_port) = open(&eal, &args, &profile, 1, &args.right)?;
-    let mut rightwards = Direction::new(args.shape(), args.seed);
-    let mut leftwards = Direction::new(args.shape(), args.seed.wrapping_add(1));
+    let mut left_to_right = Direction::new(args.shape(), args.seed);
+    let mut right_to_left = Direction::new(args.shape(), args.seed.wrapping_add(1));
     let start = Instant::now();
     while !stop.load(Ordering::Relaxed) {
         let now_ns = start.elapsed().as_nanos() as u64;
-        let moved = carry(now_ns, &mut left, &mut rightwards, &mut right)
-            + carry(now_ns, &mut right, &mut leftwards, &mut left);
+        let moved = forward(now_ns, &mut left, &mut left_to_right, &mut right)
+            + forward(now_ns, &mut right, &mut right_to_left, &mut left);
         if moved == 0 {
             std::thread::sleep(SLEEP);
         }
     }
     for (from, direction, port) in
-        [(&args.left, &rightwards, &left_port), (&args.right, &leftwards, &right_port)]
+        [(&args.left, &left_to_right, &left_port), (&args.right, &right_to_left, &right_port)]
     {
         let Counts { passed, lost, dropped } = direction.counts();
         let missed = port.stats().map_or(0, |stats| stats.rx_missed);
@@ -120,9 +120,10 @@ fn open(
     interface: &str,
 ) -> anyhow::Result<(QueuePair, Port)> {
     const MTU: u16 = 1500;
-    let no_frames = "the profile has no frames for 1500 bytes";
-    let config = PortConfig::from_profile(profile, index, interface, 1, MTU).context(no_frames)?;
-    let mempool = config.mempool(profile).context(no_frames)?;
+    let unsupported_mtu = "the profile has no frames for 1500 bytes";
+    let config =
+        PortConfig::from_profile(profile, index, interface, 1, MTU).context(unsupported_mtu)?;
+    let mempool = config.mempool(profile).context(unsupported_mtu)?;
     let mempool = MempoolConfig { mbufs: args.mbufs(), ..mempool };
     let pool = Mempool::new(eal, &format!("path{index}"), &mempool)?;
     let mut port = Port::open(eal, &config, &pool)?;
@@ -133,7 +134,7 @@ fn open(
 
 /// Moves frames from `from` into `direction`, and those that are due on to `to`. Returns their
 /// number.
-fn carry(
+fn forward(
     now_ns: u64,
     from: &mut QueuePair,
     direction: &mut Direction<Mbuf>,
@@ -143,17 +144,17 @@ fn carry(
     let received = from.rx.receive(&mut burst);
     for frame in burst.drain(..) {
         let bytes = frame.len();
-        direction.enter(now_ns, frame, bytes);
+        direction.enqueue(now_ns, frame, bytes);
     }
     while !burst.is_full()
-        && let Some(frame) = direction.leave(now_ns)
+        && let Some(frame) = direction.dequeue(now_ns)
     {
         burst.push(frame);
     }
-    let left = burst.len();
+    let due = burst.len();
     // Frames that the interface has no room for are dropped, as at any full queue.
     to.tx.transmit(&mut burst);
-    received + left
+    received + due
 }
 
 fn positive(text: &str) -> Result<f64, String> {

@@ -19,7 +19,7 @@ pub struct Link {
     rx: RxQueue,
     received: ArrayVec<Mbuf, BURST>,
     /// Frames of `received` that smoltcp has consumed.
-    taken: usize,
+    consumed: usize,
     sender: Sender,
     mac: Mac,
     address: Ipv4Addr,
@@ -31,7 +31,7 @@ struct Sender {
     tx: TxQueue,
     pool: Mempool,
     /// Empty frames, allocated by the burst.
-    blank: ArrayVec<Mbuf, BURST>,
+    spare: ArrayVec<Mbuf, BURST>,
     burst: ArrayVec<Mbuf, BURST>,
     /// The Ethernet header of frames to the neighbour.
     header: [u8; HEADER_LEN],
@@ -39,13 +39,13 @@ struct Sender {
 
 impl Link {
     pub fn new(queues: QueuePair, pool: Mempool, mac: Mac, address: Ipv4Addr, mtu: u16) -> Link {
-        let (blank, burst) = (ArrayVec::new(), ArrayVec::new());
+        let (spare, burst) = (ArrayVec::new(), ArrayVec::new());
         let header = header(Mac::BROADCAST, mac, ETHERTYPE_IPV4);
         Link {
             rx: queues.rx,
             received: ArrayVec::new(),
-            taken: 0,
-            sender: Sender { tx: queues.tx, pool, blank, burst, header },
+            consumed: 0,
+            sender: Sender { tx: queues.tx, pool, spare, burst, header },
             mac,
             address,
             mtu: mtu.into(),
@@ -56,9 +56,9 @@ impl Link {
     #[inline]
     pub fn exchange(&mut self) {
         self.sender.flush();
-        if self.taken == self.received.len() {
+        if self.consumed == self.received.len() {
             dpdk::free_burst(&mut self.received);
-            self.taken = 0;
+            self.consumed = 0;
             self.rx.receive(&mut self.received);
         }
     }
@@ -66,18 +66,18 @@ impl Link {
 
 impl Device for Link {
     type RxToken<'a> = Packet<'a>;
-    type TxToken<'a> = Room<'a>;
+    type TxToken<'a> = TxSlot<'a>;
 
     #[inline]
-    fn receive(&mut self, _now: Instant) -> Option<(Packet<'_>, Room<'_>)> {
+    fn receive(&mut self, _now: Instant) -> Option<(Packet<'_>, TxSlot<'_>)> {
         // A frame stays where it is until there is room for its answer.
-        while self.taken < self.received.len() && self.sender.has_room() {
-            let frame = self.received[self.taken].data();
-            self.taken += 1;
+        while self.consumed < self.received.len() && self.sender.has_capacity() {
+            let frame = self.received[self.consumed].data();
+            self.consumed += 1;
             let Ok((header, packet)) = Header::parse(frame) else { continue };
             match header.ethertype {
-                ETHERTYPE_IPV4 => return Some((Packet(packet), Room(&mut self.sender))),
-                ETHERTYPE_ARP => self.sender.answer(packet, self.mac, self.address),
+                ETHERTYPE_IPV4 => return Some((Packet(packet), TxSlot(&mut self.sender))),
+                ETHERTYPE_ARP => self.sender.reply_to_arp(packet, self.mac, self.address),
                 _ => {}
             }
         }
@@ -85,8 +85,8 @@ impl Device for Link {
     }
 
     #[inline]
-    fn transmit(&mut self, _now: Instant) -> Option<Room<'_>> {
-        self.sender.has_room().then_some(Room(&mut self.sender))
+    fn transmit(&mut self, _now: Instant) -> Option<TxSlot<'_>> {
+        self.sender.has_capacity().then_some(TxSlot(&mut self.sender))
     }
 
     fn capabilities(&self) -> DeviceCapabilities {
@@ -99,11 +99,11 @@ impl Device for Link {
 
 impl Sender {
     #[inline]
-    fn has_room(&mut self) -> bool {
+    fn has_capacity(&mut self) -> bool {
         if self.burst.is_full() {
             self.flush();
         }
-        (!self.blank.is_empty() || self.pool.allocate_burst(&mut self.blank))
+        (!self.spare.is_empty() || self.pool.allocate_burst(&mut self.spare))
             && !self.burst.is_full()
     }
 
@@ -116,15 +116,15 @@ impl Sender {
 
     /// Answers the neighbour's ARP request, and learns its MAC address.
     #[cold]
-    fn answer(&mut self, packet: &[u8], mac: Mac, address: Ipv4Addr) {
-        let Ok(question) = arp::Packet::parse(packet) else { return };
-        let asks = question.operation == arp::Operation::Request && question.target_ip == address;
-        let Some(mut frame) = self.blank.pop().filter(|_| asks) else { return };
-        let neighbour = question.sender_mac;
-        self.header = header(neighbour, mac, ETHERTYPE_IPV4);
-        let header = header(neighbour, mac, ETHERTYPE_ARP);
+    fn reply_to_arp(&mut self, packet: &[u8], mac: Mac, address: Ipv4Addr) {
+        let Ok(query) = arp::Packet::parse(packet) else { return };
+        let needs_reply = query.operation == arp::Operation::Request && query.target_ip == address;
+        let Some(mut frame) = self.spare.pop().filter(|_| needs_reply) else { return };
+        let neighbor = query.sender_mac;
+        self.header = header(neighbor, mac, ETHERTYPE_IPV4);
+        let header = header(neighbor, mac, ETHERTYPE_ARP);
         frame.extend_from_slice(&header);
-        frame.extend_from_slice(&question.reply(mac).to_bytes());
+        frame.extend_from_slice(&query.reply(mac).to_bytes());
         self.burst.push(frame);
     }
 }
@@ -146,14 +146,14 @@ impl phy::RxToken for Packet<'_> {
 
 /// Room for one packet: an empty frame, and a place in the burst.
 #[derive(Debug)]
-pub struct Room<'a>(&'a mut Sender);
+pub struct TxSlot<'a>(&'a mut Sender);
 
-impl phy::TxToken for Room<'_> {
+impl phy::TxToken for TxSlot<'_> {
     #[inline]
     fn consume<R, F: FnOnce(&mut [u8]) -> R>(self, len: usize, write: F) -> R {
-        let mut frame = self.0.blank.pop();
+        let mut frame = self.0.spare.pop();
         let buffer = frame.as_mut().and_then(|frame| frame.append(HEADER_LEN + len));
-        // Neither fails: `has_room` ensures the frame, and the MTU its length.
+        // Neither fails: `has_capacity` ensures the frame, and the MTU its length.
         let Some(buffer) = buffer else { return write(&mut vec![0; len]) };
         let (header, packet) = buffer.split_at_mut(HEADER_LEN);
         header.copy_from_slice(&self.0.header);

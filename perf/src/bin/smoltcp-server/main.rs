@@ -13,7 +13,7 @@ use anyhow::Context;
 use clap::Parser;
 use engine::wire::ethernet::Mac;
 use link::Link;
-use perf::card::{Card, Request};
+use perf::nic::{Nic, Request};
 use server::Server;
 use smoltcp::time::Instant;
 
@@ -50,7 +50,7 @@ struct Args {
 
 fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let card = Card::open(&Request {
+    let nic = Nic::open(&Request {
         device: &args.device,
         profile: &args.profile,
         profile_file: None,
@@ -59,8 +59,8 @@ fn main() -> anyhow::Result<()> {
         file_prefix: &args.file_prefix,
         memory_mib: None,
     })?;
-    let mac = card.port.mac().context("the device has no address")?;
-    let mut link = Link::new(card.queues, card.pool, Mac(mac), args.address, MTU);
+    let mac = nic.port.mac().context("the device has no address")?;
+    let mut link = Link::new(nic.queues, nic.pool, Mac(mac), args.address, MTU);
     let mut server = Server::new(&mut link, args.address, args.sockets)?;
     let start = std::time::Instant::now();
     loop {

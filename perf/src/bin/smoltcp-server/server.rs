@@ -17,22 +17,22 @@ const REQUEST_BUFFER: usize = 4 * 1024;
 /// The same for a stream.
 const STREAM_BUFFER: usize = 512 * 1024;
 /// More than this cannot leave in one segment.
-const SEGMENT: usize = 1460;
+const MSS: usize = 1460;
 /// Interval at which an idle loop polls the sockets for their timers.
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// smoltcp with its sockets.
 pub struct Server {
     interface: Interface,
     sockets: SocketSet<'static>,
-    places: Vec<Place>,
-    look_at: Instant,
+    slots: Vec<Slot>,
+    next_poll_at: Instant,
     scratch: Vec<u8>,
 }
 
 /// A socket, which serves one connection after the other.
 #[derive(Debug)]
-struct Place {
+struct Slot {
     handle: SocketHandle,
     service: Service,
 }
@@ -72,22 +72,22 @@ impl Server {
         let echoes = std::iter::repeat_n(Service::Echo, count as usize);
         let services = echoes.chain([Service::Discard, Service::Stream(0)]);
         let mut sockets = SocketSet::new(Vec::new());
-        let places = services
-            .map(|service| Ok(Place { handle: sockets.add(new_socket(service)?), service }))
+        let slots = services
+            .map(|service| Ok(Slot { handle: sockets.add(new_socket(service)?), service }))
             .collect::<Result<_, ListenError>>()?;
-        let (look_at, scratch) = (Instant::ZERO, vec![0; REQUEST_BUFFER]);
-        Ok(Server { interface, sockets, places, look_at, scratch })
+        let (next_poll_at, scratch) = (Instant::ZERO, vec![0; REQUEST_BUFFER]);
+        Ok(Server { interface, sockets, slots, next_poll_at, scratch })
     }
 
     /// Receives from the device, runs the services, and sends their answers.
     #[inline]
     pub fn poll_once(&mut self, now: Instant, device: &mut impl Device) {
         let Server { interface, sockets, .. } = self;
-        let mut came = false;
+        let mut received = false;
         while interface.poll_ingress_single(now, device, sockets) != PollIngressSingleResult::None {
-            came = true;
+            received = true;
         }
-        if !came && now < self.look_at {
+        if !received && now < self.next_poll_at {
             return;
         }
         let is_streaming = self.serve();
@@ -96,32 +96,32 @@ impl Server {
         while interface.poll_egress(now, device, sockets) == PollResult::SocketStateChanged
             && is_streaming
         {}
-        self.look_at = if is_streaming { now } else { now + LOOK_EVERY };
+        self.next_poll_at = if is_streaming { now } else { now + IDLE_POLL_INTERVAL };
     }
 
     /// Lets each service do what it can. True if one has more to send than a segment.
     #[inline]
     fn serve(&mut self) -> bool {
         let mut is_streaming = false;
-        for place in &mut self.places {
-            let socket = self.sockets.get_mut::<Socket<'_>>(place.handle);
+        for slot in &mut self.slots {
+            let socket = self.sockets.get_mut::<Socket<'_>>(slot.handle);
             if socket.can_recv() {
-                is_streaming |= read(socket, place.service, &mut self.scratch);
+                is_streaming |= read(socket, slot.service, &mut self.scratch);
             }
             match socket.state() {
                 State::Established => {
-                    if let Service::Stream(offset) = &mut place.service {
+                    if let Service::Stream(offset) = &mut slot.service {
                         is_streaming = true;
                         write(socket, offset);
                     }
                 }
                 State::CloseWait if !socket.can_recv() => socket.close(),
                 State::Closed => {
-                    if let Service::Stream(offset) = &mut place.service {
+                    if let Service::Stream(offset) = &mut slot.service {
                         *offset = 0;
                     }
                     // This cannot fail: the socket is closed and the port is not zero.
-                    let _listens = socket.listen(place.service.port());
+                    let _result = socket.listen(slot.service.port());
                 }
                 _ => {}
             }
@@ -148,19 +148,19 @@ fn read(socket: &mut Socket<'_>, service: Service, scratch: &mut [u8]) -> bool {
         while socket.can_recv() && socket.recv(|bytes| (bytes.len(), ())).is_ok() {}
         return false;
     }
-    let room = (socket.send_capacity() - socket.send_queue()).min(scratch.len());
-    let len = socket.recv_slice(&mut scratch[..room]).unwrap_or(0);
+    let space = (socket.send_capacity() - socket.send_queue()).min(scratch.len());
+    let len = socket.recv_slice(&mut scratch[..space]).unwrap_or(0);
     // There is room for all; a connection that was reset meanwhile has lost its answer, too.
     let _sent = socket.send_slice(&scratch[..len]);
-    len > SEGMENT
+    len > MSS
 }
 
 /// Fills the send buffer with the pattern.
 fn write(socket: &mut Socket<'_>, offset: &mut u64) {
     while socket.can_send() {
-        let written = socket.send(|room| {
-            pattern::fill(*offset, room);
-            (room.len(), room.len())
+        let written = socket.send(|buffer| {
+            pattern::fill(*offset, buffer);
+            (buffer.len(), buffer.len())
         });
         *offset += written.unwrap_or(0) as u64;
     }
@@ -181,8 +181,8 @@ mod tests {
         is_done: impl Fn(&mut Socket<'_>, State) -> bool,
     ) {
         for us in 0..1000 {
-            server.poll_once(server.look_at + Duration::from_micros(us), device);
-            let state = server.sockets.get::<Socket<'_>>(server.places[0].handle).state();
+            server.poll_once(server.next_poll_at + Duration::from_micros(us), device);
+            let state = server.sockets.get::<Socket<'_>>(server.slots[0].handle).state();
             if is_done(server.sockets.get_mut(client), state) {
                 return;
             }
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn one_socket_echoes_for_one_connection_after_the_other() {
+    fn echo_socket_serves_consecutive_connections() {
         let mut device = Loopback::new(Medium::Ip);
         let mut server = Server::new(&mut device, ADDRESS, 1).unwrap();
         for port in 5000..5003 {
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn each_stream_is_the_documented_pattern_from_its_start() {
+    fn each_stream_starts_at_the_beginning_of_the_pattern() {
         let mut device = Loopback::new(Medium::Ip);
         let mut server = Server::new(&mut device, ADDRESS, 1).unwrap();
         for port in 5000..5002 {
@@ -219,15 +219,16 @@ mod tests {
             let client = server.sockets.add(Socket::new(buffer(), buffer()));
             let socket = server.sockets.get_mut::<Socket<'_>>(client);
             socket.connect(server.interface.context(), (ADDRESS, 19), port).unwrap();
-            let mut came = 0;
-            while came < 2 * STREAM_BUFFER {
+            let mut received = 0;
+            while received < 2 * STREAM_BUFFER {
                 poll_until((&mut server, &mut device), client, |socket, _| socket.can_recv());
                 let socket = server.sockets.get_mut::<Socket<'_>>(client);
-                let read = |bytes: &mut [u8]| (bytes.len(), pattern::matching(came as u64, bytes));
+                let read =
+                    |bytes: &mut [u8]| (bytes.len(), pattern::matching(received as u64, bytes));
                 let before = socket.recv_queue();
                 let matching = socket.recv(read).unwrap();
-                assert_eq!(matching, before - socket.recv_queue(), "at {came}");
-                came += matching;
+                assert_eq!(matching, before - socket.recv_queue(), "at {received}");
+                received += matching;
             }
             server.sockets.get_mut::<Socket<'_>>(client).abort();
             poll_until((&mut server, &mut device), client, |socket, _| !socket.is_open());

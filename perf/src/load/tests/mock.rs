@@ -17,24 +17,24 @@ pub enum Server {
 
 /// How the server and the network behave.
 #[derive(Debug, Clone)]
-pub struct Behaviour {
+pub struct Behavior {
     pub server: Server,
     /// From a write, or a SYN, until its effect is here.
     pub round_trip_ns: u64,
     /// Nothing comes from the server between these times.
     pub pause_ns: Option<(u64, u64)>,
     /// Bytes that a write takes at most.
-    pub room: usize,
+    pub max_write: usize,
     /// Bytes of a piece that is read.
-    pub piece: usize,
+    pub max_read: usize,
     /// Connections of which the byte at this position is wrong.
-    pub wrong: Option<(Index, u64)>,
+    pub corrupt: Option<(Index, u64)>,
     /// A connection that the server resets, or closes, at a time.
     pub lost: Option<(Index, u64, Loss)>,
     /// Connections that may be open at a time.
     pub ports: u32,
     /// From then on this connection receives nothing.
-    pub deaf: Option<(Index, u64)>,
+    pub blackholed: Option<(Index, u64)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,33 +43,33 @@ pub enum Loss {
     Closed,
 }
 
-impl Default for Behaviour {
+impl Default for Behavior {
     fn default() -> Self {
-        Behaviour {
+        Behavior {
             server: Server::Echo,
             round_trip_ns: 1_000_000,
             pause_ns: None,
-            room: usize::MAX,
-            piece: usize::MAX,
-            wrong: None,
+            max_write: usize::MAX,
+            max_read: usize::MAX,
+            corrupt: None,
             lost: None,
             ports: u32::MAX,
-            deaf: None,
+            blackholed: None,
         }
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Happening {
+enum MockEvent {
     Opened,
     Bytes(Vec<u8>),
-    Room,
+    Writable,
     Closed,
     Reset,
 }
 
 /// Time, order, connection, its generation, and the event.
-type Scheduled = (u64, u64, Index, u64, Happening);
+type Scheduled = (u64, u64, Index, u64, MockEvent);
 
 #[derive(Debug, Default)]
 struct Connection {
@@ -78,94 +78,98 @@ struct Connection {
     inbox: VecDeque<u8>,
     /// Bytes from the server so far.
     received: u64,
-    is_shut: bool,
+    is_shut_down: bool,
 }
 
 /// The transport.
 #[derive(Debug)]
 pub struct Mock {
-    behaviour: Behaviour,
+    behavior: Behavior,
     now_ns: u64,
     connections: Vec<Option<Connection>>,
     generations: u64,
     queue: BinaryHeap<Reverse<Scheduled>>,
-    order: u64,
+    sequence: u64,
 }
 
 impl Mock {
-    pub fn new(behaviour: Behaviour) -> Mock {
+    pub fn new(behavior: Behavior) -> Mock {
         Mock {
-            behaviour,
+            behavior,
             now_ns: 0,
             connections: Vec::new(),
             generations: 0,
             queue: BinaryHeap::new(),
-            order: 0,
+            sequence: 0,
         }
     }
 
-    fn schedule(&mut self, at_ns: u64, index: Index, what: Happening) {
+    fn schedule(&mut self, at_ns: u64, index: Index, event: MockEvent) {
         let mut at_ns = at_ns;
-        if let Some((from_ns, to_ns)) = self.behaviour.pause_ns
+        if let Some((from_ns, to_ns)) = self.behavior.pause_ns
             && (from_ns..to_ns).contains(&at_ns)
         {
             at_ns = to_ns;
         }
-        if self.behaviour.deaf.is_some_and(|(deaf, from_ns)| deaf == index && at_ns >= from_ns) {
+        if self
+            .behavior
+            .blackholed
+            .is_some_and(|(blackholed, from_ns)| blackholed == index && at_ns >= from_ns)
+        {
             return;
         }
         let generation = self.get(index).map_or(0, |connection| connection.generation);
-        self.order += 1;
-        self.queue.push(Reverse((at_ns, self.order, index, generation, what)));
+        self.sequence += 1;
+        self.queue.push(Reverse((at_ns, self.sequence, index, generation, event)));
     }
 
     fn get(&mut self, index: Index) -> Option<&mut Connection> {
         self.connections.get_mut(index as usize)?.as_mut()
     }
 
-    fn happen(&mut self, index: Index, generation: u64, what: Happening) -> Option<Notice> {
+    fn apply_event(&mut self, index: Index, generation: u64, event: MockEvent) -> Option<Notice> {
         let connection = self.get(index).filter(|found| found.generation == generation)?;
         let mut notice = Notice { index, events: Events::NONE, failure: None };
-        notice.events = match what {
-            Happening::Opened => {
+        notice.events = match event {
+            MockEvent::Opened => {
                 connection.is_open = true;
                 Events::OPENED
             }
-            Happening::Bytes(bytes) => {
+            MockEvent::Bytes(bytes) => {
                 connection.inbox.extend(bytes);
                 Events::READABLE
             }
-            Happening::Room => Events::WRITABLE,
-            Happening::Closed if connection.is_shut => Events::OVER,
-            Happening::Closed => Events::PEER_CLOSED,
-            Happening::Reset => {
+            MockEvent::Writable => Events::WRITABLE,
+            MockEvent::Closed if connection.is_shut_down => Events::CLOSED,
+            MockEvent::Closed => Events::PEER_CLOSED,
+            MockEvent::Reset => {
                 notice.failure = Some(Failure::Reset);
-                Events::OVER
+                Events::CLOSED
             }
         };
         if notice.events == Events::OPENED {
             self.accepted(index);
         }
-        if notice.events == Events::OVER {
+        if notice.events == Events::CLOSED {
             self.connections[index as usize] = None;
         }
         Some(notice)
     }
 
     fn accepted(&mut self, index: Index) {
-        if self.behaviour.server == Server::Stream {
+        if self.behavior.server == Server::Stream {
             self.send_pattern(index);
         }
-        if let Some((lost, at_ns, how)) = self.behaviour.lost
+        if let Some((lost, at_ns, loss)) = self.behavior.lost
             && lost == index
         {
-            let what = if how == Loss::Reset { Happening::Reset } else { Happening::Closed };
-            self.schedule(at_ns.max(self.now_ns), index, what);
+            let event = if loss == Loss::Reset { MockEvent::Reset } else { MockEvent::Closed };
+            self.schedule(at_ns.max(self.now_ns), index, event);
         }
     }
 
     fn send_pattern(&mut self, index: Index) {
-        let at_ns = self.now_ns + self.behaviour.round_trip_ns;
+        let at_ns = self.now_ns + self.behavior.round_trip_ns;
         let Some(connection) = self.get(index) else { return };
         let mut bytes = vec![0; 10_007];
         pattern::fill(connection.received, &mut bytes);
@@ -173,16 +177,16 @@ impl Mock {
     }
 
     fn deliver(&mut self, at_ns: u64, index: Index, mut bytes: Vec<u8>) {
-        let wrong = self.behaviour.wrong;
+        let corrupt = self.behavior.corrupt;
         let Some(connection) = self.get(index) else { return };
         let start = connection.received;
         connection.received += bytes.len() as u64;
-        if let Some((_, at)) = wrong.filter(|(which, _)| *which == index)
+        if let Some((_, at)) = corrupt.filter(|(connection_index, _)| *connection_index == index)
             && let Some(byte) = at.checked_sub(start).and_then(|at| bytes.get_mut(at as usize))
         {
             *byte ^= 1;
         }
-        self.schedule(at_ns, index, Happening::Bytes(bytes));
+        self.schedule(at_ns, index, MockEvent::Bytes(bytes));
     }
 }
 
@@ -194,18 +198,18 @@ impl Transport for Mock {
     }
 
     fn open(&mut self, index: Index) -> Result<(), Failure> {
-        let place = index as usize;
-        if place >= self.connections.len() {
-            self.connections.resize_with(place + 1, || None);
+        let slot = index as usize;
+        if slot >= self.connections.len() {
+            self.connections.resize_with(slot + 1, || None);
         }
-        assert!(self.connections[place].is_none(), "{index} is in use");
-        if self.connections.iter().flatten().count() >= self.behaviour.ports as usize {
+        assert!(self.connections[slot].is_none(), "{index} is in use");
+        if self.connections.iter().flatten().count() >= self.behavior.ports as usize {
             return Err(Failure::NoPorts);
         }
         self.generations += 1;
         let generation = self.generations;
-        self.connections[place] = Some(Connection { generation, ..Connection::default() });
-        self.schedule(self.now_ns + self.behaviour.round_trip_ns, index, Happening::Opened);
+        self.connections[slot] = Some(Connection { generation, ..Connection::default() });
+        self.schedule(self.now_ns + self.behavior.round_trip_ns, index, MockEvent::Opened);
         Ok(())
     }
 
@@ -223,8 +227,8 @@ impl Transport for Mock {
             if *at_ns > self.now_ns || notices.iter().any(|notice| notice.index == *index) {
                 break;
             }
-            if let Some(Reverse((_, _, index, generation, what))) = self.queue.pop() {
-                notices.extend(self.happen(index, generation, what));
+            if let Some(Reverse((_, _, index, generation, event))) = self.queue.pop() {
+                notices.extend(self.apply_event(index, generation, event));
             }
         }
         Ok(())
@@ -234,8 +238,8 @@ impl Transport for Mock {
         "mock"
     }
 
-    fn local_ends(&self) -> String {
-        format!("{} connections", self.behaviour.ports)
+    fn local_endpoints(&self) -> String {
+        format!("{} connections", self.behavior.ports)
     }
 }
 
@@ -247,32 +251,32 @@ pub struct MockStream<'a> {
 
 impl Stream for MockStream<'_> {
     fn read(&mut self, mut sink: impl FnMut(&[u8])) -> usize {
-        let piece = self.mock.behaviour.piece;
+        let max_read = self.mock.behavior.max_read;
         let connection = self.mock.get(self.index).unwrap();
         let mut bytes: Vec<u8> = connection.inbox.drain(..).collect();
         let total = bytes.len();
         while !bytes.is_empty() {
-            let rest = bytes.split_off(piece.min(bytes.len()));
+            let rest = bytes.split_off(max_read.min(bytes.len()));
             sink(&bytes);
             bytes = rest;
         }
-        if total > 0 && self.mock.behaviour.server == Server::Stream {
+        if total > 0 && self.mock.behavior.server == Server::Stream {
             self.mock.send_pattern(self.index);
         }
         total
     }
 
     fn write(&mut self, bytes: &[u8]) -> usize {
-        let took = bytes.len().min(self.mock.behaviour.room);
-        let at_ns = self.mock.now_ns + self.mock.behaviour.round_trip_ns;
+        let written = bytes.len().min(self.mock.behavior.max_write);
+        let at_ns = self.mock.now_ns + self.mock.behavior.round_trip_ns;
         assert!(self.mock.get(self.index).unwrap().is_open);
-        if self.mock.behaviour.server == Server::Echo {
-            self.mock.deliver(at_ns, self.index, bytes[..took].to_vec());
+        if self.mock.behavior.server == Server::Echo {
+            self.mock.deliver(at_ns, self.index, bytes[..written].to_vec());
         }
-        if took < bytes.len() {
-            self.mock.schedule(self.mock.now_ns + 1000, self.index, Happening::Room);
+        if written < bytes.len() {
+            self.mock.schedule(self.mock.now_ns + 1000, self.index, MockEvent::Writable);
         }
-        took
+        written
     }
 
     fn unacknowledged(&self) -> u64 {
@@ -280,9 +284,9 @@ impl Stream for MockStream<'_> {
     }
 
     fn shut_down(&mut self) {
-        self.mock.get(self.index).unwrap().is_shut = true;
-        let at_ns = self.mock.now_ns + self.mock.behaviour.round_trip_ns;
-        self.mock.schedule(at_ns, self.index, Happening::Closed);
+        self.mock.get(self.index).unwrap().is_shut_down = true;
+        let at_ns = self.mock.now_ns + self.mock.behavior.round_trip_ns;
+        self.mock.schedule(at_ns, self.index, MockEvent::Closed);
     }
 
     fn abort(&mut self) {

@@ -5,17 +5,17 @@ mod mock;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
-use super::driver::{self, Control, Cut, Outcome, Plan};
+use super::driver::{self, Control, Outcome, Plan, StopReason};
 use super::meter::Meter;
 use super::transport::Failure;
 use super::workload::bulk::{Bulk, Direction};
 use super::workload::crr::{self, Crr};
 use super::workload::rpc::{Config, Pace, Rpc};
 use super::workload::{Exchange, Workload};
-use crate::load::failover::Undisturbed;
+use crate::load::failover::NoFault;
 use crate::load::progress::Progress;
 use crate::load::recorder::{self, Recorded};
-use mock::{Behaviour, Loss, Mock, Server};
+use mock::{Behavior, Loss, Mock, Server};
 
 const MS: u64 = 1_000_000;
 const SECOND: u64 = 1000 * MS;
@@ -28,12 +28,12 @@ fn rpc(connections: u32, pace: Pace) -> Config {
     Config { connections, pipeline: 1, pace, count: None, verifies: false }
 }
 
-fn run(behaviour: Behaviour, load: impl Workload, plan: Plan) -> (Outcome, Recorded) {
-    run_marked(behaviour, load, plan, &mut Undisturbed)
+fn run(behavior: Behavior, load: impl Workload, plan: Plan) -> (Outcome, Recorded) {
+    run_marked(behavior, load, plan, &mut NoFault)
 }
 
 fn run_marked(
-    behaviour: Behaviour,
+    behavior: Behavior,
     load: impl Workload,
     plan: Plan,
     control: &mut dyn Control,
@@ -41,12 +41,12 @@ fn run_marked(
     let (meter, samples) = Meter::new();
     let recorder = recorder::start(samples, Progress::hidden(), false);
     let interrupted = AtomicBool::new(false);
-    let mock = Mock::new(behaviour);
+    let mock = Mock::new(behavior);
     let outcome = driver::run(mock, load, plan, meter, &interrupted, control);
     (outcome, recorder.join().unwrap())
 }
 
-fn troubles(outcome: &Outcome) -> Vec<(String, u64)> {
+fn error_counts(outcome: &Outcome) -> Vec<(String, u64)> {
     outcome.tally.failures().into_iter().map(|failure| (failure.text, failure.count)).collect()
 }
 
@@ -56,10 +56,10 @@ fn is_about(value: u64, expected: u64) -> bool {
 }
 
 #[test]
-fn closed_loop_keeps_one_request_on_its_way_on_each_connection() {
+fn closed_loop_keeps_one_request_in_flight_per_connection() {
     let load = Rpc::new(rpc(4, Pace::Closed), Exchange::echo(64));
-    let (outcome, recorded) = run(Behaviour::default(), load, plan(Some(SECOND)));
-    assert!(outcome.cut_short.is_none() && outcome.tally.is_empty(), "{outcome:?}");
+    let (outcome, recorded) = run(Behavior::default(), load, plan(Some(SECOND)));
+    assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
     assert_eq!((outcome.counts.opened, outcome.counts.open), (4, 4));
     assert!((3990..=4000).contains(&recorded.requests), "{}", recorded.requests);
     assert!(is_about(recorded.latency.min(), MS) && is_about(recorded.latency.max(), MS));
@@ -67,22 +67,22 @@ fn closed_loop_keeps_one_request_on_its_way_on_each_connection() {
 }
 
 #[test]
-fn requests_and_responses_in_pieces_are_put_together() {
-    let behaviour = Behaviour { room: 7, piece: 5, ..Behaviour::default() };
+fn partial_reads_and_writes_are_reassembled() {
+    let behavior = Behavior { max_write: 7, max_read: 5, ..Behavior::default() };
     let config = Config { pipeline: 3, count: Some(100), ..rpc(2, Pace::Closed) };
     let load = Rpc::new(config, Exchange::echo(50));
-    let (outcome, recorded) = run(behaviour, load, plan(None));
-    assert!(outcome.cut_short.is_none() && outcome.tally.is_empty(), "{outcome:?}");
+    let (outcome, recorded) = run(behavior, load, plan(None));
+    assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
     assert_eq!((recorded.requests, recorded.bytes_up, recorded.bytes_down), (100, 5000, 5000));
 }
 
 #[test]
-fn pause_of_the_server_shows_in_every_request_that_was_due_in_it() {
+fn server_pause_delays_every_request_scheduled_during_it() {
     let pause_ns = Some((SECOND, SECOND + 500 * MS));
-    let behaviour = || Behaviour { pause_ns, ..Behaviour::default() };
+    let behavior = || Behavior { pause_ns, ..Behavior::default() };
     let load = Rpc::new(rpc(10, Pace::Open(1000.0)), Exchange::echo(64));
-    let (outcome, recorded) = run(behaviour(), load, plan(Some(2 * SECOND)));
-    assert!(outcome.cut_short.is_none() && outcome.tally.is_empty(), "{outcome:?}");
+    let (outcome, recorded) = run(behavior(), load, plan(Some(2 * SECOND)));
+    assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
     assert_eq!(recorded.latency.len(), 2000);
     // 500 were due in the pause, and waited from 0 to 500 ms; some behind them waited for these.
     let late = recorded.latency.count_between(100 * MS, 600 * MS);
@@ -90,63 +90,63 @@ fn pause_of_the_server_shows_in_every_request_that_was_due_in_it() {
 
     // In a closed loop the same pause delays only one request of each connection.
     let load = Rpc::new(rpc(10, Pace::Closed), Exchange::echo(64));
-    let (_, recorded) = run(behaviour(), load, plan(Some(2 * SECOND)));
+    let (_, recorded) = run(behavior(), load, plan(Some(2 * SECOND)));
     assert_eq!(recorded.latency.count_between(100 * MS, 600 * MS), 10);
 }
 
 #[test]
-fn rate_that_cannot_be_kept_is_reported_and_counts() {
-    let behaviour = Behaviour { round_trip_ns: 10 * MS, ..Behaviour::default() };
+fn unsustainable_rate_is_reported_and_affects_latency() {
+    let behavior = Behavior { round_trip_ns: 10 * MS, ..Behavior::default() };
     let load = Rpc::new(rpc(1, Pace::Open(200.0)), Exchange::echo(64));
-    let (outcome, recorded) = run(behaviour, load, plan(Some(2 * SECOND)));
+    let (outcome, recorded) = run(behavior, load, plan(Some(2 * SECOND)));
     assert!(outcome.tally.is_empty());
-    assert!(outcome.remarks[0].contains("did not keep up"), "{:?}", outcome.remarks);
+    assert!(outcome.warnings[0].contains("did not keep up"), "{:?}", outcome.warnings);
     assert!((198..=201).contains(&recorded.requests));
     assert!((399..=401).contains(&recorded.latency.len()), "{}", recorded.latency.len());
     assert!(recorded.latency.max() > 990 * MS);
 }
 
 #[test]
-fn count_ends_a_run_in_both_loops() {
+fn request_count_ends_open_and_closed_loop_runs() {
     for pace in [Pace::Closed, Pace::Open(5000.0)] {
         let load = Rpc::new(Config { count: Some(777), ..rpc(5, pace) }, Exchange::echo(10));
-        let (outcome, recorded) = run(Behaviour::default(), load, plan(None));
-        assert!(outcome.cut_short.is_none() && outcome.tally.is_empty(), "{outcome:?}");
+        let (outcome, recorded) = run(Behavior::default(), load, plan(None));
+        assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
         assert_eq!(recorded.requests, 777);
     }
 }
 
 #[test]
-fn wrong_byte_ends_its_connection_and_no_other() {
-    let behaviour = Behaviour { wrong: Some((1, 130)), ..Behaviour::default() };
+fn corrupted_byte_fails_only_its_own_connection() {
+    let behavior = Behavior { corrupt: Some((1, 130)), ..Behavior::default() };
     let load = Rpc::new(rpc(3, Pace::Closed), Exchange::echo(64));
-    let (outcome, recorded) = run(behaviour, load, plan(Some(SECOND)));
+    let (outcome, recorded) = run(behavior, load, plan(Some(SECOND)));
     let expected = ("wrong byte (first: connection 1, position 130)".to_owned(), 1);
-    assert_eq!(troubles(&outcome), [expected]);
+    assert_eq!(error_counts(&outcome), [expected]);
     assert_eq!((outcome.counts.opened, outcome.counts.open), (3, 2));
     assert!(recorded.requests > 1990);
 }
 
 #[test]
-fn lost_connections_are_counted_and_the_last_one_ends_the_run() {
-    for (how, text) in [
+fn lost_connections_are_counted_and_the_last_ends_the_run() {
+    for (loss, text) in [
         (Loss::Reset, "reset by the peer"),
         (Loss::Closed, "closed by the peer while bytes were due (first: connection 0, position "),
     ] {
-        let lost = Some((0, 300 * MS, how));
-        let behaviour = || Behaviour { lost, ..Behaviour::default() };
+        let lost = Some((0, 300 * MS, loss));
+        let behavior = || Behavior { lost, ..Behavior::default() };
         let load = Rpc::new(rpc(2, Pace::Open(100.0)), Exchange::echo(64));
-        let (outcome, _) = run(behaviour(), load, plan(Some(SECOND)));
-        assert!(outcome.cut_short.is_none(), "{outcome:?}");
-        let reported = troubles(&outcome);
+        let (outcome, _) = run(behavior(), load, plan(Some(SECOND)));
+        assert!(outcome.stop_reason.is_none(), "{outcome:?}");
+        let reported = error_counts(&outcome);
         assert!(
             reported.len() == 1 && reported[0].0.starts_with(text) && reported[0].1 == 1,
             "{reported:?}"
         );
 
         let load = Rpc::new(rpc(1, Pace::Closed), Exchange::echo(64));
-        let (outcome, recorded) = run(behaviour(), load, plan(Some(SECOND)));
-        assert!(matches!(outcome.cut_short, Some(Cut::NoConnection)), "{outcome:?}");
+        let (outcome, recorded) = run(behavior(), load, plan(Some(SECOND)));
+        assert!(matches!(outcome.stop_reason, Some(StopReason::NoConnection)), "{outcome:?}");
         assert!((290..310).contains(&recorded.requests));
         // Opening it took a millisecond.
         assert!(is_about(outcome.measured_ns, 299 * MS), "{}", outcome.measured_ns);
@@ -154,79 +154,81 @@ fn lost_connections_are_counted_and_the_last_one_ends_the_run() {
 }
 
 #[test]
-fn target_that_goes_silent_ends_the_run_with_what_was_measured() {
+fn unresponsive_target_ends_the_run_with_partial_results() {
     let pause_ns = Some((SECOND, 1_000_000 * SECOND));
-    let behaviour = || Behaviour { pause_ns, ..Behaviour::default() };
+    let behavior = || Behavior { pause_ns, ..Behavior::default() };
     let load = Rpc::new(rpc(2, Pace::Closed), Exchange::echo(64));
-    let (outcome, recorded) = run(behaviour(), load, plan(Some(3600 * SECOND)));
-    assert!(matches!(outcome.cut_short, Some(Cut::Silence)), "{outcome:?}");
+    let (outcome, recorded) = run(behavior(), load, plan(Some(3600 * SECOND)));
+    assert!(matches!(outcome.stop_reason, Some(StopReason::Timeout)), "{outcome:?}");
     assert!((1990..2000).contains(&recorded.requests));
     assert!((5..7).contains(&(outcome.measured_ns / SECOND)));
-    let texts: Vec<_> = troubles(&outcome).into_iter().map(|(text, _)| text).collect();
+    let texts: Vec<_> = error_counts(&outcome).into_iter().map(|(text, _)| text).collect();
     assert_eq!(texts.len(), 2, "{texts:?}");
 
     // No answer to the SYN either.
-    let behaviour = Behaviour { pause_ns: Some((0, u64::MAX)), ..Behaviour::default() };
+    let behavior = Behavior { pause_ns: Some((0, u64::MAX)), ..Behavior::default() };
     let load = Rpc::new(rpc(20, Pace::Closed), Exchange::echo(64));
-    let (outcome, _) = run(behaviour, load, plan(Some(SECOND)));
-    assert!(matches!(outcome.cut_short, Some(Cut::NoConnection)), "{outcome:?}");
-    assert_eq!(troubles(&outcome), [("no answer to the SYN in time".to_owned(), 20)]);
+    let (outcome, _) = run(behavior, load, plan(Some(SECOND)));
+    assert!(matches!(outcome.stop_reason, Some(StopReason::NoConnection)), "{outcome:?}");
+    assert_eq!(error_counts(&outcome), [("no answer to the SYN in time".to_owned(), 20)]);
 }
 
 #[test]
-fn ports_that_run_out_are_reported_with_how_many_there_were() {
-    let behaviour = Behaviour { ports: 30, ..Behaviour::default() };
+fn port_exhaustion_is_reported_with_connection_counts() {
+    let behavior = Behavior { ports: 30, ..Behavior::default() };
     let load = Rpc::new(rpc(40, Pace::Closed), Exchange::echo(64));
-    let (outcome, _) = run(behaviour, load, plan(Some(SECOND)));
-    assert!(matches!(outcome.cut_short, Some(Cut::Exhausted(Failure::NoPorts))), "{outcome:?}");
-    assert_eq!((outcome.asked, outcome.counts.begun), (40, 30));
+    let (outcome, _) = run(behavior, load, plan(Some(SECOND)));
+    assert!(
+        matches!(outcome.stop_reason, Some(StopReason::Exhausted(Failure::NoPorts))),
+        "{outcome:?}"
+    );
+    assert_eq!((outcome.requested, outcome.counts.attempted), (40, 30));
 }
 
 #[test]
-fn ramp_spreads_the_opening_before_the_measurement() {
+fn ramp_up_completes_before_the_measurement() {
     let load = Rpc::new(rpc(100, Pace::Closed), Exchange::echo(64));
     let plan = Plan { ramp_ns: 2 * SECOND, ..plan(Some(SECOND)) };
-    let (outcome, recorded) = run(Behaviour::default(), load, plan);
+    let (outcome, recorded) = run(Behavior::default(), load, plan);
     assert_eq!(outcome.counts.open, 100);
     assert!(is_about(outcome.measured_ns, SECOND), "{}", outcome.measured_ns);
     assert!((99_000..=100_000).contains(&recorded.requests));
 }
 
 #[test]
-fn idle_connections_prove_that_they_live() {
+fn idle_connections_are_checked_for_liveness() {
     let config = Config { verifies: true, ..rpc(3000, Pace::Open(100.0)) };
-    let behaviour = Behaviour { deaf: Some((2000, SECOND)), ..Behaviour::default() };
+    let behavior = Behavior { blackholed: Some((2000, SECOND)), ..Behavior::default() };
     let (outcome, recorded) =
-        run(behaviour, Rpc::new(config, Exchange::echo(64)), plan(Some(3 * SECOND)));
+        run(behavior, Rpc::new(config, Exchange::echo(64)), plan(Some(3 * SECOND)));
     assert_eq!((outcome.counts.open, outcome.verified), (3000, Some(2999)));
-    assert_eq!(troubles(&outcome), [("a request was not answered".to_owned(), 1)]);
+    assert_eq!(error_counts(&outcome), [("a request was not answered".to_owned(), 1)]);
     // The liveness check does not count as load.
     assert_eq!((recorded.requests, recorded.latency.len()), (300, 300));
     let silent = Config { verifies: true, ..rpc(5, Pace::Silent) };
-    let (outcome, _) = run(Behaviour::default(), Rpc::new(silent, Exchange::echo(64)), {
-        plan(Some(60 * SECOND))
-    });
-    assert!(outcome.cut_short.is_none() && outcome.tally.is_empty(), "{outcome:?}");
+    let (outcome, _) =
+        run(Behavior::default(), Rpc::new(silent, Exchange::echo(64)), plan(Some(60 * SECOND)));
+    assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
     assert_eq!(outcome.verified, Some(5));
 }
 
 struct MarkOnce(Option<String>);
 
 impl Control for MarkOnce {
-    fn measuring(&mut self) {}
+    fn on_measurement_start(&mut self) {}
 
-    fn mark(&mut self) -> Option<(Instant, String)> {
+    fn next_mark(&mut self) -> Option<(Instant, String)> {
         self.0.take().map(|label| (Instant::now(), label))
     }
 }
 
 #[test]
-fn stalls_are_those_of_each_connection_after_the_mark() {
+fn stalls_are_measured_per_connection_after_the_mark() {
     let pause_ns = Some((SECOND, SECOND + 300 * MS));
-    let behaviour = Behaviour { pause_ns, ..Behaviour::default() };
+    let behavior = Behavior { pause_ns, ..Behavior::default() };
     let load = Rpc::new(rpc(50, Pace::Closed), Exchange::echo(64));
     let mut control = MarkOnce(Some("kill".into()));
-    let (outcome, recorded) = run_marked(behaviour, load, plan(Some(2 * SECOND)), &mut control);
+    let (outcome, recorded) = run_marked(behavior, load, plan(Some(2 * SECOND)), &mut control);
     assert_eq!(outcome.stalls.len(), 50);
     for stall_us in [outcome.stalls.min(), outcome.stalls.max()] {
         assert!((300_000..=302_000).contains(&stall_us), "{stall_us}");
@@ -236,13 +238,13 @@ fn stalls_are_those_of_each_connection_after_the_mark() {
 }
 
 #[test]
-fn cycles_count_from_when_they_were_due() {
+fn cycle_latency_is_measured_from_the_scheduled_start() {
     let config = crr::Config { concurrent: 8, rate: Some(1000.0), count: None, resets: false };
     let pause_ns = Some((SECOND, SECOND + 500 * MS));
-    let behaviour = Behaviour { pause_ns, room: 20, ..Behaviour::default() };
+    let behavior = Behavior { pause_ns, max_write: 20, ..Behavior::default() };
     let load = Crr::new(config, Exchange::echo(64));
-    let (outcome, recorded) = run(behaviour, load, plan(Some(2 * SECOND)));
-    assert!(outcome.cut_short.is_none() && outcome.tally.is_empty(), "{outcome:?}");
+    let (outcome, recorded) = run(behavior, load, plan(Some(2 * SECOND)));
+    assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
     // 8 at a time, each of 3 round trips, are enough to catch up with the schedule in the end.
     assert!((1900..=2000).contains(&recorded.requests), "{}", recorded.requests);
     assert!(recorded.latency.count_between(100 * MS, 600 * MS) > 350);
@@ -250,49 +252,53 @@ fn cycles_count_from_when_they_were_due() {
 }
 
 #[test]
-fn cycles_end_with_a_reset_if_wanted_and_stop_when_ports_run_out() {
+fn cycles_can_end_with_rst_and_stop_on_port_exhaustion() {
     let config = crr::Config { concurrent: 4, rate: None, count: Some(100), resets: true };
     let load = Crr::new(config, Exchange::echo(64));
-    let (outcome, recorded) = run(Behaviour::default(), load, plan(None));
-    assert!(outcome.cut_short.is_none() && outcome.tally.is_empty(), "{outcome:?}");
-    assert_eq!((recorded.requests, outcome.asked, outcome.counts.open), (100, 100, 0));
+    let (outcome, recorded) = run(Behavior::default(), load, plan(None));
+    assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
+    assert_eq!((recorded.requests, outcome.requested, outcome.counts.open), (100, 100, 0));
     assert!(is_about(recorded.latency.max(), 2 * MS));
 
-    let behaviour = Behaviour { ports: 3, ..Behaviour::default() };
+    let behavior = Behavior { ports: 3, ..Behavior::default() };
     let load = Crr::new(config, Exchange::echo(64));
-    let (outcome, _) = run(behaviour, load, plan(None));
-    assert!(matches!(outcome.cut_short, Some(Cut::Exhausted(Failure::NoPorts))), "{outcome:?}");
+    let (outcome, _) = run(behavior, load, plan(None));
+    assert!(
+        matches!(outcome.stop_reason, Some(StopReason::Exhausted(Failure::NoPorts))),
+        "{outcome:?}"
+    );
 }
 
 #[test]
-fn bulk_moves_every_byte_in_each_direction() {
+fn bulk_transfers_every_byte_in_each_direction() {
     for (direction, server, up, down) in [
         (Direction::Down, Server::Stream, 0, 1),
         (Direction::Both, Server::Echo, 1, 1),
         (Direction::Up, Server::Discard, 1, 0),
     ] {
-        let behaviour = Behaviour { server, room: 5000, piece: 777, ..Behaviour::default() };
+        let behavior = Behavior { server, max_write: 5000, max_read: 777, ..Behavior::default() };
         let load = Bulk::new(direction, 2, Some(1_000_000));
-        let (outcome, recorded) = run(behaviour, load, plan(None));
-        assert!(outcome.cut_short.is_none() && outcome.tally.is_empty(), "{outcome:?}");
+        let (outcome, recorded) = run(behavior, load, plan(None));
+        assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
         // The stream sends on until it is reset.
         let bytes = (recorded.bytes_up, recorded.bytes_down);
-        let most = if server == Server::Stream { 2_020_014 } else { 2_000_000 };
-        assert!(bytes.0 >= up * 2_000_000 && bytes.0 <= up * most, "{direction:?}: {bytes:?}");
-        assert!(bytes.1 >= down * 2_000_000 && bytes.1 <= down * most, "{direction:?}: {bytes:?}");
+        let max = if server == Server::Stream { 2_020_014 } else { 2_000_000 };
+        assert!(bytes.0 >= up * 2_000_000 && bytes.0 <= up * max, "{direction:?}: {bytes:?}");
+        assert!(bytes.1 >= down * 2_000_000 && bytes.1 <= down * max, "{direction:?}: {bytes:?}");
     }
 }
 
 #[test]
-fn bulk_notices_wrong_bytes_and_early_ends() {
-    let behaviour =
-        Behaviour { server: Server::Stream, wrong: Some((0, 50_000)), ..Behaviour::default() };
-    let (outcome, _) = run(behaviour, Bulk::new(Direction::Down, 2, None), plan(Some(SECOND)));
+fn bulk_detects_corruption_and_early_close() {
+    let behavior =
+        Behavior { server: Server::Stream, corrupt: Some((0, 50_000)), ..Behavior::default() };
+    let (outcome, _) = run(behavior, Bulk::new(Direction::Down, 2, None), plan(Some(SECOND)));
     let expected = ("wrong byte (first: connection 0, position 50000)".to_owned(), 1);
-    assert_eq!(troubles(&outcome), [expected]);
+    assert_eq!(error_counts(&outcome), [expected]);
     let lost = Some((1, 10 * MS, Loss::Closed));
-    let behaviour = Behaviour { server: Server::Discard, room: 1000, lost, ..Behaviour::default() };
-    let (outcome, _) = run(behaviour, Bulk::new(Direction::Up, 2, None), plan(Some(20 * MS)));
+    let behavior =
+        Behavior { server: Server::Discard, max_write: 1000, lost, ..Behavior::default() };
+    let (outcome, _) = run(behavior, Bulk::new(Direction::Up, 2, None), plan(Some(20 * MS)));
     assert_eq!(outcome.counts.open, 1);
-    assert_eq!(troubles(&outcome).len(), 1);
+    assert_eq!(error_counts(&outcome).len(), 1);
 }

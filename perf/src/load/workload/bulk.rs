@@ -1,18 +1,18 @@
 //! Streams of bytes, as fast as they go.
 
 use super::{Context, Index, Notice, Transport, Workload, base};
+use crate::load::errors::RunError;
 use crate::load::transport::{Events, Stream as _};
-use crate::load::trouble::Trouble;
 use engine::buffer::pattern;
 
 /// Bytes offered to a send buffer at a time.
-const PIECE: u64 = 256 << 10;
+const CHUNK_BYTES: u64 = 256 << 10;
 /// The most bytes written in one go, in case a send buffer is unbounded.
-const AT_ONCE: u64 = 64 << 20;
+const MAX_BATCH_BYTES: u64 = 64 << 20;
 /// Interval at which senders query the acknowledged bytes. It grows with many streams.
-const ASK_NS: u64 = 1_000_000;
+const ACK_POLL_NS: u64 = 1_000_000;
 /// Each stream's share of that interval.
-const ASK_NS_PER_STREAM: u64 = 50_000;
+const ACK_POLL_NS_PER_STREAM: u64 = 50_000;
 
 /// Where bytes go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,11 +32,11 @@ pub struct Bulk {
     /// Bytes after which a stream is done; `u64::MAX`: never.
     limit: u64,
     streams: Vec<Stream>,
-    begun: bool,
+    started: bool,
     stopped: bool,
     /// Streams that are open and not done.
     active: u64,
-    next_ask_ns: u64,
+    next_ack_poll_ns: u64,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -56,10 +56,10 @@ impl Bulk {
             direction,
             limit: bytes.unwrap_or(u64::MAX),
             streams: vec![Stream::default(); streams as usize],
-            begun: false,
+            started: false,
             stopped: false,
             active: 0,
-            next_ask_ns: 0,
+            next_ack_poll_ns: 0,
         }
     }
 
@@ -69,12 +69,12 @@ impl Bulk {
             return;
         }
         let Some(mut out) = context.transport.stream(index) else { return };
-        let end = self.limit.min(stream.written.saturating_add(AT_ONCE));
+        let end = self.limit.min(stream.written.saturating_add(MAX_BATCH_BYTES));
         while stream.written < end {
-            let len = PIECE.min(end - stream.written);
-            let took = out.write_pattern(base(index).wrapping_add(stream.written), len);
-            stream.written += took;
-            if took < len {
+            let len = CHUNK_BYTES.min(end - stream.written);
+            let accepted = out.write_pattern(base(index).wrapping_add(stream.written), len);
+            stream.written += accepted;
+            if accepted < len {
                 break;
             }
         }
@@ -85,23 +85,23 @@ impl Bulk {
         let stream = &self.streams[index as usize];
         let start = if self.direction == Direction::Down { 0 } else { base(index) };
         let mut at = stream.done;
-        let mut is_wrong = false;
+        let mut mismatch = false;
         let len = incoming.read(|bytes| {
-            if !is_wrong {
+            if !mismatch {
                 let matching = pattern::matching(start.wrapping_add(at), bytes);
-                is_wrong = matching < bytes.len();
+                mismatch = matching < bytes.len();
                 at += matching as u64;
             }
         });
         drop(incoming);
-        let trouble = match self.direction {
-            _ if is_wrong => Some(Trouble::WrongByte),
-            Direction::Up => (len > 0).then_some(Trouble::TooMuch),
-            Direction::Both => (at > stream.written).then_some(Trouble::TooMuch),
+        let error = match self.direction {
+            _ if mismatch => Some(RunError::DataMismatch),
+            Direction::Up => (len > 0).then_some(RunError::ExcessData),
+            Direction::Both => (at > stream.written).then_some(RunError::ExcessData),
             Direction::Down => None,
         };
-        match trouble {
-            Some(trouble) => self.end(context, index, Some((trouble, at))),
+        match error {
+            Some(error) => self.end(context, index, Some((error, at))),
             None if len > 0 => self.progress(context, index, at),
             None => {}
         }
@@ -120,7 +120,7 @@ impl Bulk {
         if self.direction != Direction::Down {
             context.meter.sent(bytes);
         }
-        if self.begun {
+        if self.started {
             let gap_ns = context.now_ns.saturating_sub(stream.progress_ns);
             stream.longest_stall_ns = stream.longest_stall_ns.max(gap_ns);
             stream.progress_ns = context.now_ns;
@@ -135,12 +135,12 @@ impl Bulk {
         &mut self,
         context: &mut Context<T>,
         index: Index,
-        trouble: Option<(Trouble, u64)>,
+        error: Option<(RunError, u64)>,
     ) {
         self.deactivate(index);
-        match trouble {
-            Some((trouble, position)) => context.reset_with(index, trouble, position),
-            None => context.forget(index),
+        match error {
+            Some((error, position)) => context.reset_with(index, error, position),
+            None => context.abort(index),
         }
     }
 
@@ -150,7 +150,7 @@ impl Bulk {
         stream.is_active = false;
     }
 
-    fn ask<T: Transport>(&mut self, context: &mut Context<T>) {
+    fn poll_acknowledged<T: Transport>(&mut self, context: &mut Context<T>) {
         for index in 0..self.connections() {
             let Stream { written, done, is_active, .. } = self.streams[index as usize];
             if !is_active {
@@ -172,7 +172,7 @@ impl Workload for Bulk {
     }
 
     fn begin<T: Transport>(&mut self, context: &mut Context<T>) {
-        self.begun = true;
+        self.started = true;
         for index in 0..self.connections() {
             if !context.is_open(index) {
                 continue;
@@ -187,7 +187,7 @@ impl Workload for Bulk {
 
     fn notice<T: Transport>(&mut self, context: &mut Context<T>, notice: Notice) {
         let index = notice.index;
-        if notice.events.has(Events::OVER) {
+        if notice.events.has(Events::CLOSED) {
             self.deactivate(index);
             return;
         }
@@ -201,21 +201,21 @@ impl Workload for Bulk {
             while context.is_open(index) && self.read(context, index) > 0 {}
             if context.is_open(index) {
                 let at = self.streams[index as usize].done;
-                self.end(context, index, Some((Trouble::ClosedEarly, at)));
+                self.end(context, index, Some((RunError::ClosedEarly, at)));
             }
         }
     }
 
-    fn due<T: Transport>(&mut self, context: &mut Context<T>) -> u64 {
+    fn run_due<T: Transport>(&mut self, context: &mut Context<T>) -> u64 {
         if self.direction != Direction::Up || self.active == 0 {
             return u64::MAX;
         }
-        if context.now_ns >= self.next_ask_ns {
-            self.ask(context);
-            let interval_ns = ASK_NS.max(ASK_NS_PER_STREAM * self.active);
-            self.next_ask_ns = context.now_ns + interval_ns;
+        if context.now_ns >= self.next_ack_poll_ns {
+            self.poll_acknowledged(context);
+            let interval_ns = ACK_POLL_NS.max(ACK_POLL_NS_PER_STREAM * self.active);
+            self.next_ack_poll_ns = context.now_ns + interval_ns;
         }
-        self.next_ask_ns
+        self.next_ack_poll_ns
     }
 
     fn inspect<T: Transport>(&mut self, context: &mut Context<T>) {
@@ -229,14 +229,14 @@ impl Workload for Bulk {
     }
 
     fn is_complete(&self) -> bool {
-        self.begun && self.active == 0
+        self.started && self.active == 0
     }
 
     fn stop(&mut self, _now_ns: u64) {
         self.stopped = true;
     }
 
-    fn give_up<T: Transport>(&mut self, _context: &mut Context<T>) {}
+    fn abandon_outstanding<T: Transport>(&mut self, _context: &mut Context<T>) {}
 
     fn stalls(&self, now_ns: u64, is_open: &dyn Fn(Index) -> bool, report: &mut dyn FnMut(u64)) {
         for (index, stream) in (0..).zip(&self.streams) {
@@ -251,7 +251,7 @@ impl Workload for Bulk {
         }
     }
 
-    fn forget_stalls(&mut self) {
+    fn reset_stalls(&mut self) {
         for stream in &mut self.streams {
             stream.longest_stall_ns = 0;
         }

@@ -2,12 +2,12 @@
 
 use super::exchange::{Exchange, Incoming};
 use super::{Context, Index, Notice, Transport, Workload};
+use crate::load::errors::RunError;
 use crate::load::schedule::Schedule;
 use crate::load::transport::{Events, Stream};
-use crate::load::trouble::Trouble;
 
 /// Cycles begun before the transport is polled again.
-const AT_ONCE: u32 = 64;
+const BATCH_SIZE: u32 = 64;
 /// The pause after a failure, which avoids flooding a target that refuses connections.
 const PAUSE_NS: u64 = 1_000_000;
 
@@ -33,7 +33,7 @@ pub struct Crr {
     /// Slots in which no cycle is under way.
     free: Vec<Index>,
     schedule: Option<Schedule>,
-    begun: u64,
+    started: u64,
     not_before_ns: u64,
     is_stopped: bool,
 }
@@ -56,7 +56,7 @@ struct Slot {
     progress_ns: u64,
     longest_stall_ns: u64,
     /// Bytes of the request that the send buffer has not taken yet.
-    left: u32,
+    unsent: u32,
     incoming: Incoming,
 }
 
@@ -69,14 +69,14 @@ impl Crr {
             slots: (0..config.concurrent).map(|_| Slot::default()).collect(),
             free: (0..config.concurrent).rev().collect(),
             schedule: None,
-            begun: 0,
+            started: 0,
             not_before_ns: 0,
             is_stopped: false,
         }
     }
 
     fn start<T: Transport>(&mut self, context: &mut Context<T>, index: Index, intended_ns: u64) {
-        self.begun += 1;
+        self.started += 1;
         if !context.open(index) {
             self.not_before_ns = context.now_ns + PAUSE_NS;
             self.free.push(index);
@@ -86,52 +86,52 @@ impl Crr {
         slot.stage = Stage::Connecting;
         slot.number += 1;
         slot.intended_ns = intended_ns;
-        slot.left = self.exchange.request_len();
+        slot.unsent = self.exchange.request_len();
         slot.incoming = Incoming::default();
     }
 
     fn advance<T: Transport>(&mut self, context: &mut Context<T>, index: Index) {
         let Some(mut stream) = context.transport.stream(index) else { return };
         let slot = &mut self.slots[index as usize];
-        let (mut complete, mut came, mut trouble) = (0, 0, None);
+        let (mut complete, mut received, mut error) = (0, 0, None);
         stream.read(|bytes| {
-            if trouble.is_none() {
+            if error.is_none() {
                 let next = slot.number + complete;
-                match self.exchange.take(&mut slot.incoming, index, next, bytes) {
+                match self.exchange.verify(&mut slot.incoming, index, next, bytes) {
                     Ok(responses) => complete += responses,
-                    Err((kind, at)) => trouble = Some((kind, came + at as u64)),
+                    Err((kind, at)) => error = Some((kind, received + at as u64)),
                 }
             }
-            came += bytes.len() as u64;
+            received += bytes.len() as u64;
         });
-        let due = u64::from(slot.stage == Stage::Exchanging && slot.left == 0);
-        let is_more =
-            came > 0 && (complete > due || (complete == due && slot.incoming.is_partial()));
+        let expected = u64::from(slot.stage == Stage::Exchanging && slot.unsent == 0);
+        let has_excess = received > 0
+            && (complete > expected || (complete == expected && slot.incoming.is_partial()));
         // An echo may begin before the request is fully sent, but it cannot be complete.
-        if is_more && (slot.left == 0 || complete > 0) {
-            trouble = trouble.or(Some((Trouble::TooMuch, came)));
+        if has_excess && (slot.unsent == 0 || complete > 0) {
+            error = error.or(Some((RunError::ExcessData, received)));
         }
-        if let Some((kind, at)) = trouble {
+        if let Some((kind, at)) = error {
             drop(stream);
             self.fail(context, index, Some((kind, at)));
             return;
         }
-        if slot.left > 0 {
-            let took = self.exchange.write(&mut stream, index, slot.number, slot.left);
-            slot.left -= took;
-            context.meter.sent(took.into());
+        if slot.unsent > 0 {
+            let written = self.exchange.write(&mut stream, index, slot.number, slot.unsent);
+            slot.unsent -= written;
+            context.meter.sent(written.into());
         }
         if complete > 0 && !self.config.resets {
             stream.shut_down();
             slot.stage = Stage::Closing;
         }
         drop(stream);
-        if came > 0 {
-            context.received(came);
+        if received > 0 {
+            context.received(received);
             self.progress(context, index);
         }
         if complete > 0 && self.config.resets {
-            context.forget(index);
+            context.abort(index);
             self.end(context, index);
         }
     }
@@ -148,7 +148,7 @@ impl Crr {
     fn end<T: Transport>(&mut self, context: &mut Context<T>, index: Index) {
         let slot = &mut self.slots[index as usize];
         slot.stage = Stage::Free;
-        context.meter.answered(context.now_ns.saturating_sub(slot.intended_ns));
+        context.meter.completed(context.now_ns.saturating_sub(slot.intended_ns));
         self.free.push(index);
     }
 
@@ -157,14 +157,14 @@ impl Crr {
         &mut self,
         context: &mut Context<T>,
         index: Index,
-        trouble: Option<(Trouble, u64)>,
+        error: Option<(RunError, u64)>,
     ) {
         let slot = &mut self.slots[index as usize];
         slot.stage = Stage::Free;
-        context.meter.unanswered(context.now_ns.saturating_sub(slot.intended_ns));
+        context.meter.abandoned(context.now_ns.saturating_sub(slot.intended_ns));
         self.free.push(index);
         self.not_before_ns = context.now_ns + PAUSE_NS;
-        if let Some((kind, position)) = trouble {
+        if let Some((kind, position)) = error {
             context.reset_with(index, kind, position);
         }
     }
@@ -197,7 +197,7 @@ impl Workload for Crr {
             self.slots[index as usize].stage = Stage::Exchanging;
             self.progress(context, index);
         }
-        if notice.events.has(Events::OVER) {
+        if notice.events.has(Events::CLOSED) {
             match (stage, notice.failure) {
                 (Stage::Free, _) => {}
                 (Stage::Closing, None) => {
@@ -205,7 +205,7 @@ impl Workload for Crr {
                     self.end(context, index);
                 }
                 (_, None) => {
-                    context.tally.add(Trouble::ClosedEarly, None);
+                    context.tally.add(RunError::ClosedEarly, None);
                     self.fail(context, index, None);
                 }
                 (_, Some(_)) => self.fail(context, index, None),
@@ -216,17 +216,17 @@ impl Workload for Crr {
         if notice.events.has(Events::PEER_CLOSED)
             && self.slots[index as usize].stage == Stage::Exchanging
         {
-            self.fail(context, index, Some((Trouble::ClosedEarly, 0)));
+            self.fail(context, index, Some((RunError::ClosedEarly, 0)));
         }
     }
 
-    fn due<T: Transport>(&mut self, context: &mut Context<T>) -> u64 {
-        for _ in 0..AT_ONCE {
-            if self.is_stopped || self.begun >= self.limit() || context.exhausted.is_some() {
+    fn run_due<T: Transport>(&mut self, context: &mut Context<T>) -> u64 {
+        for _ in 0..BATCH_SIZE {
+            if self.is_stopped || self.started >= self.limit() || context.exhausted.is_some() {
                 return u64::MAX;
             }
             let intended_ns = match &self.schedule {
-                Some(schedule) => schedule.due_ns(self.begun),
+                Some(schedule) => schedule.due_ns(self.started),
                 None => context.now_ns,
             };
             let due_ns = intended_ns.max(self.not_before_ns);
@@ -250,17 +250,17 @@ impl Workload for Crr {
     }
 
     fn is_complete(&self) -> bool {
-        self.begun >= self.limit() && !self.is_waiting()
+        self.started >= self.limit() && !self.is_waiting()
     }
 
     fn stop(&mut self, _now_ns: u64) {
         self.is_stopped = true;
     }
 
-    fn give_up<T: Transport>(&mut self, context: &mut Context<T>) {
+    fn abandon_outstanding<T: Transport>(&mut self, context: &mut Context<T>) {
         for slot in self.slots.iter().filter(|slot| slot.stage != Stage::Free) {
-            context.tally.add(Trouble::Unanswered, None);
-            context.meter.unanswered(context.now_ns.saturating_sub(slot.intended_ns));
+            context.tally.add(RunError::NoResponse, None);
+            context.meter.abandoned(context.now_ns.saturating_sub(slot.intended_ns));
         }
     }
 
@@ -273,7 +273,7 @@ impl Workload for Crr {
         }
     }
 
-    fn forget_stalls(&mut self) {
+    fn reset_stalls(&mut self) {
         for slot in &mut self.slots {
             slot.longest_stall_ns = 0;
         }

@@ -2,8 +2,8 @@
 
 use super::http::{self, Http};
 use super::{Index, base};
+use crate::load::errors::RunError;
 use crate::load::transport::Stream;
-use crate::load::trouble::Trouble;
 use engine::buffer::pattern;
 
 /// What a request is, and what its response must be.
@@ -24,14 +24,14 @@ pub enum Exchange {
 #[derive(Debug, Default)]
 pub struct Incoming {
     /// Bytes of it.
-    got: u32,
+    received: u32,
     http: Option<Box<http::Incoming>>,
 }
 
 impl Incoming {
     /// Whether part of a response has arrived.
     pub fn is_partial(&self) -> bool {
-        self.got > 0
+        self.received > 0
     }
 }
 
@@ -58,17 +58,17 @@ impl Exchange {
     /// the stream took.
     #[inline]
     pub fn write(&mut self, stream: &mut impl Stream, index: Index, number: u64, left: u32) -> u32 {
-        let took = match self {
+        let written = match self {
             Exchange::Echo { size, request } => {
-                let piece = &mut request[..left as usize];
+                let chunk = &mut request[..left as usize];
                 let sent = u64::from(*size - left);
-                pattern::fill(echo_at(index, number, *size) + sent, piece);
-                stream.write(piece)
+                pattern::fill(echo_at(index, number, *size) + sent, chunk);
+                stream.write(chunk)
             }
             Exchange::Http(http) => stream.write(http.last_bytes(left)),
         };
         // At most `left`, so it fits the type.
-        took as u32
+        written as u32
     }
 
     /// Verifies received bytes, starting in the response to the connection's `number`-th request.
@@ -77,37 +77,37 @@ impl Exchange {
     /// # Errors
     /// The error, and its offset in `bytes`.
     #[inline]
-    pub fn take(
+    pub fn verify(
         &mut self,
         incoming: &mut Incoming,
         index: Index,
         number: u64,
         bytes: &[u8],
-    ) -> Result<u64, (Trouble, usize)> {
+    ) -> Result<u64, (RunError, usize)> {
         match self {
             Exchange::Echo { size, .. } => {
-                let at = echo_at(index, number, *size) + u64::from(incoming.got);
+                let at = echo_at(index, number, *size) + u64::from(incoming.received);
                 let matching = pattern::matching(at, bytes);
                 if matching < bytes.len() {
-                    return Err((Trouble::WrongByte, matching));
+                    return Err((RunError::DataMismatch, matching));
                 }
-                let got = incoming.got as usize + bytes.len();
+                let received = incoming.received as usize + bytes.len();
                 let size = *size as usize;
-                if got < size {
-                    incoming.got = got as u32;
+                if received < size {
+                    incoming.received = received as u32;
                     return Ok(0);
                 }
-                if got == size {
-                    incoming.got = 0;
+                if received == size {
+                    incoming.received = 0;
                     return Ok(1);
                 }
-                incoming.got = (got % size) as u32;
-                Ok((got / size) as u64)
+                incoming.received = (received % size) as u32;
+                Ok((received / size) as u64)
             }
             Exchange::Http(http) => {
                 let partial = incoming.http.get_or_insert_default();
-                let complete = http.take(partial, bytes)?;
-                incoming.got = u32::from(!partial.is_empty());
+                let complete = http.verify(partial, bytes)?;
+                incoming.received = u32::from(!partial.is_empty());
                 Ok(complete)
             }
         }
@@ -125,22 +125,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn responses_complete_however_they_are_cut() {
+    fn responses_complete_for_any_chunk_size() {
         let mut exchange = Exchange::echo(10);
         let mut bytes = vec![0; 100];
         pattern::fill(base(3) + 20, &mut bytes);
-        for cut in 1..60 {
+        for chunk_size in 1..60 {
             let mut incoming = Incoming::default();
-            let mut answered = 2;
-            for piece in bytes.chunks(cut) {
-                answered += exchange.take(&mut incoming, 3, answered, piece).unwrap();
+            let mut completed = 2;
+            for chunk in bytes.chunks(chunk_size) {
+                completed += exchange.verify(&mut incoming, 3, completed, chunk).unwrap();
             }
-            assert_eq!((answered, incoming.is_partial()), (12, false), "pieces of {cut}");
+            assert_eq!((completed, incoming.is_partial()), (12, false), "pieces of {chunk_size}");
         }
         bytes[25] ^= 1;
-        let wrong = exchange.take(&mut Incoming::default(), 3, 2, &bytes);
-        assert_eq!(wrong, Err((Trouble::WrongByte, 25)));
-        let other_connection = exchange.take(&mut Incoming::default(), 4, 2, &bytes);
+        let corrupted = exchange.verify(&mut Incoming::default(), 3, 2, &bytes);
+        assert_eq!(corrupted, Err((RunError::DataMismatch, 25)));
+        let other_connection = exchange.verify(&mut Incoming::default(), 4, 2, &bytes);
         assert!(other_connection.is_err());
     }
 }

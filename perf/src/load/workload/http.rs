@@ -1,6 +1,6 @@
 //! The subset of HTTP/1.1 (RFC 9112) for a client that fetches one path repeatedly.
 
-use crate::load::trouble::{HttpTrouble, Trouble};
+use crate::load::errors::{HttpError, RunError};
 
 /// Longest head of a response.
 const MAX_HEAD: usize = 16 << 10;
@@ -65,35 +65,39 @@ impl Http {
     ///
     /// # Errors
     /// The error, and an offset in `bytes` at or after it.
-    pub fn take(&mut self, incoming: &mut Incoming, bytes: &[u8]) -> Result<u64, (Trouble, usize)> {
+    pub fn verify(
+        &mut self,
+        incoming: &mut Incoming,
+        bytes: &[u8],
+    ) -> Result<u64, (RunError, usize)> {
         let mut complete = 0;
         let mut rest = bytes;
         while !rest.is_empty() {
             let at = bytes.len() - rest.len();
-            let trouble = |trouble| (trouble, at);
-            let begins = incoming.is_empty();
-            if begins
+            let error = |error| (error, at);
+            let at_response_start = incoming.is_empty();
+            if at_response_start
                 && !self.last.is_empty()
-                && let Some(behind) = rest.strip_prefix(&self.last[..])
+                && let Some(remainder) = rest.strip_prefix(&self.last[..])
             {
                 complete += 1;
-                rest = behind;
+                rest = remainder;
                 continue;
             }
             if incoming.body.is_none() {
-                let Some(behind) = take_head(incoming, rest).map_err(trouble)? else { break };
-                rest = behind;
+                let Some(remainder) = consume_head(incoming, rest).map_err(error)? else { break };
+                rest = remainder;
             }
             if let Some(pending) = &mut incoming.body {
-                rest = pending.take(rest);
+                rest = pending.consume(rest);
                 if pending.left == 0 {
                     let body = Body { len: pending.len, crc: pending.hasher.clone().finalize() };
                     incoming.body = None;
                     complete += 1;
                     if *self.body.get_or_insert(body) != body {
-                        return Err(trouble(Trouble::BodyDiffers));
+                        return Err(error(RunError::BodyDiffers));
                     }
-                    if begins {
+                    if at_response_start {
                         self.last.clear();
                         self.last.extend_from_slice(&bytes[at..bytes.len() - rest.len()]);
                     }
@@ -105,7 +109,7 @@ impl Http {
 }
 
 impl Pending {
-    fn take<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
+    fn consume<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
         let len = usize::try_from(self.left).unwrap_or(usize::MAX).min(bytes.len());
         self.hasher.update(&bytes[..len]);
         self.left -= len as u64;
@@ -114,26 +118,29 @@ impl Pending {
 }
 
 /// Consumes the head, or a part of it. Once it is complete, returns the bytes after it.
-fn take_head<'a>(incoming: &mut Incoming, bytes: &'a [u8]) -> Result<Option<&'a [u8]>, Trouble> {
-    let endless = Trouble::Http(HttpTrouble::EndlessHead);
-    let (len, behind) = if incoming.head.is_empty() {
+fn consume_head<'a>(
+    incoming: &mut Incoming,
+    bytes: &'a [u8],
+) -> Result<Option<&'a [u8]>, RunError> {
+    let too_long = RunError::Http(HttpError::HeadTooLong);
+    let (len, remainder) = if incoming.head.is_empty() {
         let Some(end) = end_of_head(bytes) else {
             incoming.head.extend_from_slice(bytes);
-            return if bytes.len() > MAX_HEAD { Err(endless) } else { Ok(None) };
+            return if bytes.len() > MAX_HEAD { Err(too_long) } else { Ok(None) };
         };
         (content_length(&bytes[..end])?, &bytes[end..])
     } else {
         let before = incoming.head.len();
         incoming.head.extend_from_slice(&bytes[..bytes.len().min(MAX_HEAD)]);
         let Some(end) = end_of_head(&incoming.head) else {
-            return if incoming.head.len() > MAX_HEAD { Err(endless) } else { Ok(None) };
+            return if incoming.head.len() > MAX_HEAD { Err(too_long) } else { Ok(None) };
         };
         let len = content_length(&incoming.head[..end])?;
         incoming.head.clear();
         (len, &bytes[end - before..])
     };
     incoming.body = Some(Pending { len, left: len, hasher: crc32fast::Hasher::new() });
-    Ok(Some(behind))
+    Ok(Some(remainder))
 }
 
 /// Where the head ends, the empty line included.
@@ -142,21 +149,21 @@ fn end_of_head(bytes: &[u8]) -> Option<usize> {
 }
 
 /// Checks the status of a head and returns the length of the body.
-fn content_length(head: &[u8]) -> Result<u64, Trouble> {
+fn content_length(head: &[u8]) -> Result<u64, RunError> {
     let mut lines = head.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
     let status_line = lines.next().unwrap_or_default();
-    let no_status = Trouble::Http(HttpTrouble::NoStatus);
+    let no_status = RunError::Http(HttpError::NoStatus);
     let version = status_line.strip_prefix(b"HTTP/1.").ok_or(no_status)?;
     match number(version.get(2..5).unwrap_or_default()) {
         Some(200) => {}
-        Some(status) => return Err(Trouble::Status(u16::try_from(status).unwrap_or(u16::MAX))),
+        Some(status) => return Err(RunError::Status(u16::try_from(status).unwrap_or(u16::MAX))),
         None => return Err(no_status),
     }
     lines
         .filter_map(|line| line.split_at_checked(line.iter().position(|byte| *byte == b':')?))
         .find(|(name, _)| name.eq_ignore_ascii_case(b"content-length"))
         .and_then(|(_, value)| number(value[1..].trim_ascii()))
-        .ok_or(Trouble::Http(HttpTrouble::NoLength))
+        .ok_or(RunError::Http(HttpError::NoLength))
 }
 
 fn number(digits: &[u8]) -> Option<u64> {
@@ -170,56 +177,56 @@ mod tests {
     const RESPONSE: &[u8] =
         b"HTTP/1.1 200 OK\r\nServer: x\r\ncontent-length:  5\r\nA: b\r\n\r\nhello";
 
-    fn take_in_pieces(bytes: &[u8], cut: usize) -> Result<u64, Trouble> {
+    fn verify_in_chunks(bytes: &[u8], chunk_size: usize) -> Result<u64, RunError> {
         let mut http = Http::new("h", "/", false);
         let mut incoming = Incoming::default();
         let mut complete = 0;
-        for piece in bytes.chunks(cut) {
-            complete += http.take(&mut incoming, piece).map_err(|(trouble, _)| trouble)?;
+        for chunk in bytes.chunks(chunk_size) {
+            complete += http.verify(&mut incoming, chunk).map_err(|(error, _)| error)?;
         }
         assert!(incoming.is_empty());
         Ok(complete)
     }
 
     #[test]
-    fn responses_complete_however_they_are_cut() {
+    fn responses_complete_for_any_chunk_size() {
         let three = RESPONSE.repeat(3);
-        for cut in 1..=three.len() {
-            assert_eq!(take_in_pieces(&three, cut), Ok(3), "pieces of {cut}");
+        for chunk_size in 1..=three.len() {
+            assert_eq!(verify_in_chunks(&three, chunk_size), Ok(3), "pieces of {chunk_size}");
         }
         let empty = b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n".repeat(2);
-        for cut in 1..=empty.len() {
-            assert_eq!(take_in_pieces(&empty, cut), Ok(2), "pieces of {cut}");
+        for chunk_size in 1..=empty.len() {
+            assert_eq!(verify_in_chunks(&empty, chunk_size), Ok(2), "pieces of {chunk_size}");
         }
     }
 
     #[test]
-    fn heads_may_change_while_bodies_stay() {
+    fn headers_may_differ_if_bodies_match() {
         let later: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nDate: later\r\n\r\nhello";
         let all = [RESPONSE, RESPONSE, later, RESPONSE, later, later].concat();
-        for cut in [1, 50, all.len()] {
-            assert_eq!(take_in_pieces(&all, cut), Ok(6), "pieces of {cut}");
+        for chunk_size in [1, 50, all.len()] {
+            assert_eq!(verify_in_chunks(&all, chunk_size), Ok(6), "pieces of {chunk_size}");
         }
     }
 
     #[test]
-    fn what_is_not_the_expected_response_is_reported() {
+    fn unexpected_responses_are_reported() {
         let mut other = RESPONSE.repeat(2);
         *other.last_mut().unwrap() = b'0';
-        assert_eq!(take_in_pieces(&other, 7), Err(Trouble::BodyDiffers));
-        assert_eq!(take_in_pieces(&other, 100), Err(Trouble::BodyDiffers));
+        assert_eq!(verify_in_chunks(&other, 7), Err(RunError::BodyDiffers));
+        assert_eq!(verify_in_chunks(&other, 100), Err(RunError::BodyDiffers));
         let status = b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n";
-        assert_eq!(take_in_pieces(status, 100), Err(Trouble::Status(404)));
+        assert_eq!(verify_in_chunks(status, 100), Err(RunError::Status(404)));
         let no_length = b"HTTP/1.1 200 OK\r\n\r\n";
-        assert_eq!(take_in_pieces(no_length, 5), Err(Trouble::Http(HttpTrouble::NoLength)));
+        assert_eq!(verify_in_chunks(no_length, 5), Err(RunError::Http(HttpError::NoLength)));
         let echo = b"GET / HTTP/1.1\r\n\r\n";
-        assert_eq!(take_in_pieces(echo, 100), Err(Trouble::Http(HttpTrouble::NoStatus)));
+        assert_eq!(verify_in_chunks(echo, 100), Err(RunError::Http(HttpError::NoStatus)));
         let endless = vec![b'a'; MAX_HEAD * 2];
-        assert_eq!(take_in_pieces(&endless, 100), Err(Trouble::Http(HttpTrouble::EndlessHead)));
+        assert_eq!(verify_in_chunks(&endless, 100), Err(RunError::Http(HttpError::HeadTooLong)));
     }
 
     #[test]
-    fn request_asks_to_close_if_it_is_the_only_one() {
+    fn single_request_includes_connection_close() {
         let http = Http::new("10.0.0.1", "/a", true);
         let text = std::str::from_utf8(http.last_bytes(http.request_len())).unwrap();
         assert_eq!(text, "GET /a HTTP/1.1\r\nHost: 10.0.0.1\r\nConnection: close\r\n\r\n");

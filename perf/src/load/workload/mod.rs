@@ -25,7 +25,7 @@ pub trait Workload {
 
     /// Does a bounded share of the work that is due at `context.now_ns`. Returns the next deadline,
     /// or `u64::MAX` if only a notice brings more work.
-    fn due<T: Transport>(&mut self, context: &mut Context<T>) -> u64;
+    fn run_due<T: Transport>(&mut self, context: &mut Context<T>) -> u64;
 
     /// Checks acknowledgments and stalls, which raise no events. Called ten times a second.
     fn inspect<T: Transport>(&mut self, context: &mut Context<T>);
@@ -40,20 +40,20 @@ pub trait Workload {
     fn stop(&mut self, now_ns: u64);
 
     /// Abandons and counts the unanswered requests, some time after the stop.
-    fn give_up<T: Transport>(&mut self, context: &mut Context<T>);
+    fn abandon_outstanding<T: Transport>(&mut self, context: &mut Context<T>);
 
-    /// Starts the final liveness check; each call of [`due`](Self::due) checks more connections.
+    /// Starts the final liveness check; each call of [`run_due`](Self::due) checks more connections.
     /// Returns false if this load has no such check.
     fn verify(&mut self) -> bool {
         false
     }
 
     /// Reports each connection's longest stall in nanoseconds, since the start or
-    /// [`forget_stalls`](Self::forget_stalls). Skips connections that never expected progress.
+    /// [`reset_stalls`](Self::forget_stalls). Skips connections that never expected progress.
     fn stalls(&self, now_ns: u64, is_open: &dyn Fn(Index) -> bool, report: &mut dyn FnMut(u64));
 
     /// Resets the longest stalls. An ongoing stall keeps its length.
-    fn forget_stalls(&mut self);
+    fn reset_stalls(&mut self);
 
     /// Connections that have passed the liveness check.
     fn verified(&self) -> u64 {
@@ -61,7 +61,7 @@ pub trait Workload {
     }
 
     /// What the user should know beside the numbers.
-    fn remarks(&self) -> Vec<String> {
+    fn warnings(&self) -> Vec<String> {
         Vec::new()
     }
 }

@@ -2,17 +2,17 @@
 
 use super::exchange::{Exchange, Incoming};
 use super::{Context, Index, Notice, Transport, Workload};
+use crate::load::errors::RunError;
 use crate::load::meter::Meter;
 use crate::load::schedule::Schedule;
 use crate::load::transport::{Events, Stream};
-use crate::load::trouble::Trouble;
 
 /// First requests sent, or requests of a schedule, before the transport is polled again.
-const AT_ONCE: u32 = 64;
+const BATCH_SIZE: u32 = 64;
 /// Concurrent liveness checks.
-const VERIFIED_AT_ONCE: u64 = 1024;
+const MAX_LIVENESS_CHECKS: u64 = 1024;
 /// Connections looked at in one inspection.
-const INSPECTED: u32 = 4096;
+const INSPECT_BATCH: u32 = 4096;
 
 /// When requests begin.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -50,9 +50,9 @@ pub struct Rpc {
     sent_ns: Vec<u64>,
     stage: Stage,
     /// Requests begun, or due in an open loop.
-    handed_out: u64,
+    issued: u64,
     /// Requests due and not begun, of open connections.
-    owed: u64,
+    backlog: u64,
     /// Requests begun and not answered, of open connections.
     waiting: u64,
     /// Requests that were due and could not be sent before the end.
@@ -78,9 +78,9 @@ struct Connection {
     /// Requests that may begin; in a closed loop more than ever will.
     due: u64,
     /// Requests whose first byte was written.
-    begun: u64,
+    started: u64,
     /// Responses that came in full.
-    answered: u64,
+    completed: u64,
     /// Time of the last progress.
     progress_ns: u64,
     longest_stall_ns: u64,
@@ -99,8 +99,8 @@ impl Rpc {
             connections: (0..count).map(|_| Connection::default()).collect(),
             sent_ns: vec![0; count * config.pipeline as usize],
             stage: Stage::Idle,
-            handed_out: 0,
-            owed: 0,
+            issued: 0,
+            backlog: 0,
             waiting: 0,
             unsent: 0,
             inspected: 0,
@@ -116,15 +116,15 @@ impl Rpc {
             Stage::Scheduled(schedule, _) => {
                 schedule.due_ns(number * u64::from(self.config.connections) + u64::from(index))
             }
-            _ => self.sent_ns[self.ring(index, number)],
+            _ => self.sent_ns[self.ring_index(index, number)],
         }
     }
 
     #[inline]
-    fn ring(&self, index: Index, number: u64) -> usize {
+    fn ring_index(&self, index: Index, number: u64) -> usize {
         let depth = self.config.pipeline as usize;
-        let place = if depth == 1 { 0 } else { (number % depth as u64) as usize };
-        index as usize * depth + place
+        let slot = if depth == 1 { 0 } else { (number % depth as u64) as usize };
+        index as usize * depth + slot
     }
 
     /// Reads what came, and sends what may be sent.
@@ -132,36 +132,36 @@ impl Rpc {
     fn serve<T: Transport>(&mut self, context: &mut Context<T>, index: Index) {
         let Some(mut stream) = context.transport.stream(index) else { return };
         let connection = &mut self.connections[index as usize];
-        let before = connection.answered;
-        let mut trouble = None;
-        let mut came = 0;
+        let before = connection.completed;
+        let mut error = None;
+        let mut received = 0;
         let exchange = &mut self.exchange;
         stream.read(|bytes| {
-            if trouble.is_none() {
-                let number = connection.answered;
-                match exchange.take(&mut connection.incoming, index, number, bytes) {
-                    Ok(complete) => connection.answered += complete,
-                    Err((kind, at)) => trouble = Some((kind, came + at as u64)),
+            if error.is_none() {
+                let number = connection.completed;
+                match exchange.verify(&mut connection.incoming, index, number, bytes) {
+                    Ok(complete) => connection.completed += complete,
+                    Err((kind, at)) => error = Some((kind, received + at as u64)),
                 }
             }
-            came += bytes.len() as u64;
+            received += bytes.len() as u64;
         });
-        let answered = connection.answered;
+        let completed = connection.completed;
         let is_partial = connection.incoming.is_partial();
-        if answered + u64::from(is_partial) > connection.begun {
-            trouble = trouble.or(Some((Trouble::TooMuch, came)));
+        if completed + u64::from(is_partial) > connection.started {
+            error = error.or(Some((RunError::ExcessData, received)));
         }
-        if let Some((kind, at)) = trouble {
+        if let Some((kind, at)) = error {
             drop(stream);
-            connection.answered = before;
-            self.lost(&mut context.meter, context.now_ns, index);
+            connection.completed = before;
+            self.abandon_requests(&mut context.meter, context.now_ns, index);
             let position = before * u64::from(self.exchange.request_len()) + at;
             context.reset_with(index, kind, position);
             return;
         }
-        if came > 0 {
+        if received > 0 {
             context.last_received_ns = context.now_ns;
-            context.meter.received(came);
+            context.meter.received(received);
             self.progress(&mut context.meter, context.now_ns, index, before);
         }
         self.send(&mut stream, &mut context.meter, context.now_ns, index);
@@ -171,18 +171,18 @@ impl Rpc {
     #[inline]
     fn progress(&mut self, meter: &mut Meter, now_ns: u64, index: Index, before: u64) {
         let expected_ns = self.intended_ns(index, before);
-        let answered = self.connections[index as usize].answered;
-        for number in before..answered {
-            meter.answered(now_ns.saturating_sub(self.intended_ns(index, number)));
+        let completed = self.connections[index as usize].completed;
+        for number in before..completed {
+            meter.completed(now_ns.saturating_sub(self.intended_ns(index, number)));
         }
-        self.waiting -= answered - before;
+        self.waiting -= completed - before;
         let connection = &mut self.connections[index as usize];
         let gap_ns = now_ns.saturating_sub(expected_ns.max(connection.progress_ns));
         connection.longest_stall_ns = connection.longest_stall_ns.max(gap_ns);
         connection.progress_ns = now_ns;
         meter.stalled(gap_ns);
         if let Stage::Verifying(_) = self.stage
-            && answered == connection.due
+            && completed == connection.due
         {
             self.verified += 1;
         }
@@ -194,32 +194,32 @@ impl Rpc {
         loop {
             let connection = &self.connections[index as usize];
             if connection.left == 0 {
-                let in_flight = connection.begun - connection.answered;
-                let may_begin = connection.begun < connection.due
+                let in_flight = connection.started - connection.completed;
+                let may_begin = connection.started < connection.due
                     && in_flight < u64::from(self.config.pipeline)
-                    && self.may_hand_out();
+                    && self.may_issue();
                 if !may_begin {
                     return;
                 }
                 self.begin_request(now_ns, index);
             }
             let connection = &mut self.connections[index as usize];
-            let number = connection.begun - 1;
-            let took = self.exchange.write(stream, index, number, connection.left);
-            connection.left -= took;
-            meter.sent(took.into());
+            let number = connection.started - 1;
+            let written = self.exchange.write(stream, index, number, connection.left);
+            connection.left -= written;
+            meter.sent(written.into());
             if connection.left > 0 {
                 return;
             }
         }
     }
 
-    fn may_hand_out(&self) -> bool {
+    fn may_issue(&self) -> bool {
         match self.stage {
             Stage::Scheduled(..) => self.stopped_ns.is_none(),
             Stage::Verifying(_) => true,
             Stage::Idle | Stage::Starting(_) => {
-                self.stopped_ns.is_none() && self.handed_out < self.limit()
+                self.stopped_ns.is_none() && self.issued < self.limit()
             }
         }
     }
@@ -230,17 +230,17 @@ impl Rpc {
 
     #[inline]
     fn begin_request(&mut self, now_ns: u64, index: Index) {
-        let number = self.connections[index as usize].begun;
+        let number = self.connections[index as usize].started;
         match self.stage {
-            Stage::Scheduled(..) => self.owed -= 1,
+            Stage::Scheduled(..) => self.backlog -= 1,
             _ => {
-                let place = self.ring(index, number);
-                self.sent_ns[place] = now_ns;
-                self.handed_out += 1;
+                let slot = self.ring_index(index, number);
+                self.sent_ns[slot] = now_ns;
+                self.issued += 1;
             }
         }
         let connection = &mut self.connections[index as usize];
-        connection.begun += 1;
+        connection.started += 1;
         connection.left = self.exchange.request_len();
         self.waiting += 1;
     }
@@ -252,34 +252,34 @@ impl Rpc {
     }
 
     /// Stops waiting for a connection that is over or about to end.
-    fn lost(&mut self, meter: &mut Meter, now_ns: u64, index: Index) {
+    fn abandon_requests(&mut self, meter: &mut Meter, now_ns: u64, index: Index) {
         let connection = &self.connections[index as usize];
-        let (begun, answered) = (connection.begun, connection.answered);
-        for number in answered..begun {
-            meter.unanswered(now_ns.saturating_sub(self.intended_ns(index, number)));
+        let (started, completed) = (connection.started, connection.completed);
+        for number in completed..started {
+            meter.abandoned(now_ns.saturating_sub(self.intended_ns(index, number)));
         }
-        self.waiting -= begun - answered;
+        self.waiting -= started - completed;
         if let Stage::Scheduled(..) = self.stage {
-            self.owed -= connection.due - begun;
+            self.backlog -= connection.due - started;
         }
         let connection = &mut self.connections[index as usize];
-        (connection.due, connection.begun, connection.left) = (answered, answered, 0);
+        (connection.due, connection.started, connection.left) = (completed, completed, 0);
     }
 
     /// The length of an open connection's ongoing stall.
     fn current_stall_ns(&self, now_ns: u64, index: Index) -> u64 {
         let connection = &self.connections[index as usize];
-        let is_owed =
-            matches!(self.stage, Stage::Scheduled(..)) && connection.due > connection.begun;
-        if connection.begun == connection.answered && !is_owed {
+        let has_backlog =
+            matches!(self.stage, Stage::Scheduled(..)) && connection.due > connection.started;
+        if connection.started == connection.completed && !has_backlog {
             return 0;
         }
-        let expected_ns = self.intended_ns(index, connection.answered);
+        let expected_ns = self.intended_ns(index, connection.completed);
         now_ns.saturating_sub(expected_ns.max(connection.progress_ns))
     }
 
-    fn start_some<T: Transport>(&mut self, context: &mut Context<T>, from: Index) -> u64 {
-        let end = from.saturating_add(AT_ONCE).min(self.config.connections);
+    fn start_batch<T: Transport>(&mut self, context: &mut Context<T>, from: Index) -> u64 {
+        let end = from.saturating_add(BATCH_SIZE).min(self.config.connections);
         self.stage = Stage::Starting(end);
         for index in from..end {
             if context.is_open(index) {
@@ -296,20 +296,20 @@ impl Rpc {
         schedule: Schedule,
         mut index: Index,
     ) -> u64 {
-        for _ in 0..AT_ONCE {
-            if self.handed_out >= self.limit() || self.stopped_ns.is_some() {
+        for _ in 0..BATCH_SIZE {
+            if self.issued >= self.limit() || self.stopped_ns.is_some() {
                 return u64::MAX;
             }
-            let due_ns = schedule.due_ns(self.handed_out);
+            let due_ns = schedule.due_ns(self.issued);
             if due_ns > context.now_ns {
                 return due_ns;
             }
-            self.handed_out += 1;
+            self.issued += 1;
             let next = if index + 1 == self.config.connections { 0 } else { index + 1 };
             self.stage = Stage::Scheduled(schedule, next);
             if context.is_open(index) {
                 self.connections[index as usize].due += 1;
-                self.owed += 1;
+                self.backlog += 1;
                 self.send_on(context, index);
             }
             index = next;
@@ -317,12 +317,12 @@ impl Rpc {
         context.now_ns
     }
 
-    fn verify_some<T: Transport>(&mut self, context: &mut Context<T>, from: Index) -> u64 {
+    fn verify_batch<T: Transport>(&mut self, context: &mut Context<T>, from: Index) -> u64 {
         let mut index = from;
-        while index < self.config.connections && self.waiting < VERIFIED_AT_ONCE {
+        while index < self.config.connections && self.waiting < MAX_LIVENESS_CHECKS {
             if context.is_open(index) {
                 let connection = &mut self.connections[index as usize];
-                connection.due = connection.begun + 1;
+                connection.due = connection.started + 1;
                 self.send_on(context, index);
             }
             index += 1;
@@ -351,8 +351,8 @@ impl Workload for Rpc {
     #[inline]
     fn notice<T: Transport>(&mut self, context: &mut Context<T>, notice: Notice) {
         let index = notice.index;
-        if notice.events.has(Events::OVER) {
-            self.lost(&mut context.meter, context.now_ns, index);
+        if notice.events.has(Events::CLOSED) {
+            self.abandon_requests(&mut context.meter, context.now_ns, index);
             return;
         }
         if notice.events.has(Events::READABLE.and(Events::WRITABLE)) {
@@ -362,27 +362,27 @@ impl Workload for Rpc {
             // Unread bytes before the FIN still count.
             self.serve(context, index);
             if context.is_open(index) {
-                let answered = self.connections[index as usize].answered;
-                self.lost(&mut context.meter, context.now_ns, index);
-                let position = answered * u64::from(self.exchange.request_len());
-                context.reset_with(index, Trouble::ClosedEarly, position);
+                let completed = self.connections[index as usize].completed;
+                self.abandon_requests(&mut context.meter, context.now_ns, index);
+                let position = completed * u64::from(self.exchange.request_len());
+                context.reset_with(index, RunError::ClosedEarly, position);
             }
         }
     }
 
-    fn due<T: Transport>(&mut self, context: &mut Context<T>) -> u64 {
+    fn run_due<T: Transport>(&mut self, context: &mut Context<T>) -> u64 {
         match self.stage {
             Stage::Starting(from) if from < self.config.connections => {
-                self.start_some(context, from)
+                self.start_batch(context, from)
             }
             Stage::Scheduled(schedule, next) => self.send_scheduled(context, schedule, next),
-            Stage::Verifying(from) => self.verify_some(context, from),
+            Stage::Verifying(from) => self.verify_batch(context, from),
             Stage::Idle | Stage::Starting(_) => u64::MAX,
         }
     }
 
     fn inspect<T: Transport>(&mut self, context: &mut Context<T>) {
-        for _ in 0..INSPECTED.min(self.config.connections) {
+        for _ in 0..INSPECT_BATCH.min(self.config.connections) {
             let index = self.inspected;
             self.inspected = (index + 1) % self.config.connections;
             if context.is_open(index) {
@@ -396,32 +396,33 @@ impl Workload for Rpc {
     }
 
     fn is_complete(&self) -> bool {
-        self.handed_out >= self.limit() && self.waiting == 0 && self.owed == 0
+        self.issued >= self.limit() && self.waiting == 0 && self.backlog == 0
     }
 
     fn stop(&mut self, now_ns: u64) {
         self.stopped_ns = Some(now_ns);
     }
 
-    fn give_up<T: Transport>(&mut self, context: &mut Context<T>) {
+    fn abandon_outstanding<T: Transport>(&mut self, context: &mut Context<T>) {
         let stopped_ns = self.stopped_ns.unwrap_or(context.now_ns);
         for index in 0..self.config.connections {
             if !context.is_open(index) {
                 continue;
             }
             let connection = &self.connections[index as usize];
-            let (due, begun, answered) = (connection.due, connection.begun, connection.answered);
-            context.tally.add_many(Trouble::Unanswered, begun - answered, None);
-            for number in answered..begun {
+            let (due, started, completed) =
+                (connection.due, connection.started, connection.completed);
+            context.tally.add_many(RunError::NoResponse, started - completed, None);
+            for number in completed..started {
                 let waited_ns = context.now_ns.saturating_sub(self.intended_ns(index, number));
-                context.meter.unanswered(waited_ns);
+                context.meter.abandoned(waited_ns);
             }
             if let Stage::Scheduled(..) = self.stage {
-                for number in begun..due {
+                for number in started..due {
                     let waited_ns = stopped_ns.saturating_sub(self.intended_ns(index, number));
-                    context.meter.unanswered(waited_ns);
+                    context.meter.abandoned(waited_ns);
                 }
-                self.unsent += due - begun;
+                self.unsent += due - started;
             }
         }
     }
@@ -447,20 +448,20 @@ impl Workload for Rpc {
         }
     }
 
-    fn forget_stalls(&mut self) {
+    fn reset_stalls(&mut self) {
         for connection in &mut self.connections {
             connection.longest_stall_ns = 0;
         }
     }
 
-    fn remarks(&self) -> Vec<String> {
-        let remark = || {
+    fn warnings(&self) -> Vec<String> {
+        let warning = || {
             format!(
                 "the target did not keep up with the rate: {} requests that were due had not been \
                  sent at the end; they count in the latencies with the time until then",
                 self.unsent
             )
         };
-        (self.unsent > 0).then(remark).into_iter().collect()
+        (self.unsent > 0).then(warning).into_iter().collect()
     }
 }

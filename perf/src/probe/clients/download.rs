@@ -2,9 +2,9 @@
 
 use crate::cli::probe::DownloadArgs;
 use crate::probe::bytes::verify_pattern;
-use crate::probe::clients::{BURSTS, Client, Interest, Tools};
+use crate::probe::clients::{Client, IO_BUDGET, Interest, SharedState};
 use crate::probe::connection::Connection;
-use crate::probe::pace::Pace;
+use crate::probe::pace::RateLimiter;
 
 /// One downloading connection.
 #[derive(Debug)]
@@ -15,7 +15,7 @@ pub struct Download {
     offset: u64,
     /// What is left of the request line.
     request: Vec<u8>,
-    pace: Pace,
+    pace: RateLimiter,
     stopping: bool,
 }
 
@@ -27,36 +27,36 @@ impl Download {
             total: args.bytes,
             offset: args.offset,
             request: request.into_bytes(),
-            pace: Pace::new(args.rate),
+            pace: RateLimiter::new(args.rate),
             stopping: false,
         }
     }
 
-    fn read(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
-        for _ in 0..BURSTS {
-            let most = usize::try_from(self.pace.allows(now_us)).unwrap_or(usize::MAX);
-            let most = most.min(tools.buffer.len());
-            if most == 0 {
+    fn read(&mut self, connection: &mut Connection, now_us: u64, shared: &mut SharedState) {
+        for _ in 0..IO_BUDGET {
+            let max_len = usize::try_from(self.pace.available(now_us)).unwrap_or(usize::MAX);
+            let max_len = max_len.min(shared.buffer.len());
+            if max_len == 0 {
                 return;
             }
             let complete = self.total == Some(connection.record.bytes);
             let verify = |at, bytes: &[u8]| verify_pattern(self.offset.wrapping_add(at), bytes);
-            let buffer = &mut tools.buffer[..most];
+            let buffer = &mut shared.buffer[..max_len];
             let Some(len) = connection.receive(now_us, buffer, complete, verify) else { return };
-            self.pace.moved(len);
+            self.pace.consume(len);
             connection.count(now_us, len, self.total.unwrap_or(u64::MAX));
         }
     }
 }
 
 impl Client for Download {
-    fn advance(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
+    fn advance(&mut self, connection: &mut Connection, now_us: u64, shared: &mut SharedState) {
         if !self.request.is_empty() {
-            let taken = connection.write(now_us, &self.request);
-            self.request.drain(..taken);
+            let accepted = connection.write(now_us, &self.request);
+            self.request.drain(..accepted);
         }
         connection.record.stall.expect(now_us);
-        self.read(connection, now_us, tools);
+        self.read(connection, now_us, shared);
         // An endless download succeeds once it has received anything.
         if self.stopping && self.total.is_none() && connection.record.bytes > 0 {
             connection.finish(now_us);
@@ -68,11 +68,11 @@ impl Client for Download {
     }
 
     fn interest(&self) -> Interest {
-        let read = self.pace.waits_until_us().is_none();
+        let read = self.pace.blocked_until_us().is_none();
         Interest { read, write: !self.request.is_empty() }
     }
 
     fn wake_at_us(&self) -> Option<u64> {
-        self.pace.waits_until_us()
+        self.pace.blocked_until_us()
     }
 }

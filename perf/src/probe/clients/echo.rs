@@ -2,7 +2,7 @@
 
 use crate::cli::probe::EchoArgs;
 use crate::probe::bytes::Noise;
-use crate::probe::clients::{BURSTS, Client, Interest, Tools};
+use crate::probe::clients::{Client, IO_BUDGET, Interest, SharedState};
 use crate::probe::connection::{Connection, Failure};
 
 /// An interactive client. Message k starts at byte `k * size` and is due at `first_due_us + k *
@@ -62,15 +62,15 @@ impl Echo {
         }
     }
 
-    fn write(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
+    fn write(&mut self, connection: &mut Connection, now_us: u64, shared: &mut SharedState) {
         let due = self.due * self.size;
         while self.written < due {
-            let len = (due - self.written).min(tools.buffer.len() as u64);
-            let chunk = &mut tools.buffer[..usize::try_from(len).expect("within the buffer")];
+            let len = (due - self.written).min(shared.buffer.len() as u64);
+            let chunk = &mut shared.buffer[..usize::try_from(len).expect("within the buffer")];
             self.noise.fill(self.written, chunk);
-            let taken = connection.write(now_us, chunk);
-            self.written += taken as u64;
-            if taken < chunk.len() {
+            let accepted = connection.write(now_us, chunk);
+            self.written += accepted as u64;
+            if accepted < chunk.len() {
                 break;
             }
         }
@@ -81,19 +81,19 @@ impl Echo {
         }
     }
 
-    fn read(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
-        for _ in 0..BURSTS {
+    fn read(&mut self, connection: &mut Connection, now_us: u64, shared: &mut SharedState) {
+        for _ in 0..IO_BUDGET {
             let verify = |at, bytes: &[u8]| self.noise.verify(at, bytes);
-            let received = connection.receive(now_us, &mut tools.buffer, self.shut_down, verify);
+            let received = connection.receive(now_us, &mut shared.buffer, self.shut_down, verify);
             let Some(len) = received else { return };
             let complete_before = self.read / self.size;
             self.read += len as u64;
             if self.read > self.written {
-                return connection.fail(now_us, Failure::Late { at: self.written });
+                return connection.fail(now_us, Failure::ExcessData { at: self.written });
             }
             for message in complete_before..self.read / self.size {
                 let due_us = self.due_us(message).unwrap_or(now_us);
-                tools.latency.record(now_us.saturating_sub(due_us));
+                shared.latency.record(now_us.saturating_sub(due_us));
             }
             connection.record.bytes = self.read;
             if self.read == self.due * self.size {
@@ -106,11 +106,11 @@ impl Echo {
 }
 
 impl Client for Echo {
-    fn advance(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
+    fn advance(&mut self, connection: &mut Connection, now_us: u64, shared: &mut SharedState) {
         self.count_due(now_us);
         // Read first: `now_us` is too early for the echo of a message sent in this call.
-        self.read(connection, now_us, tools);
-        self.write(connection, now_us, tools);
+        self.read(connection, now_us, shared);
+        self.write(connection, now_us, shared);
         if self.stopping && !self.shut_down && self.read == self.due * self.size {
             self.shut_down = true;
             connection.shut_down(now_us);

@@ -13,8 +13,8 @@ use crate::system::queue_depth::QueueDepth;
 /// The task of one connection. The event loop opens the connection; a client never blocks.
 pub trait Client {
     /// Creates the tools of a run with this kind of client.
-    fn tools() -> anyhow::Result<Tools> {
-        Ok(Tools::new())
+    fn shared_state() -> anyhow::Result<SharedState> {
+        Ok(SharedState::new())
     }
 
     /// When the SYN is due; a stall counts from then. `None`: at the start, and the handshake is
@@ -30,7 +30,7 @@ pub trait Client {
 
     /// Reads and writes on an open connection. Called when the socket is ready, and at
     /// [`wake_at_us`](Self::wake_at_us).
-    fn advance(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools);
+    fn advance(&mut self, connection: &mut Connection, now_us: u64, shared: &mut SharedState);
 
     /// The run is over: start nothing new, and finish when all outstanding bytes have arrived.
     fn stop(&mut self, connection: &mut Connection, now_us: u64);
@@ -53,7 +53,7 @@ pub struct Interest {
 
 /// What all clients of a run share.
 #[derive(Debug)]
-pub struct Tools {
+pub struct SharedState {
     /// For bytes that are read or about to be written.
     pub buffer: Vec<u8>,
     /// Latencies of whatever the command measures.
@@ -61,23 +61,23 @@ pub struct Tools {
     /// For uploads.
     pub queue_depth: Option<QueueDepth>,
     /// Connections that were opened and answered once.
-    pub answered: u32,
+    pub ready: u32,
 }
 
-impl Tools {
+impl SharedState {
     /// Bytes that one call reads or writes at a time.
     const BUFFER_BYTES: usize = 256 << 10;
 
     /// An empty buffer and an empty histogram.
-    pub fn new() -> Tools {
-        Tools {
-            buffer: vec![0; Tools::BUFFER_BYTES],
+    pub fn new() -> SharedState {
+        SharedState {
+            buffer: vec![0; SharedState::BUFFER_BYTES],
             latency: Latency::new(),
             queue_depth: None,
-            answered: 0,
+            ready: 0,
         }
     }
 }
 
 /// The most reads or writes in one call, for fairness.
-pub const BURSTS: usize = 8;
+pub const IO_BUDGET: usize = 8;

@@ -2,7 +2,7 @@
 
 use crate::cli::probe::{Common, ConnectArgs, IdleArgs};
 use crate::probe::bytes::Noise;
-use crate::probe::clients::{Client, Interest, Tools};
+use crate::probe::clients::{Client, Interest, SharedState};
 use crate::probe::connection::{Connection, Failure};
 
 /// Bytes of a message.
@@ -17,14 +17,14 @@ pub struct Ping {
     /// Bytes to send so far: one message, or two.
     goal: u64,
     written: u64,
-    answered: bool,
-    second: Second,
+    first_echo_received: bool,
+    second: SecondMessage,
     shut_down: bool,
 }
 
 /// Whether there is a second message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Second {
+enum SecondMessage {
     /// No. The time from the due SYN to the echo is measured.
     Never,
     /// This long after the stop.
@@ -39,22 +39,22 @@ impl Ping {
     /// Number `index` of many that stay open.
     pub fn twice(args: &IdleArgs, index: u32) -> Ping {
         let offset_us = u64::from(index) * 1_000_000 / args.ramp;
-        Ping::new(&args.common, index, offset_us, Second::AfterStop(offset_us))
+        Ping::new(&args.common, index, offset_us, SecondMessage::AfterStop(offset_us))
     }
 
     /// Number `index` of many that come and go.
     pub fn once(args: &ConnectArgs, index: u32) -> Ping {
         let start_us = u64::from(index) * args.interval * 1000;
-        Ping::new(&args.common, index, start_us, Second::Never)
+        Ping::new(&args.common, index, start_us, SecondMessage::Never)
     }
 
-    fn new(common: &Common, index: u32, start_us: u64, second: Second) -> Ping {
+    fn new(common: &Common, index: u32, start_us: u64, second: SecondMessage) -> Ping {
         Ping {
             noise: Noise::new(common.seed, index),
             start_us,
             goal: MESSAGE_BYTES,
             written: 0,
-            answered: false,
+            first_echo_received: false,
             second,
             shut_down: false,
         }
@@ -69,26 +69,31 @@ impl Ping {
         }
     }
 
-    fn read(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
+    fn read(&mut self, connection: &mut Connection, now_us: u64, shared: &mut SharedState) {
         let verify = |at, bytes: &[u8]| self.noise.verify(at, bytes);
-        let received = connection.receive(now_us, &mut tools.buffer, self.shut_down, verify);
+        let received = connection.receive(now_us, &mut shared.buffer, self.shut_down, verify);
         let Some(len) = received else { return };
         connection.count(now_us, len, self.written);
-        if connection.record.bytes == self.goal && !connection.is_over() {
+        if connection.record.bytes == self.goal && !connection.is_closed() {
             connection.record.stall.satisfied(now_us);
-            self.all_came_back(connection, now_us, tools);
+            self.on_echo_complete(connection, now_us, shared);
         }
     }
 
-    fn all_came_back(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
-        if !self.answered {
-            self.answered = true;
-            tools.answered += 1;
+    fn on_echo_complete(
+        &mut self,
+        connection: &mut Connection,
+        now_us: u64,
+        shared: &mut SharedState,
+    ) {
+        if !self.first_echo_received {
+            self.first_echo_received = true;
+            shared.ready += 1;
         }
-        if self.second == Second::Never {
-            tools.latency.record(now_us.saturating_sub(self.start_us));
+        if self.second == SecondMessage::Never {
+            shared.latency.record(now_us.saturating_sub(self.start_us));
         }
-        if matches!(self.second, Second::Never | Second::Sent) {
+        if matches!(self.second, SecondMessage::Never | SecondMessage::Sent) {
             self.shut_down = true;
             connection.shut_down(now_us);
             connection.record.stall.expect(now_us);
@@ -101,30 +106,32 @@ impl Client for Ping {
         Some(self.start_us)
     }
 
-    fn advance(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
-        if let Second::At(due_us) = self.second
+    fn advance(&mut self, connection: &mut Connection, now_us: u64, shared: &mut SharedState) {
+        if let SecondMessage::At(due_us) = self.second
             && now_us >= due_us
         {
-            self.second = Second::Sent;
+            self.second = SecondMessage::Sent;
             self.goal = 2 * MESSAGE_BYTES;
             connection.record.stall.expect(due_us);
         }
         // Read first: `now_us` is too early for the echo of a message sent in this call.
-        self.read(connection, now_us, tools);
+        self.read(connection, now_us, shared);
         self.write(connection, now_us);
     }
 
     fn stop(&mut self, connection: &mut Connection, now_us: u64) {
         match self.second {
-            Second::AfterStop(_) if connection.is_new() => {
+            SecondMessage::AfterStop(_) if connection.is_new() => {
                 connection.fail(now_us, Failure::Unfinished);
             }
-            Second::AfterStop(after_us) => self.second = Second::At(now_us + after_us),
+            SecondMessage::AfterStop(after_us) => {
+                self.second = SecondMessage::At(now_us + after_us)
+            }
             // A connection that is not due yet never will be; one that is late will be opened.
-            Second::Never if connection.is_new() && now_us < self.start_us => {
+            SecondMessage::Never if connection.is_new() && now_us < self.start_us => {
                 connection.finish(now_us);
             }
-            Second::Never | Second::At(_) | Second::Sent => {}
+            SecondMessage::Never | SecondMessage::At(_) | SecondMessage::Sent => {}
         }
     }
 
@@ -134,7 +141,7 @@ impl Client for Ping {
 
     fn wake_at_us(&self) -> Option<u64> {
         match self.second {
-            Second::At(due_us) => Some(due_us),
+            SecondMessage::At(due_us) => Some(due_us),
             _ => None,
         }
     }

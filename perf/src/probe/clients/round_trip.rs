@@ -2,9 +2,9 @@
 
 use crate::cli::probe::{HalfcloseArgs, UploadEchoArgs};
 use crate::probe::bytes::Noise;
-use crate::probe::clients::{BURSTS, Client, Interest, Tools};
+use crate::probe::clients::{Client, IO_BUDGET, Interest, SharedState};
 use crate::probe::connection::Connection;
-use crate::probe::pace::Pace;
+use crate::probe::pace::RateLimiter;
 
 /// A small receive buffer leaves the echo at the server, which must then keep the half-closed
 /// connection.
@@ -16,20 +16,20 @@ pub struct RoundTrip {
     noise: Noise,
     total: u64,
     written: u64,
-    pace: Pace,
+    pace: RateLimiter,
     reading: bool,
 }
 
 impl RoundTrip {
     /// Reads while it sends, so both directions are busy.
     pub fn upload_echo(args: &UploadEchoArgs, index: u32) -> RoundTrip {
-        let (noise, pace) = (Noise::new(args.common.seed, index), Pace::new(args.rate));
+        let (noise, pace) = (Noise::new(args.common.seed, index), RateLimiter::new(args.rate));
         RoundTrip { noise, total: args.bytes, written: 0, pace, reading: true }
     }
 
     /// Reads nothing until the run stops.
     pub fn halfclose(args: &HalfcloseArgs, index: u32) -> RoundTrip {
-        let (noise, pace) = (Noise::new(args.common.seed, index), Pace::new(None));
+        let (noise, pace) = (Noise::new(args.common.seed, index), RateLimiter::new(None));
         RoundTrip { noise, total: args.bytes, written: 0, pace, reading: false }
     }
 
@@ -38,32 +38,32 @@ impl RoundTrip {
     }
 
     /// Writes what the socket takes; sends FIN behind the last byte.
-    fn write(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
-        for _ in 0..BURSTS {
-            let most = self.pace.allows(now_us).min(tools.buffer.len() as u64);
-            let len = (self.total - self.written).min(most);
+    fn write(&mut self, connection: &mut Connection, now_us: u64, shared: &mut SharedState) {
+        for _ in 0..IO_BUDGET {
+            let max_len = self.pace.available(now_us).min(shared.buffer.len() as u64);
+            let len = (self.total - self.written).min(max_len);
             if len == 0 {
                 return;
             }
-            let chunk = &mut tools.buffer[..usize::try_from(len).expect("within the buffer")];
+            let chunk = &mut shared.buffer[..usize::try_from(len).expect("within the buffer")];
             self.noise.fill(self.written, chunk);
-            let taken = connection.write(now_us, chunk);
-            self.written += taken as u64;
-            self.pace.moved(taken);
+            let accepted = connection.write(now_us, chunk);
+            self.written += accepted as u64;
+            self.pace.consume(accepted);
             if !self.is_sending() {
                 connection.shut_down(now_us);
-            } else if taken < chunk.len() {
+            } else if accepted < chunk.len() {
                 return;
             }
         }
     }
 
     /// Verifies what came back, and that FIN comes behind the last byte.
-    fn read(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
-        for _ in 0..BURSTS {
+    fn read(&mut self, connection: &mut Connection, now_us: u64, shared: &mut SharedState) {
+        for _ in 0..IO_BUDGET {
             let complete = connection.record.bytes == self.total;
             let verify = |at, bytes: &[u8]| self.noise.verify(at, bytes);
-            let received = connection.receive(now_us, &mut tools.buffer, complete, verify);
+            let received = connection.receive(now_us, &mut shared.buffer, complete, verify);
             let Some(len) = received else { return };
             connection.count(now_us, len, self.written);
         }
@@ -75,11 +75,11 @@ impl Client for RoundTrip {
         (!self.reading).then_some(HALFCLOSE_BUFFER_BYTES)
     }
 
-    fn advance(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
-        self.write(connection, now_us, tools);
+    fn advance(&mut self, connection: &mut Connection, now_us: u64, shared: &mut SharedState) {
+        self.write(connection, now_us, shared);
         if self.reading {
             connection.record.stall.expect(now_us);
-            self.read(connection, now_us, tools);
+            self.read(connection, now_us, shared);
         }
     }
 
@@ -92,6 +92,6 @@ impl Client for RoundTrip {
     }
 
     fn wake_at_us(&self) -> Option<u64> {
-        self.pace.waits_until_us().filter(|_| self.is_sending())
+        self.pace.blocked_until_us().filter(|_| self.is_sending())
     }
 }

@@ -4,9 +4,9 @@
 use anyhow::Context;
 
 use crate::cli::probe::UploadArgs;
-use crate::probe::clients::{BURSTS, Client, Interest, Tools};
+use crate::probe::clients::{Client, IO_BUDGET, Interest, SharedState};
 use crate::probe::connection::{Connection, Failure};
-use crate::probe::pace::Pace;
+use crate::probe::pace::RateLimiter;
 use crate::system::queue_depth::QueueDepth;
 
 /// Interval between two queries for the acknowledged bytes.
@@ -18,7 +18,7 @@ pub struct Upload {
     /// Bytes to send; without it, until the stop.
     total: Option<u64>,
     written: u64,
-    pace: Pace,
+    pace: RateLimiter,
     next_sample_us: Option<u64>,
     shut_down: bool,
 }
@@ -29,55 +29,55 @@ impl Upload {
         Upload {
             total: args.bytes,
             written: 0,
-            pace: Pace::new(args.rate),
+            pace: RateLimiter::new(args.rate),
             next_sample_us: None,
             shut_down: false,
         }
     }
 
-    fn left(&self) -> u64 {
+    fn remaining(&self) -> u64 {
         self.total.map_or(u64::MAX, |total| total - self.written)
     }
 
-    fn write(&mut self, connection: &mut Connection, now_us: u64, tools: &Tools) {
-        for _ in 0..BURSTS {
-            let len = self.left().min(self.pace.allows(now_us));
-            let len = usize::try_from(len).unwrap_or(usize::MAX).min(tools.buffer.len());
+    fn write(&mut self, connection: &mut Connection, now_us: u64, shared: &SharedState) {
+        for _ in 0..IO_BUDGET {
+            let len = self.remaining().min(self.pace.available(now_us));
+            let len = usize::try_from(len).unwrap_or(usize::MAX).min(shared.buffer.len());
             if len == 0 {
                 break;
             }
-            let taken = connection.write(now_us, &tools.buffer[..len]);
-            self.written += taken as u64;
-            self.pace.moved(taken);
-            if taken < len {
+            let accepted = connection.write(now_us, &shared.buffer[..len]);
+            self.written += accepted as u64;
+            self.pace.consume(accepted);
+            if accepted < len {
                 break;
             }
         }
-        if self.left() == 0 && !self.shut_down {
+        if self.remaining() == 0 && !self.shut_down {
             self.shut_down = true;
             connection.shut_down(now_us);
         }
     }
 
     /// Queries how many bytes the peer has acknowledged.
-    fn sample(&mut self, connection: &mut Connection, now_us: u64, tools: &Tools) {
+    fn sample(&mut self, connection: &mut Connection, now_us: u64, shared: &SharedState) {
         if self.next_sample_us.is_some_and(|due_us| now_us < due_us) {
             return;
         }
         self.next_sample_us = Some(now_us + SAMPLE_US);
-        let depth = tools.queue_depth.as_ref().expect("an upload's tools hold the diagnosis");
-        let Some((local, remote)) = connection.ends() else { return };
+        let depth = shared.queue_depth.as_ref().expect("an upload's tools hold the diagnosis");
+        let Some((local, remote)) = connection.endpoints() else { return };
         // The kernel forgets an ended connection. The next read reports how it ended.
-        let Ok(waiting) = depth.unacknowledged(local, remote) else { return };
-        let acknowledged = self.written.saturating_sub(waiting);
+        let Ok(unacknowledged) = depth.unacknowledged(local, remote) else { return };
+        let acknowledged = self.written.saturating_sub(unacknowledged);
         if acknowledged > connection.record.bytes {
             connection.record.bytes = acknowledged;
             connection.record.stall.progress(now_us);
         }
     }
 
-    fn read(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
-        match connection.read(now_us, &mut tools.buffer[..1]) {
+    fn read(&mut self, connection: &mut Connection, now_us: u64, shared: &mut SharedState) {
+        match connection.read(now_us, &mut shared.buffer[..1]) {
             None => {}
             Some(0) if self.shut_down => {
                 connection.record.bytes = self.written;
@@ -85,25 +85,25 @@ impl Upload {
             }
             Some(0) => {
                 let at = connection.record.bytes;
-                connection.fail(now_us, Failure::Early { at });
+                connection.fail(now_us, Failure::EarlyFin { at });
             }
-            Some(_) => connection.fail(now_us, Failure::Late { at: 0 }),
+            Some(_) => connection.fail(now_us, Failure::ExcessData { at: 0 }),
         }
     }
 }
 
 impl Client for Upload {
-    fn tools() -> anyhow::Result<Tools> {
+    fn shared_state() -> anyhow::Result<SharedState> {
         let depth = QueueDepth::open()
             .context("can't ask the kernel for unacknowledged bytes (sock_diag): load inet_diag")?;
-        Ok(Tools { queue_depth: Some(depth), ..Tools::new() })
+        Ok(SharedState { queue_depth: Some(depth), ..SharedState::new() })
     }
 
-    fn advance(&mut self, connection: &mut Connection, now_us: u64, tools: &mut Tools) {
+    fn advance(&mut self, connection: &mut Connection, now_us: u64, shared: &mut SharedState) {
         connection.record.stall.expect(now_us);
-        self.write(connection, now_us, tools);
-        self.sample(connection, now_us, tools);
-        self.read(connection, now_us, tools);
+        self.write(connection, now_us, shared);
+        self.sample(connection, now_us, shared);
+        self.read(connection, now_us, shared);
     }
 
     fn stop(&mut self, _: &mut Connection, _: u64) {
@@ -112,7 +112,7 @@ impl Client for Upload {
 
     fn interest(&self) -> Interest {
         // The next sample also resumes a paced write.
-        let may_write = self.left() > 0 && self.pace.waits_until_us().is_none();
+        let may_write = self.remaining() > 0 && self.pace.blocked_until_us().is_none();
         Interest { read: true, write: may_write }
     }
 

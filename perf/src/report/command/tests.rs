@@ -1,9 +1,9 @@
 use super::*;
 use crate::report::fixtures;
 
-struct Folder(tempfile::TempDir);
+struct Directory(tempfile::TempDir);
 
-impl Folder {
+impl Directory {
     fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
@@ -24,12 +24,16 @@ fn args(results: Vec<PathBuf>) -> ReportArgs {
 }
 
 #[test]
-fn writes_every_file_asked_for() {
-    let folder = Folder::new();
-    let one = folder.save("one.json", &[fixtures::run("solo", 10)]);
-    let two = folder.save("two.json", &[fixtures::run("pair", 12)]);
-    let (html, svg, png, log) =
-        (folder.path("r.html"), folder.path("p.svg"), folder.path("p.png"), folder.path("l.hlog"));
+fn writes_every_requested_file() {
+    let directory = Directory::new();
+    let one = directory.save("one.json", &[fixtures::run("solo", 10)]);
+    let two = directory.save("two.json", &[fixtures::run("pair", 12)]);
+    let (html, svg, png, log) = (
+        directory.path("r.html"),
+        directory.path("p.svg"),
+        directory.path("p.png"),
+        directory.path("l.hlog"),
+    );
     let mut args = args(vec![one, two]);
     (args.html, args.plot, args.hlog) = (Some(html.clone()), Some(svg.clone()), Some(log.clone()));
     run(&args).unwrap();
@@ -41,48 +45,48 @@ fn writes_every_file_asked_for() {
 }
 
 #[test]
-fn refuses_results_of_different_machines_unless_forced() {
-    let folder = Folder::new();
+fn rejects_results_from_different_machines_unless_forced() {
+    let directory = Directory::new();
     let mut other = fixtures::run("pair", 12);
     other.machine.cores += 1;
     other.machine.fingerprint = "another".into();
     let mut args = args(vec![
-        folder.save("one.json", &[fixtures::run("solo", 10)]),
-        folder.save("two.json", &[other]),
+        directory.save("one.json", &[fixtures::run("solo", 10)]),
+        directory.save("two.json", &[other]),
     ]);
     let error = run(&args).unwrap_err().to_string();
     assert!(error.contains("different machines") && error.contains("cores"), "{error}");
     args.force = true;
-    args.html = Some(folder.path("r.html"));
+    args.html = Some(directory.path("r.html"));
     run(&args).unwrap();
-    assert!(fs::read_to_string(folder.path("r.html")).unwrap().contains("class=\"warning\""));
+    assert!(fs::read_to_string(directory.path("r.html")).unwrap().contains("class=\"warning\""));
 }
 
 #[test]
-fn comparing_takes_two_files_that_have_something_in_common() {
-    let folder = Folder::new();
-    let base = folder.save("a.json", &[fixtures::run("solo", 10), fixtures::run("pair", 10)]);
+fn compare_requires_two_files_with_matching_runs() {
+    let directory = Directory::new();
+    let base = directory.save("a.json", &[fixtures::run("solo", 10), fixtures::run("pair", 10)]);
     let mut args = args(vec![base.clone()]);
     args.compare = true;
     assert!(run(&args).unwrap_err().to_string().contains("second file"));
-    args.results.push(folder.save("b.json", &[fixtures::run("other", 10)]));
+    args.results.push(directory.save("b.json", &[fixtures::run("other", 10)]));
     assert!(run(&args).unwrap_err().to_string().contains("nothing to compare"));
     args.results[1] = base;
     run(&args).unwrap();
 }
 
 #[test]
-fn a_picture_needs_a_known_ending() {
+fn plot_path_requires_a_supported_extension() {
     assert!(plot_path("a.svg").is_ok() && plot_path("b.c.png").is_ok());
-    for wrong in ["a", "a.jpg", ".png", "svg"] {
-        assert!(plot_path(wrong).is_err(), "{wrong}");
+    for invalid in ["a", "a.jpg", ".png", "svg"] {
+        assert!(plot_path(invalid).is_err(), "{invalid}");
     }
 }
 
 #[test]
-fn an_unwritable_file_is_named() {
-    let folder = Folder::new();
-    let path = folder.path("no/such/folder.html");
+fn write_error_includes_the_path() {
+    let directory = Directory::new();
+    let path = directory.path("no/such/folder.html");
     let outputs = Outputs { html: Some(&path), plot: None };
     let error = write(&[fixtures::run("solo", 10)], &[], &outputs).unwrap_err();
     assert!(error.to_string().contains("no/such/folder.html"), "{error}");

@@ -14,15 +14,15 @@ fn results() -> Vec<RunResult> {
     results
 }
 
-fn picture<'a>(groups: &'a [Group<'a>]) -> Picture<'a> {
-    Picture { title: "64 B requests, 64 connections", groups, panels: Panel::of(groups) }
+fn plot<'a>(groups: &'a [Group<'a>]) -> Plot<'a> {
+    Plot { title: "64 B requests, 64 connections", groups, panels: Panel::of(groups) }
 }
 
 #[test]
-fn svg_names_every_run_once_and_marks_the_takeover() {
+fn svg_labels_each_run_once_and_marks_the_takeover() {
     let results = results();
     let groups = group::groups(&results);
-    let svg = picture(&groups).svg().unwrap();
+    let svg = plot(&groups).svg().unwrap();
     for text in ["holdfast over memif, replicated", "kernel &lt;epoll&gt; &amp; friends"] {
         assert_eq!(svg.matches(text).count(), 1, "{text}");
     }
@@ -33,21 +33,21 @@ fn svg_names_every_run_once_and_marks_the_takeover() {
 }
 
 #[test]
-fn png_has_twice_the_size_and_more_than_one_colour() {
+fn png_is_double_size_and_has_multiple_colors() {
     let results = results();
     let groups = group::groups(&results);
-    let picture = picture(&groups);
-    let file = picture.png().unwrap();
+    let plot = plot(&groups);
+    let file = plot.png().unwrap();
     let mut reader = png::Decoder::new(std::io::Cursor::new(&file)).read_info().unwrap();
     let mut pixels = vec![0; reader.output_buffer_size().unwrap()];
     let info = reader.next_frame(&mut pixels).unwrap();
-    assert_eq!((info.width, info.height), picture.size(2).unwrap());
+    assert_eq!((info.width, info.height), plot.size(2).unwrap());
     let has = |color: RGBColor| pixels.chunks(3).any(|p| p == [color.0, color.1, color.2]);
     assert!(has(color(0)) && has(color(1)) && has(RGBColor(255, 255, 255)));
 }
 
 #[test]
-fn panels_show_only_what_was_measured() {
+fn panels_show_only_measured_data() {
     let mut run = fixtures::run("down", 10);
     run.command = "bulk".into();
     run.latency_ns = None;
@@ -58,11 +58,11 @@ fn panels_show_only_what_was_measured() {
 }
 
 #[test]
-fn a_run_in_which_nothing_happened_can_be_drawn() {
+fn empty_run_can_be_plotted() {
     let mut run = fixtures::run("", 10);
     run.timeline.iter_mut().for_each(|step| *step = crate::result::Interval::default());
     run.stalls = Some(crate::result::StallSummary::default());
     let runs = [run];
     let groups = group::groups(&runs);
-    assert!(picture(&groups).svg().unwrap().contains("rpc over memif"));
+    assert!(plot(&groups).svg().unwrap().contains("rpc over memif"));
 }

@@ -51,65 +51,65 @@ pub fn smallest_log(config: &SessionConfig) -> ReceivedLog {
 
 /// Chances in percent of each mishap, and the spread of the delay, which reorders.
 #[derive(Clone, Copy, Default)]
-pub struct Weather {
+pub struct LinkFaults {
     pub lost: usize,
-    pub doubled: usize,
-    pub damaged: usize,
-    pub cut: usize,
+    pub duplicated: usize,
+    pub corrupted: usize,
+    pub truncated: usize,
     pub replayed: usize,
-    pub delay_spread_us: usize,
+    pub jitter_us: usize,
 }
 
 /// Datagrams in flight, by arrival time, then by order of sending.
 pub struct Wire {
-    pub weather: Weather,
-    pub flying: BTreeMap<(u64, u64), (usize, Vec<u8>)>,
-    pub past: Vec<(usize, Vec<u8>)>,
+    pub faults: LinkFaults,
+    pub in_flight: BTreeMap<(u64, u64), (usize, Vec<u8>)>,
+    pub history: Vec<(usize, Vec<u8>)>,
     pub sent: u64,
 }
 
 impl Wire {
-    pub fn new(weather: Weather) -> Wire {
-        Wire { weather, flying: BTreeMap::new(), past: Vec::new(), sent: 0 }
+    pub fn new(faults: LinkFaults) -> Wire {
+        Wire { faults, in_flight: BTreeMap::new(), history: Vec::new(), sent: 0 }
     }
 
     fn send(&mut self, random: &mut Random, now_us: u64, to: usize, mut datagram: Vec<u8>) {
-        let weather = self.weather;
-        if self.past.len() < 200 {
-            self.past.push((to, datagram.clone()));
+        let faults = self.faults;
+        if self.history.len() < 200 {
+            self.history.push((to, datagram.clone()));
         }
-        if random.percent(weather.lost) {
+        if random.percent(faults.lost) {
             return;
         }
-        if random.percent(weather.doubled) {
-            self.fly(random, now_us, to, datagram.clone());
+        if random.percent(faults.duplicated) {
+            self.enqueue(random, now_us, to, datagram.clone());
         }
-        if random.percent(weather.replayed) {
-            let (to, old) = self.past[random.below(self.past.len())].clone();
-            self.fly(random, now_us, to, old);
+        if random.percent(faults.replayed) {
+            let (to, old) = self.history[random.below(self.history.len())].clone();
+            self.enqueue(random, now_us, to, old);
         }
-        if random.percent(weather.damaged) {
-            let place = random.below(datagram.len());
-            datagram[place] ^= 1 << random.below(8);
+        if random.percent(faults.corrupted) {
+            let offset = random.below(datagram.len());
+            datagram[offset] ^= 1 << random.below(8);
         }
-        if random.percent(weather.cut) {
+        if random.percent(faults.truncated) {
             datagram.truncate(random.below(datagram.len()));
         }
-        self.fly(random, now_us, to, datagram);
+        self.enqueue(random, now_us, to, datagram);
     }
 
-    fn fly(&mut self, random: &mut Random, now_us: u64, to: usize, datagram: Vec<u8>) {
-        let delay_us = 20 + random.below(self.weather.delay_spread_us + 1) as u64;
+    fn enqueue(&mut self, random: &mut Random, now_us: u64, to: usize, datagram: Vec<u8>) {
+        let delay_us = 20 + random.below(self.faults.jitter_us + 1) as u64;
         self.sent += 1;
-        self.flying.insert((now_us + delay_us, self.sent), (to, datagram));
+        self.in_flight.insert((now_us + delay_us, self.sent), (to, datagram));
     }
 }
 
 pub struct Node {
     pub session: Session,
-    pub numbers: Nonces,
+    pub nonces: Nonces,
     pub log: ReceivedLog,
-    pub taken: Vec<(u64, u16, Vec<u8>)>,
+    pub applied: Vec<(u64, u16, Vec<u8>)>,
 }
 
 pub struct Pair {
@@ -120,26 +120,26 @@ pub struct Pair {
 }
 
 impl Pair {
-    pub fn new(config: SessionConfig, weather: Weather, seed: u64) -> Pair {
+    pub fn new(config: SessionConfig, faults: LinkFaults, seed: u64) -> Pair {
         let node = |local, peer| {
             let mut session = Session::new(config);
             session.open(Epoch(1), local, peer, &sealed());
-            let (numbers, log) = (Nonces::default(), smallest_log(&config));
-            Node { session, numbers, log, taken: Vec::new() }
+            let (nonces, log) = (Nonces::default(), smallest_log(&config));
+            Node { session, nonces, log, applied: Vec::new() }
         };
         Pair {
             nodes: [node(A, B), node(B, A)],
-            wire: Wire::new(weather),
+            wire: Wire::new(faults),
             random: Random(seed),
             now_us: 0,
         }
     }
 
     /// One poll loop of both nodes, 10 µs later. Node `i` applies up to `pops[i]` records.
-    pub fn turn(&mut self, pops: [usize; 2]) {
+    pub fn tick(&mut self, pops: [usize; 2]) {
         self.now_us += 10;
         let mut received = [0; 2];
-        while let Some(entry) = self.wire.flying.first_entry() {
+        while let Some(entry) = self.wire.in_flight.first_entry() {
             if entry.key().0 > self.now_us {
                 break;
             }
@@ -152,12 +152,12 @@ impl Pair {
         for (i, node) in self.nodes.iter_mut().enumerate() {
             for _ in 0..pops[i] {
                 let Some((position, record)) = node.log.pop_record() else { break };
-                node.taken.push((position.0, record.shard, record.body.to_vec()));
+                node.applied.push((position.0, record.shard, record.body.to_vec()));
             }
             let (wire, random, now_us) = (&mut self.wire, &mut self.random, self.now_us);
             let idle = received[i] == 0;
-            let Node { session, numbers, log, .. } = node;
-            session.poll_transmit(now_us, idle, log, numbers, &mut |sending| {
+            let Node { session, nonces, log, .. } = node;
+            session.poll_transmit(now_us, idle, log, nonces, &mut |sending| {
                 wire.send(random, now_us, 1 - i, sending.to_vec());
                 true
             });
@@ -173,14 +173,14 @@ impl Pair {
                 1..=7 => self.random.below(300),
                 _ => self.random.below(4_000),
             };
-            if session.room() < HEADER_BYTES + size {
+            if session.available_bytes() < HEADER_BYTES + size {
                 break;
             }
             let body: Vec<u8> = (0..size).map(|_| self.random.next() as u8).collect();
             let shard = self.random.below(7) as u16;
-            let (one, two) = body.split_at(size / 3);
+            let (first, second) = body.split_at(size / 3);
             let position = session
-                .append(shard, RecordKind::Input, &[one, two])
+                .append(shard, RecordKind::Input, &[first, second])
                 .expect("room() keeps its promise");
             all.push((position.0, shard, body));
         }

@@ -4,8 +4,8 @@ use super::*;
 
 const CLIENT_ISN: u32 = 5_000;
 const SERVICE_ISN: u32 = 9_000;
-const FIRST: Speaker = Speaker { epoch: 1, run: 1 };
-const SECOND: Speaker = Speaker { epoch: 2, run: 2 };
+const FIRST: Sender = Sender { epoch: 1, incarnation: 1 };
+const SECOND: Sender = Sender { epoch: 2, incarnation: 2 };
 
 /// A connection whose handshake is done, with what the client has sent.
 struct Fixture {
@@ -28,7 +28,7 @@ fn syn() -> Segment {
 }
 
 /// A segment of the client from its byte `seq` on; the SYN has number 0.
-fn heard(seq: u32, len: usize, ack: u32) -> Segment {
+fn incoming(seq: u32, len: usize, ack: u32) -> Segment {
     Segment {
         seq: CLIENT_ISN + seq,
         ack: SERVICE_ISN + ack,
@@ -57,15 +57,15 @@ impl Fixture {
     fn new() -> Fixture {
         let connection = Connection::new(&syn(), FIRST);
         let mut fixture = Fixture { connection, coverage: Coverage::default(), now_ns: 0 };
-        let answer = Segment {
+        let response = Segment {
             flags: flags::SYN | flags::ACK,
             mss: Some(1_460),
             scale: Some(0),
             sack_permitted: true,
             ..outgoing(0, &[], 1)
         };
-        assert_eq!(fixture.sends(&answer), Ok(true));
-        fixture.receives(&heard(1, 100, 1));
+        assert_eq!(fixture.sends(&response), Ok(true));
+        fixture.receives(&incoming(1, 100, 1));
         assert_eq!(fixture.connection.state, State::Established);
         assert_eq!(fixture.sends(&outgoing(1, b"hello", 101)), Ok(true));
         fixture
@@ -73,30 +73,30 @@ impl Fixture {
 
     fn receives(&mut self, segment: &Segment) {
         self.now_ns += MS;
-        self.connection.client_heard(segment);
+        self.connection.on_received(segment);
     }
 
     fn sends(&mut self, segment: &Segment) -> Result<bool, String> {
         self.sends_as(FIRST, segment)
     }
 
-    fn sends_as(&mut self, speaker: Speaker, segment: &Segment) -> Result<bool, String> {
+    fn sends_as(&mut self, sender: Sender, segment: &Segment) -> Result<bool, String> {
         self.now_ns += MS;
         let Fixture { connection, coverage, now_ns } = self;
-        let news = connection.service_spoke(*now_ns, segment, speaker, coverage)?;
-        Ok(news.acknowledged || news.sent)
+        let advance = connection.check_sent(*now_ns, segment, sender, coverage)?;
+        Ok(advance.acknowledged || advance.sent)
     }
 
     /// The service says what it must not.
-    fn refuses(&mut self, segment: &Segment, because: &str) {
-        let verdict = self.sends(segment).expect_err("it must be wrong");
-        assert!(verdict.contains(because), "{verdict}");
+    fn assert_rejects(&mut self, segment: &Segment, expected: &str) {
+        let error = self.sends(segment).expect_err("it must be wrong");
+        assert!(error.contains(expected), "{error}");
     }
 }
 
 #[test]
-fn late_copy_of_a_syn_begins_another_connection_when_the_first_is_over() {
-    let answer = |seq| Segment {
+fn late_duplicate_syn_opens_new_connection_after_close() {
+    let response = |seq| Segment {
         seq,
         flags: flags::SYN | flags::ACK,
         mss: Some(1_460),
@@ -106,56 +106,56 @@ fn late_copy_of_a_syn_begins_another_connection_when_the_first_is_over() {
     };
     let mut fixture = Fixture::new();
     fixture.receives(&syn());
-    assert!(fixture.sends(&answer(77)).is_err(), "it lives");
+    assert!(fixture.sends(&response(77)).is_err(), "it lives");
     let mut fixture = Fixture::new();
-    fixture.receives(&Segment { flags: flags::ACK | flags::FIN, ..heard(101, 0, 6) });
+    fixture.receives(&Segment { flags: flags::ACK | flags::FIN, ..incoming(101, 0, 6) });
     let fin = Segment { flags: flags::ACK | flags::FIN, ..outgoing(6, &[], 102) };
     assert_eq!(fixture.sends(&fin), Ok(true));
-    fixture.receives(&heard(102, 0, 7));
+    fixture.receives(&incoming(102, 0, 7));
     assert_eq!(fixture.connection.state, State::Closed);
     let mut without = fixture.connection.clone();
-    let spoke = without.service_spoke(9 * MS, &answer(77), FIRST, &mut Coverage::default());
-    assert!(spoke.is_err(), "no SYN came");
+    let result = without.check_sent(9 * MS, &response(77), FIRST, &mut Coverage::default());
+    assert!(result.is_err(), "no SYN came");
     fixture.receives(&syn());
-    assert!(fixture.sends(&answer(77)).is_ok());
+    assert!(fixture.sends(&response(77)).is_ok());
     assert_eq!(fixture.connection.state, State::SynReceived);
 }
 
 #[test]
-fn an_ack_of_what_never_came_is_seen() {
-    Fixture::new().refuses(&outgoing(6, &[], 102), "have received up to 101 only");
+fn detects_ack_of_unreceived_data() {
+    Fixture::new().assert_rejects(&outgoing(6, &[], 102), "have received up to 101 only");
 }
 
 #[test]
-fn an_ack_that_goes_back_is_seen_also_across_a_takeover() {
-    Fixture::new().refuses(&outgoing(6, &[], 100), "the ACK goes back from 101 to 100");
-    let wrong =
+fn detects_ack_moving_backward_across_takeover() {
+    Fixture::new().assert_rejects(&outgoing(6, &[], 100), "the ACK goes back from 101 to 100");
+    let error =
         Fixture::new().sends_as(SECOND, &outgoing(1, b"hello", 51)).expect_err("it goes back");
-    assert!(wrong.contains("the ACK goes back"), "{wrong}");
+    assert!(error.contains("the ACK goes back"), "{error}");
 }
 
 #[test]
-fn what_an_old_primary_still_says_is_no_news_but_must_be_true() {
+fn old_primary_may_lag_but_must_send_correct_data() {
     let mut fixture = Fixture::new();
-    fixture.receives(&heard(101, 100, 6));
+    fixture.receives(&incoming(101, 100, 6));
     assert_eq!(fixture.sends_as(SECOND, &outgoing(6, &[], 201)), Ok(true));
     assert_eq!(fixture.sends_as(FIRST, &outgoing(6, &[], 101)), Ok(false));
-    let wrong = fixture.sends_as(FIRST, &outgoing(1, b"jello", 101)).expect_err("another byte");
-    assert!(wrong.contains("byte 0 left with two values"), "{wrong}");
+    let error = fixture.sends_as(FIRST, &outgoing(1, b"jello", 101)).expect_err("another byte");
+    assert!(error.contains("byte 0 left with two values"), "{error}");
 }
 
 #[test]
-fn a_window_that_is_taken_back_is_seen() {
-    Fixture::new().refuses(
+fn detects_shrinking_window() {
+    Fixture::new().assert_rejects(
         &Segment { window: 4_999, ..outgoing(6, &[], 101) },
         "the window's edge goes back from 5101 to 5100",
     );
 }
 
 #[test]
-fn a_repeated_syn_may_lack_what_a_scaled_window_was_rounded_up_by() {
+fn retransmitted_syn_ack_may_omit_window_rounding() {
     let scaled = |segment: Segment| Segment { scale: Some(7), ..segment };
-    let answer = scaled(Segment {
+    let response = scaled(Segment {
         flags: flags::SYN | flags::ACK,
         window: 65_535,
         mss: Some(1_460),
@@ -165,91 +165,92 @@ fn a_repeated_syn_may_lack_what_a_scaled_window_was_rounded_up_by() {
     let window = |window| Segment { window, seq: SERVICE_ISN + 1, ..outgoing(0, &[], 1) };
     let connection = Connection::new(&scaled(syn()), FIRST);
     let mut fixture = Fixture { connection, coverage: Coverage::default(), now_ns: 0 };
-    for segment in [&answer, &window(512), &answer, &window(513)] {
+    for segment in [&response, &window(512), &response, &window(513)] {
         assert!(fixture.sends(segment).is_ok());
     }
-    fixture.refuses(&answer, "the window's edge goes back");
+    fixture.assert_rejects(&response, "the window's edge goes back");
 }
 
 #[test]
-fn data_beyond_the_clients_window_are_seen() {
+fn detects_data_beyond_client_window() {
     let mut fixture = Fixture::new();
-    fixture.receives(&Segment { window: 20, ..heard(101, 0, 10_000 - 20) });
+    fixture.receives(&Segment { window: 20, ..incoming(101, 0, 10_000 - 20) });
     // The edge is where the widest window was: 10001.
     assert_eq!(fixture.sends(&outgoing(9_981, &[1; 20], 101)), Ok(true));
-    fixture.refuses(&outgoing(10_001, &[1], 101), "data up to 10002, the window ends at 10001");
+    fixture
+        .assert_rejects(&outgoing(10_001, &[1], 101), "data up to 10002, the window ends at 10001");
 }
 
 #[test]
-fn a_segment_larger_than_the_clients_mss_is_seen() {
+fn detects_segment_larger_than_client_mss() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.sends(&outgoing(6, &[1; 1_000], 101)), Ok(true));
-    fixture.refuses(&outgoing(1_006, &[1; 1_001], 101), "the client's MSS is 1000");
+    fixture.assert_rejects(&outgoing(1_006, &[1; 1_001], 101), "the client's MSS is 1000");
 }
 
 #[test]
-fn a_byte_with_two_values_is_seen_whoever_says_it() {
+fn detects_changed_byte_from_another_node() {
     let mut fixture = Fixture::new();
-    let wrong = fixture.sends_as(SECOND, &outgoing(3, b"lpo", 101)).expect_err("it was an l");
-    assert!(wrong.contains("byte 3 left with two values"), "{wrong}");
+    let error = fixture.sends_as(SECOND, &outgoing(3, b"lpo", 101)).expect_err("it was an l");
+    assert!(error.contains("byte 3 left with two values"), "{error}");
 }
 
 #[test]
-fn a_stream_that_ends_twice_is_seen() {
+fn detects_changed_end_of_stream() {
     let mut fixture = Fixture::new();
     let last = Segment { flags: flags::ACK | flags::FIN, ..outgoing(6, b"bye", 101) };
     assert_eq!(fixture.sends(&last), Ok(true));
     assert_eq!(fixture.connection.state, State::FinWait1);
     assert_eq!(fixture.sends(&last), Ok(false));
-    fixture.refuses(&outgoing(9, b"!", 101), "the stream had ended at 9");
-    let sooner = Segment {
+    fixture.assert_rejects(&outgoing(9, b"!", 101), "the stream had ended at 9");
+    let earlier = Segment {
         flags: flags::ACK | flags::FIN,
         timestamps: Some((709, 100)),
         ..outgoing(6, b"by", 101)
     };
-    fixture.refuses(&sooner, "the stream had ended at 9, and now goes to 8");
+    fixture.assert_rejects(&earlier, "the stream had ended at 9, and now goes to 8");
 }
 
 #[test]
-fn a_second_initial_sequence_number_is_seen() {
-    let again = Segment {
+fn detects_changed_isn() {
+    let second = Segment {
         seq: SERVICE_ISN + 1,
         flags: flags::SYN | flags::ACK,
         scale: Some(0),
         sack_permitted: true,
         ..outgoing(0, &[], 1)
     };
-    Fixture::new().refuses(&again, "the service's ISN was 9000, and is 9001 now");
+    Fixture::new().assert_rejects(&second, "the service's ISN was 9000, and is 9001 now");
 }
 
 #[test]
-fn timestamps_that_go_back_or_vanish_are_seen_also_across_a_takeover() {
+fn detects_decreasing_or_missing_timestamps() {
     let late = |value, echo| Segment { timestamps: Some((value, echo)), ..outgoing(6, &[], 101) };
-    Fixture::new().refuses(&late(700, 100), "TSval goes back from 701 to 700");
-    let wrong = Fixture::new().sends_as(SECOND, &late(3, 100)).expect_err("another clock");
-    assert!(wrong.contains("TSval goes back"), "{wrong}");
+    Fixture::new().assert_rejects(&late(700, 100), "TSval goes back from 701 to 700");
+    let error = Fixture::new().sends_as(SECOND, &late(3, 100)).expect_err("another clock");
+    assert!(error.contains("TSval goes back"), "{error}");
     // The client's newest is 101.
     assert_eq!(Fixture::new().sends(&late(702, 101)), Ok(false));
-    Fixture::new().refuses(&late(702, 102), "TSecr 102 was never sent");
+    Fixture::new().assert_rejects(&late(702, 102), "TSecr 102 was never sent");
     let bare = Segment { timestamps: None, ..outgoing(6, &[], 101) };
-    Fixture::new().refuses(&bare, "a timestamp is missing");
+    Fixture::new().assert_rejects(&bare, "a timestamp is missing");
 }
 
 #[test]
-fn sack_of_what_never_came_is_seen() {
+fn detects_sack_of_unreceived_data() {
     let mut fixture = Fixture::new();
-    fixture.receives(&heard(201, 100, 6));
+    fixture.receives(&incoming(201, 100, 6));
     let block = |start, end| Segment {
         sack: vec![(CLIENT_ISN + start, CLIENT_ISN + end)],
         ..outgoing(6, &[], 101)
     };
     assert_eq!(fixture.sends(&block(201, 301)), Ok(false));
-    fixture.refuses(&block(201, 302), "SACK of 201..302, of which something never came");
-    fixture.refuses(&block(200, 301), "of which something never came");
+    fixture.assert_rejects(&block(201, 302), "SACK of 201..302, of which something never came");
+    fixture.assert_rejects(&block(200, 301), "of which something never came");
 }
 
 #[test]
-fn timeouts_that_do_not_back_off_are_seen() {
+fn detects_missing_backoff() {
     let mut fixture = Fixture::new();
     fixture.now_ns = 0;
     let send_after = |fixture: &mut Fixture, ms: u64| {
@@ -259,6 +260,6 @@ fn timeouts_that_do_not_back_off_are_seen() {
     for ms in [10, 200, 400, 800] {
         assert_eq!(send_after(&mut fixture, ms), Ok(false), "{ms}");
     }
-    let wrong = send_after(&mut fixture, 900).expect_err("800 ms come after 400 ms");
-    assert!(wrong.contains("no backoff"), "{wrong}");
+    let error = send_after(&mut fixture, 900).expect_err("800 ms come after 400 ms");
+    assert!(error.contains("no backoff"), "{error}");
 }

@@ -6,12 +6,16 @@ use smoltcp::wire::IpAddress;
 use super::*;
 use crate::host::stack::{Queues, interface, set_clock};
 use crate::host::{Address, Settings};
-use crate::plan::{Congestion, Manner, Version};
+use crate::plan::{Congestion, SocketOptions, Version};
 use crate::time::{MS, S};
 
 const PORT: u16 = 80;
-const MANNER: Manner =
-    Manner { timestamps: false, buffer: 8192, delays_acks: false, congestion: Congestion::Reno };
+const OPTIONS: SocketOptions = SocketOptions {
+    timestamps: false,
+    buffer: 8192,
+    delays_acks: false,
+    congestion: Congestion::Reno,
+};
 
 struct Host {
     device: Queues,
@@ -41,13 +45,13 @@ impl Cable {
             let (sockets, corrections) = (SocketSet::new(Vec::new()), Corrections::default());
             Host { device, interface, sockets, corrections }
         });
-        let (mut client, mut server) = (MANNER.socket(), MANNER.socket());
+        let (mut client, mut backend) = (OPTIONS.socket(), OPTIONS.socket());
         let remote = (IpAddress::from(Address::of(1, version).ip), PORT);
         client.connect(hosts[0].interface.context(), remote, 40_000).unwrap();
-        server.listen(PORT).unwrap();
+        backend.listen(PORT).unwrap();
         // A later socket reuses the first index, as it does after a connection has ended.
-        let earlier = hosts[1].sockets.add(MANNER.socket());
-        let handles = [hosts[0].sockets.add(client), hosts[1].sockets.add(server)];
+        let earlier = hosts[1].sockets.add(OPTIONS.socket());
+        let handles = [hosts[0].sockets.add(client), hosts[1].sockets.add(backend)];
         hosts[1].sockets.remove(earlier);
         let mut cable = Cable { hosts, handles, corrected, now_ns: 0, sent: Default::default() };
         cable.run(S, |_| false);
@@ -99,7 +103,7 @@ impl Cable {
 
 /// Both ends send two segments, all ACKs are lost, and both time out together.
 #[test]
-fn both_ends_advance_after_a_simultaneous_timeout() {
+fn both_sides_advance_after_simultaneous_timeout() {
     for corrected in [false, true] {
         let mut cable = Cable::connected(corrected);
         for host in 0..2 {
@@ -116,7 +120,7 @@ fn both_ends_advance_after_a_simultaneous_timeout() {
 fn duplicate_syn_does_not_reset_its_connection() {
     for corrected in [false, true] {
         let mut cable = Cable::connected(corrected);
-        let mut listener = MANNER.socket();
+        let mut listener = OPTIONS.socket();
         listener.listen(PORT).unwrap();
         cable.hosts[1].sockets.add(listener);
         let is_syn = |frame: &&Vec<u8>| Header::read(frame).is_some_and(|it| it.has(flags::SYN));
@@ -133,7 +137,7 @@ fn duplicate_syn_does_not_reset_its_connection() {
 fn unreachable_neighbor_does_not_block_the_others() {
     for corrected in [false, true] {
         let mut cable = Cable::connected(corrected);
-        let (mut blocked, host) = (MANNER.socket(), &mut cable.hosts[1]);
+        let (mut blocked, host) = (OPTIONS.socket(), &mut cable.hosts[1]);
         let absent = (IpAddress::from(Address::of(2, Version::V4).ip), PORT);
         blocked.connect(host.interface.context(), absent, 40_001).unwrap();
         host.sockets.add(blocked);
@@ -164,7 +168,7 @@ fn fast_retransmission_survives_an_expired_neighbor_entry() {
 
 /// The client has closed its direction. Then its window closes although data is still in flight.
 #[test]
-fn data_behind_a_zero_window_is_retransmitted_in_last_ack() {
+fn retransmits_after_zero_window_in_last_ack() {
     for corrected in [false, true] {
         let mut cable = Cable::connected(corrected);
         cable.socket(0).close();

@@ -1,7 +1,7 @@
 //! The fence of a pair: a model of each node's fence thread (`src/run/fence.rs`), and the power switches.
 
 use controlplane::register::FencedRegister;
-use controlplane::{AnyRegister, FenceChannels, FenceOrder};
+use controlplane::{AnyRegister, FenceChannels, FenceRequest};
 use replication::Incarnation;
 
 use crate::plan::{FencePlan, NODES};
@@ -30,9 +30,9 @@ pub enum FenceEvent {
 #[derive(Debug)]
 enum Step {
     /// The command starts at this time, unless the order is canceled.
-    Waits(FenceOrder, u64),
+    Waiting(FenceRequest, u64),
     /// The command ends at this time, with this outcome.
-    Runs(FenceOrder, u64, bool),
+    Running(FenceRequest, u64, bool),
 }
 
 /// The fence thread of one incarnation.
@@ -90,13 +90,13 @@ impl Fence {
 
     pub fn next_ns(&self) -> Option<u64> {
         let threads = self.threads.iter().flatten().filter_map(|thread| {
-            let (Step::Waits(_, at_ns) | Step::Runs(_, at_ns, _)) = thread.step.as_ref()?;
+            let (Step::Waiting(_, at_ns) | Step::Running(_, at_ns, _)) = thread.step.as_ref()?;
             Some(thread.frozen_until_ns.max(*at_ns))
         });
         threads.chain(self.switches.iter().map(|(at_ns, _)| *at_ns)).min()
     }
 
-    pub fn work(&mut self, now_ns: u64) -> Vec<FenceEvent> {
+    pub fn poll(&mut self, now_ns: u64) -> Vec<FenceEvent> {
         let due = self.switches.extract_if(.., |(at_ns, _)| *at_ns <= now_ns);
         let mut events: Vec<_> = due.map(|(_, event)| event).collect();
         events.extend((0..NODES).filter_map(|node| self.run_thread(now_ns, node)));
@@ -108,11 +108,11 @@ impl Fence {
         thread.step = match thread.step.take() {
             None => {
                 return thread
-                    .take_order(now_ns, self.plan)
+                    .receive_request(now_ns, self.plan)
                     .then_some(FenceEvent::Requested { by: node });
             }
-            Some(Step::Waits(order, at_ns)) if at_ns <= now_ns || order.is_off() => {
-                order.begin().then(|| {
+            Some(Step::Waiting(request, at_ns)) if at_ns <= now_ns || request.is_canceled() => {
+                request.begin().then(|| {
                     let (succeeds, end_ns) =
                         (now_ns >= self.fails_until_ns, now_ns + self.plan.command_ns);
                     if succeeds {
@@ -122,12 +122,12 @@ impl Fence {
                         self.switches
                             .extend(on_ns.map(|at_ns| (at_ns, FenceEvent::PowerOn { node })));
                     }
-                    Step::Runs(order, end_ns, succeeds)
+                    Step::Running(request, end_ns, succeeds)
                 })
             }
-            Some(Step::Runs(order, at_ns, is_off)) if at_ns <= now_ns => {
-                thread.fenced = is_off.then_some((order.urgency.run, at_ns));
-                thread.report(&order, is_off);
+            Some(Step::Running(request, at_ns, is_off)) if at_ns <= now_ns => {
+                thread.fenced = is_off.then_some((request.priority.incarnation, at_ns));
+                thread.report(&request, is_off);
                 None
             }
             step => step,
@@ -138,23 +138,26 @@ impl Fence {
 
 impl Thread {
     /// Takes the next order. Returns whether it needs a command.
-    fn take_order(&mut self, now_ns: u64, plan: FencePlan) -> bool {
-        let Ok(order) = self.channels.orders.try_recv() else { return false };
-        let is_shared = |(run, at_ns)| run == order.urgency.run && now_ns < at_ns + SHARED_NS;
-        if order.is_off() || self.fenced.is_some_and(is_shared) {
-            if order.begin() {
-                self.report(&order, true);
+    fn receive_request(&mut self, now_ns: u64, plan: FencePlan) -> bool {
+        let Ok(request) = self.channels.requests.try_recv() else { return false };
+        let is_shared = |(incarnation, at_ns)| {
+            incarnation == request.priority.incarnation && now_ns < at_ns + SHARED_NS
+        };
+        if request.is_canceled() || self.fenced.is_some_and(is_shared) {
+            if request.begin() {
+                self.report(&request, true);
             }
             return false;
         }
-        let delay_ns = if order.urgency.first { 0 } else { plan.delay_ns };
-        let boot_ns = if order.urgency.run.is_none() { self.started_ns + BOOT_NS } else { 0 };
-        self.step = Some(Step::Waits(order, boot_ns.max(now_ns + delay_ns)));
+        let delay_ns = if request.priority.first { 0 } else { plan.delay_ns };
+        let boot_ns =
+            if request.priority.incarnation.is_none() { self.started_ns + BOOT_NS } else { 0 };
+        self.step = Some(Step::Waiting(request, boot_ns.max(now_ns + delay_ns)));
         true
     }
 
-    fn report(&self, order: &FenceOrder, is_off: bool) {
-        let outcomes = &self.channels.outcomes[usize::from(order.group)];
+    fn report(&self, request: &FenceRequest, is_off: bool) {
+        let outcomes = &self.channels.outcomes[usize::from(request.group)];
         outcomes.try_send(is_off).expect("a group has one order at a time");
     }
 }

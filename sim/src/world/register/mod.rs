@@ -72,11 +72,11 @@ impl Registers {
     }
 
     /// Cuts a node off from a binding register.
-    pub fn mute(&mut self, node: usize, until_ns: u64) {
+    pub fn cut_off(&mut self, node: usize, until_ns: u64) {
         match self {
             Registers::Pair { .. } | Registers::Fenced(_) => {}
-            Registers::Model(models) => models.iter_mut().for_each(|it| it.mute(node, until_ns)),
-            Registers::Raft(raft) => raft.mute(node, until_ns),
+            Registers::Model(models) => models.iter_mut().for_each(|it| it.cut_off(node, until_ns)),
+            Registers::Raft(raft) => raft.cut_off(node, until_ns),
         }
     }
 
@@ -85,18 +85,18 @@ impl Registers {
         match self {
             Registers::Pair { .. } => {}
             Registers::Fenced(fence) => fence.fail_until(0),
-            Registers::Model(models) => models.iter_mut().for_each(Model::unmute),
+            Registers::Model(models) => models.iter_mut().for_each(Model::reconnect),
             Registers::Raft(raft) => raft.recover(),
         }
     }
 
     /// Does what is due. Only a fence acts on the world.
-    pub fn work(&mut self, now_ns: u64, is_idle: bool) -> Vec<FenceEvent> {
+    pub fn poll(&mut self, now_ns: u64, is_idle: bool) -> Vec<FenceEvent> {
         match self {
             Registers::Pair { .. } => {}
-            Registers::Fenced(fence) => return fence.work(now_ns),
-            Registers::Model(models) => models.iter_mut().for_each(|model| model.work(now_ns)),
-            Registers::Raft(raft) => raft.work(now_ns, is_idle),
+            Registers::Fenced(fence) => return fence.poll(now_ns),
+            Registers::Model(models) => models.iter_mut().for_each(|model| model.poll(now_ns)),
+            Registers::Raft(raft) => raft.poll(now_ns, is_idle),
         }
         Vec::new()
     }

@@ -21,9 +21,9 @@ pub struct Model {
     random: Random,
     decided: View,
     /// What the disk of each node has of it, and the node's end.
-    ends: Vec<(View, Option<QuorumChannels>)>,
+    nodes: Vec<(View, Option<QuorumChannels>)>,
     /// Until when nothing passes to and from each node.
-    mute_until_ns: Vec<u64>,
+    cut_until_ns: Vec<u64>,
     /// By arrival.
     in_flight: BTreeMap<(u64, u64), Message>,
     sent: u64,
@@ -35,8 +35,8 @@ impl Model {
             delay_ns,
             random,
             decided: View::default(),
-            ends: (0..nodes).map(|_| (View::default(), None)).collect(),
-            mute_until_ns: vec![0; nodes],
+            nodes: (0..nodes).map(|_| (View::default(), None)).collect(),
+            cut_until_ns: vec![0; nodes],
             in_flight: BTreeMap::new(),
             sent: 0,
         }
@@ -44,9 +44,9 @@ impl Model {
 
     /// What a run that starts on `node` has of it.
     pub fn start(&mut self, now_ns: u64, node: usize) -> AnyRegister {
-        let (disk, end) = &mut self.ends[node];
-        let (register, lines) = QuorumRegister::new(disk.clone());
-        *end = Some(lines);
+        let (disk, channels) = &mut self.nodes[node];
+        let (register, new_channels) = QuorumRegister::new(disk.clone());
+        *channels = Some(new_channels);
         self.notify(now_ns, node);
         AnyRegister::Quorum(register)
     }
@@ -56,18 +56,18 @@ impl Model {
         &self.decided
     }
 
-    pub fn mute(&mut self, node: usize, until_ns: u64) {
-        self.mute_until_ns[node] = self.mute_until_ns[node].max(until_ns);
+    pub fn cut_off(&mut self, node: usize, until_ns: u64) {
+        self.cut_until_ns[node] = self.cut_until_ns[node].max(until_ns);
     }
 
-    pub fn unmute(&mut self) {
-        self.mute_until_ns.fill(0);
+    pub fn reconnect(&mut self) {
+        self.cut_until_ns.fill(0);
     }
 
     /// What has come to pass by now.
-    pub fn work(&mut self, now_ns: u64) {
-        for node in 0..self.ends.len() {
-            while let Some(change) = self.ends[node].1.as_mut().and_then(next_change) {
+    pub fn poll(&mut self, now_ns: u64) {
+        for node in 0..self.nodes.len() {
+            while let Some(change) = self.nodes[node].1.as_mut().and_then(next_change) {
                 self.send(now_ns, node, Message::Change(change));
             }
         }
@@ -76,11 +76,11 @@ impl Model {
             match entry.remove() {
                 Message::Change(change) => self.decide(now_ns, change),
                 Message::View { node, view } => {
-                    let (disk, end) = &mut self.ends[node];
-                    let listens = end.as_ref().filter(|lines| !lines.views.is_closed());
-                    if let Some(lines) = listens.filter(|_| disk.epoch < view.epoch) {
+                    let (disk, channels) = &mut self.nodes[node];
+                    let open = channels.as_ref().filter(|channels| !channels.views.is_closed());
+                    if let Some(channels) = open.filter(|_| disk.epoch < view.epoch) {
                         *disk = view;
-                        lines.views.send_replace(disk.clone());
+                        channels.views.send_replace(disk.clone());
                     }
                 }
             }
@@ -97,7 +97,7 @@ impl Model {
             self.decided = change.next;
         }
         // A node whose change failed learns the view now at the latest.
-        (0..self.ends.len()).for_each(|node| self.notify(now_ns, node));
+        (0..self.nodes.len()).for_each(|node| self.notify(now_ns, node));
     }
 
     fn notify(&mut self, now_ns: u64, node: usize) {
@@ -107,13 +107,13 @@ impl Model {
 
     /// Sends a message between the register and `node`. A blocked one arrives later, as a real sender retries.
     fn send(&mut self, now_ns: u64, node: usize, message: Message) {
-        let from_ns = now_ns.max(self.mute_until_ns[node]);
+        let from_ns = now_ns.max(self.cut_until_ns[node]);
         let at_ns = from_ns + self.random.between(self.delay_ns / 2, self.delay_ns * 2);
         self.sent += 1;
         self.in_flight.insert((at_ns, self.sent), message);
     }
 }
 
-fn next_change(lines: &mut QuorumChannels) -> Option<Change> {
-    lines.changes.try_recv().ok()
+fn next_change(channels: &mut QuorumChannels) -> Option<Change> {
+    channels.changes.try_recv().ok()
 }

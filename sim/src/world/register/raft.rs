@@ -18,9 +18,9 @@ const IDLE_TICK_NS: u64 = 160 * MS;
 
 /// A disk whose writes take no time.
 #[derive(Debug, Default)]
-struct Memory(Option<Vec<u8>>);
+struct MemoryDisk(Option<Vec<u8>>);
 
-impl Disk for Memory {
+impl Disk for MemoryDisk {
     fn save(&mut self, memory: &[u8]) -> io::Result<()> {
         self.0 = Some(memory.to_vec());
         Ok(())
@@ -31,12 +31,12 @@ impl Disk for Memory {
 #[derive(Debug)]
 struct Machine {
     name: NodeName,
-    disk: Memory,
+    disk: MemoryDisk,
     voter: Option<Voter>,
     /// The node's members; a witness has none.
     channels: Vec<QuorumChannels>,
     frozen_until_ns: u64,
-    mute_until_ns: u64,
+    cut_until_ns: u64,
 }
 
 /// All voters, and the messages between them.
@@ -63,11 +63,11 @@ impl Raft {
             NAMES.into_iter().take(nodes).chain(nodes.is_multiple_of(2).then_some("witness"));
         let machine = |name| Machine {
             name: NodeName::new(name).expect("these names are valid"),
-            disk: Memory::default(),
+            disk: MemoryDisk::default(),
             voter: None,
             channels: Vec::new(),
             frozen_until_ns: 0,
-            mute_until_ns: 0,
+            cut_until_ns: 0,
         };
         Raft {
             machines: names.map(machine).collect(),
@@ -111,14 +111,14 @@ impl Raft {
         self.machines[node].frozen_until_ns = until_ns;
     }
 
-    pub fn mute(&mut self, node: usize, until_ns: u64) {
+    pub fn cut_off(&mut self, node: usize, until_ns: u64) {
         let machine = &mut self.machines[node];
-        machine.mute_until_ns = machine.mute_until_ns.max(until_ns);
+        machine.cut_until_ns = machine.cut_until_ns.max(until_ns);
     }
 
     pub fn recover(&mut self) {
         self.witness_ns = 0;
-        self.machines.iter_mut().for_each(|machine| machine.mute_until_ns = 0);
+        self.machines.iter_mut().for_each(|machine| machine.cut_until_ns = 0);
     }
 
     /// Whether a majority of voters remains after one more node has died. The witness always returns.
@@ -137,7 +137,7 @@ impl Raft {
     }
 
     /// Delivers changes, messages and ticks.
-    pub fn work(&mut self, now_ns: u64, is_idle: bool) {
+    pub fn poll(&mut self, now_ns: u64, is_idle: bool) {
         let witness = self.machines.get(self.nodes);
         if witness.is_some_and(|witness| witness.voter.is_none()) && now_ns >= self.witness_ns {
             self.start(self.nodes);
@@ -153,7 +153,7 @@ impl Raft {
             let mut has_work = ticks;
             for (group, channels) in (0..).zip(&mut machine.channels) {
                 while let Ok(change) = channels.changes.try_recv() {
-                    voter.want(group, change);
+                    voter.propose(group, change);
                     has_work = true;
                 }
             }
@@ -177,7 +177,7 @@ impl Raft {
             let at_ns = machine.frozen_until_ns;
             self.send(at_ns, from, to, message);
         } else if let Some(voter) =
-            machine.voter.as_mut().filter(|_| machine.mute_until_ns <= now_ns)
+            machine.voter.as_mut().filter(|_| machine.cut_until_ns <= now_ns)
         {
             voter.receive(name, &message);
             self.act(now_ns, to);
@@ -188,7 +188,8 @@ impl Raft {
         let machine = &mut self.machines[index];
         let Some(voter) = &mut machine.voter else { return };
         let mut out = Vec::new();
-        let acted = voter.act(&mut machine.disk, &mut |to, bytes| out.push((to, bytes.to_vec())));
+        let acted =
+            voter.process_ready(&mut machine.disk, &mut |to, bytes| out.push((to, bytes.to_vec())));
         acted.expect("this disk never fails");
         for (group, decided) in (0..).zip(&mut self.decided) {
             let view = voter.view(group);
@@ -200,7 +201,7 @@ impl Raft {
                 publish(&channels.views, view);
             }
         }
-        if machine.mute_until_ns > now_ns {
+        if machine.cut_until_ns > now_ns {
             return;
         }
         for (name, message) in out {

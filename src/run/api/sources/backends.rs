@@ -7,17 +7,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use admin::{BackendOrder, Declined, Elsewhere, Unavailable};
+use admin::{BackendCommand, RequestError, Unavailable, UnreachedGroup};
 use crossbeam::channel::Receiver;
 use engine::config::PoolConfig;
 use engine::shard::{ServerChange, ServerOrder};
 use tracing::{info, warn};
 use worker::{Query, query::Summary};
 
-use super::{PATIENCE, Sources, ask};
+use super::{QUERY_TIMEOUT, Sources, send_query};
 use crate::{
     config::Cluster,
-    run::member::{PeerCommand, Question},
+    run::member::{MemberQuery, PeerCommand},
 };
 
 /// The largest weight of a backend.
@@ -28,19 +28,23 @@ const RETRY_EVERY: Duration = Duration::from_millis(50);
 
 impl Sources {
     /// Returns the command with its effective weight, and with the groups that it did not reach.
-    pub(super) fn command_all_groups(&self, order: BackendOrder) -> Result<BackendOrder, Declined> {
-        let _one_at_a_time = self.commanding.lock().unwrap_or_else(PoisonError::into_inner);
-        let found = self.resolve(0, &order)?;
-        let order = BackendOrder { weight: Some(found.weight), elsewhere: Vec::new(), ..order };
-        let until = Instant::now() + RETRY_FOR;
+    pub(super) fn command_all_groups(
+        &self,
+        command: BackendCommand,
+    ) -> Result<BackendCommand, RequestError> {
+        let _one_at_a_time = self.command_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let resolved = self.resolve(0, &command)?;
+        let command =
+            BackendCommand { weight: Some(resolved.weight), elsewhere: Vec::new(), ..command };
+        let deadline = Instant::now() + RETRY_FOR;
         let mut pending: Vec<usize> = (0..self.members.len()).collect();
         loop {
             for group in std::mem::take(&mut pending) {
-                if !self.execute(group, &order)? && !self.send_to_primary(group, &order)? {
+                if !self.execute(group, &command)? && !self.send_to_primary(group, &command)? {
                     pending.push(group);
                 }
             }
-            if pending.is_empty() || Instant::now() >= until {
+            if pending.is_empty() || Instant::now() >= deadline {
                 break;
             }
             thread::sleep(RETRY_EVERY);
@@ -48,16 +52,16 @@ impl Sources {
         if pending.len() == self.members.len() {
             let message = "cannot reach a primary of this release: run the command on the node that \
                            'holdfast status' names";
-            return Err(Declined::Conflict(message.into()));
+            return Err(RequestError::Conflict(message.into()));
         }
-        let BackendOrder { pool, backend, reset, .. } = &order;
-        info!(pool, backend, weight = found.weight, reset, "server ordered");
+        let BackendCommand { pool, backend, reset, .. } = &command;
+        info!(pool, backend, weight = resolved.weight, reset, "server ordered");
         let members = self.members()?;
-        let missed = |group: usize| Elsewhere {
+        let missed = |group: usize| UnreachedGroup {
             group: group as u8,
             primary: members[group].primary.clone(),
         };
-        Ok(BackendOrder { elsewhere: pending.into_iter().map(missed).collect(), ..order })
+        Ok(BackendCommand { elsewhere: pending.into_iter().map(missed).collect(), ..command })
     }
 
     /// Executes the commands of other nodes until the members have ended.
@@ -68,16 +72,16 @@ impl Sources {
                 false
             });
             // If this is lost, the peer's command times out.
-            let outcome = Question::CommandOutcome(id, done);
-            let _lost = self.members[usize::from(group)].send_timeout(outcome, PATIENCE);
+            let outcome = MemberQuery::CommandOutcome(id, done);
+            let _lost = self.members[usize::from(group)].send_timeout(outcome, QUERY_TIMEOUT);
         }
     }
 
     fn execute_for_peer(&self, group: u8, text: &[u8]) -> anyhow::Result<bool> {
-        let order: BackendOrder = serde_json::from_slice(text)?;
-        let done = self.execute(group.into(), &order)?;
+        let command: BackendCommand = serde_json::from_slice(text)?;
+        let done = self.execute(group.into(), &command)?;
         if done {
-            let BackendOrder { pool, backend, weight, reset, .. } = order;
+            let BackendCommand { pool, backend, weight, reset, .. } = command;
             info!(
                 group,
                 pool, backend, weight, reset, "executed a backend command of another node"
@@ -86,48 +90,48 @@ impl Sources {
         Ok(done)
     }
 
-    fn send_to_primary(&self, group: usize, order: &BackendOrder) -> Result<bool, Unavailable> {
-        let text = serde_json::to_vec(order).map_err(|error| Unavailable(error.to_string()))?;
-        ask(&self.members[group], |outcome| Question::Command(text, outcome))
+    fn send_to_primary(&self, group: usize, command: &BackendCommand) -> Result<bool, Unavailable> {
+        let text = serde_json::to_vec(command).map_err(|error| Unavailable(error.to_string()))?;
+        send_query(&self.members[group], |outcome| MemberQuery::Command(text, outcome))
     }
 
     /// Returns false if this node does not serve the group.
-    fn execute(&self, group: usize, order: &BackendOrder) -> Result<bool, Declined> {
-        let found = self.resolve(group, order)?;
-        let Resolved { pool, server, weight } = found;
+    fn execute(&self, group: usize, command: &BackendCommand) -> Result<bool, RequestError> {
+        let resolved = self.resolve(group, command)?;
+        let Resolved { pool, backend, weight } = resolved;
         let change = ServerChange::Weight(weight);
-        let command = ServerOrder { pool, server, change, ends: order.reset };
+        let shard_command = ServerOrder { pool, server: backend, change, ends: command.reset };
         for worker in self.workers_of(group) {
-            if !ask(worker, |taken| Query::Server(command, taken))? {
+            if !send_query(worker, |reply| Query::Backend(shard_command, reply))? {
                 return Ok(false);
             }
         }
-        Ok(self.wait_for(group, found)?)
+        Ok(self.wait_for(group, resolved)?)
     }
 
-    fn resolve(&self, group: usize, order: &BackendOrder) -> Result<Resolved, Declined> {
-        let reading = self.reading_of(&self.summaries_of(group)?);
-        resolve(&reading.config.cluster, order).map_err(Declined::Conflict)
+    fn resolve(&self, group: usize, command: &BackendCommand) -> Result<Resolved, RequestError> {
+        let loaded = self.active_config(&self.summaries_of(group)?);
+        resolve(&loaded.config.cluster, command).map_err(RequestError::Conflict)
     }
 
     /// Waits until all shards of a group have the weight. Returns false if this node stops serving before that.
-    fn wait_for(&self, group: usize, found: Resolved) -> Result<bool, Unavailable> {
-        let until = Instant::now() + PATIENCE;
-        let (pool, server) = (usize::from(found.pool), usize::from(found.server));
-        let follows = |summary: &Summary| {
+    fn wait_for(&self, group: usize, resolved: Resolved) -> Result<bool, Unavailable> {
+        let deadline = Instant::now() + QUERY_TIMEOUT;
+        let (pool, backend) = (usize::from(resolved.pool), usize::from(resolved.backend));
+        let has_weight = |summary: &Summary| {
             let mut backends =
-                summary.shards.iter().filter_map(|shard| shard.pools.get(pool)?.1.get(server));
-            backends.all(|counts| counts.weight == found.weight)
+                summary.shards.iter().filter_map(|shard| shard.pools.get(pool)?.1.get(backend));
+            backends.all(|counts| counts.weight == resolved.weight)
         };
         loop {
             let summaries = self.summaries_of(group)?;
             if !summaries.iter().all(|summary| summary.serving) {
                 return Ok(false);
             }
-            if summaries.iter().all(follows) {
+            if summaries.iter().all(has_weight) {
                 return Ok(true);
             }
-            if Instant::now() > until {
+            if Instant::now() > deadline {
                 let message = "the command waits for the replication link: see 'holdfast status'";
                 return Err(Unavailable(message.into()));
             }
@@ -140,23 +144,28 @@ impl Sources {
 #[derive(Clone, Copy)]
 struct Resolved {
     pool: u16,
-    server: u16,
+    backend: u16,
     weight: u16,
 }
 
-fn resolve(cluster: &Cluster, order: &BackendOrder) -> Result<Resolved, String> {
-    let named = |pool: &PoolConfig| pool.name == order.pool;
+fn resolve(cluster: &Cluster, command: &BackendCommand) -> Result<Resolved, String> {
+    let named = |pool: &PoolConfig| pool.name == command.pool;
     let pool = cluster.pools.iter().position(named);
-    let pool = pool.ok_or_else(|| format!("there is no pool \"{}\"", order.pool))?;
+    let pool = pool.ok_or_else(|| format!("there is no pool \"{}\"", command.pool))?;
     let backends = &cluster.pools[pool].backends;
-    let server = backends.iter().position(|backend| backend.name == order.backend);
-    let server = server.ok_or_else(|| {
-        let known: Vec<_> = backends.iter().map(|backend| backend.name.as_str()).collect();
-        format!("pool \"{}\" has no \"{}\", but {}", order.pool, order.backend, known.join(", "))
+    let backend = backends.iter().position(|config| config.name == command.backend);
+    let backend = backend.ok_or_else(|| {
+        let known: Vec<_> = backends.iter().map(|config| config.name.as_str()).collect();
+        format!(
+            "pool \"{}\" has no \"{}\", but {}",
+            command.pool,
+            command.backend,
+            known.join(", ")
+        )
     })?;
-    if order.weight.is_some_and(|weight| weight > MAX_WEIGHT) {
+    if command.weight.is_some_and(|weight| weight > MAX_WEIGHT) {
         return Err(format!("a weight is a number from 0 to {MAX_WEIGHT}"));
     }
-    let weight = order.weight.unwrap_or(backends[server].weight);
-    Ok(Resolved { pool: pool as u16, server: server as u16, weight })
+    let weight = command.weight.unwrap_or(backends[backend].weight);
+    Ok(Resolved { pool: pool as u16, backend: backend as u16, weight })
 }

@@ -6,8 +6,8 @@ const SERVER: &str = "10.0.0.1";
 const A: Rtype = Rtype::A;
 const AAAA: Rtype = Rtype::AAAA;
 
-fn answer(addresses: &[&str], code: Rcode) -> Result<Answer, String> {
-    Ok(Answer {
+fn response(addresses: &[&str], code: Rcode) -> Result<Response, String> {
+    Ok(Response {
         server: SERVER.parse().unwrap(),
         code,
         addresses: addresses.iter().map(|it| it.parse().unwrap()).collect(),
@@ -15,118 +15,122 @@ fn answer(addresses: &[&str], code: Rcode) -> Result<Answer, String> {
     })
 }
 
-fn found(addresses: &[&str]) -> Result<Answer, String> {
-    answer(addresses, Rcode::NOERROR)
+fn found(addresses: &[&str]) -> Result<Response, String> {
+    response(addresses, Rcode::NOERROR)
 }
 
-fn failed() -> Result<Answer, String> {
+fn failed() -> Result<Response, String> {
     Err("the name server 10.0.0.1 answered SERVFAIL".into())
 }
 
 /// `10.77.0.100` is the service's own address.
-fn misplaced(ip: IpAddr) -> Option<Misplaced> {
+fn misplaced(ip: IpAddr) -> Option<InvalidBackend> {
     let vip = "10.77.0.100/24".parse().unwrap();
     let other = "fd77::100/64".parse().unwrap();
-    Misplaced::of(ip, Some(&[vip, other]), &[])
+    InvalidBackend::of(ip, Some(&[vip, other]), &[])
 }
 
-struct Asked {
+struct Fixture {
     host: Host,
     now: Instant,
 }
 
-impl Asked {
-    fn new() -> Asked {
-        Asked { host: Host::new(&[A, AAAA]), now: Instant::now() }
+impl Fixture {
+    fn new() -> Fixture {
+        Fixture { host: Host::new(&[A, AAAA]), now: Instant::now() }
     }
 
-    fn hear(&mut self, kind: Rtype, result: Result<Answer, String>) -> &mut Asked {
-        self.host.hear(kind, result, misplaced, self.now);
+    fn record(&mut self, kind: Rtype, result: Result<Response, String>) -> &mut Fixture {
+        self.host.record(kind, result, misplaced, self.now);
         self
     }
 
     /// Where a server is that was at `known`.
-    fn has(&self, known: &str) -> Vec<String> {
+    fn addresses(&self, known: &str) -> Vec<String> {
         let known: Vec<Addr> = known.parse().into_iter().collect();
         self.host.addresses(&known).iter().map(ToString::to_string).collect()
     }
 }
 
 #[test]
-fn failed_half_is_no_news() {
-    let mut asked = Asked::new();
-    asked.hear(AAAA, found(&["fd77::21"]));
-    assert!(asked.has("").is_empty(), "IPv4 addresses may come yet");
-    asked.hear(A, found(&["10.77.0.21"]));
-    assert_eq!(asked.has(""), ["10.77.0.21"]);
-    asked.hear(A, failed());
-    assert_eq!(asked.has("10.77.0.21"), ["10.77.0.21"]);
-    assert_eq!(asked.host.news().unwrap(), "the name server 10.0.0.1 answered SERVFAIL");
-    assert_eq!(asked.host.news(), None, "once is enough");
-    asked.hear(A, found(&[]));
-    assert_eq!(asked.has("10.77.0.21"), ["fd77::21"]);
-    assert_eq!(asked.host.news(), None);
+fn failed_lookup_keeps_previous_addresses() {
+    let mut fixture = Fixture::new();
+    fixture.record(AAAA, found(&["fd77::21"]));
+    assert!(fixture.addresses("").is_empty(), "IPv4 addresses may come yet");
+    fixture.record(A, found(&["10.77.0.21"]));
+    assert_eq!(fixture.addresses(""), ["10.77.0.21"]);
+    fixture.record(A, failed());
+    assert_eq!(fixture.addresses("10.77.0.21"), ["10.77.0.21"]);
+    assert_eq!(fixture.host.new_fault().unwrap(), "the name server 10.0.0.1 answered SERVFAIL");
+    assert_eq!(fixture.host.new_fault(), None, "once is enough");
+    fixture.record(A, found(&[]));
+    assert_eq!(fixture.addresses("10.77.0.21"), ["fd77::21"]);
+    assert_eq!(fixture.host.new_fault(), None);
 }
 
 #[test]
-fn half_that_never_comes_does_not_hold_up_the_other() {
-    let mut asked = Asked::new();
-    asked.hear(A, found(&["10.77.0.21"]));
-    assert_eq!(asked.has(""), ["10.77.0.21"]);
-    assert_eq!(asked.host.news(), None);
-    let mut asked = Asked::new();
-    asked.hear(AAAA, found(&["fd77::21"])).hear(A, failed());
-    assert_eq!(asked.has(""), ["fd77::21"]);
+fn missing_family_does_not_block_the_other() {
+    let mut fixture = Fixture::new();
+    fixture.record(A, found(&["10.77.0.21"]));
+    assert_eq!(fixture.addresses(""), ["10.77.0.21"]);
+    assert_eq!(fixture.host.new_fault(), None);
+    let mut fixture = Fixture::new();
+    fixture.record(AAAA, found(&["fd77::21"])).record(A, failed());
+    assert_eq!(fixture.addresses(""), ["fd77::21"]);
     // A node that has restarted knows less than the shards.
-    assert_eq!(asked.has("10.77.0.21"), ["10.77.0.21"]);
+    assert_eq!(fixture.addresses("10.77.0.21"), ["10.77.0.21"]);
 }
 
 #[test]
-fn address_where_no_server_can_be_is_refused() {
-    for wrong in ["127.0.0.1", "0.0.0.0", "224.0.0.1", "10.77.0.100"] {
-        let mut asked = Asked::new();
-        asked.hear(A, found(&["10.77.0.21"])).hear(AAAA, found(&[])).hear(A, found(&[wrong]));
-        assert_eq!(asked.has("10.77.0.21"), ["10.77.0.21"], "{wrong}");
-        let news = asked.host.news().unwrap();
+fn invalid_backend_address_is_rejected() {
+    for invalid in ["127.0.0.1", "0.0.0.0", "224.0.0.1", "10.77.0.100"] {
+        let mut fixture = Fixture::new();
+        fixture
+            .record(A, found(&["10.77.0.21"]))
+            .record(AAAA, found(&[]))
+            .record(A, found(&[invalid]));
+        assert_eq!(fixture.addresses("10.77.0.21"), ["10.77.0.21"], "{invalid}");
+        let fault = fixture.host.new_fault().unwrap();
         assert!(
-            news.starts_with(&format!("the name server 10.0.0.1 answered {wrong}, but that is "))
+            fault
+                .starts_with(&format!("the name server 10.0.0.1 answered {invalid}, but that is "))
         );
-        asked.hear(A, found(&[wrong, "10.77.0.22"]));
-        assert_eq!(asked.has("10.77.0.21"), ["10.77.0.22"], "{wrong}");
+        fixture.record(A, found(&[invalid, "10.77.0.22"]));
+        assert_eq!(fixture.addresses("10.77.0.21"), ["10.77.0.22"], "{invalid}");
     }
 }
 
 #[test]
-fn log_names_the_code() {
-    let mut asked = Asked::new();
-    asked.hear(A, answer(&[], Rcode::NXDOMAIN));
-    assert_eq!(asked.host.news(), None, "there may be IPv6 addresses");
-    asked.hear(AAAA, answer(&[], Rcode::NXDOMAIN));
-    assert_eq!(asked.host.news().unwrap(), "the name server 10.0.0.1 answered NXDOMAIN");
-    assert!(asked.host.is_unknown());
-    asked.hear(A, found(&["10.77.0.21"]));
-    assert_eq!(asked.host.news(), None);
-    asked.hear(A, answer(&[], Rcode::NXDOMAIN));
-    assert!(asked.host.news().is_some(), "it was good in between");
+fn fault_includes_the_response_code() {
+    let mut fixture = Fixture::new();
+    fixture.record(A, response(&[], Rcode::NXDOMAIN));
+    assert_eq!(fixture.host.new_fault(), None, "there may be IPv6 addresses");
+    fixture.record(AAAA, response(&[], Rcode::NXDOMAIN));
+    assert_eq!(fixture.host.new_fault().unwrap(), "the name server 10.0.0.1 answered NXDOMAIN");
+    assert!(fixture.host.is_unknown());
+    fixture.record(A, found(&["10.77.0.21"]));
+    assert_eq!(fixture.host.new_fault(), None);
+    fixture.record(A, response(&[], Rcode::NXDOMAIN));
+    assert!(fixture.host.new_fault().is_some(), "it was good in between");
 }
 
 #[test]
-fn name_is_asked_for_when_an_answer_expires() {
-    let mut asked = Asked::new();
-    let start = asked.now;
-    let due = |asked: &mut Asked, after_s: u64| {
-        asked.now = start + Duration::from_secs(after_s);
-        asked.host.questions(asked.now)
+fn name_is_resolved_again_when_ttl_expires() {
+    let mut fixture = Fixture::new();
+    let start = fixture.now;
+    let due = |fixture: &mut Fixture, after_s: u64| {
+        fixture.now = start + Duration::from_secs(after_s);
+        fixture.host.queries(fixture.now)
     };
-    assert_eq!(due(&mut asked, 0), [A, AAAA]);
-    assert_eq!(due(&mut asked, 0), []);
-    asked.hear(A, found(&["10.77.0.21"]));
-    assert_eq!(due(&mut asked, 59), []);
-    assert_eq!(due(&mut asked, 60), [A], "the other question is still open");
-    asked.hear(A, found(&["10.77.0.21"])).hear(AAAA, found(&[]));
-    assert_eq!(due(&mut asked, 119), []);
-    assert_eq!(due(&mut asked, 120), [A, AAAA]);
-    asked.hear(A, failed()).hear(AAAA, found(&[]));
-    assert_eq!(due(&mut asked, 124), []);
-    assert_eq!(due(&mut asked, 125), [A, AAAA]);
+    assert_eq!(due(&mut fixture, 0), [A, AAAA]);
+    assert_eq!(due(&mut fixture, 0), []);
+    fixture.record(A, found(&["10.77.0.21"]));
+    assert_eq!(due(&mut fixture, 59), []);
+    assert_eq!(due(&mut fixture, 60), [A], "the other question is still open");
+    fixture.record(A, found(&["10.77.0.21"])).record(AAAA, found(&[]));
+    assert_eq!(due(&mut fixture, 119), []);
+    assert_eq!(due(&mut fixture, 120), [A, AAAA]);
+    fixture.record(A, failed()).record(AAAA, found(&[]));
+    assert_eq!(due(&mut fixture, 124), []);
+    assert_eq!(due(&mut fixture, 125), [A, AAAA]);
 }

@@ -25,7 +25,7 @@ pub(in crate::port) struct Interface {
     configured: Configured,
 }
 
-type Ends = Vec<(Receiver, Sender)>;
+type Queues = Vec<(Receiver, Sender)>;
 
 impl Interface {
     /// Opens the interface that the option `iface` names, and raises its MTU if that is too small.
@@ -33,8 +33,8 @@ impl Interface {
         config: &PortConfig,
         pool: &Mempool,
         configured: &Configured,
-    ) -> Result<(Interface, Ends), PortError> {
-        Self::open_counting(
+    ) -> Result<(Interface, Queues), PortError> {
+        Self::open_with_counters(
             config,
             pool,
             configured,
@@ -42,26 +42,26 @@ impl Interface {
         )
     }
 
-    fn open_counting(
+    fn open_with_counters(
         config: &PortConfig,
         pool: &Mempool,
         configured: &Configured,
         counts: impl Iterator<Item = Arc<Counts>>,
-    ) -> Result<(Interface, Ends), PortError> {
+    ) -> Result<(Interface, Queues), PortError> {
         let name = config.option("iface").unwrap_or_default();
-        let ask = |question| {
+        let ioctl = |query| {
             let missing = || PortError::NoSuchInterface { interface: name.to_owned() };
-            system::ask_interface(name, question).ok_or_else(missing)
+            system::query_interface(name, query).ok_or_else(missing)
         };
         let (index, address, mut mtu) =
-            (ask(libc::SIOCGIFINDEX)?, ask(libc::SIOCGIFHWADDR)?, ask(libc::SIOCGIFMTU)?);
+            (ioctl(libc::SIOCGIFINDEX)?, ioctl(libc::SIOCGIFHWADDR)?, ioctl(libc::SIOCGIFMTU)?);
         // SAFETY: each field is the one that its ioctl fills in.
-        let (index, address, is_narrow) = unsafe {
-            let is_narrow = mtu.ifr_ifru.ifru_mtu < config.mtu.into();
-            (index.ifr_ifru.ifru_ifindex, address.ifr_ifru.ifru_hwaddr.sa_data, is_narrow)
+        let (index, address, mtu_too_small) = unsafe {
+            let mtu_too_small = mtu.ifr_ifru.ifru_mtu < config.mtu.into();
+            (index.ifr_ifru.ifru_ifindex, address.ifr_ifru.ifru_hwaddr.sa_data, mtu_too_small)
         };
         let mac = std::array::from_fn(|at| address[at].to_ne_bytes()[0]);
-        let (mut sockets, mut ends) = (Vec::new(), Vec::new());
+        let (mut sockets, mut queues) = (Vec::new(), Vec::new());
         for counts in counts {
             let socket = Arc::new(step(name, "opening a packet socket", Socket::new(counts))?);
             let receiver = Receiver::new(&socket, config, pool, configured);
@@ -70,10 +70,10 @@ impl Interface {
             if configured.queues > 1 {
                 step(name, "spreading flows over queues", socket.join(sockets.first()))?;
             }
-            ends.push((receiver, Sender(Arc::clone(&socket))));
+            queues.push((receiver, Sender(Arc::clone(&socket))));
             sockets.push(socket);
         }
-        if is_narrow {
+        if mtu_too_small {
             mtu.ifr_ifru.ifru_mtu = config.mtu.into();
             // SAFETY: the call reads a request with the interface's name and an MTU.
             let result = unsafe { libc::ioctl(sockets[0].raw(), libc::SIOCSIFMTU, &mtu) };
@@ -81,7 +81,7 @@ impl Interface {
         }
         let (name, config, pool, configured) =
             (name.to_owned(), config.clone(), *pool, *configured);
-        Ok((Interface { name, index, mac, sockets, config, pool, configured }, ends))
+        Ok((Interface { name, index, mac, sockets, config, pool, configured }, queues))
     }
 
     /// See [`Port::reattach`](crate::Port::reattach).
@@ -90,13 +90,13 @@ impl Interface {
             return Ok(false);
         }
         let counts = self.sockets.iter().map(|socket| Arc::clone(&socket.counts));
-        let (mut new, ends) =
-            Self::open_counting(&self.config, &self.pool, &self.configured, counts)?;
+        let (mut new, queues) =
+            Self::open_with_counters(&self.config, &self.pool, &self.configured, counts)?;
         new.set_all_multicast(self.config.all_multicast)?;
         // The peers know the old address, which the new interface may filter out.
         new.set_promiscuous(self.config.promiscuous || new.mac != self.mac)?;
         new.mac = self.mac;
-        for (old, (receiver, Sender(socket))) in self.sockets.iter().zip(ends) {
+        for (old, (receiver, Sender(socket))) in self.sockets.iter().zip(queues) {
             old.count_kernel_drops();
             old.successor
                 .get_or_init(|| Successor { socket, receiver: Mutex::new(Some(receiver)) });

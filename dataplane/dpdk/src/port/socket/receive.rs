@@ -57,12 +57,12 @@ impl Receiver {
         // SAFETY: no preconditions.
         let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u32;
         // The ring is made of blocks of whole pages. Whole slots fill them, so that no gap lies between two.
-        let in_block = page >> slot.trailing_zeros().min(page.trailing_zeros());
+        let slots_per_block = page >> slot.trailing_zeros().min(page.trailing_zeros());
         let request = libc::tpacket_req {
-            tp_block_size: in_block * slot,
-            tp_block_nr: slots.div_ceil(in_block),
+            tp_block_size: slots_per_block * slot,
+            tp_block_nr: slots.div_ceil(slots_per_block),
             tp_frame_size: slot,
-            tp_frame_nr: slots.next_multiple_of(in_block),
+            tp_frame_nr: slots.next_multiple_of(slots_per_block),
         };
         let (long, rx_checksum) = (configured.long.receive, configured.offloads.rx_checksum);
         socket.set(
@@ -133,8 +133,8 @@ impl Receiver {
     fn frame(&self, header: &libc::tpacket2_hdr, vnet: &VnetHeader, data: &[u8]) -> Option<Mbuf> {
         let (has, len) = (|flag| header.tp_status & flag != 0, header.tp_len as usize);
         let mut frame;
-        let is_whole = if has(libc::TP_STATUS_COPY) {
-            frame = self.long.as_ref().and_then(Mbuf::allocate_long);
+        let is_complete = if has(libc::TP_STATUS_COPY) {
+            frame = self.long.as_ref().and_then(Mbuf::allocate_gso);
             // Read the frame even without room, to keep queue and ring in step.
             self.read_queued(frame.as_mut().and_then(|frame| frame.append(len)).unwrap_or_default())
                 == len
@@ -142,7 +142,7 @@ impl Receiver {
             frame = self.pool.allocate();
             data.len() == len && frame.as_mut().is_some_and(|frame| frame.extend_from_slice(data))
         };
-        if !is_whole {
+        if !is_complete {
             let counts = &self.socket.counts;
             if frame.is_some() { &counts.rx_missed } else { &counts.rx_no_mbuf }
                 .fetch_add(1, Relaxed);
@@ -152,7 +152,7 @@ impl Receiver {
         if self.rx_checksum {
             let good = vnet.flags & VnetHeader::DATA_VALID != 0 || has(libc::TP_STATUS_CSUM_VALID);
             let partial = vnet.flags & VnetHeader::NEEDS_CHECKSUM != 0;
-            frame.note_reception(good, partial, (vnet.gso_type != 0).then_some(vnet.gso_size));
+            frame.set_rx_metadata(good, partial, (vnet.gso_type != 0).then_some(vnet.gso_size));
         }
         // The kernel has taken the tag off.
         if has(libc::TP_STATUS_VLAN_VALID) && !vlan::insert(&mut frame, header.tp_vlan_tci) {
@@ -162,12 +162,12 @@ impl Receiver {
         Some(frame)
     }
 
-    /// Reads the first frame of the socket's queue into `room`. Returns the number of bytes copied.
-    fn read_queued(&self, room: &mut [u8]) -> usize {
+    /// Reads the first frame of the socket's queue into `buffer`. Returns the number of bytes copied.
+    fn read_queued(&self, buffer: &mut [u8]) -> usize {
         let mut header = VnetHeader::default();
-        let mut parts = parts(&mut header, room);
+        let mut parts = parts(&mut header, buffer);
         loop {
-            // SAFETY: the message points to `header` and `room`, which are ours to write.
+            // SAFETY: the message points to `header` and `buffer`, which are ours to write.
             let result = unsafe { libc::recvmsg(self.socket.raw(), &mut message(&mut parts), 0) };
             // After its interface was down, a socket returns one error before the frame.
             if result >= 0 || io::Error::last_os_error().kind() != io::ErrorKind::NetworkDown {

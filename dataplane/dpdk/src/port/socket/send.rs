@@ -11,7 +11,7 @@ use super::{Socket, VnetHeader, checked, message, parts};
 use crate::mbuf::Mbuf;
 
 /// Where a TCP header has its checksum.
-const TCP_CHECKSUM_AT: u16 = 16;
+const TCP_CHECKSUM_OFFSET: u16 = 16;
 
 #[derive(Debug)]
 pub(in crate::port) struct Sender(pub(super) Arc<Socket>);
@@ -31,41 +31,42 @@ impl Sender {
             .iter_mut()
             .map(|parts| libc::mmsghdr { msg_hdr: message(parts), msg_len: 0 })
             .collect();
-        let (counts, mut taken) = (&self.0.counts, 0);
-        while taken < messages.len() {
-            let rest = &mut messages[taken..];
+        let (counts, mut consumed) = (&self.0.counts, 0);
+        while consumed < messages.len() {
+            let rest = &mut messages[consumed..];
             // SAFETY: the messages point to `parts`, and these to `headers` and `frames`, which all stay in place.
             match checked(unsafe {
                 libc::sendmmsg(self.0.raw(), rest.as_mut_ptr(), rest.len() as u32, 0)
             }) {
                 Ok(sent) => {
-                    let bytes: usize = frames[taken..][..sent as usize].iter().map(Mbuf::len).sum();
+                    let bytes: usize =
+                        frames[consumed..][..sent as usize].iter().map(Mbuf::len).sum();
                     counts.tx_packets.fetch_add(sent as u64, Relaxed);
                     counts.tx_bytes.fetch_add(bytes as u64, Relaxed);
-                    taken += sent as usize;
+                    consumed += sent as usize;
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 // The interface is down, or a filter has dropped the frame: it is lost as on a wire.
                 Err(_) => {
                     counts.tx_errors.fetch_add(1, Relaxed);
-                    taken += 1;
+                    consumed += 1;
                 }
             }
         }
-        frames.drain(..taken);
-        taken
+        frames.drain(..consumed);
+        consumed
     }
 }
 
 fn header(frame: &Mbuf) -> VnetHeader {
-    let Some(work) = frame.tx_work() else { return VnetHeader::default() };
-    let kind = if work.is_ipv6 { VnetHeader::GSO_TCPV6 } else { VnetHeader::GSO_TCPV4 };
+    let Some(offloads) = frame.tx_offloads() else { return VnetHeader::default() };
+    let kind = if offloads.is_ipv6 { VnetHeader::GSO_TCPV6 } else { VnetHeader::GSO_TCPV4 };
     VnetHeader {
         flags: VnetHeader::NEEDS_CHECKSUM,
-        gso_type: work.segment_size.map_or(0, |_| kind),
-        header_len: work.payload_at,
-        gso_size: work.segment_size.unwrap_or(0),
-        checksum_start: work.tcp_at,
-        checksum_offset: TCP_CHECKSUM_AT,
+        gso_type: offloads.segment_size.map_or(0, |_| kind),
+        header_len: offloads.payload_offset,
+        gso_size: offloads.segment_size.unwrap_or(0),
+        checksum_start: offloads.tcp_offset,
+        checksum_offset: TCP_CHECKSUM_OFFSET,
     }
 }

@@ -75,7 +75,7 @@ proptest! {
                     let (start, byte) = (next + at, round as u8);
                     let data = vec![byte; len as usize];
                     let stored = assembler.insert(&mut buffers, base + start, &data, 1 << 20);
-                    let had = model.clone();
+                    let previous = model.clone();
                     for offset in start..start + len {
                         model.entry(offset).or_insert(byte);
                     }
@@ -83,9 +83,9 @@ proptest! {
                     // ever is.
                     if model_ranges(&model).len() > SMALL_RANGES {
                         model = contents(&assembler, &buffers, base);
-                        prop_assert!(had.iter().all(|(k, v)| model.get(k) == Some(v)));
+                        prop_assert!(previous.iter().all(|(k, v)| model.get(k) == Some(v)));
                     }
-                    prop_assert_eq!(stored, model.len() - had.len());
+                    prop_assert_eq!(stored, model.len() - previous.len());
                     let newest = assembler.sack_blocks(&buffers).first().copied();
                     if let Some((from, to)) = newest.filter(|_| stored > 0) {
                         let (from, to) = ((from - base) as u32, (to - base) as u32);
@@ -122,7 +122,7 @@ proptest! {
     }
 
     #[test]
-    fn neither_limit_nor_pool_is_exceeded(
+    fn limit_and_pool_are_never_exceeded(
         limit in 0u32..6000,
         blocks in 0u32..4,
         inserts in prop::collection::vec((1u32..9000, 0usize..3000), 0..40)
@@ -139,7 +139,7 @@ proptest! {
     }
 
     #[test]
-    fn restoring_any_bytes_is_safe(bytes in prop::collection::vec(0u8..4, 0..200)) {
+    fn restore_handles_arbitrary_bytes(bytes in prop::collection::vec(0u8..4, 0..200)) {
         let _ = Assembler::restore(&mut Buffers::new(4, 0), &mut Reader::new(&bytes));
     }
 }
@@ -150,7 +150,7 @@ fn insert(assembler: &mut Assembler, buffers: &mut Buffers, from: u32, to: u32) 
 }
 
 #[test]
-fn reports_the_range_of_the_last_segment_first_even_of_a_duplicate() {
+fn sack_reports_latest_segment_first_even_if_duplicate() {
     let (mut assembler, mut buffers) = (Assembler::new(), Buffers::new(20, 0));
     for start in [100, 200, 300, 400, 500] {
         insert(&mut assembler, &mut buffers, start, start + 50);
@@ -165,7 +165,7 @@ fn reports_the_range_of_the_last_segment_first_even_of_a_duplicate() {
 }
 
 #[test]
-fn bytes_that_come_one_by_one_from_behind_share_blocks() {
+fn single_bytes_in_reverse_order_share_blocks() {
     let (mut assembler, mut buffers) = (Assembler::new(), Buffers::new(20, 0));
     for at in (1..4000).rev() {
         insert(&mut assembler, &mut buffers, at, at + 1);
@@ -175,18 +175,21 @@ fn bytes_that_come_one_by_one_from_behind_share_blocks() {
 }
 
 /// As many pieces of `len` bytes as it takes, with a gap before each.
-fn pieces(len: usize) -> usize {
+fn accepted_chunks(len: usize) -> usize {
     let mut buffers = Buffers::new(1000, 0);
     let mut assembler = Assembler::new();
     let data = vec![0; len];
-    let takes = |at: &u32| {
+    let accepts = |at: &u32| {
         let seq = SeqNumber(1 + at * 2000);
         assembler.insert(&mut buffers, seq, &data, 1 << 20) == len
     };
-    (0..1000_u32).take_while(takes).count()
+    (0..1000_u32).take_while(accepts).count()
 }
 
 #[test]
-fn segments_may_leave_more_gaps_than_crumbs() {
-    assert_eq!([pieces(1), pieces(535), pieces(536), pieces(1460)], [32, 32, 128, 128]);
+fn full_segments_allow_more_ranges_than_tiny_ones() {
+    assert_eq!(
+        [accepted_chunks(1), accepted_chunks(535), accepted_chunks(536), accepted_chunks(1460)],
+        [32, 32, 128, 128]
+    );
 }

@@ -38,14 +38,14 @@ pub enum Selection {
 /// Evaluates preconditions in the order of RFC 9110 13.2.2.
 pub fn select(request: &Request<'_>, info: &FileInfo) -> Selection {
     let unmodified = |field: &str| date(request, field).map(|date| modified(info) <= date);
-    if has(request, "if-match") {
+    if has_field(request, "if-match") {
         if !matches_tag(request, "if-match", info, Comparison::Strong) {
             return Selection::Failed;
         }
     } else if unmodified("if-unmodified-since") == Some(false) {
         return Selection::Failed;
     }
-    if has(request, "if-none-match") {
+    if has_field(request, "if-none-match") {
         if matches_tag(request, "if-none-match", info, Comparison::Weak) {
             return Selection::NotModified;
         }
@@ -67,7 +67,7 @@ enum Comparison {
     Weak,
 }
 
-fn has(request: &Request<'_>, field: &str) -> bool {
+fn has_field(request: &Request<'_>, field: &str) -> bool {
     request.values(field).next().is_some()
 }
 
@@ -89,7 +89,7 @@ fn matches_tag(
 
 /// If-Range (RFC 9110 13.1.5): the range applies only if the file is unchanged.
 fn range_applies(request: &Request<'_>, info: &FileInfo) -> bool {
-    if !has(request, "if-range") {
+    if !has_field(request, "if-range") {
         return true;
     }
     request.single("if-range").is_some_and(|value| {
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_file_has_no_parts() {
+    fn empty_file_has_no_satisfiable_range() {
         assert_eq!(parse_ranges(b"bytes=0-", 0), Selection::Unsatisfiable);
         assert_eq!(parse_ranges(b"bytes=-1", 0), Selection::Whole);
     }

@@ -33,33 +33,33 @@ fn content() -> Content {
 
 /// What decides how a connection goes on. Cut and memory are used again and again.
 #[derive(Debug)]
-struct Story {
+struct Trace {
     requests: Vec<u8>,
     lengths: Vec<usize>,
-    room: usize,
+    space: usize,
     memory: Vec<Option<usize>>,
     /// Whether what waits and what comes lie in one piece.
-    joins: bool,
+    coalesces: bool,
     directory_index: bool,
 }
 
 /// Plays the story on both, and compares all that either did after each segment.
-fn compare(story: &Story, contents: &[Content; 2]) -> Result<(), TestCaseError> {
-    let kind = ServiceKind::Http { root: "www".to_owned(), directory_index: story.directory_index };
+fn compare(trace: &Trace, contents: &[Content; 2]) -> Result<(), TestCaseError> {
+    let kind = ServiceKind::Http { root: "www".to_owned(), directory_index: trace.directory_index };
     let config = ServiceConfig::new("web", 80, kind);
     let mut mocks =
-        contents.each_ref().map(|content| Mock::with_room(&config, content, story.room, 2));
-    let mut rest = story.requests.as_slice();
-    for (length, memory) in story.lengths.iter().cycle().zip(story.memory.iter().cycle()) {
+        contents.each_ref().map(|content| Mock::with_room(&config, content, trace.space, 2));
+    let mut rest = trace.requests.as_slice();
+    for (length, memory) in trace.lengths.iter().cycle().zip(trace.memory.iter().cycle()) {
         let (segment, after) = rest.split_at((*length).min(rest.len()));
         rest = after;
-        for answers in [false, true] {
-            let [quick, general] = mocks.each_mut().map(|mock| {
+        for acknowledge in [false, true] {
+            let [fast, general] = mocks.each_mut().map(|mock| {
                 mock.wire.memory = *memory;
-                let sent = if answers { mock.acknowledge() } else { Vec::new() };
-                if !answers && !segment.is_empty() {
+                let sent = if acknowledge { mock.acknowledge() } else { Vec::new() };
+                if !acknowledge && !segment.is_empty() {
                     let waiting =
-                        if story.joins { mock.wire.input.drain(..).collect() } else { vec![] };
+                        if trace.coalesces { mock.wire.input.drain(..).collect() } else { vec![] };
                     mock.feed(&[&waiting.concat(), segment].concat());
                 }
                 let wire = mock.wire.clone();
@@ -68,18 +68,18 @@ fn compare(story: &Story, contents: &[Content; 2]) -> Result<(), TestCaseError> 
                     (wire.room, wire.memory, wire.extents, wire.closed, wire.aborted),
                 )
             });
-            prop_assert_eq!(quick, general);
+            prop_assert_eq!(fast, general);
         }
         if segment.is_empty() {
             break;
         }
     }
-    let [quick, general] = mocks.each_mut().map(|mock| {
+    let [fast, general] = mocks.each_mut().map(|mock| {
         mock.wire.memory = None;
         mock.finish();
         (mock.drain(), mock.state.clone(), mock.wire.closed)
     });
-    prop_assert_eq!(quick, general);
+    prop_assert_eq!(fast, general);
     Ok(())
 }
 
@@ -143,7 +143,7 @@ fn request() -> impl Strategy<Value = Vec<u8>> {
     )
 }
 
-fn story() -> impl Strategy<Value = Story> {
+fn trace() -> impl Strategy<Value = Trace> {
     let length =
         prop_oneof![1 => Just(1), 1 => 1_usize..20, 1 => 20_usize..200, 2 => Just(usize::MAX)];
     let memory = prop_oneof![4 => Just(None), 1 => (0_usize..300).prop_map(Some)];
@@ -154,18 +154,18 @@ fn story() -> impl Strategy<Value = Story> {
         prop::collection::vec(memory, 1..6),
         any::<(bool, bool)>(),
     )
-        .prop_map(|(requests, lengths, room, memory, (joins, directory_index))| Story {
+        .prop_map(|(requests, lengths, room, memory, (coalesces, directory_index))| Trace {
             requests: requests.concat(),
             lengths,
-            room,
+            space: room,
             memory,
-            joins,
+            coalesces,
             directory_index,
         })
 }
 
 #[test]
-fn prepared_answers_are_those_of_the_general_way() {
+fn precomputed_responses_match_the_general_path() {
     let contents = [content(), content().without_prepared()];
     let prepared = PATHS.map(|path| {
         let file = contents[0].lookup("www", path.as_bytes()).unwrap();
@@ -173,5 +173,5 @@ fn prepared_answers_are_those_of_the_general_way() {
     });
     assert_eq!(prepared, [true, true, true, true, false, false, true, true, false, true]);
     let config = ProptestConfig { cases: 2000, ..ProptestConfig::default() };
-    proptest!(config, |(story in story())| compare(&story, &contents)?);
+    proptest!(config, |(trace in trace())| compare(&trace, &contents)?);
 }

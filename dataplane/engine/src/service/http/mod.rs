@@ -22,8 +22,8 @@
 //!   content, if the service has `directory_index`.
 
 mod condition;
+mod fast_path;
 mod path;
-mod plain;
 mod prepared;
 mod request;
 mod response;
@@ -59,7 +59,7 @@ pub struct Http {
     /// Readable bytes in which no end of a head was found.
     scanned: u16,
     /// Whether the timer runs for a head that is incomplete.
-    head_is_timed: bool,
+    head_timer_armed: bool,
     /// Bytes of the response's head that are queued while memory for the rest was missing. The
     /// request stays readable until then, so that the same head can be made again.
     head_written: u16,
@@ -88,7 +88,7 @@ impl Http {
 
     /// Whether no answer is half queued, so that the next one may come from other files.
     #[inline]
-    pub(crate) fn is_between_answers(&self) -> bool {
+    pub(crate) fn is_between_responses(&self) -> bool {
         self.phase == Phase::Head && self.head_written == 0
     }
 
@@ -102,7 +102,7 @@ impl Http {
         loop {
             match self.phase {
                 Phase::Head => {
-                    if !self.answer_next(context, stream) {
+                    if !self.serve_next(context, stream) {
                         break;
                     }
                 }
@@ -113,7 +113,7 @@ impl Http {
                     self.finish(close, stream);
                 }
                 Phase::Parts { .. } => {
-                    if !self.answer_any(context, stream) {
+                    if !self.serve_general(context, stream) {
                         break;
                     }
                 }
@@ -126,7 +126,7 @@ impl Http {
     }
 
     /// Answers the first request in the receive queue. False: there is none to answer now.
-    fn answer_next<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) -> bool {
+    fn serve_next<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) -> bool {
         // Most answers are acknowledged before the next request comes.
         if stream.readable() == 0 && !stream.peer_closed() {
             return false;
@@ -136,19 +136,19 @@ impl Http {
         }
         // A head that comes in pieces must not be read from its beginning at each of them.
         let is_new = self.scanned == 0;
-        if is_new && let Some((answer, len)) = prepared::answer(context, stream.read_slice()) {
-            self.head_is_timed = false;
-            return self.queue(answer.head.as_bytes(), answer.body, false, len, stream);
+        if is_new && let Some((response, len)) = prepared::answer(context, stream.read_slice()) {
+            self.head_timer_armed = false;
+            return self.queue(response.head.as_bytes(), response.body, false, len, stream);
         }
-        self.answer_any(context, stream)
+        self.serve_general(context, stream)
     }
 
     /// Answers any request. Kept apart so that its buffers stay off the fast path's stack.
     #[inline(never)]
-    fn answer_any<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) -> bool {
+    fn serve_general<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) -> bool {
         skip_empty_lines(stream);
         let limit = head_limit(context.config);
-        if let Some(response) = early_answer(context, stream, limit) {
+        if let Some(response) = early_response(context, stream, limit) {
             return self.send(&response, 0, context.content, stream);
         }
         let Some(end) = self.find_end(stream, limit) else {
@@ -176,7 +176,7 @@ impl Http {
             return self.wait_for_more(context, stream);
         }
         self.scanned = 0;
-        self.head_is_timed = false;
+        self.head_timer_armed = false;
         if response.parts.is_empty() {
             self.send(&response, len, context.content, stream)
         } else {
@@ -218,11 +218,11 @@ impl Http {
                 self.finish(true, stream);
                 return true;
             }
-            let refusal = Response::refusal(Status::BadRequest);
-            return self.send(&refusal, 0, context.content, stream);
+            let rejection = Response::refusal(Status::BadRequest);
+            return self.send(&rejection, 0, context.content, stream);
         }
-        if stream.readable() > 0 && !self.head_is_timed {
-            self.head_is_timed = true;
+        if stream.readable() > 0 && !self.head_timer_armed {
+            self.head_timer_armed = true;
             stream.set_timer(HEAD_TIMEOUT_US);
         }
         false
@@ -256,10 +256,10 @@ impl Http {
         loop {
             let text = response.before_part(queued.into(), content);
             let rest = text.as_bytes().get(usize::from(written)..).unwrap_or_default();
-            let taken = if stream.writable() < rest.len() { 0 } else { stream.write(rest) };
-            written += taken as u16;
+            let accepted = if stream.writable() < rest.len() { 0 } else { stream.write(rest) };
+            written += accepted as u16;
             self.phase = Phase::Parts { queued, written };
-            if taken < rest.len() {
+            if accepted < rest.len() {
                 return false;
             }
             let Some((offset, len)) = response.parts.get(usize::from(queued)) else { break };
@@ -285,9 +285,9 @@ impl Http {
         stream: &mut S,
     ) -> bool {
         let rest = head.get(usize::from(self.head_written)..).unwrap_or_default();
-        let taken = stream.write(rest);
-        if taken < rest.len() {
-            self.head_written += u16::try_from(taken).expect("a response's head is short");
+        let accepted = stream.write(rest);
+        if accepted < rest.len() {
+            self.head_written += u16::try_from(accepted).expect("a response's head is short");
             return false;
         }
         self.head_written = 0;
@@ -328,21 +328,21 @@ impl Http {
             }
         }
         out.u16(self.scanned);
-        out.bool(self.head_is_timed);
+        out.bool(self.head_timer_armed);
         out.u16(self.head_written);
     }
 
-    /// `has` checks that a range of a file exists.
+    /// `range_exists` checks that a range of a file exists.
     pub(super) fn restore(
         input: &mut Reader<'_>,
-        has: impl Fn(FileId, u64, u64) -> bool,
+        range_exists: impl Fn(FileId, u64, u64) -> bool,
     ) -> Result<Http, SnapshotError> {
         let phase = match input.u8("http phase")? {
             0 => Phase::Head,
             1 => {
                 let file = FileId(input.u32("file")?);
                 let (offset, len) = (input.u64("file offset")?, input.u64("file part")?);
-                if len == 0 || !has(file, offset, len) {
+                if len == 0 || !range_exists(file, offset, len) {
                     return Err(input.invalid("part of a file", len));
                 }
                 Phase::Body { file, offset, len, close: input.bool("http close")? }
@@ -361,12 +361,12 @@ impl Http {
         if usize::from(scanned) > MAX_HEAD_BYTES {
             return Err(input.invalid("http head", scanned.into()));
         }
-        let head_is_timed = input.bool("http timer")?;
+        let head_timer_armed = input.bool("http timer")?;
         let head_written = input.u16("http response")?;
         if usize::from(head_written) > MAX_RESPONSE_HEAD {
             return Err(input.invalid("http response", head_written.into()));
         }
-        Ok(Http { phase, scanned, head_is_timed, head_written })
+        Ok(Http { phase, scanned, head_timer_armed, head_written })
     }
 }
 
@@ -387,15 +387,15 @@ impl Service for Http {
 
     /// A head that does not become complete holds a connection for nothing.
     fn timer<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) {
-        if !std::mem::take(&mut self.head_is_timed) {
+        if !std::mem::take(&mut self.head_timer_armed) {
             return;
         }
         if context.config.commit == CommitRule::Early {
             // Another node would not send a timeout response at the same stream position.
             return self.finish(true, stream);
         }
-        let refusal = Response::refusal(Status::RequestTimeout);
-        if self.send(&refusal, 0, context.content, stream) {
+        let rejection = Response::refusal(Status::RequestTimeout);
+        if self.send(&rejection, 0, context.content, stream) {
             self.pump(context, stream);
         } else {
             stream.abort();
@@ -424,29 +424,33 @@ fn head_limit(config: &ServiceConfig) -> usize {
 }
 
 /// The response that needs no complete head: to garbage, or to an HTTP/0.9 request.
-fn early_answer<S: ByteStream>(context: Context<'_>, stream: &S, limit: usize) -> Option<Response> {
+fn early_response<S: ByteStream>(
+    context: Context<'_>,
+    stream: &S,
+    limit: usize,
+) -> Option<Response> {
     let limit = stream.readable().min(limit);
     let first = stream.read_slice();
     let first = &first[..first.len().min(limit)];
     // An empty line may have begun.
-    let begins = first.first().is_none_or(|&byte| request::may_begin(byte));
-    if !begins && (first, limit) != (b"\r", 1) {
+    let is_valid_start = first.first().is_none_or(|&byte| request::may_begin(byte));
+    if !is_valid_start && (first, limit) != (b"\r", 1) {
         return Some(Response::refusal(Status::BadRequest));
     }
-    let answer = |bytes: &[u8]| match Line::first_of(bytes)? {
+    let response = |bytes: &[u8]| match Line::first_of(bytes)? {
         Ok(Line { minor_version: Some(_), .. }) => None,
         Ok(Line { target, .. }) => {
-            let (answer, _) = respond_to(context, &Request::simple(target));
-            Some(Response { bare: true, connection: Connection::Close, ..answer })
+            let (response, _) = respond_to(context, &Request::simple(target));
+            Some(Response { bare: true, connection: Connection::Close, ..response })
         }
         Err(status) => Some(Response::refusal(status)),
     };
     if first.len() == limit || first.contains(&b'\n') {
-        return answer(first);
+        return response(first);
     }
     let mut line = [0; MAX_HEAD_BYTES];
     let copied = stream.peek(0, &mut line[..limit]);
-    answer(&line[..copied])
+    response(&line[..copied])
 }
 
 /// The answer to the request with this head, and what of its body is to be skipped.
@@ -465,7 +469,7 @@ fn respond_to(context: Context<'_>, request: &Request<'_>) -> (Response, Body) {
         body => body,
     };
     let connection = connection_after(request);
-    let response = answer(context, request, connection).unwrap_or_else(|status| {
+    let response = file_response(context, request, connection).unwrap_or_else(|status| {
         let location = (status == Status::MovedPermanently).then(|| location(request.target));
         match location {
             Some(None) => Response::refusal(Status::UriTooLong),
@@ -479,7 +483,7 @@ fn respond_to(context: Context<'_>, request: &Request<'_>) -> (Response, Body) {
 }
 
 /// Chooses the file and what to send of it, or the status that says why not.
-fn answer(
+fn file_response(
     context: Context<'_>,
     request: &Request<'_>,
     connection: Connection,
@@ -511,7 +515,7 @@ fn find(context: Context<'_>, target: &[u8]) -> Result<FileId, Status> {
     let mut path = path::decode(target)?;
     if path.last() != Some(&b'/') {
         let file = context.content.lookup(root, &path);
-        return file.ok_or_else(|| match context.content.has_folder(root, &path) {
+        return file.ok_or_else(|| match context.content.has_directory(root, &path) {
             true => Status::MovedPermanently,
             false => Status::NotFound,
         });
@@ -539,14 +543,14 @@ fn location(target: &[u8]) -> Option<Location> {
 
 /// RFC 9112 9.3: HTTP/1.1 persists unless told otherwise, HTTP/1.0 only if asked to.
 fn connection_after(request: &Request<'_>) -> Connection {
-    let asks = |option: &str| {
+    let has_option = |option: &str| {
         request.list("connection").any(|member| member.eq_ignore_ascii_case(option.as_bytes()))
     };
-    if asks("close") {
+    if has_option("close") {
         Connection::Close
     } else if request.minor_version > 0 {
         Connection::Persistent
-    } else if asks("keep-alive") {
+    } else if has_option("keep-alive") {
         Connection::KeepAlive
     } else {
         Connection::Close

@@ -29,12 +29,12 @@ pub fn decode(target: &[u8]) -> Result<Path, Status> {
         path.try_push(byte).map_err(|_| Status::UriTooLong)?;
         rest = after;
     }
-    let in_order = |pair: &[u8]| pair != b"//" && pair != b"/.";
-    if path.windows(2).all(in_order) { Ok(path) } else { normalise(&path) }
+    let is_normal = |pair: &[u8]| pair != b"//" && pair != b"/.";
+    if path.windows(2).all(is_normal) { Ok(path) } else { normalize(&path) }
 }
 
 /// RFC 3986 5.2.4, and several slashes are one.
-fn normalise(path: &[u8]) -> Result<Path, Status> {
+fn normalize(path: &[u8]) -> Result<Path, Status> {
     let mut clean = Path::new();
     let mut segments = path[1..].split(|&byte| byte == b'/').peekable();
     clean.push(b'/');
@@ -42,8 +42,8 @@ fn normalise(path: &[u8]) -> Result<Path, Status> {
         match segment {
             b"" | b"." => {}
             b".." => {
-                let above = clean[..clean.len() - 1].iter().rposition(|&byte| byte == b'/');
-                clean.truncate(above.ok_or(Status::BadRequest)? + 1);
+                let parent_end = clean[..clean.len() - 1].iter().rposition(|&byte| byte == b'/');
+                clean.truncate(parent_end.ok_or(Status::BadRequest)? + 1);
             }
             name => {
                 clean.extend(name.iter().copied());
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn decodes_both_forms_and_cuts_the_query() {
+    fn decodes_both_forms_and_strips_the_query() {
         assert_eq!(decoded("/a%20b/c?d=/../e").as_deref(), Ok("/a b/c"));
         assert_eq!(decoded("http://host:80/a").as_deref(), Ok("/a"));
         assert_eq!(decoded("HTTP://host").as_deref(), Ok("/"));
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_normalised() {
+    fn paths_are_normalized() {
         for (target, path) in [
             ("/./Packages", "/Packages"),
             ("//a///b", "/a/b"),
@@ -130,14 +130,14 @@ mod tests {
     }
 
     #[test]
-    fn refuses_to_leave_the_root_however_it_is_written() {
+    fn path_traversal_is_rejected_in_any_encoding() {
         for target in ["/..", "/../etc", "/a/../../b", "/%2e%2e/etc", "/%2e%2e%2fetc", "//..//a"] {
             assert_eq!(decoded(target), Err(Status::BadRequest), "{target}");
         }
     }
 
     #[test]
-    fn folder_is_named_relative_to_where_it_was_asked_for() {
+    fn directory_redirect_is_relative_to_the_target() {
         let parts = |target: &str| {
             with_slash(target.as_bytes()).map(|part| String::from_utf8(part.to_vec()).unwrap())
         };
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_no_path() {
+    fn invalid_targets_are_rejected() {
         for target in ["*", "host:80", "a/b", "/%", "/%2", "/%zz", "/%+1", "/a%00b", "/%0a"] {
             assert_eq!(decoded(target), Err(Status::BadRequest), "{target}");
         }

@@ -3,7 +3,7 @@
 
 use arrayvec::ArrayVec;
 
-use super::plain::{self, Plain};
+use super::fast_path::{self, Plain};
 use super::response::{Connection, Status};
 use super::{INDEX, head_limit, respond};
 use crate::config::{ServiceConfig, ServiceKind};
@@ -11,7 +11,7 @@ use crate::content::{Content, ContentError, FileId, Prepared, SourceFile};
 use crate::service::Context;
 
 /// Longest folder whose page is looked for here, with that page's name.
-const MAX_FOLDER_BYTES: usize = 256;
+const MAX_DIRECTORY_BYTES: usize = 256;
 
 impl Content {
     /// Takes the files, in any order, and prepares the answer to a GET for each.
@@ -33,7 +33,8 @@ impl Default for Content {
 /// plain one, whole, and for a file.
 #[inline]
 pub fn answer<'a>(context: Context<'a>, bytes: &[u8]) -> Option<(&'a Prepared, usize)> {
-    let Plain { target, len } = plain::read(&bytes[..bytes.len().min(head_limit(context.config))])?;
+    let Plain { target, len } =
+        fast_path::read(&bytes[..bytes.len().min(head_limit(context.config))])?;
     let ServiceKind::Http { root, directory_index } = &context.config.kind else { return None };
     let file = if target.last() == Some(&b'/') {
         let index = find_index(context.content, root, target);
@@ -45,9 +46,9 @@ pub fn answer<'a>(context: Context<'a>, bytes: &[u8]) -> Option<(&'a Prepared, u
 }
 
 /// The page that answers for a folder.
-fn find_index(content: &Content, root: &str, folder: &[u8]) -> Option<FileId> {
-    let mut path = ArrayVec::<u8, MAX_FOLDER_BYTES>::new();
-    path.try_extend_from_slice(folder).ok()?;
+fn find_index(content: &Content, root: &str, directory: &[u8]) -> Option<FileId> {
+    let mut path = ArrayVec::<u8, MAX_DIRECTORY_BYTES>::new();
+    path.try_extend_from_slice(directory).ok()?;
     path.try_extend_from_slice(INDEX).ok()?;
     content.lookup(root, &path)
 }

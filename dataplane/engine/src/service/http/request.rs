@@ -193,12 +193,12 @@ fn parse_version(version: &[u8]) -> Result<u8, Status> {
 /// Each line is `name: value` with a token for a name right before the colon (RFC 9112 5.1), no
 /// line is folded (5.2), and there is no stray CR or NUL (RFC 9110 5.5).
 fn check_fields(fields: &[u8]) -> Result<(), Status> {
-    let is_good = |line: &[u8]| {
+    let is_valid = |line: &[u8]| {
         split_field(line).is_some_and(|(name, value)| {
             is_token(name) && !value.iter().any(|&byte| matches!(byte, b'\r' | b'\0'))
         })
     };
-    if lines(fields).all(is_good) { Ok(()) } else { Err(Status::BadRequest) }
+    if lines(fields).all(is_valid) { Ok(()) } else { Err(Status::BadRequest) }
 }
 
 /// The lines before the empty one.
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn request_line_must_keep_the_grammar() {
+    fn request_line_must_be_well_formed() {
         assert_eq!(status("GET / HTTP/1.1\r\nHost: a\r\n\r\n"), Ok(Method::Get));
         assert_eq!(status("HEAD / HTTP/1.0\r\n\r\n"), Ok(Method::Head));
         assert_eq!(status("get / HTTP/1.0\r\n\r\n"), Ok(Method::Other));
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn field_lines_that_smuggle_are_refused() {
+    fn request_smuggling_field_lines_are_rejected() {
         for field in ["Host : a", " folded", "no colon", ": empty", "A: b\rc", "A: b\0c"] {
             let head = format!("GET / HTTP/1.0\r\n{field}\r\n\r\n");
             assert_eq!(status(&head), Err(Status::BadRequest), "{field}");
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn one_host_is_needed_in_1_1_and_never_two() {
+    fn host_is_required_in_1_1_and_must_be_unique() {
         assert_eq!(status("GET / HTTP/1.1\r\n\r\n"), Err(Status::BadRequest));
         let two = "GET / HTTP/1.0\r\nHost: a\r\nhost: b\r\n\r\n";
         assert_eq!(status(two), Err(Status::BadRequest));
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn line_alone_is_a_request_if_it_has_no_version() {
+    fn line_without_version_is_an_http_0_9_request() {
         let line = |text: &str| {
             let line = Line::first_of(text.as_bytes())?;
             Some(line.map(|line| (line.target.len(), line.minor_version)))

@@ -68,7 +68,7 @@ impl Status {
     }
 
     /// Whether the response describes the file rather than a refusal.
-    fn is_about_file(self) -> bool {
+    fn describes_file(self) -> bool {
         matches!(self, Status::Ok | Status::PartialContent | Status::NotModified)
     }
 }
@@ -195,7 +195,7 @@ impl Response {
             Connection::Close => head.write_str("Connection: close\r\n")?,
         }
         match self.file {
-            Some(file) if self.status.is_about_file() => {
+            Some(file) if self.status.describes_file() => {
                 self.write_file_fields(head, content, file)?;
                 return head.write_str("\r\n");
             }

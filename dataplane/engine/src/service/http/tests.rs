@@ -53,16 +53,16 @@ fn etag() -> String {
     content.info(content.lookup("www", b"/a.txt").unwrap()).etag.to_string()
 }
 
-fn status(answer: &str) -> &str {
-    answer.get(9..12).unwrap_or_else(|| panic!("no status line in {answer:?}"))
+fn status(response: &str) -> &str {
+    response.get(9..12).unwrap_or_else(|| panic!("no status line in {response:?}"))
 }
 
-fn body(answer: &str) -> &str {
-    answer.split_once("\r\n\r\n").expect("a head has an end").1
+fn body(response: &str) -> &str {
+    response.split_once("\r\n\r\n").expect("a head has an end").1
 }
 
 #[test]
-fn get_answers_with_the_file() {
+fn get_returns_file() {
     let expected = format!(
         "HTTP/1.1 200 OK\r\nETag: {}\r\nLast-Modified: {DATE}\r\nAccept-Ranges: bytes\r\n\
          Content-Type: text/plain; charset=utf-8\r\nContent-Length: 10\r\n\r\n0123456789",
@@ -72,9 +72,9 @@ fn get_answers_with_the_file() {
 }
 
 #[test]
-fn head_answers_without_the_file() {
-    let answer = exchange("HEAD /a.txt HTTP/1.1\r\nHost: h\r\nRange: bytes=0-1\r\n\r\n");
-    assert_eq!(answer, get("").strip_suffix("0123456789").unwrap());
+fn head_returns_no_body() {
+    let response = exchange("HEAD /a.txt HTTP/1.1\r\nHost: h\r\nRange: bytes=0-1\r\n\r\n");
+    assert_eq!(response, get("").strip_suffix("0123456789").unwrap());
     let missing = exchange("HEAD /b.txt HTTP/1.1\r\nHost: h\r\n\r\n");
     assert!(missing.contains("404 Not Found\r\n") && body(&missing).is_empty(), "{missing}");
 }
@@ -90,44 +90,47 @@ fn file_is_queued_by_reference() {
 }
 
 #[test]
-fn empty_file_has_a_head_alone() {
-    let answer = exchange("GET /empty HTTP/1.1\r\nHost: h\r\n\r\n");
-    assert!(answer.contains("Content-Length: 0\r\n") && body(&answer).is_empty(), "{answer}");
+fn empty_file_has_empty_body() {
+    let response = exchange("GET /empty HTTP/1.1\r\nHost: h\r\n\r\n");
+    assert!(response.contains("Content-Length: 0\r\n") && body(&response).is_empty(), "{response}");
 }
 
 #[test]
-fn ranges_are_answered_in_part() {
-    let answer = get("Range: bytes=2-4\r\n");
-    assert_eq!((status(&answer), body(&answer)), ("206", "234"));
-    assert!(answer.contains("Content-Range: bytes 2-4/10\r\n"), "{answer}");
-    assert!(answer.contains("Content-Length: 3\r\n"), "{answer}");
+fn range_request_returns_partial_content() {
+    let response = get("Range: bytes=2-4\r\n");
+    assert_eq!((status(&response), body(&response)), ("206", "234"));
+    assert!(response.contains("Content-Range: bytes 2-4/10\r\n"), "{response}");
+    assert!(response.contains("Content-Length: 3\r\n"), "{response}");
     assert_eq!(body(&get("Range: bytes=-4\r\n")), "6789");
-    let outside = get("Range: bytes=10-\r\n");
-    assert_eq!(status(&outside), "416");
-    assert!(outside.contains("Content-Range: bytes */10\r\n"), "{outside}");
+    let unsatisfiable = get("Range: bytes=10-\r\n");
+    assert_eq!(status(&unsatisfiable), "416");
+    assert!(unsatisfiable.contains("Content-Range: bytes */10\r\n"), "{unsatisfiable}");
 }
 
 #[test]
-fn several_ranges_are_answered_in_parts() {
-    let answer = get("Range: bytes=0-1,4-5,-1\r\n");
-    assert_eq!(status(&answer), "206");
+fn multiple_ranges_return_multipart_response() {
+    let response = get("Range: bytes=0-1,4-5,-1\r\n");
+    assert_eq!(status(&response), "206");
     let tag = etag();
     let boundary = tag.trim_matches('"');
-    assert!(answer.contains(&format!("multipart/byteranges; boundary={boundary}\r\n")), "{answer}");
+    assert!(
+        response.contains(&format!("multipart/byteranges; boundary={boundary}\r\n")),
+        "{response}"
+    );
     let part = |range: &str, text: &str| {
         let fields = "Content-Type: text/plain; charset=utf-8\r\nContent-Range: bytes";
         format!("\r\n--{boundary}\r\n{fields} {range}/10\r\n\r\n{text}")
     };
     let parts = [part("0-1", "01"), part("4-5", "45"), part("9-9", "9")].concat();
-    assert_eq!(body(&answer), format!("{parts}\r\n--{boundary}--\r\n"));
-    let length = format!("Content-Length: {}\r\n", body(&answer).len());
-    assert!(answer.contains(&length), "{answer}");
+    assert_eq!(body(&response), format!("{parts}\r\n--{boundary}--\r\n"));
+    let length = format!("Content-Length: {}\r\n", body(&response).len());
+    assert!(response.contains(&length), "{response}");
     let many = "0-0,".repeat(50);
     assert_eq!(status(&get(&format!("Range: bytes={many}1-1\r\n"))), "200");
 }
 
 #[test]
-fn parts_go_on_where_memory_ran_short() {
+fn multipart_response_resumes_after_memory_shortage() {
     let (config, content) = (config(false), content());
     let request = "GET /a.txt HTTP/1.1\r\nHost: h\r\nRange: bytes=0-1,4-5,-1\r\n\r\n".repeat(2);
     let expected = get("Range: bytes=0-1,4-5,-1\r\n").repeat(2);
@@ -135,22 +138,22 @@ fn parts_go_on_where_memory_ran_short() {
         let mut mock = Mock::with_room(&config, &content, MAX_RESPONSE_HEAD, extents);
         mock.wire.memory = Some(memory);
         mock.feed(request.as_bytes());
-        let mut answer = mock.acknowledge();
-        while answer.len() < expected.len() {
+        let mut response = mock.acknowledge();
+        while response.len() < expected.len() {
             mock.restart();
             mock.wire.memory = Some(memory);
-            answer.extend(mock.acknowledge());
+            response.extend(mock.acknowledge());
         }
-        assert_eq!(String::from_utf8(answer).unwrap(), expected);
+        assert_eq!(String::from_utf8(response).unwrap(), expected);
         assert_eq!(mock.wire.readable(), 0);
     }
 }
 
 #[test]
-fn if_range_counts_only_for_the_same_file() {
+fn if_range_requires_matching_validator() {
     let range = |validator: &str| {
-        let answer = get(&format!("Range: bytes=0-1\r\nIf-Range: {validator}\r\n"));
-        status(&answer).to_owned()
+        let response = get(&format!("Range: bytes=0-1\r\nIf-Range: {validator}\r\n"));
+        status(&response).to_owned()
     };
     assert_eq!(range(&etag()), "206");
     assert_eq!(range(DATE), "206");
@@ -159,7 +162,7 @@ fn if_range_counts_only_for_the_same_file() {
 }
 
 #[test]
-fn unchanged_file_is_not_sent_again() {
+fn unchanged_file_returns_304() {
     let status_of = |fields: &str| status(&get(fields)).to_owned();
     assert_eq!(status_of(&format!("If-None-Match: \"x\", W/{}\r\n", etag())), "304");
     assert_eq!(status_of("If-None-Match: *\r\n"), "304");
@@ -174,7 +177,7 @@ fn unchanged_file_is_not_sent_again() {
 }
 
 #[test]
-fn unmet_precondition_is_told() {
+fn failed_precondition_returns_412() {
     let status_of = |fields: &str| status(&get(fields)).to_owned();
     assert_eq!(status_of("If-Match: \"x\"\r\n"), "412");
     assert_eq!(status_of(&format!("If-Match: {}\r\n", etag())), "200");
@@ -183,34 +186,34 @@ fn unmet_precondition_is_told() {
 }
 
 #[test]
-fn connection_stays_or_ends_as_both_versions_say() {
+fn keep_alive_depends_on_version_and_connection_header() {
     let (config, content) = (config(false), content());
-    let ends = |head: &str| {
+    let persistence = |head: &str| {
         let mut mock = Mock::new(&config, &content);
         mock.feed(head.as_bytes());
-        let answer = String::from_utf8(mock.drain()).unwrap();
-        let told = answer.contains("Connection: close\r\n");
-        assert_eq!(told, mock.wire.closed, "{answer}");
-        (mock.wire.closed, answer.contains("Connection: keep-alive\r\n"))
+        let response = String::from_utf8(mock.drain()).unwrap();
+        let announces_close = response.contains("Connection: close\r\n");
+        assert_eq!(announces_close, mock.wire.closed, "{response}");
+        (mock.wire.closed, response.contains("Connection: keep-alive\r\n"))
     };
-    assert_eq!(ends("GET /a.txt HTTP/1.1\r\nHost: h\r\n\r\n"), (false, false));
+    assert_eq!(persistence("GET /a.txt HTTP/1.1\r\nHost: h\r\n\r\n"), (false, false));
     assert_eq!(
-        ends("GET /a.txt HTTP/1.1\r\nHost: h\r\nConnection: x, Close\r\n\r\n"),
+        persistence("GET /a.txt HTTP/1.1\r\nHost: h\r\nConnection: x, Close\r\n\r\n"),
         (true, false)
     );
-    assert_eq!(ends("GET /a.txt HTTP/1.0\r\n\r\n"), (true, false));
-    assert_eq!(ends("GET /a.txt HTTP/1.0\r\nConnection: keep-alive\r\n\r\n"), (false, true));
-    assert_eq!(ends("GET /nothing HTTP/1.1\r\nHost: h\r\n\r\n"), (false, false));
-    assert_eq!(ends("GET /a.txt HTTP/1.1\r\n\r\n"), (true, false));
+    assert_eq!(persistence("GET /a.txt HTTP/1.0\r\n\r\n"), (true, false));
+    assert_eq!(persistence("GET /a.txt HTTP/1.0\r\nConnection: keep-alive\r\n\r\n"), (false, true));
+    assert_eq!(persistence("GET /nothing HTTP/1.1\r\nHost: h\r\n\r\n"), (false, false));
+    assert_eq!(persistence("GET /a.txt HTTP/1.1\r\n\r\n"), (true, false));
 }
 
 #[test]
-fn requests_in_a_row_are_answered_in_order() {
+fn pipelined_requests_get_responses_in_order() {
     let (config, content) = (config(false), content());
     let requests = "GET /a.txt HTTP/1.1\r\nHost: h\r\n\r\n".repeat(20);
     let expected = get("").repeat(20);
-    for (room, extents) in [(MAX_RESPONSE_HEAD, 1), (2 * MAX_RESPONSE_HEAD, 30), (1 << 20, 3)] {
-        let mut mock = Mock::with_room(&config, &content, room, extents);
+    for (space, extents) in [(MAX_RESPONSE_HEAD, 1), (2 * MAX_RESPONSE_HEAD, 30), (1 << 20, 3)] {
+        let mut mock = Mock::with_room(&config, &content, space, extents);
         mock.feed(requests.as_bytes());
         assert!(mock.wire.readable() > 0, "what cannot be answered yet waits");
         mock.restart();
@@ -219,54 +222,54 @@ fn requests_in_a_row_are_answered_in_order() {
 }
 
 #[test]
-fn head_for_which_memory_runs_short_goes_out_in_pieces() {
+fn response_head_is_split_when_memory_is_low() {
     let (config, content) = (config(false), content());
     let expected = get("") + &exchange("BAD\r\n\r\n");
     for memory in [0, 1, 7, 100] {
         let mut mock = Mock::new(&config, &content);
         mock.wire.memory = Some(memory);
         mock.feed(b"GET /a.txt HTTP/1.1\r\nHost: h\r\n\r\nBAD\r\n\r\n");
-        let mut answer = mock.acknowledge();
+        let mut response = mock.acknowledge();
         while !mock.wire.closed {
             mock.restart();
             mock.wire.memory = Some(memory.max(1));
-            answer.extend(mock.acknowledge());
+            response.extend(mock.acknowledge());
         }
-        answer.extend(mock.acknowledge());
-        assert_eq!(String::from_utf8(answer).unwrap(), expected);
+        response.extend(mock.acknowledge());
+        assert_eq!(String::from_utf8(response).unwrap(), expected);
     }
 }
 
 #[test]
-fn answers_go_out_before_fin_when_the_peer_shuts_down() {
+fn responses_precede_fin_after_peer_shutdown() {
     let (config, content) = (config(false), content());
     let mut mock = Mock::with_room(&config, &content, MAX_RESPONSE_HEAD, 1);
     mock.feed("GET /a.txt HTTP/1.1\r\nHost: h\r\n\r\n".repeat(3).as_bytes());
     mock.feed(b"GET /a");
     mock.finish();
     assert!(!mock.wire.closed);
-    let cut_off = exchange("BAD\r\n\r\n");
-    assert_eq!(String::from_utf8(mock.drain()).unwrap(), get("").repeat(3) + &cut_off);
+    let bad_request = exchange("BAD\r\n\r\n");
+    assert_eq!(String::from_utf8(mock.drain()).unwrap(), get("").repeat(3) + &bad_request);
     assert!(mock.wire.closed);
 }
 
 #[test]
-fn body_that_finds_no_extent_waits_for_one() {
+fn body_waits_for_free_extent() {
     let (config, content) = (config(false), content());
     let mut mock = Mock::with_room(&config, &content, 4096, 0);
     mock.feed(b"GET /a.txt HTTP/1.0\r\n\r\n");
     assert!(!mock.wire.closed);
     mock.restart();
-    let mut answer = mock.acknowledge();
+    let mut response = mock.acknowledge();
     mock.wire.extents = 1;
-    answer.extend(mock.acknowledge());
-    answer.extend(mock.drain());
-    assert_eq!(body(str::from_utf8(&answer).unwrap()), "0123456789");
+    response.extend(mock.acknowledge());
+    response.extend(mock.drain());
+    assert_eq!(body(str::from_utf8(&response).unwrap()), "0123456789");
     assert!(mock.wire.closed);
 }
 
 #[test]
-fn refusals_have_the_right_status() {
+fn rejected_requests_get_correct_status() {
     let long_target = format!("GET /{} HTTP/1.1\r\nHost: h\r\n\r\n", "a".repeat(5000));
     let long_line = format!("GET /{}", "a".repeat(40_000));
     let long_field = format!("GET / HTTP/1.1\r\nHost: h\r\nX: {}", "a".repeat(40_000));
@@ -286,37 +289,37 @@ fn refusals_have_the_right_status() {
         (&long_field, "431"),
     ];
     for (input, expected) in cases {
-        let answer = exchange(input);
-        assert_eq!(status(&answer), expected, "{input}");
-        let length = format!("Content-Length: {}\r\n", body(&answer).len());
-        assert!(answer.contains(&length), "{answer}");
+        let response = exchange(input);
+        assert_eq!(status(&response), expected, "{input}");
+        let length = format!("Content-Length: {}\r\n", body(&response).len());
+        assert!(response.contains(&length), "{response}");
     }
 }
 
 #[test]
-fn absolute_form_and_query_lead_to_the_file() {
+fn absolute_form_with_query_resolves_to_file() {
     let request = "GET http://h/a.txt?q=1 HTTP/1.1\r\nHost: h\r\n\r\n";
     assert_eq!(body(&exchange(request)), "0123456789");
 }
 
 #[test]
-fn folder_answers_with_its_page_and_with_a_list_only_if_asked_for() {
-    let ask = |path: &str, on: bool| {
-        exchange_with(&config(on), &format!("GET {path} HTTP/1.1\r\nHost: h\r\n\r\n"))
+fn directory_returns_index_page_or_listing_if_enabled() {
+    let request = |path: &str, directory_index: bool| {
+        exchange_with(&config(directory_index), &format!("GET {path} HTTP/1.1\r\nHost: h\r\n\r\n"))
     };
-    assert_eq!(body(&ask("/x%20y/", false)), "<p>x y");
-    assert_eq!(body(&ask("/x%20y/", true)), "<p>x y");
-    assert_eq!(status(&ask("/docs/", false)), "404");
-    assert_eq!(status(&ask("/docs/", true)), "200");
-    let list = ask("/", true);
+    assert_eq!(body(&request("/x%20y/", false)), "<p>x y");
+    assert_eq!(body(&request("/x%20y/", true)), "<p>x y");
+    assert_eq!(status(&request("/docs/", false)), "404");
+    assert_eq!(status(&request("/docs/", true)), "200");
+    let list = request("/", true);
     assert!(list.contains("text/html") && body(&list).contains("href=\"./a.txt\""), "{list}");
     assert!(!list.contains("secret"));
-    assert_eq!(status(&ask("/nowhere/", true)), "404");
+    assert_eq!(status(&request("/nowhere/", true)), "404");
 }
 
 #[test]
-fn folder_without_its_slash_is_elsewhere() {
-    let ask = |target: &str| exchange(&format!("GET {target} HTTP/1.1\r\nHost: h\r\n\r\n"));
+fn directory_without_trailing_slash_redirects() {
+    let request = |target: &str| exchange(&format!("GET {target} HTTP/1.1\r\nHost: h\r\n\r\n"));
     for (target, location) in [
         ("/docs", "./docs/"),
         ("/x%20y?a=/b&c", "./x%20y/?a=/b&c"),
@@ -324,12 +327,12 @@ fn folder_without_its_slash_is_elsewhere() {
         ("http://h/docs", "./docs/"),
         ("/d%6Fcs?\u{e4}", "./d%6Fcs/?%C3%A4"),
     ] {
-        let answer = ask(target);
-        assert_eq!(status(&answer), "301", "{target}");
-        assert!(answer.contains(&format!("Location: {location}\r\n")), "{answer}");
+        let response = request(target);
+        assert_eq!(status(&response), "301", "{target}");
+        assert!(response.contains(&format!("Location: {location}\r\n")), "{response}");
     }
-    assert_eq!(status(&ask("/doc")), "404");
-    assert_eq!(status(&ask(&format!("/docs?{}", "x".repeat(1000)))), "414");
+    assert_eq!(status(&request("/doc")), "404");
+    assert_eq!(status(&request(&format!("/docs?{}", "x".repeat(1000)))), "414");
 }
 
 #[test]
@@ -345,9 +348,9 @@ fn hidden_file_has_no_url() {
 }
 
 #[test]
-fn what_is_no_request_is_answered_at_once() {
+fn non_http1_input_gets_immediate_response() {
     let (config, content) = (config(false), content());
-    for (input, answer) in [
+    for (input, response) in [
         (&b"\x16\x03\x01\x02"[..], "HTTP/1.1 400 "),
         (b"SSH-2.0-OpenSSH_9.2\r\n", "HTTP/1.1 400 "),
         (b"PRI * HTTP/2.0\r\n", "HTTP/1.1 505 "),
@@ -357,42 +360,43 @@ fn what_is_no_request_is_answered_at_once() {
     ] {
         let mut mock = Mock::new(&config, &content);
         mock.feed(input);
-        let answered = String::from_utf8(mock.drain()).unwrap();
-        assert!(answered.starts_with(answer) && mock.wire.closed, "{answered}");
+        let output = String::from_utf8(mock.drain()).unwrap();
+        assert!(output.starts_with(response) && mock.wire.closed, "{output}");
     }
 }
 
 #[test]
-fn short_body_of_a_get_is_skipped() {
+fn small_get_body_is_skipped() {
     let (config, content) = (config(false), content());
-    let ask = |length: usize, more: &str| {
+    let request = |length: usize, extra_fields: &str| {
         let body = "x".repeat(length);
-        let head =
-            format!("GET /a.txt HTTP/1.1\r\nHost: h\r\nContent-Length: {length}\r\n{more}\r\n");
+        let head = format!(
+            "GET /a.txt HTTP/1.1\r\nHost: h\r\nContent-Length: {length}\r\n{extra_fields}\r\n"
+        );
         let mut mock = Mock::new(&config, &content);
         mock.feed(head.as_bytes());
         let waits = mock.drain().is_empty();
         mock.feed(body.as_bytes());
         mock.feed(b"GET /a.txt HTTP/1.1\r\nHost: h\r\n\r\n");
-        let answers = String::from_utf8(mock.drain()).unwrap();
-        (waits, answers.matches("200 OK").count(), mock.wire.closed)
+        let responses = String::from_utf8(mock.drain()).unwrap();
+        (waits, responses.matches("200 OK").count(), mock.wire.closed)
     };
-    assert_eq!(ask(2, ""), (true, 2, false));
-    assert_eq!(ask(4096, ""), (true, 2, false));
+    assert_eq!(request(2, ""), (true, 2, false));
+    assert_eq!(request(4096, ""), (true, 2, false));
     // The answer is there, and what is to be thrown away follows.
-    assert_eq!(ask(5000, ""), (false, 0, true));
-    assert_eq!(ask(2, "Expect: 100-continue\r\n"), (false, 0, true));
+    assert_eq!(request(5000, ""), (false, 0, true));
+    assert_eq!(request(2, "Expect: 100-continue\r\n"), (false, 0, true));
 }
 
 #[test]
-fn long_head_is_read_and_a_longer_one_refused() {
+fn request_head_size_is_limited() {
     let fields = |count: usize| format!("Cookie: {}\r\n", "x".repeat(988)).repeat(count);
     assert_eq!(status(&get(&fields(32))), "200");
     assert_eq!(status(&get(&fields(33))), "431");
 }
 
 #[test]
-fn what_follows_the_last_request_is_thrown_away() {
+fn data_after_last_request_is_discarded() {
     let (config, content) = (config(false), content());
     let mut mock = Mock::new(&config, &content);
     mock.feed(b"POST /a.txt HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\nGET ");
@@ -402,7 +406,7 @@ fn what_follows_the_last_request_is_thrown_away() {
 }
 
 #[test]
-fn head_that_never_ends_times_out() {
+fn incomplete_request_head_times_out() {
     let (config, content) = (config(false), content());
     let mut mock = Mock::new(&config, &content);
     mock.feed(b"GET /a.txt HTTP/1.1\r\nHost: h\r\n\r\n");
@@ -415,28 +419,28 @@ fn head_that_never_ends_times_out() {
     assert_eq!(mock.wire.now.as_micros(), 31_000_000);
     assert_eq!(mock.wire.readable(), 0);
     assert!(mock.wire.closed);
-    let answers = String::from_utf8(mock.drain()).unwrap();
-    assert!(answers.contains("408 Request Timeout"), "{answers}");
+    let responses = String::from_utf8(mock.drain()).unwrap();
+    assert!(responses.contains("408 Request Timeout"), "{responses}");
 }
 
 #[test]
-fn answer_ends_the_time_that_an_empty_line_began() {
+fn response_cancels_timeout_started_by_empty_line() {
     let (config, content) = (config(false), content());
     let mut mock = Mock::new(&config, &content);
-    for piece in ["\r", "\n", "GET /a.txt HTTP/1.1\r\nHost: h\r\n\r\n"] {
-        mock.feed(piece.as_bytes());
+    for chunk in ["\r", "\n", "GET /a.txt HTTP/1.1\r\nHost: h\r\n\r\n"] {
+        mock.feed(chunk.as_bytes());
     }
     mock.fire();
     assert!(!mock.wire.closed);
 }
 
 /// Bytes that come back, however the input is cut; and whether FIN or RST came.
-fn outcome(pieces: &[&[u8]], room: usize) -> (Vec<u8>, bool, bool) {
+fn outcome(chunks: &[&[u8]], space: usize) -> (Vec<u8>, bool, bool) {
     let (config, content) = (config(true), content());
-    let mut mock = Mock::with_room(&config, &content, room, 2);
+    let mut mock = Mock::with_room(&config, &content, space, 2);
     let mut out = Vec::new();
-    for piece in pieces {
-        mock.feed(piece);
+    for chunk in chunks {
+        mock.feed(chunk);
         mock.restart();
         out.extend(mock.acknowledge());
     }
@@ -445,18 +449,18 @@ fn outcome(pieces: &[&[u8]], room: usize) -> (Vec<u8>, bool, bool) {
     (out, mock.wire.closed, mock.wire.aborted)
 }
 
-fn cut<'a>(bytes: &'a [u8], lengths: &[usize]) -> Vec<&'a [u8]> {
+fn split<'a>(bytes: &'a [u8], lengths: &[usize]) -> Vec<&'a [u8]> {
     let mut rest = bytes;
-    let mut pieces = Vec::new();
+    let mut chunks = Vec::new();
     for length in lengths.iter().cycle() {
-        let (piece, after) = rest.split_at((*length).min(rest.len()));
-        pieces.push(piece);
+        let (chunk, after) = rest.split_at((*length).min(rest.len()));
+        chunks.push(chunk);
         rest = after;
         if rest.is_empty() {
-            return pieces;
+            return chunks;
         }
     }
-    pieces
+    chunks
 }
 
 fn token() -> impl Strategy<Value = Vec<u8>> {
@@ -500,21 +504,21 @@ fn token() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn same_answer_however_the_request_is_cut(
+    fn response_is_independent_of_segmentation(
         tokens in prop::collection::vec(token(), 1..12),
         lengths in prop::collection::vec(1_usize..2000, 1..6),
-        room in MAX_RESPONSE_HEAD..2000,
+        space in MAX_RESPONSE_HEAD..2000,
     ) {
         let input = tokens.concat();
         let whole = outcome(&[&input], 1 << 20);
-        prop_assert_eq!(&outcome(&cut(&input, &lengths), room), &whole);
+        prop_assert_eq!(&outcome(&split(&input, &lengths), space), &whole);
         prop_assert!(whole.1 && !whole.2, "every connection ends with FIN");
     }
 
     #[test]
-    fn byte_by_byte_is_the_same_too(tokens in prop::collection::vec(token(), 1..4)) {
+    fn byte_by_byte_input_gives_same_response(tokens in prop::collection::vec(token(), 1..4)) {
         let mut input = tokens.concat();
         input.truncate(300);
-        prop_assert_eq!(outcome(&cut(&input, &[1]), 1 << 20), outcome(&[&input], 1 << 20));
+        prop_assert_eq!(outcome(&split(&input, &[1]), 1 << 20), outcome(&[&input], 1 << 20));
     }
 }

@@ -5,7 +5,7 @@
 use super::super::Shard;
 use super::super::ended::Ended;
 use super::ForwardChange;
-use super::connection::{Account, ForwardReport, Forwarded, GONE};
+use super::connection::{Account, ForwardReport, Forwarded, REMOVED};
 use crate::addr::Flow;
 use crate::seq::SeqNumber;
 use crate::service::relay::Why;
@@ -43,10 +43,10 @@ impl Shard {
     ) {
         self.now = self.now.max(now);
         for (id, report) in reports {
-            let ForwardReport { bytes_in, bytes_out, acked, why } = report;
-            let numbers = u64::from(acked[0].0) << 32 | u64::from(acked[1].0);
-            self.shared.digest.fold_all(&[id.into(), bytes_in, bytes_out, numbers, why as u64]);
-            let Some(&Forwarded { pool, place, .. }) = self.forwarded(id) else { continue };
+            let ForwardReport { bytes_in, bytes_out, acked, why: reason } = report;
+            let acks = u64::from(acked[0].0) << 32 | u64::from(acked[1].0);
+            self.shared.digest.fold_all(&[id.into(), bytes_in, bytes_out, acks, reason as u64]);
+            let Some(&Forwarded { pool, index, .. }) = self.forwarded(id) else { continue };
             let Account { sum, active_at, .. } = self.forwarding.account_mut(id);
             if bytes_in > 0 || bytes_out > 0 {
                 *active_at = self.now;
@@ -55,12 +55,12 @@ impl Shard {
                 bytes_in: sum.bytes_in.saturating_add(bytes_in),
                 bytes_out: sum.bytes_out.saturating_add(bytes_out),
                 acked,
-                why: sum.why.or(why),
+                why: sum.why.or(reason),
             };
             let pool = self.pools.get_mut(usize::from(pool));
-            if let Some(server) = pool.and_then(|pool| pool.backend(place)) {
-                server.bytes_to = server.bytes_to.saturating_add(bytes_in);
-                server.bytes_from = server.bytes_from.saturating_add(bytes_out);
+            if let Some(backend) = pool.and_then(|pool| pool.backend(index)) {
+                backend.bytes_to = backend.bytes_to.saturating_add(bytes_in);
+                backend.bytes_from = backend.bytes_from.saturating_add(bytes_out);
             }
         }
     }
@@ -85,8 +85,8 @@ impl Shard {
 
     /// Forwarded connections in order of their numbers, starting at `from`.
     pub fn forwarded_connections(&self, from: u32) -> impl Iterator<Item = ForwardedInfo> {
-        let places = self.forwarding.all().get(from as usize..).unwrap_or_default();
-        (from..).zip(places).filter_map(|(id, connection)| {
+        let entries = self.forwarding.all().get(from as usize..).unwrap_or_default();
+        (from..).zip(entries).filter_map(|(id, connection)| {
             let connection = connection.as_ref()?;
             let account = self.forwarding.account(id);
             let service = self.config.services.get(usize::from(connection.service));
@@ -95,7 +95,7 @@ impl Shard {
                 client: connection.client,
                 server: connection.server,
                 service_name: service.map(|service| service.name.clone()).unwrap_or_default(),
-                server_place: (connection.pool, connection.place),
+                server_place: (connection.pool, connection.index),
                 half_open: connection.half_open,
                 closed: connection.closed,
                 reported: account.sum,
@@ -105,10 +105,10 @@ impl Shard {
     }
 
     /// Logs the end of a connection, unless its client abandoned the handshake.
-    pub(super) fn note_forwarded_end(&mut self, id: u32, old: &Forwarded, change: ForwardChange) {
+    pub(super) fn log_forwarded_end(&mut self, id: u32, old: &Forwarded, change: ForwardChange) {
         let Account { opened_us, waited_ms, sum, active_at } = self.forwarding.account(id);
         let ForwardReport { bytes_in, bytes_out, .. } = sum;
-        let why = match change {
+        let reason = match change {
             ForwardChange::Ended | ForwardChange::Closed if old.half_open => return,
             ForwardChange::Ended | ForwardChange::Closed => sum.why,
             ForwardChange::PortInUse => Why::NoPort,
@@ -121,13 +121,13 @@ impl Shard {
             flow: old.client,
             behind: None,
             service: old.service,
-            server: Some((old.pool, old.place)).filter(|_| old.place != GONE),
+            server: Some((old.pool, old.index)).filter(|_| old.index != REMOVED),
             bytes_in,
             bytes_out,
             lasted_us,
             waited_ms,
-            why,
+            why: reason,
         };
-        self.ends.record(&self.config, old.service, ended, None);
+        self.end_log.record(&self.config, old.service, ended, None);
     }
 }

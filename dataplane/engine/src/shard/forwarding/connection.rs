@@ -11,7 +11,7 @@ use crate::time::Instant;
 use crate::wire::proxy;
 
 /// A service, pool or server that a reload has removed.
-pub(super) const GONE: u16 = u16::MAX;
+pub(super) const REMOVED: u16 = u16::MAX;
 
 /// A forwarded connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct Forwarded {
     /// Index of the pool.
     pub(super) pool: u16,
     /// Indices of the current server and of the first one tried.
-    pub(super) place: u16,
+    pub(super) index: u16,
     pub(super) first: u16,
     /// Servers that were tried.
     pub(super) tries: u8,
@@ -91,7 +91,7 @@ impl Forwarded {
     }
 
     /// Its entries in the flow table. A direct connection has only the client's.
-    pub(super) fn halves(&self, id: u32) -> impl Iterator<Item = (u32, Flow)> {
+    pub(super) fn flow_entries(&self, id: u32) -> impl Iterator<Item = (u32, Flow)> {
         let both = [(2 * id, self.client), (2 * id + 1, self.server)];
         both.into_iter().take(if self.direct { 1 } else { 2 })
     }
@@ -99,7 +99,7 @@ impl Forwarded {
     pub(super) fn save(&self, out: &mut Writer<'_>) {
         out.flow(&self.client);
         out.flow(&self.server);
-        [self.service, self.pool, self.place, self.first].iter().for_each(|&index| out.u16(index));
+        [self.service, self.pool, self.index, self.first].iter().for_each(|&index| out.u16(index));
         out.u8(self.tries);
         [self.half_open, self.closed, self.direct].iter().for_each(|&flag| out.bool(flag));
         out.u8(self.header as u8);
@@ -112,7 +112,7 @@ impl Forwarded {
             server: input.flow("address of a forwarded connection")?,
             service: input.u16("service of a forwarded connection")?,
             pool: input.u16("pool of a forwarded connection")?,
-            place: input.u16("server of a forwarded connection")?,
+            index: input.u16("server of a forwarded connection")?,
             first: input.u16("server of a forwarded connection")?,
             tries: input.u8("tries of a forwarded connection")?,
             half_open: input.bool("handshake of a forwarded connection")?,
@@ -129,11 +129,11 @@ impl Forwarded {
     }
 
     pub(super) fn is_valid(&self, config: &Config) -> bool {
-        let Forwarded { client, server, service, .. } = *self;
-        let ends = [client.remote, server.local, server.remote];
-        ends.iter().all(|end| end.addr.is_same_version(&client.local.addr))
-            && (service == GONE || usize::from(service) < config.services.len())
-            && client != server
+        let Forwarded { client, server: backend, service, .. } = *self;
+        let endpoints = [client.remote, backend.local, backend.remote];
+        endpoints.iter().all(|endpoint| endpoint.addr.is_same_version(&client.local.addr))
+            && (service == REMOVED || usize::from(service) < config.services.len())
+            && client != backend
             && self.tries > 0
             && !(self.closed && self.half_open)
     }
@@ -175,10 +175,10 @@ pub(super) struct Account {
 
 impl Account {
     pub fn save(&self, out: &mut Writer<'_>) {
-        let ForwardReport { bytes_in, bytes_out, acked, why } = self.sum;
+        let ForwardReport { bytes_in, bytes_out, acked, why: reason } = self.sum;
         [self.opened_us, bytes_in, bytes_out].iter().for_each(|&value| out.u64(value));
         [self.waited_ms, acked[0].0, acked[1].0].iter().for_each(|&value| out.u32(value));
-        out.u8(why as u8);
+        out.u8(reason as u8);
     }
 
     pub fn restore(input: &mut Reader<'_>, now: Instant) -> Result<Account, SnapshotError> {
@@ -188,10 +188,10 @@ impl Account {
         let waited_ms = input.u32("time that a client waited")?;
         let mut acked = || Ok(SeqNumber(input.u32("number of a forwarded connection")?));
         let acked = [acked()?, acked()?];
-        let why = input.u8("end of a forwarded connection")?;
-        let why = Why::from_number(why)
-            .ok_or_else(|| input.invalid("end of a forwarded connection", why.into()))?;
-        let sum = ForwardReport { bytes_in, bytes_out, acked, why };
+        let reason = input.u8("end of a forwarded connection")?;
+        let reason = Why::from_number(reason)
+            .ok_or_else(|| input.invalid("end of a forwarded connection", reason.into()))?;
+        let sum = ForwardReport { bytes_in, bytes_out, acked, why: reason };
         Ok(Account { opened_us, waited_ms, sum, active_at: now })
     }
 }

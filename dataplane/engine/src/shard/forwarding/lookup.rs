@@ -45,10 +45,10 @@ impl Shard {
         if !self.has_forwarded() {
             return None;
         }
-        let found = self.forwarding.flows().find_plain(
+        let found = self.forwarding.flows().find_fast_path(
             segment,
             #[inline(always)]
-            |half| matches!(self.forwarding.flow(half), Some(flow) if segment.is_of(flow)),
+            |entry| matches!(self.forwarding.flow(entry), Some(flow) if segment.is_of(flow)),
         );
         let origin = origin(found?);
         Some((origin, self.forwarded(origin.id)?))
@@ -77,13 +77,13 @@ impl Shard {
     #[inline(always)]
     #[must_use]
     pub fn seek_forwarded(&self, segment: &Plain<'_>, prefetch: impl Fn(*const u8)) -> u32 {
-        self.forwarding.flows().seek(segment, prefetch)
+        self.forwarding.flows().prefetch_bucket(segment, prefetch)
     }
 
     /// Prefetches the likeliest connection for that key, and returns its number.
     #[inline(always)]
-    pub fn fetch_forwarded(&self, place: u32, prefetch: impl Fn(*const u8)) -> Option<u32> {
-        let id = self.forwarding.flows().likely(place)? / 2;
+    pub fn fetch_forwarded(&self, key: u32, prefetch: impl Fn(*const u8)) -> Option<u32> {
+        let id = self.forwarding.flows().likely_id(key)? / 2;
         let first = std::ptr::from_ref(self.forwarding.all().get(id as usize)?).cast::<u8>();
         prefetch(first);
         prefetch(first.wrapping_add(size_of::<Option<Forwarded>>() / 2));
@@ -94,9 +94,9 @@ impl Shard {
     /// The flow on which to pass back an ICMP error about a forwarded segment.
     #[must_use]
     pub fn way_back(&self, flow: &Flow) -> Option<&Flow> {
-        let Origin { id, from_server } = self.forwarded_of_flow(flow)?;
+        let Origin { id, from_server: from_backend } = self.forwarded_of_flow(flow)?;
         let connection = self.forwarded(id)?;
-        Some(if from_server { &connection.client } else { &connection.server })
+        Some(if from_backend { &connection.client } else { &connection.server })
     }
 
     pub(crate) fn is_forwarded(&self, flow: &Flow) -> bool {

@@ -13,7 +13,7 @@ use crate::wire::tcp::{self, Flags, Options};
 use crate::wire::{Checksums, ipv4, ipv6};
 
 /// The offset of the flags in a TCP header.
-const FLAGS_AT: usize = 13;
+const FLAGS_OFFSET: usize = 13;
 
 impl Shard {
     /// Sends the client's SYN on with its options. Translates it and clamps its MSS.
@@ -23,18 +23,18 @@ impl Shard {
         connection: &Forwarded,
         egress: &mut E,
     ) {
-        let ends = connection.ends_at_server();
-        let before = connection.header().len() as u32;
+        let flow = connection.ends_at_server();
+        let proxy_header_len = connection.header().len() as u32;
         let Some(header) = tcp_header(syn.packet, syn.payload.len()) else { return };
         // Data in the SYN (RFC 7413) would take the PROXY header's place. The client sends it again.
-        let (payload, flags) = match before {
+        let (payload, flags) = match proxy_header_len {
             0 => (syn.payload, syn.flags),
             _ => (&[][..], syn.flags.without(Flags::FIN)),
         };
         let mut bytes = [0; MAX_HEADER_LEN];
         let ip_len = SegmentHeader {
-            flow: ends,
-            seq: syn.seq - before,
+            flow,
+            seq: syn.seq - proxy_header_len,
             ack: syn.ack,
             flags,
             window: syn.window,
@@ -43,14 +43,14 @@ impl Shard {
         .emit((header.len() - tcp::HEADER_LEN + payload.len()) as u16, &mut bytes)
             - tcp::HEADER_LEN;
         let len = ip_len + header.len();
-        let own = ttl_and_dscp(syn.packet).filter(|_| connection.is_direct());
-        let (ttl, dscp) = own.unwrap_or((self.config.tcp.ttl, 0));
+        let original = ttl_and_dscp(syn.packet).filter(|_| connection.is_direct());
+        let (ttl, dscp) = original.unwrap_or((self.config.tcp.ttl, 0));
         set_ttl_and_dscp(&mut bytes, ttl, dscp);
         bytes[ip_len + 8..len].copy_from_slice(&header[8..]);
-        bytes[ip_len + FLAGS_AT] = flags.0;
+        bytes[ip_len + FLAGS_OFFSET] = flags.0;
         // The server's answers may be any size if they do not come this way.
         if !connection.is_direct() {
-            limit_segments(&mut bytes[ip_len..len], self.largest_forwarded(&ends.remote.addr));
+            limit_segments(&mut bytes[ip_len..len], self.largest_forwarded(&flow.remote.addr));
         }
         bytes[ip_len + tcp::CHECKSUM_AT..][..2].fill(0);
         self.shared.counters.packets_out += 1;

@@ -1,7 +1,7 @@
 //! A shard's forwarded connections, by number and by the flows at both ends.
 
 use super::super::usage::Usage;
-use super::connection::{Account, Forwarded, GONE, Origin};
+use super::connection::{Account, Forwarded, Origin, REMOVED};
 use crate::addr::Flow;
 use crate::config::Config;
 use crate::hash::flow_hash;
@@ -20,7 +20,7 @@ pub(in crate::shard) struct ForwardTable {
     accounts: Vec<Account>,
     /// A stack of the empty entries.
     vacant: Vec<u32>,
-    most: usize,
+    capacity: usize,
     /// Maps the client's flow to `2 * id`, and the server's to `2 * id + 1`.
     flows: FlowTable,
 }
@@ -28,31 +28,31 @@ pub(in crate::shard) struct ForwardTable {
 impl ForwardTable {
     /// Takes memory only if a pool is forwarded to.
     pub fn new(config: &Config) -> ForwardTable {
-        let most = if config.forwards() { config.max_connections as usize } else { 0 };
-        ForwardTable::with_room(config, most)
+        let capacity = if config.forwards() { config.max_connections as usize } else { 0 };
+        ForwardTable::with_capacity(config, capacity)
     }
 
-    /// A table for `most` connections.
-    pub fn with_room(config: &Config, most: usize) -> ForwardTable {
+    /// A table for `capacity` connections.
+    pub fn with_capacity(config: &Config, capacity: usize) -> ForwardTable {
         ForwardTable {
-            connections: Vec::with_capacity(most),
-            accounts: Vec::with_capacity(most),
-            vacant: Vec::with_capacity(most),
-            most,
-            flows: FlowTable::with_capacity(2 * most, isn::table_secret(&config.isn_key)),
+            connections: Vec::with_capacity(capacity),
+            accounts: Vec::with_capacity(capacity),
+            vacant: Vec::with_capacity(capacity),
+            capacity,
+            flows: FlowTable::with_capacity(2 * capacity, isn::table_secret(&config.isn_key)),
         }
     }
 
     /// How many connections there can be.
     pub fn capacity(&self) -> usize {
-        self.most
+        self.capacity
     }
 
     /// Bytes of memory that it takes.
     pub fn memory_bytes(&self) -> usize {
-        let place = size_of::<Option<Forwarded>>() + size_of::<Account>() + size_of::<u32>();
-        let places = self.most * place;
-        if self.most > 0 { places + self.flows.memory_bytes() } else { 0 }
+        let entry_bytes = size_of::<Option<Forwarded>>() + size_of::<Account>() + size_of::<u32>();
+        let entries_bytes = self.capacity * entry_bytes;
+        if self.capacity > 0 { entries_bytes + self.flows.memory_bytes() } else { 0 }
     }
 
     /// Every entry that has ever been used.
@@ -79,8 +79,8 @@ impl ForwardTable {
         &mut self.accounts[id as usize]
     }
 
-    pub fn has_room(&self) -> bool {
-        !self.vacant.is_empty() || self.connections.len() < self.most
+    pub fn has_capacity(&self) -> bool {
+        !self.vacant.is_empty() || self.connections.len() < self.capacity
     }
 
     /// Those that are not closed.
@@ -97,21 +97,21 @@ impl ForwardTable {
         if self.flows.is_empty() {
             return None;
         }
-        self.flows.find(hash, flow, |half| self.flow(half) == Some(flow)).map(origin)
+        self.flows.find(hash, flow, |entry| self.flow(entry) == Some(flow)).map(origin)
     }
 
     /// The flow that this entry of the table stands for.
     #[inline(always)]
-    pub fn flow(&self, half: u32) -> Option<&Flow> {
-        let connection = self.connections.get(half as usize / 2)?.as_ref()?;
-        Some(if half.is_multiple_of(2) { &connection.client } else { &connection.server })
+    pub fn flow(&self, entry: u32) -> Option<&Flow> {
+        let connection = self.connections.get(entry as usize / 2)?.as_ref()?;
+        Some(if entry.is_multiple_of(2) { &connection.client } else { &connection.server })
     }
 
     /// The number of a new connection; `None` without room.
     pub fn insert(&mut self, connection: Forwarded, now: Instant) -> Option<u32> {
         let id = match self.vacant.pop() {
             Some(id) => id,
-            None if self.connections.len() == self.most => return None,
+            None if self.connections.len() == self.capacity => return None,
             None => {
                 self.connections.push(None);
                 self.accounts.push(Account::default());
@@ -126,16 +126,16 @@ impl ForwardTable {
 
     fn put(&mut self, id: u32, connection: Forwarded) {
         self.connections[id as usize] = Some(connection);
-        for (half, flow) in connection.halves(id) {
-            let inserted = self.flows.insert(flow_hash(&flow), &flow, half);
+        for (entry, flow) in connection.flow_entries(id) {
+            let inserted = self.flows.insert(flow_hash(&flow), &flow, entry);
             assert!(inserted.is_ok(), "the table has room for both ends of all connections");
         }
     }
 
     fn take(&mut self, id: u32) -> Option<Forwarded> {
         let connection = self.connections.get_mut(id as usize)?.take()?;
-        for (half, flow) in connection.halves(id) {
-            self.flows.remove(flow_hash(&flow), &flow, half);
+        for (entry, flow) in connection.flow_entries(id) {
+            self.flows.remove(flow_hash(&flow), &flow, entry);
         }
         Some(connection)
     }
@@ -152,21 +152,26 @@ impl ForwardTable {
     }
 
     /// Renumbers the services of all connections after a reload. Allocates if forwarding is new.
-    pub fn reload(&mut self, before: &Config, now: &Config) {
-        if self.most == 0 {
-            *self = ForwardTable::new(now);
+    pub fn reload(&mut self, old: &Config, new: &Config) {
+        if self.capacity == 0 {
+            *self = ForwardTable::new(new);
         }
-        let services = match_services(before, now);
+        let services = match_services(old, new);
         for connection in self.connections.iter_mut().flatten() {
             let service = services.get(usize::from(connection.service));
-            connection.service = service.copied().flatten().unwrap_or(GONE);
+            connection.service = service.copied().flatten().unwrap_or(REMOVED);
         }
     }
 
     /// Counts all open connections against their limits.
-    pub fn count_in(&self, usage: &mut Usage, config: &Config) {
-        for one in self.open() {
-            usage.enter(config, one.service, one.client.remote.addr, one.half_open);
+    pub fn add_to_usage(&self, usage: &mut Usage, config: &Config) {
+        for connection in self.open() {
+            usage.add_connection(
+                config,
+                connection.service,
+                connection.client.remote.addr,
+                connection.half_open,
+            );
         }
     }
 
@@ -174,11 +179,12 @@ impl ForwardTable {
     pub fn renumber_backends(&mut self, old_to_new: &PoolMap, pools: &mut [Pool]) {
         for connection in self.connections.iter_mut().flatten() {
             let pool = old_to_new.get(connection.pool.into());
-            let renumber = |backend| pool.and_then(|pool| pool.backend(backend)).unwrap_or(GONE);
+            let renumber = |backend| pool.and_then(|pool| pool.backend(backend)).unwrap_or(REMOVED);
             connection.first = renumber(connection.first);
-            connection.place = renumber(connection.place);
-            connection.pool = pool.and_then(|pool| u16::try_from(pool.index).ok()).unwrap_or(GONE);
-            if let Some(counts) = pool.and_then(|pool| pools[pool.index].backend(connection.place))
+            connection.index = renumber(connection.index);
+            connection.pool =
+                pool.and_then(|pool| u16::try_from(pool.index).ok()).unwrap_or(REMOVED);
+            if let Some(counts) = pool.and_then(|pool| pools[pool.index].backend(connection.index))
             {
                 counts.connections += u32::from(!connection.closed);
             }
@@ -186,18 +192,18 @@ impl ForwardTable {
     }
 
     /// Adds the forwarded connections of each server.
-    pub fn count_by_server(&self, connections: &mut [Vec<u32>]) {
+    pub fn count_by_backend(&self, connections: &mut [Vec<u32>]) {
         for connection in self.open() {
             let pool = connections.get_mut(usize::from(connection.pool));
-            let server = pool.and_then(|pool| pool.get_mut(usize::from(connection.place)));
-            server.into_iter().for_each(|count| *count += 1);
+            let backend = pool.and_then(|pool| pool.get_mut(usize::from(connection.index)));
+            backend.into_iter().for_each(|count| *count += 1);
         }
     }
 
     /// How many connections of a service are forwarded, and how many of them are half-open.
     pub fn count_of_service(&self, service: usize) -> (usize, usize) {
-        let own = || self.open().filter(|one| usize::from(one.service) == service);
-        (own().count(), own().filter(|one| one.half_open).count())
+        let own = || self.open().filter(|connection| usize::from(connection.service) == service);
+        (own().count(), own().filter(|connection| connection.half_open).count())
     }
 
     pub fn save(&self, out: &mut Writer<'_>) {
@@ -207,7 +213,11 @@ impl ForwardTable {
             connection.iter().for_each(|connection| connection.save(out));
         }
         out.ids(&self.vacant);
-        let used = self.connections.iter().zip(&self.accounts).filter(|(one, _)| one.is_some());
+        let used = self
+            .connections
+            .iter()
+            .zip(&self.accounts)
+            .filter(|(connection, _)| connection.is_some());
         used.for_each(|(_, account)| account.save(out));
     }
 
@@ -218,18 +228,21 @@ impl ForwardTable {
         input: &mut Reader<'_>,
     ) -> Result<(), SnapshotError> {
         let count = input.u32("number of forwarded connections")?;
-        if count as usize > self.most {
+        if count as usize > self.capacity {
             return Err(SnapshotError::Capacity { what: "forwarded connections" });
         }
         for id in 0..count {
             self.connections.push(None);
             if input.bool("forwarded connection")? {
-                let one = Forwarded::restore(input)?;
+                let connection = Forwarded::restore(input)?;
                 let in_use = |flow| self.find(flow_hash(flow), flow).is_some();
-                if in_use(&one.client) || in_use(&one.server) || !one.is_valid(config) {
+                if in_use(&connection.client)
+                    || in_use(&connection.server)
+                    || !connection.is_valid(config)
+                {
                     return Err(input.invalid("forwarded connection", id.into()));
                 }
-                self.put(id, one);
+                self.put(id, connection);
             }
         }
         self.vacant.extend(input.ids(count as usize)?);
@@ -237,8 +250,8 @@ impl ForwardTable {
         if !empty || self.count() != self.connections.iter().flatten().count() {
             return Err(input.invalid("places for forwarded connections", self.vacant.len() as u64));
         }
-        for one in &self.connections {
-            let account = one.map(|_| Account::restore(input, now)).transpose()?;
+        for connection in &self.connections {
+            let account = connection.map(|_| Account::restore(input, now)).transpose()?;
             self.accounts.push(account.unwrap_or_default());
         }
         Ok(())
@@ -246,6 +259,6 @@ impl ForwardTable {
 }
 
 #[inline(always)]
-pub(super) fn origin(half: u32) -> Origin {
-    Origin { id: half / 2, from_server: half % 2 == 1 }
+pub(super) fn origin(entry: u32) -> Origin {
+    Origin { id: entry / 2, from_server: entry % 2 == 1 }
 }

@@ -4,7 +4,7 @@ use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Body {
-    at: At,
+    state: ParseState,
     /// Bytes left of the body or of the chunk.
     left: u64,
 }
@@ -15,7 +15,7 @@ pub(super) struct Malformed;
 
 /// What the next byte belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum At {
+enum ParseState {
     Done,
     UntilClose,
     Counted,
@@ -33,36 +33,40 @@ enum At {
 }
 
 impl Body {
-    pub const DONE: Body = Body { at: At::Done, left: 0 };
-    pub const UNTIL_CLOSE: Body = Body { at: At::UntilClose, left: 0 };
-    pub const CHUNKED: Body = Body { at: At::SizeStart, left: 0 };
+    pub const DONE: Body = Body { state: ParseState::Done, left: 0 };
+    pub const UNTIL_CLOSE: Body = Body { state: ParseState::UntilClose, left: 0 };
+    pub const CHUNKED: Body = Body { state: ParseState::SizeStart, left: 0 };
     /// After a chunk's payload, and before its line end.
-    pub const CHUNK_END: Body = Body { at: At::ChunkCr, left: 0 };
+    pub const CHUNK_END: Body = Body { state: ParseState::ChunkCr, left: 0 };
 
     pub fn of_length(left: u64) -> Body {
-        if left == 0 { Body::DONE } else { Body { at: At::Counted, left } }
+        if left == 0 { Body::DONE } else { Body { state: ParseState::Counted, left } }
     }
 
     /// In a chunk with this much payload left.
     pub fn in_chunk(left: u64) -> Body {
-        Body { at: At::Chunk, left }
+        Body { state: ParseState::Chunk, left }
     }
 
     /// How much payload follows before any framing.
     pub fn payload_left(&self) -> u64 {
-        match self.at {
-            At::UntilClose => u64::MAX,
-            At::Counted | At::Chunk => self.left,
+        match self.state {
+            ParseState::UntilClose => u64::MAX,
+            ParseState::Counted | ParseState::Chunk => self.left,
             _ => 0,
         }
     }
 
     /// Moves past at most [`Self::payload_left`] bytes.
     pub fn skip_payload(&mut self, len: u64) {
-        if self.at != At::UntilClose {
+        if self.state != ParseState::UntilClose {
             self.left -= len;
             if self.left == 0 {
-                self.at = if self.at == At::Chunk { At::ChunkCr } else { At::Done };
+                self.state = if self.state == ParseState::Chunk {
+                    ParseState::ChunkCr
+                } else {
+                    ParseState::Done
+                };
             }
         }
     }
@@ -74,8 +78,8 @@ impl Body {
         bytes: impl Iterator<Item = &'a u8>,
     ) -> Result<Option<(usize, Body)>, Malformed> {
         for (len, byte) in (1..).zip(bytes) {
-            self.at = self.after(*byte).ok_or(Malformed)?;
-            if matches!(self.at, At::SizeStart | At::Chunk | At::Done) {
+            self.state = self.next_state(*byte).ok_or(Malformed)?;
+            if matches!(self.state, ParseState::SizeStart | ParseState::Chunk | ParseState::Done) {
                 return Ok(Some((len, self)));
             }
         }
@@ -86,14 +90,14 @@ impl Body {
     pub fn read(&mut self, bytes: &[u8]) -> Option<usize> {
         let mut len = 0;
         while len < bytes.len() && *self != Body::DONE {
-            match self.at {
-                At::UntilClose | At::Counted | At::Chunk => {
+            match self.state {
+                ParseState::UntilClose | ParseState::Counted | ParseState::Chunk => {
                     let n = self.payload_left().min((bytes.len() - len) as u64);
                     self.skip_payload(n);
                     len += n as usize;
                 }
                 _ => {
-                    self.at = self.after(bytes[len])?;
+                    self.state = self.next_state(bytes[len])?;
                     len += 1;
                 }
             }
@@ -102,23 +106,23 @@ impl Body {
     }
 
     /// Reads one byte of the framing of chunks.
-    fn after(&mut self, byte: u8) -> Option<At> {
-        Some(match (self.at, byte) {
-            (At::Size | At::Extension, b'\r') => At::SizeLf,
-            (At::SizeLf, b'\n') if self.left == 0 => At::TrailerStart,
-            (At::SizeLf, b'\n') => At::Chunk,
-            (At::ChunkCr, b'\r') => At::ChunkLf,
-            (At::ChunkLf, b'\n') => At::SizeStart,
-            (At::TrailerStart, b'\r') => At::LastLf,
-            (At::Trailer, b'\r') => At::TrailerLf,
-            (At::TrailerLf, b'\n') => At::TrailerStart,
-            (At::LastLf, b'\n') => At::Done,
+    fn next_state(&mut self, byte: u8) -> Option<ParseState> {
+        Some(match (self.state, byte) {
+            (ParseState::Size | ParseState::Extension, b'\r') => ParseState::SizeLf,
+            (ParseState::SizeLf, b'\n') if self.left == 0 => ParseState::TrailerStart,
+            (ParseState::SizeLf, b'\n') => ParseState::Chunk,
+            (ParseState::ChunkCr, b'\r') => ParseState::ChunkLf,
+            (ParseState::ChunkLf, b'\n') => ParseState::SizeStart,
+            (ParseState::TrailerStart, b'\r') => ParseState::LastLf,
+            (ParseState::Trailer, b'\r') => ParseState::TrailerLf,
+            (ParseState::TrailerLf, b'\n') => ParseState::TrailerStart,
+            (ParseState::LastLf, b'\n') => ParseState::Done,
             (_, b'\n') => return None,
-            (At::Size, b';') | (At::Extension, _) => At::Extension,
-            (At::TrailerStart | At::Trailer, _) => At::Trailer,
-            (At::SizeStart | At::Size, _) => {
+            (ParseState::Size, b';') | (ParseState::Extension, _) => ParseState::Extension,
+            (ParseState::TrailerStart | ParseState::Trailer, _) => ParseState::Trailer,
+            (ParseState::SizeStart | ParseState::Size, _) => {
                 self.left = self.left.checked_mul(16)? + u64::from(char::from(byte).to_digit(16)?);
-                At::Size
+                ParseState::Size
             }
             _ => return None,
         })
@@ -127,12 +131,12 @@ impl Body {
 
 impl Snapshot for Body {
     fn save(&self, out: &mut Writer<'_>) {
-        out.u8(self.at as u8);
+        out.u8(self.state as u8);
         out.u64(self.left);
     }
 
     fn restore(input: &mut Reader<'_>) -> Result<Body, SnapshotError> {
-        use At::*;
+        use ParseState::*;
         let all = [
             Done,
             UntilClose,
@@ -149,13 +153,13 @@ impl Snapshot for Body {
             TrailerLf,
             LastLf,
         ];
-        let at = input.one_of(&all, "place in a body")?;
+        let state = input.one_of(&all, "place in a body")?;
         let left = input.u64("rest of a body")?;
-        let is_valid = match at {
+        let is_valid = match state {
             Counted | Chunk => left > 0,
             Size | Extension | SizeLf => true,
             _ => left == 0,
         };
-        if is_valid { Ok(Body { at, left }) } else { Err(input.invalid("rest of a body", left)) }
+        if is_valid { Ok(Body { state, left }) } else { Err(input.invalid("rest of a body", left)) }
     }
 }

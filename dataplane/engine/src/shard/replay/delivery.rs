@@ -18,7 +18,7 @@ use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 
 /// What to do with the first bytes from the backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Piece {
+pub(super) enum Action {
     /// Give so many to the client.
     Pass(usize),
     /// Drop so many.
@@ -82,13 +82,13 @@ impl Delivery {
         self.catch_up = Some(CatchUp { len, hash, skipped: StreamHash::default() });
     }
 
-    /// The new backend's head is equal. `has_rest`: it sends only what the client lacks.
-    pub fn accept(&mut self, has_rest: bool) {
-        self.catch_up.take_if(|goal| has_rest || goal.len == 0);
+    /// The new backend's head is equal. `is_resumed`: it sends only what the client lacks.
+    pub fn accept(&mut self, is_resumed: bool) {
+        self.catch_up.take_if(|goal| is_resumed || goal.len == 0);
     }
 
     /// Reads the front of `from`, the bytes of a backend that is at `backend` in the body.
-    pub fn read(&mut self, backend: &mut Body, from: &Chain, pool: &Pool) -> Result<Piece, Cause> {
+    pub fn read(&mut self, backend: &mut Body, from: &Chain, pool: &Pool) -> Result<Action, Cause> {
         let bytes = from.front(pool);
         let to_skip = self.progress().map_or(u64::MAX, |(skipped, len)| len - skipped);
         if self.version.is_legacy() {
@@ -98,29 +98,29 @@ impl Delivery {
             if self.catch_up.is_some() && *backend == Body::DONE {
                 return Err(Cause::Body);
             }
-            return self.take_payload(&bytes[..len]);
+            return self.process_payload(&bytes[..len]);
         }
         if self.catch_up.is_none()
             && self.body != *backend
             && let Some(framing) = self.realign(backend)
         {
-            return Ok(Piece::Insert(framing));
+            return Ok(Action::Insert(framing));
         }
         if backend.payload_left() == 0 {
             return self.read_framing(backend, from, pool);
         }
-        let room = if self.catch_up.is_some() { to_skip } else { self.body.payload_left() };
-        let len = room.min(backend.payload_left()).min(bytes.len() as u64);
+        let limit = if self.catch_up.is_some() { to_skip } else { self.body.payload_left() };
+        let len = limit.min(backend.payload_left()).min(bytes.len() as u64);
         if len > 0 {
             backend.skip_payload(len);
             if self.catch_up.is_none() {
                 self.body.skip_payload(len);
             }
         }
-        if room == 0 || *backend == Body::DONE && self.is_ahead_of(Some(*backend)) {
+        if limit == 0 || *backend == Body::DONE && self.is_ahead_of(Some(*backend)) {
             return Err(Cause::Body);
         }
-        self.take_payload(&bytes[..len as usize])
+        self.process_payload(&bytes[..len as usize])
     }
 
     /// The framing that the client needs before the backend's next byte, if any.
@@ -144,12 +144,12 @@ impl Delivery {
         backend: &mut Body,
         from: &Chain,
         pool: &Pool,
-    ) -> Result<Piece, Cause> {
+    ) -> Result<Action, Cause> {
         let bytes = from.slices(pool, 0).flatten().take(head::MAX_BYTES);
         let Some((len, after)) = backend.read_framing(bytes).map_err(|_| Cause::BadResponse)?
         else {
             return if from.len() < head::MAX_BYTES {
-                Ok(Piece::Wait)
+                Ok(Action::Wait)
             } else {
                 Err(Cause::BadResponse)
             };
@@ -160,19 +160,19 @@ impl Delivery {
         }
         *backend = after;
         if is_ahead {
-            return Ok(Piece::Skip(len));
+            return Ok(Action::Skip(len));
         }
         self.body = after;
-        Ok(Piece::Pass(len))
+        Ok(Action::Pass(len))
     }
 
-    fn take_payload(&mut self, bytes: &[u8]) -> Result<Piece, Cause> {
+    fn process_payload(&mut self, bytes: &[u8]) -> Result<Action, Cause> {
         if bytes.is_empty() {
-            return Ok(Piece::Wait);
+            return Ok(Action::Wait);
         }
         let Some(goal) = &mut self.catch_up else {
             self.sent.update(bytes);
-            return Ok(Piece::Pass(bytes.len()));
+            return Ok(Action::Pass(bytes.len()));
         };
         goal.skipped.update(bytes);
         if goal.skipped.len() == goal.len {
@@ -182,7 +182,7 @@ impl Delivery {
             self.sent = goal.skipped;
             self.catch_up = None;
         }
-        Ok(Piece::Skip(bytes.len()))
+        Ok(Action::Skip(bytes.len()))
     }
 
     pub fn summary(&self) -> [u64; 3] {

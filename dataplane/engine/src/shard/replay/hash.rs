@@ -9,7 +9,7 @@ const PRIME_2: u64 = 0xc2b2_ae3d_27d4_eb4f;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct StreamHash {
-    lanes: [u64; 4],
+    accumulators: [u64; 4],
     /// The incomplete last stripe, padded with zeros.
     tail: [u8; STRIPE_BYTES],
     len: u64,
@@ -29,43 +29,43 @@ impl StreamHash {
             if filled + n < STRIPE_BYTES {
                 return;
             }
-            self.lanes = absorb(self.lanes, &std::mem::take(&mut self.tail));
+            self.accumulators = absorb(self.accumulators, &std::mem::take(&mut self.tail));
             bytes = &bytes[n..];
         }
         let (stripes, rest) = bytes.as_chunks();
-        self.lanes = stripes.iter().fold(self.lanes, absorb);
+        self.accumulators = stripes.iter().fold(self.accumulators, absorb);
         self.tail[..rest.len()].copy_from_slice(rest);
     }
 
     pub fn value(&self) -> u64 {
-        absorb(self.lanes, &self.tail).into_iter().fold(round(0, self.len), round)
+        absorb(self.accumulators, &self.tail).into_iter().fold(round(0, self.len), round)
     }
 }
 
 #[inline(always)]
-fn absorb(lanes: [u64; 4], stripe: &[u8; STRIPE_BYTES]) -> [u64; 4] {
+fn absorb(accumulators: [u64; 4], stripe: &[u8; STRIPE_BYTES]) -> [u64; 4] {
     let (words, _) = stripe.as_chunks();
-    std::array::from_fn(|lane| round(lanes[lane], u64::from_le_bytes(words[lane])))
+    std::array::from_fn(|i| round(accumulators[i], u64::from_le_bytes(words[i])))
 }
 
 #[inline(always)]
-fn round(lane: u64, word: u64) -> u64 {
+fn round(accumulator: u64, word: u64) -> u64 {
     // The XOR makes leading zeros count.
     let word = (word ^ PRIME_1).wrapping_mul(PRIME_2);
-    lane.wrapping_add(word).rotate_left(31).wrapping_mul(PRIME_1)
+    accumulator.wrapping_add(word).rotate_left(31).wrapping_mul(PRIME_1)
 }
 
 impl Snapshot for StreamHash {
     fn save(&self, out: &mut Writer<'_>) {
-        self.lanes.iter().for_each(|&lane| out.u64(lane));
+        self.accumulators.iter().for_each(|&queue| out.u64(queue));
         out.raw(&self.tail);
         out.u64(self.len);
     }
 
     fn restore(input: &mut Reader<'_>) -> Result<StreamHash, SnapshotError> {
         let what = "hash of an answer";
-        let lanes = [input.u64(what)?, input.u64(what)?, input.u64(what)?, input.u64(what)?];
-        Ok(StreamHash { lanes, tail: input.array(what)?, len: input.total(what)? })
+        let accumulators = [input.u64(what)?, input.u64(what)?, input.u64(what)?, input.u64(what)?];
+        Ok(StreamHash { accumulators, tail: input.array(what)?, len: input.total(what)? })
     }
 }
 
@@ -74,18 +74,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_byte_matters_and_no_split_does() {
-        let of = |bytes: &[u8], piece| {
+    fn hash_depends_on_every_byte_but_not_on_chunking() {
+        let hash_of = |bytes: &[u8], chunk_len| {
             let mut hash = StreamHash::default();
-            bytes.chunks(piece).for_each(|piece| hash.update(piece));
+            bytes.chunks(chunk_len).for_each(|chunk| hash.update(chunk));
             hash.value()
         };
-        let bytes: [u8; 150] = std::array::from_fn(|at| at as u8);
-        for at in 0..bytes.len() {
-            assert_eq!(of(&bytes, at + 1), of(&bytes, 150));
+        let bytes: [u8; 150] = std::array::from_fn(|index| index as u8);
+        for index in 0..bytes.len() {
+            assert_eq!(hash_of(&bytes, index + 1), hash_of(&bytes, 150));
             let mut other = bytes;
-            other[at] ^= 0x80;
-            assert_ne!(of(&other, 150), of(&bytes, 150));
+            other[index] ^= 0x80;
+            assert_ne!(hash_of(&other, 150), hash_of(&bytes, 150));
         }
     }
 }

@@ -69,7 +69,7 @@ pub(super) struct Request {
 
 impl Request {
     pub fn may_begin_with(bytes: &[u8]) -> bool {
-        SAFE.iter().any(|method| agree(method, bytes))
+        SAFE.iter().any(|method| either_is_prefix(method, bytes))
     }
 
     /// Fails if a request that begins like this must not be sent twice.
@@ -118,14 +118,14 @@ pub(super) struct Response<'a> {
 
 impl Response<'_> {
     pub fn may_begin_with(bytes: &[u8]) -> bool {
-        agree(b"HTTP/1.", bytes)
+        either_is_prefix(b"HTTP/1.", bytes)
     }
 
     pub fn parse(head: &[u8], request: Request) -> Result<Response<'_>, Cause> {
         let (line, fields) = Fields::parse(head).ok_or(Cause::BadResponse)?;
         let mut words = line.split(|&byte| byte == b' ');
         let version = words.next().unwrap_or_default();
-        let status = words.next().filter(|status| status.len() == 3).and_then(number);
+        let status = words.next().filter(|status| status.len() == 3).and_then(parse_number);
         let status = status.ok_or(Cause::BadResponse)? as u16;
         // RFC 9112 6.3.
         let body = match status {
@@ -181,29 +181,29 @@ impl<'a> Fields<'a> {
         if name.is_empty() || !name.iter().all(u8::is_ascii_graphic) {
             return None;
         }
-        let class = if is(name, "content-length") {
-            if self.length.replace(number(value)?).is_some() {
+        let class = if eq_ignore_case(name, "content-length") {
+            if self.length.replace(parse_number(value)?).is_some() {
                 return None;
             }
             Cause::ContentLength
-        } else if is(name, "transfer-encoding") {
-            if std::mem::replace(&mut self.chunked, true) || !is(value, "chunked") {
+        } else if eq_ignore_case(name, "transfer-encoding") {
+            if std::mem::replace(&mut self.chunked, true) || !eq_ignore_case(value, "chunked") {
                 return None;
             }
             Cause::TransferEncoding
-        } else if is(name, "content-type") {
-            self.is_live |= LIVE.iter().any(|live| begins(value, live));
+        } else if eq_ignore_case(name, "content-type") {
+            self.is_live |= LIVE.iter().any(|live| starts_with_ignore_case(value, live));
             Cause::ContentType
-        } else if is(name, "content-range") {
+        } else if eq_ignore_case(name, "content-range") {
             self.content_range = value;
             Cause::ContentRange
-        } else if is(name, "content-encoding") {
+        } else if eq_ignore_case(name, "content-encoding") {
             Cause::ContentEncoding
-        } else if begins(name, "content-") {
+        } else if starts_with_ignore_case(name, "content-") {
             Cause::OtherContent
-        } else if is(name, "location") {
+        } else if eq_ignore_case(name, "location") {
             Cause::Location
-        } else if is(name, "digest") || is(name, "repr-digest") {
+        } else if eq_ignore_case(name, "digest") || eq_ignore_case(name, "repr-digest") {
             Cause::Digest
         } else {
             self.add_uncompared(name, value);
@@ -219,20 +219,23 @@ impl<'a> Fields<'a> {
     }
 
     fn add_uncompared(&mut self, name: &[u8], value: &'a [u8]) {
-        if is(name, "connection") {
+        if eq_ignore_case(name, "connection") {
             for option in value.split(|&byte| byte == b',').map(<[u8]>::trim_ascii) {
-                self.close |= is(option, "close");
-                self.keep_alive |= is(option, "keep-alive");
+                self.close |= eq_ignore_case(option, "close");
+                self.keep_alive |= eq_ignore_case(option, "keep-alive");
             }
-        } else if is(name, "authorization") || is(name, "proxy-authorization") {
-            self.authenticates_connection |= begins(value, "ntlm") || begins(value, "negotiate");
-        } else if is(name, "accept-ranges") {
-            self.refuses_ranges |= is(value, "none");
-        } else if is(name, "etag") {
+        } else if eq_ignore_case(name, "authorization")
+            || eq_ignore_case(name, "proxy-authorization")
+        {
+            self.authenticates_connection |= starts_with_ignore_case(value, "ntlm")
+                || starts_with_ignore_case(value, "negotiate");
+        } else if eq_ignore_case(name, "accept-ranges") {
+            self.refuses_ranges |= eq_ignore_case(value, "none");
+        } else if eq_ignore_case(name, "etag") {
             self.etag = value;
-        } else if is(name, "last-modified") {
+        } else if eq_ignore_case(name, "last-modified") {
             self.last_modified = value;
-        } else if is(name, "date") {
+        } else if eq_ignore_case(name, "date") {
             self.date = value;
         }
     }
@@ -248,19 +251,19 @@ impl<'a> Fields<'a> {
 }
 
 /// Whether one is a prefix of the other.
-fn agree(one: &[u8], other: &[u8]) -> bool {
-    one.iter().zip(other).all(|(one, other)| one == other)
+fn either_is_prefix(a: &[u8], b: &[u8]) -> bool {
+    a.iter().zip(b).all(|(a, b)| a == b)
 }
 
-fn is(bytes: &[u8], word: &str) -> bool {
+fn eq_ignore_case(bytes: &[u8], word: &str) -> bool {
     bytes.eq_ignore_ascii_case(word.as_bytes())
 }
 
-pub(super) fn begins(bytes: &[u8], word: &str) -> bool {
-    bytes.get(..word.len()).is_some_and(|start| is(start, word))
+pub(super) fn starts_with_ignore_case(bytes: &[u8], word: &str) -> bool {
+    bytes.get(..word.len()).is_some_and(|start| eq_ignore_case(start, word))
 }
 
-pub(super) fn number(digits: &[u8]) -> Option<u64> {
+pub(super) fn parse_number(digits: &[u8]) -> Option<u64> {
     let valid = (1..=18).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit);
     valid.then(|| digits.iter().fold(0, |sum, digit| sum * 10 + u64::from(digit - b'0')))
 }

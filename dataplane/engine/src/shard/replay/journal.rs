@@ -3,7 +3,7 @@
 
 use super::ReplayCause as Cause;
 use super::body::Body;
-use super::delivery::{CatchUp, Delivery, Piece};
+use super::delivery::{Action, CatchUp, Delivery};
 use super::hash::StreamHash;
 use super::head::{self, Request, Response};
 use super::version::Version;
@@ -15,15 +15,15 @@ use crate::tcp::stream::blocks_for;
 
 #[derive(Debug, Default)]
 pub(super) struct Journal {
-    plain: bool,
+    raw: bool,
     /// The client's bytes, from the first request without a complete response.
-    kept: Chain,
+    requests: Chain,
     /// How many of them are complete requests.
     complete: u32,
     /// How many of them a lost backend may have received.
-    repeated: u32,
+    replayed: u32,
     /// Backends that were lost since these were last none.
-    changes: u8,
+    failovers: u8,
     reading: Reading,
     /// `None` until the client has the head of the current response.
     delivery: Option<Delivery>,
@@ -48,11 +48,11 @@ struct Reading {
 
 impl Journal {
     pub fn new(protocol: Replay) -> Journal {
-        let plain = protocol == Replay::Plain;
-        let body = plain.then_some(Body::UNTIL_CLOSE);
+        let raw = protocol == Replay::Plain;
+        let body = raw.then_some(Body::UNTIL_CLOSE);
         let delivery = body.map(|body| Delivery::new(Version::default(), body));
         Journal {
-            plain,
+            raw,
             delivery,
             reading: Reading { body, ..Reading::default() },
             ..Journal::default()
@@ -60,16 +60,16 @@ impl Journal {
     }
 
     pub fn protocol(&self) -> Replay {
-        if self.plain { Replay::Plain } else { Replay::Http }
+        if self.raw { Replay::Plain } else { Replay::Http }
     }
 
-    pub fn kept(&self) -> &Chain {
-        &self.kept
+    pub fn requests(&self) -> &Chain {
+        &self.requests
     }
 
     /// An upper bound of the lost backends that any unanswered request has reached.
-    pub fn changes(&self) -> u8 {
-        self.changes
+    pub fn failovers(&self) -> u8 {
+        self.failovers
     }
 
     /// Whether the backend's bytes cannot go to the client as they are.
@@ -84,13 +84,13 @@ impl Journal {
 
     /// Whether the backend has sent the head of its response, or a plain one any byte.
     pub fn has_begun(&self) -> bool {
-        let is_silent = self.plain && self.catching_up().is_some_and(|(skipped, _)| skipped == 0);
+        let is_silent = self.raw && self.catching_up().is_some_and(|(skipped, _)| skipped == 0);
         self.reading.body.is_some() && !is_silent
     }
 
     /// Whether all requests are answered.
     pub fn is_idle(&self) -> bool {
-        !self.plain && self.kept.is_empty()
+        !self.raw && self.requests.is_empty()
     }
 
     /// Whether a FIN at this point may be the regular end of the response.
@@ -104,72 +104,77 @@ impl Journal {
     }
 
     /// Whether the current backend will close after this response.
-    pub fn server_closes(&self) -> bool {
+    pub fn backend_closes(&self) -> bool {
         self.reading.closes
     }
 
     /// Copies bytes of the client. Fails if they do not fit, or must not be sent twice.
-    pub fn keep(
+    pub fn append(
         &mut self,
         new: &Chain,
         limit: usize,
         pool: &mut Pool,
         scratch: &mut [u8],
     ) -> Result<(), Cause> {
-        if !self.plain && self.kept.len() == self.complete as usize {
+        if !self.raw && self.requests.len() == self.complete as usize {
             // The method is the better cause for an upload that is too long.
             let len = new.peek(pool, 0, &mut scratch[..8]);
             Request::check_method(&scratch[..len])?;
         }
-        if self.kept.len() + new.len() > limit {
+        if self.requests.len() + new.len() > limit {
             return Err(Cause::JournalLimit);
         }
         // The last quarter of the memory is for bytes that move.
         if (pool.free().saturating_sub(pool.allowance() / 4) as usize) < blocks_for(new.len()) {
             return Err(Cause::Memory);
         }
-        let mut searched = self.kept.len() - self.complete as usize;
+        let mut searched = self.requests.len() - self.complete as usize;
         for offset in (0..new.len()).step_by(scratch.len()) {
             let len = new.peek(pool, offset, scratch);
-            self.kept.push(pool, &scratch[..len]);
+            self.requests.push(pool, &scratch[..len]);
         }
-        if self.plain {
+        if self.raw {
             return Ok(());
         }
         while let Some(head) =
-            head::copy(&self.kept, pool, self.complete as usize, searched, scratch)
+            head::copy(&self.requests, pool, self.complete as usize, searched, scratch)
         {
             self.complete += Request::parse(head)?.len as u32;
             searched = 0;
         }
-        let len = self.kept.peek(pool, self.complete as usize, &mut scratch[..8]);
+        let len = self.requests.peek(pool, self.complete as usize, &mut scratch[..8]);
         Request::check_method(&scratch[..len])?;
-        let is_short = self.kept.len() - (self.complete as usize) < head::MAX_BYTES;
+        let is_short = self.requests.len() - (self.complete as usize) < head::MAX_BYTES;
         if is_short { Ok(()) } else { Err(Cause::BadRequest) }
     }
 
     /// Queues the kept bytes for a new backend. The first request asks only for what the client lacks, if its response
     /// allows that. Returns false if memory is short.
-    pub fn repeat(&self, to: &mut SendQueue, buffers: &mut Buffers, scratch: &mut [u8]) -> bool {
+    pub fn replay(&self, to: &mut SendQueue, buffers: &mut Buffers, scratch: &mut [u8]) -> bool {
         let mut start = 0;
-        let range = self.delivery.as_ref().and_then(|it| it.version.range_fields(it.sent_len()));
+        let range = self
+            .delivery
+            .as_ref()
+            .and_then(|current| current.version.range_fields(current.sent_len()));
         if let Some(range) = range
-            && let Some(head) = head::copy(&self.kept, &buffers.blocks, 0, 0, scratch)
+            && let Some(head) = head::copy(&self.requests, &buffers.blocks, 0, 0, scratch)
         {
             start = head.len();
             let lines =
                 head.strip_suffix(b"\r\n").unwrap_or(head).split_inclusive(|byte| *byte == b'\n');
-            let others = lines
-                .filter(|line| !head::begins(line, "range:") && !head::begins(line, "if-range:"));
-            if !others
+            let retained = lines.filter(|line| {
+                !head::starts_with_ignore_case(line, "range:")
+                    && !head::starts_with_ignore_case(line, "if-range:")
+            });
+            if !retained
                 .chain([&range[..], b"\r\n"])
                 .all(|line| to.push_bytes(buffers, line) == line.len())
             {
                 return false;
             }
         }
-        (start..self.kept.len()).step_by(scratch.len()).all(|offset| {
-            let len = self.kept.peek(&buffers.blocks, offset, scratch);
+        (start..self.requests.len()).step_by(scratch.len()).all(|offset| {
+            let len = self.requests.peek(&buffers.blocks, offset, scratch);
             to.push_bytes(buffers, &scratch[..len]) == len
         })
     }
@@ -177,15 +182,16 @@ impl Journal {
     /// Expects the current response from its start, from a new backend.
     pub fn rewind(&mut self) {
         self.reading =
-            Reading { body: self.plain.then_some(Body::UNTIL_CLOSE), ..Reading::default() };
-        if let Some(delivery) = self.delivery.as_mut().filter(|it| !self.plain || it.sent_len() > 0)
+            Reading { body: self.raw.then_some(Body::UNTIL_CLOSE), ..Reading::default() };
+        if let Some(delivery) =
+            self.delivery.as_mut().filter(|current| !self.raw || current.sent_len() > 0)
         {
             delivery.rewind();
         }
         self.drops_interim = self.interim_passed;
         if !self.is_idle() {
-            (self.repeated, self.changes) =
-                (self.kept.len() as u32, self.changes.saturating_add(1));
+            (self.replayed, self.failovers) =
+                (self.requests.len() as u32, self.failovers.saturating_add(1));
         }
     }
 
@@ -196,16 +202,16 @@ impl Journal {
         compares_validators: bool,
         pool: &mut Pool,
         scratch: &mut [u8],
-    ) -> Result<Piece, Cause> {
-        let piece = match (&mut self.reading.body, &mut self.delivery) {
+    ) -> Result<Action, Cause> {
+        let action = match (&mut self.reading.body, &mut self.delivery) {
             (Some(body), Some(delivery)) => delivery.read(body, from, pool)?,
-            _ if from.is_empty() => Piece::Wait,
+            _ if from.is_empty() => Action::Wait,
             _ => self.read_head(from, compares_validators, pool, scratch)?,
         };
         if self.is_finished() && !self.last {
-            self.forget_request(pool);
+            self.pop_request(pool);
         }
-        Ok(piece)
+        Ok(action)
     }
 
     fn read_head(
@@ -214,9 +220,9 @@ impl Journal {
         compares_validators: bool,
         pool: &Pool,
         scratch: &mut [u8],
-    ) -> Result<Piece, Cause> {
-        let request =
-            head::copy(&self.kept, pool, 0, 0, scratch).and_then(|head| Request::parse(head).ok());
+    ) -> Result<Action, Cause> {
+        let request = head::copy(&self.requests, pool, 0, 0, scratch)
+            .and_then(|head| Request::parse(head).ok());
         let request = request.filter(|request| request.len <= self.complete as usize);
         let request = request
             .filter(|_| Response::may_begin_with(from.front(pool)))
@@ -225,26 +231,28 @@ impl Journal {
         let Some(head) = head::copy(from, pool, 0, searched, scratch) else {
             self.reading.searched = from.len() as u32;
             return if from.len() < head::MAX_BYTES {
-                Ok(Piece::Wait)
+                Ok(Action::Wait)
             } else {
                 Err(Cause::BadResponse)
             };
         };
         let response = Response::parse(head, request)?;
-        let piece = match (response.body, &mut self.delivery) {
-            (None, delivery) if delivery.is_some() || self.drops_interim => Piece::Skip(head.len()),
+        let action = match (response.body, &mut self.delivery) {
+            (None, delivery) if delivery.is_some() || self.drops_interim => {
+                Action::Skip(head.len())
+            }
             (None, _) => {
                 self.interim_passed = true;
-                Piece::Pass(head.len())
+                Action::Pass(head.len())
             }
             (Some(body), Some(delivery)) => {
-                let has_rest =
+                let is_resumed =
                     delivery.version.check(&response, delivery.sent_len(), compares_validators)?;
                 if body == Body::DONE {
                     return Err(Cause::Body);
                 }
-                delivery.accept(has_rest);
-                Piece::Skip(head.len())
+                delivery.accept(is_resumed);
+                Action::Skip(head.len())
             }
             (Some(body), None) if response.fields.is_live && body != Body::DONE => {
                 return Err(Cause::LiveStream);
@@ -253,7 +261,7 @@ impl Journal {
                 *delivery =
                     Some(Delivery::new(Version::of(&response, request, compares_validators), body));
                 self.last = response.closes;
-                Piece::Pass(head.len())
+                Action::Pass(head.len())
             }
         };
         self.reading = Reading {
@@ -262,46 +270,48 @@ impl Journal {
             request_len: request.len as u32,
             closes: response.closes,
         };
-        Ok(piece)
+        Ok(action)
     }
 
-    fn forget_request(&mut self, pool: &mut Pool) {
+    fn pop_request(&mut self, pool: &mut Pool) {
         let len = std::mem::take(&mut self.reading).request_len;
-        self.kept.consume(pool, len as usize);
+        self.requests.consume(pool, len as usize);
         self.complete -= len;
-        self.repeated = self.repeated.saturating_sub(len);
-        if self.repeated == 0 {
-            self.changes = 0;
+        self.replayed = self.replayed.saturating_sub(len);
+        if self.replayed == 0 {
+            self.failovers = 0;
         }
         (self.delivery, self.interim_passed, self.drops_interim) = (None, false, false);
     }
 
     pub fn release(mut self, pool: &mut Pool) {
-        self.kept.clear(pool);
+        self.requests.clear(pool);
     }
 
-    pub fn summarize(&self, digest: &mut Digest) {
-        digest.fold((self.kept.len() as u64) << 32 | u64::from(self.complete));
+    pub fn fold_into(&self, digest: &mut Digest) {
+        digest.fold((self.requests.len() as u64) << 32 | u64::from(self.complete));
         self.delivery.iter().for_each(|delivery| digest.fold_all(&delivery.summary()));
     }
 
     pub fn is_valid(&self) -> bool {
-        self.complete as usize <= self.kept.len()
+        self.complete as usize <= self.requests.len()
             && self.reading.request_len <= self.complete
             && self.delivery.as_ref().map_or(self.reading.body.is_none(), Delivery::is_valid)
             && !self.is_finished()
     }
 
     pub fn save(&self, pool: &Pool, out: &mut Writer<'_>) {
-        out.bool(self.plain);
-        self.kept.save(pool, out);
+        out.bool(self.raw);
+        self.requests.save(pool, out);
         out.u32(self.complete);
         self.reading.save(out);
-        out.u32(self.repeated);
-        out.u8(self.changes);
+        out.u32(self.replayed);
+        out.u8(self.failovers);
         out.bool(self.delivery.is_some());
         self.delivery.iter().for_each(|delivery| delivery.save(out));
-        [self.last, self.interim_passed, self.drops_interim].iter().for_each(|&on| out.bool(on));
+        [self.last, self.interim_passed, self.drops_interim]
+            .iter()
+            .for_each(|&flag| out.bool(flag));
     }
 
     /// `is_legacy`: the snapshot has version 10.
@@ -311,9 +321,9 @@ impl Journal {
         input: &mut Reader<'_>,
     ) -> Result<Journal, SnapshotError> {
         let what = "journal of a relay";
-        let (plain, kept) = (input.bool(what)?, Chain::restore(pool, input)?);
+        let (raw, requests) = (input.bool(what)?, Chain::restore(pool, input)?);
         let (complete, reading) = (input.u32(what)?, Reading::restore(input)?);
-        let (repeated, changes, delivery) = match is_legacy {
+        let (replayed, failovers, delivery) = match is_legacy {
             true => (0, 0, restore_legacy_delivery(&reading, input)?),
             false => (
                 input.u32(what)?,
@@ -324,11 +334,11 @@ impl Journal {
         let (last, interim_passed, drops_interim) =
             (input.bool(what)?, input.bool(what)?, input.bool(what)?);
         Ok(Journal {
-            plain,
-            kept,
+            raw,
+            requests,
             complete,
-            repeated,
-            changes,
+            replayed,
+            failovers,
             reading,
             delivery,
             last,

@@ -8,17 +8,17 @@
 //! Whatever is not understood or does not fit makes the relay an ordinary one for good. That must
 //! never happen while a new server is behind the client: then the connection ends instead.
 //!
-//! `moving` moves the bytes, and `changing` decides when a server is lost and what follows.
+//! `transfer` moves the bytes, and `changing` decides when a server is lost and what follows.
 
 mod body;
 mod cause;
-mod changing;
 mod delivery;
+mod failover;
 mod hash;
 mod head;
 mod journal;
-mod moving;
 mod table;
+mod transfer;
 mod version;
 
 use std::sync::Arc;
@@ -104,16 +104,16 @@ impl Shard {
     pub(super) fn queue_journal(
         &mut self,
         client: u32,
-        server: u32,
+        backend: u32,
         pool: &PoolConfig,
     ) -> Option<u64> {
         if let (Some(covered), Some(tcb)) =
-            (self.replays.covered(client), self.slots.tcb_mut(server))
+            (self.replays.covered(client), self.slots.tcb_mut(backend))
         {
             self.shared.buffers.blocks.bill(tcb.service);
             let before = tcb.send.len();
             let fits =
-                covered.journal.repeat(&mut tcb.send, &mut self.shared.buffers, covered.scratch);
+                covered.journal.replay(&mut tcb.send, &mut self.shared.buffers, covered.scratch);
             return fits.then(|| tcb.send.len() - before);
         }
         if !pool.replay.is_off() && self.replays.coverage(client).is_none() {
@@ -137,8 +137,8 @@ impl Shard {
     fn covered_legs(&self, id: u32) -> Option<(u32, u32)> {
         let relay = self.slots.relay(id)?;
         let other = relay.other()?;
-        let (client, server) = if relay.side == Side::Server { (other, id) } else { (id, other) };
-        self.replays.covers(client).then_some((client, server))
+        let (client, backend) = if relay.side == Side::Backend { (other, id) } else { (id, other) };
+        self.replays.covers(client).then_some((client, backend))
     }
 
     /// Bytes that a journal may hold. `None` if a reload has changed the pool's `replay`.
@@ -163,7 +163,7 @@ impl Shard {
     /// Records and counts what has happened to a covered client.
     fn set_coverage(&mut self, client: u32, coverage: Coverage) {
         let Some(covered) = self.replays.covered(client) else { return };
-        (covered.status.coverage, covered.status.changing) = (coverage, false);
+        (covered.status.coverage, covered.status.failing_over) = (coverage, false);
         let pool = self.slots.relay(client).and_then(Relay::pool);
         if let Some(pool) = pool.and_then(|pool| self.pools.get_mut(pool)) {
             let counts = &mut pool.counts.replay;
@@ -181,6 +181,6 @@ impl Shard {
         let Some(tcb) = self.slots.tcb(client) else { return };
         self.shared.buffers.blocks.bill(tcb.service);
         self.replays.release(client, &mut self.shared.buffers.blocks);
-        self.replays.summarize(client, &mut self.shared.digest);
+        self.replays.fold_into(client, &mut self.shared.digest);
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::journal::Journal;
 use super::{Coverage, ReplayCause, head};
-use crate::buffer::{Held, Pool};
+use crate::buffer::{BufferUsage, Pool};
 use crate::config::{Config, PoolOptions, Replay};
 use crate::digest::Digest;
 use crate::shard::slots::Slots;
@@ -37,7 +37,7 @@ pub(super) struct Status {
     /// Probes that the server has not answered.
     pub probes: u8,
     /// A server was lost, and the change is not yet counted as a replay.
-    pub changing: bool,
+    pub failing_over: bool,
     /// The current backend's response differs from what the client has, or is not understood.
     pub differs: bool,
     /// Why it is uncovered or diverged. During a change: why a backend's response was rejected.
@@ -93,8 +93,8 @@ impl Replays {
 
     /// Whether the client has lost a server, and no other has taken its place yet.
     #[inline]
-    pub fn is_changing(&self, client: u32) -> bool {
-        self.entry(client).is_some_and(|entry| entry.status.changing)
+    pub fn is_failing_over(&self, client: u32) -> bool {
+        self.entry(client).is_some_and(|entry| entry.status.failing_over)
     }
 
     pub fn coverage(&self, client: u32) -> Option<Coverage> {
@@ -158,15 +158,15 @@ impl Replays {
         }
     }
 
-    pub(super) fn summarize(&self, client: u32, digest: &mut Digest) {
+    pub(super) fn fold_into(&self, client: u32, digest: &mut Digest) {
         let Some(Entry { status, journal }) = self.entry(client) else { return };
         digest.fold_bytes(&status.bytes());
-        journal.iter().for_each(|journal| journal.summarize(digest));
+        journal.iter().for_each(|journal| journal.fold_into(digest));
     }
 
     /// Adds the blocks of a connection's journal.
-    pub fn count(&self, id: u32, pool: &Pool, held: &mut Held) {
-        self.journal(id).into_iter().for_each(|journal| journal.kept().count(pool, held));
+    pub fn count(&self, id: u32, pool: &Pool, held: &mut BufferUsage) {
+        self.journal(id).into_iter().for_each(|journal| journal.requests().count(pool, held));
     }
 
     pub fn check(&self, slots: &Slots) -> Result<(), &'static str> {
@@ -174,7 +174,10 @@ impl Replays {
             let is_client = slots.relay(id).is_some() && !slots.has(id, TcbFlags::ACTIVE);
             ensure(is_client, "journal without a client")?;
             let covered = matches!(status.coverage, Coverage::Covered | Coverage::Replayed);
-            ensure(journal.iter().all(|one| covered && one.is_valid()), "journal of a relay")
+            ensure(
+                journal.iter().all(|journal| covered && journal.is_valid()),
+                "journal of a relay",
+            )
         })
     }
 
@@ -208,7 +211,7 @@ impl Replays {
                 coverage: input.one_of(&Coverage::ALL, what)?,
                 losses: input.u8(what)?,
                 probes: input.u8(what)?,
-                changing: input.bool(what)?,
+                failing_over: input.bool(what)?,
                 // Version 10 has a flag here that is obsolete.
                 differs: input.bool(what)? && !is_legacy,
                 parked: input.bool(what)?,
@@ -230,7 +233,7 @@ impl Replays {
 
 impl Status {
     fn bytes(&self) -> [u8; 6] {
-        let Status { coverage, losses, probes, changing, differs, parked, .. } = *self;
-        [coverage as u8, losses, probes, changing.into(), differs.into(), parked.into()]
+        let Status { coverage, losses, probes, failing_over, differs, parked, .. } = *self;
+        [coverage as u8, losses, probes, failing_over.into(), differs.into(), parked.into()]
     }
 }

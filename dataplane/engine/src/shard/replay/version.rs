@@ -52,7 +52,7 @@ struct ByteRange {
 impl ByteRange {
     fn parse(value: &[u8]) -> Option<ByteRange> {
         let mut parts = value.strip_prefix(b"bytes ")?.splitn(3, |byte| b"-/".contains(byte));
-        let mut next = || head::number(parts.next()?);
+        let mut next = || head::parse_number(parts.next()?);
         Some(ByteRange { first: next()?, last: next()?, total: next()? })
             .filter(ByteRange::is_valid)
     }
@@ -190,7 +190,7 @@ impl Version {
         }
         let mut hashes = COMPARED.into_iter().zip(self.hashes).zip(fields.hashes);
         let differing = hashes
-            .find(|((_, ours), theirs)| *ours != shorten(*theirs))
+            .find(|((_, expected), actual)| *expected != shorten(*actual))
             .map(|((class, _), _)| class);
         match rest {
             Some(_) if differing == Some(Cause::ContentEncoding) => Err(Cause::ContentEncoding),

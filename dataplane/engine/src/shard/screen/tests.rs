@@ -54,7 +54,7 @@ fn flow(port: u16) -> Flow {
 
 /// A segment of the peer's.
 #[derive(Clone, Debug)]
-struct Sent {
+struct PeerSegment {
     port: u16,
     flags: Flags,
     seq: SeqNumber,
@@ -63,7 +63,7 @@ struct Sent {
     payload: Vec<u8>,
 }
 
-impl Sent {
+impl PeerSegment {
     fn to_bytes(&self) -> Vec<u8> {
         let mss = self.flags.syn().then_some(1000);
         let timestamps = self.timestamp.map(|value| Timestamps { value, echo: 0 });
@@ -85,19 +85,19 @@ impl Sent {
 }
 
 /// A shard with one connection.
-struct One {
+struct Fixture {
     shard: Shard,
     port: u16,
     timestamp: Option<u32>,
     now_us: u64,
 }
 
-impl One {
-    fn new(port: u16, timestamp: Option<u32>) -> One {
+impl Fixture {
+    fn new(port: u16, timestamp: Option<u32>) -> Fixture {
         let shard = Shard::new(0, config(), Arc::new(Content::default()));
-        let mut one = One { shard, port, timestamp, now_us: 9_000_000 };
-        one.send(Flags::SYN, ISN, b"");
-        one
+        let mut fixture = Fixture { shard, port, timestamp, now_us: 9_000_000 };
+        fixture.send(Flags::SYN, ISN, b"");
+        fixture
     }
 
     fn now(&self) -> Instant {
@@ -113,43 +113,44 @@ impl One {
         self.now_us += 1000;
         let ack = self.shard.slots.all().first().map_or(SeqNumber(0), |_| self.tcb().snd_nxt);
         let (port, timestamp, payload) = (self.port, self.timestamp, payload.to_vec());
-        let sent = Sent { port, flags, seq: SeqNumber(seq), ack, timestamp, payload };
-        let bytes = sent.to_bytes();
+        let peer_segment =
+            PeerSegment { port, flags, seq: SeqNumber(seq), ack, timestamp, payload };
+        let bytes = peer_segment.to_bytes();
         let segment = Segment::parse(&bytes, Checksums::Verify).expect("well-formed");
         self.shard.step(self.now(), &[segment], &mut Packets::default());
     }
 
     /// A connection in each state that a peer can bring it to, and with data in flight.
-    fn in_state(number: u8, timestamp: Option<u32>) -> One {
+    fn in_state(number: u8, timestamp: Option<u32>) -> Fixture {
         let fin = Flags::ACK | Flags::FIN;
-        let mut one = One::new(if number < 3 { ECHO } else { STREAM }, timestamp);
+        let mut fixture = Fixture::new(if number < 3 { ECHO } else { STREAM }, timestamp);
         if number > 0 {
-            one.send(Flags::ACK, ISN + 1, b"");
+            fixture.send(Flags::ACK, ISN + 1, b"");
         }
         match number {
-            0 => assert_eq!(one.tcb().state, State::SynReceived),
-            1 => one.send(Flags::ACK, ISN + 1, b"some bytes that come back"),
+            0 => assert_eq!(fixture.tcb().state, State::SynReceived),
+            1 => fixture.send(Flags::ACK, ISN + 1, b"some bytes that come back"),
             2 => {
-                one.send(fin, ISN + 1, b"");
-                assert_eq!(one.tcb().state, State::LastAck);
+                fixture.send(fin, ISN + 1, b"");
+                assert_eq!(fixture.tcb().state, State::LastAck);
             }
             3 => {
-                one.send(Flags::ACK, ISN + 1, b"9000\n");
-                assert_eq!(one.tcb().state, State::Established);
-                assert!(one.tcb().sent.count > 0 && one.tcb().unsent() > 0);
+                fixture.send(Flags::ACK, ISN + 1, b"9000\n");
+                assert_eq!(fixture.tcb().state, State::Established);
+                assert!(fixture.tcb().sent.count > 0 && fixture.tcb().unsent() > 0);
             }
             _ => {
-                one.send(Flags::ACK, ISN + 1, b"10\n");
-                assert_eq!(one.tcb().state, State::FinWait1);
-                one.send(Flags::ACK, ISN + 4, b"");
-                assert_eq!(one.tcb().state, State::FinWait2);
+                fixture.send(Flags::ACK, ISN + 1, b"10\n");
+                assert_eq!(fixture.tcb().state, State::FinWait1);
+                fixture.send(Flags::ACK, ISN + 4, b"");
+                assert_eq!(fixture.tcb().state, State::FinWait2);
                 if number == 5 {
-                    one.send(fin, ISN + 4, b"");
-                    assert_eq!(one.tcb().state, State::TimeWait);
+                    fixture.send(fin, ISN + 4, b"");
+                    assert_eq!(fixture.tcb().state, State::TimeWait);
                 }
             }
         }
-        one
+        fixture
     }
 
     fn copy(&self) -> Shard {
@@ -159,11 +160,11 @@ impl One {
     }
 
     /// No challenge is left in this second.
-    fn use_up_challenges(&mut self) {
+    fn exhaust_challenges(&mut self) {
         let per_second = config().tcp.challenge_acks_per_second;
         let second = self.now_us / 1_000_000;
         self.shard.shared.challenges =
-            ChallengeLimit { second, allowed: 5, sent: 5, suspects: per_second };
+            ChallengeLimit { second, allowed: 5, sent: 5, suspicious: per_second };
         assert!(self.shard.is_beset(self.now()));
     }
 }
@@ -179,9 +180,9 @@ fn state_of(mut shard: Shard) -> Vec<u8> {
 }
 
 /// A number near one of those that matter, or anywhere.
-fn near(places: [SeqNumber; 4], (place, distance, anywhere): (usize, i8, u32)) -> SeqNumber {
-    let at = places.get(place).copied().unwrap_or(SeqNumber(anywhere));
-    SeqNumber(at.0.wrapping_add_signed(distance.into()))
+fn near(boundaries: [SeqNumber; 4], (index, distance, random): (usize, i8, u32)) -> SeqNumber {
+    let base = boundaries.get(index).copied().unwrap_or(SeqNumber(random));
+    SeqNumber(base.0.wrapping_add_signed(distance.into()))
 }
 
 fn number() -> impl Strategy<Value = (usize, i8, u32)> {
@@ -191,62 +192,62 @@ fn number() -> impl Strategy<Value = (usize, i8, u32)> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(4000))]
     #[test]
-    fn what_is_kept_from_the_step_would_change_nothing(
+    fn filtered_segments_would_not_change_state(
         state in 0..6_u8,
         stamped: bool,
         flags: u8,
         (seq, ack) in (number(), number()),
         stamp in prop::option::of(-2..3_i32),
         payload in prop::collection::vec(any::<u8>(), 0..5),
-        used_up: bool,
+        exhausted: bool,
     ) {
-        let mut one = One::in_state(state, stamped.then_some(700));
-        if used_up {
-            one.use_up_challenges();
+        let mut fixture = Fixture::in_state(state, stamped.then_some(700));
+        if exhausted {
+            fixture.exhaust_challenges();
         }
-        let tcb = one.tcb();
+        let tcb = fixture.tcb();
         let oldest = tcb.snd_una - tcb.max_window;
-        let sent = Sent {
-            port: one.port,
+        let peer_segment = PeerSegment {
+            port: fixture.port,
             flags: Flags(flags),
             seq: near([tcb.rcv_nxt, tcb.last_ack, tcb.rcv_adv, SeqNumber(ISN)], seq),
             ack: near([tcb.snd_una, tcb.snd_nxt, oldest, tcb.snd_una - 1], ack),
-            timestamp: stamp.map(|back| 700_u32.wrapping_add_signed(back)),
+            timestamp: stamp.map(|delta| 700_u32.wrapping_add_signed(delta)),
             payload,
         };
-        let bytes = sent.to_bytes();
+        let bytes = peer_segment.to_bytes();
         let mut segments = [Segment::parse(&bytes, Checksums::Verify).expect("well-formed")];
-        prop_assert!(!one.shard.look_up(&mut segments));
+        prop_assert!(!fixture.shard.look_up(&mut segments));
         let guard = Guard::new(&config(), 1);
-        let verdict = guard.screen_known(&one.shard, one.now(), &segments[0], true);
+        let verdict = guard.screen_known(&fixture.shard, fixture.now(), &segments[0], true);
         prop_assert!(!matches!(verdict, Verdict::Answer(_)));
         if verdict == Verdict::Log {
             return Ok(());
         }
-        let (mut stepped, mut idle) = (one.copy(), one.copy());
-        let (mut said, mut said_anyway) = (Packets::default(), Packets::default());
-        stepped.step(one.now(), &segments, &mut said);
-        idle.step(one.now(), &[], &mut said_anyway);
+        let (mut stepped, mut idle) = (fixture.copy(), fixture.copy());
+        let (mut output, mut idle_output) = (Packets::default(), Packets::default());
+        stepped.step(fixture.now(), &segments, &mut output);
+        idle.step(fixture.now(), &[], &mut idle_output);
         // The answer to a stray is the door's.
-        let answers = usize::from(verdict == Verdict::Reset);
-        prop_assert_eq!(said.0.len(), said_anyway.0.len() + answers);
+        let responses = usize::from(verdict == Verdict::Reset);
+        prop_assert_eq!(output.0.len(), idle_output.0.len() + responses);
         prop_assert_eq!(state_of(stepped), state_of(idle));
     }
 }
 
 /// Else the flood would have its way after all.
 #[test]
-fn forgeries_are_kept_out_and_the_peers_own_segments_are_not() {
-    let mut one = One::in_state(1, None);
-    one.use_up_challenges();
-    let (now, guard) = (one.now(), Guard::new(&config(), 1));
-    let (seq, ack) = (one.tcb().rcv_nxt, one.tcb().snd_nxt);
+fn forged_segments_are_dropped_and_genuine_ones_logged() {
+    let mut fixture = Fixture::in_state(1, None);
+    fixture.exhaust_challenges();
+    let (now, guard) = (fixture.now(), Guard::new(&config(), 1));
+    let (seq, ack) = (fixture.tcb().rcv_nxt, fixture.tcb().snd_nxt);
     let verdict = |flags: Flags, seq: SeqNumber, ack: SeqNumber, payload: &[u8], first: bool| {
-        let (port, payload) = (one.port, payload.to_vec());
-        let bytes = Sent { port, flags, seq, ack, timestamp: None, payload }.to_bytes();
+        let (port, payload) = (fixture.port, payload.to_vec());
+        let bytes = PeerSegment { port, flags, seq, ack, timestamp: None, payload }.to_bytes();
         let mut segments = [Segment::parse(&bytes, Checksums::Verify).expect("well-formed")];
-        assert!(!one.shard.look_up(&mut segments));
-        guard.screen_known(&one.shard, now, &segments[0], first)
+        assert!(!fixture.shard.look_up(&mut segments));
+        guard.screen_known(&fixture.shard, now, &segments[0], first)
     };
     let (log, drop) = (Verdict::Log, Verdict::Drop);
     let far = seq + (1 << 30);
@@ -266,18 +267,18 @@ fn forgeries_are_kept_out_and_the_peers_own_segments_are_not() {
 }
 
 #[test]
-fn nobody_is_screened_in_peace_and_in_the_next_second() {
-    let mut one = One::in_state(1, None);
-    assert!(!one.shard.is_beset(one.now()));
+fn screening_applies_only_during_flooded_second() {
+    let mut fixture = Fixture::in_state(1, None);
+    assert!(!fixture.shard.is_beset(fixture.now()));
     let limit = config().tcp.challenge_acks_per_second;
     for number in 0..limit {
-        assert!(!one.shard.is_beset(one.now()), "{number}");
-        let seq = one.tcb().rcv_nxt + 70_000 + number;
-        let before = one.now_us;
-        one.send(Flags::RST, seq.0, b"");
-        one.now_us = before;
+        assert!(!fixture.shard.is_beset(fixture.now()), "{number}");
+        let seq = fixture.tcb().rcv_nxt + 70_000 + number;
+        let before = fixture.now_us;
+        fixture.send(Flags::RST, seq.0, b"");
+        fixture.now_us = before;
     }
-    assert!(one.shard.is_beset(one.now()));
-    one.now_us += 1_000_000;
-    assert!(!one.shard.is_beset(one.now()));
+    assert!(fixture.shard.is_beset(fixture.now()));
+    fixture.now_us += 1_000_000;
+    assert!(!fixture.shard.is_beset(fixture.now()));
 }

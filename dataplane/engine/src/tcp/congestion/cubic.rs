@@ -44,7 +44,7 @@ impl Cubic {
     ) -> u32 {
         let epoch = match self.epoch {
             Some(epoch) => epoch,
-            None => self.begin(now, cwnd, mss),
+            None => self.start_epoch(now, cwnd, mss),
         };
         self.grow_estimate(cwnd, bytes, mss);
         // RFC 9438 4.2: the target is the curve one round trip ahead, within [cwnd, 1.5 cwnd].
@@ -60,7 +60,7 @@ impl Cubic {
     }
 
     /// Threshold after a loss, with fast convergence (RFC 9438 4.6, 4.7).
-    pub(super) fn reduced(&mut self, cwnd: u32) -> u32 {
+    pub(super) fn reduce(&mut self, cwnd: u32) -> u32 {
         self.prior = cwnd;
         self.w_max = if cwnd < self.w_max { scaled(cwnd, (1024 + BETA) / 2) } else { cwnd };
         self.restart();
@@ -80,7 +80,7 @@ impl Cubic {
         self.credit = 0;
     }
 
-    fn begin(&mut self, now: Instant, cwnd: u32, mss: u16) -> Instant {
+    fn start_epoch(&mut self, now: Instant, cwnd: u32, mss: u16) -> Instant {
         self.epoch = Some(now);
         self.estimate = cwnd;
         self.acked = 0;
@@ -101,11 +101,12 @@ impl Cubic {
     fn grow_estimate(&mut self, cwnd: u32, bytes: u32, mss: u16) {
         self.acked = self.acked.saturating_add(bytes);
         let (numerator, denominator) = ALPHA;
-        let grown = u64::from(self.acked) * u64::from(mss) * numerator
+        let increase = u64::from(self.acked) * u64::from(mss) * numerator
             / (u64::from(cwnd.max(1)) * denominator);
-        if grown > 0 {
+        if increase > 0 {
             self.acked = 0;
-            self.estimate = self.estimate.saturating_add(u32::try_from(grown).unwrap_or(u32::MAX));
+            self.estimate =
+                self.estimate.saturating_add(u32::try_from(increase).unwrap_or(u32::MAX));
         }
     }
 
@@ -167,7 +168,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn cube_root_is_the_floor(value in 0_u64..(1 << 62)) {
+        fn cube_root_rounds_down(value in 0_u64..(1 << 62)) {
             let root = u64::from(cube_root(value));
             prop_assert!(root.pow(3) <= value);
             prop_assert!((root + 1).pow(3) > value || root == (1 << 21) - 1);
@@ -176,9 +177,9 @@ mod tests {
 
     /// RFC 9438 4.2: after a reduction from W_max the window is back at W_max after K seconds.
     #[test]
-    fn window_is_back_at_its_maximum_after_k() {
+    fn window_returns_to_w_max_after_k() {
         let mut cubic = Cubic::default();
-        let mut cwnd = cubic.reduced(1_000_000);
+        let mut cwnd = cubic.reduce(1_000_000);
         assert_eq!(cwnd, 700_195);
         // K = cbrt(300 / 0.4) = 9.09 s. A round trip of 100 ms, everything acknowledged in it.
         let mut reached_s = None;
@@ -197,9 +198,9 @@ mod tests {
 
     /// Also beyond the window before the reduction, which is back after 11 round trips.
     #[test]
-    fn short_round_trips_grow_by_alpha_segments_each() {
+    fn short_rtt_grows_by_alpha_segments_per_rtt() {
         let mut cubic = Cubic::default();
-        let start = cubic.reduced(20_000);
+        let start = cubic.reduce(20_000);
         let mut cwnd = start;
         for round in 0..40_u64 {
             cwnd += cubic.growth(Instant::from_micros(round * 1000), cwnd, cwnd, MSS, 1000);
@@ -208,10 +209,10 @@ mod tests {
     }
 
     #[test]
-    fn fast_convergence_gives_way_to_newcomers() {
+    fn fast_convergence_lowers_w_max() {
         let mut cubic = Cubic::default();
-        cubic.reduced(1_000_000);
-        cubic.reduced(800_000);
+        cubic.reduce(1_000_000);
+        cubic.reduce(800_000);
         assert!((679_000..=681_000).contains(&cubic.w_max), "{}", cubic.w_max);
     }
 }

@@ -11,9 +11,9 @@ use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 /// The RTT increase that counts: MIN_RTT_THRESH, MAX_RTT_THRESH, MIN_RTT_DIVISOR.
 const MIN_THRESHOLD_US: u32 = 4_000;
 const MAX_THRESHOLD_US: u32 = 16_000;
-const ROUND_TRIP_DIVISOR: u32 = 8;
+const RTT_DIVISOR: u32 = 8;
 /// Samples needed per round (N_RTT_SAMPLE).
-const ENOUGH_SAMPLES: u8 = 8;
+const MIN_SAMPLES: u8 = 8;
 /// How much slower conservative slow start is, and how many rounds it lasts (CSS_GROWTH_DIVISOR,
 /// CSS_ROUNDS).
 const CONSERVATIVE_DIVISOR: u32 = 4;
@@ -34,7 +34,7 @@ pub(super) struct HyStart {
     samples: u8,
     /// Rounds of conservative slow start that have begun.
     rounds: u8,
-    begun: bool,
+    started: bool,
 }
 
 impl Default for HyStart {
@@ -46,7 +46,7 @@ impl Default for HyStart {
             baseline_us: NONE,
             samples: 0,
             rounds: 0,
-            begun: false,
+            started: false,
         }
     }
 }
@@ -56,7 +56,7 @@ impl HyStart {
     #[inline]
     pub(super) fn growth(&mut self, acked: &Acked) -> u32 {
         // What ends exactly there was sent before the round began.
-        if !self.begun || acked.una.gt(self.round_end) {
+        if !self.started || acked.una.gt(self.round_end) {
             self.begin_round(acked.nxt);
         }
         if acked.sample_us > 0 {
@@ -64,8 +64,8 @@ impl HyStart {
             self.samples = self.samples.saturating_add(1);
         }
         let conservative = self.rounds > 0;
-        if self.samples >= ENOUGH_SAMPLES {
-            self.judge();
+        if self.samples >= MIN_SAMPLES {
+            self.check_rtt_increase();
         }
         if conservative { acked.bytes / CONSERVATIVE_DIVISOR } else { acked.bytes }
     }
@@ -77,7 +77,7 @@ impl HyStart {
     }
 
     fn begin_round(&mut self, nxt: SeqNumber) {
-        self.begun = true;
+        self.started = true;
         self.round_end = nxt;
         self.last_min_us = self.min_us;
         self.min_us = NONE;
@@ -85,10 +85,10 @@ impl HyStart {
         self.rounds += u8::from(self.rounds > 0);
     }
 
-    fn judge(&mut self) {
+    fn check_rtt_increase(&mut self) {
         if self.rounds == 0 {
             let threshold_us =
-                (self.last_min_us / ROUND_TRIP_DIVISOR).clamp(MIN_THRESHOLD_US, MAX_THRESHOLD_US);
+                (self.last_min_us / RTT_DIVISOR).clamp(MIN_THRESHOLD_US, MAX_THRESHOLD_US);
             if self.min_us >= self.last_min_us.saturating_add(threshold_us) && self.min_us != NONE {
                 self.baseline_us = self.min_us;
                 self.rounds = 1;
@@ -108,7 +108,7 @@ impl Snapshot for HyStart {
         }
         out.u8(self.samples);
         out.u8(self.rounds);
-        out.bool(self.begun);
+        out.bool(self.started);
     }
 
     fn restore(input: &mut Reader<'_>) -> Result<HyStart, SnapshotError> {
@@ -119,7 +119,7 @@ impl Snapshot for HyStart {
             baseline_us: input.u32("baseline of the rtt")?,
             samples: input.u8("samples of a round")?,
             rounds: input.u8("rounds of conservative slow start")?.min(CONSERVATIVE_ROUNDS),
-            begun: input.bool("begin of a round")?,
+            started: input.bool("begin of a round")?,
         })
     }
 }
@@ -130,10 +130,10 @@ mod tests {
 
     /// Rounds of ten segments of 1000 bytes, with these round trips.
     fn grow(hystart: &mut HyStart, round: u32, sample_us: u32) -> u32 {
-        let numbers = |segments: u32| SeqNumber(segments * 1000);
+        let seq_at = |segments: u32| SeqNumber(segments * 1000);
         (1..=10)
             .map(|segment| {
-                let (una, nxt) = (numbers(round * 10 + segment), numbers(round * 10 + segment + 9));
+                let (una, nxt) = (seq_at(round * 10 + segment), seq_at(round * 10 + segment + 9));
                 let acked = Acked { bytes: 1000, sample_us, una, nxt, ..Acked::default() };
                 hystart.growth(&acked)
             })
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_start_ends_after_five_rounds_of_longer_round_trips() {
+    fn slow_start_ends_after_five_rounds_of_higher_rtt() {
         let mut hystart = HyStart::default();
         assert_eq!(
             (grow(&mut hystart, 0, 40_000), grow(&mut hystart, 1, 44_000)),
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn jitter_only_slows_it_down_for_a_while() {
+    fn jitter_slows_growth_only_temporarily() {
         let mut hystart = HyStart::default();
         for (round, sample_us) in [(0, 40_000), (1, 50_000), (2, 41_000)] {
             grow(&mut hystart, round, sample_us);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn jitter_of_a_short_path_does_not_count() {
+    fn jitter_on_a_short_path_is_ignored() {
         let mut hystart = HyStart::default();
         for round in 0..20 {
             assert_eq!(grow(&mut hystart, round, 300 + 150 * round), 10_000);

@@ -32,19 +32,19 @@ pub struct Congestion {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Algorithm {
     /// The first slow start, which is the same for all.
-    Start { then: CongestionControl, hystart: HyStart },
+    InitialSlowStart { next: CongestionControl, hystart: HyStart },
     NewReno {
         /// Bytes acknowledged since the window last grew by a segment (RFC 3465).
         acked: u32,
         /// Window before the last reduction.
         prior: u32,
         /// That was in the first slow start.
-        from_start: bool,
+        from_slow_start: bool,
     },
     Cubic {
         cubic: Cubic,
         /// The last reduction was in the first slow start.
-        from_start: bool,
+        from_slow_start: bool,
     },
 }
 
@@ -74,7 +74,7 @@ impl Congestion {
         Congestion {
             cwnd: u32::from(initial_segments.max(1)) * u32::from(mss),
             ssthresh: u32::MAX,
-            algorithm: Algorithm::Start { then: kind, hystart: HyStart::default() },
+            algorithm: Algorithm::InitialSlowStart { next: kind, hystart: HyStart::default() },
         }
     }
 
@@ -90,19 +90,19 @@ impl Congestion {
     pub fn acknowledged(&mut self, acked: &Acked) {
         let mut bytes = acked.bytes;
         if self.in_slow_start() {
-            let mut grown = bytes.min(self.ssthresh - self.cwnd);
-            bytes -= grown;
-            if let Algorithm::Start { hystart, .. } = &mut self.algorithm {
-                grown = hystart.growth(acked);
+            let mut increase = bytes.min(self.ssthresh - self.cwnd);
+            bytes -= increase;
+            if let Algorithm::InitialSlowStart { hystart, .. } = &mut self.algorithm {
+                increase = hystart.growth(acked);
             }
-            self.cwnd = self.cwnd.saturating_add(grown).min(MAX_CWND);
-            self.end_of_start();
+            self.cwnd = self.cwnd.saturating_add(increase).min(MAX_CWND);
+            self.check_hystart_exit();
             if bytes == 0 {
                 return;
             }
         }
-        let grown = match &mut self.algorithm {
-            Algorithm::Start { .. } => 0,
+        let increase = match &mut self.algorithm {
+            Algorithm::InitialSlowStart { .. } => 0,
             Algorithm::NewReno { acked: sum, .. } => {
                 newreno::growth(sum, self.cwnd, bytes, acked.mss)
             }
@@ -110,29 +110,29 @@ impl Congestion {
                 cubic.growth(acked.now, self.cwnd, bytes, acked.mss, acked.srtt_us)
             }
         };
-        self.cwnd = self.cwnd.saturating_add(grown).min(MAX_CWND);
+        self.cwnd = self.cwnd.saturating_add(increase).min(MAX_CWND);
     }
 
     /// RFC 9406 4.2: congestion avoidance begins where slow start has found the queue to grow.
     #[inline]
-    fn end_of_start(&mut self) {
-        if let Algorithm::Start { hystart, .. } = &self.algorithm
+    fn check_hystart_exit(&mut self) {
+        if let Algorithm::InitialSlowStart { hystart, .. } = &self.algorithm
             && hystart.is_done()
         {
             self.ssthresh = self.cwnd;
-            self.leave_start();
+            self.exit_initial_slow_start();
         }
     }
 
     /// From the first slow start to what follows it.
-    fn leave_start(&mut self) {
-        if let Algorithm::Start { then, .. } = self.algorithm {
-            self.algorithm = match then {
+    fn exit_initial_slow_start(&mut self) {
+        if let Algorithm::InitialSlowStart { next, .. } = self.algorithm {
+            self.algorithm = match next {
                 CongestionControl::NewReno => {
-                    Algorithm::NewReno { acked: 0, prior: 0, from_start: false }
+                    Algorithm::NewReno { acked: 0, prior: 0, from_slow_start: false }
                 }
                 CongestionControl::Cubic => {
-                    Algorithm::Cubic { cubic: Cubic::default(), from_start: false }
+                    Algorithm::Cubic { cubic: Cubic::default(), from_slow_start: false }
                 }
             };
         }
@@ -143,17 +143,17 @@ impl Congestion {
     pub fn lost(&mut self, flight: u32, mss: u16) {
         let floor = 2 * u32::from(mss);
         let initial = self.ssthresh == u32::MAX;
-        self.leave_start();
+        self.exit_initial_slow_start();
         let target = match &mut self.algorithm {
-            Algorithm::NewReno { acked, prior, from_start } => {
-                (*acked, *prior, *from_start) = (0, self.cwnd, initial);
-                newreno::reduced(flight)
+            Algorithm::NewReno { acked, prior, from_slow_start } => {
+                (*acked, *prior, *from_slow_start) = (0, self.cwnd, initial);
+                newreno::ssthresh_after_loss(flight)
             }
-            Algorithm::Cubic { cubic, from_start } => {
-                *from_start = initial;
-                cubic.reduced(self.cwnd)
+            Algorithm::Cubic { cubic, from_slow_start } => {
+                *from_slow_start = initial;
+                cubic.reduce(self.cwnd)
             }
-            Algorithm::Start { .. } => flight / 2,
+            Algorithm::InitialSlowStart { .. } => flight / 2,
         };
         self.ssthresh = target.max(floor);
     }
@@ -176,14 +176,14 @@ impl Congestion {
 
     /// Restores the window after a spurious reduction (RFC 9438 4.9).
     pub fn undo(&mut self) {
-        let (prior, from_start) = match &mut self.algorithm {
-            Algorithm::Start { .. } => return,
-            Algorithm::NewReno { prior, from_start, .. } => (*prior, *from_start),
-            Algorithm::Cubic { cubic, from_start } => (cubic.undo(), *from_start),
+        let (prior, from_slow_start) = match &mut self.algorithm {
+            Algorithm::InitialSlowStart { .. } => return,
+            Algorithm::NewReno { prior, from_slow_start, .. } => (*prior, *from_slow_start),
+            Algorithm::Cubic { cubic, from_slow_start } => (cubic.undo(), *from_slow_start),
         };
         self.cwnd = self.cwnd.max(prior);
         // The old threshold is not stored. After the first slow start it was below the window.
-        self.ssthresh = if from_start { u32::MAX } else { self.ssthresh.max(prior) };
+        self.ssthresh = if from_slow_start { u32::MAX } else { self.ssthresh.max(prior) };
     }
 
     /// Nothing was sent for a while: the window of the start is enough again (RFC 5681 4.1), and
@@ -205,20 +205,20 @@ impl Snapshot for Congestion {
         out.u32(self.cwnd);
         out.u32(self.ssthresh);
         match &self.algorithm {
-            Algorithm::NewReno { acked, prior, from_start } => {
+            Algorithm::NewReno { acked, prior, from_slow_start } => {
                 out.u8(0);
                 out.u32(*acked);
                 out.u32(*prior);
-                out.bool(*from_start);
+                out.bool(*from_slow_start);
             }
-            Algorithm::Cubic { cubic, from_start } => {
+            Algorithm::Cubic { cubic, from_slow_start } => {
                 out.u8(1);
                 cubic.save(out);
-                out.bool(*from_start);
+                out.bool(*from_slow_start);
             }
-            Algorithm::Start { then, hystart } => {
+            Algorithm::InitialSlowStart { next, hystart } => {
                 out.u8(2);
-                out.bool(*then == CongestionControl::Cubic);
+                out.bool(*next == CongestionControl::Cubic);
                 hystart.save(out);
             }
         }
@@ -231,17 +231,17 @@ impl Snapshot for Congestion {
             0 => Algorithm::NewReno {
                 acked: input.u32("acknowledged bytes")?,
                 prior: input.u32("window before a reduction")?,
-                from_start: input.bool("reduction in slow start")?,
+                from_slow_start: input.bool("reduction in slow start")?,
             },
             1 => Algorithm::Cubic {
                 cubic: Cubic::restore(input)?,
-                from_start: input.bool("reduction in slow start")?,
+                from_slow_start: input.bool("reduction in slow start")?,
             },
             2 => {
                 let cubic = input.bool("congestion control after slow start")?;
-                let then =
+                let next =
                     if cubic { CongestionControl::Cubic } else { CongestionControl::NewReno };
-                Algorithm::Start { then, hystart: HyStart::restore(input)? }
+                Algorithm::InitialSlowStart { next, hystart: HyStart::restore(input)? }
             }
             other => return Err(input.invalid("congestion control", other.into())),
         };
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_start_doubles_in_a_round_trip() {
+    fn slow_start_doubles_the_window_per_rtt() {
         let mut reno = Congestion::new(CongestionControl::NewReno, 10, MSS);
         for _ in 0..10 {
             reno.acknowledged(&acked(1000));
@@ -269,10 +269,10 @@ mod tests {
     }
 
     #[test]
-    fn newreno_avoidance_adds_one_segment_in_a_round_trip() {
+    fn newreno_avoidance_adds_one_segment_per_rtt() {
         let mut reno = Congestion::new(CongestionControl::NewReno, 10, MSS);
         reno.ssthresh = 10_000;
-        reno.leave_start();
+        reno.exit_initial_slow_start();
         for _ in 0..10 {
             reno.acknowledged(&acked(1000));
         }
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn timeout_leaves_one_segment_and_halves_the_threshold_once() {
+    fn timeouts_reset_cwnd_and_halve_ssthresh_once() {
         let mut reno = Congestion::new(CongestionControl::NewReno, 10, MSS);
         reno.timed_out(10_000, MSS, true);
         reno.timed_out(1_000, MSS, false);
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn needless_reduction_is_undone_whatever_the_algorithm() {
+    fn spurious_reduction_is_undone_for_all_algorithms() {
         for kind in [CongestionControl::NewReno, CongestionControl::Cubic] {
             let mut congestion = Congestion::new(kind, 10, MSS);
             congestion.timed_out(10_000, MSS, true);

@@ -12,6 +12,6 @@ pub(super) fn growth(acked: &mut u32, cwnd: u32, bytes: u32, mss: u16) -> u32 {
 }
 
 /// Threshold after a loss (RFC 5681 3.1 (4)).
-pub(super) fn reduced(flight: u32) -> u32 {
+pub(super) fn ssthresh_after_loss(flight: u32) -> u32 {
     flight / 2
 }

@@ -15,7 +15,7 @@ fn queue_of(count: u32) -> (SentSlab, SentQueue) {
 }
 
 #[test]
-fn restored_queue_finds_what_was_lost_before_the_snapshot_first() {
+fn restored_queue_retransmits_earlier_losses_first() {
     let (mut slab, mut queue) = queue_of(4);
     queue.mark_lost(&mut slab, |sent| Some(sent.seq.0 == 100));
     let mut bytes = Vec::new();
@@ -27,7 +27,7 @@ fn restored_queue_finds_what_was_lost_before_the_snapshot_first() {
 }
 
 #[test]
-fn cumulative_acknowledgment_drops_whole_and_cuts_partly_covered_segments() {
+fn cumulative_ack_removes_and_trims_segments() {
     let (mut slab, mut queue) = queue_of(5);
     let delivered = queue.acknowledge(&mut slab, SeqNumber(250), |_| {});
     assert_eq!((delivered, queue.count, queue.in_flight), (250, 3, 250));
@@ -45,13 +45,13 @@ fn sacked_and_lost_segments_are_not_in_flight() {
     assert_eq!((queue.in_flight, queue.lost, queue.sacked), (200, 1, 2));
     let (index, sent) = queue.next_lost(&slab).expect("one is lost");
     assert_eq!(sent.seq, SeqNumber(100));
-    queue.resent(&mut slab, index, Instant::from_micros(9));
+    queue.mark_retransmitted(&mut slab, index, Instant::from_micros(9));
     assert_eq!((queue.in_flight, queue.lost), (300, 0));
     assert_eq!(queue.next_lost(&slab), None);
 }
 
 #[test]
-fn divided_segment_keeps_its_numbers_and_what_is_known_of_it() {
+fn split_preserves_sequence_numbers_and_flags() {
     let (mut slab, mut queue) = (SentSlab::new(3), SentQueue::default());
     let fin = Controls { syn: false, fin: true };
     queue.push(&mut slab, Instant::ZERO, SeqNumber(7), 301, fin);
@@ -59,20 +59,20 @@ fn divided_segment_keeps_its_numbers_and_what_is_known_of_it() {
     let (index, _) = queue.next_lost(&slab).expect("it is lost");
     let first = queue.split(&mut slab, index, 100);
     assert_eq!((first.seq, first.payload_len(), first.has_fin()), (SeqNumber(7), 100, false));
-    queue.resent(&mut slab, index, Instant::ZERO);
+    queue.mark_retransmitted(&mut slab, index, Instant::ZERO);
     assert_eq!((queue.count, queue.lost, queue.in_flight), (2, 1, 100));
     let (index, rest) = queue.next_lost(&slab).expect("the rest is, too");
     assert_eq!((rest.seq, rest.payload_len(), rest.has_fin()), (SeqNumber(107), 200, true));
     queue.split(&mut slab, index, 150);
     // No entry is left: the rest stays whole.
-    let cut = queue.split(&mut slab, index, 50);
-    assert_eq!((cut.payload_len(), queue.count), (50, 3));
+    let truncated = queue.split(&mut slab, index, 50);
+    assert_eq!((truncated.payload_len(), queue.count), (50, 3));
     queue.acknowledge(&mut slab, SeqNumber(308), |_| {});
     assert_eq!((queue, slab.used()), (SentQueue::default(), 0));
 }
 
 #[test]
-fn exhausted_slab_refuses_and_recovers() {
+fn exhausted_slab_rejects_pushes_until_cleared() {
     let mut slab = SentSlab::new(1);
     let mut queue = SentQueue::default();
     let now = Instant::ZERO;
@@ -88,7 +88,7 @@ fn seq_of(segment: u32) -> SeqNumber {
 
 /// Else each acknowledgment of a long flight with one gap would cost a walk along all of it.
 #[test]
-fn what_is_sacked_in_a_row_is_passed_in_one_step() {
+fn sacked_run_is_skipped_in_one_step() {
     let (mut slab, mut queue) = (SentSlab::new(2000), SentQueue::default());
     for i in 0..1000 {
         queue.push(&mut slab, Instant::ZERO, seq_of(i), 100, Controls::default());
@@ -99,17 +99,17 @@ fn what_is_sacked_in_a_row_is_passed_in_one_step() {
         // What this block has added is all that the next walk has to look at.
         assert!(first.run + 1 >= newest - 1, "{} of {newest}", first.run);
     }
-    assert_eq!(slab.behind_run(1), 990);
-    let mut asked = 0;
+    assert_eq!(slab.after_run(1), 990);
+    let mut visited = 0;
     queue.mark_lost(&mut slab, |_| {
-        asked += 1;
+        visited += 1;
         Some(false)
     });
-    assert_eq!(asked, 11, "the gap and the tail");
+    assert_eq!(visited, 11, "the gap and the tail");
 }
 
 #[test]
-fn search_for_a_block_has_an_end() {
+fn sack_block_search_is_bounded() {
     let count = 3 * MAX_SEARCH;
     let (mut slab, mut queue) = (SentSlab::new(count), SentQueue::default());
     for i in 0..count {
@@ -160,7 +160,7 @@ struct Byte {
 proptest! {
     /// The shortcuts through runs change nothing: each byte is as a walk along all entries has it.
     #[test]
-    fn shortcuts_miss_nothing(steps in steps()) {
+    fn run_skipping_matches_the_per_byte_model(steps in steps()) {
         const LEN: u32 = 10;
         let (mut slab, mut queue) = (SentSlab::new(300), SentQueue::default());
         let (mut bytes, mut una, mut nxt) = (Vec::<Byte>::new(), 0_u32, 0_u32);
@@ -195,7 +195,7 @@ proptest! {
                     let Some((index, sent)) = queue.next_lost(&slab) else { continue };
                     let first = bytes.iter().skip(una as usize).position(|byte| byte.lost);
                     prop_assert_eq!(first.map(|at| una + at as u32), Some(sent.seq.0));
-                    queue.resent(&mut slab, index, Instant::ZERO);
+                    queue.mark_retransmitted(&mut slab, index, Instant::ZERO);
                     for at in sent.seq.0..sent.end().0 {
                         bytes[at as usize].lost = false;
                     }
@@ -208,15 +208,15 @@ proptest! {
                     }
                 }
                 Step::Renege => {
-                    queue.forget_sacks(&mut slab);
+                    queue.clear_sacks(&mut slab);
                     bytes.iter_mut().for_each(|byte| byte.sacked = false);
                 }
             }
             prop_assert_eq!(queue.check(&slab, SeqNumber(una), SeqNumber(nxt)), Ok(()));
             for sent in queue.iter(&slab) {
-                let known = Byte { sacked: sent.is_sacked(), lost: sent.is_lost() };
+                let actual = Byte { sacked: sent.is_sacked(), lost: sent.is_lost() };
                 for at in sent.seq.0..sent.end().0 {
-                    prop_assert_eq!(bytes[at as usize], known, "byte {}", at);
+                    prop_assert_eq!(bytes[at as usize], actual, "byte {}", at);
                 }
             }
         }

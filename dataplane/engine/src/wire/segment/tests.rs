@@ -23,7 +23,7 @@ fn parse(packet: &[u8]) -> Result<Segment<'_>, Malformed> {
 }
 
 #[test]
-fn reads_what_etherparse_writes() {
+fn parses_etherparse_packets() {
     let bytes = packet(b"hello", |tcp| {
         (tcp.syn, tcp.fin, tcp.ack, tcp.acknowledgment_number) = (true, true, true, 77);
         tcp.set_options(&[etherparse::TcpOptionElement::Timestamp(5, 6)]).unwrap();
@@ -41,22 +41,22 @@ fn reads_what_etherparse_writes() {
 }
 
 #[test]
-fn a_flipped_bit_is_noticed_unless_the_checksum_is_trusted() {
-    let good = packet(b"odd", |_| {});
+fn flipped_bit_is_detected_unless_checksum_is_trusted() {
+    let valid = packet(b"odd", |_| {});
     // The IP header's length and version fields have errors of their own.
-    for at in (8..good.len()).filter(|&at| at != 9) {
-        let mut bytes = good.clone();
+    for at in (8..valid.len()).filter(|&at| at != 9) {
+        let mut bytes = valid.clone();
         bytes[at] ^= 0x01;
         assert!(parse(&bytes).is_err(), "byte {at}");
     }
-    let mut bytes = good;
+    let mut bytes = valid;
     *bytes.last_mut().unwrap() ^= 0x01;
     assert_eq!(parse(&bytes), Err(Malformed::Checksum));
     assert!(Segment::parse(&bytes, Checksums::Trusted).is_ok());
 }
 
 #[test]
-fn addresses_of_no_host_are_refused() {
+fn non_host_addresses_are_rejected() {
     for (at, octets) in [
         (12, [0, 0, 0, 0]),
         (12, [255; 4]),
@@ -72,7 +72,7 @@ fn addresses_of_no_host_are_refused() {
 }
 
 #[test]
-fn other_protocols_and_short_headers_are_refused() {
+fn other_protocols_and_short_headers_are_rejected() {
     let mut bytes = packet(b"", |_| {});
     bytes[9] = 17;
     assert_eq!(Segment::parse(&bytes, Checksums::Trusted), Err(Malformed::Protocol));
@@ -99,7 +99,7 @@ fn packet_ipv6(payload: &[u8], edit: impl FnOnce(&mut etherparse::TcpHeader)) ->
 }
 
 #[test]
-fn reads_what_etherparse_writes_over_ipv6() {
+fn parses_etherparse_packets_over_ipv6() {
     let bytes = packet_ipv6(b"hello", |tcp| {
         (tcp.fin, tcp.ack, tcp.acknowledgment_number) = (true, true, 77);
         tcp.set_options(&[etherparse::TcpOptionElement::Timestamp(5, 6)]).unwrap();
@@ -115,19 +115,19 @@ fn reads_what_etherparse_writes_over_ipv6() {
 }
 
 #[test]
-fn a_flipped_bit_over_ipv6_is_noticed() {
-    let good = packet_ipv6(b"odd", |_| {});
+fn flipped_bit_is_detected_over_ipv6() {
+    let valid = packet_ipv6(b"odd", |_| {});
     // The header's length and version have errors of their own; class, label and hop limit change
     // on the way.
-    for at in (8..good.len()).filter(|&at| at != 6) {
-        let mut bytes = good.clone();
+    for at in (8..valid.len()).filter(|&at| at != 6) {
+        let mut bytes = valid.clone();
         bytes[at] ^= 0x01;
         assert!(parse(&bytes).is_err(), "byte {at}");
     }
 }
 
 #[test]
-fn addresses_of_no_host_are_refused_over_ipv6() {
+fn non_host_addresses_are_rejected_over_ipv6() {
     let mapped = Ipv4Addr::from(CLIENT).to_ipv6_mapped().octets();
     let all_nodes = ipv6::ALL_NODES.octets();
     for (at, octets) in [(8, [0; 16]), (8, all_nodes), (24, all_nodes), (8, mapped), (24, mapped)] {
@@ -154,7 +154,7 @@ fn flow() -> Flow {
 
 proptest! {
     #[test]
-    fn etherparse_finds_our_packets_right(
+    fn emitted_packets_agree_with_etherparse(
         seq: u32, ack: u32, window: u16, ts: Option<(u32, u32)>,
         parts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..100), 0..4)
     ) {
@@ -187,7 +187,7 @@ proptest! {
     }
 
     #[test]
-    fn etherparse_finds_our_packets_over_ipv6_right(
+    fn emitted_ipv6_packets_agree_with_etherparse(
         seq: u32, ack: u32, window: u16, ts: Option<(u32, u32)>,
         parts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..100), 0..4)
     ) {
@@ -223,7 +223,7 @@ proptest! {
     }
 
     #[test]
-    fn a_nic_completes_the_pseudo_header_sum_to_the_same_checksum(
+    fn checksum_offload_matches_software_checksum(
         payload in prop::collection::vec(any::<u8>(), 0..100)
     ) {
         let (flow, options) = (flow(), Options::default());
@@ -241,7 +241,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_safe(
+    fn arbitrary_bytes_never_panic(
         mut bytes in prop::collection::vec(any::<u8>(), 0..200), shape in any::<Option<u8>>()
     ) {
         // Random bytes alone would hardly ever get beyond the IP header.
@@ -264,7 +264,7 @@ proptest! {
 }
 
 #[test]
-fn a_reset_over_ipv6_goes_back_to_the_sender() {
+fn ipv6_reset_is_addressed_to_the_sender() {
     let bytes = packet_ipv6(b"data", |tcp| (tcp.ack, tcp.acknowledgment_number) = (true, 77));
     let segment = parse(&bytes).unwrap();
     let mut out = [0xaa; RESET_LEN];

@@ -44,7 +44,7 @@ fn read_by_etherparse(bytes: &[u8]) -> Options {
 
 proptest! {
     #[test]
-    fn options_come_back_and_etherparse_reads_the_same(options in options()) {
+    fn options_round_trip_and_agree_with_etherparse(options in options()) {
         let mut bytes = [0xaa; MAX_OPTIONS_LEN];
         let len = options.emit(&mut bytes);
         prop_assert_eq!((len, len % 4), (options.emitted_len(), 0));
@@ -55,7 +55,7 @@ proptest! {
     }
 
     #[test]
-    fn headers_come_back_and_etherparse_reads_the_same(
+    fn headers_round_trip_and_agree_with_etherparse(
         ports: (u16, u16), seq: u32, ack: u32, flags: u8, window: u16, options in options()
     ) {
         let header = Header {
@@ -83,13 +83,13 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_safe(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
+    fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
         let _ = Header::parse(&bytes);
         let _ = Options::parse(&bytes);
     }
 
     #[test]
-    fn any_sequence_of_short_options_is_safe(bytes in prop::collection::vec(0u8..11, 0..40)) {
+    fn arbitrary_short_options_never_panic(bytes in prop::collection::vec(0u8..11, 0..40)) {
         let _ = Options::parse(&bytes);
     }
 }
@@ -101,14 +101,14 @@ fn unknown_options_are_skipped() {
 }
 
 #[test]
-fn a_known_option_of_the_wrong_length_is_skipped() {
+fn known_option_with_wrong_length_is_skipped() {
     let bytes = [KIND_MSS, 3, 5, KIND_WINDOW_SCALE, 3, 7];
     let options = Options::parse(&bytes).unwrap();
     assert_eq!((options.mss, options.window_scale), (None, Some(7)));
 }
 
 #[test]
-fn impossible_option_lengths_are_malformed() {
+fn invalid_option_lengths_are_malformed() {
     for bytes in
         [&[KIND_MSS][..], &[KIND_MSS, 0], &[KIND_MSS, 1, 5, 5], &[KIND_MSS, 4, 5], &[99, 9]]
     {
@@ -117,7 +117,7 @@ fn impossible_option_lengths_are_malformed() {
 }
 
 #[test]
-fn three_sack_blocks_fit_beside_timestamps() {
+fn three_sack_blocks_fit_alongside_timestamps() {
     let options = Options { timestamps: Some(Timestamps::default()), ..Options::default() };
     assert_eq!((options.sack_room(), Options::default().sack_room()), (3, 4));
 }

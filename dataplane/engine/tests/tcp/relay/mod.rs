@@ -1,13 +1,13 @@
 //! Relays between programs that talk through them.
 
 mod anything;
-mod choosing;
-mod ends;
+mod commands;
 mod net;
-mod orders;
 mod reload;
 mod replay;
+mod selection;
 mod snapshots;
+mod teardown;
 
 use std::sync::Arc;
 
@@ -17,25 +17,25 @@ use engine::shard::End;
 
 use crate::support::link::Quality;
 use crate::support::{CLIENT, CLIENT_V6, SERVER, SERVER_V6};
-use net::{FRONT, Net, Talk, relay_config};
+use net::{Exchange, FRONT, Net, relay_config};
 
 const MB: u64 = 1 << 20;
 
-fn bad() -> Quality {
+fn bad_link() -> Quality {
     Quality { delay_us: 1_000, loss_permille: 10, reorder_permille: 20, duplicate_permille: 10 }
 }
 
 /// Runs until everything is said.
 fn finish(net: &mut Net, limit_us: u64) {
-    let done = net.run_until(limit_us, Net::all_said);
+    let done = net.run_until(limit_us, Net::all_complete);
     let left: Vec<_> = net.relay.connections(0).collect();
-    assert!(done, "{:?} {:?} {left:#?}", net.clients, net.server_side(0));
+    assert!(done, "{:?} {:?} {left:#?}", net.clients, net.backend_side(0));
 }
 
 #[test]
-fn what_is_said_arrives_and_both_legs_end() {
+fn data_is_relayed_and_both_legs_close() {
     let mut net = Net::new(relay_config(1), Quality::perfect(1_000), 1);
-    net.begin(Talk { up: 64, down: 64, ..Talk::default() });
+    net.begin(Exchange { up: 64, down: 64, ..Exchange::default() });
     finish(&mut net, 1_000_000);
     // Three round trips of 2 ms: two handshakes, and the talk.
     assert!(net.now_us < 1_010_000, "{} us", net.now_us - 1_000_000);
@@ -43,10 +43,10 @@ fn what_is_said_arrives_and_both_legs_end() {
 }
 
 #[test]
-fn ten_megabytes_each_way_survive_a_bad_wire() {
-    let mut net = Net::new(relay_config(1), bad(), 7);
+fn ten_megabytes_in_each_direction_survive_bad_link() {
+    let mut net = Net::new(relay_config(1), bad_link(), 7);
     net.check_every = 16;
-    net.begin(Talk { up: 10 * MB, down: 10 * MB, ..Talk::default() });
+    net.begin(Exchange { up: 10 * MB, down: 10 * MB, ..Exchange::default() });
     finish(&mut net, 300_000_000);
     let counters = net.relay.counters();
     assert_eq!((counters.bytes_in, counters.established), (20 * MB + 8, 2));
@@ -55,14 +55,14 @@ fn ten_megabytes_each_way_survive_a_bad_wire() {
 }
 
 #[test]
-fn backups_take_over_in_the_middle_and_both_streams_end_right() {
+fn transfers_survive_repeated_takeovers() {
     for seed in 0..12 {
-        let quality = Quality { delay_us: 5_000, ..bad() };
+        let quality = Quality { delay_us: 5_000, ..bad_link() };
         let mut net = Net::new(relay_config(2), quality, seed);
         net.check_every = 64;
-        net.begin(Talk { up: 10 * MB, down: 10 * MB, ..Talk::default() });
-        net.begin(Talk { up: MB, client_waits: true, ..Talk::default() });
-        net.begin(Talk { down: MB, server_waits: true, ..Talk::default() });
+        net.begin(Exchange { up: 10 * MB, down: 10 * MB, ..Exchange::default() });
+        net.begin(Exchange { up: MB, client_waits: true, ..Exchange::default() });
+        net.begin(Exchange { down: MB, backend_waits: true, ..Exchange::default() });
         for kill in 0..4 {
             // Whoever has lost something waits for its own timer, 200 ms and more.
             net.run(400_000 + (7_919 * seed + 30_011 * kill) % 150_000);
@@ -79,27 +79,30 @@ fn backups_take_over_in_the_middle_and_both_streams_end_right() {
 
 /// Every moment of a short talk, beginning to end, is one to die at.
 #[test]
-fn a_takeover_at_any_step_of_opening_and_closing_is_survived() {
-    for at in 0..24 {
+fn takeover_at_any_step_of_open_or_close_is_survived() {
+    for step in 0..24 {
         // Less than nobody serves: that is not the server's fault.
         let mut config = relay_config(1);
         config.pools[0].connect_timeout_us = 20_000;
         let mut net = Net::new(config, Quality::perfect(1_000), 1);
-        net.begin(Talk { up: 100, down: 100, ..Talk::default() });
-        net.run(at * 500 + 1);
+        net.begin(Exchange { up: 100, down: 100, ..Exchange::default() });
+        net.run(step * 500 + 1);
         net.kill(55_000);
-        assert!(net.run_until(10_000_000, Net::all_said), "killed after {at} half milliseconds");
+        assert!(
+            net.run_until(10_000_000, Net::all_complete),
+            "killed after {step} half milliseconds"
+        );
         net.assert_empty();
     }
 }
 
 #[test]
-fn clients_and_servers_may_differ_in_their_ip_version() {
+fn clients_and_backends_may_differ_in_their_ip_version() {
     let mut config = relay_config(2);
     config.pools[0].sources = vec![SERVER_V6.into(), SERVER.into()];
-    let mut net = Net::new(config, bad(), 1);
+    let mut net = Net::new(config, bad_link(), 1);
     net.addresses = (CLIENT_V6.into(), SERVER_V6.into());
-    net.begin(Talk { up: MB, down: MB, ..Talk::default() });
+    net.begin(Exchange { up: MB, down: MB, ..Exchange::default() });
     finish(&mut net, 10_000_000);
     net.assert_empty();
 }
@@ -108,7 +111,7 @@ fn clients_and_servers_may_differ_in_their_ip_version() {
 #[test]
 fn pools_may_change_while_connections_use_them() {
     let mut net = Net::new(relay_config(3), Quality::perfect(1_000), 1);
-    net.begin(Talk { up: MB, down: MB, ..Talk::default() });
+    net.begin(Exchange { up: MB, down: MB, ..Exchange::default() });
     net.run(8_000);
     let mut config = relay_config(1);
     config.pools.push(relay_config(2).pools.remove(0));
@@ -117,7 +120,7 @@ fn pools_may_change_while_connections_use_them() {
     for shard in [&mut net.relay, &mut net.backup] {
         shard.reconfigure(Arc::new(config.clone())).expect("all services are there");
     }
-    (0..5).for_each(|_| assert!(net.begin(Talk { up: 10, ..Talk::default() }) > 0));
+    (0..5).for_each(|_| assert!(net.begin(Exchange { up: 10, ..Exchange::default() }) > 0));
     finish(&mut net, 10_000_000);
     assert_eq!(net.relay.pools().map(|counts| counts.opened).collect::<Vec<_>>(), [6, 0]);
     net.assert_empty();
@@ -126,13 +129,13 @@ fn pools_may_change_while_connections_use_them() {
 /// A flood of SYNs reaches no server; who answers a cookie does, with the data it brings along.
 #[test]
 fn clients_with_a_cookie_are_relayed() {
-    for quality in [Quality::perfect(1_000), bad()] {
+    for quality in [Quality::perfect(1_000), bad_link()] {
         let mut config = relay_config(2);
         config.services[0].cookies_above = 0;
         let mut net = Net::new(config, quality, 4);
-        net.guard();
+        net.enable_guard();
         for _ in 0..5 {
-            net.begin(Talk { up: 100_000, down: 100_000, ..Talk::default() });
+            net.begin(Exchange { up: 100_000, down: 100_000, ..Exchange::default() });
         }
         net.run(3_500);
         assert_eq!(
@@ -153,7 +156,7 @@ fn a_thousand_connections_share_64_ports() {
     net.check_every = 8;
     let mut ports = std::collections::HashMap::new();
     for _ in 0..1000 {
-        net.begin(Talk { up: 10, down: 10, client_waits: true, ..Talk::default() });
+        net.begin(Exchange { up: 10, down: 10, client_waits: true, ..Exchange::default() });
         net.run(1_000);
         for info in net.relay.connections(0) {
             if info.flow.remote.port == net::BACK {
@@ -176,14 +179,14 @@ fn a_thousand_connections_share_64_ports() {
 
 /// The side that closes first has the TIME-WAIT; here that is the relay's, at each of its ports.
 #[test]
-fn ports_in_time_wait_are_used_again() {
+fn ports_in_time_wait_are_reused() {
     // On the bad wire some servers miss our last ACK, and have the old connection still.
-    for (quality, pause_us) in [(Quality::perfect(200), 1_000), (bad(), 12_000)] {
+    for (quality, pause_us) in [(Quality::perfect(200), 1_000), (bad_link(), 12_000)] {
         let config = Config { shards: 1024, max_connections: 512, ..relay_config(1) };
         let mut net = Net::new(config, quality, 3);
         net.check_every = 8;
         for _ in 0..1000 {
-            net.begin(Talk { up: 10, down: 10, server_waits: true, ..Talk::default() });
+            net.begin(Exchange { up: 10, down: 10, backend_waits: true, ..Exchange::default() });
             net.run(pause_us);
         }
         finish(&mut net, 100_000_000);
@@ -195,13 +198,13 @@ fn ports_in_time_wait_are_used_again() {
 
 /// More than the pool holds wants to go through it, with and without loss.
 #[test]
-fn many_relays_get_along_with_little_memory() {
-    for quality in [Quality::perfect(1_000), bad()] {
+fn many_relays_work_with_little_memory() {
+    for quality in [Quality::perfect(1_000), bad_link()] {
         let config = Config { pool_blocks: 256, tx_segments: 256, ..relay_config(3) };
         let mut net = Net::new(config, quality, 2);
         net.check_every = 8;
         for _ in 0..25 {
-            net.begin(Talk { up: MB / 4, down: MB / 4, ..Talk::default() });
+            net.begin(Exchange { up: MB / 4, down: MB / 4, ..Exchange::default() });
         }
         finish(&mut net, 600_000_000);
         assert!(net.relay.counters().pool_exhausted > 0);
@@ -210,12 +213,12 @@ fn many_relays_get_along_with_little_memory() {
 }
 
 #[test]
-fn without_a_port_the_client_is_told() {
+fn client_is_reset_when_no_port_is_free() {
     let config = Config { shards: 4096, max_connections: 512, ..relay_config(1) };
     let mut net = Net::new(config, Quality::perfect(200), 3);
-    let never = Talk { client_waits: true, server_waits: true, ..Talk::default() };
+    let never_closes = Exchange { client_waits: true, backend_waits: true, ..Exchange::default() };
     for _ in 0..20 {
-        net.begin(never);
+        net.begin(never_closes);
     }
     net.run(100_000);
     let refused = net.clients.iter().filter(|side| side.end == Some(End::Reset)).count() as u64;
@@ -226,14 +229,14 @@ fn without_a_port_the_client_is_told() {
 
 /// The slower side's window closes, and what the relay holds stays bounded.
 #[test]
-fn who_does_not_read_stops_who_writes() {
-    for quality in [Quality::perfect(1_000), bad()] {
-        let late = 5_000_000;
+fn slow_reader_applies_backpressure_to_writer() {
+    for quality in [Quality::perfect(1_000), bad_link()] {
+        let reads_at = 5_000_000;
         let mut net = Net::new(relay_config(1), quality, 2);
         net.check_every = 16;
-        net.begin(Talk { up: 8 * MB, server_reads_at: late, ..Talk::default() });
-        net.begin(Talk { down: 8 * MB, client_reads_at: late, ..Talk::default() });
-        net.run(late - net.now_us - 1);
+        net.begin(Exchange { up: 8 * MB, backend_reads_at: reads_at, ..Exchange::default() });
+        net.begin(Exchange { down: 8 * MB, client_reads_at: reads_at, ..Exchange::default() });
+        net.run(reads_at - net.now_us - 1);
         let held: Vec<u64> =
             net.relay.connections(0).map(|info| info.recv_queue + info.send_queue).collect();
         assert!(held.iter().sum::<u64>() > MB / 2, "{held:?}");
@@ -241,7 +244,7 @@ fn who_does_not_read_stops_who_writes() {
         assert!(net.clients[0].sent < 6 * MB, "{:?}", net.clients[0]);
         finish(&mut net, 100_000_000);
         // Nobody had to ask for a window that had opened.
-        let us = net.now_us - late;
+        let us = net.now_us - reads_at;
         assert!(quality.loss_permille > 0 || us < 800_000, "{us} us for 8 MB each way");
         net.assert_empty();
     }
@@ -249,11 +252,11 @@ fn who_does_not_read_stops_who_writes() {
 
 /// Each client needs two connections. Who comes when there are none is not let in half.
 #[test]
-fn a_client_is_let_in_only_if_there_is_room_for_both_legs() {
+fn client_is_admitted_only_if_both_legs_fit() {
     let config = Config { max_connections: 9, ..relay_config(1) };
     let mut net = Net::new(config, Quality::perfect(1_000), 1);
     for _ in 0..20 {
-        net.begin(Talk { up: 10, down: 10, client_waits: true, ..Talk::default() });
+        net.begin(Exchange { up: 10, down: 10, client_waits: true, ..Exchange::default() });
     }
     finish(&mut net, 100_000_000);
     assert_eq!(net.relay.pools().next().map(|counts| counts.no_port), Some(0));
@@ -261,34 +264,34 @@ fn a_client_is_let_in_only_if_there_is_room_for_both_legs() {
 }
 
 #[test]
-fn servers_learn_who_their_client_is() {
+fn backends_receive_client_address_in_proxy_header() {
     let mut config = relay_config(2);
     config.pools[0].proxy_header = ProxyHeader::V2;
-    let mut net = Net::new(config, bad(), 5);
+    let mut net = Net::new(config, bad_link(), 5);
     for _ in 0..4 {
-        net.begin(Talk { up: 10_000, down: 10_000, ..Talk::default() });
+        net.begin(Exchange { up: 10_000, down: 10_000, ..Exchange::default() });
     }
     finish(&mut net, 60_000_000);
-    for talk in 0..4 {
-        let introduced = net.server_side(talk).expect("it was served").introduced;
-        assert_eq!(introduced, Some(CLIENT.octets()));
+    for exchange in 0..4 {
+        let client_addr = net.backend_side(exchange).expect("it was served").client_addr;
+        assert_eq!(client_addr, Some(CLIENT.octets()));
     }
     net.assert_empty();
 }
 
 #[test]
-fn backup_server_is_for_when_others_fail() {
+fn backup_backend_is_used_only_when_others_fail() {
     let mut config = relay_config(3);
     config.pools[0].backends[1].backup = true;
     let mut net = Net::new(config, Quality::perfect(1_000), 5);
-    let served_by = |net: &Net, server: usize| net.servers[server].sides.len();
+    let served_by = |net: &Net, backend: usize| net.backends[backend].sides.len();
     for _ in 0..4 {
-        net.begin(Talk { up: 10, down: 10, ..Talk::default() });
+        net.begin(Exchange { up: 10, down: 10, ..Exchange::default() });
     }
     finish(&mut net, 10_000_000);
-    assert_eq!([0, 1, 2].map(|server| served_by(&net, server)), [2, 0, 2]);
-    (net.servers[0].lives, net.servers[2].lives) = (false, false);
-    net.begin(Talk { up: 10, down: 10, ..Talk::default() });
+    assert_eq!([0, 1, 2].map(|backend| served_by(&net, backend)), [2, 0, 2]);
+    (net.backends[0].reachable, net.backends[2].reachable) = (false, false);
+    net.begin(Exchange { up: 10, down: 10, ..Exchange::default() });
     finish(&mut net, 60_000_000);
     assert_eq!(served_by(&net, 1), 1);
 }

@@ -22,27 +22,28 @@ pub const FRONT: u16 = 443;
 /// Where servers do.
 pub const BACK: u16 = 8443;
 /// A RST may be lost, and who waits for a peer that has sent one learns of it by this alone.
-pub const PROBING: Keepalive = Keepalive { idle_us: 60_000_000, interval_us: 5_000_000, probes: 9 };
+pub const KEEPALIVE: Keepalive =
+    Keepalive { idle_us: 60_000_000, interval_us: 5_000_000, probes: 9 };
 /// Length of what a client says first: the number of its talk.
-const HEAD: u64 = 8;
+const HEADER_LEN: u64 = 8;
 
 /// What client and server say to each other.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Talk {
+pub struct Exchange {
     /// Bytes each way.
     pub up: u64,
     pub down: u64,
     /// Who closes only after the other one has.
     pub client_waits: bool,
-    pub server_waits: bool,
+    pub backend_waits: bool,
     /// Nothing is read before this time.
     pub client_reads_at: u64,
-    pub server_reads_at: u64,
+    pub backend_reads_at: u64,
     /// After so many bytes it resets the connection.
     pub client_aborts_after: Option<u64>,
-    pub server_aborts_after: Option<u64>,
+    pub backend_aborts_after: Option<u64>,
     /// What the client says before all that: for the relay, or a TLS record.
-    pub greeting: &'static [u8],
+    pub preamble: &'static [u8],
 }
 
 /// One program's end of a connection.
@@ -50,33 +51,33 @@ pub struct Talk {
 pub struct Side {
     pub id: Option<ConnectionId>,
     /// Which talk, once that is known.
-    pub talk: Option<usize>,
+    pub exchange: Option<usize>,
     pub sent: u64,
     pub received: u64,
     pub peer_closed: bool,
     pub closed: bool,
     pub end: Option<End>,
     /// The client's address, if a PROXY header told it.
-    pub introduced: Option<[u8; 4]>,
-    pub greeted: bool,
+    pub client_addr: Option<[u8; 4]>,
+    pub preamble_done: bool,
 }
 
-pub struct Server {
+pub struct Backend {
     pub addr: Ipv4Addr,
     pub shard: Shard,
     /// Whether packets reach it.
-    pub lives: bool,
+    pub reachable: bool,
     pub sides: Vec<Side>,
 }
 
 pub struct Net {
     pub now_us: u64,
-    pub talks: Vec<Talk>,
+    pub exchanges: Vec<Exchange>,
     pub client: Shard,
     pub clients: Vec<Side>,
     pub relay: Shard,
     pub backup: Shard,
-    pub servers: Vec<Server>,
+    pub backends: Vec<Backend>,
     pub front: Link,
     pub back: Link,
     pub relay_config: Config,
@@ -94,19 +95,19 @@ pub struct Net {
 }
 
 /// A backup takes no short cuts: its digests prove that these change nothing.
-fn the_long_way(mut shard: Shard) -> Shard {
+fn without_fast_path(mut shard: Shard) -> Shard {
     shard.take_general_way();
     shard
 }
 
-pub fn server_addr(index: u8) -> Ipv4Addr {
+pub fn backend_addr(index: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 1, 1 + index)
 }
 
 /// A relay to so many servers.
-pub fn relay_config(servers: u8) -> Config {
+pub fn relay_config(count: u8) -> Config {
     let backends: Vec<Endpoint> =
-        (0..servers).map(|index| Endpoint::new(server_addr(index), BACK)).collect();
+        (0..count).map(|index| Endpoint::new(backend_addr(index), BACK)).collect();
     Config {
         services: vec![ServiceConfig::new("front", FRONT, ServiceKind::Relay { pool: 0 })],
         pools: vec![PoolConfig::new("back", &backends)],
@@ -114,9 +115,9 @@ pub fn relay_config(servers: u8) -> Config {
     }
 }
 
-fn program(port: u16, key: u8) -> Config {
+fn app_config(port: u16, key: u8) -> Config {
     let mut service = ServiceConfig::new("program", port, ServiceKind::External);
-    service.keepalive = Some(PROBING);
+    service.keepalive = Some(KEEPALIVE);
     let mut config = Config { services: vec![service], max_connections: 4096, ..config() };
     config.isn_key = [key; 16];
     // Programs that wait for an answer for long.
@@ -125,30 +126,30 @@ fn program(port: u16, key: u8) -> Config {
 }
 
 /// Byte `at` of what one side of a talk says.
-fn said(talk: usize, up: bool, at: u64) -> u8 {
-    if up && at < HEAD {
-        return (talk as u64).to_le_bytes()[at as usize];
+fn payload_byte(exchange: usize, up: bool, offset: u64) -> u8 {
+    if up && offset < HEADER_LEN {
+        return (exchange as u64).to_le_bytes()[offset as usize];
     }
-    pattern(at + 7_777 * talk as u64 + u64::from(up) * 1_000_003)
+    pattern(offset + 7_777 * exchange as u64 + u64::from(up) * 1_000_003)
 }
 
 impl Net {
     pub fn new(relay_config: Config, quality: Quality, seed: u64) -> Net {
-        let servers = relay_config.pools[0].backends.len() as u8;
-        let server = |index: u8| Server {
-            addr: server_addr(index),
-            shard: shard(program(BACK, 100 + index)),
-            lives: true,
+        let backends = relay_config.pools[0].backends.len() as u8;
+        let backend = |index: u8| Backend {
+            addr: backend_addr(index),
+            shard: shard(app_config(BACK, 100 + index)),
+            reachable: true,
             sides: Vec::new(),
         };
         Net {
             now_us: 1_000_000,
-            talks: Vec::new(),
-            client: shard(program(1, 1)),
+            exchanges: Vec::new(),
+            client: shard(app_config(1, 1)),
             clients: Vec::new(),
             relay: shard(relay_config.clone()),
-            backup: the_long_way(shard(relay_config.clone())),
-            servers: (0..servers).map(server).collect(),
+            backup: without_fast_path(shard(relay_config.clone())),
+            backends: (0..backends).map(backend).collect(),
             front: Link::new(quality, seed),
             back: Link::new(quality, seed ^ 0xabcd),
             relay_config,
@@ -167,35 +168,36 @@ impl Net {
     }
 
     /// A client begins a talk; returns its number.
-    pub fn begin(&mut self, talk: Talk) -> usize {
+    pub fn begin(&mut self, exchange: Exchange) -> usize {
         self.next_port += 1;
         let (client, relay) = self.addresses;
         let (local, remote) =
             (Endpoint::new(client, self.next_port), Endpoint::new(relay, self.front_port));
         let id = self.client.open(self.now(), local, remote, 0);
-        let number = self.talks.len();
-        self.talks.push(talk);
+        let number = self.exchanges.len();
+        self.exchanges.push(exchange);
         let id = Some(id.expect("there is room"));
-        self.clients.push(Side { id, talk: Some(number), ..Side::default() });
+        self.clients.push(Side { id, exchange: Some(number), ..Side::default() });
         number
     }
 
     /// One end of a talk says `len` bytes more and resets the connection right behind them, as a kernel does
     /// whose program leaves with something unread.
-    pub fn leave_with(&mut self, talk: usize, client: bool, len: u64) {
+    pub fn send_and_abort(&mut self, exchange: usize, client: bool, len: u64) {
         let now_us = self.now_us;
-        let (shard, side, wire) = if client {
-            (&mut self.client, &mut self.clients[talk], &mut self.front)
+        let (shard, side, link) = if client {
+            (&mut self.client, &mut self.clients[exchange], &mut self.front)
         } else {
-            let server = self.servers.iter_mut().find_map(|Server { shard, sides, .. }| {
-                let side = sides.iter_mut().find(|side| side.talk == Some(talk))?;
+            let backend = self.backends.iter_mut().find_map(|Backend { shard, sides, .. }| {
+                let side = sides.iter_mut().find(|side| side.exchange == Some(exchange))?;
                 Some((shard, side))
             });
-            let (shard, side) = server.expect("a server knows the talk");
+            let (shard, side) = backend.expect("a server knows the talk");
             (shard, side, &mut self.back)
         };
         let id = side.id.expect("it is open");
-        let bytes: Vec<u8> = (0..len).map(|i| said(talk, client, side.sent + i)).collect();
+        let bytes: Vec<u8> =
+            (0..len).map(|i| payload_byte(exchange, client, side.sent + i)).collect();
         side.sent += len;
         let mut out = Recorder::default();
         assert_eq!(shard.stream(id).expect("it is open").write(&bytes) as u64, len);
@@ -204,13 +206,13 @@ impl Net {
         side.end = Some(End::Aborted);
         shard.flush(&mut out);
         assert!(out.packets.len() > usize::from(len > 0), "the words, and the reset");
-        out.packets.into_iter().for_each(|packet| wire.send(now_us, client, packet));
+        out.packets.into_iter().for_each(|packet| link.send(now_us, client, packet));
     }
 
     /// What the server of a talk knows of it.
-    pub fn server_side(&self, talk: usize) -> Option<Side> {
-        let mut sides = self.servers.iter().flat_map(|server| &server.sides);
-        sides.find(|side| side.talk == Some(talk)).copied()
+    pub fn backend_side(&self, exchange: usize) -> Option<Side> {
+        let mut sides = self.backends.iter().flat_map(|backend| &backend.sides);
+        sides.find(|side| side.exchange == Some(exchange)).copied()
     }
 
     fn step_client(&mut self, packets: &[Vec<u8>]) {
@@ -220,14 +222,22 @@ impl Net {
         while let Some(ready) = self.client.next_ready() {
             let side = self.clients.iter_mut().rev().find(|side| side.id == Some(ready.id));
             let side = side.expect("it was opened here");
-            act(&mut self.client, side, ready, &self.talks, true, self.now_us, self.lenient);
+            handle_event(
+                &mut self.client,
+                side,
+                ready,
+                &self.exchanges,
+                true,
+                self.now_us,
+                self.lenient,
+            );
         }
         self.client.flush(&mut out);
         out.packets.into_iter().for_each(|packet| self.front.send(self.now_us, true, packet));
     }
 
-    fn step_server(&mut self, index: usize, packets: &[Vec<u8>]) {
-        let Server { shard, sides, .. } = &mut self.servers[index];
+    fn step_backend(&mut self, index: usize, packets: &[Vec<u8>]) {
+        let Backend { shard, sides, .. } = &mut self.backends[index];
         let mut out = Recorder::default();
         let segments: Vec<Segment<'_>> = packets.iter().map(|packet| parse(packet)).collect();
         shard.take_in(Instant::from_micros(self.now_us), &segments, &mut out);
@@ -237,14 +247,22 @@ impl Net {
                 sides.push(Side { id: Some(ready.id), ..Side::default() });
                 sides.len() - 1
             });
-            act(shard, &mut sides[at], ready, &self.talks, false, self.now_us, self.lenient);
+            handle_event(
+                shard,
+                &mut sides[at],
+                ready,
+                &self.exchanges,
+                false,
+                self.now_us,
+                self.lenient,
+            );
         }
         shard.flush(&mut out);
         out.packets.into_iter().for_each(|packet| self.back.send(self.now_us, false, packet));
     }
 
     /// Has a guard screen strangers, as a worker does.
-    pub fn guard(&mut self) {
+    pub fn enable_guard(&mut self) {
         self.guard = Some(Guard::new(&Arc::new(self.relay_config.clone()), 64));
     }
 
@@ -255,7 +273,7 @@ impl Net {
         if guard.wants_step(&self.relay, now) {
             self.step_relay(&[]);
         }
-        let mut answers = Recorder::default();
+        let mut responses = Recorder::default();
         packets.retain(|packet| {
             let mut segments = [parse(packet)];
             if !self.relay.look_up(&mut segments) {
@@ -265,7 +283,7 @@ impl Net {
             match guard.screen(&self.relay, now, &segments[0], &mut out) {
                 Verdict::Log => true,
                 Verdict::Answer(len) => {
-                    answers.packets.push(out[..len].to_vec());
+                    responses.packets.push(out[..len].to_vec());
                     false
                 }
                 Verdict::Reset | Verdict::Drop => false,
@@ -273,7 +291,7 @@ impl Net {
         });
         guard.stepped();
         self.guard = Some(guard);
-        self.leave(answers);
+        self.transmit(responses);
         packets
     }
 
@@ -288,21 +306,21 @@ impl Net {
         if self.steps.is_multiple_of(self.check_every) {
             assert_eq!(self.relay.check(), Ok(()), "step {}", self.steps);
         }
-        self.leave(out);
+        self.transmit(out);
     }
 
     /// An operator's order about a server of the pool.
-    pub fn order(&mut self, server: u16, weight: u16, ends: bool) {
-        self.change(server, ServerChange::Weight(weight), ends);
+    pub fn set_weight(&mut self, backend: u16, weight: u16, reset_connections: bool) {
+        self.change(backend, ServerChange::Weight(weight), reset_connections);
     }
 
     /// Something changes about a server of the pool.
-    pub fn change(&mut self, server: u16, change: ServerChange, ends: bool) {
-        let order = ServerOrder { pool: 0, server, change, ends };
+    pub fn change(&mut self, backend: u16, change: ServerChange, reset_connections: bool) {
+        let command = ServerOrder { pool: 0, server: backend, change, ends: reset_connections };
         let mut out = Recorder::default();
-        self.relay.take_order(self.now(), &order, &mut out);
-        self.backup.take_order(self.now(), &order, &mut CountingEgress::default());
-        self.leave(out);
+        self.relay.take_order(self.now(), &command, &mut out);
+        self.backup.take_order(self.now(), &command, &mut CountingEgress::default());
+        self.transmit(out);
     }
 
     /// The relay goes by another configuration from now on.
@@ -313,19 +331,19 @@ impl Net {
         assert_eq!(done, Ok(()));
         assert_eq!(self.relay.check(), Ok(()));
         self.relay_config = config;
-        self.leave(out);
+        self.transmit(out);
     }
 
-    fn is_for_somebody(&self, packet: &[u8]) -> bool {
+    fn has_known_destination(&self, packet: &[u8]) -> bool {
         let Ok(segment) = Segment::parse(packet, Checksums::Verify) else { return false };
         let addr = segment.flow.local.addr;
-        addr == self.addresses.0 || self.servers.iter().any(|server| addr == server.addr.into())
+        addr == self.addresses.0 || self.backends.iter().any(|backend| addr == backend.addr.into())
     }
 
     /// What the relay has sent, each packet on the wire that it is for.
-    fn leave(&mut self, out: Recorder) {
+    fn transmit(&mut self, out: Recorder) {
         for packet in out.packets {
-            if self.lenient && !self.is_for_somebody(&packet) {
+            if self.lenient && !self.has_known_destination(&packet) {
                 continue;
             }
             if parse(&packet).flow.local.addr == self.addresses.0 {
@@ -339,17 +357,17 @@ impl Net {
     /// The relay dies. After `pause_us` its backup takes over, and gets a backup of its own.
     pub fn kill(&mut self, pause_us: u64) {
         assert_eq!(self.relay.full_digest(), self.backup.full_digest());
-        self.front.cut(false);
-        self.back.cut(true);
+        self.front.drop_in_flight(false);
+        self.back.drop_in_flight(true);
         let end = self.now_us + pause_us;
         while self.now_us < end {
-            self.front.cut(true);
-            self.back.cut(false);
+            self.front.drop_in_flight(true);
+            self.back.drop_in_flight(false);
             self.now_us = self.next_event(false).map_or(end, |at| at.clamp(self.now_us, end));
-            self.run_programs();
+            self.run_applications();
         }
-        self.front.cut(true);
-        self.back.cut(false);
+        self.front.drop_in_flight(true);
+        self.back.drop_in_flight(false);
         let mut out = Recorder::default();
         self.backup.take_over(self.now());
         crate::support::kick(&mut self.backup, Instant::from_micros(self.now_us), &mut out);
@@ -361,67 +379,72 @@ impl Net {
             next.expect("a snapshot of ours")
         };
         assert_eq!(restored().full_digest(), self.backup.full_digest());
-        (self.relay, self.backup) = (restored(), the_long_way(restored()));
-        self.leave(out);
+        (self.relay, self.backup) = (restored(), without_fast_path(restored()));
+        self.transmit(out);
     }
 
     fn next_event(&self, relay: bool) -> Option<u64> {
         let deadline = |shard: &Shard| shard.next_deadline().map(Instant::as_micros);
-        let servers = self.servers.iter().filter_map(|server| deadline(&server.shard));
+        let backends = self.backends.iter().filter_map(|backend| deadline(&backend.shard));
         let links = [self.front.next_arrival_us(), self.back.next_arrival_us()];
         let relay = relay.then(|| deadline(&self.relay)).flatten();
         let own = links.into_iter().flatten().chain(deadline(&self.client)).chain(relay);
-        own.chain(servers).chain(self.next_reading()).min()
+        own.chain(backends).chain(self.next_read_start()).min()
     }
 
     /// When somebody begins to read.
-    fn next_reading(&self) -> Option<u64> {
-        let times = self.talks.iter().flat_map(|talk| [talk.client_reads_at, talk.server_reads_at]);
+    fn next_read_start(&self) -> Option<u64> {
+        let times = self
+            .exchanges
+            .iter()
+            .flat_map(|exchange| [exchange.client_reads_at, exchange.backend_reads_at]);
         times.filter(|&at| at > self.now_us).min()
     }
 
-    fn run_programs(&mut self) -> Vec<Vec<u8>> {
+    fn run_applications(&mut self) -> Vec<Vec<u8>> {
         let due = |shard: &Shard, now| shard.next_deadline().is_some_and(|at| at <= now);
         let mut to_relay = Vec::new();
         let mut to_client = Vec::new();
         for (up, packet) in self.front.arrivals(self.now_us) {
             if up { to_relay.push(packet) } else { to_client.push(packet) }
         }
-        let mut to_servers = vec![Vec::new(); self.servers.len()];
+        let mut to_backends = vec![Vec::new(); self.backends.len()];
         for (up, packet) in self.back.arrivals(self.now_us) {
             if !up {
                 to_relay.push(packet);
                 continue;
             }
             let addr = parse(&packet).flow.local.addr;
-            let index = self.servers.iter().position(|server| addr == server.addr.into());
+            let index = self.backends.iter().position(|backend| addr == backend.addr.into());
             let index = index.expect("a server's address");
-            if self.servers[index].lives {
-                to_servers[index].push(packet);
+            if self.backends[index].reachable {
+                to_backends[index].push(packet);
             }
         }
         // Who has waited with reading is not told again of what there is.
         let reads = |at: u64| at == self.now_us;
         for side in &self.clients {
-            let talk = &self.talks[side.talk.expect("a client knows it")];
-            if reads(talk.client_reads_at) && side.end.is_none() {
+            let exchange = &self.exchanges[side.exchange.expect("a client knows it")];
+            if reads(exchange.client_reads_at) && side.end.is_none() {
                 wake(&mut self.client, side);
             }
         }
-        for server in &mut self.servers {
-            for side in &server.sides {
-                let talk = side.talk.and_then(|talk| self.talks.get(talk));
-                if talk.is_some_and(|talk| reads(talk.server_reads_at)) && side.end.is_none() {
-                    wake(&mut server.shard, side);
+        for backend in &mut self.backends {
+            for side in &backend.sides {
+                let exchange = side.exchange.and_then(|exchange| self.exchanges.get(exchange));
+                if exchange.is_some_and(|exchange| reads(exchange.backend_reads_at))
+                    && side.end.is_none()
+                {
+                    wake(&mut backend.shard, side);
                 }
             }
         }
         if !to_client.is_empty() || due(&self.client, self.now()) {
             self.step_client(&to_client);
         }
-        for (index, packets) in to_servers.into_iter().enumerate() {
-            if !packets.is_empty() || due(&self.servers[index].shard, self.now()) {
-                self.step_server(index, &packets);
+        for (index, packets) in to_backends.into_iter().enumerate() {
+            if !packets.is_empty() || due(&self.backends[index].shard, self.now()) {
+                self.step_backend(index, &packets);
             }
         }
         to_relay
@@ -436,7 +459,7 @@ impl Net {
                 return done(self);
             };
             self.now_us = self.now_us.max(next);
-            let to_relay = self.run_programs();
+            let to_relay = self.run_applications();
             let to_relay = self.screen(to_relay);
             let due = self.relay.next_deadline().is_some_and(|at| at <= self.now());
             if !to_relay.is_empty() || due {
@@ -451,13 +474,13 @@ impl Net {
     }
 
     /// Both ends of each talk have heard all that there was to hear, and have closed.
-    pub fn all_said(&self) -> bool {
-        (0..self.talks.len()).all(|talk| {
-            let (said, client) = (&self.talks[talk], &self.clients[talk]);
-            client.received == said.down
+    pub fn all_complete(&self) -> bool {
+        (0..self.exchanges.len()).all(|exchange| {
+            let (script, client) = (&self.exchanges[exchange], &self.clients[exchange]);
+            client.received == script.down
                 && client.end == Some(End::Closed)
-                && self.server_side(talk).is_some_and(|server| {
-                    server.received == HEAD + said.up && server.end == Some(End::Closed)
+                && self.backend_side(exchange).is_some_and(|backend| {
+                    backend.received == HEADER_LEN + script.up && backend.end == Some(End::Closed)
                 })
         })
     }
@@ -482,11 +505,11 @@ fn wake(shard: &mut Shard, side: &Side) {
 }
 
 /// What a program does when something has happened on a connection.
-fn act(
+fn handle_event(
     shard: &mut Shard,
     side: &mut Side,
     ready: Ready,
-    talks: &[Talk],
+    exchanges: &[Exchange],
     client: bool,
     now_us: u64,
     lenient: bool,
@@ -494,41 +517,41 @@ fn act(
     side.end = side.end.or(ready.end);
     let Some(mut stream) = shard.stream(ready.id) else { return };
     // A server that expects a PROXY header takes it off first.
-    let mut introduction = [0; 28];
-    if side.talk.is_none()
-        && stream.peek(0, &mut introduction) == 28
-        && let Some(rest) = introduction.strip_prefix(b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c")
+    let mut proxy_header = [0; 28];
+    if side.exchange.is_none()
+        && stream.peek(0, &mut proxy_header) == 28
+        && let Some(rest) = proxy_header.strip_prefix(b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c")
     {
-        side.introduced = rest.first_chunk().copied();
-        stream.consume(introduction.len());
+        side.client_addr = rest.first_chunk().copied();
+        stream.consume(proxy_header.len());
     }
     let mut record = [0; 5];
-    if side.talk.is_none() && stream.peek(0, &mut record) == 5 && record[..3] == [22, 3, 1] {
+    if side.exchange.is_none() && stream.peek(0, &mut record) == 5 && record[..3] == [22, 3, 1] {
         let len = 5 + usize::from(u16::from_be_bytes([record[3], record[4]]));
         if stream.readable() < len {
             return;
         }
         stream.consume(len);
-        side.greeted = true;
+        side.preamble_done = true;
     }
-    if side.talk.is_none() && stream.readable() >= HEAD as usize {
-        let mut head = [0; HEAD as usize];
-        stream.peek(0, &mut head);
-        side.talk = Some(u64::from_le_bytes(head) as usize);
+    if side.exchange.is_none() && stream.readable() >= HEADER_LEN as usize {
+        let mut header = [0; HEADER_LEN as usize];
+        stream.peek(0, &mut header);
+        side.exchange = Some(u64::from_le_bytes(header) as usize);
     }
-    let Some(number) = side.talk else { return };
-    let Some(talk) = talks.get(number) else {
+    let Some(number) = side.exchange else { return };
+    let Some(exchange) = exchanges.get(number) else {
         assert!(lenient, "talk {number}");
         return;
     };
-    let reads_at = if client { talk.client_reads_at } else { talk.server_reads_at };
+    let reads_at = if client { exchange.client_reads_at } else { exchange.backend_reads_at };
     // After the end the last bytes are there for a moment only.
     if reads_at <= now_us || ready.end.is_some() {
         while stream.readable() > 0 {
             let bytes = stream.read_slice();
-            for (at, &byte) in (side.received..).zip(bytes) {
-                let fits = lenient || byte == said(number, !client, at);
-                assert!(fits, "byte {at} of talk {number}");
+            for (offset, &byte) in (side.received..).zip(bytes) {
+                let is_expected = lenient || byte == payload_byte(number, !client, offset);
+                assert!(is_expected, "byte {offset} of talk {number}");
             }
             let len = bytes.len();
             side.received += len as u64;
@@ -539,25 +562,26 @@ fn act(
     if ready.end.is_some() {
         return;
     }
-    if client && !std::mem::replace(&mut side.greeted, true) {
-        assert_eq!(stream.write(talk.greeting), talk.greeting.len());
+    if client && !std::mem::replace(&mut side.preamble_done, true) {
+        assert_eq!(stream.write(exchange.preamble), exchange.preamble.len());
     }
-    let total = if client { HEAD + talk.up } else { talk.down };
+    let total = if client { HEADER_LEN + exchange.up } else { exchange.down };
     while side.sent < total {
         let len = (total - side.sent).min(4096).min(stream.writable() as u64);
-        let bytes: Vec<u8> = (0..len).map(|i| said(number, client, side.sent + i)).collect();
-        let taken = stream.write(&bytes);
-        side.sent += taken as u64;
-        if taken == 0 {
+        let bytes: Vec<u8> =
+            (0..len).map(|i| payload_byte(number, client, side.sent + i)).collect();
+        let written = stream.write(&bytes);
+        side.sent += written as u64;
+        if written == 0 {
             break;
         }
     }
-    let aborts = if client { talk.client_aborts_after } else { talk.server_aborts_after };
+    let aborts = if client { exchange.client_aborts_after } else { exchange.backend_aborts_after };
     if aborts.is_some_and(|bytes| side.received >= bytes) {
         side.end = Some(End::Aborted);
         return stream.abort();
     }
-    let waits = if client { talk.client_waits } else { talk.server_waits };
+    let waits = if client { exchange.client_waits } else { exchange.backend_waits };
     if side.sent == total && !side.closed && (side.peer_closed || !waits) {
         side.closed = true;
         stream.close();

@@ -2,27 +2,27 @@
 
 use engine::config::Config;
 
-use super::net::{Net, Talk, relay_config};
-use super::{MB, bad, finish};
+use super::net::{Exchange, Net, relay_config};
+use super::{MB, bad_link, finish};
 use crate::support::link::Quality;
 
-fn begin(net: &mut Net, talks: usize) {
-    for _ in 0..talks {
-        net.begin(Talk { up: MB, down: MB, client_waits: true, ..Talk::default() });
+fn begin(net: &mut Net, count: usize) {
+    for _ in 0..count {
+        net.begin(Exchange { up: MB, down: MB, client_waits: true, ..Exchange::default() });
     }
     net.run(20_000);
 }
 
 /// How many connections the servers of each pool have had.
 fn opened(net: &Net) -> Vec<Vec<u64>> {
-    net.relay.backends().map(|pool| pool.map(|server| server.opened).collect()).collect()
+    net.relay.backends().map(|pool| pool.map(|backend| backend.opened).collect()).collect()
 }
 
 #[test]
-fn server_goes_and_its_connections_stay() {
-    let mut net = Net::new(relay_config(3), bad(), 3);
+fn connections_survive_backend_removal() {
+    let mut net = Net::new(relay_config(3), bad_link(), 3);
     begin(&mut net, 6);
-    net.order(1, 0, false);
+    net.set_weight(1, 0, false);
     let mut new = relay_config(3);
     new.pools[0].backends.remove(0);
     net.reload(new);
@@ -35,7 +35,7 @@ fn server_goes_and_its_connections_stay() {
 }
 
 #[test]
-fn service_gets_another_pool_and_old_connections_go_on() {
+fn connections_survive_pool_replacement() {
     let mut net = Net::new(relay_config(2), Quality::perfect(1_000), 4);
     begin(&mut net, 4);
     let mut new: Config = relay_config(2);

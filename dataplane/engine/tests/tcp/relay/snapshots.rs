@@ -6,8 +6,8 @@ use engine::config::Config;
 use engine::shard::Shard;
 use proptest::prelude::*;
 
-use super::net::{Net, Talk, relay_config};
-use super::{MB, bad};
+use super::net::{Exchange, Net, relay_config};
+use super::{MB, bad_link};
 use crate::support::{config, content, shard};
 
 fn small() -> Config {
@@ -24,12 +24,16 @@ fn saved(shard: &Shard) -> Vec<u8> {
 fn busy(seed: u64) -> Net {
     let mut config = small();
     config.pools[0].connect_timeout_us = 200_000;
-    let mut net = Net::new(config, bad(), seed);
-    net.servers[0].lives = false;
-    net.servers[1].shard = shard(crate::support::config());
+    let mut net = Net::new(config, bad_link(), seed);
+    net.backends[0].reachable = false;
+    net.backends[1].shard = shard(crate::support::config());
     for up in 0..5 {
-        net.begin(Talk { up: up * MB / 4, down: MB / 4, ..Talk::default() });
-        net.begin(Talk { up: MB / 4, server_aborts_after: Some(up * 40_000), ..Talk::default() });
+        net.begin(Exchange { up: up * MB / 4, down: MB / 4, ..Exchange::default() });
+        net.begin(Exchange {
+            up: MB / 4,
+            backend_aborts_after: Some(up * 40_000),
+            ..Exchange::default()
+        });
     }
     net
 }
@@ -38,7 +42,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn restored_relay_equals_the_saved_one_now_and_later(seed: u64, at_us in 0_u64..1_500_000) {
+    fn restored_relay_has_same_state_and_behavior(seed: u64, at_us in 0_u64..1_500_000) {
         let mut net = busy(seed);
         net.run(at_us);
         let bytes = saved(&net.relay);
@@ -51,7 +55,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_relay_is_refused_or_runs_on(
+    fn corrupted_snapshot_is_rejected_or_runs_safely(
         seed: u64, at_us in 0_u64..600_000, at: prop::sample::Index, value: u8,
     ) {
         let mut net = busy(seed);
@@ -69,8 +73,8 @@ proptest! {
 }
 
 #[test]
-fn snapshot_of_a_release_without_relays_is_read() {
-    let mut pair = crate::support::pair::Pair::new(config(), bad(), 1);
+fn snapshot_from_release_without_relays_is_restored() {
+    let mut pair = crate::support::pair::Pair::new(config(), bad_link(), 1);
     pair.connect(crate::support::STREAM, crate::support::DISCARD_INDEX);
     pair.run(100_000);
     let bytes = saved(&pair.server);

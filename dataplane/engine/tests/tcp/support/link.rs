@@ -5,7 +5,7 @@ use std::collections::BinaryHeap;
 
 use engine::wire::checksum::checksum;
 
-use super::Chance;
+use super::Rng;
 
 /// The ECN bits of IPv4's second byte; all of them set: congestion experienced.
 const ECN: u8 = 0b11;
@@ -46,8 +46,8 @@ pub struct Link {
     pub shape: Option<Shape>,
     /// Larger packets are lost, in both directions.
     pub mtu: usize,
-    chance: Chance,
-    on_the_way: BinaryHeap<Reverse<Flight>>,
+    rng: Rng,
+    in_flight: BinaryHeap<Reverse<Flight>>,
     sent: u64,
     pub lost: u64,
     /// Of these, the ones that were too large, for whoever wants to tell their sender.
@@ -63,8 +63,8 @@ impl Link {
             quality,
             shape: None,
             mtu: usize::MAX,
-            chance: Chance(seed),
-            on_the_way: BinaryHeap::new(),
+            rng: Rng(seed),
+            in_flight: BinaryHeap::new(),
             sent: 0,
             lost: 0,
             too_large: Vec::new(),
@@ -84,17 +84,17 @@ impl Link {
             self.lost += 1;
             return;
         };
-        if self.chance.permille(quality.loss_permille) {
+        if self.rng.permille(quality.loss_permille) {
             self.lost += 1;
             return;
         }
-        let copies = 1 + u64::from(self.chance.permille(quality.duplicate_permille));
+        let copies = 1 + u64::from(self.rng.permille(quality.duplicate_permille));
         for _ in 0..copies {
-            let late = self.chance.permille(quality.reorder_permille);
-            let extra_us = if late { 1 + self.chance.below(quality.delay_us + 1) } else { 0 };
+            let late = self.rng.permille(quality.reorder_permille);
+            let extra_us = if late { 1 + self.rng.below(quality.delay_us + 1) } else { 0 };
             self.sent += 1;
             let at = now_us + quality.delay_us + extra_us;
-            self.on_the_way.push(Reverse((at, self.sent, to_server, packet.clone())));
+            self.in_flight.push(Reverse((at, self.sent, to_server, packet.clone())));
         }
     }
 
@@ -123,14 +123,14 @@ impl Link {
     }
 
     pub fn next_arrival_us(&self) -> Option<u64> {
-        self.on_the_way.peek().map(|Reverse((at, ..))| *at)
+        self.in_flight.peek().map(|Reverse((at, ..))| *at)
     }
 
     /// All packets that arrive until `now_us`, as (to the server?, packet).
     pub fn arrivals(&mut self, now_us: u64) -> Vec<(bool, Vec<u8>)> {
         let mut arrived = Vec::new();
         while self.next_arrival_us().is_some_and(|at| at <= now_us) {
-            if let Some(Reverse((_, _, to_server, packet))) = self.on_the_way.pop() {
+            if let Some(Reverse((_, _, to_server, packet))) = self.in_flight.pop() {
                 arrived.push((to_server, packet));
             }
         }
@@ -138,7 +138,7 @@ impl Link {
     }
 
     /// Loses everything that is on the way in one direction.
-    pub fn cut(&mut self, to_server: bool) {
-        self.on_the_way.retain(|Reverse((_, _, direction, _))| *direction != to_server);
+    pub fn drop_in_flight(&mut self, to_server: bool) {
+        self.in_flight.retain(|Reverse((_, _, direction, _))| *direction != to_server);
     }
 }

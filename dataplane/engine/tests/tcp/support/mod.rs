@@ -58,9 +58,9 @@ pub fn parse(packet: &[u8]) -> Segment<'_> {
 
 /// A small generator of pseudo-random numbers (SplitMix64).
 #[derive(Clone)]
-pub struct Chance(pub u64);
+pub struct Rng(pub u64);
 
-impl Chance {
+impl Rng {
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;

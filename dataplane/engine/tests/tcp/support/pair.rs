@@ -28,10 +28,10 @@ pub struct Pair {
 
 impl Pair {
     pub fn new(config: Config, quality: Quality, seed: u64) -> Pair {
-        Pair::unlike(config.clone(), config, quality, seed)
+        Pair::with_configs(config.clone(), config, quality, seed)
     }
 
-    pub fn unlike(client: Config, server: Config, quality: Quality, seed: u64) -> Pair {
+    pub fn with_configs(client: Config, server: Config, quality: Quality, seed: u64) -> Pair {
         let client = Config { isn_key: *b"the client's key", ..client };
         Pair {
             now_us: 1_000_000,
@@ -137,11 +137,11 @@ impl Pair {
         self.run_until(us, |_| false);
     }
 
-    pub fn of_client(&self, local: Endpoint) -> Option<ConnectionInfo> {
+    pub fn client_info(&self, local: Endpoint) -> Option<ConnectionInfo> {
         self.client.connections(0).find(|info| info.flow.local == local)
     }
 
-    pub fn of_server(&self, remote: Endpoint) -> Option<ConnectionInfo> {
+    pub fn server_info(&self, remote: Endpoint) -> Option<ConnectionInfo> {
         self.server.connections(0).find(|info| info.flow.remote == remote)
     }
 
@@ -149,6 +149,6 @@ impl Pair {
         let established = |info: Option<ConnectionInfo>| {
             info.is_some_and(|info| info.state == State::Established)
         };
-        established(self.of_client(local)) && established(self.of_server(local))
+        established(self.client_info(local)) && established(self.server_info(local))
     }
 }

@@ -90,10 +90,10 @@ impl Peer {
         let replies = self.send_with(SYN, 0, 0, &[], options.clone());
         assert_eq!(replies.len(), 1, "{replies:?}");
         assert_eq!((replies[0].flags, replies[0].ack), (SYN_ACK, 1));
-        let answer = replies[0].clone();
+        let response = replies[0].clone();
         let replies = self.send(ACK, 1, 1, &[]);
         assert!(replies.iter().all(|reply| !reply.payload.is_empty()), "{replies:?}");
-        answer
+        response
     }
 
     /// The packet that [`send_with`](Self::send_with) sends.
@@ -194,7 +194,7 @@ impl Peer {
     }
 
     /// Opens a connection from the shard; service `index` is on its side.
-    pub fn be_connected(&mut self, index: u16) -> Vec<Reply> {
+    pub fn connect_from_shard(&mut self, index: u16) -> Vec<Reply> {
         let mut out = Recorder::default();
         let now = Instant::from_micros(self.now_us);
         self.shard.connect(now, self.remote, self.local, index, &mut out).expect("there is room");
@@ -217,6 +217,6 @@ pub fn sack_options() -> Options {
     Options { mss: Some(1000), sack_permitted: true, ..Options::default() }
 }
 
-pub fn plain_options() -> Options {
+pub fn basic_options() -> Options {
     Options { mss: Some(1000), ..Options::default() }
 }

@@ -15,7 +15,7 @@ pub fn request(method: &str, path: &str, host: &str) -> Vec<u8> {
 const SWITCHING_PROTOCOLS: u16 = 101;
 
 /// RFC 9112 4: `HTTP/1.1 200`.
-pub fn judge(mut bytes: &[u8], good: &[(u16, u16)]) -> Verdict {
+pub fn validate(mut bytes: &[u8], accepted: &[(u16, u16)]) -> Verdict {
     const PATTERN: &[u8] = b"HTTP/1.d ddd";
     let fits = |(byte, pattern): (&u8, &u8)| match pattern {
         b'd' => byte.is_ascii_digit(),
@@ -29,11 +29,11 @@ pub fn judge(mut bytes: &[u8], good: &[(u16, u16)]) -> Verdict {
             return Verdict::Wait;
         };
         let status = digits.iter().fold(0, |sum, digit| sum * 10 + u16::from(digit - b'0'));
-        if good.iter().any(|(first, last)| (*first..=*last).contains(&status)) {
-            return Verdict::Over(Ok(()), b"");
+        if accepted.iter().any(|(first, last)| (*first..=*last).contains(&status)) {
+            return Verdict::Done(Ok(()), b"");
         }
         if status == SWITCHING_PROTOCOLS || !(100..200).contains(&status) {
-            return Verdict::Over(Err(Fault::Status(status)), b"");
+            return Verdict::Done(Err(Fault::Status(status)), b"");
         }
         let Some(end) = bytes.windows(4).position(|four| four == b"\r\n\r\n") else {
             return Verdict::Wait;
@@ -45,7 +45,7 @@ pub fn judge(mut bytes: &[u8], good: &[(u16, u16)]) -> Verdict {
 #[cfg(test)]
 mod tests {
     use super::super::lines;
-    use super::super::tests::turn;
+    use super::super::tests::validate_incrementally;
     use super::*;
     use crate::checks::CheckKind;
 
@@ -55,41 +55,56 @@ mod tests {
     }
 
     #[test]
-    fn status_decides() {
-        let passed = Verdict::Over(Ok(()), b"");
-        let failed = |status| Verdict::Over(Err(Fault::Status(status)), b"");
-        let usual = http(None, &[(200, 399)]);
-        assert_eq!(turn(&usual, 0, b"HTTP/1.1 200 OK\r\n"), passed);
-        assert_eq!(turn(&usual, 0, b"HTTP/1.0 399"), passed);
-        assert_eq!(turn(&usual, 0, b"HTTP/1.1 503 Service Unavailable"), failed(503));
-        assert_eq!(turn(&http(None, &[(200, 200), (500, 599)]), 0, b"HTTP/1.1 503 "), passed);
-        assert_eq!(turn(&usual, 0, b"SSH-2.0-x"), Verdict::unexpected(b"SSH-2.0-x"));
-        assert_eq!(turn(&usual, 0, b"HTTP/1.1 20"), Verdict::Wait);
+    fn status_code_determines_the_result() {
+        let passed = Verdict::Done(Ok(()), b"");
+        let failed = |status| Verdict::Done(Err(Fault::Status(status)), b"");
+        let kind = http(None, &[(200, 399)]);
+        assert_eq!(validate_incrementally(&kind, 0, b"HTTP/1.1 200 OK\r\n"), passed);
+        assert_eq!(validate_incrementally(&kind, 0, b"HTTP/1.0 399"), passed);
+        assert_eq!(
+            validate_incrementally(&kind, 0, b"HTTP/1.1 503 Service Unavailable"),
+            failed(503)
+        );
+        assert_eq!(
+            validate_incrementally(&http(None, &[(200, 200), (500, 599)]), 0, b"HTTP/1.1 503 "),
+            passed
+        );
+        assert_eq!(
+            validate_incrementally(&kind, 0, b"SSH-2.0-x"),
+            Verdict::unexpected(b"SSH-2.0-x")
+        );
+        assert_eq!(validate_incrementally(&kind, 0, b"HTTP/1.1 20"), Verdict::Wait);
     }
 
     #[test]
-    fn interim_answers_decide_nothing() {
-        let usual = http(None, &[(200, 399)]);
+    fn interim_responses_are_skipped() {
+        let kind = http(None, &[(200, 399)]);
         let hints = b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\n".to_vec();
-        assert_eq!(turn(&usual, 0, &hints), Verdict::Wait);
+        assert_eq!(validate_incrementally(&kind, 0, &hints), Verdict::Wait);
         let whole = [&hints[..], b"HTTP/1.1 100 Continue\r\n\r\n", b"HTTP/1.1 200 OK"].concat();
-        assert_eq!(turn(&usual, 0, &whole), Verdict::Over(Ok(()), b""));
+        assert_eq!(validate_incrementally(&kind, 0, &whole), Verdict::Done(Ok(()), b""));
         let whole = [&hints[..], b"HTTP/1.1 500 No"].concat();
-        assert_eq!(turn(&usual, 0, &whole), Verdict::Over(Err(Fault::Status(500)), b""));
-        let switching = Verdict::Over(Err(Fault::Status(101)), b"");
-        assert_eq!(turn(&usual, 0, b"HTTP/1.1 101 Switching Protocols\r\n"), switching);
         assert_eq!(
-            turn(&http(None, &[(101, 101)]), 0, b"HTTP/1.1 101 "),
-            Verdict::Over(Ok(()), b"")
+            validate_incrementally(&kind, 0, &whole),
+            Verdict::Done(Err(Fault::Status(500)), b"")
+        );
+        let switching = Verdict::Done(Err(Fault::Status(101)), b"");
+        assert_eq!(
+            validate_incrementally(&kind, 0, b"HTTP/1.1 101 Switching Protocols\r\n"),
+            switching
+        );
+        assert_eq!(
+            validate_incrementally(&http(None, &[(101, 101)]), 0, b"HTTP/1.1 101 "),
+            Verdict::Done(Ok(()), b"")
         );
     }
 
     #[test]
-    fn request_names_the_server_unless_told_otherwise() {
+    fn host_header_defaults_to_the_backend_address() {
         let text = |kind| String::from_utf8(lines(&kind, "10.0.5.11:8008").remove(0)).unwrap();
-        let usual = text(http(None, &[]));
-        assert!(usual.starts_with("GET /a HTTP/1.1\r\nHost: 10.0.5.11:8008\r\n"), "{usual}");
-        assert!(usual.ends_with("\r\nConnection: close\r\n\r\n"), "{usual}");
+        let default = text(http(None, &[]));
+        assert!(default.starts_with("GET /a HTTP/1.1\r\nHost: 10.0.5.11:8008\r\n"), "{default}");
+        assert!(default.ends_with("\r\nConnection: close\r\n\r\n"), "{default}");
         let named = text(http(Some("db"), &[]));
         assert!(named.starts_with("GET /a HTTP/1.1\r\nHost: db\r\n"), "{named}");
     }

@@ -10,19 +10,19 @@ const UNBIND: &[u8] = b"\x30\x05\x02\x01\x02\x42\x00";
 const SEQUENCE: u8 = 0x30;
 const BIND_RESPONSE: u8 = 0x61;
 
-pub fn judge(bytes: &[u8]) -> Verdict {
+pub fn validate(bytes: &[u8]) -> Verdict {
     if bytes.first().is_some_and(|first| *first != SEQUENCE) {
         return Verdict::unexpected(bytes);
     }
     let Some((_, message, _)) = element(bytes) else { return Verdict::Wait };
     let Some((code, text)) = bind_response(message) else { return Verdict::unexpected(bytes) };
     match (code, text) {
-        (0, _) => Verdict::Over(Ok(()), UNBIND),
+        (0, _) => Verdict::Done(Ok(()), UNBIND),
         (_, b"") => {
             let code = format!("LDAP result {code}");
-            Verdict::Over(Err(Fault::Refuses(Excerpt::new(code.as_bytes()))), UNBIND)
+            Verdict::Done(Err(Fault::Rejected(Excerpt::new(code.as_bytes()))), UNBIND)
         }
-        (_, text) => Verdict::refuses(text, UNBIND),
+        (_, text) => Verdict::rejected(text, UNBIND),
     }
 }
 
@@ -56,17 +56,17 @@ fn element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{result, turn};
+    use super::super::tests::{result, validate_incrementally};
     use super::*;
     use crate::checks::CheckKind;
 
     #[test]
-    fn directory_has_to_accept_a_bind() {
+    fn server_must_accept_the_bind() {
         let welcome = b"\x30\x0c\x02\x01\x01\x61\x07\x0a\x01\x00\x04\x00\x04\x00";
         assert_eq!(result(&CheckKind::Ldap, &[welcome]), (Ok(()), UNBIND));
         let long = b"\x30\x84\0\0\0\x10\x02\x01\x01\x61\x84\0\0\0\x07\x0a\x01\x00\x04\x00\x04\x00";
         assert_eq!(result(&CheckKind::Ldap, &[long]), (Ok(()), UNBIND));
-        let refused = |text: &[u8]| (Err(Fault::Refuses(Excerpt::new(text))), UNBIND);
+        let refused = |text: &[u8]| (Err(Fault::Rejected(Excerpt::new(text))), UNBIND);
         let denied = b"\x30\x0e\x02\x01\x01\x61\x09\x0a\x01\x30\x04\x00\x04\x02no";
         assert_eq!(result(&CheckKind::Ldap, &[denied]), refused(b"no"));
         let denied = b"\x30\x0c\x02\x01\x01\x61\x07\x0a\x01\x30\x04\x00\x04\x00";
@@ -74,10 +74,13 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_no_directory() {
-        for answer in [&b"220 mail"[..], b"\x30\x03\x02\x01\x01", b"\x30\x00"] {
-            assert_eq!(turn(&CheckKind::Ldap, 0, answer), Verdict::unexpected(answer));
+    fn non_ldap_response_is_rejected() {
+        for response in [&b"220 mail"[..], b"\x30\x03\x02\x01\x01", b"\x30\x00"] {
+            assert_eq!(
+                validate_incrementally(&CheckKind::Ldap, 0, response),
+                Verdict::unexpected(response)
+            );
         }
-        assert_eq!(turn(&CheckKind::Ldap, 0, b"\x30\xff\xff\xff"), Verdict::Wait);
+        assert_eq!(validate_incrementally(&CheckKind::Ldap, 0, b"\x30\xff\xff\xff"), Verdict::Wait);
     }
 }

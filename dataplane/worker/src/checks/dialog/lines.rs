@@ -7,14 +7,14 @@ pub const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 pub const HELO: &[u8] = b"HELO localhost\r\n";
 const QUIT: &[u8] = b"QUIT\r\n";
 
-pub fn judge_redis(bytes: &[u8]) -> Verdict {
+pub fn validate_redis(bytes: &[u8]) -> Verdict {
     const PONG: &[u8] = b"+PONG\r\n";
     match bytes {
         [] => Verdict::Wait,
-        _ if bytes.starts_with(PONG) => Verdict::Over(Ok(()), QUIT),
+        _ if bytes.starts_with(PONG) => Verdict::Done(Ok(()), QUIT),
         _ if PONG.starts_with(bytes) => Verdict::Wait,
         [b'-', text @ ..] => match text.iter().position(|byte| *byte == b'\n') {
-            Some(end) => Verdict::refuses(&text[..end], QUIT),
+            Some(end) => Verdict::rejected(&text[..end], QUIT),
             None => Verdict::Wait,
         },
         _ => Verdict::unexpected(bytes),
@@ -22,7 +22,7 @@ pub fn judge_redis(bytes: &[u8]) -> Verdict {
 }
 
 /// RFC 5321 4.2.1: each line of a reply begins with its code, and all but the last one go on with a hyphen.
-pub fn judge_smtp(line: usize, bytes: &[u8]) -> Verdict {
+pub fn validate_smtp(message_index: usize, bytes: &[u8]) -> Verdict {
     let mut end = 0;
     loop {
         let rest = &bytes[end..];
@@ -35,41 +35,44 @@ pub fn judge_smtp(line: usize, bytes: &[u8]) -> Verdict {
             break;
         }
     }
-    match (bytes[0], line) {
+    match (bytes[0], message_index) {
         (b'2', 0) => Verdict::Next(end),
-        (b'2', _) => Verdict::Over(Ok(()), QUIT),
-        _ => Verdict::refuses(&bytes[..end], QUIT),
+        (b'2', _) => Verdict::Done(Ok(()), QUIT),
+        _ => Verdict::rejected(&bytes[..end], QUIT),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{result, turn};
+    use super::super::tests::{result, validate_incrementally};
     use super::*;
     use crate::checks::CheckKind;
     use crate::checks::fault::{Excerpt, Fault};
 
     #[test]
-    fn redis_has_to_answer_a_ping() {
+    fn redis_must_reply_to_ping() {
         assert_eq!(result(&CheckKind::Redis, &[b"+PONG\r\n"]), (Ok(()), QUIT));
-        let refused = Err(Fault::Refuses(Excerpt::new(b"NOAUTH Authentication required.")));
+        let refused = Err(Fault::Rejected(Excerpt::new(b"NOAUTH Authentication required.")));
         let denied = b"-NOAUTH Authentication required.\r\n";
         assert_eq!(result(&CheckKind::Redis, &[denied]), (refused, QUIT));
-        assert_eq!(turn(&CheckKind::Redis, 0, b"SSH-2.0"), Verdict::unexpected(b"SSH-2.0"));
+        assert_eq!(
+            validate_incrementally(&CheckKind::Redis, 0, b"SSH-2.0"),
+            Verdict::unexpected(b"SSH-2.0")
+        );
     }
 
     #[test]
-    fn mail_server_has_to_answer_a_helo() {
+    fn smtp_server_must_accept_helo() {
         let greeting = b"220-mail.example.org\r\n220 ESMTP\r\n";
         assert_eq!(result(&CheckKind::Smtp, &[greeting, b"250 mail\r\n"]), (Ok(()), QUIT));
         let busy = b"421 too busy\r\n";
-        let refused = Err(Fault::Refuses(Excerpt::new(busy)));
+        let refused = Err(Fault::Rejected(Excerpt::new(busy)));
         assert_eq!(result(&CheckKind::Smtp, &[busy]), (refused, QUIT));
         assert_eq!(result(&CheckKind::Smtp, &[greeting, busy]), (refused, QUIT));
         assert_eq!(
-            turn(&CheckKind::Smtp, 0, b"+OK POP3\r\n"),
+            validate_incrementally(&CheckKind::Smtp, 0, b"+OK POP3\r\n"),
             Verdict::unexpected(b"+OK POP3\r\n")
         );
-        assert_eq!(turn(&CheckKind::Smtp, 0, b"220"), Verdict::Wait);
+        assert_eq!(validate_incrementally(&CheckKind::Smtp, 0, b"220"), Verdict::Wait);
     }
 }

@@ -12,7 +12,7 @@ use super::config::CheckKind;
 use super::fault::{Excerpt, Fault};
 
 /// Bytes of an answer that are looked at.
-pub(super) const MOST_READ: usize = 16 << 10;
+pub(super) const MAX_RESPONSE_LEN: usize = 16 << 10;
 
 /// The verdict on a server's answer so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,17 +22,17 @@ pub(super) enum Verdict {
     /// Consume this many bytes and send the next line.
     Next(usize),
     /// The result, and the goodbye to send.
-    Over(Result<(), Fault>, &'static [u8]),
+    Done(Result<(), Fault>, &'static [u8]),
 }
 
 impl Verdict {
     /// The server speaks another protocol, so it gets no goodbye.
     fn unexpected(bytes: &[u8]) -> Verdict {
-        Verdict::Over(Err(Fault::Unexpected(Excerpt::new(bytes))), b"")
+        Verdict::Done(Err(Fault::Unexpected(Excerpt::new(bytes))), b"")
     }
 
-    fn refuses(reason: &[u8], goodbye: &'static [u8]) -> Verdict {
-        Verdict::Over(Err(Fault::Refuses(Excerpt::new(reason))), goodbye)
+    fn rejected(reason: &[u8], closing_message: &'static [u8]) -> Verdict {
+        Verdict::Done(Err(Fault::Rejected(Excerpt::new(reason))), closing_message)
     }
 }
 
@@ -54,31 +54,31 @@ pub(super) fn lines(kind: &CheckKind, address: &str) -> Vec<Vec<u8>> {
 }
 
 /// Judges `bytes`, the answer so far to line number `line`.
-pub(super) fn judge(kind: &CheckKind, line: usize, bytes: &[u8]) -> Verdict {
-    let turn = match kind {
+pub(super) fn validate(kind: &CheckKind, message_index: usize, bytes: &[u8]) -> Verdict {
+    let verdict = match kind {
         // It has nothing to say.
         CheckKind::Connect => Verdict::Wait,
-        CheckKind::Http { status, .. } => http::judge(bytes, status),
-        CheckKind::Tls { .. } => tls::judge(bytes),
+        CheckKind::Http { status, .. } => http::validate(bytes, status),
+        CheckKind::Tls { .. } => tls::validate(bytes),
         CheckKind::Expect { expect, .. } => {
             let expect = &expect.0;
             let found = bytes.windows(expect.len().max(1)).any(|part| part == expect);
-            if found { Verdict::Over(Ok(()), b"") } else { Verdict::Wait }
+            if found { Verdict::Done(Ok(()), b"") } else { Verdict::Wait }
         }
-        CheckKind::MySql { .. } => mysql::judge(line, bytes),
-        CheckKind::Postgres { .. } => postgres::judge(bytes),
-        CheckKind::Redis => lines::judge_redis(bytes),
-        CheckKind::Smtp => lines::judge_smtp(line, bytes),
-        CheckKind::Ldap => ldap::judge(bytes),
+        CheckKind::MySql { .. } => mysql::validate(message_index, bytes),
+        CheckKind::Postgres { .. } => postgres::validate(bytes),
+        CheckKind::Redis => lines::validate_redis(bytes),
+        CheckKind::Smtp => lines::validate_smtp(message_index, bytes),
+        CheckKind::Ldap => ldap::validate(bytes),
     };
-    match turn {
-        Verdict::Wait if bytes.len() >= MOST_READ => Verdict::unexpected(bytes),
-        turn => turn,
+    match verdict {
+        Verdict::Wait if bytes.len() >= MAX_RESPONSE_LEN => Verdict::unexpected(bytes),
+        verdict => verdict,
     }
 }
 
 /// What is wrong with an answer of which no more will come.
-pub(super) fn cut_off(bytes: &[u8]) -> Fault {
+pub(super) fn truncated(bytes: &[u8]) -> Fault {
     if bytes.is_empty() { Fault::Closed } else { Fault::Unexpected(Excerpt::new(bytes)) }
 }
 
@@ -89,13 +89,19 @@ mod tests {
     use super::*;
 
     /// What follows after each byte more, and at the end.
-    pub(super) fn turn(kind: &CheckKind, line: usize, answer: &[u8]) -> Verdict {
-        let parts = (0..answer.len()).map(|len| judge(kind, line, &answer[..len]));
-        let early = parts.into_iter().find(|turn| *turn != Verdict::Wait);
-        let whole = judge(kind, line, answer);
+    pub(super) fn validate_incrementally(
+        kind: &CheckKind,
+        line: usize,
+        response: &[u8],
+    ) -> Verdict {
+        let parts = (0..response.len()).map(|len| validate(kind, line, &response[..len]));
+        let early = parts.into_iter().find(|verdict| *verdict != Verdict::Wait);
+        let whole = validate(kind, line, response);
         // What is shown of an answer grows with it.
-        let shown = |turn| matches!(turn, Verdict::Over(Err(Fault::Unexpected(_)), _));
-        let same = early.is_none_or(|early| early == whole || shown(early) && shown(whole));
+        let is_unexpected =
+            |verdict| matches!(verdict, Verdict::Done(Err(Fault::Unexpected(_)), _));
+        let same = early
+            .is_none_or(|early| early == whole || is_unexpected(early) && is_unexpected(whole));
         assert!(same, "{early:?} became {whole:?}");
         whole
     }
@@ -103,15 +109,15 @@ mod tests {
     /// The result of a dialog in which the server answers each line with one of these.
     pub(super) fn result(
         kind: &CheckKind,
-        answers: &[&[u8]],
+        responses: &[&[u8]],
     ) -> (Result<(), Fault>, &'static [u8]) {
-        assert!(answers.len() <= lines(kind, "").len());
-        for (line, answer) in answers.iter().enumerate() {
-            match turn(kind, line, answer) {
-                Verdict::Over(result, goodbye) if line + 1 == answers.len() => {
+        assert!(responses.len() <= lines(kind, "").len());
+        for (line, response) in responses.iter().enumerate() {
+            match validate_incrementally(kind, line, response) {
+                Verdict::Done(result, goodbye) if line + 1 == responses.len() => {
                     return (result, goodbye);
                 }
-                Verdict::Next(len) if len == answer.len() => {}
+                Verdict::Next(len) if len == response.len() => {}
                 other => panic!("{other:?} after answer {line}"),
             }
         }
@@ -119,20 +125,23 @@ mod tests {
     }
 
     #[test]
-    fn expected_words_may_stand_anywhere_in_the_first_bytes() {
+    fn expected_string_matches_anywhere_within_the_read_limit() {
         let redis = CheckKind::Expect { send: "PING\r\n".into(), expect: "+PONG".into() };
         assert_eq!(lines(&redis, ""), [b"PING\r\n"]);
-        assert_eq!(turn(&redis, 0, b"hello\r\n+PONG"), Verdict::Over(Ok(()), b""));
-        assert_eq!(turn(&redis, 0, b"-NOAUTH"), Verdict::Wait, "more may come");
-        assert_eq!(cut_off(b"-NOAUTH").to_string(), "unexpected answer \"-NOAUTH\"");
-        assert_eq!(cut_off(b""), Fault::Closed);
-        let long = [b'x'; MOST_READ];
-        assert_eq!(judge(&redis, 0, &long), Verdict::unexpected(&long));
+        assert_eq!(
+            validate_incrementally(&redis, 0, b"hello\r\n+PONG"),
+            Verdict::Done(Ok(()), b"")
+        );
+        assert_eq!(validate_incrementally(&redis, 0, b"-NOAUTH"), Verdict::Wait, "more may come");
+        assert_eq!(truncated(b"-NOAUTH").to_string(), "unexpected answer \"-NOAUTH\"");
+        assert_eq!(truncated(b""), Fault::Closed);
+        let long = [b'x'; MAX_RESPONSE_LEN];
+        assert_eq!(validate(&redis, 0, &long), Verdict::unexpected(&long));
     }
 
     proptest! {
         #[test]
-        fn arbitrary_answers_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
+        fn arbitrary_responses_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
             let user = || "a".to_owned();
             let (method, path, status) = ("GET".to_owned(), "/".to_owned(), vec![(200, 200)]);
             let beginnings: [&[u8]; 9] = [
@@ -149,9 +158,9 @@ mod tests {
                 CheckKind::Ldap,
             ] {
                 for (begin, line) in beginnings.iter().flat_map(|begin| [(begin, 0), (begin, 1)]) {
-                    let answer = [begin, &bytes[..]].concat();
-                    if let Verdict::Next(len) = judge(&kind, line, &answer) {
-                        assert!((1..=answer.len()).contains(&len));
+                    let response = [begin, &bytes[..]].concat();
+                    if let Verdict::Next(len) = validate(&kind, line, &response) {
+                        assert!((1..=response.len()).contains(&len));
                     }
                 }
             }

@@ -1,7 +1,7 @@
 //! MySQL and MariaDB: a user logs in without a password, and leaves. A greeting alone that is not answered counts
 //! as a broken connection, and after `max_connect_errors` of these the server lets nobody in from here.
 
-use super::{MOST_READ, Verdict};
+use super::{MAX_RESPONSE_LEN, Verdict};
 
 /// `CLIENT_LONG_PASSWORD`, `_PROTOCOL_41`, `_SECURE_CONNECTION` and `_PLUGIN_AUTH`.
 const CAPABILITIES: u32 = 0x0008_8201;
@@ -30,28 +30,28 @@ pub fn lines(user: &str) -> Vec<Vec<u8>> {
     vec![vec![], login, vec![0, 0, 0, 3]]
 }
 
-pub fn judge(line: usize, bytes: &[u8]) -> Verdict {
+pub fn validate(message_index: usize, bytes: &[u8]) -> Verdict {
     let Some(&[a, b, c, _]) = bytes.first_chunk::<HEADER>() else { return Verdict::Wait };
     let end = HEADER + u32::from_le_bytes([a, b, c, 0]) as usize;
-    if end > MOST_READ {
+    if end > MAX_RESPONSE_LEN {
         return Verdict::unexpected(bytes);
     }
     let Some(packet) = bytes.get(HEADER..end) else { return Verdict::Wait };
-    match (line, packet) {
+    match (message_index, packet) {
         (_, [ERROR, _, _, text @ ..]) => {
             // A mark and a state of SQL may stand before the text.
             let text = if text.first() == Some(&b'#') { text.get(6..) } else { Some(text) };
-            Verdict::refuses(text.unwrap_or_default(), b"")
+            Verdict::rejected(text.unwrap_or_default(), b"")
         }
         (0, [9 | 10, ..]) | (1, [SWITCH, ..]) => Verdict::Next(end),
-        (1.., [OK, ..]) => Verdict::Over(Ok(()), QUIT),
+        (1.., [OK, ..]) => Verdict::Done(Ok(()), QUIT),
         _ => Verdict::unexpected(bytes),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{result, turn};
+    use super::super::tests::{result, validate_incrementally};
     use super::*;
     use crate::checks::CheckKind;
     use crate::checks::fault::{Excerpt, Fault};
@@ -60,24 +60,24 @@ mod tests {
     const WELCOME: &[u8] = b"\x07\0\0\x02\0\0\0\x02\0\0\0";
 
     #[test]
-    fn user_logs_in_and_says_goodbye() {
+    fn check_logs_in_and_quits() {
         let check = CheckKind::MySql { user: "check".into() };
         assert_eq!(result(&check, &[GREETING, WELCOME]), (Ok(()), QUIT));
-        let other_form = b"\x05\0\0\x02\xfesha\0";
-        assert_eq!(result(&check, &[GREETING, other_form, b"\x01\0\0\x04\0"]), (Ok(()), QUIT));
+        let auth_switch = b"\x05\0\0\x02\xfesha\0";
+        assert_eq!(result(&check, &[GREETING, auth_switch, b"\x01\0\0\x04\0"]), (Ok(()), QUIT));
         let login = lines("check").remove(1);
         assert_eq!((login.len(), login[0]), (4 + 32 + 6 + 1 + 22, 61));
     }
 
     #[test]
-    fn server_says_why_it_refuses() {
+    fn rejection_includes_the_error_message() {
         let check = CheckKind::MySql { user: "check".into() };
-        let says = |text: &str| (Err(Fault::Refuses(Excerpt::new(text.as_bytes()))), &b""[..]);
+        let rejected = |text: &str| (Err(Fault::Rejected(Excerpt::new(text.as_bytes()))), &b""[..]);
         let blocked = b"\x12\0\0\0\xff\x69\x04Host is blocked";
-        assert_eq!(result(&check, &[blocked]), says("Host is blocked"));
+        assert_eq!(result(&check, &[blocked]), rejected("Host is blocked"));
         let denied = b"\x16\0\0\x02\xff\x15\x04#28000Access denied";
-        assert_eq!(result(&check, &[GREETING, denied]), says("Access denied"));
+        assert_eq!(result(&check, &[GREETING, denied]), rejected("Access denied"));
         let ssh = b"SSH-2.0-OpenSSH";
-        assert_eq!(turn(&check, 0, ssh), Verdict::unexpected(ssh));
+        assert_eq!(validate_incrementally(&check, 0, ssh), Verdict::unexpected(ssh));
     }
 }

@@ -1,6 +1,6 @@
 //! PostgreSQL: a user begins to log in. Whether the server lets it in at once or asks for the password, it serves.
 
-use super::{MOST_READ, Verdict};
+use super::{MAX_RESPONSE_LEN, Verdict};
 
 /// Protocol version 3.0.
 const VERSION: [u8; 4] = [0, 3, 0, 0];
@@ -14,19 +14,19 @@ pub fn startup(user: &str) -> Vec<u8> {
     [&len.to_be_bytes()[..], &message].concat()
 }
 
-pub fn judge(bytes: &[u8]) -> Verdict {
+pub fn validate(bytes: &[u8]) -> Verdict {
     match *bytes {
         [] => Verdict::Wait,
-        [b'R', _, _, _, _, 0, 0, 0, 0, ..] => Verdict::Over(Ok(()), TERMINATE),
+        [b'R', _, _, _, _, 0, 0, 0, 0, ..] => Verdict::Done(Ok(()), TERMINATE),
         // A server that waits for a password logs any other message as an error, but not a silent close.
-        [b'R', _, _, _, _, _, _, _, _, ..] => Verdict::Over(Ok(()), b""),
+        [b'R', _, _, _, _, _, _, _, _, ..] => Verdict::Done(Ok(()), b""),
         [b'E', a, b, c, d, ..] => {
             let end = 1 + u32::from_be_bytes([a, b, c, d]) as usize;
-            if end > MOST_READ {
+            if end > MAX_RESPONSE_LEN {
                 // A server that cannot even start a process for us sends plain text.
-                let whole = bytes.contains(&0);
-                return if whole {
-                    Verdict::refuses(field(&bytes[1..]), b"")
+                let complete = bytes.contains(&0);
+                return if complete {
+                    Verdict::rejected(field(&bytes[1..]), b"")
                 } else {
                     Verdict::Wait
                 };
@@ -35,7 +35,7 @@ pub fn judge(bytes: &[u8]) -> Verdict {
             while let [kind, rest @ ..] = fields {
                 let value = field(rest);
                 if *kind == b'M' {
-                    return Verdict::refuses(value, b"");
+                    return Verdict::rejected(value, b"");
                 }
                 fields = rest.get(value.len() + 1..).unwrap_or_default();
             }
@@ -53,13 +53,13 @@ fn field(bytes: &[u8]) -> &[u8] {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{result, turn};
+    use super::super::tests::{result, validate_incrementally};
     use super::*;
     use crate::checks::CheckKind;
     use crate::checks::fault::{Excerpt, Fault};
 
     #[test]
-    fn server_that_asks_for_a_password_serves() {
+    fn password_request_passes_the_check() {
         let check = CheckKind::Postgres { user: "check".into() };
         assert_eq!(startup("check"), b"\0\0\0\x14\0\x03\0\0user\0check\0\0");
         assert_eq!(result(&check, &[b"R\0\0\0\x08\0\0\0\0S"]), (Ok(()), TERMINATE));
@@ -67,12 +67,15 @@ mod tests {
     }
 
     #[test]
-    fn server_says_why_it_refuses() {
+    fn rejection_includes_the_error_message() {
         let check = CheckKind::Postgres { user: "check".into() };
-        let says = |text: &str| (Err(Fault::Refuses(Excerpt::new(text.as_bytes()))), &b""[..]);
+        let rejected = |text: &str| (Err(Fault::Rejected(Excerpt::new(text.as_bytes()))), &b""[..]);
         let error = b"E\0\0\0\x17SFATAL\0C57P03\0Mno\0\0";
-        assert_eq!(result(&check, &[error]), says("no"));
-        assert_eq!(result(&check, &[b"Ecould not fork\n\0"]), says("could not fork"));
-        assert_eq!(turn(&check, 0, b"HTTP/1.1"), Verdict::unexpected(b"HTTP/1.1"));
+        assert_eq!(result(&check, &[error]), rejected("no"));
+        assert_eq!(result(&check, &[b"Ecould not fork\n\0"]), rejected("could not fork"));
+        assert_eq!(
+            validate_incrementally(&check, 0, b"HTTP/1.1"),
+            Verdict::unexpected(b"HTTP/1.1")
+        );
     }
 }

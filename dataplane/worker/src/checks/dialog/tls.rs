@@ -11,15 +11,15 @@ const RECORD_HEADER: usize = 5;
 const WARNING: u8 = 1;
 const CLOSE_NOTIFY: u8 = 0;
 /// RFC 8446 6.1: each side sends an alert before it closes.
-const GOODBYE: &[u8] = &[ALERT, 3, 3, 0, 2, WARNING, CLOSE_NOTIFY];
+const CLOSE_NOTIFY_RECORD: &[u8] = &[ALERT, 3, 3, 0, 2, WARNING, CLOSE_NOTIFY];
 
 /// A record has an alert, or a message of the handshake.
-pub fn judge(mut bytes: &[u8]) -> Verdict {
+pub fn validate(mut bytes: &[u8]) -> Verdict {
     loop {
         return match *bytes {
             [] | [ALERT | HANDSHAKE] => Verdict::Wait,
             [ALERT | HANDSHAKE, major, ..] if major != 3 => Verdict::unexpected(bytes),
-            [HANDSHAKE, _, _, _, _, SERVER_HELLO, ..] => Verdict::Over(Ok(()), GOODBYE),
+            [HANDSHAKE, _, _, _, _, SERVER_HELLO, ..] => Verdict::Done(Ok(()), CLOSE_NOTIFY_RECORD),
             [HANDSHAKE, _, _, _, _, _, ..] => Verdict::unexpected(bytes),
             // Such as an unknown server name (RFC 6066 3); the handshake goes on.
             [ALERT, _, _, high, low, WARNING, reason, ..] if reason != CLOSE_NOTIFY => {
@@ -27,7 +27,7 @@ pub fn judge(mut bytes: &[u8]) -> Verdict {
                 bytes = bytes.get(record..).unwrap_or_default();
                 continue;
             }
-            [ALERT, _, _, _, _, _, reason, ..] => Verdict::Over(Err(Fault::Alert(reason)), b""),
+            [ALERT, _, _, _, _, _, reason, ..] => Verdict::Done(Err(Fault::Alert(reason)), b""),
             [ALERT | HANDSHAKE, ..] => Verdict::Wait,
             _ => Verdict::unexpected(bytes),
         };
@@ -50,63 +50,67 @@ pub fn client_hello(host: Option<&str>) -> Vec<u8> {
     let mut extensions = Vec::new();
     let mut extend = |kind: u16, body: Vec<u8>| {
         extensions.extend(kind.to_be_bytes());
-        extensions.extend(long(&body));
+        extensions.extend(with_u16_len(&body));
     };
     if let Some(host) = host {
-        extend(0, long(&[&[0][..], &long(host.as_bytes())].concat()));
+        extend(0, with_u16_len(&[&[0][..], &with_u16_len(host.as_bytes())].concat()));
     }
-    extend(10, long(&words(&GROUPS)));
+    extend(10, with_u16_len(&words(&GROUPS)));
     extend(11, vec![1, 0]);
-    extend(13, long(&words(&SIGNATURES)));
-    extend(43, short(&words(&VERSIONS)));
-    extend(51, long(&[]));
+    extend(13, with_u16_len(&words(&SIGNATURES)));
+    extend(43, with_u8_len(&words(&VERSIONS)));
+    extend(51, with_u16_len(&[]));
     // Nobody relies on this number: the handshake ends with the answer.
     let random = [0x48; 32];
     let hello = [
         &[3, 3][..],
         &random,
-        &short(&[]),
-        &long(&words(&SUITES)),
-        &short(&[0]),
-        &long(&extensions),
+        &with_u8_len(&[]),
+        &with_u16_len(&words(&SUITES)),
+        &with_u8_len(&[0]),
+        &with_u16_len(&extensions),
     ]
     .concat();
-    let message = [&[1, 0][..], &long(&hello)].concat();
-    [&[HANDSHAKE, 3, 1][..], &long(&message)].concat()
+    let message = [&[1, 0][..], &with_u16_len(&hello)].concat();
+    [&[HANDSHAKE, 3, 1][..], &with_u16_len(&message)].concat()
 }
 
 /// Prefixes a one-byte length.
-fn short(bytes: &[u8]) -> Vec<u8> {
+fn with_u8_len(bytes: &[u8]) -> Vec<u8> {
     [&[bytes.len() as u8][..], bytes].concat()
 }
 
 /// Prefixes a two-byte length.
-fn long(bytes: &[u8]) -> Vec<u8> {
+fn with_u16_len(bytes: &[u8]) -> Vec<u8> {
     [&(bytes.len() as u16).to_be_bytes()[..], bytes].concat()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::turn;
+    use super::super::tests::validate_incrementally;
     use super::*;
     use crate::checks::CheckKind;
 
     #[test]
-    fn server_hello_is_good_and_a_fatal_alert_is_not() {
-        let turn = |answer: &[u8]| turn(&CheckKind::Tls { host: None }, 0, answer);
+    fn server_hello_passes_and_fatal_alert_fails() {
+        let verdict =
+            |response: &[u8]| validate_incrementally(&CheckKind::Tls { host: None }, 0, response);
         let hello = [22, 3, 3, 0, 90, 2, 0, 0, 86];
-        assert_eq!(turn(&hello), Verdict::Over(Ok(()), GOODBYE));
-        assert_eq!(turn(&[21, 3, 3, 0, 2, 2, 40]), Verdict::Over(Err(Fault::Alert(40)), b""));
-        assert_eq!(turn(&[21, 3, 3, 0, 2, 1, 0]), Verdict::Over(Err(Fault::Alert(0)), b""));
+        assert_eq!(verdict(&hello), Verdict::Done(Ok(()), CLOSE_NOTIFY_RECORD));
+        assert_eq!(verdict(&[21, 3, 3, 0, 2, 2, 40]), Verdict::Done(Err(Fault::Alert(40)), b""));
+        assert_eq!(verdict(&[21, 3, 3, 0, 2, 1, 0]), Verdict::Done(Err(Fault::Alert(0)), b""));
         let unknown_name = [21, 3, 3, 0, 2, 1, 112];
-        assert_eq!(turn(&unknown_name), Verdict::Wait);
-        assert_eq!(turn(&[&unknown_name[..], &hello].concat()), Verdict::Over(Ok(()), GOODBYE));
-        assert_eq!(turn(b"HTTP/1.1 400 Bad"), Verdict::unexpected(b"HTTP/1.1 400 Bad"));
-        assert_eq!(turn(&[22, 3, 3, 0, 90]), Verdict::Wait);
+        assert_eq!(verdict(&unknown_name), Verdict::Wait);
+        assert_eq!(
+            verdict(&[&unknown_name[..], &hello].concat()),
+            Verdict::Done(Ok(()), CLOSE_NOTIFY_RECORD)
+        );
+        assert_eq!(verdict(b"HTTP/1.1 400 Bad"), Verdict::unexpected(b"HTTP/1.1 400 Bad"));
+        assert_eq!(verdict(&[22, 3, 3, 0, 90]), Verdict::Wait);
     }
 
     #[test]
-    fn lengths_in_a_client_hello_add_up() {
+    fn client_hello_lengths_are_consistent() {
         for host in [None, Some("db.example.org")] {
             let hello = client_hello(host);
             let number = |at: usize| usize::from(u16::from_be_bytes([hello[at], hello[at + 1]]));

@@ -9,13 +9,13 @@ use engine::wire::{Checksums, edit, ipv6};
 
 use super::Port;
 use crate::counters::Counters;
-use crate::io::frames::{cuts, fill_checksums};
+use crate::io::frames::{fill_checksums, supports_tso};
 use crate::nic::{Frame, Nic};
 
 impl<N: Nic> Port<N> {
     /// Sends a received frame from the MAC address `source` to the host `to`, which need not be its packet's.
     #[inline(always)]
-    pub fn send_on(
+    pub fn forward(
         &mut self,
         now_us: u64,
         mut frame: N::Frame,
@@ -24,7 +24,7 @@ impl<N: Nic> Port<N> {
         counters: &mut Counters,
     ) {
         frame.bytes_mut()[6..12].copy_from_slice(&source.0);
-        if frame.is_unfinished() || self.exceeds_mtu(&frame) {
+        if frame.needs_offload() || self.exceeds_mtu(&frame) {
             return self.finish(now_us, frame, source, to, counters);
         }
         frame.reuse();
@@ -48,7 +48,7 @@ impl<N: Nic> Port<N> {
         counters: &mut Counters,
     ) {
         // New checksums must not hide damage.
-        let checks = if frame.is_unfinished() { Checksums::Trusted } else { Checksums::Verify };
+        let checks = if frame.needs_offload() { Checksums::Trusted } else { Checksums::Verify };
         let Some((ip_len, headers_len, len)) =
             layout(&frame.bytes()[ethernet::HEADER_LEN..], checks)
         else {
@@ -56,8 +56,9 @@ impl<N: Nic> Port<N> {
             return;
         };
         let offloads = self.nic.offloads().for_ip_header(ip_len);
-        let (payload_len, most) = ((len - headers_len) as u16, self.nic.mtu() - headers_len as u16);
-        let mss = frame.rx_mss().map_or(most, |mss| mss.clamp(1, most));
+        let (payload_len, max_mss) =
+            ((len - headers_len) as u16, self.nic.mtu() - headers_len as u16);
+        let mss = frame.rx_mss().map_or(max_mss, |mss| mss.clamp(1, max_mss));
         let mss = Some(mss).filter(|mss| payload_len > *mss);
         frame.reuse();
         frame.truncate(ethernet::HEADER_LEN + len);
@@ -65,7 +66,7 @@ impl<N: Nic> Port<N> {
         edit::clear_checksums(header, ip_len);
         // Not every card leaves CWR to the first segment.
         let has_cwr = edit::flags(header, ip_len).contains(Flags::CWR);
-        if let Some(mss) = mss.filter(|mss| has_cwr || !cuts(offloads, *mss)) {
+        if let Some(mss) = mss.filter(|mss| has_cwr || !supports_tso(offloads, *mss)) {
             let (ip_header_len, payload) = (ip_len as u8, &[&*payload]);
             let packet = Outgoing {
                 remote: to,
@@ -78,8 +79,8 @@ impl<N: Nic> Port<N> {
             };
             return packet.cut(mss, |segment| self.send_segment(now_us, segment, source, counters));
         }
-        if let Some(work) = fill_checksums(header, ip_len, &[payload], offloads, mss) {
-            frame.request_tx_checksum(work);
+        if let Some(offload) = fill_checksums(header, ip_len, &[payload], offloads, mss) {
+            frame.request_tx_checksum(offload);
         }
         counters.long_segments += u64::from(mss.is_some());
         self.send_ip(now_us, frame, to, counters);

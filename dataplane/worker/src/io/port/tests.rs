@@ -40,7 +40,7 @@ fn port() -> (Port<MemoryNic>, Wire) {
 }
 
 /// The targets of what was asked for by ARP; the queue is empty after that.
-fn asked_for(port: &mut Port<MemoryNic>) -> Vec<Addr> {
+fn arp_targets(port: &mut Port<MemoryNic>) -> Vec<Addr> {
     let frames = port.burst.drain(..);
     let packets = frames.map(|frame| {
         arp::Packet::parse(&frame.bytes()[ethernet::HEADER_LEN..]).expect("it is ARP")
@@ -65,7 +65,7 @@ fn send(port: &mut Port<MemoryNic>, source: [u8; 4], protocol: u8, to: Addr) {
 }
 
 #[test]
-fn what_speaks_for_the_service_is_known_by_its_address() {
+fn service_frames_are_identified_by_source_address() {
     let vip_v6: Addr = "fd77::64".parse().unwrap();
     let vips = [Addr::from_ipv4_octets(VIP), vip_v6];
     let framed = |ethertype, packet: &[u8]| {
@@ -74,7 +74,7 @@ fn what_speaks_for_the_service_is_known_by_its_address() {
     };
     let announced = |ip: [u8; 4]| {
         let packet = arp::Packet::announcement(OWN, ip.into()).to_bytes();
-        is_of(&vips, &framed(ethernet::ETHERTYPE_ARP, &packet))
+        is_from_vip(&vips, &framed(ethernet::ETHERTYPE_ARP, &packet))
     };
     assert!(announced(VIP) && !announced(NODE));
     let advert = |target: &str| {
@@ -82,37 +82,37 @@ fn what_speaks_for_the_service_is_known_by_its_address() {
         let (target_mac, solicited, replaces) = (Some(OWN), false, true);
         let advert = ndp::Advertisement { target, target_mac, solicited, replaces };
         let packet = advert.to_bytes(ipv6::ALL_NODES);
-        is_of(&vips, &framed(ethernet::ETHERTYPE_IPV6, &packet))
+        is_from_vip(&vips, &framed(ethernet::ETHERTYPE_IPV6, &packet))
     };
     assert!(advert("fd77::64") && !advert("fd77::1"));
-    assert!(!is_of(&vips, &framed(ethernet::ETHERTYPE_IPV6, &[0x60; 20])));
+    assert!(!is_from_vip(&vips, &framed(ethernet::ETHERTYPE_IPV6, &[0x60; 20])));
 }
 
 #[test]
-fn silent_node_asks_for_nobody_but_its_peers() {
+fn silenced_node_resolves_only_its_peers() {
     for (silent, expected) in [(false, vec![CLIENT, PEER]), (true, vec![PEER])] {
         let (mut port, _wire) = port();
         wait_for(&mut port, VIP, CLIENT);
         wait_for(&mut port, NODE, PEER);
-        assert_eq!(asked_for(&mut port), [CLIENT, PEER]);
-        port.poll_neighbours(10_000, silent, &mut Counters::default());
-        assert_eq!(asked_for(&mut port), expected);
+        assert_eq!(arp_targets(&mut port), [CLIENT, PEER]);
+        port.poll_neighbors(10_000, silent, &mut Counters::default());
+        assert_eq!(arp_targets(&mut port), expected);
     }
 }
 
 #[test]
-fn who_was_seen_is_asked_for_if_it_can_hear_that() {
+fn observed_sender_is_verified_only_if_on_link() {
     let (mut port, _wire) = port();
     let far = Addr::from_ipv4_octets([192, 0, 2, 9]);
     for (now_us, sender) in [(1, far), (1_000_000, CLIENT)] {
-        port.see(now_us, sender, Mac([2, 0, 0, 0, 0, 9]), &mut Counters::default());
+        port.observe(now_us, sender, Mac([2, 0, 0, 0, 0, 9]), &mut Counters::default());
     }
-    assert_eq!(asked_for(&mut port), [CLIENT]);
-    assert!(port.way_to(far).is_some());
+    assert_eq!(arp_targets(&mut port), [CLIENT]);
+    assert!(port.next_hop_mac(far).is_some());
 }
 
 #[test]
-fn server_is_told_where_the_service_is_before_it_gets_what_waited() {
+fn backend_learns_the_vip_before_queued_packets_are_sent() {
     let (mut port, _wire) = port();
     port.local.vmac = Mac([2, 0, 0, 0, 0, 0x64]);
     for source in [NODE, VIP] {
@@ -123,20 +123,20 @@ fn server_is_told_where_the_service_is_before_it_gets_what_waited() {
         let advert = arp::Packet::parse(&first.bytes()[ethernet::HEADER_LEN..]).ok();
         let named = advert.map(|packet| (packet.sender_ip, packet.sender_mac));
         assert_eq!(named, (source == VIP).then_some((VIP.into(), port.local.vmac)));
-        port.neighbours = Neighbours::default();
+        port.neighbors = Neighbors::default();
         port.last = None;
     }
 }
 
 #[test]
-fn what_waits_for_a_neighbour_is_forgotten_with_the_rest() {
+fn frames_awaiting_resolution_are_dropped_on_role_change() {
     let (mut port, _wire) = port();
     wait_for(&mut port, VIP, CLIENT);
     wait_for(&mut port, NODE, CLIENT);
     send(&mut port, NODE, ipv4::PROTOCOL_TCP, CLIENT);
     port.burst.clear();
     let mut counters = Counters::default();
-    port.forget_service(None, &mut counters);
+    port.drop_service_frames(None, &mut counters);
     assert_eq!(counters.drop_role_ended, 2);
     port.learn(1, CLIENT, Mac([2, 0, 0, 0, 0, 9]), &mut Counters::default());
     let sources: Vec<_> = port.burst.iter().map(|frame| frame.bytes()[26..30].to_vec()).collect();
@@ -158,7 +158,7 @@ fn received(from: Addr, payload: &[u8]) -> MemoryFrame {
 fn forwarded(port: &mut Port<MemoryNic>, frame: MemoryFrame) -> (Vec<MemoryFrame>, Counters) {
     let mut counters = Counters::default();
     port.learn(0, CLIENT, Mac([2, 0, 0, 0, 0, 9]), &mut counters);
-    port.send_on(0, frame, OWN, CLIENT, &mut counters);
+    port.forward(0, frame, OWN, CLIENT, &mut counters);
     (port.burst.drain(..).collect(), counters)
 }
 
@@ -168,7 +168,7 @@ fn verified_payload(frame: &MemoryFrame) -> &[u8] {
 }
 
 #[test]
-fn jumbo_frame_is_split_unless_it_is_damaged() {
+fn jumbo_frame_is_split_unless_corrupted() {
     let (mut port, _wire) = port();
     let data: Vec<u8> = (0..5000).map(|at| at as u8).collect();
     let (frames, _) = forwarded(&mut port, received(CLIENT, &data));
@@ -183,7 +183,7 @@ fn jumbo_frame_is_split_unless_it_is_damaged() {
 
 /// `ena` refuses an IPv6 frame that requests a checksum or segmentation.
 #[test]
-fn nic_with_offloads_for_ipv4_only_gets_finished_ipv6_frames() {
+fn ipv6_frames_skip_offloads_on_an_ipv4_only_nic() {
     let (mut port, _wire) = port();
     port.nic.offloads =
         Offloads { tx_ipv4_checksum: true, tx_tcp_checksum: true, tso: true, ipv4_only: true };
@@ -195,9 +195,13 @@ fn nic_with_offloads_for_ipv4_only_gets_finished_ipv6_frames() {
     let (frames, _) = forwarded(&mut port, merged("fd77::9".parse().unwrap()));
     assert_eq!(frames.len(), 3);
     assert!(
-        frames.iter().all(|frame| frame.work.is_none() && verified_payload(frame) == [7; 1000])
+        frames
+            .iter()
+            .all(|frame| frame.tx_request.is_none() && verified_payload(frame) == [7; 1000])
     );
 
     let (frames, _) = forwarded(&mut port, merged(CLIENT));
-    assert!(matches!(&frames[..], [one] if one.work.is_some_and(|work| work.mss == Some(1000))));
+    assert!(
+        matches!(&frames[..], [one] if one.tx_request.is_some_and(|work| work.mss == Some(1000)))
+    );
 }

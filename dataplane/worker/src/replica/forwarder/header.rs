@@ -26,7 +26,7 @@ pub(super) enum Header {
 }
 
 /// Classifies a segment, and translates its ACK to the client's numbers.
-pub(super) fn screen(segment: &mut Observed, connection: &Forwarded, uploaded: u64) -> Header {
+pub(super) fn classify(segment: &mut Observed, connection: &Forwarded, uploaded: u64) -> Header {
     let (first, flags) = (connection.first_byte(), segment.flags);
     let is_pending = connection.introduced_at().is_some();
     if segment.from == BACKEND {

@@ -6,7 +6,7 @@ use engine::shard::{ForwardChange, Forwarded, NO_SLOT, ServerOrder};
 use engine::wire::ethernet::{self, Mac};
 
 use super::packets::Sender;
-use super::tracker::{NOTICES_PER_LOOP, Notice, SynPacket};
+use super::tracker::{NOTICES_PER_ITERATION, Notice, SynPacket};
 use crate::clock::NS_PER_US;
 use crate::io::Io;
 use crate::nic::{BURST, Frame, Nic};
@@ -16,12 +16,12 @@ use crate::replica::shards::{Slot, Waiting};
 use crate::replica::step::Now;
 
 /// Loops between two scans of the connections' timers.
-const SCAN_LOOPS: u64 = 64;
+const SCAN_ITERATIONS: u64 = 64;
 
 impl<N: Nic> Replica<N> {
     /// Handles some of the notices that are due. Returns whether more are.
-    pub(in crate::replica) fn notify_forwarded(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
-        let (mut budget, from) = (0..NOTICES_PER_LOOP, self.presence.source);
+    pub(in crate::replica) fn handle_notices(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
+        let (mut budget, from) = (0..NOTICES_PER_ITERATION, self.ownership.source);
         for slot in &mut self.shards.slots {
             while slot.tracker.has_notices() {
                 // Probes for many connections must not crowd the clients' packets out of the port.
@@ -29,7 +29,7 @@ impl<N: Nic> Replica<N> {
                     return true;
                 }
                 let Some((id, notice)) = slot.tracker.next_notice() else { break };
-                slot.notify(now_us, from, id, notice, io);
+                slot.handle_notice(now_us, from, id, notice, io);
             }
         }
         false
@@ -37,25 +37,25 @@ impl<N: Nic> Replica<N> {
 
     /// Logs what has changed about forwarded connections. Returns whether something has to wait for room.
     pub(in crate::replica) fn log_forward_changes(&mut self, now: Now, io: &mut Io<N>) -> bool {
-        let scans = io.counters.loops.is_multiple_of(SCAN_LOOPS);
+        let should_scan = io.counters.loops.is_multiple_of(SCAN_ITERATIONS);
         let mut blocked = false;
-        for place in 0..self.shards.slots.len() {
-            let slot = &mut self.shards.slots[place];
+        for index in 0..self.shards.slots.len() {
+            let slot = &mut self.shards.slots[index];
             if !slot.shard.has_forwarded() {
                 continue;
             }
-            slot.tracker.look(now.local_us, &slot.shard, scans);
-            let reported = self.log_reports(place, now, io);
+            slot.tracker.poll(now.local_us, &slot.shard, should_scan);
+            let reported = self.log_reports(index, now, io);
             blocked |= !reported;
-            if reported && !self.shards.slots[place].tracker.changes.is_empty() {
-                blocked |= !self.log_some_changes(place, now, io);
+            if reported && !self.shards.slots[index].tracker.changes.is_empty() {
+                blocked |= !self.log_shard_changes(index, now, io);
             }
         }
         blocked
     }
 
-    fn log_some_changes(&mut self, place: usize, now: Now, io: &mut Io<N>) -> bool {
-        let Slot { shard, tracker, .. } = &self.shards.slots[place];
+    fn log_shard_changes(&mut self, index: usize, now: Now, io: &mut Io<N>) -> bool {
+        let Slot { shard, tracker, .. } = &self.shards.slots[index];
         let changes = tracker.changes.clone();
         // The step removes those that find no backend, and their clients need a RST.
         let mut opening: ArrayVec<(u32, Forwarded), MAX_CHANGES> = ArrayVec::new();
@@ -69,15 +69,15 @@ impl<N: Nic> Replica<N> {
                 opening.extend(shard.forwarded(id).map(|connection| (id, *connection)));
             }
         }
-        if !self.log_and_step(place, now, Input::ForwardChanges(&changes), io) {
+        if !self.log_and_step(index, now, Input::ForwardChanges(&changes), io) {
             return false;
         }
         let (slot, now_us, from) =
-            (&mut self.shards.slots[place], now.local_us, self.presence.source);
+            (&mut self.shards.slots[index], now.local_us, self.ownership.source);
         slot.tracker.changes.clear();
         for (id, connection) in &opening {
             if slot.shard.forwarded(*id).is_some() {
-                slot.notify(now_us, from, *id, Notice::Syn, io);
+                slot.handle_notice(now_us, from, *id, Notice::Syn, io);
             } else {
                 slot.tracker.drop_connection(*id);
                 Sender { now_us, from, connection, io }.refuse();
@@ -93,7 +93,7 @@ impl<N: Nic> Replica<N> {
 }
 
 impl<F: Frame> Slot<F> {
-    fn notify<N: Nic<Frame = F>>(
+    fn handle_notice<N: Nic<Frame = F>>(
         &mut self,
         now_us: u64,
         from: Mac,
@@ -111,13 +111,13 @@ impl<F: Frame> Slot<F> {
                 }
             }
             Notice::Abort => {
-                self.reset_ends(id, now_us, from, io);
+                self.reset_endpoints(id, now_us, from, io);
                 let was_open = self.tracker.time_out(now_us, id, connection, &self.shard);
                 io.counters.forwarded_silent += u64::from(was_open);
             }
-            Notice::Expire => drop(self.tracker.report(id, ForwardChange::Ended)),
+            Notice::Expire => drop(self.tracker.queue_change(id, ForwardChange::Ended)),
             Notice::Syn => {
-                if let Some(syn) = self.tracker.repeat_syn(now_us, id, &self.shard) {
+                if let Some(syn) = self.tracker.retransmit_syn(now_us, id, &self.shard) {
                     self.queue_syn(now_us, &syn, io);
                 }
             }
@@ -133,7 +133,7 @@ impl<F: Frame> Slot<F> {
         // An empty Ethernet header keeps the node from learning the client's MAC address from it.
         let is_queued = frame.append(&[0; ethernet::HEADER_LEN])
             && frame.append(syn)
-            && self.wait(Waiting { frame, slot: NO_SLOT }, now_us * NS_PER_US);
+            && self.enqueue(Waiting { frame, slot: NO_SLOT }, now_us * NS_PER_US);
         io.counters.drop_back_pressure += u64::from(!is_queued);
     }
 
@@ -141,20 +141,20 @@ impl<F: Frame> Slot<F> {
     #[cold]
     pub(in crate::replica) fn reset_forwarded<N: Nic>(
         &mut self,
-        order: &ServerOrder,
+        command: &ServerOrder,
         now_us: u64,
         from: Mac,
         io: &mut Io<N>,
     ) {
         for id in 0..self.shard.forwarded_places().0 as u32 {
-            if self.shard.is_forwarded_to(id, order) {
-                self.reset_ends(id, now_us, from, io);
+            if self.shard.is_forwarded_to(id, command) {
+                self.reset_endpoints(id, now_us, from, io);
                 self.tracker.drop_connection(id);
             }
         }
     }
 
-    fn reset_ends<N: Nic>(&self, id: u32, now_us: u64, from: Mac, io: &mut Io<N>) {
+    fn reset_endpoints<N: Nic>(&self, id: u32, now_us: u64, from: Mac, io: &mut Io<N>) {
         let Some(connection) = self.shard.forwarded(id) else { return };
         let mut sender = Sender { now_us, from, connection, io };
         for (side, (seq, probe)) in self.tracker.abort(id, connection).into_iter().enumerate() {

@@ -13,7 +13,7 @@ use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader, ip_header_le
 use engine::wire::tcp::{Flags, Options, Timestamps};
 use engine::wire::{Checksums, ethernet};
 
-use super::tracker::{CLIENT, Fate, Probe};
+use super::tracker::{CLIENT, Disposition, Probe};
 use crate::io::{Io, Ports};
 use crate::nic::{Frame, Nic};
 
@@ -56,19 +56,19 @@ impl<N: Nic> Sender<'_, N> {
         flags: Flags,
         timestamps: Option<Timestamps>,
     ) {
-        let Forwarded { client, server, .. } = *self.connection;
+        let Forwarded { client, server: backend, .. } = *self.connection;
         let (flow, to) = match side {
             CLIENT => (client, client.remote.addr),
-            _ => (self.connection.ends_at_server(), server.remote.addr),
+            _ => (self.connection.ends_at_server(), backend.remote.addr),
         };
         let options = Options { timestamps, ..Options::default() };
         let header = SegmentHeader { flow, seq, ack, flags, window: u16::MAX, options };
-        send_own(self.now_us, self.from, &header, &[], to, self.io);
+        send_generated(self.now_us, self.from, &header, &[], to, self.io);
     }
 }
 
 /// Sends a segment of our own.
-fn send_own<N: Nic>(
+fn send_generated<N: Nic>(
     now_us: u64,
     from: Mac,
     header: &SegmentHeader,
@@ -99,17 +99,17 @@ pub(super) fn forward<N: Nic>(
     from: Mac,
     mut frame: N::Frame,
     ip_len: usize,
-    ends: &Flow,
+    flow: &Flow,
     io: &mut Io<N>,
 ) {
     let Io { ports: Ports { lan, .. }, counters, .. } = io;
     let packet = frame.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
-    if !readdress(packet, ip_len, ends) {
+    if !readdress(packet, ip_len, flow) {
         counters.drop_hops += 1;
         return;
     }
     counters.forwarded += 1;
-    lan.send_on(now_us, frame, from, ends.remote.addr, counters);
+    lan.forward(now_us, frame, from, flow.remote.addr, counters);
 }
 
 /// Sends a direct connection's packet unchanged to the host with the address `to`.
@@ -123,22 +123,22 @@ pub(super) fn forward_unchanged<N: Nic>(
 ) {
     let Io { ports: Ports { lan, .. }, counters, .. } = io;
     counters.forwarded += 1;
-    lan.send_on(now_us, frame, from, to, counters);
+    lan.forward(now_us, frame, from, to, counters);
 }
 
 /// Forwards a packet while the backend may lack the PROXY header.
 #[cold]
-pub(super) fn introduce<N: Nic>(
+pub(super) fn forward_with_header<N: Nic>(
     now_us: u64,
     from: Mac,
     mut frame: N::Frame,
     ip_len: usize,
     connection: &Forwarded,
-    fate: Fate,
+    disposition: Disposition,
     io: &mut Io<N>,
 ) {
     let first_byte = connection.first_byte();
-    if fate == Fate::ForwardWithFirstByteAcked {
+    if disposition == Disposition::ForwardWithFirstByteAcked {
         let tcp = frame.bytes_mut().get_mut(ethernet::HEADER_LEN + ip_len..);
         tcp.into_iter().for_each(|tcp| acknowledge(tcp, first_byte));
         return forward(now_us, from, frame, ip_len, &connection.client, io);
@@ -147,7 +147,7 @@ pub(super) fn introduce<N: Nic>(
     if let Ok(segment) = Segment::parse(packet, Checksums::Trusted) {
         let header = connection.header();
         let timestamps = segment.options.timestamps;
-        let first = SegmentHeader {
+        let header_segment = SegmentHeader {
             flow: connection.server,
             seq: first_byte - header.len() as u32,
             ack: segment.ack,
@@ -155,7 +155,7 @@ pub(super) fn introduce<N: Nic>(
             window: segment.window,
             options: Options { timestamps, ..Options::default() },
         };
-        send_own(now_us, from, &first, &header, connection.server.remote.addr, io);
+        send_generated(now_us, from, &header_segment, &header, connection.server.remote.addr, io);
     }
     forward(now_us, from, frame, ip_len, &connection.server, io);
 }
@@ -167,17 +167,17 @@ pub(super) fn forward_error<N: Nic>(
     from: Mac,
     mut frame: N::Frame,
     packet: Range<usize>,
-    ends: &Flow,
+    flow: &Flow,
     io: &mut Io<N>,
 ) {
     let Io { ports: Ports { lan, .. }, counters, limits, .. } = io;
     let bytes = &mut frame.bytes_mut()[packet];
-    if !limits.icmp_errors.allows(now_us) || readdress_error(bytes, ends).is_none() {
+    if !limits.icmp_errors.allows(now_us) || readdress_error(bytes, flow).is_none() {
         counters.drop_icmp_error += 1;
         return;
     }
     counters.icmp_errors += 1;
-    lan.send_on(now_us, frame, from, ends.remote.addr, counters);
+    lan.forward(now_us, frame, from, flow.remote.addr, counters);
 }
 
 /// Passes a direct backend the ICMP error about its packet, which the router sent to the service address.

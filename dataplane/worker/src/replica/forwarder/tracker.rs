@@ -23,26 +23,26 @@ use engine::wire::segment::Segment;
 
 use super::super::input::MAX_CHANGES;
 use super::header::{self, Header};
-use opening::Copies;
+use opening::SynCopies;
 pub(super) use opening::SynPacket;
-use probes::{MADE_UP, QUICK_PROBES, QUICK_US};
 pub(super) use probes::{Notice, Probe};
+use probes::{PLACEHOLDER, QUICK_INTERVAL_US, QUICK_PROBES};
 use state::{Action, Event, State};
 pub(super) use track::{BACKEND, CLIENT, Observed, between};
-use track::{Knowledge, Tick, Track};
+use track::{Confidence, Tick, Track};
 
 /// How long a closed connection stays, since the last ACK may be lost.
 const LINGER_US: u64 = 1_000_000;
 /// The time between two reports of an active connection.
-const REPORT_US: u64 = 1_000_000;
+const REPORT_INTERVAL_US: u64 = 1_000_000;
 /// Connections in one scan.
-const SCANNED: usize = 256;
+const SCAN_BATCH: usize = 256;
 /// Notices that one loop handles.
-pub(super) const NOTICES_PER_LOOP: usize = 16;
+pub(super) const NOTICES_PER_ITERATION: usize = 16;
 
 /// What becomes of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Disposition {
     Forward,
     /// The PROXY header goes before it.
     ForwardAfterHeader,
@@ -55,14 +55,14 @@ pub(super) enum Fate {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Verdict {
-    pub fate: Fate,
+    pub disposition: Disposition,
     /// The sequence number of a RST that the node sends to the backend.
     pub reset_backend: Option<SeqNumber>,
 }
 
-impl From<Fate> for Verdict {
-    fn from(fate: Fate) -> Verdict {
-        Verdict { fate, reset_backend: None }
+impl From<Disposition> for Verdict {
+    fn from(disposition: Disposition) -> Verdict {
+        Verdict { disposition, reset_backend: None }
     }
 }
 
@@ -73,16 +73,16 @@ pub(crate) struct Tracker {
     tracks: Vec<Track>,
     /// Closed connections, the oldest first.
     lingering: VecDeque<u32>,
-    copies: Copies,
+    copies: SynCopies,
     /// Waits to be logged.
     pub(super) changes: ArrayVec<(u32, ForwardChange), MAX_CHANGES>,
     /// Connections whose periodic report is due.
-    carriers: ArrayVec<u32, MAX_CHANGES>,
-    notices: ArrayVec<(u32, Notice), NOTICES_PER_LOOP>,
+    reports_due: ArrayVec<u32, MAX_CHANGES>,
+    notices: ArrayVec<(u32, Notice), NOTICES_PER_ITERATION>,
     /// The inherited connections that have not been probed yet.
     inherited: Range<usize>,
     /// Where the scan goes on.
-    next: usize,
+    scan_index: usize,
     /// Whether this pass of the scan collects reports, and when the next one does.
     is_reporting: bool,
     next_reports_us: u64,
@@ -93,12 +93,13 @@ impl Tracker {
     pub fn begin(&mut self, now_us: u64, shard_now: Instant, shard: &Shard) {
         let (count, _) = shard.forwarded_places();
         *self = Tracker { inherited: 0..count, ..Tracker::default() };
-        self.make_room(shard);
+        self.reserve(shard);
         for id in 0..count as u32 {
             let track = shard.forwarded(id).map_or_else(Track::default, |connection| {
                 // The connection may have been active for a while after its last report.
-                let idle_us =
-                    shard_now.since_us(shard.forwarded_active_at(id)).saturating_sub(2 * REPORT_US);
+                let idle_us = shard_now
+                    .since_us(shard.forwarded_active_at(id))
+                    .saturating_sub(2 * REPORT_INTERVAL_US);
                 Track::inherited(now_us, idle_us, connection, &shard.forwarded_total(id))
             });
             if track.state == State::Closed {
@@ -109,24 +110,24 @@ impl Tracker {
     }
 
     /// Reserves memory for as many connections as the shard can forward.
-    pub fn make_room(&mut self, shard: &Shard) {
-        let (_, most) = shard.forwarded_places();
-        self.tracks.reserve(most.saturating_sub(self.tracks.len()));
-        self.lingering.reserve(most.saturating_sub(self.lingering.len()));
-        if most > 0 {
+    pub fn reserve(&mut self, shard: &Shard) {
+        let (_, capacity) = shard.forwarded_places();
+        self.tracks.reserve(capacity.saturating_sub(self.tracks.len()));
+        self.lingering.reserve(capacity.saturating_sub(self.lingering.len()));
+        if capacity > 0 {
             self.copies.reserve();
         }
     }
 
     /// Prefetches a connection's state.
     #[inline(always)]
-    pub fn fetch(&self, id: u32, prefetch: impl Fn(*const u8)) {
+    pub fn prefetch(&self, id: u32, prefetch: impl Fn(*const u8)) {
         if let Some(track) = self.tracks.get(id as usize) {
             prefetch(std::ptr::from_ref(track).cast());
         }
     }
 
-    /// Notes a segment that only continues the stream, as nearly all do. Any other needs [`Tracker::note`].
+    /// Notes a segment that only continues the stream, as nearly all do. Any other needs [`Tracker::observe`].
     #[inline(always)]
     pub(super) fn advance(
         &mut self,
@@ -141,7 +142,7 @@ impl Tracker {
 
     /// Notes a segment whose checksums are valid.
     #[inline(never)]
-    pub(super) fn note(
+    pub(super) fn observe(
         &mut self,
         now_us: u64,
         origin: Origin,
@@ -152,66 +153,70 @@ impl Tracker {
         let (Some(connection), Some(track)) =
             (shard.forwarded(id), self.tracks.get_mut(id as usize))
         else {
-            return Fate::Drop.into();
+            return Disposition::Drop.into();
         };
         let mut observed = Observed::of(origin.from_server, segment);
         let uploaded =
             shard.forwarded_total(id).bytes_in.saturating_add_signed(track.bytes[BACKEND]);
-        let header = header::screen(&mut observed, connection, uploaded);
+        let header = header::classify(&mut observed, connection, uploaded);
         // The client of a handshake that is being removed gets a RST, or another connection.
         let is_removed = track.state == State::Vacant && connection.is_half_open();
         if header == Header::Forged || is_removed && (origin.from_server || !segment.flags.syn()) {
-            return Fate::Drop.into();
+            return Disposition::Drop.into();
         }
-        let (before, was_probed) = (track.state, track.ends[observed.from].unanswered);
+        let (before, was_probed) = (track.state, track.endpoints[observed.from].unanswered);
         let event = track.observe(now_us, &observed, connection);
         let (state, action) = before.next(event);
         let mut verdict = Verdict::from(match header {
-            Header::Precedes => Fate::ForwardAfterHeader,
-            Header::Unacknowledged => Fate::ForwardWithFirstByteAcked,
-            Header::Absent | Header::Acknowledged | Header::Forged => Fate::Forward,
+            Header::Precedes => Disposition::ForwardAfterHeader,
+            Header::Unacknowledged => Disposition::ForwardWithFirstByteAcked,
+            Header::Absent | Header::Acknowledged | Header::Forged => Disposition::Forward,
         });
         if segment.flags.rst() {
-            verdict = self.pass_reset(id, &observed, event, connection).unwrap_or(verdict);
+            verdict = self.reset_verdict(id, &observed, event, connection).unwrap_or(verdict);
         }
-        let has_replied = was_probed && !self.tracks[id as usize].ends[observed.from].unanswered;
+        let has_replied =
+            was_probed && !self.tracks[id as usize].endpoints[observed.from].unanswered;
         if has_replied && observed.from == CLIENT && state.is_open() {
             // The client still has this connection, so a SYN that waits for its end was forged or stale.
             self.take_held_syn(id);
         }
-        self.enter(now_us, id, state, connection);
+        self.set_state(now_us, id, state, connection);
         if header == Header::Acknowledged
             && state.is_open()
-            && self.tracks[id as usize].ends[BACKEND].acked == observed.ack
+            && self.tracks[id as usize].endpoints[BACKEND].acked == observed.ack
         {
-            self.report(id, ForwardChange::HeaderTaken);
+            self.queue_change(id, ForwardChange::HeaderTaken);
         }
         match action {
             Action::Forward => {}
-            Action::Drop => return Fate::Drop.into(),
+            Action::Drop => return Disposition::Drop.into(),
             Action::Step if connection.is_direct() && state != State::Vacant => {
-                return self.note_repeated_direct_syn(now_us, id, shard).into();
+                return self.on_direct_syn_retransmit(now_us, id, shard).into();
             }
-            Action::Step => return Fate::Step.into(),
+            Action::Step => return Disposition::Step.into(),
             Action::Replace => return self.replace(id).into(),
             Action::Challenge => return self.challenge(now_us, id, segment, connection).into(),
             // A RST in reply to a probe must not cause more of them.
             Action::Verify if was_probed => {}
-            Action::Verify => self.doubt(now_us, id),
+            Action::Verify => self.start_verification(now_us, id),
             Action::NextBackend => {
-                self.note_refusal(now_us, id, shard);
-                return Fate::Drop.into();
+                self.on_refusal(now_us, id, shard);
+                return Disposition::Drop.into();
             }
             Action::ClearPort => {
-                self.note_port_in_use(id);
-                return Verdict { fate: Fate::Drop, reset_backend: Some(segment.ack) };
+                self.on_port_in_use(id);
+                return Verdict {
+                    disposition: Disposition::Drop,
+                    reset_backend: Some(segment.ack),
+                };
             }
         }
         verdict
     }
 
     /// The verdict on a RST whose sequence number would not suit the other end.
-    fn pass_reset(
+    fn reset_verdict(
         &self,
         id: u32,
         reset: &Observed,
@@ -219,8 +224,8 @@ impl Tracker {
         connection: &Forwarded,
     ) -> Option<Verdict> {
         let track = &self.tracks[id as usize];
-        if reset.seq == MADE_UP {
-            return Some(Fate::Drop.into());
+        if reset.seq == PLACEHOLDER {
+            return Some(Disposition::Drop.into());
         }
         let expected = track.expected_by(BACKEND, connection);
         if reset.from != CLIENT || event != Event::Reset || expected == Some(reset.seq) {
@@ -229,21 +234,21 @@ impl Tracker {
         Some(match connection.is_direct() {
             // It replies to a probe. The backend of a client that has closed needs no RST.
             true => Verdict {
-                fate: Fate::Drop,
+                disposition: Disposition::Drop,
                 reset_backend: expected.filter(|_| track.state != State::HalfClosed),
             },
             // The backend may lack the PROXY header.
-            false => Verdict { fate: Fate::Forward, reset_backend: expected },
+            false => Verdict { disposition: Disposition::Forward, reset_backend: expected },
         })
     }
 
     /// Moves a connection to a state, and logs what the shard does not know of that.
-    fn enter(&mut self, now_us: u64, id: u32, state: State, connection: &Forwarded) {
+    fn set_state(&mut self, now_us: u64, id: u32, state: State, connection: &Forwarded) {
         let track = &mut self.tracks[id as usize];
         let before = std::mem::replace(&mut track.state, state);
         if before.is_handshake() && state.is_open() {
             // The first doubt is resolved at once.
-            (track.probed, track.probes) = (Tick::ago(now_us, 2 * QUICK_US), 0);
+            (track.probed, track.probes) = (Tick::ago(now_us, 2 * QUICK_INTERVAL_US), 0);
         }
         let may_be_last_fin = track.inherited && state == State::HalfClosed && before != state;
         let is_logged = !connection.is_half_open() && connection.introduced_at().is_none();
@@ -256,7 +261,7 @@ impl Tracker {
             return self.close(now_us, id, before, connection);
         }
         if may_be_last_fin && !connection.is_direct() {
-            self.doubt(now_us, id);
+            self.start_verification(now_us, id);
         }
         self.report_state(id, connection);
     }
@@ -266,32 +271,32 @@ impl Tracker {
         let state = self.tracks[id as usize].state;
         if state.is_open()
             && connection.is_half_open()
-            && !self.report(id, ForwardChange::Established)
+            && !self.queue_change(id, ForwardChange::Established)
         {
             return;
         }
         // A direct backend's FIN is invisible, so the connection stops counting at the client's, as in IPVS.
         if state == State::HalfClosed && connection.is_direct() && !connection.is_closed() {
-            self.report(id, ForwardChange::Closed);
+            self.queue_change(id, ForwardChange::Closed);
         }
     }
 
     fn close(&mut self, now_us: u64, id: u32, before: State, connection: &Forwarded) {
         self.tracks[id as usize].probed = Tick::at(now_us);
         let is_abandoned = before.is_handshake() && connection.is_direct();
-        if (is_abandoned || self.holds_syn(id)) && self.report(id, ForwardChange::Ended) {
+        if (is_abandoned || self.holds_syn(id)) && self.queue_change(id, ForwardChange::Ended) {
             return;
         }
         // Without room in the log, its removal closes it.
-        self.report(id, ForwardChange::Closed);
+        self.queue_change(id, ForwardChange::Closed);
         self.lingering.push_back(id);
     }
 
     /// Removes a connection before the step that gets a new SYN from its port.
-    fn replace(&mut self, id: u32) -> Fate {
+    fn replace(&mut self, id: u32) -> Disposition {
         self.take_held_syn(id);
-        self.report(id, ForwardChange::Ended);
-        Fate::Step
+        self.queue_change(id, ForwardChange::Ended);
+        Disposition::Step
     }
 
     /// A SYN has come from the port of a connection that both ends may still have.
@@ -301,7 +306,7 @@ impl Tracker {
         id: u32,
         syn: &Segment<'_>,
         connection: &Forwarded,
-    ) -> Fate {
+    ) -> Disposition {
         let track = &mut self.tracks[id as usize];
         let is_released = connection.is_direct() && track.state == State::HalfClosed;
         if is_released && track.backend_seems_closed() {
@@ -314,24 +319,30 @@ impl Tracker {
             }
             if connection.is_direct() {
                 // The backend can tell, and the client's next segment shows its decision.
-                (track.knowledge, track.inherited, track.fast) =
-                    (Knowledge::Learning, false, false);
-                return Fate::Forward;
+                (track.confidence, track.inherited, track.fast) =
+                    (Confidence::Learning, false, false);
+                return Disposition::Forward;
             }
         }
         self.hold_syn(now_us, id, syn);
-        self.doubt(now_us, id);
-        Fate::Drop
+        self.start_verification(now_us, id);
+        Disposition::Drop
     }
 
-    fn doubt(&mut self, now_us: u64, id: u32) {
-        if self.tracks[id as usize].doubt(now_us) {
-            self.notify(id, Notice::QuickProbe);
+    fn start_verification(&mut self, now_us: u64, id: u32) {
+        if self.tracks[id as usize].start_quick_probes(now_us) {
+            self.queue_notice(id, Notice::QuickProbe);
         }
     }
 
     /// Notes an ICMP error about a packet to a backend. Returns whether it was the backend's reply to a SYN.
-    pub fn note_error(&mut self, now_us: u64, id: u32, error: &IcmpError, shard: &Shard) -> bool {
+    pub fn observe_error(
+        &mut self,
+        now_us: u64,
+        id: u32,
+        error: &IcmpError,
+        shard: &Shard,
+    ) -> bool {
         let (Some(connection), Some(track)) =
             (shard.forwarded(id), self.tracks.get_mut(id as usize))
         else {
@@ -345,13 +356,13 @@ impl Tracker {
         }
         if let (state, Action::NextBackend) = track.state.next(Event::Refusal) {
             track.state = state;
-            self.note_refusal(now_us, id, shard);
+            self.on_refusal(now_us, id, shard);
         }
         true
     }
 
     /// Queues a change for the log. Returns false if there is no room.
-    pub fn report(&mut self, id: u32, change: ForwardChange) -> bool {
+    pub fn queue_change(&mut self, id: u32, change: ForwardChange) -> bool {
         let is_queued =
             self.changes.contains(&(id, change)) || self.changes.try_push((id, change)).is_ok();
         if is_queued && matches!(change, ForwardChange::Ended | ForwardChange::Unanswered) {
@@ -368,7 +379,7 @@ impl Tracker {
     }
 
     /// Queues a notice. Without room, its timer finds it again.
-    fn notify(&mut self, id: u32, notice: Notice) {
+    fn queue_notice(&mut self, id: u32, notice: Notice) {
         if !self.notices.contains(&(id, notice)) {
             let _full = self.notices.try_push((id, notice));
         }
@@ -379,7 +390,7 @@ impl Tracker {
             (track.state, track.fast) = (State::Vacant, false);
         }
         self.notices.retain(|(other, _)| *other != id);
-        self.carriers.retain(|other| *other != id);
+        self.reports_due.retain(|other| *other != id);
     }
 
     /// The shard has removed a connection by itself. Queued changes must not apply to the next one with its number.
@@ -388,47 +399,47 @@ impl Tracker {
         self.changes.retain(|(other, _)| *other != id);
     }
 
-    /// Runs the timers. `scans`: also those of the next part of the table.
-    pub fn look(&mut self, now_us: u64, shard: &Shard, scans: bool) {
+    /// Runs the timers. `should_scan`: also those of the next part of the table.
+    pub fn poll(&mut self, now_us: u64, shard: &Shard, should_scan: bool) {
         while let Some(&id) = self.lingering.front() {
             let track = &self.tracks[id as usize];
             if track.state == State::Closed {
-                let stays = track.probed.age_us(now_us) < LINGER_US
+                let lingers = track.probed.age_us(now_us) < LINGER_US
                     && self.lingering.len() <= shard.most_closed();
-                if stays || !self.report(id, ForwardChange::Ended) {
+                if lingers || !self.queue_change(id, ForwardChange::Ended) {
                     break;
                 }
             }
             self.lingering.pop_front();
         }
-        self.look_at_copies(now_us, shard);
-        if scans && self.inherited.is_empty() {
+        self.poll_syn_copies(now_us, shard);
+        if should_scan && self.inherited.is_empty() {
             self.scan(now_us, shard);
         }
     }
 
     fn scan(&mut self, now_us: u64, shard: &Shard) {
-        for _ in 0..SCANNED.min(self.tracks.len()) {
-            if self.notices.is_full() || self.carriers.is_full() {
+        for _ in 0..SCAN_BATCH.min(self.tracks.len()) {
+            if self.notices.is_full() || self.reports_due.is_full() {
                 return;
             }
-            self.next = (self.next + 1) % self.tracks.len();
-            if self.next == 0 {
+            self.scan_index = (self.scan_index + 1) % self.tracks.len();
+            if self.scan_index == 0 {
                 self.is_reporting = now_us >= self.next_reports_us;
                 if self.is_reporting {
-                    self.next_reports_us = now_us + REPORT_US;
+                    self.next_reports_us = now_us + REPORT_INTERVAL_US;
                 }
             }
-            let (id, track) = (self.next as u32, &self.tracks[self.next]);
+            let (id, track) = (self.scan_index as u32, &self.tracks[self.scan_index]);
             if track.state == State::Vacant {
                 continue;
             }
-            if self.is_reporting && track.has_news() && !self.carriers.contains(&id) {
-                self.carriers.push(id);
+            if self.is_reporting && track.has_unreported() && !self.reports_due.contains(&id) {
+                self.reports_due.push(id);
             }
             let (due, may_lag) = (track.due(now_us, id, shard), self.is_reporting && !track.fast);
             if let Some(notice) = due {
-                self.notify(id, notice);
+                self.queue_notice(id, notice);
             }
             if may_lag && let Some(connection) = shard.forwarded(id) {
                 self.report_state(id, connection);
@@ -446,7 +457,8 @@ impl Tracker {
     pub(super) fn next_notice(&mut self) -> Option<(u32, Notice)> {
         let is_unprobed = |id: &usize| {
             let track = &self.tracks[*id];
-            track.quick == QUICK_PROBES && !matches!(track.state, State::Vacant | State::Closed)
+            track.quick_left == QUICK_PROBES
+                && !matches!(track.state, State::Vacant | State::Closed)
         };
         self.notices
             .pop()
@@ -501,8 +513,8 @@ impl Tracker {
     ) -> bool {
         let is_open = !connection.is_closed();
         if is_open {
-            self.tracks[id as usize].blame_silence(now_us, shard.forwarded_patience(id).0);
+            self.tracks[id as usize].record_timeout_reason(now_us, shard.forwarded_patience(id).0);
         }
-        self.report(id, ForwardChange::Ended) && is_open
+        self.queue_change(id, ForwardChange::Ended) && is_open
     }
 }

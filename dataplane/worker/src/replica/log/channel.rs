@@ -3,14 +3,14 @@
 //! A backup's worker takes whole channels, and keeps their shards for good. So the nodes may have
 //! different numbers of workers.
 
-use replication::tail::{Gathering, Giving};
+use replication::tail::{TailReceiver, TailSender};
 use replication::{
     Incarnation, Link, PeerIndex, PeerLog, Progress, Protection, ReceivedLog, Session,
     SessionConfig, Tail,
 };
 
-use crate::board::worker_of_channel;
 use crate::config::{ConfirmLimits, WorkerConfig};
+use crate::mailbox::worker_of_channel;
 
 #[derive(Debug)]
 pub(crate) struct Channel {
@@ -23,7 +23,7 @@ pub(crate) struct Channel {
     pub session: Session,
     pub log: ReceivedLog,
     /// At a primary: what clients are sent waits for this log's confirmation.
-    pub counts: bool,
+    pub required: bool,
     /// At a primary: what of its work is confirmed.
     pub progress: Progress,
     /// At a backup, where packets wait for a majority: what it keeps of the log for others.
@@ -35,39 +35,39 @@ pub(crate) struct Channel {
 /// Both ways of an exchange.
 #[derive(Debug, Default)]
 pub(crate) struct Exchange {
-    pub giving: Giving,
-    pub gathering: Gathering,
+    pub sending: TailSender,
+    pub receiving: TailReceiver,
 }
 
 impl Channel {
     fn new(peer: PeerIndex, number: u16, max_datagram: usize, node: &WorkerConfig) -> Channel {
         let ConfirmLimits { confirm_every_bytes, confirm_delay_us, .. } = node.commit;
-        let usual = SessionConfig::for_datagrams(number, max_datagram);
-        let config = SessionConfig { confirm_every_bytes, confirm_delay_us, ..usual };
+        let defaults = SessionConfig::for_datagrams(number, max_datagram);
+        let config = SessionConfig { confirm_every_bytes, confirm_delay_us, ..defaults };
         // Room for a few of the longest batches, or a slow step would stop the log for good.
-        let least = 4 * config.max_batch_bytes;
-        let log = ReceivedLog::new(node.pending_log_bytes.max(least), config.max_batch_bytes);
+        let min_bytes = 4 * config.max_batch_bytes;
+        let log = ReceivedLog::new(node.pending_log_bytes.max(min_bytes), config.max_batch_bytes);
         let progress = Progress::new(config.window_frames);
         let (link, session) = (Link::default(), Session::new(config));
-        let (tail, exchange) = (Tail::none(), None);
-        Channel { peer, number, link, session, log, counts: false, progress, tail, exchange }
+        let (tail, exchange) = (Tail::disabled(), None);
+        Channel { peer, number, link, session, log, required: false, progress, tail, exchange }
     }
 
     /// Reuses an idle channel if there is one: allocation would delay clients when roles change.
-    fn take(
+    fn acquire(
         idle: &mut Vec<Channel>,
         (peer, number): (PeerIndex, u16),
         node: &WorkerConfig,
         max_datagram: usize,
     ) -> Channel {
         let fits = |channel: &Channel| channel.session.config().max_datagram == max_datagram;
-        let Some(place) = idle.iter().rposition(fits) else {
+        let Some(index) = idle.iter().rposition(fits) else {
             return Channel::new(peer, number, max_datagram, node);
         };
-        let mut channel = idle.swap_remove(place);
+        let mut channel = idle.swap_remove(index);
         channel.peer = peer;
         channel.number = number;
-        channel.session.renumber(number);
+        channel.session.set_channel(number);
         channel
     }
 
@@ -78,19 +78,19 @@ impl Channel {
         self.progress.reset();
         self.tail.begin(None);
         self.exchange = None;
-        self.counts = false;
+        self.required = false;
         idle.push(self);
     }
 
     fn open(mut self, log: &PeerLog, local: Incarnation, protection: &Protection) -> Channel {
         self.link = log.link;
-        self.session.open(log.epoch, local, log.run, protection);
+        self.session.open(log.epoch, local, log.incarnation, protection);
         self
     }
 }
 
 /// What channels are opened with.
-pub(crate) struct Opening<'a> {
+pub(crate) struct ChannelOpener<'a> {
     pub node: &'a WorkerConfig,
     pub protection: &'a Protection,
     /// Those that are not in use.
@@ -101,10 +101,10 @@ pub(crate) struct Opening<'a> {
     pub max_datagram: usize,
 }
 
-impl Opening<'_> {
+impl ChannelOpener<'_> {
     fn channel(&mut self, number: u16) -> Channel {
-        let Opening { node, protection, idle, peer, log, max_datagram } = self;
-        let channel = Channel::take(idle, (*peer, number), node, *max_datagram);
+        let ChannelOpener { node, protection, idle, peer, log, max_datagram } = self;
+        let channel = Channel::acquire(idle, (*peer, number), node, *max_datagram);
         channel.open(log, node.incarnation, protection)
     }
 
@@ -130,11 +130,11 @@ impl Opening<'_> {
 /// The channel at this place, if it is an exchange's, and the one of the log that it is about.
 pub(crate) fn exchange_at(
     channels: &mut [Channel],
-    place: usize,
+    index: usize,
 ) -> Option<(&mut Channel, &mut Channel)> {
-    let number = channels.get(place).filter(|channel| channel.exchange.is_some())?.number;
-    let about = |channel: &Channel| channel.exchange.is_none() && channel.number == number;
-    let followed = channels.iter().position(about)?;
-    let [exchange, followed] = channels.get_disjoint_mut([place, followed]).ok()?;
+    let number = channels.get(index).filter(|channel| channel.exchange.is_some())?.number;
+    let is_followed = |channel: &Channel| channel.exchange.is_none() && channel.number == number;
+    let followed = channels.iter().position(is_followed)?;
+    let [exchange, followed] = channels.get_disjoint_mut([index, followed]).ok()?;
     Some((exchange, followed))
 }

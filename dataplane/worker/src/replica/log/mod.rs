@@ -5,9 +5,9 @@
 //! unconfirmed again on the other link. Datagrams are cut so that every link can carry them.
 
 pub(crate) mod channel;
-mod milestones;
 mod reader;
 pub(super) mod transfer;
+mod watermarks;
 mod writer;
 
 use replication::{
@@ -22,9 +22,9 @@ use crate::io::{Io, Ports};
 use crate::latency::Recorder;
 use crate::nic::Nic;
 
-use self::channel::{Channel, Opening};
-use self::milestones::Milestones;
+use self::channel::{Channel, ChannelOpener};
 use self::transfer::StateTransfer;
+use self::watermarks::Watermarks;
 
 /// Frames of a link's queue that the log leaves to heartbeats: they tell that the link lives.
 const CONTROL_FRAMES: usize = 16;
@@ -40,7 +40,7 @@ pub(crate) struct WorkerLog<P> {
     idle: Vec<Channel>,
     protection: Protection,
     /// Of every datagram that leaves on a session channel in this run.
-    numbers: Nonces,
+    nonces: Nonces,
     pub gate: Gate<P>,
     /// The logs that the channels were opened for.
     logs: PeerLogs,
@@ -48,14 +48,14 @@ pub(crate) struct WorkerLog<P> {
     tails: PeerLogs,
     /// Of this loop, if it logs anything.
     pub lsn: Lsn,
-    pub milestones: Milestones,
+    pub watermarks: Watermarks,
     /// Shards on their way to a node that joins.
     pub transfer: Option<StateTransfer>,
 }
 
 /// Whether these are the same logs, whatever they are used for.
-fn are_same(some: &PeerLogs, others: &PeerLogs) -> bool {
-    some.iter().zip(others).all(|(one, other)| is_same(one.as_ref(), other.as_ref()))
+fn are_same(left: &PeerLogs, right: &PeerLogs) -> bool {
+    left.iter().zip(right).all(|(one, other)| is_same(one.as_ref(), other.as_ref()))
 }
 
 fn is_same(one: Option<&PeerLog>, other: Option<&PeerLog>) -> bool {
@@ -66,8 +66,8 @@ fn is_same(one: Option<&PeerLog>, other: Option<&PeerLog>) -> bool {
 }
 
 /// The log of a node that follows one: there is no more than one.
-pub(crate) fn only(logs: &PeerLogs) -> Option<(PeerIndex, PeerLog)> {
-    PeerIndex::all().find_map(|peer| Some((peer, logs[peer.place()]?)))
+pub(crate) fn followed_log(logs: &PeerLogs) -> Option<(PeerIndex, PeerLog)> {
+    PeerIndex::all().find_map(|peer| Some((peer, logs[peer.as_usize()]?)))
 }
 
 impl<P> WorkerLog<P> {
@@ -77,21 +77,21 @@ impl<P> WorkerLog<P> {
             channels: Vec::new(),
             idle: Vec::new(),
             protection: match node.protection.clone() {
-                Protection::Sealed(keys) => Protection::Sealed(keys.of_group(group)),
-                plain => plain,
+                Protection::Sealed(keys) => Protection::Sealed(keys.for_group(group)),
+                unencrypted => unencrypted,
             },
-            numbers: Nonces::default(),
+            nonces: Nonces::default(),
             gate: Gate::new(config.gate_packets(node), node.commit.waits),
             logs: PeerLogs::default(),
             tails: PeerLogs::default(),
             lsn: Lsn::START.next(),
-            milestones: Milestones::new(config.waits_for_majority()),
+            watermarks: Watermarks::new(config.waits_for_majority()),
             transfer: None,
         }
     }
 
     /// Whether the channels are those of `logs`.
-    pub fn is_of(&self, logs: &PeerLogs) -> bool {
+    pub fn has_logs(&self, logs: &PeerLogs) -> bool {
         are_same(&self.logs, logs)
     }
 
@@ -99,27 +99,28 @@ impl<P> WorkerLog<P> {
     pub fn send<N: Nic>(&mut self, now_us: u64, io: &mut Io<N>) {
         let Io { ports: Ports { links, links_idle, .. }, counters, node, rings, .. } = io;
         for Channel { peer, number, link, session, log, .. } in &mut self.channels {
-            let link = &mut links[link.place()];
+            let link = &mut links[link.index()];
             let port = node.control_port_of(self.group).wrapping_add(1).wrapping_add(*number);
             let to = Destination { peer: *peer, port };
-            session.poll_transmit(now_us, *links_idle, log, &mut self.numbers, &mut |sending| {
-                link.room() > CONTROL_FRAMES && link.send_sealed(now_us, to, sending, counters)
+            session.poll_transmit(now_us, *links_idle, log, &mut self.nonces, &mut |sending| {
+                link.free_space() > CONTROL_FRAMES
+                    && link.send_sealed(now_us, to, sending, counters)
             });
         }
         for port in links {
-            port.poll_neighbours(now_us, false, counters);
+            port.poll_neighbors(now_us, false, counters);
             port.flush(rings);
         }
     }
 
     /// Takes down what is confirmed, and tells the recorder what the logs and the shards got, at `now_ns`.
-    pub fn note(&mut self, now_ns: u64, counters: &Counters, recorder: &mut Recorder) {
+    pub fn record_progress(&mut self, now_ns: u64, counters: &Counters, recorder: &mut Recorder) {
         for Channel { session, progress, .. } in &mut self.channels {
             progress.confirm(session.confirmed());
         }
         // While none counts, the one by which the state is handed over.
         let open = self.gate.mode() == GateMode::Open;
-        let timed = || self.channels.iter().filter(|channel| channel.counts || open);
+        let timed = || self.channels.iter().filter(|channel| channel.required || open);
         let logged = timed().map(|channel| channel.progress.last_closed()).min();
         let confirmed = confirmed_by_all(timed().map(|channel| &channel.progress));
         let segments = counters.segments + counters.segments_applied;
@@ -134,21 +135,21 @@ impl<P> WorkerLog<P> {
                 None => &directive.logs,
                 Some(_) => &directive.majority.tails,
             };
-            let Some(log) = logs[channel.peer.place()] else { continue };
+            let Some(log) = logs[channel.peer.as_usize()] else { continue };
             if log.link != channel.link {
                 channel.link = log.link;
-                channel.session.send_again();
+                channel.session.retransmit_all();
                 counters.logs_moved += 1;
             }
         }
     }
 
     /// Resolves the peers on all links before a log moves. Heartbeats do that only for the lead.
-    pub fn learn_ways<N: Nic>(&self, now_us: u64, io: &mut Io<N>) {
+    pub fn resolve_peers<N: Nic>(&self, now_us: u64, io: &mut Io<N>) {
         let Io { ports: Ports { links, .. }, counters, .. } = io;
         for channel in &self.channels {
-            let Some(port) = links.get_mut(channel.link.other().place()) else { return };
-            if let Some(&peer) = port.net.peers.get(channel.peer.place()) {
+            let Some(port) = links.get_mut(channel.link.other().index()) else { return };
+            if let Some(&peer) = port.net.peers.get(channel.peer.as_usize()) {
                 port.warm_up(now_us, peer, counters);
             }
         }
@@ -157,10 +158,10 @@ impl<P> WorkerLog<P> {
     /// Seals what is sent from now on with other keys.
     pub fn change_keys(&mut self, keys: KeyRing) {
         if let Protection::Sealed(ring) = &mut self.protection {
-            *ring = keys.of_group(self.group);
+            *ring = keys.for_group(self.group);
         }
         for channel in &mut self.channels {
-            channel.session.protect(&self.protection);
+            channel.session.set_protection(&self.protection);
         }
     }
 
@@ -193,14 +194,14 @@ impl<P> WorkerLog<P> {
         packets
     }
 
-    fn opening<'a, N: Nic>(
+    fn opener<'a, N: Nic>(
         &'a mut self,
         io: &'a Io<N>,
         peer: PeerIndex,
         log: &'a PeerLog,
-    ) -> Opening<'a> {
+    ) -> ChannelOpener<'a> {
         let WorkerLog { protection, idle, .. } = self;
         let max_datagram = io.ports.max_datagram(peer);
-        Opening { node: &io.node, protection, idle, peer, log, max_datagram }
+        ChannelOpener { node: &io.node, protection, idle, peer, log, max_datagram }
     }
 }

@@ -11,32 +11,32 @@ use crate::io::Io;
 use crate::nic::Nic;
 
 use super::channel::{Channel, exchange_at};
-use super::{PeerLogs, WorkerLog, is_same, only};
+use super::{PeerLogs, WorkerLog, followed_log, is_same};
 
 /// What a backup keeps of each worker's log at most: the longest window of a session, see
 /// [`tail`](replication::tail), and a batch.
 const TAIL_BYTES: usize = 17 << 20;
 /// Loops that a window carries at most, and a few.
-const TAIL_LOOPS: usize = 4096 + 16;
+const TAIL_ITERATIONS: usize = 4096 + 16;
 
 impl<P> WorkerLog<P> {
     /// Opens the channels by which the primary's log comes: from its place 0 on, or from one that a
     /// milestone will tell.
-    pub fn follow<N: Nic>(&mut self, logs: PeerLogs, place: Option<u64>, io: &mut Io<N>) {
+    pub fn follow<N: Nic>(&mut self, logs: PeerLogs, position: Option<u64>, io: &mut Io<N>) {
         self.retire(&mut io.recorder);
         self.logs = logs;
-        if let Some((peer, log)) = only(&logs) {
+        if let Some((peer, log)) = followed_log(&logs) {
             let workers = io.workers;
-            self.channels = self.opening(io, peer, &log).incoming(io.index, workers);
+            self.channels = self.opener(io, peer, &log).incoming(io.index, workers);
         }
-        if !self.milestones.on {
+        if !self.watermarks.enabled {
             return;
         }
         for channel in &mut self.channels {
-            if channel.tail.is_none() {
-                channel.tail = Tail::new(TAIL_BYTES, TAIL_LOOPS);
+            if channel.tail.is_disabled() {
+                channel.tail = Tail::new(TAIL_BYTES, TAIL_ITERATIONS);
             }
-            channel.tail.begin(place);
+            channel.tail.begin(position);
         }
     }
 
@@ -61,7 +61,7 @@ impl<P> WorkerLog<P> {
     }
 
     /// This backup is sealed, and exchanges what it holds with the nodes of `tails`.
-    pub fn seal<N: Nic>(&mut self, tails: PeerLogs, io: &Io<N>) {
+    pub fn freeze<N: Nic>(&mut self, tails: PeerLogs, io: &Io<N>) {
         // What is sent on these is answered no more, and so confirmed no more.
         let followed = |channel: &&mut Channel| channel.exchange.is_none();
         for channel in self.channels.iter_mut().filter(followed) {
@@ -71,7 +71,7 @@ impl<P> WorkerLog<P> {
         }
         let old = std::mem::replace(&mut self.tails, tails);
         for peer in PeerIndex::all() {
-            let (old, new) = (old[peer.place()], tails[peer.place()]);
+            let (old, new) = (old[peer.as_usize()], tails[peer.as_usize()]);
             if !is_same(old.as_ref(), new.as_ref()) {
                 self.end_exchange(peer);
                 self.begin_exchange(peer, io);
@@ -80,26 +80,26 @@ impl<P> WorkerLog<P> {
     }
 
     fn end_exchange(&mut self, peer: PeerIndex) {
-        let over = |channel: &Channel| channel.peer == peer && channel.exchange.is_some();
-        while let Some(place) = self.channels.iter().position(over) {
-            self.channels.swap_remove(place).retire(&mut self.idle);
+        let is_exchange = |channel: &Channel| channel.peer == peer && channel.exchange.is_some();
+        while let Some(index) = self.channels.iter().position(is_exchange) {
+            self.channels.swap_remove(index).retire(&mut self.idle);
         }
     }
 
     fn begin_exchange<N: Nic>(&mut self, peer: PeerIndex, io: &Io<N>) {
-        let Some(log) = self.tails[peer.place()] else { return };
+        let Some(log) = self.tails[peer.as_usize()] else { return };
         let followed = self.channels.iter().filter(|channel| channel.exchange.is_none());
         let numbers: Vec<u16> = followed.map(|channel| channel.number).collect();
         for number in numbers {
-            let channel = self.opening(io, peer, &log).exchange(number);
+            let channel = self.opener(io, peer, &log).exchange(number);
             self.channels.push(channel);
         }
     }
 
     /// Gives the others what this node holds, once all that it received of it is applied: nothing follows any more.
-    pub fn give_tails(&mut self) {
-        for place in 0..self.channels.len() {
-            let Some((channel, followed)) = exchange_at(&mut self.channels, place) else {
+    pub fn send_tails(&mut self) {
+        for index in 0..self.channels.len() {
+            let Some((channel, followed)) = exchange_at(&mut self.channels, index) else {
                 continue;
             };
             let Some(exchange) = &mut channel.exchange else { continue };
@@ -107,7 +107,7 @@ impl<P> WorkerLog<P> {
                 continue;
             }
             let session = &mut channel.session;
-            exchange.giving.give(&followed.tail, |shard, kind, parts| {
+            exchange.sending.send(&followed.tail, |shard, kind, parts| {
                 session.append(shard, kind, parts).is_ok()
             });
             session.close_batch();
@@ -121,10 +121,10 @@ impl<P> WorkerLog<P> {
             let mut channels = self.channels.iter().filter(|channel| channel.peer == peer);
             let complete = channels.all(|channel| {
                 let exchange = channel.exchange.as_ref();
-                exchange.is_some_and(|exchange| exchange.gathering.is_complete())
+                exchange.is_some_and(|exchange| exchange.receiving.is_complete())
             });
-            let log = self.tails[peer.place()].filter(|_| complete);
-            exchanged[peer.place()] = log.map(|log| log.epoch);
+            let log = self.tails[peer.as_usize()].filter(|_| complete);
+            exchanged[peer.as_usize()] = log.map(|log| log.epoch);
         }
         exchanged
     }

@@ -8,7 +8,7 @@
 
 use engine::shard::Shard;
 use engine::time::Instant;
-use replication::snapshot::{OFFSET_BYTES, PIECE_BYTES, Pieces};
+use replication::snapshot::{CHUNK_BYTES, OFFSET_BYTES, SnapshotChunker};
 use replication::{BatchNumber, Lsn, PeerIndex, RecordKind, Session};
 
 /// What a record costs in the log beside its body.
@@ -16,7 +16,7 @@ const RECORD_BYTES: usize = replication::record::HEADER_BYTES;
 /// Room in the log that is left to records. A piece must never keep a shard from its step.
 const RESERVE_BYTES: usize = 512 << 10;
 /// What a piece takes in the log.
-const PIECE_COST: usize = RECORD_BYTES + OFFSET_BYTES + PIECE_BYTES;
+const CHUNK_COST: usize = RECORD_BYTES + OFFSET_BYTES + CHUNK_BYTES;
 /// What may leave at once after a pause, in microseconds' worth of the configured rate.
 const BURST_US: u64 = 5_000;
 
@@ -25,11 +25,11 @@ const BURST_US: u64 = 5_000;
 pub(crate) struct StateTransfer {
     /// The node that joins.
     pub to: PeerIndex,
-    pieces: Pieces,
+    chunks: SnapshotChunker,
     /// The shard at this place is under way, or next.
-    place: usize,
-    under_way: bool,
-    allowance: Allowance,
+    index: usize,
+    in_progress: bool,
+    bucket: TokenBucket,
     /// The batch that the last record was appended to.
     last: BatchNumber,
     /// All was appended.
@@ -37,7 +37,7 @@ pub(crate) struct StateTransfer {
     /// The log had no room for a record: what it carries has a hole.
     failed: bool,
     /// Up to this loop its log has all that left before it began to count.
-    counts_after: Option<Lsn>,
+    required_after: Option<Lsn>,
     /// A shard was saved in this loop.
     saved: bool,
 }
@@ -47,14 +47,14 @@ impl StateTransfer {
     pub fn new(to: PeerIndex, now_us: u64, bytes_per_second: u64) -> StateTransfer {
         StateTransfer {
             to,
-            pieces: Pieces::default(),
-            place: 0,
-            under_way: false,
-            allowance: Allowance::new(now_us, bytes_per_second),
+            chunks: SnapshotChunker::default(),
+            index: 0,
+            in_progress: false,
+            bucket: TokenBucket::new(now_us, bytes_per_second),
             last: BatchNumber::START,
             complete: false,
             failed: false,
-            counts_after: None,
+            required_after: None,
             saved: false,
         }
     }
@@ -66,25 +66,25 @@ impl StateTransfer {
 
     /// The LSN that the peer must confirm to cover all packets that left before its log counted.
     pub fn settles_at(&self) -> Option<Lsn> {
-        self.counts_after
+        self.required_after
     }
 
     /// Its log counts from now on: all that left before is in the log up to the loop `after`. Or it counts no more.
-    pub fn count(&mut self, after: Option<Lsn>) {
-        self.counts_after = after;
+    pub fn set_required_after(&mut self, after: Option<Lsn>) {
+        self.required_after = after;
     }
 
-    /// Whether the joining node has the snapshot of the shard at `place`, or is being sent it: records of that
+    /// Whether the joining node has the snapshot of the shard at `index`, or is being sent it: records of that
     /// shard go into its log, too.
     #[inline]
-    pub fn has(&self, place: usize) -> bool {
-        place < self.place || place == self.place && self.under_way
+    pub fn includes(&self, index: usize) -> bool {
+        index < self.index || index == self.index && self.in_progress
     }
 
-    /// Who else gets a record of the shard at `place`, unless the transfer has failed.
+    /// Who else gets a record of the shard at `index`, unless the transfer has failed.
     #[inline]
-    pub fn takes(&self, place: usize) -> Option<PeerIndex> {
-        (self.has(place) && !self.failed).then_some(self.to)
+    pub fn recipient(&self, index: usize) -> Option<PeerIndex> {
+        (self.includes(index) && !self.failed).then_some(self.to)
     }
 
     pub fn has_failed(&self) -> bool {
@@ -105,26 +105,26 @@ impl StateTransfer {
 
 /// Bytes that may be sent.
 #[derive(Debug)]
-struct Allowance {
+struct TokenBucket {
     per_second: u64,
     bytes: u64,
     /// Up to when it was granted.
     at_us: u64,
 }
 
-impl Allowance {
-    fn new(now_us: u64, per_second: u64) -> Allowance {
-        Allowance { per_second, bytes: 0, at_us: now_us }
+impl TokenBucket {
+    fn new(now_us: u64, per_second: u64) -> TokenBucket {
+        TokenBucket { per_second, bytes: 0, at_us: now_us }
     }
 
-    fn grant(&mut self, now_us: u64) {
+    fn refill(&mut self, now_us: u64) {
         let elapsed_us = now_us.saturating_sub(self.at_us);
         let earned = u128::from(elapsed_us) * u128::from(self.per_second) / 1_000_000;
         if earned == 0 {
             return;
         }
-        let most = (self.per_second * BURST_US / 1_000_000).max(PIECE_COST as u64);
-        self.bytes = most.min(self.bytes.saturating_add(earned as u64));
+        let capacity = (self.per_second * BURST_US / 1_000_000).max(CHUNK_COST as u64);
+        self.bytes = capacity.min(self.bytes.saturating_add(earned as u64));
         self.at_us = now_us;
     }
 
@@ -135,68 +135,69 @@ impl Allowance {
 
 impl StateTransfer {
     /// Sends as much as rate and log allow, and returns how many shards it finished. Saves at most one shard in a loop.
-    /// `hurries`: nobody serves, so the rate does not apply. `parts` gives a slot's number, its shard, and the flag
+    /// `unthrottled`: nobody serves, so the rate does not apply. `parts` gives a slot's number, its shard, and the flag
     /// that requests a step.
-    pub fn give<S>(
+    pub fn send<S>(
         &mut self,
         now_us: u64,
         now: Instant,
         session: &mut Session,
         slots: &mut [S],
         parts: impl Fn(&mut S) -> (u16, &Shard, &mut bool),
-        hurries: bool,
+        unthrottled: bool,
     ) -> u64 {
         if self.failed || self.complete {
             return 0;
         }
-        self.allowance.grant(now_us);
-        let (mut given, mut saved) = (0, false);
+        self.bucket.refill(now_us);
+        let (mut completed, mut saved) = (0, false);
         loop {
-            let allowed = hurries || self.allowance.bytes >= PIECE_COST as u64;
-            if !allowed || session.room() < RESERVE_BYTES + PIECE_COST {
-                return given;
+            let allowed = unthrottled || self.bucket.bytes >= CHUNK_COST as u64;
+            if !allowed || session.available_bytes() < RESERVE_BYTES + CHUNK_COST {
+                return completed;
             }
-            let Some((index, shard, wants_time)) = slots.get_mut(self.place).map(&parts) else {
+            let Some((index, shard, needs_time_step)) = slots.get_mut(self.index).map(&parts)
+            else {
                 self.complete = true;
-                return given;
+                return completed;
             };
-            if !self.under_way {
+            if !self.in_progress {
                 if saved {
-                    return given;
+                    return completed;
                 }
                 // While nobody serves, no shard is stepped.
-                if !hurries && shard.now() < now {
-                    *wants_time = true;
-                    return given;
+                if !unthrottled && shard.now() < now {
+                    *needs_time_step = true;
+                    return completed;
                 }
                 saved = true;
                 self.saved = true;
-                self.pieces.begin(|out| shard.save(out));
-                self.under_way = true;
+                self.chunks.begin(|out| shard.save(out));
+                self.in_progress = true;
             }
-            let appended = match self.pieces.next() {
+            let appended = match self.chunks.next() {
                 Some((offset, bytes)) => {
-                    session.append(index, RecordKind::SnapshotPiece, &[&offset[..], bytes])
+                    session.append(index, RecordKind::SnapshotChunk, &[&offset[..], bytes])
                 }
                 None => {
-                    let end = self.pieces.end();
+                    let end = self.chunks.end();
                     session.append(index, RecordKind::SnapshotEnd, &[&end])
                 }
             };
             let Ok(last) = appended else {
                 self.failed = true;
-                return given;
+                return completed;
             };
             self.last = last;
-            match self.pieces.next() {
+            match self.chunks.next() {
                 Some((_, bytes)) => {
-                    self.allowance.spend(RECORD_BYTES + OFFSET_BYTES + bytes.len());
-                    self.pieces.took();
+                    self.bucket.spend(RECORD_BYTES + OFFSET_BYTES + bytes.len());
+                    self.chunks.advance();
                 }
                 None => {
-                    self.under_way = false;
-                    self.place += 1;
-                    given += 1;
+                    self.in_progress = false;
+                    self.index += 1;
+                    completed += 1;
                 }
             }
         }

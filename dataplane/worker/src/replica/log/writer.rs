@@ -11,7 +11,8 @@
 //! longer wait for it, but still for the others.
 
 use replication::{
-    GateMode, Lane, Lsn, PeerIndex, PeerLog, RecordKind, Votes, confirmed_by_all, held_by_majority,
+    GateMode, GateQueue, Lsn, PeerIndex, PeerLog, RecordKind, Votes, confirmed_by_all,
+    held_by_majority,
 };
 
 use crate::io::Io;
@@ -27,11 +28,11 @@ const DIGEST_BYTES: usize = RECORD_BYTES + 8;
 
 /// Where a record had no room.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Missed {
+pub(crate) struct Overflow {
     /// In a log that is waited for; never if [`room`](WorkerLog::room) was asked before.
-    pub counting: bool,
+    pub required: bool,
     /// In the one by which the shard was given to a node that joins.
-    pub given: bool,
+    pub joining: bool,
 }
 
 impl<P> WorkerLog<P> {
@@ -45,7 +46,7 @@ impl<P> WorkerLog<P> {
     ) -> bool {
         self.retire(&mut io.recorder);
         self.transfer = None;
-        self.milestones.place = 0;
+        self.watermarks.position = 0;
         self.change(now_us, logs, mode, io)
     }
 
@@ -65,12 +66,12 @@ impl<P> WorkerLog<P> {
         self.logs = logs;
         self.gate.set_mode(mode);
         for peer in PeerIndex::all() {
-            self.change_one(now_us, peer, old[peer.place()], mode, io);
+            self.change_peer(now_us, peer, old[peer.as_usize()], mode, io);
         }
         true
     }
 
-    fn change_one<N: Nic>(
+    fn change_peer<N: Nic>(
         &mut self,
         now_us: u64,
         peer: PeerIndex,
@@ -78,58 +79,58 @@ impl<P> WorkerLog<P> {
         mode: GateMode,
         io: &mut Io<N>,
     ) {
-        let log = self.logs[peer.place()];
-        let goes_on = is_same(old.as_ref(), log.as_ref());
-        if !goes_on {
-            self.retire_one(peer, io);
+        let log = self.logs[peer.as_usize()];
+        let is_unchanged = is_same(old.as_ref(), log.as_ref());
+        if !is_unchanged {
+            self.retire_peer(peer, io);
         }
         let Some(log) = log else { return };
-        if !goes_on {
-            let channel = self.opening(io, peer, &log).outgoing(io.index);
+        if !is_unchanged {
+            let channel = self.opener(io, peer, &log).outgoing(io.index);
             self.channels.push(channel);
         }
-        let handed_over = goes_on && old.is_some_and(|old| old.carries_state);
-        if log.carries_state && !handed_over {
-            let rate = io.node.handover_bytes_per_second;
+        let was_transferring = is_unchanged && old.is_some_and(|old| old.carries_state);
+        if log.carries_state && !was_transferring {
+            let rate = io.node.transfer_bytes_per_second;
             self.transfer = Some(StateTransfer::new(peer, now_us, rate));
         }
         // With an open gate no log counts.
-        self.count(peer, log.counts && mode == GateMode::Confirmed, io);
+        self.set_required(peer, log.required && mode == GateMode::Confirmed, io);
     }
 
     /// From here on nothing leaves that this log has not confirmed; or it is not waited for any more.
-    fn count<N: Nic>(&mut self, peer: PeerIndex, counts: bool, io: &mut Io<N>) {
-        let WorkerLog { channels, transfer, milestones, lsn, .. } = self;
+    fn set_required<N: Nic>(&mut self, peer: PeerIndex, required: bool, io: &mut Io<N>) {
+        let WorkerLog { channels, transfer, watermarks, lsn, .. } = self;
         let channel = channels.iter_mut().find(|channel| channel.peer == peer);
-        let Some(channel) = channel.filter(|channel| channel.counts != counts) else { return };
-        channel.counts = counts;
-        milestones.due |= counts;
+        let Some(channel) = channel.filter(|channel| channel.required != required) else { return };
+        channel.required = required;
+        watermarks.due |= required;
         // With milestones, the node must also know its place in the log. It gets that at the end of this loop.
-        let last = if milestones.on { *lsn } else { channel.progress.last_closed() };
+        let last = if watermarks.enabled { *lsn } else { channel.progress.last_closed() };
         match transfer.as_mut().filter(|transfer| transfer.to == peer) {
-            Some(transfer) => transfer.count(counts.then_some(last)),
+            Some(transfer) => transfer.set_required_after(required.then_some(last)),
             // What waits depends on input that this log will never have.
-            None if counts => {
+            None if required => {
                 self.discard(&mut io.counters, &mut io.recorder);
             }
             None => {}
         }
     }
 
-    fn retire_one<N: Nic>(&mut self, peer: PeerIndex, io: &mut Io<N>) {
+    fn retire_peer<N: Nic>(&mut self, peer: PeerIndex, io: &mut Io<N>) {
         if self.transfer.as_ref().is_some_and(|transfer| transfer.to == peer) {
             self.transfer = None;
         }
-        if let Some(place) = self.channels.iter().position(|channel| channel.peer == peer) {
-            self.channels.swap_remove(place).retire(&mut self.idle);
+        if let Some(index) = self.channels.iter().position(|channel| channel.peer == peer) {
+            self.channels.swap_remove(index).retire(&mut self.idle);
             io.recorder.log_ended(self.group);
         }
     }
 
     /// Bytes that a loop's record of `body_len` needs in each log, with all that may follow it in the same batch.
     #[inline]
-    pub fn need(&self, body_len: usize, shards: usize) -> usize {
-        RECORD_BYTES + body_len + DIGEST_BYTES * shards + self.milestones.need()
+    pub fn space_needed(&self, body_len: usize, shards: usize) -> usize {
+        RECORD_BYTES + body_len + DIGEST_BYTES * shards + self.watermarks.reserved_bytes()
     }
 
     /// The log by which the state is given to a node that joins.
@@ -141,16 +142,17 @@ impl<P> WorkerLog<P> {
 
     /// Bytes that certainly find room in all logs that are waited for; 0 when none is.
     #[inline]
-    pub fn room(&self) -> usize {
-        let required = self.channels.iter().filter(|channel| channel.counts);
-        required.map(|channel| channel.session.room()).min().unwrap_or(0)
+    pub fn free_space(&self) -> usize {
+        let required = self.channels.iter().filter(|channel| channel.required);
+        required.map(|channel| channel.session.available_bytes()).min().unwrap_or(0)
     }
 
     /// Whether any log takes records of the shard at `place`.
     #[inline]
-    pub fn wants(&self, place: usize) -> bool {
-        let has = |transfer: &StateTransfer| transfer.has(place);
-        self.gate.mode() == GateMode::Confirmed || self.transfer.as_ref().is_some_and(has)
+    pub fn needs_records(&self, index: usize) -> bool {
+        let includes_shard = |transfer: &StateTransfer| transfer.includes(index);
+        self.gate.mode() == GateMode::Confirmed
+            || self.transfer.as_ref().is_some_and(includes_shard)
     }
 
     /// Appends a record of the shard at `place` to all logs that are waited for, and to that of a node which
@@ -158,41 +160,41 @@ impl<P> WorkerLog<P> {
     #[inline]
     pub fn append(
         &mut self,
-        place: usize,
+        index: usize,
         shard: u16,
         kind: RecordKind,
         parts: &[&[u8]],
-    ) -> Missed {
-        let given = self.transfer.as_ref().and_then(|transfer| transfer.takes(place));
-        let mut missed = Missed::default();
+    ) -> Overflow {
+        let recipient = self.transfer.as_ref().and_then(|transfer| transfer.recipient(index));
+        let mut overflow = Overflow::default();
         for channel in &mut self.channels {
-            if channel.counts {
-                missed.counting |= channel.session.append(shard, kind, parts).is_err();
-            } else if given == Some(channel.peer) {
-                missed.given |= channel.session.append(shard, kind, parts).is_err();
+            if channel.required {
+                overflow.required |= channel.session.append(shard, kind, parts).is_err();
+            } else if recipient == Some(channel.peer) {
+                overflow.joining |= channel.session.append(shard, kind, parts).is_err();
             }
         }
-        missed
+        overflow
     }
 
     /// Logs an input of the shard at `place`. False: there is no room for it, and it has to wait. A node that
     /// joins is never waited for: without room in its log the transfer fails.
     #[inline]
-    pub fn record(&mut self, place: usize, shard: u16, kind: RecordKind, parts: &[&[u8]]) -> bool {
-        let missed = self.append(place, shard, kind, parts);
-        if let (true, Some(transfer)) = (missed.given, &mut self.transfer) {
+    pub fn record(&mut self, index: usize, shard: u16, kind: RecordKind, parts: &[&[u8]]) -> bool {
+        let overflow = self.append(index, shard, kind, parts);
+        if let (true, Some(transfer)) = (overflow.joining, &mut self.transfer) {
             transfer.fail();
         }
-        if !missed.counting && self.gate.mode() == GateMode::Confirmed {
-            self.milestones.step();
+        if !overflow.required && self.gate.mode() == GateMode::Confirmed {
+            self.watermarks.step();
         }
-        !missed.counting
+        !overflow.required
     }
 
     /// Closes the batches of this loop; says how many there were.
     pub fn close_batches(&mut self) -> u64 {
         if self.gate.mode() == GateMode::Confirmed {
-            self.milestones.set(&mut self.channels, self.lsn);
+            self.watermarks.append(&mut self.channels, self.lsn);
         }
         let mut closed = 0;
         for Channel { session, progress, .. } in &mut self.channels {
@@ -210,8 +212,8 @@ impl<P> WorkerLog<P> {
 
     /// Up to where all that are waited for hold the log.
     pub fn confirmed_by_all(&self) -> Lsn {
-        let counting = self.channels.iter().filter(|channel| channel.counts);
-        confirmed_by_all(counting.map(|channel| &channel.progress))
+        let required = self.channels.iter().filter(|channel| channel.required);
+        confirmed_by_all(required.map(|channel| &channel.progress))
     }
 
     /// Up to where a majority holds the logs: of the in-sync set, and of the one that it is about to become.
@@ -226,7 +228,7 @@ impl<P> WorkerLog<P> {
 
     fn held_by(&self, votes: impl Fn(Votes) -> bool) -> Lsn {
         let has_vote = |peer: &PeerIndex| {
-            let log = self.logs[peer.place()];
+            let log = self.logs[peer.as_usize()];
             log.is_some_and(|log| votes(log.votes))
         };
         let confirmed = |peer: PeerIndex| {
@@ -237,14 +239,15 @@ impl<P> WorkerLog<P> {
     }
 
     /// Whether backups can be left out: a majority of the rest holds all that has left.
-    pub fn may_part(&self) -> bool {
-        !self.gate.waits() || self.gate.left(Lane::Majority) <= self.held_by(|votes| votes.next)
+    pub fn may_remove_backups(&self) -> bool {
+        !self.gate.waits()
+            || self.gate.last_released(GateQueue::Majority) <= self.held_by(|votes| votes.next)
     }
 
     /// A node that begins to count knows its place, and all others have come to that: what is
     /// before it nobody will ask for.
-    pub fn all_have_come_to(&self, lsn: Lsn) -> bool {
-        let mut counting = self.channels.iter().filter(|channel| channel.counts);
-        !self.milestones.on || counting.all(|channel| lsn <= channel.progress.confirmed())
+    pub fn all_have_reached(&self, lsn: Lsn) -> bool {
+        let mut required = self.channels.iter().filter(|channel| channel.required);
+        !self.watermarks.enabled || required.all(|channel| lsn <= channel.progress.confirmed())
     }
 }

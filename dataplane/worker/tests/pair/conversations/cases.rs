@@ -13,7 +13,7 @@ use engine::wire::{checksum, ipv4};
 use worker::{Event, Query};
 
 use super::rig::{BACKEND, FAULTY, HEADER, Mode, Rig, config, packet};
-use crate::STRANGER;
+use crate::TEST_HOST;
 use crate::forwarding::usage;
 use crate::world::VIP;
 
@@ -21,11 +21,11 @@ use crate::world::VIP;
 fn connected(config: &Config) -> Rig {
     let mut rig = Rig::new(1, config);
     rig.connect();
-    assert!(exchanges(&mut rig, 100));
+    assert!(ping_pong(&mut rig, 100));
     rig
 }
 
-fn exchanges(rig: &mut Rig, limit_ms: u64) -> bool {
+fn ping_pong(rig: &mut Rig, limit_ms: u64) -> bool {
     rig.client.received.clear();
     rig.client.unsent = b"ping".to_vec();
     let arrived = rig.run_until(limit_ms, |rig| rig.backend.received.ends_with(b"ping"));
@@ -40,28 +40,31 @@ fn fail_over(rig: &mut Rig, is_planned: bool) {
 }
 
 #[test]
-fn stale_reset_ends_no_connection() {
+fn stale_rst_does_not_end_the_connection() {
     for mode in [Mode::Forwarded, Mode::Direct] {
         let mut rig = connected(&config(mode, &[BACKEND]));
         let (seq, _) = rig.client.numbers();
         rig.forge(Flags::RST, (seq - 100_000, SeqNumber(0)), &[]);
         rig.run_ms(5_000);
-        assert!(exchanges(&mut rig, 100) && rig.ends().is_empty(), "{mode:?}");
+        assert!(ping_pong(&mut rig, 100) && rig.ended_connections().is_empty(), "{mode:?}");
     }
 }
 
 #[test]
-fn reset_behind_unacknowledged_data_ends_the_connection() {
+fn rst_after_unacknowledged_data_ends_the_connection() {
     let mut rig = connected(&config(Mode::Forwarded, &[BACKEND]));
     rig.backend.unsent = b"bye".to_vec();
     rig.run_ms(1);
     rig.backend.abort();
     rig.run_ms(50);
-    assert_eq!(rig.ends().iter().map(|end| end.why.name()).collect::<Vec<_>>(), ["server_reset"]);
+    assert_eq!(
+        rig.ended_connections().iter().map(|end| end.why.name()).collect::<Vec<_>>(),
+        ["server_reset"]
+    );
 }
 
 #[test]
-fn lost_proxy_header_is_sent_again_to_a_silent_clients_backend() {
+fn lost_proxy_header_is_resent_while_client_is_idle() {
     let mut rig = Rig::new(1, &config(Mode::Forwarded, &[BACKEND]));
     let mut losses = 0..2;
     rig.filter = Box::new(move |segment| {
@@ -72,7 +75,7 @@ fn lost_proxy_header_is_sent_again_to_a_silent_clients_backend() {
 }
 
 #[test]
-fn client_cannot_write_in_the_place_of_a_lost_proxy_header() {
+fn client_cannot_forge_a_lost_proxy_header() {
     let mut rig = Rig::new(1, &config(Mode::Forwarded, &[BACKEND]));
     rig.filter = Box::new(|segment| (segment.payload == HEADER).then(Vec::new));
     rig.connect();
@@ -87,7 +90,7 @@ fn client_cannot_write_in_the_place_of_a_lost_proxy_header() {
 }
 
 #[test]
-fn data_in_a_syn_does_not_take_the_place_of_the_proxy_header() {
+fn syn_payload_cannot_replace_the_proxy_header() {
     let mut rig = Rig::new(1, &config(Mode::Forwarded, &[BACKEND]));
     let payload_len = Rc::new(Cell::new(None));
     let seen = Rc::clone(&payload_len);
@@ -115,7 +118,7 @@ fn refused(syn: &Segment<'_>) -> Vec<u8> {
 }
 
 #[test]
-fn failing_backend_looks_the_same_as_when_relayed() {
+fn backend_failure_has_the_same_outcome_as_when_relayed() {
     type Fault = Option<fn(&Segment<'_>) -> Vec<u8>>;
     for fault in [None as Fault, Some(prohibited), Some(refused)] {
         for backends in [&[FAULTY, BACKEND][..], &[FAULTY]] {
@@ -133,7 +136,7 @@ fn failing_backend_looks_the_same_as_when_relayed() {
                         .then(|| reply.into_iter().collect())
                 });
                 rig.connect();
-                let is_served = exchanges(&mut rig, 6_000);
+                let is_served = ping_pong(&mut rig, 6_000);
                 let summaries = rig.world.summaries(0);
                 let pools = summaries
                     .iter()
@@ -142,10 +145,10 @@ fn failing_backend_looks_the_same_as_when_relayed() {
                 let no_backend: u64 = pools.clone().map(|(counts, _)| counts.no_backend).sum();
                 let has_failed = pools.clone().any(|(_, backends)| backends[0].failed > 0);
                 let events = rig.world.nodes[0]
-                    .happened
+                    .event_log
                     .iter()
                     .filter(|event| matches!(event, Event::NoBackend { .. }));
-                let reasons: Vec<_> = rig.ends().iter().map(|end| end.why).collect();
+                let reasons: Vec<_> = rig.ended_connections().iter().map(|end| end.why).collect();
                 let is_reset = matches!(rig.client.end, Some(End::Reset | End::Refused));
                 (is_served, is_reset, no_backend, has_failed, events.count(), reasons)
             });
@@ -157,14 +160,14 @@ fn failing_backend_looks_the_same_as_when_relayed() {
 
 /// Linux frees such a port for a RST. A backend that follows RFC 1337 does not.
 #[test]
-fn client_connects_at_once_although_the_backend_has_ports_in_time_wait() {
-    for obeys_resets in [true, false] {
+fn backend_port_in_time_wait_does_not_delay_connect() {
+    for accepts_resets in [true, false] {
         let mut rig = Rig::new(1, &config(Mode::Forwarded, &[BACKEND]));
         let (mut freed, mut first_port) = (None, None);
         rig.filter = Box::new(move |segment| {
             let port = Some(segment.flow.remote.port);
             first_port = first_port.or(port);
-            let is_old = if obeys_resets { port != freed } else { port == first_port };
+            let is_old = if accepts_resets { port != freed } else { port == first_port };
             if segment.flags.rst() && segment.seq == SeqNumber(77) {
                 freed = port;
             }
@@ -172,21 +175,21 @@ fn client_connects_at_once_although_the_backend_has_ports_in_time_wait() {
             (segment.flags == Flags::SYN && is_old).then(|| vec![old_ack])
         });
         rig.connect();
-        assert!(exchanges(&mut rig, 100), "{obeys_resets}");
+        assert!(ping_pong(&mut rig, 100), "{accepts_resets}");
     }
 }
 
 #[test]
-fn disable_resets_both_ends_after_a_failover() {
+fn disable_resets_both_endpoints_after_a_failover() {
     for mode in [Mode::Forwarded, Mode::Direct] {
         for is_planned in [true, false] {
             let mut rig = connected(&config(mode, &[BACKEND]));
             fail_over(&mut rig, is_planned);
             rig.run_ms(100);
-            let order =
+            let command =
                 ServerOrder { pool: 0, server: 0, change: ServerChange::Weight(0), ends: true };
-            let (taken, _receiver) = crossbeam::channel::bounded(1);
-            rig.world.nodes[1].queries[0].send(Query::Server(order, taken)).unwrap();
+            let (sender, _receiver) = crossbeam::channel::bounded(1);
+            rig.world.nodes[1].queries[0].send(Query::Backend(command, sender)).unwrap();
             rig.run_ms(500);
             assert_eq!(
                 [rig.client.end, rig.backend.end],
@@ -198,7 +201,7 @@ fn disable_resets_both_ends_after_a_failover() {
 }
 
 #[test]
-fn idle_time_bytes_and_duration_outlast_a_takeover() {
+fn idle_time_bytes_and_duration_survive_a_takeover() {
     for mode in [Mode::Relayed, Mode::Forwarded] {
         let mut config = config(mode, &[BACKEND]);
         config.services[0].idle_timeout_us = Some(20_000_000);
@@ -206,7 +209,7 @@ fn idle_time_bytes_and_duration_outlast_a_takeover() {
         rig.run_ms(12_000);
         fail_over(&mut rig, false);
         rig.run_ms(12_000);
-        let ends = rig.ends();
+        let ends = rig.ended_connections();
         assert!(matches!(ends[..], [end] if (end.bytes_in, end.bytes_out) == (4, 4)), "{ends:?}");
         assert!((19_500_000..23_500_000).contains(&ends[0].lasted_us), "{ends:?}");
     }
@@ -214,22 +217,22 @@ fn idle_time_bytes_and_duration_outlast_a_takeover() {
 
 /// RFC 7323 3.2.
 #[test]
-fn idle_client_that_drops_segments_without_timestamps_stays() {
+fn idle_client_that_requires_timestamps_stays_connected() {
     let mut config = config(Mode::Forwarded, &[BACKEND]);
     config.services[0].keepalive =
         Some(Keepalive { idle_us: 1_000_000, interval_us: 1_000_000, probes: 3 });
     let mut rig = connected(&config);
     rig.filter = Box::new(|segment| {
-        let is_dropped =
-            segment.flow.local.addr == Addr::from(STRANGER) && segment.options.timestamps.is_none();
+        let is_dropped = segment.flow.local.addr == Addr::from(TEST_HOST)
+            && segment.options.timestamps.is_none();
         is_dropped.then(Vec::new)
     });
     rig.run_ms(10_000);
-    assert!(exchanges(&mut rig, 100));
+    assert!(ping_pong(&mut rig, 100));
 }
 
 #[test]
-fn direct_connection_that_its_backend_has_reset_stops_counting_near_a_limit() {
+fn reset_direct_connection_is_removed_near_a_limit() {
     let mut config = config(Mode::Direct, &[BACKEND]);
     config.pools[0].backends[0].max_connections = Some(config.shards.into());
     let mut rig = connected(&config);
@@ -239,14 +242,17 @@ fn direct_connection_that_its_backend_has_reset_stops_counting_near_a_limit() {
 }
 
 #[test]
-fn retransmissions_do_not_keep_the_connection_of_a_vanished_client() {
+fn retransmissions_do_not_keep_a_dead_client_alive() {
     let mut config = config(Mode::Forwarded, &[BACKEND]);
     config.services[0].keepalive =
         Some(Keepalive { idle_us: 4_000_000, interval_us: 1_000_000, probes: 2 });
     let mut rig = connected(&config);
     rig.filter =
-        Box::new(|segment| (segment.flow.local.addr == Addr::from(STRANGER)).then(Vec::new));
+        Box::new(|segment| (segment.flow.local.addr == Addr::from(TEST_HOST)).then(Vec::new));
     rig.backend.unsent = b"lost".to_vec();
     rig.run_ms(7_000);
-    assert_eq!(rig.ends().iter().map(|end| end.why.name()).collect::<Vec<_>>(), ["client_silent"]);
+    assert_eq!(
+        rig.ended_connections().iter().map(|end| end.why.name()).collect::<Vec<_>>(),
+        ["client_silent"]
+    );
 }

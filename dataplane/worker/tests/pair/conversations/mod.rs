@@ -13,7 +13,7 @@ use crate::network::Random;
 use rig::{BACKEND, HEADER, Mode, Rig, config};
 
 /// Retransmissions back off, so this is generous.
-const PATIENCE_MS: u64 = 120_000;
+const TIMEOUT_MS: u64 = 120_000;
 /// Seeds that have found bugs: a probe's timestamp was recorded, a direct client's late FIN was missed, a probe
 /// completed the backend's handshake, and a late reply to a probe confirmed a forged RST.
 const REGRESSIONS: [u64; 4] = [36, 186, 202, 339];
@@ -34,7 +34,7 @@ enum Ending {
 struct Session {
     request: Vec<u8>,
     response: Vec<u8>,
-    backend_speaks_first: bool,
+    backend_sends_first: bool,
     forged: Vec<(Flags, u32, u32)>,
     pause_ms: u64,
     ending: Ending,
@@ -50,11 +50,11 @@ struct Outcome {
 }
 
 impl Session {
-    fn draw(random: &mut Random, is_last: bool) -> Session {
+    fn generate(random: &mut Random, is_last: bool) -> Session {
         use Ending::*;
         let mut bytes = || {
-            let most = [2, 100, 50_000][random.below(3) as usize];
-            (0..=random.below(most)).map(|_| random.next() as u8).collect()
+            let max_len = [2, 100, 50_000][random.below(3) as usize];
+            (0..=random.below(max_len)).map(|_| random.next() as u8).collect()
         };
         let (request, response) = (bytes(), bytes());
         let kinds =
@@ -75,7 +75,7 @@ impl Session {
         Session {
             request,
             response,
-            backend_speaks_first: random.permille(500),
+            backend_sends_first: random.permille(500),
             forged,
             pause_ms: random.below(3_000),
             ending,
@@ -86,18 +86,18 @@ impl Session {
         let expected = [header, &self.request].concat();
         let (late, early) = self.response.split_last().unwrap();
         rig.connect();
-        if self.backend_speaks_first {
-            rig.run_until(PATIENCE_MS, |rig| rig.backend.received.len() >= header.len());
+        if self.backend_sends_first {
+            rig.run_until(TIMEOUT_MS, |rig| rig.backend.received.len() >= header.len());
             rig.backend.unsent = early.to_vec();
-            rig.run_until(PATIENCE_MS, |rig| rig.client.received.len() >= early.len());
+            rig.run_until(TIMEOUT_MS, |rig| rig.client.received.len() >= early.len());
         }
         rig.client.unsent.clone_from(&self.request);
-        rig.run_until(PATIENCE_MS, |rig| rig.backend.received.len() >= expected.len());
+        rig.run_until(TIMEOUT_MS, |rig| rig.backend.received.len() >= expected.len());
         let has_request = rig.backend.received == expected;
         if !has_request || rig.client.end.is_some() {
             return Outcome { has_request, has_response: false, end: rig.client.end };
         }
-        if !self.backend_speaks_first {
+        if !self.backend_sends_first {
             rig.backend.unsent = early.to_vec();
         }
         for &(flags, seq_behind, ack_behind) in &self.forged {
@@ -116,33 +116,33 @@ impl Session {
         }
         rig.run_ms(self.pause_ms);
         rig.backend.unsent.push(*late);
-        rig.run_until(PATIENCE_MS, |rig| rig.client.received.len() >= self.response.len());
+        rig.run_until(TIMEOUT_MS, |rig| rig.client.received.len() >= self.response.len());
         let has_response = rig.client.received == self.response;
         // The last acknowledgments pass, so that the byte counts are complete.
-        let trouble = std::mem::take(&mut rig.trouble);
+        let fault_rate = std::mem::take(&mut rig.fault_rate);
         rig.run_ms(self.pause_ms.max(1_500));
-        let end = self.end(rig, trouble);
-        rig.trouble = trouble;
+        let end = self.end(rig, fault_rate);
+        rig.fault_rate = fault_rate;
         Outcome { has_request, has_response, end }
     }
 
-    fn end(&self, rig: &mut Rig, trouble: u64) -> Option<End> {
+    fn end(&self, rig: &mut Rig, fault_rate: u64) -> Option<End> {
         match self.ending {
             Ending::HalfClose | Ending::BackendCloses => {
-                rig.trouble = trouble;
+                rig.fault_rate = fault_rate;
                 rig.backend.close();
-                let got_fin = rig.run_until(PATIENCE_MS, |rig| rig.client.got_fin);
+                let got_fin = rig.run_until(TIMEOUT_MS, |rig| rig.client.got_fin);
                 rig.client.close();
-                let closed = got_fin && rig.run_until(PATIENCE_MS, |rig| rig.backend.got_fin);
-                rig.trouble = 0;
-                rig.run_until(PATIENCE_MS, |rig| rig.backend.end.and(rig.client.end).is_some());
+                let closed = got_fin && rig.run_until(TIMEOUT_MS, |rig| rig.backend.got_fin);
+                rig.fault_rate = 0;
+                rig.run_until(TIMEOUT_MS, |rig| rig.backend.end.and(rig.client.end).is_some());
                 closed.then_some(End::Closed)
             }
             // Nobody repeats a RST, so it must not meet a failover.
             Ending::ClientAborts | Ending::BackendAborts if rig.failover.is_some() => {
-                rig.run_until(PATIENCE_MS, |rig| rig.failover.is_none());
+                rig.run_until(TIMEOUT_MS, |rig| rig.failover.is_none());
                 rig.run_ms(300);
-                self.end(rig, trouble)
+                self.end(rig, fault_rate)
             }
             Ending::ClientAborts => {
                 rig.client.abort();
@@ -164,16 +164,16 @@ impl Session {
 }
 
 /// Plays the conversation of a seed, and checks the pair's accounts.
-fn converse(seed: u64, mode: Mode) -> Vec<Outcome> {
+fn run_conversation(seed: u64, mode: Mode) -> Vec<Outcome> {
     let random = &mut Random(seed);
-    let sessions = [false, false, true].map(|is_last| Session::draw(random, is_last));
+    let sessions = [false, false, true].map(|is_last| Session::generate(random, is_last));
     let mut config = config(mode, &[BACKEND]);
     config.pools[0].connect_timeout_us = 100_000_000;
     let mut rig = Rig::new(seed, &config);
-    rig.trouble = [0, 20, 80][random.below(3) as usize];
+    rig.fault_rate = [0, 20, 80][random.below(3) as usize];
     let failover = random.permille(700).then(|| {
-        let most_us = [10_000, 100_000, 3_000_000][random.below(3) as usize];
-        (random.below(3), random.below(most_us), random.permille(500))
+        let max_us = [10_000, 100_000, 3_000_000][random.below(3) as usize];
+        (random.below(3), random.below(max_us), random.permille(500))
     });
     let header = if mode == Mode::Direct { &[] } else { HEADER };
     let mut outcomes = Vec::new();
@@ -190,13 +190,16 @@ fn converse(seed: u64, mode: Mode) -> Vec<Outcome> {
     if mode == Mode::Relayed {
         return outcomes;
     }
-    rig.trouble = 0;
+    rig.fault_rate = 0;
     rig.run_ms(3_000);
     let primary = rig.primary();
     assert_eq!(usage(&mut rig.world, primary), (0, 0), "{context}: closed connections still count");
     if mode == Mode::Forwarded && failover.is_none() {
-        let logged: Vec<_> =
-            rig.ends().iter().map(|end| (end.bytes_in as usize, end.bytes_out as usize)).collect();
+        let logged: Vec<_> = rig
+            .ended_connections()
+            .iter()
+            .map(|end| (end.bytes_in as usize, end.bytes_out as usize))
+            .collect();
         assert_eq!(
             logged,
             sessions.each_ref().map(|it| (it.request.len(), it.response.len())),
@@ -212,13 +215,13 @@ fn forwarded_conversations_end_like_relayed_ones() {
     let first = number("PROPTEST_RNG_SEED").unwrap_or(0);
     let regressions = REGRESSIONS.into_iter().filter(|_| first == 0);
     for seed in regressions.chain(first..first + number("PROPTEST_CASES").unwrap_or(24)) {
-        let relayed = converse(seed, Mode::Relayed);
+        let relayed = run_conversation(seed, Mode::Relayed);
         assert!(
             relayed.iter().all(|it| it.has_request && it.has_response),
             "seed {seed}: {relayed:?}"
         );
         for mode in [Mode::Forwarded, Mode::Direct] {
-            assert_eq!(converse(seed, mode), relayed, "seed {seed}, {mode:?}");
+            assert_eq!(run_conversation(seed, mode), relayed, "seed {seed}, {mode:?}");
         }
     }
 }

@@ -16,9 +16,9 @@ use engine::wire::tcp::{Flags, Options};
 use engine::wire::{Checksums, arp, checksum, ipv4};
 
 use crate::control::SWITCH_OVER;
-use crate::network::{Place, Random};
+use crate::network::{Location, Random};
 use crate::world::{VIP, VMAC, World, shard_config};
-use crate::{STRANGER, STRANGER_MAC, frame};
+use crate::{TEST_HOST, TEST_HOST_MAC, frame};
 
 pub const BACKEND: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 50);
 /// A second backend, which only a [`Filter`] answers for.
@@ -122,8 +122,8 @@ impl Host {
     /// The numbers of its next segment.
     pub fn numbers(&self) -> (SeqNumber, SeqNumber) {
         let flow = self.shard.connection_info(self.id.unwrap()).unwrap().flow;
-        let standing = self.shard.standing(&flow).unwrap();
-        (standing.snd_nxt, standing.rcv_nxt)
+        let state = self.shard.standing(&flow).unwrap();
+        (state.snd_nxt, state.rcv_nxt)
     }
 
     fn run(&mut self, now: Instant, segments: &[Segment<'_>]) -> Vec<Vec<u8>> {
@@ -162,7 +162,7 @@ pub struct Rig {
     pub backend: Host,
     pub filter: Filter,
     /// The chance in permille that a packet is lost, and that it is delayed, and that it is duplicated.
-    pub trouble: u64,
+    pub fault_rate: u64,
     /// When the primary dies, or hands over if the flag is set.
     pub failover: Option<(u64, bool)>,
     pub random: Random,
@@ -174,10 +174,10 @@ impl Rig {
     pub fn new(seed: u64, config: &Config) -> Rig {
         let mut rig = Rig {
             world: World::with(seed, 0, [1, 1], [config.clone(), config.clone()]),
-            client: Host::boot(&[STRANGER], 0),
+            client: Host::boot(&[TEST_HOST], 0),
             backend: Host::boot(&[BACKEND, VIP], 0),
             filter: Box::new(|_| None),
-            trouble: 0,
+            fault_rate: 0,
             failover: None,
             random: Random(seed),
             wire: Vec::new(),
@@ -188,22 +188,23 @@ impl Rig {
     }
 
     fn announce_hosts(&mut self) {
-        for (address, node) in
-            [STRANGER, BACKEND, FAULTY].into_iter().flat_map(|address| [(address, 0), (address, 1)])
+        for (address, node) in [TEST_HOST, BACKEND, FAULTY]
+            .into_iter()
+            .flat_map(|address| [(address, 0), (address, 1)])
         {
-            let request = arp::Packet::request(STRANGER_MAC, address, VIP).to_bytes();
-            self.world.inject(Place::Lan(node), frame(Mac::BROADCAST, ETHERTYPE_ARP, &request));
+            let request = arp::Packet::request(TEST_HOST_MAC, address, VIP).to_bytes();
+            self.world.inject(Location::Lan(node), frame(Mac::BROADCAST, ETHERTYPE_ARP, &request));
         }
     }
 
     /// Reboots the client, which then connects from its usual port.
     pub fn connect(&mut self) {
-        self.client = Host::boot(&[STRANGER], self.random.next());
+        self.client = Host::boot(&[TEST_HOST], self.random.next());
         let now = Instant::from_micros(self.world.now_us);
         self.client.id = self
             .client
             .shard
-            .open(now, Endpoint::new(STRANGER, 4000), Endpoint::new(VIP, 7), 0)
+            .open(now, Endpoint::new(TEST_HOST, 4000), Endpoint::new(VIP, 7), 0)
             .ok();
         self.backend.listen();
     }
@@ -214,20 +215,20 @@ impl Rig {
 
     /// Sends a segment to the service from the client's port.
     pub fn forge(&mut self, flags: Flags, numbers: (SeqNumber, SeqNumber), payload: &[u8]) {
-        let flow = Flow { local: Endpoint::new(STRANGER, 4000), remote: Endpoint::new(VIP, 7) };
+        let flow = Flow { local: Endpoint::new(TEST_HOST, 4000), remote: Endpoint::new(VIP, 7) };
         self.wire.push((self.world.now_us, true, packet(flow, flags, numbers, payload)));
     }
 
     pub fn primary(&self) -> usize {
-        usize::from(self.world.network.learned(VMAC) == Some(Place::Lan(1)))
+        usize::from(self.world.network.learned(VMAC) == Some(Location::Lan(1)))
     }
 
     /// The connections that either node has logged since the last call.
-    pub fn ends(&self) -> Vec<Ended> {
+    pub fn ended_connections(&self) -> Vec<Ended> {
         self.world
             .nodes
             .iter()
-            .flat_map(|node| node.ends.try_iter())
+            .flat_map(|node| node.ended.try_iter())
             .map(|record| record.ended)
             .collect()
     }
@@ -245,11 +246,11 @@ impl Rig {
     }
 
     fn send(&mut self, to_pair: bool, packet: Vec<u8>) {
-        let copies = 1 + u64::from(self.random.permille(self.trouble));
+        let copies = 1 + u64::from(self.random.permille(self.fault_rate));
         for _ in 0..copies {
             let delay_us =
-                if self.random.permille(self.trouble) { self.random.below(20_000) } else { 0 };
-            if !self.random.permille(self.trouble) {
+                if self.random.permille(self.fault_rate) { self.random.below(20_000) } else { 0 };
+            if !self.random.permille(self.fault_rate) {
                 self.wire.push((self.world.now_us + delay_us, to_pair, packet.clone()));
             }
         }
@@ -258,7 +259,7 @@ impl Rig {
     fn step(&mut self) {
         let now_us = self.world.now_us;
         match self.failover.take_if(|(at_us, _)| *at_us <= now_us) {
-            Some((_, true)) => self.world.order(self.primary(), SWITCH_OVER),
+            Some((_, true)) => self.world.send_command(self.primary(), SWITCH_OVER),
             Some((_, false)) => self.world.kill(self.primary()),
             None => {}
         }
@@ -269,7 +270,7 @@ impl Rig {
             std::mem::take(&mut self.wire).into_iter().partition(|(at_us, ..)| *at_us <= now_us);
         self.wire = later;
         self.deliver(due);
-        self.world.network.watch(&STRANGER_MAC.0);
+        self.world.network.watch(&TEST_HOST_MAC.0);
         self.world.run_for(STEP_US);
         for bytes in self.world.network.watched() {
             let (link, packet) = Header::parse(&bytes).unwrap();
@@ -283,14 +284,15 @@ impl Rig {
         let (mut to_client, mut to_backend) = (Vec::new(), Vec::new());
         for (_, to_pair, packet) in &packets {
             if *to_pair {
-                self.world.inject(Place::Lan(self.primary()), frame(VMAC, ETHERTYPE_IPV4, packet));
+                self.world
+                    .inject(Location::Lan(self.primary()), frame(VMAC, ETHERTYPE_IPV4, packet));
                 continue;
             }
             let segment =
                 Segment::parse(packet, Checksums::Verify).expect("the pair sends valid segments");
             match (self.filter)(&segment) {
                 Some(replies) => replies.into_iter().for_each(|reply| self.send(true, reply)),
-                None if segment.flow.local.addr == STRANGER.into() => to_client.push(segment),
+                None if segment.flow.local.addr == TEST_HOST.into() => to_client.push(segment),
                 None if segment.flow.local.addr != FAULTY.into() => to_backend.push(segment),
                 None => {}
             }

@@ -3,11 +3,11 @@
 use engine::config::Replay;
 use engine::shard::{Coverage, End, ReplayCause};
 
-use super::stage::Then::{Fin, Stay};
-use super::stage::{Stage, replaying, serves};
+use super::scenario::Then::{Fin, Stay};
+use super::scenario::{Scenario, replay_config, serves};
 use super::{CHUNKED, GET, HALF, OTHER, WHOLE, http};
 use crate::relay::net::relay_config;
-use crate::support::Chance;
+use crate::support::Rng;
 
 const TAG: &str = "ETag: \"1\"";
 const MODIFIED: &str = "Last-Modified: Mon, 01 Jan 2024 00:00:00 GMT";
@@ -49,7 +49,7 @@ pub fn unchunked(mut text: &str) -> String {
 }
 
 #[test]
-fn another_strong_validator_ends_the_connection() {
+fn different_strong_validator_ends_connection() {
     let dated = format!("{MODIFIED}\r\n{DATE}");
     let weak = format!("ETag: W/\"1\"\r\n{dated}");
     for (first, second, cause) in [
@@ -58,10 +58,13 @@ fn another_strong_validator_ends_the_connection() {
         (&dated, &dated.replace("2024 00:00:00", "2023 00:00:00"), ReplayCause::LastModified),
         (&weak, &weak.replace("2024 00:00:00", "2023 00:00:00"), ReplayCause::LastModified),
     ] {
-        let stage =
+        let scenario =
             http(GET, [serves(full(first, "abc"), Fin), serves(full(second, "abcXYZ"), Stay)]);
-        assert_eq!((stage.got(), stage.client.end), (&*full(first, "abc"), Some(End::Reset)));
-        assert_eq!(stage.cause(), Some(cause));
+        assert_eq!(
+            (scenario.received(), scenario.client.end),
+            (&*full(first, "abc"), Some(End::Reset))
+        );
+        assert_eq!(scenario.cause(), Some(cause));
     }
 }
 
@@ -75,15 +78,15 @@ fn weak_or_ignored_validators_may_differ() {
         (TAG, "ETag: \"2\"", false),
     ] {
         let scripts = [serves(full(first, "abc"), Fin), serves(full(second, "abcdef"), Stay)];
-        let mut stage = Stage::new(replaying(Replay::Http), GET, scripts);
-        stage.set_options(|options| options.replay_validators = compares);
-        stage.run_ms(500);
-        assert_eq!(stage.got(), full(first, "abcdef"));
+        let mut scenario = Scenario::new(replay_config(Replay::Http), GET, scripts);
+        scenario.set_options(|options| options.replay_validators = compares);
+        scenario.run_ms(500);
+        assert_eq!(scenario.received(), full(first, "abcdef"));
     }
 }
 
 #[test]
-fn next_backend_is_asked_for_the_rest_only() {
+fn new_backend_gets_range_request_for_remainder() {
     let dated = format!("{MODIFIED}\r\n{DATE}");
     for (fields, repeated, validator) in [(TAG, TAG, "\"1\""), (&dated, DATE, &MODIFIED[15..])] {
         let rests = [
@@ -91,28 +94,34 @@ fn next_backend_is_asked_for_the_rest_only() {
             (partial(repeated, "4-5/6", 2, "ef"), Stay),
         ];
         let [second, third] = rests.map(|(rest, then)| serves(rest, then));
-        let stage = http(&GET.repeat(2), [serves(full(fields, "abc"), Fin), second, third]);
-        assert_eq!(stage.got(), full(fields, "abcdef"));
+        let scenario = http(&GET.repeat(2), [serves(full(fields, "abc"), Fin), second, third]);
+        assert_eq!(scenario.received(), full(fields, "abcdef"));
         let expected = request(&format!("Range: bytes=3-5\r\nIf-Range: {validator}")) + GET;
-        assert_eq!(stage.servers[1].got, expected.as_bytes());
+        assert_eq!(scenario.backends[1].received, expected.as_bytes());
     }
 }
 
 #[test]
-fn backend_that_ignores_the_range_still_continues_after_one_that_did_not() {
+fn replay_continues_if_later_backend_ignores_range() {
     let scripts = [full(TAG, "abc"), partial(TAG, "3-5/6", 3, "d"), full(TAG, "abcdef")];
-    assert_eq!(http(GET, scripts.map(|script| serves(script, Fin))).got(), full(TAG, "abcdef"));
+    assert_eq!(
+        http(GET, scripts.map(|script| serves(script, Fin))).received(),
+        full(TAG, "abcdef")
+    );
 }
 
 #[test]
-fn clients_own_range_is_narrowed() {
+fn client_range_is_narrowed() {
     let scripts = [partial(TAG, "10-15/99", 6, "abc"), partial(TAG, "13-15/99", 3, "def")];
-    let stage = http(
+    let scenario = http(
         &request("range: bytes=10-15\r\nIf-Range: \"1\""),
         scripts.map(|script| serves(script, Fin)),
     );
-    assert_eq!(stage.got(), partial(TAG, "10-15/99", 6, "abcdef"));
-    assert_eq!(stage.servers[1].got, request("Range: bytes=13-15\r\nIf-Range: \"1\"").as_bytes());
+    assert_eq!(scenario.received(), partial(TAG, "10-15/99", 6, "abcdef"));
+    assert_eq!(
+        scenario.backends[1].received,
+        request("Range: bytes=13-15\r\nIf-Range: \"1\"").as_bytes()
+    );
 }
 
 #[test]
@@ -127,49 +136,49 @@ fn wrong_range_never_reaches_the_client() {
             ReplayCause::ContentEncoding,
         ),
     ] {
-        let stage = http(GET, [serves(full(TAG, "abc"), Fin), serves(rest, Stay)]);
-        assert_eq!((stage.got(), stage.cause()), (&*full(TAG, "abc"), Some(cause)));
+        let scenario = http(GET, [serves(full(TAG, "abc"), Fin), serves(rest, Stay)]);
+        assert_eq!((scenario.received(), scenario.cause()), (&*full(TAG, "abc"), Some(cause)));
     }
 }
 
 #[test]
 fn third_backend_is_tried_if_the_second_differs() {
-    let mut config = replaying(Replay::Http);
+    let mut config = replay_config(Replay::Http);
     config.pools[0].backends = relay_config(3).pools.remove(0).backends;
     let missing = "HTTP/1.1 404 No\r\nContent-Length: 0\r\n\r\n";
-    let mut stage =
-        Stage::new(config, GET, [serves(HALF, Fin), serves(missing, Stay), serves(OTHER, Stay)]);
-    stage.run_ms(500);
-    assert_eq!((stage.got(), stage.counts()), (WHOLE, [1, 0, 0]));
-    assert_eq!(stage.finish(), Some(Coverage::Replayed));
+    let mut scenario =
+        Scenario::new(config, GET, [serves(HALF, Fin), serves(missing, Stay), serves(OTHER, Stay)]);
+    scenario.run_ms(500);
+    assert_eq!((scenario.received(), scenario.counts()), (WHOLE, [1, 0, 0]));
+    assert_eq!(scenario.finish(), Some(Coverage::Replayed));
 }
 
 #[test]
-fn equal_payload_continues_however_it_is_chunked() {
+fn equal_payload_continues_with_any_chunking() {
     let payload: String = ('a'..='z').cycle().take(60).collect();
-    let response = |chance: &mut Chance| {
+    let response = |rng: &mut Rng| {
         let (mut text, mut rest) = (CHUNKED.to_owned(), &*payload);
         while !rest.is_empty() {
             let chunk;
-            (chunk, rest) = rest.split_at(rest.len().min(1 + chance.below(30) as usize));
+            (chunk, rest) = rest.split_at(rest.len().min(1 + rng.below(30) as usize));
             text += &format!("{:02x};e\r\n{chunk}\r\n", chunk.len());
         }
         text + "0\r\nA: b\r\n\r\n"
     };
     for seed in 0..300 {
-        let chance = &mut Chance(seed);
-        let whole = response(chance);
-        let mut scripts: Vec<_> = (0..3).map(|_| serves(response(chance), Fin)).collect();
+        let rng = &mut Rng(seed);
+        let whole = response(rng);
+        let mut scripts: Vec<_> = (0..3).map(|_| serves(response(rng), Fin)).collect();
         for script in &mut scripts {
             let body = (script.unsent.len() - CHUNKED.len()) as u64;
-            script.unsent.truncate(CHUNKED.len() + chance.below(body) as usize);
+            script.unsent.truncate(CHUNKED.len() + rng.below(body) as usize);
         }
         scripts.push(serves(whole.clone() + WHOLE, Stay));
         scripts.iter_mut().for_each(|script| script.awaits = 2 * GET.len());
-        let mut stage = Stage::new(replaying(Replay::Http), &GET.repeat(2), scripts);
-        stage.piece = 1 + chance.below(100) as usize;
-        stage.run_ms(3_000);
-        assert_eq!(stage.cause(), None, "seed {seed}");
-        assert_eq!(unchunked(stage.got()), unchunked(&whole) + WHOLE, "seed {seed}");
+        let mut scenario = Scenario::new(replay_config(Replay::Http), &GET.repeat(2), scripts);
+        scenario.max_write = 1 + rng.below(100) as usize;
+        scenario.run_ms(3_000);
+        assert_eq!(scenario.cause(), None, "seed {seed}");
+        assert_eq!(unchunked(scenario.received()), unchunked(&whole) + WHOLE, "seed {seed}");
     }
 }

@@ -11,12 +11,12 @@ use engine::wire::{Checksums, edit, ipv6};
 
 use super::probes::Notice;
 use super::state::State;
-use super::track::{CLIENT, Knowledge, Tick, Track};
-use super::{Fate, Tracker};
+use super::track::{CLIENT, Confidence, Tick, Track};
+use super::{Disposition, Tracker};
 
 /// The most copies in a queue. Clients without one retransmit their SYNs themselves.
-const MOST_COPIES: usize = 1024;
-const MOST_CHALLENGED: usize = 64;
+const MAX_COPIES: usize = 1024;
+const MAX_CHALLENGED: usize = 64;
 /// The longest copy: an IP header without options, and a TCP header with all.
 const COPY_BYTES: usize = ipv6::HEADER_LEN + 60;
 /// The time between two transmissions of a SYN (RFC 6298 2.1).
@@ -26,7 +26,7 @@ const PAUSE_US: u64 = 250_000;
 /// How long a challenged SYN waits for the end of the older connection.
 const CHALLENGE_US: u64 = 2_000_000;
 /// After so many replies from older connections, a SYN is sent only by its timer.
-const MOST_PORT_CLASHES: u8 = 16;
+const MAX_PORT_CONFLICTS: u8 = 16;
 
 /// A SYN without its data.
 pub(in crate::replica::forwarder) type SynPacket = ArrayVec<u8, COPY_BYTES>;
@@ -41,7 +41,7 @@ struct SynCopy {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Copies {
+pub(super) struct SynCopies {
     /// SYNs that await a backend's reply, the oldest first.
     sent: VecDeque<SynCopy>,
     /// None of these is due before this time.
@@ -72,10 +72,10 @@ impl SynCopy {
     }
 }
 
-impl Copies {
+impl SynCopies {
     pub fn reserve(&mut self) {
-        self.sent.reserve(MOST_COPIES - self.sent.len());
-        self.challenged.reserve(MOST_CHALLENGED - self.challenged.len());
+        self.sent.reserve(MAX_COPIES - self.sent.len());
+        self.challenged.reserve(MAX_CHALLENGED - self.challenged.len());
     }
 
     fn position(&self, id: u32, first_byte: SeqNumber) -> Option<usize> {
@@ -92,8 +92,8 @@ impl Copies {
 }
 
 /// Appends a copy. If the queue is full, the oldest one goes.
-fn keep(queue: &mut VecDeque<SynCopy>, most: usize, copy: SynCopy) {
-    if queue.len() == most {
+fn push_bounded(queue: &mut VecDeque<SynCopy>, capacity: usize, copy: SynCopy) {
+    if queue.len() == capacity {
         queue.pop_front();
     }
     queue.push_back(copy);
@@ -101,7 +101,7 @@ fn keep(queue: &mut VecDeque<SynCopy>, most: usize, copy: SynCopy) {
 
 impl Tracker {
     /// Notes the connections that a step has opened for these packets, and keeps copies of their SYNs.
-    pub fn note_step<'p>(
+    pub fn track_opened<'p>(
         &mut self,
         now_us: u64,
         shard: &Shard,
@@ -112,12 +112,12 @@ impl Tracker {
                 && !syn.flags.ack()
                 && let Some(Origin { id, from_server: false }) = shard.forwarded_of(&syn)
             {
-                self.note_syn(now_us, id, &syn, shard);
+                self.track_syn(now_us, id, &syn, shard);
             }
         }
     }
 
-    fn note_syn(&mut self, now_us: u64, id: u32, syn: &Segment<'_>, shard: &Shard) {
+    fn track_syn(&mut self, now_us: u64, id: u32, syn: &Segment<'_>, shard: &Shard) {
         let Some(connection) = shard.forwarded(id) else { return };
         if connection.first_byte() != syn.seq + 1
             || !connection.is_half_open()
@@ -133,7 +133,7 @@ impl Tracker {
         if is_new {
             *track = Track::opened(now_us, connection, end);
         } else if track.state.awaits_backend() || track.may_await_backend() {
-            track.ends[CLIENT].sent = track.ends[CLIENT].sent.max(end);
+            track.endpoints[CLIENT].sent = track.endpoints[CLIENT].sent.max(end);
         } else {
             return;
         }
@@ -145,59 +145,65 @@ impl Tracker {
         let due_us = self.next_attempt_us(now_us, id, shard);
         if let Some(copy) = SynCopy::of(id, syn, due_us) {
             self.copies.next_due_us = self.copies.next_due_us.min(due_us);
-            keep(&mut self.copies.sent, MOST_COPIES, copy);
+            push_bounded(&mut self.copies.sent, MAX_COPIES, copy);
         }
     }
 
     /// When the SYN is sent again, or its backend times out.
     fn next_attempt_us(&self, now_us: u64, id: u32, shard: &Shard) -> u64 {
-        let (patience_us, _) = shard.prospects(id).unwrap_or_default();
-        let left_us = patience_us.saturating_sub(self.tracks[id as usize].probed.age_us(now_us));
-        now_us + left_us.min(RETRANSMIT_US)
+        let (timeout_us, _) = shard.prospects(id).unwrap_or_default();
+        let remaining_us =
+            timeout_us.saturating_sub(self.tracks[id as usize].probed.age_us(now_us));
+        now_us + remaining_us.min(RETRANSMIT_US)
     }
 
     /// The backend has rejected the SYN. One may be restarting, so all are tried again until the connect timeout.
-    pub(super) fn note_refusal(&mut self, now_us: u64, id: u32, shard: &Shard) {
-        let (patience_us, has_next) = shard.prospects(id).unwrap_or_default();
+    pub(super) fn on_refusal(&mut self, now_us: u64, id: u32, shard: &Shard) {
+        let (timeout_us, has_next) = shard.prospects(id).unwrap_or_default();
         let track = &mut self.tracks[id as usize];
-        (track.knowledge, track.quick) = (Knowledge::Complete, 0);
-        if has_next || track.used.age_us(now_us) + PAUSE_US > patience_us {
-            return self.leave_backend(now_us, id, has_next);
+        (track.confidence, track.quick_left) = (Confidence::Complete, 0);
+        if has_next || track.used.age_us(now_us) + PAUSE_US > timeout_us {
+            return self.abandon_backend(now_us, id, has_next);
         }
         track.state = State::Refused;
         self.copies.schedule(id, shard, now_us + PAUSE_US);
     }
 
-    fn leave_backend(&mut self, now_us: u64, id: u32, has_next: bool) {
+    fn abandon_backend(&mut self, now_us: u64, id: u32, has_next: bool) {
         let change = if has_next { ForwardChange::Refused } else { ForwardChange::Unanswered };
-        if self.report(id, change) {
+        if self.queue_change(id, change) {
             self.tracks[id as usize].probed = Tick::at(now_us);
         }
     }
 
     /// The backend has an older connection from this port, usually in TIME-WAIT. The caller resets that one, which
     /// frees the port on Linux. If the backend ignores the RST (RFC 1337), the SYN moves to another port.
-    pub(super) fn note_port_in_use(&mut self, id: u32) {
+    pub(super) fn on_port_in_use(&mut self, id: u32) {
         let track = &mut self.tracks[id as usize];
         track.probes = track.probes.saturating_add(1);
         match track.probes {
-            clashes if clashes > MOST_PORT_CLASHES => {}
-            clashes if clashes % 2 == 1 => self.notify(id, Notice::Syn),
-            _ => drop(self.report(id, ForwardChange::PortInUse)),
+            conflicts if conflicts > MAX_PORT_CONFLICTS => {}
+            conflicts if conflicts % 2 == 1 => self.queue_notice(id, Notice::Syn),
+            _ => drop(self.queue_change(id, ForwardChange::PortInUse)),
         }
     }
 
     /// A direct backend's reply does not pass here. A client that still repeats its SYN after the connect timeout has
     /// received none.
-    pub(super) fn note_repeated_direct_syn(&mut self, now_us: u64, id: u32, shard: &Shard) -> Fate {
-        let (patience_us, has_next) = shard.prospects(id).unwrap_or_default();
+    pub(super) fn on_direct_syn_retransmit(
+        &mut self,
+        now_us: u64,
+        id: u32,
+        shard: &Shard,
+    ) -> Disposition {
+        let (timeout_us, has_next) = shard.prospects(id).unwrap_or_default();
         let track = &mut self.tracks[id as usize];
         track.used = Tick::at(now_us);
-        if track.probed.age_us(now_us) < patience_us {
-            return Fate::Step;
+        if track.probed.age_us(now_us) < timeout_us {
+            return Disposition::Step;
         }
-        self.leave_backend(now_us, id, has_next);
-        if has_next { Fate::Step } else { Fate::Drop }
+        self.abandon_backend(now_us, id, has_next);
+        if has_next { Disposition::Step } else { Disposition::Drop }
     }
 
     /// Keeps a SYN until the older connection from its port has ended.
@@ -205,7 +211,7 @@ impl Tracker {
         let challenged = &mut self.copies.challenged;
         challenged.retain(|copy| copy.id != id);
         if let Some(copy) = SynCopy::of(id, syn, now_us + CHALLENGE_US) {
-            keep(challenged, MOST_CHALLENGED, copy);
+            push_bounded(challenged, MAX_CHALLENGED, copy);
         }
     }
 
@@ -220,14 +226,14 @@ impl Tracker {
     }
 
     /// The copy of a connection's SYN, to be sent again.
-    pub fn repeat_syn(&mut self, now_us: u64, id: u32, shard: &Shard) -> Option<SynPacket> {
+    pub fn retransmit_syn(&mut self, now_us: u64, id: u32, shard: &Shard) -> Option<SynPacket> {
         let due_us = self.next_attempt_us(now_us, id, shard);
         let is_pending = self.tracks[id as usize].state.is_handshake();
         self.copies.schedule(id, shard, due_us).filter(|_| is_pending).cloned()
     }
 
     /// Runs the timers of the copies.
-    pub(super) fn look_at_copies(&mut self, now_us: u64, shard: &Shard) {
+    pub(super) fn poll_syn_copies(&mut self, now_us: u64, shard: &Shard) {
         let Tracker { copies, tracks, .. } = self;
         while copies.challenged.pop_front_if(|copy| copy.due_us <= now_us).is_some() {}
         while copies.sent.pop_front_if(|copy| !copy.is_pending(tracks, shard)).is_some() {}
@@ -249,19 +255,20 @@ impl Tracker {
     }
 
     fn time_out_syn(&mut self, now_us: u64, id: u32, shard: &Shard) {
-        let (patience_us, has_next) = shard.prospects(id).unwrap_or_default();
+        let (timeout_us, has_next) = shard.prospects(id).unwrap_or_default();
         if self.changes.iter().any(|(other, _)| *other == id) {
             return;
         }
         let track = &mut self.tracks[id as usize];
         if track.state == State::Refused {
             (track.state, track.probed) = (State::SynSent, Tick::at(now_us));
-            self.report(id, ForwardChange::NextRound);
-        } else if track.probed.age_us(now_us) >= patience_us {
-            (track.state, track.knowledge, track.quick) = (State::SynSent, Knowledge::Complete, 0);
-            self.leave_backend(now_us, id, has_next);
+            self.queue_change(id, ForwardChange::NextRound);
+        } else if track.probed.age_us(now_us) >= timeout_us {
+            (track.state, track.confidence, track.quick_left) =
+                (State::SynSent, Confidence::Complete, 0);
+            self.abandon_backend(now_us, id, has_next);
         } else {
-            self.notify(id, Notice::Syn);
+            self.queue_notice(id, Notice::Syn);
         }
     }
 }

@@ -12,7 +12,7 @@ use super::track::{BACKEND, CLIENT, MAX_WINDOW, Reset, Tick, Track, UNKNOWN};
 
 pub(super) const QUICK_PROBES: u8 = 3;
 /// The time between two quick probes. Linux replies to one in 500 ms.
-pub(super) const QUICK_US: u64 = 600_000;
+pub(super) const QUICK_INTERVAL_US: u64 = 600_000;
 /// The silence after which a direct connection is probed while its service or backend is near a limit.
 const SUSPECT_US: u64 = 50_000;
 /// How many probes before a reset carry an unconfirmed ACK. Some TCPs and firewalls drop an old one.
@@ -26,7 +26,7 @@ const TIME_WAIT_US: u64 = 65_000_000;
 /// The silence after which a direct connection without its client's half may be evicted from a full table.
 const EVICTION_US: u64 = 2_000_000;
 /// Replaces an unknown number in a probe. The rare end that expects it ignores the probe.
-pub(super) const MADE_UP: SeqNumber = SeqNumber(0x8000_5a5a);
+pub(super) const PLACEHOLDER: SeqNumber = SeqNumber(0x8000_5a5a);
 
 /// What is due for a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,10 +55,10 @@ impl Track {
     /// The notice that is due, if any.
     pub fn due(&self, now_us: u64, id: u32, shard: &Shard) -> Option<Notice> {
         let (silent_us, probed_us) = (self.used.age_us(now_us), self.probed.age_us(now_us));
-        if matches!(self.state, State::Vacant | State::Closed) || probed_us < QUICK_US {
+        if matches!(self.state, State::Vacant | State::Closed) || probed_us < QUICK_INTERVAL_US {
             return None;
         }
-        if self.quick > 0 {
+        if self.quick_left > 0 {
             return Some(Notice::QuickProbe);
         }
         if silent_us < SUSPECT_US {
@@ -66,22 +66,23 @@ impl Track {
         }
         let connection = shard.forwarded(id)?;
         // A direct backend's FIN or RST does not pass here, but a client that has received it rejects a probe.
-        let may_be_over = connection.is_direct() && probed_us > silent_us;
-        if may_be_over && self.state == State::Established && shard.is_forwarded_near_a_limit(id) {
+        let may_have_ended = connection.is_direct() && probed_us > silent_us;
+        if may_have_ended && self.state == State::Established && shard.is_forwarded_near_a_limit(id)
+        {
             return Some(Notice::QuickProbe);
         }
-        if silent_us < QUICK_US {
+        if silent_us < QUICK_INTERVAL_US {
             return None;
         }
         if self.state.is_handshake() && connection.is_direct() {
             return (silent_us.min(probed_us) > DIRECT_HANDSHAKE_US).then_some(Notice::Expire);
         }
         if self.state.is_handshake() {
-            let patience_us = shard.prospects(id).map_or(0, |(patience_us, _)| patience_us);
-            return (probed_us > patience_us + HANDSHAKE_US).then_some(Notice::Abort);
+            let timeout_us = shard.prospects(id).map_or(0, |(timeout_us, _)| timeout_us);
+            return (probed_us > timeout_us + HANDSHAKE_US).then_some(Notice::Abort);
         }
         let (idle_us, mut keepalive) = shard.forwarded_patience(id);
-        if idle_us.is_some_and(|most| silent_us > most) {
+        if idle_us.is_some_and(|max_us| silent_us > max_us) {
             return Some(Notice::Abort);
         }
         // Nobody else retransmits the PROXY header. The client's reply to a probe carries it again.
@@ -89,10 +90,10 @@ impl Track {
             return Some(Notice::QuickProbe);
         }
         if connection.is_direct() && self.state == State::HalfClosed {
-            if silent_us > EVICTION_US && self.is_evicted(shard) {
+            if silent_us > EVICTION_US && self.should_evict(shard) {
                 return Some(Notice::Expire);
             }
-            if may_be_over && !self.backend_seems_closed() {
+            if may_have_ended && !self.backend_seems_closed() {
                 return Some(Notice::QuickProbe);
             }
             keepalive.idle_us = TIME_WAIT_US;
@@ -112,42 +113,42 @@ impl Track {
             return (probed_us >= keepalive.interval_us).then_some(notice);
         }
         let may_be_in_time_wait = self.inherited || self.state == State::HalfClosed;
-        let least_us = if may_be_in_time_wait { TIME_WAIT_US } else { 0 };
-        (silent_us.min(probed_us) >= keepalive.idle_us.max(least_us)).then_some(Notice::Keepalive)
+        let min_us = if may_be_in_time_wait { TIME_WAIT_US } else { 0 };
+        (silent_us.min(probed_us) >= keepalive.idle_us.max(min_us)).then_some(Notice::Keepalive)
     }
 
     /// Whether a direct connection whose client has closed has to make room. The likely finished ones go first.
-    fn is_evicted(&self, shard: &Shard) -> bool {
+    fn should_evict(&self, shard: &Shard) -> bool {
         let eighths = 8 * shard.forwarded_count() / shard.forwarded_places().1.max(1);
         eighths >= if self.backend_seems_closed() { 4 } else { 7 }
     }
 
     /// Starts quick probes. Returns whether the first one is due now.
-    pub fn doubt(&mut self, now_us: u64) -> bool {
-        if self.quick == 0 {
-            self.quick = QUICK_PROBES;
+    pub fn start_quick_probes(&mut self, now_us: u64) -> bool {
+        if self.quick_left == 0 {
+            self.quick_left = QUICK_PROBES;
         }
         // The handshake's timer is in `probed`, too.
-        self.quick == QUICK_PROBES
-            && (self.state.is_handshake() || self.probed.age_us(now_us) >= QUICK_US)
+        self.quick_left == QUICK_PROBES
+            && (self.state.is_handshake() || self.probed.age_us(now_us) >= QUICK_INTERVAL_US)
     }
 
     /// Whether the client has had time to reply to a probe, and has not.
     pub fn client_ignores_probes(&self) -> bool {
-        self.ends[CLIENT].unanswered && self.quick + 2 <= QUICK_PROBES
+        self.endpoints[CLIENT].unanswered && self.quick_left + 2 <= QUICK_PROBES
     }
 
     /// An end has sent a segment that only an open connection sends.
-    pub fn note_answer(&mut self, side: usize) {
-        if !std::mem::take(&mut self.ends[side].unanswered) {
+    pub fn record_reply(&mut self, side: usize) {
+        if !std::mem::take(&mut self.endpoints[side].unanswered) {
             return;
         }
-        self.ends[side].reset = Reset::None;
-        let other = self.ends[1 - side];
+        self.endpoints[side].reset = Reset::None;
+        let other = self.endpoints[1 - side];
         if !other.unanswered {
             self.probes = 0;
             if other.reset == Reset::None {
-                self.quick = 0;
+                self.quick_left = 0;
             }
         }
     }
@@ -164,7 +165,7 @@ impl Track {
             self.probes += 1;
             self.inherited = false;
         } else {
-            self.quick = self.quick.saturating_sub(1);
+            self.quick_left = self.quick_left.saturating_sub(1);
         }
         self.is_last_probe = self.probes > keepalive.probes.saturating_sub(LAST_PROBES).max(1);
         (self.probed, self.fast) = (Tick::at(now_us), false);
@@ -175,20 +176,20 @@ impl Track {
         {
             probes[BACKEND] = None;
         }
-        self.ends[CLIENT].unanswered = true;
-        self.ends[BACKEND].unanswered = probes[BACKEND].is_some() && !connection.is_direct();
+        self.endpoints[CLIENT].unanswered = true;
+        self.endpoints[BACKEND].unanswered = probes[BACKEND].is_some() && !connection.is_direct();
         probes
     }
 
     pub fn probe_for(&self, side: usize, connection: &Forwarded) -> Probe {
-        let seq = self.expected_by(side, connection).map_or(MADE_UP, |expected| expected - 1);
+        let seq = self.expected_by(side, connection).map_or(PLACEHOLDER, |expected| expected - 1);
         let ack = self.probe_ack(side, connection);
-        Probe { seq, ack, also_with_timestamps: self.ends[side].unanswered }
+        Probe { seq, ack, also_with_timestamps: self.endpoints[side].unanswered }
     }
 
     /// The sequence number that an end expects, or an older one.
     pub fn expected_by(&self, side: usize, connection: &Forwarded) -> Option<SeqNumber> {
-        let acked = Some(self.ends[side].acked).filter(|acked| *acked != UNKNOWN)?;
+        let acked = Some(self.endpoints[side].acked).filter(|acked| *acked != UNKNOWN)?;
         let lacks_header = side == BACKEND && acked == connection.first_byte();
         Some(acked - if lacks_header { connection.header().len() as u32 } else { 0 })
     }
@@ -196,11 +197,12 @@ impl Track {
     /// Many TCPs accept the ACK of a probe. So it covers only what the other end has acknowledged, except as the last
     /// resort before a reset.
     pub fn probe_ack(&self, side: usize, connection: &Forwarded) -> SeqNumber {
-        let acked = self.ends[1 - side].acked;
+        let acked = self.endpoints[1 - side].acked;
         // A backend that takes its handshake for complete no longer retransmits its SYN.
-        let may_lack_syn = side == BACKEND && self.state.is_handshake() && !self.ends[CLIENT].seen;
+        let may_lack_syn =
+            side == BACKEND && self.state.is_handshake() && !self.endpoints[CLIENT].seen;
         if acked == UNKNOWN || may_lack_syn {
-            return MADE_UP;
+            return PLACEHOLDER;
         }
         if !connection.is_direct()
             || side == BACKEND
@@ -214,16 +216,16 @@ impl Track {
     }
 
     /// Notes why this node ends the connection itself.
-    pub fn blame_silence(&mut self, now_us: u64, idle_us: Option<u64>) {
-        let why = if self.state.is_handshake() {
+    pub fn record_timeout_reason(&mut self, now_us: u64, idle_us: Option<u64>) {
+        let reason = if self.state.is_handshake() {
             Why::ClientSilent
-        } else if idle_us.is_some_and(|most| self.used.age_us(now_us) > most) {
+        } else if idle_us.is_some_and(|max_us| self.used.age_us(now_us) > max_us) {
             Why::Limit
-        } else if self.ends[CLIENT].unanswered {
+        } else if self.endpoints[CLIENT].unanswered {
             Why::ClientSilent
         } else {
             Why::ServerSilent
         };
-        self.why = self.why.or(why);
+        self.reason = self.reason.or(reason);
     }
 }

@@ -8,7 +8,7 @@
 //! | state | in RFC 7857 2 | it also ends after |
 //! |---|---|---|
 //! | `SynSent`, `Refused` | INIT | the last backend's `connect_timeout_ms` |
-//! | `SynReceived`, `Unsure` | INIT | 65 s; a direct connection 10 s |
+//! | `SynReceived`, `Uncertain` | INIT | 65 s; a direct connection 10 s |
 //! | `Established` | ESTABLISHED, and TRANS while it is probed | `idle_timeout_s`, or unanswered keepalive probes |
 //! | `HalfClosed` | C FIN RCV, S FIN RCV | the same |
 //! | `Closed` | C FIN + S FIN RCV | one second |
@@ -28,7 +28,7 @@ pub(super) enum State {
     /// The backend has sent its SYN. A direct connection starts here, since the node does not see that.
     SynReceived,
     /// The handshake may be at any point: it began on another node, or the backend has sent two different SYNs.
-    Unsure,
+    Uncertain,
     Established,
     /// One FIN has been acknowledged. On a direct connection, the client has sent its FIN.
     HalfClosed,
@@ -92,17 +92,17 @@ impl State {
             (Closed, Syn | NewSyn) => (self, Action::Replace),
             (Closed, _) => (self, Action::Forward),
 
-            (SynSent | Refused | SynReceived | Unsure, Syn) => (self, Action::Step),
+            (SynSent | Refused | SynReceived | Uncertain, Syn) => (self, Action::Step),
             (SynSent | Refused, NewSyn) => (self, Action::Replace),
             (_, Syn | NewSyn) => (self, Action::Challenge),
 
             (SynSent | Refused, SynAck) => (SynReceived, Action::Forward),
-            (SynSent | Unsure, Refusal) => (SynSent, Action::NextBackend),
+            (SynSent | Uncertain, Refusal) => (SynSent, Action::NextBackend),
             (SynSent | Refused, OldAck) => (self, Action::ClearPort),
             (_, Reset) => (Closed, Action::Forward),
             // The client has not heard of this backend, and may still get another one.
             (SynSent | Refused, _) => (self, Action::Drop),
-            (SynReceived, OtherSynAck) => (Unsure, Action::Forward),
+            (SynReceived, OtherSynAck) => (Uncertain, Action::Forward),
 
             (_, InexactReset) => (self, Action::Verify),
             (_, Open) => (Established, Action::Forward),
@@ -114,7 +114,7 @@ impl State {
 
     /// The client is not known to have acknowledged the backend's SYN.
     pub fn is_handshake(self) -> bool {
-        self.awaits_backend() || matches!(self, State::SynReceived | State::Unsure)
+        self.awaits_backend() || matches!(self, State::SynReceived | State::Uncertain)
     }
 
     pub fn awaits_backend(self) -> bool {

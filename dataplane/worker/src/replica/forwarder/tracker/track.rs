@@ -42,7 +42,7 @@ impl Observed {
 
 /// One end of a connection.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct End {
+pub(super) struct EndpointState {
     /// The highest number that it has acknowledged. A direct backend is taken to acknowledge all that the client sent.
     pub acked: SeqNumber,
     /// The number after the highest that it has sent.
@@ -64,12 +64,12 @@ pub(super) enum Reset {
     None,
     /// It came in reply to a probe.
     Reply,
-    Spontaneous,
+    Unsolicited,
 }
 
 /// How well the numbers are known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Knowledge {
+pub(super) enum Confidence {
     /// They follow from the handshake without a gap.
     #[default]
     Complete,
@@ -83,7 +83,7 @@ pub(super) enum Knowledge {
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(align(64))]
 pub(super) struct Track {
-    pub ends: [End; 2],
+    pub endpoints: [EndpointState; 2],
     /// Bytes that each end has acknowledged since the last report. They can be negative while learning.
     pub bytes: [i64; 2],
     /// When new data or a new ACK last passed. In a handshake: when that began.
@@ -91,7 +91,7 @@ pub(super) struct Track {
     /// When the ends were last probed. In a handshake: when the current attempt began.
     pub probed: Tick,
     pub state: State,
-    pub knowledge: Knowledge,
+    pub confidence: Confidence,
     /// Fast-path segments need no more than [`Track::advance`].
     pub fast: bool,
     /// It began on another node, which may have seen its FINs.
@@ -99,11 +99,11 @@ pub(super) struct Track {
     /// Unanswered keepalive probes. While it awaits a backend: the ports that were in use.
     pub probes: u8,
     /// Quick probes that are left to resolve a doubt.
-    pub quick: u8,
+    pub quick_left: u8,
     /// The last probe was one of the last before a reset.
     pub is_last_probe: bool,
     /// Why it ends, until that is reported.
-    pub why: Why,
+    pub reason: Why,
 }
 
 const _: () = assert!(size_of::<Track>() == 64);
@@ -143,8 +143,8 @@ impl Track {
         let state = if connection.is_direct() { State::SynReceived } else { State::SynSent };
         let now = Tick::at(now_us);
         let mut track = Track { state, used: now, probed: now, ..Track::default() };
-        track.ends[CLIENT].sent = sent;
-        track.ends[BACKEND].acked = connection.first_byte();
+        track.endpoints[CLIENT].sent = sent;
+        track.endpoints[BACKEND].acked = connection.first_byte();
         track
     }
 
@@ -156,28 +156,28 @@ impl Track {
         logged: &ForwardReport,
     ) -> Track {
         let closer =
-            [Why::ClientClosed, Why::ServerClosed].iter().position(|why| *why == logged.why);
+            [Why::ClientClosed, Why::ServerClosed].iter().position(|reason| *reason == logged.why);
         let state = match closer {
             Some(CLIENT) if connection.is_direct() => State::HalfClosed,
             _ if connection.is_closed() => State::Closed,
-            _ if connection.is_half_open() => State::Unsure,
+            _ if connection.is_half_open() => State::Uncertain,
             Some(_) => State::HalfClosed,
             None => State::Established,
         };
-        let mut ends = [End::default(); 2];
+        let mut endpoints = [EndpointState::default(); 2];
         let [client, backend] = logged.acked;
         let backend = if backend == UNKNOWN { connection.first_byte() } else { backend };
-        (ends[CLIENT].acked, ends[CLIENT].sent) = (client, backend);
-        (ends[BACKEND].acked, ends[BACKEND].sent) = (backend, client);
-        if let Some(end) = closer.map(|closer| &mut ends[closer]) {
+        (endpoints[CLIENT].acked, endpoints[CLIENT].sent) = (client, backend);
+        (endpoints[BACKEND].acked, endpoints[BACKEND].sent) = (backend, client);
+        if let Some(end) = closer.map(|closer| &mut endpoints[closer]) {
             (end.has_fin, end.fin) = (true, end.sent);
         }
         Track {
-            ends,
+            endpoints,
             state,
-            knowledge: Knowledge::Learning,
+            confidence: Confidence::Learning,
             inherited: true,
-            quick: QUICK_PROBES,
+            quick_left: QUICK_PROBES,
             used: Tick::ago(now_us, if state.is_open() { idle_us } else { 0 }),
             probed: Tick::at(now_us),
             ..Track::default()
@@ -201,18 +201,19 @@ impl Track {
         let (seq, ack, len) = (segment.seq(), segment.ack(), segment.payload.len() as u32);
         if direct {
             let (advance, continues) =
-                (ack - self.ends[CLIENT].acked, seq == self.ends[CLIENT].sent);
+                (ack - self.endpoints[CLIENT].acked, seq == self.endpoints[CLIENT].sent);
             if continues && (advance != 0 || len != 0) {
                 self.used = Tick::at(now_us);
-                self.ends[CLIENT].acked = ack;
-                (self.ends[CLIENT].sent, self.ends[BACKEND].acked) = (seq + len, seq + len);
+                self.endpoints[CLIENT].acked = ack;
+                (self.endpoints[CLIENT].sent, self.endpoints[BACKEND].acked) =
+                    (seq + len, seq + len);
                 self.bytes[CLIENT] += i64::from(advance);
                 self.bytes[BACKEND] += i64::from(len);
             }
             return continues;
         }
         let (from, to) = (usize::from(from_backend), usize::from(!from_backend));
-        let (sender, receiver) = (self.ends[from], self.ends[to]);
+        let (sender, receiver) = (self.endpoints[from], self.endpoints[to]);
         if !between(ack, sender.acked, receiver.sent) || !between(seq, receiver.acked, sender.sent)
         {
             return false;
@@ -221,7 +222,7 @@ impl Track {
         if ack != sender.acked || sent != sender.sent {
             self.used = Tick::at(now_us);
             self.bytes[from] += i64::from(ack.0.wrapping_sub(sender.acked.0));
-            (self.ends[from].acked, self.ends[from].sent) = (ack, sent);
+            (self.endpoints[from].acked, self.endpoints[from].sent) = (ack, sent);
         }
         true
     }
@@ -245,19 +246,20 @@ impl Track {
         if !flags.ack() || flags.syn() || self.state.awaits_backend() {
             return Event::Other;
         }
-        self.note_answer(from);
-        let (fins_acked, before) = (self.fins_acked(), self.ends[from]);
-        let credible = match self.knowledge {
+        self.record_reply(from);
+        let (fins_acked, before) = (self.fins_acked(), self.endpoints[from]);
+        let plausible = match self.confidence {
             _ if connection.is_direct() => self.follow_direct(segment),
-            Knowledge::Learning => self.learn(segment),
-            Knowledge::Complete | Knowledge::Learned => self.follow(segment),
+            Confidence::Learning => self.learn(segment),
+            Confidence::Complete | Confidence::Learned => self.follow(segment),
         };
-        self.note_fins(segment, credible || !connection.is_direct(), fins_acked);
+        self.track_fins(segment, plausible || !connection.is_direct(), fins_acked);
         // Retransmissions do not count, since they go on when the other end has vanished.
         let is_new = segment.end != segment.seq && segment.end.gt(before.sent);
-        let advances =
-            is_new || self.ends[from].acked != before.acked || connection.is_direct() && !credible;
-        if self.state.is_handshake() && !(credible && from == CLIENT) {
+        let advances = is_new
+            || self.endpoints[from].acked != before.acked
+            || connection.is_direct() && !plausible;
+        if self.state.is_handshake() && !(plausible && from == CLIENT) {
             return Event::Other;
         }
         if advances || self.state.is_handshake() {
@@ -277,7 +279,8 @@ impl Track {
             return None;
         }
         // RFC 9293 3.10.7.3.
-        let acks_syn = flags.ack() && between(ack, connection.first_byte(), self.ends[CLIENT].sent);
+        let acks_syn =
+            flags.ack() && between(ack, connection.first_byte(), self.endpoints[CLIENT].sent);
         let awaited = self.state.awaits_backend();
         if flags.rst() {
             return match acks_syn && (awaited || self.may_await_backend()) {
@@ -288,29 +291,35 @@ impl Track {
         if !(acks_syn && flags.syn()) {
             return awaited.then_some(if flags.ack() { Event::OldAck } else { Event::Other });
         }
-        let is_other = !awaited && self.ends[CLIENT].acked != segment.seq + 1;
+        let is_other = !awaited && self.endpoints[CLIENT].acked != segment.seq + 1;
         if is_other {
             // With SYN cookies each SYN gets another reply, and the client may have taken either.
-            self.knowledge = Knowledge::Learning;
+            self.confidence = Confidence::Learning;
         }
         if awaited || is_other {
-            self.bytes[BACKEND] += i64::from(ack - self.ends[BACKEND].acked);
-            self.ends[CLIENT].acked = segment.seq + 1;
-            self.ends[BACKEND] =
-                End { acked: ack, sent: segment.end, seen: true, ..End::default() };
+            self.bytes[BACKEND] += i64::from(ack - self.endpoints[BACKEND].acked);
+            self.endpoints[CLIENT].acked = segment.seq + 1;
+            self.endpoints[BACKEND] = EndpointState {
+                acked: ack,
+                sent: segment.end,
+                seen: true,
+                ..EndpointState::default()
+            };
         }
         Some(if is_other { Event::OtherSynAck } else { Event::SynAck })
     }
 
     /// Whether this is an inherited handshake of which neither end has sent more than a SYN.
     pub fn may_await_backend(&self) -> bool {
-        self.state == State::Unsure && !self.ends[CLIENT].seen && !self.ends[BACKEND].seen
+        self.state == State::Uncertain
+            && !self.endpoints[CLIENT].seen
+            && !self.endpoints[BACKEND].seen
     }
 
     fn observe_reset(&mut self, segment: &Observed, connection: &Forwarded) -> Event {
         let (from, seq) = (segment.from, segment.seq);
-        let (sender, receiver) = (self.ends[from], self.ends[1 - from]);
-        let is_complete = self.knowledge == Knowledge::Complete;
+        let (sender, receiver) = (self.endpoints[from], self.endpoints[1 - from]);
+        let is_complete = self.confidence == Confidence::Complete;
         let is_proof = if connection.is_direct() {
             is_complete && seq == receiver.acked
                 || sender.unanswered && seq == self.probe_ack(from, connection)
@@ -328,20 +337,20 @@ impl Track {
             return Event::Other;
         }
         // The second end to send a RST may only have received the first one's.
-        if !sender.unanswered && receiver.reset != Reset::Spontaneous {
-            self.ends[from].reset = Reset::Spontaneous;
+        if !sender.unanswered && receiver.reset != Reset::Unsolicited {
+            self.endpoints[from].reset = Reset::Unsolicited;
         } else if sender.reset == Reset::None {
-            self.ends[from].reset = Reset::Reply;
+            self.endpoints[from].reset = Reset::Reply;
         }
         if !is_proof {
             return Event::InexactReset;
         }
-        let spontaneous = self.ends.iter().position(|end| end.reset == Reset::Spontaneous);
+        let unsolicited = self.endpoints.iter().position(|end| end.reset == Reset::Unsolicited);
         let unseen_close =
             self.inherited || connection.is_direct() && self.state == State::HalfClosed;
-        self.why = self.why.or(match spontaneous {
+        self.reason = self.reason.or(match unsolicited {
             None if unseen_close => Why::Closed,
-            _ => [Why::ClientReset, Why::ServerReset][spontaneous.unwrap_or(from)],
+            _ => [Why::ClientReset, Why::ServerReset][unsolicited.unwrap_or(from)],
         });
         Event::Reset
     }
@@ -349,69 +358,70 @@ impl Track {
     /// Returns whether the segment acknowledges data that the other end has sent, which a blind attacker cannot do.
     fn follow(&mut self, segment: &Observed) -> bool {
         let (from, to) = (segment.from, 1 - segment.from);
-        let (sender, receiver) = (self.ends[from], self.ends[to]);
+        let (sender, receiver) = (self.endpoints[from], self.endpoints[to]);
         if segment.end.in_window(receiver.acked, MAX_WINDOW) {
-            self.ends[from].sent = sender.sent.max(segment.end);
+            self.endpoints[from].sent = sender.sent.max(segment.end);
         }
-        let acks_unseen_data = self.knowledge == Knowledge::Learned
+        let acks_unseen_data = self.confidence == Confidence::Learned
             && between(segment.seq, receiver.acked, sender.sent)
             && segment.ack.in_window(sender.acked, MAX_WINDOW);
-        let credible = acks_unseen_data || between(segment.ack, sender.acked, receiver.sent);
-        if credible {
+        let plausible = acks_unseen_data || between(segment.ack, sender.acked, receiver.sent);
+        if plausible {
             self.acknowledge(from, segment.ack);
-            self.ends[to].sent = receiver.sent.max(segment.ack);
+            self.endpoints[to].sent = receiver.sent.max(segment.ack);
         }
-        credible
+        plausible
     }
 
     fn learn(&mut self, segment: &Observed) -> bool {
         let (from, to) = (segment.from, 1 - segment.from);
-        let receiver = self.ends[to];
+        let receiver = self.endpoints[to];
         self.acknowledge(from, segment.ack);
-        self.ends[from].sent = segment.end;
+        self.endpoints[from].sent = segment.end;
         if receiver.seen && (segment.seq == receiver.acked || segment.ack == receiver.sent) {
-            self.knowledge = Knowledge::Learned;
-            self.ends[from].sent = segment.end.max(receiver.acked);
-            self.ends[to].sent = receiver.sent.max(segment.ack);
+            self.confidence = Confidence::Learned;
+            self.endpoints[from].sent = segment.end.max(receiver.acked);
+            self.endpoints[to].sent = receiver.sent.max(segment.ack);
         }
         true
     }
 
     /// Only the client's segments pass, so one of their two numbers has to continue the last segment.
     fn follow_direct(&mut self, segment: &Observed) -> bool {
-        let End { acked, sent, .. } = self.ends[CLIENT];
-        let continues = between(segment.seq, self.ends[BACKEND].acked, sent)
+        let EndpointState { acked, sent, .. } = self.endpoints[CLIENT];
+        let continues = between(segment.seq, self.endpoints[BACKEND].acked, sent)
             || segment.end == sent
             || segment.ack == acked;
         let is_near = segment.seq.in_window(sent, DIRECT_GAP)
             && (acked == UNKNOWN || segment.ack.in_window(acked, DIRECT_GAP));
-        let is_learning = self.knowledge == Knowledge::Learning;
+        let is_learning = self.confidence == Confidence::Learning;
         if !(continues || is_near || is_learning) {
             return false;
         }
         if !continues {
-            self.knowledge = Knowledge::Learned;
+            self.confidence = Confidence::Learned;
         } else if is_learning {
-            self.knowledge = Knowledge::Complete;
+            self.confidence = Confidence::Complete;
         }
         if is_learning && !continues && !self.inherited {
             // A new connection has taken the place of the one that these numbers belong to.
-            (self.ends[CLIENT].acked, self.ends[BACKEND].acked) = (UNKNOWN, UNKNOWN);
+            (self.endpoints[CLIENT].acked, self.endpoints[BACKEND].acked) = (UNKNOWN, UNKNOWN);
         }
         // Nothing can validate the ACK, so the latest one counts.
         if segment.ack != acked {
-            self.ends[BACKEND].fin = if segment.ack == acked + 1 { segment.ack } else { UNKNOWN };
+            self.endpoints[BACKEND].fin =
+                if segment.ack == acked + 1 { segment.ack } else { UNKNOWN };
         }
-        let delivered = self.ends[BACKEND].acked;
-        self.ends[CLIENT].sent =
+        let delivered = self.endpoints[BACKEND].acked;
+        self.endpoints[CLIENT].sent =
             if is_learning && !continues { segment.end } else { delivered.max(segment.end) };
         self.acknowledge(CLIENT, segment.ack);
-        self.acknowledge(BACKEND, self.ends[CLIENT].sent);
+        self.acknowledge(BACKEND, self.endpoints[CLIENT].sent);
         true
     }
 
     fn acknowledge(&mut self, side: usize, ack: SeqNumber) {
-        let end = &mut self.ends[side];
+        let end = &mut self.endpoints[side];
         if end.acked != UNKNOWN {
             self.bytes[side] += i64::from(ack - end.acked);
         }
@@ -420,41 +430,45 @@ impl Track {
 
     /// Whether the FIN of each end has been acknowledged.
     fn fins_acked(&self) -> [bool; 2] {
-        [CLIENT, BACKEND]
-            .map(|side| self.ends[side].has_fin && self.ends[side].fin == self.ends[1 - side].acked)
+        [CLIENT, BACKEND].map(|side| {
+            self.endpoints[side].has_fin
+                && self.endpoints[side].fin == self.endpoints[1 - side].acked
+        })
     }
 
-    fn note_fins(&mut self, segment: &Observed, may_close: bool, before: [bool; 2]) {
+    fn track_fins(&mut self, segment: &Observed, may_close: bool, before: [bool; 2]) {
         let from = segment.from;
         if segment.flags.fin() && may_close && !before[from] {
-            (self.ends[from].has_fin, self.ends[from].fin) = (true, segment.end);
+            (self.endpoints[from].has_fin, self.endpoints[from].fin) = (true, segment.end);
         }
         let now = self.fins_acked();
-        for (side, why) in [(CLIENT, Why::ClientClosed), (BACKEND, Why::ServerClosed)] {
-            let receiver = self.ends[1 - side];
+        for (side, reason) in [(CLIENT, Why::ClientClosed), (BACKEND, Why::ServerClosed)] {
+            let receiver = self.endpoints[1 - side];
             // The stream goes on beyond a FIN that was forged or stale.
-            self.ends[side].has_fin &= !(receiver.seen && receiver.acked.gt(self.ends[side].fin));
+            self.endpoints[side].has_fin &=
+                !(receiver.seen && receiver.acked.gt(self.endpoints[side].fin));
             // A FIN has a sequence number, but is not a byte.
             self.bytes[1 - side] -= i64::from(now[side]) - i64::from(before[side]);
             if now[side] && !before[side] {
-                self.why = self.why.or(why);
+                self.reason = self.reason.or(reason);
             }
         }
     }
 
     /// Whether a direct connection's client has last acknowledged a single number, which is usually a FIN.
     pub fn backend_seems_closed(&self) -> bool {
-        self.ends[BACKEND].fin == self.ends[CLIENT].acked
+        self.endpoints[BACKEND].fin == self.endpoints[CLIENT].acked
     }
 
     /// Whether the fast path can follow the connection, as far as the tracker is concerned.
     pub fn is_steady(&self, direct: bool) -> bool {
         let acked = self.fins_acked();
-        let is_calm =
-            |side: usize| !self.ends[side].unanswered && self.ends[side].has_fin == acked[side];
+        let is_settled = |side: usize| {
+            !self.endpoints[side].unanswered && self.endpoints[side].has_fin == acked[side]
+        };
         (self.state == State::Established || self.state == State::HalfClosed && !direct)
-            && self.knowledge != Knowledge::Learning
-            && is_calm(CLIENT)
-            && is_calm(BACKEND)
+            && self.confidence != Confidence::Learning
+            && is_settled(CLIENT)
+            && is_settled(BACKEND)
     }
 }

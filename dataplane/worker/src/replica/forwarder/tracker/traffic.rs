@@ -22,8 +22,8 @@ pub(crate) struct TrackStatus {
 }
 
 impl Track {
-    pub(super) fn has_news(&self) -> bool {
-        self.unreported() != [0; 2] || self.why != Why::Unknown
+    pub(super) fn has_unreported(&self) -> bool {
+        self.unreported() != [0; 2] || self.reason != Why::Unknown
     }
 
     /// Bytes from the client and to it since the last report.
@@ -36,17 +36,17 @@ impl Tracker {
     /// Whether there may be anything to report.
     #[inline]
     pub fn has_reports(&self) -> bool {
-        !self.carriers.is_empty() || !self.changes.is_empty()
+        !self.reports_due.is_empty() || !self.changes.is_empty()
     }
 
     /// The connections to report before their changes are logged, and those whose periodic report is due.
-    pub fn take_reporters(&mut self) -> [ArrayVec<u32, MAX_CHANGES>; 2] {
+    pub fn take_pending_reports(&mut self) -> [ArrayVec<u32, MAX_CHANGES>; 2] {
         use ForwardChange::{Closed, Ended, Established};
         let changing = self
             .changes
             .iter()
             .filter(|(_, change)| matches!(change, Established | Closed | Ended));
-        [changing.map(|(id, _)| *id).collect(), mem::take(&mut self.carriers)]
+        [changing.map(|(id, _)| *id).collect(), mem::take(&mut self.reports_due)]
     }
 
     /// A connection's report, if it has news. The numbers after its handshake are news.
@@ -56,20 +56,20 @@ impl Tracker {
         let report = ForwardReport {
             bytes_in,
             bytes_out,
-            acked: track.ends.map(|end| end.acked),
-            why: track.why,
+            acked: track.endpoints.map(|end| end.acked),
+            why: track.reason,
         };
-        (track.has_news() || self.changes.contains(&(id, ForwardChange::Established)))
+        (track.has_unreported() || self.changes.contains(&(id, ForwardChange::Established)))
             .then_some(report)
     }
 
     /// These reports are logged.
-    pub fn note_reported(&mut self, reports: &[(u32, ForwardReport)]) {
+    pub fn mark_reported(&mut self, reports: &[(u32, ForwardReport)]) {
         for (id, report) in reports {
             let track = &mut self.tracks[*id as usize];
             track.bytes[CLIENT] -= report.bytes_out as i64;
             track.bytes[BACKEND] -= report.bytes_in as i64;
-            track.why = Why::Unknown;
+            track.reason = Why::Unknown;
         }
     }
 
@@ -79,7 +79,7 @@ impl Tracker {
         let state = match track.state {
             State::Vacant => return None,
             State::SynSent | State::Refused => tcp::State::SynSent,
-            State::SynReceived | State::Unsure => tcp::State::SynReceived,
+            State::SynReceived | State::Uncertain => tcp::State::SynReceived,
             State::Established => tcp::State::Established,
             State::HalfClosed => tcp::State::Closing,
             State::Closed => tcp::State::TimeWait,

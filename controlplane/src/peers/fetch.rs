@@ -1,0 +1,209 @@
+//! Explains a refusal: fetches a peer's manifest and compares it with this node's.
+//!
+//! Only a node that serves nothing asks, so the poll loop can afford to compare large manifests.
+//! The other side sends one chunk per request.
+
+use std::collections::VecDeque;
+
+use contract::PeerIndex;
+
+use crate::events::{Difference, Event, EventQueue};
+use crate::manifest::{Manifest, difference};
+use crate::message::{Body, CHUNK_BYTES, ManifestKind};
+use crate::status::Refusal;
+
+use super::Peers;
+
+/// A request without an answer is repeated after this time.
+const RETRANSMIT_US: u64 = 20_000;
+/// The peer is asked this often for one chunk.
+const MAX_REQUESTS: u32 = 100;
+
+/// The comparison with one run of the peer.
+#[derive(Debug, Default)]
+pub struct ManifestFetch {
+    started: bool,
+    /// What is still to be fetched, with the digest that the peer stated.
+    wanted: VecDeque<(Difference, ManifestKind, [u8; 32])>,
+    received: Vec<u8>,
+    next_chunk: u32,
+    requests: u32,
+    next_request_us: u64,
+    outcome: Option<Outcome>,
+    refusals: Vec<Refusal>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Complete,
+    TooLarge,
+    NoResponse,
+}
+
+impl ManifestFetch {
+    pub(super) fn request(&mut self, now_us: u64) -> Option<Body<'static>> {
+        let (_, kind, _) = self.wanted.front()?;
+        if now_us < self.next_request_us || self.outcome.is_some() {
+            return None;
+        }
+        self.requests += 1;
+        if self.requests > MAX_REQUESTS {
+            self.outcome = Some(Outcome::NoResponse);
+            return None;
+        }
+        self.next_request_us = now_us + RETRANSMIT_US;
+        Some(Body::ManifestRequest { which: *kind, chunk: self.next_chunk })
+    }
+
+    pub(super) fn receive(
+        &mut self,
+        now_us: u64,
+        kind: ManifestKind,
+        chunk: u32,
+        chunks: u32,
+        bytes: &[u8],
+    ) {
+        let expected = self.wanted.front().is_some_and(|(_, wanted, _)| *wanted == kind);
+        if !expected || chunk != self.next_chunk || self.outcome.is_some() {
+            return;
+        }
+        if chunks as usize > Manifest::MAX_BYTES.div_ceil(CHUNK_BYTES) || chunks == 0 {
+            self.outcome = Some(Outcome::TooLarge);
+            return;
+        }
+        self.received.extend_from_slice(bytes);
+        self.next_chunk += 1;
+        self.requests = 0;
+        self.next_request_us = now_us;
+        if self.next_chunk >= chunks {
+            self.outcome = Some(Outcome::Complete);
+        }
+    }
+
+    /// One about these texts.
+    pub fn new(
+        wanted: impl Iterator<Item = (Difference, ManifestKind, [u8; 32])>,
+    ) -> ManifestFetch {
+        ManifestFetch { started: true, wanted: wanted.collect(), ..ManifestFetch::default() }
+    }
+
+    /// Nothing is left to be fetched.
+    pub fn is_done(&self) -> bool {
+        self.wanted.is_empty()
+    }
+
+    /// The text that was fetched just now, if one was, or why there is none.
+    pub fn take(&mut self) -> Option<(Difference, Result<String, &'static str>)> {
+        let outcome = self.outcome.take()?;
+        let (what, _, digest) = self.wanted.pop_front()?;
+        let received = std::mem::take(&mut self.received);
+        self.next_chunk = 0;
+        self.requests = 0;
+        self.next_request_us = 0;
+        let text = match (outcome, String::from_utf8(received)) {
+            (Outcome::TooLarge, _) => Err("(too long to compare line by line)\n"),
+            (Outcome::Complete, Ok(text))
+                if *blake3::hash(text.as_bytes()).as_bytes() == digest =>
+            {
+                Ok(text)
+            }
+            _ => Err("(the peer's text could not be fetched; compare the files by hand)\n"),
+        };
+        Some((what, text))
+    }
+
+    /// The difference that was explained just now, if one was.
+    fn take_diff(&mut self, [config, content]: [&Manifest; 2]) -> Option<(Difference, String)> {
+        let (what, text) = self.take()?;
+        let ours = if what == Difference::Content { content } else { config };
+        let diff = match text {
+            Ok(text) => difference(ours.text(), &text),
+            Err(problem) => problem.to_owned(),
+        };
+        Some((what, diff))
+    }
+}
+
+/// The chunk that a peer asks for, `None` if there is no such chunk. A manifest that is too long
+/// says so by having zero chunks.
+pub(super) fn chunk_response(
+    kind: ManifestKind,
+    manifest: &Manifest,
+    chunk: u32,
+) -> Option<Body<'_>> {
+    let text = manifest.text().as_bytes();
+    if text.len() > Manifest::MAX_BYTES {
+        return Some(Body::ManifestChunk { which: kind, chunk, chunks: 0, bytes: &[] });
+    }
+    let chunks = text.len().div_ceil(CHUNK_BYTES).max(1) as u32;
+    let start = (chunk as usize).saturating_mul(CHUNK_BYTES);
+    let bytes = text.get(start..).filter(|_| chunk < chunks)?;
+    let bytes = &bytes[..bytes.len().min(CHUNK_BYTES)];
+    Some(Body::ManifestChunk { which: kind, chunk, chunks, bytes })
+}
+
+impl Peers {
+    /// The differences that were found.
+    pub fn refusals(&self) -> Vec<Refusal> {
+        self.fetches.iter().flat_map(|fetch| fetch.refusals.clone()).collect()
+    }
+
+    pub fn clear_refusals(&mut self) {
+        self.fetches = Default::default();
+    }
+
+    /// Fetches what that peer offers for a reload.
+    pub fn offer_fetch(&mut self, index: PeerIndex) -> &mut ManifestFetch {
+        &mut self.offer_fetches[index.as_usize()]
+    }
+
+    /// Finds out what peers differ in, once for each run of them.
+    pub fn report_mismatches(&mut self, now_us: u64, events: &mut EventQueue) {
+        self.indices().for_each(|index| self.report_peer_mismatches(now_us, events, index));
+    }
+
+    fn report_peer_mismatches(&mut self, now_us: u64, events: &mut EventQueue, index: PeerIndex) {
+        let ours = self.identity.manifests_for(self[index].log_version());
+        if let Some((what, diff)) = self.fetches[index.as_usize()].take_diff(ours) {
+            self.record_refusal(now_us, events, index, what, diff);
+        }
+        if self.fetches[index.as_usize()].started {
+            return;
+        }
+        let Some(beat) = self[index].heartbeat() else { return };
+        let digests = (beat.config_digest, beat.content_digest);
+        let differences = self.differences(beat);
+        let fetch = &mut self.fetches[index.as_usize()];
+        fetch.started = true;
+        for what in differences {
+            let (kind, digest) = match what {
+                Difference::Config => (ManifestKind::Config, digests.0),
+                Difference::Content => (ManifestKind::Content, digests.1),
+                Difference::LogVersion { ours, theirs } => {
+                    let diff = format!("- log version {ours}\n+ log version {theirs}\n");
+                    self.record_refusal(now_us, events, index, what, diff);
+                    continue;
+                }
+                Difference::LinkVersion { ours, theirs } => {
+                    let diff = format!("- link version {ours}\n+ link version {theirs}\n");
+                    self.record_refusal(now_us, events, index, what, diff);
+                    continue;
+                }
+            };
+            self.fetches[index.as_usize()].wanted.push_back((what, kind, digest));
+        }
+    }
+
+    fn record_refusal(
+        &mut self,
+        now_us: u64,
+        events: &mut EventQueue,
+        index: PeerIndex,
+        what: Difference,
+        diff: String,
+    ) {
+        let refusal = Refusal { what: what.to_string(), diff: diff.clone() };
+        self.fetches[index.as_usize()].refusals.push(refusal);
+        events.push(now_us, Event::Refused { what, diff });
+    }
+}

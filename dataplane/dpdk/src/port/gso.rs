@@ -1,0 +1,63 @@
+//! Pools for a port's long frames.
+
+use hw_profiles::{Attach, Profile};
+
+use crate::eal::Eal;
+use crate::error::MempoolError;
+use crate::mempool::{Mempool, MempoolConfig};
+
+/// Pools of 64 KiB frames, for many TCP segments at once. Each direction has its own, so a send
+/// backlog cannot block reception.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct LongFrames {
+    /// For frames that the device segments (TSO).
+    pub send: Option<Mempool>,
+    /// For frames that the device has merged (LRO).
+    pub receive: Option<Mempool>,
+}
+
+impl LongFrames {
+    /// Received long frames that each user of a port can hold.
+    pub const RECEIVED: u32 = 512;
+    const SENT: u32 = 256;
+
+    /// Creates a profile's pools for the given number of users of the port `device`. Call it once
+    /// in a process.
+    ///
+    /// # Errors
+    /// EAL has too little memory: see [`bytes`](Self::bytes).
+    pub fn new(
+        eal: &Eal,
+        profile: &Profile,
+        device: &str,
+        users: u16,
+    ) -> Result<Self, MempoolError> {
+        let make = |name, config: Option<MempoolConfig>| {
+            config.map(|config| Mempool::near(eal, name, &config, device)).transpose()
+        };
+        let [send, receive] = Self::configs(profile, users);
+        Ok(Self { send: make("long-send", send)?, receive: make("long-receive", receive)? })
+    }
+
+    /// Bytes that they take.
+    #[must_use]
+    pub fn bytes(profile: &Profile, users: u16) -> u64 {
+        Self::configs(profile, users).iter().flatten().map(MempoolConfig::bytes).sum()
+    }
+
+    fn configs(profile: &Profile, users: u16) -> [Option<MempoolConfig>; 2] {
+        // A card keeps a forwarded frame until its descriptor is needed again.
+        let in_nic =
+            if profile.device.attach == Attach::Pci { profile.queues.tx_descriptors } else { 0 };
+        let wanted = profile.long_segments;
+        [(wanted.tso, Self::SENT), (wanted.lro, Self::RECEIVED + u32::from(in_nic))].map(
+            |(on, per_user)| {
+                on.then_some(MempoolConfig {
+                    mbufs: per_user * u32::from(users),
+                    cache: 32,
+                    data_room: u16::MAX,
+                })
+            },
+        )
+    }
+}

@@ -1,0 +1,233 @@
+//! Moves bytes between the legs of a covered relay.
+
+use super::delivery::Action;
+use super::table::Covered;
+use super::{Coverage, ReplayCause};
+use crate::buffer::{BLOCK_BYTES, Buffers};
+use crate::config::Replay;
+use crate::shard::{Shard, Why, context};
+use crate::tcp::State;
+use crate::tcp::stream::{Stream, blocks_for};
+use crate::tcp::tcb::{Tcb, TcbFlags};
+
+/// Why no more of a server's bytes move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stop {
+    /// More has to come.
+    Drained,
+    /// The client's send queue is full.
+    Full,
+    /// The last answer is complete.
+    Finished,
+    /// The journal cannot follow them.
+    Failed(ReplayCause),
+    /// The client has received only a part of some framing.
+    PartialFraming,
+}
+
+impl Shard {
+    /// A leg's turn. Returns false if the code of ordinary relays has to run.
+    #[inline(never)]
+    pub(in crate::shard) fn relay_covered(&mut self, id: u32) -> bool {
+        let Some((client, backend)) = self.covered_legs(id) else { return false };
+        if id == backend {
+            self.check_backend(client, backend);
+        }
+        if self.slots.tcb(id).is_none_or(is_closed) {
+            return false;
+        }
+        if !self.slots.has(backend, TcbFlags::ACCEPTED) {
+            return true;
+        }
+        let drained = self.forward_responses(client, backend, false);
+        let differs = self.replays.covered(client).is_some_and(|covered| covered.status.differs);
+        let closed = differs || drained && self.slots.has(backend, TcbFlags::FIN_RECEIVED);
+        if !closed && !self.slots.tcb(backend).is_none_or(is_closed) {
+            self.forward_requests(client, backend);
+        } else if id == backend {
+            self.handle_backend_loss(client, backend);
+        } else {
+            // The client could not be woken in its own turn.
+            self.enqueue(backend);
+        }
+        if id == backend {
+            self.arm_probe_timer(client, backend);
+        }
+        self.replays.fold_into(client, &mut self.shared.digest);
+        self.replays.covers(client)
+    }
+
+    /// Moves what fits from server to client, or `all`. Returns whether the relay waits for more.
+    pub(super) fn forward_responses(&mut self, client: u32, backend: u32, all: bool) -> bool {
+        let compares_validators = self.options_of(client).replay_validators;
+        let Some((source, target)) = self.slots.pair_mut(backend, client) else { return false };
+        if !accepts_data(target) {
+            self.drop_journal(client);
+            return false;
+        }
+        let Some(mut covered) = self.replays.covered(client).filter(|entry| !entry.status.differs)
+        else {
+            return false;
+        };
+        let mut context = context!(self);
+        context.charge_to(source);
+        let limit = u64::from(context.service(target).send_buffer_bytes);
+        let (received, queued) = (source.recv.len(), target.send.len());
+        let max_queued = if all { u64::MAX } else { limit };
+        let stop = pump(
+            &mut covered,
+            source,
+            target,
+            max_queued,
+            compares_validators,
+            &mut context.shared.buffers,
+        );
+        let (consumed, forwarded) = (received - source.recv.len(), target.send.len() - queued);
+        let Covered { status, journal, .. } = covered;
+        if forwarded > 0 {
+            status.losses = 0;
+        }
+        // The client was promised a FIN, which this server will not send.
+        if stop == Stop::Finished && !journal.backend_closes() {
+            target.set(TcbFlags::CLOSING);
+        }
+        let (behind, is_skipping) = (journal.is_behind(), journal.catching_up().is_some());
+        status.skipping_since =
+            (is_skipping && journal.has_begun()).then(|| status.skipping_since.unwrap_or(self.now));
+        let replayed = status.failing_over && !is_skipping && consumed > 0;
+        match stop {
+            // `handle_backend_loss` follows in the backend's turn.
+            Stop::Failed(cause) if behind && cause != ReplayCause::Memory => {
+                (status.differs, status.cause) = (true, Some(cause))
+            }
+            _ if replayed => status.cause = None,
+            _ => {}
+        }
+        let differs = status.differs;
+        if consumed > 0 {
+            Stream::new(source, context).on_consumed(consumed);
+            self.counts_of(client, backend)
+                .into_iter()
+                .for_each(|counts| counts.bytes_from += consumed as u64);
+            // A closed leg may be in the middle of removal.
+            if !all {
+                self.enqueue(backend);
+            }
+        }
+        if forwarded > 0 {
+            self.enqueue(client);
+        }
+        if differs {
+            return false;
+        }
+        if replayed {
+            self.set_coverage(client, Coverage::Replayed);
+        }
+        match stop {
+            Stop::Failed(cause) if !behind => self.end_coverage(client, Coverage::Uncovered, cause),
+            Stop::Failed(_) | Stop::PartialFraming => {
+                self.give_up(client, Why::Limit, ReplayCause::Memory)
+            }
+            Stop::Finished => self.drop_journal(client),
+            _ if !behind && self.journal_limit(client).is_none() => {
+                self.end_coverage(client, Coverage::Uncovered, ReplayCause::Reload);
+            }
+            _ => {}
+        }
+        stop == Stop::Drained
+    }
+
+    /// Copies the client's bytes into the journal, and moves them to the server.
+    fn forward_requests(&mut self, client: u32, backend: u32) {
+        let limit = self.journal_limit(client).unwrap_or(0);
+        let Some(Covered { journal, scratch, .. }) = self.replays.covered(client) else { return };
+        let Some((source, target)) = self.slots.pair_mut(client, backend) else { return };
+        if !source.recv.is_empty() {
+            // Coverage must not end while the backend is behind, and any HTTP request could end it.
+            // Other bytes pass if they fit: the backend may wait for them before it responds.
+            let behind = journal.is_behind();
+            if behind && journal.protocol() == Replay::Http || !accepts_data(target) {
+                return;
+            }
+            let mut context = context!(self);
+            context.charge_to(source);
+            let buffers = &mut context.shared.buffers;
+            if let Err(cause) = journal.append(&source.recv, limit, &mut buffers.blocks, scratch) {
+                if !behind {
+                    self.end_coverage(client, Coverage::Uncovered, cause);
+                }
+                return;
+            }
+            // The journal's limit bounds this.
+            let moved = target.send.take_blocks(buffers, &mut source.recv, u64::MAX);
+            Stream::new(source, context).on_consumed(moved);
+            self.counts_of(client, backend)
+                .into_iter()
+                .for_each(|counts| counts.bytes_to += moved as u64);
+            self.enqueue(client);
+            self.enqueue(backend);
+        }
+        // Only a FIN can be left.
+        self.transfer(client, backend);
+    }
+}
+
+pub(super) fn is_closed(tcb: &Tcb) -> bool {
+    matches!(tcb.state, State::Closed | State::TimeWait)
+}
+
+fn accepts_data(tcb: &Tcb) -> bool {
+    tcb.state.can_send() && !tcb.has(TcbFlags::CLOSING)
+}
+
+/// Reads, drops and moves a server's bytes until the client's send queue holds `max_queued`.
+fn pump(
+    covered: &mut Covered<'_>,
+    backend: &mut Tcb,
+    client: &mut Tcb,
+    max_queued: u64,
+    compares_validators: bool,
+    buffers: &mut Buffers,
+) -> Stop {
+    let Covered { journal, scratch, .. } = covered;
+    while !journal.is_finished() {
+        if backend.recv.is_empty() && !journal.is_behind() {
+            return Stop::Drained;
+        }
+        if journal.catching_up().is_none() && client.send.len() + BLOCK_BYTES as u64 > max_queued {
+            return Stop::Full;
+        }
+        match journal.read(&backend.recv, compares_validators, &mut buffers.blocks, scratch) {
+            Err(cause) => return Stop::Failed(cause),
+            Ok(Action::Skip(len)) => backend.recv.consume(&mut buffers.blocks, len),
+            Ok(Action::Insert(framing)) => {
+                if client.send.push_bytes(buffers, framing.as_bytes()) < framing.len() {
+                    return Stop::PartialFraming;
+                }
+            }
+            Ok(Action::Pass(len)) => {
+                let rest = len - client.send.take_blocks(buffers, &mut backend.recv, len as u64);
+                if rest > 0 {
+                    backend.recv.peek(&buffers.blocks, 0, &mut scratch[..rest]);
+                    let copied = client.send.push_bytes(buffers, &scratch[..rest]);
+                    backend.recv.consume(&mut buffers.blocks, copied);
+                    if copied < rest {
+                        return Stop::Failed(ReplayCause::Memory);
+                    }
+                }
+            }
+            Ok(Action::Wait) if journal.is_behind() => return Stop::Drained,
+            // What is held back must leave room for its own rest.
+            Ok(Action::Wait) if backend.recv.len() > backend.rcv_limit as usize / 2 => {
+                return Stop::Failed(ReplayCause::BadResponse);
+            }
+            Ok(Action::Wait)
+                if (buffers.blocks.free() as usize) < blocks_for(backend.mss.into()) =>
+            {
+                return Stop::Failed(ReplayCause::Memory);
+            }
+            Ok(Action::Wait) => return Stop::Drained,
+        }
+    }
+    Stop::Finished
+}

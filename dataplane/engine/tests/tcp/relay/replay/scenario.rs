@@ -1,0 +1,252 @@
+//! One client, a relay with a backup, and servers that follow scripts.
+
+use std::sync::Arc;
+
+use engine::addr::{Addr, Endpoint};
+use engine::config::{Config, PoolOptions, Replay, ServiceConfig, ServiceKind};
+use engine::service::ByteStream;
+use engine::shard::{ConnectionId, Coverage, End, ReplayCause, Shard};
+use engine::time::Instant;
+
+use crate::relay::net::{BACK, FRONT, relay_config};
+use crate::support::link::{Link, Quality};
+use crate::support::{CLIENT, Recorder, client, config, parse, server};
+
+/// What a program does after it has sent its bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Then {
+    #[default]
+    Stay,
+    Fin,
+    Reset,
+    Vanish,
+}
+
+/// One end of a connection.
+#[derive(Debug, Default)]
+pub struct Script {
+    pub unsent: Vec<u8>,
+    pub then: Then,
+    /// It sends nothing before it has received so many bytes.
+    pub awaits: usize,
+    /// It leaves received bytes in its receive buffer.
+    pub is_stalled: bool,
+    pub received: Vec<u8>,
+    pub fin_received: bool,
+    pub end: Option<End>,
+    pub addr: Option<Addr>,
+    id: Option<ConnectionId>,
+    peer: Option<Endpoint>,
+    vanished: bool,
+}
+
+/// A server that answers when it is asked.
+pub fn serves(bytes: impl AsRef<[u8]>, then: Then) -> Script {
+    Script { unsent: bytes.as_ref().to_vec(), then, awaits: 1, ..Script::default() }
+}
+
+impl Script {
+    fn act(&mut self, shard: &mut Shard, max_write: usize) {
+        let Some(mut stream) = self.id.and_then(|id| shard.stream(id)) else { return };
+        while !self.is_stalled && stream.readable() > 0 {
+            self.received.extend(stream.read_slice());
+            stream.consume(stream.read_slice().len());
+        }
+        self.fin_received |= stream.peer_closed();
+        if self.received.len() < self.awaits {
+            return;
+        }
+        let written = stream.write(&self.unsent[..max_write.min(self.unsent.len())]);
+        self.unsent.drain(..written);
+        match self.then {
+            _ if !self.unsent.is_empty() => {}
+            Then::Fin => stream.close(),
+            Then::Stay if self.fin_received => stream.close(),
+            Then::Reset if stream.queued() == 0 => stream.abort(),
+            Then::Vanish if stream.queued() == 0 => self.vanished = true,
+            _ => {}
+        }
+    }
+}
+
+pub fn replay_config(replay: Replay) -> Config {
+    let mut config = Config { pool_blocks: 256, ..relay_config(2) };
+    config.pools[0].replay = replay;
+    config.services[0].clients.log = true;
+    config
+}
+
+pub struct Scenario {
+    pub client: Script,
+    /// In the order in which the relay connects.
+    pub backends: Vec<Script>,
+    pub config: Config,
+    pub link: Link,
+    /// Most bytes of one write.
+    pub max_write: usize,
+    options: PoolOptions,
+    /// The relay, and a backup that is restored from a snapshot every few steps.
+    relays: [Shard; 2],
+    endpoints: Shard,
+    now_us: u64,
+    steps: u64,
+}
+
+impl Scenario {
+    pub fn new(config: Config, request: &str, backends: impl Into<Vec<Script>>) -> Scenario {
+        let shard = |config: &Config| Shard::new(0, Arc::new(config.clone()), Arc::default());
+        let services = vec![ServiceConfig::new("program", BACK, ServiceKind::External)];
+        let mut endpoints = shard(&Config { services, pool_blocks: 1024, ..self::config() });
+        let id = endpoints.open(Instant::ZERO, client(20_000), server(FRONT), 0).ok();
+        Scenario {
+            client: Script { id, unsent: request.into(), ..Script::default() },
+            backends: backends.into(),
+            relays: [shard(&config), shard(&config)],
+            config,
+            link: Link::new(Quality::perfect(1_000), 1),
+            max_write: usize::MAX,
+            options: PoolOptions::default(),
+            endpoints,
+            now_us: 0,
+            steps: 0,
+        }
+    }
+
+    /// Gives an input to relay and backup.
+    pub fn input(&mut self, input: impl Fn(&mut Shard, Instant, &mut Recorder)) {
+        let [sent, dropped] = self.relays.each_mut().map(|shard| {
+            let mut out = Recorder::default();
+            input(shard, Instant::from_micros(self.now_us), &mut out);
+            out.packets
+        });
+        let [relay, backup] = &mut self.relays;
+        assert!(sent == dropped && relay.digest() == backup.digest());
+        assert_eq!(relay.check(), Ok(()));
+        self.steps += 1;
+        if self.steps.is_multiple_of(3) {
+            let mut bytes = Vec::new();
+            backup.save(&mut bytes);
+            let restored = Shard::restore(Arc::new(self.config.clone()), Arc::default(), &bytes);
+            *backup = restored.expect("its own snapshot");
+            backup.set_pool_options([self.options].into());
+            assert_eq!(relay.full_digest(), backup.full_digest());
+        }
+        sent.into_iter().for_each(|packet| self.link.send(self.now_us, false, packet));
+    }
+
+    /// Opens a connection that sends nothing, and takes a place at a backend.
+    pub fn connect_another_client(&mut self) {
+        let now = Instant::from_micros(self.now_us);
+        self.endpoints.open(now, client(20_001), server(FRONT), 0).expect("a free port");
+    }
+
+    pub fn set_options(&mut self, change: impl FnOnce(&mut PoolOptions)) {
+        change(&mut self.options);
+        self.relays.iter_mut().for_each(|shard| shard.set_pool_options([self.options].into()));
+    }
+
+    pub fn reload(&mut self, config: Config) {
+        self.config = config.clone();
+        self.input(|shard, now, out| {
+            shard.reload(now, &config, &Arc::default(), out).expect("it fits")
+        });
+    }
+
+    pub fn run_ms(&mut self, ms: u64) {
+        let until = self.now_us + ms * 1000;
+        while self.now_us < until {
+            self.step();
+            let timers = [&self.endpoints, &self.relays[0]].map(Shard::next_deadline);
+            let timers = timers.into_iter().flatten().map(Instant::as_micros);
+            let next = timers.chain(self.link.next_arrival_us()).fold(until, u64::min);
+            self.now_us = next.max(self.now_us + 1);
+        }
+    }
+
+    fn step(&mut self) {
+        let packets = self.link.arrivals(self.now_us);
+        let [mut to_endpoints, to_relay_segments] = [false, true].map(|to_relay| {
+            let own = packets.iter().filter(|(direction, _)| *direction == to_relay);
+            own.map(|(_, packet)| parse(packet)).collect::<Vec<_>>()
+        });
+        self.input(|shard, now, out| shard.step(now, &to_relay_segments, out));
+        for gone in self.backends.iter().filter(|backend| backend.vanished) {
+            to_endpoints.retain(|segment| {
+                (Some(segment.flow.remote), Some(segment.flow.local.addr)) != (gone.peer, gone.addr)
+            });
+        }
+        let (shard, mut out) = (&mut self.endpoints, Recorder::default());
+        shard.take_in(Instant::from_micros(self.now_us), &to_endpoints, &mut out);
+        while let Some(ready) = shard.next_ready() {
+            let flow = shard.connection_info(ready.id).expect("it has events").flow;
+            if flow.local == client(20_001) {
+                continue;
+            }
+            let mut all = self.backends.iter_mut();
+            let is_match = |candidate: &&mut Script| {
+                candidate.peer.is_none()
+                    || (candidate.peer, candidate.addr)
+                        == (Some(flow.remote), Some(flow.local.addr))
+            };
+            let script = if flow.local.addr == CLIENT.into() {
+                &mut self.client
+            } else {
+                all.find(is_match).expect("no more connections than scripts")
+            };
+            (script.peer, script.addr) = (Some(flow.remote), Some(flow.local.addr));
+            (script.id, script.end) = (Some(ready.id), ready.end);
+        }
+        for script in self.backends.iter_mut().chain([&mut self.client]) {
+            let flow = script.id.and_then(|id| shard.connection_info(id)).map(|info| info.flow);
+            if flow.map(|flow| (flow.remote, flow.local.addr)) == script.peer.zip(script.addr) {
+                script.act(shard, self.max_write);
+            }
+        }
+        shard.flush(&mut out);
+        out.packets.into_iter().for_each(|packet| self.link.send(self.now_us, true, packet));
+    }
+
+    pub fn received(&self) -> &str {
+        str::from_utf8(&self.client.received).expect("scripts are text")
+    }
+
+    /// Buffer blocks that the relay holds.
+    pub fn used_blocks(&self) -> u32 {
+        self.relays[0].memory().pool_used
+    }
+
+    pub fn coverage(&self) -> Option<Coverage> {
+        self.relays[0].coverage(ConnectionId(0))
+    }
+
+    /// Why the client is uncovered or diverged.
+    pub fn cause(&self) -> Option<ReplayCause> {
+        self.relays[0].replay_causes(0).next().map(|(cause, _)| cause)
+    }
+
+    /// Bytes to and from the backend at this address.
+    pub fn bytes_of(&self, addr: Option<Addr>) -> (u64, u64) {
+        let backend = self.relays[0]
+            .backends_of(0)
+            .find(|backend| backend.addr == addr)
+            .expect("it is in the pool");
+        (backend.bytes_to, backend.bytes_from)
+    }
+
+    /// Replayed, uncovered and diverged.
+    pub fn counts(&self) -> [u64; 3] {
+        let counts = self.relays[0].pools().next().expect("one pool").replay;
+        [counts.replayed, counts.uncovered, counts.diverged]
+    }
+
+    /// Closes the client, checks that nothing is left, and returns the coverage in the log.
+    pub fn finish(mut self) -> Option<Coverage> {
+        self.client.then = Then::Fin;
+        self.run_ms(100_000);
+        let memory = self.relays[0].memory();
+        assert_eq!((memory.connections, memory.pool_used), (0, 0));
+        let mut coverage = None;
+        self.relays[0].take_ended(|ended| coverage = ended.coverage);
+        coverage
+    }
+}

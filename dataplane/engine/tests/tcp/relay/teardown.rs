@@ -1,0 +1,337 @@
+//! How connections through a relay end, and what becomes of those that cannot begin.
+
+use engine::config::Keepalive;
+use engine::pool::BackendCounts;
+use engine::shard::End;
+use engine::tcp::State;
+
+use super::net::{self, Exchange, Net, relay_config};
+use super::{MB, bad_link, finish};
+use crate::support::CLIENT;
+use crate::support::link::{Link, Quality};
+
+fn good_link() -> Quality {
+    Quality::perfect(1_000)
+}
+
+fn net(backends: u8) -> Net {
+    Net::new(relay_config(backends), good_link(), 1)
+}
+
+#[test]
+fn either_side_may_half_close_first() {
+    for (client_waits, backend_waits) in [(false, true), (true, false), (false, false)] {
+        for quality in [good_link(), bad_link()] {
+            let mut net = Net::new(relay_config(1), quality, 3);
+            let exchange = Exchange {
+                up: MB / 2,
+                down: MB,
+                client_waits,
+                backend_waits,
+                ..Exchange::default()
+            };
+            net.begin(exchange);
+            finish(&mut net, 100_000_000);
+            net.assert_empty();
+        }
+    }
+}
+
+/// A client that has said all waits for its answer for longer than FIN-WAIT-2 lasts elsewhere.
+#[test]
+fn response_to_half_closed_client_may_take_minutes() {
+    let probing = Keepalive { idle_us: 10_000_000, interval_us: 1_000_000, probes: 3 };
+    for (client_is_slow, keepalive) in
+        [(false, None), (true, None), (false, Some(probing)), (true, Some(probing))]
+    {
+        let mut config = relay_config(1);
+        config.services[0].keepalive = keepalive;
+        let mut net = Net::new(config, good_link(), 1);
+        let reads_at = 400_000_000;
+        let exchange = if client_is_slow {
+            // The server has closed; the client goes on later.
+            Exchange {
+                up: MB,
+                backend_reads_at: reads_at,
+                backend_waits: false,
+                ..Exchange::default()
+            }
+        } else {
+            Exchange {
+                up: 10,
+                down: 10,
+                backend_waits: true,
+                backend_reads_at: reads_at,
+                ..Exchange::default()
+            }
+        };
+        net.begin(exchange);
+        net.run(reads_at - net.now_us - 1);
+        assert_eq!(net.relay.connections(0).count(), 2);
+        finish(&mut net, 10_000_000);
+        net.assert_empty();
+    }
+}
+
+/// The client has closed both ways, and its upload is still on its way to a server that sleeps.
+#[test]
+fn acknowledged_data_is_delivered_after_client_is_gone() {
+    for quality in [good_link(), bad_link()] {
+        let mut net = Net::new(relay_config(1), quality, 5);
+        let reads_at = 100_000_000;
+        // More than the server's window and one leg's send queue hold: the rest lies in the other
+        // leg's receive queue.
+        net.begin(Exchange { up: 400_000, backend_reads_at: reads_at, ..Exchange::default() });
+        net.run(reads_at - net.now_us - 1);
+        assert_eq!(net.clients[0].end, Some(End::Closed), "{:?}", net.clients[0]);
+        let legs: Vec<_> = net.relay.connections(0).collect();
+        assert_eq!(legs.len(), 1, "the client's leg has gone: {legs:#?}");
+        assert!(legs[0].send_queue > 0);
+        finish(&mut net, 10_000_000);
+        net.assert_empty();
+    }
+}
+
+#[test]
+fn reset_is_relayed_while_peer_is_still_writing() {
+    for client_aborts in [false, true] {
+        let mut net = net(1);
+        let after = Some(MB);
+        let exchange = if client_aborts {
+            Exchange {
+                down: 10 * MB,
+                client_aborts_after: after,
+                client_waits: true,
+                ..Exchange::default()
+            }
+        } else {
+            Exchange {
+                up: 10 * MB,
+                backend_aborts_after: after,
+                backend_waits: true,
+                ..Exchange::default()
+            }
+        };
+        net.begin(exchange);
+        assert!(net.run_until(10_000_000, |net| {
+            let backend = net.backend_side(0).and_then(|side| side.end);
+            net.clients[0].end.is_some() && backend.is_some()
+        }));
+        let ends = (net.clients[0].end, net.backend_side(0).and_then(|side| side.end));
+        let (aborted, reset) = (Some(End::Aborted), Some(End::Reset));
+        assert_eq!(ends, if client_aborts { (aborted, reset) } else { (reset, aborted) });
+        assert_eq!(net.relay.connections(0).count(), 0);
+        net.assert_empty();
+    }
+}
+
+/// A client sends its last command and leaves with the answer unread; a server says why it refuses and
+/// closes with the question unread.
+#[test]
+fn final_data_is_delivered_before_reset() {
+    for client_aborts in [true, false] {
+        for len in [5, 900, 14_000] {
+            let mut net = net(1);
+            net.begin(Exchange { client_waits: true, backend_waits: true, ..Exchange::default() });
+            net.run(100_000);
+            net.send_and_abort(0, client_aborts, len);
+            net.run(100_000);
+            let (client, backend) = (net.clients[0], net.backend_side(0).expect("it was served"));
+            let (received, end) = if client_aborts {
+                (backend.received - 8, backend.end)
+            } else {
+                (client.received, client.end)
+            };
+            assert_eq!((received, end), (len, Some(End::Reset)), "client leaves: {client_aborts}");
+            net.assert_empty();
+        }
+    }
+}
+
+/// The server reads nothing while it writes, and has no window left when the client leaves.
+#[test]
+fn data_before_reset_is_delivered_when_window_opens() {
+    let mut net = net(1);
+    let reads_at = net.now_us + 20_000_000;
+    let exchange = Exchange { up: 3 * MB, down: 8 * MB, client_waits: true, ..Exchange::default() };
+    net.begin(Exchange { client_reads_at: 1 << 50, backend_reads_at: reads_at, ..exchange });
+    net.run(1_000_000);
+    let legs: Vec<_> = net.relay.connections(0).collect();
+    let client = legs.iter().find(|leg| leg.flow.remote.addr == CLIENT.into());
+    let accepted = client.expect("it has not left").bytes_in;
+    net.send_and_abort(0, true, 0);
+    net.run(60_000_000);
+    let backend = net.backend_side(0).expect("it was served");
+    assert!(accepted > MB / 4);
+    assert_eq!((backend.received, backend.end), (accepted, Some(End::Reset)));
+    net.assert_empty();
+}
+
+/// The client does not even wait until its server has accepted the connection.
+#[test]
+fn data_of_aborted_client_reaches_slow_backend() {
+    let mut net = net(1);
+    net.back = Link::new(Quality::perfect(50_000), 1);
+    net.begin(Exchange { up: 100, client_waits: true, ..Exchange::default() });
+    net.run(4_500);
+    assert!(net.backend_side(0).is_none());
+    net.send_and_abort(0, true, 7);
+    net.run(1_000_000);
+    let backend = net.backend_side(0).expect("it was served");
+    assert_eq!((backend.received, backend.end), (8 + 100 + 7, Some(End::Reset)));
+    net.assert_empty();
+}
+
+/// The same of one that has closed its side before.
+#[test]
+fn data_of_closed_and_aborted_client_reaches_slow_backend() {
+    let mut net = net(1);
+    net.back = Link::new(Quality::perfect(50_000), 1);
+    net.begin(Exchange { up: 100, ..Exchange::default() });
+    net.run(7_000);
+    assert!(net.backend_side(0).is_none());
+    net.send_and_abort(0, true, 0);
+    net.run(1_000_000);
+    let backend = net.backend_side(0).expect("it was served");
+    assert_eq!((backend.received, backend.end), (8 + 100, Some(End::Closed)));
+    net.assert_empty();
+}
+
+/// Clients wait for a server that is starting again, for as long as it may take to accept a connection.
+#[test]
+fn restarting_backend_is_retried() {
+    for (down_us, is_served) in [(1_000_000, true), (4_000_000, true), (7_000_000, false)] {
+        let mut net = net(1);
+        let shard = crate::support::shard(crate::support::config());
+        let listening = std::mem::replace(&mut net.backends[0].shard, shard);
+        net.begin(Exchange { up: 1000, down: 1000, ..Exchange::default() });
+        net.run(down_us);
+        net.backends[0].shard = listening;
+        let done = net.run_until(400_000, Net::all_complete);
+        assert_eq!(done, is_served, "{:?}", net.clients[0]);
+        let counts = net.relay.pools().next().expect("one pool");
+        assert_eq!(counts.no_backend, u64::from(!is_served));
+        net.assert_empty();
+    }
+}
+
+#[test]
+fn refusing_backend_is_skipped() {
+    let mut net = net(3);
+    // No program listens there.
+    net.backends[0].shard = crate::support::shard(crate::support::config());
+    for _ in 0..6 {
+        net.begin(Exchange { up: 1000, down: 1000, ..Exchange::default() });
+    }
+    finish(&mut net, 1_000_000);
+    let counts = net.relay.pools().next().expect("one pool");
+    assert_eq!((counts.opened, counts.retried, counts.no_backend), (8, 2, 0));
+    let backends: Vec<_> = net.relay.backends().flatten().collect();
+    let values =
+        |counter: fn(&BackendCounts) -> u64| backends.iter().map(counter).collect::<Vec<_>>();
+    assert_eq!(values(|backend| backend.failed), [2, 0, 0]);
+    assert_eq!(values(|backend| backend.opened).iter().sum::<u64>(), 8);
+    // Each client begins with 8 bytes that say how much it wants.
+    assert_eq!(values(|backend| backend.bytes_to).iter().sum::<u64>(), 6 * 1008);
+    assert_eq!(values(|backend| backend.bytes_from).iter().sum::<u64>(), 6000);
+    assert_eq!(values(|backend| backend.connections.into()), [0, 0, 0]);
+    net.assert_empty();
+}
+
+#[test]
+fn unresponsive_backend_is_skipped_after_connect_timeout() {
+    let mut config = relay_config(2);
+    config.pools[0].connect_timeout_us = 300_000;
+    let mut net = Net::new(config, good_link(), 1);
+    net.backends[0].reachable = false;
+    net.begin(Exchange { up: MB, down: 1000, ..Exchange::default() });
+    net.run(290_000);
+    assert_eq!(net.backend_side(0).map(|side| side.received), None);
+    finish(&mut net, 100_000);
+    net.assert_empty();
+}
+
+#[test]
+fn client_is_reset_when_all_backends_refuse() {
+    for backends in [1, 2, 5] {
+        let mut net = net(backends);
+        for backend in &mut net.backends {
+            backend.shard = crate::support::shard(crate::support::config());
+        }
+        net.begin(Exchange { up: 1000, down: 1000, ..Exchange::default() });
+        assert!(net.run_until(5_000_000, |net| net.clients[0].end.is_some()));
+        assert_eq!(net.clients[0].end, Some(End::Reset));
+        let counts = net.relay.pools().next().expect("one pool");
+        // Each round asks three, one every 250 ms.
+        let attempts = u64::from(backends.min(3)) * 20;
+        assert!((attempts * 9 / 10..=attempts).contains(&counts.opened), "{counts:?}");
+        assert_eq!((counts.retried, counts.no_backend), (counts.opened - 1, 1));
+        net.assert_empty();
+    }
+}
+
+/// With keepalive a peer that has vanished is noticed behind a half-closed leg, too.
+#[test]
+fn half_closed_leg_with_dead_peer_times_out() {
+    let mut config = relay_config(1);
+    let probing = Keepalive { idle_us: 10_000_000, interval_us: 1_000_000, probes: 3 };
+    config.services[0].keepalive = Some(probing);
+    let mut net = Net::new(config, good_link(), 1);
+    // The client has closed, the server never will.
+    net.begin(Exchange {
+        up: 10,
+        backend_waits: true,
+        backend_reads_at: 1 << 50,
+        ..Exchange::default()
+    });
+    net.run(5_000_000);
+    net.backends[0].reachable = false;
+    net.run(30_000_000);
+    assert_eq!(net.clients[0].end, Some(End::Reset));
+    assert_eq!(net.relay.connections(0).count(), 0);
+}
+
+/// What is open when a server dies without a word ends as a server's own connections would.
+#[test]
+fn leg_timeout_resets_other_leg() {
+    let mut config = relay_config(1);
+    config.services[0].user_timeout_us = Some(10_000_000);
+    let mut net = Net::new(config, good_link(), 1);
+    net.begin(Exchange { up: 20 * MB, ..Exchange::default() });
+    net.run(30_000);
+    net.backends[0].reachable = false;
+    assert!(net.run_until(30_000_000, |net| net.clients[0].end.is_some()));
+    assert_eq!(net.clients[0].end, Some(End::Reset));
+    net.run(100_000);
+    assert_eq!(net.relay.connections(0).count(), 0);
+}
+
+/// A client that leaves while its server is not there yet leaves nothing behind.
+#[test]
+fn early_client_abort_removes_backend_leg() {
+    let mut net = net(1);
+    net.backends[0].reachable = false;
+    let exchange =
+        Exchange { client_aborts_after: Some(0), client_waits: true, ..Exchange::default() };
+    net.begin(exchange);
+    net.run(50_000);
+    assert_eq!(net.clients[0].end, Some(End::Aborted));
+    assert_eq!(net.relay.connections(0).count(), 0);
+    net.assert_empty();
+}
+
+/// A server that has answered in full and gone, while the client still talks.
+#[test]
+fn full_response_is_delivered_before_backend_reset() {
+    let mut net = net(1);
+    let exchange =
+        Exchange { up: 4 * MB, down: 200_000, client_reads_at: 3_000_000, ..Exchange::default() };
+    net.begin(Exchange { backend_aborts_after: Some(2 * MB), ..exchange });
+    net.run(60_000_000);
+    let side = net.clients[0];
+    assert_eq!((side.received, side.peer_closed), (200_000, true), "{side:?}");
+    assert_eq!(side.end, Some(End::Reset), "{side:?}");
+    assert!(net.relay.connections(0).all(|info| info.state == State::TimeWait));
+    assert_eq!(net.backends[0].addr, net::backend_addr(0));
+    net.assert_empty();
+}

@@ -1,0 +1,83 @@
+//! Worker 0 leads: in each loop it gives the control plane the report of all workers, and publishes
+//! the directive that it gets.
+
+use replication::{GateMode, Path, Report, Role, Transfer};
+
+use crate::control_plane::ControlPlane;
+use crate::io::lan_probe::LanProbe;
+use crate::io::port::Destination;
+use crate::io::{Io, Ownership};
+use crate::mailbox::WorkerReport;
+use crate::nic::Nic;
+use crate::replica::Replica;
+
+pub(crate) struct MainWorker<S> {
+    pub control_plane: S,
+    /// All workers were quiet when the lead looked last.
+    was_quiesced: bool,
+    pub first_group_differs: bool,
+}
+
+impl<S: ControlPlane> MainWorker<S> {
+    pub fn new(control_plane: S) -> MainWorker<S> {
+        MainWorker { control_plane, was_quiesced: false, first_group_differs: false }
+    }
+
+    /// Asks the control plane, and publishes what it says to the other workers.
+    pub fn poll<N: Nic>(
+        &mut self,
+        now_us: u64,
+        gap_us: u64,
+        replica: &mut Replica<N>,
+        io: &mut Io<N>,
+    ) -> replication::Directive {
+        replica.check_flooding(now_us, io);
+        let (report, stalled_us) = replica.mailbox.collect_reports(now_us);
+        // Twice: what followers had handed to the lead to be sent has left since the first time.
+        let quiesced = report.quiesce_id != 0 && report.quiesce_id == replica.directive.quiesce;
+        let was_quiesced = std::mem::replace(&mut self.was_quiesced, quiesced);
+        let Ownership { claim, conflict, .. } = &replica.ownership;
+        let group = replica.ownership.group;
+        let shards = || io.ports.lan.local.layout.shards_of(group).len() as u16;
+        let report = Report {
+            first_group_differs: self.first_group_differs,
+            stalled_for_us: gap_us.max(stalled_us),
+            unconfirmed_since_us: report.unconfirmed_since_us,
+            session_open: report.session_open,
+            digest_mismatch: report.mismatch,
+            log_rejected: report.refused_log,
+            log_applied: report.log_applied,
+            transfer: transfer(replica.directive.role, &report, shards),
+            quiesced: quiesced && was_quiesced,
+            removal_ready: report.removal_ready,
+            exchanged: report.exchanged,
+            serving_since_us: claim.map(|claim| claim.since_us),
+            first_packet_us: report.first_packet_us,
+            last_kick_us: report.last_kick_us,
+            lan: io.probe.as_ref().map(LanProbe::report),
+            served_elsewhere_us: conflict
+                .as_ref()
+                .and_then(|conflict| conflict.served_elsewhere_us),
+        };
+        let Io { ports, counters, node, .. } = io;
+        let directive =
+            self.control_plane.poll(now_us, &report, &mut |path: Path, peer, datagram| {
+                let to = Destination { peer, port: node.control_port_of(group) };
+                ports.at(path).send_datagram(now_us, to, datagram, counters);
+            });
+        replica.mailbox.publish(now_us, &directive, &replica.directive);
+        directive
+    }
+}
+
+/// What all workers together say of a state transfer.
+fn transfer(role: Role, report: &WorkerReport, shards: impl Fn() -> u16) -> Transfer {
+    match role {
+        Role::Primary(_) if report.transfer_failed => Transfer::Failed,
+        Role::Joining if report.refused_log || report.mismatch.is_some() => Transfer::Failed,
+        Role::Primary(GateMode::Confirmed) if report.settled => Transfer::Settled,
+        Role::Primary(_) if report.transfer_complete => Transfer::Complete,
+        Role::Joining if report.shards_held == shards() => Transfer::Complete,
+        _ => Transfer::Incomplete,
+    }
+}

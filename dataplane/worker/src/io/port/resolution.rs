@@ -1,0 +1,218 @@
+//! Address resolution on a port: learns and solicits neighbours, and announces the service to them.
+
+use arrayvec::ArrayVec;
+use engine::addr::Addr;
+use engine::wire::ethernet::{self, Mac};
+use engine::wire::{arp, ipv6, ndp};
+
+use super::{MAX_PROBE_TARGETS, Port, sender, set_destination};
+use crate::capture::Direction;
+use crate::counters::{Counter, Counters};
+use crate::io::neighbors::{Lookup, Neighbors};
+use crate::nic::{BURST, Frame, Nic};
+
+impl<N: Nic> Port<N> {
+    /// Notes where `address` is by ARP or neighbour discovery, and sends what waited for it.
+    pub fn learn(&mut self, now_us: u64, address: Addr, mac: Mac, counters: &mut Counters) {
+        if !self.is_neighbor(address) {
+            return;
+        }
+        self.neighbors.learn(now_us, address, mac, |frame| self.ready.push(frame));
+        self.send_ready(address, mac, counters);
+    }
+
+    /// Notes where a frame of `address` came from. Hosts behind the gateway are not neighbours.
+    pub fn observe(&mut self, now_us: u64, address: Addr, mac: Mac, counters: &mut Counters) {
+        let seen = Some((now_us, address, mac));
+        if self.last_seen == seen {
+            return;
+        }
+        self.last_seen = seen;
+        if !self.is_neighbor(address) {
+            return;
+        }
+        let should_request =
+            self.neighbors.observe(now_us, address, mac, |frame| self.ready.push(frame));
+        self.send_ready(address, mac, counters);
+        // Without a gateway, a host on another network cannot answer.
+        if should_request && self.net.on_link(address) {
+            self.send_request(address, None, counters);
+        }
+    }
+
+    /// Whether there is no gateway between us; if so, it was heard now.
+    fn is_neighbor(&mut self, address: Addr) -> bool {
+        if self.net.next_hop(address) != address {
+            return false;
+        }
+        if !self.net.is_peer(address) {
+            self.remember(address);
+        }
+        if self.last.is_some_and(|last| last.hop == address) {
+            self.last = None;
+        }
+        true
+    }
+
+    fn send_ready(&mut self, address: Addr, mac: Mac, counters: &mut Counters) {
+        let Some(first) = self.ready.first() else { return };
+        if let Some(group) =
+            sender(first.bytes()).and_then(|vip| self.local.sending_group(first.bytes(), vip))
+            && let Ok((link, _)) = ethernet::Header::parse(first.bytes())
+        {
+            self.introduce(group, link.source, address, counters);
+        }
+        let mut ready = std::mem::take(&mut self.ready);
+        for mut frame in ready.drain(..) {
+            set_destination(&mut frame, mac);
+            self.push(frame, counters);
+        }
+        self.ready = ready;
+    }
+
+    /// The MAC address for an answer to `destination`, if the way there is known. Nobody is asked.
+    pub fn next_hop_mac(&self, destination: Addr) -> Option<Mac> {
+        self.neighbors.known_mac(self.net.next_hop(destination))
+    }
+
+    /// Asks for the way to a sender that may not exist. Nothing waits for the answer, and nothing is remembered.
+    pub fn solicit_once(&mut self, now_us: u64, destination: Addr, counters: &mut Counters) {
+        if self.single_requests.allows(now_us) {
+            self.send_request(self.net.next_hop(destination), None, counters);
+        }
+    }
+
+    fn remember(&mut self, address: Addr) {
+        let index = self.recent.iter().position(|known| *known == address);
+        if index.is_none() && self.recent.is_full() {
+            self.recent.pop();
+        }
+        match index {
+            Some(index) => self.recent[..=index].rotate_right(1),
+            None => self.recent.insert(0, address),
+        }
+    }
+
+    /// Neighbours that should answer if this port works: gateways, other nodes, and some that were heard lately.
+    pub fn probe_targets(&mut self, now_us: u64) -> ArrayVec<Addr, MAX_PROBE_TARGETS> {
+        let mut found = ArrayVec::new();
+        let gateways = self.net.addresses.iter().filter_map(|own| own.gateway);
+        let peers = self.net.peers.iter().map(|peer| self.net.next_hop(*peer));
+        let recent = self.recent.iter().copied();
+        let known = |address: &Addr, neighbors: &mut Neighbors<N::Frame>| {
+            neighbors.lookup(now_us, *address) != Lookup::Unknown
+        };
+        for address in gateways.chain(peers) {
+            if !found.contains(&address) {
+                found.push(address);
+            }
+        }
+        for address in recent {
+            if !found.contains(&address) && known(&address, &mut self.neighbors) {
+                found.push(address);
+            }
+        }
+        found
+    }
+
+    /// Asks for a neighbour, whatever is known of it; `unicast` without troubling others if its MAC address is known.
+    pub fn solicit(&mut self, address: Addr, unicast: bool, counters: &mut Counters) {
+        let known = self.neighbors.known_mac(address).filter(|_| unicast);
+        self.send_request(address, known, counters);
+    }
+
+    /// Asks again for neighbours that did not answer; of a `silent` node only the peers' places.
+    pub fn poll_neighbors(&mut self, now_us: u64, silent: bool, counters: &mut Counters) {
+        if self.neighbors.next_deadline_us().is_none_or(|at| at > now_us) {
+            return;
+        }
+        let mut retries: ArrayVec<Addr, BURST> = ArrayVec::new();
+        let schedule_retry = |address| {
+            // What does not fit is asked for at its next time.
+            let _ = retries.try_push(address);
+        };
+        let Port { neighbors, tap, .. } = self;
+        neighbors.poll(now_us, schedule_retry, |frame| {
+            counters.drop_neighbour_silent += 1;
+            if let Some(tap) = tap {
+                tap.dropped(Direction::Sent, frame.bytes(), Counter::drop_neighbour_silent);
+            }
+        });
+        for address in retries {
+            let to_peer = |peer: &Addr| self.net.next_hop(*peer) == address;
+            if !silent || self.net.peers.iter().any(to_peer) {
+                self.send_request(address, None, counters);
+            }
+        }
+    }
+
+    /// Resolves the next hop to `destination` ahead of time.
+    pub fn warm_up(&mut self, now_us: u64, destination: Addr, counters: &mut Counters) {
+        let hop = self.net.next_hop(destination);
+        if self.neighbors.prefetch(now_us, hop) {
+            self.send_request(hop, None, counters);
+        }
+    }
+
+    /// Teaches the next hop to `destination` the service's MAC, by a request in the service's name: hosts ignore
+    /// announcements of unknown addresses. Linux queues only some 250 packets while it resolves, and a thousand clients
+    /// may come at once.
+    pub fn introduce(&mut self, group: u8, from: Mac, destination: Addr, counters: &mut Counters) {
+        let hop = self.net.next_hop(destination);
+        let Some(known) = self.neighbors.known_mac(hop) else { return };
+        let mac = self.local.layout.vmac(self.local.vmac, group);
+        for index in 0..self.local.vips.len() {
+            let vip = self.local.vips[index];
+            if vip.is_same_version(&hop) && self.local.group_of_address(vip) == Some(group) {
+                self.send_request_as((vip, mac), from, hop, Some(known), counters);
+            }
+        }
+    }
+
+    /// Asks who has `address`, in the node's own name; directly where the answer is `known` (RFC 4861
+    /// 7.3.3, RFC 1122 2.3.2.1).
+    pub(super) fn send_request(
+        &mut self,
+        address: Addr,
+        known: Option<Mac>,
+        counters: &mut Counters,
+    ) {
+        // Without an address of that version nobody could answer us.
+        let Some(own) = self.net.own_address_for(address) else { return };
+        let (own, mac) = (own.address, self.local.mac);
+        self.send_request_as((own, mac), mac, address, known, counters);
+    }
+
+    /// The same in the name of `identity`, in a frame `from` that MAC address.
+    fn send_request_as(
+        &mut self,
+        identity: (Addr, Mac),
+        from: Mac,
+        address: Addr,
+        known: Option<Mac>,
+        counters: &mut Counters,
+    ) {
+        let (own, mac) = identity;
+        match (own.as_ipv4(), address.as_ipv4()) {
+            (Some(own), Some(target)) => {
+                let request = arp::Packet::request(mac, own, target);
+                let to = known.unwrap_or(Mac::BROADCAST);
+                if self.send_arp(from, to, &request, counters) {
+                    counters.arp_requests += 1;
+                }
+            }
+            _ => {
+                let (source, target) = (own.octets().into(), address.octets().into());
+                let query = ndp::Solicitation { source, target, source_mac: Some(mac) };
+                let group = ipv6::solicited_node(address);
+                let (destination, to) =
+                    known.map_or((group, Mac::of_group(group)), |mac| (target, mac));
+                let packet = query.to_bytes(destination);
+                let ethertype = ethernet::ETHERTYPE_IPV6;
+                if self.send_packet(from, to, ethertype, &packet, counters) {
+                    counters.neighbour_solicitations += 1;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Orders about the servers behind relays, from operators and checks. They are logged, so they survive a takeover.
+
+use std::sync::Arc;
+
+use engine::shard::{ServerChange, ServerOrder};
+
+use crate::checks::Findings;
+use crate::io::Io;
+use crate::nic::Nic;
+
+use super::Replica;
+use super::input::Input;
+use super::step::Now;
+
+impl<N: Nic> Replica<N> {
+    /// Queues an order for each shard. False: this node does not serve, or has too many orders.
+    pub fn queue_command(&mut self, command: ServerOrder) -> bool {
+        let serves = self.ownership.serves() && !self.is_quiescing();
+        let slots = &mut self.shards.slots;
+        let accepted = serves && slots.iter().all(|slot| !slot.commands.is_full());
+        if accepted {
+            slots.iter_mut().for_each(|slot| slot.commands.push(command));
+        }
+        accepted
+    }
+
+    /// While this node serves, turns health check results into commands. `report` receives those for
+    /// the first shard, which the main worker owns, each with the index of its pool's check. Returns
+    /// false if some did not fit into a queue.
+    pub fn apply_findings(
+        &mut self,
+        findings: &Findings,
+        io: &mut Io<N>,
+        mut report: impl FnMut(&ServerOrder, Option<usize>, &mut Io<N>),
+    ) -> bool {
+        // Pools may have other places in settings that the shards do not go by yet.
+        if !self.ownership.serves() || self.is_quiescing() || self.settings_due {
+            return true;
+        }
+        let (mut all_queued, config) = (true, Arc::clone(&self.config.shard));
+        for slot in &mut self.shards.slots {
+            if !slot.commands.is_empty() {
+                all_queued = false;
+                continue;
+            }
+            let pools = config.pools.iter().zip(slot.shard.backends());
+            let mut checked = findings.pools().enumerate().peekable();
+            for (pool, (config, backends)) in (0..).zip(pools) {
+                let (index, results) =
+                    checked.next_if(|(_, (check, _))| check.pool == pool).unzip();
+                let (check, mut found) = results.unzip();
+                for ((backend, known), config) in (0..).zip(backends).zip(&config.backends) {
+                    // Where nobody checks any more, all are up.
+                    let is_up = found.as_mut().map_or(Some(true), |found| found.next().flatten());
+                    let Some(is_up) = is_up.filter(|&is_up| is_up == known.down) else { continue };
+                    let change = if is_up { ServerChange::Up } else { ServerChange::Down };
+                    let terminate =
+                        check.is_some_and(|check| check.resets_connections(is_up, config.backup));
+                    let command = ServerOrder { pool, server: backend, change, ends: terminate };
+                    if slot.commands.try_push(command).is_err() {
+                        all_queued = false;
+                    } else if slot.index == 0 {
+                        report(&command, index, io);
+                    }
+                }
+            }
+        }
+        all_queued
+    }
+
+    /// Whether a server of this pool gets clients, as far as the log says.
+    pub fn has_backend_up(&self, pool: u16) -> bool {
+        let slot = self.shards.slots.first();
+        let mut backends = slot.into_iter().flat_map(|slot| slot.shard.backends_of(pool));
+        backends.any(|backend| !backend.down && backend.addr.is_some())
+    }
+
+    /// Gives the shards the orders that wait. True: some have to wait for room.
+    pub(super) fn execute_commands(&mut self, now: Now, io: &mut Io<N>) -> bool {
+        for index in 0..self.shards.slots.len() {
+            while let Some(command) = self.shards.slots[index].commands.first().copied() {
+                if !self.execute_command(index, now, &command, io) {
+                    return true;
+                }
+                self.shards.slots[index].commands.remove(0);
+            }
+        }
+        false
+    }
+
+    #[cold]
+    fn execute_command(
+        &mut self,
+        index: usize,
+        now: Now,
+        command: &ServerOrder,
+        io: &mut Io<N>,
+    ) -> bool {
+        let input: Input<'_> = Input::Command(command);
+        if !command.ends {
+            return self.log_and_step(index, now, input, io);
+        }
+        // The step removes forwarded connections, so their last reports and their RSTs come first.
+        self.log_reports_before(command, index, now, io);
+        if !self.has_capacity(index, input.body_len(), true, io) {
+            return false;
+        }
+        self.shards.slots[index].reset_forwarded(command, now.local_us, self.ownership.source, io);
+        self.step_of(index).0.run(now, input, io)
+    }
+}

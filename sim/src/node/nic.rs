@@ -1,0 +1,237 @@
+//! A network card in memory: rings with ends, a pool that can run dry, and a count of every frame.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use arrayvec::ArrayVec;
+use engine::wire::ethernet::{self, Mac};
+use worker::Nic;
+use worker::nic::memory::MemoryFrame;
+use worker::nic::{BURST, Offloads};
+
+use super::offloads::{self, Capabilities};
+use super::trigger::{Point, Trigger};
+use crate::net;
+
+/// A frame of the card's pool. It goes back when it is dropped.
+pub type NicFrame = MemoryFrame<Lease>;
+
+/// Counts a frame as in use.
+#[derive(Debug)]
+pub struct Lease(Arc<AtomicUsize>);
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// What a card can do at the moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Frames that wait to be received; what comes then is lost.
+    pub receive_ring: usize,
+    /// Frames that the card takes in one loop.
+    pub transmit_ring: usize,
+    /// Frames in the pool.
+    pub pool: usize,
+}
+
+impl Limits {
+    /// As on a machine.
+    pub const NORMAL: Limits = Limits { receive_ring: 1024, transmit_ring: 1024, pool: 16_384 };
+}
+
+#[derive(Debug)]
+struct State {
+    received: VecDeque<Vec<u8>>,
+    /// With how late they left within the loop.
+    sent: Vec<(u64, Vec<u8>)>,
+    limits: Limits,
+}
+
+/// The world's end of a card.
+#[derive(Clone, Debug)]
+pub struct NicHandle {
+    state: Rc<RefCell<State>>,
+    in_use: Arc<AtomicUsize>,
+}
+
+impl NicHandle {
+    /// A frame comes in from the wire; false when the ring is full.
+    #[must_use]
+    pub fn deliver(&self, frame: &net::Frame) -> bool {
+        let mut state = self.state.borrow_mut();
+        let fits = state.received.len() < state.limits.receive_ring;
+        if fits {
+            state.received.push_back(frame.bytes.clone());
+        }
+        fits
+    }
+
+    /// What the card was given to send since this was last asked, each with its lateness.
+    #[must_use]
+    pub fn take_sent(&self) -> Vec<(u64, Vec<u8>)> {
+        std::mem::take(&mut self.state.borrow_mut().sent)
+    }
+
+    /// Frames wait to be received.
+    #[must_use]
+    pub fn has_input(&self) -> bool {
+        !self.state.borrow().received.is_empty()
+    }
+
+    /// Other limits, from now on.
+    pub fn set_limits(&self, limits: Limits) {
+        self.state.borrow_mut().limits = limits;
+    }
+
+    /// Whether it has as much memory as on a machine.
+    #[must_use]
+    pub fn has_normal_limits(&self) -> bool {
+        self.state.borrow().limits == Limits::NORMAL
+    }
+
+    /// Frames of the pool that the node holds.
+    #[must_use]
+    pub fn in_use(&self) -> usize {
+        self.in_use.load(Ordering::Relaxed)
+    }
+}
+
+/// The worker's end.
+#[derive(Debug)]
+pub struct SimNic {
+    handle: NicHandle,
+    trigger: Rc<Trigger>,
+    mac: Mac,
+    mtu: u16,
+    has_queues: bool,
+    is_link: bool,
+    capabilities: Capabilities,
+}
+
+impl SimNic {
+    /// A card, and the world's end of it.
+    #[must_use]
+    pub fn new(mac: Mac, mtu: u16, is_link: bool, trigger: Rc<Trigger>) -> (SimNic, NicHandle) {
+        let limits = Limits::NORMAL;
+        let state = State { received: VecDeque::new(), sent: Vec::new(), limits };
+        let handle = NicHandle { state: Rc::new(RefCell::new(state)), in_use: Arc::default() };
+        (
+            SimNic {
+                handle: handle.clone(),
+                trigger,
+                mac,
+                mtu,
+                has_queues: true,
+                is_link,
+                capabilities: Capabilities::default(),
+            },
+            handle,
+        )
+    }
+
+    /// The same with offloads.
+    #[must_use]
+    pub fn with_offloads(self, capabilities: Capabilities) -> SimNic {
+        SimNic { capabilities, ..self }
+    }
+
+    /// A share of the same card for a worker for which it has no queues.
+    #[must_use]
+    pub fn without_queues(&self) -> SimNic {
+        let (handle, trigger) = (self.handle.clone(), Rc::clone(&self.trigger));
+        SimNic { handle, trigger, has_queues: false, ..*self }
+    }
+
+    fn point(&self, link: Point, lan: Point) -> Point {
+        if self.is_link { link } else { lan }
+    }
+
+    fn next_received(&self) -> Option<(Vec<u8>, Option<u16>)> {
+        let received = &mut self.handle.state.borrow_mut().received;
+        let mut bytes = received.pop_front()?;
+        let coalesced = if self.capabilities.lro {
+            offloads::coalesce(&mut bytes, received.iter())
+        } else {
+            None
+        };
+        let (taken, mss) = coalesced.unzip();
+        received.drain(..taken.unwrap_or(0));
+        Some((bytes, mss))
+    }
+
+    fn frame(&self, bytes: Vec<u8>, capacity: usize) -> Option<NicFrame> {
+        let in_use = self.handle.in_use.fetch_add(1, Ordering::Relaxed);
+        let frame = NicFrame::new(bytes, capacity, Lease(Arc::clone(&self.handle.in_use)));
+        (in_use < self.handle.state.borrow().limits.pool).then_some(frame)
+    }
+}
+
+impl Nic for SimNic {
+    type Frame = NicFrame;
+
+    fn mac(&self) -> Mac {
+        self.mac
+    }
+
+    fn mtu(&self) -> u16 {
+        self.mtu
+    }
+
+    fn offloads(&self) -> Offloads {
+        let tso = self.capabilities.tso;
+        Offloads { tso, tx_tcp_checksum: tso, ..Offloads::default() }
+    }
+
+    fn has_queues(&self) -> bool {
+        self.has_queues
+    }
+
+    fn receive(&mut self, into: &mut ArrayVec<NicFrame, BURST>) {
+        if !self.has_queues {
+            return;
+        }
+        self.trigger.count_call(self.point(Point::ReceiveLink, Point::ReceiveLan));
+        while !into.is_full() && !self.trigger.is_dead() {
+            let Some((bytes, mss)) = self.next_received() else { break };
+            let capacity = bytes.len();
+            // A card without a buffer drops what comes.
+            if let Some(mut frame) = self.frame(bytes, capacity) {
+                frame.mss = mss;
+                into.push(frame);
+            }
+        }
+    }
+
+    fn allocate(&mut self) -> Option<NicFrame> {
+        self.trigger.count_call(self.point(Point::AllocateLink, Point::AllocateLan));
+        let capacity = ethernet::HEADER_LEN + usize::from(self.mtu);
+        self.frame(Vec::with_capacity(capacity), capacity)
+    }
+
+    fn allocate_gso(&mut self) -> Option<NicFrame> {
+        let mut frame = self.allocate()?;
+        frame.capacity = offloads::MAX_GSO_FRAME;
+        Some(frame)
+    }
+
+    fn transmit(&mut self, burst: &mut ArrayVec<NicFrame, BURST>) {
+        assert!(self.has_queues, "a share without queues is asked to transmit");
+        let point = self.point(Point::TransmitLink, Point::TransmitLan);
+        let was_late_ns = self.trigger.stalled_ns();
+        let counted = self.trigger.count_burst(point, burst.len());
+        let mut state = self.handle.state.borrow_mut();
+        let capacity = state.limits.transmit_ring.saturating_sub(state.sent.len());
+        let taken = burst.len().min(capacity);
+        // A freeze at this point comes after the card has taken the burst.
+        for frame in burst.drain(..taken).take(counted) {
+            let finished = offloads::finish(frame.bytes, frame.tx_request);
+            state.sent.extend(finished.into_iter().map(|bytes| (was_late_ns, bytes)));
+        }
+    }
+}

@@ -1,0 +1,351 @@
+//! The servers behind relays: what fails there, and whether both ends of each talk got all of it.
+
+mod replay;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use engine::shard::{ServerChange, ServerOrder};
+
+use super::{CheckResult, World};
+use crate::host::backend::{Backend, BackendConnection};
+use crate::host::exchange::{Exchange, HEADER_LEN, RELAY_PORT};
+use crate::host::work::{Ending, Job, JobResult, Work};
+use crate::net::{Direction, Frame, Station};
+use crate::plan::{BackendPlan, OutageKind};
+use crate::random::Random;
+use crate::time::S;
+
+/// All servers, and what has failed.
+#[derive(Debug)]
+pub(super) struct Backends {
+    machines: Vec<Backend>,
+    due_ns: Vec<u64>,
+    outages: Vec<Outage>,
+    /// Until then a node could not reach them, or was not reached.
+    unreachable_until_ns: u64,
+}
+
+/// A relay may give up a server that it does not reach for so long.
+const GIVE_UP_NS: u64 = S;
+
+/// A time of trouble.
+#[derive(Clone, Copy, Debug)]
+struct Outage {
+    backend: usize,
+    kind: OutageKind,
+    from_ns: u64,
+    until_ns: u64,
+}
+
+impl Backends {
+    pub fn new(seed: u64, plans: &[BackendPlan]) -> Backends {
+        let machine = |(index, plan): (usize, &BackendPlan)| {
+            Backend::new(index, Random::new(seed, 200 + index as u64).bits(), *plan)
+        };
+        let machines: Vec<Backend> = plans.iter().enumerate().map(machine).collect();
+        let due_ns = vec![0; machines.len()];
+        Backends { due_ns, machines, outages: Vec::new(), unreachable_until_ns: 0 }
+    }
+
+    /// A node's line of the service LAN is cut.
+    pub fn on_lan_cut(&mut self, now_ns: u64, for_ns: u64) {
+        if for_ns >= GIVE_UP_NS {
+            self.unreachable_until_ns = self.unreachable_until_ns.max(now_ns + for_ns);
+        }
+    }
+
+    /// A server gets into trouble.
+    pub fn fail(&mut self, now_ns: u64, backend: usize, kind: OutageKind, for_ns: u64) {
+        let outage = Outage { backend, kind, from_ns: now_ns, until_ns: now_ns + for_ns };
+        self.outages.push(outage);
+        if kind == OutageKind::Crash {
+            self.machines[backend].restart();
+        }
+        self.apply_outages(now_ns);
+    }
+
+    /// Every trouble is over, except planned deaths.
+    pub fn recover(&mut self, now_ns: u64) {
+        let should_end = |outage: &&mut Outage| {
+            outage.kind != OutageKind::Drain && self.machines[outage.backend].crashed().is_none()
+        };
+        let ending = self.outages.iter_mut().filter(should_end);
+        ending.for_each(|outage| outage.until_ns = outage.until_ns.min(now_ns));
+        self.apply_outages(now_ns);
+    }
+
+    /// Tells the machines what their troubles are now.
+    fn apply_outages(&mut self, now_ns: u64) {
+        for index in 0..self.machines.len() {
+            let refuses = self.has_outage(now_ns, index, OutageKind::Refusal);
+            self.machines[index].refuse(refuses);
+            let stalls = self.has_outage(now_ns, index, OutageKind::Stall);
+            self.machines[index].stall(stalls);
+            self.due_ns[index] = now_ns;
+        }
+    }
+
+    fn has_outage(&self, now_ns: u64, backend: usize, kind: OutageKind) -> bool {
+        let is_active = |outage: &Outage| (outage.from_ns..outage.until_ns).contains(&now_ns);
+        let mut outages = self.outages.iter().filter(|outage| is_active(outage));
+        outages.any(|outage| (outage.backend, outage.kind) == (backend, kind))
+    }
+
+    /// How many backends are dead.
+    pub fn count_dead(&self, now_ns: u64) -> usize {
+        (0..self.machines.len())
+            .filter(|backend| self.has_outage(now_ns, *backend, OutageKind::Crash))
+            .count()
+    }
+
+    /// When anything happens there by itself.
+    pub fn next_ns(&self, now_ns: u64) -> Option<u64> {
+        let ends = self.outages.iter().map(|outage| outage.until_ns);
+        let ends = ends.filter(|at_ns| *at_ns > now_ns);
+        self.due_ns.iter().copied().chain(ends).min()
+    }
+
+    /// The connections that the backends of a pool have had.
+    fn served(&self, pool: &Range<usize>) -> impl Iterator<Item = (usize, &BackendConnection)> {
+        pool.clone()
+            .flat_map(|index| self.machines[index].served().map(move |served| (index, served)))
+    }
+
+    /// The backend that has received the start of this talk.
+    fn backend_of(
+        &self,
+        pool: &Range<usize>,
+        exchange: &Exchange,
+    ) -> Option<(usize, &BackendConnection)> {
+        self.served(pool).find(|(_, served)| served.exchange == Some(*exchange))
+    }
+
+    /// Whether a backend's machine has died and come back within this time.
+    fn has_restarted(&self, backend: usize, time_ns: Range<u64>) -> bool {
+        let is_restart = |outage: &Outage| {
+            outage.kind == OutageKind::Crash && time_ns.contains(&outage.until_ns)
+        };
+        self.outages.iter().any(|outage| outage.backend == backend && is_restart(outage))
+    }
+
+    /// Whether a backend has had one of these troubles since `from_ns`.
+    fn had_outage(
+        &self,
+        backend: usize,
+        from_ns: u64,
+        predicate: impl Fn(OutageKind) -> bool,
+    ) -> bool {
+        let mut outages = self.outages.iter();
+        outages.any(|outage| {
+            outage.backend == backend && outage.until_ns > from_ns && predicate(outage.kind)
+        })
+    }
+
+    /// Whether any backend of a pool has failed since `from_ns`. A client that has left is not passed on to another.
+    fn has_failed(&self, pool: &Range<usize>, from_ns: u64) -> bool {
+        let fails = |kind| !matches!(kind, OutageKind::Stall | OutageKind::Drain);
+        pool.clone().any(|backend| self.had_outage(backend, from_ns, fails))
+    }
+}
+
+/// By then all shards follow an order, or the node that was given it serves no more.
+const COMMAND_APPLIED_NS: u64 = S;
+/// Health checks find a backend up again within this time.
+const RECHECKED_NS: u64 = 2 * S;
+
+impl World {
+    /// An operator's order reaches whoever serves.
+    pub(super) fn backend_command(&mut self, backend: usize, weight: u16, ends: bool) {
+        let processes = self.nodes.iter().filter_map(|node| node.process.as_ref());
+        let change = ServerChange::Weight(weight);
+        let pool = self.plan.backends[backend].pool;
+        let index = backend - self.plan.backends_of(pool).start;
+        let command = ServerOrder { pool: pool as u16, server: index as u16, change, ends };
+        let serving: Vec<_> = processes
+            .filter(|process| self.plan.groups().any(|group| process.serves(group)))
+            .collect();
+        if serving.is_empty() {
+            return;
+        }
+        serving.into_iter().for_each(|process| process.backend_command(command));
+        let (from_ns, applied_ns) = (self.now_ns, self.now_ns + COMMAND_APPLIED_NS);
+        let outages = &mut self.backends.outages;
+        if weight == 0 {
+            let kind = OutageKind::Drain;
+            outages.push(Outage { backend, kind, from_ns, until_ns: u64::MAX });
+        } else {
+            let drained = |outage: &&mut Outage| {
+                (outage.backend, outage.kind) == (backend, OutageKind::Drain)
+            };
+            outages.iter_mut().filter(drained).for_each(|outage| outage.until_ns = applied_ns);
+        }
+        if ends {
+            let kind = OutageKind::Disconnect;
+            outages.push(Outage { backend, kind, from_ns, until_ns: applied_ns });
+        }
+    }
+
+    /// Lets the servers work that have something to do.
+    pub(super) fn poll_backends(&mut self) -> CheckResult {
+        if self.backends.outages.iter().any(|outage| outage.until_ns == self.now_ns) {
+            self.backends.apply_outages(self.now_ns);
+        }
+        let due = |index: &usize| self.backends.due_ns[*index] <= self.now_ns;
+        let due: Vec<usize> = (0..self.backends.machines.len()).filter(due).collect();
+        due.into_iter().try_for_each(|index| self.poll_backend(index, None))
+    }
+
+    /// A server works, with a frame that has come.
+    pub(super) fn poll_backend(&mut self, index: usize, frame: Option<Vec<u8>>) -> CheckResult {
+        if let Some(crash) = self.backends.machines[index].crash_if_due(self.now_ns) {
+            self.kill_backend(index, crash);
+        }
+        if self.backends.has_outage(self.now_ns, index, OutageKind::Crash) {
+            self.backends.due_ns[index] = u64::MAX;
+            return Ok(());
+        }
+        let machine = &mut self.backends.machines[index];
+        let station = Station::Backend(index);
+        for frame in machine.poll(self.now_ns, frame) {
+            self.trace.frame(self.now_ns, station, Direction::Out, &frame, "");
+            self.network.send(self.now_ns, station, Frame::new(frame), &mut self.coverage);
+        }
+        let next_ns = machine.next_ns(self.now_ns).unwrap_or(u64::MAX);
+        self.backends.due_ns[index] = next_ns.max(self.now_ns + 1);
+        let error = machine.served().find_map(|served| served.error.as_ref());
+        error.map_or(Ok(()), |error| Err(format!("server {index}: {error}")))
+    }
+
+    /// When a connection began, and since when the failure of a backend can have affected it.
+    fn times_of(&self, job: &Job) -> (u64, u64) {
+        let start_ns = self.formed_ns.unwrap_or(0) + job.plan().start_ns;
+        (
+            start_ns,
+            start_ns.saturating_sub(if self.plan.has_health_checks() { RECHECKED_NS } else { 0 }),
+        )
+    }
+
+    /// Whether faults of the nodes may have left a connection without any backend.
+    fn may_have_no_backend(&self, job: &Job) -> bool {
+        let (start_ns, checked_ns) = self.times_of(job);
+        self.backends.unreachable_until_ns > start_ns
+            || self.plan.has_health_checks() && self.record.has_disturbed_checks(checked_ns)
+    }
+
+    /// Whether a client's connection may be lost because of its backend.
+    pub(super) fn is_excused(&self, job: &Job) -> bool {
+        match &job.plan().work {
+            Work::Session(session) => self.excuse_session(job, session).is_some(),
+            Work::Exchange(exchange) => self.excuse_exchange(job, exchange),
+            _ => false,
+        }
+    }
+
+    /// A talk may be lost if its backend has died, or if no backend would accept it.
+    fn excuse_exchange(&self, job: &Job, exchange: &Exchange) -> bool {
+        let (backends, pool) = (&self.backends, self.plan.backends_of(0));
+        let (start_ns, checked_ns) = self.times_of(job);
+        let is_fatal = |kind| matches!(kind, OutageKind::Crash | OutageKind::Disconnect);
+        let has_crashed = |backend| backends.had_outage(backend, start_ns, is_fatal);
+        let refuses = |backend| {
+            backends.had_outage(backend, checked_ns, |kind| kind != OutageKind::Stall)
+                || self.is_still_drained(backend)
+        };
+        let is_refused = pool.clone().all(refuses);
+        if let Some((backend, _)) = backends.backend_of(&pool, exchange) {
+            // After the reset that refused a client, its next segment in flight can redeem the SYN cookie again.
+            let may_be_reopened = self.plan.is_stateless() && job.has_received_nothing();
+            return has_crashed(backend) || is_refused && may_be_reopened;
+        }
+        // A direct backend's refusal goes to the client, so no other backend is tried.
+        self.may_have_no_backend(job)
+            || pool.clone().any(has_crashed)
+            || self.plan.is_direct() && backends.has_failed(&pool, start_ns)
+            || is_refused
+    }
+
+    /// Whether a backend was drained, and a shard has missed the command that ends that. A command can be lost in a
+    /// failover, and this operator does not check.
+    fn is_still_drained(&self, backend: usize) -> bool {
+        let mut shards = self.processes().flat_map(|(_, process)| process.shards());
+        self.backends.had_outage(backend, 0, |kind| kind == OutageKind::Drain)
+            && shards.any(|shard| {
+                shard.backends().flatten().nth(backend).is_some_and(|it| it.weight == 0)
+            })
+    }
+
+    /// At the end: what the service has taken from a client has reached a server, also if the client has
+    /// reset its connection since, or vanished.
+    pub(super) fn validate_acked_data(&mut self) -> CheckResult {
+        let pool = self.plan.backends_of(0);
+        for (index, host) in self.hosts.iter().enumerate() {
+            for (number, job) in host.jobs().into_iter().enumerate() {
+                let Work::Exchange(exchange) = job.plan().work else { continue };
+                let (ip, port) = host.local_endpoint(number);
+                // A FIN has a number of its own.
+                let acked =
+                    self.checker.bytes_acked(&(ip, port, RELAY_PORT)).min(exchange.upload_len());
+                if acked < HEADER_LEN
+                    || self.is_excused(job)
+                    || self.is_lost(self.group_of_job(index, number, job))
+                    || self.backends.has_failed(&pool, job.plan().start_ns)
+                {
+                    continue;
+                }
+                let received =
+                    self.backends.backend_of(&pool, &exchange).map_or(0, |(_, it)| it.received);
+                if received < acked {
+                    return Err(format!(
+                        "of {acked} bytes taken from {exchange:?} its server heard {received}"
+                    ));
+                }
+                if job.plan().behavior.ending != Ending::Orderly {
+                    self.coverage.count("talks", "heard up to the client's reset");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// At the end: each talk was with one server, and who was not cut off by its client has heard it
+    /// out.
+    pub(super) fn validate_exchanges(&mut self) -> CheckResult {
+        if self.plan.replay_pool() == Some(0) {
+            return Ok(());
+        }
+        let mut jobs = BTreeMap::new();
+        for (index, host) in self.hosts.iter().enumerate() {
+            for (number, job) in host.jobs().into_iter().enumerate() {
+                let is_checked = !self.is_lost(self.group_of_job(index, number, job));
+                if let (true, Work::Exchange(exchange)) = (is_checked, &job.plan().work) {
+                    let is_orderly =
+                        job.plan().behavior.ending == Ending::Orderly && !self.vanished[index];
+                    let is_complete =
+                        is_orderly && job.result == Some(JobResult::Done) && !self.is_excused(job);
+                    jobs.insert(exchange.number, (*exchange, is_complete));
+                }
+            }
+        }
+        let mut received = BTreeMap::new();
+        for (backend, served) in self.backends.served(&self.plan.backends_of(0)) {
+            let Some(exchange) = served.exchange.filter(|it| jobs.contains_key(&it.number)) else {
+                continue;
+            };
+            self.coverage.count("talks", served.lost.unwrap_or("heard out"));
+            let is_complete =
+                jobs.get(&exchange.number).is_some_and(|(_, is_complete)| *is_complete);
+            if let (true, Some(reason)) = (is_complete, served.lost) {
+                return Err(format!("server {backend}: {exchange:?} was {reason}"));
+            }
+            // Late copies of the answer to a cookie begin a connection again, as elsewhere.
+            if received.insert(exchange.number, backend).is_some() && !self.plan.is_stateless() {
+                return Err(format!("server {backend}: {exchange:?} came twice"));
+            }
+        }
+        let missing = jobs.values().find(|(exchange, is_complete)| {
+            *is_complete && !received.contains_key(&exchange.number)
+        });
+        missing.map_or(Ok(()), |(exchange, _)| Err(format!("no server has heard {exchange:?}")))
+    }
+}

@@ -1,0 +1,288 @@
+//! Follows which nodes hold each group's state. A world fails, unless an [excuse](super::excuse) applies, if
+//!
+//! - a member of the in-sync set drops the state;
+//! - no node holds it any more;
+//! - a node of a pair opens its gate while its peer can still take over;
+//! - a node serves alone with state that another one has left behind, or with none;
+//! - two nodes serve for longer than it takes them to notice.
+//!
+//! Once a group has an excuse, its connections are no longer checked. Those of other groups are.
+
+use controlplane::View;
+use replication::{GateMode, Role};
+use worker::Split;
+
+use super::excuse::Excuse;
+use super::{CheckResult, World};
+use crate::node::Process;
+use crate::node::trigger::Halt;
+use crate::plan::MAX_NODES;
+use crate::time::{MS, S};
+
+/// Of two primaries that reach each other, one steps down within this time: heartbeat, delivery, a loop.
+const OVERLAP_NS: u64 = 40 * MS;
+/// A group that no node has served for this long needs an explanation.
+const UNSERVED_NS: u64 = S;
+/// Behind a flooding switch, the other groups need group 0 only for ARP and NDP. No connection fails sooner without those.
+const UNANNOUNCED_NS: u64 = 5 * S;
+
+/// The state that a node holds of a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum NodeCopy {
+    #[default]
+    Nothing,
+    Current {
+        is_primary: bool,
+    },
+    /// Another node has served without this one since then.
+    Stale {
+        since_ns: u64,
+    },
+}
+
+/// What the world knows about one group's state.
+#[derive(Debug, Default)]
+pub(super) struct GroupState {
+    /// The last decided view. In a pair that is the newest copy that any node has had.
+    pub view: View,
+    /// Why the group's connections may be lost, and since when.
+    pub excuse: Option<(Excuse, u64)>,
+    node_copies: [NodeCopy; MAX_NODES],
+    /// Why each node last dropped the state.
+    drops: [Option<Excuse>; MAX_NODES],
+    /// Each node's copy of a pair's register, as last read.
+    views: [View; MAX_NODES],
+    /// When a node last served.
+    served_ns: u64,
+    overlap_since_ns: Option<u64>,
+}
+
+impl GroupState {
+    /// A node has died.
+    pub fn on_crash(&mut self, node: usize) {
+        self.node_copies[node] = NodeCopy::Nothing;
+    }
+
+    fn contains(&self, process: &Process) -> bool {
+        self.view.in_sync.iter().any(|member| member.incarnation == process.incarnation)
+    }
+}
+
+impl World {
+    /// Whether a group's connections may be lost.
+    pub(super) fn is_lost(&self, group: usize) -> bool {
+        self.groups[group].excuse.is_some()
+    }
+
+    /// Whether the last decided view contains a node's current incarnation.
+    pub(super) fn is_in_sync(&self, group: usize, node: usize) -> bool {
+        self.nodes[node]
+            .process
+            .as_ref()
+            .is_some_and(|process| self.groups[group].contains(process))
+    }
+
+    /// Notes the view of a binding register.
+    pub(super) fn record_decided_view(&mut self, group: usize) {
+        if let Some(view) =
+            self.registers.decided(group).filter(|it| it.epoch > self.groups[group].view.epoch)
+        {
+            self.groups[group].view.clone_from(view);
+        }
+    }
+
+    /// Checks what a node's last loop has changed.
+    pub(super) fn check_node(&mut self, group: usize, node: usize) -> CheckResult {
+        let Some(process) = self.nodes[node].process.as_ref().filter(|_| !self.is_lost(group))
+        else {
+            return Ok(());
+        };
+        let state = &mut self.groups[group];
+        let (role, held) = (process.role(group), state.node_copies[node]);
+        let copy = process.view(group);
+        if !self.plan.register.is_binding() && *copy != state.views[node] {
+            state.views[node].clone_from(&copy);
+            // A node without state proposes a fresh start, which says nothing about the old state.
+            let is_informed = held != NodeCopy::Nothing || self.formed_ns.is_none();
+            if is_informed && copy.epoch >= state.view.epoch {
+                state.view.clone_from(&copy);
+            }
+        }
+        drop(copy);
+        let serves_alone = role == Role::Primary(GateMode::Open) && process.serves(group);
+        let current = NodeCopy::Current { is_primary: matches!(role, Role::Primary(_)) };
+        self.groups[group].node_copies[node] = match (held, role) {
+            (_, Role::Spare) => NodeCopy::Nothing,
+            (NodeCopy::Stale { .. }, _) => held,
+            _ => current,
+        };
+        if self.formed_ns.is_none() {
+            return Ok(());
+        }
+        match held {
+            NodeCopy::Current { is_primary } if role == Role::Spare => {
+                self.check_drop(group, node, is_primary)
+            }
+            NodeCopy::Stale { .. } if role == Role::Spare => {
+                self.groups[group].drops[node] = Some(Excuse::Unaware);
+                Ok(())
+            }
+            NodeCopy::Nothing if !matches!(role, Role::Spare | Role::Joining) => self
+                .require_excuse(group, self.excuse_fork(node, None), || {
+                    format!("node {node} starts afresh although another node holds the state")
+                }),
+            NodeCopy::Stale { since_ns } if serves_alone => {
+                self.require_excuse(group, self.excuse_fork(node, Some(since_ns)), || {
+                    format!("node {node} serves alone with state that another node has left behind")
+                })
+            }
+            NodeCopy::Current { .. } if serves_alone => self.mark_others_stale(group, node),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_drop(&mut self, group: usize, node: usize, was_primary: bool) -> CheckResult {
+        let excuse = self.excuse_drop(group, node, was_primary);
+        self.groups[group].drops[node] = excuse;
+        excuse
+            .map(drop)
+            .ok_or_else(|| format!("node {node} is in sync, and drops the state of group {group}"))
+    }
+
+    /// A node serves alone, so the state of all others becomes stale. A joining node still follows it.
+    fn mark_others_stale(&mut self, group: usize, primary: usize) -> CheckResult {
+        for node in (0..self.nodes.len()).filter(|node| *node != primary) {
+            let joins =
+                self.nodes[node].process.iter().any(|process| process.role(group) == Role::Joining);
+            if joins || !matches!(self.groups[group].node_copies[node], NodeCopy::Current { .. }) {
+                continue;
+            }
+            if !self.may_serve_alone(primary, node) {
+                return Err(format!(
+                    "node {primary} serves group {group} alone while node {node} can take over"
+                ));
+            }
+            self.groups[group].node_copies[node] = NodeCopy::Stale { since_ns: self.now_ns };
+        }
+        Ok(())
+    }
+
+    /// The nodes that hold the state and could still serve it. In a pair, even one that was removed could.
+    fn holders(&self, group: usize) -> impl Iterator<Item = (usize, &Process)> {
+        let (state, is_binding) = (&self.groups[group], self.plan.register.is_binding());
+        self.processes().filter(move |(_, process)| match process.role(group) {
+            Role::Spare => false,
+            Role::Joining => state.contains(process),
+            Role::Backup | Role::Primary(_) => state.contains(process) || !is_binding,
+        })
+    }
+
+    /// Checks that the group's state exists, and that one node serves it.
+    pub(super) fn check_group(&mut self, group: usize) -> CheckResult {
+        if self.formed_ns.is_none() {
+            return Ok(());
+        }
+        let is_serving =
+            |process: &Process| process.frozen_until_ns <= self.now_ns && process.serves(group);
+        let serving = self.processes().filter(|(_, process)| is_serving(process)).count();
+        if serving > 0 {
+            self.groups[group].served_ns = self.now_ns;
+        }
+        if self.is_lost(group) {
+            return Ok(());
+        }
+        let (state, left) = (&self.groups[group], self.holders(group).count());
+        if left == 0 {
+            let excuse = self.excuse_loss(&state.view, &state.drops);
+            return self.require_excuse(group, excuse, || {
+                "no node holds the state, and no fault explains it".to_owned()
+            });
+        }
+        if let Some(excuse) = self.excuse_outage(group, left) {
+            self.mark_lost(group, excuse);
+        }
+        self.check_overlap(group, serving > 1)
+    }
+
+    /// Why a group that has `left` holders may never be served again.
+    fn excuse_outage(&self, group: usize, left: usize) -> Option<Excuse> {
+        let view = &self.groups[group].view;
+        let is_unserved =
+            |group: usize, for_ns| self.now_ns > self.groups[group].served_ns + for_ns;
+        if self.lacks_majority(view, left) && self.record.is_killed(view.primary?.incarnation) {
+            return Some(Excuse::MajorityKilled);
+        }
+        let timeout_ns = if self.plan.floods() { UNANNOUNCED_NS } else { UNSERVED_NS };
+        if self.plan.machines[0].split == Split::Hash
+            && self.is_lost(0)
+            && is_unserved(0, timeout_ns)
+        {
+            return Some(Excuse::NoDispatcher);
+        }
+        if left > 1 || !is_unserved(group, UNSERVED_NS) {
+            return None;
+        }
+        let (node, process) = self.holders(group).next()?;
+        process.directive(group).silent.then(|| self.excuse_silence(node))?
+    }
+
+    fn check_overlap(&mut self, group: usize, overlaps: bool) -> CheckResult {
+        if !overlaps {
+            self.groups[group].overlap_since_ns = None;
+            return Ok(());
+        }
+        self.coverage.count("moments", "two primaries");
+        // A former primary that cannot receive the new one still has its gate closed.
+        let nodes = 0..self.nodes.len();
+        let is_cut_off = !self.plan.register.is_binding()
+            && nodes.into_iter().any(|node| self.is_silenced(node, 1 - node, self.now_ns));
+        let since_ns = &mut self.groups[group].overlap_since_ns;
+        *since_ns = since_ns.filter(|_| !is_cut_off).or(Some(self.now_ns));
+        match since_ns {
+            Some(since_ns) if self.now_ns - *since_ns > OVERLAP_NS => {
+                Err(format!("two primaries for {} ms", OVERLAP_NS / MS))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The group is lost. That is a failure unless there is an excuse.
+    fn require_excuse(
+        &mut self,
+        group: usize,
+        excuse: Option<Excuse>,
+        message: impl Fn() -> String,
+    ) -> CheckResult {
+        self.mark_lost(group, excuse.ok_or_else(|| format!("group {group}: {}", message()))?);
+        Ok(())
+    }
+
+    fn mark_lost(&mut self, group: usize, excuse: Excuse) {
+        self.groups[group].excuse = Some((excuse, self.now_ns));
+        self.trace.note(self.now_ns, format_args!("group {group} may be lost: {}", excuse.name()));
+    }
+
+    /// Whether some group would have no successor if this node died now.
+    pub(super) fn is_indispensable(&self, node: usize) -> bool {
+        let mut groups = self.plan.groups().filter(|group| !self.is_lost(*group));
+        groups.any(|group| {
+            let state = &self.groups[group];
+            let can_succeed = |(other, process): &(usize, &Process)| {
+                let is_awake = process.frozen_until_ns <= self.now_ns
+                    && !process.directive(group).silent
+                    && !matches!(process.trigger.pending(), Some(Halt::Freeze(_)));
+                *other != node
+                    && matches!(state.node_copies[*other], NodeCopy::Current { .. })
+                    && process.role(group) != Role::Joining
+                    && !self.record.is_drained(process.incarnation, self.now_ns)
+                    && (is_awake || self.plan.register.is_binding())
+            };
+            let left = self.holders(group).filter(can_succeed).count();
+            let primary = state.view.primary.map(|primary| primary.incarnation);
+            let keeps_primary = self
+                .processes()
+                .any(|(other, process)| other != node && Some(process.incarnation) == primary);
+            left == 0 || !keeps_primary && self.lacks_majority(&state.view, left)
+        })
+    }
+}

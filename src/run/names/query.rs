@@ -1,0 +1,188 @@
+//! One question to the name servers: the addresses that a name has of one IP version.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    time::Duration,
+};
+
+use domain::{
+    base::{Message, MessageBuilder, Name, Rtype, iana::Rcode},
+    rdata::{A, Aaaa},
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpStream, UdpSocket},
+    task::JoinSet,
+    time::timeout,
+};
+
+use super::resolver::Resolver;
+
+/// The next name server is asked when one has been silent for so long. The first may still answer.
+const NEXT_SERVER_DELAY: Duration = Duration::from_millis(500);
+/// What fits into a datagram on any way (RFC 9715 3.1).
+const MAX_UDP_PAYLOAD: u16 = 1232;
+
+/// What a name server knows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Response {
+    /// Its source.
+    pub server: IpAddr,
+    /// `NOERROR`, or `NXDOMAIN`: there is no such name.
+    pub code: Rcode,
+    pub addresses: BTreeSet<IpAddr>,
+    /// How long that holds. Meaningless without an address.
+    pub ttl: Option<Duration>,
+}
+
+/// Why nothing was learned from a name server.
+#[derive(Debug, thiserror::Error)]
+enum Fault {
+    /// It did not want to answer, or could not.
+    #[error("the name server {0} answered {1}")]
+    Code(IpAddr, Rcode),
+    #[error("the name server {0} did not answer")]
+    Timeout(IpAddr),
+    #[error("the name server {0} cannot be asked: {1}")]
+    Io(IpAddr, io::Error),
+}
+
+/// Asks one name server after the other until one knows, as glibc's `__res_context_send` does. A round later
+/// all are asked again.
+///
+/// # Errors
+/// None did; what was wrong with each.
+pub async fn lookup(resolver: &Resolver, host: &str, kind: Rtype) -> Result<Response, String> {
+    let mut remaining = Vec::new();
+    for round in 0..resolver.rounds {
+        // Some name servers, and middleboxes before them, reject EDNS (RFC 6891 6.2.2).
+        remaining.extend(resolver.servers.iter().map(|&server| (server, round == 0)));
+    }
+    let (mut remaining, mut pending) = (remaining.into_iter(), JoinSet::new());
+    let mut faults = BTreeSet::new();
+    loop {
+        if let Some((server, edns)) = remaining.next() {
+            let (query, tcp, limit) =
+                (build_query(host, kind, edns), resolver.tcp, resolver.timeout);
+            pending.spawn(async move {
+                let response = timeout(limit, query_server(server, &query, tcp)).await;
+                response.unwrap_or(Err(Fault::Timeout(server.ip())))
+            });
+        }
+        let delay = if remaining.len() > 0 { NEXT_SERVER_DELAY } else { Duration::MAX };
+        match timeout(delay, pending.join_next()).await {
+            Ok(Some(Ok(Ok(response)))) => return Ok(response),
+            Ok(Some(Ok(Err(fault)))) => {
+                faults.insert(fault.to_string());
+            }
+            Ok(None) => return Err(Vec::from_iter(faults).join(", ")),
+            _ => {}
+        }
+    }
+}
+
+fn build_query(host: &str, kind: Rtype, edns: bool) -> Message<Vec<u8>> {
+    let name: Name<Vec<u8>> = host.parse().expect("checked when the file was read");
+    let mut query = MessageBuilder::new_vec();
+    query.header_mut().set_random_id();
+    query.header_mut().set_rd(true);
+    let mut query = query.question();
+    query.push((name, kind)).expect("a vector grows");
+    let mut query = query.additional();
+    if edns {
+        let size = |opt: &mut domain::base::message_builder::OptBuilder<'_, _>| {
+            opt.set_udp_payload_size(MAX_UDP_PAYLOAD);
+            Ok(())
+        };
+        query.opt(size).expect("a vector grows");
+    }
+    query.into_message()
+}
+
+async fn query_server(
+    server: SocketAddr,
+    query: &Message<Vec<u8>>,
+    tcp: bool,
+) -> Result<Response, Fault> {
+    let failed = |error| Fault::Io(server.ip(), error);
+    let mut response = None;
+    if !tcp {
+        response = Some(query_udp(server, query).await.map_err(failed)?);
+    }
+    let response = match response.filter(|response| !response.header().tc()) {
+        Some(response) => response,
+        None => query_tcp(server, query).await.map_err(|error| {
+            failed(io::Error::new(
+                error.kind(),
+                format!("it has more to say, and TCP fails: {error}"),
+            ))
+        })?,
+    };
+    match response.header().rcode() {
+        code @ (Rcode::NOERROR | Rcode::NXDOMAIN) => {
+            let (addresses, ttl) = read(&response)
+                .map_err(|error| failed(io::Error::new(io::ErrorKind::InvalidData, error)))?;
+            Ok(Response { server: server.ip(), code, addresses, ttl })
+        }
+        code => Err(Fault::Code(server.ip(), code)),
+    }
+}
+
+/// Waits for what answers the question, whatever else comes.
+async fn query_udp(server: SocketAddr, query: &Message<Vec<u8>>) -> io::Result<Message<Vec<u8>>> {
+    let any: IpAddr =
+        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).await?;
+    socket.connect(server).await?;
+    socket.send(query.as_slice()).await?;
+    let mut bytes = [0; MAX_UDP_PAYLOAD as usize];
+    loop {
+        let len = socket.recv(&mut bytes).await?;
+        if let Some(response) = matching_response(query, &bytes[..len]) {
+            return Ok(response);
+        }
+    }
+}
+
+/// RFC 1035 4.2.2: the length goes before each message.
+async fn query_tcp(server: SocketAddr, query: &Message<Vec<u8>>) -> io::Result<Message<Vec<u8>>> {
+    let mut stream = TcpStream::connect(server).await?;
+    let bytes = query.as_slice();
+    stream.write_all(&[&(bytes.len() as u16).to_be_bytes(), bytes].concat()).await?;
+    let mut bytes = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut bytes).await?;
+    let mismatch = || io::Error::new(io::ErrorKind::InvalidData, "it answered another question");
+    matching_response(query, &bytes).ok_or_else(mismatch)
+}
+
+fn matching_response(query: &Message<Vec<u8>>, bytes: &[u8]) -> Option<Message<Vec<u8>>> {
+    let response = Message::from_octets(bytes.to_vec()).ok()?;
+    let (header, count) = (response.header(), response.header_counts().qdcount());
+    // A server that cannot parse a question may not echo it.
+    let is_error = header.rcode() != Rcode::NOERROR && count == 0;
+    let is_bare = is_error && header.qr() && header.id() == query.header().id();
+    (is_bare || response.is_answer(query)).then_some(response)
+}
+
+type Found = (BTreeSet<IpAddr>, Option<Duration>);
+
+/// The addresses of an answer, and its shortest time to live: aliases expire, too.
+fn read(response: &Message<Vec<u8>>) -> Result<Found, domain::base::wire::ParseError> {
+    let (mut addresses, mut ttl) = (BTreeSet::new(), None);
+    for record in response.answer()? {
+        let record_ttl = record?.ttl().into_duration();
+        ttl = Some(ttl.map_or(record_ttl, |ttl: Duration| ttl.min(record_ttl)));
+    }
+    for record in response.answer()?.limit_to::<A>() {
+        addresses.insert(IpAddr::V4(record?.data().addr()));
+    }
+    for record in response.answer()?.limit_to::<Aaaa>() {
+        addresses.insert(IpAddr::V6(record?.data().addr()));
+    }
+    Ok((addresses, ttl))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,295 @@
+//! The node's cards: a thread beside the poll loops reads their links and counters, since DPDK's
+//! control calls may sleep, and those of one port must not run at once.
+//!
+//! The member learns when the service LAN's card loses or regains its carrier. A card that has
+//! had none since the start may be slow to find it, or unable to report it: that is only shown.
+
+mod kernel;
+
+use std::{
+    io,
+    sync::{Arc, Mutex, PoisonError},
+    thread::{self, JoinHandle},
+    time::{Duration, Instant},
+};
+
+use admin::PortStatus;
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use dpdk::{Port, PortError, Stats};
+use tracing::{info, warn};
+
+use super::{member::MemberQuery, ports::Ports};
+use crate::config::NodeConfig;
+use kernel::{Interface, InterfaceState};
+
+/// Drivers for interfaces of the kernel.
+const KERNEL_INTERFACE_DRIVERS: [&str; 2] = [hw_profiles::PACKET_SOCKET, "net_af_packet"];
+const NAMES: [&str; 3] = ["lan", "link", "link2"];
+/// Time between two readings of all ports, with their counters.
+const FULL_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The running thread, which keeps the ports.
+#[derive(Debug)]
+pub struct NicMonitor {
+    stop: Sender<()>,
+    thread: JoinHandle<()>,
+}
+
+/// What was read last.
+#[derive(Debug, Clone, Default)]
+pub struct NicStatus(Arc<Mutex<Vec<PortStatus>>>);
+
+impl NicStatus {
+    /// The port on the service LAN, then those of the links.
+    pub fn ports(&self) -> Vec<PortStatus> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// Starts the thread.
+///
+/// # Errors
+/// The thread cannot be spawned.
+pub fn start(
+    config: &NodeConfig,
+    ports: Ports,
+    members: Vec<Sender<MemberQuery>>,
+    latest: NicStatus,
+) -> io::Result<NicMonitor> {
+    let devices = [&config.node.lan.device].into_iter();
+    let devices = devices.chain(config.node.links.iter().map(|link| &link.device));
+    let ports = [ports.lan].into_iter().chain(ports.links).map(|open| open.port);
+    let nics = NAMES.into_iter().zip(devices).zip(ports);
+    let nics = nics.map(|((name, device), port)| Nic::new(name, device, port));
+    let mut nics: Vec<Nic> = nics.collect();
+    // Several readings in the time for which a carrier must be gone to count.
+    let interval = Duration::from_micros(config.member().detection_timeout_us / 10);
+    let interval = interval.clamp(Duration::from_millis(10), Duration::from_millis(100));
+    let (stop, stopped) = bounded(0);
+    let watch = move || watch(&mut nics, interval, &stopped, &members, &latest);
+    let thread = thread::Builder::new().name("cards".into()).spawn(watch)?;
+    Ok(NicMonitor { stop, thread })
+}
+
+impl NicMonitor {
+    /// Ends the thread, and gives the ports back as soon as nobody has a queue of them.
+    pub fn stop(self) {
+        drop(self.stop);
+        let _panicked = self.thread.join();
+    }
+}
+
+fn watch(
+    nics: &mut [Nic],
+    interval: Duration,
+    stopped: &Receiver<()>,
+    members: &[Sender<MemberQuery>],
+    latest: &NicStatus,
+) {
+    let mut reported = ReportedCarrier::default();
+    let mut next_full_poll = Instant::now();
+    loop {
+        let is_full_poll = Instant::now() >= next_full_poll;
+        if is_full_poll {
+            next_full_poll = Instant::now() + FULL_POLL_INTERVAL;
+            nics.iter_mut().for_each(Nic::read);
+        } else {
+            nics.iter_mut().take(1).for_each(Nic::read_link);
+        }
+        let carrier = nics.first().is_some_and(|lan| lan.status.carrier);
+        let changed = reported.has_changed(carrier);
+        // If the poll loop has no room for it, it is still news the next time.
+        let notify = |member: &Sender<_>| member.try_send(MemberQuery::Carrier(carrier)).is_ok();
+        if changed && members.iter().all(notify) {
+            reported.carrier = carrier;
+        }
+        if is_full_poll || changed {
+            let now = nics.iter().map(|nic| nic.status.clone()).collect();
+            *latest.0.lock().unwrap_or_else(PoisonError::into_inner) = now;
+        }
+        if stopped.recv_timeout(interval) != Err(RecvTimeoutError::Timeout) {
+            return;
+        }
+    }
+}
+
+/// What the member knows of the LAN's carrier.
+#[derive(Debug)]
+struct ReportedCarrier {
+    carrier: bool,
+    /// There was one since the start.
+    was_up: bool,
+}
+
+impl Default for ReportedCarrier {
+    fn default() -> Self {
+        ReportedCarrier { carrier: true, was_up: false }
+    }
+}
+
+impl ReportedCarrier {
+    fn has_changed(&mut self, carrier: bool) -> bool {
+        self.was_up |= carrier;
+        self.was_up && carrier != self.carrier
+    }
+}
+
+#[derive(Debug)]
+struct Nic {
+    port: Port,
+    /// And how it was at the start.
+    interface: Option<(Interface, InterfaceState)>,
+    status: PortStatus,
+    carrier_check: CarrierCheck,
+    /// A read has failed; this is logged once.
+    failed: bool,
+}
+
+/// Whether the card can be believed when it reports no carrier. A `tap` whose interface was moved away cannot.
+#[derive(Debug, Default)]
+struct CarrierCheck {
+    received: u64,
+    /// Readings in a row between which frames came although there was no carrier. The first ones may have waited in
+    /// the card.
+    contradictions: u8,
+}
+
+impl CarrierCheck {
+    fn is_unreliable(&self) -> bool {
+        self.contradictions >= 2
+    }
+
+    fn compare(&mut self, carrier: bool, received: u64) {
+        if !self.is_unreliable() {
+            let has_received = received > std::mem::replace(&mut self.received, received);
+            self.contradictions =
+                if has_received && !carrier { self.contradictions + 1 } else { 0 };
+        }
+    }
+}
+
+/// The kernel interface behind a port, if it has one, with its current state.
+fn kernel_interface(name: &str, device: &str, port: &Port) -> Option<(Interface, InterfaceState)> {
+    let open = || {
+        let mut interface = Interface::new(device)?;
+        let at_start = interface.read()?;
+        io::Result::Ok((interface, at_start))
+    };
+    KERNEL_INTERFACE_DRIVERS.contains(&port.driver()).then(open).transpose().unwrap_or_else(
+        |error| {
+            warn!(port = name, device, "cannot detect a loss of carrier: {error}");
+            None
+        },
+    )
+}
+
+impl Nic {
+    fn new(name: &str, device: &str, port: Port) -> Nic {
+        let interface = kernel_interface(name, device, &port);
+        // Until a reading says otherwise.
+        let (name, device, carrier) = (name.to_owned(), device.to_owned(), true);
+        let status = PortStatus { name, device, carrier, ..PortStatus::default() };
+        Nic { port, interface, status, carrier_check: CarrierCheck::default(), failed: false }
+    }
+
+    /// Whether there is a carrier, and how fast it is.
+    fn read_link(&mut self) {
+        let read = match &mut self.interface {
+            Some((interface, _)) => {
+                interface.read().map_err(|error| error.to_string()).map(|now| {
+                    self.status.carrier = now.carrier;
+                })
+            }
+            None => self.port.link().map_err(|error| error.to_string()).map(|link| {
+                self.status.carrier = link.up || self.carrier_check.is_unreliable();
+                self.status.speed_mbit = Some(link.speed_mbps).filter(|speed| *speed > 0);
+            }),
+        };
+        self.log_first_error(read);
+    }
+
+    /// Follows an interface that was deleted and created again, as by a driver reload.
+    fn reattach(&mut self) {
+        let PortStatus { name, device, .. } = &self.status;
+        match self.port.reattach() {
+            Ok(false) => {}
+            Ok(true) => {
+                info!(port = name, device, "reopened the port: its interface was recreated");
+                self.interface = kernel_interface(name, device, &self.port);
+            }
+            Err(error) => self.log_first_error(Err(error.to_string())),
+        }
+    }
+
+    fn read(&mut self) {
+        self.reattach();
+        self.read_link();
+        let read = self.read_counters();
+        self.log_first_error(read.map_err(|error| error.to_string()));
+    }
+
+    fn read_counters(&mut self) -> Result<(), PortError> {
+        let stats = self.port.stats()?;
+        let counters = self.port.xstats()?;
+        let Stats { rx_packets, rx_missed, rx_errors, rx_no_mbuf, tx_errors, .. } = stats;
+        self.carrier_check.compare(self.status.carrier, rx_packets);
+        let status = &mut self.status;
+        status.missed = rx_missed;
+        status.no_buffer = rx_no_mbuf;
+        status.receive_errors = rx_errors;
+        status.send_errors = tx_errors;
+        status.counters = counters.into_iter().filter(|(_, count)| *count > 0).collect();
+        // DPDK counts at its ring, the kernel at the card.
+        if let Some((interface, at_start)) = &mut self.interface
+            && let Ok(now) = interface.read()
+        {
+            status.speed_mbit = interface.speed_mbit(&now);
+            status.missed += now.rx_missed.saturating_sub(at_start.rx_missed);
+            status.receive_errors += now.rx_errors.saturating_sub(at_start.rx_errors);
+            status.send_errors += now.tx_errors.saturating_sub(at_start.tx_errors);
+        }
+        Ok(())
+    }
+
+    fn log_first_error(&mut self, read: Result<(), String>) {
+        if let Err(error) = read
+            && !std::mem::replace(&mut self.failed, true)
+        {
+            let PortStatus { name, device, .. } = &self.status;
+            warn!(port = name, device, "cannot read the card's state, so it may be old: {error}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn carrier_report_is_ignored_if_nic_keeps_receiving() {
+        let after = |readings: &[(bool, u64)]| {
+            let mut carrier_check = CarrierCheck::default();
+            readings
+                .iter()
+                .for_each(|(carrier, received)| carrier_check.compare(*carrier, *received));
+            carrier_check.is_unreliable()
+        };
+        assert!(after(&[(false, 10), (false, 20), (false, 20)]));
+        assert!(
+            !after(&[(true, 10), (false, 20), (false, 20), (false, 20)]),
+            "the cable was pulled"
+        );
+    }
+
+    #[test]
+    fn carrier_changes_are_reported_only_after_first_up() {
+        let mut reported = ReportedCarrier::default();
+        let mut poll = |carrier| {
+            let changed = reported.has_changed(carrier);
+            reported.carrier = if changed { carrier } else { reported.carrier };
+            changed
+        };
+        let found = [false, false, true, true, false, false, true].map(&mut poll);
+        assert_eq!(found, [false, false, false, false, true, false, true]);
+    }
+}

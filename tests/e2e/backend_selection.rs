@@ -1,0 +1,161 @@
+//! A relay's client gets the server that it asks for, whoever stands in front of the node.
+
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::{Shutdown, TcpStream};
+use std::sync::atomic::Ordering;
+
+use serde_json::Value;
+
+use crate::lab::{Lab, VIP, in_namespace, wait_for};
+use crate::relay::serve;
+use crate::takeover::serving;
+
+/// Where the lab's clients are, which are proxies here.
+const PROXY: &str = "10.77.0.10";
+
+fn config() -> String {
+    let pool = |name: &str, port: u16| {
+        format!(
+            "[[cluster.pool]]\nname = \"{name}\"\n[[cluster.pool.backend]]\nname = \"one\"\n\
+             address = \"{PROXY}:{port}\"\n"
+        )
+    };
+    format!(
+        "[[cluster.service]]\nname = \"tls\"\nkind = \"relay\"\nport = 8443\npool = \"web\"\n\
+         log_connections = true\nproxy_from = \"{PROXY}\"\ndeny = \"198.51.100.0/24\"\n\
+         [[cluster.service.route]]\nserver_name = \"*.example.org\"\npool = \"api\"\n{}{}\
+         [metrics]\nlisten = \"127.0.0.1:9464\"\n",
+        pool("web", 9000),
+        pool("api", 9001)
+    )
+}
+
+/// A TLS client's first record.
+fn client_hello(name: &str) -> Vec<u8> {
+    let number = |number: usize| (number as u16).to_be_bytes();
+    let len = name.len();
+    let name = [&number(len + 3)[..], &[0], &number(len), name.as_bytes()].concat();
+    let extension = [&number(0)[..], &number(name.len()), &name].concat();
+    let prefix = [&[3, 3][..], &[7; 32], &[0, 0, 2, 19, 1, 1, 0]].concat();
+    let body = [&prefix[..], &number(extension.len()), &extension].concat();
+    let message = [&[1, 0][..], &number(body.len()), &body].concat();
+    [&[22, 3, 1][..], &number(message.len()), &message].concat()
+}
+
+/// A client behind the proxy says something, and returns its connection with how much came back of it.
+fn send_via_proxy(lab: &Lab, client: &str, request: &[u8]) -> (TcpStream, usize) {
+    let to = format!("{VIP}:8443");
+    let mut stream = lab.as_client(|| TcpStream::connect(to).expect("the service listens"));
+    let header = format!("PROXY TCP4 {client} 192.0.2.1 4000 443\r\n");
+    stream.write_all(header.as_bytes()).unwrap();
+    // A client that is refused may be reset before it has sent all.
+    let _refused = stream.write_all(request);
+    let mut echo = vec![0; request.len()];
+    let echoed = stream.read_exact(&mut echo).is_ok() && echo == request;
+    (stream, if echoed { request.len() } else { 0 })
+}
+
+/// What node b tells monitoring.
+fn page(path: &str) -> String {
+    let mut curl = in_namespace("hf-b", "curl");
+    let curl = curl.args(["--silent", "--show-error", &format!("http://127.0.0.1:9464/{path}")]);
+    String::from_utf8(curl.output().expect("curl runs").stdout).expect("it is text")
+}
+
+#[test]
+fn sni_and_proxy_header_are_applied_and_logged() {
+    let lab = Lab::up().set("LAB_EXTRA", config());
+    let (web, api) = (serve(&lab, "10.77.0.10:9000"), serve(&lab, "10.77.0.10:9001"));
+    lab.run(&["start"]);
+    let (api_hello, other_hello) = (client_hello("a.example.org"), client_hello("example.com"));
+    let (mut stream, echoed_len) = send_via_proxy(&lab, "203.0.113.9", &api_hello);
+    assert_eq!(echoed_len, api_hello.len(), "the hello arrives whole");
+    assert_eq!(send_via_proxy(&lab, "203.0.113.10", &other_hello).1, other_hello.len());
+    assert_eq!(send_via_proxy(&lab, "198.51.100.1", &other_hello).1, 0, "denied");
+    let seen = [web, api].map(|backend| backend.connections.load(Ordering::Relaxed));
+    assert_eq!(seen, [1, 1]);
+    lab.run(&["kill", "a"]);
+    wait_for("node b to serve", 20, || serving(&lab, "b"));
+    stream.write_all(b"more").unwrap();
+    let mut more = [0; 4];
+    stream.read_exact(&mut more).expect("the connection goes on");
+    let selected = ["--json", "dst", "203.0.113.9"];
+    let rows: Vec<Value> = serde_json::from_str(&lab.holdfast("conns", "b", &selected)).unwrap();
+    assert_eq!(rows.len(), 1, "{rows:?}");
+    assert_eq!(rows[0]["client"], "203.0.113.9:4000");
+    let metrics = page("metrics");
+    for line in ["holdfast_serving 1", "holdfast_in_sync 0", "holdfast_role{role=\"primary\"} 1"] {
+        assert!(metrics.lines().any(|found| found == line), "{line}: {metrics}");
+    }
+    assert!(page("").contains("<title>Holdfast</title>"));
+    stream.shutdown(Shutdown::Write).unwrap();
+    let log = lab.www().with_file_name("b.log");
+    let ended = || {
+        let log = std::fs::read_to_string(&log).unwrap_or_default();
+        log.lines().find(|line| line.contains("connection_ended")).map(str::to_owned)
+    };
+    wait_for("the end of the connection in the log", 10, || ended().is_some());
+    let line = ended().unwrap_or_default();
+    for word in ["203.0.113.9:4000", "tls", "api/one", "client_closed"] {
+        assert!(line.contains(word), "{word}: {line}");
+    }
+}
+
+/// How many clients of a service have an answer, and how many are refused. Answered clients stay.
+fn outcomes(clients: &mut [TcpStream]) -> (usize, usize) {
+    let (mut served, mut refused) = (0, 0);
+    for client in clients {
+        match client.peek(&mut [0]) {
+            Ok(1) => served += 1,
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            _ => refused += 1,
+        }
+    }
+    (served, refused)
+}
+
+#[test]
+fn clients_stay_queued_across_a_takeover() {
+    // More than enough for each of four shards to have some.
+    const CLIENTS: usize = 40;
+    let service = |name: &str, port: u16, queue_ms: u32| {
+        format!(
+            "[[cluster.service]]\nname = \"{name}\"\nkind = \"relay\"\nport = {port}\npool = \"{name}\"\n\
+             [[cluster.pool]]\nname = \"{name}\"\nmax_connections = 4\nqueue_ms = {queue_ms}\n\
+             backend = [{{ name = \"one\", address = \"{PROXY}:9000\" }}]\n"
+        )
+    };
+    let config = service("patient", 8001, 600_000) + &service("hasty", 8002, 100);
+    let lab = Lab::up().set("LAB_EXTRA", config);
+    let backend = serve(&lab, &format!("{PROXY}:9000"));
+    lab.run(&["start"]);
+    let open = |port: u16| {
+        let open = |_| {
+            let mut client = lab.as_client(|| TcpStream::connect((VIP, port)).expect("it listens"));
+            client.write_all(b"?").expect("it may speak");
+            client.set_nonblocking(true).expect("it can");
+            client
+        };
+        (0..CLIENTS).map(open).collect::<Vec<_>>()
+    };
+    let mut short_wait = open(8002);
+    wait_for("the hasty to give up", 10, || outcomes(&mut short_wait) == (4, CLIENTS - 4));
+    let mut long_wait = open(8001);
+    wait_for("a server to be full", 10, || outcomes(&mut long_wait) == (4, 0));
+    wait_for("the pair", 10, || lab.status()["a"]["in_sync"] == true);
+    lab.run(&["kill", "a"]);
+    wait_for("node b to serve", 20, || serving(&lab, "b"));
+    // All are looked at before the first one goes.
+    let has_response = |client: &TcpStream| client.peek(&mut [0]).is_ok();
+    let (served, mut long_wait): (Vec<_>, Vec<_>) = long_wait.into_iter().partition(has_response);
+    drop(served);
+    wait_for("the next in the queue", 20, || outcomes(&mut long_wait) == (4, 0));
+    assert_eq!(backend.connections.load(Ordering::Relaxed), 12, "no server had more at once");
+    let status: Value = serde_json::from_str(&lab.holdfast("status", "b", &["--json"])).unwrap();
+    let pool_counter =
+        |pool: usize, name: &str| status["details"]["pools"][pool]["counters"][name].as_u64();
+    assert_eq!(
+        [pool_counter(0, "queue_timeouts"), pool_counter(1, "queue_timeouts")],
+        [Some(0), Some(36)]
+    );
+}
