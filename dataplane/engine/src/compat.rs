@@ -1,4 +1,4 @@
-//! Names of earlier releases. Programs that use them compile, with a warning that tells the new name.
+//! Deprecated aliases from earlier releases. Code that uses them compiles with a warning that gives the new name.
 
 use crate::config::CommitRule;
 

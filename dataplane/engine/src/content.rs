@@ -1,6 +1,6 @@
-//! The files that services send. Built once from bytes in memory and never changed afterwards. So a
-//! reference to a piece of a file stays valid on either node for as long as a connection needs it,
-//! whatever happens to the file on disk. Reading files is not this crate's work.
+//! The files that services send. The content is built once from bytes in memory and is then immutable, so a reference
+//! to part of a file stays valid on every node for as long as a connection needs it, even if the file changes on disk.
+//! This crate does not read files itself.
 
 mod index;
 mod listing;
@@ -18,12 +18,12 @@ use self::index::Index;
 pub use self::listing::listings;
 use self::types::MediaType;
 
-/// First line of what [`Content::digest`] hashes; a change of the manifest's form changes it.
+/// The first line of the input to [`Content::digest`]. Change it whenever the manifest format changes.
 const MANIFEST_VERSION: &str = "holdfast content 1\n";
-/// Bytes of a file's hash that its entity tag shows, two digits each.
+/// The number of hash bytes in a file's entity tag, each written as two hex digits.
 const TAG_BYTES: usize = 16;
 
-/// A file as a loader hands it in, hashed.
+/// A file supplied by a loader, together with its hash.
 #[derive(Debug, Clone)]
 pub struct SourceFile {
     root: String,
@@ -32,16 +32,16 @@ pub struct SourceFile {
     modified_unix_s: u64,
     hash: [u8; 32],
     media_type: MediaType,
-    /// No URL leads to it.
+    /// The file is not reachable by URL.
     hidden: bool,
-    /// It is numbered after all other files.
+    /// The file is numbered after all other files.
     appended: bool,
 }
 
 impl SourceFile {
-    /// A file of the content root `root` with the URL path `path` (decoded, begins with `/`), last
-    /// modified at `modified_unix_s` (seconds since 1970). Hashes the bytes: worth a thread of its
-    /// own when there are many.
+    /// Creates a file in the content root `root`. `path` is the decoded URL path and starts with `/`, and
+    /// `modified_unix_s` is the modification time in Unix seconds. This function hashes the contents, so consider
+    /// calling it from a separate thread for large amounts of data.
     #[must_use]
     pub fn new(root: &str, path: &str, bytes: Box<[u8]>, modified_unix_s: u64) -> SourceFile {
         let hash = *blake3::hash(&bytes).as_bytes();
@@ -57,64 +57,64 @@ impl SourceFile {
         }
     }
 
-    /// Makes the file unreachable by URL. It keeps its number, because connections inherited from
-    /// an older release may be sending it.
+    /// Makes the file unreachable by URL. The file keeps its number because connections inherited from an older release
+    /// may still be sending it.
     #[must_use]
     pub fn hidden(self) -> SourceFile {
         SourceFile { hidden: true, ..self }
     }
 
-    /// Numbers the file after all others, because an older release lacks it. It may share its path
-    /// with a [hidden](Self::hidden) one.
+    /// Numbers the file after all others, because an older release does not have it. The file may share its path with a
+    /// [hidden](Self::hidden) file.
     #[must_use]
     pub fn appended(self) -> SourceFile {
         SourceFile { appended: true, ..self }
     }
 
-    /// Whether no URL leads to it.
+    /// Returns whether the file is unreachable by URL.
     #[must_use]
     pub fn is_hidden(&self) -> bool {
         self.hidden
     }
 
-    /// Size in bytes.
+    /// Returns the size in bytes.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.bytes.len() as u64
     }
 
-    /// Name of its content root.
+    /// Returns the name of the file's content root.
     #[must_use]
     pub fn root(&self) -> &str {
         &self.root
     }
 
-    /// URL path within the root.
+    /// Returns the URL path within the content root.
     #[must_use]
     pub fn path(&self) -> &str {
         &self.path
     }
 }
 
-/// Names a file of one [`Content`]. Equal contents give equal names.
+/// Identifies a file within a [`Content`]. Identical contents assign identical IDs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FileId(pub u32);
 
-/// A content that cannot be built.
+/// An error from building a [`Content`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ContentError {
-    /// Two files would answer for one URL.
-    #[error("content root \"{root}\" has the path {path} twice: keep one of the files")]
+    /// Two files have the same URL.
+    #[error("duplicate path {path} in content root \"{root}\": remove one of the files")]
     Duplicate {
         /// Content root.
         root: String,
         /// URL path.
         path: String,
     },
-    /// A path that no URL can have, or that would break the manifest's lines.
+    /// A path is not valid in a URL, or would break the line-based manifest format.
     #[error(
-        "content root \"{root}\" has the path {path:?}: expected a path that begins with '/' and \
-         holds no control characters; rename the file"
+        "invalid path {path:?} in content root \"{root}\": expected a leading '/' and no control characters; rename \
+         the file"
     )]
     BadPath {
         /// Content root.
@@ -122,24 +122,24 @@ pub enum ContentError {
         /// URL path.
         path: String,
     },
-    /// More files than a [`FileId`] can name.
-    #[error("{count} files are more than 2^32 - 1: serve a smaller folder")]
+    /// There are more files than a [`FileId`] can identify.
+    #[error("cannot serve {count} files: the limit is 2^32 - 1; try a smaller directory")]
     TooMany {
         /// Number of files.
         count: usize,
     },
 }
 
-/// The HTTP metadata of a file, already formatted.
+/// The preformatted HTTP metadata of a file.
 #[derive(Debug, Clone)]
 pub struct FileInfo {
     /// Size in bytes.
     pub size: u64,
-    /// Strong entity tag with its quotes (RFC 9110 8.8.3): the first half of the content's hash.
+    /// The strong entity tag, including quotes (RFC 9110 8.8.3). It contains the first half of the file's hash.
     pub etag: ArrayString<{ 2 * TAG_BYTES + 2 }>,
-    /// Date of the last change as an IMF-fixdate (RFC 9110 5.6.7).
+    /// The modification time as an IMF-fixdate (RFC 9110 5.6.7).
     pub last_modified: ArrayString<29>,
-    /// The same date in seconds since 1970.
+    /// The modification time in Unix seconds.
     pub modified_unix_s: u64,
 }
 
@@ -152,11 +152,11 @@ struct Entry {
 /// The files of all content roots of a node, sorted by root and path.
 pub struct Content {
     entries: Vec<Entry>,
-    /// Each folder with a file that has a URL: a file below it, and the length of the folder's path
-    /// with its slash. Sorted by root and path.
+    /// The directories that contain a reachable file, sorted by root and path. Each is stored as the ID of a file under
+    /// the directory and the length of the directory's path, including the trailing slash.
     directories: Vec<(u32, u32)>,
     index: Index,
-    /// One for each entry.
+    /// The precomputed response for each entry.
     prepared: Vec<Option<Prepared>>,
     digest: [u8; 32],
 }
@@ -167,17 +167,17 @@ impl fmt::Debug for Content {
     }
 }
 
-/// A ready response: status 200, a whole file, on a persistent connection.
+/// A precomputed 200 response for a whole file on a persistent connection.
 #[derive(Debug)]
 pub(crate) struct Prepared {
-    /// The response's head.
+    /// The status line and header fields.
     pub head: Box<str>,
-    /// File, first byte and number of bytes (not 0) that follow it.
+    /// The file, offset and nonzero length of the body.
     pub body: Option<(FileId, u64, u64)>,
 }
 
 impl Content {
-    /// Sorts and indexes the files. [`Content::new`] calls this with the answers of `http`.
+    /// Sorts and indexes the files. [`Content::new`] passes the `http` service's response builder as `prepare`.
     pub(crate) fn build(
         mut files: Vec<SourceFile>,
         prepare: fn(&Content, &str, &str) -> Option<Prepared>,
@@ -212,19 +212,18 @@ impl Content {
         Ok(content)
     }
 
-    /// Number of files.
+    /// Returns the number of files.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether there is no file at all.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Finds the file of `root` whose path is exactly `path` (decoded bytes of a URL).
+    /// Finds the file in `root` whose path is exactly `path`, a percent-decoded URL path.
     #[must_use]
     pub fn lookup(&self, root: &str, path: &[u8]) -> Option<FileId> {
         let is_match = |file: u32| {
@@ -234,101 +233,98 @@ impl Content {
         self.index.find(root, path, is_match).map(FileId)
     }
 
-    /// Whether `root` has a file below the folder whose URL path is `path`, without a slash at its
-    /// end.
+    /// Returns whether `root` contains a file under the directory `path`, which is given without a trailing slash.
     pub(crate) fn has_directory(&self, root: &str, path: &[u8]) -> bool {
         let key = |&(file, len): &(u32, u32)| {
             let source = &self.entries[file as usize].source;
             (source.root.as_str(), &source.path.as_bytes()[..len as usize - 1])
         };
-        // The slash would sort differently from other characters.
+        // Compare without the trailing slash, which would change the sort order.
         self.directories.binary_search_by(|directory| key(directory).cmp(&(root, path))).is_ok()
     }
 
-    /// The ready response to a plain GET for the file's exact path, if there is one.
+    /// Returns the precomputed response to a simple GET of the file's exact path, if any.
     #[inline]
     pub(crate) fn prepared(&self, file: FileId) -> Option<&Prepared> {
         self.prepared.get(file.0 as usize)?.as_ref()
     }
 
-    /// Whether `file` is one of this content's. Ids from a snapshot are checked with it.
+    /// Returns whether `file` is a valid ID. Used to validate IDs read from a snapshot.
     #[must_use]
     pub fn contains(&self, file: FileId) -> bool {
         (file.0 as usize) < self.entries.len()
     }
 
-    /// Whether `file` is one of this content's, and has `len` bytes from `offset` on.
+    /// Returns whether `file` is a valid ID and the file contains `len` bytes at `offset`.
     #[must_use]
     pub fn has(&self, file: FileId, offset: u64, len: u64) -> bool {
         let size = self.entries.get(file.0 as usize).map_or(0, |entry| entry.source.size());
         offset.checked_add(len).is_some_and(|end| end <= size)
     }
 
-    /// The bytes of a file.
+    /// Returns the contents of a file.
     ///
     /// # Panics
-    /// If `file` is not one of this content's.
+    /// Panics if `file` is not a valid ID.
     #[must_use]
     pub fn bytes(&self, file: FileId) -> &[u8] {
         &self.entries[file.0 as usize].source.bytes
     }
 
-    /// The HTTP metadata of a file.
+    /// Returns the HTTP metadata of a file.
     ///
     /// # Panics
-    /// If `file` is not one of this content's.
+    /// Panics if `file` is not a valid ID.
     #[must_use]
     pub fn info(&self, file: FileId) -> &FileInfo {
         &self.entries[file.0 as usize].info
     }
 
-    /// The media type of a file.
     pub(crate) fn media_type(&self, file: FileId) -> MediaType {
         self.entries[file.0 as usize].source.media_type
     }
 
-    /// URL path of a file within its root.
+    /// Returns the URL path of a file within its root.
     ///
     /// # Panics
-    /// If `file` is not one of this content's.
+    /// Panics if `file` is not a valid ID.
     #[must_use]
     pub fn path(&self, file: FileId) -> &str {
         &self.entries[file.0 as usize].source.path
     }
 
-    /// The same files, with every answer made when it is asked for.
+    /// Discards the precomputed responses, so that every response is built on demand.
     #[cfg(test)]
     pub(crate) fn without_prepared(self) -> Content {
         Content { prepared: Vec::new(), ..self }
     }
 
-    /// Total size of all files in bytes.
+    /// Returns the total size of all files in bytes.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.entries.iter().map(|entry| entry.source.size()).sum()
     }
 
-    /// blake3 over the manifest: equal on two nodes if and only if they hold the same files with
-    /// the same dates.
+    /// Returns the BLAKE3 hash of the manifest. It is equal on two nodes if and only if they have the same files with
+    /// the same modification times.
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         self.digest
     }
 
-    /// One line for each file, `hash size date root path`, sorted by root and path: what two nodes
-    /// compare to say what differs. The date is in seconds since 1970: clients see it, so it has
-    /// to be the same on both nodes.
+    /// Returns one `hash size date root path` line per file, sorted by root and path. Nodes compare these lines to
+    /// report differences. The date is in Unix seconds, and must match on all nodes because clients can see it.
     pub fn manifest(&self) -> impl Iterator<Item = String> + '_ {
         self.entries.iter().map(manifest_line)
     }
 
-    /// The manifest without [appended](SourceFile::appended) files, as older releases compare it.
+    /// Returns the manifest without [appended](SourceFile::appended) files, for comparison with older releases.
     pub fn older_manifest(&self) -> impl Iterator<Item = String> + '_ {
         self.entries.iter().filter(|entry| !entry.source.appended).map(manifest_line)
     }
 }
 
-/// The folders that files with a URL lie in, by one of these files each.
+/// Returns the directories that contain reachable files, each represented by one of those files.
 fn directories_of(entries: &[Entry]) -> Vec<(u32, u32)> {
     let mut directories = Vec::new();
     for (file, Entry { source, .. }) in (0..).zip(entries).filter(|(_, entry)| !entry.source.hidden)
@@ -354,7 +350,7 @@ fn info_of(source: &SourceFile) -> FileInfo {
     let mut etag = ArrayString::new();
     etag.push('"');
     for byte in &source.hash[..TAG_BYTES] {
-        write!(etag, "{byte:02x}").expect("two digits for each byte fit");
+        write!(etag, "{byte:02x}").expect("ETag buffer fits two hex digits per byte");
     }
     etag.push('"');
     // The last second that an IMF-fixdate's four-digit year can express.

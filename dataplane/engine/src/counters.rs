@@ -1,17 +1,17 @@
-//! What a shard counts. Part of the replicated state: a replica counts the same.
+//! Per-shard counters. They are part of the replicated state, so all replicas have the same values.
 
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// Events since the shard was made.
+        /// Event counts since the shard was created.
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub struct Counters {
             $($(#[$doc])* pub $name: u64,)*
         }
 
         impl Counters {
-            /// Name and value of each counter, in the order of their declaration.
+            /// Returns the name and value of each counter, in declaration order.
             pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
                 [$((stringify!($name), self.$name)),*].into_iter()
             }
@@ -30,51 +30,51 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Segments that came in.
+    /// TCP segments received.
     segments_in,
-    /// Packets that went out.
+    /// Packets sent.
     packets_out,
-    /// Payload bytes accepted in order.
+    /// Payload bytes received in order.
     bytes_in,
-    /// Payload bytes sent for the first time.
+    /// Payload bytes sent, excluding retransmissions.
     bytes_out,
-    /// Connections that peers opened.
+    /// Incoming connections (passive opens).
     passive_opens,
-    /// Connections that we opened.
+    /// Outgoing connections (active opens).
     active_opens,
-    /// Handshakes that were completed.
+    /// Completed TCP handshakes.
     established,
-    /// Connections that ended with both FINs.
+    /// Connections closed gracefully, with a FIN in each direction.
     closed,
-    /// Connections that the peer reset.
+    /// Connections reset by the peer.
     resets_received,
-    /// RSTs that we sent for connections.
+    /// RSTs sent on existing connections.
     resets_sent,
-    /// RSTs that we sent for segments without a connection (RFC 9293 3.10.7.1).
+    /// RSTs sent in reply to segments that matched no connection (RFC 9293 3.10.7.1).
     stray_resets_sent,
-    /// Segments without a connection that got no answer.
+    /// Segments that matched no connection and were dropped without a reply.
     strays_dropped,
-    /// Segments sent again.
+    /// Segments retransmitted.
     retransmissions,
-    /// Fast recoveries entered.
+    /// Fast recovery episodes.
     recoveries,
     /// Retransmission timeouts.
     timeouts,
     /// Spurious recoveries and timeouts that were undone (RFC 3522, RFC 5682).
     undone,
-    /// Window reductions caused by ECE (RFC 3168 6.1.2).
+    /// Congestion window reductions caused by ECN-Echo (RFC 3168 6.1.2).
     ecn_reductions,
-    /// Segments received with CE (RFC 3168 6.1.3).
+    /// Segments received with an ECN Congestion Experienced mark (RFC 3168 6.1.3).
     ecn_marks,
     /// ICMP errors that lowered a path MTU (RFC 1191) or rejected an MTU probe.
     path_mtu_told,
-    /// MSS reductions by black hole detection (RFC 4821 7.7).
+    /// MSS reductions caused by path MTU black hole detection (RFC 4821 7.7).
     black_holes,
     /// Path MTU probes sent (RFC 4821 7.3).
     mtu_probes,
-    /// Active opens that ICMP ended (RFC 1122 4.2.3.9).
+    /// Outgoing connection attempts aborted by an ICMP error (RFC 1122 4.2.3.9).
     icmp_aborts,
-    /// ICMP errors that changed nothing.
+    /// ICMP errors that were ignored.
     icmp_ignored,
     /// Tail loss probes sent (RFC 8985).
     tail_loss_probes,
@@ -84,38 +84,38 @@ counters! {
     keepalive_probes,
     /// Challenge ACKs sent (RFC 5961).
     challenge_acks,
-    /// Challenge ACKs that the rate limit held back (RFC 5961 7).
+    /// Challenge ACKs suppressed by the rate limit (RFC 5961 7).
     challenge_acks_limited,
-    /// Segments outside of the receive window.
+    /// Segments received outside the receive window.
     out_of_window,
     /// Segments dropped by PAWS (RFC 7323 5).
     paws_rejected,
     /// Segments received out of order.
     out_of_order,
-    /// Segments whose bytes we had already.
+    /// Segments that contained already received data.
     duplicates,
-    /// Connections that began with the answer to a SYN cookie.
+    /// Connections established from a valid SYN cookie.
     cookies_accepted,
     /// Half-open connections dropped because the service's backlog was full.
     half_open_recycled,
-    /// TIME-WAITs cut short to make room for a new connection.
+    /// TIME-WAIT connections evicted early to free a slot for a new connection.
     time_wait_recycled,
     /// Segments dropped because no buffer block was free.
     pool_exhausted,
-    /// Out-of-order segments dropped because reassembly was full.
+    /// Out-of-order segments dropped because the reassembly queue was full.
     reassembly_full,
-    /// Times that no scoreboard entry was free for a segment.
+    /// Failed attempts to allocate a scoreboard entry for a segment.
     scoreboard_exhausted,
-    /// Connections given up after too many retransmissions.
+    /// Connections aborted after too many retransmissions.
     gave_up,
-    /// Connections given up after too many unanswered keepalives.
+    /// Connections aborted after too many unacknowledged keepalive probes.
     keepalive_timeouts,
-    /// Connections given up after the service's idle timeout.
+    /// Connections aborted by the service's idle timeout.
     idle_timeouts,
-    /// Connections that a service aborted.
+    /// Connections aborted by a service.
     aborts,
-    /// Packets sent by takeover kicks.
+    /// Packets sent to resume (kick) connections after a takeover.
     kicks,
-    /// Segments that acknowledged what a former primary had sent, and we had not.
+    /// Segments that acknowledged data sent by the previous primary but not yet by this node.
     ahead,
 }

@@ -1,15 +1,14 @@
-//! The deterministic shard: wire formats, TCP, timers and the services on it.
+//! The deterministic shard: wire formats, TCP, timers and the services built on top of TCP.
 //!
-//! A shard is a value: `step(now, segments) -> packets`. Time and input come in as arguments,
-//! packets go out through an [`egress::Egress`]. The same inputs give the same state and the same
-//! packets on every node, in debug and in release.
+//! A shard is a state machine: `step(now, segments) -> packets`. Time and input are passed as arguments, and packets
+//! are emitted through an [`egress::Egress`]. The same inputs produce the same state and the same packets on every
+//! node, in both debug and release builds.
 //!
-//! It must never read a clock, do I/O, start a thread, draw a random number of its own, or depend
-//! on the order of a hash map.
+//! This crate must never read a clock, perform I/O, start a thread, generate its own random numbers, or depend on the
+//! iteration order of a hash map.
 //!
-//! Start reading at `shard` (what a shard is), then `tcp` (RFC 9293 and its friends), then
-//! `service`. Underneath lie [`wire`] (formats), [`buffer`] (bytes in flight), [`timer`] and
-//! [`table`].
+//! Start reading at `shard`, then `tcp` (RFC 9293 and related RFCs), then `service`. They build on [`wire`] (packet
+//! formats), [`buffer`] (in-flight data), [`timer`] and [`table`].
 
 pub mod addr;
 pub mod buffer;

@@ -1,23 +1,23 @@
-//! Networks: an address with a prefix length.
+//! IP networks in CIDR notation.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::addr::{Addr, serde_as_text};
 
-/// Length of the prefix of IPv4-mapped addresses.
+/// The prefix length of IPv4-mapped addresses.
 const MAPPED_BITS: u8 = 96;
 
-/// All addresses whose first bits are the same, written as `10.0.0.0/8` or `2001:db8::/32`.
+/// An IP network, written as `10.0.0.0/8` or `2001:db8::/32`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
     first: Addr,
-    /// Prefix length in the 16-byte form: for IPv4, 96 more than usual.
+    /// The prefix length in the 16-byte form. For IPv4, this is the usual length plus 96.
     bits: u8,
 }
 
 impl Network {
-    /// The network of `addr` with this prefix length, 0 to 32 for IPv4 and 0 to 128 for IPv6.
+    /// Creates the network that contains `addr`. The prefix length must be at most 32 for IPv4 and 128 for IPv6.
     #[must_use]
     pub fn new(addr: Addr, prefix: u8) -> Option<Network> {
         let offset = if addr.is_ipv4() { MAPPED_BITS } else { 0 };
@@ -25,7 +25,7 @@ impl Network {
         Some(Network { first: addr, bits })
     }
 
-    /// Whether `addr` is one of its addresses.
+    /// Returns whether the network contains `addr`.
     #[must_use]
     pub fn contains(&self, addr: Addr) -> bool {
         let number = |addr: Addr| u128::from_be_bytes(addr.octets());
@@ -37,7 +37,7 @@ impl Network {
 impl FromStr for Network {
     type Err = ();
 
-    /// A single address is a network of one.
+    /// Parses CIDR notation. An address without a prefix length is a single-host network.
     fn from_str(text: &str) -> Result<Network, ()> {
         let (addr, prefix) = text.split_once('/').unwrap_or((text, ""));
         let addr: Addr = addr.parse().map_err(|_| ())?;
@@ -59,7 +59,7 @@ impl fmt::Display for Network {
     }
 }
 
-serde_as_text!(Network, "is no network: write it like 10.0.0.0/8 or 2001:db8::/32");
+serde_as_text!(Network, "expected a network such as 10.0.0.0/8 or 2001:db8::/32");
 
 #[cfg(test)]
 mod tests {
@@ -76,8 +76,11 @@ mod tests {
             ("::/0", "2001:db8::1", "10.0.0.1"),
         ] {
             let parsed: Network = network.parse().unwrap();
-            assert!(parsed.contains(inside.parse().unwrap()), "{network} has {inside}");
-            assert!(!parsed.contains(outside.parse().unwrap()), "{network} has not {outside}");
+            assert!(parsed.contains(inside.parse().unwrap()), "{network} should contain {inside}");
+            assert!(
+                !parsed.contains(outside.parse().unwrap()),
+                "{network} should not contain {outside}"
+            );
             assert_eq!(parsed.to_string().parse(), Ok(parsed));
         }
     }

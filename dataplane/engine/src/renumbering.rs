@@ -1,12 +1,12 @@
 //! Matches the services, pools and backends of two configurations in O(n log n).
 //!
-//! Keys need not be unique: a retired service has the name of its successor, and a pool may list a
-//! backend twice. The first match wins, so the mapping from old to new is not the inverse of the
-//! mapping from new to old. Connections use the former, and inherited state uses the latter.
+//! Keys need not be unique: a retired service has the name of its successor, and a pool may list a backend twice. The
+//! first match wins, so the old-to-new mapping is not the inverse of the new-to-old mapping. Connections use the
+//! old-to-new mapping, and inherited state uses the new-to-old mapping.
 
 use crate::config::{BackendConfig, Config, PoolConfig};
 
-/// For each service of `from`, the index of the first service of `to` with the same name.
+/// Returns, for each service in `from`, the index of the first service in `to` with the same name.
 pub(crate) fn match_services(from: &Config, to: &Config) -> Vec<Option<u16>> {
     let matches = first_matches(&from.services, &to.services, |service| &service.name);
     matches.map(|index| u16::try_from(index?).ok()).collect()
@@ -47,7 +47,7 @@ impl PoolMatch {
     }
 }
 
-/// For each item of `from`, the index of the first item of `to` with the same key.
+/// Returns, for each item in `from`, the index of the first item in `to` with the same key.
 fn first_matches<'a, T, K: Ord>(
     from: &'a [T],
     to: &'a [T],
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn matches_linear_search() {
-        // All lists of up to four items with three different keys.
+        // Generate all lists of up to four items from three different keys.
         let list = |len, code: u32| (0..len).map(|at| code / 3u32.pow(at) % 3).collect();
         let lists = (0..=4).flat_map(|len| (0..3u32.pow(len)).map(move |code| list(len, code)));
         let lists: Vec<Vec<u32>> = lists.collect();

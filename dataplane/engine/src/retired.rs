@@ -1,7 +1,7 @@
-//! Services as they were before a reload. A former service keeps its settings and files until its
-//! last connection ends. It does not listen.
+//! Retired services, which are the versions of services from before a reload. A retired service does not listen, but
+//! keeps its settings and files until its last connection closes.
 //!
-//! A shard numbers the configured services first, then the former ones.
+//! A shard numbers the configured services first, then the retired services.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,35 +14,35 @@ use crate::content::{Content, FileId};
 use crate::renumbering::match_services;
 use crate::snapshot::{Reader, SnapshotError, Writer};
 
-/// More than a packet has.
+/// A zero-filled buffer that is larger than any packet's payload.
 static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
 
-/// What a former service has beside its settings.
+/// The state of a retired service, apart from its settings.
 #[derive(Clone, Debug)]
 pub(crate) struct Retired {
-    /// Its connections, in any state.
+    /// The number of connections, in any state.
     pub connections: u32,
-    /// Digest of its files.
+    /// The digest of the service's files.
     digest: [u8; 32],
-    /// `None` on a node that joined after the reload. Following the log needs only byte counts.
+    /// The files, or `None` on a node that joined after the reload. Applying the log requires only byte counts.
     content: Option<Arc<Content>>,
     /// The configured service with the same name.
     pub successor: Option<u16>,
 }
 
-/// Which files the connections of each service are served from.
+/// Maps each service to the files that its connections are served from.
 #[derive(Debug)]
 pub(crate) struct Files {
     current: Arc<Content>,
-    /// Services from this number on are former ones.
+    /// The number of the first retired service.
     first: u16,
     retired: Vec<Retired>,
-    /// Pools from this number on are known to former services alone.
+    /// The number of the first pool that only retired services use.
     first_pool: u16,
 }
 
 impl Files {
-    /// Those of a configuration without former services.
+    /// Creates the mapping for a configuration without retired services.
     pub fn new(content: Arc<Content>, config: &Config) -> Files {
         let number = |count| u16::try_from(count).unwrap_or(u16::MAX);
         let (first, first_pool) = (number(config.services.len()), number(config.pools.len()));
@@ -54,13 +54,13 @@ impl Files {
         service >= self.first
     }
 
-    /// What is known of a former service.
+    /// Returns the state of a retired service, or `None` if the service is not retired.
     pub fn retired(&self, service: u16) -> Option<&Retired> {
         self.retired.get(usize::from(service.checked_sub(self.first)?))
     }
 
-    /// The files of a service. A node that lacks them uses the current ones. If its response then
-    /// differs from the primary's, the digest shows it.
+    /// Returns the files of a service. A node that does not have them falls back to the current files. If its response
+    /// then differs from the primary's, the digest reveals the divergence.
     #[inline(always)]
     pub fn of(&self, service: u16) -> &Content {
         if self.is_retired(service) { self.of_retired(service) } else { &self.current }
@@ -71,29 +71,29 @@ impl Files {
         self.retired(service).and_then(|retired| retired.content.as_ref()).unwrap_or(&self.current)
     }
 
-    /// Whether this node lacks the files of a former service.
+    /// Returns whether this node is missing the files of a retired service.
     fn are_missing(&self, service: u16) -> bool {
         self.retired(service).is_some_and(|retired| retired.content.is_none())
     }
 
-    /// Whether a file of that service has `len` bytes from `offset` on, as far as this node can
-    /// tell.
+    /// Returns whether a file of `service` contains `len` bytes at `offset`. Returns true if this node is missing the
+    /// service's files and therefore cannot check.
     pub fn contain_range(&self, service: u16, file: FileId, offset: u64, len: u64) -> bool {
         self.are_missing(service) || self.of(service).has(file, offset, len)
     }
 
-    /// File bytes to send. A node that lacks the file gets zeros, but never serves the connection.
+    /// Returns file data to send. A node that is missing the file gets zeros, but it never serves that connection.
     #[inline(always)]
     pub fn bytes(&self, service: u16, file: u32, offset: u64, len: usize) -> &[u8] {
         if self.is_retired(service) && self.are_missing(service) {
             return &ZEROS[..len.min(ZEROS.len())];
         }
         let start = usize::try_from(offset).unwrap_or(usize::MAX);
-        // Services queue only what exists, and a snapshot's references are checked when it is read.
+        // Services queue only valid ranges, and file references in a snapshot are validated on restore.
         &self.of(service).bytes(FileId(file))[start..start + len]
     }
 
-    /// Counts a connection of this service.
+    /// Increments the connection count if the service is retired.
     #[inline(always)]
     pub fn enter(&mut self, service: u16) {
         if self.is_retired(service) {
@@ -101,7 +101,7 @@ impl Files {
         }
     }
 
-    /// Stops counting a connection of this service. The last one releases the files.
+    /// Decrements the connection count if the service is retired, and releases its files when the count reaches zero.
     #[inline(always)]
     pub fn leave(&mut self, service: u16) {
         if self.is_retired(service) {
@@ -123,7 +123,7 @@ impl Files {
         &self.current
     }
 
-    /// A shard's configuration without the retired services and their pools.
+    /// Returns the shard's configuration without the retired services and their pools.
     pub fn without_retired(&self, config: &Config) -> Config {
         let mut config = config.clone();
         config.services.truncate(self.first.into());
@@ -131,12 +131,12 @@ impl Files {
         config
     }
 
-    /// The numbers of the services that the configuration file has.
+    /// Returns the numbers of the services that are defined in the configuration file.
     pub fn configured(&self) -> std::ops::Range<u16> {
         0..self.first
     }
 
-    /// The former versions of a service.
+    /// Returns the retired versions of a service.
     pub fn predecessors(&self, service: u16) -> impl Iterator<Item = usize> {
         let all = (self.first.into()..).zip(&self.retired);
         all.filter_map(move |(index, retired)| {
@@ -144,19 +144,19 @@ impl Files {
         })
     }
 
-    /// The index of each retired service that has a successor, and the index of that successor.
+    /// Returns the index of each retired service that has a successor, paired with the index of that successor.
     pub fn successors(&self) -> impl Iterator<Item = (usize, u16)> {
         let all = (self.first.into()..).zip(&self.retired);
         all.filter_map(|(index, retired)| Some((index, retired.successor?)))
     }
 
-    /// Former services that have connections, and whose files this node lacks.
+    /// Returns the retired services that still have connections but whose files are missing on this node.
     pub fn missing(&self) -> impl Iterator<Item = u16> {
         let all = (self.first..).zip(&self.retired);
         all.filter(|(_, it)| it.connections > 0 && it.content.is_none()).map(|(number, _)| number)
     }
 
-    /// Plans a reload. `counts` has the number of connections of each old service.
+    /// Plans a reload. `counts` holds the connection count of each old service.
     pub fn plan(
         &self,
         old: &Config,
@@ -198,7 +198,7 @@ impl Files {
                         }
                         _ => service.kind.clone(),
                     };
-                    // It accepts no new clients.
+                    // A retired service accepts no new clients.
                     let Clients { log, log_skips_empty, .. } = service.clients;
                     let clients = Clients { log, log_skips_empty, ..Clients::default() };
                     let (ports, vips) = (Vec::new(), Vec::new());
@@ -212,7 +212,7 @@ impl Files {
         Plan { config: new, files, numbers }
     }
 
-    /// Writes the former services and pools, which no configuration file has any more.
+    /// Writes the retired services and pools, which are no longer in the configuration file.
     pub fn save(&self, config: &Config, out: &mut Writer<'_>) {
         let (services, pools) = (usize::from(self.first), usize::from(self.first_pool));
         out.u16(self.retired.len() as u16);
@@ -227,19 +227,19 @@ impl Files {
         }
     }
 
-    /// Reads former services and pools, and appends them to `config`.
+    /// Reads the retired services and pools and appends them to `config`.
     pub fn restore(
         &mut self,
         config: &mut Config,
         input: &mut Reader<'_>,
     ) -> Result<(), SnapshotError> {
-        for _ in 0..input.u16("number of former services")? {
-            let service: ServiceConfig = restore_settings(input, "former service")?;
-            let digest = input.array("digest of former files")?;
-            let successor = input.option_u64("successor of a service")?;
+        for _ in 0..input.u16("number of retired services")? {
+            let service: ServiceConfig = restore_settings(input, "retired service")?;
+            let digest = input.array("retired service's content digest")?;
+            let successor = input.option_u64("service successor")?;
             let first = u64::from(self.first);
             if successor.is_some_and(|successor| successor >= first) || service.port != 0 {
-                return Err(input.invalid("former service", successor.unwrap_or(0)));
+                return Err(input.invalid("retired service", successor.unwrap_or(0)));
             }
             let known = digest == self.current.digest();
             self.retired.push(Retired {
@@ -251,23 +251,23 @@ impl Files {
             config.services.push(service);
         }
         self.first_pool = config.pools.len() as u16;
-        for _ in 0..input.u16("number of former pools")? {
-            config.pools.push(restore_settings(input, "former pool")?);
+        for _ in 0..input.u16("number of retired pools")? {
+            config.pools.push(restore_settings(input, "retired pool")?);
         }
-        // Apart from its missing port, each must be a valid service.
+        // Apart from having no port, each retired service must be valid.
         let is_valid = |service: &ServiceConfig| {
             let single = vec![ServiceConfig { port: 1, ..service.clone() }];
             Config { services: single, ..config.clone() }.validate().is_ok()
         };
         let mut retired = config.services[self.first.into()..].iter();
         if u16::try_from(config.services.len()).is_err() || !retired.all(is_valid) {
-            return Err(input.invalid("former service", config.services.len() as u64));
+            return Err(input.invalid("retired service", config.services.len() as u64));
         }
         Ok(())
     }
 }
 
-/// The settings that affect open connections, without those that only admit new ones.
+/// Returns the settings that affect open connections, omitting those that only control admission.
 fn connection_settings(service: &ServiceConfig) -> ServiceConfig {
     ServiceConfig {
         port: 0,
@@ -281,7 +281,8 @@ fn connection_settings(service: &ServiceConfig) -> ServiceConfig {
     }
 }
 
-/// Whether connections can move between the two unchanged. A relay's legs store their own pool.
+/// Returns whether connections can move between two services unchanged. Pools are ignored, since each leg stores its
+/// own.
 fn is_compatible(a: &ServiceConfig, b: &ServiceConfig) -> bool {
     let (mut a, b) = (connection_settings(a), connection_settings(b));
     if let (ServiceKind::Relay { .. }, ServiceKind::Relay { .. }) = (&a.kind, &b.kind) {
@@ -298,7 +299,7 @@ pub(crate) struct Plan {
     pub numbers: Vec<Option<u16>>,
 }
 
-/// The index of the pool with this name. Appends the old pool if the reload has removed it.
+/// Returns the index of the pool with the same name as `pool`, appending `pool` if the reload removed it.
 /// `indices` maps the names in `pools` to their indices.
 fn keep_pool<'a>(
     pools: &mut Vec<PoolConfig>,
@@ -315,7 +316,7 @@ fn keep_pool<'a>(
 fn save_settings(settings: &impl Serialize, out: &mut Writer<'_>) {
     let mut bytes = Vec::new();
     let saved = ciborium::into_writer(settings, &mut bytes);
-    debug_assert!(saved.is_ok(), "a replicated service has settings for a file");
+    debug_assert!(saved.is_ok(), "settings of a replicated service must be serializable");
     out.bytes(&bytes);
 }
 

@@ -1,59 +1,59 @@
-//! TCP sequence numbers: 32 bits that wrap (RFC 9293 section 3.4).
+//! TCP sequence numbers, which are 32 bits wide and wrap around (RFC 9293 section 3.4).
 
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 
 /// A sequence or acknowledgment number.
 ///
-/// It has no total order, so no `Ord`: [`lt`](Self::lt) and its kin compare by wrapping distance
-/// and mean something only for numbers less than 2^31 apart.
+/// Sequence numbers have no total order, so this type does not implement `Ord`. [`lt`](Self::lt) and the related
+/// methods compare by wrapping distance and are meaningful only for numbers less than 2^31 apart.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct SeqNumber(pub u32);
 
 impl SeqNumber {
-    /// How far `self` is ahead of `other`; negative if it is behind.
+    /// Returns how far `self` is ahead of `other`. The result is negative if `self` comes first.
     #[inline]
     pub const fn distance(self, other: SeqNumber) -> i32 {
         self.0.wrapping_sub(other.0) as i32
     }
 
-    /// `self` comes before `other`.
+    /// Returns whether `self` comes before `other`.
     #[inline]
     pub const fn lt(self, other: SeqNumber) -> bool {
         self.distance(other) < 0
     }
 
-    /// `self` is `other` or comes before it.
+    /// Returns whether `self` equals or comes before `other`.
     #[inline]
     pub const fn le(self, other: SeqNumber) -> bool {
         self.distance(other) <= 0
     }
 
-    /// `self` comes after `other`.
+    /// Returns whether `self` comes after `other`.
     #[inline]
     pub const fn gt(self, other: SeqNumber) -> bool {
         self.distance(other) > 0
     }
 
-    /// `self` is `other` or comes after it.
+    /// Returns whether `self` equals or comes after `other`.
     #[inline]
     pub const fn ge(self, other: SeqNumber) -> bool {
         self.distance(other) >= 0
     }
 
-    /// The later of the two.
+    /// Returns the later of the two sequence numbers.
     #[inline]
     pub const fn max(self, other: SeqNumber) -> SeqNumber {
         if self.ge(other) { self } else { other }
     }
 
-    /// The earlier of the two.
+    /// Returns the earlier of the two sequence numbers.
     #[inline]
     pub const fn min(self, other: SeqNumber) -> SeqNumber {
         if self.le(other) { self } else { other }
     }
 
-    /// `self` lies in `start .. start + len`; right for any `len`.
+    /// Returns whether `self` is in `start .. start + len`. The result is correct for any `len`.
     #[inline]
     pub const fn in_window(self, start: SeqNumber, len: u32) -> bool {
         self.0.wrapping_sub(start.0) < len
@@ -95,7 +95,7 @@ impl SubAssign<u32> for SeqNumber {
 impl Sub for SeqNumber {
     type Output = i32;
 
-    /// [`SeqNumber::distance`].
+    /// Equivalent to [`SeqNumber::distance`].
     #[inline]
     fn sub(self, other: SeqNumber) -> i32 {
         self.distance(other)

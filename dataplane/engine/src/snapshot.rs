@@ -1,69 +1,69 @@
-//! How state becomes bytes and state again: a length-checked little-endian codec.
+//! Snapshot serialization: a bounds-checked, little-endian binary codec.
 //!
-//! A snapshot comes from another node and is not trusted: whatever the bytes are, reading gives a
-//! value or a [`SnapshotError`], never a panic.
+//! Snapshots come from another node and are untrusted. Decoding arbitrary bytes returns either a value or a
+//! [`SnapshotError`], and never panics.
 
 use thiserror::Error;
 
 use crate::addr::{Addr, Endpoint, Flow};
 
-/// An upper bound that no real event counter reaches.
+/// An upper bound that no event counter reaches in practice.
 const MAX_TOTAL: u64 = 1 << 63;
 
-/// State that can be written out and read back to an equal value.
+/// State that can be serialized and restored without loss.
 pub trait Snapshot: Sized {
-    /// Appends the state.
+    /// Appends the serialized state to `out`.
     fn save(&self, out: &mut Writer<'_>);
 
-    /// Reads what [`Snapshot::save`] wrote.
+    /// Restores the state written by [`Snapshot::save`].
     fn restore(input: &mut Reader<'_>) -> Result<Self, SnapshotError>;
 }
 
-/// Why bytes are not a snapshot.
+/// An error decoding a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum SnapshotError {
-    /// The bytes end too early.
-    #[error("snapshot ends at byte {at}, where {wanted} more bytes of {what} were expected")]
+    /// The input ended prematurely.
+    #[error("snapshot truncated at byte {at}: expected {wanted} more bytes for {what}")]
     Truncated {
-        /// Where the reader stood.
+        /// The reader's byte offset.
         at: usize,
-        /// How many bytes it needed.
+        /// The number of missing bytes.
         wanted: usize,
-        /// What it was about to read.
+        /// The name of the field being read.
         what: &'static str,
     },
-    /// An invalid value.
-    #[error("snapshot has an impossible {what} before byte {at}: {value}")]
+    /// A field has an invalid value.
+    #[error("invalid {what} in snapshot before byte {at}: {value}")]
     Invalid {
-        /// Where the reader stood.
+        /// The reader's byte offset, just past the value.
         at: usize,
-        /// What the value should have been.
+        /// The name of the field.
         what: &'static str,
-        /// The value.
+        /// The invalid value.
         value: u64,
     },
-    /// Written by another version.
+    /// The snapshot uses an unsupported format version.
     #[error(
-        "snapshot has version {found}, this node reads version {expected}: run the same release on both nodes"
+        "unsupported snapshot version {found}: expected {expected}; run the same release on both nodes"
     )]
     Version {
-        /// The version in the snapshot.
+        /// The format version of the snapshot.
         found: u16,
-        /// The version that this code reads.
+        /// The format version that this build supports.
         expected: u16,
     },
-    /// Bytes are left over.
-    #[error("snapshot has {extra} bytes after its end")]
+    /// The input continues past the end of the snapshot.
+    #[error("snapshot has {extra} trailing bytes")]
     Trailing {
-        /// How many.
+        /// The number of trailing bytes.
         extra: usize,
     },
-    /// It holds more than the configuration has room for.
+    /// The snapshot exceeds a configured capacity.
     #[error(
-        "snapshot needs more {what} than this node is configured for: compare both configurations"
+        "snapshot needs more {what} than this node is configured for; compare the configurations of both nodes"
     )]
     Capacity {
-        /// The resource that is too small.
+        /// The name of the exhausted resource.
         what: &'static str,
     },
 }
@@ -75,7 +75,7 @@ pub struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    /// A writer that appends to `out`.
+    /// Creates a writer that appends to `out`.
     pub fn new(out: &'a mut Vec<u8>) -> Writer<'a> {
         Writer { out }
     }
@@ -85,27 +85,27 @@ impl<'a> Writer<'a> {
         self.out.push(value);
     }
 
-    /// Appends a flag.
+    /// Appends a boolean as one byte.
     pub fn bool(&mut self, value: bool) {
         self.u8(value.into());
     }
 
-    /// Appends 2 bytes.
+    /// Appends a little-endian `u16`.
     pub fn u16(&mut self, value: u16) {
         self.raw(&value.to_le_bytes());
     }
 
-    /// Appends 4 bytes.
+    /// Appends a little-endian `u32`.
     pub fn u32(&mut self, value: u32) {
         self.raw(&value.to_le_bytes());
     }
 
-    /// Appends 8 bytes.
+    /// Appends a little-endian `u64`.
     pub fn u64(&mut self, value: u64) {
         self.raw(&value.to_le_bytes());
     }
 
-    /// Appends an optional number.
+    /// Appends a presence flag, followed by the value if there is one.
     pub fn option_u64(&mut self, value: Option<u64>) {
         self.bool(value.is_some());
         if let Some(value) = value {
@@ -113,18 +113,18 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Appends bytes as they are; the reader must know how many.
+    /// Appends `bytes` without a length prefix.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.out.extend_from_slice(bytes);
     }
 
-    /// Appends a length and the bytes.
+    /// Appends `bytes` with a length prefix.
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.u64(bytes.len() as u64);
         self.raw(bytes);
     }
 
-    /// A count, then that many slot numbers.
+    /// Appends a list of slot IDs, prefixed with their count.
     pub(crate) fn ids<'i, I>(&mut self, ids: I)
     where
         I: IntoIterator<Item = &'i u32> + Copy,
@@ -149,22 +149,22 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// A reader at the start of `bytes`.
+    /// Creates a reader positioned at the start of `bytes`.
     pub fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { bytes, at: 0 }
     }
 
-    /// A reader that goes on where another one of the same bytes [was](Self::position).
+    /// Creates a reader that resumes at offset `at`, the [position](Self::position) of an earlier reader of `bytes`.
     pub fn resume(bytes: &'a [u8], at: usize) -> Reader<'a> {
         Reader { bytes, at: at.min(bytes.len()) }
     }
 
-    /// Bytes read so far.
+    /// Returns the number of bytes read so far.
     pub fn position(&self) -> usize {
         self.at
     }
 
-    /// Reads `len` bytes; `what` names them in the error.
+    /// Reads `len` bytes. `what` is the field name to use in errors.
     pub fn raw(&mut self, len: usize, what: &'static str) -> Result<&'a [u8], SnapshotError> {
         let rest = &self.bytes[self.at..];
         let Some(field) = rest.get(..len) else {
@@ -186,7 +186,7 @@ impl<'a> Reader<'a> {
         Ok(self.array::<1>(what)?[0])
     }
 
-    /// Reads a flag.
+    /// Reads a boolean, rejecting values other than 0 and 1.
     pub fn bool(&mut self, what: &'static str) -> Result<bool, SnapshotError> {
         match self.u8(what)? {
             0 => Ok(false),
@@ -195,22 +195,22 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads 2 bytes.
+    /// Reads a little-endian `u16`.
     pub fn u16(&mut self, what: &'static str) -> Result<u16, SnapshotError> {
         self.array(what).map(u16::from_le_bytes)
     }
 
-    /// Reads 4 bytes.
+    /// Reads a little-endian `u32`.
     pub fn u32(&mut self, what: &'static str) -> Result<u32, SnapshotError> {
         self.array(what).map(u32::from_le_bytes)
     }
 
-    /// Reads 8 bytes.
+    /// Reads a little-endian `u64`.
     pub fn u64(&mut self, what: &'static str) -> Result<u64, SnapshotError> {
         self.array(what).map(u64::from_le_bytes)
     }
 
-    /// Reads a counter, and refuses a value close to overflow.
+    /// Reads a counter, rejecting values large enough to risk overflow.
     pub fn total(&mut self, what: &'static str) -> Result<u64, SnapshotError> {
         match self.u64(what)? {
             total if total <= MAX_TOTAL => Ok(total),
@@ -218,19 +218,19 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads an optional number.
+    /// Reads a value written by [`Writer::option_u64`].
     pub fn option_u64(&mut self, what: &'static str) -> Result<Option<u64>, SnapshotError> {
         Ok(if self.bool(what)? { Some(self.u64(what)?) } else { None })
     }
 
-    /// Reads what [`Writer::bytes`] wrote.
+    /// Reads a length-prefixed byte string written by [`Writer::bytes`].
     pub fn bytes(&mut self, what: &'static str) -> Result<&'a [u8], SnapshotError> {
         let len = self.u64(what)?;
         let len = usize::try_from(len).map_err(|_| self.invalid(what, len))?;
         self.raw(len, what)
     }
 
-    /// Reads a version and refuses any other than `expected`.
+    /// Reads a format version and fails unless it equals `expected`.
     pub fn version(&mut self, expected: u16) -> Result<(), SnapshotError> {
         match self.u16("version")? {
             found if found == expected => Ok(()),
@@ -238,17 +238,17 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The error for an invalid value that was just read.
+    /// Builds the error for an invalid value that was just read.
     pub fn invalid(&self, what: &'static str, value: u64) -> SnapshotError {
         SnapshotError::Invalid { at: self.at, what, value }
     }
 
-    /// Bytes not read yet.
+    /// Returns the number of unread bytes.
     pub fn remaining(&self) -> usize {
         self.bytes.len() - self.at
     }
 
-    /// Refuses left-over bytes.
+    /// Consumes the reader. Fails if any unread bytes remain.
     pub fn finish(self) -> Result<(), SnapshotError> {
         match self.remaining() {
             0 => Ok(()),
@@ -256,7 +256,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads one byte as an index into `all`.
+    /// Reads a one-byte index and returns that element of `all`.
     pub(crate) fn one_of<T: Copy>(
         &mut self,
         all: &[T],
@@ -266,13 +266,13 @@ impl<'a> Reader<'a> {
         all.get(usize::from(index)).copied().ok_or_else(|| self.invalid(what, index.into()))
     }
 
-    /// A list of distinct numbers below `slots`.
+    /// Reads a list of slot IDs, which must be distinct and less than `slots`.
     pub(crate) fn ids(&mut self, slots: usize) -> Result<Vec<u32>, SnapshotError> {
         let (mut ids, mut unused) = (Vec::new(), vec![true; slots]);
-        for _ in 0..self.u32("number of slot numbers")? {
-            let id = self.u32("slot number")?;
+        for _ in 0..self.u32("slot ID count")? {
+            let id = self.u32("slot ID")?;
             if !unused.get_mut(id as usize).is_some_and(std::mem::take) {
-                return Err(self.invalid("slot number", id.into()));
+                return Err(self.invalid("slot ID", id.into()));
             }
             ids.push(id);
         }
@@ -286,7 +286,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Fails with the name of an invariant unless it holds.
+/// Returns `name`, the name of an invariant, as an error if `condition` is false.
 pub(crate) fn ensure(condition: bool, name: &'static str) -> Result<(), &'static str> {
     if condition { Ok(()) } else { Err(name) }
 }

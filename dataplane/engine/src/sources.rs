@@ -1,6 +1,6 @@
-//! Exact connection counts per source, in a table with room for one source per connection.
+//! Exact per-source connection counts, in a table sized for one source per connection.
 
-/// Connections by a keyed 64-bit hash of the source. Colliding sources count as one.
+/// Connection counts indexed by a keyed 64-bit hash of the source. Sources whose hashes collide share a count.
 ///
 /// The table uses linear probing.
 #[derive(Debug)]
@@ -11,46 +11,46 @@ pub(crate) struct SourceCounts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Bucket {
     source: u64,
-    /// 0: the bucket is free.
+    /// Number of connections, or 0 if the bucket is free.
     connections: u32,
 }
 
 const FREE: Bucket = Bucket { source: 0, connections: 0 };
 
 impl SourceCounts {
-    /// An empty table for `connections` connections at most.
+    /// Creates an empty table for at most `connections` connections.
     pub fn with_capacity(connections: usize) -> SourceCounts {
         SourceCounts { buckets: vec![FREE; connections + connections.div_ceil(2)] }
     }
 
-    /// How many connections `source` has.
+    /// Returns the number of connections from `source`.
     pub fn count(&self, source: u64) -> u32 {
         self.buckets[self.bucket(source)].connections
     }
 
-    /// Counts one more.
+    /// Increments the count for `source`.
     pub fn add(&mut self, source: u64) {
         let at = self.bucket(source);
         let connections = self.buckets[at].connections + 1;
         self.buckets[at] = Bucket { source, connections };
     }
 
-    /// Counts one less.
+    /// Decrements the count for `source`.
     pub fn remove(&mut self, source: u64) {
         let at = self.bucket(source);
         match self.buckets[at].connections {
-            0 => debug_assert!(false, "what is removed was added"),
+            0 => debug_assert!(false, "removed a source that was never added"),
             1 => self.vacate(at),
             _ => self.buckets[at].connections -= 1,
         }
     }
 
-    /// Bytes of memory that the table takes.
+    /// Returns the memory used by the table, in bytes.
     pub fn memory_bytes(&self) -> usize {
         size_of_val(&self.buckets[..])
     }
 
-    /// Frees a bucket, and shifts back entries that had probed past it.
+    /// Frees a bucket and shifts back the entries that had probed past it.
     fn vacate(&mut self, at: usize) {
         let mut free = at;
         let mut at = self.next_bucket(free);
@@ -65,7 +65,7 @@ impl SourceCounts {
         self.buckets[free] = FREE;
     }
 
-    /// The bucket of a source, or the free one where it would be put.
+    /// Returns the index of the bucket for `source`, or of the free bucket where it would be inserted.
     fn bucket(&self, source: u64) -> usize {
         let mut at = self.home(source);
         while self.buckets[at].connections > 0 && self.buckets[at].source != source {
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Few numbers near the end of the range, so that buckets are shared and wrap.
+        /// Uses a few keys near the top of the range, so that probe sequences collide and wrap around.
         #[test]
         fn counts_like_a_map(steps in prop::collection::vec((0u64..12, any::<bool>()), 0..200)) {
             let capacity = 8;

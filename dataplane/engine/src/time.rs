@@ -1,12 +1,12 @@
-//! Shard time: microseconds that come with the input, never from a clock.
+//! Shard time, in microseconds. It is supplied with each input and never read from a clock.
 
 use std::fmt;
 use std::num::NonZeroU64;
 
-/// A moment of shard time in microseconds since an origin that the cluster shares.
+/// A point in shard time, in microseconds since an origin that the whole cluster shares.
 ///
-/// A connection has many, so it is compact. It stores the value plus one, which makes `Option`
-/// free, and has 32-bit alignment.
+/// Each connection stores many instants, so the type is compact. It has 32-bit alignment and stores the value plus one,
+/// so that `Option<Instant>` takes no extra space.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[repr(Rust, packed(4))]
 pub struct Instant(NonZeroU64);
@@ -23,32 +23,32 @@ impl Instant {
     /// The origin of shard time.
     pub const ZERO: Instant = Instant::from_micros(0);
 
-    /// The moment `micros` microseconds after the origin. The largest number means the one before.
+    /// Returns the instant `micros` microseconds after the origin. `u64::MAX` is clamped to `u64::MAX - 1`.
     #[inline]
     pub const fn from_micros(micros: u64) -> Instant {
         Instant(NonZeroU64::MIN.saturating_add(micros))
     }
 
-    /// Microseconds since the origin.
+    /// Returns the number of microseconds since the origin.
     #[inline]
     pub const fn as_micros(self) -> u64 {
         self.0.get() - 1
     }
 
-    /// Time since the origin in units of 2^20 µs, about a second. Differences are right for 142
-    /// years.
+    /// Returns the time since the origin in units of 2^20 µs, which is roughly one second. Differences are correct for
+    /// up to 142 years.
     #[inline]
     pub(crate) const fn coarse_seconds(self) -> u32 {
         (self.as_micros() >> 20) as u32
     }
 
-    /// The moment `us` microseconds later; stays at the end of time instead of wrapping.
+    /// Returns the instant `us` microseconds later, saturating instead of wrapping.
     #[inline]
     pub const fn plus_us(self, us: u64) -> Instant {
         Instant(self.0.saturating_add(us))
     }
 
-    /// Microseconds since `earlier`; 0 if `earlier` is later.
+    /// Returns the number of microseconds since `earlier`, or 0 if `earlier` is after `self`.
     #[inline]
     pub const fn since_us(self, earlier: Instant) -> u64 {
         self.0.get().saturating_sub(earlier.0.get())

@@ -1,29 +1,29 @@
-//! A hierarchical timing wheel: one deadline per id, all operations O(1).
+//! A hierarchical timing wheel with one deadline per ID. All operations are O(1).
 //!
-//! Ten levels of 64 slots cover all of shard time in ticks of a millisecond. An entry lies on the
-//! level of the highest bits in which its tick differs from the current one, and moves down as
-//! that comes near. Entries of the same tick fire in the order in which they were scheduled.
+//! Ten levels of 64 slots cover all of shard time in 1 ms ticks. An entry's level is determined by the highest bit in
+//! which its tick differs from the current tick, and the entry cascades to lower levels as its deadline approaches.
+//! Entries with the same tick fire in the order in which they were scheduled.
 
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::time::Instant;
 
-/// Length of a tick: deadlines are rounded up to whole ones.
+/// The length of a tick in microseconds. Deadlines are rounded up to whole ticks.
 pub const TICK_US: u64 = 1_000;
 
 const SLOT_BITS: u32 = 6;
 const SLOTS: usize = 1 << SLOT_BITS;
-/// Enough for every tick that fits into 64 bits of microseconds.
+/// Enough levels to cover every tick in a 64-bit microsecond range.
 const LEVELS: usize = 10;
 const LAST_TICK: u64 = u64::MAX.div_ceil(TICK_US);
 const NONE: u32 = u32::MAX;
 
-/// Deadlines of ids. Ids are small numbers: memory grows with the largest one.
+/// A set of deadlines indexed by ID. IDs should be small, because memory use grows with the largest ID.
 #[derive(Clone, Debug)]
 pub struct TimerWheel {
-    /// The current tick: nothing that is scheduled lies before it.
+    /// The current tick. No entry is scheduled before it.
     now: u64,
     len: u32,
-    /// Per level, a bit for each slot that holds entries.
+    /// For each level, a bitmap of the non-empty slots.
     occupied: [u64; LEVELS],
     slots: [[Slot; SLOTS]; LEVELS],
     entries: Vec<Entry>,
@@ -39,18 +39,18 @@ const EMPTY: Slot = Slot { first: NONE, last: NONE };
 
 #[derive(Clone, Copy, Debug)]
 struct Entry {
-    /// When it fires; `NEVER` without a deadline.
+    /// The tick at which the entry fires, or `NEVER` if it is not scheduled.
     tick: u64,
     previous: u32,
     next: u32,
 }
 
-/// Beyond the last tick.
+/// Sentinel tick for an unscheduled entry, greater than any valid tick.
 const NEVER: u64 = u64::MAX;
 const IDLE: Entry = Entry { tick: NEVER, previous: NONE, next: NONE };
 
 impl TimerWheel {
-    /// An empty wheel at the origin of time, with memory for the ids `0..ids`.
+    /// Creates an empty wheel at time zero, with memory preallocated for the IDs `0..ids`.
     pub fn with_capacity(ids: usize) -> TimerWheel {
         TimerWheel {
             now: 0,
@@ -61,36 +61,36 @@ impl TimerWheel {
         }
     }
 
-    /// Whether its time is not ahead of `now`.
+    /// Returns whether the wheel's current time is no later than `now`.
     pub fn has_reached_at_most(&self, now: Instant) -> bool {
         self.now <= now.as_micros() / TICK_US
     }
 
-    /// How many ids have a deadline.
+    /// Returns the number of scheduled timers.
     pub fn len(&self) -> usize {
         self.len as usize
     }
 
-    /// Whether none has.
+    /// Returns whether no timers are scheduled.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Bytes of memory that it takes.
+    /// Returns the memory used by the wheel, in bytes.
     pub fn memory_bytes(&self) -> usize {
         size_of::<TimerWheel>() + self.entries.capacity() * size_of::<Entry>()
     }
 
-    /// Sets the deadline of `id`, instead of the one it had. It fires at the first tick that is not
-    /// before `at`; at once if that has passed. `u32::MAX` is no id.
+    /// Sets the deadline of `id`, replacing any previous one. The timer fires at the first tick at or after `at`, or
+    /// immediately if that tick has passed. `id` must not be `u32::MAX`.
     #[inline]
     pub fn schedule(&mut self, id: u32, at: Instant) {
-        assert!(id != NONE, "the largest number marks the end of a list");
+        assert!(id != NONE, "timer ID u32::MAX is reserved as the end-of-list marker");
         self.cancel(id);
         self.add(id, at.as_micros().div_ceil(TICK_US).max(self.now));
     }
 
-    /// Cancels the deadline of `id`; false if it had none.
+    /// Cancels the timer for `id`. Returns `false` if it was not scheduled.
     #[inline]
     pub fn cancel(&mut self, id: u32) -> bool {
         let scheduled = self.entries.get(id as usize).is_some_and(|entry| entry.tick != NEVER);
@@ -101,23 +101,23 @@ impl TimerWheel {
         scheduled
     }
 
-    /// When `id` fires, if it has a deadline: what was scheduled, rounded up to a whole tick.
+    /// Returns the deadline of `id`, rounded up to a whole tick, or `None` if it is not scheduled.
     #[inline]
     pub fn deadline(&self, id: u32) -> Option<Instant> {
         let tick = self.entries.get(id as usize)?.tick;
         (tick != NEVER).then(|| instant(tick))
     }
 
-    /// When [`TimerWheel::pop_expired`] wants to be called next. Never later than the first
-    /// deadline. Earlier, at a time when entries move to a lower level, if that is far away: at
-    /// most once per level.
+    /// Returns the time at which [`TimerWheel::pop_expired`] should next be called. This is never later than the
+    /// earliest deadline. If that deadline is far away, the result may be an earlier time at which entries cascade to a
+    /// lower level, which happens at most once per level.
     #[inline]
     pub fn next_deadline(&self) -> Option<Instant> {
         self.next_event().map(|(_, _, tick)| instant(tick))
     }
 
-    /// The next id whose deadline is not after `now`; its deadline is gone then. Call until there
-    /// is none left. In between, deadlines may be set and taken back.
+    /// Removes and returns the next ID whose deadline is at or before `now`. Call this until it returns `None`. Timers
+    /// may be scheduled and canceled between calls.
     #[inline]
     pub fn pop_expired(&mut self, now: Instant) -> Option<u32> {
         let target = now.as_micros() / TICK_US;
@@ -137,7 +137,7 @@ impl TimerWheel {
         }
     }
 
-    /// Calls `fire` for each id whose deadline is not after `now`.
+    /// Calls `fire` for each ID whose deadline is at or before `now`.
     #[inline]
     pub fn expire(&mut self, now: Instant, mut fire: impl FnMut(u32)) {
         while let Some(id) = self.pop_expired(now) {
@@ -145,11 +145,11 @@ impl TimerWheel {
         }
     }
 
-    /// The first slot in use, and the tick at which it starts.
+    /// Returns the level, index and starting tick of the earliest non-empty slot.
     #[inline]
     fn next_event(&self) -> Option<(usize, usize, u64)> {
-        // What lies on a level comes before everything on the levels above it, and never in a slot
-        // before the current one.
+        // Entries on a lower level expire before all entries on higher levels, and no entry is in a slot before the
+        // current one.
         let level = self.occupied.iter().position(|&slots| slots != 0)?;
         let slot = self.occupied[level].trailing_zeros() as usize;
         let shift = level as u32 * SLOT_BITS;
@@ -157,7 +157,7 @@ impl TimerWheel {
         Some((level, slot, (above | slot as u64) << shift))
     }
 
-    /// Moves a slot's entries to lower levels, in order. These are empty.
+    /// Moves a slot's entries to the lower levels, which are empty at this point, and preserves their order.
     fn cascade(&mut self, level: usize, slot: usize) {
         let mut id = self.slots[level][slot].first;
         self.slots[level][slot] = EMPTY;
@@ -169,7 +169,7 @@ impl TimerWheel {
         }
     }
 
-    /// Gives an id its first deadline.
+    /// Schedules an ID that currently has no deadline.
     #[inline]
     fn add(&mut self, id: u32, tick: u64) {
         if id as usize >= self.entries.len() {
@@ -179,8 +179,8 @@ impl TimerWheel {
         self.len += 1;
     }
 
-    /// The level and slot of a tick. They stay valid until that slot is due, because no higher
-    /// digit of the current tick changes before then.
+    /// Returns the level and slot for `tick`. The result stays valid until that slot is due, because no higher digit of
+    /// the current tick changes before then.
     #[inline]
     fn locate(&self, tick: u64) -> (usize, usize) {
         let level = (63 - (tick ^ self.now | 1).leading_zeros()) / SLOT_BITS;
@@ -231,7 +231,7 @@ impl TimerWheel {
     pub fn save(&self, out: &mut Writer<'_>) {
         out.u64(self.now);
         out.u32(self.len);
-        // In the order of a slot's list, which is the order of firing.
+        // Save each slot's entries in list order, which is the order in which they fire.
         for slot in self.slots.iter().flatten() {
             let mut id = slot.first;
             while id != NONE {
@@ -243,23 +243,23 @@ impl TimerWheel {
         }
     }
 
-    /// Reads what [`TimerWheel::save`] wrote into a wheel with memory for the ids `0..ids`; a
-    /// larger one is refused.
+    /// Restores a wheel written by [`TimerWheel::save`], with memory for the IDs `0..ids`. Fails if the snapshot
+    /// contains a larger ID.
     pub fn restore(ids: usize, input: &mut Reader<'_>) -> Result<TimerWheel, SnapshotError> {
         let mut wheel = TimerWheel::with_capacity(ids);
         wheel.now = input.u64("current tick")?;
         if wheel.now > LAST_TICK {
             return Err(input.invalid("current tick", wheel.now));
         }
-        let count = input.u32("number of timers")?;
+        let count = input.u32("timer count")?;
         for _ in 0..count {
-            let id = input.u32("timer id")?;
-            let tick = input.u64("tick of a timer")?;
+            let id = input.u32("timer ID")?;
+            let tick = input.u64("timer tick")?;
             if id as usize >= ids || wheel.deadline(id).is_some() {
-                return Err(input.invalid("timer id", id.into()));
+                return Err(input.invalid("timer ID", id.into()));
             }
             if tick < wheel.now || tick > LAST_TICK {
-                return Err(input.invalid("tick of a timer", tick));
+                return Err(input.invalid("timer tick", tick));
             }
             wheel.add(id, tick);
         }

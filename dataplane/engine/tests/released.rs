@@ -1,5 +1,5 @@
-//! A program of the first release: what it uses of this crate keeps its name and meaning. Never change what
-//! stands here to make it compile again; give what was renamed a deprecated alias.
+//! API compatibility test, written against the first release. The items it uses must keep their names and meaning. If a
+//! rename breaks this file, add a deprecated alias instead of changing the file.
 
 #![allow(deprecated)]
 
@@ -50,7 +50,7 @@ fn segment(flags: Flags, seq: u32, ack: u32, data: &[u8]) -> Vec<u8> {
 
 fn step(shard: &mut Shard, now_us: u64, packet: &[u8]) -> Vec<Vec<u8>> {
     let mut wire = Wire::default();
-    let segment = Segment::parse(packet, Checksums::Verify).expect("it is a segment");
+    let segment = Segment::parse(packet, Checksums::Verify).expect("the packet is a valid segment");
     shard.step(Instant::from_micros(now_us), &[segment], &mut wire);
     wire.0
 }
@@ -71,18 +71,19 @@ fn first_release_api_still_works() {
         tcp: TcpConfig { delayed_ack_us: 1000, ..TcpConfig::default() },
         ..Config::default()
     };
-    let content = Content::new([]).expect("no file is fine");
+    let content = Content::new([]).expect("empty content is valid");
     let mut shard = Shard::new(0, config.into(), content.into());
 
     let responses = step(&mut shard, 10, &segment(Flags::SYN, 100, 0, &[]));
-    let response = Segment::parse(&responses[0], Checksums::Verify).expect("a SYN-ACK");
+    let response =
+        Segment::parse(&responses[0], Checksums::Verify).expect("the response is a valid SYN-ACK");
     assert_eq!((response.flags, response.ack), (Flags::SYN | Flags::ACK, SeqNumber(101)));
     let isn = response.seq.0;
     let responses = step(&mut shard, 20, &segment(Flags::ACK, 101, isn + 1, b"hello"));
     let echoed = responses.iter().any(|packet| packet.ends_with(b"hello"));
     assert!(echoed, "{responses:?}");
 
-    let connection = shard.connections(0).next().expect("there is one");
+    let connection = shard.connections(0).next().expect("the shard has one connection");
     assert_eq!((connection.state, connection.bytes_in), (State::Established, 5));
     assert!(shard.next_deadline().is_some() && shard.counters().established == 1);
     let mut saved = Vec::new();

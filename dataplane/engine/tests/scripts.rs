@@ -1,7 +1,7 @@
-//! Packet scripts: conversations between the shard and a peer that does just what the script says.
-//! `scripts/README.md` describes the format, `docs/conformance.md` where we deviate from RFCs.
+//! Packet script tests, in which the shard exchanges packets with a fully scripted peer. `scripts/README.md` describes
+//! the format, and `docs/conformance.md` lists our deviations from the RFCs.
 //!
-//! `SCRIPT=rfc9293/3.5 cargo test -p engine --test scripts` runs those whose path has that in it.
+//! `SCRIPT=rfc9293/3.5 cargo test -p engine --test scripts` runs only the scripts whose path contains that string.
 
 mod script;
 
@@ -12,24 +12,27 @@ use std::path::{Path, PathBuf};
 use script::run::Mode;
 use script::syntax::Script;
 
-/// Ending of a script's file name.
+/// The file name extension of scripts.
 const EXTENSION: &str = "pkt";
 
 fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts")
 }
 
-/// All scripts, as paths below their folder and without the ending, in order.
+/// Returns the sorted paths of all scripts, relative to the scripts directory and without the extension.
 fn names() -> BTreeSet<String> {
     let (root, mut names) = (directory(), BTreeSet::new());
     let mut directories = vec![root.clone()];
     while let Some(directory) = directories.pop() {
-        for entry in fs::read_dir(&directory).expect("the folder of scripts can be read") {
-            let path = entry.expect("and what is in it").path();
+        for entry in fs::read_dir(&directory).expect("the scripts directory is readable") {
+            let path = entry.expect("the directory entry is readable").path();
             if path.is_dir() {
                 directories.push(path);
             } else if path.extension().is_some_and(|extension| extension == EXTENSION) {
-                let name = path.strip_prefix(&root).expect("below its root").with_extension("");
+                let name = path
+                    .strip_prefix(&root)
+                    .expect("the path is under the scripts directory")
+                    .with_extension("");
                 names.insert(name.to_string_lossy().into_owned());
             }
         }
@@ -44,7 +47,7 @@ fn load(name: &str) -> Result<(Script, String), String> {
     Ok((script, text))
 }
 
-/// Runs the scripts that `SCRIPT` asks for, or all of them, in each of its families.
+/// Runs the scripts that match `SCRIPT`, or all scripts if it is unset, with each of their IP versions.
 fn run_all(mode: Mode) {
     let filter = std::env::var("SCRIPT").unwrap_or_default();
     let mut failures = Vec::new();
@@ -61,7 +64,7 @@ fn every_script_passes() {
     run_all(Mode::Normal);
 }
 
-/// A node that joins between any two lines of a script must go on just like the first one.
+/// A node that joins between any two lines of a script must behave exactly like the original node.
 #[test]
 fn every_script_passes_with_restore_before_each_line() {
     run_all(Mode::Restored);
@@ -77,16 +80,20 @@ fn every_script_cites_its_specification() {
             Some(number) => first.starts_with(&format!("# RFC {number} ")),
             None => first.starts_with("# "),
         };
-        assert!(cited, "{name}: the first line must cite it, like \"# RFC 9293 3.5: ...\"");
+        assert!(
+            cited,
+            "{name}: the first line must cite what the script checks, as in \"# RFC 9293 3.5: ...\""
+        );
     }
 }
 
-/// What `docs/conformance.md` names: `rfc9293/…` and `peers/…` are scripts, `directory::name` is a test
-/// somewhere in that folder, and everything else with a slash in it is a path of the repository.
+/// Checks the references in `docs/conformance.md`. `rfc9293/…` and `peers/…` are scripts, `directory::name` is a test
+/// somewhere in that directory, and anything else that contains a slash is a path in the repository.
 #[test]
 fn conformance_page_has_no_broken_references() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let page = fs::read_to_string(root.join("docs/conformance.md")).expect("the page is there");
+    let page = fs::read_to_string(root.join("docs/conformance.md"))
+        .expect("docs/conformance.md is readable");
     let is_name = |text: &&str| {
         text.contains('/') && !text.contains(|letter: char| letter.is_whitespace() || letter == '…')
     };
@@ -102,14 +109,14 @@ fn conformance_page_has_no_broken_references() {
     }
     let links = page.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
     missing.extend(links.filter(|link| !root.join("docs").join(link).exists()));
-    assert!(missing.is_empty(), "docs/conformance.md names what does not exist: {missing:#?}");
+    assert!(missing.is_empty(), "docs/conformance.md has broken references: {missing:#?}");
 }
 
-/// Whether a Rust source below `directory` has a function of that name.
+/// Returns whether any Rust source file under `directory` defines a function called `name`.
 fn has_test(directory: &Path, name: &str) -> bool {
     let Ok(entries) = fs::read_dir(directory) else { return false };
     let definition = format!("fn {name}(");
-    entries.map(|entry| entry.expect("the folder can be read").path()).any(|path| {
+    entries.map(|entry| entry.expect("the directory entry is readable").path()).any(|path| {
         let is_source = path.extension().is_some_and(|extension| extension == "rs");
         has_test(&path, name)
             || is_source && fs::read_to_string(&path).is_ok_and(|text| text.contains(&definition))

@@ -1,4 +1,4 @@
-//! Data that arrived out of order and waits for the bytes before it.
+//! Reassembly queue for data that arrived out of order.
 
 use arrayvec::ArrayVec;
 
@@ -9,30 +9,30 @@ use crate::seq::SeqNumber;
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::wire::tcp::{MAX_SACK_BLOCKS, SackBlock};
 
-/// Most ranges per connection; data that needs another is dropped. This allows 5 % loss in a flight
-/// of 2,000 segments.
+/// The maximum number of ranges per connection. Data that would need another range is dropped. The limit tolerates 5%
+/// loss with 2,000 segments in flight.
 pub const MAX_RANGES: usize = 128;
-/// This many ranges may have any length. Each takes a block, so tiny ones must be limited.
+/// The number of ranges that may be arbitrarily short. Each range occupies a block, so tiny ranges must be limited.
 const SMALL_RANGES: usize = 32;
-/// The least average length of further ranges: the default MSS (RFC 9293 3.7.1).
+/// The minimum average range length once `SMALL_RANGES` is reached: the default MSS (RFC 9293 3.7.1).
 const SEGMENT_BYTES: usize = 536;
 
-/// Ranges of received data, in sequence order. Where data overlaps, the first copy wins. Clear it
-/// before dropping it.
+/// Ranges of received data, in sequence order. Where data overlaps, the first copy wins. The assembler must be cleared
+/// before it is dropped.
 ///
-/// All sequence numbers in it, and the next one expected, lie within 2^31 of each other.
+/// All stored sequence numbers and the next expected one are within 2^31 of each other.
 #[derive(Debug)]
 pub struct Assembler {
     head: u32,
     bytes: u32,
 }
 
-/// One range; ranges never touch each other.
+/// A contiguous range of data. Ranges are never adjacent to each other.
 #[derive(Debug)]
 pub(super) struct Range {
     start: SeqNumber,
     data: Chain,
-    /// Orders the ranges by when they last grew.
+    /// A counter that orders the ranges by their most recent update.
     recency: u32,
 }
 
@@ -50,24 +50,22 @@ impl Default for Assembler {
 }
 
 impl Assembler {
-    /// No ranges.
     pub const fn new() -> Assembler {
         Assembler { head: NONE, bytes: 0 }
     }
 
-    /// Whether it holds nothing.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.head == NONE
     }
 
-    /// How many bytes it holds.
+    /// Returns the number of buffered bytes.
     #[inline]
     pub fn bytes(&self) -> u32 {
         self.bytes
     }
 
-    /// The first run of the `len` bytes at `seq` that it holds already.
+    /// Returns the first part of the `len` bytes at `seq` that is already buffered.
     pub fn overlap(
         &self,
         buffers: &Buffers,
@@ -80,24 +78,24 @@ impl Assembler {
             .find(|(start, end)| start.lt(*end))
     }
 
-    /// How many blocks it holds.
+    /// Returns the number of blocks in use.
     pub fn blocks(&self, buffers: &Buffers) -> u32 {
         self.iter(buffers).map(|range| range.data.blocks(&buffers.blocks)).sum()
     }
 
-    /// How many ranges it holds.
+    /// Returns the number of ranges.
     pub fn ranges(&self, buffers: &Buffers) -> usize {
         self.iter(buffers).count()
     }
 
-    /// Where the first range starts.
+    /// Returns the starting sequence number of the first range.
     #[inline]
     pub fn first(&self, buffers: &Buffers) -> Option<SeqNumber> {
         (self.head != NONE).then(|| buffers.ranges.get(self.head).start)
     }
 
-    /// Stores the new bytes of `data`, which starts at `seq`, and returns their number. Drops bytes
-    /// that exceed `limit`, [`MAX_RANGES`] or the pool.
+    /// Stores the new bytes of `data`, which starts at `seq`, and returns how many were stored. Drops bytes that would
+    /// exceed `limit`, [`MAX_RANGES`] or the capacity of the pool.
     pub fn insert(
         &mut self,
         buffers: &mut Buffers,
@@ -109,7 +107,7 @@ impl Assembler {
         let (mut at, mut previous, mut next, mut last) = (seq, NONE, self.head, NONE);
         while at != end {
             if next != NONE && buffers.ranges.get(next).start.le(at) {
-                // Step over a range and over what it holds of the new data.
+                // Skip this range and the part of the new data that it already covers.
                 let covered = buffers.ranges.get(next).end();
                 if covered.gt(at) {
                     (at, last) = (covered.min(end), next);
@@ -138,13 +136,13 @@ impl Assembler {
         (self.bytes - before) as usize
     }
 
-    /// Whether one range has all from `start` to before `end`.
+    /// Returns whether a single range covers `start..end`.
     pub fn holds(&self, buffers: &Buffers, start: SeqNumber, end: SeqNumber) -> bool {
         self.iter(buffers).any(|range| range.start.le(start) && range.end().ge(end))
     }
 
-    /// Stores bytes between two ranges, either of which may be missing. Returns their range and how
-    /// many fitted, or `None` if none did.
+    /// Stores bytes between two ranges, either of which may be absent. Returns the range that received the bytes and
+    /// the number stored, or `None` if nothing was stored.
     fn store(
         &mut self,
         buffers: &mut Buffers,
@@ -189,7 +187,7 @@ impl Assembler {
 
     fn link_after(&mut self, buffers: &mut Buffers, previous: u32, range: Range) -> u32 {
         let ranges = &mut buffers.ranges;
-        let id = ranges.insert(range).expect("there is a range for each block");
+        let id = ranges.insert(range).expect("range slab has a slot for each block");
         if previous == NONE {
             ranges.link(id, self.head);
             self.head = id;
@@ -200,10 +198,9 @@ impl Assembler {
         id
     }
 
-    /// Takes out the data that goes on at `next`, the next sequence number expected, and drops all
-    /// that is before it. The chain is empty if `next` is still missing. O(1) for data that
-    /// overlaps nothing.
-    #[must_use = "the chain that comes out must go somewhere or be cleared"]
+    /// Removes and returns the data that starts at `next`, the next expected sequence number, and drops all earlier
+    /// data. The chain is empty if `next` has not been received. Runs in O(1) unless data overlaps.
+    #[must_use = "the returned chain must be stored or cleared"]
     pub fn take_front(&mut self, buffers: &mut Buffers, next: SeqNumber) -> Chain {
         while self.head != NONE {
             let Buffers { blocks, ranges, .. } = &mut *buffers;
@@ -223,7 +220,7 @@ impl Assembler {
         Chain::new()
     }
 
-    /// The ranges to report, most recently changed first (RFC 2018 section 4).
+    /// Returns the SACK blocks to report, most recently changed first (RFC 2018 section 4).
     pub fn sack_blocks(&self, buffers: &Buffers) -> ArrayVec<SackBlock, MAX_SACK_BLOCKS> {
         let mut newest: ArrayVec<(u32, SackBlock), MAX_SACK_BLOCKS> = ArrayVec::new();
         for range in self.iter(buffers) {
@@ -237,12 +234,12 @@ impl Assembler {
         newest.into_iter().map(|(_, block)| block).collect()
     }
 
-    /// First byte of each range and the one behind its last, in order.
+    /// Returns the start and the exclusive end of each range, in order.
     pub(crate) fn bounds(&self, buffers: &Buffers) -> impl Iterator<Item = SackBlock> {
         self.iter(buffers).map(|range| (range.start, range.end()))
     }
 
-    /// Adds what it holds.
+    /// Adds the assembler's buffer usage to `usage`.
     pub(crate) fn count(&self, buffers: &Buffers, usage: &mut BufferUsage) {
         for range in self.iter(buffers) {
             usage.ranges += 1;
@@ -250,7 +247,7 @@ impl Assembler {
         }
     }
 
-    /// Drops everything.
+    /// Drops all buffered data.
     pub fn clear(&mut self, buffers: &mut Buffers) {
         while self.head != NONE {
             buffers.ranges.get_mut(self.head).data.clear(&mut buffers.blocks);
@@ -269,7 +266,7 @@ impl Assembler {
         }
     }
 
-    /// Reads what [`Assembler::save`] wrote.
+    /// Restores an assembler written by [`Assembler::save`].
     pub fn restore(
         buffers: &mut Buffers,
         input: &mut Reader<'_>,
@@ -281,8 +278,8 @@ impl Assembler {
         }
         let (mut previous, mut end) = (NONE, None);
         for _ in 0..count {
-            let start = SeqNumber(input.u32("start of a range")?);
-            let recency = input.u32("age of a range")?;
+            let start = SeqNumber(input.u32("range start")?);
+            let recency = input.u32("range age")?;
             let data = Chain::restore(&mut buffers.blocks, input)?;
             let ordered = end.is_none_or(|end| start.gt(end));
             if data.is_empty() || data.len() >= 1 << 30 || !ordered {

@@ -1,13 +1,13 @@
-//! A first-in, first-out queue of bytes in pool blocks.
+//! A FIFO byte queue backed by pool blocks.
 
 use super::BufferUsage;
 use super::pool::{BLOCK_BYTES, Pool};
 use super::slab::NONE;
 use crate::snapshot::{Reader, SnapshotError, Writer};
 
-/// Bytes in a list of blocks; 12 bytes of its own. Clear it before dropping it.
+/// A byte queue stored as a linked list of blocks. The handle is 12 bytes and must be cleared before it is dropped.
 #[derive(Debug)]
-#[must_use = "a chain that is dropped keeps its blocks for ever"]
+#[must_use = "dropping a chain leaks its blocks"]
 pub struct Chain {
     head: u32,
     tail: u32,
@@ -21,25 +21,24 @@ impl Default for Chain {
 }
 
 impl Chain {
-    /// No bytes, no blocks.
+    /// Creates an empty chain.
     #[inline]
     pub const fn new() -> Chain {
         Chain { head: NONE, tail: NONE, len: 0 }
     }
 
-    /// How many bytes it holds.
+    /// Returns the length in bytes.
     #[inline]
     pub fn len(&self) -> usize {
         self.len as usize
     }
 
-    /// Whether it holds none.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// How many blocks it holds.
+    /// Returns the number of blocks in the chain.
     pub fn blocks(&self, pool: &Pool) -> u32 {
         let (mut count, mut block) = (0, self.head);
         while block != NONE {
@@ -49,7 +48,7 @@ impl Chain {
         count
     }
 
-    /// Adds bytes at the end; returns how many the pool had room for.
+    /// Appends bytes and returns how many fit into the pool.
     #[inline]
     pub fn push(&mut self, pool: &mut Pool, bytes: &[u8]) -> usize {
         let mut stored = 0;
@@ -65,13 +64,12 @@ impl Chain {
         stored
     }
 
-    /// Adds bytes before the first; returns how many of them, counted from their end, the pool had
-    /// room for.
+    /// Prepends bytes and returns how many, counted from the end of `bytes`, fit into the pool.
     pub fn push_front(&mut self, pool: &mut Pool, bytes: &[u8]) -> usize {
         let mut remaining = bytes;
         while !remaining.is_empty() {
             if self.head == NONE || pool.start(self.head) == 0 {
-                // Filled from its end on, so that many small additions share it.
+                // Fill the block from its end, so that many small prepends can share it.
                 let Some(block) = pool.allocate(BLOCK_BYTES) else { break };
                 pool.link(block, self.head);
                 self.head = block;
@@ -85,7 +83,7 @@ impl Chain {
         stored
     }
 
-    /// Moves the bytes of `other` behind its own without copying more than one block.
+    /// Appends the contents of `other`, copying at most one block.
     #[inline]
     pub fn append(&mut self, pool: &mut Pool, mut other: Chain) {
         if other.is_empty() {
@@ -107,13 +105,13 @@ impl Chain {
         self.tail = other.tail;
     }
 
-    /// The first contiguous run of bytes; empty only if the chain is.
+    /// Returns the first contiguous slice, which is empty only if the chain is empty.
     #[inline]
     pub fn front<'a>(&self, pool: &'a Pool) -> &'a [u8] {
         if self.head == NONE { &[] } else { pool.bytes(self.head) }
     }
 
-    /// The bytes from `offset` on, in runs.
+    /// Returns the data starting at `offset` as a sequence of slices.
     #[inline]
     pub fn slices<'a>(&self, pool: &'a Pool, offset: usize) -> impl Iterator<Item = &'a [u8]> {
         let mut block = self.head;
@@ -131,7 +129,7 @@ impl Chain {
         })
     }
 
-    /// Copies bytes from `offset` on without consuming them; returns how many there were.
+    /// Copies data starting at `offset` without consuming it, and returns the number of bytes copied.
     #[inline]
     pub fn peek(&self, pool: &Pool, offset: usize, into: &mut [u8]) -> usize {
         let mut copied = 0;
@@ -146,13 +144,13 @@ impl Chain {
         copied
     }
 
-    /// Drops the first `n` bytes and frees the blocks that this empties.
+    /// Drops the first `n` bytes and frees any blocks that become empty.
     ///
     /// # Panics
-    /// If it holds fewer.
+    /// Panics if the chain holds fewer than `n` bytes.
     #[inline]
     pub fn consume(&mut self, pool: &mut Pool, n: usize) {
-        assert!(n <= self.len(), "{n} bytes consumed of {}", self.len);
+        assert!(n <= self.len(), "cannot consume {n} bytes: chain holds {}", self.len);
         let mut remaining = n;
         while remaining > 0 {
             let len = pool.len(self.head);
@@ -174,13 +172,13 @@ impl Chain {
         self.consume(pool, self.len());
     }
 
-    /// The first block, if it holds at most `max_len` bytes.
+    /// Returns the first block if it holds at most `max_len` bytes.
     #[inline]
     pub(super) fn first_block(&self, pool: &Pool, max_len: u64) -> Option<u32> {
         (self.head != NONE && pool.len(self.head) as u64 <= max_len).then_some(self.head)
     }
 
-    /// Detaches the first block with its bytes.
+    /// Detaches the first block without freeing it.
     #[inline]
     pub(super) fn take_block(&mut self, pool: &mut Pool) {
         let block = self.head;
@@ -192,12 +190,12 @@ impl Chain {
         }
     }
 
-    /// Adds the blocks that it holds.
+    /// Adds the chain's block count to `usage`.
     pub(crate) fn count(&self, pool: &Pool, usage: &mut BufferUsage) {
         usage.blocks += self.slices(pool, 0).count() as u32;
     }
 
-    /// Appends the bytes, and how they lie in blocks, to a snapshot.
+    /// Appends the data and its block layout to a snapshot.
     pub fn save(&self, pool: &Pool, out: &mut Writer<'_>) {
         let mut block = self.head;
         while block != NONE {
@@ -207,17 +205,17 @@ impl Chain {
         out.u16(END_OF_CHAIN);
     }
 
-    /// Reads what [`Chain::save`] wrote into blocks of `pool`, as many as the original had.
+    /// Restores a chain written by [`Chain::save`], using the same number of blocks as the original.
     pub fn restore(pool: &mut Pool, input: &mut Reader<'_>) -> Result<Chain, SnapshotError> {
         let mut chain = Chain::new();
         loop {
-            let start = input.u16("start of a block")?;
+            let start = input.u16("block offset")?;
             if start == END_OF_CHAIN {
                 return Ok(chain);
             }
             let block = restore_block(pool, start, input)?;
             let len = chain.len.checked_add(pool.len(block) as u32);
-            chain.len = len.ok_or_else(|| input.invalid("length of a chain", u64::MAX))?;
+            chain.len = len.ok_or_else(|| input.invalid("chain length", u64::MAX))?;
             chain.link_back(pool, block);
         }
     }
@@ -233,27 +231,27 @@ impl Chain {
     }
 }
 
-/// Ends a chain in a snapshot, in place of the next block's start.
+/// Marks the end of a chain in a snapshot. It is written instead of the next block's start offset.
 const END_OF_CHAIN: u16 = u16::MAX;
 
-/// Writes where in the block its bytes start, their number and the bytes.
+/// Writes a block's start offset, length and data.
 pub(super) fn save_block(pool: &Pool, block: u32, out: &mut Writer<'_>) {
     out.u16(pool.start(block) as u16);
     out.u16(pool.len(block) as u16);
     out.raw(pool.bytes(block));
 }
 
-/// Reads the rest of what [`save_block`] wrote after `start`.
+/// Reads the remainder of a block written by [`save_block`]. The caller has already read `start`.
 pub(super) fn restore_block(
     pool: &mut Pool,
     start: u16,
     input: &mut Reader<'_>,
 ) -> Result<u32, SnapshotError> {
-    let len = input.u16("length of a block")?;
+    let len = input.u16("block length")?;
     if len == 0 || usize::from(start) + usize::from(len) > BLOCK_BYTES {
         return Err(input.invalid("block", u64::from(start) << 16 | u64::from(len)));
     }
-    let bytes = input.raw(len.into(), "a block's bytes")?;
+    let bytes = input.raw(len.into(), "block data")?;
     let block =
         pool.allocate(start.into()).ok_or(SnapshotError::Capacity { what: "buffer blocks" })?;
     pool.fill_back(block, bytes);

@@ -1,8 +1,8 @@
 //! Buffers for unread input and unacknowledged output.
 //!
-//! All of a shard's connections share one [`Buffers`], made once and of fixed size. A connection
-//! holds small handles into it ([`Chain`], [`SendQueue`], [`Assembler`]) that cost nothing while
-//! they are empty. A handle does not free its blocks when it is dropped: its owner clears it.
+//! All connections of a shard share one fixed-size [`Buffers`], which is allocated once. A connection holds small
+//! handles into it ([`Chain`], [`SendQueue`], [`Assembler`]), which use no buffer memory while empty. Dropping a handle
+//! does not free its blocks, so the owner must clear the handle first.
 //!
 //! Files and the stream pattern are queued by reference and never copied into blocks.
 
@@ -23,10 +23,10 @@ use send::Extent;
 pub(crate) use send::{Span, resolve_up_to};
 use slab::Slab;
 
-/// The memory that a shard's connections share for their bytes.
+/// The buffer memory shared by all connections of a shard.
 #[derive(Debug)]
 pub struct Buffers {
-    /// Blocks of bytes.
+    /// The pool of data blocks.
     pub blocks: Pool,
     extents: Slab<Extent>,
     ranges: Slab<Range>,
@@ -35,13 +35,13 @@ pub struct Buffers {
 }
 
 impl Buffers {
-    /// Memory for `blocks` blocks of [`BLOCK_BYTES`] and for `references` extents in send queues
-    /// that refer to content or to the pattern. It is touched only as it is used.
+    /// Allocates `blocks` blocks of [`BLOCK_BYTES`], and `references` send queue extents that refer to content or to
+    /// the pattern. The memory is not touched until it is first used.
     pub fn new(blocks: u32, references: u32) -> Buffers {
         Buffers {
             blocks: Pool::new(blocks),
-            // Each extent of bytes and each range holds at least one block, so these last exactly
-            // as long as the blocks do.
+            // Each data extent and each range holds at least one block, so these slabs cannot run out before the block
+            // pool does.
             extents: Slab::new(blocks.saturating_add(references)),
             ranges: Slab::new(blocks),
             references,
@@ -49,7 +49,7 @@ impl Buffers {
         }
     }
 
-    /// The memory in use.
+    /// Returns the current usage.
     pub(crate) fn used(&self) -> BufferUsage {
         BufferUsage {
             blocks: self.blocks.used(),
@@ -59,18 +59,18 @@ impl Buffers {
         }
     }
 
-    /// How many more extents may refer to content or to the pattern.
+    /// Returns the number of extents still available for references to content or to the pattern.
     pub fn free_references(&self) -> u32 {
         self.references - self.references_used
     }
 
-    /// Bytes of memory that it takes when all of it is in use.
+    /// Returns the memory footprint in bytes at full utilization.
     pub fn memory_bytes(&self) -> usize {
         self.blocks.memory_bytes() + self.extents.memory_bytes() + self.ranges.memory_bytes()
     }
 }
 
-/// The parts of a [`Buffers`] that are in use.
+/// Usage counts for each resource of a [`Buffers`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BufferUsage {
     pub blocks: u32,

@@ -1,17 +1,16 @@
-//! The stream pattern, which anyone can check: byte `i` is the low byte of
-//! `(i * 2654435761) >> 16` in wrapping 64-bit arithmetic. Any piece can be made or verified by its
-//! position alone.
+//! The stream test pattern: byte `i` is the low byte of `(i * 2654435761) >> 16` in wrapping 64-bit arithmetic. Any
+//! chunk can be generated or verified given only its offset.
 
-/// 2^32 divided by the golden ratio, as the pattern's definition has it.
+/// The pattern's multiplier: 2^32 divided by the golden ratio.
 const FACTOR: u32 = 2_654_435_761;
-/// After this many bytes the product has grown by `FACTOR << 16`. That adds the factor's low byte
-/// to each byte of the pattern.
+/// The period in bytes. Each period increases the product by `FACTOR << 16`, which adds the factor's low byte to every
+/// byte of the pattern.
 const PERIOD: usize = 1 << 16;
 
-/// Bytes compared at a time.
+/// The number of bytes compared at a time.
 const CHUNK_BYTES: usize = 1024;
 
-/// The first period. Every other one adds a constant to each of these bytes.
+/// The first period of the pattern. Every later period adds a constant to each of these bytes.
 static FIRST_PERIOD: [u8; PERIOD] = {
     let mut period = [0; PERIOD];
     let mut at = 0;
@@ -22,14 +21,14 @@ static FIRST_PERIOD: [u8; PERIOD] = {
     period
 };
 
-/// The rest of the first period from the position of `offset`, and the constant to add.
+/// Returns the rest of the first period from the position that corresponds to `offset`, and the constant to add.
 #[inline]
 fn base(offset: u64) -> (&'static [u8], u8) {
     let periods = (offset >> PERIOD.trailing_zeros()) as u8;
     (&FIRST_PERIOD[offset as usize % PERIOD..], periods.wrapping_mul(FACTOR as u8))
 }
 
-/// Fills `out` with the pattern from byte `offset` of the stream on.
+/// Fills `out` with the pattern, starting at stream position `offset`.
 #[inline]
 pub fn fill(offset: u64, out: &mut [u8]) {
     let (mut offset, mut out) = (offset, out);
@@ -44,7 +43,7 @@ pub fn fill(offset: u64, out: &mut [u8]) {
     }
 }
 
-/// How many leading `bytes` match the pattern at stream position `offset`.
+/// Returns how many leading `bytes` match the pattern at stream position `offset`.
 #[must_use]
 pub fn matching(offset: u64, bytes: &[u8]) -> usize {
     let mut expected = [0; CHUNK_BYTES];
@@ -71,7 +70,7 @@ mod tests {
         (at.wrapping_mul(2_654_435_761) >> 16) as u8
     }
 
-    /// Anywhere, and near the seams of the table and of the numbers.
+    /// Generates arbitrary offsets, and offsets near period boundaries and integer wraparound.
     fn offsets() -> impl Strategy<Value = u64> {
         prop_oneof![
             any::<u64>(),

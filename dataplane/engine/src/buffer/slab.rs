@@ -1,9 +1,9 @@
-//! A fixed number of small values that are linked into lists by index.
+//! A fixed-capacity slab of small values that are linked into lists by index.
 
-/// The end of a list.
+/// The end-of-list marker.
 pub(super) const NONE: u32 = u32::MAX;
 
-/// Slots for at most `capacity` values; a freed slot is the next to be used again.
+/// Slots for at most `capacity` values. Freed slots are reused in LIFO order.
 #[derive(Debug)]
 pub(super) struct Slab<T> {
     slots: Vec<Slot<T>>,
@@ -20,7 +20,7 @@ struct Slot<T> {
 
 impl<T> Slab<T> {
     pub(super) fn new(capacity: u32) -> Slab<T> {
-        assert!(capacity < NONE, "a slab's indices must fit beside the mark for the end of a list");
+        assert!(capacity < NONE, "slab capacity must be less than the end-of-list marker");
         Slab { slots: Vec::with_capacity(capacity as usize), capacity, free: NONE, used: 0 }
     }
 
@@ -36,7 +36,7 @@ impl<T> Slab<T> {
         self.capacity as usize * size_of::<Slot<T>>()
     }
 
-    /// Stores a value that is linked to nothing; `None` if all slots are used.
+    /// Stores an unlinked value and returns its ID, or `None` if the slab is full.
     #[inline]
     pub(super) fn insert(&mut self, value: T) -> Option<u32> {
         let slot = Slot { next: NONE, value };
@@ -46,7 +46,7 @@ impl<T> Slab<T> {
             self.slots[id as usize] = slot;
             id
         } else if self.used < self.capacity {
-            // No slot is free, so those that were ever used are all in use.
+            // The free list is empty, so every initialized slot is in use.
             self.slots.push(slot);
             self.used
         } else {
@@ -56,7 +56,7 @@ impl<T> Slab<T> {
         Some(id)
     }
 
-    /// Frees a slot and returns what it was linked to.
+    /// Frees a slot and returns the next slot in its list.
     #[inline]
     pub(super) fn remove(&mut self, id: u32) -> u32 {
         let next = self.next(id);
@@ -66,7 +66,7 @@ impl<T> Slab<T> {
         next
     }
 
-    /// The address of a slot, for prefetching.
+    /// Returns the address of a slot, for prefetching.
     #[inline]
     pub(super) fn address(&self, id: u32) -> *const u8 {
         self.slots.as_ptr().wrapping_add(id as usize).cast()

@@ -1,4 +1,4 @@
-//! Access rules of a service, and routes of a relay.
+//! Access rules for services and routes for relays.
 
 use std::cmp::Reverse;
 
@@ -7,33 +7,33 @@ use serde::{Deserialize, Serialize};
 use crate::addr::Addr;
 use crate::network::Network;
 
-/// How a service treats its clients.
+/// The access, routing and logging rules for a service's clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Clients {
-    /// Networks that may connect; all if empty.
+    /// Networks that may connect. An empty list allows all networks.
     pub allow: Vec<Network>,
     /// Networks that may not connect. This overrides `allow`.
     pub deny: Vec<Network>,
-    /// For a relay: the proxies that send a PROXY header.
+    /// The proxies that send a PROXY header. Applies only to relays.
     pub proxy_from: Vec<Network>,
-    /// For a relay: pools chosen by TLS server name. The first exact match wins, then the longest
-    /// `*.` match.
+    /// Routes that select a pool by TLS server name. The first exact match wins, then the longest `*.` match. Applies
+    /// only to relays.
     pub routes: Vec<Route>,
     /// Reset clients that match no route, instead of using the relay's default pool.
     pub routes_only: bool,
-    /// Report each connection's end: [`Shard::take_ended`](crate::shard::Shard::take_ended).
+    /// Report closed connections through [`Shard::take_ended`](crate::shard::Shard::take_ended).
     pub log: bool,
-    /// Do not report connections that the client ended without any payload.
+    /// Do not report connections that the client closed without any payload.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub log_skips_empty: bool,
 }
 
-/// Server names, and the pool that their clients go to.
+/// Maps TLS server names to a pool.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Route {
-    /// Names in lower case. `*.example.org` fits all names below `example.org`.
+    /// Lowercase server names. `*.example.org` matches all subdomains of `example.org`.
     pub server_names: Vec<String>,
     /// Index of the pool in [`Config::pools`](super::Config::pools).
     pub pool: u16,
@@ -44,20 +44,20 @@ impl Clients {
         *self == Clients::default()
     }
 
-    /// Whether a client with this address may connect.
+    /// Returns whether a client with this address is allowed to connect.
     #[must_use]
     pub fn may_come(&self, addr: Addr) -> bool {
         let has = |networks: &[Network]| networks.iter().any(|network| network.contains(addr));
         !has(&self.deny) && (self.allow.is_empty() || has(&self.allow))
     }
 
-    /// Whether this address is a proxy that sends a PROXY header.
+    /// Returns whether this address belongs to a proxy that sends a PROXY header.
     #[must_use]
     pub fn is_proxy(&self, addr: Addr) -> bool {
         self.proxy_from.iter().any(|network| network.contains(addr))
     }
 
-    /// The pool for a client that asks for this server.
+    /// Returns the pool for a client that requests this TLS server name.
     #[must_use]
     pub fn route(&self, server_name: &str) -> Option<u16> {
         let matching = self.routes.iter().flat_map(|route| {
@@ -76,7 +76,7 @@ impl Clients {
         best.map(|(_, pool)| pool)
     }
 
-    /// Whether a relay may have to read a client's first bytes before it chooses a server.
+    /// Returns whether a relay may need to read a client's first bytes before it selects a backend.
     pub(crate) fn reads_first_bytes(&self) -> bool {
         !(self.proxy_from.is_empty() && self.routes.is_empty())
     }

@@ -1,8 +1,8 @@
-//! Limits of services and sources, for one shard.
+//! Per-shard limits for services and sources.
 //!
-//! A cluster's limits are shared out among its shards (`src/config/limits.rs`). The flow hash
-//! spreads connections by chance, so each shard allows its share and four standard deviations. So
-//! no shard refuses what the cluster allows, but the sum may exceed a small limit.
+//! The cluster's limits are divided among its shards (`src/config/limits.rs`). The flow hash distributes connections
+//! randomly, so each shard allows its share plus four standard deviations. As a result, no shard rejects connections
+//! that the cluster limit allows, but the total may exceed a small limit.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,13 +14,13 @@ use crate::addr::Addr;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ServiceLimits {
-    /// Connections at once, TIME-WAIT not counted.
+    /// The maximum number of concurrent connections, excluding those in TIME-WAIT.
     pub max_connections: Option<u32>,
-    /// Buffer blocks that their queues may hold, `BLOCK_BYTES` each.
+    /// The maximum number of buffer blocks in the service's queues, `BLOCK_BYTES` each.
     pub max_blocks: Option<u32>,
-    /// New connections.
+    /// The rate limit for new connections.
     pub rate: Option<Rate>,
-    /// The answer to a client that exceeds a limit.
+    /// The action to take when a client exceeds a limit.
     pub at_limit: AtLimit,
 }
 
@@ -28,13 +28,13 @@ pub struct ServiceLimits {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SourceLimits {
-    /// Length of the prefix that makes an IPv4 source, 1 to 32.
+    /// The prefix length that identifies an IPv4 source, 1 to 32.
     pub ipv4_prefix: u8,
-    /// Length of the prefix that makes an IPv6 source, 1 to 128.
+    /// The prefix length that identifies an IPv6 source, 1 to 128.
     pub ipv6_prefix: u8,
-    /// Connections at once, TIME-WAIT not counted.
+    /// The maximum number of concurrent connections, excluding those in TIME-WAIT.
     pub max_connections: Option<u32>,
-    /// New connections.
+    /// The rate limit for new connections.
     pub rate: Option<Rate>,
 }
 
@@ -48,25 +48,25 @@ impl Default for SourceLimits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rate {
-    /// In the long run, 1 to 1,000,000 in a second.
+    /// The sustained rate, 1 to 1,000,000 per second.
     pub per_second: u32,
-    /// At once, 1 or more.
+    /// The burst size, at least 1.
     pub burst: u32,
 }
 
-/// What becomes of a SYN beyond a limit.
+/// The action to take for a SYN that exceeds a limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AtLimit {
-    /// Drop it. The client retransmits with backoff.
+    /// Drop the SYN. The client retransmits with backoff.
     #[default]
     Drop,
-    /// It is answered with a RST: the client knows at once.
+    /// Reply with a RST, so that the client fails immediately.
     Reset,
 }
 
 impl SourceLimits {
-    /// The source that a client belongs to: its address, cut to the prefix.
+    /// Returns the source of a client, which is its address masked to the prefix length.
     #[inline]
     pub(crate) fn source_of(&self, client: Addr) -> Addr {
         let bits = match client.as_ipv4() {
@@ -125,6 +125,6 @@ mod tests {
         let rate = Rate { per_second: 0, burst: 1 };
         let limits = ServiceLimits { rate: Some(rate), ..ServiceLimits::default() };
         let message = limits.validate("limits").unwrap_err().to_string();
-        assert!(message.contains("limits.rate.per_second is 0"), "{message}");
+        assert!(message.contains("invalid value 0 for limits.rate.per_second"), "{message}");
     }
 }

@@ -1,4 +1,4 @@
-//! Where services listen: on one port or several, at all addresses or at some.
+//! The ports and addresses that services listen on.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,7 +6,7 @@ use std::str::FromStr;
 use super::{Config, ServiceConfig};
 use crate::addr::{Addr, Endpoint, serde_as_text};
 
-/// TCP ports in a row, or a single one, written as `50000-50100` or `80`.
+/// A range of TCP ports or a single port, written as `50000-50100` or `80`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PortRange {
     first: u16,
@@ -14,25 +14,22 @@ pub struct PortRange {
 }
 
 impl PortRange {
-    /// The ports from `first` (1 or more) to `last`, which is not below it.
+    /// Creates the range `first..=last`. Returns `None` unless `1 <= first <= last`.
     #[must_use]
     pub fn new(first: u16, last: u16) -> Option<PortRange> {
         (1..=last).contains(&first).then_some(PortRange { first, last })
     }
 
-    /// The lowest port.
     #[must_use]
     pub fn first(self) -> u16 {
         self.first
     }
 
-    /// The highest port.
     #[must_use]
     pub fn last(self) -> u16 {
         self.last
     }
 
-    /// Whether `port` is one of them.
     #[inline]
     #[must_use]
     pub fn contains(self, port: u16) -> bool {
@@ -62,30 +59,30 @@ impl fmt::Display for PortRange {
     }
 }
 
-serde_as_text!(PortRange, "is no range of ports: write it like 50000-50100 or 80");
+serde_as_text!(PortRange, "expected a port or port range such as 80 or 50000-50100");
 
 impl ServiceConfig {
-    /// The ports on which it listens.
+    /// Returns the ports that the service listens on.
     pub fn port_ranges(&self) -> impl Iterator<Item = PortRange> {
         let single = PortRange::new(self.port, self.port).filter(|_| self.ports.is_empty());
         self.ports.iter().copied().chain(single)
     }
 
-    /// Whether it listens on `port`, at one address at least.
+    /// Returns whether the service listens on `port` on at least one address.
     #[inline]
     #[must_use]
     pub fn has_port(&self, port: u16) -> bool {
         port != 0 && (self.port == port || self.ports.iter().any(|range| range.contains(port)))
     }
 
-    /// Whether it listens at `vip`, on one port at least.
+    /// Returns whether the service listens on `vip` on at least one port.
     #[inline]
     #[must_use]
     pub fn has_vip(&self, vip: Addr) -> bool {
         self.vips.is_empty() || self.vips.contains(&vip)
     }
 
-    /// The first port on which both would listen at the same address.
+    /// Returns the first port on which both services would listen on the same address.
     #[must_use]
     pub fn clash(&self, other: &ServiceConfig) -> Option<u16> {
         let shares_vip = self.vips.is_empty() || self.vips.iter().any(|&vip| other.has_vip(vip));
@@ -101,20 +98,20 @@ impl ServiceConfig {
 }
 
 impl Config {
-    /// Index of the service that listens at `local`.
+    /// Returns the index of the service that listens on `local`.
     #[must_use]
     pub fn service_at(&self, local: Endpoint) -> Option<u16> {
         self.find_service(|service| service.has_port(local.port) && service.has_vip(local.addr))
     }
 
-    /// Index of the first service that listens on `port`, at whichever address.
+    /// Returns the index of the first service that listens on `port` on any address.
     #[must_use]
     pub fn service_on(&self, port: u16) -> Option<u16> {
         self.find_service(|service| service.has_port(port))
     }
 
-    /// Whether a segment to `port` may concern a shard: a service listens there, or a relay may
-    /// have opened a connection from it.
+    /// Returns whether a segment to `port` may belong to a shard, either because a service listens on that port or
+    /// because a relay may have opened a connection from it.
     #[must_use]
     pub fn may_be_ours(&self, port: u16) -> bool {
         !self.pools.is_empty() || self.service_on(port).is_some()

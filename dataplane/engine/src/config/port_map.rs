@@ -14,15 +14,15 @@ pub struct PortMap(BTreeMap<Scope, Ranges>);
 enum Scope {
     /// Services that listen on all addresses.
     Wildcard,
-    /// Services that name this address.
+    /// Services that listen on this specific address.
     Address(Addr),
     /// All services.
     Any,
 }
 
 impl PortMap {
-    /// Adds the ports of the service with this index. If it [clashes](ServiceConfig::clash) with
-    /// earlier services, returns the index of one of them and a port that both use.
+    /// Adds the ports of the service at `index`. If the service [conflicts](ServiceConfig::clash) with an earlier
+    /// service, returns the index of that service and a port that both use.
     pub fn insert(&mut self, index: usize, service: &ServiceConfig) -> Option<(usize, u16)> {
         let named: BTreeSet<Scope> = service.vips.iter().copied().map(Scope::Address).collect();
         let (read, written): (&[Scope], &[Scope]) = match named.is_empty() {
@@ -40,12 +40,12 @@ impl PortMap {
     }
 }
 
-/// Disjoint port ranges. Maps the last port of each to its first port and its service.
+/// Disjoint port ranges. Maps each range's last port to its first port and its service.
 #[derive(Debug, Default)]
 struct Ranges(BTreeMap<u16, (u16, usize)>);
 
 impl Ranges {
-    /// The last port, first port and service of the lowest range that overlaps `range`.
+    /// Returns the last port, first port and service of the lowest range that overlaps `range`.
     fn lowest(&self, range: PortRange) -> Option<(u16, u16, usize)> {
         let (&last, &(first, service)) = self.0.range(range.first()..).next()?;
         (first <= range.last()).then_some((last, first, service))
@@ -55,7 +55,7 @@ impl Ranges {
         self.lowest(range).map(|(_, first, service)| (service, first.max(range.first())))
     }
 
-    /// Assigns `range` to `service`. Older ranges keep their ports outside of it.
+    /// Assigns `range` to `service`. Existing ranges keep any ports outside `range`.
     fn assign(&mut self, range: PortRange, service: usize) {
         while let Some((last, first, owner)) = self.lowest(range) {
             self.0.remove(&last);

@@ -1,4 +1,4 @@
-//! One service: where it listens, what it does, and what its connections may take.
+//! The configuration of a service: its listening addresses, behavior and limits.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,74 +6,74 @@ use super::bounds::{self, Bounds, between};
 use super::{Clients, ConfigError, PortRange, ServiceLimits, check_range};
 use crate::addr::Addr;
 
-/// One service.
+/// The configuration of one service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ServiceConfig {
-    /// Name in listings and messages.
+    /// The name shown in listings and messages.
     pub name: String,
-    /// TCP port, 1 or more. [`ServiceKind::External`] may have 0: it does not listen.
+    /// The TCP port, at least 1. A [`ServiceKind::External`] service may use 0, in which case it does not listen.
     pub port: u16,
-    /// All its ports, `port` first, if it has several. For older nodes, this and `vips` are
-    /// serialized only if set.
+    /// All ports of a multi-port service, starting with `port`. For compatibility with older nodes, this field and
+    /// `vips` are serialized only if set.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<PortRange>,
-    /// Those of [`Config::vips`](super::Config::vips) at which it listens; all when empty.
+    /// The subset of [`Config::vips`](super::Config::vips) that the service listens on. Empty means all VIPs.
     #[serde(default, rename = "vip", skip_serializing_if = "Vec::is_empty")]
     pub vips: Vec<Addr>,
-    /// What it does with the byte stream.
+    /// How the service handles the byte stream.
     pub kind: ServiceKind,
-    /// When its packets may leave.
+    /// The commit rule, which determines when the service's packets may be sent.
     #[serde(default)]
     pub commit: CommitRule,
-    /// Nagle's algorithm (RFC 9293 3.7.4): small writes wait for the ACK of the last one.
+    /// Enables Nagle's algorithm (RFC 9293 3.7.4), which delays small writes until the previous one is acknowledged.
     #[serde(default)]
     pub nagle: bool,
-    /// Differentiated Services codepoint of its segments, 0 to 63 (RFC 9293 3.9.1.9).
+    /// The Differentiated Services codepoint of outgoing segments, 0 to 63 (RFC 9293 3.9.1.9).
     #[serde(default)]
     pub dscp: u8,
-    /// Congestion control of its connections.
+    /// The congestion control algorithm.
     #[serde(default)]
     pub congestion: CongestionControl,
-    /// Probing of idle peers (RFC 9293 3.8.4); off when absent.
+    /// Keepalive probing of idle peers (RFC 9293 3.8.4). Disabled if absent.
     #[serde(default)]
     pub keepalive: Option<Keepalive>,
-    /// Bytes copied into a connection's send queue at most. Content by reference does not count.
+    /// The maximum number of bytes copied into a connection's send queue. Content queued by reference is not counted.
     #[serde(default = "default_send_buffer_bytes")]
     pub send_buffer_bytes: u32,
-    /// Largest receive buffer of a connection; the window grows up to it with need.
+    /// The maximum receive buffer size of a connection. The window grows up to this size on demand.
     #[serde(default = "default_recv_buffer_bytes")]
     pub recv_buffer_bytes: u32,
-    /// Receive buffer at the start, which is what the first window offers.
+    /// The initial receive buffer size, which is also the first advertised window.
     #[serde(default = "default_initial_recv_buffer_bytes")]
     pub initial_recv_buffer_bytes: u32,
-    /// Half-open connections (SYN-RECEIVED) at most; one more pushes out the oldest
+    /// The maximum number of half-open (SYN-RECEIVED) connections. At the limit, a new connection evicts the oldest one
     /// (RFC 4987 3.3).
     #[serde(default = "default_backlog")]
     pub backlog: u32,
-    /// Use SYN cookies from this many half-open connections; never if it is `backlog` or more.
+    /// The number of half-open connections at which SYN cookies start. A value of `backlog` or more disables cookies.
     #[serde(default = "default_cookies_above")]
     pub cookies_above: u32,
-    /// What its connections may take.
+    /// The resource limits for the service's connections.
     #[serde(default)]
     pub limits: ServiceLimits,
     /// Abort a connection that makes no progress for this long.
     #[serde(default)]
     pub idle_timeout_us: Option<u64>,
-    /// Abort a connection whose retransmissions stay unanswered for this long (RFC 9293 3.9.1, USER
-    /// TIMEOUT; RFC 5482). If absent, only `max_data_retries` applies.
+    /// Abort a connection whose retransmissions remain unacknowledged for this long (RFC 9293 3.9.1, USER TIMEOUT; RFC
+    /// 5482). If absent, only `max_data_retries` applies.
     #[serde(default)]
     pub user_timeout_us: Option<u64>,
-    /// The largest MSS to advertise and use (RFC 9293 3.7.1). The MTU gives the default.
+    /// The largest MSS to advertise and use (RFC 9293 3.7.1). The default is derived from the MTU.
     #[serde(default)]
     pub max_segment_bytes: Option<u16>,
-    /// Access rules and routes. Serialized only if set, for older nodes.
+    /// Access rules and routes. Serialized only if set, for compatibility with older nodes.
     #[serde(default, skip_serializing_if = "Clients::is_default")]
     pub clients: Clients,
 }
 
 impl ServiceConfig {
-    /// A service with default settings.
+    /// Creates a service with default settings.
     #[must_use]
     pub fn new(name: &str, port: u16, kind: ServiceKind) -> ServiceConfig {
         ServiceConfig {
@@ -100,7 +100,7 @@ impl ServiceConfig {
         }
     }
 
-    /// Whether SYNs may ever be answered with cookies.
+    /// Returns whether SYN cookies are enabled for this service.
     #[inline]
     #[must_use]
     pub fn uses_cookies(&self) -> bool {
@@ -128,57 +128,57 @@ fn default_cookies_above() -> u32 {
     1024
 }
 
-/// When a service's packets may leave while there is a backup.
+/// Determines when a service's packets may be sent while there is a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CommitRule {
-    /// Send when the minimum is updated: every packet waits until all backups in sync hold what it
-    /// follows from.
+    /// The *all* rule (`swmu`, "send when the minimum is updated"). Each packet is held until all in-sync backups have
+    /// the log records that it depends on.
     #[default]
     #[serde(rename = "swmu")]
     All,
-    /// Send when the fastest has responded, which is the primary itself: payload leaves at once,
-    /// acknowledgment and window follow the minimum. What the service sends must follow from the
-    /// bytes that it is sent, and from nothing else: not from time, nor from other connections.
+    /// The *early* rule (`swfr`, "send when the fastest has responded", which is the primary itself). Payload is sent
+    /// immediately, while the acknowledgment number and window follow the slowest backup. The service's output must
+    /// depend only on the bytes that it receives, not on time or on other connections.
     #[serde(rename = "swfr")]
     Early,
-    /// Send when a majority of the nodes in sync, the primary among them, holds what a packet
-    /// follows from.
+    /// The *majority* rule (`quorum`). Each packet is held until a majority of the in-sync nodes, including the
+    /// primary, have the log records that it depends on.
     #[serde(rename = "quorum")]
     Majority,
 }
 
-/// What a service does with a connection's byte stream.
+/// How a service handles a connection's byte stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ServiceKind {
-    /// Sends back what it receives (RFC 862).
+    /// Echoes all received data (RFC 862).
     Echo,
-    /// Throws away what it receives (RFC 863).
+    /// Discards all received data (RFC 863).
     Discard,
     /// Sends the documented byte pattern.
     Stream {
-        /// How much of it.
+        /// The amount of data to send.
         length: StreamLength,
-        /// Pace in bit/s of payload; as fast as the peer takes it when absent.
+        /// The payload send rate in bit/s. If absent, data is sent as fast as the peer accepts it.
         rate_bps: Option<u64>,
-        /// Pattern offset at which byte 0 of the stream lies.
+        /// The pattern offset of the first byte of the stream.
         seed: u64,
     },
     /// Serves the files of the shard's content (RFC 9110, RFC 9112).
     Http {
-        /// Name of the content root, as the node's configuration calls it.
+        /// The name of the content root in the node's configuration.
         root: String,
-        /// Whether a folder's URL answers: with its `index.html`, or else with a list of its files.
+        /// Whether to serve directory URLs, using the directory's `index.html` or else a file listing.
         directory_index: bool,
     },
-    /// Passes the bytes on to a server of a pool, and its answers back.
+    /// Relays data in both directions between the client and a backend from a pool.
     Relay {
         /// Index of the pool in [`Config::pools`].
         pool: u16,
     },
-    /// Leaves the bytes to the program around the shard (`Shard::next_ready`). Not for a replicated
-    /// shard, and no part of a configuration file.
+    /// Leaves the byte stream to the program that embeds the shard (`Shard::next_ready`). Not available in replicated
+    /// shards or in configuration files.
     #[serde(skip)]
     External,
 }
@@ -187,9 +187,9 @@ pub enum ServiceKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StreamLength {
-    /// Until the peer goes.
+    /// Send until the peer disconnects.
     Endless,
-    /// As many bytes as the client asks for with a decimal line.
+    /// Send the number of bytes that the client requests with a line containing a decimal number.
     Requested,
 }
 
@@ -197,22 +197,22 @@ pub enum StreamLength {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CongestionControl {
-    /// RFC 9438.
+    /// CUBIC (RFC 9438).
     #[default]
     Cubic,
-    /// RFC 5681 with RFC 6582's recovery.
+    /// NewReno (RFC 5681, with fast recovery from RFC 6582).
     NewReno,
 }
 
-/// Probing of a silent peer (RFC 9293 3.8.4). Times in microseconds.
+/// Keepalive settings (RFC 9293 3.8.4). Times are in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Keepalive {
-    /// Silence before the first probe.
+    /// The idle time before the first probe.
     pub idle_us: u64,
     /// Time between probes.
     pub interval_us: u64,
-    /// Probes without an answer before the connection is aborted.
+    /// The number of unacknowledged probes after which the connection is aborted.
     pub probes: u8,
 }
 
@@ -222,7 +222,7 @@ impl ServiceConfig {
         let min = u16::from(self.kind != ServiceKind::External);
         check_range(&field("port"), self.port, Bounds { min, ..between!(1, 65_535) })?;
         let first = self.ports.first().map_or(self.port, |range| range.first());
-        let expected = "the first one of its ports";
+        let expected = "the first port listed in ports";
         check_range(&field("port"), self.port, Bounds { min: first, max: first, expected })?;
         check_range(&field("dscp"), self.dscp, bounds::DSCP)?;
         check_range(&field("send_buffer_bytes"), self.send_buffer_bytes, bounds::BUFFER_BYTES)?;
@@ -245,7 +245,7 @@ impl ServiceConfig {
                 keepalive.interval_us,
                 between!(1000, 2 ^ 40),
             )?;
-            // RFC 9293 3.8.4: no single unanswered probe means a dead peer.
+            // RFC 9293 3.8.4: a single unacknowledged probe must not be interpreted as a dead peer.
             check_range(&field("keepalive.probes"), keepalive.probes, between!(2, 255))?;
         }
         check_range(&field("idle_timeout_us"), self.idle_timeout_us, between!(1000, 2 ^ 44))?;

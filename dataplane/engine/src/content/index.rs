@@ -1,11 +1,10 @@
-//! Finds a file by its root and path in one step, however many there are. The hash has no seed, so
-//! all nodes have the same table; the names in it are the operator's, not a client's.
+//! Constant-time lookup of files by root and path. The hash is unseeded so that all nodes build the same table. This is
+//! safe because the operator chooses the keys, not a client.
 
-/// A slot without a file.
+/// Marks an empty slot.
 const EMPTY: u32 = u32::MAX;
 
-/// A hash table of files' numbers, at most half full. A file is in the slot that its key's hash
-/// names, or in the next free one.
+/// A hash table of file numbers that uses linear probing and is at most half full.
 #[derive(Debug)]
 pub struct Index {
     slots: Box<[u32]>,
@@ -14,7 +13,7 @@ pub struct Index {
 }
 
 impl Index {
-    /// Numbers the keys in order, including hidden ones. There must be fewer than 2^32.
+    /// Builds an index that numbers the keys in order, including hidden ones. There must be fewer than 2^32 keys.
     pub fn new<'a>(keys: impl ExactSizeIterator<Item = Option<(&'a str, &'a str)>>) -> Index {
         let size = (2 * keys.len()).next_power_of_two().max(2);
         let mut slots = vec![EMPTY; size].into_boxed_slice();
@@ -30,12 +29,12 @@ impl Index {
         Index { slots, shift }
     }
 
-    /// The file with this key. `is_match` confirms a candidate.
+    /// Returns the number of the file with this key. `is_match` checks whether a candidate is that file.
     #[inline]
     pub fn find(&self, root: &str, path: &[u8], is_match: impl Fn(u32) -> bool) -> Option<u32> {
         let mut at = (hash(root, path) >> self.shift) as usize;
         loop {
-            // A power of two, so this takes no division.
+            // The table size is a power of two, so a mask replaces the division.
             let file = self.slots[at & (self.slots.len() - 1)];
             if file == EMPTY {
                 return None;
@@ -50,7 +49,7 @@ impl Index {
 
 #[inline]
 fn hash(root: &str, path: &[u8]) -> u64 {
-    // A multiplication carries each bit upwards, and the upper bits choose the slot.
+    // Multiplication propagates each bit upward, and the high bits select the slot.
     let mix =
         |hash: u64, word: u64| (hash.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     [root.as_bytes(), path].into_iter().fold(0, |hash, text| {

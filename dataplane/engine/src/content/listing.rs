@@ -1,5 +1,5 @@
-//! Lists of a folder's files, made once when the content is built: they are content like any other,
-//! with a hash and a date, equal on both nodes.
+//! Directory listings, generated once when the content is built. They are ordinary files with a hash and a modification
+//! time, and are identical on all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -8,13 +8,13 @@ use super::SourceFile;
 
 #[derive(Default)]
 struct Directory<'a> {
-    /// Names of files, and of folders with a `/` at the end.
+    /// The names of files and subdirectories. Subdirectory names end with `/`.
     names: BTreeSet<&'a str>,
-    /// Date of the newest file below.
+    /// The modification time of the newest file under this directory.
     modified_unix_s: u64,
 }
 
-/// A page for each folder that `files` lie in, at the folder's URL path (`/`, `/a/`, …).
+/// Returns a listing page for each directory that contains any of `files`, at its URL path (`/`, `/a/`, …).
 #[must_use]
 pub fn listings<'a>(
     root: &str,
@@ -48,12 +48,12 @@ fn page(path: &str, directory: &Directory<'_>) -> String {
     page
 }
 
-/// Text within HTML.
+/// Escapes text for use in HTML.
 fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-/// A path within a URL (RFC 3986 2.1): everything but unreserved characters and `/` is encoded.
+/// Percent-encodes everything in a path except unreserved characters and `/` (RFC 3986 2.1).
 fn encode(name: &str) -> String {
     name.bytes().fold(String::new(), |mut url, byte| {
         if byte.is_ascii_alphanumeric() || b"-._~/".contains(&byte) {

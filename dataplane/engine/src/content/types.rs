@@ -1,8 +1,8 @@
-//! Media types: by the table of `mime_guess`, and for text by what the file holds.
+//! Media type detection. The type comes from the `mime_guess` table, and the charset from the file's contents.
 
 use std::fmt;
 
-/// Overrides and additions to that table, sorted by lower-case extension.
+/// Overrides and additions to the `mime_guess` table, sorted by lowercase extension.
 const TYPES: &[(&str, &str)] = &[
     ("ico", "image/vnd.microsoft.icon"),
     ("m3u8", "application/vnd.apple.mpegurl"),
@@ -28,15 +28,15 @@ const UNKNOWN: &str = "application/octet-stream";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MediaType {
     name: &'static str,
-    /// The file is UTF-8 text. Other text must declare its charset itself.
+    /// Whether the file is UTF-8 text. Text in other encodings must declare its own charset.
     utf8: bool,
 }
 
 impl MediaType {
-    /// Of the file with this URL path and these bytes.
+    /// Returns the media type of the file with this URL path and contents.
     pub fn of(path: &str, bytes: &[u8]) -> MediaType {
         let name = name_of(path);
-        // Of the charsets that switch with escape sequences, each byte is ASCII.
+        // Charsets that use escape sequences consist only of ASCII bytes, so they would pass as valid UTF-8.
         let utf8 =
             name.starts_with("text/") && !bytes.contains(&0x1b) && str::from_utf8(bytes).is_ok();
         MediaType { name, utf8 }
@@ -51,7 +51,7 @@ impl fmt::Display for MediaType {
 }
 
 fn name_of(path: &str) -> &'static str {
-    // Folder URLs lead to lists of files.
+    // Directory URLs serve HTML listings.
     if path.ends_with('/') {
         return "text/html";
     }

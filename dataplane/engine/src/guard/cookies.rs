@@ -1,20 +1,20 @@
-//! When to use SYN cookies. They start when too many handshakes are pending. They stop when the
-//! number that would be pending without them has fallen to half of that limit.
+//! SYN cookie activation. Cookies start when too many handshakes are pending, and stop when the number that would be
+//! pending without cookies has fallen to half of that threshold.
 
 use crate::tcp::cookie;
 use crate::time::Instant;
 
-/// The interval over which answers are counted.
+/// The interval over which sent and returned cookies are counted.
 const WINDOW_US: u64 = 1_000_000;
 
 #[derive(Debug)]
 pub(super) struct CookieMode {
-    /// Cookies start at this many half-open connections.
+    /// The number of half-open connections at which cookies start.
     threshold: u32,
     active: bool,
-    /// Until then an answer to a cookie may arrive.
+    /// The time until which a valid cookie may still be returned.
     outstanding_until: Option<Instant>,
-    /// The start of the current interval, and its counts.
+    /// The start of the current interval, to which the following counts apply.
     since: Instant,
     sent: u32,
     returned: u32,
@@ -33,14 +33,14 @@ impl CookieMode {
         }
     }
 
-    /// Whether the next SYN is to be answered with a cookie while `half_open` handshakes wait.
+    /// Returns whether the next SYN should get a cookie, given `half_open` pending handshakes.
     pub fn should_send(&mut self, now: Instant, half_open: u32) -> bool {
         if !self.active && half_open >= self.threshold {
             self.active = true;
             (self.since, self.sent, self.returned) = (now, 0, 0);
         }
         if self.active && now.since_us(self.since) >= WINDOW_US {
-            // Without cookies these would be half-open now.
+            // Without cookies, these handshakes would now be half-open connections.
             let pending = self.sent.saturating_sub(self.returned);
             self.active = half_open.saturating_add(pending) >= self.threshold.div_ceil(2);
             (self.since, self.sent, self.returned) = (now, 0, 0);
@@ -48,28 +48,26 @@ impl CookieMode {
         self.active
     }
 
-    /// Whether SYNs are being answered with cookies.
+    /// Returns whether SYN cookies are currently being sent.
     pub fn is_active(&self) -> bool {
         self.active
     }
 
-    /// A cookie was made.
     pub fn record_sent(&mut self, now: Instant) {
         self.sent = self.sent.saturating_add(1);
         self.assume_outstanding(now);
     }
 
-    /// A cookie was answered.
     pub fn record_returned(&mut self) {
         self.returned = self.returned.saturating_add(1);
     }
 
-    /// Assumes that cookies have been sent up to now.
+    /// Assumes that cookies were sent until `now` and may still be returned.
     pub fn assume_outstanding(&mut self, now: Instant) {
         self.outstanding_until = Some(now.plus_us(cookie::LIFETIME_US));
     }
 
-    /// Whether a cookie may come back.
+    /// Returns whether a valid cookie may still be returned.
     pub fn has_outstanding(&self, now: Instant) -> bool {
         self.outstanding_until.is_some_and(|until| now <= until)
     }
@@ -85,12 +83,12 @@ mod tests {
         let mut mode = CookieMode::new(10);
         assert!(!mode.should_send(at(0), 9));
         assert!(mode.should_send(at(1), 10));
-        // The flood goes on while the old half-open connections come to their end.
+        // The flood continues while the old half-open connections expire.
         for ms in 2..3000 {
             assert!(mode.should_send(at(ms), 0));
             mode.record_sent(at(ms));
         }
-        // It ends; what comes now is answered.
+        // The flood ends, and every cookie is returned from now on.
         let mut ended = 0;
         for ms in 3000..6000 {
             if mode.should_send(at(ms), 0) {

@@ -5,11 +5,11 @@ use crate::config::Rate;
 use crate::time::Instant;
 
 const NS_PER_S: u64 = 1_000_000_000;
-/// Sources that are remembered at once: `SETS * WAYS`.
+/// The table tracks up to `SETS * WAYS` sources at a time.
 const SETS: usize = 1024;
 const WAYS: usize = 4;
 
-/// A bucket, stored as the time at which it is full again.
+/// A token bucket, stored as the time at which it will be full again.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bucket {
     rate: Rate,
@@ -17,24 +17,24 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    /// A full one.
+    /// Creates a full bucket.
     pub fn new(rate: Rate) -> Bucket {
         Bucket { rate, full_at_ns: 0 }
     }
 
-    /// Whether there is no token in it.
     pub fn is_empty(&self, now: Instant) -> bool {
         let missing_ns = self.full_at_ns.saturating_sub(nanos(now));
         missing_ns > u64::from(self.rate.burst - 1) * interval_ns(self.rate)
     }
 
-    /// Takes a token.
+    /// Consumes one token.
     pub fn take(&mut self, now: Instant) {
         self.full_at_ns = self.full_at_ns.max(nanos(now)) + interval_ns(self.rate);
     }
 }
 
-/// Buckets of recent sources. An evicted source restarts full, so the fullest is evicted first.
+/// Token buckets for recently seen sources. An evicted source restarts with a full bucket, so the fullest bucket is
+/// evicted first.
 #[derive(Debug)]
 pub(super) struct SourceRates {
     rate: Rate,
@@ -48,13 +48,13 @@ struct Entry {
 }
 
 impl SourceRates {
-    /// Full buckets for all.
+    /// Creates a table in which every source has a full bucket.
     pub fn new(rate: Rate) -> SourceRates {
         let free = Entry { source: Addr::UNSPECIFIED_IPV4, full_at_ns: 0 };
         SourceRates { rate, sets: vec![[free; WAYS]; SETS].into_boxed_slice() }
     }
 
-    /// Whether the source has no token.
+    /// Returns whether the source's bucket is empty.
     pub fn is_empty(&self, source: Addr, now: Instant) -> bool {
         let known = self.sets[set_of(source)].iter().find(|entry| entry.source == source);
         known.is_some_and(|entry| {
@@ -62,7 +62,7 @@ impl SourceRates {
         })
     }
 
-    /// Takes one of the source's tokens.
+    /// Consumes one token from the source's bucket.
     pub fn take(&mut self, source: Addr, now: Instant) {
         let set = &mut self.sets[set_of(source)];
         let known = set.iter().position(|entry| entry.source == source);
@@ -82,7 +82,7 @@ fn interval_ns(rate: Rate) -> u64 {
     NS_PER_S / u64::from(rate.per_second)
 }
 
-/// An attacker who crowds a set can refill buckets, but cannot drain another source's.
+/// Returns the set for a source. An attacker who floods a set can refill other buckets, but cannot drain them.
 fn set_of(source: Addr) -> usize {
     let octets = u128::from_be_bytes(source.octets());
     let folded = (octets >> 64) as u64 ^ octets as u64;
@@ -120,7 +120,7 @@ mod tests {
         let now = Instant::from_micros(5_000_000);
         (0..3).for_each(|_| sources.take(address(1), now));
         assert!(sources.is_empty(address(1), now) && !sources.is_empty(address(2), now));
-        // As many as there is room for, each once: whoever took more is remembered.
+        // Fill the table with sources that use one token each. The source that used more must not be evicted.
         (0..4 * SETS as u32).for_each(|i| sources.take(address(1 << 24 | i << 8), now));
         assert!(sources.is_empty(address(1), now));
         assert!(!sources.is_empty(address(1), Instant::from_micros(6_000_000)));

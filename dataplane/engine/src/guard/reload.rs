@@ -1,4 +1,4 @@
-//! The guard's part of a reload.
+//! Configuration reload for the guard.
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use crate::renumbering::match_services;
 use crate::time::Instant;
 
 impl Guard {
-    /// Switches to new services and limits. Counters follow the service's name, and outstanding
-    /// cookies stay valid.
+    /// Switches to new services and limits. Counters are carried over by service name, and outstanding cookies remain
+    /// valid.
     pub fn reload(&mut self, config: &Arc<Config>, now: Instant) {
         let mut new = Guard::new(config, self.admitted.capacity());
         for (guard, index) in new.services.iter_mut().zip(match_services(config, &self.config)) {

@@ -1,4 +1,4 @@
-//! A guard and its shard, as a worker uses them.
+//! Tests that drive a guard and its shard the way a worker does.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -22,7 +22,7 @@ struct Harness {
     shard: Shard,
     guard: Guard,
     now_us: u64,
-    /// Segments that were logged.
+    /// The number of segments logged.
     logged: u64,
 }
 
@@ -39,12 +39,12 @@ impl Egress for Packets {
     }
 }
 
-/// What came back.
+/// The response to a segment.
 #[derive(Debug, PartialEq)]
 enum Response {
     Nothing,
     Reset,
-    /// From the guard, and from the shard.
+    /// A SYN-ACK from the guard. `Packets` holds the output of the shard instead.
     Cookie(Vec<u8>),
     Packets(Vec<Vec<u8>>),
 }
@@ -102,9 +102,9 @@ fn syn(client: u32, options: Options) -> Vec<u8> {
     packet(&SegmentHeader { flow: flow(client), seq, ack, flags, window: 8000, options }, &[])
 }
 
-/// The client's next segment after a SYN-ACK.
+/// Builds the client's ACK for a SYN-ACK.
 fn ack_for(syn_ack: &[u8], data: &[u8]) -> Vec<u8> {
-    let parsed = Segment::parse(syn_ack, Checksums::Trusted).expect("it is well-formed");
+    let parsed = Segment::parse(syn_ack, Checksums::Trusted).expect("SYN-ACK is well-formed");
     assert!(parsed.flags.syn() && parsed.flags.ack());
     let echo = |t: Timestamps| Timestamps { value: 78, echo: t.value };
     let options = Options { timestamps: parsed.options.timestamps.map(echo), ..Options::default() };
@@ -164,7 +164,7 @@ impl Harness {
         self.shard.count_in(State::Established)
     }
 
-    /// Lets time pass, with a step whenever the shard wants one.
+    /// Advances time, running a step at each of the shard's deadlines.
     fn wait(&mut self, us: u64) {
         let end = self.now_us + us;
         while let Some(at) = self.shard.next_deadline().filter(|at| at.as_micros() <= end) {
@@ -196,7 +196,7 @@ fn syn_below_threshold_reaches_the_shard() {
     assert_eq!(harness.counters().cookie_periods, 1);
 }
 
-/// RFC 4987 3.6, with what Linux and FreeBSD keep in the timestamp.
+/// RFC 4987 3.6, with the options encoded in the timestamp as in Linux and FreeBSD.
 #[test]
 fn cookie_preserves_tcp_options() {
     let mut harness = Harness::new(always_cookies());
@@ -208,17 +208,21 @@ fn cookie_preserves_tcp_options() {
     assert_eq!(segment.options.timestamps.map(|t| t.echo), Some(77));
     harness.now_us += 30_000;
     let Response::Packets(replies) = harness.receive(&ack_for(&cookie, b"hello")) else {
-        panic!("the cookie is good");
+        panic!("valid cookie was not accepted");
     };
     let reply = Segment::parse(&replies[0], Checksums::Trusted).unwrap();
     assert_eq!(reply.payload, b"hello");
-    // RFC 7323: no timestamp is below the cookie's.
+    // RFC 7323: later timestamps must not be lower than the cookie's timestamp.
     let (first, next) = (segment.options.timestamps, reply.options.timestamps);
     assert!(first.unwrap().value <= next.unwrap().value);
     let info = harness.shard.connections(0).next().unwrap();
     assert_eq!((info.state, info.mss), (State::Established, 1360 - 12));
     assert_eq!(info.send_window, 8000 << 9);
-    assert_eq!((info.srtt_us, info.retransmissions), (0, 0), "a cookie's clock is not exact");
+    assert_eq!(
+        (info.srtt_us, info.retransmissions),
+        (0, 0),
+        "a cookie's timestamp must not be used as an RTT sample"
+    );
 }
 
 #[test]
@@ -227,11 +231,11 @@ fn cookie_works_over_ipv6() {
     let flow =
         Flow { local: Endpoint::new(address(9), 4000), remote: Endpoint::new(address(1), PORT) };
     let (seq, ack, flags) = (SeqNumber(1), SeqNumber(0), Flags::SYN);
-    // Such a client names no size, and so gets what RFC 9293 3.7.1 says of IPv6.
+    // The client sends no MSS option, so it gets the IPv6 default from RFC 9293 3.7.1.
     let options = Options { mss: None, ..options() };
     let syn = packet(&SegmentHeader { flow, seq, ack, flags, window: 8000, options }, &[]);
     let mut harness = Harness::new(always_cookies());
-    let Response::Cookie(cookie) = harness.receive(&syn) else { panic!("cookies are always made") };
+    let Response::Cookie(cookie) = harness.receive(&syn) else { panic!("expected a cookie") };
     let segment = Segment::parse(&cookie, Checksums::Verify).unwrap();
     assert_eq!(segment.options.mss, Some(1440));
     assert!(matches!(harness.receive(&ack_for(&cookie, b"")), Response::Packets(_)));
@@ -275,7 +279,7 @@ fn cookie_is_bound_to_its_client_and_expires() {
         refresh_checksum(&mut corrupted);
         assert_eq!(harness.receive(&corrupted), Response::Nothing, "{field}");
     }
-    // The echo with the options.
+    // Corrupt the timestamp echo, which encodes the options.
     let mut corrupted = valid.clone();
     let last = corrupted.len() - 1;
     corrupted[last] ^= 1;
@@ -298,7 +302,7 @@ fn refresh_checksum(packet: &mut [u8]) {
     checksum::finish_tcp(packet, ipv4::HEADER_LEN, &[]);
 }
 
-/// Whoever guesses must guess during an attack.
+/// This limits cookie guessing to periods when the service is under attack.
 #[test]
 fn cookie_is_accepted_only_while_cookies_are_outstanding() {
     let mut harness = Harness::new(config());
@@ -306,7 +310,7 @@ fn cookie_is_accepted_only_while_cookies_are_outstanding() {
     let valid = ack_for(&other.cookie(1, options()), b"");
     assert_eq!(harness.receive(&valid), Response::Reset);
     assert_eq!(harness.counters().strays, 1);
-    // But the one that takes over can't know whether its predecessor has made some.
+    // After a takeover, the new primary must assume that the previous primary sent cookies.
     harness.guard.take_over(harness.now());
     assert!(matches!(harness.receive(&valid), Response::Packets(_)));
     assert_eq!(harness.established(), 1);
@@ -316,7 +320,7 @@ fn cookie_is_accepted_only_while_cookies_are_outstanding() {
 fn new_primary_accepts_cookies_of_previous_primary() {
     let mut old = Harness::new(always_cookies());
     old.receive(&syn(1, options()));
-    // Nothing but cookies for a long time: still the log tells the time.
+    // Even if only cookies are sent for a long time, the logged time must keep advancing.
     for second in 0..3600 {
         old.now_us += 1_000_000;
         old.cookie(1000 + second, options());
@@ -326,12 +330,12 @@ fn new_primary_accepts_cookies_of_previous_primary() {
     let logged = old.shard.now();
     assert!(old.now().since_us(logged) < MAX_TIME_LAG_US);
     let mut new = Harness::new(always_cookies());
-    // The last that it got of the log is a little older.
+    // The last log record that the new primary received is slightly older.
     new.now_us = logged.as_micros() - 900_000;
     new.step(&[]);
     new.guard.take_over(new.now());
     let Response::Packets(replies) = new.receive(&valid) else {
-        panic!("it must be good there too")
+        panic!("new primary rejected the cookie")
     };
     let reply = Segment::parse(&replies[0], Checksums::Trusted).unwrap();
     let cookie_clock = Segment::parse(&valid, Checksums::Trusted).unwrap().options.timestamps;
@@ -356,7 +360,7 @@ fn segments_after_cookie_ack_belong_to_its_connection() {
         };
         packet(&header, b" and second")
     };
-    // Alone it proves nothing, and is not refused either: the other may still come.
+    // On its own, the later segment has no valid cookie. It gets no RST because the first segment may still arrive.
     assert_eq!(harness.receive(&later), Response::Nothing);
     let mut segments: Vec<_> =
         [&ack, &later].map(|packet| Segment::parse(packet, Checksums::Verify).unwrap()).into();
@@ -367,7 +371,9 @@ fn segments_after_cookie_ack_belong_to_its_connection() {
     }
     harness.step(&segments);
     drop(segments);
-    let Response::Packets(replies) = harness.receive(&first) else { panic!("it has a connection") };
+    let Response::Packets(replies) = harness.receive(&first) else {
+        panic!("expected an open connection")
+    };
     let echoed: Vec<u8> = replies
         .iter()
         .flat_map(|reply| Segment::parse(reply, Checksums::Trusted).unwrap().payload.to_vec())
@@ -391,21 +397,23 @@ fn client_whose_first_segments_were_lost_is_not_reset() {
     };
     let fin = packet(&header(segment.flags | Flags::FIN), b"");
     assert_eq!(harness.receive(&fin), Response::Nothing);
-    // It answers a second SYN-ACK from further on, and sends its data again.
+    // The client acknowledges a second SYN-ACK with a later sequence number, then retransmits its data.
     assert_eq!(harness.receive(&packet(&header(segment.flags), b"")), Response::Nothing);
     assert!(matches!(harness.receive(&ack_for(&cookie, b"first")), Response::Packets(_)));
     assert_eq!(harness.established(), 1);
 }
 
-/// The RST came from behind bytes that the client lacks: it asks whether it is meant.
+/// The RST followed data that the client did not receive, so the client responds with a challenge ACK.
 #[test]
 fn challenge_ack_after_reset_gets_another_rst() {
     let mut config = config();
     config.services[0].idle_timeout_us = Some(300_000);
     let mut harness = Harness::new(config);
-    let Response::Packets(syn_ack) = harness.receive(&syn(1, options())) else { panic!("let in") };
+    let Response::Packets(syn_ack) = harness.receive(&syn(1, options())) else {
+        panic!("SYN was not admitted")
+    };
     harness.receive(&ack_for(&syn_ack[0], b"data"));
-    // The next node, which has the same log, knows nothing of cookies.
+    // A new primary has the same log, but must assume that cookies were sent.
     harness.guard.take_over(harness.now());
     harness.wait(400_000);
     assert_eq!(harness.established(), 0);
@@ -419,7 +427,7 @@ fn challenge_ack_after_reset_gets_another_rst() {
     assert_eq!(
         harness.receive(&challenge_ack(2)),
         Response::Nothing,
-        "it may be an answer to a cookie"
+        "the segment may be a reply to a cookie"
     );
 }
 
@@ -484,13 +492,13 @@ fn service_connection_limit_is_enforced() {
         }
         assert_eq!(harness.receive(&syn(4, options())), expected);
         assert_eq!(refused(&harness, Refusal::Connections), 1);
-        // One gives up.
+        // A half-open connection times out, which frees a slot.
         harness.wait(120_000_000);
         assert!(matches!(harness.receive(&syn(5, options())), Response::Packets(_)));
     }
 }
 
-/// What waits for late segments only keeps nobody out.
+/// A connection in TIME-WAIT only waits for late segments, so it must not block new clients.
 #[test]
 fn time_wait_does_not_count_toward_limits() {
     let mut config = always_cookies();
@@ -523,7 +531,7 @@ fn time_wait_does_not_count_toward_limits() {
     assert!(matches!(harness.receive(&other), Response::Cookie(_)));
 }
 
-/// The guard sees none of them in the shard yet; the step must count.
+/// The guard cannot see connections that are opened within the same step, so the step must enforce the limits.
 #[test]
 fn limits_apply_within_one_step() {
     let mut config = config();
@@ -557,7 +565,11 @@ fn source_connection_limit_is_enforced() {
     let mut third = syn(0, options());
     third[20] ^= 1;
     refresh_checksum(&mut third);
-    assert_eq!(harness.receive(&third), Response::Nothing, "10.0.0.0/31 has two");
+    assert_eq!(
+        harness.receive(&third),
+        Response::Nothing,
+        "10.0.0.0/31 already has two connections"
+    );
     assert!(matches!(harness.receive(&syn(3, options())), Response::Packets(_)));
     assert_eq!(refused(&harness, Refusal::SourceConnections), 1);
 }
@@ -583,7 +595,7 @@ fn service_and_source_rate_limits_are_enforced() {
     assert!(syn_of(&mut harness, 1, 6000) && !syn_of(&mut harness, 1, 6001));
 }
 
-/// Forged SYNs must not use up what clients may have.
+/// Spoofed SYNs must not exhaust the rate available to real clients.
 #[test]
 fn only_returned_cookies_count_toward_the_rate() {
     let mut config = always_cookies();
@@ -632,7 +644,7 @@ fn snapshot_preserves_limit_accounting() {
 }
 
 proptest! {
-    /// Whatever comes, a step after the guard does what a step of a replica without one does.
+    /// For any input, a replica without a guard reaches the same state from the logged steps.
     #[test]
     fn replica_needs_only_the_log(
         steps in prop::collection::vec((0u32..30, 0u8..6, 0u64..4_000_000), 1..120)

@@ -16,7 +16,7 @@ fn new(config: &PoolConfig) -> Pool {
     Pool::all_of(&all, 0).remove(0)
 }
 
-/// The servers of so many clients, each from an address of its own.
+/// Returns the backends selected for `clients` clients with distinct addresses.
 fn choices(pool: &mut Pool, config: &PoolConfig, clients: u32, now_us: u64) -> Vec<u16> {
     let client = |number: u32| Addr::from_ipv4_octets(number.to_be_bytes());
     let now = Instant::from_micros(now_us);
@@ -70,7 +70,7 @@ fn source_hash_is_sticky_and_consistent() {
     config.backends[2].weight = 0;
     let after = choices(&mut new(&config), &config, 10_000, 0);
     let moved = before.iter().zip(&after).filter(|(before, after)| before != after).count();
-    assert_eq!(moved, share(2), "only those of the server that has gone");
+    assert_eq!(moved, share(2), "only the removed backend's clients should move");
 }
 
 #[test]
@@ -90,13 +90,17 @@ fn repeated_failures_start_a_cooldown() {
     refuse(&mut pool, 0, 2);
     pool.taken(0);
     refuse(&mut pool, 0, 2);
-    assert_eq!(chosen(&mut pool, 1), [0, 1], "it took one in between");
+    assert_eq!(chosen(&mut pool, 1), [0, 1], "a successful connection resets the failure count");
     refuse(&mut pool, 0, 1);
     assert_eq!(chosen(&mut pool, 1), [1]);
     refuse(&mut pool, 1, 3);
-    assert_eq!(chosen(&mut pool, 1), [2], "the backup serves");
+    assert_eq!(chosen(&mut pool, 1), [2], "the backup backend should be used");
     refuse(&mut pool, 2, 3);
-    assert_eq!(chosen(&mut pool, 1), [0, 1], "better than nobody");
+    assert_eq!(
+        chosen(&mut pool, 1),
+        [0, 1],
+        "cooldowns are ignored if all backends are cooling down"
+    );
     assert_eq!(chosen(&mut pool, COOLDOWN_US), [0, 1]);
 }
 
@@ -134,12 +138,15 @@ fn recovered_backend_ramps_up_its_share() {
         let chosen = choices(pool, &config, 1000, now_us);
         chosen.iter().filter(|&&backend| backend == 0).count()
     };
-    assert_eq!(share(&mut pool, 5), 500, "from the start on");
+    assert_eq!(share(&mut pool, 5), 500, "slow start does not apply at startup");
     pool.set_health(0, false, at(10));
     assert_eq!(share(&mut pool, 10), 0);
     pool.set_health(0, true, at(1_000_000));
     assert!((1..10).contains(&share(&mut pool, 1_000_000)));
-    assert!((320..345).contains(&share(&mut pool, 1_500_000)), "half of the other's");
+    assert!(
+        (320..345).contains(&share(&mut pool, 1_500_000)),
+        "expected half of the other backend's share"
+    );
     assert!((499..=501).contains(&share(&mut pool, 2_000_000)));
 }
 
@@ -157,9 +164,13 @@ fn retries_try_each_other_backend_once() {
             .collect::<Vec<_>>()
     };
     assert_eq!(after(&pool, 1), [0, 2]);
-    assert_eq!(after(&pool, 2), [0, 1], "a backup was first: the others rested");
+    assert_eq!(
+        after(&pool, 2),
+        [0, 1],
+        "the first backend was a backup because the others were cooling down"
+    );
     pool.set_weight(1, 0);
-    assert_eq!(after(&pool, 1), [0, 2], "an order has taken it out since");
+    assert_eq!(after(&pool, 1), [0, 2], "an operator has since drained the first backend");
 }
 
 #[test]

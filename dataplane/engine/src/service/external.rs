@@ -1,11 +1,11 @@
-//! Leaves the bytes to the program around the shard: notes what happened, for
-//! [`Shard::next_ready`](crate::shard::Shard::next_ready). For clients such as a load generator. A
-//! replicated shard never has this service: a program's state is not replicated.
+//! A service that leaves the byte stream to the program that embeds the shard, and only records events for
+//! [`Shard::next_ready`](crate::shard::Shard::next_ready). It is intended for clients such as load generators.
+//! Replicated shards never use it, because the program's state is not replicated.
 
 use super::{ByteStream, Context, Service};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 
-/// The events on a connection since the last report, as a set.
+/// The set of events on a connection since the last report.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Events(u8);
 
@@ -22,24 +22,23 @@ impl Events {
     pub const OPENED: Events = Events(1);
     /// New in-order bytes are readable.
     pub const READABLE: Events = Events(1 << 1);
-    /// The send queue became shorter.
+    /// Space was freed in the send queue.
     pub const WRITABLE: Events = Events(1 << 2);
-    /// The peer's FIN is in order.
+    /// The peer's FIN was received in order.
     pub const PEER_CLOSED: Events = Events(1 << 3);
-    /// The time set by [`ByteStream::set_timer`] has come.
+    /// The timer set by [`ByteStream::set_timer`] expired.
     pub const TIMER: Events = Events(1 << 4);
-    /// The peer has urgent data ([`ByteStream::urgent`]).
+    /// The peer signaled urgent data ([`ByteStream::urgent`]).
     pub const URGENT: Events = Events(1 << 5);
     const ALL: u8 = 0b11_1111;
 
-    /// Whether there are none.
     #[must_use]
     #[inline]
     pub fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// Whether one of `events` is among them.
+    /// Returns whether the set contains any of `events`.
     #[must_use]
     #[inline]
     pub fn has(self, events: Events) -> bool {
@@ -47,16 +46,16 @@ impl Events {
     }
 }
 
-/// Events that the program has not fetched yet.
+/// The events that the embedding program has not yet fetched.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct External {
     events: Events,
-    /// The end has been reported; no event follows.
+    /// Whether the end of the connection has been reported. No further events follow.
     finished: bool,
 }
 
 impl External {
-    /// Takes the pending events. `finished` makes this the last report.
+    /// Takes the pending events. If `finished` is true, this is the last report.
     #[inline]
     pub(crate) fn take(&mut self, finished: bool) -> Option<Events> {
         if self.finished {
@@ -77,8 +76,8 @@ impl External {
     }
 
     pub(super) fn restore(input: &mut Reader<'_>) -> Result<External, SnapshotError> {
-        let events = Events(input.u8("events of a connection")? & Events::ALL);
-        Ok(External { events, finished: input.bool("end of a connection")? })
+        let events = Events(input.u8("connection events")? & Events::ALL);
+        Ok(External { events, finished: input.bool("connection finished flag")? })
     }
 }
 

@@ -1,5 +1,5 @@
-//! A connection without a network: what a test feeds comes in, what the service writes is kept as
-//! bytes. Input arrives in the pieces in which it was fed; room and extents run out when told to.
+//! A mock connection for testing services without a network. Input keeps the segmentation with which the test fed it,
+//! and output is recorded. Tests can limit the buffer space and the number of extents.
 
 use std::collections::VecDeque;
 
@@ -9,7 +9,7 @@ use crate::content::{Content, FileId};
 use crate::snapshot::{Reader, Writer};
 use crate::time::Instant;
 
-/// The far end and the queues of one connection, with the service on it.
+/// A service attached to a mock connection. The test acts as the peer.
 pub struct Mock<'a> {
     pub state: ServiceState,
     pub config: &'a ServiceConfig,
@@ -17,17 +17,17 @@ pub struct Mock<'a> {
     pub wire: Wire,
 }
 
-/// What the service sees.
+/// The connection state that is visible to the service.
 #[derive(Debug, Clone, Default)]
 pub struct Wire {
     pub now: Instant,
     pub input: VecDeque<Vec<u8>>,
     pub peer_closed: bool,
-    /// Room for copied bytes that is left.
+    /// Remaining send buffer space for copied data, in bytes.
     pub room: usize,
-    /// Bytes for which the shard has memory at a time; as many as there is room for when absent.
+    /// Remaining buffer memory of the shard, in bytes. If `None`, only `room` limits writes.
     pub memory: Option<usize>,
-    /// Extents that are left.
+    /// Number of free extents.
     pub extents: usize,
     pub queue: Vec<Extent>,
     pub closed: bool,
@@ -35,7 +35,7 @@ pub struct Wire {
     pub timer: Option<Instant>,
 }
 
-/// A piece of the output.
+/// A contiguous part of the output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Extent {
     Bytes(Vec<u8>),
@@ -131,7 +131,7 @@ impl ByteStream for Wire {
 
 impl Wire {
     fn push(&mut self, extent: Extent) -> bool {
-        assert!(!self.closed, "a reference was queued behind FIN");
+        assert!(!self.closed, "an extent was queued after the FIN");
         let free = self.extents > 0;
         if free {
             self.extents -= 1;
@@ -142,12 +142,12 @@ impl Wire {
 }
 
 impl<'a> Mock<'a> {
-    /// An accepted connection with plenty of room.
+    /// Creates an accepted connection with a large send buffer.
     pub fn new(config: &'a ServiceConfig, content: &'a Content) -> Mock<'a> {
         Mock::with_room(config, content, 1 << 20, 1 << 10)
     }
 
-    /// An accepted connection with room for `room` copied bytes and `extents` references.
+    /// Creates an accepted connection that can queue `room` copied bytes and `extents` references.
     pub fn with_room(
         config: &'a ServiceConfig,
         content: &'a Content,
@@ -160,22 +160,22 @@ impl<'a> Mock<'a> {
         mock
     }
 
-    /// A segment's payload arrives.
+    /// Delivers the payload of one segment to the service.
     pub fn feed(&mut self, bytes: &[u8]) {
-        assert!(!self.wire.aborted, "no call comes after an abort");
+        assert!(!self.wire.aborted, "the service must not be called after an abort");
         if !bytes.is_empty() {
             self.wire.input.push_back(bytes.to_vec());
             self.state.data(self.config, self.content, &mut self.wire);
         }
     }
 
-    /// The peer's FIN arrives.
+    /// Delivers the peer's FIN to the service.
     pub fn finish(&mut self) {
         self.wire.peer_closed = true;
         self.state.closed(self.config, self.content, &mut self.wire);
     }
 
-    /// The peer acknowledges all that is queued. Returns it as bytes, the pattern as its formula.
+    /// Acknowledges all queued data and returns it, with file and pattern extents expanded to bytes.
     pub fn acknowledge(&mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
         for extent in std::mem::take(&mut self.wire.queue) {
@@ -199,7 +199,7 @@ impl<'a> Mock<'a> {
         bytes
     }
 
-    /// Acknowledges until nothing more comes.
+    /// Acknowledges data until the service stops sending, and returns that data.
     pub fn drain(&mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
         loop {
@@ -211,13 +211,13 @@ impl<'a> Mock<'a> {
         }
     }
 
-    /// Time goes to the moment for which the timer is set, and it fires.
+    /// Advances the time to the timer's deadline and fires the timer.
     pub fn fire(&mut self) {
-        self.wire.now = self.wire.timer.take().expect("a timer is set");
+        self.wire.now = self.wire.timer.take().expect("the timer must be set");
         self.state.timer(self.config, self.content, &mut self.wire);
     }
 
-    /// Replaces the state by what its snapshot restores to.
+    /// Saves the service state to a snapshot and replaces it with the restored state.
     pub fn restart(&mut self) {
         let mut bytes = Vec::new();
         self.state.save(&mut Writer::new(&mut bytes));
@@ -229,7 +229,7 @@ impl<'a> Mock<'a> {
     }
 }
 
-/// The documented pattern, straight from its definition.
+/// Returns byte `i` of the documented pattern, computed directly from its definition.
 pub fn pattern(i: u64) -> u8 {
     (i.wrapping_mul(2_654_435_761) >> 16) as u8
 }

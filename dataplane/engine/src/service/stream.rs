@@ -1,47 +1,46 @@
-//! Sends the documented byte pattern: without end, or as many bytes as the client asks for with a
-//! decimal line, `N\n`, and then FIN. As fast as the peer takes it, or at a pace.
+//! The stream service sends the documented byte pattern, either endlessly or for a length that the client requests as a
+//! newline-terminated decimal number, and then closes. It sends as fast as the peer reads, or at a fixed rate.
 //!
-//! Byte `i` of a service with seed 0 is the low byte of `(i * 2654435761) >> 16`, in wrapping
-//! 64-bit arithmetic. With another seed byte 0 is byte `seed` of that sequence, and so on,
-//! wrapping.
+//! With seed 0, byte `i` is the low byte of `(i * 2654435761) >> 16` in wrapping 64-bit arithmetic. With any other
+//! seed, the stream starts at byte `seed` of that sequence, and the offset wraps around.
 //!
-//! A peer that closes its direction still receives (RFC 864: until the user ends it), since a
-//! client may shut down its sending side at once and read on.
+//! The service keeps sending after the peer's FIN (RFC 864: until the user terminates the connection), because a client
+//! may shut down its sending side immediately and continue to read.
 
 use super::{ByteStream, Context, Service};
 use crate::config::{ServiceKind, StreamLength};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::time::Instant;
 
-/// Bytes queued ahead of the peer: more than any congestion window, and they cost no memory.
+/// Maximum number of bytes queued ahead of the peer. Exceeds any congestion window; pattern bytes use no memory.
 const AHEAD_BYTES: u64 = 64 << 20;
-/// Time between two portions of a paced stream.
+/// Interval between writes of a paced stream.
 const PACE_TICK_US: u64 = 10_000;
-/// Longest request line, its end included: 20 digits of a 64-bit number, CR and LF.
+/// Maximum length of the request line: the 20 digits of a 64-bit number plus CRLF.
 const MAX_LINE: usize = 22;
 
-/// Where a stream stands.
+/// The state of a stream connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Stream {
-    /// Waiting for the line with the length.
+    /// Waiting for the request line that specifies the length.
     #[default]
     Asked,
-    /// Sending, until all is queued and FIN too. What the peer sends is thrown away.
+    /// Sending until all data and the FIN are queued. Data from the peer is discarded.
     Sending(Progress),
 }
 
-/// How far a stream has come.
+/// The send progress of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
-    /// When the first byte was due.
+    /// The time when the first byte was due.
     start: Instant,
     /// Bytes queued so far.
     sent: u64,
-    /// Bytes to send altogether; `u64::MAX` without end.
+    /// Total number of bytes to send, or `u64::MAX` for an endless stream.
     total: u64,
 }
 
-/// The fields of the configuration that count here.
+/// The stream settings from the service configuration.
 struct Settings {
     length: StreamLength,
     rate_bps: Option<u64>,
@@ -52,12 +51,12 @@ impl Settings {
     fn from_context(context: Context<'_>) -> Settings {
         match context.config.kind {
             ServiceKind::Stream { length, rate_bps, seed } => Settings { length, rate_bps, seed },
-            // A state comes from the kind of its own service: anything else sends seed 0.
+            // A stream state always belongs to a stream service, so this fallback is not expected to be used.
             _ => Settings { length: StreamLength::Endless, rate_bps: None, seed: 0 },
         }
     }
 
-    /// Time between two portions: a tick, or longer if a tick is not worth a byte.
+    /// Returns the pacing interval: one tick, or the time needed to send one byte if that is longer.
     fn tick_us(&self) -> Option<u64> {
         self.rate_bps.map(|rate| PACE_TICK_US.max(8_000_000_u64.div_ceil(rate.max(1))))
     }
@@ -72,7 +71,7 @@ impl Stream {
         self.push(settings, stream);
     }
 
-    /// Queues what is due, and FIN behind the last byte.
+    /// Queues the bytes that are due, and a FIN after the last byte.
     fn push<S: ByteStream>(&mut self, settings: &Settings, stream: &mut S) {
         let Stream::Sending(progress) = self else { return };
         let len = progress.due(settings, stream.now(), stream.queued());
@@ -84,7 +83,7 @@ impl Stream {
         }
     }
 
-    /// Reads the request line once it is there.
+    /// Parses the request line once it is complete.
     fn read_request<S: ByteStream>(&mut self, settings: &Settings, stream: &mut S) {
         let mut line = [0; MAX_LINE];
         let copied = stream.peek(0, &mut line);
@@ -139,8 +138,8 @@ impl Progress {
         self.sent == self.total
     }
 
-    /// Bytes to queue now. Without a pace the queue is filled up once half of it is gone, so that
-    /// an acknowledgment rarely means a new extent.
+    /// Returns the number of bytes to queue now. An unpaced stream refills the queue only when it is half empty, so
+    /// that few acknowledgments cause a new extent.
     fn due(&self, settings: &Settings, now: Instant, queued: u64) -> u64 {
         let allowed = match settings.rate_bps {
             Some(rate) => {
@@ -190,7 +189,7 @@ impl Service for Stream {
     }
 }
 
-/// A decimal number with nothing around it but a carriage return at the end.
+/// Parses a line that contains only a decimal number and an optional trailing carriage return.
 fn parse_count(line: &[u8]) -> Option<u64> {
     let digits = line.strip_suffix(b"\r").unwrap_or(line);
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {

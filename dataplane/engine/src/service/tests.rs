@@ -1,4 +1,4 @@
-//! Behaviour of the simple services.
+//! Tests of the echo, discard and stream services.
 
 use proptest::prelude::*;
 
@@ -19,7 +19,7 @@ fn echo_closes_after_returning_all_data() {
     let (config, content) = (config(ServiceKind::Echo), Content::default());
     let mut mock = Mock::with_room(&config, &content, 10, 0);
     mock.feed(b"hello, world");
-    assert_eq!(mock.wire.readable(), 2, "what finds no room waits");
+    assert_eq!(mock.wire.readable(), 2, "data that does not fit must stay in the receive queue");
     mock.finish();
     assert!(!mock.wire.closed);
     assert_eq!(mock.drain(), b"hello, world");
@@ -79,7 +79,7 @@ fn peer_closing_before_request_gets_fin() {
     let mut mock = Mock::new(&config, &content);
     mock.feed(b"12");
     mock.finish();
-    assert!(mock.wire.aborted, "half a number is no request");
+    assert!(mock.wire.aborted, "an incomplete request line must abort the connection");
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn paced_stream_keeps_its_average_rate() {
         bytes.extend(mock.drain());
     }
     let elapsed_us = usize::try_from(mock.wire.now.as_micros()).unwrap();
-    assert_eq!(bytes.len(), elapsed_us, "8 Mbit/s is a byte for each microsecond");
+    assert_eq!(bytes.len(), elapsed_us, "8 Mbit/s is one byte per microsecond");
     assert_eq!(bytes, (7..7 + bytes.len() as u64).map(pattern).collect::<Vec<u8>>());
 }
 
@@ -138,7 +138,7 @@ fn stream_retries_when_no_extent_is_free() {
     mock.feed(b"5\n");
     assert!(mock.wire.queue.is_empty() && !mock.wire.closed);
     mock.wire.extents = 1;
-    assert!(mock.acknowledge().is_empty(), "nothing was queued yet");
+    assert!(mock.acknowledge().is_empty(), "nothing should be queued yet");
     assert_eq!(mock.drain().len(), 5);
     assert!(mock.wire.closed);
 }

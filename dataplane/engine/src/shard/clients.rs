@@ -1,4 +1,4 @@
-//! The clients of relays: their first bytes, their PROXY headers, and the queues of the pools.
+//! Per-client relay state: inspection of the initial bytes, PROXY headers, and the pool queues.
 
 use std::collections::BTreeMap;
 
@@ -17,26 +17,26 @@ use crate::tcp::timers::NEVER;
 use crate::wire::hello::{self, Hello};
 use crate::wire::proxy::{self, Told};
 
-/// The outcome of reading a client's first bytes.
+/// The result of inspecting a client's initial bytes.
 pub(super) enum Routing {
-    /// More has to come.
+    /// More data is needed.
     Wait,
-    /// The client's pool.
+    /// The index of the selected pool.
     Pool(u16),
-    /// It gets no server.
+    /// No route matches, and the default pool must not be used.
     NoRoute,
-    /// A proxy sent no valid header, or named a denied client.
+    /// A downstream proxy sent no valid PROXY header, or its header named a denied client.
     BadProxy,
 }
 
-/// Clients that have no server yet, and the addresses from PROXY headers.
+/// The clients that are waiting for a backend, and the addresses received in PROXY headers.
 #[derive(Debug)]
 pub(super) struct RelayClients {
-    /// For each pool, the clients that wait for a server.
+    /// For each pool, the clients that are waiting for a backend.
     queues: Vec<List>,
-    /// By slot: the flow from the PROXY header, or the proxy's own if the header had none.
+    /// The flow from the PROXY header, by slot. If the header had no addresses, this is the proxy's own flow.
     proxied: BTreeMap<u32, Flow>,
-    /// Room for a client's first bytes.
+    /// Scratch buffer for a client's initial bytes.
     first_bytes: Vec<u8>,
 }
 
@@ -50,7 +50,7 @@ impl RelayClients {
         }
     }
 
-    /// The flow that the PROXY header of this connection named.
+    /// Returns the flow from the PROXY header of this connection, if any.
     #[inline]
     pub fn proxied(&self, client: u32) -> Option<&Flow> {
         self.proxied.get(&client)
@@ -60,7 +60,7 @@ impl RelayClients {
         self.proxied.remove(&client);
     }
 
-    /// The client that has waited longest for a server of the pool.
+    /// Returns the client that has waited longest in the pool's queue.
     #[inline]
     pub fn first(&self, pool: usize) -> Option<u32> {
         Some(self.queues[pool].oldest).filter(|&id| id != NONE)
@@ -74,7 +74,7 @@ impl RelayClients {
         self.queues[pool].unlink(slots, client);
     }
 
-    /// Consumes a PROXY header, and peeks at the server name in a TLS hello.
+    /// Selects a client's pool. Consumes a PROXY header, and peeks at the server name in a TLS ClientHello.
     pub fn route(
         &mut self,
         slots: &mut Slots,
@@ -121,7 +121,7 @@ impl RelayClients {
         }
     }
 
-    /// Makes waiting clients choose again after the pools have changed.
+    /// Makes queued clients select their pool again after the pools have changed.
     pub fn reload(&mut self, config: &Config, slots: &mut Slots, scheduler: &mut Scheduler) {
         let waiting: Vec<u32> = self.queues.iter().flat_map(|queue| queue.ids(slots)).collect();
         for client in waiting {
@@ -133,18 +133,21 @@ impl RelayClients {
         *self = Self { proxied: std::mem::take(&mut self.proxied), ..Self::new(config) };
     }
 
-    /// Checks that each pool's queue holds exactly its waiting clients.
+    /// Checks that each pool's queue contains exactly the clients that are waiting for that pool.
     pub fn check(&self, slots: &Slots) -> Result<(), &'static str> {
         let queued = |id: u32| slots.relay(id).filter(|relay| relay.side == Side::Queued);
         let mut listed = 0;
         for (pool, queue) in self.queues.iter().enumerate() {
             listed += queue.ids(slots).count();
             let own = |id| queued(id).and_then(Relay::pool) == Some(pool);
-            ensure(queue.ids(slots).all(own), "queue of a pool")?;
+            ensure(queue.ids(slots).all(own), "pool queue")?;
         }
         let waiting = (0..slots.all().len() as u32).filter(|&id| queued(id).is_some()).count();
         let is_leg = |&id: &u32| slots.relay(id).is_some();
-        ensure(listed == waiting && self.proxied.keys().all(is_leg), "clients without a server")
+        ensure(
+            listed == waiting && self.proxied.keys().all(is_leg),
+            "set of queued or proxied clients",
+        )
     }
 
     pub fn save(&self, slots: &Slots, out: &mut Writer<'_>) {
@@ -156,38 +159,38 @@ impl RelayClients {
         }
     }
 
-    /// The connections must be restored first.
+    /// Restores the queues and PROXY addresses. The connections must already be restored.
     pub fn restore(
         &mut self,
         slots: &mut Slots,
         input: &mut Reader<'_>,
     ) -> Result<(), SnapshotError> {
         for pool in 0..self.queues.len() {
-            for _ in 0..input.u32("clients that wait")? {
-                let id = input.u32("client that waits")?;
+            for _ in 0..input.u32("queued client count")? {
+                let id = input.u32("queued client slot")?;
                 let is_queued =
                     |relay: &Relay| relay.side == Side::Queued && relay.pool() == Some(pool);
-                // A listed client has a neighbour or is the first.
+                // A client that is already in the queue either has a neighbor or is the head.
                 let is_new = self.queues[pool].oldest != id
                     && slots.tcb(id).is_some_and(|tcb| (tcb.older, tcb.newer) == (NONE, NONE));
                 if !(is_new && slots.relay(id).is_some_and(is_queued)) {
-                    return Err(input.invalid("client that waits", id.into()));
+                    return Err(input.invalid("queued client slot", id.into()));
                 }
                 self.queues[pool].append(slots, id);
             }
         }
-        for _ in 0..input.u32("clients of proxies")? {
-            let id = input.u32("proxy's connection")?;
-            let flow = input.flow("client of a proxy")?;
+        for _ in 0..input.u32("proxied client count")? {
+            let id = input.u32("proxied client slot")?;
+            let flow = input.flow("proxied client flow")?;
             if slots.relay(id).is_none() || self.proxied.insert(id, flow).is_some() {
-                return Err(input.invalid("proxy's connection", id.into()));
+                return Err(input.invalid("proxied client slot", id.into()));
             }
         }
         Ok(())
     }
 }
 
-/// Copies a client's first bytes into one buffer. Returns whether that is full.
+/// Copies a client's initial bytes into the contiguous buffer `bytes`. Returns whether the buffer is full.
 fn copy_initial_bytes(stream: &Stream<'_>, bytes: &mut Vec<u8>) -> bool {
     bytes.resize(stream.readable().min(hello::MAX_LEN), 0);
     stream.peek(0, bytes);

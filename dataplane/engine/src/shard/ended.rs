@@ -1,4 +1,4 @@
-//! How connections end, and the log of those that have.
+//! Connection end reasons, and the log of ended connections.
 
 use super::{Coverage, ReplayCause};
 use crate::addr::{Endpoint, Flow};
@@ -9,45 +9,45 @@ use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::user_timeout_at;
 use crate::time::Instant;
 
-/// Most entries that wait to be fetched. Further ones are only counted.
+/// Maximum number of buffered entries. Further entries are dropped and counted.
 const CAPACITY: usize = 1024;
 
-/// A client's connection that has ended.
+/// A connection log entry for a client connection that has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ended {
-    /// Our end and the client's, or that of a proxy in front of us.
+    /// The local and remote endpoints. The remote endpoint is the client or a downstream proxy.
     pub flow: Flow,
-    /// The client named in a PROXY header.
+    /// The original client from the PROXY header, if any.
     pub behind: Option<Endpoint>,
     /// Index of the service.
     pub service: u16,
-    /// Indices of a relay's pool and of the last server tried.
+    /// For a relay, the indices of the pool and of the last backend tried.
     pub server: Option<(u16, u16)>,
-    /// Bytes from the client.
+    /// Bytes received from the client.
     pub bytes_in: u64,
-    /// Bytes to the client.
+    /// Bytes sent to the client.
     pub bytes_out: u64,
     /// Duration of the connection, in microseconds.
     pub lasted_us: u64,
-    /// How long the client waited for its server, in milliseconds.
+    /// Time that the client waited for a backend, in milliseconds.
     pub waited_ms: u32,
-    /// Why it ended.
+    /// The reason why the connection ended.
     pub why: Why,
-    /// What replay did for it, if its pool had that.
+    /// The connection's replay state, if its pool had replay enabled.
     pub coverage: Option<Coverage>,
 }
 
-/// An [`Ended`] with the details that later releases have added.
+/// An [`Ended`] entry with additional details.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EndRecord {
-    /// The connection.
+    /// The basic log entry.
     pub ended: Ended,
-    /// Why it was uncovered or diverged.
+    /// The reason why the connection lost replay coverage or diverged.
     pub replay_cause: Option<ReplayCause>,
 }
 
-/// Entries that have not been fetched yet.
+/// A buffer of connection log entries that have not been collected yet.
 #[derive(Debug, Default)]
 pub(super) struct EndLog {
     entries: Vec<EndRecord>,
@@ -55,7 +55,7 @@ pub(super) struct EndLog {
 }
 
 impl EndLog {
-    /// Reports each entry, and returns how many more were dropped.
+    /// Passes each buffered entry to `report`, and returns the number of entries that were dropped.
     #[inline]
     pub fn drain(&mut self, report: impl FnMut(EndRecord)) -> u64 {
         if self.entries.is_empty() {
@@ -65,7 +65,7 @@ impl EndLog {
         std::mem::take(&mut self.dropped)
     }
 
-    /// Adds an entry if `service` logs its connections.
+    /// Adds an entry if `service` has connection logging enabled.
     pub fn record(
         &mut self,
         config: &Config,
@@ -78,7 +78,7 @@ impl EndLog {
         else {
             return;
         };
-        // Failures are logged even without payload.
+        // Failures are logged even if the connection carried no payload.
         let by_client = matches!(ended.why, Why::Closed | Why::ClientClosed | Why::ClientReset);
         if clients.log_skips_empty && by_client && ended.bytes_in == 0 && ended.bytes_out == 0 {
             return;
@@ -94,19 +94,19 @@ impl EndLog {
 /// How a connection ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// Both sides have closed.
+    /// Both endpoints closed the connection.
     Closed,
-    /// The peer answered our SYN with a RST.
+    /// The peer responded to our SYN with a RST.
     Refused,
     /// The peer sent a RST.
     Reset,
-    /// The peer does not answer any more, or never did.
+    /// The peer stopped responding, or never responded.
     TimedOut,
-    /// We sent a RST: the program's own abort, or a limit of the configuration.
+    /// We sent a RST, because the application aborted the connection or a configured limit was reached.
     Aborted,
 }
 
-/// How the connection has ended, if it has.
+/// Returns how the connection ended, or `None` if it is still open.
 pub(super) fn end(tcb: &Tcb, now: Instant, config: &Config) -> Option<End> {
     match tcb.state {
         State::TimeWait => return Some(End::Closed),
@@ -122,13 +122,13 @@ pub(super) fn end(tcb: &Tcb, now: Instant, config: &Config) -> Option<End> {
         () if tcb.has(TcbFlags::RESET) => End::Aborted,
         () if !opened && handshake_timed_out(tcb, now, config) => End::TimedOut,
         () if !opened => End::Refused,
-        // FIN-WAIT-2 has its own limit.
+        // FIN-WAIT-2 has a separate timeout.
         () if !fin_received && tcb.fin_acknowledged() && fin_wait_2_expired => End::TimedOut,
         () => End::Reset,
     })
 }
 
-/// Whether retries, keepalives or the user timeout have run out.
+/// Returns whether the retransmission limit, the keepalive probe limit or the user timeout has been reached.
 fn timed_out(tcb: &Tcb, now: Instant, config: &Config) -> bool {
     let keepalive = config.services[usize::from(tcb.service)].keepalive;
     let unanswered = tcb.unanswered;

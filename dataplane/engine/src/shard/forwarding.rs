@@ -1,25 +1,25 @@
-//! Forwarded connections, for pools with `forward`. Client and server run TCP with each other, and
-//! Holdfast only translates addresses and ports.
+//! Forwarded connections, used by pools with `forward`. The TCP connection runs end to end between the client and the
+//! backend, and Holdfast only translates addresses and ports.
 //!
-//! The shard stores only its decision: the server and the source port. A step decides on the
-//! client's SYN, which then waits in the gate like any packet. The primary forwards all other
-//! packets without log or step (the worker's `replica/forwarder.rs`).
+//! The shard stores only the chosen backend and source port. They are chosen in the step that processes the client's
+//! SYN, which then waits in the gate like any other packet. The primary forwards all other packets without logging them
+//! or running a step (see `replica/forwarder.rs` in the worker).
 //!
-//! Only the primary sees these packets. It logs what the shard needs as [`ForwardChange`]s.
+//! Only the primary sees those packets. It logs the events that the shard needs as [`ForwardChange`]s.
 //!
-//! Some clients of such a pool are relayed instead:
+//! In the following cases a client of such a pool is relayed instead:
 //!
-//! | client | why |
+//! | case | reason |
 //! |---|---|
-//! | has proved a SYN cookie, or comes while `backlog` handshakes wait | a flood must not reach the servers |
-//! | finds all servers full, or others waiting for one | it can wait here |
-//! | of a pool with a server of the other IP version | packets keep their version |
-//! | of a service with routes, or a proxy in front | its first bytes have to be read |
+//! | the client returned a valid SYN cookie, or `backlog` handshakes are pending | floods must not reach backends |
+//! | all backends are full, or other clients are queued | only a relayed client can be queued |
+//! | the pool has a backend of the other IP version | forwarding cannot change the IP version |
+//! | the service has routes, or the client is a downstream proxy | the initial bytes must be read |
 //!
-//! Servers of a pool with `direct` have the VIP on a loopback and answer clients directly.
+//! The backends of a pool with `direct` have the VIP on a loopback interface and respond directly to clients.
 //!
-//! To make room for a PROXY header, the SYN's sequence number is lowered by the header's length.
-//! All later sequence numbers are the client's own.
+//! To make space for a PROXY header, the SYN's sequence number is decreased by the length of the header. All later
+//! sequence numbers of the client are unchanged.
 
 mod account;
 mod connection;
@@ -43,7 +43,7 @@ pub use account::ForwardedInfo;
 pub use connection::{ForwardReport, Forwarded, Origin};
 pub(super) use table::ForwardTable;
 
-/// The keepalive for services that set none.
+/// The keepalive settings for services that do not configure any.
 const DEFAULT_KEEPALIVE: Keepalive =
     Keepalive { idle_us: 300_000_000, interval_us: 60_000_000, probes: 5 };
 
@@ -51,32 +51,32 @@ const DEFAULT_KEEPALIVE: Keepalive =
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ForwardChange {
-    /// It is removed: it was closed a while ago, or its ends are gone.
+    /// The connection is removed, because it closed some time ago or its endpoints are gone.
     Ended = 0,
-    /// Its server refused or timed out, and no other is left.
+    /// The backend refused the connection or timed out, and there is no other backend to try.
     Unanswered = 1,
-    /// Its server refused or timed out; try the next one.
+    /// The backend refused the connection or timed out. The next backend is tried.
     Refused = 2,
-    /// Its server still has an old connection on this port; try another port.
+    /// The backend still has an old connection on this source port. Another port is tried.
     PortInUse = 3,
-    /// Its server has acknowledged the PROXY header.
+    /// The backend has acknowledged the PROXY header.
     HeaderTaken = 4,
-    /// The client has answered its server: the handshake is done.
+    /// The client has acknowledged the backend's SYN-ACK, which completes the handshake.
     Established = 5,
-    /// It was closed or reset, or it is direct and its client has sent a FIN. It counts against no limit.
+    /// The connection was closed or reset, or a direct connection's client sent a FIN. Limits no longer apply to it.
     Closed = 6,
-    /// All servers tried have refused. One may be restarting, so start over.
+    /// All backends tried have refused the connection. One may be restarting, so a new round of attempts begins.
     NextRound = 7,
 }
 
 impl ForwardChange {
-    /// Whether the client's SYN must be sent again, to another server or from another port.
+    /// Returns whether the client's SYN must be resent, to another backend or from another port.
     #[must_use]
     pub fn is_retry(self) -> bool {
         matches!(self, Self::Refused | Self::PortInUse | Self::NextRound)
     }
 
-    /// Inverse of the cast to a number.
+    /// Returns the variant with the given discriminant, if any.
     #[must_use]
     pub fn from_number(number: u8) -> Option<ForwardChange> {
         use ForwardChange::*;
@@ -86,19 +86,19 @@ impl ForwardChange {
     }
 }
 
-/// Why a client's connection is not forwarded.
+/// The reason why a client connection is not forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NotForwarded {
-    /// A limit is reached.
+    /// A limit has been reached.
     Limit,
-    /// No server takes it, or no port is left.
+    /// No backend or source port is available.
     NoBackend,
-    /// It has to be relayed.
+    /// The connection must be relayed instead.
     Relayed,
 }
 
 impl Shard {
-    /// The idle timeout in microseconds, if any, and the keepalive of a forwarded connection.
+    /// Returns a forwarded connection's idle timeout in microseconds, if any, and its keepalive settings.
     #[must_use]
     pub fn forwarded_patience(&self, id: u32) -> (Option<u64>, Keepalive) {
         let service = self.forwarded(id).map(|connection| usize::from(connection.service));
@@ -110,14 +110,14 @@ impl Shard {
         )
     }
 
-    /// How many closed connections may linger without using up entries and ports.
+    /// Returns how many closed connections may linger without exhausting table entries or ports.
     #[must_use]
     pub fn most_closed(&self) -> usize {
         let ports = usize::from(u16::MAX / self.config.shards);
         (self.forwarding.capacity() - self.forwarded_count()).min(ports / 8)
     }
 
-    /// The connect timeout in microseconds, and whether another server is left to try.
+    /// Returns the connect timeout in microseconds, and whether there is another backend to try.
     #[must_use]
     pub fn prospects(&self, id: u32) -> Option<(u64, bool)> {
         let connection = self.forwarded(id)?;
@@ -134,7 +134,7 @@ impl Shard {
         }
     }
 
-    /// Finds a server of `pool` for a new client, and sends its SYN there.
+    /// Selects a backend from `pool` for a new client, and forwards the client's SYN to it.
     pub(super) fn forward<E: Egress>(
         &mut self,
         syn: &Segment<'_>,
@@ -143,7 +143,7 @@ impl Shard {
         egress: &mut E,
         budget: &mut u32,
     ) -> Result<(), NotForwarded> {
-        // Without budget the SYN is dropped, and the client retransmits it.
+        // If the packet budget is exhausted, drop the SYN. The client will retransmit it.
         if *budget > 0 {
             let connection = self.open_forwarded(syn, service, pool)?;
             *budget -= 1;
@@ -152,7 +152,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Handles a segment that the forwarder passed to the step. Resends a client's SYN.
+    /// Handles a segment that the forwarder passed to the step. Forwards a client's SYN again and drops anything else.
     pub(super) fn forward_again<E: Egress>(
         &mut self,
         segment: &Segment<'_>,
@@ -161,7 +161,7 @@ impl Shard {
         budget: &mut u32,
     ) {
         let is_syn = is_initial_syn(segment) && segment.flow == connection.client;
-        // Any other SYN would open a connection at the backend that this entry does not describe.
+        // Any other SYN would open a connection on the backend that does not match this entry.
         let is_pending = connection.half_open && segment.seq + 1 == connection.first_byte;
         if is_syn && is_pending && *budget > 0 {
             *budget -= 1;
@@ -200,7 +200,7 @@ impl Shard {
         let backend_index = match choice {
             Choice::Backend(backend_index) => backend_index,
             Choice::Full if !config.pools[pool_index].can_relay() => {
-                // It cannot wait, like a relayed client of a pool without a queue.
+                // The client cannot be queued, so count it like a relayed client of a pool without a queue.
                 self.pools[pool_index].counts.queued += 1;
                 self.pools[pool_index].counts.queue_timeouts += 1;
                 return Err(NotForwarded::Limit);
@@ -237,14 +237,13 @@ impl Shard {
         Ok(connection)
     }
 
-    /// Whether all servers of a pool have the client's IP version, as far as their addresses are
-    /// known.
+    /// Returns whether all backends of a pool whose addresses are known use the client's IP version.
     fn has_ip_version_of(&self, pool: usize, client: &Addr) -> bool {
         let mut known = self.pools[pool].backends().filter_map(|backend| backend.addr);
         known.all(|backend| backend.is_same_version(client))
     }
 
-    /// A free flow to a server for a client.
+    /// Returns an unused flow to a backend for the given client.
     fn flow_to_backend(
         &mut self,
         config: &Config,
@@ -261,7 +260,7 @@ impl Shard {
         Some(flow).filter(|flow| flow.remote.addr.is_same_version(&client.remote.addr))
     }
 
-    /// Counts a connection at its server, and folds the decision into the digest.
+    /// Adds a connection to its backend's counters, and folds the choice of backend and port into the digest.
     fn record_backend(&mut self, id: u32, connection: &Forwarded) {
         if let Some(counts) = self.pools[usize::from(connection.pool)].backend(connection.index) {
             counts.opened += 1;
@@ -275,7 +274,7 @@ impl Shard {
         self.shared.digest.fold_all(&[id.into(), packed]);
     }
 
-    /// Applies events that the primary observed. Replicated like a step, but sends nothing.
+    /// Applies events observed by the primary. Replicated like a step, but sends no packets.
     pub fn take_forward_changes(
         &mut self,
         now: Instant,
@@ -304,7 +303,7 @@ impl Shard {
         }
     }
 
-    /// Removes a connection that has found no backend or no port.
+    /// Removes a connection for which no backend or source port was found.
     fn fail_forwarded(&mut self, id: u32, change: ForwardChange) {
         let pool =
             self.forwarded(id).filter(|entry| !entry.closed).map(|entry| usize::from(entry.pool));
@@ -330,7 +329,7 @@ impl Shard {
         }
     }
 
-    /// Stops counting a connection at its server.
+    /// Removes a connection from its backend's counters.
     fn leave_backend(&mut self, old: &Forwarded, change: ForwardChange) {
         use ForwardChange::{NextRound, Refused, Unanswered};
         let Some(pool) = self.pools.get_mut(usize::from(old.pool)) else { return };
@@ -343,7 +342,7 @@ impl Shard {
         self.wake_first(old.pool.into());
     }
 
-    /// Frees a connection's share of all limits, and notes its end for the log of connections.
+    /// Stops counting a connection against all limits, and records its end in the connection log.
     fn close_forwarded(&mut self, id: u32, change: ForwardChange) {
         let Some(connection) = self.forwarding.get_mut(id).filter(|entry| !entry.closed) else {
             return;
@@ -352,7 +351,7 @@ impl Shard {
         (connection.closed, connection.half_open) = (true, false);
         self.leave_backend(&old, change);
         self.forwarding.account_mut(id).active_at = self.now;
-        // A direct connection can go on receiving, so its end is logged when it is removed.
+        // The client of a direct connection may still be receiving data, so the end is logged only on removal.
         if !(old.direct && change == ForwardChange::Closed) {
             self.log_forwarded_end(id, &old, change);
         }
@@ -374,7 +373,7 @@ impl Shard {
         self.forwarding.remove(id);
     }
 
-    /// Moves a half-open connection to another server or port. `None` if there is none.
+    /// Moves a half-open connection to another backend or source port. Returns `None` if none is available.
     fn move_forwarded(&mut self, id: u32, change: ForwardChange) -> Option<()> {
         let old = *self.forwarded(id).filter(|entry| !entry.closed)?;
         let (config, pool_index) = (Arc::clone(&self.config), usize::from(old.pool));
@@ -386,7 +385,7 @@ impl Shard {
                     match pool.choose(&config.pools[pool_index], &config.isn_key, client, self.now)
                     {
                         Choice::Backend(backend_index) => backend_index,
-                        // The client still has its place there.
+                        // The connection is still counted on its current backend, so it can stay there.
                         Choice::Full => old.index,
                         Choice::Unavailable => return None,
                     };
@@ -396,7 +395,7 @@ impl Shard {
         };
         let pool = self.pools.get_mut(pool_index)?;
         if change == ForwardChange::PortInUse {
-            // Ports are used in turn, so the next ones are probably in the same state.
+            // Ports are allocated sequentially, so the following ports are probably in the same state.
             let ports = self.division.halves_of(self.index, config.shards).count;
             pool.backend(backend_index)?;
             pool.next_port(backend_index, ports, port_stride(ports));
@@ -412,7 +411,7 @@ impl Shard {
         Some(())
     }
 
-    /// Whether an order ends this connection.
+    /// Returns whether the command `command` terminates this forwarded connection.
     #[must_use]
     pub fn is_forwarded_to(&self, id: u32, command: &ServerOrder) -> bool {
         let connection = self.forwarded(id);
@@ -422,7 +421,7 @@ impl Shard {
             .is_some_and(|entry| self.command_terminates(command, entry.pool.into(), entry.index))
     }
 
-    /// Whether a connection's service or backend has reached half of its connection limit.
+    /// Returns whether a connection's service or backend has reached half of its connection limit.
     #[must_use]
     pub fn is_forwarded_near_a_limit(&self, id: u32) -> bool {
         let Some(&Forwarded { service, pool, index, .. }) = self.forwarded(id) else {
@@ -436,7 +435,7 @@ impl Shard {
             || self.pools.get(usize::from(pool)).is_some_and(|pool| pool.is_half_full(index))
     }
 
-    /// Ends the connections that an order ends.
+    /// Removes the forwarded connections that `command` terminates.
     pub(super) fn end_forwarded(&mut self, command: &ServerOrder) {
         for id in 0..self.forwarded_places().0 as u32 {
             if self.is_forwarded_to(id, command) {
@@ -450,7 +449,7 @@ impl Shard {
         }
     }
 
-    /// The limit that a new forwarded connection would exceed, if any.
+    /// Returns the limit that a new forwarded connection would exceed, if any.
     pub(crate) fn refusal_to_forward(&self, service: u16, client: Addr) -> Option<Refusal> {
         self.usage
             .service_refusal(&self.config, &self.files, service)

@@ -1,4 +1,4 @@
-//! Figures about a shard and its connections, for operators.
+//! Statistics about a shard and its connections, for display to operators.
 
 use super::{ConnectionId, ServiceUse, Shard, Slot};
 use crate::addr::Flow;
@@ -8,144 +8,144 @@ use crate::tcp::State;
 use crate::tcp::recovery::Phase;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 
-/// One connection, as a listing shows it. Times in microseconds, sizes in bytes.
+/// Details of a connection, for connection listings. Times are in microseconds and sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectionInfo {
-    /// Its number in the shard.
+    /// The connection's ID within its shard.
     pub id: u32,
-    /// Addresses and ports.
+    /// The local and remote endpoints.
     pub flow: Flow,
-    /// State.
+    /// The TCP state.
     pub state: State,
-    /// Index of its service in the configuration.
+    /// Index of the service in the configuration.
     pub service: u16,
-    /// Name of its service.
+    /// Name of the service.
     pub service_name: String,
-    /// Unread bytes, including those out of order.
+    /// Unread bytes, including out-of-order data.
     pub recv_queue: u64,
-    /// Bytes to send, or sent and not acknowledged.
+    /// Bytes that are unsent or unacknowledged.
     pub send_queue: u64,
-    /// Smoothed round-trip time; 0 before the first sample.
+    /// Smoothed round-trip time, or 0 before the first sample.
     pub srtt_us: u32,
-    /// Its mean deviation.
+    /// Mean deviation of the round-trip time.
     pub rttvar_us: u32,
-    /// Retransmission timeout, with backoff.
+    /// Retransmission timeout, including backoff.
     pub rto_us: u64,
     /// Congestion window.
     pub cwnd: u32,
-    /// Slow start threshold; `u32::MAX` before the first loss.
+    /// Slow start threshold, or `u32::MAX` before the first loss.
     pub ssthresh: u32,
-    /// Bytes in the network.
+    /// Bytes in flight.
     pub in_flight: u32,
-    /// Segments sent again so far.
+    /// Total number of retransmitted segments.
     pub retransmissions: u32,
-    /// Payload of a full segment.
+    /// Payload size of a full-sized segment.
     pub mss: u16,
     /// The window that the peer advertises.
     pub send_window: u32,
     /// The window that we advertise.
     pub recv_window: u32,
-    /// Since the SYN.
+    /// Time since the SYN.
     pub age_us: u64,
     /// Time since the peer's last segment.
     pub idle_us: u64,
-    /// Payload received in order.
+    /// Payload bytes received in order.
     pub bytes_in: u64,
-    /// Payload that the peer has acknowledged.
+    /// Payload bytes acknowledged by the peer.
     pub bytes_out: u64,
-    /// Payload that waits to be sent for the first time.
+    /// Payload bytes that are queued but have never been sent.
     pub unsent: u64,
     /// The state of loss recovery.
     pub repair: Repair,
-    /// The segments on its scoreboard.
+    /// Segment counts from the scoreboard.
     pub segments: SegmentCounts,
-    /// Retransmission timeouts in a row without an answer.
+    /// Number of consecutive retransmission timeouts.
     pub timeouts: u8,
-    /// Keepalive and window probes without an answer.
+    /// Number of unacknowledged keepalive and window probes.
     pub probes: u8,
-    /// Smallest round-trip time of the last minutes; 0 before the first sample.
+    /// Minimum round-trip time over the last few minutes, or 0 before the first sample.
     pub min_rtt_us: u32,
-    /// Largest payload that came so far.
+    /// Largest segment payload received so far.
     pub recv_mss: u16,
-    /// What the handshake agreed on.
+    /// The options negotiated in the handshake.
     pub agreed: Agreed,
 }
 
-/// Numbers of segments in a connection's scoreboard.
+/// Segment counts from a connection's scoreboard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SegmentCounts {
-    /// Sent and not acknowledged.
+    /// Segments sent but not yet acknowledged.
     pub unacked: u32,
-    /// Of these, reported by SACK.
+    /// Unacknowledged segments that have been reported by SACK.
     pub sacked: u32,
-    /// Of these, marked lost and not yet retransmitted.
+    /// Unacknowledged segments that are marked lost and have not been retransmitted yet.
     pub lost: u32,
 }
 
 /// The state of loss recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Repair {
-    /// Nothing is known to be lost.
+    /// No loss has been detected.
     None,
     /// Fast recovery (RFC 6675, RFC 6582).
     Recovery,
-    /// After a retransmission timeout (RFC 6298).
+    /// Recovery after a retransmission timeout (RFC 6298).
     Timeout,
-    /// After a takeover.
+    /// Recovery after a takeover.
     Takeover,
-    /// Nothing is lost, but the peer sent ECE (RFC 3168 6.1.2).
+    /// No loss has been detected, but the peer sent ECE (RFC 3168 6.1.2).
     Congestion,
 }
 
-/// Options that both sides have agreed on.
+/// The TCP options negotiated in the handshake.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Agreed {
     /// Selective acknowledgments (RFC 2018).
     pub sack: bool,
     /// Timestamps (RFC 7323 3).
     pub timestamps: bool,
-    /// Shifts of the peer's windows and of ours (RFC 7323 2), if windows are scaled.
+    /// The peer's window scale shift and ours (RFC 7323 2), if window scaling is enabled.
     pub scales: Option<(u8, u8)>,
 }
 
 /// The state and sequence numbers of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// Its state.
+    /// The TCP state.
     pub state: State,
-    /// The next number that we send for the first time (SND.NXT).
+    /// The next new sequence number to send (SND.NXT).
     pub snd_nxt: SeqNumber,
     /// The next sequence number that we expect (RCV.NXT).
     pub rcv_nxt: SeqNumber,
 }
 
-/// Memory of a shard.
+/// The memory usage of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryUse {
-    /// Connections in any state.
+    /// Number of connections in any state.
     pub connections: u32,
-    /// Of these, those whose handshake is not complete.
+    /// Number of connections whose handshake is incomplete. These are included in `connections`.
     pub half_open: u32,
-    /// Most connections.
+    /// Maximum number of connections.
     pub max_connections: u32,
-    /// Bytes that each idle connection costs in the engine, all tables included.
+    /// Engine memory per idle connection in bytes, including all tables.
     pub bytes_per_connection: usize,
-    /// Blocks of the buffer pool in use.
+    /// Number of buffer pool blocks in use.
     pub pool_used: u32,
-    /// Blocks of the buffer pool.
+    /// Total number of buffer pool blocks.
     pub pool_blocks: u32,
     /// Size of a block in bytes.
     pub block_bytes: usize,
-    /// Scoreboard entries in use.
+    /// Number of scoreboard entries in use.
     pub sent_used: u32,
-    /// Scoreboard entries.
+    /// Total number of scoreboard entries.
     pub sent_segments: u32,
-    /// Bytes of all tables and pools when everything is in use.
+    /// Total size of all tables and pools at full capacity, in bytes.
     pub reserved_bytes: usize,
 }
 
 impl Shard {
-    /// Connections in order of their numbers, starting at `from`, so that a listing can resume.
+    /// Returns the connections in ID order, starting at `from` so that a listing can be resumed.
     pub fn connections(&self, from: u32) -> impl Iterator<Item = ConnectionInfo> {
         self.slots
             .live()
@@ -153,14 +153,14 @@ impl Shard {
             .map(|(id, tcb)| self.describe(id, tcb))
     }
 
-    /// One connection; `None` if there is none with this number.
+    /// Returns the details of a connection, or `None` if no connection has this ID.
     #[must_use]
     pub fn connection_info(&self, id: ConnectionId) -> Option<ConnectionInfo> {
         let slot = self.slots.get(id.0)?;
         Some(self.describe(id.0, &slot.tcb))
     }
 
-    /// The state and sequence numbers of the connection of `flow`, if there is one.
+    /// Returns the state and sequence numbers of the connection on `flow`, if there is one.
     #[must_use]
     pub fn standing(&self, flow: &Flow) -> Option<Standing> {
         let id = self.slots.find_flow(flow)?;
@@ -168,12 +168,12 @@ impl Shard {
         Some(Standing { state: tcb.state, snd_nxt: tcb.snd_nxt, rcv_nxt: tcb.rcv_nxt })
     }
 
-    /// Whether the connection of `flow` was just reset, and the peer may not know.
+    /// Returns whether the connection on `flow` was reset so recently that the peer may not have received the RST.
     pub(crate) fn has_reset(&self, flow: &Flow) -> bool {
         self.shared.resets.contains(flow)
     }
 
-    /// The state of each connection.
+    /// Returns the flow and TCP state of each connection.
     pub fn states(&self) -> impl Iterator<Item = (Flow, State)> {
         self.slots.live().map(|(_, tcb)| (tcb.flow, tcb.state))
     }
@@ -226,11 +226,11 @@ impl Shard {
         }
     }
 
-    /// Memory in use and reserved.
+    /// Returns the used and reserved memory.
     #[must_use]
     pub fn memory(&self) -> MemoryUse {
         let connections = self.config.max_connections as usize;
-        // The slot, its entries in queues and kick order, its timer, its share of the flow table.
+        // Each connection needs a slot, entries in the queues and the kick order, a timer, and flow table space.
         let queues = 4 * size_of::<u32>();
         let wheel = self.scheduler.wheel().memory_bytes().div_ceil(connections);
         let table = self.slots.table().memory_bytes().div_ceil(connections);
@@ -256,19 +256,19 @@ impl Shard {
         }
     }
 
-    /// The usage of each service, in the order of the configuration.
+    /// Returns the resource usage of each service, in configuration order.
     #[must_use]
     pub fn services(&self) -> &[ServiceUse] {
         self.usage.services()
     }
 
-    /// How many buffer blocks a service's connections hold.
+    /// Returns the number of buffer blocks held by a service's connections.
     #[must_use]
     pub fn blocks_of(&self, service: usize) -> u32 {
         self.shared.buffers.blocks.used_by(service)
     }
 
-    /// How many connections there are in `state`.
+    /// Returns the number of connections in `state`.
     #[must_use]
     pub fn count_in(&self, state: State) -> usize {
         self.slots.live().filter(|(_, tcb)| tcb.state == state).count()
@@ -282,7 +282,7 @@ mod tests {
     use crate::config::Config;
     use crate::content::Content;
 
-    /// Every byte here is paid per connection. The smallest size is that of a default shard.
+    /// Guards against growth of the per-connection state. The smallest capacity tested is that of a default shard.
     #[test]
     fn idle_connection_uses_at_most_512_bytes() {
         assert_eq!(size_of::<Option<Slot>>(), 464);

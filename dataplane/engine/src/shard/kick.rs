@@ -1,5 +1,5 @@
-//! The order of the kick after a takeover: most recently active connections first. A counting sort
-//! by idle time finds it, without allocating and in portions that a poll loop can afford.
+//! Orders connections for the kick after a takeover, most recently active first. The order comes from a counting sort
+//! by idle time, which does not allocate and runs in batches small enough for the poll loop.
 
 use super::slots::{NONE, Slots};
 use crate::snapshot::{Reader, SnapshotError, Writer};
@@ -7,11 +7,11 @@ use crate::tcp::State;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::time::Instant;
 
-/// Connections per portion, which takes tens of microseconds.
+/// Number of slots processed per batch. A batch takes tens of microseconds.
 const SLOTS_PER_CALL: usize = 4096;
-/// Connections that are prefetched together.
+/// Number of connections that are prefetched together.
 const LOOKAHEAD: usize = 16;
-/// Each octave of idle times has 2 to the power of this many classes.
+/// Each octave of idle times is divided into `1 << FINE_BITS` classes.
 const FINE_BITS: u32 = 5;
 const OCTAVES: usize = 32;
 const CLASSES: usize = OCTAVES << FINE_BITS;
@@ -24,22 +24,22 @@ enum Phase {
     Send,
 }
 
-/// How far a kick has come.
+/// The progress of a kick.
 #[derive(Debug)]
 pub(super) struct Kick {
     phase: Phase,
-    /// When it began: idle times count back from here.
+    /// The start time of the kick, relative to which idle times are measured.
     started_at: Instant,
-    /// The number of slots at that time.
+    /// The number of slots when the kick started.
     slots: usize,
-    /// The next slot to be looked at, or place in the order.
+    /// The next slot to examine or, while sending, the next position in `order`.
     next: usize,
-    /// The size of each class. After counting: each class's next position in `order`.
+    /// The size of each class while counting, and afterwards the next position of each class in `order`.
     classes: Box<[u32]>,
     order: Vec<u32>,
 }
 
-/// The progress of one call that sends.
+/// The progress of a single round of sending.
 pub(super) struct Round {
     end: usize,
     prefetched: usize,
@@ -58,7 +58,7 @@ impl Kick {
         }
     }
 
-    /// Turns class sizes into positions.
+    /// Converts the class sizes to start positions with a prefix sum.
     fn compute_positions(&mut self) {
         let mut sum = 0;
         for class in &mut self.classes {
@@ -67,7 +67,7 @@ impl Kick {
         self.order.resize(sum as usize, NONE);
     }
 
-    /// Begins a kick or sorts the next portion. Once all are sorted, starts a round of sending.
+    /// Starts a kick or sorts the next batch. Once sorting is complete, returns a new round of sending.
     pub fn advance(&mut self, now: Instant, slots: &mut Slots) -> Option<Round> {
         if self.phase == Phase::Send {
             let end = self.order.len().min(self.next + SLOTS_PER_CALL);
@@ -106,7 +106,7 @@ impl Kick {
         for id in self.next_batch(budget) {
             let Some(tcb) = slots.tcb(id as u32).filter(|tcb| is_pending(tcb)) else { continue };
             let index = &mut self.classes[self.class(tcb)];
-            // Counts from a snapshot may not match the connections.
+            // Class sizes restored from a snapshot may not match the connections.
             if let Some(entry) = self.order.get_mut(*index as usize) {
                 *entry = id as u32;
                 *index += 1;
@@ -117,7 +117,7 @@ impl Kick {
         }
     }
 
-    /// The next connection to kick. A round stays within one octave of idle times.
+    /// Returns the next connection to kick. A round covers only one octave of idle times.
     #[inline]
     pub fn pop(&mut self, round: &mut Round, slots: &Slots) -> Option<u32> {
         while self.next < round.end {
@@ -162,7 +162,7 @@ impl Kick {
         class_of(self.started_at.since_us(tcb.active_at))
     }
 
-    /// The next portion of slots.
+    /// Returns the next batch of slots and deducts its size from `budget`.
     fn next_batch(&mut self, budget: &mut usize) -> std::ops::Range<usize> {
         let end = self.slots.min(self.next + *budget);
         let batch = self.next..end;
@@ -175,7 +175,7 @@ impl Kick {
         (self.phase, self.next) = (phase, 0);
     }
 
-    /// Checks that all positions lie within the shard's `slots`.
+    /// Checks that all positions are in bounds for a shard with `slots` slots.
     pub fn check(&self, slots: usize) -> Result<(), &'static str> {
         let indices = self.classes.iter().map(|&class| class as usize);
         let is_valid = match self.phase {
@@ -187,7 +187,7 @@ impl Kick {
         if is_valid && self.slots <= slots && self.order.len() <= slots {
             Ok(())
         } else {
-            Err("kick")
+            Err("kick state")
         }
     }
 
@@ -203,29 +203,29 @@ impl Kick {
         out.ids(&self.order);
     }
 
-    /// `slots`: how many the shard has.
+    /// Restores the kick state of a shard with `slots` slots.
     pub fn restore(&mut self, slots: usize, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
-        self.phase = match input.u8("phase of a kick")? {
+        self.phase = match input.u8("kick phase")? {
             0 => return Ok(()),
             1 => Phase::Count,
             2 => Phase::Sort,
             3 => Phase::Send,
-            other => return Err(input.invalid("phase of a kick", other.into())),
+            other => return Err(input.invalid("kick phase", other.into())),
         };
-        self.started_at = Instant::from_micros(input.u64("time of a kick")?);
+        self.started_at = Instant::from_micros(input.u64("kick start time")?);
         let mut number = |what, max: usize| match input.u32(what)? {
             number if number as usize <= max => Ok(number),
             number => Err(input.invalid(what, number.into())),
         };
-        self.slots = number("slots to be kicked", slots)? as usize;
-        self.next = number("next slot to be kicked", slots)? as usize;
+        self.slots = number("kick slot count", slots)? as usize;
+        self.next = number("kick position", slots)? as usize;
         for class in &mut self.classes {
-            *class = number("number of a class", slots)?;
+            *class = number("kick class counter", slots)?;
         }
-        for _ in 0..number("number of slots to be kicked", slots)? {
-            let id = number("slot to be kicked", NONE as usize)?;
+        for _ in 0..number("kick order length", slots)? {
+            let id = number("kick order entry", NONE as usize)?;
             if id != NONE && id as usize >= slots {
-                return Err(input.invalid("slot to be kicked", id.into()));
+                return Err(input.invalid("kick order entry", id.into()));
             }
             self.order.push(id);
         }
@@ -233,7 +233,7 @@ impl Kick {
     }
 }
 
-/// The class of an idle time: exact up to 32 µs, then within 3 %.
+/// Returns the class of an idle time. Classes are exact up to 32 µs and have a resolution of 3% above that.
 fn class_of(idle_us: u64) -> usize {
     let octave = (idle_us >> FINE_BITS).checked_ilog2().map_or(0, |octave| octave + 1);
     let fine = (idle_us >> octave.saturating_sub(1)) & ((1 << FINE_BITS) - 1);
@@ -244,7 +244,7 @@ fn octave_of(class: usize) -> u16 {
     (class >> FINE_BITS) as u16
 }
 
-/// Whether the connection still needs its kick, and will not get it from the run queue.
+/// Returns whether the connection still needs to be kicked and is not already in the run queue.
 fn is_pending(tcb: &Tcb) -> bool {
     tcb.has(TcbFlags::KICK) && !tcb.has(TcbFlags::QUEUED)
 }

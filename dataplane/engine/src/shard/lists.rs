@@ -1,10 +1,10 @@
-//! Intrusive lists of connections: TIME-WAIT, half-open, and queued for a server. A connection is
-//! in at most one.
+//! Intrusive lists of connections that are in TIME-WAIT, half-open, or queued for a backend. A connection is in at most
+//! one list.
 
 use super::slots::{NONE, Slots};
 use crate::snapshot::Writer;
 
-/// Both ends of a list.
+/// The head and tail of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct List {
     pub oldest: u32,
@@ -18,7 +18,7 @@ impl Default for List {
 }
 
 impl List {
-    /// Appends a connection that is in no list.
+    /// Appends a connection, which must not be in any list.
     pub fn append(&mut self, slots: &mut Slots, id: u32) {
         let newest = self.newest;
         if let Some(tcb) = slots.tcb_mut(id) {
@@ -31,7 +31,7 @@ impl List {
         self.newest = id;
     }
 
-    /// Takes a connection out of this list, which it must be in.
+    /// Removes a connection, which must be in this list.
     pub fn unlink(&mut self, slots: &mut Slots, id: u32) {
         let Some(this) = slots.tcb_mut(id) else { return };
         let (older, newer) = (this.older, this.newer);
@@ -45,7 +45,7 @@ impl List {
         }
     }
 
-    /// The connections, oldest first.
+    /// Returns the connection IDs, oldest first.
     #[inline]
     pub fn ids<'s>(&self, slots: &'s Slots) -> impl Iterator<Item = u32> + use<'s> {
         let mut next = self.oldest;

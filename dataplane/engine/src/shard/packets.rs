@@ -1,5 +1,5 @@
-//! Steps that read their segments from packets. The worker looks up a packet's connection when it
-//! arrives, and the step reads the packet in place.
+//! Steps that take raw packets as input. The worker looks up a packet's connection on arrival, and the step parses the
+//! packet in place.
 
 use super::{NONE, Shard, Slot};
 use crate::egress::Egress;
@@ -9,52 +9,51 @@ use crate::wire::plain::Plain;
 use crate::wire::segment::Segment;
 use crate::wire::{Checksums, Malformed};
 
-/// No connection was found.
+/// Sentinel slot for a packet whose connection was not found.
 pub const NO_SLOT: u32 = NONE;
-/// The state of this many connections stays in a core's cache.
+/// Number of connections whose state fits in a core's cache.
 const CACHED_CONNECTIONS: usize = 1000;
 
-/// Bytes that a cache fetches at once.
+/// Size of a cache line in bytes.
 const LINE_BYTES: usize = 64;
 
-/// Where a shard looks for a connection.
+/// A position in a shard's flow table, used for prefetching.
 #[derive(Clone, Copy, Debug)]
 pub struct Place(u32);
 
-/// A packet for a step.
+/// An input packet for a step.
 #[derive(Clone, Copy, Debug)]
 pub struct Arrival<'a> {
-    /// An L3 packet with a TCP segment in it, whose checksums are right.
+    /// An IP packet that contains a TCP segment. Its checksums must be valid.
     pub packet: &'a [u8],
-    /// The slot of its connection, as [`Shard::find_plain`] gave it, or [`NO_SLOT`]; a hint that
-    /// may be outdated.
+    /// The connection's slot as returned by [`Shard::find_plain`], or [`NO_SLOT`]. This hint may be stale.
     pub slot: u32,
 }
 
 impl Shard {
-    /// The slot of a segment's connection.
+    /// Returns the slot of a fast-path segment's connection.
     #[inline(always)]
     #[must_use]
     pub fn find_plain(&self, segment: &Plain<'_>) -> Option<u32> {
         self.slots.table().find_fast_path(segment, |id| self.slots.matches_fast_path(id, segment))
     }
 
-    /// Whether its connections exceed a core's cache. If so, prefetch each burst with
-    /// [`seek`](Self::seek) and [`fetch_all`](Self::fetch_all).
+    /// Returns whether the shard has too many connections for a core's cache. If so, the caller should prefetch each
+    /// burst with [`seek`](Self::seek) and [`fetch_all`](Self::fetch_all).
     #[inline]
     #[must_use]
     pub fn is_large(&self) -> bool {
         self.slots.table().len() > CACHED_CONNECTIONS
     }
 
-    /// Prefetches the table bucket of a segment's connection.
+    /// Prefetches the flow table bucket of a segment's connection.
     #[inline(always)]
     #[must_use]
     pub fn seek(&self, segment: &Plain<'_>, prefetch: impl Fn(*const u8)) -> Place {
         Place(self.slots.table().prefetch_bucket(segment, prefetch))
     }
 
-    /// Prefetches the connections at these places, then their buffers.
+    /// Prefetches the connections at the given table positions, then their buffers.
     #[inline]
     pub fn fetch_all<'s>(
         positions: impl Iterator<Item = (&'s Shard, Place)> + Clone,
@@ -77,10 +76,10 @@ impl Shard {
         }
     }
 
-    /// The same as [`step`](Self::step).
+    /// Like [`step`](Self::step), but takes unparsed packets.
     ///
     /// # Errors
-    /// A packet is malformed or not TCP. Later packets are not processed.
+    /// Fails if a packet is malformed or is not TCP. The remaining packets are not processed.
     pub fn step_packets<'a, E: Egress>(
         &mut self,
         now: Instant,
@@ -120,7 +119,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Disables the fast path, which must not change any result. For tests.
+    /// Disables the fast path, so that tests can verify that it does not affect any result.
     #[doc(hidden)]
     pub fn take_general_way(&mut self) {
         self.shared.fast_path_disabled = true;

@@ -1,8 +1,8 @@
 //! A reload switches a shard to new services, pools, limits and files. It is logged like a step, so
 //! all replicas apply it at the same point.
 //!
-//! Open connections keep their settings, in a [former](crate::former) service if necessary. Only
-//! `http` connections move to the new service and files, between two responses.
+//! Open connections keep their settings, in a [retired](crate::retired) service if necessary. Only `http` connections
+//! move to the new service and files, and they do so between responses.
 
 use std::sync::Arc;
 
@@ -18,28 +18,27 @@ use crate::tcp::stream::{Event, Stream, dispatch};
 use crate::tcp::tcb::TcbFlags;
 use crate::time::Instant;
 
-/// Why shards cannot switch to a configuration.
+/// The error returned when shards cannot switch to a new configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReloadError {
-    /// It is not valid.
+    /// The new configuration is invalid.
     #[error(transparent)]
     Invalid(#[from] ConfigError),
-    /// It changes more than services, pools and limits.
+    /// The new configuration changes something other than services, pools and limits.
     #[error("only services, pools and limits can change while connections are open")]
     Fixed,
-    /// The majority rule changes which records the nodes store.
+    /// The new configuration starts or stops using the majority commit rule, which affects what nodes store.
     #[error(
-        "the first service with commit = \"quorum\" cannot come, nor the last one go, while connections \
-         are open"
+        "cannot add the first service with commit = \"quorum\" or remove the last one while connections are open"
     )]
     Majority,
 }
 
 impl Config {
-    /// Whether running shards can switch to `new`.
+    /// Checks whether running shards can switch to `new`.
     ///
     /// # Errors
-    /// The reason why they cannot.
+    /// Fails if `new` is invalid or changes a setting that cannot be reloaded.
     pub fn may_become(&self, new: &Config) -> Result<(), ReloadError> {
         new.validate()?;
         let fixed_settings = |config: &Config| Config {
@@ -62,7 +61,7 @@ impl Shard {
     /// Switches to a new configuration and new files. Replicated like a [`step`](Self::step).
     ///
     /// # Errors
-    /// The configuration cannot follow this one ([`Config::may_become`]); nothing has changed.
+    /// Fails without changing anything if [`Config::may_become`] rejects the configuration.
     pub fn reload<E: Egress>(
         &mut self,
         now: Instant,
@@ -88,13 +87,13 @@ impl Shard {
         Ok(())
     }
 
-    /// The configuration and files of the last reload, or of the start. A snapshot of this shard is restored with them.
+    /// Returns the current configuration and files, which are needed to restore a snapshot of this shard.
     #[must_use]
     pub fn settings(&self) -> (Arc<Config>, Arc<Content>) {
         (Arc::new(self.files.without_retired(&self.config)), Arc::clone(self.files.current()))
     }
 
-    /// Gives all connections the new numbers of their services, and counts them again.
+    /// Updates the service index of every connection, and recomputes the usage counters.
     fn renumber(&mut self, old: &Config, numbers: &[Option<u16>]) {
         let config = &*self.config;
         for Slot { tcb, .. } in self.slots.iter_mut() {
@@ -108,7 +107,7 @@ impl Shard {
         blocks.adjust_accounts(config.block_limits());
     }
 
-    /// Moves an `http` connection to the current service between responses, and answers any pending
+    /// Moves an `http` connection to the current service if it is between responses, and responds to any pending
     /// request.
     #[cold]
     pub(super) fn migrate_http(&mut self, id: u32) {
@@ -151,14 +150,14 @@ impl Shard {
         }
     }
 
-    /// The former services whose files this node lacks, because it joined after the reload.
+    /// Returns the retired services whose files this node lacks because it joined after the reload.
     pub fn services_without_files(&self) -> impl Iterator<Item = u16> {
         let kind = |number| &self.config.services[usize::from(number)].kind;
         self.files.missing().filter(move |&number| matches!(kind(number), ServiceKind::Http { .. }))
     }
 
-    /// Resets the connections of a former service whose files the primary lacks. Idle ones move to
-    /// the current service. Replicated like a [`step`](Self::step).
+    /// Resets the connections of a retired service whose files the primary lacks. Idle connections move to the current
+    /// service instead. Replicated like a [`step`](Self::step).
     pub fn forsake<E: Egress>(&mut self, now: Instant, service: u16, egress: &mut E) {
         self.now = self.now.max(now);
         for id in 0..self.slots.all().len() as u32 {
@@ -172,7 +171,7 @@ impl Shard {
         self.send_all(egress, &mut budget);
     }
 
-    /// Usage and buffer blocks of each configured service, including its former versions.
+    /// Returns the usage and buffer block count of each configured service, including its retired versions.
     pub fn services_of_today(&self) -> impl Iterator<Item = (ServiceUse, u32)> {
         let usage = self.usage.services();
         let own = |service: usize| (usage[service].clone(), self.blocks_of(service));
@@ -186,13 +185,13 @@ impl Shard {
         totals.into_iter()
     }
 
-    /// Whether a reload has left former services.
+    /// Returns whether any retired services remain from a reload.
     #[must_use]
     pub fn has_former_services(&self) -> bool {
         self.files.retired(self.files.configured().end).is_some()
     }
 
-    /// Whether a reload has left connections on ports where no service listens.
+    /// Returns whether a reload has left connections on ports where no service is listening.
     #[must_use]
     pub fn keeps_ports(&self) -> bool {
         let mut used = vec![false; 1 << 16];

@@ -1,4 +1,4 @@
-//! Which connection runs next: the run queue, the timers, and those that wait for memory.
+//! Connection scheduling: the run queue, the timers, and the queue of connections waiting for memory.
 
 use std::collections::VecDeque;
 
@@ -11,16 +11,16 @@ use crate::tcp::{Context, State};
 use crate::time::Instant;
 use crate::timer::TimerWheel;
 
-/// Most starved connections that resume at once.
+/// Maximum number of starved connections that are woken at a time.
 const MAX_WAKEUPS_PER_STEP: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct Scheduler {
-    /// Connections that have something to send, or were touched in this step.
+    /// Connections that have something to send or were processed in this step.
     run_queue: VecDeque<u32>,
-    /// How many of these [`poll`](Self::poll) has returned.
+    /// Number of run queue entries that [`poll`](Self::poll) has returned.
     polled: usize,
-    /// Connections that wait for buffers or scoreboard entries.
+    /// Connections that are waiting for buffers or scoreboard entries.
     starved: VecDeque<u32>,
     wheel: TimerWheel,
 }
@@ -41,7 +41,7 @@ impl Scheduler {
         if self.run_queue.is_empty() { self.wheel.next_deadline() } else { Some(now) }
     }
 
-    /// Puts a connection into the run queue, unless it is there.
+    /// Adds a connection to the run queue unless it is already queued.
     #[inline(always)]
     pub fn push(&mut self, id: u32, tcb: &mut Tcb) {
         if !tcb.has(TcbFlags::QUEUED) {
@@ -50,13 +50,13 @@ impl Scheduler {
         }
     }
 
-    /// The next connection to send. The caller clears its `QUEUED` flag.
+    /// Removes and returns the head of the run queue. The caller must clear the connection's `QUEUED` flag.
     #[inline(always)]
     pub fn pop(&mut self) -> Option<u32> {
         self.run_queue.pop_front()
     }
 
-    /// Walks the run queue without changing it.
+    /// Returns the next entry of the run queue without removing it.
     #[inline]
     pub fn poll(&mut self) -> Option<u32> {
         self.run_queue.get(self.polled).copied().inspect(|_| self.polled += 1)
@@ -70,7 +70,7 @@ impl Scheduler {
         self.run_queue.retain(|&queued| queued != id);
     }
 
-    /// Makes the connection's timer fire at `deadline` or earlier.
+    /// Ensures that the connection's timer fires no later than `deadline`.
     #[inline(always)]
     pub fn arm(&mut self, id: u32, tcb: &mut Tcb, deadline: Instant) {
         if deadline < tcb.deadlines.armed {
@@ -84,7 +84,7 @@ impl Scheduler {
         self.wheel.pop_expired(now)
     }
 
-    /// Forgets a connection that is about to be removed.
+    /// Cancels the timer and any wait for memory of a connection that is about to be removed.
     #[inline]
     pub fn cancel(&mut self, id: u32, tcb: &Tcb) {
         self.wheel.cancel(id);
@@ -110,10 +110,10 @@ impl Scheduler {
         !self.starved.is_empty()
     }
 
-    /// Moves starved connections to the front of the run queue once memory is free.
+    /// Moves starved connections to the front of the run queue once memory is available.
     pub fn wake_starved(&mut self, slots: &mut Slots, context: &mut Context<'_>) {
         let buffers = &context.shared.buffers;
-        // With less, a write would fail and the connection would starve again.
+        // With fewer free resources, a write would fail and the connection would starve again.
         let enough = buffers.blocks.unused() as usize > reserved_blocks(buffers.blocks.capacity())
             && buffers.free_references() > 0
             && context.shared.sent.has_space(false);
@@ -124,14 +124,14 @@ impl Scheduler {
         for _ in 0..MAX_WAKEUPS_PER_STEP.min(self.starved.len()) {
             let Some(id) = self.starved.pop_front() else { break };
             let Some(slot) = slots.get_mut(id) else { continue };
-            // The slot may have another connection by now, which does not wait.
+            // The slot may have been reused by a connection that is not waiting.
             if !slot.tcb.has(TcbFlags::WAITING) {
                 continue;
             }
             context.charge_to(&slot.tcb);
             let blocks = &context.shared.buffers.blocks;
             if blocks.free() as usize <= reserved_blocks(blocks.allowance()) {
-                // Its service is at its memory limit, so try the others.
+                // This connection's service is at its memory limit, so try the other connections.
                 self.starved.push_back(id);
                 continue;
             }
@@ -169,10 +169,10 @@ impl Scheduler {
 
     pub fn check(&self, slots: &Slots, now: Instant) -> Result<(), &'static str> {
         ensure(slots.is_list_of(TcbFlags::QUEUED, &self.run_queue), "run queue")?;
-        ensure(slots.is_list_of(TcbFlags::WAITING, &self.starved), "queue of the starved")?;
+        ensure(slots.is_list_of(TcbFlags::WAITING, &self.starved), "starved connection queue")?;
         let armed = || slots.live().filter(|(_, tcb)| tcb.deadlines.armed != NEVER);
         let scheduled = armed().all(|(id, _)| self.wheel.deadline(id).is_some());
-        ensure(scheduled && self.wheel.len() == armed().count(), "timers")?;
-        ensure(self.wheel.has_reached_at_most(now), "time of the timers")
+        ensure(scheduled && self.wheel.len() == armed().count(), "set of armed timers")?;
+        ensure(self.wheel.has_reached_at_most(now), "timer wheel time")
     }
 }

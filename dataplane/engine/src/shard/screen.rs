@@ -1,4 +1,4 @@
-//! For the guard: predicts how a step would treat a segment of a known connection.
+//! Lets the guard predict how a step would handle a segment of an existing connection.
 
 use super::{Shard, State};
 use crate::tcp::validate::{Validation, reopens, validate};
@@ -6,15 +6,15 @@ use crate::time::Instant;
 use crate::wire::segment::Segment;
 
 impl Shard {
-    /// Whether the shard is flooded with unacceptable segments in this second. If so,
-    /// [screen](crate::guard::Guard::screen_known) further ones before logging them.
+    /// Returns whether the shard has been flooded with unacceptable segments in the current second. If so, the caller
+    /// should [screen](crate::guard::Guard::screen_known) further segments before logging them.
     #[inline]
     #[must_use]
     pub fn is_beset(&self, now: Instant) -> bool {
         self.shared.challenges.is_flooded(now, &self.config)
     }
 
-    /// How a step at `now` would judge a [looked-up](Self::look_up) segment, if it came first.
+    /// Returns how a step at `now` would classify a [looked-up](Self::look_up) segment if it were processed first.
     pub(crate) fn validate(&self, now: Instant, segment: &Segment<'_>) -> Validation {
         let Some(tcb) = self.slots.tcb(segment.slot_hint) else { return Validation::Acceptable };
         match tcb.state {
@@ -26,7 +26,7 @@ impl Shard {
         }
     }
 
-    /// Whether a step at `now` may still send a challenge (RFC 5961 7).
+    /// Returns whether a step at `now` may still send a challenge ACK (RFC 5961 7).
     pub(crate) fn may_challenge(&self, now: Instant) -> bool {
         !self.shared.challenges.is_exhausted(self.now.max(now))
     }

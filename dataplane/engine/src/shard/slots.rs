@@ -1,4 +1,4 @@
-//! The connections that end in a shard, by number and by flow.
+//! The connections that terminate in a shard, indexed by slot ID and by flow.
 
 use crate::addr::Flow;
 use crate::config::Config;
@@ -12,10 +12,9 @@ use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::wire::plain::Plain;
 use crate::wire::segment::Segment;
 
-/// No slot.
+/// Sentinel ID that refers to no slot.
 pub(super) const NONE: u32 = u32::MAX;
 
-/// A connection and its service's state.
 #[derive(Debug)]
 pub(super) struct Slot {
     pub tcb: Tcb,
@@ -25,7 +24,7 @@ pub(super) struct Slot {
 #[derive(Debug)]
 pub(super) struct Slots {
     all: Vec<Option<Slot>>,
-    /// A stack of the empty slots.
+    /// The IDs of the vacant slots, used as a stack.
     vacant: Vec<u32>,
     table: FlowTable,
 }
@@ -37,7 +36,7 @@ impl Slots {
         Slots { all: Vec::with_capacity(count), vacant: Vec::with_capacity(count), table }
     }
 
-    /// Every slot that has ever been used.
+    /// Returns all slots allocated so far, including vacant ones.
     #[inline(always)]
     pub fn all(&self) -> &[Option<Slot>] {
         &self.all
@@ -79,7 +78,7 @@ impl Slots {
         self.tcb(id).is_some_and(|tcb| tcb.has(flags))
     }
 
-    /// The connection, if it is a leg of a relay.
+    /// Returns the TCB and relay state of connection `id` if it is a relay leg.
     #[inline]
     pub fn leg(&mut self, id: u32) -> Option<(&mut Tcb, &mut Relay)> {
         let Slot { tcb, service } = self.get_mut(id)?;
@@ -91,7 +90,7 @@ impl Slots {
         if let ServiceState::Relay(relay) = &self.get(id)?.service { Some(relay) } else { None }
     }
 
-    /// Records why a relay's client loses its connection.
+    /// Records the close reason for the client leg of a relay.
     pub fn set_end_reason(&mut self, client: u32, reason: Why) {
         if let Some((_, relay)) = self.leg(client)
             && relay.side != Side::Backend
@@ -100,7 +99,7 @@ impl Slots {
         }
     }
 
-    /// All connections, ordered by number.
+    /// Iterates over all connections in slot ID order.
     pub fn live(&self) -> impl Iterator<Item = (u32, &Tcb)> {
         (0..).zip(&self.all).filter_map(|(id, slot)| Some((id, &slot.as_ref()?.tcb)))
     }
@@ -128,18 +127,18 @@ impl Slots {
         self.table.find(flow_hash(flow), flow, |id| self.has_flow(id, flow))
     }
 
-    /// Adds a connection. The caller has checked `max_connections`.
+    /// Inserts a connection and returns its slot ID. The caller must have checked `max_connections`.
     #[inline(always)]
     pub fn insert(&mut self, slot: Slot) -> u32 {
         let flow = slot.tcb.flow;
         let id = self.vacant.pop().unwrap_or_else(|| self.grow());
         self.all[id as usize] = Some(slot);
         let inserted = self.table.insert(flow_hash(&flow), &flow, id);
-        assert!(inserted.is_ok(), "the table has room for all slots");
+        assert!(inserted.is_ok(), "the flow table has capacity for every slot");
         id
     }
 
-    /// Appends an empty slot, without listing it as vacant.
+    /// Appends an empty slot and returns its ID. The slot is not added to the vacant list.
     #[inline]
     pub fn grow(&mut self) -> u32 {
         self.all.push(None);
@@ -170,12 +169,12 @@ impl Slots {
         ensure(self.all.len() <= config.max_connections as usize, "number of slots")?;
         let live = self.live().count();
         let empty = self.vacant.iter().all(|&id| self.get(id).is_none());
-        ensure(empty && self.vacant.len() + live == self.all.len(), "list of vacant slots")?;
+        ensure(empty && self.vacant.len() + live == self.all.len(), "vacant slot list")?;
         let found = self.live().all(|(id, tcb)| self.find_flow(&tcb.flow) == Some(id));
         ensure(found && self.table.len() == live, "flow table")
     }
 
-    /// Whether `ids` lists exactly the connections that have `flag`, each once.
+    /// Returns whether `ids` contains every connection with `flag` exactly once, and no other connection.
     pub fn is_list_of<'a>(&self, flag: TcbFlags, ids: impl IntoIterator<Item = &'a u32>) -> bool {
         let mut expected: Vec<_> =
             (0..self.all.len() as u32).map(|id| self.has(id, flag)).collect();

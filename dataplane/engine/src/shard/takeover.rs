@@ -1,21 +1,22 @@
-//! A shard's part in a takeover.
+//! Takeover handling in a shard.
 
 use super::{Shard, context};
 use crate::egress::Egress;
 use crate::time::Instant;
 
 impl Shard {
-    /// Notes that this node serves from `now` on because the primary died. A switchover loses
-    /// nothing and needs no call. Shard time does not advance.
+    /// Records that this node took over from a failed primary at `now`. Does not advance shard time. A switchover is
+    /// lossless and does not need this call.
     pub fn take_over(&mut self, now: Instant) {
         self.shared.took_over_at = Some(self.now.max(now));
     }
 
-    /// After a takeover, makes every connection send its first unacknowledged segment or an ACK,
-    /// the most recently active first. Each call emits as much as a step; repeat it while there are
-    /// [more](Self::kicks_next). A connection that sends in a step meanwhile is kicked there.
+    /// Makes every connection send its first unacknowledged segment or an ACK after a takeover, starting with the most
+    /// recently active. Each call emits at most as many packets as a step, so call it until
+    /// [`kicks_next`](Self::kicks_next) returns `None`. A connection that sends during an intervening step is kicked in
+    /// that step.
     ///
-    /// A replica must repeat every call.
+    /// Every replica must make the same sequence of calls.
     pub fn kick<E: Egress>(&mut self, now: Instant, egress: &mut E) {
         self.now = self.now.max(now);
         if let Some(mut round) = self.kick.advance(self.now, &mut self.slots) {
@@ -30,14 +31,14 @@ impl Shard {
         self.shared.digest.fold(self.now.as_micros());
     }
 
-    /// The rank of the next [`kick`](Self::kick) call: 0 while sorting, then one higher for each
-    /// doubling of idle time. `None` if no kick is in progress.
+    /// Returns the rank of the next [`kick`](Self::kick) call, or `None` if no kick is in progress. The rank is 0 while
+    /// connections are being sorted, then increases by one for each doubling of idle time.
     #[must_use]
     pub fn kicks_next(&self) -> Option<u16> {
         self.kick.next_rank(&self.slots)
     }
 
-    /// Sends one packet. Any further output waits for the next step.
+    /// Sends one packet for connection `id`. Any further output is deferred to the next step.
     fn send_kick<E: Egress>(&mut self, id: u32, egress: &mut E, budget: &mut u32) {
         let mut context = context!(self);
         let Some(slot) = self.slots.get_mut(id) else { return };

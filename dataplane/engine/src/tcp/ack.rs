@@ -15,36 +15,36 @@ use crate::time::Instant;
 use crate::wire::segment::Segment;
 use crate::wire::tcp::Flags;
 
-/// The information in an acknowledgment.
+/// The information extracted from one ACK.
 #[derive(Debug)]
 struct AckInfo {
-    /// SND.UNA moved.
+    /// Whether SND.UNA advanced.
     advanced: bool,
-    /// It is a duplicate in the sense of RFC 5681 2.
+    /// Whether this is a duplicate ACK as defined in RFC 5681 2.
     duplicate: bool,
-    /// Bytes that have reached the peer, as far as we now know.
+    /// Bytes newly known to have been delivered to the peer.
     delivered: u32,
-    /// When the oldest newly acknowledged segment was sent, unless one of them was sent twice.
+    /// Send time of the oldest newly acknowledged segment. `None` if any of those segments was retransmitted.
     sample_sent_at: Option<Instant>,
-    /// A segment that was sent twice has been acknowledged.
+    /// Whether a retransmitted segment was acknowledged.
     acked_retransmission: bool,
-    /// It acknowledges a SYN cookie.
+    /// Whether the ACK acknowledges a SYN cookie.
     acked_cookie: bool,
-    /// A segment that had timed out was acknowledged without a retransmission.
+    /// Whether a segment that had timed out was acknowledged without having been retransmitted.
     acked_original: bool,
-    /// The end of the data that timed out, while the timeout may still prove spurious.
+    /// The end of the data that timed out, as long as the timeout may still prove spurious.
     frto_end: Option<SeqNumber>,
     /// Payload length of an acknowledged MTU probe, or 0.
     mtu_probe_len: u16,
-    /// It has a D-SACK block (RFC 2883).
+    /// Whether the ACK carries a D-SACK block (RFC 2883).
     has_dsack: bool,
-    /// FlightSize before.
+    /// FlightSize before this ACK.
     flight: u32,
-    /// Bytes that can leave the send queue.
+    /// Bytes released from the send queue.
     bytes: u64,
 }
 
-/// Processes an acceptable ACK, one not above SND.NXT (RFC 9293 3.10.7.4, fifth).
+/// Processes an acceptable ACK, which does not exceed SND.NXT (RFC 9293 3.10.7.4, fifth check).
 pub(crate) fn process(
     tcb: &mut Tcb,
     service: &mut ServiceState,
@@ -81,7 +81,7 @@ pub(crate) fn process(
     }
 }
 
-/// RFC 5681 2. With SACK the scoreboard replaces counting. A keepalive is not a duplicate ACK.
+/// Detects a duplicate ACK (RFC 5681 2), excluding keepalives. With SACK, the scoreboard replaces counting them.
 #[inline]
 fn is_duplicate(tcb: &Tcb, segment: &Segment<'_>) -> bool {
     segment.ack == tcb.snd_una
@@ -91,12 +91,12 @@ fn is_duplicate(tcb: &Tcb, segment: &Segment<'_>) -> bool {
         && !is_probe(tcb, segment)
 }
 
-/// RFC 9293 3.10.7.4: the newest segment sets the window. SND.UNA stands in for SND.WL2, which
-/// never exceeds it. A segment that advances SND.UNA counts as newest, even if retransmitted.
-/// Otherwise the right edge would move beyond what the peer offered.
+/// Updates the send window from the newest segment (RFC 9293 3.10.7.4). SND.UNA substitutes for SND.WL2, which never
+/// exceeds it. A segment that advances SND.UNA counts as the newest even if it is a retransmission; otherwise the right
+/// edge would move beyond what the peer advertised.
 #[inline]
 fn update_window(tcb: &mut Tcb, segment: &Segment<'_>) {
-    // RFC 7323 2.2: the window of a SYN is not scaled, and was taken with its options.
+    // RFC 7323 2.2: the window in a SYN is unscaled, and was already recorded along with the SYN's options.
     if segment.ack.lt(tcb.snd_una) || segment.flags.syn() {
         return;
     }
@@ -105,7 +105,7 @@ fn update_window(tcb: &mut Tcb, segment: &Segment<'_>) {
     }
     let window = tcb.scaled_window(segment);
     if tcb.sent.count == 0 && window > tcb.snd_wnd {
-        // The persist timer has done its work.
+        // The window has opened, so stop the persist timer.
         tcb.deadlines.retransmit = NEVER;
         tcb.rtt.reset_backoff();
     }
@@ -114,31 +114,31 @@ fn update_window(tcb: &mut Tcb, segment: &Segment<'_>) {
     tcb.snd_wl1 = segment.seq;
 }
 
-/// A peer that shrinks its window to zero (RFC 9293 3.8.6) may discard the data in flight, as Linux does under memory
-/// pressure. The retransmissions that probed the window have backed off the timer, so waiting for it could take a minute.
+/// Retransmits as soon as a zero window reopens. A peer that shrinks its window to zero (RFC 9293 3.8.6) may discard
+/// in-flight data, as Linux does under memory pressure, and the RTO may have backed off to a minute while probing.
 #[cold]
 fn resend_into_reopened_window(tcb: &mut Tcb, cx: &mut Context<'_>) {
     if tcb.sent.count == 0 || tcb.rtt.backoff() == 0 || tcb.has(TcbFlags::SYN_UNACKED) {
         return;
     }
     tcb.sent.mark_lost(&mut cx.shared.sent, |_| Some(true));
-    // The timeout was not spurious, and the duplicate ACKs reported no arrivals.
+    // The timeout was not spurious, and the duplicate ACKs did not indicate any delivered segments.
     tcb.recovery.frto = Frto::Off;
     tcb.recovery.dup_acks = 0;
     tcb.rtt.reset_backoff();
     tcb.deadlines.retransmit = cx.now.plus_us(tcb.rtt.rto_us(&cx.config.tcp));
 }
 
-/// Whether a segment that acknowledges nothing new updates the window (SND.WL1). Go-back-N stacks
-/// (smoltcp, lwIP) answer probes with old sequence numbers. If we have no memory for their data,
-/// only such an answer can open the window.
+/// Returns whether a segment that acknowledges no new data updates the window (SND.WL1). Go-back-N stacks (smoltcp,
+/// lwIP) reply to window probes with old sequence numbers. If we have no memory for their data, such a reply is the
+/// only segment that can reopen the window.
 #[inline(always)]
 pub(crate) fn updates_window(tcb: &Tcb, seq: SeqNumber) -> bool {
     let probed = || tcb.snd_wnd == 0 && tcb.sent.count == 0 && tcb.rtt.backoff() > 0;
     !tcb.snd_wl1.gt(seq) || probed()
 }
 
-/// Moves SND.UNA and marks what was sacked.
+/// Advances SND.UNA and marks SACKed segments in the scoreboard.
 fn apply_ack(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
@@ -215,7 +215,7 @@ fn apply_ack(
     info
 }
 
-/// Gives back the acknowledged part of the send queue.
+/// Releases the acknowledged part of the send queue.
 fn release(tcb: &mut Tcb, cx: &mut Context<'_>, ack: SeqNumber, info: &mut AckInfo) {
     let syn = u32::from(tcb.has(TcbFlags::SYN_UNACKED));
     info.acked_cookie = syn > 0 && info.delivered == 0;
@@ -231,15 +231,15 @@ fn release(tcb: &mut Tcb, cx: &mut Context<'_>, ack: SeqNumber, info: &mut AckIn
     tcb.unanswered = 0;
 }
 
-/// RFC 6298 3 (Karn), RFC 7323 4: a segment that was sent twice is timed by its echo only. Returns
-/// what was measured to the microsecond, or 0.
+/// Takes an RTT sample. A retransmitted segment is timed only by its timestamp echo (Karn's algorithm, RFC 6298 3; RFC
+/// 7323 4). Returns the sample if it has microsecond resolution, and 0 otherwise.
 fn sample_rtt(tcb: &mut Tcb, cx: &Context<'_>, segment: &Segment<'_>, info: &AckInfo) -> u32 {
     if let Some(at) = info.sample_sent_at {
         let rtt_us = cx.now.since_us(at);
         tcb.rtt.sample(cx.now, rtt_us);
         return u32::try_from(rtt_us).unwrap_or(u32::MAX);
     }
-    // The clock of a cookie's timestamp is not exact.
+    // The timestamp in a SYN cookie is too imprecise for an RTT sample.
     if !info.advanced || info.acked_cookie || !tcb.has(TcbFlags::TIMESTAMPS) {
         return 0;
     }
@@ -251,13 +251,13 @@ fn sample_rtt(tcb: &mut Tcb, cx: &Context<'_>, segment: &Segment<'_>, info: &Ack
     0
 }
 
-/// Checks whether this ACK shows a recovery or timeout to be spurious.
+/// Undoes a recovery or timeout if this ACK shows that it was spurious.
 fn detect_spurious(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>, info: &AckInfo) {
     let echo = segment.options.timestamps.filter(|_| tcb.has(TcbFlags::TIMESTAMPS));
     let by_timestamp = info.advanced
         && info.acked_retransmission
         && echo.is_some_and(|timestamps| tcb.recovery.is_echo_of_original(timestamps.echo));
-    // A duplicated tail loss probe does not belong to a recovery.
+    // A D-SACK for a tail loss probe is unrelated to any recovery.
     let probe = tcb.rack.probe_end().is_some() && tcb.has(TcbFlags::PROBE_RESENT);
     let by_dsack = info.has_dsack && !probe && tcb.recovery.on_dsack();
     if by_timestamp || by_dsack || process_frto(tcb, info) {
@@ -265,13 +265,13 @@ fn detect_spurious(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>, i
     }
 }
 
-/// F-RTO (RFC 5682 2.1, 3.1). Returns whether the timeout was spurious.
+/// Runs F-RTO (RFC 5682 2.1, 3.1). Returns whether the timeout was spurious.
 fn process_frto(tcb: &mut Tcb, info: &AckInfo) -> bool {
     let has_evidence = info.advanced || info.delivered > 0;
     if tcb.recovery.frto == Frto::Off || !has_evidence && !info.duplicate {
         return false;
     }
-    // Steps 2a and 3a: an ACK of nothing, or of everything, is no evidence.
+    // Steps 2a and 3a: an ACK that covers no new data, or all outstanding data, is inconclusive.
     if !info.advanced || tcb.snd_una.ge(tcb.recovery.point) {
         let spurious = tcb.recovery.frto == Frto::Second && info.acked_original;
         tcb.recovery.frto = Frto::Off;
@@ -279,10 +279,10 @@ fn process_frto(tcb: &mut Tcb, info: &AckInfo) -> bool {
     }
     if tcb.recovery.frto == Frto::Second {
         tcb.recovery.frto = Frto::Off;
-        // Step 3b: data arrived without a retransmission.
+        // Step 3b: data that was never retransmitted has been acknowledged.
         return info.acked_original;
     }
-    // Step 2b, if there is new data and a window for it.
+    // Step 2b applies only if there is new data and the peer's window allows sending it.
     let edge = tcb.snd_una + tcb.snd_wnd;
     let window_open = edge.distance(tcb.snd_nxt) >= i32::from(tcb.mss);
     let can_send_new = window_open && tcb.unsent() > 0 && tcb.state.can_send();
@@ -290,13 +290,13 @@ fn process_frto(tcb: &mut Tcb, info: &AckInfo) -> bool {
     false
 }
 
-/// Marks lost segments, and enters or leaves recovery. Returns when to check again.
+/// Marks lost segments and enters or exits recovery. Returns the time of the next loss check, if one is needed.
 fn find_losses(tcb: &mut Tcb, cx: &mut Context<'_>, info: &AckInfo) -> Option<Instant> {
     if info.has_dsack {
         tcb.rack.on_dsack(tcb.snd_nxt);
     }
     if info.advanced && tcb.recovery.phase != Phase::Open {
-        // The new head has had no probe yet.
+        // The new head segment has not been probed yet.
         tcb.rack.clear_probe();
         if is_recovery_complete(tcb) {
             exit_recovery(tcb);
@@ -306,7 +306,7 @@ fn find_losses(tcb: &mut Tcb, cx: &mut Context<'_>, info: &AckInfo) -> Option<In
         tcb.kicked_at = None;
     }
     let mut recheck_at = None;
-    // Without SACK, RACK applies only after a takeover, when all earlier data may be lost.
+    // Without SACK, RACK is used only after a takeover, when all previously sent data may have been lost.
     let has_evidence = tcb.sent.sacked > 0 || !tcb.recovery.is_open() || info.acked_retransmission;
     if has_evidence && (tcb.has(TcbFlags::SACK) || tcb.kicked_at.is_some()) {
         recheck_at = rack_detect_loss(tcb, cx);
@@ -317,7 +317,7 @@ fn find_losses(tcb: &mut Tcb, cx: &mut Context<'_>, info: &AckInfo) -> Option<In
     recheck_at
 }
 
-/// The reordering timer of RACK has fired (RFC 8985 6.3).
+/// Handles expiry of the RACK reordering timer (RFC 8985 6.3).
 pub(crate) fn reordering_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
     if let Some(recheck_at) = rack_detect_loss(tcb, cx) {
         tcb.deadlines.loss = recheck_at;
@@ -342,13 +342,13 @@ fn rack_detect_loss(tcb: &mut Tcb, cx: &mut Context<'_>) -> Option<Instant> {
     losses.recheck_at
 }
 
-/// Loss detection without SACK (RFC 5681 3.2, RFC 6582 3.2).
+/// Detects loss by counting duplicate ACKs, for peers without SACK (RFC 5681 3.2, RFC 6582 3.2).
 fn count_duplicates(tcb: &mut Tcb, cx: &mut Context<'_>, info: &AckInfo) {
     let recovery = &mut tcb.recovery;
     if info.advanced {
         match recovery.phase {
             Phase::Open | Phase::Reduced => recovery.dup_acks = 0,
-            // A partial acknowledgment: the next segment is missing too.
+            // A partial ACK means that the next segment was also lost.
             Phase::Recovery => {
                 mark_head_lost(tcb, cx);
             }
@@ -370,7 +370,7 @@ fn mark_head_lost(tcb: &mut Tcb, cx: &mut Context<'_>) -> bool {
     }) > 0
 }
 
-/// Reacts to new losses. The latest lost segment was sent at `newest`.
+/// Enters recovery or repair for newly detected losses. `newest` is the send time of the latest lost segment.
 fn enter_recovery(tcb: &mut Tcb, cx: &mut Context<'_>, newest: Instant) {
     let before_kick = tcb.kicked_at.is_some_and(|kicked_at| newest < kicked_at);
     match tcb.recovery.phase {
@@ -384,7 +384,7 @@ fn enter_recovery(tcb: &mut Tcb, cx: &mut Context<'_>, newest: Instant) {
             recovery::reduce(tcb, Phase::Recovery);
         }
         Phase::Reduced => {
-            // The window shrinks for this round trip already.
+            // The window is already being reduced in this round trip.
             cx.shared.counters.recoveries += 1;
             tcb.recovery.phase = Phase::Recovery;
             tcb.recovery.point = tcb.snd_nxt;
@@ -394,8 +394,8 @@ fn enter_recovery(tcb: &mut Tcb, cx: &mut Context<'_>, newest: Instant) {
     tcb.rack.clear_probe();
 }
 
-/// Whether the recovery point is acknowledged. With ECN, later data must be too, since it carries
-/// CWR (RFC 3168 6.1.2).
+/// Returns whether the recovery point has been acknowledged. With ECN, the ACK must also cover later data, because that
+/// data carries CWR (RFC 3168 6.1.2).
 fn is_recovery_complete(tcb: &Tcb) -> bool {
     let point = tcb.recovery.point;
     tcb.snd_una.gt(point)
@@ -414,7 +414,7 @@ fn exit_recovery(tcb: &mut Tcb) {
     tcb.recovery.dup_acks = 0;
 }
 
-/// RFC 8985 7.4.2: a tail loss probe may itself have repaired a loss, which means congestion.
+/// Processes the ACK of a tail loss probe. A probe that repaired a loss indicates congestion (RFC 8985 7.4.2).
 fn process_tlp_ack(tcb: &mut Tcb, ack: SeqNumber, info: &AckInfo) {
     let Some(end) = tcb.rack.probe_end().filter(|&end| ack.ge(end)) else { return };
     if !tcb.has(TcbFlags::PROBE_RESENT) || info.has_dsack {
@@ -427,7 +427,7 @@ fn process_tlp_ack(tcb: &mut Tcb, ack: SeqNumber, info: &AckInfo) {
     }
 }
 
-/// Updates the congestion window. `lost` counts the entries marked lost before this ACK.
+/// Updates the congestion window. `lost` is the number of entries that were marked lost before this ACK.
 fn adjust_window(tcb: &mut Tcb, cx: &Context<'_>, info: &AckInfo, lost: u32, sample_us: u32) {
     let pipe = tcb.pipe();
     let mss = tcb.mss;
@@ -445,15 +445,15 @@ fn adjust_window(tcb: &mut Tcb, cx: &Context<'_>, info: &AckInfo, lost: u32, sam
             let safe = info.advanced && tcb.sent.lost <= lost;
             let mut window = rate.window(delivered, pipe, ssthresh, mss, safe);
             if info.advanced && !tcb.flags.contains(TcbFlags::SACK) {
-                // RFC 6582 3.2 step 3: a partial acknowledgment lets the next hole be filled.
+                // RFC 6582 3.2 step 3: a partial ACK allows the next hole to be retransmitted.
                 window = window.max(pipe + u32::from(mss));
             }
             tcb.congestion.cwnd = window.max(mss.into());
         }
-        // Losses from a takeover are no sign of congestion.
+        // Losses caused by a takeover do not indicate congestion.
         Phase::Repair => {}
         Phase::Open | Phase::Loss => {
-            // RFC 9438 5.8, RFC 7661: a window that is not used does not grow.
+            // RFC 9438 5.8, RFC 7661: grow the window only if it is being used.
             let congestion = &mut tcb.congestion;
             let cwnd_limited = tcb.flags.contains(TcbFlags::CWND_LIMITED)
                 || (congestion.in_slow_start() && info.flight > congestion.cwnd / 2);
@@ -472,7 +472,7 @@ fn adjust_window(tcb: &mut Tcb, cx: &Context<'_>, info: &AckInfo, lost: u32, sam
     }
 }
 
-/// RFC 6298 5.2, 5.3; RFC 8985 7.2 for the probe.
+/// Updates the retransmission timer (RFC 6298 5.2, 5.3) and the reordering or probe timer (RFC 8985 7.2).
 fn set_timers(tcb: &mut Tcb, cx: &Context<'_>, info: &AckInfo, recheck_at: Option<Instant>) {
     if info.advanced {
         tcb.deadlines.retransmit = if tcb.sent.count == 0 {
@@ -490,7 +490,7 @@ fn set_timers(tcb: &mut Tcb, cx: &Context<'_>, info: &AckInfo, recheck_at: Optio
     }
 }
 
-/// Schedules a probe for the tail of a flight (RFC 8985 7.2), or of a recovery.
+/// Schedules a tail loss probe for the end of a flight (RFC 8985 7.2) or of a recovery.
 #[inline]
 pub(crate) fn schedule_probe(tcb: &mut Tcb, cx: &Context<'_>) {
     tcb.clear(TcbFlags::RACK_TIMER);
@@ -507,14 +507,14 @@ pub(crate) fn schedule_probe(tcb: &mut Tcb, cx: &Context<'_>) {
         return;
     }
     let rto_us = tcb.rtt.rto_us(&cx.config.tcp);
-    // A receiver acknowledges a filled gap at once (RFC 5681 4.2).
+    // A receiver immediately acknowledges a segment that fills a gap (RFC 5681 4.2).
     let may_be_delayed = tail && tcb.sent.count == 1;
     let timeout_us = Rack::probe_timeout_us(&tcb.rtt, may_be_delayed, rto_us);
     tcb.deadlines.loss = cx.now.plus_us(timeout_us);
 }
 
-/// Whether all lost data has been retransmitted. RFC 8985 leaves a loss of the last retransmission
-/// to the RTO. Like QUIC (RFC 9002 6.2), we send one probe first.
+/// Returns whether a recovery has retransmitted all lost data. RFC 8985 relies on the RTO if the last retransmission is
+/// lost. Like QUIC (RFC 9002 6.2), we send one probe first.
 #[inline]
 pub(crate) fn all_losses_retransmitted(tcb: &Tcb, cx: &Context<'_>) -> bool {
     matches!(tcb.recovery.phase, Phase::Recovery | Phase::Repair)

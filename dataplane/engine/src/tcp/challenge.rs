@@ -1,29 +1,28 @@
-//! The rate limit of challenge ACKs (RFC 5961), and the count of suspicious segments.
+//! Rate limiting for challenge ACKs (RFC 5961), and counting of suspicious segments.
 //!
-//! The limit is drawn anew for each second. So an attacker who counts the challenges on his own
-//! connection learns nothing about others.
+//! The limit is randomized every second, so that an attacker who counts the challenge ACKs on their own connection
+//! learns nothing about other connections.
 
 use crate::config::Config;
 use crate::tcp::tcb::Tcb;
 use crate::tcp::{Context, isn};
 use crate::time::Instant;
 
-/// Limits below this are exact. Larger ones vary each second.
+/// Limits below this value are applied exactly. Larger limits are randomized every second.
 const EXACT_BELOW: u32 = 64;
 
-/// Limit of challenge ACKs in each second of shard time (RFC 5961 7).
+/// Limits the number of challenge ACKs per second of shard time (RFC 5961 7).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ChallengeLimit {
     pub second: u64,
-    /// The limit for this second, drawn at the first suspicious segment.
+    /// The limit for the current second, chosen when its first suspicious segment arrives.
     pub allowed: u32,
     pub sent: u32,
-    /// Suspicious segments in this second: those that get at most a challenge ACK.
+    /// Number of suspicious segments in the current second. These get a challenge ACK or no reply.
     pub suspicious: u32,
 }
 
 impl ChallengeLimit {
-    /// Counts a suspicious segment.
     pub(crate) fn count_suspicious(&mut self, now: Instant, config: &Config) {
         let second = second_of(now);
         if second != self.second || self.suspicious == 0 {
@@ -44,13 +43,13 @@ impl ChallengeLimit {
         allowed
     }
 
-    /// Whether this second had so many suspicious segments that the guard should screen the rest.
+    /// Returns whether the current second has seen enough suspicious segments for the guard to screen the rest.
     #[inline]
     pub(crate) fn is_flooded(&self, now: Instant, config: &Config) -> bool {
         self.suspicious >= config.tcp.challenge_acks_per_second && self.second == second_of(now)
     }
 
-    /// Whether there is no challenge left in this second.
+    /// Returns whether the challenge ACK limit for the current second has been reached.
     pub(crate) fn is_exhausted(&self, now: Instant) -> bool {
         self.suspicious > 0 && self.sent >= self.allowed && self.second == second_of(now)
     }
@@ -69,7 +68,7 @@ fn limit_for_second(config: &Config, second: u64) -> u32 {
     per_second / 2 + jitter as u32
 }
 
-/// Answers a suspicious segment with an ACK that a genuine peer can react to (RFC 5961 3.2).
+/// Responds to a suspicious segment with a challenge ACK, subject to the rate limit (RFC 5961 3.2).
 pub(crate) fn challenge(tcb: &mut Tcb, cx: &mut Context<'_>) {
     if cx.shared.challenges.try_acquire(cx.now, cx.config) {
         cx.shared.counters.challenge_acks += 1;

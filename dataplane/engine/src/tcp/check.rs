@@ -1,5 +1,5 @@
-//! Invariants of a connection between steps. Restoring a snapshot checks them, so that later
-//! arithmetic can rely on them. Tests check them after each step.
+//! Connection invariants that hold between steps. They are checked when a snapshot is restored, so that later
+//! arithmetic can rely on them. Tests also check them after every step.
 
 use crate::buffer::{Buffers, MAX_RANGES};
 use crate::config::Config;
@@ -10,25 +10,25 @@ use crate::tcp::tcb::{MAX_PENDING_DUP_ACKS, TIMESTAMPS_LEN, Tcb, TcbFlags, large
 use crate::tcp::timers::NEVER;
 use crate::tcp::{Shared, State};
 
-/// Smallest segment size that a connection can have.
+/// The smallest MSS that a connection can have, in bytes.
 const MIN_MSS: u16 = 64;
 /// The largest distance at which sequence numbers can still be compared.
 const MAX_SEQ_DISTANCE: i32 = 1 << 30;
 
-/// The first rule that the connection breaks.
+/// Checks a connection's invariants. The error names the first one that is violated.
 pub(crate) fn connection(tcb: &Tcb, shared: &Shared, config: &Config) -> Result<(), &'static str> {
     let max_payload = largest_payload(tcb, config);
     ensure((MIN_MSS..=tcb.path.limit).contains(&tcb.mss), "segment size")?;
-    ensure(tcb.path.limit <= max_payload, "largest segment size")?;
+    ensure(tcb.path.limit <= max_payload, "maximum segment size")?;
     ensure((0..=MAX_SEQ_DISTANCE).contains(&tcb.snd_nxt.distance(tcb.snd_una)), "SND.NXT")?;
     ensure(
         !tcb.has(TcbFlags::AHEAD) || is_valid_ahead_state(tcb),
-        "what a peer has of a former primary",
+        "peer ACK of data sent by the previous primary",
     )?;
     check_handshake(tcb)?;
     check_close(tcb)?;
-    ensure(u64::from(tcb.queue_sent()) <= tcb.send.len(), "length of a send queue")?;
-    ensure(!tcb.has(TcbFlags::FIN_SENT) || tcb.unsent() == 0, "data behind our FIN")?;
+    ensure(u64::from(tcb.queue_sent()) <= tcb.send.len(), "send queue length")?;
+    ensure(!tcb.has(TcbFlags::FIN_SENT) || tcb.unsent() == 0, "data after the local FIN")?;
     tcb.sent.check(&shared.sent, tcb.snd_una, tcb.snd_nxt)?;
     ensure(
         tcb.sent.iter(&shared.sent).all(|sent| is_valid_entry(sent, tcb, max_payload)),
@@ -38,7 +38,7 @@ pub(crate) fn connection(tcb: &Tcb, shared: &Shared, config: &Config) -> Result<
     check_pending_work(tcb)
 }
 
-/// While the peer is ahead of us, nothing may be in flight.
+/// Checks the `AHEAD` state: the peer has acknowledged data beyond SND.NXT, and nothing is in flight.
 fn is_valid_ahead_state(tcb: &Tcb) -> bool {
     let ahead = tcb.recovery.point.distance(tcb.snd_nxt);
     (1..=MAX_SEQ_DISTANCE).contains(&ahead)
@@ -46,13 +46,13 @@ fn is_valid_ahead_state(tcb: &Tcb) -> bool {
         && !tcb.has(TcbFlags::FIN_SENT)
 }
 
-/// What a packet has room for beside its headers.
+/// Returns the largest payload that fits in a packet after the headers.
 fn largest_payload(tcb: &Tcb, config: &Config) -> u16 {
     let timestamps = if tcb.has(TcbFlags::TIMESTAMPS) { TIMESTAMPS_LEN } else { 0 };
     largest_mss(&tcb.flow, config) - timestamps
 }
 
-/// It can be sent again, with SYN and FIN where they belong.
+/// Returns whether a scoreboard entry can be retransmitted: its size is valid and its SYN and FIN flags are correct.
 fn is_valid_entry(sent: &Sent, tcb: &Tcb, max_payload: u16) -> bool {
     let syn = tcb.has(TcbFlags::SYN_UNACKED) && sent.seq == tcb.snd_una;
     let fin = tcb.has(TcbFlags::FIN_SENT) && sent.end() == tcb.snd_nxt;
@@ -62,11 +62,11 @@ fn is_valid_entry(sent: &Sent, tcb: &Tcb, max_payload: u16) -> bool {
 fn check_handshake(tcb: &Tcb) -> Result<(), &'static str> {
     let opening = matches!(tcb.state, State::SynSent | State::SynReceived);
     if tcb.state != State::Closed && tcb.has(TcbFlags::SYN_UNACKED) != opening {
-        return Err("state of our SYN");
+        return Err("local SYN state");
     }
     let sent = tcb.snd_nxt.distance(tcb.snd_una);
     if tcb.has(TcbFlags::SYN_UNACKED) && !(0..=1).contains(&sent) {
-        return Err("number of our SYN");
+        return Err("local SYN sequence number");
     }
     Ok(())
 }
@@ -74,26 +74,26 @@ fn check_handshake(tcb: &Tcb) -> Result<(), &'static str> {
 fn check_close(tcb: &Tcb) -> Result<(), &'static str> {
     use State::{CloseWait, Closing, FinWait1, FinWait2, LastAck, TimeWait};
     if tcb.has(TcbFlags::FIN_SENT) && !tcb.has(TcbFlags::CLOSING) {
-        return Err("our FIN");
+        return Err("local FIN without a close");
     }
     if tcb.state == State::Closed {
         return Ok(());
     }
     let ours = matches!(tcb.state, FinWait1 | FinWait2 | Closing | LastAck | TimeWait);
     if tcb.has(TcbFlags::FIN_SENT) != ours {
-        return Err("state of our FIN");
+        return Err("local FIN state");
     }
     let theirs = matches!(tcb.state, CloseWait | Closing | LastAck | TimeWait);
     if tcb.has(TcbFlags::FIN_RECEIVED) != theirs {
-        return Err("state of the peer's FIN");
+        return Err("peer FIN state");
     }
     if tcb.has(TcbFlags::FIN_AHEAD) && (theirs || !tcb.fin_at.gt(tcb.rcv_nxt)) {
-        return Err("number of the peer's FIN");
+        return Err("peer FIN sequence number");
     }
     Ok(())
 }
 
-/// RCV.NXT and what lies around it. The peer's FIN may stand behind the window's last byte.
+/// Checks the receive state around RCV.NXT. The peer's FIN may be one past the last byte of the window.
 fn check_receive(tcb: &Tcb, buffers: &Buffers) -> Result<(), &'static str> {
     let offered = tcb.rcv_adv.distance(tcb.rcv_nxt);
     if tcb.state != State::SynSent && !(-1..=MAX_SEQ_DISTANCE).contains(&offered) {
@@ -103,28 +103,28 @@ fn check_receive(tcb: &Tcb, buffers: &Buffers) -> Result<(), &'static str> {
         return Err("Last.ACK.sent");
     }
     if tcb.pending_dup_acks > MAX_PENDING_DUP_ACKS {
-        return Err("duplicate ACKs owed");
+        return Err("pending duplicate ACK count");
     }
     if tcb.assembler.ranges(buffers) > MAX_RANGES {
-        return Err("number of ranges");
+        return Err("reassembly range count");
     }
     let mut previous_end: SeqNumber = tcb.rcv_nxt;
     for (start, end) in tcb.assembler.bounds(buffers) {
         if !start.gt(previous_end) || !end.gt(start) || end.gt(tcb.rcv_adv) {
-            return Err("range out of order");
+            return Err("reassembly range order");
         }
         previous_end = end;
     }
     Ok(())
 }
 
-/// All pending work has a queue entry or a timer.
+/// Checks that a connection with pending work is in the run queue or has a timer armed.
 fn check_pending_work(tcb: &Tcb) -> Result<(), &'static str> {
     if tcb.has(TcbFlags::QUEUED) || tcb.state == State::Closed {
         return Ok(());
     }
     if tcb.deadlines.armed > tcb.deadlines.earliest() {
-        return Err("timer later than its deadline");
+        return Err("timer armed after its deadline");
     }
     let to_send = tcb.state.can_send() && (tcb.unsent() > 0 || tcb.fin_due());
     let in_flight = tcb.sent.count > 0;

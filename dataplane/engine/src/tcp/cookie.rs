@@ -1,18 +1,18 @@
-//! SYN cookies (RFC 4987 3.6): the numbers of the SYN-ACK hold everything that must be known of the
-//! SYN, so nothing is kept until the client has answered.
+//! SYN cookies (RFC 4987 3.6). The sequence number and timestamp of the SYN-ACK encode everything needed from the SYN,
+//! so no state is stored until the client completes the handshake.
 //!
 //! ```text
-//! initial number: | keyed hash, 28 bits | MSS, 3 bits | tick, 1 bit |
-//! our TSval:      | clock without its last bits | ECN, 1 bit | SACK, 1 bit | scale, 4 bits |
+//! ISN:   | keyed hash, 28 bits | MSS, 3 bits | tick, 1 bit |
+//! TSval: | high bits of the clock | ECN, 1 bit | SACK, 1 bit | scale, 4 bits |
 //! ```
 //!
-//! The hash covers the flow, the client's initial number and all that stands beside it. The MSS is
-//! rounded down to one of eight. A client without timestamps gets neither window scale nor SACK nor
-//! ECN: there is nowhere to keep them. A cookie is valid for 33 to 67 s.
+//! The hash covers the flow, the client's ISN and the other encoded fields. The MSS is rounded down to one of eight
+//! values. A client without timestamps gets no window scaling, SACK or ECN, because there is nowhere to encode them. A
+//! cookie is valid for 33 to 67 s.
 //!
-//! The clock is the shard time that was logged last, less [`GRACE_US`]. So the shard time of a node
-//! that takes over, which continues from what it has of the log, is never behind a cookie. While
-//! cookies are in use, a step is logged at least once a second for this.
+//! The clock is the last logged shard time minus [`GRACE_US`]. A node that takes over resumes shard time from the log
+//! it has received, so its time is never earlier than that of a cookie. To guarantee this, a step is logged at least
+//! once per second while cookies are in use.
 
 use crate::config::{Config, Ecn};
 use crate::seq::SeqNumber;
@@ -23,27 +23,27 @@ use crate::time::Instant;
 use crate::wire::segment::{Segment, SegmentHeader};
 use crate::wire::tcp::{Flags, Options, Timestamps};
 
-/// Length of a tick, 33.6 s. A cookie is good for the rest of its tick and for the next one.
+/// A tick lasts 2^25 µs (33.6 s). A cookie is valid for the rest of its tick and all of the next.
 const TICK_BITS: u32 = 25;
-/// How long a cookie is good at most.
+/// The maximum lifetime of a cookie, in microseconds.
 pub(crate) const LIFETIME_US: u64 = 2 << TICK_BITS;
-/// How much logged time a takeover may lose.
+/// The maximum amount of logged time that a takeover can lose, in microseconds.
 const GRACE_US: u64 = 1_000_000;
 
-/// Segment sizes that a cookie can tell, smallest first: the least that we let a peer ask for, the
-/// default, IPv6's least, tunnels, PPPoE and Ethernet with each IP version, jumbo frames.
+/// The MSS values that a cookie can encode, in ascending order: the minimum we accept, the IPv4 default, the IPv6
+/// minimum, tunnels, PPPoE, Ethernet with IPv6 and with IPv4, and jumbo frames.
 const SIZES: [u16; 8] = [88, 536, 1220, 1360, 1412, 1440, 1460, 8960];
 
-/// Bits of TSval that hold options.
+/// Mask of the TSval bits that encode options.
 const OPTION_BITS: u32 = 0x3f;
-/// Window scale of a client that offers none.
+/// The window scale value that encodes a client without window scaling.
 const UNSCALED: u8 = 15;
 const SACK: u8 = 1 << 4;
 const ECN: u8 = 1 << 5;
-/// In the hash: a client without timestamps.
+/// The `options` value that is hashed for a client without timestamps.
 const NO_TIMESTAMPS: u8 = 0xff;
 
-/// What a cookie's keyed hash is made over, besides the flow.
+/// The inputs to a cookie's keyed hash, in addition to the flow.
 #[derive(Clone, Copy)]
 struct Cookie {
     client_isn: SeqNumber,
@@ -71,7 +71,7 @@ impl Cookie {
     }
 }
 
-/// The stateless SYN-ACK for `syn`. `logged` is the shard's time.
+/// Builds the stateless SYN-ACK for `syn`. `logged` is the last logged shard time.
 pub(crate) fn syn_ack(
     config: &Config,
     service: u16,
@@ -111,7 +111,7 @@ pub(crate) fn syn_ack(
     }
 }
 
-/// Reconstructs the SYN that `ack` completes, if its cookie is valid at `now`.
+/// Reconstructs the SYN of the handshake that `ack` completes, if the cookie is valid at `now`.
 pub(crate) fn reconstruct_syn<'a>(
     config: &Config,
     ack: &Segment<'a>,
@@ -156,7 +156,7 @@ fn option_bits(config: &Config, syn: &Segment<'_>) -> u8 {
         | if ecn { ECN } else { 0 }
 }
 
-/// The options of a SYN that a cookie stands for.
+/// Decodes the SYN options stored in a cookie.
 fn decode_options(cookie: Cookie, timestamps: Option<Timestamps>) -> Options {
     let bits = if cookie.options == NO_TIMESTAMPS { UNSCALED } else { cookie.options };
     let scale = bits & 0xf;
@@ -169,7 +169,7 @@ fn decode_options(cookie: Cookie, timestamps: Option<Timestamps>) -> Options {
     }
 }
 
-/// The latest value not above `clock` whose last bits are `options`.
+/// Returns the latest timestamp, no later than `clock`, whose low bits are `options`.
 fn encode_timestamp(clock: u32, options: u8) -> u32 {
     let value = clock & !OPTION_BITS | u32::from(options);
     if clock.wrapping_sub(value) as i32 >= 0 { value } else { value.wrapping_sub(OPTION_BITS + 1) }

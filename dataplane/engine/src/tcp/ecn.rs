@@ -1,8 +1,8 @@
-//! Explicit congestion notification (RFC 3168): routers mark packets instead of dropping them, the
-//! receiver echoes the mark until the sender has reported that it reacted. Accepted from clients
-//! that ask for it. A mark counts like a loss, once in a round trip.
+//! Explicit Congestion Notification (RFC 3168). Routers mark packets instead of dropping them, and the receiver echoes
+//! the mark until the sender signals that it has reacted. We accept ECN from clients that request it. A mark is treated
+//! like a loss, at most once per round trip.
 //!
-//! RFC 8311 permits more (marks on control packets, another reaction); nothing of it is used here.
+//! The extensions that RFC 8311 permits (marks on control packets, other congestion responses) are not used.
 
 use crate::config::Ecn;
 use crate::tcp::tcb::{Tcb, TcbFlags};
@@ -12,8 +12,8 @@ use crate::wire::tcp::Flags;
 
 const ECE_CWR: u8 = Flags::ECE.0 | Flags::CWR.0;
 
-/// Negotiates ECN from the peer's SYN or SYN-ACK (RFC 3168 6.1.1). On entry the `ECN` flag shows
-/// whether our SYN requested it.
+/// Negotiates ECN from the peer's SYN or SYN-ACK (RFC 3168 6.1.1). On entry, the `ECN` flag indicates whether our SYN
+/// requested ECN.
 pub(crate) fn negotiate(tcb: &mut Tcb, syn: &Segment<'_>, config: Ecn) {
     let bits = syn.flags.0 & ECE_CWR;
     let agreed = if syn.flags.ack() {
@@ -24,22 +24,22 @@ pub(crate) fn negotiate(tcb: &mut Tcb, syn: &Segment<'_>, config: Ecn) {
     tcb.set_to(TcbFlags::ECN, agreed);
 }
 
-/// RFC 3168 6.1.1.1: a peer may retransmit its SYN without ECN.
+/// Disables ECN if the peer retransmits its SYN without requesting it (RFC 3168 6.1.1.1).
 pub(crate) fn on_retransmitted_syn(tcb: &mut Tcb, syn: &Segment<'_>) {
     if syn.flags.0 & ECE_CWR != ECE_CWR {
         tcb.clear(TcbFlags::ECN);
     }
 }
 
-/// The flags of a SYN that asks (RFC 3168 6.1.1).
+/// The flags of an ECN-setup SYN (RFC 3168 6.1.1).
 pub(crate) const SETUP_FLAGS: Flags = Flags(ECE_CWR);
 
-/// Whether a SYN requests ECN.
+/// Returns whether a SYN requests ECN.
 pub(crate) fn is_requested(syn: &Segment<'_>) -> bool {
     syn.flags.0 & ECE_CWR == ECE_CWR
 }
 
-/// The flags that request or accept ECN.
+/// Adds the flags that request or accept ECN to those of a SYN or SYN-ACK.
 pub(crate) fn handshake_flags(tcb: &Tcb, flags: Flags) -> Flags {
     if !tcb.has(TcbFlags::ECN) {
         return flags;
@@ -47,7 +47,7 @@ pub(crate) fn handshake_flags(tcb: &Tcb, flags: Flags) -> Flags {
     if flags.ack() { flags | Flags::ECE } else { flags | Flags(ECE_CWR) }
 }
 
-/// The receiver's part (RFC 3168 6.1.3): CWR stops the echo, and CE starts it, in that order.
+/// Processes ECN signals as the receiver (RFC 3168 6.1.3). CWR stops echoing and CE starts it, in that order.
 pub(crate) fn on_segment(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<'_>) {
     if !tcb.has(TcbFlags::ECN) || segment.payload.is_empty() {
         return;
@@ -63,7 +63,7 @@ pub(crate) fn on_segment(tcb: &mut Tcb, cx: &mut Context<'_>, segment: &Segment<
     }
 }
 
-/// Reduces the window for ECE, at most once per window of data (RFC 3168 6.1.2).
+/// Reduces the window in response to ECE, at most once per window of data (RFC 3168 6.1.2).
 pub(crate) fn on_ece(tcb: &mut Tcb, cx: &mut Context<'_>) {
     let reducing = tcb.recovery.phase != recovery::Phase::Open || tcb.has(TcbFlags::ECN_REDUCED);
     if reducing || tcb.flight() == 0 {
@@ -73,7 +73,7 @@ pub(crate) fn on_ece(tcb: &mut Tcb, cx: &mut Context<'_>) {
     recovery::reduce(tcb, recovery::Phase::Reduced);
 }
 
-/// Adds the ECN flags to a segment, and returns whether it gets ECT. Only `fresh` data gets ECT
+/// Adds the ECN flags to an outgoing segment, and returns whether to set ECT on it. Only new data (`fresh`) carries ECT
 /// (RFC 3168 6.1.4, 6.1.5) or CWR (6.1.2).
 pub(crate) fn outgoing(tcb: &mut Tcb, flags: Flags, fresh: bool) -> (Flags, bool) {
     let mut flags = flags;

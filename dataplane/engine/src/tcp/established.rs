@@ -1,4 +1,4 @@
-//! Header prediction: the few checks that suffice for most segments of a healthy connection.
+//! Header prediction: a reduced set of checks that covers most segments on a healthy connection.
 
 use crate::service::ServiceState;
 use crate::tcp::tcb::{Tcb, TcbFlags};
@@ -6,8 +6,8 @@ use crate::tcp::{Context, State, ack, receive};
 use crate::wire::segment::Segment;
 use crate::wire::tcp::Flags;
 
-/// Handles in-order data or a plain ACK on an established connection. Returns false, without
-/// changes, if the segment needs full processing.
+/// Handles in-order data or a pure ACK on an established connection. Returns `false` without changing any state if the
+/// segment needs full processing.
 #[inline]
 pub(crate) fn try_header_prediction(
     tcb: &mut Tcb,
@@ -31,11 +31,11 @@ pub(crate) fn try_header_prediction(
     }
     if tcb.has(TcbFlags::TIMESTAMPS) {
         let Some(timestamps) = segment.options.timestamps else { return false };
-        // RFC 7323 5.3 R1: leave an older timestamp to PAWS.
+        // RFC 7323 5.3 R1: a segment with an older timestamp needs the full PAWS check.
         if (timestamps.value.wrapping_sub(tcb.ts_recent) as i32) < 0 {
             return false;
         }
-        // R3: this segment starts at RCV.NXT, so it covers Last.ACK.sent only if nothing waits.
+        // R3: this segment starts at RCV.NXT, so it covers Last.ACK.sent only if no ACK is pending.
         if segment.seq.le(tcb.last_ack) {
             tcb.ts_recent = timestamps.value;
         }

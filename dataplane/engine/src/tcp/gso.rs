@@ -1,9 +1,8 @@
-//! Sends new data of several segments as one long segment, which the egress cuts or leaves to its
-//! card.
+//! Sends several segments of new data as one GSO segment, which the egress splits in software or passes to the NIC for
+//! TSO.
 //!
-//! The wire gets the same segments as if each had been sent by itself. Windows, quota and
-//! scoreboard count those, so SACK and retransmission never meet a long segment. Nothing here
-//! depends on a node's card.
+//! The segments on the wire are the same as if each had been sent separately. Windows, quota and scoreboard count wire
+//! segments, so SACK and retransmission never deal with a GSO segment. Nothing in this module depends on a node's NIC.
 
 use crate::egress::{Egress, MAX_LONG_BYTES};
 use crate::tcp::scoreboard::Controls;
@@ -11,10 +10,10 @@ use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{Context, output, transmit};
 use crate::wire::tcp::Flags;
 
-/// A long segment holds this much sending time, as in Linux, since queues drop it whole.
+/// The transmit time that one GSO segment may cover. It is limited as in Linux, since queues drop the whole segment.
 const MAX_BURST_US: u64 = 1000;
 
-/// Sends one, and counts its segments off `quota`. False: fewer than two may leave together.
+/// Sends a GSO segment and deducts its wire segments from `quota`. Returns `false` if fewer than two can be sent.
 #[inline(never)]
 pub(super) fn send<E: Egress>(
     tcb: &mut Tcb,
@@ -22,7 +21,7 @@ pub(super) fn send<E: Egress>(
     egress: &mut E,
     quota: &mut u32,
 ) -> bool {
-    // Recovery sends single segments, and some cards would copy CWR to every segment.
+    // Recovery sends individual segments, and some NICs would copy CWR into every segment.
     if !tcb.recovery.is_open() || tcb.recovery.dup_acks > 0 || tcb.has(TcbFlags::ECN_REDUCED) {
         return false;
     }
@@ -42,7 +41,7 @@ pub(super) fn send<E: Egress>(
     true
 }
 
-/// Bytes that may leave together.
+/// Returns the number of bytes that can be sent in one GSO segment.
 fn sendable(tcb: &Tcb, cx: &Context<'_>, quota: u32) -> u16 {
     let (mss, cwnd) = (u64::from(tcb.mss), tcb.congestion.cwnd);
     let segments = quota.min(cx.shared.sent.available(false));
@@ -52,8 +51,7 @@ fn sendable(tcb: &Tcb, cx: &Context<'_>, quota: u32) -> u16 {
         .min(windows.into())
         .min(burst_bytes.max(2 * mss))
         .min(MAX_LONG_BYTES.into());
-    // The queue's last segment leaves by itself if it has a FIN or SACK blocks, or may have to
-    // wait.
+    // Send the last segment in the queue separately if it carries a FIN or SACK blocks, or if Nagle may delay it.
     let split_last = tcb.fin_due() || !tcb.assembler.is_empty() || cx.service(tcb).nagle;
     let unsent = tcb.unsent();
     let len =

@@ -1,12 +1,11 @@
-//! Commit rule `swfr` after a takeover: the peer may acknowledge bytes that this node has not
-//! produced yet.
+//! Takeover under the early commit rule (`swfr`), where the peer may acknowledge bytes that this node has not yet
+//! produced.
 //!
-//! With this rule payload leaves before its log is confirmed. So the former primary may have sent
-//! more than this node's log covers. The clients' input that led to it was not acknowledged, so
-//! clients send it again, and the same input gives the same bytes. As soon as they are produced,
-//! they count as sent and acknowledged. Only services whose output follows from their input alone
-//! may have this rule. A former primary that resumes sends the same bytes as the new one, and does
-//! no harm.
+//! Under this rule, payload is sent before its log is confirmed, so the previous primary may have sent more than this
+//! node's log covers. The client input that caused this output was never acknowledged, so the client retransmits it,
+//! and the same input produces the same bytes. These bytes are treated as sent and acknowledged as soon as they are
+//! produced. Only services whose output depends solely on their input may use this rule. If the previous primary
+//! resumes, it sends the same bytes as the new one, which is harmless.
 
 use crate::config::{CommitRule, Config};
 use crate::seq::SeqNumber;
@@ -17,20 +16,20 @@ use crate::tcp::timers::NEVER;
 use crate::tcp::{Context, Shared, State};
 use crate::time::Instant;
 
-/// How long a peer may be ahead after a takeover: longer than it retransmits (Linux: 924 s).
+/// How long after a takeover a peer may be ahead. This exceeds the time it keeps retransmitting (924 s on Linux).
 const MAX_AHEAD_US: u64 = 1_000_000_000;
-/// How far it may be ahead while sequence numbers stay comparable.
+/// The maximum number of bytes by which a peer may be ahead, so that sequence numbers remain comparable.
 const MAX_AHEAD_BYTES: i32 = 1 << 30;
 
-/// Whether a former primary may have sent data that this node has not produced yet. If so, any
-/// segment may be a retransmission.
+/// Returns whether a previous primary may have sent data that this node has not yet produced. If so, any segment we
+/// send may be a retransmission.
 pub(crate) fn is_inherited(tcb: &Tcb, shared: &Shared, config: &Config, now: Instant) -> bool {
     let since_takeover = |at| tcb.opened_at <= at && now.since_us(at) < MAX_AHEAD_US;
     shared.took_over_at.is_some_and(since_takeover)
         && config.services[usize::from(tcb.service)].commit == CommitRule::Early
 }
 
-/// Whether an ACK beyond SND.NXT may cover data from a former primary.
+/// Returns whether an ACK beyond SND.NXT could cover data sent by a previous primary.
 pub(crate) fn is_plausible_ack(
     tcb: &Tcb,
     shared: &Shared,
@@ -38,7 +37,7 @@ pub(crate) fn is_plausible_ack(
     now: Instant,
     ack: SeqNumber,
 ) -> bool {
-    // A connection that has sent no SYN was opened after the takeover, at the same shard time.
+    // A connection that has not sent its SYN was opened after the takeover, even though the shard time is equal.
     let syn_sent = !tcb.has(TcbFlags::SYN_UNACKED) || tcb.snd_nxt != tcb.snd_una;
     is_inherited(tcb, shared, config, now)
         && syn_sent
@@ -46,7 +45,7 @@ pub(crate) fn is_plausible_ack(
         && ack.distance(tcb.snd_nxt) <= MAX_AHEAD_BYTES
 }
 
-/// The peer acknowledges `ack`, which lies beyond SND.NXT, and with it all that was sent.
+/// Records an ACK beyond SND.NXT, which implicitly acknowledges everything sent so far.
 pub(crate) fn record_ack(tcb: &mut Tcb, ack: SeqNumber) {
     let is_new = !tcb.has(TcbFlags::AHEAD) || ack.gt(tcb.recovery.point);
     if is_new && tcb.state != State::Closed {
@@ -55,12 +54,12 @@ pub(crate) fn record_ack(tcb: &mut Tcb, ack: SeqNumber) {
     }
 }
 
-/// The sequence number that the peer expects, for segments without data.
+/// Returns the sequence number that the peer expects next, for use in segments without data.
 pub(crate) fn next_seq(tcb: &Tcb) -> SeqNumber {
     if tcb.has(TcbFlags::AHEAD) { tcb.recovery.point } else { tcb.snd_nxt }
 }
 
-/// Drops queued data that the peer already has, and lets the service write more.
+/// Discards queued data that the peer has already received, and lets the service write more.
 pub(crate) fn catch_up(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'_>) {
     while tcb.has(TcbFlags::AHEAD) {
         let ahead = tcb.recovery.point.distance(tcb.snd_nxt).unsigned_abs();
@@ -72,7 +71,7 @@ pub(crate) fn catch_up(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Conte
         dispatch(Event::Writable, tcb, service, cx, &[]);
     }
     if tcb.has(TcbFlags::AHEAD) && tcb.fin_due() {
-        // Our stream is shorter than what the peer received, so no FIN can be correct.
+        // Our stream is shorter than what the peer has received, so there is no valid sequence number for a FIN.
         tcb.reset();
     }
 }
@@ -86,7 +85,7 @@ fn skip(tcb: &mut Tcb, cx: &mut Context<'_>, bytes: u64) {
     tcb.bytes_out += bytes;
     if next == tcb.recovery.point {
         tcb.clear(TcbFlags::AHEAD);
-        // Stop the persist timer: nothing waits for a window any more.
+        // Stop the persist timer, because no data is waiting for the window anymore.
         tcb.deadlines.retransmit = NEVER;
     }
 }

@@ -1,4 +1,4 @@
-//! A segment arrives (RFC 9293 3.10.7), in the order of the RFC's steps.
+//! Incoming segment processing, in the order of the steps in RFC 9293 3.10.7.
 
 use crate::config::ServiceKind;
 use crate::service::ServiceState;
@@ -11,17 +11,17 @@ use crate::tcp::{
 use crate::wire::segment::Segment;
 use crate::wire::tcp::Flags;
 
-/// What the shard has to do after a segment.
+/// The action that the shard must take after a segment has been processed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub(crate) enum Verdict {
-    /// Nothing more.
+    /// No further action is needed.
     Done,
-    /// The segment belongs to no connection that we know: answer with a RST.
+    /// The segment does not belong to any known connection. Reply with a RST.
     Unmatched,
 }
 
-/// Handles a segment for this connection.
+/// Processes an incoming segment for this connection.
 #[inline]
 pub(crate) fn segment(
     tcb: &mut Tcb,
@@ -39,7 +39,7 @@ pub(crate) fn segment(
     }
 }
 
-/// RFC 9293 3.10.7.3.
+/// Processes a segment in the SYN-SENT state (RFC 9293 3.10.7.3).
 fn syn_sent(
     tcb: &mut Tcb,
     service: &mut ServiceState,
@@ -68,7 +68,7 @@ fn syn_sent(
         ack::process(tcb, service, cx, segment);
         establish(tcb, service, cx);
     } else {
-        // Simultaneous open (RFC 9293 3.5, Figure 7): our SYN goes out again, with an ACK.
+        // Simultaneous open (RFC 9293 3.5, Figure 7): retransmit our SYN as a SYN-ACK.
         tcb.state = State::SynReceived;
         resend_syn(tcb, cx);
     }
@@ -87,7 +87,7 @@ fn establish(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'_>) {
     dispatch(Event::Accept, tcb, service, cx, &[]);
 }
 
-/// RFC 9293 3.10.7.4.
+/// Processes a segment in SYN-RECEIVED or any later state (RFC 9293 3.10.7.4).
 fn other_states(
     tcb: &mut Tcb,
     service: &mut ServiceState,
@@ -148,7 +148,7 @@ fn report_duplicate(tcb: &mut Tcb, segment: &Segment<'_>, reason: RejectReason) 
     }
 }
 
-/// Processes an acceptable segment in the RFC's order.
+/// Processes an acceptable segment, following the order of checks in the RFC.
 fn process_acceptable(
     tcb: &mut Tcb,
     service: &mut ServiceState,
@@ -156,8 +156,8 @@ fn process_acceptable(
     segment: &Segment<'_>,
 ) {
     let flags = segment.flags;
-    // Answer a keepalive, window probe or repeated FIN with a pure ACK. A data segment might exceed
-    // the path MTU, and the peer would give up.
+    // Reply to a keepalive, window probe or retransmitted FIN with a pure ACK. A data segment might exceed the path MTU
+    // and be dropped, which would cause the peer to time out.
     if segment.seq.lt(tcb.rcv_nxt) && (segment.seq + segment.len_seq()).le(tcb.rcv_nxt) {
         tcb.pure_ack_now();
     }
@@ -176,7 +176,7 @@ fn process_acceptable(
         return;
     }
     if tcb.state == State::TimeWait {
-        // Only the peer's FIN again: our last ACK was lost.
+        // This can only be a retransmission of the peer's FIN, so our last ACK was lost.
         if segment.len_seq() > 0 {
             tcb.ack_now();
             timers::time_wait(tcb, cx);
@@ -203,12 +203,12 @@ fn update_ts_recent(tcb: &mut Tcb, segment: &Segment<'_>) {
     }
 }
 
-/// A program around the shard has bytes left to read.
+/// Returns whether an external application has yet to read some of the received data.
 fn has_unread_data(tcb: &Tcb, cx: &Context<'_>) -> bool {
     !tcb.recv.is_empty() && cx.service(tcb).kind == ServiceKind::External
 }
 
-/// Fifth: the acknowledgment, and what it does to our FIN. False: the connection is over.
+/// Processes the ACK field (fifth check), including an ACK of our FIN. Returns `false` if the connection is closed.
 fn process_ack_field(
     tcb: &mut Tcb,
     service: &mut ServiceState,
@@ -225,7 +225,7 @@ fn process_ack_field(
     let before = tcb.state;
     tcb.state = before.fin_acknowledged();
     match (before, tcb.state) {
-        // Both ends have closed, but the program has unread data. Hold it as long as TIME-WAIT.
+        // Both sides have closed, but the application has unread data. Keep it for the TIME-WAIT period.
         (State::LastAck, State::Closed) if has_unread_data(tcb, cx) => {
             cx.shared.counters.closed += 1;
             tcb.state = State::TimeWait;

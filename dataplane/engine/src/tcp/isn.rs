@@ -1,6 +1,5 @@
-//! Numbers that nobody may guess: initial sequence numbers (RFC 6528), timestamp offsets (RFC 7323
-//! 5.4 and its advice on randomising them) and SYN cookies, from a key that all nodes share. The
-//! clock is shard time, so a backup chooses the same numbers.
+//! Unpredictable values derived from a key that all nodes share: initial sequence numbers (RFC 6528), randomized
+//! timestamp offsets (RFC 7323 5.4) and SYN cookies. The clock is shard time, so a backup computes the same values.
 
 use std::hash::Hasher;
 
@@ -10,7 +9,7 @@ use crate::addr::{Addr, Endpoint, Flow};
 use crate::seq::SeqNumber;
 use crate::time::Instant;
 
-/// Domains of the keyed hash, so that one number tells nothing about another.
+/// Domain separation tags for the keyed hash, so that one kind of value reveals nothing about another.
 const SEQUENCE: u8 = 0;
 const TIMESTAMP: u8 = 1;
 const TABLE: u8 = 2;
@@ -19,32 +18,32 @@ const SOURCE: u8 = 4;
 const RANDOM: u8 = 5;
 const BACKEND: u8 = 6;
 
-/// ISN = M + F(local, remote, key), M being a clock of 4 µs (RFC 6528 3).
+/// Returns ISN = M + F(local, remote, key), where M is a clock with 4 µs ticks (RFC 6528 3).
 pub(crate) fn initial_sequence(key: &[u8; 16], flow: &Flow, now: Instant) -> SeqNumber {
     let clock = (now.as_micros() / 4) as u32;
     SeqNumber(clock.wrapping_add(keyed(key, SEQUENCE, flow) as u32))
 }
 
-/// What is added to the shard's millisecond clock in timestamps of this flow.
+/// Returns the offset that is added to the shard's millisecond clock in this flow's timestamps.
 pub(crate) fn timestamp_offset(key: &[u8; 16], flow: &Flow) -> u32 {
     keyed(key, TIMESTAMP, flow) as u32
 }
 
-/// The flow table's secret.
+/// Derives the secret for the flow table.
 pub(crate) fn table_secret(key: &[u8; 16]) -> u64 {
     let mut hasher = SipHasher24::new_with_key(key);
     hasher.write(&[TABLE]);
     hasher.finish()
 }
 
-/// The keyed hash that authenticates a SYN cookie.
+/// Computes the keyed hash that authenticates a SYN cookie.
 pub(crate) fn cookie(key: &[u8; 16], flow: &Flow, words: [u32; 3]) -> u32 {
     let mut hasher = hasher(key, COOKIE, flow);
     words.iter().for_each(|word| hasher.write(&word.to_be_bytes()));
     hasher.finish() as u32
 }
 
-/// A number for a source of connections. No peer can find two sources with the same one.
+/// Returns a keyed hash that identifies a source address. A peer cannot predict which sources collide.
 pub(crate) fn source_id(key: &[u8; 16], source: Addr) -> u64 {
     let mut hasher = SipHasher24::new_with_key(key);
     hasher.write(&[SOURCE]);
@@ -52,7 +51,7 @@ pub(crate) fn source_id(key: &[u8; 16], source: Addr) -> u64 {
     hasher.finish()
 }
 
-/// The rendezvous hash of a client address and a server.
+/// Returns the rendezvous hash of a client address and a backend.
 pub(crate) fn rendezvous_hash(key: &[u8; 16], client: Addr, backend: Endpoint) -> u64 {
     let mut bytes = [BACKEND; 35];
     bytes[1..17].copy_from_slice(&client.octets());
@@ -63,7 +62,7 @@ pub(crate) fn rendezvous_hash(key: &[u8; 16], client: Addr, backend: Endpoint) -
     hasher.finish()
 }
 
-/// An unpredictable number for each second of shard time.
+/// Returns an unpredictable value for the given second of shard time.
 pub(crate) fn random_for_second(key: &[u8; 16], second: u64) -> u64 {
     let mut hasher = SipHasher24::new_with_key(key);
     hasher.write(&[RANDOM]);
@@ -76,7 +75,7 @@ fn keyed(key: &[u8; 16], domain: u8, flow: &Flow) -> u64 {
 }
 
 fn hasher(key: &[u8; 16], domain: u8, flow: &Flow) -> SipHasher24 {
-    // In one piece, which the hasher takes word by word.
+    // Write a single buffer, so that the hasher can process it a word at a time.
     let mut bytes = [domain; 37];
     for (endpoint, at) in [(flow.local, 1), (flow.remote, 19)] {
         bytes[at..at + 16].copy_from_slice(&endpoint.addr.octets());

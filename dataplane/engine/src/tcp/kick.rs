@@ -1,5 +1,5 @@
-//! The kick after a takeover: the connection sends at once. What the former primary sent last may
-//! be lost, and neither the peer nor this node should have to wait for a timer.
+//! The kick, which makes a connection send immediately after a takeover. The previous primary's last packets may have
+//! been lost, and neither the peer nor this node should have to wait for a timer.
 
 use crate::egress::Egress;
 use crate::tcp::tcb::{Tcb, TcbFlags};
@@ -7,9 +7,9 @@ use crate::tcp::timers::NEVER;
 use crate::tcp::{Context, inherited, output, transmit};
 use crate::wire::tcp::Flags;
 
-/// Sends the first unacknowledged segment, or an ACK if there is none. The congestion window
-/// stays out of it: losing a node is not congestion. The acknowledgment of this segment tells
-/// RACK that all that was sent before it is lost, if it is (RFC 8985 6.2).
+/// Sends the first unacknowledged segment, or an ACK if there is none. The congestion window is not involved, because a
+/// node failure is not congestion. When this segment is acknowledged, RACK detects any earlier segments that were lost
+/// (RFC 8985 6.2).
 pub(crate) fn send<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
@@ -18,12 +18,12 @@ pub(crate) fn send<E: Egress>(
 ) {
     prepare(tcb, cx);
     if tcb.snd_nxt == tcb.snd_una && tcb.has(TcbFlags::SYN_UNACKED) {
-        // The very first SYN has not left yet, and will now.
+        // The initial SYN has not been sent yet, and the normal output path is about to send it.
         return;
     }
     *quota -= 1;
     cx.shared.counters.kicks += 1;
-    // Nothing is withheld from this one.
+    // Acknowledge all received data in this segment, withholding nothing.
     tcb.last_ack = tcb.rcv_nxt;
     match tcb.sent.head(&cx.shared.sent) {
         Some((index, sent)) => {
@@ -31,7 +31,7 @@ pub(crate) fn send<E: Egress>(
             restart_timers(tcb, cx);
         }
         None if tcb.snd_wnd == 0 && tcb.unsent() > 0 => {
-            // The former primary may have received a window update.
+            // Probe the window, because a window update may have reached only the previous primary.
             transmit::segment(tcb, cx, egress, tcb.snd_una - 1, Flags::ACK, 0, 0);
         }
         None => {
@@ -45,7 +45,7 @@ fn prepare(tcb: &mut Tcb, cx: &Context<'_>) {
     tcb.clear(TcbFlags::KICK);
     // Acknowledge the peer's retransmissions without delay.
     tcb.quick_acks = cx.config.tcp.quick_acks;
-    // The outage was ours, so it does not count against the peer.
+    // The outage was on our side, so it does not count toward the retry limits.
     tcb.rtt.reset_backoff();
     tcb.unanswered = 0;
     tcb.rack.clear_probe();

@@ -1,5 +1,5 @@
-//! TCP output, which runs after a step has processed all its segments. Retransmissions precede new
-//! data (RFC 6675 5, NextSeg), and ACKs ride on data where possible.
+//! TCP output, which runs after a step has processed all of its segments. Retransmissions precede new data (RFC 6675 5,
+//! NextSeg), and ACKs are piggybacked on data where possible.
 
 use crate::egress::Egress;
 use crate::tcp::rack::timestamp;
@@ -10,7 +10,7 @@ use crate::tcp::timers::NEVER;
 use crate::tcp::{Context, State, ack, ecn, gso, inherited, kick, path, receive, transmit};
 use crate::wire::tcp::Flags;
 
-/// Lets this connection send up to `quota` packets, which is counted down. True: it has more.
+/// Sends up to `quota` packets and deducts them from `quota`. Returns `true` if the connection has more to send.
 #[inline]
 pub(crate) fn run<E: Egress>(
     tcb: &mut Tcb,
@@ -32,7 +32,7 @@ pub(crate) fn run<E: Egress>(
         && (tcb.pending_dup_acks > 0 || tcb.has(TcbFlags::DSACK))
         && !tcb.has(TcbFlags::SYN_UNACKED)
     {
-        // Report gaps now. Data may be late, lack room for SACK, or exceed the path MTU.
+        // Report gaps in a pure ACK, since a data segment may be delayed, lack space for SACK, or exceed the path MTU.
         more |= send_acks(tcb, cx, egress, quota);
     }
     let held_back = tcb.sent.lost > 0 && tcb.recovery.frto == Frto::Second;
@@ -52,7 +52,7 @@ pub(crate) fn run<E: Egress>(
             more |= send_probe(tcb, cx, egress, quota);
         }
     }
-    // Nothing may precede our SYN, which may still wait for a scoreboard entry.
+    // No segment may precede our SYN, which may still be waiting for a scoreboard entry.
     let syn_unsent = tcb.has(TcbFlags::SYN_UNACKED) && tcb.snd_nxt == tcb.snd_una;
     if (tcb.has(TcbFlags::ACK_NOW) || receive::window_update_due(tcb, cx)) && !syn_unsent {
         more |= send_acks(tcb, cx, egress, quota);
@@ -80,7 +80,7 @@ fn send_pending_reset<E: Egress>(
     false
 }
 
-/// The first transmission of our SYN, with an ACK in answer to one (RFC 9293 3.5).
+/// Sends our SYN or SYN-ACK for the first time (RFC 9293 3.5).
 fn send_syn<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
@@ -124,8 +124,7 @@ fn retransmit<E: Egress>(
             tcb.set(TcbFlags::CWND_LIMITED);
             break;
         }
-        // RFC 9293 3.8.6, SHLD-16: if the window has shrunk, only the head is sent beyond its edge,
-        // as a probe.
+        // RFC 9293 3.8.6, SHLD-16: if the window has shrunk, send only the head segment beyond its edge, as a probe.
         if sent.seq.ge(tcb.snd_una + tcb.snd_wnd.max(1)) && !tcb.has(TcbFlags::SYN_UNACKED) {
             break;
         }
@@ -141,7 +140,7 @@ fn retransmit<E: Egress>(
     false
 }
 
-/// Retransmits scoreboard entry `index`, cut to the current MSS.
+/// Retransmits scoreboard entry `index`, splitting it if it exceeds the current MSS.
 pub(crate) fn retransmit_entry<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
@@ -169,13 +168,13 @@ pub(crate) fn retransmit_entry<E: Egress>(
         flags |= Flags::PSH;
     }
     transmit::segment(tcb, cx, egress, sent.seq, flags, offset, len);
-    // RFC 6298 5.1, and 5.6 for a segment at the head: its answer is what we wait for now.
+    // Start the timer (RFC 6298 5.1). Restart it for the head segment (5.6), whose ACK we are now waiting for.
     if sent.seq == tcb.snd_una || tcb.deadlines.retransmit == NEVER {
         tcb.deadlines.retransmit = cx.now.plus_us(tcb.rtt.rto_us(&cx.config.tcp));
     }
 }
 
-/// Sends new data as far as both windows allow.
+/// Sends as much new data as the congestion window and the peer's window allow.
 fn send_new_data<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
@@ -211,7 +210,7 @@ fn send_new_data<E: Egress>(
     false
 }
 
-/// Sends an MTU probe if one is due, and returns whether it did.
+/// Sends an MTU probe if one is due. Returns whether a probe was sent.
 fn send_mtu_probe<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) -> bool {
     let Some(len) = path::probe_len(tcb, cx.now) else { return false };
     if !first_transmission(tcb, cx, egress, len) {
@@ -221,22 +220,22 @@ fn send_mtu_probe<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E
     true
 }
 
-/// RFC 5681 4.1: the window is not trusted after a pause of more than an RTO.
+/// Resets the congestion window after an idle period longer than the RTO (RFC 5681 4.1).
 fn restart_after_idle(tcb: &mut Tcb, cx: &Context<'_>) {
     if tcb.sent.count == 0 && cx.now.since_us(tcb.sent_at) > tcb.rtt.rto_us(&cx.config.tcp) {
         tcb.congestion.idle(cx.config.tcp.initial_cwnd, tcb.mss);
     }
 }
 
-/// Numbers that the peer's window has room for: for payload, and for a FIN too (RFC 9293 3.4).
+/// Returns the sequence space left in the peer's window. Both payload and a FIN consume it (RFC 9293 3.4).
 #[inline]
 pub(super) fn usable_window(tcb: &Tcb) -> u32 {
     let edge = tcb.snd_una + tcb.snd_wnd;
     edge.distance(tcb.snd_nxt).max(0).unsigned_abs()
 }
 
-/// Payload bytes that the next new segment may carry; 0 for a FIN alone. `None`: it must wait for
-/// the peer's window, or for more data (RFC 9293 3.8.6.2.1 and 3.7.4).
+/// Returns the payload length of the next new segment, which is 0 for a bare FIN. Returns `None` if the segment must
+/// wait for the peer's window or for more data (RFC 9293 3.8.6.2.1 and 3.7.4).
 #[inline]
 fn sendable(tcb: &Tcb, cx: &Context<'_>) -> Option<u16> {
     let usable = usable_window(tcb);
@@ -254,12 +253,12 @@ fn sendable(tcb: &Tcb, cx: &Context<'_>) -> Option<u16> {
         let send_now = tcb.has(TcbFlags::CLOSING) || tcb.flight() == 0 || !cx.service(tcb).nagle;
         return send_now.then_some(len);
     }
-    // Half of the largest window the peer ever had is worth a segment.
+    // To avoid silly window syndrome, a short segment must fill half of the peer's largest window.
     let large_enough = u32::from(len) >= tcb.max_window / 2;
     (large_enough || tcb.has(TcbFlags::SWS_OVERRIDE)).then_some(len)
 }
 
-/// Sends `len` new bytes, and our FIN if it comes right behind. False if the scoreboard is full.
+/// Sends `len` new bytes, plus our FIN if it directly follows them. Returns `false` if the scoreboard is full.
 fn first_transmission<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
@@ -307,13 +306,13 @@ pub(super) fn advance(tcb: &mut Tcb, cx: &mut Context<'_>, seq_len: u16) {
     }
 }
 
-/// Round trips below which the last segment is the better probe, even with new data at hand: a lone
-/// new segment may wait for the receiver's delayed ACK (40 ms on Linux, up to 500 ms in RFC 1122
-/// 4.2.3.2), while one that has come before is answered at once (RFC 5681 4.2).
+/// Below this RTT, a tail loss probe retransmits the last segment even if new data is available. A single new segment
+/// may be subject to the receiver's delayed ACK (40 ms on Linux, up to 500 ms in RFC 1122 4.2.3.2), whereas a duplicate
+/// is acknowledged immediately (RFC 5681 4.2).
 const DELAYED_ACK_US: u32 = 40_000;
 
-/// RFC 8985 7.3: new data if there is some, or else the last segment again; on a short path always
-/// that. In a repair: the head.
+/// Sends a tail loss probe (RFC 8985 7.3): new data if available, or else the last segment. On a low-RTT path the probe
+/// is always the last segment, and during recovery it is the head segment.
 fn send_tail_probe<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
@@ -358,14 +357,13 @@ fn send_repair_probe<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mu
     retransmit_entry(tcb, cx, egress, index, &sent);
     cx.shared.counters.tail_loss_probes += 1;
     tcb.rack.on_probe_sent(tcb.snd_nxt);
-    // The window has shrunk for this loss already.
+    // The window has already been reduced for this loss.
     tcb.clear(TcbFlags::PROBE_RESENT);
     tcb.deadlines.loss = NEVER;
 }
 
-/// A segment below the peer's window, which it must answer with an ACK: asks for the window
-/// (RFC 9293 3.8.6.1) or whether the peer is there (3.8.4). It takes no byte of the queue, so
-/// that a closed window leaves nothing to repair.
+/// Sends a zero-window probe (RFC 9293 3.8.6.1) or a keepalive (3.8.4). The segment is below the peer's window, which
+/// forces an ACK. It carries no data, so nothing has to be retransmitted if the window is still closed.
 fn send_probe<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
@@ -403,7 +401,7 @@ fn send_acks<E: Egress>(
     }
 }
 
-/// RFC 6298 5.1.
+/// Starts the retransmission timer unless it is already running (RFC 6298 5.1).
 #[inline]
 fn arm_retransmission(tcb: &mut Tcb, cx: &Context<'_>) {
     if tcb.deadlines.retransmit == NEVER {
@@ -411,7 +409,7 @@ fn arm_retransmission(tcb: &mut Tcb, cx: &Context<'_>) {
     }
 }
 
-/// Arms the persist timer if data waits and nothing is in flight (RFC 9293 3.8.6.1).
+/// Arms the persist timer if data is queued and nothing is in flight (RFC 9293 3.8.6.1).
 #[inline]
 fn arm_persist(tcb: &mut Tcb, cx: &Context<'_>) {
     if tcb.sent.count == 0

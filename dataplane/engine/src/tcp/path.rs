@@ -1,16 +1,15 @@
-//! Path MTU discovery, for each connection.
+//! Per-connection path MTU discovery.
 //!
-//! - ICMP reports it (RFC 1191, RFC 8201), if the error quotes a sequence number in flight. Reports
-//!   below 552 bytes count as 552 over IPv4, those below 1280 are ignored over IPv6. What was too
-//!   large is sent again at once, without touching the congestion window.
-//! - Where no router reports it, timeouts do (RFC 4821 7.7): two in a row of a longer segment lead
-//!   to 1280 bytes, two more over IPv4 to 552.
-//! - Ten minutes after a report, or one minute after timeouts, a single segment of the next common
-//!   size tries whether the path has become wider (RFC 4821 7.3). Its loss costs one
-//!   retransmission.
+//! - An ICMP error lowers the MTU (RFC 1191, RFC 8201) if it quotes a sequence number in flight. On IPv4, values below
+//!   552 bytes are raised to 552. On IPv6, values below 1280 are ignored. Oversized segments are retransmitted
+//!   immediately, without changing the congestion window.
+//! - If no ICMP error arrives, timeouts reveal the black hole (RFC 4821 7.7). Two consecutive timeouts of a larger
+//!   segment lower the MTU to 1280 bytes. On IPv4, two more lower it to 552.
+//! - Ten minutes after an ICMP error, or one minute after timeouts, a single segment of the next common size probes
+//!   whether the path MTU has increased (RFC 4821 7.3). A lost probe costs one retransmission.
 //!
-//! Other ICMP errors end an attempt to open a connection, never an open one (RFC 1122 4.2.3.9, RFC
-//! 5927 5.2). Connections share nothing: each learns for itself.
+//! Other ICMP errors can abort a connection attempt, but never an established connection (RFC 1122 4.2.3.9, RFC 5927
+//! 5.2). Connections do not share path MTU information.
 
 use crate::tcp::recovery::Phase;
 use crate::tcp::scoreboard::SentSlab;
@@ -21,27 +20,27 @@ use crate::wire::icmp_error::{IcmpError, IcmpErrorKind};
 use crate::wire::segment::ip_header_len;
 use crate::wire::{ipv6, tcp};
 
-/// The smallest IPv4 path MTU that we accept, against forged ICMP errors (RFC 5927 7.2).
+/// The smallest IPv4 path MTU that we accept, as a defense against forged ICMP errors (RFC 5927 7.2).
 const MIN_PATH_MTU: u16 = 552;
-/// Fallback MTUs for a black hole: one fits any tunnel, the other any IPv4 path.
+/// Fallback MTUs for a black hole. The first fits through any tunnel, and the second through any IPv4 path.
 const BLACK_HOLE_MTUS: [u16; 2] = [1280, MIN_PATH_MTU];
-/// Consecutive timeouts before each fallback.
+/// The number of consecutive timeouts before each fallback.
 const BLACK_HOLE_TIMEOUTS: u8 = 2;
-/// MTUs that paths have (RFC 1191 7.1): Ethernet and what tunnels leave of it, jumbo frames.
+/// Common path MTUs (RFC 1191 7.1): Ethernet with and without tunnel overhead, and jumbo frames.
 const PLATEAUS: [u16; 10] = [1006, 1280, 1400, 1420, 1480, 1492, 1500, 4352, 8166, 9000];
-/// Delays before probing a larger MTU: after an ICMP error (RFC 1191 6.3 advises 10 minutes), and
-/// after timeouts. In units of [`Instant::coarse_seconds`].
+/// Delays before probing for a larger MTU, in units of [`Instant::coarse_seconds`]. The first applies after an ICMP
+/// error (RFC 1191 6.3 recommends 10 minutes), and the second after timeouts.
 const WAIT_AFTER_ICMP: u16 = 572;
 const WAIT_AFTER_TIMEOUTS: u16 = 57;
-/// Full segments that must follow a probe, so that its loss is noticed by their delivery.
+/// The number of full segments that must follow a probe, so that their delivery reveals a lost probe.
 const SEGMENTS_AFTER_PROBE: u32 = 4;
 
-/// Path MTU state, apart from [`Tcb::mss`].
+/// Path MTU state other than [`Tcb::mss`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Path {
-    /// Largest payload of a segment that both ends allow; as large as `mss` if the path does, too.
+    /// The largest payload that both endpoints allow, in bytes. Equals `mss` unless the path MTU is lower.
     pub limit: u16,
-    /// When a larger one is tried, in [`Instant::coarse_seconds`]; its low half.
+    /// The time of the next probe for a larger MTU, as the low 16 bits of [`Instant::coarse_seconds`].
     pub probe_at: u16,
 }
 
@@ -55,30 +54,30 @@ impl Path {
     }
 }
 
-/// Headers of a segment with data, options included.
+/// Returns the header length of a data segment, including options.
 fn header_len(tcb: &Tcb) -> u16 {
     let fixed = (ip_header_len(tcb.flow.local.addr) + tcp::HEADER_LEN) as u16;
     fixed + if tcb.has(TcbFlags::TIMESTAMPS) { TIMESTAMPS_LEN } else { 0 }
 }
 
-/// The smallest path MTU that we accept.
+/// Returns the smallest path MTU that we accept for this connection.
 fn min_mtu(tcb: &Tcb) -> u16 {
     if tcb.flow.local.addr.is_ipv4() { MIN_PATH_MTU } else { ipv6::MIN_MTU }
 }
 
-/// The payload that fits into a reported MTU.
+/// Returns the largest payload that fits in a reported MTU.
 fn mss_for_mtu(tcb: &Tcb, mtu: u16) -> u16 {
     mtu.max(min_mtu(tcb)) - header_len(tcb)
 }
 
-/// Whether an ICMP error would change anything. Only a segment that is in flight can have caused
-/// one (RFC 5927 4.1).
+/// Returns whether an ICMP error would affect the connection. A genuine error must quote a segment that is in flight
+/// (RFC 5927 4.1).
 pub(crate) fn accepts(tcb: &Tcb, slab: &SentSlab, error: &IcmpError) -> bool {
     if error.seq.lt(tcb.snd_una) || error.seq.ge(tcb.snd_nxt) {
         return false;
     }
     match error.kind {
-        // RFC 8201 4: ignore a report below the IPv6 minimum MTU.
+        // RFC 8201 4: ignore a reported MTU below the IPv6 minimum.
         IcmpErrorKind::TooBig { mtu } if mtu < ipv6::MIN_MTU && !tcb.flow.local.addr.is_ipv4() => {
             false
         }
@@ -96,7 +95,7 @@ pub(crate) fn accepts(tcb: &Tcb, slab: &SentSlab, error: &IcmpError) -> bool {
     }
 }
 
-/// An ICMP error has come.
+/// Handles an ICMP error for this connection.
 pub(crate) fn on_icmp_error(tcb: &mut Tcb, cx: &mut Context<'_>, error: &IcmpError) {
     if !accepts(tcb, &cx.shared.sent, error) {
         cx.shared.counters.icmp_ignored += 1;
@@ -112,8 +111,8 @@ pub(crate) fn on_icmp_error(tcb: &mut Tcb, cx: &mut Context<'_>, error: &IcmpErr
     }
 }
 
-/// Lowers the path MTU to `mtu`, and retransmits larger segments at once in smaller pieces. This is
-/// not congestion (RFC 4821 7.6.2).
+/// Lowers the path MTU to `mtu` and immediately retransmits oversized segments as smaller ones. This is not treated as
+/// congestion (RFC 4821 7.6.2).
 pub(crate) fn on_path_mtu(tcb: &mut Tcb, cx: &mut Context<'_>, mtu: u16) {
     let max_payload = mss_for_mtu(tcb, mtu);
     cx.shared.counters.path_mtu_told += 1;
@@ -126,7 +125,7 @@ pub(crate) fn on_path_mtu(tcb: &mut Tcb, cx: &mut Context<'_>, mtu: u16) {
     }
 }
 
-/// Starts repairing a loss that is not due to congestion.
+/// Enters the repair phase for a loss that was not caused by congestion.
 pub(crate) fn enter_repair(tcb: &mut Tcb) {
     if !tcb.recovery.is_open() {
         return;
@@ -139,7 +138,7 @@ pub(crate) fn enter_repair(tcb: &mut Tcb) {
     tcb.rack.clear_probe();
 }
 
-/// Black hole detection: tries smaller segments after repeated timeouts (RFC 4821 7.7).
+/// Detects a black hole and falls back to smaller segments after repeated timeouts (RFC 4821 7.7).
 pub(crate) fn on_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
     let timeouts = tcb.rtt.backoff();
     if timeouts == 0 || !timeouts.is_multiple_of(BLACK_HOLE_TIMEOUTS) {
@@ -147,7 +146,7 @@ pub(crate) fn on_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
     }
     let (headers, floor) = (header_len(tcb), min_mtu(tcb));
     let candidates = BLACK_HOLE_MTUS.into_iter().filter(|mtu| *mtu >= floor);
-    // A segment need not be full to be too long for a path. What it is cut to must be shorter.
+    // Even a partial segment can exceed the path MTU, so the new MSS must be below the segment's length.
     let len = tcb.sent.first(&cx.shared.sent).map_or(0, |sent| sent.payload_len()).min(tcb.mss);
     if let Some(mss) = candidates.map(|mtu| mtu - headers).find(|mss| *mss < len) {
         cx.shared.counters.black_holes += 1;
@@ -156,7 +155,7 @@ pub(crate) fn on_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
     }
 }
 
-/// Payload of an MTU probe, if one is due and its loss would be detected soon (RFC 4821 7.4).
+/// Returns the payload length for an MTU probe, if one is due and its loss would be detected quickly (RFC 4821 7.4).
 pub(crate) fn probe_len(tcb: &Tcb, now: Instant) -> Option<u16> {
     if !tcb.path.is_probe_due(now) || tcb.recovery.phase != Phase::Open || tcb.sent.sacked > 0 {
         return None;
@@ -167,13 +166,13 @@ pub(crate) fn probe_len(tcb: &Tcb, now: Instant) -> Option<u16> {
     let needed = u32::from(len) + SEGMENTS_AFTER_PROBE * u32::from(tcb.mss);
     let window = (tcb.snd_una + tcb.snd_wnd).distance(tcb.snd_nxt).max(0).unsigned_abs();
     let cwnd = tcb.congestion.cwnd;
-    // An acknowledgment makes room for a segment of the present size, hardly ever for a larger one.
+    // An ACK frees enough window for a segment of the current size, but rarely for a larger one.
     let cwnd_allows = cwnd >= needed && tcb.pipe() + u32::from(tcb.mss) <= cwnd;
     let can_probe = tcb.unsent() >= needed.into() && window >= len.into() && cwnd_allows;
     can_probe.then_some(len)
 }
 
-/// Marks the last segment as an MTU probe, and delays the next probe.
+/// Marks the last segment sent as an MTU probe, and delays the next probe.
 pub(crate) fn on_probe_sent(tcb: &mut Tcb, cx: &mut Context<'_>) {
     cx.shared.counters.mtu_probes += 1;
     tcb.sent.mark_probe(&mut cx.shared.sent);

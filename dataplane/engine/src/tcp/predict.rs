@@ -1,9 +1,9 @@
-//! The fast path for plain segments: takes in an expected segment, and answers with one packet.
+//! The TCP fast path, which processes an expected segment and replies with at most one packet.
 //!
-//! It does the same, bit for bit, as [`input`](super::input) and [`output`](super::output). It
-//! checks everything before it changes anything; what it refuses takes the general path. State,
-//! digest, log and packets are the same either way. So a backup may take another path than its
-//! primary. `tests/tcp/quick.rs` compares the two.
+//! The result is bit-for-bit identical to that of [`input`](super::input) and [`output`](super::output). All checks run
+//! before any state changes, and a segment that fails them falls back to the general path. State, digest, log and
+//! packets are the same on both paths, so a backup need not use the same path as its primary. `tests/tcp/quick.rs`
+//! compares the two.
 
 use crate::buffer::Span;
 use crate::config::CommitRule;
@@ -22,7 +22,7 @@ use crate::wire::plain::{Fields, Plain, PlainHeader, header_words};
 use crate::wire::segment::Segment;
 use crate::wire::tcp::{Flags, Timestamps};
 
-/// The fields of a segment that has only data and an ACK.
+/// The fields of a segment that carries only an ACK and optional data.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Expected<'a> {
     seq: SeqNumber,
@@ -71,7 +71,7 @@ const SLOW_OUTPUT_FLAGS: u32 = SLOW_INPUT_FLAGS
     | TcbFlags::ECN_ECHO.0
     | TcbFlags::ECN_REDUCED.0;
 
-/// Whether no recovery, probe or reassembly is in progress.
+/// Returns whether the connection is established, with no recovery, probe or reassembly in progress.
 #[inline(always)]
 fn is_steady_state(tcb: &Tcb) -> bool {
     tcb.state == State::Established
@@ -84,8 +84,8 @@ fn is_steady_state(tcb: &Tcb) -> bool {
         && tcb.assembler.is_empty()
 }
 
-/// Takes in a segment that is the next in order, and acknowledges nothing or just the oldest one in
-/// flight. False: nothing was done.
+/// Processes an in-order segment that acknowledges either no new data or exactly the oldest segment in flight. Returns
+/// `false` without changing any state if the fast path does not apply.
 #[inline(always)]
 pub(crate) fn try_receive(
     tcb: &mut Tcb,
@@ -148,7 +148,7 @@ pub(crate) fn try_receive(
     true
 }
 
-/// The oldest segment in flight has arrived: what `ack::process` does for it.
+/// Handles an ACK for the oldest segment in flight. Equivalent to `ack::process` for this case.
 #[inline(always)]
 fn on_head_acked(tcb: &mut Tcb, cx: &mut Context<'_>, sent: &Sent, echo: Option<Timestamps>) {
     let flight = tcb.flight();
@@ -188,7 +188,7 @@ fn on_head_acked(tcb: &mut Tcb, cx: &mut Context<'_>, sent: &Sent, echo: Option<
     tcb.bytes_out += bytes;
 }
 
-/// As `ack::schedule_probe`, with something in flight and nothing to repair.
+/// Equivalent to `ack::schedule_probe` when data is in flight and no recovery is in progress.
 #[inline(always)]
 fn schedule_probe(tcb: &mut Tcb, cx: &Context<'_>, rto_us: u64) {
     tcb.deadlines.loss = if tcb.has(TcbFlags::SACK) {
@@ -198,8 +198,8 @@ fn schedule_probe(tcb: &mut Tcb, cx: &Context<'_>, rto_us: u64) {
     };
 }
 
-/// Sends if the output is nothing, a pure ACK, or one segment with all queued data. Otherwise
-/// returns false without changes. Window updates take the general path.
+/// Handles output that consists of nothing, a pure ACK, or one segment with all queued data. Otherwise returns `false`
+/// without changing any state. Window updates use the general path.
 #[inline(always)]
 pub(crate) fn try_send<E: Egress>(
     tcb: &mut Tcb,
@@ -277,7 +277,7 @@ fn send_data<E: Egress>(
     true
 }
 
-/// Sends an ACK without data.
+/// Sends a pure ACK.
 #[inline(always)]
 fn send_ack<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) {
     let withheld = receive::withheld(tcb);
@@ -292,14 +292,14 @@ fn send_ack<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) {
     }
 }
 
-/// The header fields that do not follow from the connection.
+/// The header fields that cannot be derived from the connection state.
 #[derive(Clone, Copy, Debug)]
 struct Reply {
     seq: SeqNumber,
     ack: SeqNumber,
     flags: Flags,
     len: u16,
-    /// Routers may mark it (RFC 3168 5).
+    /// Whether to set ECT, which allows routers to mark the packet (RFC 3168 5).
     ect: bool,
 }
 

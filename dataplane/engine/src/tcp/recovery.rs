@@ -1,42 +1,42 @@
-//! Loss recovery: its phases (RFC 6675, or RFC 6582 without SACK), its sending rate (RFC 9937), and
-//! undoing it when spurious (RFC 3522, RFC 5682, RFC 2883).
+//! Loss recovery: its phases (RFC 6675, or RFC 6582 without SACK), its sending rate (RFC 9937), and undoing spurious
+//! recoveries (RFC 3522, RFC 5682, RFC 2883).
 
 use crate::seq::SeqNumber;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{Context, inherited};
 
-/// Duplicate acknowledgments that mean loss to a peer without SACK (RFC 5681 3.2).
+/// The number of duplicate ACKs that indicates loss when the peer does not support SACK (RFC 5681 3.2).
 pub(crate) const DUP_ACKS: u8 = 3;
 
 /// The phase of loss recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Nothing known to be lost.
+    /// No data is known to be lost.
     Open,
-    /// Fast recovery: loss means congestion, the window shrinks in proportion.
+    /// Fast recovery. The loss indicates congestion, so the window is reduced proportionally.
     Recovery,
-    /// After a timeout: slow start from one segment.
+    /// Slow start from one segment after a retransmission timeout.
     Loss,
-    /// Retransmitting after a takeover or an MTU change. The window stays: this is not congestion.
+    /// Retransmission after a takeover or an MTU change. This is not congestion, so the window is unchanged.
     Repair,
-    /// The peer sent ECE (RFC 3168 6.1.2). The window shrinks as in fast recovery.
+    /// The peer sent ECE (RFC 3168 6.1.2). The window is reduced as in fast recovery.
     Reduced,
 }
 
-/// The variables of proportional rate reduction (RFC 9937 5), in bytes.
+/// The state of Proportional Rate Reduction (RFC 9937 5).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ProportionalRate {
-    /// Delivered since the recovery began.
+    /// Bytes delivered since the recovery began.
     pub delivered: u32,
-    /// Sent since then.
+    /// Bytes sent since the recovery began.
     pub sent: u32,
-    /// In flight when it began (RecoverFS).
+    /// Bytes in flight when the recovery began (RecoverFS).
     pub flight: u32,
 }
 
 impl ProportionalRate {
-    /// The window after `delivered` more bytes (RFC 9937 6). `safe` is the RFC's SafeACK.
+    /// Returns the congestion window after `delivered` more bytes (RFC 9937 6). `safe` is the RFC's SafeACK.
     pub(crate) fn window(
         &mut self,
         delivered: u32,
@@ -51,13 +51,13 @@ impl ProportionalRate {
             let target = target.div_ceil(u64::from(self.flight.max(1)));
             u32::try_from(target).unwrap_or(u32::MAX).saturating_sub(self.sent)
         } else {
-            // What was delivered, and a segment more if it went well.
+            // Send as much as was delivered, plus one segment on a SafeACK.
             let bonus = if safe { u32::from(mss) } else { 0 };
             let bound =
                 self.delivered.saturating_sub(self.sent).max(delivered).saturating_add(bonus);
             bound.min(ssthresh - pipe)
         };
-        // The first retransmission leaves at once (RFC 6675 5 step 4.3).
+        // The first retransmission is sent immediately (RFC 6675 5 step 4.3).
         let first = if self.sent == 0 { u32::from(mss) } else { 0 };
         pipe.saturating_add(allowance.max(first))
     }
@@ -66,12 +66,12 @@ impl ProportionalRate {
 /// The state of F-RTO (RFC 5682 2.1), which detects spurious timeouts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Frto {
-    /// Not in progress.
+    /// F-RTO is not in progress.
     #[default]
     Off,
     /// Waiting for the ACK of the first retransmission.
     First,
-    /// That ACK advanced, so new data is sent instead of retransmissions.
+    /// The first ACK advanced SND.UNA, so new data is sent instead of retransmissions.
     Second,
 }
 
@@ -79,26 +79,26 @@ pub(crate) enum Frto {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Recovery {
     pub phase: Phase,
-    /// Duplicate acknowledgments in a row; only without SACK.
+    /// The number of consecutive duplicate ACKs. Used only without SACK.
     pub dup_acks: u8,
     pub frto: Frto,
     /// Retransmissions since the last reduction that no D-SACK has covered, or `TOO_MANY` or `NO_UNDO`.
     retransmits: u8,
-    /// The phase ends when this is acknowledged (RecoveryPoint of RFC 6675).
+    /// The sequence number whose acknowledgment ends the phase (RecoveryPoint in RFC 6675).
     pub point: SeqNumber,
-    /// Our timestamp clock at the first of these retransmissions (RetransmitTS of RFC 3522 3.2).
+    /// Our timestamp clock at the first retransmission since the last reduction (RetransmitTS in RFC 3522 3.2).
     retransmit_ts: u32,
-    /// Valid only during a reduction.
+    /// The PRR state. Valid only while the window is being reduced.
     pub rate: ProportionalRate,
 }
 
-/// Too many retransmissions to count.
+/// The value of `retransmits` when there were too many retransmissions to count.
 const TOO_MANY: u8 = 254;
-/// The last reduction can't be undone, or was.
+/// The value of `retransmits` when the last reduction cannot be undone or has already been undone.
 const NO_UNDO: u8 = 255;
 
 impl Recovery {
-    /// Nothing lost, and `iss` the first number to be sent.
+    /// Creates the initial state for a connection whose initial sequence number is `iss`.
     pub(crate) fn new(iss: SeqNumber) -> Recovery {
         Recovery {
             phase: Phase::Open,
@@ -111,19 +111,19 @@ impl Recovery {
         }
     }
 
-    /// Nothing is known to be lost.
+    /// Returns whether no data is known to be lost.
     #[inline]
     pub(crate) fn is_open(&self) -> bool {
         matches!(self.phase, Phase::Open | Phase::Reduced)
     }
 
-    /// The window shrinks in proportion to what arrives.
+    /// Returns whether the window is being reduced in proportion to delivered data.
     #[inline]
     pub(crate) fn is_reducing(&self) -> bool {
         matches!(self.phase, Phase::Recovery | Phase::Reduced)
     }
 
-    /// Counts sequence numbers as sent.
+    /// Counts `seq_len` sequence numbers as sent for PRR.
     #[inline]
     pub(crate) fn sent(&mut self, seq_len: u16) {
         if self.is_reducing() {
@@ -131,12 +131,12 @@ impl Recovery {
         }
     }
 
-    /// Starts watching for evidence that the reduction is spurious.
+    /// Starts collecting evidence that the reduction was spurious.
     fn enable_undo(&mut self) {
         self.retransmits = 0;
     }
 
-    /// A segment was sent again, when our timestamp clock was `clock`.
+    /// Records a retransmission. `clock` is the current value of our timestamp clock.
     pub(crate) fn on_retransmit(&mut self, clock: u32) {
         if self.retransmits == NO_UNDO || !matches!(self.phase, Phase::Recovery | Phase::Loss) {
             return;
@@ -147,8 +147,8 @@ impl Recovery {
         self.retransmits = (self.retransmits + 1).min(TOO_MANY);
     }
 
-    /// RFC 3522 3.2 (Eifel): the acknowledgment of a segment that was sent twice echoes a timestamp
-    /// from before the first retransmission, so it is the original's.
+    /// Returns whether `echo` predates the first retransmission, which means that the ACK is for the original
+    /// transmission (Eifel detection, RFC 3522 3.2).
     pub(crate) fn is_echo_of_original(&self, echo: u32) -> bool {
         (1..=TOO_MANY).contains(&self.retransmits)
             && echo != 0
@@ -165,8 +165,7 @@ impl Recovery {
     }
 }
 
-/// Lowers the window for something that means congestion, and enters `phase`: [`Phase::Recovery`]
-/// or [`Phase::Reduced`].
+/// Reduces the window in response to congestion and enters `phase`, which is [`Phase::Recovery`] or [`Phase::Reduced`].
 pub(crate) fn reduce(tcb: &mut Tcb, phase: Phase) {
     // RFC 6675 5 step 4.
     let flight = tcb.flight();
@@ -181,7 +180,7 @@ pub(crate) fn reduce(tcb: &mut Tcb, phase: Phase) {
     request_cwr(tcb);
 }
 
-/// Lowers the window for a loss that is repaired already. `flight`: what was out.
+/// Reduces the window for a loss that has already been repaired. `flight` is FlightSize before the ACK.
 pub(crate) fn reduce_immediately(tcb: &mut Tcb, flight: u32) {
     tcb.congestion.lost(flight, tcb.mss);
     tcb.congestion.recovered(tcb.mss);
@@ -189,24 +188,24 @@ pub(crate) fn reduce_immediately(tcb: &mut Tcb, flight: u32) {
     request_cwr(tcb);
 }
 
-/// RFC 3168 6.1.2: send CWR after any reduction.
+/// Requests CWR on the next new data, as required after any reduction (RFC 3168 6.1.2).
 fn request_cwr(tcb: &mut Tcb) {
     if tcb.has(TcbFlags::ECN) && tcb.state.is_synchronized() {
         tcb.set(TcbFlags::ECN_REDUCED);
     }
 }
 
-/// The retransmission timer fired (RFC 5681 3.1).
+/// Handles a retransmission timeout (RFC 5681 3.1).
 pub(crate) fn on_timeout(tcb: &mut Tcb) {
     let repeated = tcb.rtt.backoff() > 0 || tcb.recovery.phase == Phase::Loss;
-    // The window has shrunk already for what was in flight then.
+    // Do not reduce the window twice for the same flight of data.
     let reduced = repeated || tcb.recovery.is_reducing();
     tcb.congestion.timed_out(tcb.flight(), tcb.mss, !reduced);
     if !reduced {
         tcb.recovery.enable_undo();
         request_cwr(tcb);
     }
-    // RFC 5682 2.1: a repeated timeout counts as real.
+    // RFC 5682 2.1: a repeated timeout is assumed to be genuine.
     let use_frto = !repeated && tcb.state.is_synchronized();
     tcb.recovery.frto = if use_frto { Frto::First } else { Frto::Off };
     tcb.recovery.phase = Phase::Loss;
@@ -214,8 +213,7 @@ pub(crate) fn on_timeout(tcb: &mut Tcb) {
     tcb.recovery.dup_acks = 0;
 }
 
-/// Undoes a spurious recovery: restores the window, and cancels pending retransmissions (RFC 4015
-/// 3, RFC 9438 4.9).
+/// Undoes a spurious recovery by restoring the window and canceling pending retransmissions (RFC 4015 3, RFC 9438 4.9).
 pub(crate) fn undo(tcb: &mut Tcb, cx: &mut Context<'_>) {
     cx.shared.counters.undone += 1;
     tcb.congestion.undo();
@@ -245,15 +243,15 @@ impl Snapshot for Recovery {
 
     fn restore(input: &mut Reader<'_>) -> Result<Recovery, SnapshotError> {
         let mut recovery = Recovery::new(SeqNumber(input.u32("recovery point")?));
-        recovery.dup_acks = input.u8("duplicate acknowledgments")?;
-        recovery.frto = match input.u8("step of F-RTO")? {
+        recovery.dup_acks = input.u8("duplicate ACK count")?;
+        recovery.frto = match input.u8("F-RTO state")? {
             0 => Frto::Off,
             1 => Frto::First,
             2 => Frto::Second,
-            other => return Err(input.invalid("step of F-RTO", other.into())),
+            other => return Err(input.invalid("F-RTO state", other.into())),
         };
-        recovery.retransmits = input.u8("retransmissions of a recovery")?;
-        recovery.retransmit_ts = input.u32("time of a recovery's first retransmission")?;
+        recovery.retransmits = input.u8("recovery retransmission count")?;
+        recovery.retransmit_ts = input.u32("first retransmission timestamp")?;
         recovery.phase = match input.u8("recovery phase")? {
             0 => Phase::Open,
             1 => Phase::Recovery,
@@ -275,8 +273,7 @@ impl Snapshot for Recovery {
 mod tests {
     use super::*;
 
-    /// RFC 9937's example in short: half of what is delivered is sent while pipe is above
-    /// ssthresh.
+    /// A shortened version of the example in RFC 9937: while pipe exceeds ssthresh, half as much is sent as delivered.
     #[test]
     fn sends_in_proportion_to_delivered_data() {
         let mut rate = ProportionalRate { delivered: 0, sent: 1000, flight: 20_000 };

@@ -1,13 +1,13 @@
-//! Connections that were reset with data in flight. A peer that missed some data answers the RST
-//! with a challenge ACK, and needs a second RST (RFC 5961 section 3.2). While SYN cookies are in
-//! use, the guard would drop that ACK unless the flow is listed here.
+//! Tracks connections that were reset with data in flight. A peer that missed some of the data replies to the RST with
+//! a challenge ACK and needs a second RST (RFC 5961 section 3.2). While SYN cookies are in use, the guard would drop
+//! that ACK unless the flow is listed here.
 
 use crate::addr::Flow;
 
-/// How many recent resets are remembered.
+/// The number of recent resets to track.
 const CAPACITY: usize = 64;
 
-/// A ring of flows. It is not replicated: a missing entry only drops a challenge ACK.
+/// A ring buffer of recently reset flows. It is not replicated, since a missing entry only drops a challenge ACK.
 #[derive(Debug, Default)]
 pub(crate) struct Resets {
     flows: Vec<Flow>,
@@ -15,12 +15,12 @@ pub(crate) struct Resets {
 }
 
 impl Resets {
-    /// An empty ring, fully allocated.
+    /// Creates an empty ring with its full capacity allocated.
     pub fn new() -> Resets {
         Resets { flows: Vec::with_capacity(CAPACITY), next: 0 }
     }
 
-    /// Records a reset.
+    /// Records that `flow` was reset, replacing the oldest entry if the ring is full.
     pub fn record(&mut self, flow: Flow) {
         match self.flows.get_mut(self.next) {
             Some(oldest) => *oldest = flow,
@@ -29,7 +29,7 @@ impl Resets {
         self.next = (self.next + 1) % CAPACITY;
     }
 
-    /// Whether this flow was reset recently.
+    /// Returns whether `flow` was reset recently.
     pub fn contains(&self, flow: &Flow) -> bool {
         self.flows.contains(flow)
     }

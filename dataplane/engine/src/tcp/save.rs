@@ -1,4 +1,4 @@
-//! A connection's part of a snapshot.
+//! Serialization of a connection's TCP state in a snapshot.
 
 use crate::buffer::{Assembler, Chain, SendQueue};
 use crate::config::Config;
@@ -15,7 +15,7 @@ use crate::tcp::timers::Deadlines;
 use crate::tcp::{Shared, State};
 use crate::time::Instant;
 
-/// Appends a connection.
+/// Appends a connection to a snapshot.
 pub(crate) fn save(tcb: &Tcb, shared: &Shared, out: &mut Writer<'_>) {
     out.flow(&tcb.flow);
     out.u16(tcb.service);
@@ -70,7 +70,7 @@ fn sequence_numbers(tcb: &Tcb) -> [SeqNumber; 10] {
     ]
 }
 
-/// Reads what [`save`] wrote.
+/// Restores a connection written by [`save`].
 pub(crate) fn restore(
     config: &Config,
     files: &Files,
@@ -84,7 +84,7 @@ pub(crate) fn restore(
     }
     shared.buffers.blocks.bill(service);
     let mut tcb = Tcb::active(flow, Instant::ZERO, config, service);
-    tcb.flags = TcbFlags(input.u32("marks")?);
+    tcb.flags = TcbFlags(input.u32("connection flags")?);
     restore_fields(&mut tcb, input)?;
     tcb.congestion = Congestion::restore(input)?;
     tcb.rtt = Rtt::restore(input)?;
@@ -102,14 +102,14 @@ pub(crate) fn restore(
 }
 
 fn restore_fields(tcb: &mut Tcb, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
-    let state = input.u8("state")?;
+    let state = input.u8("connection state")?;
     tcb.state =
         State::from_u8(state).ok_or_else(|| input.invalid("connection state", state.into()))?;
     tcb.snd_scale = input.u8("send window scale")?.min(14);
     tcb.rcv_scale = input.u8("receive window scale")?.min(14);
-    tcb.quick_acks = input.u8("quick ACKs")?;
-    tcb.pending_dup_acks = input.u8("duplicate ACKs owed")?;
-    tcb.unanswered = input.u8("unanswered probes")?;
+    tcb.quick_acks = input.u8("quick ACK count")?;
+    tcb.pending_dup_acks = input.u8("pending duplicate ACK count")?;
+    tcb.unanswered = input.u8("unanswered probe count")?;
     let mut seq = |what| input.u32(what).map(SeqNumber);
     tcb.snd_una = seq("SND.UNA")?;
     tcb.snd_nxt = seq("SND.NXT")?;
@@ -118,34 +118,34 @@ fn restore_fields(tcb: &mut Tcb, input: &mut Reader<'_>) -> Result<(), SnapshotE
     tcb.rcv_adv = seq("receive window edge")?;
     tcb.last_ack = seq("Last.ACK.sent")?;
     tcb.urgent_at = seq("end of urgent data")?;
-    tcb.fin_at = seq("number of the peer's FIN")?;
-    tcb.dsack = (seq("start of a duplicate")?, seq("end of a duplicate")?);
+    tcb.fin_at = seq("peer FIN sequence number")?;
+    tcb.dsack = (seq("D-SACK start")?, seq("D-SACK end")?);
     tcb.snd_wnd = input.u32("SND.WND")?;
     tcb.ts_recent = input.u32("TS.Recent")?;
     tcb.ts_offset = input.u32("timestamp offset")?;
-    tcb.rcv_limit = input.u32("receive buffer")?;
+    tcb.rcv_limit = input.u32("receive buffer limit")?;
     tcb.rcv_consumed = input.u32("bytes read")?;
-    tcb.max_window = input.u32("largest window")?;
-    tcb.retransmissions = input.u32("retransmissions")?;
+    tcb.max_window = input.u32("maximum send window")?;
+    tcb.retransmissions = input.u32("retransmission count")?;
     tcb.mss = input.u16("segment size")?;
-    tcb.rcv_mss = input.u16("peer's segment size")?;
-    tcb.path.limit = input.u16("largest segment size")?;
-    tcb.path.probe_at = input.u16("time of the next larger segment")?;
+    tcb.rcv_mss = input.u16("peer segment size")?;
+    tcb.path.limit = input.u16("maximum segment size")?;
+    tcb.path.probe_at = input.u16("next MTU probe time")?;
     let mut at = |what| input.u64(what).map(Instant::from_micros);
-    tcb.active_at = at("time of the last segment")?;
-    tcb.opened_at = at("time of the opening")?;
-    tcb.sent_at = at("time of the last sending")?;
-    tcb.progress_at = at("time of the last progress")?;
-    tcb.kicked_at = input.option_u64("time of a kick")?.map(Instant::from_micros);
+    tcb.active_at = at("last receive time")?;
+    tcb.opened_at = at("connection open time")?;
+    tcb.sent_at = at("last send time")?;
+    tcb.progress_at = at("last progress time")?;
+    tcb.kicked_at = input.option_u64("kick time")?.map(Instant::from_micros);
     tcb.bytes_in = input.total("bytes in")?;
     tcb.bytes_out = input.total("bytes out")?;
     Ok(())
 }
 
-/// Refuses invalid fields. [`check`](crate::tcp::check) follows once the shard is complete.
+/// Rejects invalid fields. The full [`check`](crate::tcp::check) runs once the whole shard is restored.
 fn check(tcb: &Tcb, input: &Reader<'_>) -> Result<(), SnapshotError> {
     if !tcb.flow.local.addr.is_same_version(&tcb.flow.remote.addr) {
-        return Err(input.invalid("IP version of the peer", 6));
+        return Err(input.invalid("peer IP version", 6));
     }
     Ok(())
 }

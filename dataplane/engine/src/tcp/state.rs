@@ -1,34 +1,34 @@
-//! Connection states (RFC 9293 3.3.2). LISTEN is not among them: a listener is a service in the
-//! configuration, not a connection. CLOSED is a connection whose end is not yet swept up.
+//! Connection states (RFC 9293 3.3.2). There is no LISTEN state, because a listener is a configured service rather than
+//! a connection. CLOSED is a connection that has ended but has not been freed yet.
 
-/// State of a connection.
+/// The TCP state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum State {
-    /// Over; perhaps a RST is still to be sent.
+    /// The connection has ended. A RST may still have to be sent.
     Closed = 0,
-    /// Our SYN is out.
+    /// We have sent a SYN.
     SynSent = 1,
-    /// SYN received, ours (with the ACK) is out.
+    /// We have received a SYN and sent a SYN-ACK.
     SynReceived = 2,
-    /// Data flows both ways.
+    /// Data can flow in both directions.
     Established = 3,
-    /// Our FIN is out, the peer may go on.
+    /// We have sent a FIN. The peer may still send data.
     FinWait1 = 4,
-    /// Our FIN is acknowledged, the peer may go on.
+    /// Our FIN has been acknowledged. The peer may still send data.
     FinWait2 = 5,
-    /// The peer's FIN is in, we may go on.
+    /// We have received the peer's FIN and may still send data.
     CloseWait = 6,
-    /// Both FINs are out, ours is not acknowledged.
+    /// Both sides have sent a FIN, and ours has not been acknowledged.
     Closing = 7,
-    /// The peer closed first, our FIN is out.
+    /// The peer closed first, and we have sent our FIN.
     LastAck = 8,
-    /// Both directions are done; late segments are waited for.
+    /// Both directions are closed. The connection lingers to absorb delayed segments.
     TimeWait = 9,
 }
 
 impl State {
-    /// All states, in the order of their numbers.
+    /// All states, in discriminant order.
     pub const ALL: [State; 10] = [
         State::Closed,
         State::SynSent,
@@ -42,34 +42,34 @@ impl State {
         State::TimeWait,
     ];
 
-    /// Inverse of `self as u8`.
+    /// Converts a discriminant back to a state. This is the inverse of `self as u8`.
     #[must_use]
     pub fn from_u8(number: u8) -> Option<State> {
         State::ALL.get(usize::from(number)).copied()
     }
 
-    /// Whether the handshake is done: the states from ESTABLISHED on.
+    /// Returns whether the handshake has completed, which is the case in ESTABLISHED and all later states.
     #[inline]
     #[must_use]
     pub fn is_synchronized(self) -> bool {
         self >= State::Established
     }
 
-    /// Whether the peer may still send data that we take (RFC 9293 3.10.7.4, segment text).
+    /// Returns whether data from the peer is still accepted (RFC 9293 3.10.7.4, segment text).
     #[inline]
     #[must_use]
     pub fn can_receive(self) -> bool {
         matches!(self, State::Established | State::FinWait1 | State::FinWait2)
     }
 
-    /// Whether data may leave for the first time: our FIN is not out yet.
+    /// Returns whether new data may be sent: the handshake has completed and our FIN has not been sent.
     #[inline]
     #[must_use]
     pub fn can_send(self) -> bool {
         matches!(self, State::Established | State::CloseWait)
     }
 
-    /// Next state when our FIN leaves.
+    /// Returns the state after we send our FIN.
     #[must_use]
     pub fn fin_sent(self) -> State {
         match self {
@@ -79,7 +79,7 @@ impl State {
         }
     }
 
-    /// Next state when our FIN is acknowledged.
+    /// Returns the state after our FIN is acknowledged.
     #[must_use]
     pub fn fin_acknowledged(self) -> State {
         match self {
@@ -90,7 +90,7 @@ impl State {
         }
     }
 
-    /// Next state when the peer's FIN is in order. Our FIN's acknowledgment is looked at before.
+    /// Returns the state after the peer's FIN arrives in order. Apply any ACK of our own FIN first.
     #[must_use]
     pub fn fin_received(self) -> State {
         match self {
@@ -101,7 +101,7 @@ impl State {
         }
     }
 
-    /// The name that RFC 9293 and `ss` use.
+    /// Returns the state's name as used by RFC 9293 and `ss`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -138,7 +138,7 @@ mod tests {
         assert_eq!(State::from_u8(10), None);
     }
 
-    /// The closing half of the diagram in RFC 9293 3.3.2, row by row.
+    /// Covers each path through the closing half of the state diagram in RFC 9293 3.3.2.
     #[test]
     fn closing_transitions_match_the_rfc_diagram() {
         use State::*;

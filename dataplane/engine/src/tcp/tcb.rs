@@ -1,4 +1,4 @@
-//! The transmission control block (RFC 9293 3.3.1): a connection's state, without its service's.
+//! The transmission control block (RFC 9293 3.3.1), which holds a connection's TCP state but not its service state.
 
 use crate::addr::Flow;
 use crate::buffer::{Assembler, Buffers, Chain, SendQueue};
@@ -17,21 +17,21 @@ use crate::time::Instant;
 use crate::wire::segment::{Segment, ip_header_len};
 use crate::wire::tcp;
 
-/// [`default_mss`] over IPv4 and over IPv6.
+/// The values of [`default_mss`] for IPv4 and IPv6.
 const DEFAULT_MSS_IPV4: u16 = 536;
 const DEFAULT_MSS_IPV6: u16 = 1220;
 /// The smallest MSS that we accept from a peer.
 const MIN_MSS: u16 = 88;
-/// Length of the timestamps option with its padding.
+/// The length of the timestamps option in bytes, including padding.
 pub(crate) const TIMESTAMPS_LEN: u16 = 12;
-/// Largest shift of a window (RFC 7323 2.3).
+/// The maximum window scale shift (RFC 7323 2.3).
 const MAX_WINDOW_SCALE: u8 = 14;
-/// Distance between the numbers of a connection and those of its successor on the same flow.
+/// The minimum gap between a connection's last sequence number and the next ISN on the same flow.
 const REOPEN_GAP: u32 = 1 << 17;
-/// Duplicate ACKs that one step sends at most, to a peer without SACK.
+/// The maximum number of duplicate ACKs sent in one step to a peer without SACK.
 pub(crate) const MAX_PENDING_DUP_ACKS: u8 = 8;
 
-/// The boolean state of a connection.
+/// A connection's state flags.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TcbFlags(pub u32);
 
@@ -40,60 +40,60 @@ impl TcbFlags {
     pub const SACK: TcbFlags = TcbFlags(1);
     /// Timestamps are in use (RFC 7323 3.2).
     pub const TIMESTAMPS: TcbFlags = TcbFlags(1 << 1);
-    /// Windows are scaled (RFC 7323 2.2).
+    /// Window scaling is in use (RFC 7323 2.2).
     pub const SCALED: TcbFlags = TcbFlags(1 << 2);
-    /// We sent the first SYN.
+    /// We opened the connection (active open).
     pub const ACTIVE: TcbFlags = TcbFlags(1 << 3);
     /// The service has accepted the connection.
     pub const ACCEPTED: TcbFlags = TcbFlags(1 << 4);
-    /// The service has closed: FIN follows the queued data.
+    /// The service has closed the connection. A FIN will follow the queued data.
     pub const CLOSING: TcbFlags = TcbFlags(1 << 5);
-    /// Our FIN was sent at least once; it took the number before SND.NXT.
+    /// Our FIN has been sent at least once. It occupies the sequence number just before SND.NXT.
     pub const FIN_SENT: TcbFlags = TcbFlags(1 << 6);
-    /// The peer's FIN is in order.
+    /// The peer's FIN has been received in order.
     pub const FIN_RECEIVED: TcbFlags = TcbFlags(1 << 7);
     /// The peer's FIN arrived out of order, at `fin_at`.
     pub const FIN_AHEAD: TcbFlags = TcbFlags(1 << 8);
-    /// An ACK must leave in this step.
+    /// An ACK must be sent in this step.
     pub const ACK_NOW: TcbFlags = TcbFlags(1 << 9);
-    /// A RST must leave.
+    /// A RST must be sent.
     pub const RESET: TcbFlags = TcbFlags(1 << 10);
-    /// A takeover's packet must leave.
+    /// A kick must be sent after a takeover.
     pub const KICK: TcbFlags = TcbFlags(1 << 11);
-    /// A probe of one number below SND.UNA must leave (zero window or keepalive).
+    /// A zero-window probe or keepalive must be sent, with sequence number SND.UNA - 1.
     pub const PROBE: TcbFlags = TcbFlags(1 << 12);
-    /// A tail loss probe must leave (RFC 8985 7.3).
+    /// A tail loss probe must be sent (RFC 8985 7.3).
     pub const TAIL_PROBE: TcbFlags = TcbFlags(1 << 13);
-    /// In the run queue.
+    /// The connection is in the run queue.
     pub const QUEUED: TcbFlags = TcbFlags(1 << 14);
-    /// Waits for buffers or scoreboard entries of the shard.
+    /// The connection is waiting for buffers or scoreboard entries.
     pub const STARVED: TcbFlags = TcbFlags(1 << 15);
-    /// The congestion window limited the last output.
+    /// The last output was limited by the congestion window.
     pub const CWND_LIMITED: TcbFlags = TcbFlags(1 << 16);
-    /// A write took less than it was given, for want of blocks or extents.
+    /// A write was only partly accepted because blocks or extents ran out.
     pub const SHORT_WRITE: TcbFlags = TcbFlags(1 << 17);
-    /// A segment may leave although it is short: the override timeout of SWS avoidance.
+    /// The override timeout of SWS avoidance has expired, so a short segment may be sent.
     pub const SWS_OVERRIDE: TcbFlags = TcbFlags(1 << 18);
-    /// `dsack` names a range that came twice (RFC 2883).
+    /// `dsack` holds a range that was received twice (RFC 2883).
     pub const DSACK: TcbFlags = TcbFlags(1 << 19);
-    /// Counted as half-open.
+    /// The connection is counted as half-open.
     pub const HALF_OPEN: TcbFlags = TcbFlags(1 << 20);
-    /// Our SYN is not acknowledged.
+    /// Our SYN has not been acknowledged.
     pub const SYN_UNACKED: TcbFlags = TcbFlags(1 << 21);
-    /// In the list of TIME-WAITs.
+    /// The connection is in the TIME-WAIT list.
     pub const IN_TIME_WAIT_LIST: TcbFlags = TcbFlags(1 << 22);
-    /// In the queue of those that wait for memory.
+    /// The connection is in the queue of connections waiting for memory.
     pub const WAITING: TcbFlags = TcbFlags(1 << 23);
-    /// `deadlines.loss` is RACK's reordering timer, not the tail loss probe.
+    /// `deadlines.loss` is the RACK reordering timer rather than the tail loss probe timer.
     pub const RACK_TIMER: TcbFlags = TcbFlags(1 << 24);
     /// The outstanding tail loss probe was a retransmission.
     pub const PROBE_RESENT: TcbFlags = TcbFlags(1 << 25);
-    /// The peer has acknowledged a former primary's data up to `recovery.point`, beyond SND.NXT.
-    /// Nothing is in flight.
+    /// The peer has acknowledged data from a previous primary up to `recovery.point`, which is beyond SND.NXT. Nothing
+    /// is in flight.
     pub const AHEAD: TcbFlags = TcbFlags(1 << 30);
-    /// Counted among the connections of its service and of its source.
+    /// The connection counts toward the limits of its service and its source.
     pub const COUNTED: TcbFlags = TcbFlags(1 << 31);
-    /// ECN is in use, or asked for in our SYN (RFC 3168 6.1.1).
+    /// ECN is in use, or our SYN requests it (RFC 3168 6.1.1).
     pub const ECN: TcbFlags = TcbFlags(1 << 26);
     /// Send ECE until the peer sends CWR (RFC 3168 6.1.3).
     pub const ECN_ECHO: TcbFlags = TcbFlags(1 << 27);
@@ -104,91 +104,91 @@ impl TcbFlags {
 }
 
 impl TcbFlags {
-    /// Whether one of `flags` is on.
+    /// Returns whether any of `flags` is set.
     #[inline]
     pub(crate) fn contains(self, flags: TcbFlags) -> bool {
         self.0 & flags.0 != 0
     }
 }
 
-/// State of one connection.
+/// The TCP state of one connection.
 #[derive(Debug)]
 pub(crate) struct Tcb {
-    // What header prediction and acknowledgments touch.
+    // Hot fields, used by header prediction and ACK processing.
     pub flags: TcbFlags,
     pub state: State,
-    /// Shift of windows that we receive (Snd.Wind.Shift).
+    /// The scale shift for windows that we receive (Snd.Wind.Shift).
     pub snd_scale: u8,
-    /// Shift of windows that we send (Rcv.Wind.Shift).
+    /// The scale shift for windows that we advertise (Rcv.Wind.Shift).
     pub rcv_scale: u8,
-    /// Acknowledgments still to be sent at once.
+    /// The number of remaining ACKs to send without delay.
     pub quick_acks: u8,
     pub snd_una: SeqNumber,
     pub snd_nxt: SeqNumber,
     pub snd_wnd: u32,
     pub snd_wl1: SeqNumber,
     pub rcv_nxt: SeqNumber,
-    /// Right edge of the advertised window.
+    /// The right edge of the advertised window.
     pub rcv_adv: SeqNumber,
-    /// Last RCV.NXT that was sent (Last.ACK.sent).
+    /// RCV.NXT when we last sent an ACK (Last.ACK.sent).
     pub last_ack: SeqNumber,
-    /// TS.Recent; means nothing after 24 idle days (RFC 7323 5.5).
+    /// TS.Recent, which becomes invalid after 24 days of inactivity (RFC 7323 5.5).
     pub ts_recent: u32,
-    /// Added to the shard's milliseconds in TSval.
+    /// The offset added to the shard's millisecond clock to form TSval.
     pub ts_offset: u32,
-    /// Payload bytes of a full segment, options taken off (SMSS).
+    /// The payload size of a full segment in bytes, excluding options (SMSS).
     pub mss: u16,
     pub path: Path,
-    /// Largest payload that came, an estimate of the peer's full segment.
+    /// The largest payload received so far, in bytes. Used as an estimate of the peer's MSS.
     pub rcv_mss: u16,
-    /// When the peer's last segment arrived.
+    /// The arrival time of the peer's last segment.
     pub active_at: Instant,
     pub sent: SentQueue,
     pub congestion: Congestion,
     pub rtt: Rtt,
     pub deadlines: Deadlines,
     pub recovery: Recovery,
-    /// Bytes of the receive queue that the service may leave unread before the window closes.
+    /// The number of bytes that the service may leave unread before the window closes.
     pub rcv_limit: u32,
-    /// Bytes that the service has taken since the limit last grew.
+    /// Bytes that the service has consumed since `rcv_limit` last grew.
     pub rcv_consumed: u32,
-    /// Largest window that the peer ever gave us (RFC 9293 3.8.6.2.1, Max(SND.WND)).
+    /// The largest window that the peer has advertised, in bytes (RFC 9293 3.8.6.2.1, Max(SND.WND)).
     pub max_window: u32,
     pub recv: Chain,
     pub send: SendQueue,
     pub assembler: Assembler,
     pub rack: Rack,
 
-    // What is rarely touched.
+    // Cold fields, which are rarely accessed.
     pub flow: Flow,
     pub service: u16,
-    /// Pure ACKs to send. A peer without SACK gets one for each out-of-order segment.
+    /// The number of pure ACKs to send. A peer without SACK gets one per out-of-order segment.
     pub pending_dup_acks: u8,
-    /// Probes and timeouts since the peer's last segment.
+    /// The number of probes and timeouts since the peer's last segment.
     pub unanswered: u8,
-    /// The end of the peer's urgent data; valid with `TcbFlags::URGENT`.
+    /// The end of the peer's urgent data. Valid if `TcbFlags::URGENT` is set.
     pub urgent_at: SeqNumber,
-    /// Sequence number of an out-of-order FIN.
+    /// The sequence number of an out-of-order FIN.
     pub fin_at: SeqNumber,
-    /// The range to report as a duplicate.
+    /// The duplicate range to report in a D-SACK block.
     pub dsack: (SeqNumber, SeqNumber),
     pub opened_at: Instant,
-    /// When data last left; a long pause restarts the window (RFC 5681 4.1).
+    /// The time when data was last sent. A long idle period resets the congestion window (RFC 5681 4.1).
     pub sent_at: Instant,
-    /// When data last went forward in either direction.
+    /// The time when data last made progress in either direction.
     pub progress_at: Instant,
-    /// When a takeover kicked this connection; what was sent before may never have left.
+    /// The time of the kick after a takeover. Earlier segments may never have reached the wire.
     pub kicked_at: Option<Instant>,
     pub bytes_in: u64,
     pub bytes_out: u64,
     pub retransmissions: u32,
-    /// Neighbours in one of the shard's lists (`shard/lists.rs`).
+    /// The adjacent connections in one of the shard's lists (`shard/lists.rs`).
     pub older: u32,
     pub newer: u32,
 }
 
 impl Tcb {
-    /// A connection whose SYN is to be sent (RFC 9293 3.10.1).
+    /// Creates the TCB for an active open, with its SYN not yet sent (RFC 9293 3.10.1).
     pub(crate) fn active(flow: Flow, now: Instant, config: &Config, index: u16) -> Tcb {
         let mut tcb = Tcb::new(flow, now, config, index);
         tcb.state = State::SynSent;
@@ -198,7 +198,7 @@ impl Tcb {
         tcb
     }
 
-    /// Reads a few fields to load their cache lines. The result has no meaning.
+    /// Reads a few fields to pull their cache lines into the CPU cache. The return value is meaningless.
     #[inline]
     pub(crate) fn touch(&self) -> u32 {
         self.flags.0
@@ -212,7 +212,7 @@ impl Tcb {
             ^ u32::from(self.mss)
     }
 
-    /// A connection that `syn` asks for (RFC 9293 3.10.7.2).
+    /// Creates the TCB for a passive open in response to `syn` (RFC 9293 3.10.7.2).
     pub(crate) fn passive(syn: &Segment<'_>, now: Instant, config: &Config, index: u16) -> Tcb {
         let mut tcb = Tcb::new(syn.flow, now, config, index);
         tcb.state = State::SynReceived;
@@ -275,27 +275,27 @@ impl Tcb {
         }
     }
 
-    /// Gives a connection that has sent nothing another initial sequence number.
+    /// Changes the initial sequence number of a connection that has not sent anything yet.
     pub(crate) fn set_isn(&mut self, iss: SeqNumber) {
         (self.snd_una, self.snd_nxt) = (iss, iss);
         self.recovery = Recovery::new(iss);
         self.rack = Rack::new(iss);
     }
 
-    /// Moves its ISN above `last`, where the previous connection on this flow ended.
+    /// Ensures that the ISN is well above `last`, the final sequence number of the previous connection on this flow.
     pub(crate) fn raise_isn_above(&mut self, last: SeqNumber) {
         if self.snd_una.le(last + REOPEN_GAP) {
             self.set_isn(last + REOPEN_GAP);
         }
     }
 
-    /// Notes that a SYN cookie with the number `iss` has already answered the SYN.
+    /// Records that the SYN-ACK was already sent as a SYN cookie with sequence number `iss`.
     pub(crate) fn set_cookie_isn(&mut self, iss: SeqNumber) {
         self.set_isn(iss);
         self.snd_nxt = iss + 1;
     }
 
-    /// Takes numbers and options of the peer's SYN.
+    /// Initializes the connection from the sequence number, window and options of the peer's SYN.
     pub(crate) fn apply_syn(&mut self, syn: &Segment<'_>, config: &Config) {
         let options = &syn.options;
         self.rcv_nxt = syn.seq + 1;
@@ -313,7 +313,7 @@ impl Tcb {
             self.rcv_scale = 0;
         }
         let window = self.rcv_limit.min(0xffff);
-        // Later segments advertise our SYN's window in scaled form, rounded up.
+        // Later segments advertise our SYN's window in scaled form, which rounds it up.
         let early_commit = config.services[usize::from(self.service)].commit == CommitRule::Early;
         let step = if early_commit { 1 << self.rcv_scale } else { 1 };
         self.rcv_adv = self.rcv_nxt + window.next_multiple_of(step);
@@ -321,7 +321,7 @@ impl Tcb {
             self.set(TcbFlags::SACK);
         }
         ecn::negotiate(self, syn, config.tcp.ecn);
-        // RFC 9293 3.7.1, RFC 6691 2: the option counts neither IP nor TCP options.
+        // RFC 9293 3.7.1, RFC 6691 2: the MSS value does not account for IP or TCP options.
         let offered = options.mss.unwrap_or(default_mss(&self.flow)).max(MIN_MSS);
         let service = &config.services[usize::from(self.service)];
         self.mss = offered.min(advertised_mss(&self.flow, config, service));
@@ -353,53 +353,53 @@ impl Tcb {
         self.flags.0 &= !flags.0;
     }
 
-    /// Sets or clears.
+    /// Sets `flags` if `on` is true, and clears them otherwise.
     #[inline]
     pub(crate) fn set_to(&mut self, flags: TcbFlags, on: bool) {
         self.flags.0 = self.flags.0 & !flags.0 | if on { flags.0 } else { 0 };
     }
 
-    /// Sequence number of the first byte in the send queue.
+    /// Returns the sequence number of the first byte in the send queue.
     #[inline]
     pub(crate) fn queue_start(&self) -> SeqNumber {
         self.snd_una + u32::from(self.has(TcbFlags::SYN_UNACKED))
     }
 
-    /// Bytes of the send queue that were sent before.
+    /// Returns the number of bytes in the send queue that have already been sent.
     #[inline]
     pub(crate) fn queue_sent(&self) -> u32 {
         let seq_len = self.snd_nxt.distance(self.queue_start()).max(0).unsigned_abs();
-        // Our FIN takes a number but no byte.
+        // Our FIN occupies a sequence number but has no byte in the queue.
         seq_len - u32::from(self.has(TcbFlags::FIN_SENT) && seq_len > 0)
     }
 
-    /// Bytes of the send queue that were never sent.
+    /// Returns the number of bytes in the send queue that have not been sent yet.
     #[inline]
     pub(crate) fn unsent(&self) -> u64 {
         self.send.len() - u64::from(self.queue_sent())
     }
 
-    /// Whether our FIN is due but not sent.
+    /// Returns whether the service has closed the connection but our FIN has not been sent yet.
     #[inline]
     pub(crate) fn fin_due(&self) -> bool {
         self.has(TcbFlags::CLOSING) && !self.has(TcbFlags::FIN_SENT)
     }
 
-    /// Whether all that we sent, FIN included, is acknowledged.
+    /// Returns whether everything we sent, including our FIN, has been acknowledged.
     pub(crate) fn fin_acknowledged(&self) -> bool {
         self.has(TcbFlags::FIN_SENT) && self.snd_una == self.snd_nxt
     }
 
-    /// Numbers sent and not acknowledged (FlightSize of RFC 5681 2).
+    /// Returns the sequence space that is sent but unacknowledged (FlightSize in RFC 5681 2).
     #[inline]
     pub(crate) fn flight(&self) -> u32 {
         self.snd_nxt.distance(self.snd_una).unsigned_abs()
     }
 
-    /// Bytes that count against the congestion window.
+    /// Returns the number of bytes that count against the congestion window.
     #[inline]
     pub(crate) fn pipe(&self) -> u32 {
-        // Without SACK each duplicate ACK says that one segment has arrived (RFC 5681 3.2 (4)).
+        // Without SACK, each duplicate ACK indicates that one segment has arrived (RFC 5681 3.2 (4)).
         let arrived = u32::from(self.recovery.dup_acks) * u32::from(self.mss);
         if self.has(TcbFlags::SACK) {
             self.sent.in_flight
@@ -408,13 +408,13 @@ impl Tcb {
         }
     }
 
-    /// The peer's window in bytes as a segment gives it.
+    /// Returns the window that `segment` advertises, scaled to bytes.
     #[inline]
     pub(crate) fn scaled_window(&self, segment: &Segment<'_>) -> u32 {
         u32::from(segment.window) << self.snd_scale
     }
 
-    /// Asks for an ACK in this step.
+    /// Requests an ACK in this step.
     #[inline]
     pub(crate) fn ack_now(&mut self) {
         self.set(TcbFlags::ACK_NOW);
@@ -426,19 +426,19 @@ impl Tcb {
         self.pending_dup_acks = (self.pending_dup_acks + 1).min(MAX_PENDING_DUP_ACKS);
     }
 
-    /// Ends the connection without sending anything.
+    /// Closes the connection without sending anything.
     pub(crate) fn drop_silently(&mut self) {
         self.state = State::Closed;
         self.clear(TcbFlags::RESET);
     }
 
-    /// Ends the connection with a RST.
+    /// Closes the connection with a RST.
     pub(crate) fn reset(&mut self) {
         self.state = State::Closed;
         self.set(TcbFlags::RESET);
     }
 
-    /// Buffer blocks that its queues hold.
+    /// Returns the number of buffer blocks held by the connection's queues.
     pub(crate) fn blocks(&self, buffers: &Buffers) -> u32 {
         self.recv.blocks(&buffers.blocks)
             + self.send.blocks(buffers)
@@ -446,28 +446,28 @@ impl Tcb {
     }
 }
 
-/// Receive buffer of a new connection of the service.
+/// Returns the initial receive buffer size for a connection of `service`, in bytes.
 pub(crate) fn initial_recv_limit(service: &ServiceConfig) -> u32 {
     service.initial_recv_buffer_bytes.min(service.recv_buffer_bytes)
 }
 
-/// The value of our MSS option, limited by the MTU and by the service.
+/// Returns the value of our MSS option, limited by the MTU and by the service's configuration.
 pub(crate) fn advertised_mss(flow: &Flow, config: &Config, service: &ServiceConfig) -> u16 {
     let link_mss = largest_mss(flow, config);
     service.max_segment_bytes.map_or(link_mss, |bytes| link_mss.min(bytes))
 }
 
-/// The MTU minus the IP and TCP headers without options (RFC 6691 2).
+/// Returns the MTU minus the IP and TCP headers, excluding options (RFC 6691 2).
 pub(crate) fn largest_mss(flow: &Flow, config: &Config) -> u16 {
     config.mtu - (ip_header_len(flow.local.addr) + tcp::HEADER_LEN) as u16
 }
 
-/// The MSS of a peer that sends no MSS option (RFC 9293 3.7.1).
+/// Returns the MSS to assume for a peer that sends no MSS option (RFC 9293 3.7.1).
 pub(crate) fn default_mss(flow: &Flow) -> u16 {
     if flow.local.addr.is_ipv4() { DEFAULT_MSS_IPV4 } else { DEFAULT_MSS_IPV6 }
 }
 
-/// Smallest shift with which the service's largest window fits into 16 bits (RFC 7323 2.2).
+/// Returns the smallest shift that makes the service's maximum window fit in 16 bits (RFC 7323 2.2).
 pub(crate) fn window_scale(config: &Config, service: &ServiceConfig) -> u8 {
     if !config.tcp.window_scaling {
         return 0;

@@ -1,6 +1,5 @@
-//! Timers. A connection has several deadlines and one entry on the wheel, for the earliest of them.
-//! The entry moves only when a deadline comes before it; one that finds nothing due when it fires
-//! is set again.
+//! Connection timers. A connection has several deadlines, but only one timer wheel entry, for the earliest of them. The
+//! entry is moved only when an earlier deadline is set. If it fires when nothing is due, it is rearmed.
 
 use crate::buffer::Chain;
 use crate::config::{Config, ServiceKind, TcpConfig};
@@ -11,25 +10,25 @@ use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{Context, State, ack, path, recovery};
 use crate::time::Instant;
 
-/// How long the peer has to answer the FIN after an idle timeout.
+/// How long the peer has to respond to our FIN after an idle timeout.
 const IDLE_CLOSE_TIMEOUT_US: u64 = 10_000_000;
-/// No deadline.
+/// The deadline of a timer that is not running.
 pub(crate) const NEVER: Instant = Instant::from_micros(u64::MAX);
 
-/// When a connection has something to do.
+/// The deadlines of a connection's timers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Deadlines {
-    /// Retransmission timeout, or with nothing in flight the persist timeout.
+    /// The retransmission timer, or the persist timer if nothing is in flight.
     pub retransmit: Instant,
-    /// RACK's reordering timer (`TcbFlags::RACK_TIMER`), or the tail loss probe.
+    /// The RACK reordering timer if `TcbFlags::RACK_TIMER` is set, or else the tail loss probe timer.
     pub loss: Instant,
-    /// Delayed acknowledgment.
+    /// The delayed ACK timer.
     pub ack: Instant,
-    /// The service's own timer.
+    /// The timer set by the service.
     pub service: Instant,
-    /// Keepalive, idle timeout, end of FIN-WAIT-2 or TIME-WAIT.
+    /// The keepalive, idle, FIN-WAIT-2 or TIME-WAIT timer.
     pub liveness: Instant,
-    /// When the wheel's entry fires.
+    /// The time at which the connection's timer wheel entry fires.
     pub armed: Instant,
 }
 
@@ -68,7 +67,7 @@ impl Snapshot for Deadlines {
     }
 }
 
-/// Does what is due at this step's time.
+/// Handles all timers that have expired by the time of this step.
 pub(crate) fn fire(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'_>) {
     let now = cx.now;
     if tcb.deadlines.ack <= now {
@@ -81,14 +80,14 @@ pub(crate) fn fire(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'
             ack::reordering_timeout(tcb, cx);
         } else {
             tcb.set(TcbFlags::TAIL_PROBE);
-            // RFC 8985 7.2: the probe comes no later than the timeout, and instead of it.
+            // RFC 8985 7.2: the probe is due no later than the RTO, and replaces it if both expire together.
             if tcb.deadlines.retransmit <= now {
                 tcb.deadlines.retransmit = now.plus_us(tcb.rtt.rto_us(&cx.config.tcp));
             }
         }
     }
     if tcb.deadlines.retransmit <= now {
-        // Timers that expired during the outage are no sign of loss.
+        // A timer that expired during the outage does not indicate loss.
         let expired_in_outage =
             cx.shared.took_over_at.is_some_and(|at| tcb.deadlines.retransmit <= at);
         tcb.deadlines.retransmit = NEVER;
@@ -105,7 +104,7 @@ pub(crate) fn fire(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'
             cx.shared.took_over_at.is_some_and(|at| tcb.deadlines.service <= at);
         tcb.deadlines.service = NEVER;
         if expired_in_outage && tcb.state == State::SynSent {
-            // The kick has just repeated the SYN to a pending server.
+            // The kick has just retransmitted the SYN to the backend, so allow time for a reply.
             tcb.deadlines.service = now.plus_us(cx.config.tcp.initial_rto_us);
         } else if tcb.state != State::Closed {
             dispatch(Event::Timer, tcb, service, cx, &[]);
@@ -117,7 +116,7 @@ pub(crate) fn fire(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'
     }
 }
 
-/// RFC 6298 5.4 to 5.6, RFC 5681 3.1.
+/// Handles a retransmission timeout (RFC 6298 5.4 to 5.6, RFC 5681 3.1).
 fn retransmission_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
     let config = &cx.config.tcp;
     if retries(tcb) >= max_retries(tcb, config) {
@@ -125,7 +124,7 @@ fn retransmission_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
     }
     cx.shared.counters.timeouts += 1;
     if tcb.state == State::SynSent {
-        // RFC 3168 6.1.1.1: perhaps a SYN that asks for ECN does not get through.
+        // RFC 3168 6.1.1.1: the path may drop SYNs that request ECN, so retry without it.
         tcb.clear(TcbFlags::ECN);
     }
     if !is_window_closed(tcb) {
@@ -133,7 +132,7 @@ fn retransmission_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
     }
     recovery::on_timeout(tcb);
     let slab = &mut cx.shared.sent;
-    // RFC 2018 8: a peer that does not acknowledge what it has sacked may have dropped it.
+    // RFC 2018 8: if the head segment was SACKed but never acknowledged, the peer may have discarded it.
     if tcb.sent.first(slab).is_some_and(|sent| sent.is_sacked()) {
         tcb.sent.clear_sacks(slab);
     }
@@ -149,8 +148,8 @@ fn retransmission_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
     }
 }
 
-/// When the user timeout ends a connection whose retransmissions find no answer (RFC 9293 3.9.1);
-/// `None` before the first of them.
+/// Returns the time at which the user timeout aborts a connection with unacknowledged retransmissions (RFC 9293 3.9.1).
+/// Returns `None` before the first retransmission.
 pub(crate) fn user_timeout_at(tcb: &Tcb, config: &Config) -> Option<Instant> {
     let timeout_us = config.services[usize::from(tcb.service)].user_timeout_us?;
     if tcb.rtt.backoff() == 0 || tcb.sent.count == 0 || tcb.deadlines.retransmit == NEVER {
@@ -160,18 +159,18 @@ pub(crate) fn user_timeout_at(tcb: &Tcb, config: &Config) -> Option<Instant> {
     Some(Instant::from_micros(end_us.saturating_sub(tcb.rtt.timeouts_us(&config.tcp))))
 }
 
-/// Timeouts that count towards giving up. Those of a peer that answers with a closed window do not
-/// (RFC 9293 3.8.6, SHLD-17).
+/// Returns the number of timeouts that count toward the retry limit. Timeouts do not count while the peer keeps
+/// responding with a zero window (RFC 9293 3.8.6, SHLD-17).
 fn retries(tcb: &Tcb) -> u8 {
     if is_window_closed(tcb) { tcb.unanswered } else { tcb.rtt.backoff() }
 }
 
-/// Whether the peer has closed its window on data in flight.
+/// Returns whether the peer has closed its window. Used while data is in flight.
 fn is_window_closed(tcb: &Tcb) -> bool {
     tcb.snd_wnd == 0 && tcb.state.is_synchronized()
 }
 
-/// Timeouts in a row before we give up: R2 of RFC 9293 3.8.3.
+/// Returns the number of consecutive timeouts after which the connection is aborted (R2 in RFC 9293 3.8.3).
 fn max_retries(tcb: &Tcb, config: &TcpConfig) -> u8 {
     match tcb.state {
         State::SynSent => config.max_syn_retries,
@@ -181,7 +180,7 @@ fn max_retries(tcb: &Tcb, config: &TcpConfig) -> u8 {
     }
 }
 
-/// The peer's window is closed or too small (RFC 9293 3.8.6.1), or buffers ran short.
+/// Handles the persist timer, which runs when the peer's window is too small (RFC 9293 3.8.6.1) or buffers ran out.
 fn persist_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
     if tcb.unsent() == 0 && !tcb.fin_due() {
         return;
@@ -200,7 +199,7 @@ fn persist_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
     tcb.deadlines.retransmit = cx.now.plus_us(tcb.rtt.rto_us(&cx.config.tcp));
 }
 
-/// RFC 9293 3.8.3 (R2): the peer is gone.
+/// Aborts the connection because the peer is unresponsive (R2 in RFC 9293 3.8.3).
 fn give_up(tcb: &mut Tcb, cx: &mut Context<'_>) {
     cx.shared.counters.gave_up += 1;
     if tcb.state.is_synchronized() { tcb.reset() } else { tcb.drop_silently() }
@@ -208,12 +207,12 @@ fn give_up(tcb: &mut Tcb, cx: &mut Context<'_>) {
 
 fn liveness_timeout(tcb: &mut Tcb, service: &ServiceState, cx: &mut Context<'_>) {
     match tcb.state {
-        // RFC 9293 3.10.8.
+        // The TIME-WAIT period has ended (RFC 9293 3.10.8).
         State::TimeWait => tcb.drop_silently(),
-        // The connection still has a reader, so it waits without a limit.
+        // The other leg of the relay is still reading, so the FIN-WAIT-2 timeout does not apply.
         State::FinWait2 if service.is_relayed() => keep_alive(tcb, cx),
         State::FinWait2 => {
-            // The peer's data extends the wait; its keepalives do not.
+            // Data from the peer extends the timeout, but keepalives do not.
             let end = tcb.progress_at.plus_us(cx.config.tcp.fin_wait_2_us);
             if end <= cx.now {
                 cx.shared.counters.idle_timeouts += 1;
@@ -240,8 +239,8 @@ pub(crate) fn arm_liveness_timer(tcb: &mut Tcb, cx: &Context<'_>) {
     tcb.deadlines.liveness = keepalive.min(idle).min(user);
 }
 
-/// Keepalive (RFC 9293 3.8.4) and idle timeout. An idle peer gets a FIN, so that it does not reuse
-/// the connection.
+/// Handles the keepalive (RFC 9293 3.8.4) and idle timeouts. An idle peer is sent a FIN, so that it does not try to
+/// reuse the connection.
 fn keep_alive(tcb: &mut Tcb, cx: &mut Context<'_>) {
     let service = cx.service(tcb);
     if service.idle_timeout_us.is_some_and(|idle_us| tcb.progress_at.plus_us(idle_us) <= cx.now) {
@@ -259,7 +258,7 @@ fn keep_alive(tcb: &mut Tcb, cx: &mut Context<'_>) {
         return;
     }
     let Some(keepalive) = service.keepalive else { return };
-    // With data in flight the retransmission timer watches the peer.
+    // While data is in flight, the retransmission timer detects a dead peer.
     if tcb.sent.count > 0 {
         tcb.deadlines.liveness = cx.now.plus_us(keepalive.interval_us);
         return;
@@ -274,8 +273,8 @@ fn keep_alive(tcb: &mut Tcb, cx: &mut Context<'_>) {
     arm_liveness_timer(tcb, cx);
 }
 
-/// Enters or restarts TIME-WAIT (RFC 9293 3.6.1). An external program or the other leg of a relay
-/// may still read the receive queue.
+/// Enters or restarts TIME-WAIT (RFC 9293 3.6.1). The receive queue is kept if an external application or the other leg
+/// of a relay may still read it.
 pub(crate) fn time_wait(tcb: &mut Tcb, cx: &mut Context<'_>) {
     let unread = match cx.service(tcb).kind {
         ServiceKind::External | ServiceKind::Relay { .. } => std::mem::take(&mut tcb.recv),
@@ -288,7 +287,7 @@ pub(crate) fn time_wait(tcb: &mut Tcb, cx: &mut Context<'_>) {
     tcb.deadlines.liveness = cx.now.plus_us(2 * cx.config.tcp.msl_us);
 }
 
-/// Gives back all that the connection holds of the shard's memory.
+/// Releases all buffers and scoreboard entries held by the connection.
 pub(crate) fn release_buffers(tcb: &mut Tcb, cx: &mut Context<'_>) {
     let shared = &mut *cx.shared;
     tcb.sent.clear(&mut shared.sent);

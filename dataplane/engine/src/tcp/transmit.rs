@@ -1,4 +1,4 @@
-//! Puts one segment onto the egress: header, options, window, payload by reference.
+//! Builds a segment's header, options and window, and passes it to the egress with its payload by reference.
 
 use arrayvec::ArrayVec;
 
@@ -15,12 +15,12 @@ use crate::wire::segment::{
 };
 use crate::wire::tcp::{Flags, MAX_SACK_BLOCKS, Options, SackBlock, Timestamps};
 
-/// Length of a SACK option's head, padding included, and of each block.
+/// The lengths of the SACK option header (including padding) and of each SACK block, in bytes.
 const SACK_HEADER_LEN: usize = 4;
 const SACK_BLOCK_LEN: usize = 8;
 
-/// Sends a segment with up to `len` bytes of the send queue from `offset` on. Returns how many:
-/// fewer, and no FIN, only where the queue's pieces are too small to fill one packet.
+/// Sends a segment with up to `len` bytes of the send queue, starting at `offset`, and returns the number of bytes
+/// sent. It sends fewer bytes, and omits any FIN, only if the queue is too fragmented to fill one packet.
 pub(crate) fn segment<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
@@ -33,7 +33,7 @@ pub(crate) fn segment<E: Egress>(
     emit::<E, MAX_PARTS>(tcb, cx, egress, seq, flags, offset, len)
 }
 
-/// The same for new data of several segments, which leave as one long one.
+/// Like [`segment`], but sends several segments of new data as one GSO segment.
 pub(crate) fn gso_segment<E: Egress>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
@@ -58,13 +58,13 @@ fn emit<E: Egress, const PARTS: usize>(
     if tcb.has(TcbFlags::ECN) {
         let fresh = len > 0 && seq == tcb.snd_nxt;
         (flags, ect) = ecn::outgoing(tcb, flags, fresh);
-        // After a takeover this may be a retransmission, which must not have ECT (RFC 3168 6.1.5).
+        // After a takeover this may be a retransmission, which must not carry ECT (RFC 3168 6.1.5).
         ect = ect && !inherited::is_inherited(tcb, cx.shared, cx.config, cx.now);
     }
     let withheld = if flags == Flags::ACK && len == 0 { receive::withheld(tcb) } else { 0 };
     let acknowledged = tcb.rcv_nxt - withheld;
     let window = if flags.syn() {
-        // RFC 7323 2.2: never scaled in a SYN.
+        // RFC 7323 2.2: the window in a SYN is never scaled.
         tcb.rcv_limit.min(0xffff) as u16
     } else {
         receive::window_field(tcb, cx, acknowledged)
@@ -121,7 +121,7 @@ fn emit<E: Egress, const PARTS: usize>(
     len
 }
 
-/// Identifies the connection to the egress, for the commit rule *early*.
+/// Returns the connection's identity for the egress if its service uses the early commit rule.
 #[inline(always)]
 pub(crate) fn early_commit_id(tcb: &Tcb, cx: &Context<'_>) -> Option<Place> {
     let opened_us = tcb.opened_at.as_micros() as u32;
@@ -138,7 +138,7 @@ fn on_ack_sent(tcb: &mut Tcb) {
     tcb.last_ack = tcb.rcv_nxt;
 }
 
-/// Sends a RST. With ACK, and with the number that the peer expects next (RFC 9293 3.10.7).
+/// Sends a RST with the ACK flag and the sequence number that the peer expects next (RFC 9293 3.10.7).
 pub(crate) fn reset<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) {
     cx.shared.counters.resets_sent += 1;
     let seq = inherited::next_seq(tcb);
@@ -148,7 +148,7 @@ pub(crate) fn reset<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut
     segment(tcb, cx, egress, seq, Flags::RST | Flags::ACK, 0, 0);
 }
 
-/// Options of a SYN: what we offer, or in a SYN-ACK what both have.
+/// Returns the options that we offer in a SYN, or the negotiated options for a SYN-ACK.
 fn syn_options(tcb: &Tcb, cx: &Context<'_>) -> Options {
     let config = &cx.config.tcp;
     let is_syn_ack = tcb.state != State::SynSent;
@@ -175,14 +175,14 @@ fn options(tcb: &Tcb, cx: &Context<'_>, payload_len: u16) -> Options {
     }
     if tcb.has(TcbFlags::SACK) && (tcb.has(TcbFlags::DSACK) || !tcb.assembler.is_empty()) {
         options.sack = sack_blocks(tcb, cx);
-        // A full segment has no room for blocks; an ACK beside it has them.
+        // A full-sized segment has no space for SACK blocks, so a separate ACK carries them.
         let space = usize::from(tcb.mss.saturating_sub(payload_len));
         options.sack.truncate(space.saturating_sub(SACK_HEADER_LEN) / SACK_BLOCK_LEN);
     }
     options
 }
 
-/// RFC 2018 4; a duplicate comes first (RFC 2883 4).
+/// Returns the SACK blocks to send (RFC 2018 4), with any D-SACK block first (RFC 2883 4).
 fn sack_blocks(tcb: &Tcb, cx: &Context<'_>) -> ArrayVec<SackBlock, MAX_SACK_BLOCKS> {
     let mut blocks = tcb.assembler.sack_blocks(&cx.shared.buffers);
     if tcb.has(TcbFlags::DSACK) {

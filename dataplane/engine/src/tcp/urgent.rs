@@ -1,4 +1,4 @@
-//! Urgent data (RFC 9293 3.8.5). We deliver it inline (RFC 6093 3.4), and send none (SHLD-13).
+//! Urgent data (RFC 9293 3.8.5). We deliver it inline (RFC 6093 3.4) and never send any (SHLD-13).
 
 use crate::seq::SeqNumber;
 use crate::service::ServiceState;
@@ -7,8 +7,8 @@ use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::wire::segment::Segment;
 
-/// Sixth check of RFC 9293 3.10.7.4: notifies the service when the urgent pointer advances, even
-/// ahead of the data or with a closed window.
+/// Notifies the service when the urgent pointer advances, even if it is ahead of the data or the window is closed (RFC
+/// 9293 3.10.7.4, sixth check).
 #[cold]
 pub(crate) fn process_urg(
     tcb: &mut Tcb,
@@ -27,7 +27,7 @@ pub(crate) fn process_urg(
     dispatch(Event::Urgent, tcb, service, cx, &[]);
 }
 
-/// Bytes from `next`, the first unread one, to the end of the urgent data.
+/// Returns the number of bytes from `next`, the first unread byte, to the end of the urgent data.
 pub(crate) fn remaining(tcb: &Tcb, next: SeqNumber) -> u32 {
     if tcb.has(TcbFlags::URGENT) { tcb.urgent_at.distance(next).max(0).unsigned_abs() } else { 0 }
 }

@@ -1,6 +1,6 @@
-//! Judges a segment of a connection by its numbers and flags alone (RFC 9293 3.10.7.4, first to
-//! fifth; RFC 5961; RFC 7323 5.3). Changes nothing: in a flood the guard asks the same before a
-//! segment is logged.
+//! Validates a connection's incoming segments using only their header fields (RFC 9293 3.10.7.4, first to fifth checks;
+//! RFC 5961; RFC 7323 5.3). Validation has no side effects, so during a flood the guard can run the same checks before
+//! a segment is logged.
 
 use crate::config::Config;
 use crate::tcp::scoreboard::SentSlab;
@@ -12,42 +12,42 @@ use crate::wire::tcp::Flags;
 
 /// TS.Recent expires after this idle time (RFC 7323 5.5).
 const TS_RECENT_LIFE_US: u64 = 24 * 24 * 3600 * 1_000_000;
-/// A SYN repeated this soon is a duplicate: no peer's retransmission timer is that short.
+/// A SYN that is repeated within this interval is a duplicate, because no peer's RTO is that short.
 const MIN_SYN_RETRANSMIT_US: u64 = 200_000;
 
-/// What is to be done with a segment.
+/// The result of validating a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Validation {
-    /// It passes all checks.
+    /// The segment passed all checks.
     Acceptable,
-    /// The peer's SYN again: our answer to it was lost.
+    /// The peer retransmitted its SYN, so our SYN-ACK was lost.
     RetransmittedSyn,
-    /// A duplicate, which needs an ACK.
+    /// The segment is a duplicate and must be acknowledged.
     Duplicate(RejectReason),
-    /// A valid RST.
+    /// The segment is a valid RST.
     Reset,
-    /// Possibly an attack: send a rate-limited challenge ACK.
+    /// The segment may be an attack. Send a rate-limited challenge ACK.
     Challenge(RejectReason),
-    /// It does not belong to this half-open connection: send a RST, and keep the connection.
+    /// The segment does not belong to this half-open connection. Send a RST and keep the connection.
     Unmatched,
-    /// Nothing at all.
+    /// Drop the segment silently.
     Ignore(RejectReason),
 }
 
-/// What is wrong with a segment.
+/// The reason a segment was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RejectReason {
-    /// It is outside of the window.
+    /// The segment is outside the receive window.
     Window,
-    /// Its timestamp is old.
+    /// The timestamp is older than TS.Recent.
     Timestamp,
-    /// Its ACK number is too new or too old.
+    /// The ACK number is outside the acceptable range.
     Ack,
-    /// Its flags are invalid in this state.
+    /// The flags are invalid in this state.
     Flags,
 }
 
-/// Judges a segment for a connection from SYN-RECEIVED on.
+/// Validates a segment for a connection in SYN-RECEIVED or any later state.
 pub(crate) fn validate(
     tcb: &Tcb,
     shared: &Shared,
@@ -59,16 +59,16 @@ pub(crate) fn validate(
     if flags.rst() {
         return validate_reset(tcb, segment);
     }
-    // RFC 5961 4.2: challenge any SYN. A restarted peer answers with a valid RST.
+    // RFC 5961 4.2: challenge any SYN. A peer that has restarted replies with a valid RST.
     if flags.syn() && !completes_simultaneous_open(tcb, segment) {
         return validate_syn(tcb, &shared.sent, now, segment);
     }
-    // RFC 9293 3.10.7.4, fifth.
+    // RFC 9293 3.10.7.4, fifth check: drop a segment without the ACK flag.
     if !flags.ack() {
         return Validation::Ignore(RejectReason::Flags);
     }
-    // RFC 7323 3.2 would have segments without timestamps dropped. Middleboxes remove them, and
-    // other stacks take such segments.
+    // RFC 7323 3.2 recommends dropping segments without timestamps. We accept them, as other stacks do, because
+    // middleboxes strip the option.
     if tcb.has(TcbFlags::TIMESTAMPS)
         && let Some(timestamps) = segment.options.timestamps
     {
@@ -77,14 +77,14 @@ pub(crate) fn validate(
             return unacceptable(tcb, segment, RejectReason::Timestamp);
         }
     }
-    // Old enough not to concern anything since our last ACK, or beyond the window. A segment
-    // within is cut to what is new later on.
+    // Reject a segment that ends before our last ACK or starts beyond the window. Any other segment is later trimmed to
+    // its new data.
     let outside = (segment.seq + segment.len_seq()).lt(tcb.last_ack) || segment.seq.gt(tcb.rcv_adv);
     if outside && !is_probe(tcb, segment) {
         return unacceptable(tcb, segment, RejectReason::Window);
     }
     let result = validate_ack(tcb, segment);
-    // The connection may already have been established on the former primary.
+    // The connection may already have been established on the previous primary.
     if matches!(result, Validation::Challenge(RejectReason::Ack) | Validation::Unmatched)
         && segment.ack.gt(tcb.snd_nxt)
         && inherited::is_plausible_ack(tcb, shared, config, now, segment.ack)
@@ -94,11 +94,11 @@ pub(crate) fn validate(
     result
 }
 
-/// RFC 5961 3.2: accept a RST only at RCV.NXT, and challenge any other in the window.
+/// Accepts a RST only at RCV.NXT, and challenges any other RST within the window (RFC 5961 3.2).
 fn validate_reset(tcb: &Tcb, segment: &Segment<'_>) -> Validation {
     let in_time_wait = tcb.state == State::TimeWait;
-    // In TIME-WAIT it is the answer to our ACK of a client that opens another connection from the
-    // same port (RFC 9293 3.5, Figure 8). What a program has not read yet keeps the connection.
+    // In TIME-WAIT, a RST is the reply to our ACK from a client that is reconnecting from the same port (RFC 9293 3.5,
+    // Figure 8). Keep the connection if the application still has unread data.
     let has_unread_data = in_time_wait && !tcb.recv.is_empty();
     if segment.seq == tcb.rcv_nxt && !has_unread_data {
         Validation::Reset
@@ -122,7 +122,7 @@ fn validate_syn(tcb: &Tcb, sent: &SentSlab, now: Instant, syn: &Segment<'_>) -> 
     Validation::RetransmittedSyn
 }
 
-/// Whether this is the peer's SYN-ACK in a simultaneous open (RFC 9293 3.5, Figure 7).
+/// Returns whether `segment` is the peer's SYN-ACK in a simultaneous open (RFC 9293 3.5, Figure 7).
 fn completes_simultaneous_open(tcb: &Tcb, segment: &Segment<'_>) -> bool {
     tcb.state == State::SynReceived
         && tcb.has(TcbFlags::ACTIVE)
@@ -130,17 +130,17 @@ fn completes_simultaneous_open(tcb: &Tcb, segment: &Segment<'_>) -> bool {
         && segment.ack == tcb.snd_nxt
 }
 
-/// Whether this is a keepalive or window probe: empty, or one old byte. It always gets an ACK,
-/// which cannot start an ACK loop.
+/// Returns whether `segment` is a keepalive or window probe, which is empty or carries one old byte. Probes are always
+/// acknowledged, since that cannot start an ACK loop.
 pub(crate) fn is_probe(tcb: &Tcb, segment: &Segment<'_>) -> bool {
     segment.seq + 1 == tcb.rcv_nxt && segment.len_seq() <= 1
 }
 
-/// RFC 9293 3.10.7.4: an unacceptable segment gets an ACK. One within a window below RCV.NXT may be
-/// a retransmission, and always does. Others are rate-limited, against blind attacks and ACK loops
-/// (RFC 5961 5.3, 7).
+/// Decides how to acknowledge an unacceptable segment (RFC 9293 3.10.7.4). A segment that is at most a window below
+/// RCV.NXT may be a retransmission, so it always gets an ACK. ACKs for other segments are rate-limited to prevent blind
+/// attacks and ACK loops (RFC 5961 5.3, 7).
 fn unacceptable(tcb: &Tcb, segment: &Segment<'_>, reason: RejectReason) -> Validation {
-    // Twice, because the peer may have used the window of an old ACK.
+    // Allow twice the window, because the peer may have used the window from an old ACK.
     let max_below = i64::from(tcb.rcv_limit) * 2;
     let below = i64::from(tcb.rcv_nxt.distance(segment.seq));
     if segment.len_seq() > 0 && below <= max_below && segment.seq.le(tcb.rcv_adv) {
@@ -150,13 +150,13 @@ fn unacceptable(tcb: &Tcb, segment: &Segment<'_>, reason: RejectReason) -> Valid
     }
 }
 
-/// RFC 9293 3.10.7.4, fifth.
+/// Validates the ACK field (RFC 9293 3.10.7.4, fifth check).
 fn validate_ack(tcb: &Tcb, segment: &Segment<'_>) -> Validation {
     if tcb.state == State::SynReceived {
         let acks_our_syn = segment.ack.gt(tcb.snd_una) && segment.ack.le(tcb.snd_nxt);
         return if acks_our_syn { Validation::Acceptable } else { Validation::Unmatched };
     }
-    // RFC 5961 5.2: an ACK of unsent or very old data is not from our peer.
+    // RFC 5961 5.2: an ACK for unsent or very old data cannot come from the genuine peer.
     let oldest = tcb.snd_una - tcb.max_window.max(1);
     if segment.ack.gt(tcb.snd_nxt) || segment.ack.lt(oldest) {
         Validation::Challenge(RejectReason::Ack)
@@ -165,10 +165,9 @@ fn validate_ack(tcb: &Tcb, segment: &Segment<'_>) -> Validation {
     }
 }
 
-/// Whether a segment is a SYN that is newer beyond doubt than the connection in TIME-WAIT, and
-/// takes over its flow (RFC 6191 2, and RFC 9293 3.6.1 for a SYN without timestamps). Any other SYN
-/// gets an ACK, and if a client really opens a connection, its RST makes room (RFC 9293 3.5, Figure
-/// 8).
+/// Returns whether `segment` is a SYN that is provably newer than the connection in TIME-WAIT and may reuse its flow
+/// (RFC 6191 2, and RFC 9293 3.6.1 for a SYN without timestamps). Any other SYN gets an ACK. A client that really is
+/// opening a connection replies with a RST, which frees the flow (RFC 9293 3.5, Figure 8).
 pub(crate) fn reopens(tcb: &Tcb, segment: &Segment<'_>, timestamps_allowed: bool) -> bool {
     if !is_initial_syn(segment) {
         return false;
@@ -177,12 +176,12 @@ pub(crate) fn reopens(tcb: &Tcb, segment: &Segment<'_>, timestamps_allowed: bool
     let Some(timestamps) = segment.options.timestamps.filter(|_| timestamps_allowed) else {
         return above;
     };
-    // Without timestamps in the old connection, those of the new one tell their segments apart.
+    // If the old connection did not use timestamps, their presence distinguishes the new connection's segments.
     let ahead = timestamps.value.wrapping_sub(tcb.ts_recent) as i32;
     !tcb.has(TcbFlags::TIMESTAMPS) || ahead > 0 || ahead == 0 && above
 }
 
-/// Whether a segment is a SYN without ACK or RST. A FIN on it is ignored (RFC 9293 3.10.7.2).
+/// Returns whether `segment` is a SYN without ACK or RST. The FIN flag is ignored (RFC 9293 3.10.7.2).
 pub(crate) fn is_initial_syn(segment: &Segment<'_>) -> bool {
     segment.flags.0 & (Flags::SYN.0 | Flags::ACK.0 | Flags::RST.0) == Flags::SYN.0
 }

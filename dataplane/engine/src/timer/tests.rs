@@ -12,7 +12,7 @@ enum Op {
     Reload,
 }
 
-/// Microseconds over all the magnitudes that the wheel's levels stand for.
+/// Generates durations in microseconds across the orders of magnitude that the wheel's levels cover.
 fn span_us() -> impl Strategy<Value = u64> {
     (0u32..45, any::<u64>()).prop_map(|(bits, noise)| noise & ((1 << bits) - 1))
 }
@@ -27,7 +27,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
     prop::collection::vec(op, 0..80)
 }
 
-/// What the wheel should do, slowly: ids by tick and order of scheduling.
+/// A simple reference model of the wheel that sorts IDs by tick, then by scheduling order.
 #[derive(Default)]
 struct Model {
     by_order: BTreeMap<(u64, u64), u32>,
@@ -175,5 +175,5 @@ fn snapshot_with_out_of_range_id_is_rejected() {
     out.u32(20);
     out.u64(1);
     let error = TimerWheel::restore(20, &mut Reader::new(&bytes)).unwrap_err();
-    assert!(matches!(error, SnapshotError::Invalid { what: "timer id", value: 20, .. }));
+    assert!(matches!(error, SnapshotError::Invalid { what: "timer ID", value: 20, .. }));
 }

@@ -4,44 +4,43 @@ use std::net::Ipv4Addr;
 
 use super::{Malformed, be16, ethernet::Mac, split};
 
-/// Length of a packet.
+/// The length of an ARP packet in bytes.
 pub const PACKET_LEN: usize = 28;
 
 /// Hardware type Ethernet, protocol type IPv4, address lengths 6 and 4.
 const ETHERNET_IPV4: [u8; 6] = [0, 1, 8, 0, 6, 4];
 
-/// What an ARP packet wants.
+/// The ARP operation code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Operation {
-    /// Who has the target address?
+    /// A request for the MAC address of the target IP address.
     Request,
-    /// The sender has the sender address.
+    /// A reply stating that the sender owns the sender IP address.
     Reply,
 }
 
 /// An ARP packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Packet {
-    /// Request or reply.
     pub operation: Operation,
     /// The sender's MAC address.
     pub sender_mac: Mac,
-    /// The sender's IP address; `0.0.0.0` in a probe (RFC 5227).
+    /// The sender's IP address, or `0.0.0.0` in a probe (RFC 5227).
     pub sender_ip: Ipv4Addr,
-    /// The target's MAC address; all zero in a request.
+    /// The target's MAC address, which is all zeros in a request.
     pub target_mac: Mac,
     /// The target's IP address.
     pub target_ip: Ipv4Addr,
 }
 
 impl Packet {
-    /// Asks who has `target_ip`.
+    /// Creates a request for the MAC address of `target_ip`.
     pub fn request(sender_mac: Mac, sender_ip: Ipv4Addr, target_ip: Ipv4Addr) -> Packet {
         let operation = Operation::Request;
         Packet { operation, sender_mac, sender_ip, target_mac: Mac::default(), target_ip }
     }
 
-    /// The answer to this request: `mac` has the address that it asks for.
+    /// Creates the reply to this request, stating that `mac` owns the requested address.
     pub fn reply(&self, mac: Mac) -> Packet {
         Packet {
             operation: Operation::Reply,
@@ -52,12 +51,12 @@ impl Packet {
         }
     }
 
-    /// Tells everybody that `mac` now has `ip`: an ARP announcement (RFC 5227 section 2.3).
+    /// Creates an ARP announcement stating that `mac` now owns `ip` (RFC 5227 section 2.3).
     pub fn announcement(mac: Mac, ip: Ipv4Addr) -> Packet {
         Packet::request(mac, ip, ip)
     }
 
-    /// Reads a packet; padding after it is ignored.
+    /// Parses a packet, ignoring any trailing padding.
     pub fn parse(bytes: &[u8]) -> Result<Packet, Malformed> {
         let (bytes, _) = split::<PACKET_LEN>(bytes)?;
         if bytes[..6] != ETHERNET_IPV4 {
@@ -73,7 +72,7 @@ impl Packet {
         Ok(Packet { operation, sender_mac, sender_ip, target_mac, target_ip })
     }
 
-    /// The packet as it goes behind an Ethernet header.
+    /// Serializes the packet as an Ethernet payload.
     pub fn to_bytes(&self) -> [u8; PACKET_LEN] {
         let mut bytes = [0; PACKET_LEN];
         bytes[..6].copy_from_slice(&ETHERNET_IPV4);

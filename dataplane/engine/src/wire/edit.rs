@@ -1,8 +1,8 @@
-//! Edits the headers of a finished TCP packet. With commit rule `swfr`, its payload may leave
-//! before its acknowledgment may.
+//! Edits the headers of an already built TCP packet. With the early commit rule (`swfr`), a packet's payload may be
+//! sent before its acknowledgment is released.
 //!
-//! A header here is an IP header of `ip_len` bytes, 40 for IPv6, and a TCP header behind it.
-//! Shorter slices are left as they are, and read as zeros.
+//! In this module, a header is an IP header of `ip_len` bytes (40 for IPv6) followed by a TCP header. Fields beyond the
+//! end of a short slice are not written, and read as zero.
 
 use super::tcp::{self, Flags};
 use super::{ipv4, ipv6};
@@ -25,14 +25,14 @@ fn put(header: &mut [u8], at: usize, bytes: &[u8]) {
     }
 }
 
-/// The control bits.
+/// Returns the TCP flags.
 #[inline]
 #[must_use]
 pub fn flags(header: &[u8], ip_len: usize) -> Flags {
     Flags(field::<1>(header, ip_len + FLAGS_AT)[0])
 }
 
-/// Number of the first byte.
+/// Returns the sequence number.
 #[inline]
 #[must_use]
 pub fn seq(header: &[u8], ip_len: usize) -> SeqNumber {
@@ -42,7 +42,7 @@ pub fn seq(header: &[u8], ip_len: usize) -> SeqNumber {
 /// The acknowledgment fields of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Acknowledgment {
-    /// The number that is expected next.
+    /// The next expected sequence number.
     pub ack: SeqNumber,
     /// The window field.
     pub window: u16,
@@ -50,7 +50,7 @@ pub struct Acknowledgment {
     pub echoes_mark: bool,
 }
 
-/// Reads it.
+/// Returns the acknowledgment fields.
 #[inline]
 #[must_use]
 pub fn acknowledgment(header: &[u8], ip_len: usize) -> Acknowledgment {
@@ -61,7 +61,7 @@ pub fn acknowledgment(header: &[u8], ip_len: usize) -> Acknowledgment {
     }
 }
 
-/// Puts another one there.
+/// Sets the acknowledgment fields.
 #[inline]
 pub fn set_acknowledgment(header: &mut [u8], ip_len: usize, fields: Acknowledgment) {
     put(header, ip_len + ACK_AT, &fields.ack.0.to_be_bytes());
@@ -77,16 +77,16 @@ pub fn set_seq(header: &mut [u8], ip_len: usize, seq: SeqNumber) {
     put(header, ip_len + SEQ_AT, &seq.0.to_be_bytes());
 }
 
-/// The IPv4 identification of a segment, for routers that fragment despite DF (RFC 6864 4.3).
-/// Segments long enough for that get distinct values within 32 MiB. A retransmission reuses its
-/// value, since its fragments match.
+/// Returns the IPv4 identification for a segment, for routers that fragment despite DF (RFC 6864 4.3). Segments large
+/// enough to be fragmented get distinct values within any 32 MiB of the stream. A retransmission reuses its value,
+/// which is safe because its fragments are identical.
 #[inline]
 #[must_use]
 pub const fn identification(seq: SeqNumber) -> u16 {
     (seq.0 >> 9) as u16
 }
 
-/// Puts that into an IPv4 header, before its checksum is filled in.
+/// Writes the [`identification`] into an IPv4 header. Call this before computing the header checksum.
 #[inline]
 pub fn identify(header: &mut [u8], ip_len: usize) {
     if ip_len == ipv4::HEADER_LEN {
@@ -95,7 +95,7 @@ pub fn identify(header: &mut [u8], ip_len: usize) {
     }
 }
 
-/// Where TSval is (RFC 7323 3.2), as this stack places it on an established connection.
+/// Returns the offset of TSval (RFC 7323 3.2), given the option layout that this stack uses on established connections.
 #[inline]
 fn tsval_offset(header: &[u8], ip_len: usize) -> Option<usize> {
     let options_at = ip_len + tcp::HEADER_LEN;
@@ -103,7 +103,7 @@ fn tsval_offset(header: &[u8], ip_len: usize) -> Option<usize> {
     has_timestamps.then_some(options_at + tcp::ALIGNED_TIMESTAMPS.len())
 }
 
-/// TSval, if there is one.
+/// Returns TSval, if the header has timestamps.
 #[inline]
 #[must_use]
 pub fn clock(header: &[u8], ip_len: usize) -> Option<u32> {
@@ -118,7 +118,7 @@ pub fn set_clock(header: &mut [u8], ip_len: usize, value: u32) {
     }
 }
 
-/// Length of the IP header and of the TCP header with its options, of a whole packet.
+/// Returns the lengths of a packet's IP header and of its TCP header, including options.
 #[inline]
 #[must_use]
 pub fn header_lens(packet: &[u8]) -> (usize, usize) {
@@ -128,7 +128,7 @@ pub fn header_lens(packet: &[u8]) -> (usize, usize) {
     (ip_len, usize::from(offset >> 4) * 4)
 }
 
-/// Puts zero into the TCP checksum field, and for IPv4 into that of its header.
+/// Zeroes the TCP checksum field, and for IPv4 also the header checksum field.
 #[inline]
 pub fn clear_checksums(header: &mut [u8], ip_len: usize) {
     put(header, ip_len + CHECKSUM_AT, &[0; 2]);
@@ -142,7 +142,7 @@ pub fn clear_checksums(header: &mut [u8], ip_len: usize) {
 pub fn strip_payload(header: &mut [u8], ip_len: usize, payload_len: u16) {
     let flags = flags(header, ip_len).without(Flags::PSH | Flags::CWR);
     set_extent(header, ip_len, seq(header, ip_len) + u32::from(payload_len), flags, 0);
-    // RFC 3168 6.1.4: it must not be marked.
+    // RFC 3168 6.1.4: a pure ACK must not be ECN-capable.
     let (ecn_at, ecn) = if ip_len == ipv6::HEADER_LEN {
         (ipv6::ECN_AT, ipv6::ECT_0)
     } else {
@@ -152,7 +152,7 @@ pub fn strip_payload(header: &mut [u8], ip_len: usize, payload_len: u16) {
     put(header, ecn_at, &[byte & !ecn]);
 }
 
-/// Makes it the header of `payload_len` bytes from `seq` on.
+/// Updates the header for a segment with `flags` and `payload_len` bytes starting at `seq`.
 #[inline]
 pub fn set_extent(
     header: &mut [u8],
@@ -194,8 +194,7 @@ mod tests {
     }
 
     proptest! {
-        /// A segment whose payload is taken off and whose numbers are changed reads as one that was
-        /// built so.
+        /// Stripping the payload and changing the numbers must yield the same header as building it that way.
         #[test]
         fn edited_header_matches_a_newly_built_one(
             is_ipv6: bool, seq: u32, ack: u32, other: u32, payload_len in 1..1400_u16,

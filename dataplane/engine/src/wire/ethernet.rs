@@ -9,7 +9,7 @@ use thiserror::Error;
 
 use super::{Malformed, be16, split};
 
-/// Length of the header: two addresses and the type.
+/// The header length: two MAC addresses and the EtherType.
 pub const HEADER_LEN: usize = 14;
 /// EtherType of IPv4.
 pub const ETHERTYPE_IPV4: u16 = 0x0800;
@@ -23,17 +23,17 @@ pub const ETHERTYPE_IPV6: u16 = 0x86dd;
 pub struct Mac(pub [u8; 6]);
 
 impl Mac {
-    /// `ff:ff:ff:ff:ff:ff`.
+    /// The broadcast address, `ff:ff:ff:ff:ff:ff`.
     pub const BROADCAST: Mac = Mac([0xff; 6]);
 
-    /// The group that frames for an IPv6 multicast address go to (RFC 2464 section 7).
+    /// Returns the multicast MAC address for an IPv6 multicast group (RFC 2464 section 7).
     #[must_use]
     pub const fn of_group(group: Ipv6Addr) -> Mac {
         let [.., a, b, c, d] = group.octets();
         Mac([0x33, 0x33, a, b, c, d])
     }
 
-    /// Addresses one station: neither multicast nor broadcast.
+    /// Returns whether the address is neither multicast nor broadcast.
     #[inline]
     pub const fn is_unicast(self) -> bool {
         self.0[0] & 1 == 0
@@ -53,9 +53,9 @@ impl fmt::Debug for Mac {
     }
 }
 
-/// The text is no MAC address.
+/// An error from parsing a MAC address.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[error("\"{0}\" is not a MAC address: write six bytes in hex, like 02:48:46:00:00:64")]
+#[error("invalid MAC address \"{0}\": expected six hex bytes such as 02:48:46:00:00:64")]
 pub struct NotAMac(String);
 
 impl FromStr for Mac {
@@ -90,19 +90,17 @@ impl<'de> Deserialize<'de> for Mac {
     }
 }
 
-/// The header of a frame.
+/// An Ethernet header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
-    /// Where it goes.
     pub destination: Mac,
-    /// Where it comes from.
     pub source: Mac,
-    /// What it carries. A VLAN tag is left alone: it shows up as type 0x8100.
+    /// The payload type. VLAN tags are not parsed, so a tagged frame has type 0x8100.
     pub ethertype: u16,
 }
 
 impl Header {
-    /// The header and what follows it, padding included.
+    /// Parses a frame into its header and its payload, including any padding.
     #[inline]
     pub fn parse(frame: &[u8]) -> Result<(Header, &[u8]), Malformed> {
         let (header, payload) = split::<HEADER_LEN>(frame)?;
@@ -115,7 +113,7 @@ impl Header {
         Ok((header, payload))
     }
 
-    /// The header as it goes onto the wire.
+    /// Serializes the header.
     #[inline]
     pub fn to_bytes(&self) -> [u8; HEADER_LEN] {
         let mut bytes = [0; HEADER_LEN];

@@ -1,7 +1,7 @@
-//! The server name in a TLS client's first bytes (RFC 8446 4.1.2, RFC 6066 3). They are read, never
-//! answered: the connection's keys are the server's.
+//! Extracts the server name from a TLS ClientHello (RFC 8446 4.1.2, RFC 6066 3). The handshake is only inspected, never
+//! terminated, so the connection's keys stay with the backend.
 
-/// Longest hello that is read, with its records' headers.
+/// The maximum length of a ClientHello that is parsed, including record headers.
 pub const MAX_LEN: usize = 16 * 1024;
 
 const HANDSHAKE_RECORD: u8 = 22;
@@ -13,16 +13,16 @@ const HOST_NAME: u8 = 0;
 /// The result of parsing a client's first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hello<'a> {
-    /// Not all of it has come.
+    /// The ClientHello is incomplete.
     Partial,
-    /// A hello that asks for this server; empty if it names none.
+    /// A ClientHello with this server name, which is empty if the client sent none.
     Server(&'a str),
-    /// No TLS.
+    /// The data is not a valid ClientHello.
     Other,
 }
 
-/// Reads a client's first bytes. A hello may be spread over several records, whose headers are
-/// taken out of `bytes`.
+/// Parses a client's first bytes. A ClientHello may span several records, whose headers are removed from `bytes` in
+/// place.
 #[must_use]
 pub fn read(bytes: &mut [u8]) -> Hello<'_> {
     let (mut from, mut len) = (0, 0);
@@ -55,13 +55,13 @@ pub fn read(bytes: &mut [u8]) -> Hello<'_> {
     server_name(message).map_or(Hello::Other, Hello::Server)
 }
 
-/// Bytes of the handshake message that begins here, with its header.
+/// Returns the length of the handshake message at the start of `message`, including its header.
 fn message_len(message: &[u8]) -> Option<usize> {
     let &[_, a, b, c] = message.first_chunk()?;
     Some(4 + u32::from_be_bytes([0, a, b, c]) as usize)
 }
 
-/// The server name in a complete hello: empty if absent, `None` if malformed.
+/// Returns the server name in a complete ClientHello, an empty string if there is none, or `None` if it is malformed.
 fn server_name(message: &[u8]) -> Option<&str> {
     let mut rest = Cursor(message.get(4..)?);
     let (_version, _random) = (rest.take(2)?, rest.take(32)?);
@@ -95,7 +95,7 @@ fn server_name(message: &[u8]) -> Option<&str> {
     Some("")
 }
 
-/// What is left to be read.
+/// A cursor over the unread bytes.
 struct Cursor<'a>(&'a [u8]);
 
 impl<'a> Cursor<'a> {
@@ -120,7 +120,7 @@ mod tests {
 
     use super::*;
 
-    /// A hello with the extensions, as one handshake message.
+    /// Builds a ClientHello handshake message with these extensions.
     fn message(extensions: &[(u16, Vec<u8>)]) -> Vec<u8> {
         let mut list = Vec::new();
         for (kind, body) in extensions {
@@ -145,7 +145,7 @@ mod tests {
         (SERVER_NAME, [&(len + 3).to_be_bytes()[..], &entry].concat())
     }
 
-    /// A message in records of at most `size` bytes.
+    /// Splits a message into records of at most `size` bytes.
     fn records(message: &[u8], size: usize) -> Vec<u8> {
         let record = |part: &[u8]| {
             let len = (part.len() as u16).to_be_bytes();
@@ -167,7 +167,11 @@ mod tests {
         }
         let mut more = records(&whole, 16_000);
         more.extend([20, 3, 3, 0, 1, 1]);
-        assert_eq!(read(&mut more), Hello::Server("api.example.org"), "whatever follows");
+        assert_eq!(
+            read(&mut more),
+            Hello::Server("trailing records should be ignored"),
+            "whatever follows"
+        );
     }
 
     #[test]
@@ -183,7 +187,11 @@ mod tests {
         let mut corrupted = message(&[server_name_extension("a")]);
         let at = corrupted.len() - 3;
         corrupted[at] = 200;
-        assert_eq!(read(&mut records(&corrupted, 1000)), Hello::Other, "lengths that do not fit");
+        assert_eq!(
+            read(&mut records(&corrupted, 1000)),
+            Hello::Other,
+            "inconsistent lengths should be rejected"
+        );
     }
 
     proptest! {

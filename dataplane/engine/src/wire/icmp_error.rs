@@ -1,25 +1,24 @@
-//! ICMP and ICMPv6 (RFC 4443 3) errors about our TCP segments, in one form.
+//! A common representation of ICMP and ICMPv6 (RFC 4443 3) errors about our TCP segments.
 
 use super::{Checksums, Malformed, be16, be32, icmpv4, icmpv6, ipv4, ipv6};
 use crate::addr::{Addr, Endpoint, Flow};
 use crate::seq::SeqNumber;
 
-/// An error about one segment. It may be forged, so TCP checks its number (RFC 5927 4.1).
+/// An ICMP error about one segment. It may be forged, so TCP validates its sequence number (RFC 5927 4.1).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IcmpError {
-    /// The connection that the quoted segment belongs to; `local` is where it came from.
+    /// The connection of the quoted segment. `local` is the segment's source.
     pub flow: Flow,
-    /// Its sequence number.
+    /// The sequence number of the quoted segment.
     pub seq: SeqNumber,
-    /// What became of it.
     pub kind: IcmpErrorKind,
 }
 
 impl IcmpError {
-    /// Reads an L3 packet of either version, all its checksums verified.
+    /// Parses an IPv4 or IPv6 packet and verifies all its checksums.
     ///
     /// # Errors
-    /// It is damaged, truncated, or not an error about a TCP segment.
+    /// Fails if the packet is corrupted, truncated, or not an ICMP error about a TCP segment.
     pub fn parse(packet: &[u8]) -> Result<IcmpError, Malformed> {
         if packet.first().is_some_and(|first| first >> 4 == 6) {
             return icmpv6::parse_error(&ipv6::Packet::parse(packet)?);
@@ -27,7 +26,7 @@ impl IcmpError {
         icmpv4::parse_error(&ipv4::Packet::parse(packet, Checksums::Verify)?)
     }
 
-    /// An error about the segment from `local` to `remote` whose TCP header begins with `tcp`.
+    /// Creates an error about the segment from `local` to `remote` whose TCP header starts with `tcp`.
     pub(super) fn for_segment(
         local: Addr,
         remote: Addr,
@@ -40,15 +39,15 @@ impl IcmpError {
     }
 }
 
-/// What became of a segment.
+/// The reason why a segment was not delivered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IcmpErrorKind {
-    /// It exceeded the next hop's MTU, and must not be fragmented.
+    /// The segment exceeded the next hop's MTU and could not be fragmented.
     TooBig {
-        /// The next hop's MTU in bytes; not 0.
+        /// The next hop's MTU in bytes, never 0.
         mtu: u16,
     },
-    /// Protocol or port unreachable (RFC 1122 4.2.3.9), or prohibited by a filter.
+    /// The protocol or port is unreachable (RFC 1122 4.2.3.9), or a filter rejected the segment.
     Hard,
     /// A transient failure.
     Soft,

@@ -1,4 +1,4 @@
-//! ICMP (RFC 792): echo, which a node answers, and errors about our own TCP segments.
+//! ICMP (RFC 792): replies to echo requests, and parses errors about our own TCP segments.
 
 use super::icmp_error::{IcmpError, IcmpErrorKind};
 use super::{Checksums, Malformed, be16, be32, checksum, ipv4, split};
@@ -11,9 +11,9 @@ const TYPE_UNREACHABLE: u8 = 3;
 const TYPE_ECHO_REQUEST: u8 = 8;
 const TYPE_TIME_EXCEEDED: u8 = 11;
 const TYPE_PARAMETER_PROBLEM: u8 = 12;
-/// Codes of "unreachable".
+/// A code of the Destination Unreachable type.
 const CODE_FRAGMENTATION_NEEDED: u8 = 4;
-/// Protocol or port unreachable; network, host or communication prohibited (RFC 1812 5.2.7.1).
+/// Codes for protocol or port unreachable, and for network, host or communication prohibited (RFC 1812 5.2.7.1).
 const HARD_CODES: [u8; 5] = [2, 3, 9, 10, 13];
 const CHECKSUM_AT: usize = 2;
 
@@ -43,14 +43,14 @@ pub fn reply_in_place(packet: &mut [u8]) -> Result<usize, Malformed> {
     Ok(len)
 }
 
-/// Whether this is the message of an error.
+/// Returns whether an ICMP message is an error message.
 #[inline]
 pub fn is_error(message: &[u8]) -> bool {
     let errors = [TYPE_UNREACHABLE, TYPE_TIME_EXCEEDED, TYPE_PARAMETER_PROBLEM];
     message.first().is_some_and(|kind| errors.contains(kind))
 }
 
-/// Reads an error about a TCP segment (RFC 792; RFC 1191 4 for the MTU).
+/// Parses an error about a TCP segment (RFC 792, and RFC 1191 4 for the MTU).
 pub fn parse_error(ip: &ipv4::Packet<'_>) -> Result<IcmpError, Malformed> {
     let (header, quoted) = split::<HEADER_LEN>(ip.payload)?;
     if ip.header.protocol != ipv4::PROTOCOL_ICMP || !is_error(ip.payload) {
@@ -169,7 +169,7 @@ mod tests {
         [&header.to_bytes(message.len() as u16)[..], &message].concat()
     }
 
-    /// The head of a segment of 1500 bytes, as routers quote it.
+    /// Returns the start of a 1500-byte packet, as a router quotes it.
     fn quoted(protocol: u8) -> Vec<u8> {
         let (source, destination) = ([192, 0, 2, 1].into(), [192, 0, 2, 2].into());
         let header = ipv4::Header { source, destination, protocol, ttl: 1 };

@@ -1,5 +1,5 @@
-//! ICMPv6 (RFC 4443): its checksum, echo, and errors about our own TCP segments. Neighbour
-//! discovery is in [`super::ndp`], multicast listeners in [`super::mld`].
+//! ICMPv6 (RFC 4443): checksums, echo replies, and errors about our own TCP segments. Neighbor discovery is in
+//! [`super::ndp`], and multicast listener discovery is in [`super::mld`].
 
 use super::icmp_error::{IcmpError, IcmpErrorKind};
 use super::{Checksums, Malformed, be32, checksum, ipv6, split};
@@ -12,18 +12,18 @@ pub const ECHO_REQUEST: u8 = 128;
 pub const ECHO_REPLY: u8 = 129;
 /// Type of a multicast listener query (RFC 3810 section 5.1).
 pub const MULTICAST_LISTENER_QUERY: u8 = 130;
-/// Type of a neighbour solicitation (RFC 4861 section 4.3).
+/// Type of a neighbor solicitation (RFC 4861 section 4.3).
 pub const NEIGHBOUR_SOLICITATION: u8 = 135;
-/// Type of a neighbour advertisement (RFC 4861 section 4.4).
+/// Type of a neighbor advertisement (RFC 4861 section 4.4).
 pub const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 /// Type of a multicast listener report, version 2 (RFC 3810 section 5.2).
 pub const MULTICAST_LISTENER_REPORT: u8 = 143;
 
 const UNREACHABLE: u8 = 1;
 const PACKET_TOO_BIG: u8 = 2;
-/// Types below this are errors (RFC 4443 section 2.1).
+/// The first informational type. Lower types are errors (RFC 4443 section 2.1).
 const FIRST_INFORMATIONAL: u8 = 128;
-/// Codes of "unreachable" and of "parameter problem".
+/// Codes of the Destination Unreachable and Parameter Problem types.
 const CODE_PROHIBITED: u8 = 1;
 const CODE_PORT: u8 = 4;
 const CODE_SOURCE_POLICY: u8 = 5;
@@ -32,10 +32,10 @@ const CODE_NEXT_HEADER: u8 = 1;
 const PARAMETER_PROBLEM: u8 = 4;
 const CHECKSUM_AT: usize = 2;
 
-/// Checks the ICMPv6 message in a packet, and returns its type, code and bytes.
+/// Validates the ICMPv6 message in a packet, and returns its type, code and bytes.
 ///
 /// # Errors
-/// It is truncated, damaged, or not ICMPv6.
+/// Fails if the message is truncated, corrupted, or not ICMPv6.
 pub fn message<'a>(
     ip: &ipv6::Packet<'a>,
     checks: Checksums,
@@ -70,17 +70,17 @@ pub fn reply_in_place(packet: &mut [u8]) -> Result<usize, Malformed> {
     Ok(len)
 }
 
-/// Whether a message of this type is an error.
+/// Returns whether messages of this type are errors.
 #[inline]
 #[must_use]
 pub fn is_error(kind: u8) -> bool {
     kind < FIRST_INFORMATIONAL
 }
 
-/// Reads an error about a TCP segment of ours (RFC 4443 section 3; RFC 8201 for the MTU).
+/// Parses an error about one of our TCP segments (RFC 4443 section 3, and RFC 8201 for the MTU).
 ///
 /// # Errors
-/// It is damaged, cut off too early, or about something else.
+/// Fails if the message is corrupted, truncated, or not an error about a TCP segment.
 pub fn parse_error(ip: &ipv6::Packet<'_>) -> Result<IcmpError, Malformed> {
     let (kind, code, bytes) = message(ip, Checksums::Verify)?;
     let (header, quoted) = split::<HEADER_LEN>(bytes)?;
@@ -98,7 +98,7 @@ pub fn parse_error(ip: &ipv6::Packet<'_>) -> Result<IcmpError, Malformed> {
     let (tcp, _) = split::<8>(rest)?;
     let local = ipv6::address(fixed, ipv6::SOURCE_AT);
     let remote = ipv6::address(fixed, ipv6::SOURCE_AT + 16);
-    // They would pass for a connection over IPv4.
+    // IPv4-mapped addresses would be mistaken for an IPv4 connection.
     if local.to_ipv4_mapped().is_some() || remote.to_ipv4_mapped().is_some() {
         return Err(Malformed::Address);
     }
@@ -107,7 +107,7 @@ pub fn parse_error(ip: &ipv6::Packet<'_>) -> Result<IcmpError, Malformed> {
             let mtu = be32(header, 4).clamp(1, u16::MAX.into());
             IcmpErrorKind::TooBig { mtu: mtu as u16 }
         }
-        // The hard errors of RFC 5461 section 2.2, and rejections by a filter (RFC 4443 3.1).
+        // These are the hard errors of RFC 5461 section 2.2, and rejections by a filter (RFC 4443 3.1).
         (UNREACHABLE, CODE_PORT | CODE_PROHIBITED | CODE_SOURCE_POLICY | CODE_REJECT_ROUTE)
         | (PARAMETER_PROBLEM, CODE_NEXT_HEADER) => IcmpErrorKind::Hard,
         _ => IcmpErrorKind::Soft,
@@ -115,15 +115,15 @@ pub fn parse_error(ip: &ipv6::Packet<'_>) -> Result<IcmpError, Malformed> {
     Ok(IcmpError::for_segment(local.into(), remote.into(), tcp, kind))
 }
 
-/// Fills in the checksum of the message at `message_at` in an IPv6 packet.
+/// Computes and writes the checksum of the message at offset `message_at` in an IPv6 packet.
 ///
 /// # Panics
-/// If there is no IPv6 header, or no message of 4 bytes.
+/// Panics unless the packet has an IPv6 header and a message of at least 4 bytes.
 pub(super) fn finish(packet: &mut [u8], message_at: usize) {
     let (header, message) = packet.split_at_mut(message_at);
     let addresses = header[ipv6::SOURCE_AT..]
         .first_chunk()
-        .expect("an IPv6 header holds two addresses behind its first 8 bytes");
+        .expect("IPv6 header contains both addresses at offset 8");
     message[CHECKSUM_AT..CHECKSUM_AT + 2].fill(0);
     let checksum = sum(addresses, message).checksum();
     message[CHECKSUM_AT..CHECKSUM_AT + 2].copy_from_slice(&checksum.to_be_bytes());
@@ -179,7 +179,7 @@ mod tests {
         }
     }
 
-    /// An error of a router about a segment of 1500 bytes that we sent, as far as it is quoted.
+    /// Builds a router's error about a 1500-byte packet that we sent, quoting its first `quoted` bytes.
     fn error(kind: u8, code: u8, word: u32, quoted: usize) -> Vec<u8> {
         let header = |source: [u8; 16], destination: [u8; 16], protocol| ipv6::Header {
             source: source.into(),

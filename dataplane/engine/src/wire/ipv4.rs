@@ -1,11 +1,10 @@
-//! IPv4 headers (RFC 791). Fragments are refused: every peer that does path MTU discovery avoids
-//! them.
+//! IPv4 headers (RFC 791). Fragments are rejected, since peers that use path MTU discovery do not send them.
 
 use std::net::Ipv4Addr;
 
 use super::{Checksums, Malformed, be16, checksum, split};
 
-/// Length of a header without options, the only kind that we emit.
+/// The length of a header without options. Outgoing packets never have options.
 pub const HEADER_LEN: usize = 20;
 /// Protocol number of ICMP.
 pub const PROTOCOL_ICMP: u8 = 1;
@@ -13,13 +12,13 @@ pub const PROTOCOL_ICMP: u8 = 1;
 pub const PROTOCOL_TCP: u8 = 6;
 /// Protocol number of UDP.
 pub const PROTOCOL_UDP: u8 = 17;
-/// Time to live of what we emit.
+/// The default TTL of outgoing packets.
 pub const DEFAULT_TTL: u8 = 64;
 
-/// Offset of the type of service, whose last two bits are ECN's (RFC 3168 section 5).
+/// Offset of the type of service byte, whose two low bits are the ECN field (RFC 3168 section 5).
 pub(super) const TOS_AT: usize = 1;
 const ECN_BITS: u8 = 0b11;
-/// ECT(0) there: "this transport reacts to marks".
+/// The ECT(0) codepoint, which marks the transport as ECN-capable.
 pub(super) const ECT_0: u8 = 0b10;
 /// Offset of the identification.
 pub(super) const IDENTIFICATION_AT: usize = 4;
@@ -27,7 +26,7 @@ pub(super) const IDENTIFICATION_AT: usize = 4;
 pub(super) const TTL_AT: usize = 8;
 /// Offset of the header checksum.
 pub(super) const CHECKSUM_AT: usize = 10;
-/// Offset of the source address, which the destination follows.
+/// Offset of the source address, which is followed by the destination address.
 pub(super) const SOURCE_AT: usize = 12;
 
 pub(super) const FLAG_DONT_FRAGMENT: u16 = 0x4000;
@@ -40,7 +39,7 @@ pub struct Header {
     pub source: Ipv4Addr,
     /// Destination address.
     pub destination: Ipv4Addr,
-    /// What the packet carries.
+    /// The protocol number of the payload.
     pub protocol: u8,
     /// Time to live in hops.
     pub ttl: u8,
@@ -49,16 +48,15 @@ pub struct Header {
 /// A parsed packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Packet<'a> {
-    /// Its header's fields.
     pub header: Header,
-    /// The whole packet without the padding that Ethernet adds.
+    /// The whole packet, without Ethernet padding.
     pub bytes: &'a [u8],
-    /// What follows the header and its options.
+    /// The data after the header and its options.
     pub payload: &'a [u8],
 }
 
 impl<'a> Packet<'a> {
-    /// Parses `bytes`. Options are skipped; bytes beyond the total length are cut off.
+    /// Parses a packet, skipping any options and ignoring bytes beyond the total length.
     #[inline]
     pub fn parse(bytes: &'a [u8], checks: Checksums) -> Result<Packet<'a>, Malformed> {
         let (fixed, _) = split::<HEADER_LEN>(bytes)?;
@@ -91,24 +89,24 @@ impl<'a> Packet<'a> {
         Ok(Packet { header, bytes, payload })
     }
 
-    /// Whether a router has set CE (RFC 3168 section 5).
+    /// Returns whether a router has set the CE mark (RFC 3168 section 5).
     #[inline]
     pub fn congestion_experienced(&self) -> bool {
         self.bytes[TOS_AT] & ECN_BITS == ECN_BITS
     }
 
-    /// Source and destination as they stand in the header, for a pseudo-header.
+    /// Returns the source and destination addresses in header order, for a pseudo-header.
     #[inline]
     pub(super) fn addresses(&self) -> &'a [u8; 8] {
-        self.bytes[SOURCE_AT..].first_chunk().expect("parse saw a whole header")
+        self.bytes[SOURCE_AT..].first_chunk().expect("header length was validated by parse")
     }
 }
 
 impl Header {
-    /// The header of a packet with `payload_len` bytes behind it; the checksum field is zero.
+    /// Serializes the header for a payload of `payload_len` bytes, leaving the checksum field zero.
     ///
-    /// "Don't fragment" is set, which makes it an atomic datagram: its identification field may
-    /// have any value (RFC 6864 section 4.1), so it is 0. Segments get another one when they leave
+    /// DF is set, which makes the packet an atomic datagram. Its identification may then have any value (RFC 6864
+    /// section 4.1), and is set to 0. TCP segments get a different value when they are sent
     /// ([`edit::identify`](super::edit::identify)).
     #[inline]
     pub fn to_bytes_without_checksum(&self, payload_len: u16) -> [u8; HEADER_LEN] {
@@ -124,7 +122,7 @@ impl Header {
         bytes
     }
 
-    /// The header of a packet with `payload_len` bytes behind it.
+    /// Serializes the header for a payload of `payload_len` bytes, including the checksum.
     #[inline]
     pub fn to_bytes(&self, payload_len: u16) -> [u8; HEADER_LEN] {
         let mut bytes = self.to_bytes_without_checksum(payload_len);

@@ -1,12 +1,12 @@
-//! IPv6 headers (RFC 8200) and the extension headers that a host has to walk. Fragments are refused
-//! as those of IPv4 are: every peer that does path MTU discovery avoids them.
+//! IPv6 headers (RFC 8200) and the extension headers that a host must process. As in IPv4, fragments are rejected,
+//! since peers that use path MTU discovery do not send them.
 
 use std::net::Ipv6Addr;
 
 use super::{Malformed, be16, ethernet::Mac, split};
 use crate::addr::Addr;
 
-/// Length of the fixed header, the only part that we emit.
+/// The length of the fixed header. Outgoing TCP and UDP packets have no extension headers.
 pub const HEADER_LEN: usize = 40;
 /// Next header value of hop-by-hop options.
 pub const HOP_BY_HOP: u8 = 0;
@@ -22,28 +22,28 @@ pub const FRAGMENT: u8 = 44;
 pub const PROTOCOL_ICMPV6: u8 = 58;
 /// Next header value of destination options.
 pub const DESTINATION_OPTIONS: u8 = 60;
-/// Hop limit of what we emit, unless a protocol wants another.
+/// The hop limit of outgoing packets, unless a protocol requires another value.
 pub const DEFAULT_HOP_LIMIT: u8 = 64;
-/// Smallest MTU of a link with IPv6 (RFC 8200 section 5).
+/// The minimum link MTU for IPv6 (RFC 8200 section 5).
 pub const MIN_MTU: u16 = 1280;
 
 /// Offset of the byte that holds the ECN bits (RFC 3168 section 5).
 pub(super) const ECN_AT: usize = 1;
-/// ECT(0) there: "this transport reacts to marks".
+/// The ECT(0) codepoint within that byte, which marks the transport as ECN-capable.
 pub(super) const ECT_0: u8 = 0b10 << 4;
 const ECN_BITS: u8 = 0b11;
 /// Offset of the hop limit.
 pub(super) const HOP_LIMIT_AT: usize = 7;
-/// Offset of the source address, which the destination follows.
+/// Offset of the source address, which is followed by the destination address.
 pub(super) const SOURCE_AT: usize = 8;
-/// Both addresses, as they stand in a header.
+/// The combined length of the source and destination addresses.
 pub(super) const ADDRESSES_LEN: usize = 32;
 
-/// Extension headers of one packet at most. RFC 8200 section 4.1 knows of five in a row.
+/// The maximum number of extension headers per packet. RFC 8200 section 4.1 lists a chain of five.
 const MAX_EXTENSIONS: usize = 8;
 const OFFSET_OR_MORE_FRAGMENTS: u16 = 0xfff9;
 const OPTION_PAD1: u8 = 0;
-/// The two bits of an option's type that say what to do when it is unknown, both zero: skip it.
+/// The two bits of an option type that give the action for an unknown option. Zero means skip it.
 const OPTION_ACTION: u8 = 0xc0;
 
 /// The header fields that Holdfast uses.
@@ -53,33 +53,31 @@ pub struct Header {
     pub source: Ipv6Addr,
     /// Destination address.
     pub destination: Ipv6Addr,
-    /// What the packet carries, behind all extension headers.
+    /// The upper-layer protocol that follows all extension headers.
     pub protocol: u8,
     /// Hop limit.
     pub hop_limit: u8,
-    /// Traffic class: DSCP, and ECN in the lowest two bits.
+    /// The traffic class: the DSCP, followed by ECN in the two low bits.
     pub traffic_class: u8,
-    /// Flow label, 20 bits (RFC 6437); 0 for none.
+    /// The 20-bit flow label (RFC 6437), or 0 for none.
     pub flow_label: u32,
 }
 
 /// A parsed packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Packet<'a> {
-    /// Its header's fields.
     pub header: Header,
-    /// The whole packet without the padding that Ethernet adds.
+    /// The whole packet, without Ethernet padding.
     pub bytes: &'a [u8],
-    /// What follows the header and its extensions.
+    /// The data after the header and all extension headers.
     pub payload: &'a [u8],
 }
 
 impl<'a> Packet<'a> {
-    /// Parses `bytes`. Extension headers are walked and skipped; bytes beyond the payload length
-    /// are cut off.
+    /// Parses a packet, validating and skipping any extension headers and ignoring bytes beyond the payload length.
     ///
     /// # Errors
-    /// It is malformed or a fragment, has routing segments left, or has a mandatory option.
+    /// Fails if the packet is malformed, is a fragment, has routing segments left, or has a mandatory option.
     #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<Packet<'a>, Malformed> {
         let (fixed, _) = split::<HEADER_LEN>(bytes)?;
@@ -105,23 +103,23 @@ impl<'a> Packet<'a> {
         Ok(Packet { header, bytes, payload })
     }
 
-    /// Whether a router has set CE (RFC 3168 section 5).
+    /// Returns whether a router has set the CE mark (RFC 3168 section 5).
     #[inline]
     pub fn congestion_experienced(&self) -> bool {
         self.header.traffic_class & ECN_BITS == ECN_BITS
     }
 
-    /// Source and destination as they stand in the header, for a pseudo-header.
+    /// Returns the source and destination addresses in header order, for a pseudo-header.
     #[inline]
     pub(super) fn addresses(&self) -> &'a [u8; ADDRESSES_LEN] {
-        self.bytes[SOURCE_AT..].first_chunk().expect("parse saw a whole header")
+        self.bytes[SOURCE_AT..].first_chunk().expect("header length was validated by parse")
     }
 }
 
-/// The bits of a flow label in the header's first word.
+/// The mask for the flow label in the first word of the header.
 const FLOW_LABEL: u32 = 0x000f_ffff;
 
-/// The address at this place of a header.
+/// Returns the address at offset `at` in a header.
 #[inline]
 pub(super) fn address(header: &[u8; HEADER_LEN], at: usize) -> Ipv6Addr {
     let mut octets = [0; 16];
@@ -129,11 +127,11 @@ pub(super) fn address(header: &[u8; HEADER_LEN], at: usize) -> Ipv6Addr {
     Ipv6Addr::from(octets)
 }
 
-/// Which protocol follows a chain of extension headers, and its bytes (RFC 8200 section 4).
+/// Walks a chain of extension headers and returns the upper-layer protocol and its bytes (RFC 8200 section 4).
 fn walk_extensions(mut next: u8, mut rest: &[u8]) -> Result<(u8, &[u8]), Malformed> {
     for index in 0..=MAX_EXTENSIONS {
         match next {
-            // Section 4.1: hop-by-hop options come first or not at all.
+            // Section 4.1: the hop-by-hop options header must come first.
             HOP_BY_HOP if index > 0 => return Err(Malformed::ExtensionHeader),
             HOP_BY_HOP | DESTINATION_OPTIONS | ROUTING | FRAGMENT => {}
             _ => return Ok((next, rest)),
@@ -142,12 +140,12 @@ fn walk_extensions(mut next: u8, mut rest: &[u8]) -> Result<(u8, &[u8]), Malform
         let len = if next == FRAGMENT { 8 } else { 8 + usize::from(head[1]) * 8 };
         let (extension, remainder) = rest.split_at_checked(len).ok_or(Malformed::Truncated)?;
         match next {
-            // RFC 6946: with no offset and nothing to follow it is a whole packet.
+            // RFC 6946: an atomic fragment, with offset 0 and no further fragments, is a complete packet.
             FRAGMENT if be16(head, 2) & OFFSET_OR_MORE_FRAGMENTS != 0 => {
                 return Err(Malformed::Fragment);
             }
-            // RFC 5095 section 3, RFC 8200 section 4.4: we do not route. Skip a header of any type
-            // that has no segments left.
+            // RFC 5095 section 3, RFC 8200 section 4.4: this stack does not route, so a routing header of any type is
+            // skipped only if it has no segments left.
             ROUTING if head[3] != 0 => return Err(Malformed::RoutingHeader),
             HOP_BY_HOP | DESTINATION_OPTIONS => check_options(&extension[2..])?,
             _ => {}
@@ -157,7 +155,7 @@ fn walk_extensions(mut next: u8, mut rest: &[u8]) -> Result<(u8, &[u8]), Malform
     Err(Malformed::ExtensionHeader)
 }
 
-/// RFC 8200 section 4.2: an unknown option says by its type whether it may be skipped.
+/// Validates an options header. An option's type specifies whether it may be skipped if unknown (RFC 8200 section 4.2).
 fn check_options(mut bytes: &[u8]) -> Result<(), Malformed> {
     while let [kind, rest @ ..] = bytes {
         if *kind == OPTION_PAD1 {
@@ -174,7 +172,7 @@ fn check_options(mut bytes: &[u8]) -> Result<(), Malformed> {
 }
 
 impl Header {
-    /// The header of a packet with `payload_len` bytes behind it.
+    /// Serializes the header for a payload of `payload_len` bytes.
     #[inline]
     pub fn to_bytes(&self, payload_len: u16) -> [u8; HEADER_LEN] {
         let mut bytes = [0; HEADER_LEN];
@@ -190,10 +188,10 @@ impl Header {
     }
 }
 
-/// All nodes of a link, `ff02::1`.
+/// The link-local all-nodes multicast address, `ff02::1`.
 pub const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
-/// The solicited-node multicast address of `address` (RFC 4291 section 2.7.1).
+/// Returns the solicited-node multicast address for `address` (RFC 4291 section 2.7.1).
 #[must_use]
 pub fn solicited_node(address: Addr) -> Ipv6Addr {
     let [.., a, b, c] = address.octets();
@@ -201,7 +199,7 @@ pub fn solicited_node(address: Addr) -> Ipv6Addr {
     Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, high, low)
 }
 
-/// The link-local address that a card gives itself (RFC 4291 section 2.5.6 and appendix A).
+/// Returns the link-local address derived from a MAC address (RFC 4291 section 2.5.6 and appendix A).
 #[must_use]
 pub fn link_local(mac: Mac) -> Ipv6Addr {
     let [a, b, c, d, e, f] = mac.0;
@@ -225,7 +223,7 @@ mod tests {
         [&header.to_bytes(3)[..], b"abc"].concat()
     }
 
-    /// The sample with extension headers before its payload: type and bytes from the length on.
+    /// Returns the sample packet with extension headers, each given as its type and its bytes from the length field on.
     fn extended(extensions: &[(u8, &[u8])]) -> Vec<u8> {
         let mut chain = Vec::new();
         for (index, (_, body)) in extensions.iter().enumerate() {
@@ -365,7 +363,7 @@ mod tests {
         fn arbitrary_bytes_never_panic(
             mut bytes in prop::collection::vec(any::<u8>(), 0..160), shape: Option<[u8; 2]>
         ) {
-            // Random bytes alone would hardly ever get to an extension header.
+            // Purely random bytes would rarely reach an extension header.
             if let (Some([kind, next]), true) = (shape, bytes.len() >= HEADER_LEN + 8) {
                 let len = (bytes.len() - HEADER_LEN) as u8;
                 let kinds = [HOP_BY_HOP, ROUTING, FRAGMENT, DESTINATION_OPTIONS];

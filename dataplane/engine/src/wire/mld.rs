@@ -1,16 +1,16 @@
-//! Multicast listener discovery, version 2 (RFC 3810): as much as a host needs to receive a group's
-//! frames behind switches that forward them only to listeners.
+//! Multicast Listener Discovery version 2 (RFC 3810). This is the subset that a host needs to receive multicast through
+//! switches that use MLD snooping.
 
 use std::net::Ipv6Addr;
 
 use super::{Checksums, Malformed, icmpv6, ipv6};
 
-/// Where reports go: all routers that speak MLDv2, `ff02::16`.
+/// The destination of reports: all MLDv2-capable routers, `ff02::16`.
 pub const ALL_ROUTERS: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0x16);
 
-/// Groups in one report at most.
+/// The maximum number of groups in one report.
 pub const MAX_GROUPS: usize = 32;
-/// Longest report.
+/// The maximum length of a report.
 pub const MAX_PACKET_LEN: usize = RECORDS_AT + MAX_GROUPS * RECORD_LEN;
 
 /// Hop limit of all messages (RFC 3810 section 5).
@@ -18,21 +18,21 @@ const HOP_LIMIT: u8 = 1;
 /// Hop-by-hop options with the router alert for MLD (RFC 2711) and two bytes of padding.
 const ROUTER_ALERT: [u8; 8] = [ipv6::PROTOCOL_ICMPV6, 0, 5, 2, 0, 0, 1, 0];
 const MESSAGE_AT: usize = ipv6::HEADER_LEN + ROUTER_ALERT.len();
-/// Type, code, checksum, two bytes that mean nothing and the number of records.
+/// The offset of the records, which follow the type, code, checksum, two reserved bytes and the record count.
 const RECORDS_AT: usize = MESSAGE_AT + 8;
 const RECORD_LEN: usize = 20;
-/// A record that joins a group: all sources but none in particular (RFC 3810 section 5.2.12).
+/// The record type that joins a group by excluding no sources (RFC 3810 section 5.2.12).
 const CHANGE_TO_EXCLUDE_MODE: u8 = 4;
-/// Shortest query, that of version 1 (RFC 2710 section 3).
+/// The minimum length of a query, which is that of an MLDv1 query (RFC 2710 section 3).
 const MIN_QUERY_LEN: usize = 24;
 
 /// Writes the L3 packet of a report that joins `groups`, and returns its length. `source` is a
 /// link-local address of the sender (RFC 3810 section 5.2.13).
 ///
 /// # Panics
-/// If there are more than [`MAX_GROUPS`], or `out` is shorter than [`MAX_PACKET_LEN`].
+/// Panics if there are more than [`MAX_GROUPS`] groups or `out` is shorter than [`MAX_PACKET_LEN`].
 pub fn report(source: Ipv6Addr, groups: &[Ipv6Addr], out: &mut [u8]) -> usize {
-    assert!(groups.len() <= MAX_GROUPS, "a report has room for {MAX_GROUPS} groups");
+    assert!(groups.len() <= MAX_GROUPS, "a report holds at most {MAX_GROUPS} groups");
     let len = RECORDS_AT + groups.len() * RECORD_LEN;
     let packet = &mut out[..len];
     packet.fill(0);
@@ -56,10 +56,10 @@ pub fn report(source: Ipv6Addr, groups: &[Ipv6Addr], out: &mut [u8]) -> usize {
     len
 }
 
-/// Checks a query of any version. The answer always reports all our groups.
+/// Validates a query of any MLD version. The query's contents are not returned, since replies always report all groups.
 ///
 /// # Errors
-/// It is not a valid query (RFC 3810 sections 5.1.14 and 6.2).
+/// Fails if the packet is not a valid query (RFC 3810 sections 5.1.14 and 6.2).
 pub fn check_query(ip: &ipv6::Packet<'_>, checks: Checksums) -> Result<(), Malformed> {
     let (kind, _, bytes) = icmpv6::message(ip, checks)?;
     if kind != icmpv6::MULTICAST_LISTENER_QUERY {
@@ -126,7 +126,7 @@ mod tests {
             check_query(&ipv6::Packet::parse(&bytes).unwrap(), Checksums::Verify)
         };
         assert_eq!(query("fe80::9", 1, 28), Ok(()));
-        assert_eq!(query("fe80::9", 1, 24), Ok(()), "of version 1");
+        assert_eq!(query("an MLDv1 query should be accepted", 1, 24), Ok(()), "of version 1");
         assert_eq!(query("fe80::9", 1, 20), Err(Malformed::Truncated));
         assert_eq!(query("fe80::9", 2, 28), Err(Malformed::HopLimit));
         assert_eq!(query("fd77::9", 1, 28), Err(Malformed::Address));

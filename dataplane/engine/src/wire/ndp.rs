@@ -1,54 +1,52 @@
-//! Neighbour discovery over Ethernet (RFC 4861): solicitations and advertisements of neighbours.
+//! Neighbor discovery over Ethernet (RFC 4861): neighbor solicitations and advertisements.
 
 use std::net::Ipv6Addr;
 
 use super::{Checksums, Malformed, ethernet::Mac, icmpv6, ipv6, split};
 
-/// Length of the packets that we emit: IPv6 header, message, and one link-layer address.
+/// The length of outgoing packets: the IPv6 header, the message, and one link-layer address option.
 pub const PACKET_LEN: usize = ipv6::HEADER_LEN + MESSAGE_LEN + OPTION_LEN;
-/// Hop limit of neighbour discovery: no router can have sent it on (RFC 4861 section 7.1).
+/// The required hop limit, which proves that no router forwarded the packet (RFC 4861 section 7.1).
 pub const HOP_LIMIT: u8 = 255;
 
-/// Type, code, checksum, flags and target.
+/// The length of the type, code, checksum, flags and target fields.
 const MESSAGE_LEN: usize = 24;
 const TARGET_AT: usize = 8;
-/// A link-layer address of Ethernet with its type and length.
+/// The length of an Ethernet link-layer address option, including its type and length fields.
 const OPTION_LEN: usize = 8;
 const SOURCE_LINK_LAYER_ADDRESS: u8 = 1;
 const TARGET_LINK_LAYER_ADDRESS: u8 = 2;
 const SOLICITED: u8 = 0x40;
 const OVERRIDE: u8 = 0x20;
 
-/// Asks who has an address (RFC 4861 section 4.3).
+/// A neighbor solicitation, which requests the MAC address of a target (RFC 4861 section 4.3).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Solicitation {
-    /// The sender; `::` during duplicate address detection (RFC 4862 section 5.4).
+    /// The sender's address, or `::` during duplicate address detection (RFC 4862 section 5.4).
     pub source: Ipv6Addr,
-    /// The address that is asked for.
+    /// The address to resolve.
     pub target: Ipv6Addr,
     /// The sender's MAC address.
     pub source_mac: Option<Mac>,
 }
 
-/// Tells who has an address (RFC 4861 section 4.4).
+/// A neighbor advertisement, which announces the MAC address of a target (RFC 4861 section 4.4).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Advertisement {
-    /// The address that it is about.
+    /// The advertised address.
     pub target: Ipv6Addr,
-    /// Who has it.
+    /// The MAC address of the target.
     pub target_mac: Option<Mac>,
-    /// It answers a solicitation.
+    /// The Solicited flag, which is set in a reply to a solicitation.
     pub solicited: bool,
-    /// The Override flag: replace cached entries for the target.
+    /// The Override flag, which makes receivers replace their cached entries for the target.
     pub replaces: bool,
 }
 
-/// A neighbour discovery message.
+/// A neighbor discovery message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Message {
-    /// Who has an address?
     Solicitation(Solicitation),
-    /// Who has it.
     Advertisement(Advertisement),
 }
 
@@ -56,7 +54,7 @@ impl Message {
     /// Parses and validates a message (RFC 4861 sections 7.1.1 and 7.1.2).
     ///
     /// # Errors
-    /// It is not a valid solicitation or advertisement.
+    /// Fails if the packet is not a valid solicitation or advertisement.
     pub fn parse(ip: &ipv6::Packet<'_>, checks: Checksums) -> Result<Message, Malformed> {
         let (kind, code, bytes) = icmpv6::message(ip, checks)?;
         let (is_solicitation, option) = match (kind, code) {
@@ -92,7 +90,7 @@ impl Message {
     }
 }
 
-/// The MAC address in the options of a message, if there is one of this type.
+/// Returns the MAC address from the option of type `wanted`, if the message has one.
 fn link_layer_address(mut options: &[u8], wanted: u8) -> Result<Option<Mac>, Malformed> {
     let mut found = None;
     while let [kind, length, ..] = *options {
@@ -111,8 +109,8 @@ fn link_layer_address(mut options: &[u8], wanted: u8) -> Result<Option<Mac>, Mal
 }
 
 impl Solicitation {
-    /// The packet, which goes to `destination`: the target's [`ipv6::solicited_node`] address, or
-    /// the target itself if its MAC address is known.
+    /// Serializes the packet. `destination` is the target's [`ipv6::solicited_node`] address, or the target itself if
+    /// its MAC address is known.
     pub fn to_bytes(&self, destination: Ipv6Addr) -> [u8; PACKET_LEN] {
         let mac = self.source_mac.unwrap_or_default();
         let option = (SOURCE_LINK_LAYER_ADDRESS, mac);
@@ -122,7 +120,7 @@ impl Solicitation {
 }
 
 impl Advertisement {
-    /// The packet, from the target itself to `destination`.
+    /// Serializes the packet, addressed from the target to `destination`.
     pub fn to_bytes(&self, destination: Ipv6Addr) -> [u8; PACKET_LEN] {
         let solicited = if self.solicited { SOLICITED } else { 0 };
         let replaces = if self.replaces { OVERRIDE } else { 0 };
@@ -185,7 +183,7 @@ mod tests {
         Advertisement { target, target_mac: Some(MAC), solicited: true, replaces: true }
     }
 
-    /// Changes one byte, and fixes the checksum.
+    /// Changes one byte and recomputes the checksum.
     fn with_byte(bytes: &[u8], at: usize, value: u8) -> Vec<u8> {
         let mut bytes = bytes.to_vec();
         bytes[at] = value;
@@ -249,7 +247,11 @@ mod tests {
         bytes[50] ^= 1;
         assert_eq!(parse(&bytes), Err(Malformed::Checksum));
         let probe = Solicitation { source: Ipv6Addr::UNSPECIFIED, ..request };
-        assert_eq!(parse(&probe.to_bytes(group)), Err(Malformed::Address), "a probe with a MAC");
+        assert_eq!(
+            parse(&probe.to_bytes(group)),
+            Err(Malformed::Address),
+            "a probe must not contain a MAC address"
+        );
         let without_option = |bytes: &[u8]| {
             let mut bytes = bytes[..PACKET_LEN - OPTION_LEN].to_vec();
             bytes[5] -= OPTION_LEN as u8;
@@ -259,9 +261,17 @@ mod tests {
         let bare = Solicitation { source_mac: None, ..probe };
         assert_eq!(parse(&without_option(&probe.to_bytes(group))), Ok(Message::Solicitation(bare)));
         let unicast_probe = without_option(&probe.to_bytes(request.target));
-        assert_eq!(parse(&unicast_probe), Err(Malformed::Address), "a probe to no group");
+        assert_eq!(
+            parse(&unicast_probe),
+            Err(Malformed::Address),
+            "a probe must be sent to the solicited-node group"
+        );
         let multicast = advertisement().to_bytes(ipv6::ALL_NODES);
-        assert_eq!(parse(&multicast), Err(Malformed::Address), "solicited, but to all nodes");
+        assert_eq!(
+            parse(&multicast),
+            Err(Malformed::Address),
+            "a solicited advertisement must not be multicast"
+        );
     }
 
     proptest! {

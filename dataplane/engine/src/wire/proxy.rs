@@ -1,5 +1,5 @@
-//! PROXY protocol headers, which name the original client (HAProxy's `proxy-protocol.txt`, sections
-//! 2.1 and 2.2). We send them to servers and accept them from proxies.
+//! PROXY protocol headers, which identify the original client (HAProxy's `proxy-protocol.txt`, sections 2.1 and 2.2).
+//! They are sent to backends and accepted from upstream proxies.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -9,24 +9,23 @@ use arrayvec::{ArrayString, ArrayVec};
 use crate::addr::{Addr, Endpoint, Flow};
 use crate::config::ProxyHeader;
 
-/// Longest header, of version 1 over IPv6.
+/// The maximum header length, which is that of version 1 with IPv6 addresses.
 pub const MAX_LEN: usize = 107;
 
 const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
-/// Version 2, for the proxy itself.
+/// The version 2 LOCAL command, for connections that the proxy itself originates.
 const LOCAL: u8 = 0x20;
-/// Version 2, on behalf of a client.
+/// The version 2 PROXY command, for connections on behalf of a client.
 const PROXY: u8 = 0x21;
-/// Bytes of version 2 before the addresses.
+/// The length of a version 2 header before the addresses.
 const FIXED_LEN: usize = 16;
 const TCP_OVER_IPV4: u8 = 0x11;
 const TCP_OVER_IPV6: u8 = 0x21;
 
-/// The header of version 2 for a connection that is the proxy's own, such as a health check
-/// (section 2.2).
+/// The version 2 header for a connection that the proxy itself originates, such as a health check (section 2.2).
 pub const OWN: [u8; FIXED_LEN] = *b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
 
-/// The header for a client's connection; empty for [`ProxyHeader::None`].
+/// Builds the header for a client's connection. The result is empty for [`ProxyHeader::None`].
 #[must_use]
 pub fn header(version: ProxyHeader, client: &Flow) -> ArrayVec<u8, MAX_LEN> {
     match version {
@@ -36,7 +35,7 @@ pub fn header(version: ProxyHeader, client: &Flow) -> ArrayVec<u8, MAX_LEN> {
     }
 }
 
-/// Whether the header uses IPv4 addresses. Mixed versions are written as IPv6.
+/// Returns whether the header uses IPv4 addresses. Mixed IP versions are written as IPv6.
 fn is_ipv4(from: Addr, to: Addr) -> bool {
     from.is_ipv4() && to.is_ipv4()
 }
@@ -51,13 +50,13 @@ fn text(Flow { local, remote }: &Flow) -> ArrayVec<u8, MAX_LEN> {
     let (from, to) = (ip(remote.addr), ip(local.addr));
     let mut line = ArrayString::<MAX_LEN>::new();
     write!(line, "PROXY {family} {from} {to} {} {}\r\n", remote.port, local.port)
-        .expect("the longest addresses and ports fit");
+        .expect("buffer fits the longest addresses and ports");
     line.bytes().collect()
 }
 
 fn binary(Flow { local, remote }: &Flow) -> ArrayVec<u8, MAX_LEN> {
     let (from, to) = (remote.addr.octets(), local.addr.octets());
-    // An IPv4 address stands at the end of its mapped form.
+    // An IPv4 address occupies the last four bytes of its mapped form.
     let ipv4 = is_ipv4(remote.addr, local.addr);
     let (family, skip) = if ipv4 { (TCP_OVER_IPV4, 12) } else { (TCP_OVER_IPV6, 0) };
     let len = 2 * (from.len() - skip) as u16 + 4;
@@ -72,13 +71,13 @@ fn binary(Flow { local, remote }: &Flow) -> ArrayVec<u8, MAX_LEN> {
 pub enum Told {
     /// The header is incomplete.
     Partial,
-    /// The header's length and flow. LOCAL and UNKNOWN have no flow.
+    /// A complete header, with its length and flow. LOCAL and UNKNOWN headers have no flow.
     Header(usize, Option<Flow>),
-    /// No header.
+    /// The data is not a valid PROXY header.
     Other,
 }
 
-/// Reads the header that a proxy has sent, of either version.
+/// Parses a version 1 or version 2 header received from a proxy.
 #[must_use]
 pub fn read(bytes: &[u8]) -> Told {
     let may_start_with = |prefix: &[u8]| {
@@ -108,8 +107,7 @@ fn read_text(bytes: &[u8]) -> Told {
                 let digits = port.bytes().all(|byte| byte.is_ascii_digit());
                 let port = port.parse().ok().filter(|_| digits)?;
                 let addr: Addr = addr.parse().ok()?;
-                // Proxies that listen to both versions write IPv4 clients as `::ffff:192.0.2.1`, or
-                // plainly.
+                // Dual-stack proxies write IPv4 clients either as `::ffff:192.0.2.1` or in plain IPv4 form.
                 let matches_family = family == "TCP6" || family == "TCP4" && addr.is_ipv4();
                 matches_family.then_some(Endpoint::new(addr, port))
             };
@@ -121,12 +119,12 @@ fn read_text(bytes: &[u8]) -> Told {
     }
 }
 
-/// `None`: more is to come.
+/// Parses a version 2 header. Returns `None` if it is incomplete.
 fn read_binary(bytes: &[u8]) -> Option<Told> {
     let fixed = bytes.first_chunk::<FIXED_LEN>()?;
     let [.., command, family, high, low] = *fixed;
     let len = FIXED_LEN + usize::from(u16::from_be_bytes([high, low]));
-    // Type-length-values may follow the addresses.
+    // TLVs may follow the addresses.
     let addresses = bytes.get(FIXED_LEN..len)?;
     let flow = match (command, family) {
         (LOCAL, _) => return Some(Told::Header(len, None)),
@@ -140,7 +138,7 @@ fn read_binary(bytes: &[u8]) -> Option<Told> {
             let (to, rest) = rest.split_first_chunk()?;
             Some((Addr::from_octets(*from), Addr::from_octets(*to), *rest.first_chunk()?))
         }),
-        // Another transport, or none that the proxy knows.
+        // The transport is not TCP, or is unknown to the proxy.
         (PROXY, _) => return Some(Told::Header(len, None)),
         _ => None,
     };

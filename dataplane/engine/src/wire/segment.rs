@@ -1,4 +1,4 @@
-//! A TCP segment as the engine sees it, and the way back onto the wire.
+//! Parsing and serialization of TCP segments, including their IP headers.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -7,45 +7,43 @@ use crate::addr::{Addr, Endpoint, Flow};
 use crate::hash::{flow_hash, flow_label};
 use crate::seq::SeqNumber;
 
-/// Longest IP and TCP header that we emit.
+/// The maximum combined length of the IP and TCP headers of an outgoing segment.
 pub const MAX_HEADER_LEN: usize = ipv6::HEADER_LEN + tcp::HEADER_LEN + tcp::MAX_OPTIONS_LEN;
 
-/// Length of the IP header that we emit for a packet to or from `addr`: it tells the version.
+/// Returns the length of the IP header for an outgoing packet to or from `addr`. It also identifies the IP version.
 #[inline]
 pub fn ip_header_len(addr: Addr) -> usize {
     if addr.is_ipv4() { ipv4::HEADER_LEN } else { ipv6::HEADER_LEN }
 }
 
-/// One TCP segment that came in.
+/// An incoming TCP segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Segment<'a> {
-    /// `local` is where the segment went to, `remote` where it came from.
+    /// The segment's flow, in which `local` is the destination and `remote` is the source.
     pub flow: Flow,
-    /// [`flow_hash`] of `flow`.
+    /// The [`flow_hash`] of `flow`.
     pub hash: u32,
     /// Sequence number (SEG.SEQ).
     pub seq: SeqNumber,
-    /// Acknowledgment number (SEG.ACK); valid only with ACK.
+    /// Acknowledgment number (SEG.ACK). Valid only if ACK is set.
     pub ack: SeqNumber,
     /// Control bits.
     pub flags: tcp::Flags,
-    /// Window as in the header, not scaled.
+    /// The raw window field, without scaling.
     pub window: u16,
-    /// A router has marked its packet: congestion experienced (RFC 3168 section 5).
+    /// Whether a router has set the CE mark on the packet (RFC 3168 section 5).
     pub congestion_experienced: bool,
-    /// Urgent pointer, counted from `seq`; valid only with URG.
+    /// The urgent pointer, relative to `seq`. Valid only if URG is set.
     pub urgent: u16,
-    /// Options.
     pub options: tcp::Options,
-    /// Data.
     pub payload: &'a [u8],
-    /// The whole L3 packet without Ethernet padding: what gets logged.
+    /// The whole L3 packet without Ethernet padding, as it is written to the log.
     pub packet: &'a [u8],
-    /// Where the shard has its connection, if that was looked up; a hint that may be outdated.
+    /// The connection's slot in the shard, if it was looked up. This is only a hint and may be stale.
     pub(crate) slot_hint: u32,
 }
 
-/// The segment's connection is unknown or has not been looked up.
+/// The slot hint of a segment whose connection is unknown or has not been looked up.
 pub(crate) const UNKNOWN_SLOT: u32 = u32::MAX;
 
 impl<'a> Segment<'a> {
@@ -66,7 +64,7 @@ impl<'a> Segment<'a> {
         Segment::parse_ipv4(&ip, checks)
     }
 
-    /// Parses the payload of a parsed IPv4 packet; the caller saw that its protocol is TCP.
+    /// Parses the payload of an IPv4 packet. The caller must have checked that the protocol is TCP.
     #[inline]
     pub fn parse_ipv4(ip: &ipv4::Packet<'a>, checks: Checksums) -> Result<Segment<'a>, Malformed> {
         if !is_host_ipv4(ip.header.source) || !is_host_ipv4(ip.header.destination) {
@@ -79,7 +77,7 @@ impl<'a> Segment<'a> {
         Segment::parse_tcp(addresses, ip.payload, ip.bytes, checks, marked, pseudo)
     }
 
-    /// Parses the payload of a parsed IPv6 packet; the caller saw that it is TCP.
+    /// Parses the payload of an IPv6 packet. The caller must have checked that the protocol is TCP.
     pub fn parse_ipv6(ip: &ipv6::Packet<'a>, checks: Checksums) -> Result<Segment<'a>, Malformed> {
         if !is_host_ipv6(ip.header.source) || !is_host_ipv6(ip.header.destination) {
             return Err(Malformed::Address);
@@ -91,8 +89,8 @@ impl<'a> Segment<'a> {
         Segment::parse_tcp(addresses, ip.payload, ip.bytes, checks, marked, pseudo)
     }
 
-    /// What both versions have in common: `addresses` are source and destination, `bytes` a TCP
-    /// header and its data, `packet` all of it.
+    /// Parses the TCP part for either IP version. `bytes` holds the TCP header and payload, and `packet` is the whole
+    /// L3 packet.
     #[inline]
     fn parse_tcp(
         (source, destination): (Addr, Addr),
@@ -130,7 +128,7 @@ impl<'a> Segment<'a> {
         })
     }
 
-    /// Whether [`Shard::look_up`] found no connection for it.
+    /// Returns whether this is an unmatched segment, for which [`Shard::look_up`] found no connection.
     ///
     /// [`Shard::look_up`]: crate::shard::Shard::look_up
     #[inline]
@@ -138,7 +136,7 @@ impl<'a> Segment<'a> {
         self.slot_hint == UNKNOWN_SLOT
     }
 
-    /// The slot that [`Shard::look_up`] found for it, or [`NO_SLOT`].
+    /// Returns the slot that [`Shard::look_up`] found for this segment, or [`NO_SLOT`].
     ///
     /// [`Shard::look_up`]: crate::shard::Shard::look_up
     /// [`NO_SLOT`]: crate::shard::NO_SLOT
@@ -147,20 +145,21 @@ impl<'a> Segment<'a> {
         self.slot_hint
     }
 
-    /// The sequence space that it takes (SEG.LEN): data, SYN and FIN.
+    /// Returns the sequence space that the segment occupies (SEG.LEN), counting data, SYN and FIN.
     #[inline]
     pub fn len_seq(&self) -> u32 {
         self.payload.len() as u32 + u32::from(self.flags.syn()) + u32::from(self.flags.fin())
     }
 }
 
-/// An address that one host can have: not "this network", broadcast or multicast.
+/// Returns whether `addr` is a valid host address: not "this network", broadcast or multicast.
 #[inline]
 fn is_host_ipv4(addr: Ipv4Addr) -> bool {
     addr.octets()[0] != 0 && !addr.is_broadcast() && !addr.is_multicast()
 }
 
-/// The same for IPv6. Refuses IPv4-mapped addresses, which would pass for IPv4 here.
+/// Returns whether `addr` is a valid host address. IPv4-mapped addresses are rejected, as they would be mistaken for
+/// IPv4.
 #[inline]
 fn is_host_ipv6(addr: Ipv6Addr) -> bool {
     !addr.is_multicast() && !addr.is_unspecified() && addr.to_ipv4_mapped().is_none()
@@ -169,26 +168,25 @@ fn is_host_ipv6(addr: Ipv6Addr) -> bool {
 /// The header fields of an outgoing segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SegmentHeader {
-    /// From `local` to `remote`.
+    /// The flow. The segment is sent from `local` to `remote`.
     pub flow: Flow,
     /// Sequence number.
     pub seq: SeqNumber,
-    /// Acknowledgment number; put 0 without ACK.
+    /// Acknowledgment number. Use 0 if ACK is not set.
     pub ack: SeqNumber,
     /// Control bits.
     pub flags: tcp::Flags,
-    /// Window as in the header, already scaled.
+    /// The raw window field, with the window scale already applied.
     pub window: u16,
-    /// Options.
     pub options: tcp::Options,
 }
 
 impl SegmentHeader {
-    /// Writes IP and TCP header for `payload_len` bytes of data, with zeros in the checksum fields.
-    /// Returns the length of both together; the IP header takes the first [`ip_header_len`] of it.
+    /// Writes the IP and TCP headers for a payload of `payload_len` bytes, with zeroed checksum fields. Returns their
+    /// combined length, of which the IP header takes the first [`ip_header_len`] bytes.
     ///
     /// # Panics
-    /// If the flow's addresses are not of one version, or `out` is shorter than the headers.
+    /// Panics if the flow's addresses have different IP versions or `out` is shorter than the headers.
     #[inline]
     pub fn emit(&self, payload_len: u16, out: &mut [u8]) -> usize {
         let (Some(source), Some(destination)) =
@@ -206,7 +204,10 @@ impl SegmentHeader {
 
     fn emit_ipv6(&self, payload_len: u16, out: &mut [u8]) -> usize {
         let (local, remote) = (self.flow.local.addr, self.flow.remote.addr);
-        assert!(!local.is_ipv4() && !remote.is_ipv4(), "both ends of a flow are of one version");
+        assert!(
+            !local.is_ipv4() && !remote.is_ipv4(),
+            "both endpoints of a flow must have the same IP version"
+        );
         let tcp_len = self.tcp().emit(&mut out[ipv6::HEADER_LEN..]);
         let ip = ipv6::Header {
             source: local.octets().into(),
@@ -245,22 +246,22 @@ pub fn allow_marks(header: &mut [u8]) {
     }
 }
 
-/// Puts time to live and Differentiated Services codepoint (0 to 63) into an emitted packet of
-/// either IP version, before the IP header's checksum is filled in. The ECN bits stay as they are.
+/// Sets the TTL and the DSCP (0 to 63) in an emitted IPv4 or IPv6 packet, leaving the ECN bits unchanged. Call this
+/// before computing the IP header checksum.
 #[inline]
 pub fn set_ttl_and_dscp(header: &mut [u8], ttl: u8, dscp: u8) {
     if header[0] >> 4 == 4 {
         header[ipv4::TTL_AT] = ttl;
         header[1] |= dscp << 2;
     } else {
-        // RFC 8200 3: the traffic class lies across the first two bytes.
+        // RFC 8200 3: the traffic class spans the first two bytes.
         header[ipv6::HOP_LIMIT_AT] = ttl;
         header[0] |= dscp >> 2;
         header[1] |= dscp << 6;
     }
 }
 
-/// Time to live and DSCP of an L3 packet; `None` if it is cut off.
+/// Returns the TTL and DSCP of an L3 packet, or `None` if it is truncated.
 #[must_use]
 pub fn ttl_and_dscp(packet: &[u8]) -> Option<(u8, u8)> {
     let (first, second) = (*packet.first()?, *packet.get(1)?);
@@ -271,15 +272,14 @@ pub fn ttl_and_dscp(packet: &[u8]) -> Option<(u8, u8)> {
     Some((*packet.get(at)?, dscp))
 }
 
-/// Length of what [`reset_for`] writes at most.
+/// The maximum number of bytes that [`reset_for`] writes.
 pub const RESET_LEN: usize = ipv6::HEADER_LEN + tcp::HEADER_LEN;
 
-/// Writes the reset that answers a segment for which there is no connection, as an L3 packet with
-/// checksums, and returns its length; 0 for a segment that must not be answered: a reset itself
-/// (RFC 9293 section 3.10.7.1).
+/// Writes the RST for a segment that matches no connection, as an L3 packet with checksums, and returns its length.
+/// Returns 0 if the segment is itself a RST, which must not get a reply (RFC 9293 section 3.10.7.1).
 ///
 /// # Panics
-/// If `out` is shorter than [`RESET_LEN`].
+/// Panics if `out` is shorter than [`RESET_LEN`].
 pub fn reset_for(segment: &Segment<'_>, out: &mut [u8]) -> usize {
     if segment.flags.rst() {
         return 0;

@@ -10,24 +10,22 @@ const CHECKSUM_AT: usize = 6;
 /// A parsed datagram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Datagram<'a> {
-    /// Source port; 0 if the sender expects no answer.
+    /// The source port, or 0 if the sender expects no reply.
     pub source_port: u16,
     /// Destination port.
     pub destination_port: u16,
-    /// Data.
     pub payload: &'a [u8],
 }
 
 impl<'a> Datagram<'a> {
-    /// Parses the payload of a parsed IPv4 packet; bytes after the datagram's own length are
-    /// ignored.
+    /// Parses the payload of an IPv4 packet, ignoring bytes beyond the UDP length.
     #[inline]
     pub fn parse(ip: &ipv4::Packet<'a>, checks: Checksums) -> Result<Datagram<'a>, Malformed> {
         if ip.header.protocol != ipv4::PROTOCOL_UDP {
             return Err(Malformed::Protocol);
         }
         let (datagram, checksum, bytes) = Datagram::split(ip.payload)?;
-        // A zero field means that the sender made no checksum.
+        // A zero checksum field means that the sender did not compute a checksum.
         if checks == Checksums::Verify && checksum != 0 {
             let len = bytes.len() as u16;
             let mut sum = checksum::pseudo_header_ipv4(ip.addresses(), ipv4::PROTOCOL_UDP, len);
@@ -39,7 +37,7 @@ impl<'a> Datagram<'a> {
         Ok(datagram)
     }
 
-    /// The same for IPv6, where there is no datagram without a checksum (RFC 8200 section 8.1).
+    /// Parses the payload of an IPv6 packet, in which the UDP checksum is mandatory (RFC 8200 section 8.1).
     pub fn parse_ipv6(ip: &ipv6::Packet<'a>, checks: Checksums) -> Result<Datagram<'a>, Malformed> {
         if ip.header.protocol != ipv6::PROTOCOL_UDP {
             return Err(Malformed::Protocol);
@@ -56,7 +54,7 @@ impl<'a> Datagram<'a> {
         Ok(datagram)
     }
 
-    /// The datagram, its checksum field, and all of its bytes.
+    /// Returns the datagram, its checksum field, and its bytes including the header.
     #[inline]
     fn split(payload: &'a [u8]) -> Result<(Datagram<'a>, u16, &'a [u8]), Malformed> {
         let (header, _) = split::<HEADER_LEN>(payload)?;
@@ -74,48 +72,48 @@ impl<'a> Datagram<'a> {
     }
 }
 
-/// Writes IP and UDP header for a payload in parts, with both checksums; returns their length.
-/// `ip.protocol` must be UDP.
+/// Writes the IPv4 and UDP headers, including both checksums, for a payload given in parts. Returns the combined header
+/// length. `ip.protocol` must be UDP.
 ///
 /// # Panics
-/// If `out` is shorter than both headers, or the datagram is longer than IPv4 allows.
+/// Panics if `out` is shorter than both headers or the datagram is too long for IPv4.
 #[inline]
 pub fn emit(ip: &ipv4::Header, ports: (u16, u16), payload: &[&[u8]], out: &mut [u8]) -> usize {
     const LEN: usize = ipv4::HEADER_LEN + HEADER_LEN;
     debug_assert_eq!(ip.protocol, ipv4::PROTOCOL_UDP);
     let payload_len: usize = payload.iter().map(|part| part.len()).sum();
-    let len = u16::try_from(LEN + payload_len).expect("a datagram fits into an IPv4 packet")
+    let len = u16::try_from(LEN + payload_len).expect("datagram fits in an IPv4 packet")
         - ipv4::HEADER_LEN as u16;
     out[..ipv4::HEADER_LEN].copy_from_slice(&ip.to_bytes(len));
     let (ip_header, header) = out[..LEN].split_at_mut(ipv4::HEADER_LEN);
     let addresses = ip_header[ipv4::SOURCE_AT..]
         .first_chunk()
-        .expect("an IPv4 header holds two addresses behind its first 12 bytes");
+        .expect("IPv4 header contains both addresses at offset 12");
     let sum = checksum::pseudo_header_ipv4(addresses, ipv4::PROTOCOL_UDP, len);
     emit_header(header, ports, len, sum, payload);
     LEN
 }
 
-/// The same for IPv6.
+/// Like [`emit`], but for IPv6.
 ///
 /// # Panics
-/// If `out` is shorter than both headers, or the datagram is longer than 65,535 bytes.
+/// Panics if `out` is shorter than both headers or the datagram is longer than 65,535 bytes.
 pub fn emit_ipv6(ip: &ipv6::Header, ports: (u16, u16), payload: &[&[u8]], out: &mut [u8]) -> usize {
     const LEN: usize = ipv6::HEADER_LEN + HEADER_LEN;
     debug_assert_eq!(ip.protocol, ipv6::PROTOCOL_UDP);
     let payload_len: usize = payload.iter().map(|part| part.len()).sum();
-    let len = u16::try_from(HEADER_LEN + payload_len).expect("a datagram fits into a packet");
+    let len = u16::try_from(HEADER_LEN + payload_len).expect("datagram fits in an IPv6 packet");
     out[..ipv6::HEADER_LEN].copy_from_slice(&ip.to_bytes(len));
     let (ip_header, header) = out[..LEN].split_at_mut(ipv6::HEADER_LEN);
     let addresses = ip_header[ipv6::SOURCE_AT..]
         .first_chunk()
-        .expect("an IPv6 header holds two addresses behind its first 8 bytes");
+        .expect("IPv6 header contains both addresses at offset 8");
     let sum = checksum::pseudo_header_ipv6(addresses, ipv6::PROTOCOL_UDP, len);
     emit_header(header, ports, len, sum, payload);
     LEN
 }
 
-/// `sum` is the pseudo-header's, `len` that of header and payload.
+/// Writes the UDP header. `sum` is the pseudo-header sum, and `len` is the length of the header and payload.
 #[inline]
 fn emit_header(
     header: &mut [u8],
@@ -130,7 +128,7 @@ fn emit_header(
     header[6..8].fill(0);
     sum.add(header);
     payload.iter().for_each(|part| sum.add(part));
-    // Zero would mean "no checksum"; all ones is the same sum.
+    // Zero would mean "no checksum", so send the equivalent all-ones value instead.
     let checksum = if sum.checksum() == 0 { 0xffff } else { sum.checksum() };
     header[CHECKSUM_AT..].copy_from_slice(&checksum.to_be_bytes());
 }

@@ -1,10 +1,10 @@
-//! Whether a packet is the one that a script expects.
+//! Compares the packets that the shard sent with the packets that a script expects.
 
 use super::flow::{Flow, options};
 use super::packet::{Packet, URG, letters};
 use super::syntax::{Number, Opt, Segment};
 
-/// The first thing about `got` that is not as expected.
+/// Compares `got` with `expected`. The error describes the first mismatch.
 pub fn compare(expected: &Segment, got: &Packet, flow: &Flow) -> Result<(), String> {
     let tcp = &got.tcp;
     let check_field = |field: &str, expected: String, got: String| {
@@ -51,7 +51,7 @@ pub fn compare(expected: &Segment, got: &Packet, flow: &Flow) -> Result<(), Stri
     compare_content(expected, got, flow)
 }
 
-/// What the script says, or else what the service has written there.
+/// Compares the payload with the content given in the script, or else with the data that the service wrote.
 fn compare_content(expected: &Segment, got: &Packet, flow: &Flow) -> Result<(), String> {
     let payload = &got.payload;
     let start = got.tcp.seq.wrapping_sub(flow.iss.unwrap_or(0)).wrapping_sub(1) as usize;
@@ -59,7 +59,7 @@ fn compare_content(expected: &Segment, got: &Packet, flow: &Flow) -> Result<(), 
     match expected.content.as_deref().or(written) {
         Some(bytes) if bytes != payload.as_slice() => {
             let at = bytes.iter().zip(payload).take_while(|(a, b)| a == b).count();
-            Err(format!("the content differs from byte {at} on"))
+            Err(format!("payload mismatch at byte {at}"))
         }
         _ => Ok(()),
     }
@@ -70,10 +70,14 @@ fn compare_options(expected: &[Opt], got: &Packet, flow: &Flow) -> Result<(), St
     let expected: Vec<&Opt> = expected.iter().filter(|option| **option != Opt::Nop).collect();
     for option in &expected {
         if !found.iter().any(|other| option_matches(option, other, flow)) {
-            return Err(format!("options: no {}", format_option(option, flow)));
+            return Err(format!("options: missing {}", format_option(option, flow)));
         }
     }
-    if found.len() == expected.len() { Ok(()) } else { Err("options: there are more".to_owned()) }
+    if found.len() == expected.len() {
+        Ok(())
+    } else {
+        Err("options: unexpected extra options".to_owned())
+    }
 }
 
 fn option_matches(expected: &Opt, found: &Opt, flow: &Flow) -> bool {
@@ -106,7 +110,7 @@ fn option_matches(expected: &Opt, found: &Opt, flow: &Flow) -> bool {
     }
 }
 
-/// A packet as a script would write it.
+/// Formats a packet in script syntax.
 pub fn render(packet: &Packet, flow: &Flow) -> String {
     let tcp = &packet.tcp;
     let len = packet.payload.len();

@@ -1,5 +1,5 @@
-//! One connection as a script sees it: what its numbers count from, and what must hold of every
-//! packet on it, whatever the script asks.
+//! The runner's state for one connection. It tracks the bases for relative sequence numbers and timestamps, and checks
+//! the invariants that every packet must satisfy regardless of the script.
 
 use std::collections::BTreeSet;
 
@@ -9,12 +9,12 @@ use super::ip::{Family, be16, be32};
 use super::packet::{ACK, Packet, RST, SYN, TcpFields};
 use super::syntax::{Number, Opt, Segment};
 
-/// Segment size without the option (RFC 9293 MUST-15).
+/// The MSS to assume if there is no MSS option (RFC 9293 MUST-15).
 const DEFAULT_MSS: u16 = 536;
 const DEFAULT_MSS_IPV6: u16 = 1220;
-/// The shard sends no smaller full segments than this, whatever the peer names.
+/// The shard's minimum MSS, which applies even if the peer advertises less.
 const MIN_MSS: u16 = 88;
-/// Window of the peer until a line gives another one.
+/// The peer's window until a script line sets a different one.
 const DEFAULT_WINDOW: u16 = 65_535;
 
 const END: u8 = 0;
@@ -26,36 +26,36 @@ const SACK: u8 = 5;
 const TIMESTAMPS: u8 = 8;
 
 pub struct Flow {
-    /// The shard's end.
+    /// The shard's endpoint.
     pub local: Endpoint,
-    /// The peer's.
+    /// The peer's endpoint.
     pub remote: Endpoint,
-    /// The peer's initial number.
+    /// The peer's initial sequence number.
     pub isn: u32,
-    /// The shard's, once it was seen.
+    /// The shard's initial sequence number, once it has been observed.
     pub iss: Option<u32>,
-    /// The peer's last window.
+    /// The window that the peer advertised last.
     pub window: u16,
-    /// Behind the last number that the shard has sent.
+    /// One past the highest sequence number that the shard has sent.
     pub sent_end: u32,
-    /// Behind the last number that the peer has sent.
+    /// One past the highest sequence number that the peer has sent.
     pub peer_end: u32,
-    /// What the service has written, from its first byte on.
+    /// All data that the service has written.
     pub written: Vec<u8>,
-    /// Bytes that the service has read.
+    /// The number of bytes that the service has read.
     pub read: usize,
-    /// What the service was told.
+    /// The events delivered to the service.
     pub events: BTreeSet<&'static str>,
-    /// The peer's first TSval and when it was sent.
+    /// The peer's first TSval and the time at which it was sent.
     peer_timestamp: Option<(u32, u64)>,
-    /// The shard's first TSval, and its last.
+    /// The shard's first and latest TSval.
     shard_timestamps: Option<(u32, u32)>,
-    /// Segment size and window scale that the peer named.
+    /// The peer's advertised MSS, and whether it offered window scaling.
     peer_mss: u16,
     peer_scales: bool,
-    /// Window scale that the shard named.
+    /// The window scale that the shard advertised.
     scale: Option<u8>,
-    /// The highest acknowledgment number and the right edge that the shard has told.
+    /// The highest ACK number and right window edge that the shard has sent.
     advertised: Option<(u32, u32)>,
     /// The flow label of the shard's packets.
     label: Option<u32>,
@@ -65,7 +65,7 @@ fn default_mss(endpoint: Endpoint) -> u16 {
     if endpoint.addr.is_ipv4() { DEFAULT_MSS } else { DEFAULT_MSS_IPV6 }
 }
 
-/// Byte `at` of any stream, if a script does not say otherwise.
+/// Returns the byte at offset `at` of the default payload, which is used unless the script specifies content.
 pub fn pattern(at: usize) -> u8 {
     (at % 251) as u8
 }
@@ -94,7 +94,7 @@ impl Flow {
         }
     }
 
-    /// The peer begins anew with another number.
+    /// Resets the peer's state for a new connection with the initial sequence number `isn`.
     pub fn restart(&mut self, isn: u32) {
         self.isn = isn;
         self.peer_end = isn;
@@ -103,7 +103,7 @@ impl Flow {
         (self.peer_mss, self.peer_scales) = (default_mss(self.local), false);
     }
 
-    /// A number of the peer's as it goes into a header.
+    /// Resolves a script number in the peer's sequence space to its value on the wire.
     pub fn peer_number(&self, number: Number) -> u32 {
         match number {
             Number::Relative(n) => self.isn.wrapping_add(n as u32),
@@ -112,7 +112,7 @@ impl Flow {
         }
     }
 
-    /// A number of the shard's.
+    /// Resolves a script number in the shard's sequence space to its value on the wire.
     pub fn shard_number(&self, number: Number) -> u32 {
         match number {
             Number::Relative(n) => self.iss.unwrap_or(0).wrapping_add(n as u32),
@@ -121,7 +121,7 @@ impl Flow {
         }
     }
 
-    /// Milliseconds and more for people: a number of the shard's, as a script writes it.
+    /// Formats one of the shard's sequence numbers relative to its ISN, as in a script.
     pub fn relative_to_iss(&self, raw: u32) -> String {
         relative(raw, self.iss.unwrap_or(0))
     }
@@ -130,17 +130,21 @@ impl Flow {
         relative(raw, self.isn)
     }
 
-    /// The shard's first TSval.
+    /// Returns the shard's first TSval.
     pub fn first_timestamp(&self) -> u32 {
         self.shard_timestamps.map_or(0, |(first, _)| first)
     }
 
-    /// The bytes of a segment that the peer sends.
+    /// Returns the payload of a segment that the peer sends.
     pub fn content(&self, segment: &Segment) -> Result<Vec<u8>, String> {
-        let len = segment.len.ok_or("what is sent has a length")?;
+        let len = segment.len.ok_or("a segment sent by the peer needs an explicit length")?;
         if let Some(bytes) = &segment.content {
             let fits = bytes.len() == len;
-            return if fits { Ok(bytes.clone()) } else { Err(format!("{} bytes", bytes.len())) };
+            return if fits {
+                Ok(bytes.clone())
+            } else {
+                Err(format!("content of {} bytes does not match the segment length", bytes.len()))
+            };
         }
         let syn = u32::from(segment.flags & SYN != 0);
         let seq = self.peer_number(segment.seq.unwrap_or(Number::Last)).wrapping_add(syn);
@@ -148,7 +152,7 @@ impl Flow {
         Ok((first..first + len).map(pattern).collect())
     }
 
-    /// The header of a segment that the peer sends at `now_us`. Notes what it says.
+    /// Builds the header of a segment that the peer sends at `now_us`, and records its window and SYN options.
     pub fn header(&mut self, segment: &Segment, now_us: u64) -> TcpFields {
         if let Some(window) = segment.window {
             self.window = window;
@@ -189,7 +193,7 @@ impl Flow {
         }
     }
 
-    /// Timestamps, once both sides have them.
+    /// Returns the options for a segment that specifies none: timestamps if both sides have sent them.
     fn default_options(&self, flags: u8, now_us: u64) -> Vec<u8> {
         let (Some((value, since_us)), Some((_, last))) =
             (self.peer_timestamp, self.shard_timestamps)
@@ -205,7 +209,7 @@ impl Flow {
         self.encode(&[Opt::Timestamps { value: Number::Raw(value), echo }])
     }
 
-    /// Options as they stand in a header, in just this order.
+    /// Encodes `options` in wire format, in exactly the given order.
     fn encode(&self, options: &[Opt]) -> Vec<u8> {
         let mut bytes = Vec::new();
         for option in options {
@@ -237,7 +241,7 @@ impl Flow {
         bytes
     }
 
-    /// The peer's timestamps are written as they are.
+    /// Resolves one of the peer's timestamps, which scripts give as absolute values.
     fn peer_timestamp_value(&self, number: Number) -> u32 {
         match number {
             Number::Relative(value) => value as u32,
@@ -246,7 +250,7 @@ impl Flow {
         }
     }
 
-    /// The shard's are written as time since its first one.
+    /// Resolves one of the shard's timestamps, which scripts give relative to its first TSval.
     fn shard_timestamp_value(&self, number: Number) -> u32 {
         match number {
             Number::Relative(value) => self.first_timestamp().wrapping_add(value as u32),
@@ -255,7 +259,7 @@ impl Flow {
         }
     }
 
-    /// Notes what a packet of the shard's says, and checks what must hold of any.
+    /// Updates the state from a packet that the shard sent, and checks the invariants that apply to all packets.
     pub fn observe(&mut self, packet: &Packet, mtu: usize) -> Result<(), String> {
         let tcp = &packet.tcp;
         let options = options(&tcp.options)?;
@@ -272,22 +276,22 @@ impl Flow {
                 }
                 Opt::WindowScale(shift) if syn => self.scale = Some(*shift),
                 Opt::Mss(_) | Opt::WindowScale(_) | Opt::SackPermitted if !syn => {
-                    return Err(format!("{option:?} belongs into a SYN (RFC 9293 MUST-65)"));
+                    return Err(format!("{option:?} is only allowed in a SYN (RFC 9293 MUST-65)"));
                 }
                 _ => {}
             }
         }
         let len = packet.payload.len();
         if packet.ip.header_len() + 20 + tcp.options.len() + len > mtu {
-            return Err("the packet is larger than the MTU".to_owned());
+            return Err("packet exceeds the MTU".to_owned());
         }
         let source = Endpoint::new(packet.ip.source, tcp.source_port);
         if source != self.local {
-            return Err(format!("it comes from {source}"));
+            return Err(format!("unexpected source {source}"));
         }
         self.check_label(packet)?;
         if len > 0 && len + tcp.options.len() > usize::from(self.peer_mss.max(MIN_MSS)) {
-            return Err("the segment is larger than the peer's MSS (RFC 9293 MUST-16)".to_owned());
+            return Err("segment exceeds the peer's MSS (RFC 9293 MUST-16)".to_owned());
         }
         let controls = (tcp.flags & SYN != 0) as u32 + (tcp.flags & 1) as u32;
         let end = tcp.seq.wrapping_add(len as u32 + controls);
@@ -297,18 +301,18 @@ impl Flow {
         if tcp.flags & (ACK | RST) == ACK { self.check_window(tcp, syn) } else { Ok(()) }
     }
 
-    /// RFC 6437 3: over IPv6 all packets of a flow bear one label, which is not 0.
+    /// Checks that all IPv6 packets of a flow carry the same nonzero flow label (RFC 6437 3).
     fn check_label(&mut self, packet: &Packet) -> Result<(), String> {
         let label = packet.ip.flow_label;
         let first = *self.label.get_or_insert(label);
         if label != first {
-            return Err(format!("the flow label changes from {first:#x} to {label:#x}"));
+            return Err(format!("flow label changed from {first:#x} to {label:#x}"));
         }
         let missing = packet.ip.family() == Family::V6 && label == 0;
-        if missing { Err("no flow label".to_owned()) } else { Ok(()) }
+        if missing { Err("missing flow label".to_owned()) } else { Ok(()) }
     }
 
-    /// A new incarnation of the connection.
+    /// Resets the shard's state for a new incarnation of the connection.
     fn begin(&mut self, iss: u32) {
         self.iss.get_or_insert(iss);
         self.sent_end = iss;
@@ -322,10 +326,10 @@ impl Flow {
         let edge = tcp.ack.wrapping_add(u32::from(tcp.window) << shift);
         if let Some((ack, right)) = self.advertised {
             if (tcp.ack.wrapping_sub(ack) as i32) < 0 {
-                return Err("the acknowledgment number goes back".to_owned());
+                return Err("acknowledgment number decreased".to_owned());
             }
             if (edge.wrapping_sub(right) as i32) < 0 {
-                return Err("the window shrinks (RFC 9293 SHLD-14)".to_owned());
+                return Err("advertised window shrank (RFC 9293 SHLD-14)".to_owned());
             }
         }
         self.advertised = Some((tcp.ack, edge));
@@ -338,20 +342,24 @@ fn relative(raw: u32, base: u32) -> String {
     if distance.unsigned_abs() < 1 << 30 { distance.to_string() } else { format!("={raw}") }
 }
 
-/// Options of a packet of the shard's, numbers as they stand there.
+/// Decodes the TCP options of a packet that the shard sent. Numbers keep their wire values.
 pub fn options(bytes: &[u8]) -> Result<Vec<Opt>, String> {
     let (mut options, mut rest) = (Vec::new(), bytes);
     while let [kind, tail @ ..] = rest {
         if *kind == END {
             let zeros = tail.iter().all(|byte| *byte == 0);
-            return if zeros { Ok(options) } else { Err("padding (RFC 9293 MUST-69)".to_owned()) };
+            return if zeros {
+                Ok(options)
+            } else {
+                Err("nonzero option padding (RFC 9293 MUST-69)".to_owned())
+            };
         }
         if *kind == NOP {
             rest = tail;
             continue;
         }
-        let len = usize::from(*tail.first().ok_or("an option without length")?);
-        let data = rest.get(2..len).ok_or("an option of an impossible length")?;
+        let len = usize::from(*tail.first().ok_or("missing option length")?);
+        let data = rest.get(2..len).ok_or("invalid option length")?;
         options.push(match (*kind, data.len()) {
             (MSS, 2) => Opt::Mss(be16(data, 0)),
             (WINDOW_SCALE, 1) => Opt::WindowScale(data[0]),
@@ -365,7 +373,7 @@ pub fn options(bytes: &[u8]) -> Result<Vec<Opt>, String> {
                 let number = |block: &[u8], at| Number::Raw(be32(block, at));
                 Opt::Sack(blocks.map(|block| (number(block, 0), number(block, 4))).collect())
             }
-            _ => return Err(format!("option {kind} of {len} bytes")),
+            _ => return Err(format!("unexpected option of kind {kind} and length {len}")),
         });
         rest = &rest[len..];
     }

@@ -1,12 +1,12 @@
-//! ICMP errors by the letter of RFC 792 and RFC 4443. One name stands for what both versions have.
+//! Encodes ICMP errors as specified in RFC 792 and RFC 4443. Equivalent ICMP and ICMPv6 errors share a name.
 
 use super::ip::{Family, IpFields, PROTOCOL_ICMP, PROTOCOL_ICMPV6, checksum};
 
-/// Types and codes of an error, in ICMP and in ICMPv6, if there is one.
+/// An error's name, followed by its type and code in ICMP and in ICMPv6, where defined.
 type Codes = (&'static str, Option<(u8, u8)>, Option<(u8, u8)>);
 
-/// `source-route-failed` over IPv6: RFC 6550 20.18's "error in source routing header"; a protocol
-/// that nobody speaks is an unknown next header there (RFC 5461 2.2).
+/// On IPv6, `source-route-failed` maps to "error in source routing header" (RFC 6550 20.18), and `protocol-unreachable`
+/// maps to "unrecognized next header" (RFC 5461 2.2).
 const NAMES: [Codes; 12] = [
     ("net-unreachable", Some((3, 0)), Some((1, 0))),
     ("host-unreachable", Some((3, 1)), Some((1, 3))),
@@ -21,15 +21,15 @@ const NAMES: [Codes; 12] = [
     ("reassembly-exceeded", Some((11, 1)), Some((3, 1))),
     ("parameter-problem", Some((12, 0)), Some((4, 0))),
 ];
-/// The one with an MTU.
+/// The ICMPv6 type that carries an MTU.
 const PACKET_TOO_BIG: u8 = 2;
 
-/// What an error says happened.
+/// The kind of an ICMP error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A place in the list of names.
+    /// An index into `NAMES`.
     Named(usize),
-    /// Type and code as they are.
+    /// A literal type and code.
     Numbers(u8, u8),
 }
 
@@ -38,20 +38,20 @@ impl Kind {
         NAMES.iter().position(|(known, _, _)| *known == name).map(Kind::Named)
     }
 
-    /// Type and code.
+    /// Returns the ICMP type and code for `family`.
     fn codes(self, family: Family) -> Result<(u8, u8), String> {
         match self {
             Kind::Numbers(kind, code) => Ok((kind, code)),
             Kind::Named(at) => {
                 let (name, v4, v6) = NAMES[at];
                 let codes = if family == Family::V4 { v4 } else { v6 };
-                codes.ok_or_else(|| format!("{} has no {name}", family.name()))
+                codes.ok_or_else(|| format!("{} has no ICMP error {name}", family.name()))
             }
         }
     }
 }
 
-/// An error that quotes the first `quoted` bytes of `packet` behind its IP header.
+/// Encodes an ICMP error that quotes the IP header of `packet` and the `quoted` bytes that follow it.
 pub fn encode(
     ip: &IpFields,
     kind: Kind,
@@ -63,7 +63,7 @@ pub fn encode(
     let (kind, code) = kind.codes(family)?;
     let len = packet.len().min(family.header_len() + quoted);
     let mut message = vec![kind, code, 0, 0];
-    // RFC 1191 4 has the MTU in the lower half of the word, RFC 4443 3.2 has it take all of it.
+    // The MTU occupies the lower half of this word in RFC 1191 4, and the whole word in RFC 4443 3.2.
     let word = if family == Family::V6 && kind != PACKET_TOO_BIG { 0 } else { mtu };
     message.extend(word.to_be_bytes());
     message.extend(&packet[..len]);

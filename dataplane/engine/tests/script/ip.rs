@@ -1,9 +1,9 @@
-//! IP headers as bytes and back, by the letter of RFC 791 and RFC 8200, and what carries over them:
-//! a checksum with a pseudo-header.
+//! Encodes and decodes IP headers as specified in RFC 791 and RFC 8200, and computes the pseudo-header checksum for
+//! upper-layer protocols.
 
 use std::net::IpAddr;
 
-/// Next header values and protocols have one list.
+/// IPv4 protocol numbers, which are also the IPv6 next header values.
 pub const PROTOCOL_ICMP: u8 = 1;
 pub const PROTOCOL_TCP: u8 = 6;
 pub const PROTOCOL_ICMPV6: u8 = 58;
@@ -13,7 +13,7 @@ const IPV6_HEADER: usize = 40;
 const DONT_FRAGMENT: u16 = 0x4000;
 const FLOW_LABEL: u32 = 0x000f_ffff;
 
-/// Which of the two IP versions.
+/// An IP version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Family {
     V4,
@@ -38,7 +38,7 @@ impl Family {
         }
     }
 
-    /// Bytes of a header without options or extension headers.
+    /// Returns the header length in bytes, excluding options and extension headers.
     pub fn header_len(self) -> usize {
         match self {
             Family::V4 => IPV4_HEADER,
@@ -47,22 +47,22 @@ impl Family {
     }
 }
 
-/// What an IP header says.
+/// The fields of an IP header.
 #[derive(Clone, Debug)]
 pub struct IpFields {
     pub source: IpAddr,
     pub destination: IpAddr,
     /// DSCP and ECN.
     pub traffic_class: u8,
-    /// Of IPv6 the hop limit.
+    /// The TTL, or the hop limit in IPv6.
     pub ttl: u8,
-    /// Flags and offset, of IPv4 alone.
+    /// The fragment flags and offset. IPv4 only.
     pub fragment: u16,
-    /// Options, of IPv4 alone.
+    /// The IP options. IPv4 only.
     pub options: Vec<u8>,
-    /// Of IPv6 alone.
+    /// The flow label. IPv6 only.
     pub flow_label: u32,
-    /// Types of extension headers, with what follows their first byte; of IPv6 alone.
+    /// The extension headers, each as its type and the bytes after its next header field. IPv6 only.
     pub extensions: Vec<(u8, Vec<u8>)>,
 }
 
@@ -84,13 +84,13 @@ impl IpFields {
         Family::of(self.source)
     }
 
-    /// Bytes of the header with all that belongs to it.
+    /// Returns the header length in bytes, including options and extension headers.
     pub fn header_len(&self) -> usize {
         let extensions: usize = self.extensions.iter().map(|(_, body)| 1 + body.len()).sum();
         self.family().header_len() + self.options.len().next_multiple_of(4) + extensions
     }
 
-    /// The packet that carries `payload`.
+    /// Encodes an IP packet that carries `payload`.
     pub fn encode(&self, protocol: u8, payload: &[u8]) -> Vec<u8> {
         match self.family() {
             Family::V4 => self.encode_ipv4(protocol, payload),
@@ -132,7 +132,7 @@ impl IpFields {
         packet
     }
 
-    /// The checksum of `payload` under the pseudo-header of RFC 9293 3.1 or RFC 8200 8.1.
+    /// Computes the checksum of `payload` and the pseudo-header (RFC 9293 3.1, RFC 8200 8.1).
     pub fn checksum(&self, protocol: u8, payload: &[u8]) -> u16 {
         let mut pseudo = [octets(self.source), octets(self.destination)].concat();
         pseudo.extend((payload.len() as u32).to_be_bytes());
@@ -141,26 +141,28 @@ impl IpFields {
     }
 }
 
-/// The header and the TCP segment in a packet of the shard's, which has neither options nor
+/// Splits a packet that the shard sent into its IP header and TCP segment. The packet must not have IP options or
 /// extension headers.
 pub fn decode(bytes: &[u8]) -> Result<(IpFields, &[u8]), String> {
     match bytes.first() {
         Some(0x45) => decode_ipv4(bytes),
         Some(first) if first >> 4 == 6 => decode_ipv6(bytes),
-        _ => Err("neither an IPv4 header of 20 bytes nor one of IPv6".to_owned()),
+        _ => Err("invalid IP header: expected IPv4 without options, or IPv6".to_owned()),
     }
 }
 
 fn decode_ipv4(bytes: &[u8]) -> Result<(IpFields, &[u8]), String> {
-    let (header, rest) = bytes.split_at_checked(IPV4_HEADER).ok_or("no whole IPv4 header")?;
+    let (header, rest) = bytes.split_at_checked(IPV4_HEADER).ok_or("truncated IPv4 header")?;
     if usize::from(be16(bytes, 2)) != bytes.len() {
-        return Err("the total length is wrong".to_owned());
+        return Err("incorrect IPv4 total length".to_owned());
     }
     if checksum(&[header]) != 0 {
-        return Err("the IP checksum is wrong".to_owned());
+        return Err("incorrect IPv4 header checksum".to_owned());
     }
     ensure_tcp(header[9])?;
-    let address = |at: usize| IpAddr::from(<[u8; 4]>::try_from(&header[at..at + 4]).expect("four"));
+    let address = |at: usize| {
+        IpAddr::from(<[u8; 4]>::try_from(&header[at..at + 4]).expect("the slice has 4 bytes"))
+    };
     let fields = IpFields {
         traffic_class: header[1],
         ttl: header[8],
@@ -171,13 +173,14 @@ fn decode_ipv4(bytes: &[u8]) -> Result<(IpFields, &[u8]), String> {
 }
 
 fn decode_ipv6(bytes: &[u8]) -> Result<(IpFields, &[u8]), String> {
-    let (header, rest) = bytes.split_at_checked(IPV6_HEADER).ok_or("no whole IPv6 header")?;
+    let (header, rest) = bytes.split_at_checked(IPV6_HEADER).ok_or("truncated IPv6 header")?;
     if usize::from(be16(bytes, 4)) != rest.len() {
-        return Err("the payload length is wrong".to_owned());
+        return Err("incorrect IPv6 payload length".to_owned());
     }
     ensure_tcp(header[6])?;
-    let address =
-        |at: usize| IpAddr::from(<[u8; 16]>::try_from(&header[at..at + 16]).expect("sixteen"));
+    let address = |at: usize| {
+        IpAddr::from(<[u8; 16]>::try_from(&header[at..at + 16]).expect("the slice has 16 bytes"))
+    };
     let word = be32(header, 0);
     let fields = IpFields {
         traffic_class: (word >> 20) as u8,
@@ -189,7 +192,11 @@ fn decode_ipv6(bytes: &[u8]) -> Result<(IpFields, &[u8]), String> {
 }
 
 fn ensure_tcp(protocol: u8) -> Result<(), String> {
-    if protocol == PROTOCOL_TCP { Ok(()) } else { Err(format!("protocol {protocol}")) }
+    if protocol == PROTOCOL_TCP {
+        Ok(())
+    } else {
+        Err(format!("invalid protocol {protocol}: expected TCP"))
+    }
 }
 
 fn octets(address: IpAddr) -> Vec<u8> {
@@ -199,7 +206,7 @@ fn octets(address: IpAddr) -> Vec<u8> {
     }
 }
 
-/// RFC 1071. All parts but the last have even lengths.
+/// Computes the Internet checksum (RFC 1071). Every part except the last must have an even length.
 pub fn checksum(parts: &[&[u8]]) -> u16 {
     let mut sum = 0_u32;
     for part in parts {

@@ -1,8 +1,8 @@
-//! The runner of packet scripts: reads them ([`parse`]), plays them against a shard in virtual time
-//! ([`run`]), and compares what comes out with what was written ([`check`]).
+//! The packet script runner. It parses scripts ([`parse`]), runs them against a shard in virtual time ([`run`]), and
+//! compares the shard's output with the expected packets ([`check`]).
 //!
-//! It builds and reads packets with code of its own ([`packet`], [`ip`], [`icmp`]), so that the
-//! engine's wire formats are judged and not just used.
+//! The runner has its own packet encoder and decoder ([`packet`], [`ip`], [`icmp`]), so that the engine's wire formats
+//! are verified independently.
 
 pub mod check;
 pub mod flow;

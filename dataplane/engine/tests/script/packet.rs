@@ -1,4 +1,4 @@
-//! TCP segments in their packets as bytes and back, by the letter of RFC 9293 3.1.
+//! Encodes and decodes TCP segments as specified in RFC 9293 3.1.
 
 use super::ip::{self, IpFields, PROTOCOL_TCP, be16, be32};
 
@@ -11,7 +11,7 @@ pub const URG: u8 = 0x20;
 const ECE: u8 = 0x40;
 const CWR: u8 = 0x80;
 
-/// Letters of the control bits, as packetdrill writes them.
+/// The letters that packetdrill uses for the TCP flags.
 const LETTERS: [(char, u8); 8] = [
     ('S', SYN),
     ('F', FIN),
@@ -25,25 +25,25 @@ const LETTERS: [(char, u8); 8] = [
 
 const TCP_HEADER: usize = 20;
 
-/// Flags from their letters; `-` for none.
+/// Parses TCP flags from their letters, or from `-` for no flags.
 pub fn flags(text: &str) -> Result<u8, String> {
     if text == "-" {
         return Ok(0);
     }
     text.chars().try_fold(0, |flags, letter| {
         let known = LETTERS.iter().find(|(known, _)| *known == letter);
-        known.map(|(_, bit)| flags | bit).ok_or_else(|| format!("\"{text}\" are no flags"))
+        known.map(|(_, bit)| flags | bit).ok_or_else(|| format!("invalid TCP flags \"{text}\""))
     })
 }
 
-/// Letters of flags.
+/// Formats TCP flags as letters.
 pub fn letters(flags: u8) -> String {
     let set = LETTERS.iter().filter(|(_, bit)| flags & bit != 0);
     let text: String = set.map(|(letter, _)| *letter).collect();
     if text.is_empty() { "-".to_owned() } else { text }
 }
 
-/// What a TCP header says.
+/// The fields of a TCP header.
 #[derive(Clone, Debug, Default)]
 pub struct TcpFields {
     pub source_port: u16,
@@ -53,9 +53,9 @@ pub struct TcpFields {
     pub flags: u8,
     pub window: u16,
     pub urgent: u16,
-    /// As they stand in the header, padding included.
+    /// The options in wire format, including padding.
     pub options: Vec<u8>,
-    /// In words, if it is not what the options make it.
+    /// Overrides the data offset, in 32-bit words. By default it is derived from the options.
     pub data_offset: Option<u8>,
     pub reserved: u8,
 }
@@ -68,7 +68,7 @@ pub struct Packet {
     pub payload: Vec<u8>,
 }
 
-/// A TCP segment in its IP packet, checksums included.
+/// Encodes a TCP segment as an IP packet with valid checksums.
 pub fn encode(ip: &IpFields, tcp: &TcpFields, payload: &[u8]) -> Vec<u8> {
     let words = (TCP_HEADER + tcp.options.len()) / 4;
     let offset = tcp.data_offset.map_or(words as u8, |offset| offset);
@@ -88,21 +88,21 @@ pub fn encode(ip: &IpFields, tcp: &TcpFields, payload: &[u8]) -> Vec<u8> {
     ip.encode(PROTOCOL_TCP, &segment)
 }
 
-/// Takes a packet apart and judges its form.
+/// Decodes a packet and checks that it is well formed.
 pub fn decode(bytes: &[u8]) -> Result<Packet, String> {
     let (ip, segment) = ip::decode(bytes)?;
     if segment.len() < TCP_HEADER {
-        return Err("no whole TCP header".to_owned());
+        return Err("truncated TCP header".to_owned());
     }
     if ip.checksum(PROTOCOL_TCP, segment) != 0 {
-        return Err("the TCP checksum is wrong".to_owned());
+        return Err("incorrect TCP checksum".to_owned());
     }
     let header_len = usize::from(segment[12] >> 4) * 4;
     if header_len < TCP_HEADER || header_len > segment.len() {
-        return Err(format!("a data offset of {header_len} bytes"));
+        return Err(format!("invalid TCP header length of {header_len} bytes"));
     }
     if segment[12] & 0x0f != 0 {
-        return Err("reserved bits are set".to_owned());
+        return Err("reserved TCP header bits are set".to_owned());
     }
     let tcp = TcpFields {
         source_port: be16(segment, 0),

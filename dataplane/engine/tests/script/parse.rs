@@ -1,4 +1,4 @@
-//! From text to a script. `scripts/README.md` is the grammar.
+//! The script parser. See `scripts/README.md` for the grammar.
 
 use super::icmp::Kind;
 use super::packet::flags;
@@ -8,12 +8,12 @@ use super::syntax::{
 };
 use super::words::{Reader, Word, hex, number, split};
 
-/// The line between the header and the conversation.
+/// The line that separates the header from the script body.
 const DIVIDER: &str = "---";
-/// The flow of lines that name none.
+/// The flow used by lines that do not name one.
 const DEFAULT_FLOW: &str = "a";
 
-/// Reads a script. An error says where it is.
+/// Parses a script. Errors include the path and line number.
 pub fn parse(path: &str, text: &str) -> Result<Script, String> {
     let count = text.lines().take_while(|line| line.trim_end() != DIVIDER).count();
     let has_header = count < text.lines().count();
@@ -48,7 +48,7 @@ fn line(words: Vec<Word>, text: &str, number: usize) -> Result<Option<Line>, Str
     if let Some(Word::Bare(word)) = words.peek()
         && let Some(name) = word.strip_prefix('[')
     {
-        name.strip_suffix(']').ok_or("\"[\" without \"]\"")?.clone_into(&mut flow);
+        name.strip_suffix(']').ok_or("missing \"]\" after the flow name")?.clone_into(&mut flow);
         words.next();
     }
     let command = command(&mut words)?;
@@ -56,11 +56,11 @@ fn line(words: Vec<Word>, text: &str, number: usize) -> Result<Option<Line>, Str
     Ok(Some(Line { number, text: text.to_owned(), wait_us, flow, command }))
 }
 
-/// Seconds as microseconds.
+/// Parses a decimal number of seconds and returns it in microseconds.
 fn micros(text: &str) -> Result<u64, String> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     if fraction.len() > 6 {
-        return Err(format!("{text}: no finer than a microsecond"));
+        return Err(format!("invalid time {text}: expected at most six decimal places"));
     }
     let whole: u64 = if whole.is_empty() { 0 } else { number(whole)? };
     Ok(whole * 1_000_000 + number::<u64>(&format!("{fraction:0<6}"))?)
@@ -80,7 +80,8 @@ fn command(words: &mut Reader) -> Result<Command, String> {
         "isn" => Command::PeerIsn(sequence(&words.word("a number")?)?),
         "write" => {
             let content = content(words)?;
-            let takes = if words.accept("takes") { Some(words.number("bytes")?) } else { None };
+            let takes =
+                if words.accept("takes") { Some(words.number("a byte count")?) } else { None };
             Command::Service(Service::Write { content, takes })
         }
         "read" => Command::Service(Service::Read(content(words)?)),
@@ -95,15 +96,15 @@ fn assertion(verb: &str, words: &mut Reader) -> Result<Assertion, String> {
     Ok(match verb {
         "state" => Assertion::State(words.word("a state")?),
         "told" => Assertion::Events(words.rest()?),
-        "readable" => Assertion::Readable(words.number("bytes")?),
-        "urgent" => Assertion::Urgent(words.number("bytes")?),
+        "readable" => Assertion::Readable(words.number("a byte count")?),
+        "urgent" => Assertion::Urgent(words.number("a byte count")?),
         "counter" => named(words).map(|(name, comparison)| Assertion::Counter(name, comparison))?,
         "malformed" => {
             named(words).map(|(name, comparison)| Assertion::Malformed(name, comparison))?
         }
         "info" => named(words).map(|(name, comparison)| Assertion::Info(name, comparison))?,
         "memory" => named(words).map(|(name, comparison)| Assertion::Memory(name, comparison))?,
-        _ => return Err(format!("\"{verb}\" is no command")),
+        _ => return Err(format!("unknown command \"{verb}\"")),
     })
 }
 
@@ -121,7 +122,7 @@ fn content(words: &mut Reader) -> Result<Content, String> {
         Some(Word::Text(bytes)) => Ok(Content::Bytes(bytes)),
         Some(Word::Bare(word)) if word == "all" => Ok(Content::All),
         Some(Word::Bare(word)) => number(&word).map(Content::Len),
-        other => Err(format!("expected a number of bytes or a text, found {other:?}")),
+        other => Err(format!("expected a byte count or a quoted string, found {other:?}")),
     }
 }
 
@@ -129,10 +130,10 @@ fn connect(words: &mut Reader) -> Result<Connect, String> {
     let mut connect = Connect { to: None, fails: None };
     if words.accept("to") {
         let text = words.word("an address")?;
-        connect.to = Some(text.parse().map_err(|_| format!("\"{text}\" is no address"))?);
+        connect.to = Some(text.parse().map_err(|_| format!("invalid address \"{text}\""))?);
     }
     if words.accept("fails") {
-        connect.fails = Some(words.word("the name of an error")?);
+        connect.fails = Some(words.word("an error name")?);
     }
     Ok(connect)
 }
@@ -140,7 +141,7 @@ fn connect(words: &mut Reader) -> Result<Connect, String> {
 fn feed(text: &str) -> Result<Command, String> {
     let (from, to, each) = seq_range(text)?;
     let (Number::Relative(from), Some(Number::Relative(to)), Some(each)) = (from, to, each) else {
-        return Err("feed wants from:to(each)".to_owned());
+        return Err("invalid feed range: expected from:to(each)".to_owned());
     };
     Ok(Command::Feed { from, to, each })
 }
@@ -156,22 +157,25 @@ fn inbound(words: &mut Reader) -> Result<Inbound, String> {
 }
 
 fn icmp(words: &mut Reader) -> Result<Icmp, String> {
-    let name = words.word("the kind of an ICMP message")?;
+    let name = words.word("an ICMP error name or type/code")?;
     let kind = match (Kind::from_name(&name), name.split_once('/')) {
         (Some(kind), _) => kind,
         (None, Some((kind, code))) => Kind::Numbers(number(kind)?, number(code)?),
-        (None, None) => return Err(format!("\"{name}\" is neither a kind nor type/code")),
+        (None, None) => {
+            return Err(format!("invalid ICMP error \"{name}\": expected a name or type/code"));
+        }
     };
     let mtu = if words.accept("mtu") { words.number("an MTU")? } else { 0 };
     let badsum = words.accept("badsum");
     if !words.accept("quote") {
-        return Err("an ICMP error quotes: \"quote FLAGS from:to(len)\"".to_owned());
+        return Err("missing quoted segment in ICMP error: expected \"quote FLAGS from:to(len)\""
+            .to_owned());
     }
-    let quoted = if words.accept("bytes") { words.number("bytes")? } else { 8 };
+    let quoted = if words.accept("bytes") { words.number("a byte count")? } else { 8 };
     Ok(Icmp { kind, mtu, quote: segment(words)?, quoted, badsum })
 }
 
-/// A SYN whose numbers are known.
+/// Parses the attributes of a SYN whose sequence number and length are implied.
 fn syn_segment(words: &mut Reader) -> Result<Segment, String> {
     let mut segment =
         Segment { seq: Some(Number::Relative(0)), len: Some(0), ..Segment::default() };
@@ -189,14 +193,14 @@ fn segment(words: &mut Reader) -> Result<Segment, String> {
     if let (Number::Relative(from), Some(Number::Relative(to)), Some(len)) = (from, to, len)
         && from + i64::try_from(len).unwrap_or(i64::MAX) != to
     {
-        return Err(format!("{text}: the numbers do not fit each other"));
+        return Err(format!("invalid range {text}: expected from + len to equal to"));
     }
     (segment.seq, segment.len) = (Some(from), len);
     attributes(words, &mut segment)?;
     Ok(segment)
 }
 
-/// What may follow flags and numbers, in any order.
+/// Parses the optional attributes that follow a segment's flags and range, in any order.
 fn attributes(words: &mut Reader, segment: &mut Segment) -> Result<(), String> {
     while let Some(word) = words.next() {
         let word = match word {
@@ -223,54 +227,55 @@ fn attributes(words: &mut Reader, segment: &mut Segment) -> Result<(), String> {
 fn ip_attribute(word: &str, words: &mut Reader, segment: &mut Segment) -> Result<(), String> {
     let address = |words: &mut Reader| {
         let text = words.word("an address")?;
-        text.parse().map(Some).map_err(|_| format!("\"{text}\" is no address"))
+        text.parse().map(Some).map_err(|_| format!("invalid address \"{text}\""))
     };
     let (ip, corruption) = (&mut segment.ip, &mut segment.corruption);
     match word {
         "ecn" => ip.ecn = Some(codepoint(&words.word("a codepoint")?)?),
         "dscp" => ip.dscp = Some(words.number("a codepoint")?),
-        "ttl" => ip.ttl = Some(words.number("hops")?),
+        "ttl" => ip.ttl = Some(words.number("a hop count")?),
         "from" => ip.source = address(words)?,
         "to" => ip.destination = address(words)?,
-        "ipopt" => ip.options = hex(&words.word("bytes in hex")?)?,
+        "ipopt" => ip.options = hex(&words.word("hex bytes")?)?,
         "label" => ip.flow_label = Some(words.number("a flow label")?),
         "ext" => ip.extensions.push(extension(words)?),
-        "frag" => ip.fragment = Some(words.number("flags and offset")?),
+        "frag" => ip.fragment = Some(words.number("fragment flags and offset")?),
         "badsum" => corruption.tcp_checksum = true,
         "badipsum" => corruption.ip_checksum = true,
-        "pad" => corruption.padding = words.number("bytes")?,
-        "doff" => corruption.data_offset = Some(words.number("words")?),
-        "rsvd" => corruption.reserved = words.number("bits")?,
-        "cut" => corruption.truncate = words.number("bytes")?,
-        other => return Err(format!("\"{other}\" says nothing about a segment")),
+        "pad" => corruption.padding = words.number("a byte count")?,
+        "doff" => corruption.data_offset = Some(words.number("a data offset in words")?),
+        "rsvd" => corruption.reserved = words.number("a value for the reserved bits")?,
+        "cut" => corruption.truncate = words.number("a byte count")?,
+        other => return Err(format!("unknown segment attribute \"{other}\"")),
     }
     Ok(())
 }
 
-/// The type of an extension header, by name or number, and what follows its first byte.
+/// Parses an extension header: its type, by name or number, and the bytes after its next header field.
 fn extension(words: &mut Reader) -> Result<(u8, Vec<u8>), String> {
-    let kind = match words.word("the kind of an extension header")?.as_str() {
+    let kind = match words.word("an extension header type")?.as_str() {
         "hop-by-hop" => 0,
         "routing" => 43,
         "fragment" => 44,
         "destination" => 60,
         other => number(other)?,
     };
-    Ok((kind, hex(&words.word("bytes in hex")?)?))
+    Ok((kind, hex(&words.word("hex bytes")?)?))
 }
 
 fn codepoint(name: &str) -> Result<u8, String> {
     let names = ["not-ect", "ect1", "ect0", "ce"];
     let at = names.iter().position(|known| *known == name);
-    let at = at.ok_or_else(|| format!("\"{name}\" is none of {names:?}"))?;
+    let at =
+        at.ok_or_else(|| format!("invalid ECN codepoint \"{name}\": expected one of {names:?}"))?;
     u8::try_from(at).map_err(|error| error.to_string())
 }
 
 type SeqRange = (Number, Option<Number>, Option<usize>);
 
-/// `from:to(len)`; `*` stands for anything.
+/// Parses `from:to(len)`, where `*` matches any value.
 fn seq_range(text: &str) -> Result<SeqRange, String> {
-    let invalid = || format!("\"{text}\" is not of the form from:to(len)");
+    let invalid = || format!("invalid range \"{text}\": expected from:to(len)");
     let (from, rest) = text.split_once(':').ok_or_else(invalid)?;
     let (to, len) = rest.strip_suffix(')').and_then(|r| r.split_once('(')).ok_or_else(invalid)?;
     let len = if len == "*" { None } else { Some(number(len)?) };
@@ -304,12 +309,13 @@ fn option(text: &str) -> Result<Opt, String> {
         }
         ["sack", blocks @ ..] => {
             let block = |text: &&str| {
-                let (start, end) = text.split_once(':').ok_or("a block is start:end")?;
+                let (start, end) =
+                    text.split_once(':').ok_or("invalid SACK block: expected start:end")?;
                 Ok::<_, String>((sequence(start)?, sequence(end)?))
             };
             Opt::Sack(blocks.iter().map(block).collect::<Result<_, _>>()?)
         }
         ["hex", bytes @ ..] => Opt::Raw(hex(&bytes.concat())?),
-        _ => return Err(format!("\"{text}\" is no option")),
+        _ => return Err(format!("invalid TCP option \"{text}\"")),
     })
 }

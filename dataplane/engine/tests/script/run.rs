@@ -1,4 +1,4 @@
-//! Plays a script against a shard. The clock jumps from one thing that happens to the next.
+//! Runs a script against a shard. The virtual clock jumps from one event to the next.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -27,13 +27,13 @@ use super::syntax::{
     Service,
 };
 
-/// When a script begins: a whole second, so that timers fire on whole milliseconds.
+/// The start time of a script. It is a whole second, so that timers fire on whole milliseconds.
 const START_US: u64 = 1_000_000;
-/// How far a packet may be from its time: timers fire on whole milliseconds.
+/// The allowed error in a packet's send time, since timers fire on whole milliseconds.
 const TOLERANCE_US: u64 = 1_000;
-/// Steps at one moment, after which it is not work any more but a loop.
+/// The number of steps at a single instant after which the shard is considered to be livelocked.
 const MAX_STEPS_PER_INSTANT: usize = 10_000;
-/// Segments that one line sends together at most.
+/// The maximum number of segments that a script delivers in one step.
 const MAX_SEGMENTS_PER_STEP: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,8 +43,8 @@ pub enum Mode {
     Restored,
 }
 
-/// Runs a script over each of its IP versions. An error says where it failed, what was expected,
-/// and what came.
+/// Runs a script once for each IP version that it supports. An error reports the failing line and the expected and
+/// actual results.
 pub fn run(script: &Script, mode: Mode) -> Result<(), String> {
     let families = setup::families(&script.header);
     let families = families.map_err(|error| format!("{}: {error}", script.path))?;
@@ -67,7 +67,7 @@ fn run_for_family(script: &Script, mode: Mode, family: Family) -> Result<(), Str
         world.run(line, &together).map_err(|error| line_error(line, error))?;
     }
     let Some(last) = script.lines.last() else {
-        return Err(format!("{path}: nothing happens in it"));
+        return Err(format!("{path}: the script is empty"));
     };
     world
         .check_no_unexpected()
@@ -80,7 +80,7 @@ impl Line {
     }
 }
 
-/// A packet of the shard's that no line has asked for yet.
+/// A packet that the shard sent and that no script line has matched yet.
 struct Sent {
     at_us: u64,
     flow: Option<String>,
@@ -107,13 +107,13 @@ struct World {
     setup: Setup,
     mode: Mode,
     shard: Shard,
-    /// As on a node that serves.
+    /// The guard that screens segments as on a primary, if the script enables it.
     guard: Option<Guard>,
     now_us: u64,
     flows: BTreeMap<String, Flow>,
     sent: VecDeque<Sent>,
     malformed: BTreeMap<&'static str, u64>,
-    /// The first packet that must never be sent.
+    /// The first invariant violation found in a packet that the shard sent.
     violation: Option<String>,
 }
 
@@ -162,7 +162,7 @@ impl World {
                     lines.map(|line| self.inbound(line)).collect::<Result<_, _>>()?;
                 self.deliver(&packets)
             }
-            // `run` has seen to it.
+            // These commands were already handled in `run`.
             Command::Expect(_) | Command::Nothing => Ok(()),
             Command::Drain => {
                 self.sent.clear();
@@ -183,14 +183,14 @@ impl World {
         }
     }
 
-    /// Nothing has been sent that no line asked for.
+    /// Fails if the shard has violated an invariant or sent a packet that no line has matched.
     fn check_no_unexpected(&mut self) -> Result<(), String> {
         if let Some(violation) = self.violation.take() {
             return Err(violation);
         }
         match self.sent.front() {
             None => Ok(()),
-            Some(sent) => Err(format!("not expected: {}", self.describe(sent))),
+            Some(sent) => Err(format!("unexpected packet {}", self.describe(sent))),
         }
     }
 
@@ -202,7 +202,7 @@ impl World {
         }
     }
 
-    /// Time since the start of the script, for people.
+    /// Formats `at_us` as seconds since the start of the script.
     fn seconds(&self, at_us: u64) -> String {
         let us = at_us - START_US;
         format!("{}.{:06}", us / 1_000_000, us % 1_000_000)
@@ -211,7 +211,7 @@ impl World {
     fn add_flow(&mut self, name: &str) -> Result<(), String> {
         let index = name.bytes().next().map_or(0, |letter| letter.wrapping_sub(b'a'));
         if name.len() != 1 || index >= 26 {
-            return Err(format!("\"{name}\": the name of a flow is one letter"));
+            return Err(format!("invalid flow name \"{name}\": expected one lowercase letter"));
         }
         let (local, remote) = self.setup.endpoints(index.into());
         let isn = self.setup.peer_isn;
@@ -220,12 +220,12 @@ impl World {
     }
 
     fn flow_mut(&mut self, name: &str) -> &mut Flow {
-        self.flows.get_mut(name).expect("flows of a line are added before it runs")
+        self.flows.get_mut(name).expect("a line's flows are added before it runs")
     }
 
-    // Time.
+    // Virtual time.
 
-    /// Lets time pass until `at_us`.
+    /// Advances the clock to `at_us`, running a step at each deadline along the way.
     fn advance(&mut self, at_us: u64) -> Result<(), String> {
         let mut steps = 0;
         while let Some(due) = self.shard.next_deadline().map(Instant::as_micros) {
@@ -234,7 +234,7 @@ impl World {
             }
             steps = if due > self.now_us { 0 } else { steps + 1 };
             if steps > MAX_STEPS_PER_INSTANT {
-                return Err(format!("the shard does not come to rest at {}", self.seconds(due)));
+                return Err(format!("the shard livelocked at {}", self.seconds(due)));
             }
             self.now_us = self.now_us.max(due);
             self.step(&[], |_| Ok(()))?;
@@ -243,7 +243,7 @@ impl World {
         Ok(())
     }
 
-    /// One step, and what is pending after it.
+    /// Delivers `packets` in one step, then runs any work that is immediately due.
     fn deliver(&mut self, packets: &[Vec<u8>]) -> Result<(), String> {
         let mut segments: Vec<Received<'_>> = Vec::new();
         for packet in packets {
@@ -264,7 +264,7 @@ impl World {
         self.advance(self.now_us)
     }
 
-    /// Takes out what the guard does not let in; its answers are as good as the shard's.
+    /// Removes the segments that the guard rejects. The guard's replies are recorded like the shard's own.
     fn screen(&mut self, segments: &mut Vec<Received<'_>>) -> Result<(), String> {
         let now = Instant::from_micros(self.now_us);
         if self.guard.as_ref().is_some_and(|guard| guard.wants_step(&self.shard, now)) {
@@ -292,7 +292,7 @@ impl World {
         Ok(())
     }
 
-    /// Takes segments in, lets the program act, and sends.
+    /// Runs one step: receives `segments`, calls `act` as the application, and flushes the output.
     fn step(
         &mut self,
         segments: &[Received<'_>],
@@ -308,7 +308,7 @@ impl World {
         result
     }
 
-    /// What the program around the shard is told.
+    /// Records the events that the shard delivers to the application.
     fn collect_events(&mut self) {
         while let Some(ready) = self.shard.next_ready() {
             let info = self.shard.connections(ready.id.0).find(|info| info.id == ready.id.0);
@@ -349,17 +349,17 @@ impl World {
         let (config, content) = (Arc::clone(&self.setup.config), Arc::clone(&self.setup.content));
         let shard = Shard::restore(config, content, &bytes).map_err(|error| error.to_string())?;
         if shard.full_digest() != self.shard.full_digest() {
-            return Err("the restored shard differs from the saved one".to_owned());
+            return Err("the restored shard's digest differs from the original's".to_owned());
         }
         self.shard = shard;
         Ok(())
     }
 
-    // What the peer sends.
+    // Packets from the peer.
 
     fn inbound(&mut self, line: &Line) -> Result<Vec<u8>, String> {
         let Command::Send { packet, .. } = &line.command else {
-            return Err("only what the peer sends can be together".to_owned());
+            return Err("only packets from the peer can be combined into one step".to_owned());
         };
         match packet {
             Inbound::Segment(segment) => self.peer_segment(&line.flow, segment),
@@ -392,7 +392,7 @@ impl World {
         Ok(bytes)
     }
 
-    /// An ICMP error about a packet that the shard has sent, or may have.
+    /// Builds an ICMP error that quotes a packet from the shard, whether or not that packet was really sent.
     fn icmp(&mut self, name: &str, icmp: &Icmp) -> Result<Vec<u8>, String> {
         let Setup { local, remote, extra_mtu, .. } = self.setup;
         let flow = self.flow_mut(name);
@@ -475,7 +475,7 @@ impl World {
         Ok(())
     }
 
-    // What the service does.
+    // Service actions.
 
     fn connect(&mut self, name: &str, connect: &Connect) -> Result<(), String> {
         let flow = &self.flows[name];
@@ -505,11 +505,11 @@ impl World {
     }
 
     fn perform_service_action(&mut self, name: &str, action: &Service) -> Result<(), String> {
-        let id = ConnectionId(self.connection(name).ok_or("there is no connection")?.id);
+        let id = ConnectionId(self.connection(name).ok_or("the flow has no connection")?.id);
         let written = self.flows[name].written.len();
         let mut outcome = ActionOutcome::Nothing;
         self.step(&[], |shard| {
-            let mut stream = shard.stream(id).ok_or("the connection is over")?;
+            let mut stream = shard.stream(id).ok_or("the connection is closed")?;
             outcome = act(&mut stream, action, written)?;
             Ok(())
         })?;
@@ -519,7 +519,9 @@ impl World {
                 flow.written.extend_from_slice(&bytes);
                 let (accepted, expected) = (bytes.len(), takes.unwrap_or(requested));
                 if accepted != expected {
-                    return Err(format!("expected {expected} bytes to be taken, got {accepted}"));
+                    return Err(format!(
+                        "expected the write to accept {expected} bytes, got {accepted}"
+                    ));
                 }
             }
             (ActionOutcome::Read(bytes), Service::Read(content)) => {
@@ -531,7 +533,7 @@ impl World {
         self.advance(self.now_us)
     }
 
-    // What is expected.
+    // Expectations and assertions.
 
     fn expect(
         &mut self,
@@ -550,9 +552,9 @@ impl World {
             return Err(violation);
         }
         let Some(at) = self.sent.iter().position(is_on_flow) else {
-            return Err("expected this, got nothing".to_owned());
+            return Err("expected a packet, but none was sent".to_owned());
         };
-        let sent = self.sent.remove(at).expect("it was just found");
+        let sent = self.sent.remove(at).expect("the index was just found");
         let text = self.describe(&sent);
         if sent.at_us + TOLERANCE_US < earliest_us || sent.at_us > deadline_us {
             let due = self.seconds(earliest_us);
@@ -564,17 +566,17 @@ impl World {
             flow.iss = Some(sent.packet.tcp.seq);
         }
         compare(expected, &sent.packet, flow).map_err(|error| format!("{error}\ngot {text}"))?;
-        // Not beyond what was sent: the next line counts from here.
+        // Advance to the send time, clamped to the expected interval. The next line's delay starts there.
         let until_us = earliest_us.max(sent.at_us.min(latest_us));
         self.advance(until_us)
     }
 
-    /// What the service sees of its stream: readable bytes, and urgent ones.
+    /// Returns the number of readable bytes and urgent bytes in the service's stream.
     fn stream_status(&mut self, name: &str) -> Result<(usize, u32), String> {
-        let id = ConnectionId(self.connection(name).ok_or("there is no connection")?.id);
+        let id = ConnectionId(self.connection(name).ok_or("the flow has no connection")?.id);
         let mut seen = (0, 0);
         self.step(&[], |shard| {
-            let stream = shard.stream(id).ok_or("the connection is over")?;
+            let stream = shard.stream(id).ok_or("the connection is closed")?;
             seen = (stream.readable(), stream.urgent());
             Ok(())
         })?;
@@ -614,16 +616,16 @@ impl World {
                         .and_then(|guard| guard.iter().find(|(name, _)| name == counter))
                         .map(|c| c.1)
                 });
-                comparison.check(found.ok_or_else(|| format!("there is no {counter}"))?)
+                comparison.check(found.ok_or_else(|| format!("unknown counter {counter}"))?)
             }
             Assertion::Malformed(kind, comparison) => {
                 if !Malformed::ALL.iter().any(|known| known.name() == kind) {
-                    return Err(format!("there is no {kind}"));
+                    return Err(format!("unknown kind of malformed packet {kind}"));
                 }
                 comparison.check(self.malformed.get(kind.as_str()).copied().unwrap_or(0))
             }
             Assertion::Info(field, comparison) => {
-                comparison.check(info_field(&info.ok_or("there is no connection")?, field)?)
+                comparison.check(info_field(&info.ok_or("the flow has no connection")?, field)?)
             }
             Assertion::Memory(field, comparison) => {
                 let memory = self.shard.memory();
@@ -632,7 +634,7 @@ impl World {
                     "half_open" => memory.half_open.into(),
                     "pool_used" => memory.pool_used.into(),
                     "sent_used" => memory.sent_used.into(),
-                    other => return Err(format!("there is no {other}")),
+                    other => return Err(format!("unknown memory field {other}")),
                 })
             }
         }
@@ -649,19 +651,22 @@ impl Comparison {
         if satisfied {
             Ok(())
         } else {
-            Err(format!("expected: {} {}, got {got}", self.relation, self.value))
+            Err(format!(
+                "expected a value matching \"{} {}\", got {got}",
+                self.relation, self.value
+            ))
         }
     }
 }
 
-/// What a service has done.
+/// The result of a service action.
 enum ActionOutcome {
     Nothing,
     Wrote { bytes: Vec<u8>, requested: usize },
     Read(Vec<u8>),
 }
 
-/// Does what a line says to a stream of which `written` bytes were written before.
+/// Performs a service action on `stream`. `written` is the number of bytes that were written earlier.
 fn act(
     stream: &mut impl ByteStream,
     action: &Service,
@@ -672,7 +677,9 @@ fn act(
             let mut bytes = match content {
                 Content::Bytes(bytes) => bytes.clone(),
                 Content::Len(len) => (written..written + len).map(pattern).collect(),
-                Content::All => return Err("write how much?".to_owned()),
+                Content::All => {
+                    return Err("invalid write: expected a byte count or a quoted string".to_owned());
+                }
             };
             let requested = bytes.len();
             let accepted = stream.write(&bytes);
@@ -697,7 +704,7 @@ fn act(
     Ok(ActionOutcome::Nothing)
 }
 
-/// Whether what was read from place `at` of the stream on is what should be there.
+/// Checks that `bytes`, which were read at stream offset `at`, match the expected content.
 fn validate(bytes: &[u8], content: &Content, at: usize) -> Result<(), String> {
     let expected: Vec<u8> = match content {
         Content::Bytes(expected) => expected.clone(),
@@ -708,11 +715,7 @@ fn validate(bytes: &[u8], content: &Content, at: usize) -> Result<(), String> {
         return Err(format!("expected {} bytes, got {}", expected.len(), bytes.len()));
     }
     let same = expected.iter().zip(bytes).take_while(|(a, b)| a == b).count();
-    if same == bytes.len() {
-        Ok(())
-    } else {
-        Err(format!("the content differs from byte {same} on"))
-    }
+    if same == bytes.len() { Ok(()) } else { Err(format!("content mismatch at byte {same}")) }
 }
 
 fn ip_fields(segment: &Segment, source: IpAddr, destination: IpAddr) -> Result<IpFields, String> {
@@ -725,7 +728,10 @@ fn ip_fields(segment: &Segment, source: IpAddr, destination: IpAddr) -> Result<I
     let family = Family::of(source);
     let wrong_family = if family == Family::V4 { uses_ipv6_fields } else { uses_ipv4_fields };
     if wrong_family || Family::of(destination) != family {
-        return Err(format!("that is not of {}", family.name()));
+        return Err(format!(
+            "the segment has an address or attribute that is invalid for {}",
+            family.name()
+        ));
     }
     let mut fields = IpFields::new(source, destination);
     fields.traffic_class = ip.dscp.unwrap_or(0) << 2 | ip.ecn.unwrap_or(0);
@@ -737,7 +743,7 @@ fn ip_fields(segment: &Segment, source: IpAddr, destination: IpAddr) -> Result<I
     Ok(fields)
 }
 
-/// Names of what the program was told.
+/// Returns the script names of the events in `ready`.
 fn event_names(ready: &Ready) -> impl Iterator<Item = &'static str> {
     let events = [
         (Events::OPENED, "opened"),
@@ -762,7 +768,7 @@ fn event_names(ready: &Ready) -> impl Iterator<Item = &'static str> {
         .chain(end)
 }
 
-/// The variant of an error.
+/// Returns the name of the error's variant.
 fn variant_name(error: &ConnectError) -> String {
     let debug = format!("{error:?}");
     debug.split('(').next().unwrap_or_default().to_owned()
@@ -784,6 +790,6 @@ fn info_field(info: &ConnectionInfo, field: &str) -> Result<u64, String> {
         "recv_window" => info.recv_window.into(),
         "bytes_in" => info.bytes_in,
         "bytes_out" => info.bytes_out,
-        other => return Err(format!("there is no {other}")),
+        other => return Err(format!("unknown connection field {other}")),
     })
 }

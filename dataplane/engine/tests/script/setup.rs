@@ -1,4 +1,4 @@
-//! What a script runs on: the engine's configuration with what its header changes.
+//! The test setup for a script: the engine's configuration, with the overrides from the script's header.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -10,45 +10,48 @@ use toml::{Table, Value};
 
 use super::ip::Family;
 
-/// Both ends, the shard's first.
+/// The addresses of the shard and the peer, in that order.
 const IPV4: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 77, 0, 100), Ipv4Addr::new(10, 77, 0, 9)];
 const IPV6: [Ipv6Addr; 2] =
     [Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x100), Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 9)];
-/// Where the service listens.
+/// The port that the service listens on.
 const SERVICE_PORT: u16 = 80;
-/// The peer's port on the first flow; the others count up from it.
+/// The peer's port for the first flow. Each further flow uses the next port.
 const PEER_PORT: u16 = 50_000;
-/// The peer's initial number: near the end, so that numbers wrap early.
+/// The peer's default ISN. It is close to 2^32, so that sequence numbers wrap early.
 const PEER_ISN: u32 = 0xffff_fff0;
-/// Name of the kind that is driven by the script's own lines.
+/// The service kind whose behavior is controlled by the script.
 const SCRIPTED_KIND: &str = "external";
 
 pub struct Setup {
     pub config: Arc<Config>,
     pub content: Arc<Content>,
     pub peer_isn: u32,
-    /// A guard stands before the shard.
+    /// Whether a guard screens segments before they reach the shard.
     pub guarded: bool,
     pub local: IpAddr,
     pub remote: IpAddr,
-    /// By how much MTUs are larger than the script has them.
+    /// The number of bytes added to the script's MTUs to make up for the larger IPv6 header.
     pub extra_mtu: u16,
 }
 
-/// The families that a script is for: those that its header names, or both.
+/// Returns the IP versions to run a script with: the one in its header, or else both.
 pub fn families(header: &Table) -> Result<Vec<Family>, String> {
     let Some(value) = header.get("peer").and_then(|peer| peer.get("family")) else {
         return Ok(Family::ALL.to_vec());
     };
     let family = value.as_str().and_then(Family::from_name);
-    Ok(vec![family.ok_or_else(|| format!("peer.family is \"ipv4\" or \"ipv6\", not {value}"))?])
+    Ok(vec![
+        family
+            .ok_or_else(|| format!("invalid peer.family {value}: expected \"ipv4\" or \"ipv6\""))?,
+    ])
 }
 
 impl Setup {
-    /// Reads a header: `[peer]` is for the runner, `[service]` the service under test, and
-    /// everything else the engine's own configuration.
+    /// Builds the setup from a script header. `[peer]` configures the runner, `[service]` configures the service under
+    /// test, and all other keys override the engine's configuration.
     pub fn new(header: &Table, family: Family) -> Result<Setup, String> {
-        // A script for both has segments of one size, though the headers are not.
+        // A script that runs with both IP versions needs the same segment size despite the different header sizes.
         let needs_extra_mtu = families(header)?.len() > 1 && family == Family::V6;
         let extra_mtu =
             if needs_extra_mtu { Family::V6.header_len() - Family::V4.header_len() } else { 0 }
@@ -64,7 +67,7 @@ impl Setup {
             None => PEER_ISN,
             Some(value) => {
                 let isn = value.as_integer().and_then(|isn| u32::try_from(isn).ok());
-                isn.ok_or("peer.isn is a number of 32 bits")?
+                isn.ok_or("invalid peer.isn: expected an unsigned 32-bit integer")?
             }
         };
         let [local, remote] = match family {
@@ -82,14 +85,14 @@ impl Setup {
         })
     }
 
-    /// Both ends of flow number `index`, ours first.
+    /// Returns the endpoints of flow `index`, with the shard's first.
     pub fn endpoints(&self, index: u16) -> (Endpoint, Endpoint) {
         let endpoint = |address: IpAddr, port| Endpoint::new(Addr::from(address), port);
         (endpoint(self.local, SERVICE_PORT), endpoint(self.remote, PEER_PORT + index))
     }
 }
 
-/// The engine's defaults, with less memory.
+/// Returns the engine's default configuration, with smaller memory limits.
 fn base() -> Config {
     Config {
         max_connections: 16,
@@ -116,7 +119,7 @@ fn service(mut changes: Table) -> Result<ServiceConfig, String> {
     Ok(service)
 }
 
-/// `base` with some of its fields changed.
+/// Returns a copy of `base` with the fields in `changes` overridden.
 fn overlay<T>(base: &T, changes: Table) -> Result<T, String>
 where
     T: serde::Serialize + serde::de::DeserializeOwned,

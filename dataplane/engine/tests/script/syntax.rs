@@ -1,68 +1,68 @@
-//! A script as it was written.
+//! The syntax tree of a packet script.
 
 use std::net::IpAddr;
 
 use super::icmp::Kind;
 
-/// A file.
+/// A parsed script file.
 pub struct Script {
-    /// Its path below the folder of scripts.
+    /// The path relative to the scripts directory.
     pub path: String,
-    /// What stands above the line of dashes.
+    /// The TOML header above the `---` line.
     pub header: toml::Table,
     pub lines: Vec<Line>,
 }
 
-/// One line that does or asks something.
+/// A script line that contains a command.
 pub struct Line {
     pub number: usize,
     pub text: String,
-    /// Time since the line before, at least and at most.
+    /// The minimum and maximum delay since the previous line, in microseconds.
     pub wait_us: (u64, u64),
-    /// Which connection.
+    /// The name of the connection that the line applies to.
     pub flow: String,
     pub command: Command,
 }
 
 pub enum Command {
-    /// The peer sends; `together`: within the step of the line before.
+    /// The peer sends a packet. If `together` is set, it arrives in the same step as the previous line's packet.
     Send {
         packet: Inbound,
         together: bool,
     },
-    /// The shard must send.
+    /// The shard must send this segment.
     Expect(Segment),
-    /// The shard must have sent nothing.
+    /// The shard must not have sent anything.
     Nothing,
-    /// What the shard has sent does not matter.
+    /// Discards the packets that the shard has sent, without checking them.
     Drain,
-    /// The peer opens a connection, with this SYN.
+    /// The peer opens a connection with this SYN.
     Handshake(Segment),
-    /// The shard opens a connection, and the peer answers with this SYN-ACK.
+    /// The shard opens a connection, and the peer replies with this SYN-ACK.
     Connected(Segment),
     /// The shard opens a connection.
     Connect(Connect),
-    /// The peer sends segments of `each` bytes in order, and takes what comes.
+    /// The peer sends in-order segments of `each` bytes and ignores the replies.
     Feed {
         from: i64,
         to: i64,
         each: usize,
     },
-    /// The peer's next numbers count from here.
+    /// Sets the peer's ISN, which its later sequence numbers are relative to.
     PeerIsn(Number),
     Service(Service),
     Assert(Assertion),
 }
 
-/// An active open.
+/// The parameters of an active open.
 pub struct Connect {
-    /// Instead of the flow's peer.
+    /// The address to connect to instead of the flow's peer.
     pub to: Option<IpAddr>,
-    /// Name of the error that must come.
+    /// The name of the expected error, if the open must fail.
     pub fails: Option<String>,
 }
 
-/// What the service under the connection does.
+/// An action that the connection's service performs.
 pub enum Service {
     Write { content: Content, takes: Option<usize> },
     Read(Content),
@@ -70,19 +70,19 @@ pub enum Service {
     Abort,
 }
 
-/// Bytes of a stream.
+/// The data to write or to expect from a read.
 pub enum Content {
-    /// So many bytes of the pattern that belongs to their place.
+    /// This many bytes of the default pattern, starting at the current stream offset.
     Len(usize),
     Bytes(Vec<u8>),
-    /// Whatever there is.
+    /// All readable bytes.
     All,
 }
 
 pub enum Assertion {
-    /// Name of a state; `none` for no connection.
+    /// The name of the expected TCP state, or `none` if the connection must not exist.
     State(String),
-    /// Names of what the service was told since it was last asked.
+    /// The names of the events delivered to the service since the last such assertion.
     Events(Vec<String>),
     Readable(usize),
     Urgent(usize),
@@ -92,13 +92,13 @@ pub enum Assertion {
     Memory(String, Comparison),
 }
 
-/// A comparison with a number.
+/// A comparison against a constant.
 pub struct Comparison {
     pub relation: String,
     pub value: u64,
 }
 
-/// What the peer sends.
+/// A packet that the peer sends.
 pub enum Inbound {
     Segment(Segment),
     Icmp(Icmp),
@@ -108,29 +108,29 @@ pub enum Inbound {
 /// An ICMP error.
 pub struct Icmp {
     pub kind: Kind,
-    /// Next-hop MTU (RFC 1191 4, RFC 4443 3.2).
+    /// The next-hop MTU (RFC 1191 4, RFC 4443 3.2).
     pub mtu: u32,
-    /// The segment that it quotes.
+    /// The segment that the error quotes.
     pub quote: Segment,
-    /// Bytes of that segment's TCP header and payload in the quote.
+    /// The number of bytes of the segment's TCP header and payload to quote.
     pub quoted: usize,
-    /// Its checksum is wrong.
+    /// Whether to corrupt the ICMP checksum.
     pub badsum: bool,
 }
 
 /// A sequence number or a timestamp.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Number {
-    /// Counted from the initial one.
+    /// An offset from the initial value.
     Relative(i64),
-    /// As it stands in the packet.
+    /// The literal value on the wire.
     Raw(u32),
-    /// The newest that came from the other side.
+    /// The latest value received from the other side.
     Last,
     Any,
 }
 
-/// A segment, to be sent or to be expected. What is absent has its default, or is not looked at.
+/// A segment to send or expect. Omitted fields get their default when sending, and are not checked otherwise.
 #[derive(Default)]
 pub struct Segment {
     pub flags: u8,
@@ -157,11 +157,11 @@ pub enum Opt {
     Sack(Vec<(Number, Number)>),
     Nop,
     End,
-    /// Bytes as they are.
+    /// Literal option bytes.
     Raw(Vec<u8>),
 }
 
-/// What the IP header says.
+/// The IP header fields that a script specifies.
 #[derive(Default)]
 pub struct Ip {
     pub ecn: Option<u8>,
@@ -171,25 +171,25 @@ pub struct Ip {
     pub destination: Option<IpAddr>,
     /// IPv4 options.
     pub options: Vec<u8>,
-    /// Flags and offset of a fragment as they stand in the header, of IPv4.
+    /// The IPv4 fragment flags and offset, in wire format.
     pub fragment: Option<u16>,
-    /// Of IPv6.
+    /// The IPv6 flow label.
     pub flow_label: Option<u32>,
-    /// Types of extension headers, with what follows their first byte.
+    /// The IPv6 extension headers, each as its type and the bytes after its next header field.
     pub extensions: Vec<(u8, Vec<u8>)>,
 }
 
-/// What is wrong with a packet on purpose.
+/// Deliberate corruption to apply to a packet.
 #[derive(Default)]
 pub struct Corruption {
     pub tcp_checksum: bool,
     pub ip_checksum: bool,
-    /// Bytes behind the packet, as Ethernet adds them.
+    /// The number of bytes to append after the packet, like Ethernet padding.
     pub padding: usize,
-    /// Length of the TCP header in words, whatever it is.
+    /// Overrides the TCP data offset, in 32-bit words. The value need not be valid.
     pub data_offset: Option<u8>,
     /// The reserved bits of the TCP header.
     pub reserved: u8,
-    /// Bytes cut off at the end, the IP header's length left as it was.
+    /// The number of bytes to remove from the end, without updating the length in the IP header.
     pub truncate: usize,
 }

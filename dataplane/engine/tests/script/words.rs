@@ -1,16 +1,16 @@
-//! A line taken apart into words.
+//! The tokenizer for script lines.
 
-/// A word of a line.
+/// A token in a script line.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Word {
     Bare(String),
-    /// What stands between `<` and `>`.
+    /// The text between `<` and `>`.
     Options(String),
-    /// What stands between quotes, as often as `*N` says.
+    /// A quoted string, repeated N times if it is followed by `*N`.
     Text(Vec<u8>),
 }
 
-/// The words of a line, without its comment.
+/// Splits a line into tokens, ignoring any comment.
 pub fn split(line: &str) -> Result<Vec<Word>, String> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
@@ -18,9 +18,10 @@ pub fn split(line: &str) -> Result<Vec<Word>, String> {
         let (word, tail) = match first {
             '#' => break,
             '"' => text(&rest[1..])?,
-            // The signs of direction stand alone at the start of a command.
+            // At the start of a command, `<` and `<+` are direction markers and are followed by a space.
             '<' if !rest.starts_with("< ") && !rest.starts_with("<+ ") => {
-                let (inner, tail) = rest[1..].split_once('>').ok_or("\"<\" without \">\"")?;
+                let (inner, tail) =
+                    rest[1..].split_once('>').ok_or("missing \">\" after the option list")?;
                 (Word::Options(inner.to_owned()), tail)
             }
             _ => {
@@ -34,9 +35,9 @@ pub fn split(line: &str) -> Result<Vec<Word>, String> {
     Ok(words)
 }
 
-/// A text, its opening quote left out, and what follows it.
+/// Parses a quoted string, starting after its opening quote. Returns the token and the rest of the line.
 fn text(rest: &str) -> Result<(Word, &str), String> {
-    let (inner, mut tail) = rest.split_once('"').ok_or("a quote without its end")?;
+    let (inner, mut tail) = rest.split_once('"').ok_or("unterminated string")?;
     let mut bytes = unescape(inner)?;
     if let Some(count) = tail.strip_prefix('*') {
         let end = count.find(|c: char| !c.is_ascii_digit()).unwrap_or(count.len());
@@ -58,8 +59,13 @@ fn unescape(text: &str) -> Result<Vec<u8>, String> {
         let (byte, len) = match rest.as_bytes().get(1) {
             Some(b'n') => (b'\n', 2),
             Some(b'r') => (b'\r', 2),
-            Some(b'x') => (hex(rest.get(2..4).ok_or("two digits follow \\x")?)?[0], 4),
-            _ => return Err("after a backslash: n, r or xHH".to_owned()),
+            Some(b'x') => (
+                hex(rest
+                    .get(2..4)
+                    .ok_or("invalid escape sequence: expected two hex digits after \\x")?)?[0],
+                4,
+            ),
+            _ => return Err("invalid escape sequence: expected \\n, \\r or \\xHH".to_owned()),
         };
         bytes.push(byte);
         rest = &rest[len..];
@@ -67,28 +73,28 @@ fn unescape(text: &str) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// Bytes in hex, blanks between them or not.
+/// Parses hex bytes, ignoring whitespace.
 pub fn hex(text: &str) -> Result<Vec<u8>, String> {
     let digits: String = text.chars().filter(|c| !c.is_whitespace()).collect();
     let pair = |at: usize| {
         let pair = digits.get(at..at + 2);
         let byte = pair.and_then(|pair| u8::from_str_radix(pair, 16).ok());
-        byte.ok_or_else(|| format!("\"{text}\" is no run of bytes in hex"))
+        byte.ok_or_else(|| format!("invalid hex bytes \"{text}\""))
     };
     (0..digits.len()).step_by(2).map(pair).collect()
 }
 
-/// A number, decimal or after `0x` in hex.
+/// Parses a decimal number, or a hexadecimal number with a `0x` prefix.
 pub fn number<T: TryFrom<i128>>(text: &str) -> Result<T, String> {
     let parsed = match text.strip_prefix("0x") {
         Some(digits) => i128::from_str_radix(digits, 16),
         None => text.replace('_', "").parse(),
     };
     let value = parsed.ok().and_then(|value| T::try_from(value).ok());
-    value.ok_or_else(|| format!("\"{text}\" is no number that fits here"))
+    value.ok_or_else(|| format!("invalid or out-of-range number \"{text}\""))
 }
 
-/// Words one after the other.
+/// A cursor over the tokens of a line.
 pub struct Reader {
     words: std::vec::IntoIter<Word>,
 }
@@ -106,7 +112,7 @@ impl Reader {
         self.words.as_slice().first()
     }
 
-    /// The next word, which must be a plain one.
+    /// Consumes the next token, which must be a bare word. `what` describes the expected token in the error.
     pub fn word(&mut self, what: &str) -> Result<String, String> {
         match self.next() {
             Some(Word::Bare(word)) => Ok(word),
@@ -118,7 +124,7 @@ impl Reader {
         number(&self.word(what)?)
     }
 
-    /// Takes the next word if it is this one.
+    /// Consumes the next token if it equals `word`, and returns whether it did.
     pub fn accept(&mut self, word: &str) -> bool {
         let matched = matches!(self.peek(), Some(Word::Bare(next)) if next == word);
         if matched {
@@ -127,7 +133,7 @@ impl Reader {
         matched
     }
 
-    /// All plain words that are left.
+    /// Consumes all remaining tokens, which must be bare words.
     pub fn rest(&mut self) -> Result<Vec<String>, String> {
         let mut rest = Vec::new();
         while self.peek().is_some() {
@@ -139,7 +145,7 @@ impl Reader {
     pub fn end(&mut self) -> Result<(), String> {
         match self.next() {
             None => Ok(()),
-            Some(word) => Err(format!("does not belong here: {word:?}")),
+            Some(word) => Err(format!("unexpected trailing token {word:?}")),
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Acknowledging: when, how many, with which blocks.
+//! ACK generation: timing, frequency and SACK blocks.
 
 use engine::wire::tcp::Options;
 
 use crate::support::peer::{ACK, Peer, basic_options, sack_options};
 use crate::support::{DISCARD, config};
 
-/// A connection past its quick ACKs.
+/// Returns a connection that has used up its quick ACKs, and the peer's next sequence number.
 fn past_quick_acks(options: &Options) -> (Peer, i64) {
     let mut peer = Peer::new(config(), DISCARD);
     peer.handshake(options);
@@ -75,7 +75,7 @@ fn out_of_order_data_is_sacked_latest_block_first() {
     let replies = peer.send(ACK, seq + 3000, 1, &[0; 1000]);
     let expected = vec![(seq + 3000, seq + 4000), (seq + 1000, seq + 2000)];
     assert_eq!(replies[0].sack(peer.isn), expected);
-    // The first gap is filled: acknowledged at once (RFC 5681 4.2).
+    // Filling the first gap triggers an immediate ACK (RFC 5681 4.2).
     let replies = peer.send(ACK, seq, 1, &[0; 1000]);
     assert_eq!((replies[0].ack, replies[0].sack(peer.isn).len()), (seq + 2000, 1));
     let replies = peer.send(ACK, seq + 2000, 1, &[0; 1000]);
@@ -93,7 +93,7 @@ fn non_sack_peer_gets_dup_ack_per_out_of_order_segment() {
     assert!(replies.iter().all(|reply| reply.options.sack.is_empty()));
 }
 
-/// RFC 2883: the first block tells what came twice.
+/// RFC 2883: the first SACK block reports the duplicate range.
 #[test]
 fn duplicate_data_is_reported_with_dsack() {
     let (mut peer, seq) = past_quick_acks(&sack_options());
@@ -118,7 +118,10 @@ fn ack_is_piggybacked_on_data() {
     let mut peer = Peer::established(config(), crate::support::ECHO);
     let replies = peer.send(ACK, 1, 1, b"ping");
     assert_eq!((replies.len(), replies[0].ack, replies[0].len()), (1, 5, 4));
-    assert!(peer.wait(100_000).iter().all(|reply| !reply.payload.is_empty()), "no bare ACK");
+    assert!(
+        peer.wait(100_000).iter().all(|reply| !reply.payload.is_empty()),
+        "no pure ACK should be sent"
+    );
 }
 
 #[test]

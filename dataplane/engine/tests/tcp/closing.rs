@@ -1,4 +1,4 @@
-//! Closing: in either order, at once, half; TIME-WAIT; aborts.
+//! Connection teardown: active, passive, simultaneous and half close, TIME-WAIT, and aborts.
 
 use engine::config::Config;
 use engine::tcp::State;
@@ -15,7 +15,7 @@ fn state(peer: &Peer) -> Option<State> {
 fn peer_closes_first() {
     let mut peer = Peer::established(config(), ECHO);
     let replies = peer.send(FIN_ACK, 1, 1, &[]);
-    assert_eq!(replies.len(), 1, "the ACK rides on our FIN: {replies:?}");
+    assert_eq!(replies.len(), 1, "the ACK should be piggybacked on our FIN: {replies:?}");
     assert_eq!((replies[0].flags.fin(), replies[0].ack), (true, 2));
     assert_eq!(state(&peer), Some(State::LastAck));
     assert!(peer.send(ACK, 2, 2, &[]).is_empty());
@@ -34,9 +34,9 @@ fn active_close_passes_through_time_wait() {
     let replies = peer.send(FIN_ACK, 4, 12, &[]);
     assert_eq!((replies.len(), replies[0].ack), (1, 5));
     assert_eq!(state(&peer), Some(State::TimeWait));
-    // The last ACK was lost: the FIN comes again.
+    // The peer retransmits its FIN, as if the last ACK had been lost.
     assert_eq!(peer.send(FIN_ACK, 4, 12, &[]).len(), 1);
-    // 2 MSL of a second each, from the last FIN on.
+    // TIME-WAIT lasts 2 MSL from the last FIN, and the MSL is one second here.
     peer.wait(1_990_000);
     assert_eq!(state(&peer), Some(State::TimeWait));
     peer.wait(20_000);
@@ -47,7 +47,7 @@ fn active_close_passes_through_time_wait() {
 fn simultaneous_close() {
     let mut peer = Peer::established(config(), STREAM_N);
     peer.send(ACK, 1, 1, b"10\n");
-    // Their FIN crosses ours.
+    // The peer's FIN crosses ours.
     peer.send(FIN_ACK, 4, 11, &[]);
     assert_eq!(state(&peer), Some(State::Closing));
     peer.send(ACK, 5, 12, &[]);
@@ -62,7 +62,7 @@ fn fin_that_acks_our_fin_enters_time_wait_directly() {
     assert_eq!(state(&peer), Some(State::TimeWait));
 }
 
-/// The peer has closed its direction and still gets all that it asked for.
+/// A peer that has half-closed the connection still receives all the data it requested.
 #[test]
 fn data_is_sent_after_peer_half_close() {
     let mut peer = Peer::established(config(), STREAM_N);
@@ -80,7 +80,7 @@ fn data_is_sent_after_peer_half_close() {
     assert_eq!(state(&peer), Some(State::LastAck));
 }
 
-/// We have closed our direction, and the peer goes on sending.
+/// The peer keeps sending after we have half-closed the connection.
 #[test]
 fn data_is_accepted_after_our_fin() {
     let mut peer = Peer::established(config(), STREAM_N);
@@ -136,12 +136,15 @@ fn newer_syn_reuses_a_flow_in_time_wait() {
     peer.send(FIN_ACK, 4, 12, &[]);
     assert_eq!(state(&peer), Some(State::TimeWait));
     let last = peer.their_isn + 12;
-    // An old SYN is answered with an ACK and opens nothing.
+    // An old SYN gets an ACK and does not open a connection.
     let replies = peer.send_with(SYN, 0, 0, &[], sack_options());
     assert_eq!((replies[0].flags, state(&peer)), (ACK, Some(State::TimeWait)));
     let replies = peer.send_with(SYN, 1000, 0, &[], sack_options());
     assert_eq!((replies.len(), replies[0].flags), (1, SYN_ACK));
-    assert!(peer.their_isn.gt(last), "numbers go on from where the old connection ended");
+    assert!(
+        peer.their_isn.gt(last),
+        "the new ISN should be above the old connection's last sequence number"
+    );
     assert_eq!(state(&peer), Some(State::SynReceived));
     assert_eq!(peer.shard.memory().connections, 1);
 }
@@ -193,7 +196,7 @@ fn active_opener_closes_after_peer_fin() {
     assert_eq!(state(&peer), None);
 }
 
-/// Each answer is a head in a block and a byte of a file: more pieces than a packet is made of.
+/// Each response is a header in a buffer block plus one byte of a file, so the total exceeds the parts per packet.
 #[test]
 fn fin_follows_all_data_of_a_fragmented_queue() {
     let mut peer = Peer::new(Config { mtu: 9000, ..config() }, HTTP);
@@ -203,8 +206,8 @@ fn fin_follows_all_data_of_a_fragmented_queue() {
     let replies = peer.send(ACK, 1, 1, requests.concat().as_bytes());
     let bytes: Vec<u8> = replies.iter().flat_map(|reply| reply.payload.clone()).collect();
     assert_eq!(String::from_utf8_lossy(&bytes).matches("HTTP/1.1 206 ").count(), 8);
-    assert!(bytes.len() < 8000, "room for all of it in one packet");
-    let (last, others) = replies.split_last().expect("answers");
+    assert!(bytes.len() < 8000, "all responses should be small enough for one packet");
+    let (last, others) = replies.split_last().expect("at least one reply was sent");
     assert!(last.flags.fin() && last.seq + last.len() as i64 == 1 + bytes.len() as i64);
     assert!(others.iter().all(|reply| !reply.flags.fin()), "{replies:?}");
 }

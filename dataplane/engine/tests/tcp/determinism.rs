@@ -1,5 +1,5 @@
-//! The same log gives the same states in another process, with other addresses, another hash seed
-//! and another environment.
+//! Checks that the same log produces the same states in another process, which has different memory addresses, a
+//! different hash seed and a different environment.
 
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};
@@ -13,7 +13,7 @@ use crate::support::link::Quality;
 use crate::support::pair::Pair;
 use crate::support::{DISCARD, DISCARD_INDEX, ECHO, STREAM, STREAM_N, config, parse, shard};
 
-/// Set for the second process.
+/// The environment variable that marks the child process.
 const ROLE: &str = "ENGINE_DETERMINISM_REPLICA";
 const TEST: &str = "determinism::equal_log_gives_equal_states_in_another_process";
 
@@ -23,13 +23,14 @@ fn put_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 fn take_prefixed<'a>(input: &mut &'a [u8]) -> &'a [u8] {
-    let (len, rest) = input.split_first_chunk::<4>().expect("a length");
+    let (len, rest) =
+        input.split_first_chunk::<4>().expect("the input starts with a length prefix");
     let (bytes, rest) = rest.split_at(u32::from_le_bytes(*len) as usize);
     *input = rest;
     bytes
 }
 
-/// Random traffic of all services over a bad link, with everything that can go wrong.
+/// Generates random traffic for all services over a link that drops, reorders and duplicates packets.
 fn traffic(seed: u64, us: u64) -> Pair {
     let quality = Quality {
         delay_us: 1_500,
@@ -49,21 +50,23 @@ fn traffic(seed: u64, us: u64) -> Pair {
     pair
 }
 
-/// Runs the log that comes on standard input and prints the full digest after each step.
+/// Applies the log read from standard input, and prints the digests after each step.
 fn apply_log() {
-    // Proves that this process has a hash seed of its own.
+    // Show that this process has its own hash seed.
     let seed = RandomState::new().build_hasher().finish();
     eprintln!("hash seed {seed:x}");
     let mut bytes = Vec::new();
-    std::io::stdin().read_to_end(&mut bytes).expect("the log");
-    // Other addresses than in the first process.
+    std::io::stdin().read_to_end(&mut bytes).expect("the log is readable from stdin");
+    // Shift the heap, so that addresses differ from those in the parent process.
     let _displaced = vec![0_u8; 12_345];
     let mut replica = shard(config());
     let mut egress = CountingEgress::default();
     let mut input = bytes.as_slice();
     let mut digests = String::new();
     while !input.is_empty() {
-        let now = u64::from_le_bytes(take_prefixed(&mut input).try_into().expect("8 bytes"));
+        let now = u64::from_le_bytes(
+            take_prefixed(&mut input).try_into().expect("the timestamp has 8 bytes"),
+        );
         let mut body = take_prefixed(&mut input);
         let mut packets = Vec::new();
         while !body.is_empty() {
@@ -97,18 +100,24 @@ fn equal_log_gives_equal_states_in_another_process() {
         expected.push(format!("digest {full:016x} {running:016x}"));
     }
     assert!(expected.len() > 500, "{} steps", expected.len());
-    let mut child = Command::new(std::env::current_exe().expect("this test"))
-        .args(["--exact", TEST, "--nocapture", "--test-threads=1"])
-        .env_clear()
-        .env(ROLE, "1")
-        .env("SOMETHING_ELSE", "x".repeat(4000))
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("a second process");
-    child.stdin.take().expect("its input").write_all(&log).expect("the log is read");
-    let output = child.wait_with_output().expect("its output");
+    let mut child =
+        Command::new(std::env::current_exe().expect("the test executable's path is known"))
+            .args(["--exact", TEST, "--nocapture", "--test-threads=1"])
+            .env_clear()
+            .env(ROLE, "1")
+            .env("SOMETHING_ELSE", "x".repeat(4000))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
+            .expect("the child process starts");
+    child
+        .stdin
+        .take()
+        .expect("the child's stdin is piped")
+        .write_all(&log)
+        .expect("the child reads the whole log");
+    let output = child.wait_with_output().expect("the child's output is readable");
     let text = String::from_utf8_lossy(&output.stdout);
     let digests: Vec<&str> = text.lines().filter(|line| line.starts_with("digest ")).collect();
     assert_eq!(digests.len(), expected.len(), "{text}");

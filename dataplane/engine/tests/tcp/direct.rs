@@ -1,4 +1,4 @@
-//! Forwarded connections whose servers answer clients themselves: they have the service's address, too.
+//! Direct server return: forwarded connections whose backends also hold the VIP and reply directly to clients.
 
 use std::net::Ipv6Addr;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ fn v6(last: u16) -> Addr {
     Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, last).into()
 }
 
-/// A service at .100, of which the servers .1 and .2 know; .101 is ours alone.
+/// Returns a configuration with a service on .100, which backends .1 and .2 also hold. Only the appliance has .101.
 fn config(addr: impl Fn(u8) -> Addr) -> Config {
     let backends = [1, 2].map(|last| Endpoint::new(addr(last), 80));
     let pool = PoolConfig { forward: true, direct: true, ..PoolConfig::new("web", &backends) };
@@ -37,7 +37,7 @@ fn config(addr: impl Fn(u8) -> Addr) -> Config {
     }
 }
 
-/// Keeps what is sent and to whom, with checksums.
+/// Records each sent packet, with its checksum filled in, and its next hop.
 #[derive(Default)]
 struct Sent(Vec<(Addr, Vec<u8>)>);
 
@@ -69,20 +69,20 @@ impl Harness {
         let mut sent = Sent::default();
         let arrival = [Arrival { packet, slot: NO_SLOT }].into_iter();
         let now = Instant::from_micros(self.now_us);
-        self.shard.step_packets(now, arrival, &mut sent).expect("a sound packet");
-        self.shard.check().expect("a sound shard");
+        self.shard.step_packets(now, arrival, &mut sent).expect("the packet is valid");
+        self.shard.check().expect("the shard's invariants hold");
         sent.0
     }
 
     fn id(&self, packet: &[u8]) -> Option<u32> {
-        let segment = Segment::parse(packet, Checksums::Verify).expect("a SYN");
+        let segment = Segment::parse(packet, Checksums::Verify).expect("the packet is a valid SYN");
         self.shard.forwarded_of(&segment).map(|origin| origin.id)
     }
 
     fn apply_change(&mut self, id: u32, change: ForwardChange) {
         let now = Instant::from_micros(self.now_us);
         self.shard.take_forward_changes(now, [(id, change)].into_iter());
-        self.shard.check().expect("a sound shard");
+        self.shard.check().expect("the shard's invariants hold");
     }
 }
 
@@ -104,7 +104,7 @@ fn syn(addr: impl Fn(u8) -> Addr, port: u16) -> Vec<u8> {
     packet(flow, 7, SeqNumber(0), Flags::SYN)
 }
 
-/// The server has to find on it what the client has put there: it answers to that.
+/// The backend replies directly to the client, so it must see the SYN exactly as the client sent it.
 #[test]
 fn syn_is_forwarded_to_a_backend_unmodified() {
     fn check_forwarding(addr: impl Fn(u8) -> Addr + Copy) {
@@ -115,7 +115,11 @@ fn syn_is_forwarded_to_a_backend_unmodified() {
             let sent = harness.step(&packet);
             let [(backend, syn)] = &sent[..] else { panic!("{sent:?}") };
             assert_eq!(*syn, packet);
-            assert_eq!(harness.step(&packet), sent, "the same once more");
+            assert_eq!(
+                harness.step(&packet),
+                sent,
+                "a retransmitted SYN should be forwarded identically"
+            );
             backends.push(*backend);
         }
         backends.sort_unstable();
@@ -131,7 +135,7 @@ fn refused_client_gets_another_backend_then_is_removed() {
     let mut harness = Harness::new(config(v4));
     let packet = syn(v4, 4000);
     let first = harness.step(&packet)[0].0;
-    let id = harness.id(&packet).expect("a forwarded one");
+    let id = harness.id(&packet).expect("the connection is forwarded");
     harness.apply_change(id, ForwardChange::Refused);
     let second = harness.step(&packet)[0].0;
     assert_ne!(first, second);
@@ -148,14 +152,14 @@ fn snapshot_preserves_direct_return_connections() {
     harness.shard.save(&mut bytes);
     let restored = Shard::restore(Arc::clone(&harness.config), Arc::default(), &bytes);
     let (config, now_us) = (Arc::clone(&harness.config), harness.now_us);
-    let mut other = Harness { shard: restored.expect("a snapshot"), config, now_us };
+    let mut other = Harness { shard: restored.expect("the snapshot is valid"), config, now_us };
     for port in 4000..4030 {
         assert_eq!(harness.step(&syn(v4, port)), other.step(&syn(v4, port)));
         assert_eq!(harness.shard.digest(), other.shard.digest());
     }
 }
 
-/// Servers take nothing from an address that is their own.
+/// A backend drops packets whose source is one of its own addresses.
 #[test]
 fn valid_cookie_in_flood_is_relayed_from_another_source() {
     let mut config = config(v4);
@@ -168,11 +172,16 @@ fn valid_cookie_in_flood_is_relayed_from_another_source() {
     let segment = Segment::parse(&first, Checksums::Verify).unwrap();
     let verdict = guard.screen(&harness.shard, now, &segment, &mut response);
     let Verdict::Answer(len) = verdict else { panic!("{verdict:?}") };
-    let cookie = Segment::parse(&response[..len], Checksums::Verify).expect("a sound SYN-ACK");
+    let cookie =
+        Segment::parse(&response[..len], Checksums::Verify).expect("the cookie is a valid SYN-ACK");
     let cookie_ack = packet(cookie.flow, cookie.ack.0, cookie.seq + 1, Flags::ACK);
     let sent = harness.step(&cookie_ack);
-    let to_backend = sent.iter().find(|(to, _)| [v4(1), v4(2)].contains(to)).expect("a SYN");
-    let parsed = Segment::parse(&to_backend.1, Checksums::Verify).expect("a sound SYN");
+    let to_backend = sent
+        .iter()
+        .find(|(to, _)| [v4(1), v4(2)].contains(to))
+        .expect("a SYN was sent to a backend");
+    let parsed =
+        Segment::parse(&to_backend.1, Checksums::Verify).expect("the packet is a valid SYN");
     assert_eq!(
         (parsed.flow.remote.addr, parsed.flow.local),
         (v4(101), Endpoint::new(to_backend.0, 80))
@@ -180,7 +189,7 @@ fn valid_cookie_in_flood_is_relayed_from_another_source() {
     assert_eq!(harness.shard.forwarded_count(), 0);
 }
 
-/// It cannot wait here.
+/// A forwarded connection cannot be queued, so the client has to retransmit its SYN.
 #[test]
 fn syn_is_dropped_while_all_backends_are_full() {
     let mut config = config(v4);
@@ -190,12 +199,16 @@ fn syn_is_dropped_while_all_backends_are_full() {
     assert_eq!(harness.step(&syn(v4, 4002)), []);
     let refusals =
         harness.shard.pools().next().map(|counts| (counts.queue_timeouts, counts.no_backend));
-    assert_eq!(refusals, Some((1, 0)), "the counter names the limit");
+    assert_eq!(
+        refusals,
+        Some((1, 0)),
+        "the refusal should count as a queue timeout, not as a missing backend"
+    );
     harness.apply_change(0, ForwardChange::Ended);
     assert_eq!(harness.step(&syn(v4, 4002)).len(), 1);
 }
 
-/// Else its server would get a SYN from an address of its own.
+/// Relaying from the VIP would send the backend a SYN from its own address.
 #[test]
 fn all_clients_are_forwarded_without_a_source_address() {
     let mut config = config(v4);

@@ -44,17 +44,20 @@ fn ece_reduces_cwnd_once_per_round_trip() {
     peer.send_with(ECN_SYN, 0, 0, &[], sack_options());
     peer.now_us += 20_000;
     let sent = peer.send(ACK, 1, 1, &[]).len() as i64;
-    let before = peer.info().expect("it lives");
+    let before = peer.info().expect("the connection must exist");
     peer.now_us += 20_000;
     let mut flags = Vec::new();
     for segment in 1..=sent {
         let replies = peer.send(ECE, 1, 1 + segment * 1000, &[]);
         flags.extend(replies.iter().map(|reply| reply.flags.contains(Flags::CWR)));
     }
-    let after = peer.info().expect("it lives");
+    let after = peer.info().expect("the connection must exist");
     assert_eq!(peer.shard.counters().ecn_reductions, 1);
     assert!(after.ssthresh < before.cwnd && after.ssthresh >= before.cwnd / 2, "{after:?}");
-    assert!(flags[0] && !flags[1..].contains(&true), "the first new segment says so: {flags:?}");
+    assert!(
+        flags[0] && !flags[1..].contains(&true),
+        "only the first new segment must have CWR set: {flags:?}"
+    );
     assert_eq!(peer.shard.counters().retransmissions, 0);
 }
 

@@ -1,4 +1,4 @@
-//! A program that drives connections itself, with the shard in the client's role.
+//! Tests of the external service API, with an application that uses a shard as a TCP client.
 
 use engine::config::{Config, ServiceConfig, ServiceKind};
 use engine::service::ByteStream;
@@ -9,10 +9,10 @@ use engine::wire::segment::Segment;
 
 use super::support::{DISCARD, ECHO, Recorder, STREAM_N, client, config, parse, server, shard};
 
-/// Far more steps than anything here needs.
+/// An upper bound on the number of steps, well above what any of these tests needs.
 const MAX_STEPS: usize = 10_000;
 
-/// The program: a client shard with one service, a server, and nothing between them.
+/// The test application: a client shard with one service, connected directly to a server shard.
 struct Program {
     now_us: u64,
     client: Shard,
@@ -42,10 +42,12 @@ impl Program {
     }
 
     fn open(&mut self, local: u16, port: u16) -> ConnectionId {
-        self.client.open(self.now(), client(local), server(port), 0).expect("there is room")
+        self.client
+            .open(self.now(), client(local), server(port), 0)
+            .expect("a connection slot must be free")
     }
 
-    /// One poll of the program, `act` for each connection that is ready.
+    /// Runs one iteration of the application's poll loop, calling `act` for each ready connection.
     fn poll(&mut self, act: &mut impl FnMut(&mut Shard, Ready)) {
         self.now_us += 10;
         let mut out = Recorder::default();
@@ -77,22 +79,25 @@ impl Program {
                 self.now_us = deadline;
             }
         }
-        panic!("it never came to that: {:?}", self.report_count);
+        panic!("the condition was never met: {:?}", self.report_count);
     }
 
     /// Runs until a connection has ended.
     fn end(&mut self, act: impl FnMut(&mut Shard, Ready)) -> End {
         self.run(|program| program.report_count.iter().any(|ready| ready.end.is_some()), act);
-        self.report_count.iter().find_map(|ready| ready.end).expect("just seen")
+        self.report_count
+            .iter()
+            .find_map(|ready| ready.end)
+            .expect("the end must have been reported")
     }
 }
 
 fn write(shard: &mut Shard, id: ConnectionId, bytes: &[u8]) -> usize {
-    shard.stream(id).expect("it lives").write(bytes)
+    shard.stream(id).expect("the connection must exist").write(bytes)
 }
 
 fn read(shard: &mut Shard, id: ConnectionId) -> Vec<u8> {
-    let mut stream = shard.stream(id).expect("it lives");
+    let mut stream = shard.stream(id).expect("the connection must exist");
     let mut bytes = vec![0; stream.readable()];
     let len = stream.peek(0, &mut bytes);
     stream.consume(len);
@@ -111,7 +116,7 @@ fn open_data_and_close_are_each_reported_once() {
         }
         if ready.events.has(Events::READABLE) {
             response.extend(read(shard, id));
-            shard.stream(id).expect("it lives").close();
+            shard.stream(id).expect("the connection must exist").close();
         }
     });
     assert_eq!((end, response.as_slice()), (End::Closed, b"hello".as_slice()));
@@ -120,7 +125,7 @@ fn open_data_and_close_are_each_reported_once() {
     assert_eq!((count(Events::OPENED), count(Events::READABLE)), (1, 1));
     assert_eq!(count(Events::PEER_CLOSED), 1);
 
-    // TIME-WAIT and what comes after it are no business of the program's.
+    // TIME-WAIT and the removal of the connection are not reported to the application.
     let report_count = program.report_count.len();
     program.run(|program| program.client.memory().connections == 0, |_, _| {});
     assert_eq!(program.report_count.len(), report_count);
@@ -134,10 +139,14 @@ fn data_received_with_final_fin_is_readable() {
     let end = program.end(|shard, ready| {
         if ready.events.has(Events::OPENED) {
             write(shard, id, b"1000\n");
-            shard.stream(id).expect("it lives").close();
+            shard.stream(id).expect("the connection must exist").close();
         }
         if ready.events.has(Events::READABLE) {
-            assert_eq!(ready.end, Some(End::Closed), "data and FIN come in one burst");
+            assert_eq!(
+                ready.end,
+                Some(End::Closed),
+                "the data and the FIN must arrive in one burst"
+            );
             bytes += read(shard, id).len();
         }
     });
@@ -154,7 +163,7 @@ fn data_is_readable_after_both_sides_close() {
             write(shard, id, b"1000\n");
         }
         if ready.events.has(Events::PEER_CLOSED) && ready.end.is_none() {
-            shard.stream(id).expect("it lives").close();
+            shard.stream(id).expect("the connection must exist").close();
         }
     });
     assert_eq!(end, End::Closed);
@@ -204,7 +213,7 @@ fn abort_resets_the_peer_and_frees_the_flow() {
     let mut program = Program::new();
     let id = program.open(4000, ECHO);
     program.run(|program| !program.report_count.is_empty(), |_, _| {});
-    program.client.stream(id).expect("it lives").abort();
+    program.client.stream(id).expect("the connection must exist").abort();
     assert!(program.client.stream(id).is_none());
     assert_eq!(program.end(|_, _| {}), End::Aborted);
     assert_eq!(program.server.memory().connections, 0);
@@ -217,7 +226,7 @@ fn flow_is_in_use_during_time_wait() {
     let id = program.open(4000, DISCARD);
     let end = program.end(|shard, ready| {
         if ready.events.has(Events::OPENED) {
-            shard.stream(id).expect("it lives").close();
+            shard.stream(id).expect("the connection must exist").close();
         }
     });
     assert_eq!(end, End::Closed);
@@ -235,7 +244,7 @@ fn upload_resumes_when_writable() {
         if ready.end.is_some() || !ready.events.has(Events::OPENED | Events::WRITABLE) {
             return;
         }
-        let mut stream = shard.stream(id).expect("it lives");
+        let mut stream = shard.stream(id).expect("the connection must exist");
         while left > 0 {
             let written = stream.write(&[1; 10_000][..left.min(10_000)]);
             left -= written;
@@ -291,8 +300,9 @@ fn snapshot_preserves_unreported_events() {
     let external = ServiceConfig::new("load", 1, ServiceKind::External);
     let config = Config { services: vec![external], isn_key: [7; 16], ..config() };
     let content = super::support::content();
-    let mut copy = Shard::restore(config.into(), content, &bytes).expect("a snapshot of ours");
-    let ready = copy.next_ready().expect("the opening was not told");
+    let mut copy =
+        Shard::restore(config.into(), content, &bytes).expect("the snapshot must be valid");
+    let ready = copy.next_ready().expect("the open event must still be pending");
     assert_eq!((ready.id, ready.end), (id, None));
     assert!(ready.events.has(Events::OPENED));
 }

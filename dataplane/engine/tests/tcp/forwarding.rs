@@ -1,4 +1,4 @@
-//! Forwarded connections: what a shard makes of their SYNs, and of what is seen of them.
+//! Tests of how a shard handles the SYNs and reported events of forwarded connections.
 
 use std::net::Ipv6Addr;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ fn config(endpoints: u8) -> Config {
     }
 }
 
-/// Keeps what is sent, with checksums.
+/// An egress that records the emitted packets with their checksums filled in.
 #[derive(Default)]
 struct Sent(Vec<Vec<u8>>);
 
@@ -68,46 +68,51 @@ impl Harness {
         Instant::from_micros(self.now_us)
     }
 
-    /// Gives the shard a client's SYN, and reads what it sends.
+    /// Delivers a client's SYN to the shard, and returns the flow, flags and options of the emitted packet, if any.
     fn syn(&mut self, port: u16) -> Option<(Flow, Flags, Options)> {
         let packet = syn(port);
         let (now, mut sent) = (self.now(), Sent::default());
         let arrival = Arrival { packet: &packet, slot: NO_SLOT };
-        self.shard.step_packets(now, [arrival].into_iter(), &mut sent).expect("a sound packet");
-        self.shard.check().expect("a sound shard");
+        self.shard
+            .step_packets(now, [arrival].into_iter(), &mut sent)
+            .expect("the packet must be valid");
+        self.shard.check().expect("the shard invariants must hold");
         let packet = sent.0.pop()?;
         assert!(sent.0.is_empty());
-        let parsed = Segment::parse(&packet, Checksums::Verify).expect("a sound answer");
+        let parsed =
+            Segment::parse(&packet, Checksums::Verify).expect("the emitted packet must be valid");
         Some((parsed.flow, parsed.flags, parsed.options))
     }
 
     fn apply_change(&mut self, id: u32, change: ForwardChange) {
         let now = self.now();
         self.shard.take_forward_changes(now, [(id, change)].into_iter());
-        self.shard.check().expect("a sound shard");
+        self.shard.check().expect("the shard invariants must hold");
     }
 
     fn id(&self, port: u16) -> Option<Origin> {
         let packet = syn(port);
-        self.shard.forwarded_of(&Segment::parse(&packet, Checksums::Verify).expect("a SYN"))
+        self.shard.forwarded_of(
+            &Segment::parse(&packet, Checksums::Verify).expect("the SYN must be valid"),
+        )
     }
 
     fn command(&mut self, backend: u16, change: ServerChange) {
         let now = self.now();
         let command = ServerOrder { pool: 0, server: backend, change, ends: true };
         self.shard.take_order(now, &command, &mut Sent::default());
-        self.shard.check().expect("a sound shard");
+        self.shard.check().expect("the shard invariants must hold");
     }
 
-    /// Connections of the service, and how many of them are half-open.
+    /// Returns the number of connections of the service, and how many of them are half-open.
     fn usage(&self) -> (u32, u32) {
         let service = &self.shard.services()[0];
         (service.connections, service.half_open)
     }
 
-    /// What the guard says of a client's segment, and its answer.
+    /// Returns the guard's verdict on a client segment, and the guard's response, if any.
     fn screen(&mut self, guard: &mut Guard, packet: &[u8]) -> (Verdict, Vec<u8>) {
-        let segment = Segment::parse(packet, Checksums::Verify).expect("a sound segment");
+        let segment = Segment::parse(packet, Checksums::Verify).expect("the segment must be valid");
         let mut response = [0; MAX_ANSWER_LEN];
         let now = self.now();
         let verdict = guard.screen(&self.shard, now, &segment, &mut response);
@@ -121,9 +126,9 @@ impl Harness {
     }
 }
 
-/// The client's answer to a SYN-ACK.
+/// Builds the client's ACK for a SYN-ACK.
 fn ack_for(packet: &[u8]) -> Vec<u8> {
-    let parsed = Segment::parse(packet, Checksums::Verify).expect("a sound SYN-ACK");
+    let parsed = Segment::parse(packet, Checksums::Verify).expect("the SYN-ACK must be valid");
     let Flow { local, remote } = parsed.flow;
     let header = SegmentHeader {
         flow: Flow { local, remote },
@@ -139,13 +144,13 @@ fn ack_for(packet: &[u8]) -> Vec<u8> {
     bytes[..len].to_vec()
 }
 
-/// A client's SYN, whose flow belongs to the shard.
+/// Builds a client SYN whose flow hashes to the shard under test.
 fn syn(number: u16) -> Vec<u8> {
     let flow =
         |port| Flow { local: Endpoint::new(addr(200), port), remote: Endpoint::new(addr(100), 80) };
     let is_ours =
         |port: &u16| Division::default().shard_of(flow_hash(&flow(*port)), SHARDS) == SHARD;
-    let port = (1024..).filter(is_ours).nth(number.into()).expect("a port");
+    let port = (1024..).filter(is_ours).nth(number.into()).expect("a port must hash to the shard");
     let options = Options {
         mss: Some(8960),
         window_scale: Some(9),
@@ -166,13 +171,13 @@ fn syn_is_forwarded_from_port_of_same_shard() {
     let mut harness = Harness::new(config(2));
     let mut ports = Vec::new();
     for number in 0..10 {
-        let (flow, flags, options) = harness.syn(number).expect("a SYN");
+        let (flow, flags, options) = harness.syn(number).expect("the SYN must be forwarded");
         assert_eq!((flags, flow.local.port), (Flags::SYN, 80));
         assert_eq!(flow.remote.addr, addr(100));
         assert_eq!(Division::default().shard_of(flow_hash(&flow), SHARDS), SHARD);
-        // As the client has it, but for what our port cannot carry.
+        // The client's options are preserved, except that the MSS is clamped to our MTU.
         assert_eq!((options.mss, options.window_scale), (Some(1460), Some(9)));
-        assert_eq!(harness.syn(number).expect("the same once more").0, flow);
+        assert_eq!(harness.syn(number).expect("the retransmitted SYN must be forwarded").0, flow);
         ports.push((flow.local, flow.remote));
     }
     ports.sort_unstable();
@@ -186,9 +191,9 @@ fn refused_connection_tries_next_backend() {
     let mut harness = Harness::new(config(3));
     let mut backends = Vec::new();
     for left in (0..3).rev() {
-        backends.push(harness.syn(0).expect("a SYN").0.local.addr);
-        let id = harness.id(0).expect("a forwarded one").id;
-        assert_eq!(harness.shard.prospects(id).expect("it is there").1, left > 0);
+        backends.push(harness.syn(0).expect("the SYN must be forwarded").0.local.addr);
+        let id = harness.id(0).expect("the connection must be forwarded").id;
+        assert_eq!(harness.shard.prospects(id).expect("the connection must exist").1, left > 0);
         harness.apply_change(id, ForwardChange::Refused);
     }
     backends.sort_unstable();
@@ -196,7 +201,7 @@ fn refused_connection_tries_next_backend() {
     assert_eq!((harness.id(0), harness.connections()), (None, vec![0; 3]));
 }
 
-/// The server numbers the header's bytes as if the client had sent them before its own.
+/// The backend sees the PROXY header as client data that precedes the client's first byte.
 #[test]
 fn syn_seq_leaves_space_for_proxy_header() {
     let mut config = config(1);
@@ -205,23 +210,32 @@ fn syn_seq_leaves_space_for_proxy_header() {
     let packet = syn(0);
     let (now, mut sent) = (harness.now(), Sent::default());
     let arrival = Arrival { packet: &packet, slot: NO_SLOT };
-    harness.shard.step_packets(now, [arrival].into_iter(), &mut sent).expect("a sound packet");
-    let parsed = Segment::parse(&sent.0[0], Checksums::Verify).expect("a sound SYN");
-    let id = harness.id(0).expect("a forwarded one").id;
-    let connection = harness.shard.forwarded(id).expect("it is there");
+    harness
+        .shard
+        .step_packets(now, [arrival].into_iter(), &mut sent)
+        .expect("the packet must be valid");
+    let parsed = Segment::parse(&sent.0[0], Checksums::Verify).expect("the SYN must be valid");
+    let id = harness.id(0).expect("the connection must be forwarded").id;
+    let connection = harness.shard.forwarded(id).expect("the connection must exist");
     let (header, first_byte) = (connection.header(), connection.introduced_at());
     assert_eq!((header.len(), first_byte), (28, Some(SeqNumber(8))));
     assert_eq!(parsed.seq + 1 + header.len() as u32, SeqNumber(8));
     harness.apply_change(id, ForwardChange::HeaderTaken);
-    assert_eq!(harness.shard.forwarded(id).expect("it is there").introduced_at(), None);
+    assert_eq!(
+        harness.shard.forwarded(id).expect("the connection must exist").introduced_at(),
+        None
+    );
 }
 
 #[test]
 fn port_in_use_retries_same_backend_from_new_port() {
     let mut harness = Harness::new(config(3));
-    let before = harness.syn(0).expect("a SYN").0;
-    harness.apply_change(harness.id(0).expect("a forwarded one").id, ForwardChange::PortInUse);
-    let after = harness.syn(0).expect("a SYN").0;
+    let before = harness.syn(0).expect("the SYN must be forwarded").0;
+    harness.apply_change(
+        harness.id(0).expect("the connection must be forwarded").id,
+        ForwardChange::PortInUse,
+    );
+    let after = harness.syn(0).expect("the SYN must be forwarded").0;
     assert_eq!(before.local, after.local);
     assert_ne!(before.remote, after.remote);
 }
@@ -231,13 +245,16 @@ fn snapshot_preserves_connections_and_ids() {
     let mut harness = Harness::new(config(2));
     (0..20).for_each(|number| drop(harness.syn(number)));
     for number in [3, 17, 4] {
-        harness.apply_change(harness.id(number).expect("a forwarded one").id, ForwardChange::Ended);
+        harness.apply_change(
+            harness.id(number).expect("the connection must be forwarded").id,
+            ForwardChange::Ended,
+        );
     }
     let mut bytes = Vec::new();
     harness.shard.save(&mut bytes);
     let restored = Shard::restore(Arc::clone(&harness.config), Arc::<Content>::default(), &bytes);
     let mut other = Harness {
-        shard: restored.expect("a snapshot"),
+        shard: restored.expect("the snapshot must be valid"),
         config: Arc::clone(&harness.config),
         ..harness
     };
@@ -245,7 +262,8 @@ fn snapshot_preserves_connections_and_ids() {
     other.shard.save(&mut again);
     assert_eq!(bytes, again);
     let mut first = Harness {
-        shard: Shard::restore(Arc::clone(&other.config), Arc::default(), &bytes).expect("the same"),
+        shard: Shard::restore(Arc::clone(&other.config), Arc::default(), &bytes)
+            .expect("the snapshot must be valid"),
         config: Arc::clone(&other.config),
         now_us: other.now_us,
     };
@@ -262,20 +280,28 @@ fn snapshot_preserves_connections_and_ids() {
 fn reload_remaps_backend_indices() {
     let mut harness = Harness::new(config(3));
     (0..9).for_each(|number| drop(harness.syn(number)));
-    let before: Vec<_> = (0..9).map(|number| harness.syn(number).expect("a SYN").0).collect();
+    let before: Vec<_> =
+        (0..9).map(|number| harness.syn(number).expect("the SYN must be forwarded").0).collect();
     let mut new = config(3);
     new.pools[0].backends.remove(0);
     new.pools[0].backends.reverse();
     new.pools.insert(0, PoolConfig::new("other", &[Endpoint::new(addr(9), 9)]));
     new.services[0].kind = ServiceKind::Relay { pool: 1 };
     let now = harness.now();
-    harness.shard.reload(now, &new, &Arc::default(), &mut Sent::default()).expect("it may follow");
-    harness.shard.check().expect("a sound shard");
+    harness
+        .shard
+        .reload(now, &new, &Arc::default(), &mut Sent::default())
+        .expect("the reload must succeed");
+    harness.shard.check().expect("the shard invariants must hold");
     assert_eq!(harness.connections(), [0, 3, 3]);
-    let after: Vec<_> = (0..9).map(|number| harness.syn(number).expect("a SYN").0).collect();
+    let after: Vec<_> =
+        (0..9).map(|number| harness.syn(number).expect("the SYN must be forwarded").0).collect();
     assert_eq!(before, after);
     (0..9).for_each(|number| {
-        harness.apply_change(harness.id(number).expect("a forwarded one").id, ForwardChange::Ended)
+        harness.apply_change(
+            harness.id(number).expect("the connection must be forwarded").id,
+            ForwardChange::Ended,
+        )
     });
     assert_eq!(harness.connections(), [0, 0, 0]);
 }
@@ -286,13 +312,13 @@ fn full_table_rejects_and_counts_new_connections() {
     config.services[0].limits.at_limit = AtLimit::Reset;
     let mut harness = Harness::new(config);
     for number in 0..64 {
-        assert_eq!(harness.syn(number).expect("a SYN").1, Flags::SYN);
+        assert_eq!(harness.syn(number).expect("the SYN must be forwarded").1, Flags::SYN);
     }
-    assert!(harness.syn(64).expect("a RST").1.rst());
+    assert!(harness.syn(64).expect("the client must get a RST").1.rst());
     let refused = |harness: &Harness| harness.shard.services()[0].refused.iter().last();
     assert_eq!(refused(&harness), Some(("full", 1)));
     harness.apply_change(0, ForwardChange::Ended);
-    assert_eq!(harness.syn(64).expect("a SYN").1, Flags::SYN);
+    assert_eq!(harness.syn(64).expect("the SYN must be forwarded").1, Flags::SYN);
 }
 
 #[test]
@@ -307,39 +333,39 @@ fn service_and_source_connection_limits_are_enforced() {
         let mut harness = Harness::new(config);
         (0..3).for_each(|number| assert!(harness.syn(number).is_some()));
         assert_eq!(harness.syn(3), None);
-        assert!(harness.syn(1).is_some(), "a repeated SYN is no new connection");
+        assert!(harness.syn(1).is_some(), "a retransmitted SYN must not count as a new connection");
         harness.apply_change(1, ForwardChange::Ended);
         assert!(harness.syn(3).is_some());
         assert_eq!(harness.usage(), (3, 3));
     }
 }
 
-/// Where it can wait, which a forwarded connection cannot.
+/// A relayed client can wait in the pool's queue, whereas a forwarded connection cannot.
 #[test]
 fn client_is_relayed_when_all_backends_are_full() {
     let mut config = config(2);
-    // Four shards: one connection for each server here.
+    // The limit is divided among four shards, so this shard gets one connection per backend.
     config.pools[0].backends.iter_mut().for_each(|backend| backend.max_connections = Some(4));
     let mut harness = Harness::new(config);
-    assert_eq!(harness.syn(0).expect("a SYN").1, Flags::SYN);
-    assert_eq!(harness.syn(1).expect("a SYN").1, Flags::SYN);
+    assert_eq!(harness.syn(0).expect("the SYN must be forwarded").1, Flags::SYN);
+    assert_eq!(harness.syn(1).expect("the SYN must be forwarded").1, Flags::SYN);
     let now = harness.now();
     let mut sent = Sent::default();
     let packet = syn(2);
     let arrival = |packet| [Arrival { packet, slot: NO_SLOT }].into_iter();
-    harness.shard.step_packets(now, arrival(&packet), &mut sent).expect("a sound packet");
+    harness.shard.step_packets(now, arrival(&packet), &mut sent).expect("the packet must be valid");
     let packet = ack_for(&sent.0[0]);
     harness
         .shard
         .step_packets(now, arrival(&packet), &mut Sent::default())
-        .expect("a sound packet");
+        .expect("the packet must be valid");
     let queued = |harness: &Harness| harness.shard.pools().next().map(|counts| counts.queued);
     assert_eq!((queued(&harness), harness.connections()), (Some(1), vec![1, 1]));
-    // Nobody goes past it.
+    // The freed capacity goes to the queued client.
     harness.apply_change(0, ForwardChange::Ended);
     let now = harness.now();
     harness.shard.step(now, &[], &mut Sent::default());
-    harness.shard.check().expect("a sound shard");
+    harness.shard.check().expect("the shard invariants must hold");
     assert_eq!(harness.connections(), [1, 1]);
     assert_eq!(harness.shard.forwarded_count(), 1);
 }
@@ -356,7 +382,7 @@ fn connection_is_half_open_until_client_acks() {
     assert_eq!(harness.usage(), (0, 0));
 }
 
-/// So a flood reaches no server, and fills no table.
+/// Relaying these clients keeps a SYN flood from reaching the backends or filling the table.
 #[test]
 fn client_with_valid_cookie_is_relayed_during_flood() {
     let mut config = config(2);
@@ -365,18 +391,18 @@ fn client_with_valid_cookie_is_relayed_during_flood() {
     let mut guard = Guard::new(&harness.config, 64);
     for number in 0..3 {
         assert_eq!(harness.screen(&mut guard, &syn(number)).0, Verdict::Log);
-        assert_eq!(harness.syn(number).expect("a SYN").1, Flags::SYN);
+        assert_eq!(harness.syn(number).expect("the SYN must be forwarded").1, Flags::SYN);
     }
     let (verdict, cookie) = harness.screen(&mut guard, &syn(3));
     assert!(matches!(verdict, Verdict::Answer(_)), "{verdict:?}");
-    // Known clients go on.
+    // Clients that already have an entry are not affected.
     assert_eq!(harness.screen(&mut guard, &syn(1)).0, Verdict::Log);
     let cookie_ack = ack_for(&cookie);
     assert_eq!(harness.screen(&mut guard, &cookie_ack).0, Verdict::Log);
     let (now, mut sent) = (harness.now(), Sent::default());
     let arrival = [Arrival { packet: &cookie_ack, slot: NO_SLOT }].into_iter();
-    harness.shard.step_packets(now, arrival, &mut sent).expect("a sound packet");
-    harness.shard.check().expect("a sound shard");
+    harness.shard.step_packets(now, arrival, &mut sent).expect("the packet must be valid");
+    harness.shard.check().expect("the shard invariants must hold");
     assert_eq!(
         (harness.shard.forwarded_count(), harness.shard.counters().cookies_accepted),
         (3, 1)
@@ -390,7 +416,7 @@ fn client_is_relayed_if_pool_has_other_ip_version() {
     config.pools[0].backends[1].endpoint.addr = "fd00::1".parse::<Ipv6Addr>().unwrap().into();
     config.vips.push("fd00::100".parse::<Ipv6Addr>().unwrap().into());
     let mut harness = Harness::new(config);
-    assert_eq!(harness.syn(0).expect("a SYN-ACK").1, Flags::SYN | Flags::ACK);
+    assert_eq!(harness.syn(0).expect("the client must get a SYN-ACK").1, Flags::SYN | Flags::ACK);
     assert_eq!(harness.shard.forwarded_count(), 0);
 }
 
@@ -406,12 +432,12 @@ fn command_terminates_backend_connections() {
     harness.command(1, ServerChange::Down);
     (0..6).for_each(|number| drop(harness.syn(number)));
     assert_eq!(harness.connections(), [0, 0, 6]);
-    // Backups have stood in for it.
+    // When a regular backend recovers, the connections to the backup backend are terminated.
     harness.command(0, ServerChange::Up);
     assert_eq!(harness.connections(), [0, 0, 0]);
 }
 
-/// Nodes of the last release read it.
+/// Nodes running the previous release must be able to read such a snapshot.
 #[test]
 fn snapshot_without_forwarded_connections_uses_old_format() {
     let snapshot = |harness: &Harness| {
@@ -432,11 +458,11 @@ fn snapshot_without_forwarded_connections_uses_old_format() {
 fn port_search_skips_long_range_of_used_ports() {
     let mut harness = Harness::new(Config { max_connections: 300, ..config(1) });
     for number in 1..=200 {
-        harness.syn(number).expect("a SYN");
+        harness.syn(number).expect("the SYN must be forwarded");
         harness.apply_change(u32::from(number) - 1, ForwardChange::Established);
     }
     for _ in 0..u16::MAX / SHARDS {
-        assert_eq!(harness.syn(0).expect("an answer").1, Flags::SYN);
+        assert_eq!(harness.syn(0).expect("the shard must emit a packet").1, Flags::SYN);
         harness.apply_change(200, ForwardChange::Ended);
     }
 }

@@ -1,7 +1,7 @@
-//! How fast bulk goes over paths that lose: a table over loss and round trip, the same in every
-//! run, so that a change to the congestion control or to the repair of losses can be judged.
+//! Measures bulk goodput over lossy paths for a range of loss rates and round-trip times. The results are
+//! deterministic, so they can be used to evaluate changes to congestion control or loss recovery.
 //!
-//! `cargo test -p engine --test tcp -- --nocapture goodput` prints it.
+//! Run `cargo test -p engine --test tcp -- --nocapture goodput` to print the table.
 
 use engine::config::{Config, CongestionControl};
 
@@ -15,7 +15,7 @@ const RATE_BPS: u64 = 100_000_000;
 const SECONDS: u64 = 12;
 const SEEDS: u64 = 4;
 
-/// Bottlenecks have a queue of one bandwidth-delay product, but of some packets at least.
+/// Returns a bottleneck whose queue holds one bandwidth-delay product, but at least 64 KiB.
 fn shape(rtt_ms: u64) -> Shape {
     let queue_bytes = (RATE_BPS / 8 * rtt_ms / 1000).max(64 * 1024);
     Shape { rate_bps: RATE_BPS, queue_bytes, mark_bytes: None }
@@ -30,7 +30,7 @@ fn large_windows(control: CongestionControl) -> Config {
     config
 }
 
-/// Mbit/s of payload, and what the sender counted.
+/// Runs a download and returns its goodput in Mbit/s.
 fn download(control: CongestionControl, rtt_ms: u64, loss_permille: u64, seed: u64) -> f64 {
     let quality = Quality::lossy(rtt_ms * 500, loss_permille);
     let mut pair = Pair::new(large_windows(control), quality, seed);
@@ -47,7 +47,7 @@ fn mean(control: CongestionControl, rtt_ms: u64, loss_permille: u64) -> f64 {
     sum / seeds as f64
 }
 
-/// Mbit/s that must not be fallen short of, for each loss in each round trip's row.
+/// Returns the minimum acceptable goodput in Mbit/s, with a row per round-trip time and a column per loss rate.
 fn floors(control: CongestionControl) -> [[f64; 4]; 3] {
     match control {
         CongestionControl::Cubic => {
@@ -63,7 +63,7 @@ fn floors(control: CongestionControl) -> [[f64; 4]; 3] {
 fn goodput_does_not_regress() {
     let mut regressions = Vec::new();
     for control in [CongestionControl::Cubic, CongestionControl::NewReno] {
-        println!("{control:?}, Mbit/s of {}:", RATE_BPS / 1_000_000);
+        println!("{control:?}, goodput in Mbit/s over a {} Mbit/s link:", RATE_BPS / 1_000_000);
         println!("| round trip | 0 % | 0.1 % | 1 % | 5 % |\n|---:|---:|---:|---:|---:|");
         for (rtt_ms, floors) in ROUND_TRIPS_MS.into_iter().zip(floors(control)) {
             print!("| {rtt_ms} ms |");

@@ -1,4 +1,4 @@
-//! Long segments, out and in: TCP still counts in those of the wire.
+//! Tests of sending and receiving GSO segments. TCP still does its accounting in wire segments.
 
 use engine::config::Config;
 use engine::egress::{Egress, Outgoing};
@@ -7,7 +7,7 @@ use engine::time::Instant;
 use crate::support::peer::{ACK, Peer, SYN, sack_options};
 use crate::support::{DISCARD, ECHO, Recorder, STREAM, config, parse, pattern};
 
-/// Notes the length of each long segment, and cuts it.
+/// An egress that records the length of each GSO segment and splits it into wire segments.
 #[derive(Default)]
 struct Nic {
     gso_lengths: Vec<u16>,
@@ -27,7 +27,7 @@ impl Egress for Nic {
     }
 }
 
-/// The first window of a download over a path with this round trip.
+/// Sends the initial window of a download over a path with the given round-trip time.
 fn first_window(rtt_us: u64) -> (Peer, Nic) {
     let mut peer = Peer::new(config(), STREAM);
     peer.send_with(SYN, 0, 0, &[], sack_options());

@@ -1,4 +1,4 @@
-//! Opening: passive, active, simultaneous; options; initial numbers.
+//! Tests of passive, active and simultaneous opens, option negotiation, and initial sequence numbers.
 
 use engine::tcp::State;
 use engine::wire::tcp::{Flags, Options, Timestamps};
@@ -26,7 +26,7 @@ fn syn_ack_has_only_offered_options() {
     peer.ts = Some(77);
     let all = Options { window_scale: Some(7), ..sack_options() };
     let response = peer.handshake(&all).options;
-    // 1 MiB of receive buffer needs a shift of 5 (RFC 7323 2.2).
+    // A 1 MiB receive buffer requires a shift of 5 (RFC 7323 2.2).
     assert_eq!((response.sack_permitted, response.window_scale), (true, Some(5)));
     assert_eq!(response.timestamps.map(|timestamps| timestamps.echo), Some(77));
 }
@@ -39,7 +39,7 @@ fn mss_follows_peer_and_excludes_timestamp_option() {
     assert_eq!(peer.info().map(|info| info.mss), Some(988));
     let mut peer = Peer::new(config(), ECHO);
     peer.handshake(&Options::default());
-    // RFC 9293 3.7.1: 536 for a peer that names none.
+    // RFC 9293 3.7.1: the default MSS is 536 if the peer sends no MSS option.
     assert_eq!(peer.info().map(|info| info.mss), Some(536));
 }
 
@@ -149,7 +149,7 @@ fn isn_differs_by_flow_and_increases_with_time() {
         peer.their_isn
     };
     assert_ne!(isn(50_000, 1_000_000), isn(50_001, 1_000_000));
-    // RFC 6528 3: a clock of 4 µs.
+    // RFC 6528 3: the ISN clock ticks every 4 µs.
     assert_eq!(isn(50_000, 5_000_000) - isn(50_000, 1_000_000), 1_000_000);
 }
 
@@ -161,7 +161,7 @@ fn unmatched_segment_gets_rst() {
     let mut peer = Peer::new(config(), ECHO);
     let replies = peer.send(ACK, 5, 99, b"late");
     assert_eq!((replies.len(), replies[0].flags, replies[0].seq), (1, Flags::RST, 99));
-    assert!(peer.send(Flags::RST, 5, 0, &[]).is_empty(), "a reset is never answered");
+    assert!(peer.send(Flags::RST, 5, 0, &[]).is_empty(), "a RST must never trigger a response");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Against another implementation: smoltcp as client, with every byte compared.
+//! Interoperability tests with smoltcp as the client. Every received byte is verified.
 
 use smoltcp::iface::{Config as IfaceConfig, Interface, SocketHandle, SocketSet};
 use smoltcp::phy::{Device, DeviceCapabilities, Medium, RxToken, TxToken};
@@ -15,7 +15,7 @@ use crate::support::{
     parse, pattern, shard,
 };
 
-/// The client's network card: what has arrived, and what is to be sent.
+/// The client's network device, which holds the received packets and the packets to send.
 #[derive(Default)]
 struct Wire {
     arrived: std::collections::VecDeque<Vec<u8>>,
@@ -80,7 +80,7 @@ impl Harness {
         let now = SmolInstant::from_micros(1_000_000);
         let mut interface = Interface::new(IfaceConfig::new(HardwareAddress::Ip), &mut wire, now);
         interface.update_ip_addrs(|addrs| {
-            addrs.push(client).expect("room");
+            addrs.push(client).expect("the interface must have space for an address");
         });
         let buffer = || tcp::SocketBuffer::new(vec![0; 128 * 1024]);
         let socket = tcp::Socket::new(buffer(), buffer());
@@ -88,7 +88,7 @@ impl Harness {
         let handle = sockets.add(socket);
         let socket = sockets.get_mut::<tcp::Socket>(handle);
         let remote = (server, port);
-        socket.connect(interface.context(), remote, 40_000).expect("it connects");
+        socket.connect(interface.context(), remote, 40_000).expect("connect must succeed");
         let server = shard(config());
         let link = Link::new(quality, seed);
         Harness { now_us: 1_000_000, server, link, wire, interface, sockets, handle }
@@ -98,7 +98,7 @@ impl Harness {
         self.sockets.get_mut::<tcp::Socket>(self.handle)
     }
 
-    /// Runs until the client has done what `work` does, or the time is up.
+    /// Runs until `work` returns true or `limit_us` has elapsed. Returns whether `work` finished.
     fn run(
         &mut self,
         limit_us: u64,
@@ -134,7 +134,7 @@ impl Harness {
         false
     }
 
-    /// Reads what is there, and compares it with what `expected` says of each position.
+    /// Reads all available data and compares each byte with the value that `expected` returns for its offset.
     fn read(socket: &mut tcp::Socket<'static>, received: &mut u64, expected: impl Fn(u64) -> u8) {
         while socket.can_recv() {
             let result = socket.recv(|bytes| {
@@ -148,12 +148,12 @@ impl Harness {
                 }
                 (bytes.len(), bytes.len())
             });
-            *received += result.expect("it can receive") as u64;
+            *received += result.expect("recv must succeed") as u64;
         }
     }
 }
 
-/// Links of all kinds, each with IPv4 and with IPv6.
+/// Returns each link quality twice, once for IPv4 and once for IPv6.
 fn link_variants() -> impl Iterator<Item = (Quality, bool)> {
     let both = |quality| [(quality, false), (quality, true)];
     qualities().into_iter().flat_map(both)
@@ -191,19 +191,19 @@ fn echoes_half_a_megabyte_and_closes() {
         let done = harness.run(240_000_000, |socket| {
             while sent < TOTAL && socket.can_send() {
                 let chunk: Vec<u8> = (sent..TOTAL.min(sent + 4096)).map(pattern).collect();
-                sent += socket.send_slice(&chunk).expect("it can send") as u64;
+                sent += socket.send_slice(&chunk).expect("send must succeed") as u64;
                 if sent == TOTAL {
                     socket.close();
                 }
             }
             Harness::read(socket, &mut received, pattern);
-            // The echo of everything, and the server's FIN.
+            // Wait for the complete echo and the server's FIN.
             received == TOTAL && !socket.may_recv()
         });
-        assert!(done, "sent {sent}, got {received}");
+        assert!(done, "sent {sent} bytes, received {received}");
         harness.run(1_000_000, |_| false);
         assert_eq!(harness.server.counters().resets_sent, 0);
-        assert_eq!(harness.server.memory().connections, 0, "LAST-ACK ends with the client's ACK");
+        assert_eq!(harness.server.memory().connections, 0, "the client's ACK must end LAST-ACK");
     }
 }
 
@@ -214,7 +214,7 @@ fn requested_stream_ends_with_fin() {
         let (mut requested, mut received) = (false, 0);
         let done = harness.run(120_000_000, |socket| {
             if !requested && socket.can_send() {
-                socket.send_slice(b"300000\n").expect("it can send");
+                socket.send_slice(b"send must succeed").expect("it can send");
                 requested = true;
             }
             Harness::read(socket, &mut received, pattern);
@@ -232,7 +232,7 @@ fn file_served_by_reference_arrives_intact() {
         let done = harness.run(120_000_000, |socket| {
             if !requested && socket.can_send() {
                 let request = b"GET /file.bin HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
-                socket.send_slice(request).expect("it can send");
+                socket.send_slice(request).expect("send must succeed");
                 requested = true;
             }
             while socket.can_recv() {
@@ -240,12 +240,16 @@ fn file_served_by_reference_arrives_intact() {
                     response.extend_from_slice(bytes);
                     (bytes.len(), ())
                 });
-                result.expect("it can receive");
+                result.expect("recv must succeed");
             }
             requested && !socket.may_recv()
         });
         assert!(done, "{}", response.len());
-        let body = response.windows(4).position(|bytes| bytes == b"\r\n\r\n").expect("a head") + 4;
+        let body = response
+            .windows(4)
+            .position(|bytes| bytes == b"the response head must be complete")
+            .expect("a head")
+            + 4;
         assert!(
             response.starts_with(b"HTTP/1.1 200"),
             "{}",

@@ -1,5 +1,5 @@
-//! A node takes over from one that let payload leave early (commit rule SWFR): its peers have, and
-//! acknowledge, what it has not produced yet.
+//! Tests of takeover under the early commit rule (SWFR). The old primary released payload before it was replicated, so
+//! peers may have received and acknowledged data that the new primary has not produced yet.
 
 use engine::config::{CommitRule, Config, Ecn};
 use engine::egress::CountingEgress;
@@ -20,7 +20,7 @@ fn early_commit() -> Config {
     config
 }
 
-/// The predecessor has died, and nothing that it did since the handshake is known.
+/// Returns a peer whose shard has just taken over, and has none of the old primary's state after the handshake.
 fn after_takeover(config: Config, port: u16) -> Peer {
     let mut peer = Peer::established(config, port);
     peer.now_us += 60_000;
@@ -32,7 +32,7 @@ fn after_takeover(config: Config, port: u16) -> Peer {
 #[test]
 fn data_peer_already_has_is_produced_but_not_sent() {
     let mut peer = after_takeover(early_commit(), ECHO);
-    // It had its six bytes back, but no acknowledgment of them: so it sends them again.
+    // The peer received the echo of its six bytes but no ACK for them, so it retransmits them.
     let replies = peer.send(ACK, 1, 7, b"abcdef");
     assert_eq!(replies.len(), 1, "{replies:?}");
     assert_eq!((replies[0].seq, replies[0].ack, replies[0].len()), (7, 7, 0));
@@ -82,21 +82,21 @@ fn request_may_arrive_in_chunks_with_advancing_acks() {
     assert_eq!((replies[0].seq, replies[0].payload.as_slice()), (7, &b"g"[..]));
 }
 
-/// What the service has in store is longer than what may wait to be sent: it is asked for more as
-/// often as it takes.
+/// The peer is further ahead than the send queue can hold, so the service must be called repeatedly to catch up.
 #[test]
 fn large_gap_is_closed_in_one_step() {
     let ahead = 3_000_000;
     let mut peer = after_takeover(early_commit(), STREAM_N);
     let replies = peer.send(ACK, 1, 1 + ahead, b"5000000\n");
-    let first = replies.iter().find(|reply| reply.len() > 0).expect("there is more to come");
+    let first =
+        replies.iter().find(|reply| reply.len() > 0).expect("the remaining data must be sent");
     assert_eq!((first.seq, first.payload[0]), (1 + ahead, pattern(ahead as u64)));
     assert_eq!(peer.shard.check(), Ok(()));
 }
 
 #[test]
 fn ack_of_unsent_data_is_rejected_in_other_cases() {
-    // Another rule, no takeover, and a takeover long ago.
+    // The cases are another commit rule, no takeover, a takeover long ago, and a connection opened after the takeover.
     let mut other_rule = after_takeover(config(), ECHO);
     let mut no_takeover = Peer::established(early_commit(), ECHO);
     let mut old_takeover = after_takeover(early_commit(), ECHO);
@@ -108,7 +108,7 @@ fn ack_of_unsent_data_is_rejected_in_other_cases() {
     for peer in [&mut other_rule, &mut no_takeover, &mut old_takeover, &mut opened_later] {
         let replies = peer.send(ACK, 1, 7, b"abcdef");
         assert!(replies.iter().all(|reply| (reply.ack, reply.len()) == (1, 0)), "{replies:?}");
-        let info = peer.info().expect("it lives");
+        let info = peer.info().expect("the connection must exist");
         assert_eq!(info.bytes_in, 0);
     }
 }
@@ -137,14 +137,14 @@ fn stream_shorter_than_peer_ack_is_reset() {
 fn peer_closing_while_ahead_gets_rest_and_fin() {
     let mut peer = after_takeover(early_commit(), ECHO);
     let replies = peer.send(FIN_ACK, 1, 4, b"abcdef");
-    let last = replies.last().expect("an answer");
+    let last = replies.last().expect("the shard must respond");
     assert_eq!((replies[0].seq, replies[0].payload.as_slice()), (4, &b"def"[..]));
     assert!(last.flags.contains(FIN_ACK));
     assert_eq!(peer.info().map(|info| info.state), Some(State::LastAck));
 }
 
-/// RFC 9110 15.5.9 lets a server just close. The refusal would come where another node, which has
-/// not waited as long, puts the answer.
+/// RFC 9110 15.5.9 allows a server to simply close. An error response would use the same sequence numbers at which
+/// another node, whose timeout has not expired, sends the real response.
 #[test]
 fn request_head_timeout_closes_without_response() {
     let mut peer = Peer::established(early_commit(), HTTP);
@@ -154,7 +154,7 @@ fn request_head_timeout_closes_without_response() {
     assert!(!closing.is_empty() && replies.iter().all(|reply| reply.len() == 0), "{replies:?}");
 }
 
-/// A replica that lacks the last steps, while their packets have arrived.
+/// Returns a replica that lacks the steps of the last `lost_us`, although their packets reached the client.
 fn lagging_replica(pair: &Pair, lost_us: u64) -> Shard {
     let mut replica = shard(early_commit());
     let until_us = pair.now_us - lost_us;
@@ -189,8 +189,8 @@ fn download_continues_from_lagging_replica() {
     }
 }
 
-/// RFC 3168 6.1.5: what the predecessor may have sent already is a retransmission, though the heir
-/// sends it for the first time.
+/// RFC 3168 6.1.5: retransmissions must not be ECN-capable. Data that the old primary may already have sent counts as a
+/// retransmission, even though the new primary sends it for the first time.
 #[test]
 fn packets_after_early_takeover_are_not_ecn_capable() {
     let with_ecn = |mut config: Config| {

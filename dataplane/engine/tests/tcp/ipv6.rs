@@ -1,4 +1,4 @@
-//! What is not the same over IPv6, and that the rest is.
+//! Tests of IPv6-specific behavior, and that all other behavior matches IPv4.
 
 use std::sync::Arc;
 
@@ -54,7 +54,9 @@ fn flow_label_is_stable_and_differs_per_connection() {
         pair.run(20_000);
         let is_own = |packet: &&Vec<u8>| parse(packet).flow.local == local;
         let packets = pair.sent.iter().map(|(_, packet)| packet).filter(is_own);
-        let labels = packets.map(|p| ipv6::Packet::parse(p).expect("it is").header.flow_label);
+        let labels = packets.map(|p| {
+            ipv6::Packet::parse(p).expect("the packet must be valid IPv6").header.flow_label
+        });
         labels.collect::<std::collections::BTreeSet<_>>()
     };
     let (first, second) = (labels(&mut pair), labels(&mut pair));
@@ -95,7 +97,8 @@ fn mixed_ip_versions_are_rejected() {
 #[test]
 fn ipv6_requires_mtu_of_1280() {
     let validate = |vip: &str, mtu| {
-        let config = Config { vips: vec![vip.parse().expect("an address")], mtu, ..config() };
+        let config =
+            Config { vips: vec![vip.parse().expect("the address must be valid")], mtu, ..config() };
         config.validate()
     };
     assert_eq!(validate("10.0.0.1", 576), Ok(()));
@@ -104,7 +107,7 @@ fn ipv6_requires_mtu_of_1280() {
     assert!(matches!(refused, Err(ConfigError::OutOfRange { value: 1279, .. })), "{refused:?}");
 }
 
-/// Clients of all kinds on a link that loses and reorders.
+/// Returns a pair with a download, an upload and an echo connection on a link that drops and reorders packets.
 fn busy(seed: u64) -> Pair {
     let quality = Quality {
         delay_us: 2_000,
@@ -134,8 +137,8 @@ fn replica_and_snapshot_match_and_resume_after_kick() {
         assert_eq!(replica.full_digest(), pair.server.full_digest());
         let mut bytes = Vec::new();
         pair.server.save(&mut bytes);
-        let mut restored =
-            Shard::restore(Arc::new(config()), content(), &bytes).expect("it was saved");
+        let mut restored = Shard::restore(Arc::new(config()), content(), &bytes)
+            .expect("a saved shard must be restorable");
         let now = Instant::from_micros(pair.now_us + 50_000);
         let [mut first, mut second] = [Recorder::default(), Recorder::default()];
         crate::support::kick(&mut replica, now, &mut first);

@@ -1,4 +1,4 @@
-//! Services that share ports, and have many; and what is told of those who come without a word.
+//! Tests of services that share a port or listen on port ranges, and of the logging of empty connections.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ const SECOND: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 101);
 const SECOND_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x65);
 const PORT: u16 = 5432;
 
-/// Two services on one port, each with addresses of its own, and one on many ports of the second pair.
+/// Returns two services that share a port on different VIPs, and a third with a port range on the second one's VIPs.
 fn shared() -> Config {
     let mut services = ["orders", "billing", "ftp"]
         .map(|name| ServiceConfig::new(name, PORT, ServiceKind::Echo))
@@ -26,11 +26,13 @@ fn shared() -> Config {
     services[1].vips = vec![SECOND.into(), SECOND_V6.into()];
     services[2].vips = services[1].vips.clone();
     services[2].port = 21;
-    services[2].ports = ["21", "50000-50100"].map(|range| range.parse().expect("ports")).to_vec();
+    services[2].ports = ["the port range must be valid", "50000-50100"]
+        .map(|range| range.parse().expect("ports"))
+        .to_vec();
     Config { services, ..config() }
 }
 
-/// Who answers a client of this end: the guard's word and the shard's.
+/// Returns the service that accepts a connection to `remote`, and checks that the guard and the shard agree.
 fn service_at(remote: Endpoint) -> Option<String> {
     let config = shared();
     let mut peer = match remote.addr.is_ipv4() {
@@ -78,13 +80,13 @@ fn connections_survive_service_address_change() {
     assert_eq!(done, Ok(()));
     let echoed = peer.send(ACK, 1, 1, b"still orders");
     assert!(echoed.iter().any(|reply| reply.payload == b"still orders"), "{echoed:?}");
-    assert_eq!(peer.info().expect("it lives").service_name, "orders");
+    assert_eq!(peer.info().expect("the connection must exist").service_name, "orders");
     peer.local = Endpoint::new(CLIENT, 50_001);
     peer.handshake(&Options::default());
-    assert_eq!(peer.info().expect("it is new").service_name, "billing");
+    assert_eq!(peer.info().expect("the new connection must exist").service_name, "billing");
 }
 
-/// What is told of a client that connects, says this, and then ends it so.
+/// Returns the logged end reasons for a client that connects, sends `payload`, and then runs `close`.
 fn logged_reasons(
     config: &Config,
     payload: &[u8],
@@ -119,7 +121,7 @@ fn empty_connections_can_be_omitted_from_log() {
     assert_eq!(logged_reasons(&config, b"", resets), [""; 0]);
     assert_eq!(logged_reasons(&config, b"x", closes), ["closed"]);
     assert_eq!(logged_reasons(&config, b"x", resets), ["client_reset"]);
-    // No server answers: that is news, unless the client did not wait for it.
+    // An unresponsive backend is logged, unless the client left before the connect timeout.
     let unreachable = Endpoint::new(Ipv4Addr::new(10, 77, 1, 1), PORT);
     config.pools = vec![PoolConfig::new("down", &[unreachable])];
     config.services[0].kind = ServiceKind::Relay { pool: 0 };

@@ -1,4 +1,4 @@
-//! Repair: fast retransmit, RACK, tail loss probes, timeouts, recovery without SACK.
+//! Tests of loss recovery: fast retransmit, RACK, tail loss probes, timeouts, and recovery without SACK.
 
 use engine::wire::tcp::Options;
 
@@ -7,18 +7,18 @@ use crate::support::{DISCARD, STREAM, STREAM_N, config};
 
 const MSS: i64 = 1000;
 
-/// Sequence numbers of the segments with data.
+/// Returns the sequence numbers of the segments that carry data.
 fn data(replies: &[Reply]) -> Vec<i64> {
     replies.iter().filter(|reply| !reply.payload.is_empty()).map(|reply| reply.seq).collect()
 }
 
-/// An endless stream with its first 10 segments in flight and a round trip of 20 ms.
+/// Returns an endless stream with its first 10 segments in flight and a round-trip time of 20 ms.
 fn streaming(options: &engine::wire::tcp::Options) -> Peer {
     let mut peer = Peer::new(config(), STREAM);
     peer.send_with(crate::support::peer::SYN, 0, 0, &[], options.clone());
     peer.now_us += 20_000;
     let replies = peer.send(ACK, 1, 1, &[]);
-    assert_eq!(data(&replies).len(), 10, "RFC 6928: ten segments");
+    assert_eq!(data(&replies).len(), 10, "RFC 6928: the initial window is ten segments");
     peer.now_us += 20_000;
     peer
 }
@@ -35,15 +35,15 @@ fn three_sacked_segments_trigger_fast_retransmit_of_the_hole() {
     let mut peer = streaming(&sack_options());
     let cwnd = peer.info().map_or(0, |info| info.cwnd);
     let replies = peer.sack(1, 1, &[(1 + MSS, 1 + 4 * MSS)]);
-    assert_eq!(data(&replies)[0], 1, "the hole goes first: {:?}", data(&replies));
-    let info = peer.info().expect("it lives");
+    assert_eq!(data(&replies)[0], 1, "the hole must be retransmitted first: {:?}", data(&replies));
+    let info = peer.info().expect("the connection must exist");
     assert!(info.ssthresh < cwnd && info.ssthresh >= cwnd / 2, "{info:?}");
     assert_eq!(peer.shard.counters().recoveries, 1);
-    // When the hole is filled the recovery ends at the reduced window.
+    // Once the hole is filled, recovery ends with the reduced window.
     peer.now_us += 20_000;
     peer.send(ACK, 1, 1 + 10 * MSS, &[]);
     peer.send(ACK, 1, 1 + 20 * MSS, &[]);
-    let info = peer.info().expect("it lives");
+    let info = peer.info().expect("the connection must exist");
     assert!(info.cwnd <= cwnd, "{info:?}");
     assert_eq!(peer.shard.counters().timeouts, 0);
 }
@@ -59,7 +59,7 @@ fn several_holes_are_repaired_without_a_timeout() {
         resent.extend(data(&peer.sack(1, at(1), &[(at(3), at(4)), (at(5), at(10))])));
     }
     for hole in [at(0), at(2), at(4)] {
-        assert!(resent.contains(&hole), "{hole} in {resent:?}");
+        assert!(resent.contains(&hole), "{hole} is missing from {resent:?}");
     }
     assert_eq!(peer.shard.counters().timeouts, 0);
 }
@@ -67,7 +67,7 @@ fn several_holes_are_repaired_without_a_timeout() {
 #[test]
 fn late_segment_within_the_reordering_window_is_not_resent() {
     let mut peer = streaming(&sack_options());
-    // Segment 0 is overtaken by segment 1 alone, and comes 2 ms later.
+    // Segment 0 is overtaken only by segment 1, and arrives 2 ms later.
     assert!(!data(&peer.sack(1, 1, &[(1 + MSS, 1 + 2 * MSS)])).contains(&1));
     assert!(!data(&peer.wait(2_000)).contains(&1));
     peer.send(ACK, 1, 1 + 2 * MSS, &[]);
@@ -79,7 +79,7 @@ fn late_segment_within_the_reordering_window_is_not_resent() {
 fn missing_segment_is_resent_after_the_reordering_window() {
     let mut peer = streaming(&sack_options());
     peer.sack(1, 1, &[(1 + MSS, 1 + 2 * MSS)]);
-    // A quarter of the round trip (RFC 8985 6.2 step 4), and the wheel's tick.
+    // Wait for a quarter of the RTT (RFC 8985 6.2 step 4) plus one timer wheel tick.
     let replies = peer.wait(7_000);
     assert_eq!(data(&replies).first(), Some(&1));
 }
@@ -89,7 +89,7 @@ fn lost_tail_is_probed_after_two_round_trips() {
     let mut peer = streaming(&sack_options());
     peer.window = 10_000;
     let replies = peer.send(ACK, 1, 1 + 8 * MSS, &[]);
-    let last = data(&replies).last().copied().expect("more was sent");
+    let last = data(&replies).last().copied().expect("more data must have been sent");
     let start = peer.now_us;
     let probe = loop {
         let replies = peer.wait(1_000);
@@ -99,7 +99,10 @@ fn lost_tail_is_probed_after_two_round_trips() {
     };
     let waited = peer.now_us - start;
     assert!((35_000..60_000).contains(&waited), "{waited}");
-    assert_eq!(probe, last, "the last segment again, for the window has no room for new data");
+    assert_eq!(
+        probe, last,
+        "the probe must retransmit the last segment, because the window allows no new data"
+    );
     assert_eq!(peer.shard.counters().tail_loss_probes, 1);
     assert_eq!(peer.shard.counters().timeouts, 0);
 }
@@ -107,10 +110,10 @@ fn lost_tail_is_probed_after_two_round_trips() {
 #[test]
 fn lost_retransmission_is_probed_before_timeout() {
     let mut peer = streaming(&sack_options());
-    // All but the first segment are there.
+    // The peer has received all segments except the first.
     peer.window = 10_000;
     let resent = data(&peer.sack(1, 1, &[(1 + MSS, 1 + 10 * MSS)]));
-    assert_eq!(resent, [1], "the hole, for the window has no room for more");
+    assert_eq!(resent, [1], "only the hole must be sent, because the window is full");
     let (start, window) = (peer.now_us, peer.info().map(|info| info.ssthresh));
     let probe = loop {
         if let Some(&seq) = data(&peer.wait(1_000)).first() {
@@ -118,12 +121,19 @@ fn lost_retransmission_is_probed_before_timeout() {
         }
     };
     assert_eq!(probe, 1);
-    assert!(peer.now_us - start < 60_000, "two round trips, not a timeout");
-    // One probe, then the timeout.
+    assert!(
+        peer.now_us - start < 60_000,
+        "the probe must be sent after two round trips, before the timeout"
+    );
+    // Only one probe is sent before the timeout.
     assert_eq!(data(&peer.wait(100_000)), []);
     peer.send(ACK, 1, 1 + 10 * MSS, &[]);
     assert_eq!(peer.shard.counters().timeouts, 0);
-    assert_eq!(peer.info().map(|info| info.ssthresh), window, "one loss, one reduction");
+    assert_eq!(
+        peer.info().map(|info| info.ssthresh),
+        window,
+        "a single loss must reduce the window only once"
+    );
 }
 
 #[test]
@@ -137,7 +147,7 @@ fn loss_repaired_by_probe_reduces_cwnd() {
     let replies = peer.wait(400_000);
     assert_eq!(data(&replies)[0], 1 + 4 * MSS);
     peer.send(ACK, 6, 1 + 5 * MSS + 1, &[]);
-    let info = peer.info().expect("it lives");
+    let info = peer.info().expect("the connection must exist");
     assert!(info.cwnd <= cwnd, "{info:?}");
 }
 
@@ -149,14 +159,14 @@ fn retransmission_timeout_backs_off_exponentially() {
         let replies = peer.wait(1_000);
         if data(&replies).first() == Some(&1) {
             times.push(peer.now_us);
-            assert_eq!(data(&replies), [1], "one segment after a timeout");
+            assert_eq!(data(&replies), [1], "only one segment must be sent after a timeout");
         }
     }
     let gaps: Vec<u64> = times.windows(2).map(|pair| pair[1] - pair[0]).collect();
     for pair in gaps.windows(2) {
         assert!(pair[1] > pair[0] * 19 / 10 && pair[1] < pair[0] * 21 / 10, "{gaps:?}");
     }
-    // Full segments that vanish may be too large for the path (RFC 4821 7.7).
+    // Full-sized segments that are repeatedly lost may exceed the path MTU (RFC 4821 7.7).
     assert_eq!(peer.info().map(|info| (info.cwnd, info.mss)), Some((512, 512)));
 }
 
@@ -181,7 +191,7 @@ fn three_dup_acks_trigger_fast_retransmit_without_sack() {
     assert_eq!(data(&replies).first(), Some(&1));
 }
 
-/// RFC 6582 3.2: an ACK within the recovery names the next hole.
+/// RFC 6582 3.2: a partial ACK during recovery identifies the next hole.
 #[test]
 fn partial_acknowledgment_resends_the_next_hole_without_sack() {
     let mut peer = streaming(&basic_options());
@@ -196,10 +206,10 @@ fn partial_acknowledgment_resends_the_next_hole_without_sack() {
 #[test]
 fn recovery_after_a_timeout_resends_everything_in_slow_start() {
     let mut peer = streaming(&sack_options());
-    // All ten are lost, and the probe too.
+    // All ten segments and the probe are lost.
     let mut resent = data(&peer.wait(500_000));
     assert!(resent.contains(&1), "{resent:?}");
-    // F-RTO (RFC 5682) asks first, with new data, which says nothing for a needless timeout.
+    // F-RTO (RFC 5682) first sends new data. The resulting ACK does not indicate a spurious timeout.
     peer.now_us += 20_000;
     let fresh = data(&peer.send(ACK, 1, 1 + MSS, &[]));
     assert_eq!(fresh.len(), 2);
@@ -211,7 +221,10 @@ fn recovery_after_a_timeout_resends_everything_in_slow_start() {
         resent.extend(data(&peer.send(ACK, 1, 1 + segment * MSS, &[])));
     }
     for segment in 0..10 {
-        assert!(resent.contains(&(1 + segment * MSS)), "{segment} in {resent:?}");
+        assert!(
+            resent.contains(&(1 + segment * MSS)),
+            "segment {segment} is missing from {resent:?}"
+        );
     }
     assert_eq!(peer.shard.counters().timeouts, 1);
     assert!(peer.shard.counters().retransmissions >= 10);
@@ -221,7 +234,7 @@ fn recovery_after_a_timeout_resends_everything_in_slow_start() {
 fn reneged_data_is_retransmitted_after_timeout() {
     let mut peer = streaming(&sack_options());
     peer.sack(1, 1, &[(1 + MSS, 1 + 10 * MSS)]);
-    // The hole is filled, but the peer has thrown away what it had sacked (RFC 2018 8).
+    // The hole is filled, but the peer has discarded the data that it SACKed (RFC 2018 8).
     peer.now_us += 20_000;
     peer.send(ACK, 1, 1 + MSS, &[]);
     let mut resent = Vec::new();
@@ -231,29 +244,32 @@ fn reneged_data_is_retransmitted_after_timeout() {
     assert!(resent.contains(&(1 + MSS)), "{resent:?}");
 }
 
-/// RFC 5682 2.1: the answers were only late.
+/// RFC 5682 2.1: the ACKs were delayed, not lost.
 #[test]
 fn spurious_timeout_is_undone_when_originals_are_acked() {
     let mut peer = streaming(&basic_options());
-    let before = peer.info().expect("it lives");
+    let before = peer.info().expect("the connection must exist");
     let resent = data(&peer.wait(400_000));
     assert_eq!(resent, [1]);
     peer.send(ACK, 1, 1 + MSS, &[]);
     peer.now_us += 1_000;
     let replies = data(&peer.send(ACK, 1, 1 + 2 * MSS, &[]));
-    assert!(replies.iter().all(|seq| *seq > 10 * MSS), "nothing more is resent: {replies:?}");
-    let after = peer.info().expect("it lives");
+    assert!(
+        replies.iter().all(|seq| *seq > 10 * MSS),
+        "no further segments must be retransmitted: {replies:?}"
+    );
+    let after = peer.info().expect("the connection must exist");
     assert!(after.cwnd >= before.cwnd && after.ssthresh == u32::MAX, "{after:?}");
     assert_eq!(peer.shard.counters().undone, 1);
 }
 
-/// RFC 3522 3.2: the echo of the original's timestamp tells at once.
+/// RFC 3522 3.2: an echo of the original segment's timestamp immediately reveals a spurious retransmission.
 #[test]
 fn spurious_retransmission_is_undone_by_timestamp_echo() {
     let mut peer = Peer::new(config(), STREAM);
     peer.ts = Some(1);
     peer.handshake(&sack_options());
-    let (before, original) = (peer.info().expect("it lives"), peer.their_ts);
+    let (before, original) = (peer.info().expect("the connection must exist"), peer.their_ts);
     let mss = i64::from(before.mss);
     peer.now_us += 20_000;
     peer.sack(1, 1, &[(1 + mss, 1 + 4 * mss)]);
@@ -261,16 +277,16 @@ fn spurious_retransmission_is_undone_by_timestamp_echo() {
     peer.now_us += 2_000;
     peer.their_ts = original;
     peer.send(ACK, 1, 1 + 4 * mss, &[]);
-    let after = peer.info().expect("it lives");
+    let after = peer.info().expect("the connection must exist");
     assert!(after.cwnd >= before.cwnd && after.ssthresh == u32::MAX, "{after:?}");
     assert_eq!(peer.shard.counters().undone, 1);
 }
 
-/// RFC 2883 5: the peer had everything.
+/// RFC 2883 5: a D-SACK shows that the peer had already received the segment.
 #[test]
 fn spurious_retransmission_is_undone_by_dsack() {
     let mut peer = streaming(&sack_options());
-    let before = peer.info().expect("it lives");
+    let before = peer.info().expect("the connection must exist");
     peer.sack(1, 1, &[(1 + MSS, 1 + 4 * MSS)]);
     assert_eq!(peer.shard.counters().retransmissions, 1);
     peer.now_us += 1_000;
@@ -278,12 +294,12 @@ fn spurious_retransmission_is_undone_by_dsack() {
     assert!(peer.info().is_some_and(|info| info.ssthresh < before.cwnd));
     peer.now_us += 19_000;
     peer.sack(1, 1 + 10 * MSS, &[(1, 1 + MSS)]);
-    let after = peer.info().expect("it lives");
+    let after = peer.info().expect("the connection must exist");
     assert!(after.cwnd >= before.cwnd && after.ssthresh == u32::MAX, "{after:?}");
     assert_eq!(peer.shard.counters().undone, 1);
 }
 
-/// Else much of what did arrive would have to be sent again.
+/// If the reassembly queue overflowed, the peer would have to retransmit much of the data that did arrive.
 #[test]
 fn reassembly_keeps_large_flight_with_5_percent_loss() {
     const SEGMENTS: i64 = 2000;

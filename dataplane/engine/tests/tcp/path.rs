@@ -1,4 +1,4 @@
-//! The path's MTU, told by ICMP or found out by what vanishes, and other ICMP errors.
+//! Tests of path MTU discovery by ICMP and by black hole detection, and of other ICMP errors.
 
 use engine::addr::Flow;
 use engine::config::Config;
@@ -11,14 +11,14 @@ use crate::support::pair::Pair;
 use crate::support::peer::{ACK, Peer, sack_options};
 use crate::support::{DISCARD_INDEX, Recorder, STREAM, config, parse};
 
-/// Payload of a packet of 1500, 1400 and 1280 bytes beside timestamps.
+/// Payload sizes of packets of 1500, 1400 and 1280 bytes with the timestamp option.
 const MSS_1500: u16 = 1448;
 const MSS_1400: u16 = 1348;
 const MSS_1280: u16 = 1228;
 
-/// A download over 4 Mbit/s whose first hop takes less than the ends think.
+/// Returns a pair on a 4 Mbit/s link whose MTU is smaller than the endpoints assume.
 fn narrow() -> Pair {
-    // Windows that the queue has room for: nothing is lost but what is too large.
+    // The window fits in the link's queue, so only oversized packets are lost.
     let mut config = config();
     config.services.iter_mut().for_each(|service| service.recv_buffer_bytes = 65_536);
     let mut pair = Pair::new(config, Quality::perfect(5_000), 1);
@@ -28,7 +28,7 @@ fn narrow() -> Pair {
     pair
 }
 
-/// Runs for `us`, and has a router tell of what was too large.
+/// Runs for `us` microseconds, and delivers an ICMP error for each oversized packet, as a router would.
 fn run_with_icmp(pair: &mut Pair, us: u64) {
     let end_us = pair.now_us + us;
     while pair.now_us < end_us {
@@ -53,12 +53,12 @@ fn icmp_too_big_lowers_mss_and_retransmits_immediately() {
     let mut pair = narrow();
     let local = pair.connect(STREAM, DISCARD_INDEX);
     run_with_icmp(&mut pair, 60_000);
-    let info = pair.server_info(local).expect("it lives");
+    let info = pair.server_info(local).expect("the connection must exist");
     let counters = pair.server.counters();
     assert_eq!(info.mss, MSS_1400);
     assert_eq!((counters.timeouts, counters.recoveries), (0, 0), "{counters:?}");
-    assert_eq!(counters.path_mtu_told, 1, "the rest of the flight says nothing new");
-    assert_eq!(info.ssthresh, u32::MAX, "that is no congestion");
+    assert_eq!(counters.path_mtu_told, 1, "errors for the rest of the flight must be ignored");
+    assert_eq!(info.ssthresh, u32::MAX, "an MTU error must not be treated as congestion");
     pair.run(300_000);
     assert!(pair.client_info(local).is_some_and(|info| info.bytes_in > 100_000));
 }
@@ -68,7 +68,7 @@ fn black_hole_is_avoided_with_smaller_segments() {
     let mut pair = narrow();
     let local = pair.connect(STREAM, DISCARD_INDEX);
     pair.run(5_000_000);
-    let info = pair.server_info(local).expect("it lives");
+    let info = pair.server_info(local).expect("the connection must exist");
     assert_eq!((info.mss, pair.server.counters().black_holes), (MSS_1280, 1));
     assert!(pair.client_info(local).is_some_and(|info| info.bytes_in > 1_000_000), "{info:?}");
 }
@@ -82,7 +82,7 @@ fn path_mtu_increase_is_detected() {
     pair.run(70_000_000);
     let counters = pair.server.counters();
     assert_eq!(pair.server_info(local).map(|info| info.mss), Some(MSS_1500), "{counters:?}");
-    assert_eq!(counters.mtu_probes, 5, "1400, 1420, 1480, 1492 and 1500");
+    assert_eq!(counters.mtu_probes, 5, "expected probes of 1400, 1420, 1480, 1492 and 1500 bytes");
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn lost_mtu_probe_does_not_reduce_cwnd() {
     let before = pair.server.counters().clone();
     pair.run(60_000_000);
     let counters = pair.server.counters();
-    // 1400 passes, 1420 does not, and the next one is far away.
+    // The 1400-byte probe succeeds, the 1420-byte probe fails, and the next probe is not due for a long time.
     assert_eq!(pair.server_info(local).map(|info| info.mss), Some(MSS_1400));
     assert_eq!(counters.mtu_probes - before.mtu_probes, 2);
     assert_eq!(counters.timeouts, before.timeouts);
@@ -117,8 +117,8 @@ fn too_big_error_must_refer_to_segment_in_flight() {
     }
     let mut other = error(&peer, 5001, too_big);
     other.flow.remote.port += 1;
-    assert!(!peer.shard.heeds(&other), "no such connection");
-    // Larger than what we send anyway, and smaller than any path.
+    assert!(!peer.shard.heeds(&other), "an error for an unknown connection must be ignored");
+    // An MTU that our packets already fit is ignored, and an implausibly small one is clamped.
     assert!(!peer.shard.heeds(&error(&peer, 5001, IcmpErrorKind::TooBig { mtu: 1040 })));
     let implausible = error(&peer, 5001, IcmpErrorKind::TooBig { mtu: 68 });
     let mut out = Recorder::default();
@@ -153,17 +153,21 @@ fn ipv6_too_big_counts_header_and_ignores_mtu_below_1280() {
     let mut pair = narrow().over_ipv6();
     let local = pair.connect(STREAM, DISCARD_INDEX);
     run_with_icmp(&mut pair, 60_000);
-    assert_eq!(pair.server_info(local).expect("it lives").mss, MSS_1400 - 20);
+    assert_eq!(pair.server_info(local).expect("the connection must exist").mss, MSS_1400 - 20);
     let segment =
         pair.sent.iter().rev().map(|(_, packet)| parse(packet)).find(|s| s.payload.len() > 1000);
-    let segment = segment.expect("it has sent some");
+    let segment = segment.expect("a large segment must have been sent");
     let flow = Flow { local: segment.flow.remote, remote: segment.flow.local };
     let now = Instant::from_micros(pair.now_us);
     for (mtu, mss) in [(600, MSS_1400 - 20), (1279, MSS_1400 - 20), (1280, MSS_1280 - 20)] {
         let error = IcmpError { flow, seq: segment.seq, kind: IcmpErrorKind::TooBig { mtu } };
         assert_eq!(pair.server.heeds(&error), mtu == 1280);
         pair.server.icmp_error(now, &error, &mut Recorder::default());
-        assert_eq!(pair.server_info(local).expect("it lives").mss, mss, "RFC 8201 4");
+        assert_eq!(
+            pair.server_info(local).expect("the connection must exist").mss,
+            mss,
+            "RFC 8201 4"
+        );
     }
 }
 
@@ -172,7 +176,7 @@ fn ipv6_black_hole_is_avoided_with_minimum_mtu() {
     let mut pair = narrow().over_ipv6();
     let local = pair.connect(STREAM, DISCARD_INDEX);
     pair.run(5_000_000);
-    let info = pair.server_info(local).expect("it lives");
+    let info = pair.server_info(local).expect("the connection must exist");
     assert_eq!((info.mss, pair.server.counters().black_holes), (MSS_1280 - 20, 1));
     assert!(pair.client_info(local).is_some_and(|info| info.bytes_in > 1_000_000), "{info:?}");
 }

@@ -1,5 +1,5 @@
-//! The quick way of expected segments gives what the general way gives: the same packets, the same
-//! digests, the same state, after every step. So it does not matter which way a replica takes.
+//! Tests that the fast path produces the same packets, digests and state as the slow path after every step, so that
+//! replicas may use either path.
 
 use engine::config::{CommitRule, Config, Ecn, TcpConfig};
 use engine::shard::{Arrival, NO_SLOT, Shard};
@@ -16,14 +16,14 @@ use crate::support::{
 
 const STREAM_INDEX: u16 = 2;
 
-/// Three shards that get the same: parsed segments, segments as packets, and parsed segments the
-/// general way alone.
+/// Three shards that receive the same input: as parsed segments, as raw packets, and as parsed segments with the fast
+/// path disabled.
 struct ShardTrio {
     fast: Shard,
     packets: Shard,
     slow: Shard,
     steps: u64,
-    /// Segments whose connections were found by their packets.
+    /// Number of packets that were delivered with a slot hint.
     found: u64,
 }
 
@@ -45,7 +45,7 @@ impl ShardTrio {
             .enumerate()
             .map(|(number, packet)| {
                 let find = |segment| self.packets.find_plain(&segment);
-                // Some hints are missing, some are wrong.
+                // Omit some hints, and make others wrong.
                 let slot = match self.steps + number as u64 {
                     n if n.is_multiple_of(7) => NO_SLOT,
                     n if n.is_multiple_of(11) => 3,
@@ -75,8 +75,8 @@ impl ShardTrio {
 
     fn compare(&mut self, out: &[Recorder; 3]) {
         let step = self.steps;
-        assert_eq!(out[0].packets, out[2].packets, "packets of step {step}");
-        assert_eq!(out[1].packets, out[2].packets, "packets of step {step}");
+        assert_eq!(out[0].packets, out[2].packets, "packets differ in step {step}");
+        assert_eq!(out[1].packets, out[2].packets, "packets differ in step {step}");
         for shard in [&self.fast, &self.packets] {
             assert_eq!(shard.digest(), self.slow.digest(), "step {step}");
             assert_eq!(shard.next_deadline(), self.slow.next_deadline(), "step {step}");
@@ -89,7 +89,7 @@ impl ShardTrio {
     }
 }
 
-/// Everything that a plain segment can have or lack, by the bits of `number`.
+/// Returns a configuration whose timestamp, SACK, ECN and commit rule settings are selected by the bits of `number`.
 fn variant(number: u64) -> Config {
     let enabled = |bit: u32| number >> bit & 1 == 0;
     let ecn = if enabled(2) { Ecn::Ask } else { Ecn::Off };
@@ -123,17 +123,17 @@ fn fast_path_matches_for_streams_over_lossy_links() {
         }
         found += trio.found;
     }
-    assert!(found > 10_000, "the connections of {found} segments were found");
+    assert!(found > 10_000, "only {found} segments had a slot hint");
 }
 
-/// Requests and answers by a client that is mostly, but not always, as one should be.
+/// Exchanges requests and responses with a client that is usually, but not always, well-behaved.
 #[test]
 fn fast_path_matches_for_erratic_client() {
     let mut found = 0;
     for seed in 0..240 {
         found += run_erratic_client(seed);
     }
-    assert!(found > 20_000, "the connections of {found} segments were found");
+    assert!(found > 20_000, "only {found} segments had a slot hint");
 }
 
 fn run_erratic_client(seed: u64) -> u64 {

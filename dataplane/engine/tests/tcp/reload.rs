@@ -1,4 +1,4 @@
-//! Other services, limits and files under open connections.
+//! Tests of reloads that change services, limits and files while connections are open.
 
 use std::sync::Arc;
 
@@ -17,13 +17,16 @@ const OLD: u8 = b'o';
 const NEW: u8 = b'n';
 const LEN: usize = 300_000;
 
-/// Two files of one kind of byte.
+/// Returns two files that are filled with `byte`.
 fn files(byte: u8) -> Arc<Content> {
     let file = |path, len| SourceFile::new("www", path, vec![byte; len].into(), 1_700_000_000);
-    Arc::new(Content::new([file("/large", LEN), file("/small", 10)]).expect("two files"))
+    Arc::new(
+        Content::new([file("the files must be valid", LEN), file("/small", 10)])
+            .expect("two files"),
+    )
 }
 
-/// Clients, a shard, and its backup, which is given the same steps.
+/// A client shard, a server shard, and a backup that runs the same steps as the server.
 struct World {
     now_us: u64,
     clients: Shard,
@@ -31,7 +34,7 @@ struct World {
     backup: Shard,
     to_clients: Vec<Vec<u8>>,
     next_port: u16,
-    /// What has come on each connection.
+    /// The data received on each connection.
     received: Vec<(ConnectionId, Vec<u8>)>,
     ended: Vec<ConnectionId>,
 }
@@ -57,7 +60,7 @@ impl World {
         Instant::from_micros(self.now_us)
     }
 
-    /// One round: the clients', then the servers'.
+    /// Runs one round: first the clients, then the server and its backup.
     fn round(&mut self) {
         self.now_us += 10;
         let (now, mut out) = (self.now(), Recorder::default());
@@ -73,7 +76,7 @@ impl World {
             let len = stream.peek(0, &mut bytes);
             stream.consume(len);
             let known = self.received.iter_mut().find(|(id, _)| *id == ready.id);
-            known.expect("it was opened here").1.extend(bytes);
+            known.expect("the connection must belong to a known client").1.extend(bytes);
         }
         self.clients.flush(&mut out);
         let segments: Vec<Segment<'_>> = out.packets.iter().map(|packet| parse(packet)).collect();
@@ -100,52 +103,63 @@ impl World {
     fn open(&mut self, port: u16) -> ConnectionId {
         self.next_port += 1;
         let now = self.now();
-        let id =
-            self.clients.open(now, client(self.next_port), server(port), 0).expect("there is room");
+        let id = self
+            .clients
+            .open(now, client(self.next_port), server(port), 0)
+            .expect("a connection slot must be free");
         self.received.push((id, Vec::new()));
         self.run(5);
         id
     }
 
     fn send_bytes(&mut self, id: ConnectionId, bytes: &[u8]) {
-        assert_eq!(self.clients.stream(id).expect("it lives").write(bytes), bytes.len());
+        assert_eq!(
+            self.clients.stream(id).expect("the connection must exist").write(bytes),
+            bytes.len()
+        );
     }
 
     fn get(&mut self, id: ConnectionId, path: &str) {
         self.send_bytes(id, format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes());
     }
 
-    /// What has come since the last look.
+    /// Returns the data received on a connection since the previous call.
     fn take_received(&mut self, id: ConnectionId) -> Vec<u8> {
-        let (_, bytes) =
-            self.received.iter_mut().find(|(known, _)| *known == id).expect("it was opened here");
+        let (_, bytes) = self
+            .received
+            .iter_mut()
+            .find(|(known, _)| *known == id)
+            .expect("the connection must belong to a known client");
         std::mem::take(bytes)
     }
 
     fn reload(&mut self, config: &Config, files: &Arc<Content>) {
         let (now, mut out) = (self.now(), Recorder::default());
-        self.server.reload(now, config, files, &mut out).expect("it can follow");
+        self.server.reload(now, config, files, &mut out).expect("the reload must succeed");
         let done = self.backup.reload(now, config, files, &mut CountingEgress::default());
         assert_eq!(done, Ok(()));
         self.to_clients.extend(out.packets);
         self.compare();
     }
 
-    /// A node that has only today's files takes the backup's place.
+    /// Replaces the backup with a newly joined node that has only the current files.
     fn replace_backup(&mut self, config: &Config, files: &Arc<Content>) {
         let mut bytes = Vec::new();
         self.server.save(&mut bytes);
         let config = Arc::new(config.clone());
         self.backup =
-            Shard::restore(config, Arc::clone(files), &bytes).expect("a snapshot of ours");
+            Shard::restore(config, Arc::clone(files), &bytes).expect("the snapshot must be valid");
         let mut again = Vec::new();
         self.backup.save(&mut again);
-        assert!(bytes == again, "equal bytes");
+        assert!(bytes == again, "the restored shard must produce an identical snapshot");
     }
 }
 
 fn body(response: &[u8]) -> &[u8] {
-    let end = response.windows(4).position(|four| four == b"\r\n\r\n").expect("a whole head");
+    let end = response
+        .windows(4)
+        .position(|four| four == b"the response head must be complete")
+        .expect("a whole head");
     assert!(response.starts_with(b"HTTP/1.1 200 "), "{}", response[..end].escape_ascii());
     &response[end + 4..]
 }
@@ -161,7 +175,7 @@ fn running_download_keeps_old_file_and_next_gets_new() {
     let new = files(NEW);
     world.reload(&config(), &new);
     assert!(world.server.has_former_services());
-    // The busy one asks before it has all of its answer.
+    // The busy client sends its next request before it has received the whole response.
     world.get(busy, "/small");
     world.get(idle, "/small");
     world.run(4);
@@ -170,7 +184,7 @@ fn running_download_keeps_old_file_and_next_gets_new() {
     world.run(1000);
     let responses = world.take_received(busy);
     let (first, second) = body(&responses).split_at(LEN);
-    assert!(first.iter().all(|&byte| byte == OLD), "the old file");
+    assert!(first.iter().all(|&byte| byte == OLD), "the running download must use the old file");
     assert_eq!(body(second), [NEW; 10]);
     assert_eq!(world.ended, []);
 }
@@ -185,7 +199,7 @@ fn node_without_old_files_resets_only_their_downloads() {
     let new = files(NEW);
     world.reload(&config(), &new);
     world.replace_backup(&config(), &new);
-    // It takes over.
+    // The backup takes over.
     std::mem::swap(&mut world.server, &mut world.backup);
     let missing: Vec<u16> = world.server.services_without_files().collect();
     assert_eq!((missing.len(), world.backup.services_without_files().count()), (1, 0));
@@ -208,7 +222,7 @@ fn node_without_old_files_resets_only_their_downloads() {
 fn connections_survive_adding_and_removing_services() {
     let mut world = World::new(config());
     let (echo, discard, web) = (world.open(ECHO), world.open(DISCARD), world.open(HTTP));
-    // Echo has gone, discard listens elsewhere and is another service, and a new one comes first.
+    // Remove echo and web, turn discard into an echo service on another port, and insert a new service first.
     let mut new = config();
     new.services.retain(|service| !["echo", "web"].contains(&service.name.as_str()));
     new.services[0].port = NEW_PORT;
@@ -227,11 +241,11 @@ fn connections_survive_adding_and_removing_services() {
     let refused = world.open(ECHO);
     world.run(5);
     assert_eq!(world.ended, [refused]);
-    // There are no files for who asks now.
+    // The web service was removed, so a new request gets no response.
     world.get(web, "/small");
     world.run(20);
     assert_eq!(world.take_received(web), b"");
-    // All comes back.
+    // Restore the original configuration.
     world.reload(&config(), &files(OLD));
     world.send_bytes(echo, b"again");
     world.run(20);
@@ -245,14 +259,14 @@ fn new_limits_count_existing_connections() {
     let mut new = config();
     new.services[0].limits.max_connections = Some(3);
     new.services[0].limits.at_limit = engine::config::AtLimit::Reset;
-    // Other settings, so the old connections keep a service of their own.
+    // Change a setting, so that the old connections stay in a retired service.
     new.services[0].nagle = true;
     new.sources.max_connections = Some(4);
     world.reload(&new, &files(OLD));
     let (third, fourth) = (world.open(ECHO), world.open(ECHO));
     world.run(5);
     assert_eq!(world.ended, [fourth]);
-    // A source has its own limit, which counts all services.
+    // The per-source limit counts connections across all services.
     world.open(DISCARD);
     let over_limit = world.open(DISCARD);
     world.run(5);

@@ -1,4 +1,4 @@
-//! Blind attacks (RFC 5961), old duplicates (RFC 7323), keepalive, limits.
+//! Tests of blind attacks (RFC 5961), old duplicate segments (RFC 7323), keepalive, and resource limits.
 
 use engine::config::Keepalive;
 use engine::seq::SeqNumber;
@@ -27,7 +27,7 @@ fn inexact_in_window_rst_gets_challenge_ack() {
     let replies = peer.send(RST, 100, 0, &[]);
     assert_eq!((replies.len(), replies[0].flags, replies[0].ack), (1, ACK, 1));
     assert_eq!(state(&peer), Some(State::Established));
-    assert!(peer.send(RST, 200_000, 0, &[]).is_empty(), "outside of the window: nothing");
+    assert!(peer.send(RST, 200_000, 0, &[]).is_empty(), "a RST outside the window must be ignored");
 }
 
 /// RFC 5961 4.2.
@@ -81,7 +81,7 @@ fn segment_with_an_old_timestamp_is_dropped_and_acknowledged() {
     assert_eq!(peer.send(ACK, 2, 1, b"b")[0].payload, b"b");
 }
 
-/// RFC 7323 5.5: after 24 days the timestamp says nothing.
+/// RFC 7323 5.5: the stored timestamp becomes invalid after 24 days of inactivity.
 #[test]
 fn old_timestamp_is_accepted_after_24_idle_days() {
     let mut config = config();
@@ -116,7 +116,7 @@ fn silent_peer_is_probed_and_then_reset() {
     assert!(peer.wait(9_900_000).is_empty());
     let probe = peer.wait(200_000);
     assert_eq!((probe.len(), probe[0].seq, probe[0].len()), (1, 0, 0));
-    // An answer starts the clock anew.
+    // A response restarts the keepalive timer.
     peer.send(ACK, 1, 1, &[]);
     assert!(peer.wait(9_800_000).is_empty());
     let replies = peer.wait(10_000_000);
@@ -137,7 +137,10 @@ fn idle_connection_is_closed_after_service_timeout() {
     assert_eq!(state(&peer), Some(State::Established));
     let replies = peer.wait(200_000);
     assert!(replies.iter().any(|reply| reply.flags.fin()));
-    assert!(peer.wait(10_000_000).iter().any(|reply| reply.flags.rst()), "nobody answers");
+    assert!(
+        peer.wait(10_000_000).iter().any(|reply| reply.flags.rst()),
+        "an unacknowledged FIN must lead to a RST"
+    );
     assert_eq!(state(&peer), None);
 }
 
@@ -154,7 +157,7 @@ fn full_backlog_evicts_oldest_half_open_connection() {
     }
     assert_eq!((syn_acks, peer.shard.memory().half_open), (10, 3));
     assert_eq!(peer.shard.counters().half_open_recycled, 7);
-    // The newest one completes its handshake, which makes room for one more.
+    // The newest connection completes its handshake, which frees one backlog entry.
     peer.send(ACK, 1, 1, &[]);
     assert_eq!((state(&peer), peer.shard.memory().half_open), (Some(State::Established), 2));
     peer.local.port = 50_005;
@@ -189,7 +192,7 @@ fn exhausted_pool_drops_data_and_accepts_retransmission() {
     }
     assert!(peer.shard.counters().pool_exhausted > 0);
     assert!(peer.shard.memory().pool_used <= 16);
-    // The peer takes what was echoed, bit by bit, and everything moves on.
+    // The peer gradually reads the echoed data, so the transfer makes progress again.
     peer.window = 65_535;
     let (mut received, end) = (1, seq + 20_000);
     for _ in 0..500 {
@@ -206,15 +209,15 @@ fn exhausted_pool_drops_data_and_accepts_retransmission() {
         }
         peer.now_us += 1000;
     }
-    assert!(seq >= end && received == seq, "{seq} {received} {end}");
+    assert!(seq >= end && received == seq, "seq {seq}, received {received}, end {end}");
 }
 
-/// Turns the peer to another one of its connections.
+/// Switches the peer to another of its connections.
 fn switch_to(peer: &mut Peer, (port, their_isn): (u16, SeqNumber), window: u16) {
     (peer.local.port, peer.their_isn, peer.window) = (port, their_isn, window);
 }
 
-/// Connections of one peer with the echo service, on a shard with a small pool.
+/// Opens `count` connections from one peer to the echo service, on a shard with a small buffer pool.
 fn connections(count: u16, pool_blocks: u32) -> (Peer, Vec<(u16, SeqNumber)>) {
     let mut config = config();
     config.pool_blocks = pool_blocks;
@@ -228,7 +231,7 @@ fn connections(count: u16, pool_blocks: u32) -> (Peer, Vec<(u16, SeqNumber)>) {
     (peer, all)
 }
 
-/// Sends to a service that cannot answer, until it takes no more; returns where that is.
+/// Sends with a zero receive window until the service accepts no more data. Returns the sequence number reached.
 fn fill(peer: &mut Peer, connection: (u16, SeqNumber)) -> i64 {
     switch_to(peer, connection, 0);
     let mut seq = 1;
@@ -262,7 +265,7 @@ fn echo_progresses_while_others_compete_for_memory() {
         peer.now_us += 1000;
     }
     assert!(peer.shard.memory().pool_used > 60, "{:?}", peer.shard.memory());
-    assert_eq!(received, seq, "all that was taken comes back");
+    assert_eq!(received, seq, "all accepted data must be echoed");
 }
 
 #[test]
@@ -290,10 +293,10 @@ fn exhausted_scoreboard_does_not_stall_any_connection() {
         peer.handshake(&basic_options());
         first.get_or_insert(peer.their_isn);
     }
-    let first = first.expect("there were some");
+    let first = first.expect("at least one connection must have been opened");
     assert!(peer.shard.memory().sent_used <= 64);
     assert!(peer.shard.counters().scoreboard_exhausted > 0);
-    // All have something in flight; what one acknowledges goes to the one that waits longest.
+    // All connections have data in flight. Entries freed by an ACK go to the connection that has waited longest.
     let in_flight = |peer: &Peer| -> Vec<u32> {
         peer.shard.connections(0).map(|info| info.in_flight).collect()
     };
@@ -335,10 +338,14 @@ fn one_bulk_stream_does_not_starve_the_others() {
         })
         .collect();
     let replies = peer.deliver(&acks);
-    assert_eq!(replies.len(), 32, "the budget of a step");
+    assert_eq!(replies.len(), 32, "a step must use exactly its packet budget");
     let sent: Vec<u64> = peer.shard.connections(0).map(|info| u64::from(info.in_flight)).collect();
     assert_eq!(sent, [8000; 4]);
-    assert_eq!(peer.shard.next_deadline(), Some(peer.shard.now()), "there is more to send");
+    assert_eq!(
+        peer.shard.next_deadline(),
+        Some(peer.shard.now()),
+        "the remaining output must be due immediately"
+    );
 }
 
 #[test]
@@ -383,13 +390,13 @@ fn garbage_never_panics() {
     }
 }
 
-/// What one service may hold is no other's loss, and its own connections go on once it has room.
+/// A service at its memory limit does not affect other services, and its connections resume once memory is freed.
 #[test]
 fn memory_of_a_service_is_bounded() {
     let mut config = config();
     config.services[0].limits.max_blocks = Some(32);
     let mut peer = Peer::established(config, ECHO);
-    // Whoever reads nothing makes the echo keep what it cannot send.
+    // A peer that does not read forces the echo service to buffer the data it cannot send.
     peer.window = 0;
     let mut seq = 1;
     for _ in 0..100 {
@@ -404,13 +411,13 @@ fn memory_of_a_service_is_bounded() {
     assert!(peer.send_with(SYN, 0, 0, &[], basic_options()).is_empty());
     let refused: Vec<_> = peer.shard.services()[0].refused.iter().filter(|r| r.1 > 0).collect();
     assert_eq!(refused, [("memory", 1)]);
-    // Another service.
+    // Another service is unaffected.
     peer.remote.port = DISCARD;
     peer.window = 65_535;
     peer.handshake(&sack_options());
     peer.send(ACK, 1, 1, &[2; 1000]);
     assert_eq!(peer.info().map(|info| (info.bytes_in, info.recv_queue)), Some((1000, 0)));
-    // The first one begins to read.
+    // The first client starts to read.
     (peer.local.port, peer.remote.port, peer.their_isn) = (greedy, ECHO, iss);
     let (mut read, end) = (1, seq);
     let mut replies = peer.send(ACK, seq, 1, &[]);

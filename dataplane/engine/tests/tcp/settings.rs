@@ -1,4 +1,4 @@
-//! Settings of a program's connections that change while they live.
+//! Tests of changing the settings of an application's connections while they are open.
 
 use std::sync::Arc;
 
@@ -17,13 +17,14 @@ fn app_config(services: Vec<ServiceConfig>) -> Config {
     Config { services, ..config() }
 }
 
-/// A program's shard and a peer that is a shard too, with one connection between them.
+/// Returns an application's shard that has one established connection to another shard.
 fn connected(ours: Config) -> (Shard, ConnectionId) {
     let (mut local_shard, mut peer) = (shard(ours), shard(app_config(vec![external(80)])));
     let mut out = Recorder::default();
     let now = Instant::from_micros(1000);
-    let id =
-        local_shard.connect(now, client(4000), server(80), 0, &mut out).expect("there is room");
+    let id = local_shard
+        .connect(now, client(4000), server(80), 0, &mut out)
+        .expect("a connection slot must be free");
     for _ in 0..2 {
         let mut back = Recorder::default();
         let sent = std::mem::take(&mut out.packets);
@@ -42,15 +43,15 @@ fn assign_moves_connection_memory_to_new_service() {
     nagle.nagle = true;
     let more = Arc::new(app_config(vec![external(0), nagle]));
     assert_eq!(local_shard.reconfigure(more), Ok(()));
-    local_shard.stream(id).expect("it lives").write(&[1; 10_000]);
+    local_shard.stream(id).expect("the connection must exist").write(&[1; 10_000]);
     let held = local_shard.blocks_of(0);
     assert!(held > 0);
     assert!(local_shard.assign(id, 1));
     assert_eq!((local_shard.blocks_of(0), local_shard.blocks_of(1)), (0, held));
-    local_shard.stream(id).expect("it lives").abort();
+    local_shard.stream(id).expect("the connection must exist").abort();
     local_shard.flush(&mut Recorder::default());
     assert_eq!((local_shard.blocks_of(1), local_shard.connection_info(id)), (0, None));
-    assert!(!local_shard.assign(id, 0), "it is gone");
+    assert!(!local_shard.assign(id, 0), "a removed connection must not be assignable");
 }
 
 #[test]
@@ -70,7 +71,7 @@ fn user_timeout_aborts_unacknowledged_connection() {
     service.user_timeout_us = Some(3_000_000);
     let (mut local_shard, id) = connected(app_config(vec![service]));
     let mut out = Recorder::default();
-    local_shard.stream(id).expect("it lives").write(b"anybody?");
+    local_shard.stream(id).expect("the connection must exist").write(b"anybody?");
     local_shard.flush(&mut out);
     let start = local_shard.now();
     while let Some(deadline) = local_shard.next_deadline()
@@ -79,8 +80,8 @@ fn user_timeout_aborts_unacknowledged_connection() {
         local_shard.step(deadline, &[], &mut out);
     }
     let waited_us = local_shard.now().since_us(start);
-    // The tail loss probe goes first, and starts the timer anew.
+    // The tail loss probe is sent first, which restarts the timer.
     assert!((3_000_000..3_300_000).contains(&waited_us), "{waited_us}");
-    let last = out.packets.last().expect("something left");
+    let last = out.packets.last().expect("a packet must have been sent");
     assert!(parse(last).flags.rst());
 }

@@ -1,4 +1,4 @@
-//! A shard that is saved and restored has equal bytes and an equal future.
+//! Tests that a restored shard produces an identical snapshot and behaves identically afterwards.
 
 use std::sync::Arc;
 
@@ -22,12 +22,12 @@ fn saved(shard: &Shard) -> Vec<u8> {
     bytes
 }
 
-/// In portions of `batch_size` connections.
+/// Restores a shard in batches of `batch_size` connections.
 fn restored(config: Config, bytes: &[u8], batch_size: u32) -> Shard {
     let begun = Restoring::begin(Arc::new(config), content(), bytes);
-    let mut shard = begun.expect("it was saved");
-    while shard.advance(bytes, batch_size).expect("it was saved") {}
-    shard.finish(bytes).expect("it was saved")
+    let mut shard = begun.expect("a saved shard must be restorable");
+    while shard.advance(bytes, batch_size).expect("a saved shard must be restorable") {}
+    shard.finish(bytes).expect("a saved shard must be restorable")
 }
 
 fn busy(seed: u64) -> Pair {
@@ -56,8 +56,8 @@ proptest! {
         pair.run(at_us);
         let bytes = saved(&pair.server);
         let copy = restored(small(), &bytes, batch_size);
-        prop_assert!(saved(&copy) == bytes, "equal bytes");
-        // The copy goes on in the place of the original; a twin run keeps the original.
+        prop_assert!(saved(&copy) == bytes, "the restored shard must produce an identical snapshot");
+        // The copy replaces the original shard, while an identical second run keeps the original.
         let mut twin = busy(seed);
         twin.run(at_us);
         pair.server = copy;
@@ -66,7 +66,7 @@ proptest! {
             twin.run(20_000);
             prop_assert_eq!(pair.server.digest(), twin.server.digest());
         }
-        prop_assert!(saved(&pair.server) == saved(&twin.server), "equal future");
+        prop_assert!(saved(&pair.server) == saved(&twin.server), "the shards must remain identical");
     }
 
     #[test]
@@ -83,7 +83,7 @@ proptest! {
         prop_assert!(Shard::restore(Arc::new(small()), content(), short).is_err());
         let at = at % bytes.len();
         bytes[at] = value;
-        // Whether it is refused depends on the byte; if not, the shard runs on like any other.
+        // The corruption may go undetected. In that case the shard must keep running with its invariants intact.
         if let Ok(shard) = Shard::restore(Arc::new(small()), content(), &bytes) {
             pair.server = shard;
             for _ in 0..10 {
@@ -98,10 +98,10 @@ proptest! {
 fn timer_of_missing_connection_is_rejected() {
     let peer = Peer::established(small(), ECHO);
     let mut bytes = saved(&peer.shard);
-    // A snapshot ends with the timers: id and tick.
+    // A snapshot ends with the timers, each stored as an ID and a tick.
     let last = bytes.len() - 12;
     let id = &mut bytes[last..last + 4];
-    assert_eq!(id, 0_u32.to_le_bytes(), "the only connection has the only timer");
+    assert_eq!(id, 0_u32.to_le_bytes(), "the only timer must belong to the only connection");
     id.copy_from_slice(&7_u32.to_le_bytes());
     assert!(Shard::restore(Arc::new(small()), content(), &bytes).is_err());
 }
@@ -110,17 +110,18 @@ fn timer_of_missing_connection_is_rejected() {
 fn version_mismatch_is_reported_in_error_message() {
     let mut bytes = saved(&busy(1).server);
     bytes[0] ^= 0xff;
-    let error = Shard::restore(Arc::new(small()), content(), &bytes).expect_err("another version");
+    let error = Shard::restore(Arc::new(small()), content(), &bytes)
+        .expect_err("an unknown version must be rejected");
     assert!(error.to_string().contains("version"), "{error}");
 }
 
-/// A cluster that was upgraded divides its flows as before.
+/// An upgraded cluster must keep distributing flows to shards in the same way.
 #[test]
 fn flow_division_is_restored_from_snapshot() {
     let config = Config { shards: 2, ..small() };
     let mut bytes = saved(&Shard::new(1, Arc::new(config.clone()), content()));
     assert_eq!(restored(config.clone(), &bytes, 1).division(), Division::Remainder);
-    // The release before writes the shard's number alone.
+    // The previous release writes only the shard index, without the flag.
     bytes[2..4].copy_from_slice(&1_u16.to_le_bytes());
     let shard = restored(config, &bytes, 1);
     assert_eq!((shard.index(), shard.division()), (1, Division::Range));

@@ -1,4 +1,4 @@
-//! What clients see of a takeover: a replica is fed from the log, kicked, and goes on.
+//! Tests of a takeover as seen by clients: a replica applies the log, is kicked, and resumes the connections.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::support::{
     DISCARD, DISCARD_INDEX, ECHO, Recorder, STREAM, STREAM_N, config, content, parse, shard,
 };
 
-/// A shard that was given the same steps.
+/// Builds a replica of the server by applying its log.
 fn replica(pair: &Pair) -> Shard {
     let mut replica = shard(config());
     let mut egress = CountingEgress::default();
@@ -29,8 +29,8 @@ fn replica(pair: &Pair) -> Shard {
     replica
 }
 
-/// The server dies: what is on its way from it and to it is lost for `pause_us`, then the replica
-/// takes over.
+/// Simulates a server failure. All packets to and from the server are lost for `pause_us`, and then a replica takes
+/// over.
 fn take_over(pair: &mut Pair, pause_us: u64) {
     pair.server = replica(pair);
     let end = pair.now_us + pause_us;
@@ -53,7 +53,7 @@ fn download_resumes_quickly_and_keeps_its_cwnd() {
     let mut pair = Pair::new(config(), Quality::perfect(5_000), 1);
     let local = pair.connect(STREAM, DISCARD_INDEX);
     pair.run(200_000);
-    let before = pair.server_info(local).expect("it lives");
+    let before = pair.server_info(local).expect("the connection should be open");
     let got = pair.client_info(local).map_or(0, |info| info.bytes_in);
     take_over(&mut pair, 60_000);
     let flight = u64::from(before.in_flight);
@@ -63,8 +63,8 @@ fn download_resumes_quickly_and_keeps_its_cwnd() {
         pair.client_info(local).is_some_and(|info| info.bytes_in >= got + flight)
     }));
     let us = pair.now_us - start;
-    assert!(us <= 40_000, "{us} us for a flight of {flight} bytes, round trip 10 ms");
-    let after = pair.server_info(local).expect("it lives");
+    assert!(us <= 40_000, "recovering {flight} bytes in flight took {us} us at an RTT of 10 ms");
+    let after = pair.server_info(local).expect("the connection should have survived the takeover");
     assert!(after.cwnd >= before.cwnd, "{} -> {}", before.cwnd, after.cwnd);
     assert_eq!(pair.server.counters().timeouts, 0);
 }
@@ -79,7 +79,7 @@ fn upload_resumes_after_takeover() {
     assert!(pair.run_until(2_000_000, |pair| {
         pair.server_info(local).is_some_and(|info| info.bytes_in > before + (1 << 20))
     }));
-    // The kick's ACK had news, so the client learned of its loss without waiting for its own timer.
+    // The kick acknowledged new data, so the client detected the loss without waiting for its RTO.
     assert_eq!(pair.client.counters().timeouts, 0);
 }
 
@@ -122,7 +122,7 @@ fn kick_flushes_the_delayed_ack_if_nothing_is_in_flight() {
     }
     let replies = peer.kick();
     assert_eq!((replies.len(), replies[0].ack, replies[0].len()), (1, seq, 0));
-    assert!(peer.wait(100_000).is_empty(), "the delayed ACK has gone with it");
+    assert!(peer.wait(100_000).is_empty(), "the kick should have replaced the delayed ACK");
 }
 
 #[test]
@@ -140,7 +140,10 @@ fn kick_is_paced_and_starts_with_the_most_recently_active() {
     let mut out = Recorder::default();
     let now = Instant::from_micros(peer.now_us + 50_000);
     peer.shard.kick(now, &mut out);
-    assert!(out.packets.is_empty(), "others may have more active ones");
+    assert!(
+        out.packets.is_empty(),
+        "the first call must not send: other shards may have more recently active connections"
+    );
     while peer.shard.kicks_next().is_some() {
         let before = out.packets.len();
         peer.shard.kick(now, &mut out);
@@ -151,7 +154,7 @@ fn kick_is_paced_and_starts_with_the_most_recently_active() {
     assert_eq!(ports, (0..10).rev().collect::<Vec<u16>>());
 }
 
-/// More than one portion looks at.
+/// More connections than a single kick batch scans.
 const MANY: u16 = 9000;
 
 fn large_config() -> Config {
@@ -160,7 +163,7 @@ fn large_config() -> Config {
     config
 }
 
-/// A shard with so many connections, on ports from 1 on, of which every tenth is active.
+/// A shard with `MANY` connections, on client ports starting at 1. Every tenth connection is active.
 struct ManyConnections {
     peer: Peer,
     isns: Vec<SeqNumber>,
@@ -187,7 +190,7 @@ impl ManyConnections {
         self.peer.send(ACK, 1, 1, b"x")
     }
 
-    /// The ports that one portion of a kick goes to.
+    /// Runs one kick batch and returns the client ports that it sent to.
     fn kick(&mut self) -> Vec<u16> {
         let mut out = Recorder::default();
         self.peer.now_us += 10;
@@ -216,10 +219,10 @@ fn large_kick_runs_in_batches_and_reaches_every_connection() {
 #[test]
 fn connection_with_new_input_is_kicked_early_and_only_once() {
     let mut many = ManyConnections::new();
-    assert_eq!(many.kick(), [], "this portion only looks");
+    assert_eq!(many.kick(), [], "the first batch only scans the connections");
     assert_eq!(many.send_byte(7).len(), 1);
     assert_eq!(many.peer.shard.counters().kicks, 1);
-    // One that comes after the takeover needs no kick.
+    // A connection that opens after the takeover needs no kick.
     many.peer.local.port = MANY + 1;
     many.peer.handshake(&sack_options());
     let mut order = Vec::new();
@@ -239,11 +242,11 @@ fn kick_in_progress_continues_in_a_restored_shard() {
         let mut bytes = Vec::new();
         many.peer.shard.save(&mut bytes);
         let mut copy = Shard::restore(Arc::new(large_config()), content(), &bytes)
-            .expect("a snapshot of ours");
+            .expect("the shard's own snapshot should restore");
         many.kick();
         copy.kick(Instant::from_micros(many.peer.now_us), &mut CountingEgress::default());
         assert_eq!(copy.kicks_next(), many.peer.shard.kicks_next());
-        assert_eq!(copy.full_digest(), many.peer.shard.full_digest(), "portion {batch}");
+        assert_eq!(copy.full_digest(), many.peer.shard.full_digest(), "batch {batch}");
     }
 }
 
@@ -289,9 +292,13 @@ fn lost_flight_is_retransmitted_when_the_kick_is_acked() {
     let replies = peer.send(ACK, 1, 1001, &[]);
     let seqs: Vec<i64> = replies.iter().map(|reply| reply.seq).collect();
     let expected: Vec<i64> = (1..10).map(|i| 1 + i * 1000).collect();
-    assert_eq!(seqs[..9], expected, "all of the flight at once");
+    assert_eq!(seqs[..9], expected, "the entire flight should be retransmitted at once");
     assert!(peer.info().is_some_and(|info| info.cwnd >= cwnd));
-    assert_eq!(peer.shard.counters().recoveries, 0, "losing a node is not congestion");
+    assert_eq!(
+        peer.shard.counters().recoveries,
+        0,
+        "a node failure must not be treated as congestion"
+    );
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Whole transfers between two shards, over good links and bad ones.
+//! End-to-end transfers between two shards, over perfect and lossy links.
 
 use engine::addr::Endpoint;
 use engine::config::{Config, CongestionControl};
@@ -8,10 +8,10 @@ use crate::support::pair::Pair;
 use crate::support::{DISCARD, DISCARD_INDEX, STREAM, config};
 
 const MB: u64 = 1 << 20;
-/// Index of the service that pushes the endless pattern.
+/// Index of the service that sends an endless stream.
 const STREAM_INDEX: u16 = 2;
 
-/// Downloads at least `bytes` of the endless stream; returns the time it took.
+/// Downloads at least `bytes` of the endless stream and returns the elapsed time in microseconds.
 fn download(pair: &mut Pair, bytes: u64, limit_us: u64) -> u64 {
     let start = pair.now_us;
     let local = pair.connect(STREAM, DISCARD_INDEX);
@@ -19,7 +19,7 @@ fn download(pair: &mut Pair, bytes: u64, limit_us: u64) -> u64 {
         |pair: &Pair, local: Endpoint| pair.client_info(local).map_or(0, |info| info.bytes_in);
     let done = pair.run_until(limit_us, |pair| got(pair, local) >= bytes);
     let info = pair.server_info(local);
-    assert!(done, "{} bytes in {limit_us} us: {info:?}", got(pair, local));
+    assert!(done, "received only {} bytes in {limit_us} us: {info:?}", got(pair, local));
     pair.now_us - start
 }
 
@@ -29,7 +29,7 @@ fn upload(pair: &mut Pair, bytes: u64, limit_us: u64) -> u64 {
     let got = |pair: &Pair| pair.server_info(local).map_or(0, |info| info.bytes_in);
     let done = pair.run_until(limit_us, |pair| got(pair) >= bytes);
     let info = pair.client_info(local);
-    assert!(done, "{} bytes in {limit_us} us: {info:?}", got(pair));
+    assert!(done, "received only {} bytes in {limit_us} us: {info:?}", got(pair));
     pair.now_us - start
 }
 
@@ -38,7 +38,7 @@ fn download_over_a_good_link_never_retransmits() {
     let mut pair = Pair::new(config(), Quality::perfect(1000), 1);
     let us = download(&mut pair, MB, 2_000_000);
     assert_eq!(pair.server.counters().retransmissions, 0);
-    assert!(us < 100_000, "{us} us for 1 MB with a round trip of 2 ms");
+    assert!(us < 100_000, "1 MB took {us} us at an RTT of 2 ms");
     assert!(pair.largest_step <= 256);
 }
 
@@ -47,7 +47,7 @@ fn upload_over_a_good_link_never_retransmits() {
     let mut pair = Pair::new(config(), Quality::perfect(1000), 1);
     let us = upload(&mut pair, MB, 2_000_000);
     assert_eq!(pair.client.counters().retransmissions, 0);
-    assert!(us < 100_000, "{us} us for 1 MB with a round trip of 2 ms");
+    assert!(us < 100_000, "1 MB took {us} us at an RTT of 2 ms");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Flow control: closed and small windows, silly windows on both sides, Nagle, growth.
+//! Flow control tests: zero and small windows, silly window syndrome avoidance, Nagle, and window growth.
 
 use engine::config::Config;
 use engine::time::Instant;
@@ -16,7 +16,7 @@ fn closed_window_is_probed_with_backoff_until_it_opens() {
     while probes.len() < 3 {
         let replies = peer.wait(10_000);
         for reply in replies {
-            // Below the window: it takes no byte, and asks for an ACK.
+            // A probe uses a sequence number below the window, so it carries no data but elicits an ACK.
             assert_eq!((reply.seq, reply.len()), (0, 0));
             probes.push(peer.now_us);
             peer.send(ACK, 1, 1, &[]);
@@ -39,7 +39,7 @@ fn sender_never_exceeds_the_window() {
     assert!(sent <= 2500, "{sent}");
 }
 
-/// The peer sends an old segment again, with a new ACK and the window that is left.
+/// The peer retransmits an old segment with a new ACK and its remaining window.
 #[test]
 fn window_is_updated_by_a_retransmission_with_a_new_ack() {
     let mut peer = Peer::new(config(), ECHO);
@@ -47,7 +47,7 @@ fn window_is_updated_by_a_retransmission_with_a_new_ack() {
     peer.handshake(&sack_options());
     let replies = peer.send(ACK, 1, 1, &[1; 1000]);
     assert_eq!(replies.iter().map(|reply| reply.len()).sum::<usize>(), 1000);
-    // 1001 to 2000 is lost. What follows has the newest number so far.
+    // Bytes 1001 to 2000 are lost, so the next segment has the highest sequence number so far.
     peer.window = 3000;
     peer.send(ACK, 2001, 1, &[1; 1000]);
     peer.window = 2000;
@@ -55,7 +55,7 @@ fn window_is_updated_by_a_retransmission_with_a_new_ack() {
     assert_eq!(peer.info().map(|info| info.send_window), Some(2000));
 }
 
-/// RFC 9293 3.8.6.2.1: no small segments into a small opening.
+/// Sender-side SWS avoidance (RFC 9293 3.8.6.2.1): a small window must not trigger small segments.
 #[test]
 fn sender_waits_for_a_window_of_one_segment() {
     let mut peer = Peer::new(config(), STREAM);
@@ -64,12 +64,12 @@ fn sender_waits_for_a_window_of_one_segment() {
     peer.window = 100;
     let replies = peer.send(ACK, 1, 10_001, &[]);
     assert!(replies.iter().all(|reply| reply.payload.is_empty()), "{replies:?}");
-    // Unless nothing better comes for the time of the override.
+    // The small segment is sent only when the override timeout expires.
     let replies = peer.wait(1_500_000);
     assert_eq!(replies.iter().map(|reply| reply.len()).max(), Some(100));
 }
 
-/// RFC 9293 3.8.6.2.2: the window opens in steps worth a segment, and never shrinks.
+/// Receiver-side SWS avoidance (RFC 9293 3.8.6.2.2): the window opens by at least one segment and never shrinks.
 #[test]
 fn receiver_closes_its_window_and_opens_it_in_large_steps() {
     let mut config = config();
@@ -77,18 +77,18 @@ fn receiver_closes_its_window_and_opens_it_in_large_steps() {
     config.services[0].send_buffer_bytes = 4096;
     let mut peer = Peer::established(config, ECHO);
     let (mut seq, mut edge) = (1, 1 + 8192);
-    // The peer takes no echo, so that both buffers fill up.
+    // The peer accepts none of the echoed data, so both buffers fill up.
     peer.window = 0;
     for _ in 0..20 {
         for reply in peer.send(ACK, seq, 1, &[1; 1000]) {
             let new_edge = reply.ack + i64::from(reply.window);
-            assert!(new_edge >= edge, "the right edge moved back");
+            assert!(new_edge >= edge, "the right edge of the window moved backward");
             seq = seq.max(reply.ack);
             edge = new_edge;
         }
     }
     assert!(edge - seq < 1000, "{edge} {seq}");
-    // The peer takes all that was echoed: now there is room again, and the peer is told.
+    // The peer accepts the echoed data, which frees buffer space and triggers a window update.
     peer.window = 65_535;
     let replies = peer.send(ACK, seq, 1, &[]);
     let sent: i64 = replies.iter().map(|reply| reply.len() as i64).sum();
@@ -97,7 +97,7 @@ fn receiver_closes_its_window_and_opens_it_in_large_steps() {
     assert!(opened.is_some_and(|opened| opened - edge >= 1000), "{replies:?}");
 }
 
-/// The same, when room comes back in crumbs.
+/// Receiver-side SWS avoidance also applies when buffer space is freed in small increments.
 #[test]
 fn receiver_does_not_advertise_small_window_increments() {
     let mut config = config();
@@ -119,7 +119,7 @@ fn receiver_does_not_advertise_small_window_increments() {
         assert!(now == before || now - before >= 1000, "{before} -> {now}");
         before = now;
     }
-    assert!(before - start >= 1000, "but it opens");
+    assert!(before - start >= 1000, "the window must eventually open");
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn nagle_holds_small_segments_back_while_data_is_in_flight() {
         config.services[0].nagle = nagle;
         let mut peer = Peer::established(config, ECHO);
         let first = peer.send(ACK, 1, 1, b"hello");
-        assert_eq!(first[0].len(), 5, "nothing is in flight: it leaves at once");
+        assert_eq!(first[0].len(), 5, "with nothing in flight, the segment is sent immediately");
         let second = peer.send(ACK, 6, 1, b"world");
         assert_eq!(second.iter().map(|reply| reply.len()).sum::<usize>(), expected);
         let third = peer.send(ACK, 11, 6, &[]);
@@ -188,7 +188,7 @@ fn window_without_scaling_stays_within_16_bits() {
     assert!(window.is_some_and(|window| window <= 65_535), "{window:?}");
 }
 
-/// Between the step that frees a block and the one that a write needs, there is nothing to do.
+/// The connection must stay idle until enough blocks have been freed for its pending write.
 #[test]
 fn starved_connection_is_idle_until_enough_memory_is_free() {
     let mut peer = Peer::established(Config { pool_blocks: 16, ..config() }, HTTP);
@@ -201,6 +201,9 @@ fn starved_connection_is_idle_until_enough_memory_is_free() {
     for ack in (1..2000).step_by(100) {
         peer.send(ACK, seq, ack, &[]);
         let now = Instant::from_micros(peer.now_us);
-        assert!(peer.shard.next_deadline().is_none_or(|at| at > now), "busy at {ack}");
+        assert!(
+            peer.shard.next_deadline().is_none_or(|at| at > now),
+            "the shard is busy-looping at ACK {ack}"
+        );
     }
 }

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// One byte of data by its offset, and the insertion that brought it.
+/// Maps each offset to its byte. The byte's value identifies the insertion that stored it.
 type Model = BTreeMap<u32, u8>;
 
 fn model_ranges(model: &Model) -> Vec<(u32, u32)> {
@@ -79,8 +79,7 @@ proptest! {
                     for offset in start..start + len {
                         model.entry(offset).or_insert(byte);
                     }
-                    // With all ranges in use that it may have, new ones are dropped; nothing else
-                    // ever is.
+                    // New ranges are dropped once the range limit is reached. No other data is ever dropped.
                     if model_ranges(&model).len() > SMALL_RANGES {
                         model = contents(&assembler, &buffers, base);
                         prop_assert!(previous.iter().all(|(k, v)| model.get(k) == Some(v)));
@@ -174,7 +173,7 @@ fn single_bytes_in_reverse_order_share_blocks() {
     assert!(buffers.blocks.used() <= 3, "{} blocks", buffers.blocks.used());
 }
 
-/// As many pieces of `len` bytes as it takes, with a gap before each.
+/// Returns how many chunks of `len` bytes the assembler accepts if a gap precedes each chunk.
 fn accepted_chunks(len: usize) -> usize {
     let mut buffers = Buffers::new(1000, 0);
     let mut assembler = Assembler::new();

@@ -1,4 +1,4 @@
-//! Conditional and range requests: which part of a file a client gets (RFC 9110 13 and 14).
+//! Conditional and range requests, which select the part of a file to send (RFC 9110 13 and 14).
 
 use std::time::{Duration, SystemTime};
 
@@ -7,31 +7,26 @@ use arrayvec::ArrayVec;
 use super::request::{Method, Request, parse_number};
 use crate::content::FileInfo;
 
-/// Most ranges per request. More yield the whole file, against abuse (RFC 9110 17.15).
+/// The maximum number of ranges per request. To limit abuse, requests with more get the whole file (RFC 9110 17.15).
 pub const MAX_RANGES: usize = 32;
 
-/// Offset and length of each part. Only these rare requests allocate.
+/// The offset and length of each part. Multi-range requests are rare, and are the only requests that allocate.
 pub type Parts = Vec<(u64, u64)>;
 
-/// What is sent of a file.
+/// The part of a file to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Selection {
-    /// All of it.
+    /// The whole file.
     Whole,
-    /// A part: never empty, within the file.
-    Part {
-        /// First byte.
-        offset: u64,
-        /// Number of bytes.
-        len: u64,
-    },
-    /// Several parts, in the order in which they were asked for.
+    /// A nonempty range within the file.
+    Part { offset: u64, len: u64 },
+    /// Several ranges, in the order requested.
     Parts(Parts),
-    /// Nothing: the client has it.
+    /// No content, because the client's copy is up to date.
     NotModified,
-    /// Nothing: a precondition failed.
+    /// No content, because a precondition failed.
     Failed,
-    /// Nothing: the range lies outside the file.
+    /// No content, because the range is outside the file.
     Unsatisfiable,
 }
 
@@ -52,7 +47,7 @@ pub fn select(request: &Request<'_>, info: &FileInfo) -> Selection {
     } else if unmodified("if-modified-since") == Some(true) {
         return Selection::NotModified;
     }
-    // RFC 9110 14.2: Range is for GET alone.
+    // RFC 9110 14.2: Range applies only to GET.
     match request.single("range") {
         Some(range) if request.method == Method::Get && range_applies(request, info) => {
             parse_ranges(range, info.size)
@@ -71,7 +66,7 @@ fn has_field(request: &Request<'_>, field: &str) -> bool {
     request.values(field).next().is_some()
 }
 
-/// RFC 9110 8.8.3.2. Our tags hold no comma, so members of the list can be compared as they are.
+/// Compares entity tags (RFC 9110 8.8.3.2). Our tags contain no commas, so the list can simply be split at commas.
 fn matches_tag(
     request: &Request<'_>,
     field: &str,
@@ -87,7 +82,7 @@ fn matches_tag(
     })
 }
 
-/// If-Range (RFC 9110 13.1.5): the range applies only if the file is unchanged.
+/// Evaluates If-Range (RFC 9110 13.1.5). The range applies only if the file is unchanged.
 fn range_applies(request: &Request<'_>, info: &FileInfo) -> bool {
     if !has_field(request, "if-range") {
         return true;
@@ -102,13 +97,13 @@ fn modified(info: &FileInfo) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(info.modified_unix_s)
 }
 
-/// A date that cannot be read counts as absent (RFC 9110 13.1.3).
+/// Parses a date field. An invalid date is treated as absent (RFC 9110 13.1.3).
 fn date(request: &Request<'_>, field: &str) -> Option<SystemTime> {
     let value = str::from_utf8(request.single(field)?).ok()?;
     httpdate::parse_http_date(value).ok()
 }
 
-/// RFC 9110 14.1.2 and 14.2. Ignores malformed ranges, and those that total more than the file.
+/// Parses a Range field (RFC 9110 14.1.2, 14.2). It is ignored if malformed or if the ranges total more than the file.
 fn parse_ranges(value: &[u8], size: u64) -> Selection {
     let Some((unit, ranges)) = value.split_at_checked(b"bytes=".len()) else {
         return Selection::Whole;
@@ -137,7 +132,7 @@ fn parse_ranges(value: &[u8], size: u64) -> Selection {
     }
 }
 
-/// Offset and length of a range within the file, if they overlap. `None` if it is malformed.
+/// Returns the offset and length of a range, `Some(None)` if it is outside the file, or `None` if it is malformed.
 fn parse_range(range: &[u8], size: u64) -> Option<Option<(u64, u64)>> {
     let dash = range.iter().position(|&byte| byte == b'-')?;
     let (first, last) = (&range[..dash], &range[dash + 1..]);

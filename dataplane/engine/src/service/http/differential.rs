@@ -1,5 +1,5 @@
-//! Compares the fast path with the general one: the same requests, cut in the same way, with the
-//! same memory, to a service with prepared answers and to one without.
+//! Differential test of the fast path against the general path. It sends the same requests, with the same segmentation
+//! and memory limits, to services with and without precomputed responses.
 
 use proptest::prelude::*;
 
@@ -7,7 +7,7 @@ use crate::config::{ServiceConfig, ServiceKind};
 use crate::content::{Content, SourceFile, listings};
 use crate::service::mock::Mock;
 
-/// Paths that are their own target, and some that mean something else as a target.
+/// File paths. Some are valid request targets as is, while others mean something else when used as a target.
 const PATHS: [&str; 10] = [
     "/a.txt",
     "/empty",
@@ -31,19 +31,19 @@ fn content() -> Content {
     Content::new(files).unwrap()
 }
 
-/// What decides how a connection goes on. Cut and memory are used again and again.
+/// The inputs that determine a connection's behavior. `lengths` and `memory` are cycled.
 #[derive(Debug)]
 struct Trace {
     requests: Vec<u8>,
     lengths: Vec<usize>,
     space: usize,
     memory: Vec<Option<usize>>,
-    /// Whether what waits and what comes lie in one piece.
+    /// Whether pending and newly received bytes are merged into one contiguous slice.
     coalesces: bool,
     directory_index: bool,
 }
 
-/// Plays the story on both, and compares all that either did after each segment.
+/// Runs the trace on both services and compares their state and output after each segment.
 fn compare(trace: &Trace, contents: &[Content; 2]) -> Result<(), TestCaseError> {
     let kind = ServiceKind::Http { root: "www".to_owned(), directory_index: trace.directory_index };
     let config = ServiceConfig::new("web", 80, kind);
@@ -128,7 +128,7 @@ fn request() -> impl Strategy<Value = Vec<u8>> {
         prop_oneof![20 => Just(" HTTP/1.1\r\n"), 1 => Just(" HTTP/1.0\r\n"), 1 => Just("\r\n")];
     let host = prop_oneof![20 => Just("Host: h\r\n"), 5 => Just("host:h\r\n"), 1 => Just("")];
     let fields = prop::collection::vec(field(), 0..5);
-    // One byte may be another.
+    // Occasionally replace one byte with a random value.
     let change = prop::option::weighted(0.1, (any::<prop::sample::Index>(), any::<u8>()));
     (method, target, version, host, fields, change).prop_map(
         |(method, target, version, host, fields, change)| {

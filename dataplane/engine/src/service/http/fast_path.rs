@@ -1,19 +1,19 @@
-//! The request that most clients send most of the time: GET, HTTP/1.1, no body, no condition, no
-//! range, and the connection stays. One pass over the bytes in place detects it.
+//! Fast-path parser for the most common request: an unconditional HTTP/1.1 GET without a body or range, on a persistent
+//! connection. Such a request is recognized in a single pass, without copying.
 //!
-//! The general code decides what a request means. Whatever is plain here has the same meaning
-//! there; a request that might mean more, breaks the grammar, or is incomplete is left to it.
+//! The general parser defines what a request means, and any request accepted here has the same meaning there. Requests
+//! that might need more processing, are malformed or are incomplete are left to the general parser.
 
-/// A request of which nothing matters but its target.
+/// A fast-path request, for which only the target matters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Plain<'a> {
-    /// Request target as it came.
+    /// The request target, as received.
     pub target: &'a [u8],
-    /// Length of the whole head.
+    /// The length of the whole head in bytes.
     pub len: usize,
 }
 
-/// Reads the plain request at the front of `bytes`.
+/// Parses the request at the front of `bytes`. Returns `None` if it is not a complete fast-path request.
 #[inline]
 pub fn read(bytes: &[u8]) -> Option<Plain<'_>> {
     let rest = bytes.strip_prefix(b"GET ")?;
@@ -40,12 +40,12 @@ pub fn read(bytes: &[u8]) -> Option<Plain<'_>> {
 enum Field {
     Host,
     Connection,
-    /// Without a meaning for files.
+    /// A field that is irrelevant for serving files.
     Other,
 }
 
-/// `None` if the general code may need this field, judged by length and first letter. Names have
-/// only letters and '-'.
+/// Classifies a field by the length and first letter of its name, which contains only letters and '-'. Returns `None`
+/// if the general parser may need the field.
 #[inline]
 fn classify(name: &[u8]) -> Option<Field> {
     match (name.len(), name.first()? | 0x20) {
@@ -61,13 +61,13 @@ fn classify(name: &[u8]) -> Option<Field> {
     }
 }
 
-/// A byte in each place of a word.
+/// A word in which every byte is 1.
 const ONES: u64 = u64::MAX / 255;
-/// The top bit of each byte.
+/// A word with the high bit of every byte set.
 const HIGH_BITS: u64 = ONES << 7;
 
-/// Splits before the first byte whose top bit `stops` sets. `stops` gets eight bytes at a time,
-/// little-endian and padded with zeros, and must stop at a zero.
+/// Splits before the first byte that `stops` marks by setting its high bit. `stops` receives eight bytes at a time,
+/// little-endian and zero-padded, and must mark zero bytes.
 #[inline(always)]
 fn split(bytes: &[u8], stops: impl Fn(u64) -> u64) -> Option<(&[u8], &[u8])> {
     let (words, rest) = bytes.as_chunks();
@@ -83,7 +83,7 @@ fn split(bytes: &[u8], stops: impl Fn(u64) -> u64) -> Option<(&[u8], &[u8])> {
     bytes.split_at_checked(at + stops(last).trailing_zeros() as usize / 8)
 }
 
-/// Marks the first byte that is less than `limit` (at most 128), and maybe some behind it.
+/// Marks the first byte that is less than `limit` (at most 128). Later bytes may be marked spuriously.
 #[inline(always)]
 fn mark_less_than(word: u64, limit: u8) -> u64 {
     word.wrapping_sub(ONES * u64::from(limit)) & !word & HIGH_BITS
@@ -92,7 +92,7 @@ fn mark_less_than(word: u64, limit: u8) -> u64 {
 /// Marks the bytes that are neither letters nor '-'. Names with other characters are rare.
 #[inline(always)]
 fn mark_non_name(word: u64) -> u64 {
-    // Without the top bits no sum carries into the next byte.
+    // With the high bits cleared, no addition can carry into the next byte.
     let byte = word & !HIGH_BITS;
     let lower = byte | ONES << 5;
     let from_a = lower + ONES * u64::from(0x80 - b'a');

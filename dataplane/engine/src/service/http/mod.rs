@@ -1,25 +1,25 @@
-//! Static files over HTTP/1.1 and 1.0 (RFC 9110, RFC 9112): GET and HEAD, byte ranges, conditional
-//! requests, keep-alive, pipelining.
+//! A static file server for HTTP/1.1 and HTTP/1.0 (RFC 9110, RFC 9112). It supports GET and HEAD, byte ranges,
+//! conditional requests, keep-alive and pipelining.
 //!
-//! A request stays in the receive queue until its whole head is there; then it is answered at once.
-//! The head of the response is copied into the send queue, the file is queued by reference. The
-//! next request is looked at when the response before it is queued as a whole. So a client that
-//! asks without reading fills its own buffers and none of ours.
+//! A request stays in the receive queue until its head is complete, and is then served immediately. The response head
+//! is copied into the send queue, and the file is queued by reference. The next request is parsed only after the
+//! previous response is fully queued, so a client that sends requests without reading the responses fills its own
+//! buffers rather than ours.
 //!
-//! A request as most clients send it is answered from [`prepared`], without copying or formatting.
-//! The general code answers all others, and also made the prepared answers.
+//! Typical requests are served from [`prepared`] without copying or formatting. The general path handles all other
+//! requests, and also generates the precomputed responses.
 //!
-//! Decisions:
-//! - No `Date`: the engine has no wall clock, and an origin without one must not send it (RFC 9110
-//!   6.6.1).
-//! - A first line that is no request, such as that of TLS or SSH, is answered at once, so that the
-//!   client does not wait for its error.
-//! - A GET's short body is skipped. With any other body the connection is closed after the answer:
-//!   no file needs one.
-//! - After an answer that closes, what the peer still sends is read and thrown away, so that no
-//!   reset destroys the answer on its way (RFC 9112 9.6).
-//! - A folder's URL answers with its `index.html`, or else with the list that came with the
-//!   content, if the service has `directory_index`.
+//! Design decisions:
+//! - Responses have no `Date` field. The engine has no wall clock, and an origin server without one must not send the
+//!   field (RFC 9110 6.6.1).
+//! - A first line that is not an HTTP request, such as a TLS or SSH handshake, is rejected immediately so that the
+//!   client does not hang.
+//! - A short GET body is skipped. Any other body closes the connection after the response, since serving files never
+//!   requires a request body.
+//! - After a response that closes the connection, further input is read and discarded so that a RST cannot destroy the
+//!   response in transit (RFC 9112 9.6).
+//! - A directory URL serves the directory's `index.html`. If there is none and `directory_index` is enabled, it serves
+//!   the listing that was generated with the content.
 
 mod condition;
 mod fast_path;
@@ -43,61 +43,61 @@ use crate::config::{CommitRule, ServiceConfig, ServiceKind};
 use crate::content::{Content, FileId};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 
-/// Longest request head, the empty line included. Single sign-on fills it with cookies.
+/// The maximum length of a request head, including the empty line. Single sign-on cookies can be this large.
 pub const MAX_HEAD_BYTES: usize = 32_768;
-/// Longest body that is skipped, so that the connection goes on.
+/// The maximum length of a request body that is skipped to keep the connection open.
 const MAX_SKIPPED_BYTES: u64 = 4096;
-/// The index page of a folder.
+/// The file name of a directory's index page.
 const INDEX: &[u8] = b"index.html";
-/// Time for a request's head to become complete once its first byte is there.
+/// The time allowed to receive a complete request head, measured from its first byte.
 const HEAD_TIMEOUT_US: u64 = 30_000_000;
 
-/// What the service remembers of a connection.
+/// The per-connection state of the HTTP service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Http {
     phase: Phase,
-    /// Readable bytes in which no end of a head was found.
+    /// The number of readable bytes already scanned without finding the end of the head.
     scanned: u16,
-    /// Whether the timer runs for a head that is incomplete.
+    /// Whether the timeout for an incomplete head is running.
     head_timer_armed: bool,
-    /// Bytes of the response's head that are queued while memory for the rest was missing. The
-    /// request stays readable until then, so that the same head can be made again.
+    /// The number of response head bytes that were queued before memory ran out. The request stays in the receive queue
+    /// until the rest is queued, so that the same head can be regenerated.
     head_written: u16,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 enum Phase {
-    /// Waiting for a head.
+    /// Waiting for a request head.
     #[default]
     Head,
-    /// The response's head is queued, the reference to its body found no room yet.
+    /// The response head is queued, but the reference to the body could not be queued yet.
     Body { file: FileId, offset: u64, len: u64, close: bool },
-    /// The last response and FIN are queued.
+    /// The last response and the FIN are queued.
     Closing,
-    /// Progress of a multipart response: parts queued, and bytes of the next delimiter. The request
-    /// stays readable until all are queued.
+    /// A multipart response is in progress, with `queued` parts and `written` bytes of the next delimiter queued. The
+    /// request stays in the receive queue until all parts are queued.
     Parts { queued: u16, written: u16 },
 }
 
 impl Http {
-    /// Whether all responses are queued.
+    /// Returns whether all responses are queued.
     #[inline]
     pub(super) fn awaits_request(&self) -> bool {
         self.phase == Phase::Head
     }
 
-    /// Whether no answer is half queued, so that the next one may come from other files.
+    /// Returns whether no response is partially queued, so that the next one may use different content.
     #[inline]
     pub(crate) fn is_between_responses(&self) -> bool {
         self.phase == Phase::Head && self.head_written == 0
     }
 
-    /// Answers nothing more: the service is gone.
+    /// Closes the connection without serving further requests, because the service was removed.
     pub(crate) fn end<S: ByteStream>(&mut self, stream: &mut S) {
         self.finish(true, stream);
     }
 
-    /// Answers every request that is there, as far as the send queue takes it.
+    /// Serves all pending requests, as far as the send queue has space.
     fn pump<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) {
         loop {
             match self.phase {
@@ -125,16 +125,16 @@ impl Http {
         }
     }
 
-    /// Answers the first request in the receive queue. False: there is none to answer now.
+    /// Serves the first request in the receive queue. Returns false if no request can be served now.
     fn serve_next<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) -> bool {
-        // Most answers are acknowledged before the next request comes.
+        // Most responses are acknowledged before the next request arrives.
         if stream.readable() == 0 && !stream.peer_closed() {
             return false;
         }
         if stream.writable() < MAX_RESPONSE_HEAD {
             return false;
         }
-        // A head that comes in pieces must not be read from its beginning at each of them.
+        // Try the fast path only once, so that a head that arrives in chunks is not rescanned for each chunk.
         let is_new = self.scanned == 0;
         if is_new && let Some((response, len)) = prepared::answer(context, stream.read_slice()) {
             self.head_timer_armed = false;
@@ -143,7 +143,7 @@ impl Http {
         self.serve_general(context, stream)
     }
 
-    /// Answers any request. Kept apart so that its buffers stay off the fast path's stack.
+    /// Serves a request on the general path. Not inlined, to keep its buffers off the fast path's stack.
     #[inline(never)]
     fn serve_general<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) -> bool {
         skip_empty_lines(stream);
@@ -171,7 +171,7 @@ impl Http {
             }
         };
         if stream.readable() < len {
-            // So that the same end is found again.
+            // Rewind so that the next scan finds the same end of the head.
             self.scanned = end.saturating_sub(3) as u16;
             return self.wait_for_more(context, stream);
         }
@@ -184,11 +184,11 @@ impl Http {
         }
     }
 
-    /// Where the head at the front of the receive queue ends. Each byte is looked at once, however
-    /// small the pieces are in which it comes.
+    /// Finds the end of the head at the front of the receive queue. Each byte is scanned only once, no matter how small
+    /// the segments are.
     fn find_end<S: ByteStream>(&mut self, stream: &S, limit: usize) -> Option<usize> {
         let limit = stream.readable().min(limit);
-        // An end that was not complete may have begun in the last two bytes.
+        // The last two scanned bytes may be the start of the head terminator.
         let from = usize::from(self.scanned).saturating_sub(2).min(limit);
         let first = stream.read_slice();
         let found = if first.len() >= limit {
@@ -198,12 +198,12 @@ impl Http {
             let copied = stream.peek(from, &mut buffer[..limit - from]);
             request::head_end(&buffer[..copied])
         };
-        self.scanned = u16::try_from(limit).expect("a head is at most 32 KiB");
+        self.scanned = u16::try_from(limit).expect("request head is at most 32 KiB");
         found.map(|end| from + end)
     }
 
-    /// Handles an incomplete head: refuses it if too long, closes after a FIN, or starts the
-    /// timeout. Returns whether there is more to do.
+    /// Handles an incomplete head by rejecting it if it is too long, closing after a FIN, or starting the timeout.
+    /// Returns whether there is more work to do.
     fn wait_for_more<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) -> bool {
         let limit = head_limit(context.config);
         if stream.readable() >= limit {
@@ -228,7 +228,7 @@ impl Http {
         false
     }
 
-    /// Makes the response's head and queues it.
+    /// Formats and queues the response head.
     fn send<S: ByteStream>(
         &mut self,
         response: &Response,
@@ -241,7 +241,7 @@ impl Http {
         self.queue(head.as_bytes(), response.body(), close, request_len, stream)
     }
 
-    /// Queues the parts of a multipart response. Returns false if the rest has to wait.
+    /// Queues the parts of a multipart response. Returns false if the remaining parts must wait.
     fn send_parts<S: ByteStream>(
         &mut self,
         response: &Response,
@@ -273,8 +273,8 @@ impl Http {
         true
     }
 
-    /// Queues a response's head, and drops the `request_len` bytes that asked for it. The body is
-    /// next. False: the shard's memory did not last for all of the head, the rest has to wait.
+    /// Queues a response head, consumes the `request_len` bytes of its request, and moves on to the body. Returns false
+    /// if the shard ran out of memory and the rest of the head must wait.
     #[inline]
     fn queue<S: ByteStream>(
         &mut self,
@@ -287,7 +287,7 @@ impl Http {
         let rest = head.get(usize::from(self.head_written)..).unwrap_or_default();
         let accepted = stream.write(rest);
         if accepted < rest.len() {
-            self.head_written += u16::try_from(accepted).expect("a response's head is short");
+            self.head_written += u16::try_from(accepted).expect("response head length fits in u16");
             return false;
         }
         self.head_written = 0;
@@ -332,39 +332,40 @@ impl Http {
         out.u16(self.head_written);
     }
 
-    /// `range_exists` checks that a range of a file exists.
+    /// Restores the state from a snapshot. `range_exists` validates references to files.
     pub(super) fn restore(
         input: &mut Reader<'_>,
         range_exists: impl Fn(FileId, u64, u64) -> bool,
     ) -> Result<Http, SnapshotError> {
-        let phase = match input.u8("http phase")? {
+        let phase = match input.u8("HTTP phase")? {
             0 => Phase::Head,
             1 => {
                 let file = FileId(input.u32("file")?);
-                let (offset, len) = (input.u64("file offset")?, input.u64("file part")?);
+                let (offset, len) = (input.u64("file offset")?, input.u64("file range length")?);
                 if len == 0 || !range_exists(file, offset, len) {
-                    return Err(input.invalid("part of a file", len));
+                    return Err(input.invalid("file range", len));
                 }
-                Phase::Body { file, offset, len, close: input.bool("http close")? }
+                Phase::Body { file, offset, len, close: input.bool("HTTP close flag")? }
             }
             2 => Phase::Closing,
             3 => {
-                let (queued, written) = (input.u16("http parts")?, input.u16("http part")?);
+                let (queued, written) =
+                    (input.u16("HTTP part count")?, input.u16("HTTP delimiter offset")?);
                 if usize::from(queued) > MAX_RANGES || usize::from(written) > MAX_RESPONSE_HEAD {
-                    return Err(input.invalid("http parts", queued.into()));
+                    return Err(input.invalid("HTTP part count", queued.into()));
                 }
                 Phase::Parts { queued, written }
             }
-            other => return Err(input.invalid("http phase", other.into())),
+            other => return Err(input.invalid("HTTP phase", other.into())),
         };
-        let scanned = input.u16("http head")?;
+        let scanned = input.u16("HTTP scan offset")?;
         if usize::from(scanned) > MAX_HEAD_BYTES {
-            return Err(input.invalid("http head", scanned.into()));
+            return Err(input.invalid("HTTP scan offset", scanned.into()));
         }
-        let head_timer_armed = input.bool("http timer")?;
-        let head_written = input.u16("http response")?;
+        let head_timer_armed = input.bool("HTTP timer flag")?;
+        let head_written = input.u16("HTTP response head offset")?;
         if usize::from(head_written) > MAX_RESPONSE_HEAD {
-            return Err(input.invalid("http response", head_written.into()));
+            return Err(input.invalid("HTTP response head offset", head_written.into()));
         }
         Ok(Http { phase, scanned, head_timer_armed, head_written })
     }
@@ -385,7 +386,7 @@ impl Service for Http {
         self.pump(context, stream);
     }
 
-    /// A head that does not become complete holds a connection for nothing.
+    /// Times out an incomplete request head, which would otherwise tie up the connection.
     fn timer<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) {
         if !std::mem::take(&mut self.head_timer_armed) {
             return;
@@ -404,7 +405,7 @@ impl Service for Http {
     }
 }
 
-/// Empty lines before a request are ignored (RFC 9112 2.2).
+/// Skips empty lines before a request (RFC 9112 2.2).
 fn skip_empty_lines<S: ByteStream>(stream: &mut S) {
     let mut front = [0; 2];
     loop {
@@ -417,13 +418,13 @@ fn skip_empty_lines<S: ByteStream>(stream: &mut S) {
     }
 }
 
-/// How long a request may be: half of the first window, or its end might not find room.
+/// Returns the maximum request length. It is limited to half of the initial window so that the whole request fits.
 fn head_limit(config: &ServiceConfig) -> usize {
     let window = config.initial_recv_buffer_bytes.min(config.recv_buffer_bytes);
     MAX_HEAD_BYTES.min(window.div_ceil(2) as usize)
 }
 
-/// The response that needs no complete head: to garbage, or to an HTTP/0.9 request.
+/// Returns a response if one can be sent before the head is complete: for garbage, or for an HTTP/0.9 request.
 fn early_response<S: ByteStream>(
     context: Context<'_>,
     stream: &S,
@@ -432,7 +433,7 @@ fn early_response<S: ByteStream>(
     let limit = stream.readable().min(limit);
     let first = stream.read_slice();
     let first = &first[..first.len().min(limit)];
-    // An empty line may have begun.
+    // A lone CR may be the start of an empty line.
     let is_valid_start = first.first().is_none_or(|&byte| request::may_begin(byte));
     if !is_valid_start && (first, limit) != (b"\r", 1) {
         return Some(Response::refusal(Status::BadRequest));
@@ -453,7 +454,7 @@ fn early_response<S: ByteStream>(
     response(&line[..copied])
 }
 
-/// The answer to the request with this head, and what of its body is to be skipped.
+/// Returns the response to the request with this head, and the request body to skip.
 fn respond(context: Context<'_>, head: &[u8]) -> (Response, Body) {
     match Request::parse(head) {
         Ok(request) => respond_to(context, &request),
@@ -462,7 +463,7 @@ fn respond(context: Context<'_>, head: &[u8]) -> (Response, Body) {
 }
 
 fn respond_to(context: Context<'_>, request: &Request<'_>) -> (Response, Body) {
-    // Of a body that is not worth waiting for nothing is skipped.
+    // A body that is not worth waiting for is not skipped. The connection is closed instead.
     let is_short = |len: u64| len <= MAX_SKIPPED_BYTES && request.method != Method::Other;
     let body = match request.body {
         Body::Known(len) if !is_short(len) => Body::Other,
@@ -482,7 +483,7 @@ fn respond_to(context: Context<'_>, request: &Request<'_>) -> (Response, Body) {
     (response, body)
 }
 
-/// Chooses the file and what to send of it, or the status that says why not.
+/// Selects the file and the range to send, or returns an error status.
 fn file_response(
     context: Context<'_>,
     request: &Request<'_>,
@@ -525,8 +526,8 @@ fn find(context: Context<'_>, target: &[u8]) -> Result<FileId, Status> {
     context.content.lookup(root, &path).or(listing).ok_or(Status::NotFound)
 }
 
-/// The redirect for a folder URL without its slash, or `None` if too long. It is relative, so it
-/// cannot lead to another host.
+/// Returns the redirect target for a directory URL without a trailing slash, or `None` if it is too long. The target is
+/// relative, so it cannot lead to another host.
 fn location(target: &[u8]) -> Option<Location> {
     let [name, query] = path::with_slash(target);
     let mut location = Location::new();
@@ -541,7 +542,7 @@ fn location(target: &[u8]) -> Option<Location> {
     Some(location)
 }
 
-/// RFC 9112 9.3: HTTP/1.1 persists unless told otherwise, HTTP/1.0 only if asked to.
+/// RFC 9112 9.3: HTTP/1.1 connections are persistent by default, HTTP/1.0 connections only on request.
 fn connection_after(request: &Request<'_>) -> Connection {
     let has_option = |option: &str| {
         request.list("connection").any(|member| member.eq_ignore_ascii_case(option.as_bytes()))

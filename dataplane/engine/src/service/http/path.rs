@@ -1,19 +1,18 @@
-//! From a request target to the path of a file (RFC 9112 3.2, RFC 3986 2.1 and 5.2.4). The path is
-//! looked up among loaded files and never reaches a file system; still, one that leads out of the
-//! root is refused.
+//! Converts a request target to a file path (RFC 9112 3.2, RFC 3986 2.1 and 5.2.4). The path is only looked up among
+//! the loaded files and never reaches a file system, but paths that escape the root are still rejected.
 
 use arrayvec::ArrayVec;
 
 use super::request::MAX_TARGET_BYTES;
 use super::response::Status;
 
-/// A decoded path: begins with `/`, has no empty, `.` and `..` segments and no control characters.
+/// A decoded path. It starts with `/` and contains no control characters and no empty, `.` or `..` segments.
 pub type Path = ArrayVec<u8, MAX_TARGET_BYTES>;
 
 /// Decodes the path of a request target in origin form (`/a?b`) or absolute form (`http://h/a`).
 ///
 /// # Errors
-/// [`Status::BadRequest`] if it is neither, or if the path leads out of the root.
+/// Returns [`Status::BadRequest`] if the target has neither form or the path escapes the root.
 pub fn decode(target: &[u8]) -> Result<Path, Status> {
     let (mut rest, _) = split_query(origin_form(target).ok_or(Status::BadRequest)?);
     let mut path = Path::new();
@@ -33,7 +32,7 @@ pub fn decode(target: &[u8]) -> Result<Path, Status> {
     if path.windows(2).all(is_normal) { Ok(path) } else { normalize(&path) }
 }
 
-/// RFC 3986 5.2.4, and several slashes are one.
+/// Removes dot segments (RFC 3986 5.2.4) and collapses repeated slashes.
 fn normalize(path: &[u8]) -> Result<Path, Status> {
     let mut clean = Path::new();
     let mut segments = path[1..].split(|&byte| byte == b'/').peekable();
@@ -56,21 +55,21 @@ fn normalize(path: &[u8]) -> Result<Path, Status> {
     Ok(clean)
 }
 
-/// A reference from a folder's URL without its slash to the one with it: the last segment of
-/// `target` and its query, as they came.
+/// Returns the last path segment and the query of `target`, both undecoded. They are used to redirect a directory URL
+/// to its form with a trailing slash.
 pub fn with_slash(target: &[u8]) -> [&[u8]; 2] {
     let (path, query) = split_query(origin_form(target).unwrap_or_default());
     let name = path.iter().rposition(|&byte| byte == b'/').map_or(path, |at| &path[at + 1..]);
     [name, query]
 }
 
-/// Path, and query with its question mark.
+/// Splits a target into the path and the query, which includes the question mark.
 fn split_query(target: &[u8]) -> (&[u8], &[u8]) {
     let end = target.iter().position(|byte| b"?#".contains(byte)).unwrap_or(target.len());
     target.split_at(end)
 }
 
-/// Cuts scheme and authority off (RFC 9112 3.2.2: a server must accept the absolute form).
+/// Strips the scheme and authority (RFC 9112 3.2.2: a server must accept the absolute form).
 fn origin_form(target: &[u8]) -> Option<&[u8]> {
     if target.first() == Some(&b'/') {
         return Some(target);

@@ -1,5 +1,5 @@
-//! Ready responses to a plain GET for each path. The general code produces them when the content is
-//! built, so both agree byte for byte.
+//! Precomputed responses to a fast-path GET for each path. The general path generates them when the content is built,
+//! so both paths produce identical bytes.
 
 use arrayvec::ArrayVec;
 
@@ -10,14 +10,14 @@ use crate::config::{ServiceConfig, ServiceKind};
 use crate::content::{Content, ContentError, FileId, Prepared, SourceFile};
 use crate::service::Context;
 
-/// Longest folder whose page is looked for here, with that page's name.
+/// The maximum length of a directory path plus the index page's name on the fast path.
 const MAX_DIRECTORY_BYTES: usize = 256;
 
 impl Content {
-    /// Takes the files, in any order, and prepares the answer to a GET for each.
+    /// Builds the content from files in any order, and precomputes the GET response for each file.
     ///
     /// # Errors
-    /// A path occurs twice or is not a URL path, or there are too many files.
+    /// Returns an error if a path is duplicated or is not a valid URL path, or if there are too many files.
     pub fn new(files: impl IntoIterator<Item = SourceFile>) -> Result<Content, ContentError> {
         Content::build(files.into_iter().collect(), prepare)
     }
@@ -25,12 +25,12 @@ impl Content {
 
 impl Default for Content {
     fn default() -> Self {
-        Content::new([]).expect("only a file can be invalid")
+        Content::new([]).expect("empty content is always valid")
     }
 }
 
-/// The answer to the request at the front of `bytes`, and the request's length. None unless it is a
-/// plain one, whole, and for a file.
+/// Returns the precomputed response to the request at the front of `bytes`, and the request's length. Returns `None`
+/// unless it is a complete fast-path request for an existing file.
 #[inline]
 pub fn answer<'a>(context: Context<'a>, bytes: &[u8]) -> Option<(&'a Prepared, usize)> {
     let Plain { target, len } =
@@ -45,7 +45,7 @@ pub fn answer<'a>(context: Context<'a>, bytes: &[u8]) -> Option<(&'a Prepared, u
     Some((context.content.prepared(file?)?, len))
 }
 
-/// The page that answers for a folder.
+/// Returns the index page of a directory.
 fn find_index(content: &Content, root: &str, directory: &[u8]) -> Option<FileId> {
     let mut path = ArrayVec::<u8, MAX_DIRECTORY_BYTES>::new();
     path.try_extend_from_slice(directory).ok()?;
@@ -53,8 +53,8 @@ fn find_index(content: &Content, root: &str, directory: &[u8]) -> Option<FileId>
     content.lookup(root, &path)
 }
 
-/// The answer to a plain GET whose target is spelled just like `path`. None if it is not the
-/// whole of a file: some paths need to be encoded.
+/// Builds the response to a fast-path GET whose target is literally `path`. Returns `None` unless the response is a
+/// whole file, which is not the case for some paths that require percent-encoding.
 fn prepare(content: &Content, root: &str, path: &str) -> Option<Prepared> {
     let directory_index = path.ends_with('/');
     let kind = ServiceKind::Http { root: root.to_owned(), directory_index };

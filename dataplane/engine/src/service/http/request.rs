@@ -1,62 +1,56 @@
-//! The head of a request: the request line and the fields (RFC 9112 2 to 5). A view over the bytes;
-//! nothing is copied. Strict where leniency has been used to smuggle requests.
+//! Zero-copy parser for the request head, which consists of the request line and the header fields (RFC 9112 2 to 5).
+//! It is strict wherever leniency has enabled request smuggling.
 
 use super::response::Status;
 
-/// Longest request target.
+/// The maximum length of a request target.
 pub const MAX_TARGET_BYTES: usize = 4096;
 
-/// What the client wants done.
+/// The request method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Method {
-    /// Head and content.
     Get,
-    /// The head alone.
     Head,
-    /// Anything else that is a token: not for files.
+    /// Any other valid token. These methods are not allowed for files.
     Other,
 }
 
-/// Bytes behind a head that belong to its request.
+/// The request body that follows the head.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Body {
-    /// None.
     None,
-    /// This many bytes.
+    /// A body with this length in bytes.
     Known(u64),
     /// A chunked body, or one announced with `Expect`.
     Other,
 }
 
-/// The first line of a request.
+/// The request line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Line<'a> {
-    /// Method.
     pub method: Method,
-    /// Request target as it came.
+    /// The request target, as received.
     pub target: &'a [u8],
-    /// The `x` of HTTP/1.x. `None` for HTTP/0.9, where neither request nor response has headers.
-    /// Health checks and people at a terminal still use it.
+    /// The `x` in HTTP/1.x, or `None` for HTTP/0.9, which has no headers in either direction. HTTP/0.9 is still used by
+    /// health checks and for manual testing.
     pub minor_version: Option<u8>,
 }
 
 /// A well-formed request head.
 #[derive(Debug, Clone, Copy)]
 pub struct Request<'a> {
-    /// Method.
     pub method: Method,
-    /// Request target as it came.
+    /// The request target, as received.
     pub target: &'a [u8],
-    /// The `x` of HTTP/1.x.
+    /// The `x` in HTTP/1.x.
     pub minor_version: u8,
-    /// What follows it.
     pub body: Body,
-    /// The field lines, each one checked.
+    /// The validated field lines.
     fields: &'a [u8],
 }
 
-/// Length of the head at the front of `bytes`, its empty line included. Lines may end with a bare
-/// LF (RFC 9112 2.2).
+/// Returns the length of the head at the front of `bytes`, including the empty line. Lines may end with a bare LF (RFC
+/// 9112 2.2).
 pub fn head_end(bytes: &[u8]) -> Option<usize> {
     let mut at = 0;
     while let Some(line) = bytes[at..].iter().position(|&byte| byte == b'\n') {
@@ -70,16 +64,16 @@ pub fn head_end(bytes: &[u8]) -> Option<usize> {
     None
 }
 
-/// Whether a request may begin with this byte.
+/// Returns whether a request may start with this byte.
 pub fn may_begin(byte: u8) -> bool {
     is_token(&[byte])
 }
 
 impl<'a> Line<'a> {
-    /// Reads the line at the front of `bytes`. None: its end is not there.
+    /// Parses the request line at the front of `bytes`. Returns `None` if the line is incomplete.
     ///
     /// # Errors
-    /// The status of the refusal.
+    /// Returns the error status to send if the line is invalid.
     pub fn first_of(bytes: &'a [u8]) -> Option<Result<Line<'a>, Status>> {
         bytes.contains(&b'\n').then(|| Line::parse(split_line(bytes).0))
     }
@@ -108,15 +102,16 @@ impl<'a> Line<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// A request that is no more than its first line.
+    /// Creates an HTTP/0.9 request, which consists only of the request line.
     pub fn simple(target: &'a [u8]) -> Request<'a> {
         Request { method: Method::Get, target, minor_version: 0, body: Body::None, fields: &[] }
     }
 
-    /// Reads a whole head.
+    /// Parses a complete request head.
     ///
     /// # Errors
-    /// The error status. The connection must close, since the next request cannot be found.
+    /// Returns the error status to send. The connection must then be closed, because the start of the next request is
+    /// unknown.
     pub fn parse(head: &'a [u8]) -> Result<Request<'a>, Status> {
         let (line, fields) = split_line(head);
         let Line { method, target, minor_version } = Line::parse(line)?;
@@ -124,27 +119,27 @@ impl<'a> Request<'a> {
         check_fields(fields)?;
         let mut request = Request { method, target, minor_version, body: Body::None, fields };
         request.body = request.announced_body()?;
-        // RFC 9112 3.2: one Host, no more, and in HTTP/1.1 no less.
+        // RFC 9112 3.2: at most one Host field is allowed, and HTTP/1.1 requires it.
         match (request.values("host").count(), minor_version) {
             (1, _) | (0, 0) => Ok(request),
             _ => Err(Status::BadRequest),
         }
     }
 
-    /// Values of all fields of this name (lower case), without the white space around them.
+    /// Returns the values of all fields with this lowercase name, with surrounding whitespace trimmed.
     pub fn values(&self, name: &str) -> impl Iterator<Item = &'a [u8]> {
         lines(self.fields).filter_map(split_field).filter_map(move |(field, value)| {
             field.eq_ignore_ascii_case(name.as_bytes()).then_some(value)
         })
     }
 
-    /// The value of a field that may be there once. None if it is absent or not alone.
+    /// Returns the value of a singleton field, or `None` if the field is absent or repeated.
     pub fn single(&self, name: &str) -> Option<&'a [u8]> {
         let mut values = self.values(name);
         values.next().filter(|_| values.next().is_none())
     }
 
-    /// Members of a list field (RFC 9110 5.6.1), from all its lines.
+    /// Returns the members of a list field (RFC 9110 5.6.1) across all its lines.
     pub fn list(&self, name: &str) -> impl Iterator<Item = &'a [u8]> {
         self.values(name)
             .flat_map(|value| value.split(|&byte| byte == b','))
@@ -152,7 +147,7 @@ impl<'a> Request<'a> {
             .filter(|member| !member.is_empty())
     }
 
-    /// RFC 9112 6.3.
+    /// Determines the length of the request body (RFC 9112 6.3).
     fn announced_body(&self) -> Result<Body, Status> {
         let mut known = None;
         for length in self.values("content-length") {
@@ -190,8 +185,8 @@ fn parse_version(version: &[u8]) -> Result<u8, Status> {
     }
 }
 
-/// Each line is `name: value` with a token for a name right before the colon (RFC 9112 5.1), no
-/// line is folded (5.2), and there is no stray CR or NUL (RFC 9110 5.5).
+/// Checks that each line is `name: value` with a token directly before the colon (RFC 9112 5.1), that no line is folded
+/// (5.2), and that there is no stray CR or NUL (RFC 9110 5.5).
 fn check_fields(fields: &[u8]) -> Result<(), Status> {
     let is_valid = |line: &[u8]| {
         split_field(line).is_some_and(|(name, value)| {
@@ -201,7 +196,7 @@ fn check_fields(fields: &[u8]) -> Result<(), Status> {
     if lines(fields).all(is_valid) { Ok(()) } else { Err(Status::BadRequest) }
 }
 
-/// The lines before the empty one.
+/// Returns the lines that precede the empty line.
 fn lines(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (line, after) = split_line(rest);
@@ -210,7 +205,7 @@ fn lines(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// The first line without its end, and what follows it.
+/// Returns the first line without its terminator, and the remaining bytes.
 fn split_line(bytes: &[u8]) -> (&[u8], &[u8]) {
     match bytes.iter().position(|&byte| byte == b'\n') {
         Some(at) => {
@@ -226,7 +221,7 @@ fn split_field(line: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((&line[..colon], line[colon + 1..].trim_ascii()))
 }
 
-/// A decimal number; one that is too large counts as the largest.
+/// Parses a decimal number, saturating at `u64::MAX`.
 pub fn parse_number(digits: &[u8]) -> Option<u64> {
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
         return None;
@@ -236,7 +231,7 @@ pub fn parse_number(digits: &[u8]) -> Option<u64> {
     }))
 }
 
-/// RFC 9110 5.6.2.
+/// Returns whether `bytes` is a token (RFC 9110 5.6.2).
 fn is_token(bytes: &[u8]) -> bool {
     let is_tchar = |&byte: &u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
     !bytes.is_empty() && bytes.iter().all(is_tchar)

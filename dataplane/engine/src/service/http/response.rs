@@ -1,5 +1,5 @@
-//! The head of a response, formatted on the stack (RFC 9112 4, RFC 9110 8 and 15). Errors carry
-//! their status line as a short text, for people who type into a socket.
+//! Formats response heads on the stack (RFC 9112 4, RFC 9110 8 and 15). Error responses repeat their status as a short
+//! text body, which helps with manual testing.
 
 use std::fmt;
 
@@ -8,9 +8,9 @@ use arrayvec::ArrayString;
 use super::condition::Parts;
 use crate::content::{Content, FileId, FileInfo};
 
-/// Longest response head, the text of an error included.
+/// The maximum length of a response head, including the body of an error response.
 pub const MAX_RESPONSE_HEAD: usize = 1024;
-/// Longest reference to a folder, its query included.
+/// The maximum length of a redirect target, including the query.
 pub const MAX_LOCATION: usize = 700;
 
 /// The target of a redirect.
@@ -48,7 +48,7 @@ pub enum Status {
 }
 
 impl Status {
-    /// Code and reason phrase.
+    /// Returns the status code and reason phrase.
     fn line(self) -> &'static str {
         match self {
             Status::Ok => "200 OK",
@@ -67,7 +67,7 @@ impl Status {
         }
     }
 
-    /// Whether the response describes the file rather than a refusal.
+    /// Returns whether the response describes the file rather than an error.
     fn describes_file(self) -> bool {
         matches!(self, Status::Ok | Status::PartialContent | Status::NotModified)
     }
@@ -76,37 +76,36 @@ impl Status {
 /// What happens to the connection after the response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Connection {
-    /// It stays open, the default in HTTP/1.1.
+    /// The connection stays open, which is the default in HTTP/1.1.
     Persistent,
-    /// It stays open, which HTTP/1.0 needs a header for.
+    /// The connection stays open, which requires a header field in HTTP/1.0.
     KeepAlive,
-    /// It ends.
+    /// The connection is closed.
     Close,
 }
 
-/// A response, decided but not yet written.
+/// A response that has not been serialized yet.
 #[derive(Debug, Clone)]
 pub struct Response {
-    /// Status code.
     pub status: Status,
-    /// The file that the request names, if there is one.
+    /// The requested file, if it exists.
     pub file: Option<FileId>,
-    /// First byte and number of bytes of the file to send.
+    /// The offset and length of the file range to send.
     pub part: (u64, u64),
-    /// The same of several parts, if these are sent instead.
+    /// The ranges of a multipart response. If not empty, they are sent instead of `part`.
     pub parts: Parts,
     /// The target of a redirect. Boxed because it is rare and long.
     pub location: Option<Box<Location>>,
-    /// HEAD: everything but the content.
+    /// Whether to omit the body, as for a HEAD request.
     pub head_only: bool,
-    /// HTTP/0.9: nothing but the content, or the text of an error.
+    /// Whether to send only the file or error text, without a head, as in HTTP/0.9.
     pub bare: bool,
-    /// What happens afterwards.
+    /// What happens to the connection after the response.
     pub connection: Connection,
 }
 
 impl Response {
-    /// An answer to a request that was understood but cannot be fulfilled.
+    /// Creates the response to a well-formed request that cannot be fulfilled.
     pub fn error(status: Status, head_only: bool, connection: Connection) -> Response {
         Response {
             status,
@@ -120,19 +119,19 @@ impl Response {
         }
     }
 
-    /// The response to a malformed request. It closes the connection.
+    /// Creates the response to a malformed request, which closes the connection.
     pub fn refusal(status: Status) -> Response {
         Response::error(status, false, Connection::Close)
     }
 
-    /// The piece of a file that follows the head: file, first byte, number of bytes (not 0).
+    /// Returns the file, offset and nonzero length of the body that follows the head.
     pub fn body(&self) -> Option<(FileId, u64, u64)> {
         let sends = matches!(self.status, Status::Ok | Status::PartialContent) && !self.head_only;
         let (offset, len) = self.part;
         self.file.filter(|_| sends && len > 0).map(|file| (file, offset, len))
     }
 
-    /// The head with its empty line, and the text of an error behind it.
+    /// Returns the head including its empty line, followed by the error text if there is one.
     pub fn head(&self, content: &Content) -> ArrayString<MAX_RESPONSE_HEAD> {
         let mut head = ArrayString::new();
         let written = if self.bare {
@@ -144,13 +143,13 @@ impl Response {
         head
     }
 
-    /// HTTP/0.9 has no head, so only an error adds text.
+    /// Writes the text of an HTTP/0.9 response. There is no head, so only errors produce output.
     fn write_text(&self, head: &mut impl fmt::Write) -> fmt::Result {
         if self.status == Status::Ok { Ok(()) } else { writeln!(head, "{}", self.status.line()) }
     }
 
-    /// The text before part `number` (RFC 9110 14.6). Part 0 includes the response head; the number
-    /// after the last part gives the closing delimiter.
+    /// Returns the text that precedes part `number` (RFC 9110 14.6). For part 0 this includes the response head. The
+    /// number after the last part yields the closing delimiter.
     pub fn before_part(&self, number: usize, content: &Content) -> ArrayString<MAX_RESPONSE_HEAD> {
         let mut text = if number == 0 { self.head(content) } else { ArrayString::new() };
         self.file
@@ -175,7 +174,7 @@ impl Response {
         write!(text, "Content-Range: bytes {offset}-{}/{size}\r\n\r\n", offset + len - 1)
     }
 
-    /// Length of all parts with what delimits them.
+    /// Returns the total length of all parts and their delimiters.
     fn length_of_parts(&self, content: &Content, file: FileId) -> u64 {
         let delimiters = (0..=self.parts.len()).map(|number| {
             let mut text = ArrayString::<MAX_RESPONSE_HEAD>::new();
@@ -224,7 +223,7 @@ impl Response {
         let FileInfo { size, etag, last_modified, .. } = content.info(file);
         write!(head, "ETag: {etag}\r\nLast-Modified: {last_modified}\r\n")?;
         head.write_str("Accept-Ranges: bytes\r\n")?;
-        // RFC 9110 15.4.5: a 304 says no more than what a cache needs.
+        // RFC 9110 15.4.5: a 304 response contains only the fields that a cache needs.
         if self.status == Status::NotModified {
             return Ok(());
         }
@@ -243,7 +242,7 @@ impl Response {
     }
 }
 
-/// No file has its own hash in it.
+/// Returns the multipart boundary. The file's hash is safe to use because a file cannot contain its own hash.
 fn boundary(info: &FileInfo) -> &str {
     info.etag.trim_matches('"')
 }

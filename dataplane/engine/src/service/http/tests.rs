@@ -1,4 +1,4 @@
-//! Behaviour of the http service on a connection: what goes in as text, what comes out as text.
+//! Tests of the HTTP service on a mock connection, with requests and responses as text.
 
 use proptest::prelude::*;
 
@@ -31,7 +31,7 @@ fn content() -> Content {
     Content::new(files).unwrap()
 }
 
-/// Everything that comes back for `input`, in one piece.
+/// Sends `input` in a single segment and returns all output of the service.
 fn exchange(input: &str) -> String {
     exchange_with(&config(false), input)
 }
@@ -43,7 +43,7 @@ fn exchange_with(config: &ServiceConfig, input: &str) -> String {
     String::from_utf8(mock.drain()).unwrap()
 }
 
-/// Answer to a GET of /a.txt with these further fields.
+/// Returns the response to a GET of /a.txt with the given additional header fields.
 fn get(fields: &str) -> String {
     exchange(&format!("GET /a.txt HTTP/1.1\r\nHost: h\r\n{fields}\r\n"))
 }
@@ -58,7 +58,7 @@ fn status(response: &str) -> &str {
 }
 
 fn body(response: &str) -> &str {
-    response.split_once("\r\n\r\n").expect("a head has an end").1
+    response.split_once("\r\n\r\n").expect("the response head must end with an empty line").1
 }
 
 #[test]
@@ -215,7 +215,10 @@ fn pipelined_requests_get_responses_in_order() {
     for (space, extents) in [(MAX_RESPONSE_HEAD, 1), (2 * MAX_RESPONSE_HEAD, 30), (1 << 20, 3)] {
         let mut mock = Mock::with_room(&config, &content, space, extents);
         mock.feed(requests.as_bytes());
-        assert!(mock.wire.readable() > 0, "what cannot be answered yet waits");
+        assert!(
+            mock.wire.readable() > 0,
+            "requests must stay buffered while the send queue is full"
+        );
         mock.restart();
         assert_eq!(String::from_utf8(mock.drain()).unwrap(), expected);
     }
@@ -383,7 +386,7 @@ fn small_get_body_is_skipped() {
     };
     assert_eq!(request(2, ""), (true, 2, false));
     assert_eq!(request(4096, ""), (true, 2, false));
-    // The answer is there, and what is to be thrown away follows.
+    // The response is sent without waiting for the body, which is discarded when it arrives.
     assert_eq!(request(5000, ""), (false, 0, true));
     assert_eq!(request(2, "Expect: 100-continue\r\n"), (false, 0, true));
 }
@@ -411,10 +414,10 @@ fn incomplete_request_head_times_out() {
     let mut mock = Mock::new(&config, &content);
     mock.feed(b"GET /a.txt HTTP/1.1\r\nHost: h\r\n\r\n");
     mock.drain();
-    assert_eq!(mock.wire.timer, None, "an idle connection is not the service's matter");
+    assert_eq!(mock.wire.timer, None, "the service must not set a timer on an idle connection");
     mock.feed(b"GET /a.txt HT");
     mock.wire.now = Instant::from_micros(1_000_000);
-    mock.feed(b"TP/1.1\r\nHost: h\r\n\r\nG"); // a new request, with its own time
+    mock.feed(b"TP/1.1\r\nHost: h\r\n\r\nG"); // The next request starts its own timeout.
     mock.fire();
     assert_eq!(mock.wire.now.as_micros(), 31_000_000);
     assert_eq!(mock.wire.readable(), 0);
@@ -434,7 +437,7 @@ fn response_cancels_timeout_started_by_empty_line() {
     assert!(!mock.wire.closed);
 }
 
-/// Bytes that come back, however the input is cut; and whether FIN or RST came.
+/// Feeds `chunks` to the service. Returns its output, whether it sent a FIN, and whether it sent a RST.
 fn outcome(chunks: &[&[u8]], space: usize) -> (Vec<u8>, bool, bool) {
     let (config, content) = (config(true), content());
     let mut mock = Mock::with_room(&config, &content, space, 2);
@@ -512,7 +515,7 @@ proptest! {
         let input = tokens.concat();
         let whole = outcome(&[&input], 1 << 20);
         prop_assert_eq!(&outcome(&split(&input, &lengths), space), &whole);
-        prop_assert!(whole.1 && !whole.2, "every connection ends with FIN");
+        prop_assert!(whole.1 && !whole.2, "every connection must end with a FIN");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Byte counts and end reasons of forwarded connections.
 //!
-//! The primary logs them periodically as [`ForwardReport`]s, so they survive a takeover.
+//! The primary periodically logs these statistics as [`ForwardReport`]s, so that they survive a takeover.
 
 use super::super::Shard;
 use super::super::ended::Ended;
@@ -11,31 +11,31 @@ use crate::seq::SeqNumber;
 use crate::service::relay::Why;
 use crate::time::Instant;
 
-/// A forwarded connection, as a listing shows it.
+/// Details of a forwarded connection, for connection listings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForwardedInfo {
-    /// Its number in the shard.
+    /// The connection's ID within its shard.
     pub id: u32,
-    /// The flow to the client.
+    /// The client-side flow.
     pub client: Flow,
-    /// The flow to the server.
+    /// The backend-side flow.
     pub server: Flow,
-    /// Name of its service; empty if a reload has removed it.
+    /// The name of the service, or an empty string if a reload removed the service.
     pub service_name: String,
-    /// Indices of its pool and server.
+    /// The indices of the pool and the backend.
     pub server_place: (u16, u16),
-    /// Its handshake is incomplete.
+    /// Whether the handshake is incomplete.
     pub half_open: bool,
-    /// It is closed, and lingers for late packets.
+    /// Whether the connection is closed and is kept only to forward late packets.
     pub closed: bool,
-    /// What it has carried up to the last report.
+    /// The traffic totals as of the last report.
     pub reported: ForwardReport,
-    /// Since the SYN, in microseconds.
+    /// Time since the SYN, in microseconds.
     pub age_us: u64,
 }
 
 impl Shard {
-    /// Applies traffic reports. Replicated like a step, but sends nothing.
+    /// Applies traffic reports. Replicated like a step, but sends no packets.
     pub fn take_forward_reports(
         &mut self,
         now: Instant,
@@ -65,25 +65,25 @@ impl Shard {
         }
     }
 
-    /// The last reported ACK numbers of client and server; zero if unknown.
+    /// Returns the last reported ACK numbers of the client and the backend, or zeros if they are unknown.
     #[must_use]
     pub fn forwarded_acked(&self, id: u32) -> [SeqNumber; 2] {
         self.forwarding.account(id).sum.acked
     }
 
-    /// The sum of a connection's reports.
+    /// Returns the sum of all traffic reports for a connection.
     #[must_use]
     pub fn forwarded_total(&self, id: u32) -> ForwardReport {
         self.forwarding.account(id).sum
     }
 
-    /// When a connection was last reported to carry data. A restored shard counts from its snapshot.
+    /// Returns when a connection was last reported to carry data. After a restore, this starts at the snapshot's time.
     #[must_use]
     pub fn forwarded_active_at(&self, id: u32) -> Instant {
         self.forwarding.account(id).active_at
     }
 
-    /// Forwarded connections in order of their numbers, starting at `from`.
+    /// Returns the forwarded connections in ID order, starting at `from`.
     pub fn forwarded_connections(&self, from: u32) -> impl Iterator<Item = ForwardedInfo> {
         let entries = self.forwarding.all().get(from as usize..).unwrap_or_default();
         (from..).zip(entries).filter_map(|(id, connection)| {

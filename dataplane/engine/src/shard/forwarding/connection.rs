@@ -1,4 +1,4 @@
-//! One forwarded connection.
+//! The state of a single forwarded connection.
 
 use arrayvec::ArrayVec;
 
@@ -10,78 +10,78 @@ use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::time::Instant;
 use crate::wire::proxy;
 
-/// A service, pool or server that a reload has removed.
+/// Sentinel index for a service, pool or backend that was removed by a reload.
 pub(super) const REMOVED: u16 = u16::MAX;
 
 /// A forwarded connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forwarded {
-    /// The flow to the client.
+    /// The client-side flow.
     pub client: Flow,
-    /// The flow to the server.
+    /// The backend-side flow.
     pub server: Flow,
     /// Index of the service.
     pub(super) service: u16,
     /// Index of the pool.
     pub(super) pool: u16,
-    /// Indices of the current server and of the first one tried.
+    /// Index of the current backend. `first` is the index of the first backend tried.
     pub(super) index: u16,
     pub(super) first: u16,
-    /// Servers that were tried.
+    /// Number of backends tried.
     pub(super) tries: u8,
-    /// Its handshake is incomplete.
+    /// Whether the handshake is incomplete.
     pub(super) half_open: bool,
-    /// It counts against no limit, but its packets are still forwarded. It is over, or it is direct and its client has
-    /// sent a FIN.
+    /// Whether the connection has ended, or is direct and its client has sent a FIN. A closed connection does not count
+    /// against any limit, but its packets are still forwarded.
     pub(super) closed: bool,
-    /// Its server answers the client directly.
+    /// Whether the backend responds directly to the client (direct server return).
     pub(super) direct: bool,
-    /// The PROXY header that the server has not acknowledged yet.
+    /// The version of the PROXY header that the backend has yet to acknowledge, if any.
     pub(super) header: ProxyHeader,
     /// Sequence number of the client's first byte.
     pub(super) first_byte: SeqNumber,
 }
 
 impl Forwarded {
-    /// Sequence number of the client's first byte, while a PROXY header is unacknowledged.
+    /// Returns the sequence number of the client's first byte if a PROXY header is still unacknowledged.
     #[must_use]
     pub fn introduced_at(&self) -> Option<SeqNumber> {
         (self.header != ProxyHeader::None).then_some(self.first_byte)
     }
 
-    /// The sequence number of the client's first byte.
+    /// Returns the sequence number of the client's first byte.
     #[must_use]
     pub fn first_byte(&self) -> SeqNumber {
         self.first_byte
     }
 
-    /// The unacknowledged PROXY header; empty if there is none.
+    /// Returns the unacknowledged PROXY header, or an empty vector if there is none.
     #[must_use]
     pub fn header(&self) -> ArrayVec<u8, { proxy::MAX_LEN }> {
         proxy::header(self.header, &self.client)
     }
 
-    /// Whether its handshake is incomplete.
+    /// Returns whether the handshake is incomplete.
     #[must_use]
     pub fn is_half_open(&self) -> bool {
         self.half_open
     }
 
-    /// Whether it is closed, and lingers for late packets.
+    /// Returns whether the connection is closed and is kept only to forward late packets.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.closed
     }
 
-    /// Whether its server answers the client directly. Then [`server`](Self::server) leads from the
-    /// client to the server's own address, which selects the next hop.
+    /// Returns whether the backend responds directly to the client. If so, [`server`](Self::server) is a flow from the
+    /// client to the backend's own address, which determines the next hop.
     #[inline(always)]
     #[must_use]
     pub fn is_direct(&self) -> bool {
         self.direct
     }
 
-    /// The ends of a packet on its way to the server.
+    /// Returns the endpoints of packets sent to the backend.
     #[must_use]
     pub fn ends_at_server(&self) -> Flow {
         match self.direct {
@@ -90,7 +90,7 @@ impl Forwarded {
         }
     }
 
-    /// Its entries in the flow table. A direct connection has only the client's.
+    /// Returns the connection's flow table entries. A direct connection has only the client-side entry.
     pub(super) fn flow_entries(&self, id: u32) -> impl Iterator<Item = (u32, Flow)> {
         let both = [(2 * id, self.client), (2 * id + 1, self.server)];
         both.into_iter().take(if self.direct { 1 } else { 2 })
@@ -108,23 +108,23 @@ impl Forwarded {
 
     pub(super) fn restore(input: &mut Reader<'_>) -> Result<Forwarded, SnapshotError> {
         Ok(Forwarded {
-            client: input.flow("address of a forwarded connection")?,
-            server: input.flow("address of a forwarded connection")?,
-            service: input.u16("service of a forwarded connection")?,
-            pool: input.u16("pool of a forwarded connection")?,
-            index: input.u16("server of a forwarded connection")?,
-            first: input.u16("server of a forwarded connection")?,
-            tries: input.u8("tries of a forwarded connection")?,
-            half_open: input.bool("handshake of a forwarded connection")?,
-            closed: input.bool("end of a forwarded connection")?,
-            direct: input.bool("way of a forwarded connection")?,
-            header: match input.u8("header of a forwarded connection")? {
+            client: input.flow("forwarded connection client flow")?,
+            server: input.flow("forwarded connection backend flow")?,
+            service: input.u16("forwarded connection service index")?,
+            pool: input.u16("forwarded connection pool index")?,
+            index: input.u16("forwarded connection backend index")?,
+            first: input.u16("forwarded connection first backend index")?,
+            tries: input.u8("forwarded connection attempt count")?,
+            half_open: input.bool("forwarded connection half-open flag")?,
+            closed: input.bool("forwarded connection closed flag")?,
+            direct: input.bool("forwarded connection direct flag")?,
+            header: match input.u8("PROXY header version")? {
                 0 => ProxyHeader::None,
                 1 => ProxyHeader::V1,
                 2 => ProxyHeader::V2,
-                other => return Err(input.invalid("header", other.into())),
+                other => return Err(input.invalid("PROXY header version", other.into())),
             },
-            first_byte: SeqNumber(input.u32("number of a forwarded connection")?),
+            first_byte: SeqNumber(input.u32("forwarded connection sequence number")?),
         })
     }
 
@@ -139,25 +139,25 @@ impl Forwarded {
     }
 }
 
-/// The forwarded connection and direction of a packet.
+/// The forwarded connection that a packet belongs to, and the packet's direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// The number of the connection, for as long as there is one.
+    /// The connection ID, which is valid until the connection is removed.
     pub id: u32,
-    /// It comes from the server.
+    /// Whether the packet came from the backend.
     pub from_server: bool,
 }
 
 /// Traffic on a forwarded connection since the primary's last report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ForwardReport {
-    /// Bytes from the client that its server has acknowledged.
+    /// Bytes from the client that the backend has acknowledged.
     pub bytes_in: u64,
-    /// Bytes that the client has acknowledged.
+    /// Bytes from the backend that the client has acknowledged.
     pub bytes_out: u64,
-    /// The latest ACK numbers of client and server; zero if unknown.
+    /// The latest ACK numbers of the client and the backend, or zeros if they are unknown.
     pub acked: [SeqNumber; 2],
-    /// Why it is over, if it is.
+    /// The reason why the connection ended, if it has ended.
     pub why: Why,
 }
 
@@ -167,9 +167,9 @@ pub(super) struct Account {
     pub opened_us: u64,
     /// Duration of the handshake.
     pub waited_ms: u32,
-    /// All reports together.
+    /// The sum of all reports.
     pub sum: ForwardReport,
-    /// When it last carried data or closed. No step depends on it, and snapshots omit it.
+    /// The time when the connection last carried data or closed. No step depends on it, and snapshots omit it.
     pub active_at: Instant,
 }
 
@@ -182,15 +182,15 @@ impl Account {
     }
 
     pub fn restore(input: &mut Reader<'_>, now: Instant) -> Result<Account, SnapshotError> {
-        let opened_us = input.total("start of a forwarded connection")?;
-        let bytes_in = input.total("bytes of a forwarded connection")?;
-        let bytes_out = input.total("bytes of a forwarded connection")?;
-        let waited_ms = input.u32("time that a client waited")?;
-        let mut acked = || Ok(SeqNumber(input.u32("number of a forwarded connection")?));
+        let opened_us = input.total("forwarded connection start time")?;
+        let bytes_in = input.total("forwarded connection byte count")?;
+        let bytes_out = input.total("forwarded connection byte count")?;
+        let waited_ms = input.u32("client wait time")?;
+        let mut acked = || Ok(SeqNumber(input.u32("forwarded connection ACK number")?));
         let acked = [acked()?, acked()?];
-        let reason = input.u8("end of a forwarded connection")?;
+        let reason = input.u8("forwarded connection end reason")?;
         let reason = Why::from_number(reason)
-            .ok_or_else(|| input.invalid("end of a forwarded connection", reason.into()))?;
+            .ok_or_else(|| input.invalid("forwarded connection end reason", reason.into()))?;
         let sum = ForwardReport { bytes_in, bytes_out, acked, why: reason };
         Ok(Account { opened_us, waited_ms, sum, active_at: now })
     }

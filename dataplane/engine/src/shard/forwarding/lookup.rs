@@ -1,4 +1,4 @@
-//! How the worker finds the forwarded connection of a packet.
+//! Lookups that the worker uses to find a packet's forwarded connection.
 
 use super::super::Shard;
 use super::connection::{Forwarded, Origin};
@@ -8,37 +8,37 @@ use crate::hash::flow_hash;
 use crate::wire::plain::Plain;
 use crate::wire::segment::Segment;
 
-/// The state of this many connections fits into a core's cache.
+/// Number of connections whose state fits in a core's cache.
 const CACHED_CONNECTIONS: usize = 1000;
 
 impl Shard {
-    /// Whether any connection is forwarded.
+    /// Returns whether the shard has any forwarded connections.
     #[inline(always)]
     #[must_use]
     pub fn has_forwarded(&self) -> bool {
         !self.forwarding.flows().is_empty()
     }
 
-    /// How many connections are forwarded.
+    /// Returns the number of forwarded connections.
     #[must_use]
     pub fn forwarded_count(&self) -> usize {
         self.forwarding.count()
     }
 
-    /// How many entries have ever been used, and the capacity.
+    /// Returns the number of table entries that have ever been used, and the table's capacity.
     #[must_use]
     pub fn forwarded_places(&self) -> (usize, usize) {
         (self.forwarding.all().len(), self.forwarding.capacity())
     }
 
-    /// The forwarded connection with this number.
+    /// Returns the forwarded connection with the given ID.
     #[inline(always)]
     #[must_use]
     pub fn forwarded(&self, id: u32) -> Option<&Forwarded> {
         self.forwarding.all().get(id as usize)?.as_ref()
     }
 
-    /// The forwarded connection of a plain segment.
+    /// Looks up the forwarded connection of a fast-path segment.
     #[inline(always)]
     #[must_use]
     pub fn forwarded_of_plain(&self, segment: &Plain<'_>) -> Option<(Origin, &Forwarded)> {
@@ -54,33 +54,33 @@ impl Shard {
         Some((origin, self.forwarded(origin.id)?))
     }
 
-    /// The same for any segment.
+    /// Looks up the forwarded connection of any segment.
     #[must_use]
     pub fn forwarded_of(&self, segment: &Segment<'_>) -> Option<Origin> {
         self.forwarding.find(segment.hash, &segment.flow)
     }
 
-    /// The same for a flow, whose `local` is an address of the node.
+    /// Looks up the forwarded connection of a flow whose `local` endpoint is an address of this node.
     #[must_use]
     pub fn forwarded_of_flow(&self, flow: &Flow) -> Option<Origin> {
         self.forwarding.find(flow_hash(flow), flow)
     }
 
-    /// Whether a core's cache is too small for the forwarded connections.
+    /// Returns whether the forwarded connections are too numerous to fit in a core's cache.
     #[inline]
     #[must_use]
     pub fn has_many_forwarded(&self) -> bool {
         self.forwarding.flows().len() > 2 * CACHED_CONNECTIONS
     }
 
-    /// Prefetches the table bucket of a segment, and returns its key.
+    /// Prefetches the flow table bucket for a segment, and returns its key.
     #[inline(always)]
     #[must_use]
     pub fn seek_forwarded(&self, segment: &Plain<'_>, prefetch: impl Fn(*const u8)) -> u32 {
         self.forwarding.flows().prefetch_bucket(segment, prefetch)
     }
 
-    /// Prefetches the likeliest connection for that key, and returns its number.
+    /// Prefetches the connection most likely to match a key from `seek_forwarded`, and returns its ID.
     #[inline(always)]
     pub fn fetch_forwarded(&self, key: u32, prefetch: impl Fn(*const u8)) -> Option<u32> {
         let id = self.forwarding.flows().likely_id(key)? / 2;
@@ -91,7 +91,7 @@ impl Shard {
         Some(id)
     }
 
-    /// The flow on which to pass back an ICMP error about a forwarded segment.
+    /// Returns the flow on which to forward an ICMP error to the sender of the segment that caused it.
     #[must_use]
     pub fn way_back(&self, flow: &Flow) -> Option<&Flow> {
         let Origin { id, from_server: from_backend } = self.forwarded_of_flow(flow)?;
@@ -103,7 +103,7 @@ impl Shard {
         self.forwarded_of_flow(flow).is_some()
     }
 
-    /// The server of a direct connection, which must get the ICMP errors about its answers.
+    /// Returns the backend of a direct connection. ICMP errors caused by its responses must be forwarded to it.
     #[must_use]
     pub fn direct_server(&self, client: &Flow) -> Option<Addr> {
         let connection = self.forwarded(self.forwarded_of_flow(client)?.id)?;

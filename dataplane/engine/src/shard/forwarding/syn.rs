@@ -1,4 +1,4 @@
-//! A client's SYN, as its server gets it.
+//! Translation of a client's SYN for the backend.
 
 use super::super::Shard;
 use super::Forwarded;
@@ -16,7 +16,7 @@ use crate::wire::{Checksums, ipv4, ipv6};
 const FLAGS_OFFSET: usize = 13;
 
 impl Shard {
-    /// Sends the client's SYN on with its options. Translates it and clamps its MSS.
+    /// Forwards the client's SYN with its options, after translating its endpoints and clamping its MSS.
     pub(super) fn send_syn<E: Egress>(
         &mut self,
         syn: &Segment<'_>,
@@ -26,7 +26,7 @@ impl Shard {
         let flow = connection.ends_at_server();
         let proxy_header_len = connection.header().len() as u32;
         let Some(header) = tcp_header(syn.packet, syn.payload.len()) else { return };
-        // Data in the SYN (RFC 7413) would take the PROXY header's place. The client sends it again.
+        // SYN data (RFC 7413) would overlap the PROXY header, so drop it. The client will retransmit it.
         let (payload, flags) = match proxy_header_len {
             0 => (syn.payload, syn.flags),
             _ => (&[][..], syn.flags.without(Flags::FIN)),
@@ -48,7 +48,7 @@ impl Shard {
         set_ttl_and_dscp(&mut bytes, ttl, dscp);
         bytes[ip_len + 8..len].copy_from_slice(&header[8..]);
         bytes[ip_len + FLAGS_OFFSET] = flags.0;
-        // The server's answers may be any size if they do not come this way.
+        // With direct server return, responses bypass this node and need not fit its MTU.
         if !connection.is_direct() {
             limit_segments(&mut bytes[ip_len..len], self.largest_forwarded(&flow.remote.addr));
         }
@@ -67,7 +67,7 @@ impl Shard {
         });
     }
 
-    /// The largest segment that can be forwarded to or from an address.
+    /// Returns the maximum segment size that can be forwarded to or from `addr`.
     #[must_use]
     pub fn largest_forwarded(&self, addr: &Addr) -> u16 {
         let ip_len = if addr.is_ipv4() { ipv4::HEADER_LEN } else { ipv6::HEADER_LEN };
@@ -75,7 +75,7 @@ impl Shard {
     }
 }
 
-/// The TCP header of a packet with this many bytes of data.
+/// Returns the TCP header of a packet that has `payload_len` bytes of payload.
 fn tcp_header(packet: &[u8], payload_len: usize) -> Option<&[u8]> {
     let segment = if packet.first()? >> 4 == 4 {
         ipv4::Packet::parse(packet, Checksums::Trusted).ok()?.payload

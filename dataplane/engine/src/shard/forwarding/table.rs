@@ -1,4 +1,4 @@
-//! A shard's forwarded connections, by number and by the flows at both ends.
+//! The table of a shard's forwarded connections, indexed by ID and by the client-side and backend-side flows.
 
 use super::super::usage::Usage;
 use super::connection::{Account, Forwarded, Origin, REMOVED};
@@ -16,23 +16,22 @@ use crate::time::Instant;
 #[derive(Debug)]
 pub(in crate::shard) struct ForwardTable {
     connections: Vec<Option<Forwarded>>,
-    /// What each of them has carried.
+    /// The statistics of each connection, by ID.
     accounts: Vec<Account>,
-    /// A stack of the empty entries.
+    /// A stack of the IDs of vacant entries.
     vacant: Vec<u32>,
     capacity: usize,
-    /// Maps the client's flow to `2 * id`, and the server's to `2 * id + 1`.
+    /// Maps the client-side flow to `2 * id` and the backend-side flow to `2 * id + 1`.
     flows: FlowTable,
 }
 
 impl ForwardTable {
-    /// Takes memory only if a pool is forwarded to.
+    /// Creates the table. Allocates memory only if at least one pool uses forwarding.
     pub fn new(config: &Config) -> ForwardTable {
         let capacity = if config.forwards() { config.max_connections as usize } else { 0 };
         ForwardTable::with_capacity(config, capacity)
     }
 
-    /// A table for `capacity` connections.
     pub fn with_capacity(config: &Config, capacity: usize) -> ForwardTable {
         ForwardTable {
             connections: Vec::with_capacity(capacity),
@@ -43,19 +42,19 @@ impl ForwardTable {
         }
     }
 
-    /// How many connections there can be.
+    /// Returns the maximum number of connections.
     pub fn capacity(&self) -> usize {
         self.capacity
     }
 
-    /// Bytes of memory that it takes.
+    /// Returns the memory reserved by the table, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let entry_bytes = size_of::<Option<Forwarded>>() + size_of::<Account>() + size_of::<u32>();
         let entries_bytes = self.capacity * entry_bytes;
         if self.capacity > 0 { entries_bytes + self.flows.memory_bytes() } else { 0 }
     }
 
-    /// Every entry that has ever been used.
+    /// Returns all entries that have ever been used, including vacant ones.
     #[inline(always)]
     pub fn all(&self) -> &[Option<Forwarded>] {
         &self.connections
@@ -83,12 +82,12 @@ impl ForwardTable {
         !self.vacant.is_empty() || self.connections.len() < self.capacity
     }
 
-    /// Those that are not closed.
+    /// Returns the connections that are not closed.
     pub fn open(&self) -> impl Iterator<Item = &Forwarded> {
         self.connections.iter().flatten().filter(|connection| !connection.closed)
     }
 
-    /// The caller must not change its flows.
+    /// Returns a connection for modification. The caller must not change its flows.
     pub fn get_mut(&mut self, id: u32) -> Option<&mut Forwarded> {
         self.connections.get_mut(id as usize)?.as_mut()
     }
@@ -100,14 +99,14 @@ impl ForwardTable {
         self.flows.find(hash, flow, |entry| self.flow(entry) == Some(flow)).map(origin)
     }
 
-    /// The flow that this entry of the table stands for.
+    /// Returns the flow that a flow table entry refers to.
     #[inline(always)]
     pub fn flow(&self, entry: u32) -> Option<&Flow> {
         let connection = self.connections.get(entry as usize / 2)?.as_ref()?;
         Some(if entry.is_multiple_of(2) { &connection.client } else { &connection.server })
     }
 
-    /// The number of a new connection; `None` without room.
+    /// Inserts a connection and returns its ID, or `None` if the table is full.
     pub fn insert(&mut self, connection: Forwarded, now: Instant) -> Option<u32> {
         let id = match self.vacant.pop() {
             Some(id) => id,
@@ -128,7 +127,10 @@ impl ForwardTable {
         self.connections[id as usize] = Some(connection);
         for (entry, flow) in connection.flow_entries(id) {
             let inserted = self.flows.insert(flow_hash(&flow), &flow, entry);
-            assert!(inserted.is_ok(), "the table has room for both ends of all connections");
+            assert!(
+                inserted.is_ok(),
+                "the flow table must have capacity for both flows of every connection"
+            );
         }
     }
 
@@ -151,7 +153,7 @@ impl ForwardTable {
         }
     }
 
-    /// Renumbers the services of all connections after a reload. Allocates if forwarding is new.
+    /// Updates each connection's service index after a reload. Allocates the table if forwarding was just enabled.
     pub fn reload(&mut self, old: &Config, new: &Config) {
         if self.capacity == 0 {
             *self = ForwardTable::new(new);
@@ -175,7 +177,7 @@ impl ForwardTable {
         }
     }
 
-    /// Renumbers the pools and servers of all connections, and counts them at their servers.
+    /// Updates each connection's pool and backend indices, and adds it to its backend's connection count.
     pub fn renumber_backends(&mut self, old_to_new: &PoolMap, pools: &mut [Pool]) {
         for connection in self.connections.iter_mut().flatten() {
             let pool = old_to_new.get(connection.pool.into());
@@ -191,7 +193,7 @@ impl ForwardTable {
         }
     }
 
-    /// Adds the forwarded connections of each server.
+    /// Adds the number of open connections of each backend to `connections`, which is indexed by pool and backend.
     pub fn count_by_backend(&self, connections: &mut [Vec<u32>]) {
         for connection in self.open() {
             let pool = connections.get_mut(usize::from(connection.pool));
@@ -200,7 +202,7 @@ impl ForwardTable {
         }
     }
 
-    /// How many connections of a service are forwarded, and how many of them are half-open.
+    /// Returns the number of open forwarded connections of a service, and how many of them are half-open.
     pub fn count_of_service(&self, service: usize) -> (usize, usize) {
         let own = || self.open().filter(|connection| usize::from(connection.service) == service);
         (own().count(), own().filter(|connection| connection.half_open).count())
@@ -248,7 +250,7 @@ impl ForwardTable {
         self.vacant.extend(input.ids(count as usize)?);
         let empty = self.vacant.iter().all(|&id| self.connections[id as usize].is_none());
         if !empty || self.count() != self.connections.iter().flatten().count() {
-            return Err(input.invalid("places for forwarded connections", self.vacant.len() as u64));
+            return Err(input.invalid("forwarded connection free list", self.vacant.len() as u64));
         }
         for connection in &self.connections {
             let account = connection.map(|_| Account::restore(input, now)).transpose()?;

@@ -1,19 +1,19 @@
-//! Finds the payload and the end of a response's body (RFC 9112 6.3, 7.1).
+//! Parses the framing of a response body to find its payload and its end (RFC 9112 6.3, 7.1).
 
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Body {
     state: ParseState,
-    /// Bytes left of the body or of the chunk.
+    /// Bytes remaining in the body or in the current chunk.
     left: u64,
 }
 
-/// The framing of chunks is invalid.
+/// The error for invalid chunked framing.
 #[derive(Debug)]
 pub(super) struct Malformed;
 
-/// What the next byte belongs to.
+/// The parser state, which identifies the element that the next byte belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ParseState {
     Done,
@@ -36,19 +36,19 @@ impl Body {
     pub const DONE: Body = Body { state: ParseState::Done, left: 0 };
     pub const UNTIL_CLOSE: Body = Body { state: ParseState::UntilClose, left: 0 };
     pub const CHUNKED: Body = Body { state: ParseState::SizeStart, left: 0 };
-    /// After a chunk's payload, and before its line end.
+    /// The state after a chunk's payload and before its CRLF.
     pub const CHUNK_END: Body = Body { state: ParseState::ChunkCr, left: 0 };
 
     pub fn of_length(left: u64) -> Body {
         if left == 0 { Body::DONE } else { Body { state: ParseState::Counted, left } }
     }
 
-    /// In a chunk with this much payload left.
+    /// Returns the state inside a chunk that has `left` payload bytes remaining.
     pub fn in_chunk(left: u64) -> Body {
         Body { state: ParseState::Chunk, left }
     }
 
-    /// How much payload follows before any framing.
+    /// Returns the number of payload bytes before the next framing element.
     pub fn payload_left(&self) -> u64 {
         match self.state {
             ParseState::UntilClose => u64::MAX,
@@ -57,7 +57,7 @@ impl Body {
         }
     }
 
-    /// Moves past at most [`Self::payload_left`] bytes.
+    /// Advances by `len` payload bytes, which must not exceed [`Self::payload_left`].
     pub fn skip_payload(&mut self, len: u64) {
         if self.state != ParseState::UntilClose {
             self.left -= len;
@@ -71,8 +71,8 @@ impl Body {
         }
     }
 
-    /// Reads one element of framing: the end of a chunk, a size line, or the last chunk with the trailers. Returns its
-    /// length and the state after it, if it is complete.
+    /// Parses one framing element: the CRLF after a chunk, a size line, or the last chunk with the trailers. Returns
+    /// the element's length and the resulting state, or `None` if the element is incomplete.
     pub fn read_framing<'a>(
         mut self,
         bytes: impl Iterator<Item = &'a u8>,
@@ -86,7 +86,7 @@ impl Body {
         Ok(None)
     }
 
-    /// Reads on, and returns how many of the bytes belong to the body. `None` if it is malformed.
+    /// Parses `bytes` and returns how many of them belong to the body, or `None` if the body is malformed.
     pub fn read(&mut self, bytes: &[u8]) -> Option<usize> {
         let mut len = 0;
         while len < bytes.len() && *self != Body::DONE {
@@ -105,7 +105,7 @@ impl Body {
         Some(len)
     }
 
-    /// Reads one byte of the framing of chunks.
+    /// Parses one byte of chunked framing and returns the next state.
     fn next_state(&mut self, byte: u8) -> Option<ParseState> {
         Some(match (self.state, byte) {
             (ParseState::Size | ParseState::Extension, b'\r') => ParseState::SizeLf,
@@ -153,13 +153,17 @@ impl Snapshot for Body {
             TrailerLf,
             LastLf,
         ];
-        let state = input.one_of(&all, "place in a body")?;
-        let left = input.u64("rest of a body")?;
+        let state = input.one_of(&all, "body parser state")?;
+        let left = input.u64("remaining body length")?;
         let is_valid = match state {
             Counted | Chunk => left > 0,
             Size | Extension | SizeLf => true,
             _ => left == 0,
         };
-        if is_valid { Ok(Body { state, left }) } else { Err(input.invalid("rest of a body", left)) }
+        if is_valid {
+            Ok(Body { state, left })
+        } else {
+            Err(input.invalid("remaining body length", left))
+        }
     }
 }

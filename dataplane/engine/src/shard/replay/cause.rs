@@ -1,8 +1,8 @@
-//! Why a client lost its coverage, or its replay failed.
+//! The reasons why a client loses replay coverage or a replay fails.
 
 macro_rules! causes {
     ($($(#[doc = $doc:literal])* $cause:ident = $name:literal,)*) => {
-        /// The method, header field or limit that has made a client `uncovered` or `diverged`.
+        /// The method, header field or limit that caused a client to become `uncovered` or `diverged`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[non_exhaustive]
         pub enum ReplayCause {
@@ -10,10 +10,10 @@ macro_rules! causes {
         }
 
         impl ReplayCause {
-            /// Snapshots store a cause's index, so new ones go last.
+            /// All causes. Snapshots store indices into this list, so new causes must be appended.
             pub(crate) const ALL: &[ReplayCause] = &[$(ReplayCause::$cause,)*];
 
-            /// Its name in listings and logs.
+            /// Returns the name used in listings and logs.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
@@ -35,54 +35,54 @@ causes! {
     Delete = "DELETE",
     /// A CONNECT request.
     Connect = "CONNECT",
-    /// Another method, or another protocol.
+    /// A request with another unsupported method, or a protocol other than HTTP.
     OtherMethod = "other_method",
     /// A request has a body.
     RequestBody = "request_body",
-    /// NTLM or Negotiate, which authenticate the connection.
+    /// A request uses NTLM or Negotiate, which authenticate the connection.
     Authorization = "Authorization",
     /// The backend has switched protocols.
     Upgrade = "Upgrade",
-    /// The response's media type is that of a live stream.
+    /// The response's media type indicates a live stream.
     LiveStream = "live_stream",
     /// A request is malformed, ambiguous or too long.
     BadRequest = "malformed_request",
     /// A response is malformed, ambiguous or too long.
     BadResponse = "malformed_response",
-    /// The unanswered requests exceed the pool's limit.
+    /// The outstanding requests exceed the pool's limit.
     JournalLimit = "replay_kib",
     /// The buffers are nearly exhausted.
     Memory = "memory",
-    /// A reload has changed the pool's `replay`.
+    /// A reload has changed the pool's `replay` setting.
     Reload = "reload",
     /// No other backend has accepted the connection.
     NoBackend = "no_backend",
     /// A request has been sent to too many backends.
     TooManyBackends = "too_many_backends",
-    /// The next backend would take too long to catch up.
+    /// The new backend would take too long to catch up.
     Pause = "replay_pause_ms",
-    /// The next backend's status code differs.
+    /// The new response has a different status code.
     Status = "status",
-    /// Its strong entity tag differs.
+    /// The new response has a different strong entity tag.
     ETag = "ETag",
-    /// Its modification date differs.
+    /// The new response has a different modification date.
     LastModified = "Last-Modified",
-    /// Its length differs.
+    /// The new response has a different length.
     ContentLength = "Content-Length",
-    /// Its media type differs, as it does with each multipart response.
+    /// The new response has a different media type. This is always the case for multipart responses.
     ContentType = "Content-Type",
-    /// Its content coding differs.
+    /// The new response has a different content coding.
     ContentEncoding = "Content-Encoding",
-    /// Its range differs.
+    /// The new response has a different range.
     ContentRange = "Content-Range",
-    /// Another of its `Content-*` fields differs.
+    /// The new response differs in another `Content-*` field.
     OtherContent = "Content-*",
     /// Only one of the two responses is chunked.
     TransferEncoding = "Transfer-Encoding",
-    /// Its redirect target differs.
+    /// The new response has a different redirect target.
     Location = "Location",
-    /// Its `Digest` or `Repr-Digest` differs.
+    /// The new response has a different `Digest` or `Repr-Digest`.
     Digest = "Digest",
-    /// Its payload differs.
+    /// The new response has a different payload.
     Body = "body",
 }

@@ -1,8 +1,8 @@
-//! Delivers one response's body to a client, from one backend after another.
+//! Delivers the body of one response to a client, across backend failovers.
 //!
-//! Only payload is compared, since backends cut chunks as their buffers fill. Framing is passed on in whole elements,
-//! so the client is either within a chunk or between two. After a change, the client's open chunk is completed, and one
-//! inserted size line brings it in step with the new backend's chunks.
+//! Only the payload is compared, because chunk boundaries depend on each backend's buffering. Framing is forwarded in
+//! whole elements, so the client is always either inside a chunk or between chunks. After a failover, the client's
+//! current chunk is completed, and one inserted size line realigns the client with the new backend's chunks.
 
 use std::fmt::Write as _;
 
@@ -16,34 +16,34 @@ use super::version::Version;
 use crate::buffer::{Chain, Pool};
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 
-/// What to do with the first bytes from the backend.
+/// The action to apply to the next bytes from the backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Give so many to the client.
+    /// Forward this many bytes to the client.
     Pass(usize),
-    /// Drop so many.
+    /// Discard this many bytes.
     Skip(usize),
-    /// Give the client this framing first.
+    /// Send this framing to the client first.
     Insert(ArrayString<18>),
-    /// Wait for more. Another backend could not complete half a head or half a line.
+    /// Wait for more data, because another backend could not complete a partially forwarded head or line.
     Wait,
 }
 
-/// A response of which the client has the head.
+/// The state of a response whose head has been forwarded to the client.
 #[derive(Debug)]
 pub(super) struct Delivery {
     pub version: Version,
-    /// Where the client is in the body.
+    /// The client's position in the body.
     body: Body,
-    /// The payload that the client has received.
+    /// The length and hash of the payload forwarded to the client.
     sent: StreamHash,
-    /// Set while the backend has yet to repeat what the client has.
+    /// Set while the backend is still resending data that the client already has.
     catch_up: Option<CatchUp>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CatchUp {
-    /// The length and hash of the client's payload.
+    /// The length of the payload that the client already has. `hash` is the hash of that payload.
     pub len: u64,
     pub hash: u64,
     pub skipped: StreamHash,
@@ -54,27 +54,27 @@ impl Delivery {
         Delivery { version, body, sent: StreamHash::default(), catch_up: None }
     }
 
-    /// One that began before snapshot version 11. Its hashes include the framing, which then has to be equal, too.
+    /// Creates a delivery from a snapshot older than version 11. Its hashes include the framing, which must also match.
     pub fn legacy(fingerprint: u64, sent: StreamHash, catch_up: Option<CatchUp>) -> Delivery {
         Delivery { version: Version::legacy(fingerprint), body: Body::UNTIL_CLOSE, sent, catch_up }
     }
 
-    /// Bytes of payload that the client has received.
+    /// Returns the number of payload bytes forwarded to the client.
     pub fn sent_len(&self) -> u64 {
         self.catch_up.map_or(self.sent.len(), |goal| goal.len)
     }
 
-    /// How many bytes the backend has repeated, and how many it has to.
+    /// During a catch-up, returns the number of bytes that the backend has resent and the number it must resend.
     pub fn progress(&self) -> Option<(u64, u64)> {
         self.catch_up.map(|goal| (goal.skipped.len(), goal.len))
     }
 
-    /// Whether the bytes of a backend at this point cannot go to the client as they are.
+    /// Returns whether a backend at the given body position is out of step with the client.
     pub fn is_ahead_of(&self, backend: Option<Body>) -> bool {
         self.catch_up.is_some() || !self.version.is_legacy() && backend != Some(self.body)
     }
 
-    /// Expects the body from its start again.
+    /// Prepares to receive the body again from the start.
     pub fn rewind(&mut self) {
         let (len, hash) = self
             .catch_up
@@ -82,12 +82,12 @@ impl Delivery {
         self.catch_up = Some(CatchUp { len, hash, skipped: StreamHash::default() });
     }
 
-    /// The new backend's head is equal. `is_resumed`: it sends only what the client lacks.
+    /// Accepts the new backend's matching head. `is_resumed` means that it sends only the part the client lacks.
     pub fn accept(&mut self, is_resumed: bool) {
         self.catch_up.take_if(|goal| is_resumed || goal.len == 0);
     }
 
-    /// Reads the front of `from`, the bytes of a backend that is at `backend` in the body.
+    /// Parses the start of the backend's data in `from`, and advances the backend's body position `backend`.
     pub fn read(&mut self, backend: &mut Body, from: &Chain, pool: &Pool) -> Result<Action, Cause> {
         let bytes = from.front(pool);
         let to_skip = self.progress().map_or(u64::MAX, |(skipped, len)| len - skipped);
@@ -123,7 +123,7 @@ impl Delivery {
         self.process_payload(&bytes[..len as usize])
     }
 
-    /// The framing that the client needs before the backend's next byte, if any.
+    /// Returns the framing that must be sent to the client before the backend's next byte, if any.
     fn realign(&mut self, backend: &Body) -> Option<ArrayString<18>> {
         let mut framing = ArrayString::new();
         let left = backend.payload_left();
@@ -212,7 +212,7 @@ impl Snapshot for Delivery {
     }
 
     fn restore(input: &mut Reader<'_>) -> Result<Delivery, SnapshotError> {
-        let what = "progress of a replay";
+        let what = "replay progress";
         let (version, body, sent) =
             (Version::restore(input)?, Body::restore(input)?, StreamHash::restore(input)?);
         let catch_up = |input: &mut Reader<'_>| {

@@ -1,13 +1,13 @@
-//! When the backend of a covered relay is lost, and what follows. The kernel of a killed backend
-//! sends a FIN. That counts as a loss only where no living backend would close.
+//! Detects and handles the loss of a covered relay's backend. When a backend process is killed, its kernel sends a FIN.
+//! A FIN therefore counts as a loss, but only at a point where a healthy backend would not close.
 //!
-//! | the backend's leg ends | what follows |
+//! | how the backend leg ends | action |
 //! |---|---|
-//! | with a request unanswered | another backend, at once |
-//! | between two requests | another backend at the next request, or a FIN after [`PARKED_US`] |
-//! | with a FIN, in a response without a length | the end of an ordinary relay |
-//! | with a FIN or RST, after the client's FIN | the same: many backends take that FIN as a cancellation |
-//! | after the last response | the same |
+//! | with an outstanding request | connect to another backend immediately |
+//! | between two requests | connect to another backend on the next request, or send a FIN after [`PARKED_US`] |
+//! | with a FIN during a response that has no length | end like an ordinary relay |
+//! | with a FIN or RST after the client's FIN | end like an ordinary relay, since that FIN often cancels the request |
+//! | after the last response | end like an ordinary relay |
 
 use super::table::Covered;
 use super::transfer::is_closed;
@@ -20,21 +20,21 @@ use crate::shard::{NONE, Shard, Why};
 use crate::tcp::tcb::TcbFlags;
 use crate::tcp::timers::NEVER;
 
-/// Changes of server without a new byte for the client. Its request may be what kills them.
+/// Maximum number of failovers without new data for the client. The request itself may be crashing the backends.
 const MAX_LOSSES: u8 = 3;
-/// Changes of backend for one request, whatever its progress.
+/// Maximum number of failovers per request, regardless of progress.
 const MAX_FAILOVERS: u8 = 7;
-/// How long an idle client outlives its server's connection.
+/// How long an idle client connection is kept open after its backend connection has ended.
 const PARKED_US: u64 = 10_000_000;
-/// Silence after which a server that owes an answer is probed. Linux answers two probes a second.
+/// Idle time after which a backend with an outstanding request is probed. Linux responds to two probes per second.
 const PROBE_US: u64 = 1_000_000;
-/// Unanswered probes after which a server is lost. One is enough if it fails its health checks.
+/// Number of unacknowledged probes after which a backend is lost. One suffices if it is failing its health checks.
 const MAX_PROBES: u8 = 4;
-/// The rate at which a backend catches up is judged after this fraction of the longest pause.
+/// A backend's catch-up rate is evaluated once the maximum pause divided by this value has elapsed.
 const RATE_CHECK_DIVISOR: u64 = 5;
 
 impl Shard {
-    /// Handles the end of a leg before it is detached as that of an ordinary relay.
+    /// Handles the end of a covered relay's leg. Runs before the leg is detached as in an ordinary relay.
     #[inline(never)]
     pub(in crate::shard) fn detach_covered(&mut self, id: u32) {
         let Some((client, backend)) = self.covered_legs(id) else { return };
@@ -46,7 +46,7 @@ impl Shard {
         }
     }
 
-    /// Decides what follows a server's last byte.
+    /// Decides whether to fail over, end coverage or close the client after a backend's last byte.
     pub(super) fn handle_backend_loss(&mut self, client: u32, backend: u32) {
         let Some(Covered { status, journal, .. }) = self.replays.covered(client) else { return };
         let Some((client_tcb, backend_tcb)) = self.slots.pair_mut(client, backend) else { return };
@@ -78,7 +78,7 @@ impl Shard {
         status.waited_ms = status.waited_ms.or(self.slots.relay(client).map(|leg| leg.waited_ms));
         let tried = match differs {
             true => self.slots.relay(client).map(|relay| (relay.first, relay.tries.max(1))),
-            // A backend that may have closed an idle connection is as good as any other.
+            // The backend may merely have closed an idle connection, so it remains eligible.
             false => self
                 .backend_of(client, backend)
                 .filter(|_| !(fin && idle))
@@ -102,9 +102,9 @@ impl Shard {
         }
     }
 
-    /// Detaches a server leg and ends it. The client stays.
+    /// Detaches and ends the backend leg, but keeps the client connection open.
     fn drop_backend(&mut self, client: u32, backend: u32) {
-        // It comes before the clients in the pool's queue.
+        // Enqueue the client first, so that it takes precedence over the clients in the pool's queue.
         self.enqueue(client);
         self.counts_of(client, backend).into_iter().for_each(|counts| counts.connections -= 1);
         if let Some((pool, _)) = self.backend_of(client, backend) {
@@ -121,7 +121,7 @@ impl Shard {
         if is_closed(tcb) {
             return;
         }
-        // Without HTTP's framing, a FIN would make a part of the client's bytes look like all.
+        // Without HTTP framing, a FIN would make the backend mistake partial client data for the complete stream.
         let framed =
             self.replays.journal(client).is_some_and(|journal| journal.protocol() == Replay::Http);
         if tcb.has(TcbFlags::FIN_RECEIVED) && (framed || tcb.has(TcbFlags::CLOSING)) {
@@ -132,11 +132,11 @@ impl Shard {
         }
     }
 
-    /// Whether a client that has lost its server needs another one now.
+    /// Returns whether a client that has lost its backend needs a new one now.
     #[cold]
     pub(in crate::shard) fn needs_backend(&mut self, client: u32) -> bool {
         let Some(Covered { status, journal, .. }) = self.replays.covered(client) else {
-            // It takes no more bytes.
+            // The journal is gone because the client connection can no longer send data.
             self.end_client(client, true, Why::Limit);
             return false;
         };
@@ -151,8 +151,8 @@ impl Shard {
             self.give_up(client, Why::NoBackend, ReplayCause::NoBackend);
             return false;
         }
-        // A lost backend's bytes are queued beyond the limit. Without this wait, each further
-        // backend could add as much for a client that does not read.
+        // The data of a lost backend is queued even beyond the send buffer limit. Wait for it to drain, or each further
+        // backend could add the same amount for a client that is not reading.
         let limit = self.config.services[usize::from(tcb.service)].send_buffer_bytes;
         if tcb.send.len() > u64::from(limit) {
             (status.parked, relay.side) = (true, Side::Pausing);
@@ -165,7 +165,7 @@ impl Shard {
         true
     }
 
-    /// Resets a client for which no backend goes on. If a backend's response has differed, that is the cause.
+    /// Resets a client that no backend can continue. If a backend's response differed, that overrides `cause`.
     pub(in crate::shard) fn give_up(&mut self, client: u32, reason: Why, cause: ReplayCause) {
         let difference = self.replays.covered(client).and_then(|covered| covered.status.cause);
         let (coverage, reason) = if difference.is_some() {
@@ -180,7 +180,7 @@ impl Shard {
         self.end_client(client, false, reason);
     }
 
-    /// Sends a FIN or a RST behind what is queued for a client without a server.
+    /// Ends a client that has no backend, by sending a FIN or a RST after its queued data.
     fn end_client(&mut self, client: u32, fin: bool, reason: Why) {
         self.leave_queue(client);
         self.drop_journal(client);
@@ -197,8 +197,8 @@ impl Shard {
         self.end_detached(client);
     }
 
-    /// Starts the timer of a server that owes an answer or a FIN. In a download nothing is in
-    /// flight to it, so no retransmission would find that its machine is gone.
+    /// Starts the probe timer for a backend from which a response or FIN is expected. During a download no data is in
+    /// flight to the backend, so retransmission timeouts cannot detect that its host has failed.
     pub(super) fn arm_probe_timer(&mut self, client: u32, backend: u32) {
         let closing = self.slots.has(backend, TcbFlags::CLOSING);
         let expects_reply =
@@ -210,7 +210,7 @@ impl Shard {
         }
     }
 
-    /// Probes or resets a silent backend, and gives up on one that catches up too slowly, if that timer has fired.
+    /// If the probe timer has fired, probes or resets an unresponsive backend, and aborts a catch-up that is too slow.
     pub(super) fn check_backend(&mut self, client: u32, backend: u32) {
         if !self.slots.leg(backend).is_some_and(|(_, relay)| std::mem::take(&mut relay.timer_fired))
         {
@@ -220,7 +220,7 @@ impl Shard {
         let down = self.counts_of(client, backend).is_some_and(|counts| counts.down);
         let Some(Covered { status, journal, .. }) = self.replays.covered(client) else { return };
         let Some(tcb) = self.slots.tcb_mut(backend).filter(|tcb| !is_closed(tcb)) else { return };
-        // Timers fire late, so an answer to the last probe can be older than the interval.
+        // Timers can fire late, so the response to the last probe may be older than the probe interval.
         let silent_us = self.now.since_us(tcb.active_at);
         if silent_us < PROBE_US * (u64::from(status.probes) + 1) {
             status.probes = 0;

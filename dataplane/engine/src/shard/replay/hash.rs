@@ -1,5 +1,5 @@
-//! A running hash that does not depend on how its bytes were split. It uses the rounds of XXH64,
-//! and finds servers that differ by accident, not by design.
+//! An incremental hash whose value is independent of how the input is split. It uses the XXH64 round function, and
+//! detects accidental differences between backends but not deliberate ones.
 
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 
@@ -50,7 +50,7 @@ fn absorb(accumulators: [u64; 4], stripe: &[u8; STRIPE_BYTES]) -> [u64; 4] {
 
 #[inline(always)]
 fn round(accumulator: u64, word: u64) -> u64 {
-    // The XOR makes leading zeros count.
+    // The XOR ensures that leading zeros affect the hash.
     let word = (word ^ PRIME_1).wrapping_mul(PRIME_2);
     accumulator.wrapping_add(word).rotate_left(31).wrapping_mul(PRIME_1)
 }
@@ -63,7 +63,7 @@ impl Snapshot for StreamHash {
     }
 
     fn restore(input: &mut Reader<'_>) -> Result<StreamHash, SnapshotError> {
-        let what = "hash of an answer";
+        let what = "response hash";
         let accumulators = [input.u64(what)?, input.u64(what)?, input.u64(what)?, input.u64(what)?];
         Ok(StreamHash { accumulators, tail: input.array(what)?, len: input.total(what)? })
     }

@@ -1,13 +1,13 @@
-//! The heads of HTTP/1 messages (RFC 9112). What two readers might frame differently is refused.
+//! Parses HTTP/1 message heads (RFC 9112). Rejects messages that two parsers might frame differently.
 
 use super::ReplayCause as Cause;
 use super::body::Body;
 use crate::buffer::{Chain, Pool};
 use crate::digest::Digest;
 
-/// The longest head that is read.
+/// Maximum length of a head, in bytes.
 pub(super) const MAX_BYTES: usize = 16 * 1024;
-/// How the requests begin that may be sent twice.
+/// The prefixes of requests that are safe to send twice.
 const SAFE: &[&[u8]] = &[b"GET ", b"HEAD ", b"OPTIONS "];
 const UNSAFE: [(&[u8], Cause); 5] = [
     (b"POST ", Cause::Post),
@@ -16,7 +16,7 @@ const UNSAFE: [(&[u8], Cause); 5] = [
     (b"DELETE ", Cause::Delete),
     (b"CONNECT ", Cause::Connect),
 ];
-/// The classes of fields that must be equal at both backends.
+/// The classes of header fields that must match between the original and the new response.
 pub(super) const COMPARED: [Cause; 8] = [
     Cause::ContentEncoding,
     Cause::ContentType,
@@ -30,8 +30,8 @@ pub(super) const COMPARED: [Cause; 8] = [
 /// Media types whose content depends on when it is requested.
 const LIVE: [&str; 2] = ["text/event-stream", "multipart/x-mixed-replace"];
 
-/// Copies the head that begins at `start`, if it is complete. Its end is not within the first
-/// `searched` bytes.
+/// Copies the head that begins at `start` if it is complete. The search for its end skips the first `searched` bytes,
+/// which were examined earlier.
 pub(super) fn copy<'a>(
     chain: &Chain,
     pool: &Pool,
@@ -43,7 +43,7 @@ pub(super) fn copy<'a>(
     for slice in chain.slices(pool, start + len) {
         for &byte in slice {
             len += 1;
-            // A bare LF ends the search too, so that the head is refused without waiting.
+            // A bare LF also ends the search, so that the head is rejected immediately.
             if byte == b'\n' && matches!(last, [b'\n', b'\r'] | [_, b'\n']) {
                 let head = into.get_mut(..len)?;
                 chain.peek(pool, start, head);
@@ -58,7 +58,7 @@ pub(super) fn copy<'a>(
     None
 }
 
-/// A request that may be sent twice. It has no body.
+/// A request that is safe to send twice and has no body.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Request {
     pub len: usize,
@@ -72,7 +72,7 @@ impl Request {
         SAFE.iter().any(|method| either_is_prefix(method, bytes))
     }
 
-    /// Fails if a request that begins like this must not be sent twice.
+    /// Fails if a request that begins with `bytes` must not be sent twice.
     pub fn check_method(bytes: &[u8]) -> Result<(), Cause> {
         if Request::may_begin_with(bytes) {
             return Ok(());
@@ -111,7 +111,7 @@ pub(super) struct Response<'a> {
     pub status: u16,
     /// `None` for an interim response (1xx).
     pub body: Option<Body>,
-    /// It is the last one of its connection.
+    /// Whether this is the last response on the connection.
     pub closes: bool,
     pub fields: Fields<'a>,
 }
@@ -145,14 +145,14 @@ impl Response<'_> {
     }
 }
 
-/// The fields of a head that replay needs. The value of a missing one is empty.
+/// The header fields that replay needs. A missing field has an empty value.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Fields<'a> {
     pub length: Option<u64>,
     chunked: bool,
     close: bool,
     keep_alive: bool,
-    /// Another backend would lack the state that it leaves in the connection.
+    /// Whether the request authenticates the connection. Another backend would lack that authentication state.
     authenticates_connection: bool,
     pub is_live: bool,
     pub refuses_ranges: bool,
@@ -165,7 +165,7 @@ pub(super) struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// The first line of a head, and its fields.
+    /// Parses a head into its start line and its header fields.
     fn parse(head: &'a [u8]) -> Option<(&'a [u8], Fields<'a>)> {
         let lines = head.strip_suffix(b"\n\r\n")?.split(|&byte| byte == b'\n');
         let mut lines =
@@ -212,7 +212,7 @@ impl<'a> Fields<'a> {
         let mut digest = Digest::default();
         name.iter().for_each(|byte| digest.fold(byte.to_ascii_lowercase().into()));
         digest.fold_bytes(value);
-        // A sum, because the order of fields may differ.
+        // Sum the hashes, because the order of the fields may differ.
         let hash = &mut self.hashes[COMPARED.iter().position(|compared| *compared == class)?];
         *hash = hash.wrapping_add(digest.value());
         Some(())
@@ -240,7 +240,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// RFC 9112 9.3. `None` for an unknown version.
+    /// Returns whether the connection closes after this message (RFC 9112 9.3), or `None` for an unknown version.
     fn closes(&self, version: &[u8]) -> Option<bool> {
         match version {
             b"HTTP/1.1" => Some(self.close),
@@ -250,7 +250,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Whether one is a prefix of the other.
+/// Returns whether either argument is a prefix of the other.
 fn either_is_prefix(a: &[u8], b: &[u8]) -> bool {
     a.iter().zip(b).all(|(a, b)| a == b)
 }

@@ -1,5 +1,5 @@
-//! What another backend needs in order to continue: the client's unanswered bytes, and how far the
-//! current response has come. A plain conversation is one request and one response, without heads.
+//! The state that another backend needs to continue a connection: the client's outstanding requests and the progress of
+//! the current response. In raw mode, the whole exchange is treated as one request and one response without heads.
 
 use super::ReplayCause as Cause;
 use super::body::Body;
@@ -16,31 +16,31 @@ use crate::tcp::stream::blocks_for;
 #[derive(Debug, Default)]
 pub(super) struct Journal {
     raw: bool,
-    /// The client's bytes, from the first request without a complete response.
+    /// The client's data, starting at the first request that lacks a complete response.
     requests: Chain,
-    /// How many of them are complete requests.
+    /// Number of bytes in `requests` that form complete requests.
     complete: u32,
-    /// How many of them a lost backend may have received.
+    /// Number of bytes in `requests` that a lost backend may have received.
     replayed: u32,
-    /// Backends that were lost since these were last none.
+    /// Number of backends lost since `replayed` was last zero.
     failovers: u8,
     reading: Reading,
-    /// `None` until the client has the head of the current response.
+    /// `None` until the head of the current response has been forwarded to the client.
     delivery: Option<Delivery>,
-    /// The head that the client got ends the connection.
+    /// Whether the head forwarded to the client marks the last response on the connection.
     last: bool,
-    /// The client got an interim response to the current request.
+    /// Whether an interim response to the current request has been forwarded to the client.
     interim_passed: bool,
-    /// It came from an earlier backend, so this one's are dropped.
+    /// Whether to drop this backend's interim responses, because one from an earlier backend was already forwarded.
     drops_interim: bool,
 }
 
 /// The current backend's progress in the current response.
 #[derive(Debug, Default)]
 struct Reading {
-    /// Bytes of an incomplete head that were searched for its end.
+    /// Number of bytes of an incomplete head that have already been searched for its end.
     searched: u32,
-    /// `None` before the head.
+    /// The position in the body, or `None` until the head is complete.
     body: Option<Body>,
     request_len: u32,
     closes: bool,
@@ -67,48 +67,48 @@ impl Journal {
         &self.requests
     }
 
-    /// An upper bound of the lost backends that any unanswered request has reached.
+    /// Returns an upper bound on the number of lost backends that received any one outstanding request.
     pub fn failovers(&self) -> u8 {
         self.failovers
     }
 
-    /// Whether the backend's bytes cannot go to the client as they are.
+    /// Returns whether the backend is out of step with the client, so that its data cannot be forwarded unchanged.
     pub fn is_behind(&self) -> bool {
         self.delivery.as_ref().is_some_and(|delivery| delivery.is_ahead_of(self.reading.body))
     }
 
-    /// How many bytes that the client has the backend has repeated, and how many it has to.
+    /// During a catch-up, returns the number of bytes that the backend has resent and the number it must resend.
     pub fn catching_up(&self) -> Option<(u64, u64)> {
         self.delivery.as_ref()?.progress()
     }
 
-    /// Whether the backend has sent the head of its response, or a plain one any byte.
+    /// Returns whether the backend has sent the response head or, in raw mode, any data.
     pub fn has_begun(&self) -> bool {
         let is_silent = self.raw && self.catching_up().is_some_and(|(skipped, _)| skipped == 0);
         self.reading.body.is_some() && !is_silent
     }
 
-    /// Whether all requests are answered.
+    /// Returns whether there are no outstanding requests.
     pub fn is_idle(&self) -> bool {
         !self.raw && self.requests.is_empty()
     }
 
-    /// Whether a FIN at this point may be the regular end of the response.
+    /// Returns whether a FIN at this point could be the normal end of the response.
     pub fn may_end_here(&self) -> bool {
         !self.is_behind() && self.reading.body == Some(Body::UNTIL_CLOSE)
     }
 
-    /// Whether the last response of the connection is complete.
+    /// Returns whether the last response on the connection is complete.
     pub fn is_finished(&self) -> bool {
         self.reading.body == Some(Body::DONE) && !self.is_behind()
     }
 
-    /// Whether the current backend will close after this response.
+    /// Returns whether the current backend will close the connection after this response.
     pub fn backend_closes(&self) -> bool {
         self.reading.closes
     }
 
-    /// Copies bytes of the client. Fails if they do not fit, or must not be sent twice.
+    /// Appends client data to the journal. Fails if the data does not fit or must not be sent twice.
     pub fn append(
         &mut self,
         new: &Chain,
@@ -117,14 +117,14 @@ impl Journal {
         scratch: &mut [u8],
     ) -> Result<(), Cause> {
         if !self.raw && self.requests.len() == self.complete as usize {
-            // The method is the better cause for an upload that is too long.
+            // Check the method first, so that an oversized upload is attributed to its method and not to its size.
             let len = new.peek(pool, 0, &mut scratch[..8]);
             Request::check_method(&scratch[..len])?;
         }
         if self.requests.len() + new.len() > limit {
             return Err(Cause::JournalLimit);
         }
-        // The last quarter of the memory is for bytes that move.
+        // The last quarter of the memory is reserved for data in transit.
         if (pool.free().saturating_sub(pool.allowance() / 4) as usize) < blocks_for(new.len()) {
             return Err(Cause::Memory);
         }
@@ -148,8 +148,8 @@ impl Journal {
         if is_short { Ok(()) } else { Err(Cause::BadRequest) }
     }
 
-    /// Queues the kept bytes for a new backend. The first request asks only for what the client lacks, if its response
-    /// allows that. Returns false if memory is short.
+    /// Queues the journal for a new backend. If the current response allows it, the first request becomes a range
+    /// request for the part that the client lacks. Returns false if there is not enough memory.
     pub fn replay(&self, to: &mut SendQueue, buffers: &mut Buffers, scratch: &mut [u8]) -> bool {
         let mut start = 0;
         let range = self
@@ -179,7 +179,7 @@ impl Journal {
         })
     }
 
-    /// Expects the current response from its start, from a new backend.
+    /// Prepares to receive the current response from the start, from a new backend.
     pub fn rewind(&mut self) {
         self.reading =
             Reading { body: self.raw.then_some(Body::UNTIL_CLOSE), ..Reading::default() };
@@ -195,7 +195,7 @@ impl Journal {
         }
     }
 
-    /// Reads the front of a backend's bytes. Fails if they are not understood, or differ from what the client has.
+    /// Parses the start of a backend's data. Fails if it cannot be parsed or differs from what the client received.
     pub fn read(
         &mut self,
         from: &Chain,
@@ -314,13 +314,13 @@ impl Journal {
             .for_each(|&flag| out.bool(flag));
     }
 
-    /// `is_legacy`: the snapshot has version 10.
+    /// Restores a journal. `is_legacy` selects the format of snapshot version 10.
     pub fn restore(
         pool: &mut Pool,
         is_legacy: bool,
         input: &mut Reader<'_>,
     ) -> Result<Journal, SnapshotError> {
-        let what = "journal of a relay";
+        let what = "replay journal";
         let (raw, requests) = (input.bool(what)?, Chain::restore(pool, input)?);
         let (complete, reading) = (input.u32(what)?, Reading::restore(input)?);
         let (replayed, failovers, delivery) = match is_legacy {
@@ -348,12 +348,12 @@ impl Journal {
     }
 }
 
-/// Version 10 has the current backend's fingerprint and hash, then those of the client's part if that is longer.
+/// Version 10 stores the current backend's fingerprint and hash, then those of the delivered part if that is longer.
 fn restore_legacy_delivery(
     reading: &Reading,
     input: &mut Reader<'_>,
 ) -> Result<Option<Delivery>, SnapshotError> {
-    let what = "response of a backend";
+    let what = "backend response state";
     let (fingerprint, read) = (input.u64(what)?, StreamHash::restore(input)?);
     if !input.bool(what)? {
         return Ok(reading.body.map(|_| Delivery::legacy(fingerprint, read, None)));
@@ -376,7 +376,7 @@ impl Snapshot for Reading {
     }
 
     fn restore(input: &mut Reader<'_>) -> Result<Reading, SnapshotError> {
-        let what = "response of a backend";
+        let what = "backend response state";
         Ok(Reading {
             searched: input.u32(what)?,
             body: input.bool(what)?.then(|| Body::restore(input)).transpose()?,

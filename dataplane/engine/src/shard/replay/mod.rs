@@ -1,14 +1,14 @@
-//! Replay: a relay that changes its server in mid-connection.
+//! Replay: failover of a relay to another backend in the middle of a connection.
 //!
-//! A *covered* client has a `journal` of its unanswered requests, and knows the `version` of the
-//! current response. When its backend is lost, another one gets the journal. It sends only the rest
-//! if it can. Otherwise its response is dropped up to the same point, and the client gets the rest
-//! only if the hashes are equal (`delivery`).
+//! For each *covered* client, the shard keeps a `journal` of the outstanding requests and the `version` of the current
+//! response. When the backend fails, the journal is sent to another backend. If possible, that backend sends only the
+//! rest of the response. Otherwise the part that the client already has is discarded, and the rest is delivered only if
+//! the hashes of that part match (see `delivery`).
 //!
-//! Whatever is not understood or does not fit makes the relay an ordinary one for good. That must
-//! never happen while a new server is behind the client: then the connection ends instead.
+//! Data that cannot be parsed or exceeds a limit permanently turns the relay into an ordinary relay. This must never
+//! happen while a new backend is still catching up with the client; the connection is ended instead.
 //!
-//! `transfer` moves the bytes, and `changing` decides when a server is lost and what follows.
+//! `transfer` moves the data, and `failover` detects and handles the loss of a backend.
 
 mod body;
 mod cause;
@@ -30,26 +30,26 @@ use super::{ConnectionId, Shard};
 use crate::config::{PoolConfig, PoolOptions};
 use crate::service::relay::{Relay, Side};
 
-/// What replay does, or did, for a client.
+/// The replay state of a client connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Coverage {
-    /// It would survive the loss of its server.
+    /// The connection would survive the loss of its backend.
     #[default]
     Covered,
-    /// It has survived that, and is still covered.
+    /// The connection has survived the loss of a backend and is still covered.
     Replayed,
-    /// It is an ordinary relay now, or no other server went on.
+    /// The connection has become an ordinary relay, or no other backend could continue it.
     Uncovered,
-    /// Another server's answer differed, so it was ended.
+    /// The connection was ended because another backend's response differed.
     Diverged,
 }
 
 impl Coverage {
-    /// All values, in the order of their numbers.
+    /// All variants, in discriminant order.
     pub const ALL: [Coverage; 4] =
         [Coverage::Covered, Coverage::Replayed, Coverage::Uncovered, Coverage::Diverged];
 
-    /// Its name in listings and logs.
+    /// Returns the name used in listings and logs.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -62,34 +62,34 @@ impl Coverage {
 }
 
 impl Shard {
-    /// What replay does for a relay's client. `None` if it began without replay, or has not been
-    /// given a server yet.
+    /// Returns the replay state of a relay's client. Returns `None` if the connection started without replay or has not
+    /// been assigned a backend yet.
     #[must_use]
     pub fn coverage(&self, client: ConnectionId) -> Option<Coverage> {
         self.replays.coverage(client.0)
     }
 
-    /// Why a relay's client is uncovered or diverged.
+    /// Returns the reason why a relay's client lost coverage or diverged.
     #[must_use]
     pub fn replay_cause(&self, client: ConnectionId) -> Option<ReplayCause> {
         self.replays.cause(client.0)
     }
 
-    /// How many of a pool's clients each cause has affected, for those that have occurred.
+    /// Returns each cause that has occurred in a pool, with the number of clients affected.
     pub fn replay_causes(&self, pool: u16) -> impl Iterator<Item = (ReplayCause, u64)> {
         let counts =
             self.pools.get(usize::from(pool)).into_iter().flat_map(|pool| pool.replay_causes);
         ReplayCause::ALL.iter().copied().zip(counts).filter(|(_, count)| *count > 0)
     }
 
-    /// Sets the options of the pools, in the order of the configuration. A pool without an entry has the defaults.
+    /// Sets the options of each pool, in configuration order. Pools without an entry use the defaults.
     ///
-    /// All replicas must have the same: call it for a new or restored shard, and before each [`reload`](Self::reload).
+    /// All replicas must agree. Call this on a new or restored shard, and before each [`reload`](Self::reload).
     pub fn set_pool_options(&mut self, options: Arc<[PoolOptions]>) {
         self.replays.options = options;
     }
 
-    /// The options that were last set.
+    /// Returns the current pool options.
     #[must_use]
     pub fn pool_options(&self) -> &Arc<[PoolOptions]> {
         &self.replays.options
@@ -100,7 +100,7 @@ impl Shard {
         pool.and_then(|pool| self.replays.options.get(pool).copied()).unwrap_or_default()
     }
 
-    /// Begins a client's journal, or queues it on a new backend leg. Returns the queued bytes, or `None` if memory is short.
+    /// Starts a client's journal, or queues it on a new backend leg. Returns the bytes queued, or `None` on failure.
     pub(super) fn queue_journal(
         &mut self,
         client: u32,
@@ -123,7 +123,7 @@ impl Shard {
         Some(0)
     }
 
-    /// After a reload, wakes the clients whose pool no longer wants their journal.
+    /// After a reload, wakes the covered clients whose pool has changed its `replay` setting.
     pub(super) fn review_journals(&mut self) {
         self.replays.reserve(&self.config);
         for id in 0..self.slots.all().len() as u32 {
@@ -133,7 +133,7 @@ impl Shard {
         }
     }
 
-    /// Client and server of the relay that has this leg, if it is covered.
+    /// Returns the client and backend slots of the relay that this leg belongs to, if the relay is covered.
     fn covered_legs(&self, id: u32) -> Option<(u32, u32)> {
         let relay = self.slots.relay(id)?;
         let other = relay.other()?;
@@ -141,14 +141,14 @@ impl Shard {
         self.replays.covers(client).then_some((client, backend))
     }
 
-    /// Bytes that a journal may hold. `None` if a reload has changed the pool's `replay`.
+    /// Returns the journal's size limit in bytes, or `None` if a reload has changed the pool's `replay` setting.
     fn journal_limit(&self, client: u32) -> Option<usize> {
         let pool = self.config.pools.get(self.slots.relay(client)?.pool()?)?;
         let wanted = pool.replay == self.replays.journal(client)?.protocol();
         wanted.then_some(pool.replay_kib as usize * 1024)
     }
 
-    /// Makes the relay an ordinary one, or records its failure.
+    /// Ends a client's coverage, and records the final state and its cause.
     fn end_coverage(&mut self, client: u32, coverage: Coverage, cause: ReplayCause) {
         let Some(covered) = self.replays.covered(client) else { return };
         covered.status.cause = Some(cause);
@@ -160,7 +160,7 @@ impl Shard {
         self.drop_journal(client);
     }
 
-    /// Records and counts what has happened to a covered client.
+    /// Sets a covered client's replay state and increments the corresponding pool counter.
     fn set_coverage(&mut self, client: u32, coverage: Coverage) {
         let Some(covered) = self.replays.covered(client) else { return };
         (covered.status.coverage, covered.status.failing_over) = (coverage, false);
@@ -176,7 +176,7 @@ impl Shard {
         }
     }
 
-    /// Makes the relay an ordinary one.
+    /// Frees a client's journal, which turns the relay into an ordinary relay.
     fn drop_journal(&mut self, client: u32) {
         let Some(tcb) = self.slots.tcb(client) else { return };
         self.shared.buffers.blocks.bill(tcb.service);

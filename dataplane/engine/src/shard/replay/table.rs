@@ -15,42 +15,42 @@ use crate::time::Instant;
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Replays {
     entries: Vec<Option<Entry>>,
-    /// Room for one head.
+    /// Scratch buffer for one message head.
     scratch: Vec<u8>,
-    /// By pool. Like the configuration, they are not in the snapshot.
+    /// The options of each pool. Like the configuration, they are not part of the snapshot.
     pub options: Arc<[PoolOptions]>,
 }
 
 #[derive(Debug)]
 struct Entry {
     status: Status,
-    /// `None` once the relay is an ordinary one.
+    /// `None` once the relay has become an ordinary relay.
     journal: Option<Journal>,
 }
 
-/// Where a client stands with its servers.
+/// The failover status of a client.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Status {
     pub coverage: Coverage,
-    /// Servers lost since the client last got new bytes.
+    /// Number of backends lost since new data was last forwarded to the client.
     pub losses: u8,
-    /// Probes that the server has not answered.
+    /// Number of probes that the backend has not acknowledged.
     pub probes: u8,
-    /// A server was lost, and the change is not yet counted as a replay.
+    /// Whether a backend was lost and the failover has not been counted as a replay yet.
     pub failing_over: bool,
-    /// The current backend's response differs from what the client has, or is not understood.
+    /// Whether the current backend's response differs from what the client received, or cannot be parsed.
     pub differs: bool,
-    /// Why it is uncovered or diverged. During a change: why a backend's response was rejected.
+    /// Why the client is uncovered or diverged or, during a failover, why a backend's response was rejected.
     pub cause: Option<ReplayCause>,
-    /// When the current backend began to repeat what the client has.
+    /// The time when the current backend began to resend data that the client already has.
     pub skipping_since: Option<Instant>,
-    /// It has no backend, and needs none before its next request or while its send queue is overfull.
+    /// Whether the client has no backend, and needs none until its next request or until its send queue drains.
     pub parked: bool,
-    /// How long it waited for its first server; set when that one is lost.
+    /// How long the client waited for its first backend. Set when that backend is lost.
     pub waited_ms: Option<u32>,
 }
 
-/// A client that has a journal.
+/// Mutable access to the replay state of a client that has a journal.
 pub(super) struct Covered<'a> {
     pub status: &'a mut Status,
     pub journal: &'a mut Journal,
@@ -76,7 +76,7 @@ impl Replays {
         self.entries.capacity() * size_of::<Option<Entry>>() + self.scratch.len()
     }
 
-    /// False only if there are no entries. A shortcut: replicas may differ in it.
+    /// Returns false only if there are no entries. Use only as an optimization, since replicas may disagree on it.
     #[inline(always)]
     pub fn was_used(&self) -> bool {
         !self.entries.is_empty()
@@ -91,7 +91,7 @@ impl Replays {
         self.journal(client).is_some()
     }
 
-    /// Whether the client has lost a server, and no other has taken its place yet.
+    /// Returns whether the client has lost a backend that has not been replaced yet.
     #[inline]
     pub fn is_failing_over(&self, client: u32) -> bool {
         self.entry(client).is_some_and(|entry| entry.status.failing_over)
@@ -106,7 +106,7 @@ impl Replays {
         status.cause.filter(|_| matches!(status.coverage, Coverage::Uncovered | Coverage::Diverged))
     }
 
-    /// How long a client waited for its first server, if it has lost that one.
+    /// Returns how long a client waited for its first backend, if that backend has been lost.
     pub fn waited_ms(&self, client: u32) -> Option<u32> {
         self.entry(client)?.status.waited_ms
     }
@@ -142,14 +142,14 @@ impl Replays {
         self.entries[client as usize] = Some(entry);
     }
 
-    /// Frees a client's journal. Its service's account must be selected.
+    /// Frees a client's journal. The caller must have selected the service's memory account in `pool`.
     pub(super) fn release(&mut self, client: u32, pool: &mut Pool) {
         if let Some(Some(entry)) = self.entries.get_mut(client as usize) {
             entry.journal.take().into_iter().for_each(|journal| journal.release(pool));
         }
     }
 
-    /// Forgets a connection. Its service's account must be selected.
+    /// Removes a connection's entry. The caller must have selected the service's memory account in `pool`.
     #[inline]
     pub fn remove(&mut self, id: u32, pool: &mut Pool) {
         if self.entry(id).is_some() {
@@ -164,7 +164,7 @@ impl Replays {
         journal.iter().for_each(|journal| journal.fold_into(digest));
     }
 
-    /// Adds the blocks of a connection's journal.
+    /// Adds the blocks of a connection's journal to `held`.
     pub fn count(&self, id: u32, pool: &Pool, held: &mut BufferUsage) {
         self.journal(id).into_iter().for_each(|journal| journal.requests().count(pool, held));
     }
@@ -172,12 +172,9 @@ impl Replays {
     pub fn check(&self, slots: &Slots) -> Result<(), &'static str> {
         self.live().try_for_each(|(id, Entry { status, journal })| {
             let is_client = slots.relay(id).is_some() && !slots.has(id, TcbFlags::ACTIVE);
-            ensure(is_client, "journal without a client")?;
+            ensure(is_client, "replay journal owner")?;
             let covered = matches!(status.coverage, Coverage::Covered | Coverage::Replayed);
-            ensure(
-                journal.iter().all(|journal| covered && journal.is_valid()),
-                "journal of a relay",
-            )
+            ensure(journal.iter().all(|journal| covered && journal.is_valid()), "replay journal")
         })
     }
 
@@ -196,7 +193,7 @@ impl Replays {
         }
     }
 
-    /// The connections must be restored first. `is_legacy`: the snapshot has version 10.
+    /// Restores the entries, after the connections. `is_legacy` selects the format of snapshot version 10.
     pub fn restore(
         &mut self,
         slots: &Slots,
@@ -204,7 +201,7 @@ impl Replays {
         is_legacy: bool,
         input: &mut Reader<'_>,
     ) -> Result<(), SnapshotError> {
-        let what = "covered client";
+        let what = "client replay state";
         for id in input.ids(slots.all().len())? {
             pool.bill(slots.tcb(id).ok_or_else(|| input.invalid(what, id.into()))?.service);
             let mut status = Status {
@@ -212,7 +209,7 @@ impl Replays {
                 losses: input.u8(what)?,
                 probes: input.u8(what)?,
                 failing_over: input.bool(what)?,
-                // Version 10 has a flag here that is obsolete.
+                // Version 10 stores an obsolete flag at this position.
                 differs: input.bool(what)? && !is_legacy,
                 parked: input.bool(what)?,
                 waited_ms: input.bool(what)?.then(|| input.u32(what)).transpose()?,

@@ -1,4 +1,4 @@
-//! Moves bytes between the legs of a covered relay.
+//! Moves data between the legs of a covered relay.
 
 use super::delivery::Action;
 use super::table::Covered;
@@ -10,23 +10,23 @@ use crate::tcp::State;
 use crate::tcp::stream::{Stream, blocks_for};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 
-/// Why no more of a server's bytes move.
+/// The reason why the transfer of a backend's data stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stop {
-    /// More has to come.
+    /// More data is needed from the backend.
     Drained,
     /// The client's send queue is full.
     Full,
-    /// The last answer is complete.
+    /// The last response is complete.
     Finished,
-    /// The journal cannot follow them.
+    /// The journal cannot track the data, or the data differs from the original response.
     Failed(ReplayCause),
-    /// The client has received only a part of some framing.
+    /// Only part of a framing element could be queued for the client.
     PartialFraming,
 }
 
 impl Shard {
-    /// A leg's turn. Returns false if the code of ordinary relays has to run.
+    /// Processes one leg of a covered relay. Returns false if the ordinary relay code must run.
     #[inline(never)]
     pub(in crate::shard) fn relay_covered(&mut self, id: u32) -> bool {
         let Some((client, backend)) = self.covered_legs(id) else { return false };
@@ -47,7 +47,7 @@ impl Shard {
         } else if id == backend {
             self.handle_backend_loss(client, backend);
         } else {
-            // The client could not be woken in its own turn.
+            // The client cannot be woken while it is being processed, so let the backend leg handle the loss.
             self.enqueue(backend);
         }
         if id == backend {
@@ -57,7 +57,7 @@ impl Shard {
         self.replays.covers(client)
     }
 
-    /// Moves what fits from server to client, or `all`. Returns whether the relay waits for more.
+    /// Moves backend data to the client, ignoring the send limit if `all` is set. Returns whether more data is needed.
     pub(super) fn forward_responses(&mut self, client: u32, backend: u32, all: bool) -> bool {
         let compares_validators = self.options_of(client).replay_validators;
         let Some((source, target)) = self.slots.pair_mut(backend, client) else { return false };
@@ -87,7 +87,7 @@ impl Shard {
         if forwarded > 0 {
             status.losses = 0;
         }
-        // The client was promised a FIN, which this server will not send.
+        // The head sent to the client announced a close, but this backend will not send a FIN.
         if stop == Stop::Finished && !journal.backend_closes() {
             target.set(TcbFlags::CLOSING);
         }
@@ -96,7 +96,7 @@ impl Shard {
             (is_skipping && journal.has_begun()).then(|| status.skipping_since.unwrap_or(self.now));
         let replayed = status.failing_over && !is_skipping && consumed > 0;
         match stop {
-            // `handle_backend_loss` follows in the backend's turn.
+            // `handle_backend_loss` runs when the backend leg is processed.
             Stop::Failed(cause) if behind && cause != ReplayCause::Memory => {
                 (status.differs, status.cause) = (true, Some(cause))
             }
@@ -109,7 +109,7 @@ impl Shard {
             self.counts_of(client, backend)
                 .into_iter()
                 .for_each(|counts| counts.bytes_from += consumed as u64);
-            // A closed leg may be in the middle of removal.
+            // Skip a closed leg, because its removal may be in progress.
             if !all {
                 self.enqueue(backend);
             }
@@ -137,14 +137,14 @@ impl Shard {
         stop == Stop::Drained
     }
 
-    /// Copies the client's bytes into the journal, and moves them to the server.
+    /// Copies the client's data into the journal and moves it to the backend leg.
     fn forward_requests(&mut self, client: u32, backend: u32) {
         let limit = self.journal_limit(client).unwrap_or(0);
         let Some(Covered { journal, scratch, .. }) = self.replays.covered(client) else { return };
         let Some((source, target)) = self.slots.pair_mut(client, backend) else { return };
         if !source.recv.is_empty() {
-            // Coverage must not end while the backend is behind, and any HTTP request could end it.
-            // Other bytes pass if they fit: the backend may wait for them before it responds.
+            // Coverage must not end during a catch-up, and any HTTP request could end it, so hold requests back. Raw
+            // data is forwarded if it fits, because the backend may wait for it before responding.
             let behind = journal.is_behind();
             if behind && journal.protocol() == Replay::Http || !accepts_data(target) {
                 return;
@@ -158,7 +158,7 @@ impl Shard {
                 }
                 return;
             }
-            // The journal's limit bounds this.
+            // The journal's size limit already bounds the amount of data moved.
             let moved = target.send.take_blocks(buffers, &mut source.recv, u64::MAX);
             Stream::new(source, context).on_consumed(moved);
             self.counts_of(client, backend)
@@ -167,7 +167,7 @@ impl Shard {
             self.enqueue(client);
             self.enqueue(backend);
         }
-        // Only a FIN can be left.
+        // Only a FIN can remain to be forwarded.
         self.transfer(client, backend);
     }
 }
@@ -180,7 +180,7 @@ fn accepts_data(tcb: &Tcb) -> bool {
     tcb.state.can_send() && !tcb.has(TcbFlags::CLOSING)
 }
 
-/// Reads, drops and moves a server's bytes until the client's send queue holds `max_queued`.
+/// Parses a backend's data and forwards or discards it, until the client's send queue holds `max_queued` bytes.
 fn pump(
     covered: &mut Covered<'_>,
     backend: &mut Tcb,
@@ -217,7 +217,7 @@ fn pump(
                 }
             }
             Ok(Action::Wait) if journal.is_behind() => return Stop::Drained,
-            // What is held back must leave room for its own rest.
+            // Data that is held back must leave enough buffer space for the rest of the head or line.
             Ok(Action::Wait) if backend.recv.len() > backend.rcv_limit as usize / 2 => {
                 return Stop::Failed(ReplayCause::BadResponse);
             }

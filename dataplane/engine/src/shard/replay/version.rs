@@ -1,4 +1,4 @@
-//! Identifies the representation that a client is receiving, so that no other one is joined to it (RFC 9110 15.3.7.3).
+//! Identifies the representation being delivered, so that it is never combined with another (RFC 9110 15.3.7.3).
 
 use std::fmt::Write as _;
 
@@ -9,7 +9,7 @@ use super::head::{self, COMPARED, Fields, Request, Response};
 use crate::digest::Digest;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 
-/// The longest validator that is kept for `If-Range`. A SHA-256 in hex and quotes fits.
+/// Maximum length of a validator stored for `If-Range`. Large enough for a quoted hexadecimal SHA-256.
 const VALIDATOR_BYTES: usize = 72;
 const PARTIAL_CONTENT: u16 = 206;
 
@@ -23,18 +23,18 @@ pub(super) struct Version {
     resume: Option<Resume>,
 }
 
-/// The field that is a response's strong validator (RFC 9110 8.8.1).
+/// The header field that serves as a response's strong validator (RFC 9110 8.8.1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Validator {
     #[default]
     None,
     ETag,
     LastModified,
-    /// The response began before snapshot version 11, which has one hash for the status and all compared fields.
+    /// The response predates snapshot version 11, and has a single hash for the status and all compared fields.
     Legacy,
 }
 
-/// What a range request for the rest of the response needs.
+/// The data needed to request the rest of a response with a range request.
 #[derive(Clone, Debug)]
 struct Resume {
     range: ByteRange,
@@ -61,7 +61,7 @@ impl ByteRange {
         self.first <= self.last && self.last < self.total
     }
 
-    /// The part of the representation that a response carries.
+    /// Returns the part of the representation that a response contains.
     fn of(response: &Response<'_>) -> Option<ByteRange> {
         let length = response.fields.length?;
         let range = match response.status {
@@ -76,7 +76,7 @@ impl ByteRange {
 impl Validator {
     fn of(fields: &Fields<'_>) -> Validator {
         let date = |value| httpdate::parse_http_date(str::from_utf8(value).ok()?).ok();
-        // RFC 9110 8.8.2.2: a date is strong if it is at least a second before the response.
+        // RFC 9110 8.8.2.2: `Last-Modified` is a strong validator if it is at least one second older than `Date`.
         let is_older = || Some(date(fields.last_modified)? < date(fields.date)?);
         if !fields.etag.is_empty() && !fields.etag.starts_with(b"W/") {
             Validator::ETag
@@ -111,10 +111,10 @@ impl Version {
         let Response { status, fields, .. } = response;
         let validator = Validator::of(fields);
         let value = validator.value(fields);
-        // RFC 9110 13.1.5: `If-Range` may have a date only if there is no entity tag.
+        // RFC 9110 13.1.5: `If-Range` may contain a date only if there is no entity tag.
         let is_usable = validator == Validator::ETag
             || validator == Validator::LastModified && fields.etag.is_empty();
-        // A backend with another validator would send the whole representation, which cannot continue a part.
+        // A backend with a different validator would send the full representation, which cannot continue a 206.
         let is_safe = compares_validators || *status != PARTIAL_CONTENT;
         let range = (request.is_get && is_usable && is_safe && !fields.refuses_ranges)
             .then(|| ByteRange::of(response));
@@ -138,14 +138,14 @@ impl Version {
         self.validator == Validator::Legacy
     }
 
-    /// The part that is left after `sent` bytes, if a range request can get it.
+    /// Returns the range that remains after `sent` bytes and its validator, if a range request can fetch it.
     fn rest(&self, sent: u64) -> Option<(ByteRange, &[u8])> {
         let Resume { range, validator } = self.resume.as_ref().filter(|_| sent > 0)?;
         let rest = ByteRange { first: range.first.checked_add(sent)?, ..*range };
         rest.is_valid().then_some((rest, validator))
     }
 
-    /// The fields of that range request, each with its line end.
+    /// Returns the CRLF-terminated header lines that request the range remaining after `sent` bytes.
     pub fn range_fields(&self, sent: u64) -> Option<ArrayVec<u8, { 72 + VALIDATOR_BYTES }>> {
         let (ByteRange { first, last, .. }, validator) = self.rest(sent)?;
         let mut text = ArrayString::<70>::new();
@@ -153,8 +153,8 @@ impl Version {
         Some(text.bytes().chain(validator.iter().copied()).chain(*b"\r\n").collect())
     }
 
-    /// Checks the next backend's response, after the client has received `sent` bytes of payload. Returns whether it
-    /// carries only the rest.
+    /// Validates a new backend's response after `sent` payload bytes have been forwarded to the client. Returns whether
+    /// the response contains only the remaining range.
     pub fn check(
         &self,
         response: &Response<'_>,
@@ -173,7 +173,7 @@ impl Version {
         }
         let rest = self.rest(sent).filter(|_| *status == PARTIAL_CONTENT);
         let value = self.validator.value(fields);
-        // RFC 9110 15.3.7: a backend that has checked `If-Range` repeats the entity tag, but need not repeat the date.
+        // RFC 9110 15.3.7: a response to a matching `If-Range` must include the entity tag, but may omit the date.
         let is_implied =
             rest.is_some() && self.validator == Validator::LastModified && value.is_empty();
         let is_success = (200..300).contains(status);
@@ -222,7 +222,7 @@ impl Snapshot for Version {
     }
 
     fn restore(input: &mut Reader<'_>) -> Result<Version, SnapshotError> {
-        let what = "version of a response";
+        let what = "response version";
         let status = input.u16(what)?;
         let mut hashes = [0; COMPARED.len()];
         for hash in &mut hashes {

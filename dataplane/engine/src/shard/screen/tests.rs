@@ -1,4 +1,4 @@
-//! What is kept from the step would have changed nothing in it.
+//! Tests that the segments filtered out by the guard would not have affected the step.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::wire::{Checksums, checksum};
 
 const ECHO: u16 = 7;
 const STREAM: u16 = 20;
-/// The peer's own number of its SYN.
+/// The peer's initial sequence number.
 const ISN: u32 = 5000;
 
 #[derive(Default)]
@@ -52,7 +52,7 @@ fn flow(port: u16) -> Flow {
     }
 }
 
-/// A segment of the peer's.
+/// A segment sent by the peer.
 #[derive(Clone, Debug)]
 struct PeerSegment {
     port: u16,
@@ -84,7 +84,7 @@ impl PeerSegment {
     }
 }
 
-/// A shard with one connection.
+/// A shard with a single connection.
 struct Fixture {
     shard: Shard,
     port: u16,
@@ -105,10 +105,10 @@ impl Fixture {
     }
 
     fn tcb(&self) -> &crate::tcp::tcb::Tcb {
-        &self.shard.slots.get(0).expect("there is one connection").tcb
+        &self.shard.slots.get(0).expect("the connection must exist").tcb
     }
 
-    /// The peer sends, acknowledging all that has come.
+    /// Delivers a segment from the peer that acknowledges everything the shard has sent.
     fn send(&mut self, flags: Flags, seq: u32, payload: &[u8]) {
         self.now_us += 1000;
         let ack = self.shard.slots.all().first().map_or(SeqNumber(0), |_| self.tcb().snd_nxt);
@@ -116,11 +116,12 @@ impl Fixture {
         let peer_segment =
             PeerSegment { port, flags, seq: SeqNumber(seq), ack, timestamp, payload };
         let bytes = peer_segment.to_bytes();
-        let segment = Segment::parse(&bytes, Checksums::Verify).expect("well-formed");
+        let segment =
+            Segment::parse(&bytes, Checksums::Verify).expect("the segment must be well-formed");
         self.shard.step(self.now(), &[segment], &mut Packets::default());
     }
 
-    /// A connection in each state that a peer can bring it to, and with data in flight.
+    /// Creates a connection in the state selected by `number`. Covers each state a peer can cause, and data in flight.
     fn in_state(number: u8, timestamp: Option<u32>) -> Fixture {
         let fin = Flags::ACK | Flags::FIN;
         let mut fixture = Fixture::new(if number < 3 { ECHO } else { STREAM }, timestamp);
@@ -156,10 +157,11 @@ impl Fixture {
     fn copy(&self) -> Shard {
         let mut bytes = Vec::new();
         self.shard.save(&mut bytes);
-        Shard::restore(config(), Arc::new(Content::default()), &bytes).expect("it was saved")
+        Shard::restore(config(), Arc::new(Content::default()), &bytes)
+            .expect("a saved shard must be restorable")
     }
 
-    /// No challenge is left in this second.
+    /// Exhausts the challenge ACK limit for the current second.
     fn exhaust_challenges(&mut self) {
         let per_second = config().tcp.challenge_acks_per_second;
         let second = self.now_us / 1_000_000;
@@ -169,7 +171,7 @@ impl Fixture {
     }
 }
 
-/// All but what is counted.
+/// Returns a snapshot of the shard without its counters, challenge ACK limit and digest.
 fn state_of(mut shard: Shard) -> Vec<u8> {
     shard.shared.counters = crate::counters::Counters::default();
     shard.shared.challenges = ChallengeLimit::default();
@@ -179,7 +181,7 @@ fn state_of(mut shard: Shard) -> Vec<u8> {
     bytes
 }
 
-/// A number near one of those that matter, or anywhere.
+/// Returns a sequence number near one of `boundaries`, or a random one.
 fn near(boundaries: [SeqNumber; 4], (index, distance, random): (usize, i8, u32)) -> SeqNumber {
     let base = boundaries.get(index).copied().unwrap_or(SeqNumber(random));
     SeqNumber(base.0.wrapping_add_signed(distance.into()))
@@ -216,7 +218,7 @@ proptest! {
             payload,
         };
         let bytes = peer_segment.to_bytes();
-        let mut segments = [Segment::parse(&bytes, Checksums::Verify).expect("well-formed")];
+        let mut segments = [Segment::parse(&bytes, Checksums::Verify).expect("the segment must be well-formed")];
         prop_assert!(!fixture.shard.look_up(&mut segments));
         let guard = Guard::new(&config(), 1);
         let verdict = guard.screen_known(&fixture.shard, fixture.now(), &segments[0], true);
@@ -228,14 +230,14 @@ proptest! {
         let (mut output, mut idle_output) = (Packets::default(), Packets::default());
         stepped.step(fixture.now(), &segments, &mut output);
         idle.step(fixture.now(), &[], &mut idle_output);
-        // The answer to a stray is the door's.
+        // The guard sends the RST for a stray segment itself, instead of the step.
         let responses = usize::from(verdict == Verdict::Reset);
         prop_assert_eq!(output.0.len(), idle_output.0.len() + responses);
         prop_assert_eq!(state_of(stepped), state_of(idle));
     }
 }
 
-/// Else the flood would have its way after all.
+/// The guard must pass the peer's own segments, or a flood would still disrupt the connection.
 #[test]
 fn forged_segments_are_dropped_and_genuine_ones_logged() {
     let mut fixture = Fixture::in_state(1, None);
@@ -245,7 +247,8 @@ fn forged_segments_are_dropped_and_genuine_ones_logged() {
     let verdict = |flags: Flags, seq: SeqNumber, ack: SeqNumber, payload: &[u8], first: bool| {
         let (port, payload) = (fixture.port, payload.to_vec());
         let bytes = PeerSegment { port, flags, seq, ack, timestamp: None, payload }.to_bytes();
-        let mut segments = [Segment::parse(&bytes, Checksums::Verify).expect("well-formed")];
+        let mut segments =
+            [Segment::parse(&bytes, Checksums::Verify).expect("the segment must be well-formed")];
         assert!(!fixture.shard.look_up(&mut segments));
         guard.screen_known(&fixture.shard, now, &segments[0], first)
     };
@@ -255,14 +258,22 @@ fn forged_segments_are_dropped_and_genuine_ones_logged() {
         let flags = Flags(flags);
         assert_eq!(verdict(flags, far, ack, b"forged", true), drop, "{flags:?}");
     }
-    assert_eq!(verdict(Flags::ACK, seq, ack + 1, b"", true), drop, "acknowledges the future");
+    assert_eq!(verdict(Flags::ACK, seq, ack + 1, b"", true), drop, "ACK of unsent data");
     assert_eq!(verdict(Flags::SYN, seq, ack, b"", true), drop);
     assert_eq!(verdict(Flags::RST, seq + 1, ack, b"", true), drop);
-    assert_eq!(verdict(Flags::RST, seq + 1, ack, b"", false), log, "there may be a byte before it");
+    assert_eq!(
+        verdict(Flags::RST, seq + 1, ack, b"", false),
+        log,
+        "an earlier segment in the step may advance RCV.NXT"
+    );
     assert_eq!(verdict(Flags::RST, seq, ack, b"", true), log);
     assert_eq!(verdict(Flags::ACK, seq, ack, b"new", true), log);
-    assert_eq!(verdict(Flags::ACK, seq - 5, ack, b"again", true), log, "our ACK was lost");
-    assert_eq!(verdict(Flags::ACK, seq - 1, ack, b"", true), log, "a keepalive");
+    assert_eq!(
+        verdict(Flags::ACK, seq - 5, ack, b"again", true),
+        log,
+        "retransmission after a lost ACK"
+    );
+    assert_eq!(verdict(Flags::ACK, seq - 1, ack, b"", true), log, "keepalive probe");
     assert_eq!(verdict(Flags::ACK | Flags::FIN, seq, ack, b"", true), log);
 }
 

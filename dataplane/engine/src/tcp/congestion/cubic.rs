@@ -1,4 +1,4 @@
-//! CUBIC (RFC 9438) in integers: times in 1/1024 s, windows in bytes.
+//! CUBIC (RFC 9438) in integer arithmetic. Times are in units of 1/1024 s, and windows are in bytes.
 
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::time::Instant;
@@ -7,33 +7,33 @@ use crate::time::Instant;
 const BETA: u64 = 717;
 /// C = 0.4 as a fraction of 1024 (RFC 9438 4.1).
 const C: i64 = 410;
-/// alpha_cubic = 3 (1 - beta_cubic) / (1 + beta_cubic) = 9/17 (RFC 9438 4.3). The RFC raises it to
-/// 1 once W_est reaches cwnd_prior. Linux does not, and for fairness neither do we.
+/// alpha_cubic = 3 (1 - beta_cubic) / (1 + beta_cubic) = 9/17 (RFC 9438 4.3). The RFC raises it to 1 once W_est reaches
+/// cwnd_prior. Linux does not, and we follow Linux for fairness.
 const ALPHA: (u64, u64) = (9, 17);
-/// Furthest look along the curve, in 1/1024 s: keeps the cube within 64 bits.
+/// The bound on |t - K|, in 1/1024 s, which keeps its cube within 64 bits.
 const MAX_TIME: i64 = 1 << 16;
 
-/// What CUBIC remembers of the last congestion event.
+/// CUBIC's state since the last congestion event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cubic {
-    /// Window just before the last reduction, lowered by fast convergence: W_max. 0: none yet.
+    /// W_max: the window just before the last reduction, adjusted for fast convergence. 0 until first set.
     w_max: u32,
-    /// Window before the last reduction: cwnd_prior.
+    /// cwnd_prior: the window before the last reduction.
     prior: u32,
-    /// What Reno would have by now: W_est.
+    /// W_est: the estimated window of an equivalent Reno flow.
     estimate: u32,
-    /// Bytes acknowledged that W_est has not used.
+    /// Acknowledged bytes not yet applied to W_est.
     acked: u32,
-    /// Fraction of a byte that the window has earned, times the window.
+    /// Accumulated window growth of less than one byte, scaled by the window.
     credit: u32,
-    /// Start of the current avoidance phase; `None` until the first ACK of it.
+    /// The start of the current congestion avoidance stage, or `None` until its first ACK.
     epoch: Option<Instant>,
-    /// Time from the epoch to W_max, in 1/1024 s: K.
+    /// K: the time from the start of the epoch until the window reaches W_max, in 1/1024 s.
     k: u32,
 }
 
 impl Cubic {
-    /// Growth for `bytes` acknowledged in congestion avoidance (RFC 9438 4.2 to 4.5).
+    /// Returns the window increase for `bytes` acknowledged in congestion avoidance (RFC 9438 4.2 to 4.5).
     pub(super) fn growth(
         &mut self,
         now: Instant,
@@ -47,7 +47,7 @@ impl Cubic {
             None => self.start_epoch(now, cwnd, mss),
         };
         self.grow_estimate(cwnd, bytes, mss);
-        // RFC 9438 4.2: the target is the curve one round trip ahead, within [cwnd, 1.5 cwnd].
+        // RFC 9438 4.2: the target is the curve's value one RTT from now, clamped to [cwnd, 1.5 cwnd].
         let elapsed_us = now.since_us(epoch).saturating_add(u64::from(srtt_us));
         let target = self.curve(elapsed_us, mss).clamp(u64::from(cwnd), u64::from(cwnd) * 3 / 2);
         // RFC 9438 4.3: in the Reno-friendly region the window is W_est.
@@ -59,7 +59,7 @@ impl Cubic {
         reno.max(u32::try_from(cubic).unwrap_or(u32::MAX)).min(cwnd / 2 + u32::from(mss))
     }
 
-    /// Threshold after a loss, with fast convergence (RFC 9438 4.6, 4.7).
+    /// Records a loss and returns the new threshold. Applies fast convergence (RFC 9438 4.6, 4.7).
     pub(super) fn reduce(&mut self, cwnd: u32) -> u32 {
         self.prior = cwnd;
         self.w_max = if cwnd < self.w_max { scaled(cwnd, (1024 + BETA) / 2) } else { cwnd };
@@ -67,14 +67,14 @@ impl Cubic {
         scaled(cwnd, BETA)
     }
 
-    /// Undoes a spurious reduction. Returns the prior window, which is the plateau again.
+    /// Undoes a spurious reduction. Returns the prior window, which becomes the plateau again.
     pub(super) fn undo(&mut self) -> u32 {
         self.w_max = self.w_max.max(self.prior);
         self.restart();
         self.prior
     }
 
-    /// The next ACK in congestion avoidance starts a new epoch (RFC 9438 4.2, 4.8).
+    /// Ends the current epoch. The next ACK in congestion avoidance starts a new one (RFC 9438 4.2, 4.8).
     pub(super) fn restart(&mut self) {
         self.epoch = None;
         self.credit = 0;
@@ -85,19 +85,19 @@ impl Cubic {
         self.estimate = cwnd;
         self.acked = 0;
         self.credit = 0;
-        // RFC 9438 4.8, 4.10: without a reduction before, the curve starts at its plateau.
+        // RFC 9438 4.8, 4.10: without a preceding reduction, the curve starts at its plateau.
         if self.w_max <= cwnd {
             self.w_max = cwnd;
             self.prior = self.prior.max(cwnd);
         }
-        // K = cbrt((W_max - cwnd) / C), in segments and seconds; 2^30 turns s^3 into 1/1024 s.
+        // K = cbrt((W_max - cwnd) / C), in segments and seconds. Scaling the cube by 2^30 yields K in 1/1024 s.
         let distance = u128::from(self.w_max - cwnd);
         let cube = ((distance * 1024) << 30) / u128::from(C.unsigned_abs() * u64::from(mss.max(1)));
         self.k = cube_root(u64::try_from(cube).unwrap_or(u64::MAX));
         now
     }
 
-    /// W_est + alpha * segments_acked / cwnd (RFC 9438 4.3).
+    /// Increases W_est by alpha * segments_acked / cwnd (RFC 9438 4.3).
     fn grow_estimate(&mut self, cwnd: u32, bytes: u32, mss: u16) {
         self.acked = self.acked.saturating_add(bytes);
         let (numerator, denominator) = ALPHA;
@@ -110,11 +110,11 @@ impl Cubic {
         }
     }
 
-    /// W_cubic(t) = C (t - K)^3 + W_max (RFC 9438 4.2 (Figure 1)), in bytes.
+    /// Returns W_cubic(t) = C (t - K)^3 + W_max (RFC 9438 4.2 (Figure 1)), in bytes.
     fn curve(&self, elapsed_us: u64, mss: u16) -> u64 {
         let elapsed = i64::try_from(elapsed_us / 1000).unwrap_or(i64::MAX).min(1 << 40);
         let t = (elapsed * 1024 / 1000 - i64::from(self.k)).clamp(-MAX_TIME, MAX_TIME);
-        // t^3 is in 2^-30 s^3 and C in 1/1024: 2^-40 in all, 2^10 of it taken before the product.
+        // t^3 is scaled by 2^30 and C by 2^10. Of the total 2^40, 2^10 is divided out before multiplying.
         let delta = ((t * t * t) >> 10) * C / (1 << 15) * i64::from(mss) / (1 << 15);
         u64::try_from(i64::from(self.w_max) + delta).unwrap_or(0)
     }
@@ -147,7 +147,7 @@ fn scaled(window: u32, factor: u64) -> u32 {
     u32::try_from(u64::from(window) * factor / 1024).unwrap_or(u32::MAX)
 }
 
-/// Integer cube root, rounded down, bit by bit from the top.
+/// Returns the integer cube root, rounded down. Computes it bit by bit, starting from the most significant.
 fn cube_root(value: u64) -> u32 {
     let mut root = 0_u64;
     for bit in (0..21).rev() {
@@ -175,13 +175,13 @@ mod tests {
         }
     }
 
-    /// RFC 9438 4.2: after a reduction from W_max the window is back at W_max after K seconds.
+    /// RFC 9438 4.2: after a reduction, the window returns to W_max in K seconds.
     #[test]
     fn window_returns_to_w_max_after_k() {
         let mut cubic = Cubic::default();
         let mut cwnd = cubic.reduce(1_000_000);
         assert_eq!(cwnd, 700_195);
-        // K = cbrt(300 / 0.4) = 9.09 s. A round trip of 100 ms, everything acknowledged in it.
+        // K = cbrt(300 / 0.4) = 9.09 s. The RTT is 100 ms, and a full window is acknowledged in each round trip.
         let mut reached_s = None;
         for round in 0..120_u64 {
             let now = Instant::from_micros(round * 100_000);
@@ -196,7 +196,7 @@ mod tests {
         assert!(cwnd < 1_100_000, "{cwnd}");
     }
 
-    /// Also beyond the window before the reduction, which is back after 11 round trips.
+    /// The rate stays the same beyond the pre-reduction window, which is reached after 11 round trips.
     #[test]
     fn short_rtt_grows_by_alpha_segments_per_rtt() {
         let mut cubic = Cubic::default();

@@ -1,38 +1,37 @@
-//! HyStart++ (RFC 9406) ends the first slow start when the RTT rises, before the bottleneck queue
-//! overflows. A phase of slower growth confirms the rise.
+//! HyStart++ (RFC 9406) ends the initial slow start when the RTT rises, before the bottleneck queue overflows. A phase
+//! of slower growth, conservative slow start, confirms the rise.
 //!
-//! What one acknowledgment adds is not limited (L of RFC 9406 4.3): receivers that merge segments
-//! acknowledge dozens at once, and a limit would cost these their slow start.
+//! The increase per ACK is not limited (L in RFC 9406 4.3). Receivers that coalesce segments acknowledge dozens at a
+//! time, and a limit would defeat slow start for them.
 
 use super::Acked;
 use crate::seq::SeqNumber;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 
-/// The RTT increase that counts: MIN_RTT_THRESH, MAX_RTT_THRESH, MIN_RTT_DIVISOR.
+/// Parameters of the RTT increase threshold (MIN_RTT_THRESH, MAX_RTT_THRESH, MIN_RTT_DIVISOR).
 const MIN_THRESHOLD_US: u32 = 4_000;
 const MAX_THRESHOLD_US: u32 = 16_000;
 const RTT_DIVISOR: u32 = 8;
-/// Samples needed per round (N_RTT_SAMPLE).
+/// The number of RTT samples required per round (N_RTT_SAMPLE).
 const MIN_SAMPLES: u8 = 8;
-/// How much slower conservative slow start is, and how many rounds it lasts (CSS_GROWTH_DIVISOR,
-/// CSS_ROUNDS).
+/// The growth divisor of conservative slow start, and its length in rounds (CSS_GROWTH_DIVISOR, CSS_ROUNDS).
 const CONSERVATIVE_DIVISOR: u32 = 4;
 const CONSERVATIVE_ROUNDS: u8 = 5;
-/// No sample yet.
+/// Sentinel for a missing RTT sample.
 const NONE: u32 = u32::MAX;
 
-/// The variables of RFC 9406 4.2.
+/// The HyStart++ state variables (RFC 9406 4.2).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct HyStart {
-    /// SND.NXT when the round began: windowEnd.
+    /// SND.NXT at the start of the round (windowEnd).
     round_end: SeqNumber,
-    /// Smallest round trips of the last round and of this one.
+    /// The minimum RTTs of the previous round and the current round, in microseconds.
     last_min_us: u32,
     min_us: u32,
-    /// cssBaselineMinRtt; [`NONE`] in standard slow start.
+    /// cssBaselineMinRtt, or [`NONE`] in standard slow start.
     baseline_us: u32,
     samples: u8,
-    /// Rounds of conservative slow start that have begun.
+    /// The number of conservative slow start rounds started so far.
     rounds: u8,
     started: bool,
 }
@@ -52,10 +51,10 @@ impl Default for HyStart {
 }
 
 impl HyStart {
-    /// Growth of the window for an acknowledgment.
+    /// Updates the state for an ACK and returns the window increase in bytes.
     #[inline]
     pub(super) fn growth(&mut self, acked: &Acked) -> u32 {
-        // What ends exactly there was sent before the round began.
+        // Data that ends exactly at `round_end` was sent before the round began.
         if !self.started || acked.una.gt(self.round_end) {
             self.begin_round(acked.nxt);
         }
@@ -70,7 +69,7 @@ impl HyStart {
         if conservative { acked.bytes / CONSERVATIVE_DIVISOR } else { acked.bytes }
     }
 
-    /// Conservative slow start has lasted, and round trips are still longer than before it.
+    /// Returns whether the RTT stayed elevated through all rounds of conservative slow start.
     #[inline]
     pub(super) fn is_done(&self) -> bool {
         self.rounds > CONSERVATIVE_ROUNDS
@@ -94,7 +93,7 @@ impl HyStart {
                 self.rounds = 1;
             }
         } else if self.min_us < self.baseline_us {
-            // It was jitter: back to standard slow start.
+            // The RTT increase was only jitter, so resume standard slow start.
             self.baseline_us = NONE;
             self.rounds = 0;
         }
@@ -113,13 +112,13 @@ impl Snapshot for HyStart {
 
     fn restore(input: &mut Reader<'_>) -> Result<HyStart, SnapshotError> {
         Ok(HyStart {
-            round_end: SeqNumber(input.u32("end of a round")?),
-            last_min_us: input.u32("smallest rtt of the last round")?,
-            min_us: input.u32("smallest rtt of a round")?,
-            baseline_us: input.u32("baseline of the rtt")?,
-            samples: input.u8("samples of a round")?,
-            rounds: input.u8("rounds of conservative slow start")?.min(CONSERVATIVE_ROUNDS),
-            started: input.bool("begin of a round")?,
+            round_end: SeqNumber(input.u32("HyStart round end")?),
+            last_min_us: input.u32("minimum RTT of the previous round")?,
+            min_us: input.u32("minimum RTT of the current round")?,
+            baseline_us: input.u32("baseline RTT")?,
+            samples: input.u8("RTT sample count")?,
+            rounds: input.u8("conservative slow start round count")?.min(CONSERVATIVE_ROUNDS),
+            started: input.bool("HyStart started flag")?,
         })
     }
 }
@@ -128,7 +127,7 @@ impl Snapshot for HyStart {
 mod tests {
     use super::*;
 
-    /// Rounds of ten segments of 1000 bytes, with these round trips.
+    /// Acknowledges one round of ten 1000-byte segments with an RTT of `sample_us`. Returns the window increase.
     fn grow(hystart: &mut HyStart, round: u32, sample_us: u32) -> u32 {
         let seq_at = |segments: u32| SeqNumber(segments * 1000);
         (1..=10)
@@ -147,7 +146,7 @@ mod tests {
             (grow(&mut hystart, 0, 40_000), grow(&mut hystart, 1, 44_000)),
             (10_000, 10_000)
         );
-        // An eighth of 44 ms is 5.5 ms; the eighth sample of the round tells.
+        // The threshold is 44 ms / 8 = 5.5 ms. The increase is detected at the eighth sample of the round.
         let sums: Vec<u32> = (2..7).map(|round| grow(&mut hystart, round, 50_000)).collect();
         assert!(sums[0] < 10_000 && sums[1..] == [2500; 4], "{sums:?}");
         assert!(!hystart.is_done());

@@ -1,8 +1,8 @@
-//! Congestion control: how much may be in flight. Integers only, so that every build and every
-//! processor computes the same window. Windows are in bytes, times in microseconds of shard time.
+//! Congestion control. It uses only integer arithmetic, so that every build on every CPU computes the same window.
+//! Windows are in bytes, and times are in microseconds of shard time.
 //!
-//! [`recovery`](super::recovery) decides which segments are lost and when a recovery ends; the
-//! algorithms here only answer with a window.
+//! [`recovery`](super::recovery) decides which segments are lost and when a recovery ends. The algorithms in this
+//! module only compute the window.
 
 mod cubic;
 mod hystart;
@@ -16,59 +16,59 @@ use crate::time::Instant;
 pub use cubic::Cubic;
 use hystart::HyStart;
 
-/// Largest window. Far above any bandwidth-delay product, far below the sequence space.
+/// The maximum window in bytes: well above any bandwidth-delay product, and well below the sequence space.
 const MAX_CWND: u32 = 1 << 29;
 
-/// A connection's window, threshold, and what its algorithm remembers.
+/// A connection's congestion window, slow start threshold and algorithm state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Congestion {
     /// Congestion window in bytes.
     pub cwnd: u32,
-    /// Slow start threshold in bytes; `u32::MAX` until the first slow start has ended.
+    /// Slow start threshold in bytes, or `u32::MAX` until the initial slow start ends.
     pub ssthresh: u32,
     algorithm: Algorithm,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Algorithm {
-    /// The first slow start, which is the same for all.
+    /// The initial slow start, which is common to all algorithms.
     InitialSlowStart { next: CongestionControl, hystart: HyStart },
     NewReno {
-        /// Bytes acknowledged since the window last grew by a segment (RFC 3465).
+        /// Bytes acknowledged since the window last grew by one segment (RFC 3465).
         acked: u32,
-        /// Window before the last reduction.
+        /// The window before the last reduction, in bytes.
         prior: u32,
-        /// That was in the first slow start.
+        /// Whether the last reduction ended the initial slow start.
         from_slow_start: bool,
     },
     Cubic {
         cubic: Cubic,
-        /// The last reduction was in the first slow start.
+        /// Whether the last reduction ended the initial slow start.
         from_slow_start: bool,
     },
 }
 
-/// The input from an acknowledgment to congestion control.
+/// The information from an ACK that congestion control needs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Acked {
-    /// When it came.
+    /// The arrival time of the ACK.
     pub now: Instant,
     /// Newly delivered bytes.
     pub bytes: u32,
-    /// Payload of a full segment.
+    /// The payload size of a full segment, in bytes.
     pub mss: u16,
-    /// Smoothed round-trip time.
+    /// The smoothed RTT in microseconds.
     pub srtt_us: u32,
-    /// Round-trip time that this acknowledgment has measured, or 0.
+    /// The RTT sample from this ACK in microseconds, or 0 if there is none.
     pub sample_us: u32,
-    /// SND.UNA after it.
+    /// SND.UNA after this ACK.
     pub una: SeqNumber,
     /// SND.NXT.
     pub nxt: SeqNumber,
 }
 
 impl Congestion {
-    /// A window of `initial_segments` (RFC 6928 counts them by the segment size in use).
+    /// Creates the state with an initial window of `initial_segments` segments of the current MSS (RFC 6928).
     #[must_use]
     pub fn new(kind: CongestionControl, initial_segments: u16, mss: u16) -> Congestion {
         Congestion {
@@ -78,14 +78,14 @@ impl Congestion {
         }
     }
 
-    /// Whether the window still doubles with each round trip (RFC 5681 3.1).
+    /// Returns whether the connection is in slow start, where the window doubles every RTT (RFC 5681 3.1).
     #[inline]
     #[must_use]
     pub fn in_slow_start(&self) -> bool {
         self.cwnd < self.ssthresh
     }
 
-    /// Bytes were acknowledged outside of a recovery, and the window had been in use.
+    /// Grows the window for an ACK. Call this only outside recovery, and only if the window was being used.
     #[inline]
     pub fn acknowledged(&mut self, acked: &Acked) {
         let mut bytes = acked.bytes;
@@ -113,7 +113,7 @@ impl Congestion {
         self.cwnd = self.cwnd.saturating_add(increase).min(MAX_CWND);
     }
 
-    /// RFC 9406 4.2: congestion avoidance begins where slow start has found the queue to grow.
+    /// Enters congestion avoidance once HyStart++ has confirmed that the queue is growing (RFC 9406 4.2).
     #[inline]
     fn check_hystart_exit(&mut self) {
         if let Algorithm::InitialSlowStart { hystart, .. } = &self.algorithm
@@ -124,7 +124,7 @@ impl Congestion {
         }
     }
 
-    /// From the first slow start to what follows it.
+    /// Switches from the initial slow start to the configured algorithm.
     fn exit_initial_slow_start(&mut self) {
         if let Algorithm::InitialSlowStart { next, .. } = self.algorithm {
             self.algorithm = match next {
@@ -138,8 +138,8 @@ impl Congestion {
         }
     }
 
-    /// Sets the threshold at fast recovery or ECE. `flight` is FlightSize. The window approaches
-    /// the threshold during recovery.
+    /// Lowers the threshold on fast recovery or ECE. `flight` is FlightSize. The window converges to the threshold
+    /// during recovery.
     pub fn lost(&mut self, flight: u32, mss: u16) {
         let floor = 2 * u32::from(mss);
         let initial = self.ssthresh == u32::MAX;
@@ -158,8 +158,8 @@ impl Congestion {
         self.ssthresh = target.max(floor);
     }
 
-    /// The retransmission timer fired: threshold as for a loss, window of one segment
-    /// (RFC 5681 3.1). Only the first timeout in a row lowers the threshold.
+    /// Handles a retransmission timeout by shrinking the window to one segment (RFC 5681 3.1). Only the `first` of
+    /// consecutive timeouts also lowers the threshold, as for a loss.
     pub fn timed_out(&mut self, flight: u32, mss: u16, first: bool) {
         if first {
             self.lost(flight, mss);
@@ -168,7 +168,7 @@ impl Congestion {
         self.cwnd = u32::from(mss);
     }
 
-    /// A fast recovery is over.
+    /// Sets the window to the threshold at the end of fast recovery.
     pub fn recovered(&mut self, mss: u16) {
         self.cwnd = self.ssthresh.max(2 * u32::from(mss));
         self.restart();
@@ -182,12 +182,12 @@ impl Congestion {
             Algorithm::Cubic { cubic, from_slow_start } => (cubic.undo(), *from_slow_start),
         };
         self.cwnd = self.cwnd.max(prior);
-        // The old threshold is not stored. After the first slow start it was below the window.
+        // The previous threshold is not stored. After the initial slow start, it was below the window.
         self.ssthresh = if from_slow_start { u32::MAX } else { self.ssthresh.max(prior) };
     }
 
-    /// Nothing was sent for a while: the window of the start is enough again (RFC 5681 4.1), and
-    /// CUBIC's clock stands still meanwhile (RFC 9438 5.8).
+    /// Caps the window at the initial window after an idle period (RFC 5681 4.1). The idle time does not count toward
+    /// CUBIC's growth (RFC 9438 5.8).
     pub fn idle(&mut self, initial_segments: u16, mss: u16) {
         self.cwnd = self.cwnd.min(u32::from(initial_segments.max(1)) * u32::from(mss));
         self.restart();
@@ -227,15 +227,15 @@ impl Snapshot for Congestion {
     fn restore(input: &mut Reader<'_>) -> Result<Congestion, SnapshotError> {
         let cwnd = input.u32("congestion window")?;
         let ssthresh = input.u32("slow start threshold")?;
-        let algorithm = match input.u8("congestion control")? {
+        let algorithm = match input.u8("congestion control algorithm")? {
             0 => Algorithm::NewReno {
                 acked: input.u32("acknowledged bytes")?,
-                prior: input.u32("window before a reduction")?,
-                from_slow_start: input.bool("reduction in slow start")?,
+                prior: input.u32("prior congestion window")?,
+                from_slow_start: input.bool("slow start reduction flag")?,
             },
             1 => Algorithm::Cubic {
                 cubic: Cubic::restore(input)?,
-                from_slow_start: input.bool("reduction in slow start")?,
+                from_slow_start: input.bool("slow start reduction flag")?,
             },
             2 => {
                 let cubic = input.bool("congestion control after slow start")?;
@@ -243,7 +243,7 @@ impl Snapshot for Congestion {
                     if cubic { CongestionControl::Cubic } else { CongestionControl::NewReno };
                 Algorithm::InitialSlowStart { next, hystart: HyStart::restore(input)? }
             }
-            other => return Err(input.invalid("congestion control", other.into())),
+            other => return Err(input.invalid("congestion control algorithm", other.into())),
         };
         Ok(Congestion { cwnd, ssthresh, algorithm })
     }

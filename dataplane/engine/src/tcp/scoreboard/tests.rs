@@ -1,4 +1,4 @@
-//! The scoreboard by itself.
+//! Unit tests for the scoreboard.
 
 use proptest::prelude::*;
 
@@ -20,7 +20,8 @@ fn restored_queue_retransmits_earlier_losses_first() {
     queue.mark_lost(&mut slab, |sent| Some(sent.seq.0 == 100));
     let mut bytes = Vec::new();
     queue.save(&slab, &mut Writer::new(&mut bytes));
-    let mut queue = SentQueue::restore(&mut slab, &mut Reader::new(&bytes)).expect("was saved");
+    let mut queue = SentQueue::restore(&mut slab, &mut Reader::new(&bytes))
+        .expect("a saved queue can be restored");
     queue.mark_lost(&mut slab, |sent| Some(sent.seq.0 == 300));
     let next = queue.next_lost(&slab).map(|(_, sent)| sent.seq.0);
     assert_eq!(next, Some(100));
@@ -43,7 +44,7 @@ fn sacked_and_lost_segments_are_not_in_flight() {
     assert_eq!(queue.sack(&mut slab, (SeqNumber(300), SeqNumber(500)), |_| {}), 0);
     assert_eq!(queue.mark_lost(&mut slab, |sent| Some(sent.seq.0 == 100)), 100);
     assert_eq!((queue.in_flight, queue.lost, queue.sacked), (200, 1, 2));
-    let (index, sent) = queue.next_lost(&slab).expect("one is lost");
+    let (index, sent) = queue.next_lost(&slab).expect("one segment is marked lost");
     assert_eq!(sent.seq, SeqNumber(100));
     queue.mark_retransmitted(&mut slab, index, Instant::from_micros(9));
     assert_eq!((queue.in_flight, queue.lost), (300, 0));
@@ -56,15 +57,15 @@ fn split_preserves_sequence_numbers_and_flags() {
     let fin = Controls { syn: false, fin: true };
     queue.push(&mut slab, Instant::ZERO, SeqNumber(7), 301, fin);
     queue.mark_lost(&mut slab, |_| Some(true));
-    let (index, _) = queue.next_lost(&slab).expect("it is lost");
+    let (index, _) = queue.next_lost(&slab).expect("the segment is marked lost");
     let first = queue.split(&mut slab, index, 100);
     assert_eq!((first.seq, first.payload_len(), first.has_fin()), (SeqNumber(7), 100, false));
     queue.mark_retransmitted(&mut slab, index, Instant::ZERO);
     assert_eq!((queue.count, queue.lost, queue.in_flight), (2, 1, 100));
-    let (index, rest) = queue.next_lost(&slab).expect("the rest is, too");
+    let (index, rest) = queue.next_lost(&slab).expect("the remainder is also marked lost");
     assert_eq!((rest.seq, rest.payload_len(), rest.has_fin()), (SeqNumber(107), 200, true));
     queue.split(&mut slab, index, 150);
-    // No entry is left: the rest stays whole.
+    // The slab is exhausted, so the entry itself is not split.
     let truncated = queue.split(&mut slab, index, 50);
     assert_eq!((truncated.payload_len(), queue.count), (50, 3));
     queue.acknowledge(&mut slab, SeqNumber(308), |_| {});
@@ -86,7 +87,7 @@ fn seq_of(segment: u32) -> SeqNumber {
     SeqNumber(segment * 100)
 }
 
-/// Else each acknowledgment of a long flight with one gap would cost a walk along all of it.
+/// Without this, every ACK for a large flight with one gap would traverse the entire flight.
 #[test]
 fn sacked_run_is_skipped_in_one_step() {
     let (mut slab, mut queue) = (SentSlab::new(2000), SentQueue::default());
@@ -96,7 +97,7 @@ fn sacked_run_is_skipped_in_one_step() {
     for newest in 2..=990 {
         assert_eq!(queue.sack(&mut slab, (seq_of(1), seq_of(newest)), |_| {}), 100);
         let first = &slab.entries[1];
-        // What this block has added is all that the next walk has to look at.
+        // The next traversal only has to visit the entries that this block added.
         assert!(first.run + 1 >= newest - 1, "{} of {newest}", first.run);
     }
     assert_eq!(slab.after_run(1), 990);
@@ -105,7 +106,7 @@ fn sacked_run_is_skipped_in_one_step() {
         visited += 1;
         Some(false)
     });
-    assert_eq!(visited, 11, "the gap and the tail");
+    assert_eq!(visited, 11, "only the gap and the tail should be visited");
 }
 
 #[test]
@@ -118,11 +119,15 @@ fn sack_block_search_is_bounded() {
     for i in (1..count).step_by(2) {
         queue.sack(&mut slab, (seq_of(i), seq_of(i + 1)), |_| {});
     }
-    // In front of the next one there are as many entries and runs as a search passes.
+    // The next block is preceded by `MAX_SEARCH` entries and runs, so the search does not reach it.
     assert_eq!(queue.sacked, MAX_SEARCH / 2);
     queue.acknowledge(&mut slab, seq_of(10), |_| {});
     queue.sack(&mut slab, (seq_of(MAX_SEARCH + 1), seq_of(MAX_SEARCH + 2)), |_| {});
-    assert_eq!(queue.sacked, MAX_SEARCH / 2 - 5 + 1, "with fewer gaps it counts");
+    assert_eq!(
+        queue.sacked,
+        MAX_SEARCH / 2 - 5 + 1,
+        "the block should be found once fewer gaps precede it"
+    );
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -150,7 +155,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 0..120)
 }
 
-/// What is known of one byte.
+/// The state of one byte in the reference model.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Byte {
     sacked: bool,
@@ -158,7 +163,7 @@ struct Byte {
 }
 
 proptest! {
-    /// The shortcuts through runs change nothing: each byte is as a walk along all entries has it.
+    /// Skipping SACKed runs must leave every byte in the same state as a full traversal would.
     #[test]
     fn run_skipping_matches_the_per_byte_model(steps in steps()) {
         const LEN: u32 = 10;

@@ -9,7 +9,7 @@ use crate::wire::edit;
 use crate::wire::segment::{Segment, SegmentHeader, allow_marks, ip_header_len, set_ttl_and_dscp};
 use crate::wire::tcp::Options;
 
-/// What a header may say, and whether it may be marked.
+/// Generates arbitrary header fields, and whether the packet is ECN-capable.
 fn fields() -> impl Strategy<Value = (Fields, bool)> {
     let numbers: [BoxedStrategy<u32>; 4] = std::array::from_fn(|_| any::<u32>().boxed());
     (numbers, any::<u16>(), any::<bool>(), any::<u8>(), 0u8..64, any::<bool>()).prop_map(
@@ -37,7 +37,7 @@ fn flow(ipv4: bool) -> impl Strategy<Value = Flow> {
     (endpoint(), endpoint()).prop_map(|(local, remote)| Flow { local, remote })
 }
 
-/// The same header by the general way, with zeros for the checksums.
+/// Builds the same header with the general path, with zeroed checksums.
 fn general(flow: Flow, fields: &Fields, ecn_capable: bool, has_timestamps: bool) -> Vec<u8> {
     let Fields { seq, ack, flags, window, timestamps, payload_len, ttl, traffic_class } = *fields;
     let timestamps = has_timestamps.then_some(timestamps);
@@ -100,7 +100,7 @@ fn check<const WORDS: usize>(
     )
 }
 
-/// The packet reads as what was written, and not as that with a bit turned round.
+/// Checks that the packet parses to the written fields, and that a flipped bit is detected.
 fn read(
     flow: Flow,
     fields: &Fields,
@@ -108,7 +108,7 @@ fn read(
     packet: &[u8],
     corrupt_at: usize,
 ) -> Result<(), TestCaseError> {
-    let fast = Plain::read(packet).expect("it is plain");
+    let fast = Plain::read(packet).expect("packet is a fast-path segment");
     let reversed = Flow { local: flow.remote, remote: flow.local };
     prop_assert!(fast.is_sound() && fast.is_of(&reversed));
     prop_assert_eq!(fast.is_of(&flow), flow == reversed);
@@ -123,7 +123,7 @@ fn read(
     let at = corrupt_at % packet.len();
     packet[at] ^= 0x10;
     let valid = Plain::read(&packet).is_some_and(|fast| fast.is_sound());
-    // Nothing protects the first word of an IPv6 header, nor its hop limit.
+    // No checksum covers the first word of an IPv6 header or its hop limit.
     prop_assert!(!valid || !flow.local.addr.is_ipv4() && matches!(at, 0..4 | 7));
     Ok(())
 }
@@ -149,7 +149,7 @@ proptest! {
         check::<{ header_words(false, false) }>(flow, generated, [first, second], corrupt_at)?;
     }
 
-    /// Whatever reads as plain is what the general way reads as a segment with nothing special.
+    /// Any packet that the fast path accepts must parse as the same ordinary segment on the general path.
     #[test]
     fn fast_path_accepts_only_ordinary_segments(
         flow in flow(true), generated in fields(), changes in prop::collection::vec((0usize..72, any::<u8>()), 1..4),

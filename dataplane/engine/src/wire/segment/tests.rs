@@ -6,7 +6,7 @@ use crate::wire::tcp::{Flags, Options, Timestamps};
 const CLIENT: [u8; 4] = [192, 0, 2, 1];
 const SERVER: [u8; 4] = [192, 0, 2, 2];
 
-/// A packet from the client, made by etherparse.
+/// Builds a packet from the client with etherparse.
 fn packet(payload: &[u8], edit: impl FnOnce(&mut etherparse::TcpHeader)) -> Vec<u8> {
     let mut tcp = etherparse::TcpHeader::new(40_000, 80, 1_000, 500);
     edit(&mut tcp);
@@ -43,7 +43,7 @@ fn parses_etherparse_packets() {
 #[test]
 fn flipped_bit_is_detected_unless_checksum_is_trusted() {
     let valid = packet(b"odd", |_| {});
-    // The IP header's length and version fields have errors of their own.
+    // Skip the IP header's length and version fields, which cause different errors.
     for at in (8..valid.len()).filter(|&at| at != 9) {
         let mut bytes = valid.clone();
         bytes[at] ^= 0x01;
@@ -86,7 +86,7 @@ fn other_protocols_and_short_headers_are_rejected() {
 const CLIENT_V6: [u8; 16] = [0xfd, 0x77, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1];
 const SERVER_V6: [u8; 16] = [0xfd, 0x77, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2];
 
-/// A packet over IPv6 from the client, made by etherparse.
+/// Builds an IPv6 packet from the client with etherparse.
 fn packet_ipv6(payload: &[u8], edit: impl FnOnce(&mut etherparse::TcpHeader)) -> Vec<u8> {
     let mut tcp = etherparse::TcpHeader::new(40_000, 80, 1_000, 500);
     edit(&mut tcp);
@@ -117,8 +117,8 @@ fn parses_etherparse_packets_over_ipv6() {
 #[test]
 fn flipped_bit_is_detected_over_ipv6() {
     let valid = packet_ipv6(b"odd", |_| {});
-    // The header's length and version have errors of their own; class, label and hop limit change
-    // on the way.
+    // Skip the length and version fields, which cause different errors, and the traffic class, flow label and hop
+    // limit, which may change in transit.
     for at in (8..valid.len()).filter(|&at| at != 6) {
         let mut bytes = valid.clone();
         bytes[at] ^= 0x01;
@@ -200,7 +200,7 @@ proptest! {
         let mut bytes = [0xaa; MAX_HEADER_LEN];
         let len = header.emit(payload.len() as u16, &mut bytes);
         let ip_len = ip_header_len(flow.local.addr);
-        // What a card would be asked to complete must come to the same.
+        // Checksum offload to a NIC must produce the same result.
         let mut offloaded = bytes[..len].to_vec();
         let pseudo = checksum::pseudo_header_sum(&offloaded, ip_len, payload.len() as u16);
         checksum::put_tcp_checksum(&mut offloaded, ip_len, pseudo);
@@ -244,7 +244,7 @@ proptest! {
     fn arbitrary_bytes_never_panic(
         mut bytes in prop::collection::vec(any::<u8>(), 0..200), shape in any::<Option<u8>>()
     ) {
-        // Random bytes alone would hardly ever get beyond the IP header.
+        // Purely random bytes would rarely get past the IP header.
         if let (Some(shape), true) = (shape, bytes.len() >= 40) {
             let len = bytes.len() as u8;
             bytes[..12].copy_from_slice(&[0x45, 0, 0, len, 0, 0, 0, 0, 64, 6, 0, 0]);
@@ -274,7 +274,7 @@ fn ipv6_reset_is_addressed_to_the_sender() {
     assert_eq!((reset.seq, reset.flags), (SeqNumber(77), Flags::RST));
 }
 
-/// The reset for a packet with these flags, parsed as its receiver would.
+/// Returns the sequence number, acknowledgment number and flags of the RST for such a packet.
 fn reset(
     payload: &[u8],
     edit: impl FnOnce(&mut etherparse::TcpHeader),

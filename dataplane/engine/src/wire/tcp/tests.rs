@@ -20,7 +20,7 @@ fn options() -> impl Strategy<Value = Options> {
         })
 }
 
-/// The same options as etherparse reads them.
+/// Parses the options with etherparse, for comparison.
 fn read_by_etherparse(bytes: &[u8]) -> Options {
     use etherparse::TcpOptionElement as Element;
     let mut options = Options::default();

@@ -1,4 +1,4 @@
-//! Talks of all kinds at once, with takeovers among them.
+//! A property test that runs random concurrent exchanges, interleaved with takeovers.
 
 use engine::shard::End;
 use proptest::prelude::*;
@@ -39,7 +39,7 @@ proptest! {
         (refuses, silent, low_memory) in (any::<bool>(), any::<bool>(), any::<bool>()),
     ) {
         let mut config = relay_config(3);
-        // Time for a few SYNs: a lost one must not count against its server.
+        // Allow time for several SYNs, so that a lost SYN does not count against the backend.
         config.pools[0].connect_timeout_us = 8_000_000;
         config.services[0].keepalive = Some(KEEPALIVE);
         if low_memory {
@@ -58,7 +58,7 @@ proptest! {
             net.run(pause_us);
             net.kill(55_000);
         }
-        // Longer than any timer that may have backed off.
+        // Run for longer than any backed-off timer.
         net.run(900_000_000);
         for (number, (exchange, _)) in exchanges.iter().enumerate() {
             let (client, backend) = (net.clients[number], net.backend_side(number));

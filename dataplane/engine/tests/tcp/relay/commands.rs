@@ -1,4 +1,4 @@
-//! What operators order of servers, and that it holds after a takeover.
+//! Tests of backend commands, and that their effects survive a takeover.
 
 use engine::shard::{End, ServerChange};
 
@@ -6,7 +6,7 @@ use super::MB;
 use super::net::{BACK, Exchange, Net, relay_config};
 use crate::support::link::Quality;
 
-/// How many connections each server has had.
+/// Returns the number of connections opened to each backend.
 fn opened(net: &Net) -> Vec<u64> {
     net.relay.backends().flatten().map(|backend| backend.opened).collect()
 }
@@ -31,7 +31,7 @@ fn drained_backend_keeps_its_connections_and_gets_no_new_ones() {
     assert_eq!(opened(&net), [1, 7]);
     net.kill(10_000);
     run_exchanges(&mut net, 2);
-    assert_eq!(opened(&net), [1, 9], "the next node knows it");
+    assert_eq!(opened(&net), [1, 9], "the drain must survive the takeover");
     net.set_weight(0, 3, false);
     run_exchanges(&mut net, 8);
     assert_eq!(opened(&net), [7, 11]);
@@ -62,7 +62,7 @@ fn backend_that_is_down_gets_no_clients_until_it_is_up() {
     assert_eq!(opened(&net), [0, 4]);
     net.kill(10_000);
     run_exchanges(&mut net, 2);
-    assert_eq!(opened(&net), [0, 6], "the next node knows it");
+    assert_eq!(opened(&net), [0, 6], "the health state must survive the takeover");
     net.change(0, ServerChange::Up, false);
     run_exchanges(&mut net, 6);
     assert_eq!(opened(&net), [3, 9]);
@@ -75,7 +75,7 @@ fn backend_that_is_down_gets_no_clients_until_it_is_up() {
     net.assert_empty();
 }
 
-/// With one writer and a standby there must not be two writers once the first one is back.
+/// With one writable database and a standby, there must not be two writers after the first one recovers.
 #[test]
 fn recovered_backend_can_reset_backup_connections() {
     for reset_connections in [false, true] {
@@ -97,11 +97,14 @@ fn recovered_backend_can_reset_backup_connections() {
         assert_eq!(opened(&net), [1, 1, 0]);
         net.change(0, ServerChange::Up, reset_connections);
         net.run(100_000);
-        assert_eq!(net.clients[stays].end, None, "it is at the server that came up");
+        assert_eq!(
+            net.clients[stays].end, None,
+            "a connection to the recovered backend must not be reset"
+        );
     }
 }
 
-/// FTP and RTP: the server listens on the port that the client has chosen.
+/// With FTP and RTP, the backend listens on the same port that the client connected to.
 #[test]
 fn backend_without_port_uses_client_destination_port() {
     let mut config = relay_config(1);

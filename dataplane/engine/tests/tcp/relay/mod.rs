@@ -1,4 +1,4 @@
-//! Relays between programs that talk through them.
+//! Tests of relays, with client and backend applications that exchange data through them.
 
 mod anything;
 mod commands;
@@ -25,7 +25,7 @@ fn bad_link() -> Quality {
     Quality { delay_us: 1_000, loss_permille: 10, reorder_permille: 20, duplicate_permille: 10 }
 }
 
-/// Runs until everything is said.
+/// Runs until all exchanges are complete, and panics if that takes longer than `limit_us`.
 fn finish(net: &mut Net, limit_us: u64) {
     let done = net.run_until(limit_us, Net::all_complete);
     let left: Vec<_> = net.relay.connections(0).collect();
@@ -37,7 +37,7 @@ fn data_is_relayed_and_both_legs_close() {
     let mut net = Net::new(relay_config(1), Quality::perfect(1_000), 1);
     net.begin(Exchange { up: 64, down: 64, ..Exchange::default() });
     finish(&mut net, 1_000_000);
-    // Three round trips of 2 ms: two handshakes, and the talk.
+    // Expect three round trips of 2 ms: two handshakes and the data exchange.
     assert!(net.now_us < 1_010_000, "{} us", net.now_us - 1_000_000);
     net.assert_empty();
 }
@@ -64,24 +64,24 @@ fn transfers_survive_repeated_takeovers() {
         net.begin(Exchange { up: MB, client_waits: true, ..Exchange::default() });
         net.begin(Exchange { down: MB, backend_waits: true, ..Exchange::default() });
         for kill in 0..4 {
-            // Whoever has lost something waits for its own timer, 200 ms and more.
+            // An endpoint that lost packets waits for its retransmission timer, which takes at least 200 ms.
             net.run(400_000 + (7_919 * seed + 30_011 * kill) % 150_000);
             net.kill(55_000);
         }
         let before = net.relay.counters().bytes_in;
         assert!((MB..21 * MB).contains(&before), "seed {seed}: {before} bytes of 22 MB");
         finish(&mut net, 300_000_000);
-        // Late duplicates of what is over may get one; nobody else does.
+        // Only late duplicates for closed connections may get a RST. No open connection may be reset.
         assert_eq!(net.relay.counters().resets_sent, 0);
         net.assert_empty();
     }
 }
 
-/// Every moment of a short talk, beginning to end, is one to die at.
+/// Kills the primary at each point of a short exchange, from the first SYN to the close.
 #[test]
 fn takeover_at_any_step_of_open_or_close_is_survived() {
     for step in 0..24 {
-        // Less than nobody serves: that is not the server's fault.
+        // The connect timeout is shorter than the takeover, whose duration must not count against the backend.
         let mut config = relay_config(1);
         config.pools[0].connect_timeout_us = 20_000;
         let mut net = Net::new(config, Quality::perfect(1_000), 1);
@@ -90,7 +90,7 @@ fn takeover_at_any_step_of_open_or_close_is_survived() {
         net.kill(55_000);
         assert!(
             net.run_until(10_000_000, Net::all_complete),
-            "killed after {step} half milliseconds"
+            "the exchange failed with the primary killed after {step} * 500 µs"
         );
         net.assert_empty();
     }
@@ -107,7 +107,7 @@ fn clients_and_backends_may_differ_in_their_ip_version() {
     net.assert_empty();
 }
 
-/// Relays under way go on when a pool changes or comes.
+/// Existing relays continue when a pool is changed or added.
 #[test]
 fn pools_may_change_while_connections_use_them() {
     let mut net = Net::new(relay_config(3), Quality::perfect(1_000), 1);
@@ -118,7 +118,9 @@ fn pools_may_change_while_connections_use_them() {
     config.pools[1].name = "more".to_owned();
     config.services.push(ServiceConfig::new("new", FRONT + 1, ServiceKind::Relay { pool: 1 }));
     for shard in [&mut net.relay, &mut net.backup] {
-        shard.reconfigure(Arc::new(config.clone())).expect("all services are there");
+        shard
+            .reconfigure(Arc::new(config.clone()))
+            .expect("the new configuration must keep all services");
     }
     (0..5).for_each(|_| assert!(net.begin(Exchange { up: 10, ..Exchange::default() }) > 0));
     finish(&mut net, 10_000_000);
@@ -126,7 +128,7 @@ fn pools_may_change_while_connections_use_them() {
     net.assert_empty();
 }
 
-/// A flood of SYNs reaches no server; who answers a cookie does, with the data it brings along.
+/// A SYN flood reaches no backend. A client that returns a valid cookie is relayed, along with any data in its ACK.
 #[test]
 fn clients_with_a_cookie_are_relayed() {
     for quality in [Quality::perfect(1_000), bad_link()] {
@@ -148,7 +150,7 @@ fn clients_with_a_cookie_are_relayed() {
     }
 }
 
-/// A shard that has 64 of the ports, some of them below 1024.
+/// With 1024 shards, each shard has 64 source ports, some of which may be below 1024.
 #[test]
 fn a_thousand_connections_share_64_ports() {
     let config = Config { shards: 1024, max_connections: 512, ..relay_config(1) };
@@ -172,15 +174,15 @@ fn a_thousand_connections_share_64_ports() {
     }
     finish(&mut net, 10_000_000);
     assert!((60..=64).contains(&ports.len()), "{} ports", ports.len());
-    let counts = net.relay.pools().next().expect("one pool");
+    let counts = net.relay.pools().next().expect("the pool must exist");
     assert_eq!((counts.opened, counts.no_port), (1000, 0));
     net.assert_empty();
 }
 
-/// The side that closes first has the TIME-WAIT; here that is the relay's, at each of its ports.
+/// The side that closes first enters TIME-WAIT. Here that is the relay, on each of its source ports.
 #[test]
 fn ports_in_time_wait_are_reused() {
-    // On the bad wire some servers miss our last ACK, and have the old connection still.
+    // On the bad link, some backends miss our final ACK and still have the old connection.
     for (quality, pause_us) in [(Quality::perfect(200), 1_000), (bad_link(), 12_000)] {
         let config = Config { shards: 1024, max_connections: 512, ..relay_config(1) };
         let mut net = Net::new(config, quality, 3);
@@ -190,13 +192,13 @@ fn ports_in_time_wait_are_reused() {
             net.run(pause_us);
         }
         finish(&mut net, 100_000_000);
-        let counts = net.relay.pools().next().expect("one pool");
+        let counts = net.relay.pools().next().expect("the pool must exist");
         assert_eq!((counts.opened, counts.no_port), (1000, 0));
         net.assert_empty();
     }
 }
 
-/// More than the pool holds wants to go through it, with and without loss.
+/// Relays more data than the buffer pool can hold, with and without packet loss.
 #[test]
 fn many_relays_work_with_little_memory() {
     for quality in [Quality::perfect(1_000), bad_link()] {
@@ -222,12 +224,12 @@ fn client_is_reset_when_no_port_is_free() {
     }
     net.run(100_000);
     let refused = net.clients.iter().filter(|side| side.end == Some(End::Reset)).count() as u64;
-    let counts = net.relay.pools().next().expect("one pool");
-    assert!((4..=5).contains(&refused), "{refused} of 20 for 16 ports");
+    let counts = net.relay.pools().next().expect("the pool must exist");
+    assert!((4..=5).contains(&refused), "{refused} of 20 clients were rejected with 16 ports");
     assert_eq!((counts.no_port, counts.opened), (refused, 20));
 }
 
-/// The slower side's window closes, and what the relay holds stays bounded.
+/// The slow reader's window closes, and the amount of data buffered in the relay stays bounded.
 #[test]
 fn slow_reader_applies_backpressure_to_writer() {
     for quality in [Quality::perfect(1_000), bad_link()] {
@@ -243,14 +245,17 @@ fn slow_reader_applies_backpressure_to_writer() {
         assert!(held.iter().all(|&bytes| bytes <= MB + MB / 4), "{held:?}");
         assert!(net.clients[0].sent < 6 * MB, "{:?}", net.clients[0]);
         finish(&mut net, 100_000_000);
-        // Nobody had to ask for a window that had opened.
+        // The transfer finishes quickly only if window updates are sent without waiting for a window probe.
         let us = net.now_us - reads_at;
-        assert!(quality.loss_permille > 0 || us < 800_000, "{us} us for 8 MB each way");
+        assert!(
+            quality.loss_permille > 0 || us < 800_000,
+            "transferring 8 MB in each direction took {us} us"
+        );
         net.assert_empty();
     }
 }
 
-/// Each client needs two connections. Who comes when there are none is not let in half.
+/// Each client needs two connection slots, and must not be accepted if only one is available.
 #[test]
 fn client_is_admitted_only_if_both_legs_fit() {
     let config = Config { max_connections: 9, ..relay_config(1) };
@@ -273,7 +278,8 @@ fn backends_receive_client_address_in_proxy_header() {
     }
     finish(&mut net, 60_000_000);
     for exchange in 0..4 {
-        let client_addr = net.backend_side(exchange).expect("it was served").client_addr;
+        let client_addr =
+            net.backend_side(exchange).expect("the client must have reached a backend").client_addr;
         assert_eq!(client_addr, Some(CLIENT.octets()));
     }
     net.assert_empty();

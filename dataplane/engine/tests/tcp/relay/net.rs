@@ -1,5 +1,5 @@
-//! Programs on both sides of a relay, with a bad wire on each of them. The relay has a backup, which
-//! is given the same steps and may take over at any moment.
+//! A test network with client and backend applications, each connected to a relay by an unreliable link. The relay has
+//! a backup that runs the same steps and can take over at any time.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -17,47 +17,47 @@ use engine::wire::segment::Segment;
 use crate::support::link::{Link, Quality};
 use crate::support::{CLIENT, Recorder, SERVER, config, content, parse, pattern, shard};
 
-/// Where the relay listens.
+/// The port on which the relay listens.
 pub const FRONT: u16 = 443;
-/// Where servers do.
+/// The port on which the backends listen.
 pub const BACK: u16 = 8443;
-/// A RST may be lost, and who waits for a peer that has sent one learns of it by this alone.
+/// Keepalive settings for the applications. If a RST is lost, only a keepalive probe reveals that the peer is gone.
 pub const KEEPALIVE: Keepalive =
     Keepalive { idle_us: 60_000_000, interval_us: 5_000_000, probes: 9 };
-/// Length of what a client says first: the number of its talk.
+/// Length of the header that each client sends first, which contains the index of its exchange.
 const HEADER_LEN: u64 = 8;
 
-/// What client and server say to each other.
+/// The script for one connection between a client and a backend.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Exchange {
-    /// Bytes each way.
+    /// Number of bytes that the client sends. `down` is the number that the backend sends.
     pub up: u64,
     pub down: u64,
-    /// Who closes only after the other one has.
+    /// Whether this side closes only after its peer has closed.
     pub client_waits: bool,
     pub backend_waits: bool,
-    /// Nothing is read before this time.
+    /// The time before which this side reads nothing, in microseconds.
     pub client_reads_at: u64,
     pub backend_reads_at: u64,
-    /// After so many bytes it resets the connection.
+    /// Number of received bytes after which this side resets the connection.
     pub client_aborts_after: Option<u64>,
     pub backend_aborts_after: Option<u64>,
-    /// What the client says before all that: for the relay, or a TLS record.
+    /// Data that the client sends before the header: a PROXY header for the relay, or a TLS record.
     pub preamble: &'static [u8],
 }
 
-/// One program's end of a connection.
+/// The state of one application's end of a connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Side {
     pub id: Option<ConnectionId>,
-    /// Which talk, once that is known.
+    /// The index of the exchange, once it is known.
     pub exchange: Option<usize>,
     pub sent: u64,
     pub received: u64,
     pub peer_closed: bool,
     pub closed: bool,
     pub end: Option<End>,
-    /// The client's address, if a PROXY header told it.
+    /// The client's address from the PROXY header, if there was one.
     pub client_addr: Option<[u8; 4]>,
     pub preamble_done: bool,
 }
@@ -65,7 +65,7 @@ pub struct Side {
 pub struct Backend {
     pub addr: Ipv4Addr,
     pub shard: Shard,
-    /// Whether packets reach it.
+    /// Whether packets reach this backend.
     pub reachable: bool,
     pub sides: Vec<Side>,
 }
@@ -81,20 +81,20 @@ pub struct Net {
     pub front: Link,
     pub back: Link,
     pub relay_config: Config,
-    /// Steps between two looks at the whole relay.
+    /// Number of steps between checks of the relay's invariants.
     pub check_every: u64,
     pub steps: u64,
-    /// Bytes may be others than were said: the relay's state was tampered with.
+    /// Whether to tolerate unexpected data, because the test has corrupted the relay's state.
     pub lenient: bool,
     next_port: u16,
-    /// Where clients connect to.
+    /// The port that clients connect to.
     pub front_port: u16,
-    /// The client's address and the relay's.
+    /// The addresses of the client and the relay.
     pub addresses: (Addr, Addr),
     guard: Option<Guard>,
 }
 
-/// A backup takes no short cuts: its digests prove that these change nothing.
+/// Disables the fast path on a backup, so that matching digests prove that it does not affect the results.
 fn without_fast_path(mut shard: Shard) -> Shard {
     shard.take_general_way();
     shard
@@ -104,7 +104,7 @@ pub fn backend_addr(index: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 1, 1 + index)
 }
 
-/// A relay to so many servers.
+/// Returns the configuration of a relay with the given number of backends.
 pub fn relay_config(count: u8) -> Config {
     let backends: Vec<Endpoint> =
         (0..count).map(|index| Endpoint::new(backend_addr(index), BACK)).collect();
@@ -120,12 +120,12 @@ fn app_config(port: u16, key: u8) -> Config {
     service.keepalive = Some(KEEPALIVE);
     let mut config = Config { services: vec![service], max_connections: 4096, ..config() };
     config.isn_key = [key; 16];
-    // Programs that wait for an answer for long.
+    // The applications may have to wait a long time for a response after closing their side.
     config.tcp.fin_wait_2_us = 500_000_000;
     config
 }
 
-/// Byte `at` of what one side of a talk says.
+/// Returns the byte at `offset` of an exchange, in the direction that `up` selects.
 fn payload_byte(exchange: usize, up: bool, offset: u64) -> u8 {
     if up && offset < HEADER_LEN {
         return (exchange as u64).to_le_bytes()[offset as usize];
@@ -167,7 +167,7 @@ impl Net {
         Instant::from_micros(self.now_us)
     }
 
-    /// A client begins a talk; returns its number.
+    /// Opens a client connection that runs `exchange`, and returns the index of the exchange.
     pub fn begin(&mut self, exchange: Exchange) -> usize {
         self.next_port += 1;
         let (client, relay) = self.addresses;
@@ -176,13 +176,13 @@ impl Net {
         let id = self.client.open(self.now(), local, remote, 0);
         let number = self.exchanges.len();
         self.exchanges.push(exchange);
-        let id = Some(id.expect("there is room"));
+        let id = Some(id.expect("a connection slot must be free"));
         self.clients.push(Side { id, exchange: Some(number), ..Side::default() });
         number
     }
 
-    /// One end of a talk says `len` bytes more and resets the connection right behind them, as a kernel does
-    /// whose program leaves with something unread.
+    /// Sends `len` more bytes from one side of an exchange, followed immediately by a RST. A kernel does the same when
+    /// an application exits with unread data.
     pub fn send_and_abort(&mut self, exchange: usize, client: bool, len: u64) {
         let now_us = self.now_us;
         let (shard, side, link) = if client {
@@ -192,24 +192,27 @@ impl Net {
                 let side = sides.iter_mut().find(|side| side.exchange == Some(exchange))?;
                 Some((shard, side))
             });
-            let (shard, side) = backend.expect("a server knows the talk");
+            let (shard, side) = backend.expect("a backend must have accepted the exchange");
             (shard, side, &mut self.back)
         };
-        let id = side.id.expect("it is open");
+        let id = side.id.expect("the connection must be open");
         let bytes: Vec<u8> =
             (0..len).map(|i| payload_byte(exchange, client, side.sent + i)).collect();
         side.sent += len;
         let mut out = Recorder::default();
-        assert_eq!(shard.stream(id).expect("it is open").write(&bytes) as u64, len);
+        assert_eq!(
+            shard.stream(id).expect("the connection must be open").write(&bytes) as u64,
+            len
+        );
         shard.flush(&mut out);
-        shard.stream(id).expect("it is open").abort();
+        shard.stream(id).expect("the connection must be open").abort();
         side.end = Some(End::Aborted);
         shard.flush(&mut out);
-        assert!(out.packets.len() > usize::from(len > 0), "the words, and the reset");
+        assert!(out.packets.len() > usize::from(len > 0), "the data and the RST must both be sent");
         out.packets.into_iter().for_each(|packet| link.send(now_us, client, packet));
     }
 
-    /// What the server of a talk knows of it.
+    /// Returns the backend's side of an exchange, if a backend has accepted it.
     pub fn backend_side(&self, exchange: usize) -> Option<Side> {
         let mut sides = self.backends.iter().flat_map(|backend| &backend.sides);
         sides.find(|side| side.exchange == Some(exchange)).copied()
@@ -221,7 +224,7 @@ impl Net {
         self.client.take_in(Instant::from_micros(self.now_us), &segments, &mut out);
         while let Some(ready) = self.client.next_ready() {
             let side = self.clients.iter_mut().rev().find(|side| side.id == Some(ready.id));
-            let side = side.expect("it was opened here");
+            let side = side.expect("the connection must belong to a known client");
             handle_event(
                 &mut self.client,
                 side,
@@ -261,12 +264,12 @@ impl Net {
         out.packets.into_iter().for_each(|packet| self.back.send(self.now_us, false, packet));
     }
 
-    /// Has a guard screen strangers, as a worker does.
+    /// Enables a guard that screens unmatched segments, as in a worker.
     pub fn enable_guard(&mut self) {
         self.guard = Some(Guard::new(&Arc::new(self.relay_config.clone()), 64));
     }
 
-    /// What the guard lets in. Its answers leave.
+    /// Returns the packets that the guard admits, and transmits the guard's responses.
     fn screen(&mut self, mut packets: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
         let Some(mut guard) = self.guard.take() else { return packets };
         let now = self.now();
@@ -309,12 +312,12 @@ impl Net {
         self.transmit(out);
     }
 
-    /// An operator's order about a server of the pool.
+    /// Sets a backend's weight, as an operator command does.
     pub fn set_weight(&mut self, backend: u16, weight: u16, reset_connections: bool) {
         self.change(backend, ServerChange::Weight(weight), reset_connections);
     }
 
-    /// Something changes about a server of the pool.
+    /// Applies a backend change to the relay and its backup.
     pub fn change(&mut self, backend: u16, change: ServerChange, reset_connections: bool) {
         let command = ServerOrder { pool: 0, server: backend, change, ends: reset_connections };
         let mut out = Recorder::default();
@@ -323,10 +326,10 @@ impl Net {
         self.transmit(out);
     }
 
-    /// The relay goes by another configuration from now on.
+    /// Reloads the relay and its backup with a new configuration.
     pub fn reload(&mut self, config: Config) {
         let (now, mut out) = (self.now(), Recorder::default());
-        self.relay.reload(now, &config, &content(), &mut out).expect("it can follow");
+        self.relay.reload(now, &config, &content(), &mut out).expect("the reload must succeed");
         let done = self.backup.reload(now, &config, &content(), &mut CountingEgress::default());
         assert_eq!(done, Ok(()));
         assert_eq!(self.relay.check(), Ok(()));
@@ -340,7 +343,7 @@ impl Net {
         addr == self.addresses.0 || self.backends.iter().any(|backend| addr == backend.addr.into())
     }
 
-    /// What the relay has sent, each packet on the wire that it is for.
+    /// Sends each of the relay's packets on the link that leads to its destination.
     fn transmit(&mut self, out: Recorder) {
         for packet in out.packets {
             if self.lenient && !self.has_known_destination(&packet) {
@@ -354,7 +357,7 @@ impl Net {
         }
     }
 
-    /// The relay dies. After `pause_us` its backup takes over, and gets a backup of its own.
+    /// Kills the relay. After `pause_us`, its backup takes over and gets a new backup.
     pub fn kill(&mut self, pause_us: u64) {
         assert_eq!(self.relay.full_digest(), self.backup.full_digest());
         self.front.drop_in_flight(false);
@@ -376,7 +379,7 @@ impl Net {
         let config = Arc::new(self.relay_config.clone());
         let restored = || {
             let next = Shard::restore(config.clone(), content(), &bytes);
-            next.expect("a snapshot of ours")
+            next.expect("the snapshot must be valid")
         };
         assert_eq!(restored().full_digest(), self.backup.full_digest());
         (self.relay, self.backup) = (restored(), without_fast_path(restored()));
@@ -392,7 +395,7 @@ impl Net {
         own.chain(backends).chain(self.next_read_start()).min()
     }
 
-    /// When somebody begins to read.
+    /// Returns the next time at which an application starts reading.
     fn next_read_start(&self) -> Option<u64> {
         let times = self
             .exchanges
@@ -416,15 +419,15 @@ impl Net {
             }
             let addr = parse(&packet).flow.local.addr;
             let index = self.backends.iter().position(|backend| addr == backend.addr.into());
-            let index = index.expect("a server's address");
+            let index = index.expect("the packet must be addressed to a backend");
             if self.backends[index].reachable {
                 to_backends[index].push(packet);
             }
         }
-        // Who has waited with reading is not told again of what there is.
+        // An application that delayed reading gets no new event for the buffered data, so wake it explicitly.
         let reads = |at: u64| at == self.now_us;
         for side in &self.clients {
-            let exchange = &self.exchanges[side.exchange.expect("a client knows it")];
+            let exchange = &self.exchanges[side.exchange.expect("a client must know its exchange")];
             if reads(exchange.client_reads_at) && side.end.is_none() {
                 wake(&mut self.client, side);
             }
@@ -450,7 +453,7 @@ impl Net {
         to_relay
     }
 
-    /// Runs until `done` or until `limit_us` of virtual time have passed. True if done.
+    /// Runs until `done` returns true or `limit_us` of virtual time has passed. Returns the final result of `done`.
     pub fn run_until(&mut self, limit_us: u64, mut done: impl FnMut(&Net) -> bool) -> bool {
         let end = self.now_us + limit_us;
         while !done(self) {
@@ -473,7 +476,7 @@ impl Net {
         self.run_until(us, |_| false);
     }
 
-    /// Both ends of each talk have heard all that there was to hear, and have closed.
+    /// Returns whether both sides of every exchange have received all data and closed.
     pub fn all_complete(&self) -> bool {
         (0..self.exchanges.len()).all(|exchange| {
             let (script, client) = (&self.exchanges[exchange], &self.clients[exchange]);
@@ -485,7 +488,7 @@ impl Net {
         })
     }
 
-    /// Nothing is left of any connection when all timers have run out.
+    /// Runs until all timers have expired, and asserts that no connection state remains.
     pub fn assert_empty(&mut self) {
         self.run(200_000_000);
         let left: Vec<_> = self.relay.connections(0).collect();
@@ -497,14 +500,14 @@ impl Net {
     }
 }
 
-/// Has a program look at a connection.
+/// Triggers an event on a connection, so that its application processes it.
 fn wake(shard: &mut Shard, side: &Side) {
-    if let Some(mut stream) = shard.stream(side.id.expect("it is open")) {
+    if let Some(mut stream) = shard.stream(side.id.expect("the connection must be open")) {
         stream.set_timer(0);
     }
 }
 
-/// What a program does when something has happened on a connection.
+/// Runs the application logic for an event on a connection.
 fn handle_event(
     shard: &mut Shard,
     side: &mut Side,
@@ -516,7 +519,7 @@ fn handle_event(
 ) {
     side.end = side.end.or(ready.end);
     let Some(mut stream) = shard.stream(ready.id) else { return };
-    // A server that expects a PROXY header takes it off first.
+    // A backend first strips the PROXY header, if there is one.
     let mut proxy_header = [0; 28];
     if side.exchange.is_none()
         && stream.peek(0, &mut proxy_header) == 28
@@ -541,17 +544,17 @@ fn handle_event(
     }
     let Some(number) = side.exchange else { return };
     let Some(exchange) = exchanges.get(number) else {
-        assert!(lenient, "talk {number}");
+        assert!(lenient, "unknown exchange {number}");
         return;
     };
     let reads_at = if client { exchange.client_reads_at } else { exchange.backend_reads_at };
-    // After the end the last bytes are there for a moment only.
+    // Once the connection has ended, the remaining data is readable only briefly.
     if reads_at <= now_us || ready.end.is_some() {
         while stream.readable() > 0 {
             let bytes = stream.read_slice();
             for (offset, &byte) in (side.received..).zip(bytes) {
                 let is_expected = lenient || byte == payload_byte(number, !client, offset);
-                assert!(is_expected, "byte {offset} of talk {number}");
+                assert!(is_expected, "wrong byte at offset {offset} of exchange {number}");
             }
             let len = bytes.len();
             side.received += len as u64;

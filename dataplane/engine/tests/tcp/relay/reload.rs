@@ -1,4 +1,4 @@
-//! Pools change under open connections.
+//! Tests of reloads that change pools while connections are open.
 
 use engine::config::Config;
 
@@ -13,7 +13,7 @@ fn begin(net: &mut Net, count: usize) {
     net.run(20_000);
 }
 
-/// How many connections the servers of each pool have had.
+/// Returns the number of connections opened to each backend of each pool.
 fn opened(net: &Net) -> Vec<Vec<u64>> {
     net.relay.backends().map(|pool| pool.map(|backend| backend.opened).collect()).collect()
 }
@@ -26,11 +26,11 @@ fn connections_survive_backend_removal() {
     let mut new = relay_config(3);
     new.pools[0].backends.remove(0);
     net.reload(new);
-    assert_eq!(opened(&net), [[2, 2]], "what is known of the others stays");
+    assert_eq!(opened(&net), [[2, 2]], "the remaining backends must keep their counters");
     begin(&mut net, 3);
     net.kill(10_000);
     finish(&mut net, 60_000_000);
-    assert_eq!(opened(&net), [[2, 5]], "an operator has drained the one, and the other is gone");
+    assert_eq!(opened(&net), [[2, 5]], "the drained backend must not get new connections");
     net.assert_empty();
 }
 
@@ -43,7 +43,7 @@ fn connections_survive_pool_replacement() {
     new.pools[0].backends.remove(1);
     net.reload(new);
     begin(&mut net, 2);
-    assert_eq!(opened(&net), [[2]], "the old pool is gone");
+    assert_eq!(opened(&net), [[2]], "the old pool must be gone");
     net.kill(10_000);
     finish(&mut net, 60_000_000);
     net.assert_empty();

@@ -1,4 +1,4 @@
-//! Which server a client gets, and what it waits for before: room, a PROXY header, a server name.
+//! Tests of backend selection, including waiting for capacity, a PROXY header or a TLS server name.
 
 use engine::addr::Endpoint;
 use engine::config::{Config, PoolConfig, ProxyHeader, Route};
@@ -23,14 +23,14 @@ const SHORT: Exchange = Exchange {
 };
 
 fn counts(net: &Net) -> PoolCounts {
-    net.relay.pools().next().expect("there is a pool")
+    net.relay.pools().next().expect("the pool must exist")
 }
 
 fn connections(net: &Net) -> Vec<u32> {
     net.relay.backends().flatten().map(|backend| backend.connections).collect()
 }
 
-/// One server that takes so many connections of the one shard.
+/// Returns a configuration with one shard and one backend that accepts at most `max` connections.
 fn limited(max: u32, queue_us: u64) -> Config {
     let mut config = relay_config(1);
     config.shards = 1;
@@ -135,7 +135,7 @@ fn incoming_proxy_header_is_passed_to_backend() {
     net.assert_empty();
 }
 
-/// A hello of 3000 bytes, which come in several segments.
+/// Builds a TLS ClientHello of about 3000 bytes, which spans several segments.
 fn hello(name: &str) -> &'static [u8] {
     let number = |number: usize| (number as u16).to_be_bytes();
     let len = name.len();
@@ -148,14 +148,14 @@ fn hello(name: &str) -> &'static [u8] {
     [&[22, 3, 1][..], &number(message.len()), &message].concat().leak()
 }
 
-/// Three servers, each in a pool of its own; the first is for whoever names none of the others.
+/// Returns three backends, each in its own pool. The first pool is the default for unmatched server names.
 fn routed() -> Config {
     let mut config = relay_config(3);
     let pool = |index: u8| {
         let backend = Endpoint::new(backend_addr(index), BACK);
         PoolConfig::new(&format!("pool{index}"), &[backend])
     };
-    // The net asks the first pool for the number of servers.
+    // `Net` takes the number of backends from the first pool, so keep the others there with weight 0.
     config.pools[0].backends[1].weight = 0;
     config.pools[0].backends[2].weight = 0;
     config.pools.extend([pool(1), pool(2)]);
@@ -194,7 +194,7 @@ fn unmatched_client_gets_default_pool_unless_routes_only() {
     let mut config = routed();
     let mut net = Net::new(config.clone(), Quality::perfect(1_000), 1);
     let non_tls = net.begin(SHORT);
-    // Half a hello: five seconds, then it goes on as it is.
+    // An incomplete ClientHello is sent to the default pool after five seconds.
     let half = &hello("api.example.org")[..1500];
     net.begin(Exchange { preamble: half, client_waits: true, ..SHORT });
     net.run(100_000);
@@ -237,5 +237,5 @@ fn each_connection_end_is_logged_with_reason() {
     assert_eq!((ends[0].bytes_in, ends[0].bytes_out), (100_008, 50_000));
     assert!((2..10).contains(&ends[0].waited_ms) && ends[0].lasted_us > 4_000, "{:?}", ends[0]);
     assert!(ends.iter().all(|ended| ended.server.is_some_and(|(pool, _)| pool == 0)));
-    assert_eq!(net.relay.take_ended(|_| panic!("told twice")), 0);
+    assert_eq!(net.relay.take_ended(|_| panic!("a connection end was reported twice")), 0);
 }

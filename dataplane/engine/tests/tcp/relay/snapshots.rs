@@ -1,4 +1,4 @@
-//! Relays in snapshots: whole ones, damaged ones, and those of a release that had none.
+//! Tests of relays in snapshots, including corrupted snapshots and those from a release without relays.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ fn saved(shard: &Shard) -> Vec<u8> {
     bytes
 }
 
-/// With little memory, a server that refuses and one that is silent.
+/// Returns a busy network with little memory, one backend that refuses connections, and one that is unresponsive.
 fn busy(seed: u64) -> Net {
     let mut config = small();
     config.pools[0].connect_timeout_us = 200_000;
@@ -47,11 +47,11 @@ proptest! {
         net.run(at_us);
         let bytes = saved(&net.relay);
         let copy = Shard::restore(Arc::new(net.relay_config.clone()), content(), &bytes);
-        net.backup = copy.expect("it was saved");
-        prop_assert!(saved(&net.backup) == bytes, "equal bytes");
-        // Each step compares both.
+        net.backup = copy.expect("a saved shard must be restorable");
+        prop_assert!(saved(&net.backup) == bytes, "the restored shard must produce an identical snapshot");
+        // Each step compares the digests of the relay and the backup.
         net.run(2_000_000);
-        prop_assert!(saved(&net.backup) == saved(&net.relay), "equal future");
+        prop_assert!(saved(&net.backup) == saved(&net.relay), "the shards must remain identical");
     }
 
     #[test]
@@ -65,7 +65,7 @@ proptest! {
         bytes[at] = value;
         if let Ok(shard) = Shard::restore(Arc::new(net.relay_config.clone()), content(), &bytes) {
             let again = Shard::restore(Arc::new(net.relay_config.clone()), content(), &bytes);
-            (net.relay, net.backup) = (shard, again.expect("it was just read"));
+            (net.relay, net.backup) = (shard, again.expect("the same snapshot must restore twice"));
             net.lenient = true;
             net.run(1_000_000);
         }
@@ -78,10 +78,11 @@ fn snapshot_from_release_without_relays_is_restored() {
     pair.connect(crate::support::STREAM, crate::support::DISCARD_INDEX);
     pair.run(100_000);
     let bytes = saved(&pair.server);
-    assert_eq!(bytes[..2], [7, 0], "without pools it is as it was");
-    let copy = Shard::restore(Arc::new(config()), content(), &bytes).expect("the last version");
+    assert_eq!(bytes[..2], [7, 0], "a shard without pools must use snapshot version 7");
+    let copy = Shard::restore(Arc::new(config()), content(), &bytes)
+        .expect("snapshot version 7 must be readable");
     assert_eq!(copy.full_digest(), pair.server.full_digest());
-    // After an upgrade the configuration may have what it could not have before.
+    // After an upgrade, the configuration may contain pools, which the old release did not support.
     let with_pool = Config { pools: relay_config(2).pools, ..config() };
     assert!(Shard::restore(Arc::new(with_pool), content(), &bytes).is_ok());
 }

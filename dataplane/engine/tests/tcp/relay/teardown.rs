@@ -1,4 +1,4 @@
-//! How connections through a relay end, and what becomes of those that cannot begin.
+//! Tests of how relayed connections end, and of connections that cannot be established.
 
 use engine::config::Keepalive;
 use engine::pool::BackendCounts;
@@ -37,7 +37,7 @@ fn either_side_may_half_close_first() {
     }
 }
 
-/// A client that has said all waits for its answer for longer than FIN-WAIT-2 lasts elsewhere.
+/// A half-closed client may wait for its response for longer than the usual FIN-WAIT-2 timeout.
 #[test]
 fn response_to_half_closed_client_may_take_minutes() {
     let probing = Keepalive { idle_us: 10_000_000, interval_us: 1_000_000, probes: 3 };
@@ -49,7 +49,7 @@ fn response_to_half_closed_client_may_take_minutes() {
         let mut net = Net::new(config, good_link(), 1);
         let reads_at = 400_000_000;
         let exchange = if client_is_slow {
-            // The server has closed; the client goes on later.
+            // The backend has closed its side, and the client continues to send later.
             Exchange {
                 up: MB,
                 backend_reads_at: reads_at,
@@ -73,19 +73,19 @@ fn response_to_half_closed_client_may_take_minutes() {
     }
 }
 
-/// The client has closed both ways, and its upload is still on its way to a server that sleeps.
+/// The client connection is fully closed while its upload is still queued for a backend that is not reading.
 #[test]
 fn acknowledged_data_is_delivered_after_client_is_gone() {
     for quality in [good_link(), bad_link()] {
         let mut net = Net::new(relay_config(1), quality, 5);
         let reads_at = 100_000_000;
-        // More than the server's window and one leg's send queue hold: the rest lies in the other
-        // leg's receive queue.
+        // The upload exceeds the backend's window plus one leg's send queue, so the rest stays in the other leg's
+        // receive queue.
         net.begin(Exchange { up: 400_000, backend_reads_at: reads_at, ..Exchange::default() });
         net.run(reads_at - net.now_us - 1);
         assert_eq!(net.clients[0].end, Some(End::Closed), "{:?}", net.clients[0]);
         let legs: Vec<_> = net.relay.connections(0).collect();
-        assert_eq!(legs.len(), 1, "the client's leg has gone: {legs:#?}");
+        assert_eq!(legs.len(), 1, "the client leg must be gone: {legs:#?}");
         assert!(legs[0].send_queue > 0);
         finish(&mut net, 10_000_000);
         net.assert_empty();
@@ -125,8 +125,8 @@ fn reset_is_relayed_while_peer_is_still_writing() {
     }
 }
 
-/// A client sends its last command and leaves with the answer unread; a server says why it refuses and
-/// closes with the question unread.
+/// Covers a client that sends a final command and exits without reading the response, and a backend that sends an error
+/// message and closes without reading the request.
 #[test]
 fn final_data_is_delivered_before_reset() {
     for client_aborts in [true, false] {
@@ -136,19 +136,22 @@ fn final_data_is_delivered_before_reset() {
             net.run(100_000);
             net.send_and_abort(0, client_aborts, len);
             net.run(100_000);
-            let (client, backend) = (net.clients[0], net.backend_side(0).expect("it was served"));
+            let (client, backend) = (
+                net.clients[0],
+                net.backend_side(0).expect("the client must have reached a backend"),
+            );
             let (received, end) = if client_aborts {
                 (backend.received - 8, backend.end)
             } else {
                 (client.received, client.end)
             };
-            assert_eq!((received, end), (len, Some(End::Reset)), "client leaves: {client_aborts}");
+            assert_eq!((received, end), (len, Some(End::Reset)), "client aborts: {client_aborts}");
             net.assert_empty();
         }
     }
 }
 
-/// The server reads nothing while it writes, and has no window left when the client leaves.
+/// The backend writes without reading, so its window is closed when the client aborts.
 #[test]
 fn data_before_reset_is_delivered_when_window_opens() {
     let mut net = net(1);
@@ -158,16 +161,16 @@ fn data_before_reset_is_delivered_when_window_opens() {
     net.run(1_000_000);
     let legs: Vec<_> = net.relay.connections(0).collect();
     let client = legs.iter().find(|leg| leg.flow.remote.addr == CLIENT.into());
-    let accepted = client.expect("it has not left").bytes_in;
+    let accepted = client.expect("the client leg must still exist").bytes_in;
     net.send_and_abort(0, true, 0);
     net.run(60_000_000);
-    let backend = net.backend_side(0).expect("it was served");
+    let backend = net.backend_side(0).expect("the client must have reached a backend");
     assert!(accepted > MB / 4);
     assert_eq!((backend.received, backend.end), (accepted, Some(End::Reset)));
     net.assert_empty();
 }
 
-/// The client does not even wait until its server has accepted the connection.
+/// The client aborts before the backend has accepted the connection.
 #[test]
 fn data_of_aborted_client_reaches_slow_backend() {
     let mut net = net(1);
@@ -177,12 +180,12 @@ fn data_of_aborted_client_reaches_slow_backend() {
     assert!(net.backend_side(0).is_none());
     net.send_and_abort(0, true, 7);
     net.run(1_000_000);
-    let backend = net.backend_side(0).expect("it was served");
+    let backend = net.backend_side(0).expect("the client must have reached a backend");
     assert_eq!((backend.received, backend.end), (8 + 100 + 7, Some(End::Reset)));
     net.assert_empty();
 }
 
-/// The same of one that has closed its side before.
+/// The client sends a FIN and then aborts, before the backend has accepted the connection.
 #[test]
 fn data_of_closed_and_aborted_client_reaches_slow_backend() {
     let mut net = net(1);
@@ -192,12 +195,12 @@ fn data_of_closed_and_aborted_client_reaches_slow_backend() {
     assert!(net.backend_side(0).is_none());
     net.send_and_abort(0, true, 0);
     net.run(1_000_000);
-    let backend = net.backend_side(0).expect("it was served");
+    let backend = net.backend_side(0).expect("the client must have reached a backend");
     assert_eq!((backend.received, backend.end), (8 + 100, Some(End::Closed)));
     net.assert_empty();
 }
 
-/// Clients wait for a server that is starting again, for as long as it may take to accept a connection.
+/// Clients wait for a restarting backend until the connect timeout expires.
 #[test]
 fn restarting_backend_is_retried() {
     for (down_us, is_served) in [(1_000_000, true), (4_000_000, true), (7_000_000, false)] {
@@ -209,7 +212,7 @@ fn restarting_backend_is_retried() {
         net.backends[0].shard = listening;
         let done = net.run_until(400_000, Net::all_complete);
         assert_eq!(done, is_served, "{:?}", net.clients[0]);
-        let counts = net.relay.pools().next().expect("one pool");
+        let counts = net.relay.pools().next().expect("the pool must exist");
         assert_eq!(counts.no_backend, u64::from(!is_served));
         net.assert_empty();
     }
@@ -218,20 +221,20 @@ fn restarting_backend_is_retried() {
 #[test]
 fn refusing_backend_is_skipped() {
     let mut net = net(3);
-    // No program listens there.
+    // This backend has no listener on the port.
     net.backends[0].shard = crate::support::shard(crate::support::config());
     for _ in 0..6 {
         net.begin(Exchange { up: 1000, down: 1000, ..Exchange::default() });
     }
     finish(&mut net, 1_000_000);
-    let counts = net.relay.pools().next().expect("one pool");
+    let counts = net.relay.pools().next().expect("the pool must exist");
     assert_eq!((counts.opened, counts.retried, counts.no_backend), (8, 2, 0));
     let backends: Vec<_> = net.relay.backends().flatten().collect();
     let values =
         |counter: fn(&BackendCounts) -> u64| backends.iter().map(counter).collect::<Vec<_>>();
     assert_eq!(values(|backend| backend.failed), [2, 0, 0]);
     assert_eq!(values(|backend| backend.opened).iter().sum::<u64>(), 8);
-    // Each client begins with 8 bytes that say how much it wants.
+    // Each client first sends an 8-byte header that identifies its exchange.
     assert_eq!(values(|backend| backend.bytes_to).iter().sum::<u64>(), 6 * 1008);
     assert_eq!(values(|backend| backend.bytes_from).iter().sum::<u64>(), 6000);
     assert_eq!(values(|backend| backend.connections.into()), [0, 0, 0]);
@@ -261,8 +264,8 @@ fn client_is_reset_when_all_backends_refuse() {
         net.begin(Exchange { up: 1000, down: 1000, ..Exchange::default() });
         assert!(net.run_until(5_000_000, |net| net.clients[0].end.is_some()));
         assert_eq!(net.clients[0].end, Some(End::Reset));
-        let counts = net.relay.pools().next().expect("one pool");
-        // Each round asks three, one every 250 ms.
+        let counts = net.relay.pools().next().expect("the pool must exist");
+        // Each round tries up to three backends, and a round starts every 250 ms.
         let attempts = u64::from(backends.min(3)) * 20;
         assert!((attempts * 9 / 10..=attempts).contains(&counts.opened), "{counts:?}");
         assert_eq!((counts.retried, counts.no_backend), (counts.opened - 1, 1));
@@ -270,14 +273,14 @@ fn client_is_reset_when_all_backends_refuse() {
     }
 }
 
-/// With keepalive a peer that has vanished is noticed behind a half-closed leg, too.
+/// Keepalive also detects a dead peer on a half-closed leg.
 #[test]
 fn half_closed_leg_with_dead_peer_times_out() {
     let mut config = relay_config(1);
     let probing = Keepalive { idle_us: 10_000_000, interval_us: 1_000_000, probes: 3 };
     config.services[0].keepalive = Some(probing);
     let mut net = Net::new(config, good_link(), 1);
-    // The client has closed, the server never will.
+    // The client closes its side, but the backend never does.
     net.begin(Exchange {
         up: 10,
         backend_waits: true,
@@ -291,7 +294,7 @@ fn half_closed_leg_with_dead_peer_times_out() {
     assert_eq!(net.relay.connections(0).count(), 0);
 }
 
-/// What is open when a server dies without a word ends as a server's own connections would.
+/// When a backend fails silently, its legs time out like any other connection.
 #[test]
 fn leg_timeout_resets_other_leg() {
     let mut config = relay_config(1);
@@ -306,7 +309,7 @@ fn leg_timeout_resets_other_leg() {
     assert_eq!(net.relay.connections(0).count(), 0);
 }
 
-/// A client that leaves while its server is not there yet leaves nothing behind.
+/// No state remains if the client aborts while the backend leg is still connecting.
 #[test]
 fn early_client_abort_removes_backend_leg() {
     let mut net = net(1);
@@ -320,7 +323,7 @@ fn early_client_abort_removes_backend_leg() {
     net.assert_empty();
 }
 
-/// A server that has answered in full and gone, while the client still talks.
+/// The backend sends its complete response and aborts while the client is still sending.
 #[test]
 fn full_response_is_delivered_before_backend_reset() {
     let mut net = net(1);

@@ -1,4 +1,4 @@
-//! A link in virtual time that loses, delays, reorders and duplicates by seeded chance.
+//! A simulated link in virtual time that drops, delays, reorders and duplicates packets based on a random seed.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -7,7 +7,7 @@ use engine::wire::checksum::checksum;
 
 use super::Rng;
 
-/// The ECN bits of IPv4's second byte; all of them set: congestion experienced.
+/// Mask of the ECN bits in the second byte of an IPv4 header. Both bits set means Congestion Experienced.
 const ECN: u8 = 0b11;
 
 #[derive(Clone, Copy)]
@@ -28,32 +28,32 @@ impl Quality {
     }
 }
 
-/// A bottleneck in each direction, with a queue before it.
+/// The bottleneck in each direction of a link, and the queue in front of it.
 #[derive(Clone, Copy)]
 pub struct Shape {
     pub rate_bps: u64,
     pub queue_bytes: u64,
-    /// From this queue on, packets that allow it are marked instead of waiting for the queue to
-    /// overflow (RFC 3168 5).
+    /// Queue length in bytes above which ECN-capable packets are marked, so that congestion is signaled before the
+    /// queue overflows (RFC 3168 5).
     pub mark_bytes: Option<u64>,
 }
 
-/// Arrival time, order of sending, direction (to the server?), packet.
+/// A packet in flight: its arrival time, its send order, whether it is going to the server, and its bytes.
 type Flight = (u64, u64, bool, Vec<u8>);
 
 pub struct Link {
     pub quality: Quality,
     pub shape: Option<Shape>,
-    /// Larger packets are lost, in both directions.
+    /// Maximum packet size in both directions. Larger packets are dropped.
     pub mtu: usize,
     rng: Rng,
     in_flight: BinaryHeap<Reverse<Flight>>,
     sent: u64,
     pub lost: u64,
-    /// Of these, the ones that were too large, for whoever wants to tell their sender.
+    /// The packets dropped for exceeding the MTU, so that tests can generate ICMP errors for them.
     pub too_large: Vec<(bool, Vec<u8>)>,
     pub marked: u64,
-    /// When each direction's bottleneck has nothing left to send.
+    /// The time at which the bottleneck in each direction becomes idle, in nanoseconds.
     free_ns: [u64; 2],
 }
 
@@ -98,7 +98,7 @@ impl Link {
         }
     }
 
-    /// When the packet has passed the bottleneck; `None` if the queue is full.
+    /// Returns the time at which the packet leaves the bottleneck, or `None` if the queue is full.
     fn queue(&mut self, now_us: u64, to_server: bool, packet: &mut [u8]) -> Option<u64> {
         let Some(shape) = self.shape else { return Some(now_us) };
         let (now_ns, len) = (now_us * 1000, packet.len() as u64);
@@ -126,7 +126,7 @@ impl Link {
         self.in_flight.peek().map(|Reverse((at, ..))| *at)
     }
 
-    /// All packets that arrive until `now_us`, as (to the server?, packet).
+    /// Returns all packets that have arrived by `now_us`, each with a flag that is true if it is for the server.
     pub fn arrivals(&mut self, now_us: u64) -> Vec<(bool, Vec<u8>)> {
         let mut arrived = Vec::new();
         while self.next_arrival_us().is_some_and(|at| at <= now_us) {
@@ -137,7 +137,7 @@ impl Link {
         arrived
     }
 
-    /// Loses everything that is on the way in one direction.
+    /// Drops all packets in flight in one direction.
     pub fn drop_in_flight(&mut self, to_server: bool) {
         self.in_flight.retain(|Reverse((_, _, direction, _))| *direction != to_server);
     }

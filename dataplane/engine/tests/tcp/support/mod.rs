@@ -1,5 +1,5 @@
-//! What the tests stand on: packets as values, a seeded source of chance, a scripted peer, and a
-//! pair of shards over a bad link.
+//! Test support: packet recording and parsing, a seeded random number generator, a scripted peer, and a pair of shards
+//! connected by an unreliable link.
 
 pub mod link;
 pub mod pair;
@@ -23,9 +23,9 @@ pub const DISCARD: u16 = 9;
 pub const STREAM: u16 = 19;
 pub const STREAM_N: u16 = 20;
 pub const HTTP: u16 = 80;
-/// Length of the one file that the web service has: the pattern, from byte 7 on.
+/// Length of the web service's only file, which contains the stream pattern starting at byte 7.
 pub const FILE_LEN: u64 = 700_001;
-/// Index of the discard service, which clients use to take what comes.
+/// Index of the discard service, which clients use to consume incoming data.
 pub const DISCARD_INDEX: u16 = 1;
 
 pub const SERVER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
@@ -33,7 +33,7 @@ pub const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 9);
 pub const SERVER_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x64);
 pub const CLIENT_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 9);
 
-/// Collects packets with their checksums.
+/// An egress that records the emitted packets with their checksums filled in.
 #[derive(Default)]
 pub struct Recorder {
     pub packets: Vec<Vec<u8>>,
@@ -51,12 +51,12 @@ impl Egress for Recorder {
     }
 }
 
-/// Takes a packet apart, checksums included.
+/// Parses a packet and verifies its checksums.
 pub fn parse(packet: &[u8]) -> Segment<'_> {
-    Segment::parse(packet, Checksums::Verify).expect("a packet of ours is well-formed")
+    Segment::parse(packet, Checksums::Verify).expect("an emitted packet must be well-formed")
 }
 
-/// A small generator of pseudo-random numbers (SplitMix64).
+/// A small pseudorandom number generator (SplitMix64).
 #[derive(Clone)]
 pub struct Rng(pub u64);
 
@@ -86,7 +86,7 @@ pub fn stream(length: StreamLength) -> ServiceKind {
     ServiceKind::Stream { length, rate_bps: None, seed: 0 }
 }
 
-/// The four plain services on their usual ports.
+/// Returns a configuration with the built-in services on their usual ports.
 pub fn config() -> Config {
     Config {
         max_connections: 64,
@@ -113,11 +113,11 @@ pub fn shard(config: Config) -> Shard {
     Shard::new(0, Arc::new(config), content())
 }
 
-/// One file, `/file.bin`.
+/// Returns content with a single file, `/file.bin`.
 pub fn content() -> Arc<Content> {
     let bytes = (7..7 + FILE_LEN).map(pattern).collect();
     let file = SourceFile::new("www", "/file.bin", bytes, 1_700_000_000);
-    Arc::new(Content::new([file]).expect("one file is no trouble"))
+    Arc::new(Content::new([file]).expect("the file must be valid"))
 }
 
 pub fn server(port: u16) -> Endpoint {
@@ -128,12 +128,12 @@ pub fn client(port: u16) -> Endpoint {
     Endpoint::new(CLIENT, port)
 }
 
-/// Byte `i` of the stream pattern.
+/// Returns byte `i` of the stream pattern.
 pub fn pattern(i: u64) -> u8 {
     (i.wrapping_mul(2_654_435_761) >> 16) as u8
 }
 
-/// All of a takeover's kick.
+/// Runs the kick after a takeover to completion.
 pub fn kick(shard: &mut Shard, now: Instant, out: &mut Recorder) {
     shard.kick(now, out);
     while shard.kicks_next().is_some() {

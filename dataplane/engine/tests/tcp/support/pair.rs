@@ -1,4 +1,4 @@
-//! Two shards that face each other over a link. The clock jumps to the next thing that happens.
+//! Two shards connected by a simulated link. The clock jumps from one event to the next.
 
 use engine::addr::{Addr, Endpoint};
 use engine::config::Config;
@@ -15,14 +15,14 @@ pub struct Pair {
     pub client: Shard,
     pub server: Shard,
     pub link: Link,
-    /// Every step of the server: time and packets. What a replica would be given.
+    /// The time and input packets of every server step, as a replica would receive them.
     pub log: Vec<(u64, Vec<Vec<u8>>)>,
-    /// Packets that the server has sent, with their times.
+    /// The packets that the server has sent, with their send times.
     pub sent: Vec<(u64, Vec<u8>)>,
-    /// Most packets that one step of the server has emitted.
+    /// The largest number of packets that the server has emitted in one step.
     pub largest_step: usize,
     next_port: u16,
-    /// The client's address and the server's, of what is connected from now on.
+    /// The client and server addresses used for new connections.
     addresses: (Addr, Addr),
 }
 
@@ -46,7 +46,7 @@ impl Pair {
         }
     }
 
-    /// New connections are over IPv6 from now on, and begin with the first port again.
+    /// Switches new connections to IPv6, and restarts the port sequence.
     pub fn over_ipv6(mut self) -> Pair {
         self.next_port = 40_000;
         self.addresses = (CLIENT_V6.into(), SERVER_V6.into());
@@ -57,14 +57,16 @@ impl Pair {
         Instant::from_micros(self.now_us)
     }
 
-    /// Opens a connection from the client, on whose side service `index` runs.
+    /// Opens a connection from the client to `port`. The client's side is handled by service `index`.
     pub fn connect(&mut self, port: u16, index: u16) -> Endpoint {
         self.next_port += 1;
         let (client, server) = self.addresses;
         let (local, remote) = (Endpoint::new(client, self.next_port), Endpoint::new(server, port));
         let mut out = Recorder::default();
         let now = self.now();
-        self.client.connect(now, local, remote, index, &mut out).expect("there is room");
+        self.client
+            .connect(now, local, remote, index, &mut out)
+            .expect("a connection slot must be free");
         out.packets.into_iter().for_each(|packet| self.link.send(self.now_us, true, packet));
         local
     }
@@ -89,7 +91,7 @@ impl Pair {
         out.packets.into_iter().for_each(|packet| self.link.send(self.now_us, true, packet));
     }
 
-    /// Kicks the server as at takeover.
+    /// Kicks the server's connections, as after a takeover.
     pub fn kick_server(&mut self) {
         let mut out = Recorder::default();
         super::kick(&mut self.server, Instant::from_micros(self.now_us), &mut out);
@@ -99,7 +101,7 @@ impl Pair {
         }
     }
 
-    /// When something happens next.
+    /// Returns the time of the next event.
     pub fn next_event_us(&self) -> Option<u64> {
         let deadline = |shard: &Shard| shard.next_deadline().map(Instant::as_micros);
         [self.link.next_arrival_us(), deadline(&self.client), deadline(&self.server)]
@@ -108,7 +110,7 @@ impl Pair {
             .min()
     }
 
-    /// Runs until `done` or until `limit_us` of virtual time have passed. True if done.
+    /// Runs until `done` returns true or `limit_us` of virtual time has passed. Returns whether `done` returned true.
     pub fn run_until(&mut self, limit_us: u64, mut done: impl FnMut(&Pair) -> bool) -> bool {
         let end = self.now_us + limit_us;
         loop {

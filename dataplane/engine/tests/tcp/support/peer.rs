@@ -1,5 +1,5 @@
-//! A peer that does just what the test says, against one shard. Sequence numbers in tests count
-//! from each side's initial one: 0 is the SYN, 1 the first byte.
+//! A scripted TCP peer for testing a single shard. Sequence numbers in tests are relative to each side's initial
+//! sequence number: 0 is the SYN and 1 is the first data byte.
 
 use engine::addr::{Endpoint, Flow};
 use engine::config::Config;
@@ -12,7 +12,7 @@ use engine::wire::tcp::{Flags, Options, Timestamps};
 
 use super::{CLIENT_V6, Recorder, SERVER_V6, client, parse, server, shard};
 
-/// What came back, with numbers relative to the initial ones.
+/// A segment sent by the shard, with relative sequence and acknowledgment numbers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Reply {
     pub seq: i64,
@@ -28,7 +28,7 @@ impl Reply {
         self.payload.len()
     }
 
-    /// SACK blocks, relative to the peer's initial number.
+    /// Returns the SACK blocks relative to `base`, the peer's initial sequence number.
     pub fn sack(&self, base: SeqNumber) -> Vec<(i64, i64)> {
         let relative = |seq: SeqNumber| i64::from(seq.distance(base));
         self.options.sack.iter().map(|(a, b)| (relative(*a), relative(*b))).collect()
@@ -40,14 +40,14 @@ pub struct Peer {
     pub now_us: u64,
     pub local: Endpoint,
     pub remote: Endpoint,
-    /// Our initial sequence number.
+    /// The peer's initial sequence number.
     pub isn: SeqNumber,
-    /// The shard's.
+    /// The shard's initial sequence number.
     pub their_isn: SeqNumber,
     pub window: u16,
-    /// TSval of the next segments; none without timestamps.
+    /// The TSval to send in subsequent segments, or `None` if timestamps are disabled.
     pub ts: Option<u32>,
-    /// TSval last seen.
+    /// The most recent TSval received from the shard.
     pub their_ts: u32,
 }
 
@@ -73,13 +73,13 @@ impl Peer {
         }
     }
 
-    /// The same over IPv6.
+    /// Like [`new`](Self::new), but uses IPv6.
     pub fn over_ipv6(config: Config, port: u16) -> Peer {
         let local = Endpoint::new(CLIENT_V6, 50_000);
         Peer { local, remote: Endpoint::new(SERVER_V6, port), ..Peer::new(config, port) }
     }
 
-    /// A peer with MSS 1000 and SACK, after the handshake.
+    /// Creates a peer that has completed the handshake, with an MSS of 1000 and SACK enabled.
     pub fn established(config: Config, port: u16) -> Peer {
         let mut peer = Peer::new(config, port);
         peer.handshake(&sack_options());
@@ -96,7 +96,7 @@ impl Peer {
         response
     }
 
-    /// The packet that [`send_with`](Self::send_with) sends.
+    /// Builds the packet that [`send_with`](Self::send_with) would send.
     pub fn packet(
         &self,
         flags: Flags,
@@ -141,14 +141,14 @@ impl Peer {
         self.send_with(flags, seq, ack, data, Options::default())
     }
 
-    /// Acknowledges with SACK blocks.
+    /// Sends an ACK with the given SACK blocks.
     pub fn sack(&mut self, seq: i64, ack: i64, blocks: &[(i64, i64)]) -> Vec<Reply> {
         let absolute = |relative: i64| self.their_isn + relative as u32;
         let sack = blocks.iter().map(|(a, b)| (absolute(*a), absolute(*b))).collect();
         self.send_with(ACK, seq, ack, &[], Options { sack, ..Options::default() })
     }
 
-    /// All packets in one step.
+    /// Delivers all `packets` to the shard in a single step.
     pub fn deliver(&mut self, packets: &[Vec<u8>]) -> Vec<Reply> {
         let mut out = Recorder::default();
         let segments: Vec<_> = packets.iter().map(|packet| parse(packet)).collect();
@@ -178,7 +178,7 @@ impl Peer {
         replies
     }
 
-    /// Lets time pass, stepping whenever the shard wants it.
+    /// Advances the time by `us` microseconds, stepping the shard at each of its deadlines.
     pub fn wait(&mut self, us: u64) -> Vec<Reply> {
         let end = self.now_us + us;
         let mut replies = Vec::new();
@@ -193,15 +193,17 @@ impl Peer {
         replies
     }
 
-    /// Opens a connection from the shard; service `index` is on its side.
+    /// Makes the shard open a connection to this peer on behalf of service `index`.
     pub fn connect_from_shard(&mut self, index: u16) -> Vec<Reply> {
         let mut out = Recorder::default();
         let now = Instant::from_micros(self.now_us);
-        self.shard.connect(now, self.remote, self.local, index, &mut out).expect("there is room");
+        self.shard
+            .connect(now, self.remote, self.local, index, &mut out)
+            .expect("the shard should have a free connection slot");
         self.replies(out)
     }
 
-    /// All of a takeover's kick.
+    /// Runs a takeover kick to completion and returns the segments that it sent.
     pub fn kick(&mut self) -> Vec<Reply> {
         let mut out = Recorder::default();
         super::kick(&mut self.shard, Instant::from_micros(self.now_us), &mut out);

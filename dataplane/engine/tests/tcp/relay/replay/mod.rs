@@ -1,4 +1,4 @@
-//! Relays that change their server.
+//! Tests of replay, which fails a relay over to another backend.
 
 mod scenario;
 mod transparency;
@@ -149,7 +149,7 @@ fn idle_client_briefly_outlives_its_backend() {
 #[test]
 fn client_that_never_closes_is_reset_long_after_its_fin() {
     let mut scenario = http(GET, [serves(WHOLE, Fin)]);
-    // It waits for more, whatever comes.
+    // The client keeps waiting for more data, even after the FIN.
     scenario.client.awaits = usize::MAX;
     scenario.run_ms(12_000);
     assert_eq!((scenario.client.fin_received, scenario.client.end), (true, None));
@@ -207,7 +207,7 @@ fn raw_data_is_forwarded_during_catch_up_if_it_fits() {
         scenario.client.unsent = vec![b'x'; len];
         scenario.run_ms(100);
         assert_eq!(scenario.received(), if passes { "hello you" } else { "hello" });
-        // The bytes that end the coverage follow as soon as the backend has caught up.
+        // Data that would end the coverage is forwarded as soon as the backend has caught up.
         scenario.backends[1].awaits = 0;
         scenario.run_ms(100);
         assert_eq!(
@@ -236,7 +236,7 @@ fn stalled_client_outlives_many_backends_in_bounded_memory() {
     scenario.client.is_stalled = true;
     scenario.run_ms(15_000);
     assert_eq!(scenario.coverage(), Some(Coverage::Replayed));
-    // One send buffer, one response and the journal.
+    // The limit covers one send buffer, one response and the journal.
     assert!(scenario.used_blocks() <= 34, "{} blocks", scenario.used_blocks());
 
     scenario.client.is_stalled = false;
@@ -307,7 +307,7 @@ fn replay_is_omitted_when_off_and_rejected_with_forward() {
     assert!(matches!(config.validate(), Err(ConfigError::ForwardedReplay { .. })));
 }
 
-/// A request, the head of its answer, and the body.
+/// Returns a random request, and the head and body of its response.
 fn random_exchange(rng: &mut Rng) -> [String; 3] {
     let len = 1 + if rng.one_in(3) { rng.below(20_000) } else { rng.below(50) };
     let body: String = (0..len).map(|at| char::from(b'a' + pattern(at) % 26)).collect();
@@ -331,7 +331,7 @@ fn pipelined_responses_survive_failure_at_any_byte() {
         let all: Vec<_> = (0..5).map(|_| random_exchange(rng)).collect();
         let requests =
             |from: usize| all[from..].iter().map(|exchange| &*exchange[0]).collect::<String>();
-        // Each server has dates of another length.
+        // Each backend sends `Date` headers of a different length.
         let responses = |exchanges: &[[String; 3]], backend: usize| {
             exchanges
                 .iter()
@@ -385,7 +385,7 @@ fn replay_works_with_little_memory_and_full_backends() {
     assert!(
         net.clients.iter().all(|side| (side.received, side.end) == (30_000, Some(End::Closed)))
     );
-    let counts = net.relay.pools().next().expect("one pool").replay;
+    let counts = net.relay.pools().next().expect("the pool must exist").replay;
     assert!((1..20).contains(&counts.uncovered) && counts.diverged == 0, "{counts:?}");
     net.assert_empty();
 }

@@ -1,4 +1,4 @@
-//! One client, a relay with a backup, and servers that follow scripts.
+//! A replay test scenario with one client, a relay with a backup, and scripted backends.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::relay::net::{BACK, FRONT, relay_config};
 use crate::support::link::{Link, Quality};
 use crate::support::{CLIENT, Recorder, client, config, parse, server};
 
-/// What a program does after it has sent its bytes.
+/// The action that a scripted endpoint takes after it has sent its data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Then {
     #[default]
@@ -22,14 +22,14 @@ pub enum Then {
     Vanish,
 }
 
-/// One end of a connection.
+/// A scripted endpoint of a connection.
 #[derive(Debug, Default)]
 pub struct Script {
     pub unsent: Vec<u8>,
     pub then: Then,
-    /// It sends nothing before it has received so many bytes.
+    /// Number of bytes that the endpoint must receive before it sends anything.
     pub awaits: usize,
-    /// It leaves received bytes in its receive buffer.
+    /// Whether the endpoint leaves received data unread in its receive buffer.
     pub is_stalled: bool,
     pub received: Vec<u8>,
     pub fin_received: bool,
@@ -40,7 +40,7 @@ pub struct Script {
     vanished: bool,
 }
 
-/// A server that answers when it is asked.
+/// Returns the script of a backend that sends `bytes` once it receives a request.
 pub fn serves(bytes: impl AsRef<[u8]>, then: Then) -> Script {
     Script { unsent: bytes.as_ref().to_vec(), then, awaits: 1, ..Script::default() }
 }
@@ -78,11 +78,11 @@ pub fn replay_config(replay: Replay) -> Config {
 
 pub struct Scenario {
     pub client: Script,
-    /// In the order in which the relay connects.
+    /// The backend scripts, in the order in which the relay connects to them.
     pub backends: Vec<Script>,
     pub config: Config,
     pub link: Link,
-    /// Most bytes of one write.
+    /// Maximum number of bytes per write.
     pub max_write: usize,
     options: PoolOptions,
     /// The relay, and a backup that is restored from a snapshot every few steps.
@@ -112,7 +112,7 @@ impl Scenario {
         }
     }
 
-    /// Gives an input to relay and backup.
+    /// Applies an input to the relay and its backup, and checks that they agree.
     pub fn input(&mut self, input: impl Fn(&mut Shard, Instant, &mut Recorder)) {
         let [sent, dropped] = self.relays.each_mut().map(|shard| {
             let mut out = Recorder::default();
@@ -127,17 +127,17 @@ impl Scenario {
             let mut bytes = Vec::new();
             backup.save(&mut bytes);
             let restored = Shard::restore(Arc::new(self.config.clone()), Arc::default(), &bytes);
-            *backup = restored.expect("its own snapshot");
+            *backup = restored.expect("the snapshot must be valid");
             backup.set_pool_options([self.options].into());
             assert_eq!(relay.full_digest(), backup.full_digest());
         }
         sent.into_iter().for_each(|packet| self.link.send(self.now_us, false, packet));
     }
 
-    /// Opens a connection that sends nothing, and takes a place at a backend.
+    /// Opens a second client connection that sends nothing but occupies a connection slot on a backend.
     pub fn connect_another_client(&mut self) {
         let now = Instant::from_micros(self.now_us);
-        self.endpoints.open(now, client(20_001), server(FRONT), 0).expect("a free port");
+        self.endpoints.open(now, client(20_001), server(FRONT), 0).expect("the port must be free");
     }
 
     pub fn set_options(&mut self, change: impl FnOnce(&mut PoolOptions)) {
@@ -148,7 +148,7 @@ impl Scenario {
     pub fn reload(&mut self, config: Config) {
         self.config = config.clone();
         self.input(|shard, now, out| {
-            shard.reload(now, &config, &Arc::default(), out).expect("it fits")
+            shard.reload(now, &config, &Arc::default(), out).expect("the reload must succeed")
         });
     }
 
@@ -178,7 +178,8 @@ impl Scenario {
         let (shard, mut out) = (&mut self.endpoints, Recorder::default());
         shard.take_in(Instant::from_micros(self.now_us), &to_endpoints, &mut out);
         while let Some(ready) = shard.next_ready() {
-            let flow = shard.connection_info(ready.id).expect("it has events").flow;
+            let flow =
+                shard.connection_info(ready.id).expect("a connection with events must exist").flow;
             if flow.local == client(20_001) {
                 continue;
             }
@@ -191,7 +192,8 @@ impl Scenario {
             let script = if flow.local.addr == CLIENT.into() {
                 &mut self.client
             } else {
-                all.find(is_match).expect("no more connections than scripts")
+                all.find(is_match)
+                    .expect("the relay opened more backend connections than there are scripts")
             };
             (script.peer, script.addr) = (Some(flow.remote), Some(flow.local.addr));
             (script.id, script.end) = (Some(ready.id), ready.end);
@@ -207,10 +209,10 @@ impl Scenario {
     }
 
     pub fn received(&self) -> &str {
-        str::from_utf8(&self.client.received).expect("scripts are text")
+        str::from_utf8(&self.client.received).expect("the scripts must contain only UTF-8 text")
     }
 
-    /// Buffer blocks that the relay holds.
+    /// Returns the number of buffer blocks that the relay is using.
     pub fn used_blocks(&self) -> u32 {
         self.relays[0].memory().pool_used
     }
@@ -219,27 +221,27 @@ impl Scenario {
         self.relays[0].coverage(ConnectionId(0))
     }
 
-    /// Why the client is uncovered or diverged.
+    /// Returns the reason why the client lost coverage or diverged.
     pub fn cause(&self) -> Option<ReplayCause> {
         self.relays[0].replay_causes(0).next().map(|(cause, _)| cause)
     }
 
-    /// Bytes to and from the backend at this address.
+    /// Returns the number of bytes sent to and received from the backend at `addr`.
     pub fn bytes_of(&self, addr: Option<Addr>) -> (u64, u64) {
         let backend = self.relays[0]
             .backends_of(0)
             .find(|backend| backend.addr == addr)
-            .expect("it is in the pool");
+            .expect("the backend must be in the pool");
         (backend.bytes_to, backend.bytes_from)
     }
 
-    /// Replayed, uncovered and diverged.
+    /// Returns the pool's replayed, uncovered and diverged counters.
     pub fn counts(&self) -> [u64; 3] {
-        let counts = self.relays[0].pools().next().expect("one pool").replay;
+        let counts = self.relays[0].pools().next().expect("the pool must exist").replay;
         [counts.replayed, counts.uncovered, counts.diverged]
     }
 
-    /// Closes the client, checks that nothing is left, and returns the coverage in the log.
+    /// Closes the client, checks that no state remains, and returns the coverage from the connection log.
     pub fn finish(mut self) -> Option<Coverage> {
         self.client.then = Then::Fin;
         self.run_ms(100_000);

@@ -1,4 +1,4 @@
-//! Replay is never worse than no replay. A stage panics if the relay opens more connections than it has scripts.
+//! Tests that replay never does worse than an ordinary relay. A scenario panics on an unscripted backend connection.
 
 use engine::config::Replay;
 use engine::shard::{Coverage, End, ReplayCause};

@@ -1,4 +1,4 @@
-//! Equal content continues, and two versions are never joined.
+//! Tests that replay continues identical content and never combines two different versions.
 
 use engine::config::Replay;
 use engine::shard::{Coverage, End, ReplayCause};
@@ -27,22 +27,25 @@ fn request(fields: &str) -> String {
     GET.replace("\r\n\r\n", &format!("\r\n{fields}\r\n\r\n"))
 }
 
-/// Responses with the chunks of each joined. Panics if a chunk is malformed.
+/// Returns `text` with the chunks of each response merged. Panics if a chunk is malformed.
 pub fn unchunked(mut text: &str) -> String {
     let mut joined = String::new();
     while let Some(at) = text.find(CHUNKED) {
         let (before, mut rest) = text.split_at(at + CHUNKED.len());
         joined += before;
         loop {
-            let (line, chunk) = rest.split_once("\r\n").expect("a size line");
-            let size =
-                usize::from_str_radix(line.split(';').next().unwrap_or(line), 16).expect("a size");
+            let (line, chunk) =
+                rest.split_once("a chunk must start with a size line").expect("a size line");
+            let size = usize::from_str_radix(line.split(';').next().unwrap_or(line), 16)
+                .expect("the chunk size must be hexadecimal");
             if size == 0 {
                 text = rest;
                 break;
             }
             joined += &chunk[..size];
-            rest = chunk[size..].strip_prefix("\r\n").expect("the end of a chunk");
+            rest = chunk[size..]
+                .strip_prefix("a chunk must end with CRLF")
+                .expect("the end of a chunk");
         }
     }
     joined + text
