@@ -1,10 +1,10 @@
-//! Binds and links the system's libdpdk: bindgen for what it exports, `csrc/shim.c` for what its
-//! headers define inline.
+//! Generates bindings to the system's libdpdk and links against it. bindgen covers the exported symbols, and
+//! `csrc/shim.c` wraps the headers' inline definitions.
 
 use std::path::PathBuf;
 use std::process::{Command, exit};
 
-/// The oldest release whose names these bindings use (`RTE_ETH_*`, thread registration).
+/// The oldest DPDK release that has the APIs these bindings use (`RTE_ETH_*`, thread registration).
 const MIN_VERSION: &str = "22.11";
 
 fn main() {
@@ -16,8 +16,8 @@ fn main() {
     }
 
     pkg_config(&[&format!("--atleast-version={MIN_VERSION}"), "libdpdk"]);
-    // The flags are taken as they are: `-include rte_config.h` and `-march` decide struct layouts
-    // and which inline functions exist, and the pkg-config crate drops both.
+    // Pass the flags through unchanged. `-include rte_config.h` and `-march` determine struct layouts and which inline
+    // functions exist, and the pkg-config crate drops both.
     let cflags = pkg_config(&["--cflags", "libdpdk"]);
     compile_shim(&cflags);
     bind(&cflags);
@@ -31,7 +31,7 @@ fn pkg_config(arguments: &[&str]) -> Vec<String> {
             String::from_utf8_lossy(&output.stdout).split_whitespace().map(str::to_owned).collect()
         }
         Ok(output) => fail(&format!(
-            "`{program} {}` found no usable libdpdk.\n{}",
+            "cannot find a usable libdpdk with `{program} {}`:\n{}",
             arguments.join(" "),
             String::from_utf8_lossy(&output.stderr)
         )),
@@ -41,8 +41,8 @@ fn pkg_config(arguments: &[&str]) -> Vec<String> {
 
 fn fail(what: &str) -> ! {
     eprintln!(
-        "\n{}\nDPDK {MIN_VERSION} or newer, with its headers, libclang and a C compiler, is needed \
-         to build.\nOn Debian 12:\n\n    \
+        "\n{}\nBuilding requires DPDK {MIN_VERSION} or newer with its headers, libclang and a C \
+         compiler.\nOn Debian 12:\n\n    \
          apt-get install libdpdk-dev pkg-config libclang-dev gcc\n",
         what.trim_end()
     );
@@ -56,7 +56,7 @@ fn compile_shim(cflags: &[String]) {
         build.flag(flag);
     }
     if let Err(error) = build.try_compile("dpdk_shim") {
-        fail(&format!("csrc/shim.c does not compile: {error}"));
+        fail(&format!("cannot compile csrc/shim.c: {error}"));
     }
 }
 
@@ -77,7 +77,7 @@ fn bind(cflags: &[String]) {
         .allowlist_var("shim_.*|RTE_LOG_.*|RTE_MBUF_F_((RX|TX)_.*|EXTERNAL|INDIRECT)")
         .allowlist_var("RTE_ETH_LINK_UP|RTE_ETH_MQ_RX_RSS|RTE_MAX_ETHPORTS")
         .allowlist_type("rte_mbuf|rte_eth_(conf|link|stats|xstat.*|dev_info)|rte_eth_rx_mq_mode")
-        // Packed and aligned at once, which Rust cannot express (E0588). None of them is used.
+        // These unused types are both packed and aligned, which Rust cannot express (E0588).
         .opaque_type("rte_.*_hdr|rte_l2tpv2_.*|rte_gtp_psc_.*|rte_arp_.*|rte_flow_item_.*")
         .default_enum_style(bindgen::EnumVariation::Consts)
         .prepend_enum_name(false)
@@ -86,13 +86,13 @@ fn bind(cflags: &[String]) {
         .generate_comments(false);
     let bindings = match builder.generate() {
         Ok(bindings) => bindings,
-        Err(error) => fail(&format!("bindgen cannot read DPDK's headers: {error}")),
+        Err(error) => fail(&format!("cannot generate bindings from DPDK's headers: {error}")),
     };
     let out: PathBuf = std::env::var_os("OUT_DIR").expect("cargo sets OUT_DIR").into();
-    bindings.write_to_file(out.join("bindings.rs")).expect("OUT_DIR is writable");
+    bindings.write_to_file(out.join("bindings.rs")).expect("cannot write the bindings to OUT_DIR");
 }
 
-/// Links shared: EAL then loads every driver in its plugin folder by itself.
+/// Links dynamically, so that the EAL automatically loads every driver in its plugin directory.
 fn link(libs: &[String]) {
     for flag in libs {
         if let Some(folder) = flag.strip_prefix("-L") {

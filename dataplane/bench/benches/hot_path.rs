@@ -1,9 +1,9 @@
-//! The hot path under criterion: each unit of work on a shard, a worker, and a worker with its
-//! backup. Only the measured node's time counts, the backup's and the clients' do not.
+//! Criterion benchmarks of the hot path. Each workload runs on a shard, a worker, and a worker with a backup. Only the
+//! measured node's time is counted, not that of the backup or the clients.
 //!
 //!     cargo bench -p bench --bench hot_path -- [FILTER]
 
-#![allow(missing_docs, reason = "a program, not a library")]
+#![allow(missing_docs, reason = "this is a benchmark, not a library")]
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ fn measure(
     work: Workload,
     node: &mut impl Node,
 ) {
-    // An upload's segments of one connection come together.
+    // Use one connection for uploads, whose segments arrive in bursts from the same connection.
     let connections = if work == Workload::Upload { 1 } else { CONNECTIONS };
     let mut clients = Clients::new(work, connections, node);
     group.bench_function(name, |bencher| {
@@ -56,7 +56,7 @@ fn measure(
     });
 }
 
-/// The time of `units`, although a few more may have been done.
+/// Returns the elapsed time scaled to exactly `units`, since `run` may complete a few more.
 fn timed(
     units: u64,
     run: impl FnOnce(&mut Meter) -> u64,

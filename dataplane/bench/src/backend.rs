@@ -1,4 +1,4 @@
-//! Servers behind a relay: they answer a GET with the small file, and send back all else, at once.
+//! Simulated relay backends. They respond immediately: to a GET with the small file, and to other data with an echo.
 
 use engine::addr::Flow;
 use engine::seq::SeqNumber;
@@ -12,30 +12,29 @@ use crate::nic::PoolFrame;
 use crate::node::Node;
 use crate::{BACKEND, Meter, SMALL_FILE, VMAC, clients};
 
-/// What nginx sends before the small file.
+/// The response header that nginx sends for the small file.
 const HEAD: &[u8] = b"HTTP/1.1 200 OK\r\nServer: nginx/1.26.3\r\n\
     Date: Tue, 14 Nov 2023 22:13:20 GMT\r\nContent-Type: text/plain\r\nContent-Length: 100\r\n\
     Last-Modified: Tue, 14 Nov 2023 22:13:20 GMT\r\nConnection: keep-alive\r\n\
     ETag: \"6553f100-64\"\r\nAccept-Ranges: bytes\r\n\r\n";
 
-/// A node whose relay has servers to talk to. Their own work does not count.
+/// A node with simulated backends for its relay. Time spent in the backends is not measured.
 #[derive(Debug)]
 pub struct WithBackends<N> {
     node: N,
-    /// What each connection sends next, by the node's port.
+    /// The next sequence number to send on each connection, indexed by the node's port.
     next: Vec<SeqNumber>,
     responses: Vec<PoolFrame>,
     output: Vec<PoolFrame>,
 }
 
 impl<N> WithBackends<N> {
-    /// Servers behind this node.
     pub fn new(node: N) -> WithBackends<N> {
         let next = vec![SeqNumber(0); 1 << 16];
         WithBackends { node, next, responses: Vec::new(), output: Vec::new() }
     }
 
-    /// Answers a frame; gives back one that is for somebody else.
+    /// Handles a frame addressed to a backend. Returns the frame if it has another destination.
     fn handle_frame(&mut self, frame: PoolFrame) -> Option<PoolFrame> {
         if let Some(reply) = clients::arp_reply(&frame) {
             self.responses.push(reply);
@@ -87,7 +86,7 @@ impl<N> WithBackends<N> {
         let link = Header { destination: VMAC, source, ethertype: ETHERTYPE_IPV4 };
         let mut frame = PoolFrame::allocate();
         let parts = [&link.to_bytes()[..], &bytes[..len], payload];
-        assert!(parts.iter().all(|part| frame.append(part)), "a packet within the MTU");
+        assert!(parts.iter().all(|part| frame.append(part)), "packet exceeds the MTU");
         frame
     }
 }

@@ -1,4 +1,4 @@
-//! The replication log alone: one end appends and sends, the other receives and confirms.
+//! Benchmarks the replication log in isolation. The primary appends and sends, and the backup receives and confirms.
 
 use replication::{
     BatchNumber, Epoch, Incarnation, Nonces, OutgoingFrame, Protection, ReceivedLog, RecordKind,
@@ -7,23 +7,23 @@ use replication::{
 
 use crate::{LINK_MTU, Meter};
 
-/// Of IPv4 and UDP.
+/// The combined size of the IPv4 and UDP headers.
 const HEADER_BYTES: usize = 28;
 
-/// A record with a 64 B request: time, length, and a packet with its headers.
+/// The body of a record for a 64 B request: the time, the length, and the packet with its headers.
 const BODY: [u8; 8 + 2 + 52 + 64] = [0x5a; 126];
-/// Records of a batch: one for each shard of a small cluster.
+/// The number of records per batch, one for each shard of a small cluster.
 const BATCH: u16 = 4;
-/// Batches until the other end is polled.
+/// The number of batches sent before the backup is polled.
 const BATCHES: u32 = 8;
 
-/// Both ends, and the wire between them.
+/// The primary's and the backup's log sessions, and the link between them.
 #[derive(Debug)]
 pub struct Log {
     primary: Session,
     backup: Session,
     pending: ReceivedLog,
-    /// What the backup never logs.
+    /// The primary's receive log, which stays empty because the backup appends nothing.
     empty_log: ReceivedLog,
     to_backup: Queue,
     to_primary: Queue,
@@ -32,7 +32,7 @@ pub struct Log {
     nonces: [Nonces; 2],
 }
 
-/// Datagrams on their way, in buffers that are used again, as a card's are.
+/// Datagrams in flight. The buffers are reused, like those of a NIC.
 #[derive(Debug, Default)]
 struct Queue {
     datagrams: Vec<Vec<u8>>,
@@ -59,7 +59,7 @@ impl Queue {
 }
 
 impl Log {
-    /// A log that is protected like this.
+    /// Creates a log with the given protection.
     #[must_use]
     pub fn new(protection: &Protection) -> Log {
         let config = SessionConfig::for_datagrams(0, usize::from(LINK_MTU) - HEADER_BYTES);
@@ -82,11 +82,11 @@ impl Log {
 }
 
 impl Log {
-    /// Lets at least so many records cross, and says how many did. What the node does is the
-    /// primary's end.
+    /// Replicates at least `records` records and returns the actual number. The primary's time is recorded as the
+    /// meter's node time.
     ///
     /// # Panics
-    /// When a record is lost.
+    /// Panics if a record is lost.
     pub fn run(&mut self, records: u64, meter: &mut Meter) -> u64 {
         let mut done = 0;
         while done < records {
@@ -102,7 +102,11 @@ impl Log {
         for datagram in self.to_primary.drain() {
             receive(&mut self.primary, self.now_us, datagram, &mut self.empty_log);
         }
-        assert_eq!(self.primary.confirmed(), BatchNumber(self.batches), "all of it arrived");
+        assert_eq!(
+            self.primary.confirmed(),
+            BatchNumber(self.batches),
+            "not all batches were confirmed"
+        );
         done
     }
 }
@@ -125,7 +129,7 @@ fn run_primary(log: &mut Log) {
     for _ in 0..BATCHES {
         for shard in 0..BATCH {
             let appended = log.primary.append(shard, RecordKind::Input, &[&BODY]);
-            appended.expect("the other end keeps up");
+            appended.expect("the backup should keep up with the log");
         }
         log.primary.close_batch();
         log.batches += 1;
@@ -151,5 +155,5 @@ fn run_backup(log: &mut Log) -> u64 {
 }
 
 fn receive(session: &mut Session, now_us: u64, datagram: &mut [u8], log: &mut ReceivedLog) {
-    session.receive(now_us, datagram, log).expect("a calm link");
+    session.receive(now_us, datagram, log).expect("the link does not corrupt datagrams");
 }

@@ -1,4 +1,4 @@
-//! Nodes to be measured: a shard alone, a worker that serves alone, a worker with a backup.
+//! Systems under test: a bare shard, a single worker, and a worker with a backup.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -28,16 +28,16 @@ use crate::clients;
 use crate::nic::{PoolFrame, PoolNic, Queue};
 use crate::{ITERATION_US, LAN_MTU, LINK_MTU, Meter, SMALL_FILE, VMAC, shard_config};
 
-/// Something that clients can talk to.
+/// A system under test that serves the benchmark clients.
 pub trait Node {
-    /// One turn: takes frames from the front of `input`, a burst at most, and appends what comes
-    /// out for the clients to `output`.
+    /// Runs one iteration: consumes at most one burst from the front of `input`, and appends the frames for the clients
+    /// to `output`.
     fn poll(&mut self, input: &mut Vec<PoolFrame>, output: &mut Vec<PoolFrame>, meter: &mut Meter);
-    /// The node's clock.
+    /// Returns the node's simulated time in microseconds.
     fn now_us(&self) -> u64;
 }
 
-/// The functions whose instructions a profiler counts: `--toggle-collect` finds them by name.
+/// Entry points for instruction counting. The profiler's `--toggle-collect` option matches them by name.
 mod counted {
     use super::*;
 
@@ -50,7 +50,9 @@ mod counted {
     ) {
         let packets = frames.iter().map(|frame| &frame.bytes()[ethernet::HEADER_LEN..]);
         let segments: arrayvec::ArrayVec<Segment<'_>, { worker::nic::BURST }> = packets
-            .map(|packet| Segment::parse(packet, Checksums::Verify).expect("clients send no junk"))
+            .map(|packet| {
+                Segment::parse(packet, Checksums::Verify).expect("clients send valid segments")
+            })
             .collect();
         shard.step(now, &segments, egress);
     }
@@ -65,14 +67,14 @@ mod counted {
         std::hint::black_box(worker.run_once(&mut At(std::hint::black_box(now_us))));
     }
 
-    /// Not just the same as `counted_loop`, or the linker would make one function of both.
+    /// Must differ from `counted_loop`, or the linker would merge the two functions.
     #[inline(never)]
     pub fn counted_backup_loop(worker: &mut Worker<PoolNic, StubControl>, now_us: u64) -> bool {
         worker.run_once(&mut At(now_us)).busy
     }
 }
 
-/// One shard and nothing around it.
+/// A bare shard, without a worker.
 #[derive(Debug)]
 pub struct Engine {
     shard: Shard,
@@ -80,7 +82,7 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// A shard with room for so many connections.
+    /// Creates a shard with capacity for `connections` connections.
     #[must_use]
     pub fn new(connections: u32) -> Engine {
         let shard = Shard::new(0, Arc::new(shard_config(connections, 1)), content());
@@ -88,7 +90,7 @@ impl Engine {
     }
 }
 
-/// Copies packets into frames, without checksums: these are the worker's work.
+/// Copies packets into frames. Omits checksums, which the worker normally computes.
 pub struct BuildEgress<'a> {
     output: &'a mut Vec<PoolFrame>,
 }
@@ -103,7 +105,7 @@ impl Egress for BuildEgress<'_> {
         let link = ethernet::Header { destination, source, ethertype }.to_bytes();
         let headers = [&link[..], packet.header];
         let fits = headers.iter().chain(packet.payload).all(|part| frame.append(part));
-        assert!(fits, "a packet within the MTU");
+        assert!(fits, "packet exceeds the MTU");
         self.output.push(frame);
     }
 }
@@ -129,7 +131,7 @@ impl Node for Engine {
     }
 }
 
-/// A control plane whose directive the benchmark sets.
+/// A stub control plane that returns the directive set by the benchmark.
 #[derive(Clone, Debug)]
 pub struct StubControl(Rc<Cell<Directive>>);
 
@@ -150,7 +152,7 @@ impl ControlPlane for StubControl {
     }
 }
 
-/// A worker, and the other ends of its wires.
+/// A worker and the receive and transmit queues of its NICs.
 #[derive(Debug)]
 struct BenchNode {
     worker: Worker<PoolNic, StubControl>,
@@ -193,7 +195,7 @@ impl BenchNode {
             vec![Shares { lan, links: [link].into_iter().collect() }],
             [control.clone()],
         );
-        let mut built = built.expect("one worker with queues");
+        let mut built = built.expect("a single worker has a valid queue layout");
         let (worker, queries) = (built.workers.remove(0), built.queries.remove(0));
         BenchNode { worker, queries, control, to_lan, from_lan, to_link, from_link }
     }
@@ -237,13 +239,13 @@ fn node_config(index: u8, size: (u32, u16), protection: Protection) -> WorkerCon
 
 fn content() -> Arc<Content> {
     let file = SourceFile::new("www", "/small.txt", SMALL_FILE.into(), 0);
-    Arc::new(Content::new([file]).expect("one file with a good path"))
+    Arc::new(Content::new([file]).expect("the file path is valid"))
 }
 
-/// Steps in which a pause goes by.
+/// Simulated time per iteration during a pause, in microseconds.
 const PAUSE_STEP_US: u64 = 10_000;
 
-/// A worker behind its wires; with a backup, or with its gate open.
+/// A primary worker on in-memory NICs, either with a backup or with its gate open.
 #[derive(Debug)]
 pub struct BenchCluster {
     primary: BenchNode,
@@ -252,7 +254,7 @@ pub struct BenchCluster {
 }
 
 impl BenchCluster {
-    /// One node, without a peer.
+    /// Creates a single node without a peer.
     #[must_use]
     pub fn solo(connections: u32, shards: u16) -> BenchCluster {
         let role = Role::Primary(GateMode::Open);
@@ -260,13 +262,13 @@ impl BenchCluster {
         BenchCluster::started(primary, None)
     }
 
-    /// A primary, and a backup that follows and confirms.
+    /// Creates a primary and a backup that applies and confirms its log.
     #[must_use]
     pub fn pair(connections: u32, shards: u16) -> BenchCluster {
         BenchCluster::protected_pair(connections, shards, &crate::sealed())
     }
 
-    /// The same with another protection of the log.
+    /// Like [`pair`](Self::pair), with the given log protection.
     #[must_use]
     pub fn protected_pair(connections: u32, shards: u16, protection: &Protection) -> BenchCluster {
         let (role, size) = (Role::Primary(GateMode::Confirmed), (connections, shards));
@@ -275,7 +277,7 @@ impl BenchCluster {
         BenchCluster::started(primary, Some(backup))
     }
 
-    /// Has the node that serves look for packets to capture, of which there are none.
+    /// Starts a packet capture on the primary, with a filter that matches no packets.
     #[must_use]
     pub fn capturing(mut self) -> BenchCluster {
         let side = capture::condition::Side::Remote;
@@ -283,7 +285,7 @@ impl BenchCluster {
         let wanted = capture::CaptureConfig { condition, snap_len: 2000, capacity: 1 << 20 };
         let (response, receiver) = bounded(1);
         let query = Query::Capture(Some(Box::new(capture::channel(&wanted).0)), response);
-        self.primary.queries.send(query).expect("its worker is here");
+        self.primary.queries.send(query).expect("the worker is alive");
         while receiver.is_empty() {
             self.poll(&mut Vec::new(), &mut Vec::new(), &mut Meter::default());
         }
@@ -313,7 +315,7 @@ impl BenchCluster {
         move_all(&backup.from_lan, &self.primary.to_lan);
     }
 
-    /// Lets simulated time pass in which nobody sends anything.
+    /// Advances simulated time by `time_us` without any client traffic.
     pub(crate) fn pause(&mut self, time_us: u64) {
         let end_us = self.now_us + time_us;
         let (mut input, mut output) = (Vec::new(), Vec::new());
@@ -321,7 +323,7 @@ impl BenchCluster {
             self.now_us += PAUSE_STEP_US.min(end_us - self.now_us);
             self.poll(&mut input, &mut output, &mut Meter::default());
         }
-        assert!(!output.iter().any(clients::is_packet), "nothing is due on idle connections");
+        assert!(!output.iter().any(clients::is_packet), "unexpected packet on an idle connection");
     }
 
     /// Stops the primary and promotes its backup.
@@ -332,14 +334,14 @@ impl BenchCluster {
         control.set(Directive { epoch: Epoch(2), role, logs: [None; MAX_PEERS], ..control.get() });
     }
 
-    /// One loop of the backup alone.
+    /// Runs one poll loop iteration on the backup only.
     pub(crate) fn backup_loop(&mut self) {
         self.now_us += ITERATION_US;
         let Some(backup) = &mut self.backup else { return };
         counted::counted_takeover_loop(&mut backup.worker, self.now_us);
     }
 
-    /// Takes what the backup's card sent.
+    /// Moves the frames that the backup sent on the LAN to `output`.
     pub(crate) fn take_from_backup(&mut self, output: &mut Vec<PoolFrame>) {
         let Some(backup) = &mut self.backup else { return };
         reply_to_arp(backup);
@@ -347,7 +349,7 @@ impl BenchCluster {
     }
 }
 
-/// Answers ARP requests for the clients.
+/// Replies to ARP requests on behalf of the clients.
 fn reply_to_arp(station: &BenchNode) {
     let mut to_lan = station.to_lan.borrow_mut();
     station.from_lan.borrow_mut().retain(|frame| {

@@ -1,5 +1,5 @@
-//! What a takeover costs: a backup with many connections, most of them idle, becomes the primary,
-//! and each of its loops is timed until every connection has had its kick.
+//! Takeover benchmark. Promotes a backup with many connections, most of them idle, and times each poll loop iteration
+//! until every connection has been kicked.
 
 use std::time::{Duration, Instant};
 
@@ -8,41 +8,40 @@ use crate::clients::{Clients, Workload};
 use crate::nic::PoolFrame;
 use crate::node::{BenchCluster, Node};
 
-/// How long those that are not active have been idle by then, in simulated time.
+/// How long the inactive connections have been idle at the takeover, in simulated microseconds.
 const IDLE_US: u64 = 2_000_000;
-/// Loops without a kick after which there is none to come.
+/// Number of consecutive iterations without a kick that ends the measurement.
 const QUIET_LOOPS: u32 = 10_000;
 
-/// What a takeover was like, counted from the loop that hears of the decision.
+/// Takeover measurements, starting at the iteration in which the backup is promoted.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Takeover {
-    /// Connections that were kicked.
+    /// Number of connections kicked.
     pub kicked: u32,
-    /// Loops' time until the first kick was handed to the card.
+    /// Poll loop time until the first kick was passed to the NIC.
     pub first: Duration,
-    /// The same for the last kick of an active connection.
+    /// Poll loop time until the last kick of an active connection.
     pub last_active: Duration,
-    /// The same for the last of all.
+    /// Poll loop time until the last kick of any connection.
     pub last: Duration,
-    /// Loops until then.
+    /// Number of iterations until the last kick.
     pub loops: u32,
-    /// The longest of these.
+    /// Duration of the longest of those iterations.
     pub longest: Duration,
-    /// Kicks of idle connections that went before the last one of an active one.
+    /// Number of idle connections that were kicked before the last active one.
     pub overtaken_by: u32,
 }
 
 impl Takeover {
-    /// Opens connections to a pair, has `active` of them exchange something after a pause, and
-    /// takes the primary away.
+    /// Opens connections to a pair, pauses, exchanges data on `active` of them, and then kills the primary.
     ///
     /// # Panics
-    /// When a connection is not kicked, or is kicked twice.
+    /// Panics if a connection is not kicked, or is kicked twice.
     #[must_use]
     pub fn run(connections: u32, active: u32, shards: u16) -> Takeover {
         let mut pair = BenchCluster::pair(connections, shards);
         let mut clients = Clients::new(Workload::Rpc, connections, &mut pair);
-        // So that those in the middle are next.
+        // Advance the round robin so that the active connections come from the middle of the list.
         clients.run((connections / 2).into(), &mut pair, &mut Meter::default());
         clients.quiesce(&mut pair);
         pair.pause(IDLE_US);
@@ -70,14 +69,14 @@ impl Takeover {
                 }
             }
         }
-        assert_eq!(takeover.kicked, connections, "every connection is kicked");
+        assert_eq!(takeover.kicked, connections, "not every connection was kicked");
         loops.truncate(takeover.loops as usize);
         takeover.longest = loops.iter().copied().max().unwrap_or_default();
         takeover
     }
 }
 
-/// Who was kicked.
+/// Tracks which connections have been kicked.
 struct KickTracker {
     clients: Clients,
     since_us: u64,
@@ -91,10 +90,10 @@ impl KickTracker {
         KickTracker { clients, since_us, kicked, idle: 0 }
     }
 
-    /// Notes a frame; says whether it was a kick.
+    /// Records a frame. Returns whether it was a kick.
     fn record(&mut self, frame: &PoolFrame, takeover: &mut Takeover, spent: Duration) -> bool {
         let Some((index, active_us)) = self.clients.activity(frame) else { return false };
-        assert!(!std::mem::replace(&mut self.kicked[index], true), "a kick is not repeated");
+        assert!(!std::mem::replace(&mut self.kicked[index], true), "connection kicked twice");
         if takeover.kicked == 0 {
             takeover.first = spent;
         }

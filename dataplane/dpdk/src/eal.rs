@@ -1,4 +1,4 @@
-//! The environment abstraction layer: started once, for the rest of the process.
+//! DPDK's environment abstraction layer (EAL), which is initialized once and lasts until the process exits.
 
 use std::ffi::CString;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,23 +8,23 @@ use dpdk_sys as sys;
 use crate::error::EalError;
 use crate::{log, system};
 
-/// How EAL is started.
+/// The parameters for initializing EAL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EalConfig {
-    /// Keeps processes of one machine apart: two with the same prefix cannot run at once.
+    /// Distinguishes DPDK processes on one machine. Two processes with the same prefix cannot run concurrently.
     pub file_prefix: String,
-    /// Hugepages; without them only devices that need no DMA work.
+    /// Whether to use hugepages. Without them, only devices that need no DMA work.
     pub hugepages: bool,
-    /// All of DPDK's memory, in MiB. Without hugepages it cannot grow.
+    /// Total memory for DPDK, in MiB. Without hugepages it cannot grow later.
     pub memory_mib: u32,
     /// Addresses of the PCI devices to use. If empty, EAL does not scan the bus.
     pub pci: Vec<String>,
-    /// Further arguments, passed on as they are.
+    /// Additional EAL arguments, passed through unchanged.
     pub args: Vec<String>,
 }
 
-/// Proof that EAL runs. EAL never stops, since frames and ports may live as long as the process.
-/// The kernel frees everything at exit.
+/// A token that proves that EAL is initialized. EAL is never shut down, because frames and ports may live as long as
+/// the process. The kernel frees all resources at exit.
 #[derive(Debug)]
 pub struct Eal {
     _private: (),
@@ -33,7 +33,7 @@ pub struct Eal {
 static STARTED: AtomicBool = AtomicBool::new(false);
 
 impl EalConfig {
-    /// The arguments of a profile, for a node with this file prefix and these PCI devices.
+    /// Creates the configuration from a hardware profile, a file prefix and a list of PCI devices.
     pub fn from_profile(profile: &hw_profiles::Eal, file_prefix: &str, pci: Vec<String>) -> Self {
         Self {
             file_prefix: file_prefix.to_owned(),
@@ -45,8 +45,8 @@ impl EalConfig {
     }
 
     fn arguments(&self) -> Vec<String> {
-        // One lcore for the calling thread, floating over all processors it may use: EAL would pin
-        // it to one, and all threads started later with it. Poll loops pin and register themselves.
+        // Give the calling thread one lcore that spans all allowed CPUs. Otherwise EAL would pin it to one CPU, and all
+        // later threads would inherit that. The poll loops pin and register their own threads.
         let cpus = system::allowed_cpus().unwrap_or_else(|| "0".into());
         let mut arguments = vec![
             "holdfast".to_owned(),
@@ -56,7 +56,7 @@ impl EalConfig {
             "-m".to_owned(),
             self.memory_mib.to_string(),
         ];
-        // Hugepage files would outlive the process and hold on to their pages.
+        // Unlink the hugepage files, which would otherwise outlive the process and keep their pages allocated.
         let memory = if self.hugepages { "--huge-unlink" } else { "--no-huge" };
         arguments.push(memory.to_owned());
         if self.pci.is_empty() {
@@ -69,7 +69,7 @@ impl EalConfig {
         arguments
     }
 
-    /// Catches known failures early, since EAL's own messages are less clear.
+    /// Detects common failures up front, because EAL's own error messages are less clear.
     fn check(&self) -> Result<(), EalError> {
         if self.hugepages && system::reserved_hugepages() == 0 {
             return Err(EalError::NoHugepages);
@@ -85,12 +85,12 @@ impl EalConfig {
 }
 
 impl Eal {
-    /// Starts EAL. The calling thread becomes its main lcore. Ports are attached afterwards, by
+    /// Initializes EAL, with the calling thread as the main lcore. Ports are attached afterwards by
     /// [`crate::Port::handle`].
     ///
     /// # Errors
-    /// The machine cannot satisfy the [`EalConfig`], or EAL was started before. If EAL itself
-    /// failed, the process cannot try again.
+    /// Fails if the machine cannot satisfy the [`EalConfig`] or EAL was already started. If the failure occurred inside
+    /// EAL, the process cannot retry.
     pub fn init(config: &EalConfig) -> Result<Self, EalError> {
         config.check()?;
         let arguments = config.arguments();
@@ -106,10 +106,10 @@ impl Eal {
         }
 
         log::install();
-        // EAL keeps pointers into its arguments: they live as long as the process.
+        // EAL keeps pointers into its arguments, so they are leaked deliberately.
         let mut argv: Vec<_> = c_arguments.into_iter().map(CString::into_raw).collect();
         let argc = argv.len() as i32;
-        // SAFETY: `argv` holds `argc` C strings that are never freed; it runs once per process.
+        // SAFETY: `argv` holds `argc` C strings that are never freed, and the call runs once per process.
         let (result, warnings) =
             log::record(|| unsafe { sys::rte_eal_init(argc, argv.as_mut_ptr()) });
         if result < 0 {

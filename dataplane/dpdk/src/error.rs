@@ -1,105 +1,108 @@
-//! Errors. Each message describes what happened and what to do about it.
+//! Error types. Each message states what went wrong and how to fix it.
 
-/// Why EAL did not start.
+/// An error that prevented EAL from starting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EalError {
-    #[error("EAL was started before in this process, and it can be started only once")]
+    #[error("cannot start EAL: it can be started only once per process")]
     AlreadyStarted,
-    #[error("the EAL argument {argument:?} holds a NUL byte")]
+    #[error("invalid EAL argument {argument:?}: contains a NUL byte")]
     InvalidArgument { argument: String },
     #[error(
-        "no free hugepages. `holdfast doctor -c FILE --fix` reserves them, also at each boot. Or set \
-         `hugepages = false` in the hardware profile if the device is a virtual one"
+        "no free hugepages; run `holdfast doctor -c FILE --fix` to reserve them now and at every boot, or set \
+         `hugepages = false` in the hardware profile if the device is virtual"
     )]
     NoHugepages,
     #[error(
-        "EAL could not get {memory_mib} MiB of memory. Free some, or lower `eal.memory_mib` in the \
-         hardware profile; with hugepages, reserve more of them ({log})"
+        "cannot allocate {memory_mib} MiB of memory for EAL ({log}); free some memory, reserve more hugepages if they \
+         are in use, or lower `eal.memory_mib` in the hardware profile"
     )]
     OutOfMemory { memory_mib: u32, log: String },
     #[error(
-        "another DPDK process runs with the file prefix `{prefix}`: is the node up already? Stop \
-         it, or give this one another name"
+        "another DPDK process is using the file prefix `{prefix}`; if the node is already running, stop it, or give \
+         this node a different name"
     )]
     PrefixInUse { prefix: String },
     #[error(
-        "EAL lacks a permission ({log}). Run it as root, or give it CAP_NET_ADMIN, CAP_NET_RAW, \
-         CAP_IPC_LOCK and write access to the runtime folder"
+        "cannot start EAL: permission denied ({log}); run as root, or grant CAP_NET_ADMIN, CAP_NET_RAW, CAP_IPC_LOCK \
+         and write access to the runtime directory"
     )]
     NotPermitted { log: String },
     #[error(
-        "the PCI device {address} does not exist; `ls /sys/bus/pci/devices` lists what there is"
+        "PCI device {address} does not exist; run `ls /sys/bus/pci/devices` to list the available devices"
     )]
     NoSuchDevice { address: String },
-    #[error("EAL refused its arguments `{arguments}`: {log}")]
+    #[error("invalid EAL arguments `{arguments}`: {log}")]
     BadArguments { arguments: String, log: String },
-    #[error("EAL did not start: {reason}. It said: {log}")]
+    #[error("cannot start EAL: {reason}; DPDK log: {log}")]
     Unknown { reason: String, log: String },
 }
 
-/// Why a pool could not be made.
+/// An error that prevented the creation of a mempool.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MempoolError {
-    #[error("`{name}` is no name for a mempool: 1 to 25 bytes without NUL are expected")]
+    #[error("invalid mempool name `{name}`: expected 1 to 25 bytes without NUL")]
     InvalidName { name: String },
     #[error(
-        "mempool `{name}` of {mbufs} mbufs (about {mib} MiB): {reason}. Raise `eal.memory_mib` or \
-         lower `mempool.mbufs` in the hardware profile"
+        "cannot create mempool `{name}` of {mbufs} mbufs (about {mib} MiB): {reason}; raise `eal.memory_mib` or lower \
+         `mempool.mbufs` in the hardware profile"
     )]
     Refused { name: String, mbufs: u32, mib: u64, reason: String },
 }
 
-/// Why a thread could not be registered.
+/// An error that prevented a thread from registering with DPDK.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ThreadError {
-    #[error("DPDK did not register the thread: {reason}. It has places for 128 threads")]
+    #[error("cannot register the thread with DPDK: {reason}; DPDK supports at most 128 threads")]
     Refused { reason: String },
 }
 
-/// Why a port could not be opened, or refused a change.
+/// An error while opening or reconfiguring a port.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PortError {
     #[error(
-        "there is no interface `{interface}` in this network namespace; `ip link` lists what there \
-         is"
+        "interface `{interface}` does not exist in this network namespace; run `ip link` to list the available \
+         interfaces"
     )]
     NoSuchInterface { interface: String },
-    #[error("interface `{interface}` is down: `ip link set {interface} up`, at each boot")]
+    #[error(
+        "interface `{interface}` is down; run `ip link set {interface} up`, now and at every boot"
+    )]
     InterfaceDown { interface: String },
-    #[error("there is no PCI device {address}; `ls /sys/bus/pci/devices` lists what there is")]
+    #[error(
+        "PCI device {address} does not exist; run `ls /sys/bus/pci/devices` to list the available devices"
+    )]
     NoSuchDevice { address: String },
     #[error(
-        "the PCI device {address} {}, where DPDK cannot use it. It needs vfio-pci, or \
-         uio_pci_generic on a machine without an IOMMU: `holdfast doctor -c FILE --fix` gives it that",
+        "PCI device {address} {}, so DPDK cannot use it; run `holdfast doctor -c FILE --fix` to bind it to vfio-pci, \
+         or to uio_pci_generic on a machine without an IOMMU",
         bound_to(driver)
     )]
     NotBound { address: String, driver: String },
     #[error(
-        "DPDK's driver did not take {address} when EAL started, though it is bound to `{driver}`: {log}"
+        "no DPDK driver claimed {address} when EAL started, although it is bound to `{driver}`: {log}"
     )]
     NotTaken { address: String, driver: String, log: String },
     #[error(
-        "device `{device}`: not permitted ({log}). Run as root, or with CAP_NET_ADMIN and \
-         CAP_NET_RAW"
+        "cannot open device `{device}`: not permitted ({log}); run as root, or with CAP_NET_ADMIN and CAP_NET_RAW"
     )]
     NotPermitted { device: String, log: String },
     #[error(
-        "no driver of DPDK takes the device `{device}` ({log}). On Debian the drivers are in the \
-         packages librte-meta-net and librte-meta-bus"
+        "no DPDK driver supports device `{device}` ({log}); on Debian, install the packages librte-meta-net and \
+         librte-meta-bus"
     )]
     NoDriver { device: String, log: String },
-    #[error("device `{device}` holds a NUL byte")]
+    #[error("invalid device name `{device}`: contains a NUL byte")]
     InvalidName { device: String },
-    #[error("device `{device}` carries an MTU of {max} bytes at most, {mtu} was asked for")]
+    #[error("cannot set an MTU of {mtu} on device `{device}`: the maximum is {max} bytes")]
     MtuTooLarge { device: String, mtu: u16, max: u32 },
-    #[error("device `{device}` has {max} queue pairs, {asked} were asked for")]
+    #[error("cannot use {asked} queue pairs on device `{device}`: the device has {max}")]
     TooFewQueues { device: String, asked: u16, max: u16 },
     #[error(
-        "device `{device}` receives what is sent to its own address, and nothing else: its driver can \
-         add no other one, and has no promiscuous mode"
+        "device `{device}` can receive only frames sent to its own MAC address: its driver supports neither \
+         additional addresses nor promiscuous mode"
     )]
     OneAddress { device: String },
-    #[error("device `{device}` was opened before and not closed")]
+    #[error("device `{device}` is already open")]
     AlreadyOpen { device: String },
     #[error("device `{device}`: {step} failed: {reason} ({log})")]
     Refused { device: String, step: &'static str, reason: String, log: String },
@@ -123,7 +126,7 @@ mod tests {
             PortError::NotBound { address: "0000:3b:00.0".into(), driver: driver.into() }
                 .to_string()
         };
-        assert!(text("").starts_with("the PCI device 0000:3b:00.0 has no kernel driver, where"));
-        assert!(text("e1000e").contains("is bound to the kernel driver `e1000e`, where"));
+        assert!(text("").starts_with("PCI device 0000:3b:00.0 has no kernel driver, so"));
+        assert!(text("e1000e").contains("is bound to the kernel driver `e1000e`, so"));
     }
 }

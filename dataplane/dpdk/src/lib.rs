@@ -1,15 +1,13 @@
-//! DPDK, safely: the environment ([`Eal`]), ports and their queues ([`Port`], [`RxQueue`],
-//! [`TxQueue`]), and frames with an owner ([`Mempool`], [`Mbuf`]).
+//! Safe wrappers for DPDK: the environment ([`Eal`]), ports and their queues ([`Port`], [`RxQueue`], [`TxQueue`]), and
+//! owned frames ([`Mempool`], [`Mbuf`]).
 //!
-//! What the compiler checks: a frame is freed once and only by its owner; a queue has one user at
-//! a time; a port is closed only after its last queue handle is gone. What must never happen here:
-//! a policy (which cores, which frames, which addresses), a heap allocation or a lock in a burst
-//! call, and knowledge of anything above Ethernet.
+//! The type system guarantees that a frame is freed once and only by its owner, that a queue has one user at a time,
+//! and that a port is closed only after its last queue handle is dropped. This crate must not contain policy (which
+//! cores, frames or addresses to use), allocate or lock in a burst call, or depend on any protocol above Ethernet.
 //!
-//! A port on an interface of the kernel is a packet socket of our own (`port/socket`), used like any other.
+//! Ports on kernel interfaces use this crate's own packet socket backend (`port/socket`), behind the same API.
 //!
-//! Start reading at [`Eal::init`], then [`Port::handle`]; the hot path is [`RxQueue::receive`] and
-//! [`TxQueue::transmit`].
+//! Start reading at [`Eal::init`], then [`Port::handle`]. The hot path is [`RxQueue::receive`] and [`TxQueue::transmit`].
 //!
 //! ```no_run
 //! use arrayvec::ArrayVec;
@@ -22,7 +20,7 @@
 //! let pool = Mempool::new(&eal, "lan", &config.mempool(&profile).ok_or("MTU too large")?)?;
 //! let mut port = Port::open(&eal, &config, &pool)?;
 //!
-//! // In the thread of a worker: send back whatever comes.
+//! On a worker thread, echo every received frame.
 //! let mut queues = port.take_queues().remove(0);
 //! let _registration = ThreadRegistration::new(&eal)?;
 //! let mut frames = ArrayVec::<Mbuf, 32>::new();
@@ -33,7 +31,7 @@
 //! # }
 //! ```
 
-// The one place besides `dpdk-sys` that calls foreign code; each block says why it is sound.
+// Only this crate and `dpdk-sys` call foreign code. Each unsafe block documents why it is sound.
 #![allow(unsafe_code)]
 
 mod cache;

@@ -1,7 +1,7 @@
-//! Forwards DPDK's log to `tracing`, and records it during an operation to explain a failure.
+//! Forwards DPDK's log to `tracing`, and records it during an operation so that failures can be explained.
 //!
-//! During an operation DPDK's warnings go to the debug level. Many are harmless, and if the
-//! operation fails, its error includes them.
+//! While recording, DPDK's warnings are logged at debug level. Many are harmless, and if the operation fails they are
+//! included in its error.
 
 use std::ffi::c_char;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -9,23 +9,26 @@ use std::sync::Mutex;
 
 use dpdk_sys as sys;
 
-/// Warnings and errors since [`record`] began; `None` outside of it.
+/// The warnings and errors logged during the current [`record`] call, or `None` outside of such a call.
 static RECORDING: Mutex<Option<Vec<String>>> = Mutex::new(None);
 
-/// Takes DPDK's log over for the rest of the process.
+/// Redirects DPDK's log to `tracing` for the rest of the process.
 pub(crate) fn install() {
-    // SAFETY: `sink` has the wanted signature, never unwinds, and lives for the process.
+    // SAFETY: `sink` has the expected signature, never unwinds, and is valid for the life of the process.
     let result = unsafe { sys::shim_log_to(Some(sink)) };
     if result != 0 {
-        tracing::warn!(result, "DPDK's log stays on stderr: no stream could be made for it");
+        tracing::warn!(
+            result,
+            "cannot create a stream for DPDK's log; it will be written to stderr"
+        );
     }
 }
 
-/// DPDK's warnings from the start of EAL, which is when it probes the devices on a bus.
+/// The warnings that DPDK logged during EAL startup, which is when it probes the devices on a bus.
 static STARTUP_WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// Stores the warnings from the start of EAL. Logs them only if there are `has_nics`; otherwise they
-/// are irrelevant.
+/// Stores the warnings from EAL startup. They are logged only if `has_nics` is set, because they are irrelevant without
+/// PCI devices.
 pub(crate) fn store_startup_warnings(warnings: Vec<String>, has_nics: bool) {
     if has_nics {
         warnings.iter().for_each(|line| tracing::warn!(target: "dpdk", "{line}"));
@@ -33,12 +36,12 @@ pub(crate) fn store_startup_warnings(warnings: Vec<String>, has_nics: bool) {
     *STARTUP_WARNINGS.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = warnings;
 }
 
-/// The warnings that [`store_startup_warnings`] stored.
+/// Returns the warnings stored by [`store_startup_warnings`], joined into one string.
 pub(crate) fn startup_warnings() -> String {
     STARTUP_WARNINGS.lock().unwrap_or_else(std::sync::PoisonError::into_inner).join("; ")
 }
 
-/// Runs `attempt`, and returns its result with DPDK's warnings.
+/// Runs `attempt` and returns its result along with the warnings that DPDK logged meanwhile.
 pub(crate) fn record<T>(attempt: impl FnOnce() -> T) -> (T, Vec<String>) {
     *lock() = Some(Vec::new());
     let result = attempt();
@@ -51,9 +54,9 @@ fn lock() -> std::sync::MutexGuard<'static, Option<Vec<String>>> {
 }
 
 unsafe extern "C" fn sink(level: u32, text: *const c_char, length: usize) {
-    // SAFETY: the C library hands over `length` bytes that stay valid during the call.
+    // SAFETY: the C library passes `length` bytes that remain valid for the duration of the call.
     let bytes = unsafe { std::slice::from_raw_parts(text.cast::<u8>(), length) };
-    // A subscriber that panics must not unwind into C; its message is lost, no more.
+    // A panic in a subscriber must not unwind into C. Catching it loses only this message.
     let _ = catch_unwind(AssertUnwindSafe(|| {
         let text = String::from_utf8_lossy(bytes);
         for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {

@@ -1,4 +1,4 @@
-//! Frames.
+//! Owned packet buffers (mbufs).
 
 mod gso;
 
@@ -8,53 +8,53 @@ use std::ptr::NonNull;
 use arrayvec::ArrayVec;
 use dpdk_sys as sys;
 
-/// An owned frame of one segment. Dropping it returns it to its pool.
+/// An owned, single-segment frame. Dropping it returns the buffer to its pool.
 ///
-/// It is only a pointer, so DPDK's burst calls accept an array of them.
+/// The type is a transparent pointer, so an array of `Mbuf`s can be passed to DPDK's burst functions.
 #[repr(transparent)]
 pub struct Mbuf(NonNull<sys::rte_mbuf>);
 
-// SAFETY: an `Mbuf` is the only reference to its buffer (reference count 1, never cloned), and
-// pools are made with multi-producer and multi-consumer rings, so any thread may use and free it.
+// SAFETY: an `Mbuf` is the only reference to its buffer (reference count 1, never cloned), and pools use
+// multi-producer, multi-consumer rings, so any thread may use and free it.
 unsafe impl Send for Mbuf {}
 
-/// The device's verdict on a checksum of a received frame.
+/// The result of the device's checksum verification for a received frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ChecksumStatus {
-    /// Not checked: software must verify it.
+    /// The device did not verify the checksum, so software must.
     #[default]
     Unknown,
     Good,
     Bad,
 }
 
-/// Checksums that the device shall fill in while it sends a frame.
+/// A request for the device to compute checksums when it transmits a frame.
 ///
-/// The fields must hold what DPDK asks for: zero in the IPv4 header checksum, the sum of the
-/// pseudo-header in that of TCP or UDP.
+/// The checksum fields must be prepared as DPDK requires: zero in the IPv4 header, and the pseudo-header sum in the TCP
+/// or UDP header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TxChecksum {
-    /// Bytes of the Ethernet header.
+    /// Length of the Ethernet header in bytes.
     pub l2_len: u8,
-    /// Bytes of the IP header.
+    /// Length of the IP header in bytes.
     pub l3_len: u8,
-    /// It is an IPv6 header, which has no checksum; not together with `ipv4`.
+    /// Whether the packet is IPv6, which has no header checksum. Mutually exclusive with `ipv4`.
     pub is_ipv6: bool,
-    /// Bytes of the TCP or UDP header; 0 if not known.
+    /// Length of the TCP or UDP header in bytes, or 0 if unknown.
     pub l4_len: u8,
-    /// Fill in the IPv4 header checksum.
+    /// Whether to compute the IPv4 header checksum.
     pub ipv4: bool,
-    /// Fill in the TCP checksum; not together with `udp`.
+    /// Whether to compute the TCP checksum. Mutually exclusive with `udp`.
     pub tcp: bool,
-    /// Fill in the UDP checksum; not together with `tcp`.
+    /// Whether to compute the UDP checksum. Mutually exclusive with `tcp`.
     pub udp: bool,
 }
 
 impl Mbuf {
-    /// Takes over a buffer that DPDK handed out.
+    /// Takes ownership of a buffer obtained from DPDK.
     ///
     /// # Safety
-    /// `raw` is a live mbuf of one segment with reference count 1, which nobody else frees or uses.
+    /// `raw` must be a live, single-segment mbuf with reference count 1 that no other code uses or frees.
     pub(crate) unsafe fn from_raw(raw: NonNull<sys::rte_mbuf>) -> Self {
         Self(raw)
     }
@@ -66,16 +66,16 @@ impl Mbuf {
     }
 
     fn raw_mut(&mut self) -> &mut sys::rte_mbuf {
-        // SAFETY: as in `raw`, and `&mut self` makes it the only borrow.
+        // SAFETY: as in `raw`, and `&mut self` guarantees that this is the only borrow.
         unsafe { self.0.as_mut() }
     }
 
-    /// The frame's bytes, from the Ethernet header on, without FCS.
+    /// Returns the frame's bytes, starting at the Ethernet header and excluding the FCS.
     #[inline]
     pub fn data(&self) -> &[u8] {
         let raw = self.raw();
-        // SAFETY: DPDK keeps `data_off + data_len <= buf_len`, `append` and its kin do too, and
-        // the pool's memory was written by the kernel or a driver, so it is initialised.
+        // SAFETY: DPDK and the methods of this type maintain `data_off + data_len <= buf_len`. The pool's memory was
+        // written by the kernel or a driver, so it is initialized.
         unsafe {
             std::slice::from_raw_parts(
                 raw.buf_addr.cast::<u8>().add(usize::from(raw.data_off)),
@@ -84,11 +84,11 @@ impl Mbuf {
         }
     }
 
-    /// The frame's bytes, to be changed in place.
+    /// Returns the frame's bytes for modification in place.
     #[inline]
     pub fn data_mut(&mut self) -> &mut [u8] {
         let raw = self.raw_mut();
-        // SAFETY: as in `data`; the buffer is exclusively ours.
+        // SAFETY: as in `data`, and `self` owns the buffer exclusively.
         unsafe {
             std::slice::from_raw_parts_mut(
                 raw.buf_addr.cast::<u8>().add(usize::from(raw.data_off)),
@@ -97,7 +97,7 @@ impl Mbuf {
         }
     }
 
-    /// Length of the frame in bytes.
+    /// Returns the length of the frame in bytes.
     #[inline]
     pub fn len(&self) -> usize {
         usize::from(self.raw().data_len)
@@ -108,21 +108,21 @@ impl Mbuf {
         self.raw().data_len == 0
     }
 
-    /// Bytes free before the frame.
+    /// Returns the number of free bytes before the frame.
     #[inline]
     pub fn headroom(&self) -> usize {
         usize::from(self.raw().data_off)
     }
 
-    /// Bytes free behind the frame.
+    /// Returns the number of free bytes after the frame.
     #[inline]
     pub fn tailroom(&self) -> usize {
         let raw = self.raw();
         usize::from(raw.buf_len) - usize::from(raw.data_off) - usize::from(raw.data_len)
     }
 
-    /// Extends the frame at its end. Returns the new bytes, with arbitrary content, or `None`
-    /// without room.
+    /// Extends the frame by `count` bytes at the end. Returns the new bytes, whose content is arbitrary, or `None` if
+    /// there is not enough tailroom.
     #[inline]
     pub fn append(&mut self, count: usize) -> Option<&mut [u8]> {
         let old = self.len();
@@ -133,7 +133,7 @@ impl Mbuf {
         Some(&mut self.data_mut()[old..])
     }
 
-    /// Appends a copy of `bytes`. Without room it returns false and changes nothing.
+    /// Appends a copy of `bytes`. Returns `false` and leaves the frame unchanged if they do not fit.
     #[inline]
     pub fn extend_from_slice(&mut self, bytes: &[u8]) -> bool {
         match self.append(bytes.len()) {
@@ -145,8 +145,8 @@ impl Mbuf {
         }
     }
 
-    /// Extends the frame at its start. Returns the new bytes, with arbitrary content, or `None`
-    /// without room.
+    /// Extends the frame by `count` bytes at the start. Returns the new bytes, whose content is arbitrary, or `None` if
+    /// there is not enough headroom.
     #[inline]
     pub fn prepend(&mut self, count: usize) -> Option<&mut [u8]> {
         if count > self.headroom() {
@@ -158,7 +158,7 @@ impl Mbuf {
         Some(&mut self.data_mut()[..count])
     }
 
-    /// Cuts the frame to `len` bytes from its start; a longer `len` changes nothing.
+    /// Shortens the frame to `len` bytes. Has no effect if the frame is not longer than `len`.
     #[inline]
     pub fn truncate(&mut self, len: usize) {
         if len < self.len() {
@@ -166,8 +166,7 @@ impl Mbuf {
         }
     }
 
-    /// Removes the first `count` bytes. If the frame is shorter, it returns false and changes
-    /// nothing.
+    /// Removes the first `count` bytes. Returns `false` and leaves the frame unchanged if it is shorter than that.
     #[inline]
     pub fn trim_front(&mut self, count: usize) -> bool {
         let Some(len) = self.len().checked_sub(count) else { return false };
@@ -176,50 +175,50 @@ impl Mbuf {
         true
     }
 
-    /// `len` is at most the room from `data_off` on, which is itself a `u16`.
+    /// Sets the data length. `len` must not exceed the space after `data_off`, so it always fits in a `u16`.
     fn set_len(&mut self, len: usize) {
         let raw = self.raw_mut();
-        // A long frame that a full queue did not take may be a chain by now.
+        // Adjust `pkt_len` by the difference: a GSO frame that a full queue rejected may already be a chain.
         raw.pkt_len = raw.pkt_len - u32::from(raw.data_len) + len as u32;
         raw.data_len = len as u16;
     }
 
-    /// The device's verdict on the IPv4 header checksum of a received frame.
+    /// Returns the status of a received frame's IPv4 header checksum, as reported by the device.
     #[inline]
     pub fn rx_ipv4_checksum(&self) -> ChecksumStatus {
         status(self.raw().ol_flags, sys::RTE_MBUF_F_RX_IP_CKSUM_BAD, IP_GOOD)
     }
 
-    /// The device's verdict on the TCP or UDP checksum of a received frame.
+    /// Returns the status of a received frame's TCP or UDP checksum, as reported by the device.
     #[inline]
     pub fn rx_l4_checksum(&self) -> ChecksumStatus {
         status(self.raw().ol_flags, sys::RTE_MBUF_F_RX_L4_CKSUM_BAD, L4_GOOD)
     }
 
-    /// Both verdicts combined: bad if one is, good if both are. If the device checks only TCP or
-    /// UDP, as virtio does, this call verifies the IPv4 header.
+    /// Returns the combined checksum status: bad if either is bad, and good if both are good. If the device verifies
+    /// only TCP and UDP, as virtio does, the IPv4 header is verified in software.
     #[inline]
     pub fn rx_checksum(&self) -> ChecksumStatus {
         use ChecksumStatus::{Bad, Good, Unknown};
         match (self.rx_ipv4_checksum(), self.rx_l4_checksum()) {
             (Bad, _) | (_, Bad) => Bad,
             (Good, Good) => Good,
-            // "Unknown" would drop frames of neighbours on the same host, whose TCP checksum nobody filled in.
+            // `Unknown` would cause frames from the same host to be dropped, as their TCP checksum is incomplete.
             (Unknown, Good) => ip_header_checksum(self.data()),
             _ => Unknown,
         }
     }
 
-    /// The receive-side-scaling hash, if the device gave one.
+    /// Returns the receive-side scaling (RSS) hash, if the device provided one.
     #[inline]
     pub fn rss_hash(&self) -> Option<u32> {
         let raw = self.raw();
-        // SAFETY: any bits are a valid `u32`; the flag says whether they are the hash.
+        // SAFETY: every bit pattern is a valid `u32`. The flag below indicates whether it is the hash.
         let hash = unsafe { raw.__bindgen_anon_2.hash.rss };
         (raw.ol_flags & u64::from(sys::RTE_MBUF_F_RX_RSS_HASH) != 0).then_some(hash)
     }
 
-    /// Asks the device to fill in checksums. Ask only for what [`crate::Port::offloads`] has.
+    /// Requests checksum offload. Only offloads that [`crate::Port::offloads`] reports may be requested.
     #[inline]
     pub fn request_tx_checksum(&mut self, request: TxChecksum) {
         let mut flags =
@@ -234,44 +233,44 @@ impl Mbuf {
         }
         let raw = self.raw_mut();
         raw.ol_flags = (raw.ol_flags & !TX_CHECKSUM_FLAGS) | flags;
-        // The bit field of rte_mbuf_core.h: l2_len 7 bits, l3_len 9, l4_len 8.
+        // The bit field layout is from rte_mbuf_core.h: 7 bits for l2_len, 9 for l3_len and 8 for l4_len.
         raw.__bindgen_anon_3.tx_offload = u64::from(request.l2_len) & L2_LEN
             | u64::from(request.l3_len) << 7
             | u64::from(request.l4_len) << 16;
     }
 
-    /// Adjusts the checksum offsets after the Ethernet header has grown by `bytes`.
+    /// Adjusts the checksum offsets after the length of the Ethernet header has changed by `bytes`.
     #[inline]
     pub(crate) fn adjust_l2_len(&mut self, bytes: i8) {
         let raw = self.raw_mut();
         if raw.ol_flags & TX_CHECKSUM_FLAGS != 0 {
-            // SAFETY: any bits are a valid number.
+            // SAFETY: every bit pattern is a valid integer.
             let tx_offload = unsafe { raw.__bindgen_anon_3.tx_offload };
             let l2_len = tx_offload.wrapping_add_signed(i64::from(bytes)) & L2_LEN;
             raw.__bindgen_anon_3.tx_offload = tx_offload & !L2_LEN | l2_len;
         }
     }
 
-    /// Clears the receive flags, so that the frame can be sent as it is.
+    /// Clears the offload flags, so that a received frame can be transmitted unchanged.
     #[inline]
     pub fn clear_offloads(&mut self) {
-        // These two describe who owns the buffer, and freeing the frame depends on them.
+        // Keep these two flags, because they record who owns the buffer and are needed to free it.
         self.raw_mut().ol_flags &= sys::RTE_MBUF_F_EXTERNAL | sys::RTE_MBUF_F_INDIRECT;
     }
 
-    /// Segments of the chain that the driver handed over.
+    /// Returns the number of segments in the mbuf chain.
     pub(crate) fn segments(&self) -> u16 {
         self.raw().nb_segs
     }
 
-    /// Copies a chain into its first segment; false if that has no room for it.
+    /// Copies a chain into its first segment. Returns `false` if the data does not fit.
     pub(crate) fn linearize(&mut self) -> bool {
-        // SAFETY: the mbuf is live and ours alone.
+        // SAFETY: the mbuf is live and exclusively owned by `self`.
         unsafe { sys::shim_mbuf_linearize(self.0.as_ptr()) == 0 }
     }
 }
 
-/// Bits of `tx_offload` that count the Ethernet header.
+/// Mask of the `l2_len` field in `tx_offload`.
 const L2_LEN: u64 = 0x7f;
 const IP_GOOD: u32 = sys::RTE_MBUF_F_RX_IP_CKSUM_GOOD;
 const L4_GOOD: u32 = sys::RTE_MBUF_F_RX_L4_CKSUM_GOOD;
@@ -280,8 +279,8 @@ const TX_CHECKSUM_FLAGS: u64 = sys::RTE_MBUF_F_TX_IPV4
     | sys::RTE_MBUF_F_TX_IP_CKSUM
     | sys::RTE_MBUF_F_TX_L4_MASK;
 
-/// Both bits set mean that the data is valid but the checksum field is not. A virtual device
-/// reports this for a frame that never crossed a wire, so it counts as good.
+/// Decodes a pair of checksum flags. If both are set, the data is valid but the checksum field is not. Virtual devices
+/// report this for frames that never crossed a wire, so it counts as good.
 fn status(flags: u64, bad: u32, good: u32) -> ChecksumStatus {
     match (flags & u64::from(bad) != 0, flags & u64::from(good) != 0) {
         (_, true) => ChecksumStatus::Good,
@@ -290,7 +289,7 @@ fn status(flags: u64, bad: u32, good: u32) -> ChecksumStatus {
     }
 }
 
-/// Verifies the checksum of an IPv4 header (RFC 791 3.1); good for IPv6, which has none.
+/// Verifies the IPv4 header checksum (RFC 791 3.1). Returns `Good` for IPv6, which has none.
 #[inline(never)]
 fn ip_header_checksum(frame: &[u8]) -> ChecksumStatus {
     const TAG: [u8; 2] = [0x81, 0x00];
@@ -305,7 +304,7 @@ fn ip_header_checksum(frame: &[u8]) -> ChecksumStatus {
         ([0x08, 0x00], Some(header)) if header_len >= 20 => {
             let words =
                 header.chunks_exact(2).map(|word| u32::from(word[0]) << 8 | u32::from(word[1]));
-            // The sum of a sound header is 0xffff in one's complement, so a multiple of it here.
+            // A valid header sums to 0xffff in one's complement, so its ordinary sum is a multiple of 0xffff.
             let is_valid = words.sum::<u32>() % 0xffff == 0;
             if is_valid { ChecksumStatus::Good } else { ChecksumStatus::Bad }
         }
@@ -316,7 +315,7 @@ fn ip_header_checksum(frame: &[u8]) -> ChecksumStatus {
 impl Drop for Mbuf {
     #[inline]
     fn drop(&mut self) {
-        // SAFETY: the mbuf is live and ours alone, and `self` is gone after this.
+        // SAFETY: the mbuf is live and exclusively owned by `self`, which is not used after this call.
         unsafe { sys::shim_mbuf_free(self.0.as_ptr()) }
     }
 }
@@ -331,12 +330,12 @@ impl fmt::Debug for Mbuf {
     }
 }
 
-/// Gives a burst of frames back to their pools in one call.
+/// Returns a burst of frames to their pools in a single call.
 #[inline]
 pub fn free_burst<const N: usize>(frames: &mut ArrayVec<Mbuf, N>) {
     let count = frames.len();
-    // SAFETY: `Mbuf` is a transparent pointer, so the first `count` elements are an array of live
-    // mbufs; with the length set to zero they are DPDK's alone.
+    // SAFETY: `Mbuf` is a transparent pointer, so the first `count` elements form an array of live mbufs. Setting the
+    // length to zero transfers their ownership to DPDK.
     unsafe {
         frames.set_len(0);
         sys::rte_pktmbuf_free_bulk(frames.as_mut_ptr().cast(), count as u32);

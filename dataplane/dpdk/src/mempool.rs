@@ -1,4 +1,4 @@
-//! Pools of frames.
+//! Memory pools from which frames are allocated.
 
 use std::ffi::CString;
 use std::ptr::NonNull;
@@ -11,43 +11,43 @@ use crate::error::MempoolError;
 use crate::mbuf::Mbuf;
 use crate::system;
 
-/// How large a pool is.
+/// The dimensions of a mempool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MempoolConfig {
-    /// Number of mbufs; 2^n - 1 uses memory best.
+    /// Number of mbufs. A value of 2^n - 1 uses memory most efficiently.
     pub mbufs: u32,
-    /// Mbufs that each registered thread keeps for itself, 0 to 512, at most 2/3 of `mbufs`.
+    /// Size of each registered thread's mbuf cache. At most 512, and at most 2/3 of `mbufs`.
     pub cache: u32,
-    /// Bytes of each mbuf for data, headroom (128) included.
+    /// Size of each mbuf's data buffer in bytes, including 128 bytes of headroom.
     pub data_room: u16,
 }
 
 impl MempoolConfig {
-    /// Bytes that the pool takes.
+    /// Returns the memory that the pool occupies, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         u64::from(self.mbufs) * (u64::from(self.data_room) + MBUF_OVERHEAD)
     }
 }
 
-/// A pool of mbufs. It lives as long as the process, since frames may; a copy is another handle
-/// to the same pool.
+/// A handle to a pool of mbufs. The pool is never freed, because frames may live as long as the process. Copying the
+/// handle does not copy the pool.
 #[derive(Debug, Clone, Copy)]
 pub struct Mempool(NonNull<sys::rte_mempool>);
 
 // SAFETY: the pool is never freed, its ring is multi-producer and multi-consumer, and its caches
 // are per registered thread.
 unsafe impl Send for Mempool {}
-// SAFETY: as above; all operations on a pool through a shared handle are thread-safe.
+// SAFETY: as above, and all operations through a shared handle are thread-safe.
 unsafe impl Sync for Mempool {}
 
 impl Mempool {
-    /// Makes a pool in EAL's memory. `name` must be new in this process, 1 to 25 bytes.
+    /// Creates a pool in EAL's memory. `name` must be 1 to 25 bytes long and unique within the process.
     pub fn new(eal: &Eal, name: &str, config: &MempoolConfig) -> Result<Self, MempoolError> {
         Self::on_numa_node(eal, name, config, ANY_SOCKET)
     }
 
-    /// Like `new`, but prefers the NUMA node of a PCI device. `device` begins with its address.
+    /// Like `new`, but prefers the NUMA node of a PCI device. `device` must start with the PCI address.
     pub fn near(
         eal: &Eal,
         name: &str,
@@ -71,7 +71,7 @@ impl Mempool {
         if name.is_empty() || name.len() > 25 {
             return Err(MempoolError::InvalidName { name: name.to_owned() });
         }
-        // SAFETY: `_eal` proves that EAL runs, and the name is a C string. DPDK checks the numbers.
+        // SAFETY: `_eal` proves that EAL is initialized, and the name is a C string. DPDK validates the sizes.
         let pool = unsafe {
             sys::rte_pktmbuf_pool_create(
                 c_name.as_ptr(),
@@ -90,21 +90,21 @@ impl Mempool {
         })
     }
 
-    /// An empty frame, with room for headers before it; `None` if the pool is exhausted.
+    /// Allocates an empty frame with headroom for headers. Returns `None` if the pool is exhausted.
     #[inline]
     pub fn allocate(&self) -> Option<Mbuf> {
-        // SAFETY: the pool lives for the process; what it hands out is ours alone, of one segment.
+        // SAFETY: the pool is never freed, and it returns an exclusively owned, single-segment mbuf.
         unsafe {
             NonNull::new(sys::shim_mbuf_alloc(self.0.as_ptr())).map(|raw| Mbuf::from_raw(raw))
         }
     }
 
-    /// Fills `into` to its capacity with empty frames, all or none. Returns whether it succeeded.
+    /// Fills `into` to capacity with empty frames. Returns `false` and allocates nothing if there are too few.
     #[inline]
     pub fn allocate_burst<const N: usize>(&self, into: &mut ArrayVec<Mbuf, N>) -> bool {
         let (len, count) = (into.len(), into.remaining_capacity());
-        // SAFETY: there is room for `count` pointers behind the first `len`, `Mbuf` is a
-        // transparent pointer, and on success all of them are live mbufs that are ours alone.
+        // SAFETY: `into` has space for `count` pointers after the first `len`, and `Mbuf` is a transparent pointer. On
+        // success, all of them are live, exclusively owned mbufs.
         unsafe {
             let spare = into.as_mut_ptr().add(len).cast();
             if sys::shim_mbuf_alloc_bulk(self.0.as_ptr(), spare, count as u32) != 0 {
@@ -115,15 +115,15 @@ impl Mempool {
         true
     }
 
-    /// Mbufs that the program or a device holds.
+    /// Returns the number of mbufs held by the application or by a device.
     pub fn in_use(&self) -> u32 {
-        // SAFETY: the pool lives for the process.
+        // SAFETY: the pool is never freed.
         unsafe { sys::rte_mempool_in_use_count(self.0.as_ptr()) }
     }
 
-    /// Mbufs that can be allocated, those in the threads' caches included.
+    /// Returns the number of free mbufs, including those in per-thread caches.
     pub fn available(&self) -> u32 {
-        // SAFETY: the pool lives for the process.
+        // SAFETY: the pool is never freed.
         unsafe { sys::rte_mempool_avail_count(self.0.as_ptr()) }
     }
 
@@ -132,8 +132,8 @@ impl Mempool {
     }
 }
 
-/// `SOCKET_ID_ANY`: a macro with a cast, unseen by bindgen.
+/// DPDK's `SOCKET_ID_ANY`, which bindgen skips because the macro contains a cast.
 const ANY_SOCKET: i32 = -1;
 
-/// The mbuf's own 128 bytes and the pool's header and trailer.
+/// Overhead per mbuf in bytes: the 128-byte mbuf structure plus the pool's header and trailer.
 const MBUF_OVERHEAD: u64 = 192;

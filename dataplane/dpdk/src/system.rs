@@ -1,4 +1,4 @@
-//! Queries to the operating system that explain or predict a failure.
+//! Operating system queries that help to predict or explain a failure.
 
 use std::ffi::CStr;
 use std::io::ErrorKind;
@@ -9,30 +9,30 @@ use std::path::Path;
 
 use dpdk_sys as sys;
 
-/// Kernel drivers that let DPDK use a card.
+/// The kernel drivers that allow DPDK to use a NIC.
 pub const KERNEL_DRIVERS: [&str; 5] =
     ["vfio-pci", "uio_pci_generic", "igb_uio", "mlx4_core", "mlx5_core"];
 
-/// DPDK's error number of this thread.
+/// Returns the calling thread's DPDK error number.
 pub(crate) fn rte_errno() -> i32 {
-    // SAFETY: reads a thread-local integer.
+    // SAFETY: the call only reads a thread-local integer.
     unsafe { sys::shim_errno() }
 }
 
-/// `errno` in words; the sign does not matter.
+/// Returns the description of `errno`, ignoring its sign.
 pub(crate) fn errno_text(errno: i32) -> String {
-    // SAFETY: the returned C string is in a per-thread buffer and copied at once.
+    // SAFETY: the returned C string is in a per-thread buffer and is copied immediately.
     let text = unsafe { CStr::from_ptr(sys::rte_strerror(errno.abs())) };
     text.to_string_lossy().into_owned()
 }
 
-/// A negative result of a control call in words. Drivers answer -1 for anything, which would read
-/// as a missing permission.
+/// Returns the description of a failed control call's result. Drivers use -1 as a generic error, so it must not be
+/// reported as `EPERM`.
 pub(crate) fn result_text(result: i32) -> String {
     if result == -1 { "no reason given".into() } else { errno_text(result) }
 }
 
-/// Reserved hugepages of all sizes, free or not, since EAL reuses those of an earlier run.
+/// Returns the number of reserved hugepages of all sizes. Used ones count, as EAL reuses those of an earlier run.
 pub(crate) fn reserved_hugepages() -> u64 {
     let Ok(sizes) = std::fs::read_dir("/sys/kernel/mm/hugepages") else { return 0 };
     sizes
@@ -42,7 +42,7 @@ pub(crate) fn reserved_hugepages() -> u64 {
         .sum()
 }
 
-/// Whether the process may open raw sockets and make interfaces (CAP_NET_RAW, CAP_NET_ADMIN).
+/// Returns whether the process may open raw sockets and create interfaces (CAP_NET_RAW, CAP_NET_ADMIN).
 pub(crate) fn may_use_network_devices() -> bool {
     const NET_ADMIN: u64 = 1 << 12;
     const NET_RAW: u64 = 1 << 13;
@@ -51,7 +51,7 @@ pub(crate) fn may_use_network_devices() -> bool {
         .is_none_or(|mask| mask & NET_RAW != 0 && mask & NET_ADMIN != 0)
 }
 
-/// The processors that this process may use, as a list like `0-3,8`.
+/// Returns the CPUs that this process may use, as a list such as `0-3,8`.
 pub(crate) fn allowed_cpus() -> Option<String> {
     status_field("Cpus_allowed_list:")
 }
@@ -62,62 +62,62 @@ fn status_field(name: &str) -> Option<String> {
     Some(line.trim().to_owned())
 }
 
-/// Whether this network namespace has an interface of that name.
+/// Returns whether an interface with this name exists in the current network namespace.
 pub(crate) fn interface_exists(name: &str) -> bool {
-    // Not /sys/class/net: that shows the namespace of whoever mounted /sys.
+    // Avoid /sys/class/net, which shows the namespace of the process that mounted /sys.
     std::fs::read_to_string("/proc/net/dev")
         .map(|text| text.lines().any(|line| line.split(':').next().map(str::trim) == Some(name)))
         .unwrap_or(true)
 }
 
-/// Whether an interface of this network namespace is down.
+/// Returns whether an interface in the current network namespace is down.
 pub(crate) fn interface_is_down(name: &str) -> bool {
     let request = query_interface(name, libc::SIOCGIFFLAGS);
     // SAFETY: the kernel has written the flags.
     request.is_some_and(|it| unsafe { it.ifr_ifru.ifru_flags } & libc::IFF_UP as i16 == 0)
 }
 
-/// The MTU of an interface of this network namespace, in bytes; 65,535 for the loopback's 65,536.
+/// Returns the MTU of an interface in the current network namespace. The loopback's 65,536 is clamped to 65,535.
 pub(crate) fn interface_mtu(name: &str) -> Option<u16> {
     let request = query_interface(name, libc::SIOCGIFMTU)?;
     // SAFETY: the kernel has written the MTU.
     Some(unsafe { request.ifr_ifru.ifru_mtu }.try_into().unwrap_or(u16::MAX))
 }
 
-/// Asks the kernel (netdevice(7)). Not /sys/class/net: that shows the namespace of whoever mounted /sys.
+/// Queries an interface by ioctl (netdevice(7)), since /sys/class/net may show a different network namespace.
 pub(crate) fn query_interface(name: &str, query: libc::Ioctl) -> Option<libc::ifreq> {
     let socket = UnixDatagram::unbound().ok()?;
-    // SAFETY: a request of zeros is valid.
+    // SAFETY: an all-zero `ifreq` is valid.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
-    // The last byte stays zero.
+    // The last byte must remain zero as the NUL terminator.
     if name.len() >= request.ifr_name.len() {
         return None;
     }
     for (to, byte) in request.ifr_name.iter_mut().zip(name.bytes()) {
         *to = byte as libc::c_char;
     }
-    // SAFETY: the socket is open, and these ioctls read and write one request.
+    // SAFETY: the socket is open, and these ioctls read and write only a single `ifreq`.
     let result = unsafe { libc::ioctl(socket.as_raw_fd(), query, &mut request) };
     (result == 0).then_some(request)
 }
 
-/// The NUMA node of a PCI device; `None` without NUMA or without that device.
+/// Returns the NUMA node of a PCI device, or `None` if the device does not exist or the system has no NUMA.
 pub(crate) fn numa_node(address: &str) -> Option<i32> {
     let node = std::fs::read_to_string(format!("/sys/bus/pci/devices/{address}/numa_node")).ok()?;
     node.trim().parse().ok().filter(|node| *node >= 0)
 }
 
-/// Removes a Unix socket without a listener, which a killed process leaves behind.
+/// Removes a Unix socket file that has no listener, such as one left behind by a killed process.
 pub(crate) fn remove_stale_socket(path: &Path) {
     let is_socket = std::fs::metadata(path).is_ok_and(|file| file.file_type().is_socket());
-    // A living listener of another socket type answers with another error.
+    // A live listener of a different socket type causes a different error, so its file is kept.
     let refused = |error: std::io::Error| error.kind() == ErrorKind::ConnectionRefused;
     if is_socket && UnixStream::connect(path).is_err_and(refused) {
         let _ = std::fs::remove_file(path);
     }
 }
 
-/// A PCI device's kernel driver: `None` if there is no such device, empty if it has none.
+/// Returns the kernel driver of a PCI device. The name is empty if it is unbound, and `None` if it does not exist.
 pub(crate) fn pci_driver(address: &str) -> Option<String> {
     let device = Path::new("/sys/bus/pci/devices").join(address);
     device.exists().then(|| {
@@ -137,9 +137,12 @@ mod tests {
         assert!(!interface_is_down("lo") && interface_mtu("lo") >= Some(1500));
         assert!(!interface_is_down("no-such") && interface_mtu("no-such").is_none());
         std::thread::spawn(|| {
-            // SAFETY: no preconditions; only this thread moves to the new namespace.
+            // SAFETY: the call has no preconditions, and only this thread moves to the new namespace.
             if unsafe { libc::unshare(libc::CLONE_NEWNET) } == 0 {
-                assert!(interface_is_down("lo"), "/sys still shows the other one, which is up");
+                assert!(
+                    interface_is_down("lo"),
+                    "lo must be down in the new namespace, although /sys still shows the old one"
+                );
             }
         })
         .join()

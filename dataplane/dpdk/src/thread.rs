@@ -1,4 +1,4 @@
-//! Threads that DPDK did not start.
+//! Registration of threads that were not started by DPDK.
 
 use std::marker::PhantomData;
 
@@ -8,20 +8,20 @@ use crate::eal::Eal;
 use crate::error::ThreadError;
 use crate::system;
 
-/// Makes the calling thread known to DPDK for as long as this value lives: it gets an lcore id, and
-/// with it a cache of its own in each mempool.
+/// Keeps the calling thread registered with DPDK while this value lives. A registered thread has an lcore ID, and
+/// therefore its own cache in each mempool.
 #[derive(Debug)]
 pub struct ThreadRegistration {
-    /// Whether we registered it. The thread that started EAL is registered already.
+    /// Whether this value registered the thread. The thread that started EAL is already registered.
     owned: bool,
-    /// It belongs to one thread and must be dropped by it.
+    /// Makes the type `!Send`, because it must be dropped on the thread that it registered.
     _not_send: PhantomData<*const ()>,
 }
 
 impl ThreadRegistration {
-    /// Registers the calling thread, unless DPDK knows it already.
+    /// Registers the calling thread, unless it is already registered.
     pub fn new(_eal: &Eal) -> Result<Self, ThreadError> {
-        // SAFETY: no preconditions but a running EAL, which `_eal` proves.
+        // SAFETY: the only precondition is that EAL is initialized, which `_eal` proves.
         if unsafe { sys::shim_thread_is_registered() } {
             return Ok(Self { owned: false, _not_send: PhantomData });
         }
@@ -36,7 +36,7 @@ impl ThreadRegistration {
 impl Drop for ThreadRegistration {
     fn drop(&mut self) {
         if self.owned {
-            // SAFETY: the thread was registered by `new`, and the value cannot leave it.
+            // SAFETY: `new` registered this thread, and the value cannot be sent to another thread.
             unsafe { sys::rte_thread_unregister() }
         }
     }

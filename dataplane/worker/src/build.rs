@@ -1,4 +1,4 @@
-//! Makes the workers of a node together: they share rings and a board.
+//! Builds all workers of a node at once, because they share rings and mailboxes.
 
 use std::io;
 use std::num::NonZeroU64;
@@ -34,78 +34,80 @@ use crate::query::{self, Query};
 use crate::replica::Replica;
 use crate::worker::Worker;
 
-/// Frames that wait for a card beside those that the gate may release at once.
+/// Transmit queue capacity in frames, on top of the frames that the gate may release at once.
 const QUEUE_FRAMES: usize = 1024;
 
-/// What the links are called, by their places.
+/// Display names of the replication links, by link index.
 const LINK_NAMES: [&str; MAX_LINKS] = ["link", "second link"];
 
-/// One worker's shares of all ports.
+/// One worker's share of each port.
 #[derive(Debug)]
 pub struct Shares<N> {
-    /// Of the service LAN.
+    /// The share of the service LAN port.
     pub lan: N,
-    /// Of the replication links, in the order of [`WorkerConfig::links`].
+    /// The shares of the replication link ports, in the order of [`WorkerConfig::links`].
     pub links: ArrayVec<N, MAX_LINKS>,
 }
 
-/// A node's workers, and the control thread's ends of what they talk through.
+/// A node's workers and the control thread's ends of the channels to them.
 #[derive(Debug)]
 pub struct Workers<N: Nic, S: ControlPlane> {
-    /// Worker 0 is the lead.
+    /// The workers, by index. Worker 0 is the main worker.
     pub workers: Vec<Worker<N, S>>,
-    /// Queries to each worker: those of the first group, then those of the next.
+    /// One query channel per group and worker, ordered by group and then by worker.
     pub queries: Vec<Sender<Query>>,
-    /// What happened.
+    /// Events emitted by the workers.
     pub events: Receiver<Stamped>,
-    /// Connections that have ended, of services that have them logged.
+    /// Records of closed connections, for services that have connection logging enabled.
     pub ends: Receiver<EndRecord>,
 }
 
-/// Why no workers can be made.
+/// An error returned by [`build`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BuildError {
     /// The number of workers is out of range.
-    #[error("{workers} workers were asked for, expected 1 to 1024: set `cores` to that many")]
+    #[error("invalid number of workers {workers}: expected 1 to 1024; adjust `cores`")]
     Workers {
-        /// How many.
+        /// The requested number of workers.
         workers: usize,
     },
-    /// The number of links is out of range.
-    #[error("the node has {links} replication links and not a share of each for every worker")]
+    /// There is no replication link, or a worker does not have exactly one share of each link.
+    #[error(
+        "invalid setup of {links} replication links: expected at least one link, and a share of each for every worker"
+    )]
     Links {
-        /// How many.
+        /// The configured number of links.
         links: usize,
     },
-    /// A port has no queue.
-    #[error("worker 0 has no queue of the {port}: give the first queue pair to the first worker")]
+    /// The main worker has no queue on one of the ports.
+    #[error("worker 0 has no queue on the {port}: assign the first queue pair to the first worker")]
     NoQueue {
-        /// Which port.
+        /// The name of the port.
         port: &'static str,
     },
-    /// More than the workers are built for.
-    #[error("{vips} service addresses were given, expected 1 to {MAX_VIPS}")]
+    /// The number of VIPs is out of range.
+    #[error("invalid number of service addresses {vips}: expected 1 to {MAX_VIPS}")]
     Vips {
-        /// How many.
+        /// The configured number of VIPs.
         vips: usize,
     },
     /// The port has no address of the IP version that a service or peer uses.
     #[error(
-        "{address} is of an IP version of which the node has no address on its {port}: add one"
+        "cannot use {address}: the node has no address of the same IP version on its {port}; add one"
     )]
     Version {
-        /// The service address, or the other node's.
+        /// The VIP or the peer's address.
         address: Addr,
-        /// Which port.
+        /// The name of the port.
         port: &'static str,
     },
 }
 
-/// Makes a worker for each element of `shares`. The first workers must be those with queues. Each group has a
-/// control plane.
+/// Builds one worker per element of `shares`. Workers that have NIC queues must come first. `control_planes` must yield
+/// one control plane per group.
 ///
 /// # Errors
-/// When the shares can't serve a node; see [`BuildError`].
+/// Returns a [`BuildError`] if the shares or the addresses are not valid for the node.
 pub fn build<N: Nic, S: ControlPlane>(
     mut node: WorkerConfig,
     shares: Vec<Shares<N>>,
@@ -123,7 +125,7 @@ pub fn build<N: Nic, S: ControlPlane>(
     let queues_of =
         |link: usize| shares.iter().take_while(|share| share.links[link].has_queues()).count();
     let link_queues: ArrayVec<usize, MAX_LINKS> = (0..links).map(queues_of).collect();
-    // Workers must not keep the files of the start for good.
+    // Move the group settings out, so that the workers do not keep the initial content files alive forever.
     let configs = std::mem::take(&mut node.groups);
     let first = &configs[0];
     let layout =
@@ -224,15 +226,14 @@ fn local(
     Local { path, mac, vmac: node.vmac, layout, own, link_local, peers, vips, control_port }
 }
 
-/// How much longer than asked for a worker's sleep may be, in nanoseconds.
+/// Maximum time by which the kernel may extend a worker's sleep, in nanoseconds.
 const TIMER_SLACK_NS: u64 = 1000;
 
-/// Runs a worker on a thread of its own, pinned to `core` if one is given, until `stop` is set.
-/// `enter` runs on the thread first; what it returns is dropped there at the end, which is the
-/// place for a registration with the driver.
+/// Runs a worker on its own thread until `stop` is set. The thread is pinned to `core`, if given. It first calls
+/// `enter` and drops the returned guard on exit, which allows the caller to register the thread with the driver.
 ///
 /// # Errors
-/// When the system has no thread to give.
+/// Returns an error if the thread cannot be spawned.
 pub fn spawn<N, S, C, G>(
     mut worker: Worker<N, S>,
     core: Option<usize>,
@@ -251,12 +252,12 @@ where
         if let Some(id) = core {
             let pinned = core_affinity::set_for_current(core_affinity::CoreId { id });
             if !pinned {
-                tracing::warn!(worker = worker.io.index, core = id, "cannot pin to this core");
+                tracing::warn!(worker = worker.io.index, core = id, "cannot pin the worker to its core");
             }
         }
-        // The kernel may lengthen a sleep by 50 µs to save wake-ups; a packet would wait for it.
+        // By default the kernel may extend a sleep by 50 µs to coalesce wakeups, which would delay packets.
         if let Err(error) = set_current_timer_slack(NonZeroU64::new(TIMER_SLACK_NS)) {
-            tracing::warn!(worker = worker.io.index, %error, "sleeps will be longer than asked for");
+            tracing::warn!(worker = worker.io.index, %error, "cannot set the timer slack; idle sleeps will overrun");
         }
         worker.run(&mut clock, &stop);
         worker

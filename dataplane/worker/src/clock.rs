@@ -1,30 +1,29 @@
-//! The source of a worker's time: the machine, or a test.
+//! The time source of a worker: the system clock, or a simulated clock in tests.
 
 use std::time::Instant;
 
-/// Monotonic time since an arbitrary moment, the same for all workers of a node. All that is
-/// decided is decided in microseconds; nanoseconds are for measuring a poll, which may take less than one microsecond.
+/// A monotonic clock with an arbitrary origin, common to all workers of a node. All decisions use microseconds.
+/// Nanoseconds are only for timing an iteration of the poll loop, which may take less than a microsecond.
 pub trait Clock {
-    /// Now, in nanoseconds. Never less than the last answer.
+    /// Returns the current time in nanoseconds. The value never decreases.
     fn now_ns(&mut self) -> u64;
 
-    /// Now, in microseconds: the same clock.
+    /// Returns the current time in microseconds.
     fn now_us(&mut self) -> u64 {
         self.now_ns() / NS_PER_US
     }
 }
 
-/// Nanoseconds of a microsecond.
 pub(crate) const NS_PER_US: u64 = 1_000;
 
-/// The machine's monotonic clock, counted from a moment that the workers of a node share.
+/// The system's monotonic clock, measured from an origin that all workers of a node share.
 #[derive(Clone, Copy, Debug)]
 pub struct MonotonicClock {
     origin: Instant,
 }
 
 impl MonotonicClock {
-    /// A clock that counts from `origin`.
+    /// Creates a clock that measures time from `origin`.
     #[must_use]
     pub fn since(origin: Instant) -> MonotonicClock {
         MonotonicClock { origin }
@@ -37,7 +36,7 @@ impl Clock for MonotonicClock {
     }
 }
 
-/// A clock that stands still at a given microsecond, for simulations.
+/// A clock that is fixed at the given time in microseconds, for simulations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct At(pub u64);
 

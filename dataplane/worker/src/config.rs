@@ -13,35 +13,35 @@ use replication::{Incarnation, MAX_LINKS, MAX_PEERS, Protection};
 use crate::checks::Findings;
 use crate::layout::{PORTS_PER_GROUP, Split};
 
-/// UDP port of heartbeats and other messages of the control plane, on both ports.
+/// Default UDP port for heartbeats and other control plane messages, on both the LAN and the links.
 pub const DEFAULT_CONTROL_PORT: u16 = 7400;
 
-/// This node's place on one network.
+/// The addresses of this node and its peers on one network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkConfig {
-    /// One for each IP version that the node speaks there.
+    /// The node's own addresses, at most one per IP version.
     pub addresses: ArrayVec<AddressConfig, 2>,
-    /// The other nodes' addresses there, in the order of [`PeerIndex`](replication::PeerIndex),
-    /// each of a version that this node speaks, too.
+    /// The peers' addresses, ordered by [`PeerIndex`](replication::PeerIndex). For each peer, this node must have an
+    /// address of the same IP version.
     pub peers: ArrayVec<Addr, MAX_PEERS>,
 }
 
-/// An address of this node, and its network.
+/// An address of this node, with its prefix length and gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AddressConfig {
     /// The node's own address.
     pub address: Addr,
-    /// Length of the network's prefix, 0 to 32 or 128.
+    /// The prefix length in bits: up to 32 for IPv4, or 128 for IPv6.
     pub prefix_len: u8,
-    /// Where packets for other networks go. Without it they are taken to be on the link, too.
+    /// The default gateway. Without a gateway, all destinations are treated as on-link.
     pub gateway: Option<Addr>,
 }
 
 impl NetworkConfig {
-    /// A port of one IP version.
+    /// Creates the configuration of a network with a single IP version.
     ///
     /// # Panics
-    /// When there are more than [`MAX_PEERS`] peers.
+    /// Panics if there are more than [`MAX_PEERS`] peers.
     #[must_use]
     pub fn new(
         address: AddressConfig,
@@ -51,25 +51,25 @@ impl NetworkConfig {
         NetworkConfig { addresses: ArrayVec::from_iter([address]), peers }
     }
 
-    /// Whether `address` is another node's.
+    /// Returns whether `address` belongs to a peer.
     #[must_use]
     pub fn is_peer(&self, address: Addr) -> bool {
         self.peers.contains(&address)
     }
 
-    /// This node's address among those of the same version as `address`.
+    /// Returns this node's address of the same IP version as `address`.
     #[must_use]
     pub fn own_address_for(&self, address: Addr) -> Option<&AddressConfig> {
         self.addresses.iter().find(|own| own.address.is_same_version(&address))
     }
 
-    /// Whether `address` can be reached without a gateway.
+    /// Returns whether `address` is reachable without a gateway.
     #[must_use]
     pub fn on_link(&self, address: Addr) -> bool {
         self.own_address_for(address).is_some_and(|own| own.on_link(address))
     }
 
-    /// The neighbour to which a packet for `destination` goes.
+    /// Returns the next hop for packets to `destination`.
     #[must_use]
     pub fn next_hop(&self, destination: Addr) -> Addr {
         match self.own_address_for(destination) {
@@ -84,7 +84,7 @@ impl NetworkConfig {
 }
 
 impl AddressConfig {
-    /// Whether `address`, of the same IP version, can be reached without a gateway.
+    /// Returns whether `address`, which must be of the same IP version, is reachable without a gateway.
     #[must_use]
     pub fn on_link(&self, address: Addr) -> bool {
         let bits = |addr: Addr| u128::from_be_bytes(addr.octets());
@@ -96,13 +96,13 @@ impl AddressConfig {
     }
 }
 
-/// Bits before an IPv4 address in its IPv4-mapped form.
+/// Length of the prefix of an IPv4-mapped IPv6 address, in bits.
 const MAPPED_PREFIX_LEN: u32 = 96;
 
-/// What all workers of a node are made with.
+/// The configuration common to all workers of a node.
 #[derive(Clone, Debug)]
 pub struct WorkerConfig {
-    /// This run of the process.
+    /// The incarnation of this process.
     pub incarnation: Incarnation,
     /// How client frames reach the primary.
     pub ingress: Ingress,
@@ -110,53 +110,53 @@ pub struct WorkerConfig {
     pub lan: NetworkConfig,
     /// The replication links, at least one.
     pub links: ArrayVec<NetworkConfig, MAX_LINKS>,
-    /// UDP port of the control plane; session channel `c` is at the links' port `control_port + 1 + c`.
+    /// UDP port of the control plane. Session channel `c` uses port `control_port + 1 + c` on the links.
     pub control_port: u16,
-    /// What lets a packet leave, and how the log is confirmed.
+    /// Whether packets wait for log confirmation, and how often the log is confirmed.
     pub commit: ConfirmLimits,
-    /// How the log is protected on the link, until other keys are given.
+    /// The initial protection of the log on the link. The keys can be replaced at runtime.
     pub protection: Protection,
-    /// Loop gap from which this node suspects itself.
+    /// The failure detection timeout. A longer gap between iterations of the poll loop counts as a stall.
     pub detection_timeout_us: u64,
-    /// What a loop does when there is nothing to do.
+    /// The behavior of the poll loop when idle.
     pub idle: Idle,
-    /// Bytes of received log that may wait to be applied, for each session channel.
+    /// Maximum number of received log bytes waiting to be applied, per session channel.
     pub pending_log_bytes: usize,
-    /// Bytes a second that each worker may hand over to a node that joins.
+    /// Maximum rate of a state transfer to a joining node, in bytes per second and per worker.
     pub transfer_bytes_per_second: u64,
-    /// Frames that may wait in the gate, for each worker; raised to what a step needs. Each is a
-    /// frame of the LAN port's pool.
+    /// Capacity of each worker's gate in frames, raised if necessary to what a step requires. The frames come from the
+    /// LAN port's pool.
     pub gate_frames: usize,
-    /// What each group begins with.
+    /// The initial configuration of each group.
     pub groups: Vec<GroupConfig>,
-    /// What decides a connection's group.
+    /// How connections are assigned to groups.
     pub split: Split,
-    /// The first group's MAC address. It moves with the group, unless it is that of this node's card.
+    /// The virtual MAC address of the first group. It moves with the group, unless it is the NIC's own address.
     pub vmac: Mac,
 }
 
-/// The settings of a group: a part of the connections, with a primary and a log of its own.
+/// The settings of a group, which is a subset of the connections with its own primary and log.
 #[derive(Clone, Debug)]
 pub struct GroupConfig {
-    /// What the shards are made with.
+    /// The configuration of the group's shards.
     pub shard: Arc<ShardConfig>,
-    /// Further settings of its pools.
+    /// Additional settings of the group's pools.
     pub pool_options: Arc<[engine::config::PoolOptions]>,
-    /// The files that services send.
+    /// The files that the services serve.
     pub content: Arc<Content>,
-    /// How servers of the shards' pools are checked, and what all workers know of them.
+    /// The health checks of the pools and their results, shared by all workers.
     pub checks: Arc<Findings>,
 }
 
-/// When nodes confirm the log: at once when they are idle, and while they are busy at the latest at one of
-/// these limits.
+/// Limits on delaying a log confirmation. An idle node confirms immediately, and a busy node confirms at the latest
+/// when it reaches one of these limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConfirmLimits {
-    /// Packets wait for confirmation. Turn it off only to measure the cost: a crash then loses data.
+    /// Whether packets wait for confirmation. Disable this only for benchmarks, since a crash then loses data.
     pub waits: bool,
-    /// So many bytes of the log are not confirmed.
+    /// Number of unconfirmed log bytes that triggers a confirmation.
     pub confirm_every_bytes: usize,
-    /// The oldest of them came in so long ago, in microseconds.
+    /// Age of the oldest unconfirmed byte that triggers a confirmation, in microseconds.
     pub confirm_delay_us: u64,
 }
 
@@ -169,24 +169,24 @@ impl Default for ConfirmLimits {
 /// How client frames reach the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ingress {
-    /// The switch learns the port of the service's MAC address from the frames that have it as source.
+    /// The switch learns the port of the virtual MAC address from frames that use it as their source.
     Switch,
-    /// The switch floods, because the service's MAC address is never a source, or is multicast. Both nodes receive
-    /// client frames, and the backup buffers them for replay.
+    /// The switch floods client frames, because the virtual MAC address is multicast or never used as a source. Both
+    /// nodes receive the frames, and the backup stores them in its flood buffer.
     Flood(FloodLimits),
 }
 
-/// Limits of the replay buffer.
+/// Limits of the flood buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FloodLimits {
-    /// Each frame for so long, in microseconds: longer than a takeover takes.
+    /// How long each frame is buffered, in microseconds. Must exceed the duration of a takeover.
     pub max_age_us: u64,
-    /// So many frames at most, for each worker. They are frames of the LAN port's pool.
+    /// Maximum number of buffered frames per worker. The frames come from the LAN port's pool.
     pub frames: usize,
 }
 
 impl Ingress {
-    /// What a node keeps.
+    /// Returns the limits of the flood buffer, or `None` if frames are not flooded.
     #[must_use]
     pub fn flood_limits(self) -> Option<FloodLimits> {
         match self {
@@ -197,27 +197,27 @@ impl Ingress {
 }
 
 impl WorkerConfig {
-    /// The UDP port of a group's control messages.
+    /// Returns the UDP port for a group's control messages.
     pub(crate) fn control_port_of(&self, group: u8) -> u16 {
         self.control_port.wrapping_add(u16::from(group) * PORTS_PER_GROUP)
     }
 
-    /// Room for received log that keeps a fast primary from waiting for a slow backup.
+    /// Default buffer size for the received log, large enough that a slow backup does not hold up a fast primary.
     pub const DEFAULT_PENDING_LOG_BYTES: usize = 16 << 20;
-    /// 800 Mbit/s: takes 4 s for a million idle connections.
+    /// Default state transfer rate of about 800 Mbit/s, at which a million idle connections take 4 s.
     pub const DEFAULT_TRANSFER_BYTES_PER_SECOND: u64 = 100 << 20;
-    /// Frames of a few milliseconds at 10 Gbit/s.
+    /// Default gate capacity, equivalent to a few milliseconds of traffic at 10 Gbit/s.
     pub const DEFAULT_GATE_FRAMES: usize = 4096;
 }
 
 impl GroupConfig {
-    /// Whether packets of any service wait for a majority.
+    /// Returns whether any service uses the majority commit rule.
     pub(crate) fn waits_for_majority(&self) -> bool {
         let majority = engine::config::CommitRule::Majority;
         self.shard.services.iter().any(|service| service.commit == majority)
     }
 
-    /// Frames that wait in the gate at most.
+    /// Returns the capacity of the gate in frames.
     pub(crate) fn gate_packets(&self, node: &WorkerConfig) -> usize {
         node.gate_frames.max(2 * self.shard.max_packets_per_step as usize)
     }
@@ -247,7 +247,7 @@ mod tests {
         assert!(!on_link(64, "fd77:0:0:1::9"));
         assert!(on_link(0, "2001:db8::1"));
         assert!(!on_link(128, "fd77::2"));
-        assert!(on_link(128, "fe80::1"), "link-local addresses always are");
+        assert!(on_link(128, "fe80::1"), "link-local addresses are always on-link");
     }
 
     #[test]

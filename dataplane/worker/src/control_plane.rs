@@ -1,14 +1,14 @@
-//! The worker's view of the control plane, which decides the node's role.
+//! The worker's interface to the control plane, which determines the node's role.
 
 use replication::{Directive, Path, PeerIndex, Report};
 
-/// Decides the node's role. The lead worker calls it once in each loop; it must not block.
+/// Determines the node's role. The main worker polls it in every iteration, so it must not block.
 pub trait ControlPlane {
-    /// Takes a datagram that arrived on the control port.
+    /// Handles a datagram received on the control port.
     fn receive(&mut self, now_us: u64, path: Path, datagram: &[u8]);
 
-    /// Looks at the time and at `report`, hands datagrams for the other nodes to `emit`, and says
-    /// what the node is from now on. Called before the loop transmits anything.
+    /// Processes timers and `report`, passes datagrams for peers to `emit`, and returns the directive that now applies.
+    /// Called before the worker transmits anything in the current iteration.
     fn poll(
         &mut self,
         now_us: u64,
@@ -16,6 +16,6 @@ pub trait ControlPlane {
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) -> Directive;
 
-    /// When it wants to be polled next at the latest.
+    /// Returns the latest time at which `poll` must be called next.
     fn next_deadline_us(&self) -> Option<u64>;
 }

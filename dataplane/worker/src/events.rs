@@ -1,5 +1,5 @@
-//! Events that a worker sends to the control thread, which logs them: plain values over a bounded
-//! channel. A full channel loses the event and counts it; it never blocks the loop.
+//! Events that workers send to the control thread for logging. They are passed by value over a bounded channel. If the
+//! channel is full, the event is dropped and counted, so the poll loop never blocks.
 
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
 use engine::addr::Addr;
@@ -12,177 +12,179 @@ use replication::{Directive, Epoch, Mismatch};
 
 use crate::checks::Fault;
 
-/// Events that wait for the control thread.
+/// Capacity of the event channel.
 const CAPACITY: usize = 1024;
-/// Ended connections that wait to be logged.
+/// Capacity of the channel for records of closed connections.
 const ENDS_CAPACITY: usize = 16_384;
 
-/// One thing that happened.
+/// An event reported by a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The worker took up a directive that differs from the one before.
+    /// The worker applied a new directive.
     Directive(Directive),
-    /// The worker's loop stood still.
+    /// The worker's poll loop stalled.
     Stalled {
-        /// For so long.
+        /// Duration of the stall, in microseconds.
         for_us: u64,
     },
-    /// The log is applied to its end; this worker is ready to serve.
+    /// The worker has applied the entire log and is ready to serve.
     LogApplied {
-        /// The takeover it was applied for.
+        /// The epoch of the takeover.
         epoch: Epoch,
-        /// Records that had been left when the takeover began.
+        /// Number of records that were still unapplied when the takeover began.
         records: u64,
-        /// How long it took.
+        /// Time taken to apply the records, in microseconds.
         took_us: u64,
     },
-    /// This node claimed the service address.
+    /// This node claimed the VIP.
     Claimed {
-        /// In this epoch.
+        /// The epoch of the claim.
         epoch: Epoch,
     },
-    /// The first packet of the service left after the claim.
+    /// The first service packet after the VIP claim was sent.
     FirstPacket {
         /// Time since the claim.
         after_us: u64,
     },
-    /// The last packet of the takeover's kicks left.
+    /// The last kick packet of a takeover was sent.
     LastKick {
         /// Time since the claim.
         after_us: u64,
-        /// Connections that were kicked.
+        /// Number of connections that were kicked.
         kicked: u64,
     },
-    /// The replay after a takeover is complete.
+    /// The flood buffer has been drained after a takeover.
     FloodBufferDrained {
-        /// So many frames were taken in.
+        /// Number of buffered frames that were processed.
         frames: u64,
-        /// So many more were not: the log had them.
+        /// Number of buffered frames that were skipped because the log already contained them.
         logged: u64,
         /// Time since this worker began to serve.
         took_us: u64,
     },
-    /// The primary receives client frames and this node does not: the switch does not flood them.
+    /// The primary receives client frames but this node does not, so the switch is not flooding them.
     NotFlooded,
-    /// Another host says that it has a service address.
+    /// Another host claims one of the VIPs.
     AddressConflict {
-        /// The address.
+        /// The VIP in conflict.
         address: Addr,
-        /// That host's MAC address.
+        /// The MAC address of the conflicting host.
         mac: Mac,
     },
-    /// Clients got a RST, since no server of a pool took their connections.
+    /// Clients were sent a RST because no backend of a pool accepted their connections.
     NoBackend {
         /// Index of the pool in the configuration.
         pool: u16,
-        /// How many since the last such event of the pool.
+        /// Number of clients that were reset since the previous such event for this pool.
         clients: u64,
     },
-    /// The checks of the serving node find that a server serves again.
+    /// The active node's health checks marked a backend as up.
     BackendUp {
         /// Index of the pool in the configuration.
         pool: u16,
-        /// Its index in the pool.
+        /// Index of the backend in the pool.
         backend: u16,
     },
-    /// They find that it does not.
+    /// The active node's health checks marked a backend as down.
     BackendDown {
         /// Index of the pool in the configuration.
         pool: u16,
-        /// Its index in the pool.
+        /// Index of the backend in the pool.
         backend: u16,
-        /// What was wrong last.
+        /// The reason for the most recent failed check.
         fault: Fault,
     },
-    /// No server of a pool is up, and this node serves.
+    /// All backends of a pool are down while this node is active.
     PoolDown {
         /// Index of the pool in the configuration.
         pool: u16,
     },
-    /// This backup reaches no server of a pool, though the primary does.
+    /// This backup cannot reach any backend of a pool, although the primary can.
     BackendsUnreachable {
         /// Index of the pool in the configuration.
         pool: u16,
     },
-    /// Our state is not the primary's.
+    /// This node's state has diverged from the primary's.
     DigestMismatch(Mismatch),
-    /// A log record could not be applied; applying stopped.
+    /// A log record could not be applied, and the worker stopped applying the log.
     RecordRefused {
-        /// The shard it was for.
+        /// The shard to which the record belongs.
         shard: u16,
-        /// What was wrong with it.
+        /// The reason why the record was rejected.
         reason: RefusedRecord,
     },
-    /// Packets of an ended role were discarded from the gate.
+    /// Packets were discarded from the gate after a role change.
     GateDiscarded {
-        /// How many.
+        /// Number of discarded packets.
         packets: usize,
     },
 }
 
-/// Why a log record could not be applied.
+/// The reason why a log record could not be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RefusedRecord {
-    /// Cut off, or with lengths that do not add up.
-    #[error("its body is torn")]
+    /// The record is truncated, or its fields are inconsistent.
+    #[error("the record body is truncated or malformed")]
     Malformed,
-    /// A segment in it does not parse.
-    #[error("a segment in it is malformed")]
+    /// A segment in the record cannot be parsed.
+    #[error("the record contains a malformed segment")]
     Segment,
-    /// More segments than one poll can have.
-    #[error("it has more segments than one poll can have")]
+    /// The record exceeds the maximum number of segments per poll.
+    #[error("the record exceeds the maximum number of segments per poll")]
     TooMany,
-    /// For a shard that this worker does not hold.
-    #[error("its shard is not held here: both nodes must have the same number of shards")]
+    /// The record is for a shard that this worker does not own.
+    #[error("the record is for an unknown shard: both nodes must have the same number of shards")]
     Shard,
-    /// Part of a snapshot that nobody waits for, or of another shard.
-    #[error("its snapshot has no place here")]
+    /// The record is part of a snapshot that is not expected, or that is for another shard.
+    #[error("the record contains unexpected snapshot data")]
     Snapshot,
-    /// A snapshot that did not come whole.
+    /// The snapshot did not arrive intact.
     #[error("{0}")]
     Transfer(SnapshotRejected),
-    /// A snapshot that is no state of a shard here.
+    /// The snapshot does not hold a valid shard state for this node.
     #[error("{0}")]
     State(SnapshotError),
-    /// More log than there is room for came behind a snapshot.
-    #[error("more log came behind its snapshot than there is room for")]
+    /// The log that follows a snapshot exceeded the available buffer space.
+    #[error("the log that follows the snapshot exceeds the buffer space")]
     BacklogFull,
-    /// It names settings that this node has not read.
-    #[error("it is about settings that this node has not read: restart this node")]
+    /// The record refers to a configuration that this node has not loaded.
+    #[error(
+        "the record refers to a configuration that this node has not loaded: restart this node"
+    )]
     Settings,
-    /// Its time lies before the shard's.
-    #[error("its time runs backwards")]
+    /// The record's timestamp is earlier than the shard's time.
+    #[error("the record's timestamp is earlier than the shard's time")]
     Time,
 }
 
-/// Where an event happened.
+/// The source of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// The worker's number.
+    /// Index of the worker.
     pub worker: u16,
-    /// `None`: it concerns the node.
+    /// The group, or `None` if the event concerns the whole node.
     pub group: Option<u8>,
 }
 
-/// An event with its origin and that worker's time in microseconds.
+/// An event with its origin and the worker's timestamp in microseconds.
 pub type Stamped = (Origin, u64, Event);
 
-/// The worker's ends of the channels.
+/// A worker's sending side of the event channels.
 #[derive(Debug)]
 pub(crate) struct Events {
     worker: u16,
     sender: Sender<Stamped>,
     lost: u64,
-    /// Connections that have ended: a channel of their own, so that many of them push no event out.
+    /// Records of closed connections use a separate channel, so that they cannot crowd out events.
     ends: Sender<EndRecord>,
 }
 
-/// The channel from the workers, which all get a clone of one sender, to the control thread.
+/// Creates the event channel to the control thread. Each worker gets a clone of the sender.
 pub(crate) fn channel() -> (Sender<Stamped>, Receiver<Stamped>) {
     bounded(CAPACITY)
 }
 
-/// The same for connections that have ended; small unless a service has them logged.
+/// Creates the channel for records of closed connections. It is minimal unless a service logs its connections.
 pub(crate) fn end_record_channel(config: &Config) -> (Sender<EndRecord>, Receiver<EndRecord>) {
     let logs = config.services.iter().any(|service| service.clients.log);
     bounded(if logs { ENDS_CAPACITY } else { 1 })
@@ -193,17 +195,17 @@ impl Events {
         Events { worker, sender, lost: 0, ends }
     }
 
-    /// Has a connection's end logged. False: there is no room for it.
+    /// Queues the record of a closed connection for logging. Returns `false` if the channel is full.
     pub fn emit_end(&self, ended: EndRecord) -> bool {
         self.ends.try_send(ended).is_ok()
     }
 
-    /// Emits an event of the node.
+    /// Emits an event that concerns the whole node.
     pub fn emit(&mut self, now_us: u64, event: Event) {
         self.emit_for_group(None, now_us, event);
     }
 
-    /// Emits an event of a group.
+    /// Emits an event that concerns `group`.
     pub fn emit_for_group(&mut self, group: impl Into<Option<u8>>, now_us: u64, event: Event) {
         let origin = Origin { worker: self.worker, group: group.into() };
         if let Err(TrySendError::Full(_)) = self.sender.try_send((origin, now_us, event)) {
@@ -211,7 +213,7 @@ impl Events {
         }
     }
 
-    /// Events that found the channel full.
+    /// Returns the number of events dropped because the channel was full.
     pub fn lost(&self) -> u64 {
         self.lost
     }

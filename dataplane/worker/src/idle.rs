@@ -1,13 +1,13 @@
-//! What a loop does when there is nothing to do, or so little that the next poll should find more:
-//! as the hardware profile sets it, and never past the next deadline.
+//! The behavior of the poll loop when it is idle, or so lightly loaded that a pause would yield a larger burst. The
+//! hardware profile sets the strategy, and the next deadline limits every pause.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 use hw_profiles::{Idle, IdleStrategy};
 
-/// An idle loop sleeps rather than yields, even past a deadline. Under Linux's fair scheduler a thread that yields
-/// waits tens of milliseconds on a busy core, while one that wakes runs at once.
+/// Minimum sleep time. An idle loop sleeps rather than yields even past a deadline: on a busy core, Linux's fair
+/// scheduler delays a yielding thread by tens of milliseconds, but runs a waking thread immediately.
 const SHORTEST_SLEEP_US: u64 = 1;
 
 #[derive(Clone, Copy, Debug)]
@@ -16,23 +16,23 @@ pub(crate) struct Idler {
     empty_polls: u32,
 }
 
-/// What to do now.
+/// The action to take before the next iteration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IdleAction {
     Spin,
     Yield,
-    /// Keeps the core.
+    /// Busy-waits without giving up the core.
     Wait(Duration),
     Sleep(Duration),
 }
 
-/// What a loop had to do.
+/// The amount of work in an iteration of the poll loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Load {
     Nothing,
-    /// A burst that is worth a pause, so that the next one is larger.
+    /// A small burst. A short pause will make the next burst larger.
     Few,
-    /// One packet, which somebody may wait for, or as much as a loop can take.
+    /// A single packet, which may be latency-sensitive, or a full burst.
     Urgent,
 }
 
@@ -41,8 +41,8 @@ impl Idler {
         Idler { idle, empty_polls: 0 }
     }
 
-    /// After a loop that ended at `now_us`: what it had to do, and `deadline_us`, when it will have
-    /// something at the latest.
+    /// Returns the action to take after an iteration that ended at `now_us` with the given load. `deadline_us` is the
+    /// next time at which work is due.
     pub fn decide(&mut self, load: Load, now_us: u64, deadline_us: Option<u64>) -> IdleAction {
         let left_us = deadline_us.map_or(u64::MAX, |at| at.saturating_sub(now_us));
         if load != Load::Nothing {

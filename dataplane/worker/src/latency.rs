@@ -1,7 +1,7 @@
-//! Latency histograms of a worker. Allocated at the start, filled by the poll loop, and copied out on request.
+//! Per-worker latency histograms. They are allocated at startup, filled by the poll loop and copied on request.
 //!
-//! Filling them costs the packet path no heap, lock or system call, and nothing per packet: the
-//! packets of one step share their times, so a poll records runs of them (see `recorder`).
+//! Recording needs no allocation, lock or system call, and adds no per-packet cost: the packets of one step share their
+//! timestamps, so they are recorded as a single run (see `recorder`).
 
 pub(crate) mod recorder;
 pub(crate) mod runs;
@@ -10,34 +10,34 @@ use hdrhistogram::Histogram;
 
 pub(crate) use recorder::Recorder;
 
-/// Longer times count as this one: 10 s.
+/// Durations are clamped to this value, which is 10 s.
 const MAX_NS: u64 = 10_000_000_000;
-/// Larger batches count as this one.
+/// Batch sizes are clamped to this value.
 const MAX_BATCH_SEGMENTS: u64 = 1 << 16;
-/// Values within one per cent of each other may share a bucket.
+/// Histogram precision in significant digits. Values within 1% of each other may share a bucket.
 const DIGITS: u8 = 2;
 
-/// The histograms of one worker, or of several added up. Times are in nanoseconds of the monotonic clock.
+/// The histograms of one worker, or the sum over several. Durations are in nanoseconds of the monotonic clock.
 #[derive(Clone, Debug)]
 pub struct Latency {
-    /// From the beginning of the poll that took a segment in to the end of the poll that gave the
-    /// card a packet which it caused; once for each such packet. Packets that a timer caused do
-    /// not count, nor do those that wait for a neighbour's address.
+    /// Time from the start of the poll that received a segment to the end of the poll that passed a resulting packet to
+    /// the NIC, recorded per packet. Packets triggered by timers and packets that wait for address resolution are
+    /// excluded.
     pub rx_to_tx_ns: Histogram<u64>,
-    /// From the beginning of the poll whose step made a packet to its release; once for each
-    /// packet that waited for the peer.
+    /// Time from the start of the poll that produced a packet to its release from the gate, recorded for each packet
+    /// that waited for a peer.
     pub gate_ns: Histogram<u64>,
-    /// From handing a batch to the link's port to the beginning of the poll that found it
-    /// confirmed; once for each poll's batch, whether or not its frames had to be sent again.
+    /// Time from queuing a batch on the link to the start of the poll that received its confirmation, recorded once per
+    /// batch and including any retransmissions.
     pub link_rtt_ns: Histogram<u64>,
-    /// Duration of a poll that found something to do, up to its last packet's way out.
+    /// Duration of each busy poll, up to the transmission of its last packet.
     pub poll_ns: Histogram<u64>,
-    /// Segments that one poll gave to its shards, received or out of the log; polls without any do not count.
+    /// Number of segments, received or from the log, that each poll passed to its shards. Zeros are excluded.
     pub batch_segments: Histogram<u64>,
 }
 
 impl Latency {
-    /// Each histogram with its name, which ends in its unit.
+    /// Returns each histogram with its name. The name ends with the unit.
     #[must_use]
     pub fn named(&self) -> [(&'static str, &Histogram<u64>); 5] {
         [
@@ -49,19 +49,19 @@ impl Latency {
         ]
     }
 
-    /// Adds what another worker recorded.
+    /// Adds another worker's samples.
     pub fn add(&mut self, other: &Latency) {
         for (sum, (_, more)) in self.all_mut().into_iter().zip(other.named()) {
             sum.add(more).expect("all workers' histograms have the same bounds");
         }
     }
 
-    /// Forgets all; the memory stays.
+    /// Clears all samples without freeing memory.
     pub fn reset(&mut self) {
         self.all_mut().into_iter().for_each(Histogram::reset);
     }
 
-    /// In the order of [`named`](Self::named).
+    /// Returns the histograms in the same order as [`named`](Self::named).
     fn all_mut(&mut self) -> [&mut Histogram<u64>; 5] {
         let Latency { rx_to_tx_ns, gate_ns, link_rtt_ns, poll_ns, batch_segments } = self;
         [rx_to_tx_ns, gate_ns, link_rtt_ns, poll_ns, batch_segments]
@@ -80,9 +80,9 @@ impl Default for Latency {
     }
 }
 
-/// A histogram of [`DIGITS`] digits' precision; larger values count as `max`.
+/// Creates a histogram with [`DIGITS`] significant digits for values up to `max`.
 fn up_to(max: u64) -> Histogram<u64> {
-    Histogram::new_with_bounds(1, max, DIGITS).expect("the bounds are constants and in range")
+    Histogram::new_with_bounds(1, max, DIGITS).expect("the histogram bounds are valid constants")
 }
 
 #[cfg(test)]
@@ -99,7 +99,7 @@ mod tests {
         first.add(&second);
         assert_eq!((first.gate_ns.len(), first.batch_segments.len()), (4, 1));
         assert!(first.gate_ns.value_at_quantile(0.5).abs_diff(50_000) <= 500);
-        // Beyond the end counts as the end.
+        // Values above the maximum are clamped.
         assert!(first.gate_ns.max().abs_diff(MAX_NS) <= MAX_NS / 50);
         first.reset();
         assert!(first.named().iter().all(|(_, histogram)| histogram.is_empty()));

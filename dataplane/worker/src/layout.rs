@@ -6,32 +6,32 @@ use engine::addr::Addr;
 use engine::hash::Division;
 use engine::wire::ethernet::Mac;
 
-/// UDP ports from one group's control port to the next one's. Its session channels lie between.
+/// Distance between the control ports of consecutive groups. The ports in between are for session channels.
 pub const PORTS_PER_GROUP: u16 = 1025;
 
-/// What decides a connection's group.
+/// How connections are assigned to groups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Split {
-    /// Its service address. Each group has a VMAC, and a shard for every hash.
+    /// By VIP. Each group has its own VMAC and a full set of shards.
     Address,
-    /// Its flow hash. The first group has all addresses and the VMAC, and each group a range of the shards.
+    /// By flow hash. The first group owns all VIPs and the VMAC, and each group owns a range of the shards.
     #[default]
     Hash,
 }
 
-/// The groups of a cluster.
+/// The division of a cluster into groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
-    /// 1 to [`MAX_GROUPS`](replication::MAX_GROUPS).
+    /// Number of groups, from 1 to [`MAX_GROUPS`](replication::MAX_GROUPS).
     pub groups: u8,
-    /// Makes no difference with one group.
+    /// How connections are assigned to groups. Has no effect if there is only one group.
     pub split: Split,
-    /// As in the engine's configuration. With [`Split::Hash`] a multiple of `groups`.
+    /// Number of shards, as in the engine's configuration. With [`Split::Hash`], a multiple of `groups`.
     pub shards: u16,
 }
 
 impl Layout {
-    /// The group that announces `vip`. Those of each IP version go to the groups in turn.
+    /// Returns the group that announces `vip`. The VIPs of each IP version are assigned round-robin.
     #[must_use]
     pub fn group_of_address(self, vips: &[Addr], vip: Addr) -> Option<u8> {
         let position = vips
@@ -41,7 +41,7 @@ impl Layout {
         Some(if self.split == Split::Address { position as u8 % self.groups } else { 0 })
     }
 
-    /// With [`Split::Hash`]: the group of a flow.
+    /// Returns the group of a flow hash. Applies to [`Split::Hash`] only.
     #[inline]
     #[must_use]
     pub fn group_of_hash(self, hash: u32) -> u8 {
@@ -49,7 +49,7 @@ impl Layout {
         (shard * u32::from(self.groups) / u32::from(self.shards)) as u8
     }
 
-    /// The shards that a group has.
+    /// Returns the range of shards that belong to `group`.
     #[must_use]
     pub fn shards_of(self, group: u8) -> Range<u16> {
         let (per_group, group) = (self.shards / u16::from(self.groups), u16::from(group));
@@ -60,15 +60,15 @@ impl Layout {
         }
     }
 
-    /// Where the clients of a group send to; `first` is that of the first group.
+    /// Returns the virtual MAC address of `group`, derived from `first`, the address of the first group.
     #[must_use]
     pub fn vmac(self, mut first: Mac, group: u8) -> Mac {
-        // People number their clusters in the last byte.
+        // Leave the last byte unchanged, because operators use it to number their clusters.
         first.0[3] ^= if self.split == Split::Address { group } else { 0 };
         first
     }
 
-    /// Whether several groups share the service addresses.
+    /// Returns whether multiple groups share the same VIPs.
     pub(crate) fn shares_addresses(self) -> bool {
         self.groups > 1 && self.split == Split::Hash
     }

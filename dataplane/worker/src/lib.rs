@@ -1,15 +1,15 @@
-//! The poll loop of a core: checks each received frame once, logs the input, steps the shard, and
-//! holds its packets in the gate until the log is confirmed.
+//! The per-core poll loop. It validates each received frame once, logs the input, steps the shard, and holds the
+//! resulting packets in the gate until the log is confirmed.
 //!
-//! A [`Worker`] owns its queues, its shards, its session channels and its gate; workers of a node
-//! share nothing but bounded rings and a wait-free board. It is compiled for a [`Nic`], a
-//! [`Clock`] and a [`ControlPlane`], so a simulation runs the very same loop.
+//! A [`Worker`] owns its queues, shards, session channels and gate. The workers of a node share only bounded rings and
+//! wait-free mailboxes. A worker is generic over a [`Nic`], a [`Clock`] and a [`ControlPlane`], so the simulator runs
+//! the same loop as production.
 //!
-//! On the packet path it must never allocate from the heap, take a lock, make a system call or
-//! format a string. It knows nothing of TCP's states (`engine`) nor of how batches cross the link (`replication`).
+//! The packet path must never allocate, take a lock, make a system call or format a string. TCP state is handled by the
+//! `engine` crate, and the transport of batches over the link by the `replication` crate.
 //!
-//! Start reading at `worker`, which is the loop. `io` has frames in and out, `replica` the shards
-//! in their role, `replica/log` the log.
+//! Start reading at `worker`, which contains the loop. `io` receives and sends frames, `replica` runs the shards
+//! according to the node's role, and `replica/log` implements the log.
 
 pub mod build;
 pub mod capture;

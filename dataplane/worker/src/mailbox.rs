@@ -1,5 +1,5 @@
-//! What the workers share for one group. The lead publishes the directive, the others their reports. No worker ever
-//! waits for another.
+//! Wait-free state shared by the workers of one group. The main worker publishes the directive, and the other workers
+//! publish their reports.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -11,49 +11,49 @@ use engine::shard::Shard;
 use replication::{Directive, Epoch, MAX_PEERS, Mismatch};
 use triple_buffer::{Input, Output, triple_buffer};
 
-/// Beside the number of a shard's worker: flows are divided by [`Division::Range`].
+/// Flag in an entry of `Shared::owners`, set if the shard's flows are divided by [`Division::Range`].
 const BY_RANGE: u16 = 1 << 15;
 
-/// One worker's access to the board.
+/// One worker's handle to the shared state.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     worker: u16,
     shared: Arc<Shared>,
-    /// This worker's last report.
+    /// The most recent report of this worker.
     report: WorkerReport,
-    /// At the lead: the cells to and from each other worker.
+    /// On the main worker, the triple buffers to and from each of the other workers.
     others: Vec<(Input<Directive>, Output<WorkerReport>)>,
-    /// At another worker: the other ends of these.
+    /// On any other worker, the triple buffers from and to the main worker.
     main: Option<(Output<Directive>, Input<WorkerReport>)>,
 }
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// When the lead last asked the control plane.
+    /// Time at which the main worker last polled the control plane.
     published_us: CachePadded<AtomicOption>,
-    /// The epoch in which the lead claimed the service address.
+    /// The epoch in which the main worker claimed the VIP.
     serving_epoch: AtomicOption,
     workers: Box<[CachePadded<WorkerState>]>,
-    /// The worker of each shard, and [`BY_RANGE`].
+    /// For each shard, the index of the worker that owns it, combined with the [`BY_RANGE`] flag.
     owners: Box<[AtomicU16]>,
-    /// A reload may have left connections on ports where no service listens.
+    /// Whether a reload may have left connections on ports where no service listens.
     keeps_ports: AtomicBool,
 }
 
-/// Written by one worker, read by the lead.
+/// State that is written by one worker and read by the main worker.
 #[derive(Debug, Default)]
 struct WorkerState {
     alive_us: AtomicOption,
-    /// The longest stall since the lead last took it.
+    /// Duration of the longest stall since the main worker last read and reset this value.
     stalled_us: AtomicU64,
-    /// When it last received clients that another node serves, and when that node's log last had some.
+    /// When the worker last received client frames destined for another node, and last applied any from the log.
     clients_seen_us: AtomicOption,
     clients_logged_us: AtomicOption,
-    /// It has applied all of the log for the takeover of this epoch.
+    /// The epoch of the takeover for which the worker has applied the entire log.
     applied_epoch: AtomicOption,
 }
 
-/// An atomic time or epoch that may be absent.
+/// An atomic `Option<u64>` that holds a timestamp or an epoch.
 #[derive(Debug, Default)]
 struct AtomicOption(AtomicU64);
 
@@ -69,7 +69,7 @@ impl AtomicOption {
     }
 }
 
-/// What a worker tells the lead in each loop.
+/// The status that a worker reports to the main worker in each iteration of the poll loop.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct WorkerReport {
     pub unconfirmed_since_us: [Option<u64>; MAX_PEERS],
@@ -79,20 +79,20 @@ pub(crate) struct WorkerReport {
     pub refused_log: bool,
     pub log_applied: bool,
     pub mismatch: Option<Mismatch>,
-    /// Shards that are held and have caught up with their log.
+    /// Number of shards that the worker holds and that have caught up with their log.
     pub shards_held: u16,
     pub transfer_complete: bool,
     pub settled: bool,
     pub transfer_failed: bool,
-    /// The order to quiesce that is carried out; 0: none.
+    /// ID of the quiesce command that the worker has completed, or 0 if there is none.
     pub quiesce_id: u32,
-    /// The plan to leave backups out that can be carried out; 0: none.
+    /// ID of the backup removal plan that is safe to execute, or 0 if there is none.
     pub removal_ready: u32,
     pub exchanged: [Option<Epoch>; MAX_PEERS],
 }
 
 impl WorkerReport {
-    /// Adds another worker's report. Success needs both, failure one.
+    /// Merges another worker's report into this one. Success requires both workers; a failure of either counts.
     fn merge(&mut self, other: &WorkerReport) {
         self.session_open &= other.session_open;
         self.log_applied &= other.log_applied;
@@ -120,7 +120,7 @@ fn keep_if_equal<T: Default + PartialEq>(own: &mut T, other: &T) {
 }
 
 impl Mailbox {
-    /// One for each worker, the lead's first.
+    /// Creates one mailbox per worker. The first belongs to the main worker.
     pub fn all(workers: u16, shards: u16) -> Vec<Mailbox> {
         let shared = Arc::new(Shared {
             workers: (0..workers).map(|_| CachePadded::default()).collect(),
@@ -144,7 +144,7 @@ impl Mailbox {
         all
     }
 
-    /// Lead: publishes the directive of `now_us`. `previous` is the one that it published last.
+    /// Publishes the directive computed at `now_us`; `previous` is the last one published. Main worker only.
     pub fn publish(&mut self, now_us: u64, directive: &Directive, previous: &Directive) {
         if !self.others.is_empty() && directive != previous {
             self.others.iter_mut().for_each(|(to, _)| to.write(*directive));
@@ -152,13 +152,13 @@ impl Mailbox {
         self.shared.published_us.set(Some(now_us));
     }
 
-    /// Other workers: the latest directive, and a time at which no older one held.
+    /// Returns the latest directive and a time by which it had replaced all earlier ones. Not for the main worker.
     pub fn read(&mut self) -> Option<(u64, Directive)> {
-        // The time comes first, since the lead writes it last.
+        // Read the timestamp first, because the main worker writes it last.
         Some((self.shared.published_us.get()?, *self.main.as_mut()?.0.read()))
     }
 
-    /// Publishes this worker's report, at the end of a loop.
+    /// Publishes this worker's report at the end of an iteration of the poll loop.
     pub fn report(&mut self, report: &WorkerReport) {
         if let Some((_, to)) = self.main.as_mut().filter(|_| *report != self.report) {
             to.write(*report);
@@ -166,7 +166,7 @@ impl Mailbox {
         self.report = *report;
     }
 
-    /// Lead: all reports in one, and the longest stall of a worker, be it over or not.
+    /// Returns the merged report of all workers and their longest stall, ended or ongoing. Main worker only.
     pub fn collect_reports(&mut self, now_us: u64) -> (WorkerReport, u64) {
         let mut all = self.report;
         self.others.iter_mut().for_each(|(_, from)| all.merge(from.read()));
@@ -177,44 +177,44 @@ impl Mailbox {
         (all, stalls.max().unwrap_or(0))
     }
 
-    /// This worker begins a loop.
+    /// Records that this worker has started an iteration of the poll loop.
     pub fn tick(&self, now_us: u64) {
         self.own_state().alive_us.set(Some(now_us));
     }
 
-    /// This worker stood still for so long. Comes before the [`tick`](Self::tick) that ends the stall.
+    /// Records a stall of this worker. Must be called before the [`tick`](Self::tick) that ends the stall.
     pub fn record_stall(&self, duration_us: u64) {
         self.own_state().stalled_us.fetch_max(duration_us, Relaxed);
     }
 
-    /// Lead: the service address is claimed in this epoch, or not at all.
+    /// Sets the epoch in which the VIP is claimed, or `None` if it is not claimed. Main worker only.
     pub fn set_serving_epoch(&self, epoch: Option<Epoch>) {
         self.shared.serving_epoch.set(epoch.map(|epoch| epoch.0));
     }
 
-    /// Whether the service address is claimed in `epoch`.
+    /// Returns whether the VIP is claimed in `epoch`.
     pub fn serves(&self, epoch: Epoch) -> bool {
         self.shared.serving_epoch.get() == Some(epoch.0)
     }
 
-    /// This worker has nothing left to apply for the takeover of `epoch`.
+    /// Records that this worker has applied its entire log for the takeover in `epoch`.
     pub fn set_applied(&self, epoch: Epoch) {
         self.own_state().applied_epoch.set(Some(epoch.0));
     }
 
-    /// Whether that holds for all workers.
+    /// Returns whether every worker has applied its entire log for the takeover in `epoch`.
     pub fn all_applied(&self, epoch: Epoch) -> bool {
         self.shared.workers.iter().all(|worker| worker.applied_epoch.get() == Some(epoch.0))
     }
 
-    /// This worker holds a shard from now on.
+    /// Records this worker as the owner of `shard`.
     pub fn set_owner(&self, shard: &Shard) {
         let ranges = if shard.division() == Division::Range { BY_RANGE } else { 0 };
         self.shared.owners[usize::from(shard.index())].store(self.worker | ranges, Release);
     }
 
-    /// The worker of each shard, and how flows are divided, once [all have
-    /// applied](Self::all_applied) what they hold.
+    /// Returns the owning worker and the flow division of each shard. The result is valid only once [all workers have
+    /// applied](Self::all_applied) their logs.
     pub fn owners(&self) -> impl Iterator<Item = (u16, Division)> {
         self.shared.owners.iter().map(|owner| {
             let owner = owner.load(Acquire);
@@ -223,27 +223,27 @@ impl Mailbox {
         })
     }
 
-    /// From now on there may be connections on ports where no service listens.
+    /// Records that there may now be connections on ports where no service listens.
     pub fn keep_ports(&self) {
         self.shared.keeps_ports.store(true, Relaxed);
     }
 
-    /// Whether there may be such connections.
+    /// Returns whether there may be connections on ports where no service listens.
     pub fn keeps_ports(&self) -> bool {
         self.shared.keeps_ports.load(Relaxed)
     }
 
-    /// This worker received clients that another node serves.
+    /// Records that this worker received client frames destined for another node.
     pub fn record_clients_seen(&self, now_us: u64) {
         self.own_state().clients_seen_us.set(Some(now_us));
     }
 
-    /// This worker applied segments of clients.
+    /// Records that this worker applied client segments from the log.
     pub fn record_clients_logged(&self, now_us: u64) {
         self.own_state().clients_logged_us.set(Some(now_us));
     }
 
-    /// Lead: when any worker last did either.
+    /// Returns when any worker last received client frames, and last applied any from the log. Main worker only.
     pub fn clients_seen_and_logged(&self) -> (Option<u64>, Option<u64>) {
         self.shared.workers.iter().fold((None, None), |(seen, logged), worker| {
             (seen.max(worker.clients_seen_us.get()), logged.max(worker.clients_logged_us.get()))
@@ -255,7 +255,7 @@ impl Mailbox {
     }
 }
 
-/// The earlier of two times that may not exist.
+/// Returns the earlier of two optional timestamps.
 pub(crate) fn earliest(a: Option<u64>, b: Option<u64>) -> Option<u64> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),
@@ -263,8 +263,7 @@ pub(crate) fn earliest(a: Option<u64>, b: Option<u64>) -> Option<u64> {
     }
 }
 
-/// Which worker of `workers` receives what comes in for session channel `channel`, and applies
-/// its records when this node is the backup.
+/// Returns the worker that receives the datagrams of session channel `channel` and, on a backup, applies its records.
 pub(crate) fn worker_of_channel(channel: u16, workers: u16) -> u16 {
     channel % workers.max(1)
 }
@@ -298,8 +297,12 @@ mod tests {
         assert_eq!(mailboxes[0].collect_reports(100).1, 60);
         mailboxes[1].record_stall(77);
         mailboxes[1].tick(100);
-        assert_eq!(mailboxes[0].collect_reports(100).1, 77, "also after it woke up");
-        assert_eq!(mailboxes[0].collect_reports(100).1, 0, "but once");
+        assert_eq!(
+            mailboxes[0].collect_reports(100).1,
+            77,
+            "the stall is still reported after the worker resumes"
+        );
+        assert_eq!(mailboxes[0].collect_reports(100).1, 0, "a stall is reported only once");
     }
 
     #[test]

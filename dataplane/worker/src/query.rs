@@ -1,5 +1,5 @@
-//! Queries of the control thread, answered between two loops. Long listings come in pieces, so that
-//! no loop takes noticeably longer for them.
+//! Queries from the control thread, which a worker handles between iterations of its poll loop. Long listings are
+//! returned in chunks, so that they do not noticeably delay any iteration.
 
 use std::sync::Arc;
 
@@ -19,191 +19,191 @@ use crate::io::conflict::ConflictingHost;
 use crate::latency::Latency;
 use crate::settings::Settings;
 
-/// Questions that wait for one worker.
+/// Capacity of a worker's query channel.
 const CAPACITY: usize = 16;
-/// Connections in one piece of a listing.
+/// Maximum number of connections in one chunk of a listing.
 pub const CONNECTIONS_PER_CHUNK: usize = 256;
 
-/// A question, with the channel for its answer.
+/// A query to a worker, with the channel for the response.
 #[derive(Debug)]
 pub enum Query {
-    /// The worker's status.
+    /// Requests the worker's status.
     Summary(Sender<Summary>),
-    /// Its connections from a place on, [`CONNECTIONS_PER_CHUNK`] at most.
+    /// Requests up to [`CONNECTIONS_PER_CHUNK`] connections, starting at the given cursor.
     Connections(ListCursor, Sender<ConnectionsChunk>),
-    /// Its latency histograms.
+    /// Requests the worker's latency histograms.
     Latency(AfterReading, Sender<LatencySummary>),
-    /// Other keys for the log, from now on. A log that is not sealed stays so.
+    /// Replaces the log's encryption keys. An unencrypted log remains unencrypted.
     Keys(KeyRing, Sender<()>),
-    /// Settings that may come in the log from now on.
+    /// Registers settings that later log records may refer to.
     Settings(Arc<Settings>, Sender<()>),
-    /// An operator's order about a server behind a relay. The answer says whether the worker serves and will follow it.
+    /// An operator command for a relay backend. The response is true if the worker is active and will execute it.
     Backend(ServerOrder, Sender<bool>),
-    /// Copy frames of the service LAN from now on, or no more. The answer is what did so until now: the
-    /// worker must not free it.
+    /// Starts or stops capturing frames on the service LAN. The response is the previous tap, because the worker must
+    /// not free it.
     Capture(Option<Box<Tap>>, Sender<Option<Box<Tap>>>),
 }
 
-/// What becomes of histograms that were read.
+/// Selects whether histograms are reset after they have been read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterReading {
-    /// They go on.
+    /// Keep the recorded samples.
     Keep,
-    /// They begin anew.
+    /// Discard the recorded samples.
     Reset,
 }
 
 /// A worker's latency histograms.
 #[derive(Clone, Debug)]
 pub struct LatencySummary {
-    /// The worker's number.
+    /// The worker's index.
     pub worker: u16,
-    /// When they began, on the node's clock; 0 for the start of the node.
+    /// Start of the recording period on the node's clock, in microseconds; 0 means since the node started.
     pub since_us: u64,
-    /// What was recorded since.
+    /// The samples recorded since `since_us`.
     pub latency: Latency,
 }
 
-/// Where a listing goes on.
+/// The position at which a connection listing resumes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ListCursor {
-    /// Index among the shards that the worker holds.
+    /// Index of the shard among the worker's shards.
     pub shard: usize,
-    /// The connection number to go on from.
+    /// The connection ID to resume from.
     pub from: u32,
-    /// It is about forwarded connections, which come behind the others of their shard.
+    /// The cursor is in the shard's forwarded connections, which are listed after its other connections.
     pub forwarded: bool,
 }
 
-/// A piece of a listing.
+/// One chunk of a connection listing.
 #[derive(Clone, Debug)]
 pub struct ConnectionsChunk {
-    /// Each connection with its shard.
+    /// The connections, each with its shard number.
     pub connections: Vec<(u16, ListedConnection)>,
-    /// The same of forwarded ones.
+    /// The forwarded connections, each with its shard number.
     pub forwarded: Vec<(u16, ListedForwarded)>,
-    /// Where the next piece begins; nothing after the last one.
+    /// The start of the next chunk, or `None` if this is the last chunk.
     pub next: Option<ListCursor>,
 }
 
 /// A connection in a listing.
 #[derive(Clone, Debug)]
 pub struct ListedConnection {
-    /// The connection; the client's, if it is relayed.
+    /// The connection, or the client leg of a relay.
     pub client: ConnectionInfo,
-    /// The client, if a proxy in front has told of it.
+    /// The original client endpoint, if an upstream proxy has reported it.
     pub original_client: Option<Endpoint>,
-    /// The one to a server that a relay has for it.
+    /// The backend leg of a relay.
     pub backend: Option<ConnectionInfo>,
-    /// Places of that server's pool, and of the server in it.
+    /// The index of the backend's pool, and of the backend within that pool.
     pub backend_index: Option<(u16, u16)>,
-    /// Whether it would outlive its server; `None` without replay.
+    /// Whether the connection would survive a backend failure; `None` if replay is disabled.
     pub coverage: Option<Coverage>,
-    /// Why it would not.
+    /// The reason why the connection would not survive a backend failure.
     pub replay_cause: Option<ReplayCause>,
 }
 
 /// A forwarded connection in a listing.
 #[derive(Clone, Debug)]
 pub struct ListedForwarded {
-    /// The connection, with all bytes that this node knows of.
+    /// The connection, with the latest byte counts available on this node.
     pub info: ForwardedInfo,
-    /// Its TCP state. A node that does not serve knows only whether it is half-open.
+    /// The TCP state. An inactive node can only distinguish half-open from established connections.
     pub state: State,
-    /// Since data came last, in microseconds; only the node that serves knows it.
+    /// Time since data last passed, in microseconds. Available only on the active node.
     pub idle_us: Option<u64>,
 }
 
-/// One shard of a worker.
+/// The status of one of a worker's shards.
 #[derive(Clone, Debug)]
 pub struct ShardSummary {
-    /// Its number.
+    /// The shard number.
     pub index: u16,
-    /// Its digest.
+    /// The digest of the shard's state.
     pub digest: u64,
-    /// The number of the settings that it goes by; 0: what the node began with.
+    /// The number of the settings that the shard uses; 0 means the node's initial settings.
     pub settings: u64,
-    /// Its shard time in microseconds.
+    /// The shard time in microseconds.
     pub now_us: u64,
-    /// What it counted.
+    /// The shard's counters.
     pub counters: ShardCounters,
-    /// What it uses.
+    /// The shard's memory usage.
     pub memory: MemoryUse,
-    /// Its services, in the order of the configuration.
+    /// The shard's services, in configuration order.
     pub services: Vec<ServiceSummary>,
-    /// Its pools, in the same order, with their servers.
+    /// The counters of each pool and its backends, in configuration order.
     pub pools: Vec<(PoolCounts, Vec<BackendCounts>)>,
-    /// For each pool, how many clients were uncovered or diverged for each cause.
+    /// For each pool, the number of clients that lost replay coverage or diverged, by cause.
     pub replay_causes: Vec<Vec<(ReplayCause, u64)>>,
 }
 
-/// One service of one shard.
+/// The status of one service in one shard.
 #[derive(Clone, Debug)]
 pub struct ServiceSummary {
-    /// Connections, TIME-WAIT not counted.
+    /// Number of connections, excluding those in TIME-WAIT.
     pub connections: u32,
-    /// Of these, the half-open ones.
+    /// Number of those connections that are half-open.
     pub half_open: u32,
-    /// Buffer blocks that they hold.
+    /// Number of buffer blocks that the connections use.
     pub blocks: u32,
-    /// SYNs are answered with cookies at the moment.
+    /// Whether SYN cookies are currently in use.
     pub cookies: bool,
-    /// What the guard did, with the refusals of the shard itself.
+    /// The guard's counters, including the connections that the shard itself rejected.
     pub guard: GuardCounters,
 }
 
-/// One session channel of a worker.
+/// The status of one of a worker's session channels.
 #[derive(Clone, Copy, Debug)]
 pub struct SessionSummary {
-    /// The other node.
+    /// The peer node.
     pub peer: PeerIndex,
-    /// Which of the primary's workers logs.
+    /// Index of the primary's worker whose log the channel carries.
     pub channel: u16,
-    /// What it did.
+    /// The session's counters.
     pub counters: SessionCounters,
 }
 
 /// A worker's status.
 #[derive(Clone, Debug)]
 pub struct Summary {
-    /// The group that it is about. Only the first one has the worker's `counters`, `events_lost` and `findings`.
+    /// The group described. Only the first group's summary has the worker's `counters`, `events_lost` and `findings`.
     pub group: u8,
-    /// The worker's number.
+    /// The worker's index.
     pub worker: u16,
-    /// The directive it follows.
+    /// The current directive.
     pub directive: Directive,
-    /// The number of the settings that the node goes by; 0: what it began with.
+    /// The number of the settings that the node uses; 0 means its initial settings.
     pub settings: u64,
-    /// Whether it serves.
+    /// Whether the worker is serving clients.
     pub serving: bool,
-    /// What it counted.
+    /// The worker's counters.
     pub counters: Counters,
-    /// Packets that wait in the gate.
+    /// Number of packets held in the gate.
     pub gate_len: usize,
-    /// What went through the gate.
+    /// The gate's counters.
     pub gate: GateCounters,
-    /// What its session channels did.
+    /// The status of each session channel.
     pub sessions: Vec<SessionSummary>,
-    /// How many of these are open.
+    /// Number of open session channels.
     pub sessions_open: usize,
-    /// Since when its oldest batch waits for another node to confirm it.
+    /// The time since which the oldest unconfirmed batch has been waiting for a peer's confirmation.
     pub unconfirmed_since_us: Option<u64>,
-    /// The shards that it holds.
+    /// The worker's shards.
     pub shards: Vec<ShardSummary>,
-    /// Neighbours known on the service LAN.
+    /// Number of known neighbors on the service LAN.
     pub neighbors: usize,
-    /// The longest loop in which a shard was saved for a node that joins, in nanoseconds: what a
-    /// connection waited at most.
+    /// Duration in nanoseconds of the longest iteration that took a snapshot for a joining node. This is the maximum
+    /// delay that a state transfer has caused for a connection.
     pub transfer_pause_ns: u64,
-    /// Events that were lost.
+    /// Number of dropped events.
     pub events_lost: u64,
-    /// Another host that has a service address.
+    /// A conflicting host that uses a service address.
     pub conflict: Option<ConflictingHost>,
-    /// What the lead's checks found of the servers behind relays.
+    /// The results of the main worker's backend health checks.
     pub findings: Vec<Finding>,
 }
 
-/// The channel to one worker.
+/// Creates the query channel for one worker.
 pub(crate) fn channel() -> (Sender<Query>, Receiver<Query>) {
     bounded(CAPACITY)
 }

@@ -1,4 +1,4 @@
-//! What a reload can change.
+//! The settings that a reload can change.
 
 use std::sync::Arc;
 
@@ -8,29 +8,29 @@ use engine::content::Content;
 
 use crate::checks::Findings;
 
-/// Settings that a worker remembers: those of the next record, and what was read since.
+/// Maximum number of settings that a worker retains: those for the next record, and any that were loaded since.
 const MAX_KNOWN: usize = 4;
 
-/// What shards are made with, and can go on with.
+/// The settings with which shards are created, or to which they switch on a reload.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Equal on all nodes that have the same; never 0.
+    /// Identifies the settings. Equal settings have the same number on all nodes, and it is never 0.
     pub number: u64,
-    /// For each shard.
+    /// The configuration of each shard.
     pub config: Arc<Config>,
-    /// Further settings of its pools.
+    /// Additional options for each pool.
     pub pool_options: Arc<[PoolOptions]>,
     /// The files that services send.
     pub content: Arc<Content>,
-    /// How servers behind relays are checked, and what that finds.
+    /// The backend health checks and their results.
     pub checks: Arc<Findings>,
 }
 
-/// Settings that this worker may meet in the log, the newest last.
+/// The settings that this worker's log may refer to, oldest first.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KnownSettings {
     settings: ArrayVec<Arc<Settings>, MAX_KNOWN>,
-    /// By which new shards are made; 0: what the node began with.
+    /// The number of the settings used for new shards; 0 means the node's initial settings.
     pub current: u64,
 }
 
@@ -47,7 +47,7 @@ impl KnownSettings {
         self.settings.iter().find(|known| known.number == number)
     }
 
-    /// Frees the settings before the current ones. Their files may take much memory.
+    /// Frees the settings that precede the current ones, because their files may use a lot of memory.
     pub fn drop_older(&mut self) {
         if let Some(index) = self.settings.iter().position(|known| known.number == self.current) {
             self.settings.drain(..index);

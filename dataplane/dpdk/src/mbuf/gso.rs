@@ -1,42 +1,42 @@
-//! Long frames, which stand for many TCP segments, and frames whose checksum is left to a device.
+//! GSO frames, each of which represents many TCP segments, and frames whose checksum is left to the device.
 
 use dpdk_sys as sys;
 
 use super::{L2_LEN, Mbuf};
 use crate::mempool::Mempool;
 
-/// Where `tx_offload` has the size of the segments (rte_mbuf_core.h).
+/// Bit offset of the segment size in `tx_offload` (rte_mbuf_core.h).
 const SEGMENT_SIZE_SHIFT: u32 = 24;
 const LRO: u64 = sys::RTE_MBUF_F_RX_LRO as u64;
 const GOOD: u64 = sys::RTE_MBUF_F_RX_L4_CKSUM_GOOD as u64;
-/// The data is right, the checksum field is not.
+/// The data is valid, but the checksum field is incomplete.
 const PARTIAL: u64 = sys::RTE_MBUF_F_RX_L4_CKSUM_NONE as u64;
-/// Enough for a VLAN's tag: a buffer has less than 64 KiB.
+/// Headroom of a GSO frame. It only fits a VLAN tag, because the whole buffer is smaller than 64 KiB.
 const HEADROOM: u16 = 8;
-/// The segment size to assume if a card reports none. It fits a path MTU of 1280 bytes.
+/// The segment size to assume if the NIC reports none. It fits a path MTU of 1280 bytes.
 const SAFE_SEGMENT_SIZE: u16 = 1180;
 
-/// The offloads that an outgoing TCP segment needs.
+/// The offloads requested for an outgoing TCP segment.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TxOffloads {
-    /// Offsets of the TCP header and of the payload.
+    /// Byte offsets of the TCP header and the payload.
     pub tcp_offset: u16,
     pub payload_offset: u16,
     pub is_ipv6: bool,
-    /// Cut it into segments of this size.
+    /// The payload size of each segment, if segmentation is requested.
     pub segment_size: Option<u16>,
 }
 
 impl Mbuf {
-    /// Whether a received frame cannot go onto a wire as it is: it is long, or it comes from this machine and
-    /// nobody has finished its checksum.
+    /// Returns whether a received frame needs processing before it can be transmitted: either it is a GSO frame, or it
+    /// originated on this machine and its checksum is incomplete.
     #[inline]
     pub fn is_unfinished(&self) -> bool {
         let flags = self.raw().ol_flags;
         flags & LRO != 0 || flags & PARTIAL == PARTIAL
     }
 
-    /// Payload bytes of the segments that a received frame stands for, if it is a long one.
+    /// Returns the payload size of the original segments if this is a received GSO frame.
     #[inline]
     pub fn rx_segment_size(&self) -> Option<u16> {
         let reported = (self.tx_offload() >> SEGMENT_SIZE_SHIFT) as u16;
@@ -47,16 +47,16 @@ impl Mbuf {
         })
     }
 
-    /// Asks the device to cut the frame into segments of this many payload bytes. Call it after
-    /// [`request_tx_checksum`](Self::request_tx_checksum) with `tcp` and `l4_len`, and only if
-    /// [`Port::long_frames`](crate::Port::long_frames) has a pool to send from.
+    /// Requests that the device split the frame into segments of `segment_size` payload bytes. Call this after
+    /// [`request_tx_checksum`](Self::request_tx_checksum) with `tcp` and `l4_len` set, and only if
+    /// [`Port::long_frames`](crate::Port::long_frames) has a send pool.
     #[inline]
     pub fn request_segmentation(&mut self, segment_size: u16) {
         self.raw_mut().ol_flags |= sys::RTE_MBUF_F_TX_TCP_SEG;
         self.set_segment_size(segment_size);
     }
 
-    /// Stores the kernel's metadata of a received frame, as a driver would.
+    /// Stores the kernel's metadata for a received frame in the mbuf, as a DPDK driver would.
     #[inline]
     pub(crate) fn set_rx_metadata(&mut self, good: bool, partial: bool, segment_size: Option<u16>) {
         let flag = |on: bool, flag: u64| if on { flag } else { 0 };
@@ -65,7 +65,7 @@ impl Mbuf {
         self.set_segment_size(segment_size.unwrap_or(0));
     }
 
-    /// The offloads that the sender requested.
+    /// Returns the requested transmit offloads, or `None` if TCP checksum offload was not requested.
     #[inline]
     pub(crate) fn tx_offloads(&self) -> Option<TxOffloads> {
         let (flags, lens) = (self.raw().ol_flags, self.tx_offload());
@@ -83,34 +83,34 @@ impl Mbuf {
         self.raw().ol_flags & sys::RTE_MBUF_F_TX_TCP_SEG != 0
     }
 
-    /// An empty frame with little headroom.
+    /// Allocates an empty GSO frame with minimal headroom.
     pub(crate) fn allocate_gso(pool: &Mempool) -> Option<Mbuf> {
         let mut frame = pool.allocate()?;
         frame.raw_mut().data_off = HEADROOM.min(frame.raw().data_off);
         Some(frame)
     }
 
-    /// A copy of a received chain in one piece.
+    /// Returns a contiguous copy of a received chain.
     pub(crate) fn to_contiguous(&self, pool: &Mempool) -> Option<Mbuf> {
         let mut whole = Mbuf::allocate_gso(pool)?;
-        // SAFETY: both mbufs are live and ours alone.
+        // SAFETY: both mbufs are live and exclusively owned.
         let fits = unsafe { sys::shim_mbuf_join(self.0.as_ptr(), whole.0.as_ptr()) };
         whole.raw_mut().ol_flags |= LRO;
         fits.then_some(whole)
     }
 
-    /// Splits the frame into a chain of pieces of the given size, without a copy. Its data is then
-    /// the first piece. Returns false if `pool` has too few mbufs.
+    /// Splits the frame into a chain of chunks of `chunk_len` bytes without copying. Afterwards the frame's data is the
+    /// first chunk. Returns `false` if `pool` has too few mbufs.
     pub(crate) fn split(&mut self, chunk_len: u16, pool: &Mempool) -> bool {
-        // SAFETY: the mbuf is live, ours alone and of one segment. The pieces belong to its chain, and are freed
-        // with it.
+        // SAFETY: the mbuf is live, exclusively owned and has a single segment. The chunks become part of its chain and
+        // are freed with it.
         self.segments() > 1
             || unsafe { sys::shim_mbuf_split(self.0.as_ptr(), chunk_len, pool.as_ptr()) }
     }
 
     #[inline]
     fn tx_offload(&self) -> u64 {
-        // SAFETY: any bits are a valid number.
+        // SAFETY: every bit pattern is a valid integer.
         unsafe { self.raw().__bindgen_anon_3.tx_offload }
     }
 

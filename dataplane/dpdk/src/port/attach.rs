@@ -12,13 +12,13 @@ use crate::system::{self, KERNEL_DRIVERS};
 
 pub(super) struct Attached {
     pub id: u16,
-    /// We attached it, so we detach it at the end. Devices on a bus stay.
+    /// Whether this crate attached the device and must therefore detach it. Devices on a bus stay attached.
     pub by_us: bool,
 }
 
 pub(super) fn attach(config: &PortConfig) -> Result<Attached, PortError> {
     let name = c_string(config.name())?;
-    // Devices on the PCI bus were attached when EAL started, from its list.
+    // The PCI devices on EAL's allow list were already attached when EAL started.
     if let Some(id) = port_by_name(&name) {
         return Ok(Attached { id, by_us: false });
     }
@@ -28,7 +28,7 @@ pub(super) fn attach(config: &PortConfig) -> Result<Attached, PortError> {
     }
 
     let argument = c_string(&config.device)?;
-    // SAFETY: EAL runs, and the argument is a C string that the call copies.
+    // SAFETY: EAL is initialized, and the argument is a C string that the call copies.
     let (result, warnings) = log::record(|| unsafe { sys::rte_dev_probe(argument.as_ptr()) });
     match port_by_name(&name) {
         Some(id) if result == 0 => Ok(Attached { id, by_us: true }),
@@ -43,11 +43,11 @@ fn c_string(text: &str) -> Result<CString, PortError> {
 
 fn port_by_name(name: &CString) -> Option<u16> {
     let mut id = 0;
-    // SAFETY: EAL runs, the name is a C string, and the number is ours to write.
+    // SAFETY: EAL is initialized, the name is a C string, and `id` is valid for writes.
     (unsafe { sys::rte_eth_dev_get_port_by_name(name.as_ptr(), &mut id) } == 0).then_some(id)
 }
 
-/// Catches known failures early, since the driver's own messages are less clear.
+/// Detects common failures up front, because the driver's own error messages are less clear.
 pub(super) fn check(config: &PortConfig) -> Result<(), PortError> {
     let name = config.name();
     if let Some(interface) = config.option("iface")
@@ -75,7 +75,7 @@ pub(super) fn check(config: &PortConfig) -> Result<(), PortError> {
     Ok(())
 }
 
-/// `0000:3b:00.0`, with or without the domain.
+/// Returns whether `name` is a PCI address such as `0000:3b:00.0`, with or without the domain.
 fn is_pci_address(name: &str) -> bool {
     name.split_once('.').is_some_and(|(bus, function)| {
         let parts: Vec<_> = bus.split(':').collect();
@@ -88,7 +88,7 @@ fn is_pci_address(name: &str) -> bool {
 fn explain(config: &PortConfig, result: i32, warnings: &[String]) -> PortError {
     let device = config.device.clone();
     let log = warnings.join("; ");
-    // rte_dev_probe returns this when no driver matches the name.
+    // rte_dev_probe logs one of these messages when no driver matches the name.
     let unclaimed =
         ["failed to parse device", "failed to find driver", "annot find", "No such device"];
     if !system::may_use_network_devices() || log.contains("not permitted") {
@@ -97,7 +97,12 @@ fn explain(config: &PortConfig, result: i32, warnings: &[String]) -> PortError {
     if unclaimed.iter().any(|words| log.contains(words)) || (log.is_empty() && result != 0) {
         return PortError::NoDriver { device, log };
     }
-    PortError::Refused { device, step: "attaching it", reason: system::result_text(result), log }
+    PortError::Refused {
+        device,
+        step: "attaching the device",
+        reason: system::result_text(result),
+        log,
+    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! A port's requested settings, and their adjustment to the device.
+//! The requested settings of a port, and their adjustment to the device's capabilities.
 
 use dpdk_sys as sys;
 
@@ -8,25 +8,24 @@ use crate::error::PortError;
 use crate::mempool::{Mempool, MempoolConfig};
 use crate::system;
 
-/// How a port is opened.
+/// The settings for opening a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PortConfig {
-    /// The device argument: a virtual device with its options (`net_tap0,iface=hf0`), or the
-    /// address of a PCI device that EAL was told to use.
+    /// The DPDK device argument: a virtual device with its options (`net_tap0,iface=hf0`), or the address of a PCI
+    /// device on EAL's allow list.
     pub device: String,
-    /// Queue pairs, one user each; clamped to the device's limits.
-    /// [`Port::take_queues`](super::Port::take_queues) returns the actual ones.
+    /// Number of queue pairs, one per user, clamped to the device's limits.
+    /// [`Port::take_queues`](super::Port::take_queues) returns the pairs that were actually created.
     pub queues: u16,
-    /// Descriptors of a receive queue; clamped to the device's limits.
+    /// Number of descriptors per receive queue, clamped to the device's limits.
     pub rx_descriptors: u16,
-    /// Descriptors of a transmit queue; clamped to the device's limits.
+    /// Number of descriptors per transmit queue, clamped to the device's limits.
     pub tx_descriptors: u16,
-    /// Offloads to use where the device has them.
+    /// The offloads to enable if the device supports them.
     pub offloads: Offloads,
-    /// The hash key for spreading flows, repeated to the length that the device wants. Without a
-    /// key flows are not spread.
+    /// The RSS hash key, repeated to the length that the device requires. RSS is disabled without a key.
     pub rss_key: Option<[u8; 40]>,
-    /// Largest payload of a frame, in bytes: 68 to 9000 or what the device has.
+    /// Maximum payload of a frame in bytes, from 68 to 9000 or the device's limit.
     pub mtu: u16,
     /// Whether to trust the maximum MTU that the device reports. Virtual devices report the
     /// standard MTU regardless of their buffers. They carry more once `ip link set` has raised the
@@ -36,15 +35,15 @@ pub struct PortConfig {
     pub all_multicast: bool,
 }
 
-/// Work that a device does for frames.
+/// A set of hardware offloads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Offloads {
-    /// Checks TCP and UDP checksums of received frames, and those of IPv4 headers if it can.
+    /// Verifies the TCP and UDP checksums of received frames, and the IPv4 header checksum if supported.
     pub rx_checksum: bool,
     pub tx_ipv4_checksum: bool,
     pub tx_tcp_checksum: bool,
     pub tx_udp_checksum: bool,
-    /// Spreads received flows over the queues with the configured key.
+    /// Distributes received flows across the queues using the configured key.
     pub rss: bool,
 }
 
@@ -55,8 +54,8 @@ impl Offloads {
 }
 
 impl PortConfig {
-    /// A port of a profile: the `index`th of the process, on what the configuration calls `device`.
-    /// `None` if the profile's device does not carry that MTU.
+    /// Creates the settings for the process's `index`th port from a hardware profile. `device` is the name used in the
+    /// configuration. Returns `None` if the profile's device does not support the MTU.
     pub fn from_profile(
         profile: &hw_profiles::Profile,
         index: u16,
@@ -85,8 +84,8 @@ impl PortConfig {
         })
     }
 
-    /// A pool for this port by its profile: what the queues hold, and the profile's share for each.
-    /// `None` if the profile's device does not carry the MTU.
+    /// Returns the pool dimensions for this port: enough for each queue pair's descriptors plus the profile's
+    /// allowance. Returns `None` if the profile's device does not support the MTU.
     pub fn mempool(&self, profile: &hw_profiles::Profile) -> Option<MempoolConfig> {
         let descriptors = u32::from(self.rx_descriptors) + u32::from(self.tx_descriptors);
         Some(MempoolConfig {
@@ -96,7 +95,7 @@ impl PortConfig {
         })
     }
 
-    /// The device's name: the argument without its options.
+    /// Returns the device name, which is the device argument without its options.
     pub(super) fn name(&self) -> &str {
         self.device.split(',').next().unwrap_or(&self.device)
     }
@@ -116,11 +115,11 @@ pub(super) struct Configured {
     pub long: LongFrames,
     pub mtu: u16,
     pub queues: u16,
-    /// The device drops tagged frames unless their VLAN is in its filter.
+    /// Whether the device drops tagged frames whose VLAN is not in its filter.
     pub filters_vlans: bool,
 }
 
-/// Sets the port and its queues up.
+/// Configures the port and sets up its queues.
 pub(super) fn configure(
     open: &OpenPort,
     info: &sys::rte_eth_dev_info,
@@ -157,8 +156,8 @@ pub(super) fn configure(
         conf.rx_adv_conf.rss_conf.rss_key_len = key.len() as u8;
         conf.rx_adv_conf.rss_conf.rss_hf = rss_types(info);
     }
-    // SAFETY: the port is attached and stopped. The call copies the configuration, and with it the
-    // pointer to the key, which some drivers read when the port starts: that lives as long as the process.
+    // SAFETY: the port is attached and stopped. The call copies the configuration, including the pointer to the RSS
+    // key, which some drivers read when the port starts. The key is leaked, so it remains valid.
     try_step(device, "configuration", || unsafe {
         sys::rte_eth_dev_configure(open.id, config.queues, config.queues, &conf)
     })?;
@@ -173,15 +172,15 @@ pub(super) fn configure(
 fn set_up_queues(open: &OpenPort, config: &PortConfig, pool: &Mempool) -> Result<(), PortError> {
     let (device, id) = (config.name(), open.id);
     let (mut rx, mut tx) = (config.rx_descriptors, config.tx_descriptors);
-    // SAFETY: the port is configured; the numbers are ours to write.
-    try_step(device, "choosing the descriptor counts", || unsafe {
+    // SAFETY: the port is configured, and `rx` and `tx` are valid for writes.
+    try_step(device, "adjusting the descriptor counts", || unsafe {
         sys::rte_eth_dev_adjust_nb_rx_tx_desc(id, &mut rx, &mut tx)
     })?;
-    // SAFETY: no preconditions; a negative answer means "any".
+    // SAFETY: the call has no preconditions. A negative result means any socket.
     let socket = unsafe { sys::rte_eth_dev_socket_id(id) } as u32;
     for queue in 0..config.queues {
-        // SAFETY: the port is configured with this many queues, no queue configuration means the
-        // driver's own, and the pool lives for the process.
+        // SAFETY: the port is configured with this many queues, a null queue configuration selects the driver's
+        // defaults, and the pool is never freed.
         try_step(device, "receive queue setup", || unsafe {
             sys::rte_eth_rx_queue_setup(id, queue, rx, socket, std::ptr::null(), pool.as_ptr())
         })?;
@@ -193,8 +192,8 @@ fn set_up_queues(open: &OpenPort, config: &PortConfig, pool: &Mempool) -> Result
     Ok(())
 }
 
-/// The largest MTU that ethdev accepts for the device. If the driver reports only a frame size,
-/// ethdev subtracts Ethernet header and FCS.
+/// Returns the largest MTU that ethdev accepts for the device. If the driver reports only a frame size, ethdev
+/// subtracts the Ethernet header and the FCS.
 fn max_mtu(info: &sys::rte_eth_dev_info) -> u32 {
     match info.max_mtu {
         u16::MAX => info.max_rx_pktlen.saturating_sub(18),
@@ -202,9 +201,9 @@ fn max_mtu(info: &sys::rte_eth_dev_info) -> u32 {
     }
 }
 
-/// Sets the MTU for drivers that ignore it at configuration, if they support the call.
+/// Sets the MTU explicitly, for drivers that ignore it during configuration but support this call.
 fn set_mtu(open: &OpenPort, config: &PortConfig) -> Result<(), PortError> {
-    // Some drivers change the kernel's interface, which is shared and keeps the MTU afterwards.
+    // Never lower the MTU: some drivers apply it to the kernel interface, which is shared and keeps the change.
     let is_large_enough =
         |interface| system::interface_mtu(interface).is_some_and(|mtu| mtu >= config.mtu);
     if config.option("iface").is_some_and(is_large_enough) {
@@ -217,9 +216,9 @@ fn set_mtu(open: &OpenPort, config: &PortConfig) -> Result<(), PortError> {
     })
 }
 
-/// The wanted offloads that the device has, and DPDK's flags for them.
+/// Returns the requested offloads that the device supports, and their DPDK receive and transmit flags.
 fn supported_offloads(info: &sys::rte_eth_dev_info, config: &PortConfig) -> (Offloads, u64, u64) {
-    // SAFETY: constants of the shim, never written.
+    // SAFETY: these shim constants are never written.
     let (rx_ipv4, rx_l4, rx_hash, tx_ipv4, tx_tcp, tx_udp) = unsafe {
         (
             sys::shim_rx_offload_ipv4_cksum,
@@ -241,7 +240,7 @@ fn supported_offloads(info: &sys::rte_eth_dev_info, config: &PortConfig) -> (Off
         rss,
     };
     let flag = |on: bool, flags: u64| if on { flags } else { 0 };
-    // virtio and vmxnet3 do not offer IPv4's: `Mbuf::rx_checksum` makes up for it.
+    // virtio and vmxnet3 do not verify the IPv4 header checksum, so `Mbuf::rx_checksum` does that in software.
     let rx = flag(offloads.rx_checksum, info.rx_offload_capa & (rx_ipv4 | rx_l4))
         | flag(has(rss, info.rx_offload_capa, rx_hash), rx_hash);
     let tx = flag(offloads.tx_ipv4_checksum, tx_ipv4)
@@ -250,14 +249,14 @@ fn supported_offloads(info: &sys::rte_eth_dev_info, config: &PortConfig) -> (Off
     (offloads, rx, tx)
 }
 
-/// Requests TSO and LRO if the device supports them and they have pools. Returns the pools in use.
+/// Requests TSO and LRO if the device supports them and a pool was provided. Returns the pools in use.
 fn request_tso_and_lro(
     info: &sys::rte_eth_dev_info,
     offloads: Offloads,
     long: LongFrames,
     conf: &mut sys::rte_eth_conf,
 ) -> LongFrames {
-    // SAFETY: constants of the shim, never written.
+    // SAFETY: these shim constants are never written.
     let (tso, lro, scatter) = unsafe {
         let tso = sys::shim_tx_offload_tcp_tso | sys::shim_tx_offload_multi_segs;
         (tso, sys::shim_rx_offload_tcp_lro, sys::shim_rx_offload_scatter)
@@ -274,18 +273,18 @@ fn request_tso_and_lro(
     LongFrames { send, receive }
 }
 
-/// The flag that makes ethdev pass VLANs to the device's filter. Only virtio needs it: its filter
-/// is always on if the host has one (virtio 1.1, 5.1.6.5.3). Other devices would begin to filter.
+/// Returns the flag that makes ethdev pass VLANs to the device's filter. Only virtio needs it, because its filter is
+/// always on if the host has one (virtio 1.1, 5.1.6.5.3). On other devices the flag would enable filtering.
 fn vlan_filter(info: &sys::rte_eth_dev_info) -> u64 {
     let is_virtio = driver_name(info).starts_with("net_virtio");
-    // SAFETY: a constant of the shim, never written.
+    // SAFETY: this shim constant is never written.
     let flag = unsafe { sys::shim_rx_offload_vlan_filter };
     if is_virtio { info.rx_offload_capa & flag } else { 0 }
 }
 
-/// The packet types to hash, as far as the device can.
+/// Returns the TCP flow types that the device can hash for RSS.
 fn rss_types(info: &sys::rte_eth_dev_info) -> u64 {
-    // SAFETY: a constant of the shim, never written.
+    // SAFETY: this shim constant is never written.
     info.flow_type_rss_offloads & unsafe { sys::shim_rss_tcp }
 }
 
@@ -321,7 +320,7 @@ mod tests {
         let mut info = sys::rte_eth_dev_info::default();
         assert_eq!(supported_offloads(&info, &config(all)), (Offloads::default(), 0, 0));
 
-        // SAFETY: constants of the shim.
+        // SAFETY: these shim constants are never written.
         unsafe {
             info.tx_offload_capa = sys::shim_tx_offload_tcp_cksum;
             info.flow_type_rss_offloads = sys::shim_rss_tcp;
@@ -337,7 +336,7 @@ mod tests {
     #[test]
     fn rx_checksum_offload_does_not_require_ipv4_header_support() {
         let wanted = config(Offloads { rx_checksum: true, ..Offloads::default() });
-        // SAFETY: constants of the shim.
+        // SAFETY: these shim constants are never written.
         let (ipv4, tcp, udp) = unsafe {
             let ipv4 = sys::shim_rx_offload_ipv4_cksum;
             (ipv4, sys::shim_rx_offload_tcp_cksum, sys::shim_rx_offload_udp_cksum)
@@ -354,7 +353,7 @@ mod tests {
 
     #[test]
     fn vlan_filter_is_enabled_only_for_virtio() {
-        // SAFETY: a constant of the shim.
+        // SAFETY: this shim constant is never written.
         let flag = unsafe { sys::shim_rx_offload_vlan_filter };
         let used = |driver: &CStr, rx_offload_capa| {
             let driver_name = driver.as_ptr();

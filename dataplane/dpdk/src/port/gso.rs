@@ -1,4 +1,4 @@
-//! Pools for a port's long frames.
+//! The pools for a port's GSO frames.
 
 use hw_profiles::{Attach, Profile};
 
@@ -6,26 +6,26 @@ use crate::eal::Eal;
 use crate::error::MempoolError;
 use crate::mempool::{Mempool, MempoolConfig};
 
-/// Pools of 64 KiB frames, for many TCP segments at once. Each direction has its own, so a send
+/// Pools of 64 KiB GSO frames, each of which holds many TCP segments. Each direction has its own pool, so a transmit
 /// backlog cannot block reception.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LongFrames {
-    /// For frames that the device segments (TSO).
+    /// The pool for frames that the device segments (TSO).
     pub send: Option<Mempool>,
-    /// For frames that the device has merged (LRO).
+    /// The pool for frames that the device has coalesced (LRO).
     pub receive: Option<Mempool>,
 }
 
 impl LongFrames {
-    /// Received long frames that each user of a port can hold.
+    /// Number of received GSO frames that each user of a port can hold.
     pub const RECEIVED: u32 = 512;
     const SENT: u32 = 256;
 
-    /// Creates a profile's pools for the given number of users of the port `device`. Call it once
-    /// in a process.
+    /// Creates the pools that `profile` enables, sized for `users` users of the port `device`. Call this only once per
+    /// process.
     ///
     /// # Errors
-    /// EAL has too little memory: see [`bytes`](Self::bytes).
+    /// Fails if EAL has too little memory. [`bytes`](Self::bytes) returns the amount required.
     pub fn new(
         eal: &Eal,
         profile: &Profile,
@@ -39,14 +39,14 @@ impl LongFrames {
         Ok(Self { send: make("long-send", send)?, receive: make("long-receive", receive)? })
     }
 
-    /// Bytes that they take.
+    /// Returns the memory that the pools occupy, in bytes.
     #[must_use]
     pub fn bytes(profile: &Profile, users: u16) -> u64 {
         Self::configs(profile, users).iter().flatten().map(MempoolConfig::bytes).sum()
     }
 
     fn configs(profile: &Profile, users: u16) -> [Option<MempoolConfig>; 2] {
-        // A card keeps a forwarded frame until its descriptor is needed again.
+        // A NIC holds on to a forwarded frame until its transmit descriptor is reused.
         let in_nic =
             if profile.device.attach == Attach::Pci { profile.queues.tx_descriptors } else { 0 };
         let wanted = profile.long_segments;

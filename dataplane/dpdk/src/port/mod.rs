@@ -1,4 +1,4 @@
-//! A port: one device, opened, configured and started; closed when it and its queues are gone.
+//! Opens, configures and starts devices. A device is closed once its port and all its queues have been dropped.
 
 mod attach;
 mod config;
@@ -29,7 +29,7 @@ pub use gso::LongFrames;
 pub use queue::{QueueCounters, QueuePair, RxQueue, TxQueue};
 pub use stats::Stats;
 
-/// A started port. Its queues are handed out once, by [`Port::take_queues`], and may outlive it.
+/// A started port. Its queues can be taken once with [`Port::take_queues`], and may outlive the port.
 #[derive(Debug)]
 pub struct Port {
     handle: Handle,
@@ -39,30 +39,30 @@ pub struct Port {
     offloads: Offloads,
     long: LongFrames,
     queues: Vec<QueuePair>,
-    /// The device filters by address. Virtual devices receive everything.
+    /// Whether the device filters by MAC address. Virtual devices receive all frames.
     filters: bool,
-    /// The device filters tagged frames by VLAN.
+    /// Whether the device filters tagged frames by VLAN.
     filters_vlans: bool,
-    /// DPDK's control calls of one port must not run at once.
+    /// Makes the type `!Sync`, because DPDK control calls on the same port must not run concurrently.
     _not_sync: PhantomData<std::cell::Cell<()>>,
 }
 
-/// How the port receives frames for an added address.
+/// How the port receives frames for an additional MAC address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MacFilter {
-    /// The device filters by address and lets this one pass.
+    /// The address was added to the device's MAC filter.
     Exact,
-    /// The device lets all group addresses pass.
+    /// The device accepts all multicast addresses.
     AllMulticast,
-    /// The device has no such filter. It now receives everything, and software must filter.
+    /// The device has no usable filter and is now in promiscuous mode, so software must filter.
     Promiscuous,
 }
 
-/// The state of the cable.
+/// The state of the physical link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Link {
     pub up: bool,
-    /// Mbit/s; 0 if unknown.
+    /// Link speed in Mbit/s, or 0 if unknown.
     pub speed_mbps: u32,
 }
 
@@ -73,7 +73,7 @@ enum Handle {
     Kernel(Box<Interface>),
 }
 
-/// The device itself; the last holder closes it.
+/// An open DPDK device, which is closed when the last reference is dropped.
 #[derive(Debug)]
 struct OpenPort {
     id: u16,
@@ -85,19 +85,19 @@ static IN_USE: [AtomicBool; sys::RTE_MAX_ETHPORTS as usize] =
     [const { AtomicBool::new(false) }; sys::RTE_MAX_ETHPORTS as usize];
 
 impl Port {
-    /// Attaches the device, configures and starts it. Frames are received into `pool`, whose data
-    /// room must hold the largest frame.
+    /// Attaches, configures and starts the device. Frames are received into `pool`, whose data room must be large
+    /// enough for the largest frame.
     ///
     /// # Errors
-    /// The device is unavailable or refuses the settings. It is then closed again.
+    /// Fails if the device is unavailable or rejects the settings. The device is closed again in that case.
     pub fn open(eal: &Eal, config: &PortConfig, pool: &Mempool) -> Result<Self, PortError> {
         Self::open_with(eal, config, pool, LongFrames::default())
     }
 
-    /// Like `open`, with long frames if the device has TSO or LRO.
+    /// Like `open`, but also enables GSO frames if the device supports TSO or LRO.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    /// Fails under the same conditions as [`open`](Self::open).
     pub fn open_with(
         _eal: &Eal,
         config: &PortConfig,
@@ -108,19 +108,21 @@ impl Port {
             true => Self::open_interface(config, pool, long)?,
             false => Self::open_ethdev(config, pool, long)?,
         };
-        // A tag that gives a priority and names no VLAN (IEEE 802.1Q: VLAN 0).
+        // Accept priority-tagged frames, which have VLAN ID 0 (IEEE 802.1Q).
         if port.filters_vlans
             && let Err(error) = port.add_vlan(0)
         {
-            tracing::warn!(%error, "frames with a priority tag (VLAN 0) are not received");
+            tracing::warn!(%error, "cannot receive priority-tagged frames (VLAN 0)");
         }
         if config.promiscuous {
             port.set_promiscuous(true)?;
         }
         if config.all_multicast {
             match port.set_all_multicast(true) {
-                // A cloud's network delivers by address, and asks for no group.
-                Err(error) if port.filters => tracing::warn!(%error, "groups are not received"),
+                // This is not fatal, because cloud networks deliver by address and do not rely on multicast.
+                Err(error) if port.filters => {
+                    tracing::warn!(%error, "cannot enable multicast reception")
+                }
                 outcome => outcome?,
             }
         }
@@ -199,51 +201,51 @@ impl Port {
         }
     }
 
-    /// The pools of long frames that it uses: one to send from if it has TSO, one to receive into if it has LRO.
+    /// Returns the GSO frame pools in use: the send pool if the port has TSO, and the receive pool if it has LRO.
     pub fn long_frames(&self) -> LongFrames {
         self.long
     }
 
-    /// Number of queue pairs that were not taken yet.
+    /// Returns the number of queue pairs that have not been taken yet.
     pub fn queues(&self) -> usize {
         self.queues.len()
     }
 
-    /// The queue pairs, on the first call; nothing afterwards.
+    /// Takes the queue pairs. Subsequent calls return an empty vector.
     pub fn take_queues(&mut self) -> Vec<QueuePair> {
         std::mem::take(&mut self.queues)
     }
 
-    /// The device's name, without its options.
+    /// Returns the device name without its options.
     pub fn device(&self) -> &str {
         &self.device
     }
 
-    /// The name of DPDK's driver.
+    /// Returns the name of the DPDK driver.
     pub fn driver(&self) -> &str {
         &self.driver
     }
 
-    /// Largest payload of a frame, in bytes.
+    /// Returns the maximum payload of a frame, in bytes.
     pub fn mtu(&self) -> u16 {
         self.mtu
     }
 
-    /// The offloads in effect: requested, and supported by the device.
+    /// Returns the offloads in effect, which are those both requested and supported by the device.
     pub fn offloads(&self) -> Offloads {
         self.offloads
     }
 
-    /// Whether the transmit offloads apply to IPv6 as well as to IPv4.
+    /// Returns whether the transmit offloads apply to IPv6 as well as IPv4.
     pub fn offloads_ipv6(&self) -> bool {
         !Quirks::of(&self.driver).offloads_ipv4_only
     }
 
-    /// Moves a packet socket and its queues to a new interface of the same name, if its own was deleted. Returns
-    /// whether it did. The port keeps its MAC address.
+    /// Moves a packet socket and its queues to a new interface of the same name if the original was deleted. Returns
+    /// whether the port was moved. The port keeps its MAC address.
     ///
     /// # Errors
-    /// The new interface cannot be opened. A later call tries again.
+    /// Fails if the new interface cannot be opened. The call can be retried later.
     pub fn reattach(&mut self) -> Result<bool, PortError> {
         match &mut self.handle {
             Handle::Ethdev(_) => Ok(false),
@@ -251,20 +253,20 @@ impl Port {
         }
     }
 
-    /// The device's own address.
+    /// Returns the device's own MAC address.
     pub fn mac(&self) -> Result<[u8; 6], PortError> {
         let id = match &self.handle {
             Handle::Ethdev(open) => open.id,
             Handle::Kernel(interface) => return Ok(interface.mac),
         };
         let mut mac = sys::rte_ether_addr::default();
-        // SAFETY: the port is open; the address is ours to write.
-        self.step("reading the address", || unsafe { sys::rte_eth_macaddr_get(id, &mut mac) })?;
+        // SAFETY: the port is open, and `mac` is valid for writes.
+        self.step("reading the MAC address", || unsafe { sys::rte_eth_macaddr_get(id, &mut mac) })?;
         Ok(mac.addr_bytes)
     }
 
-    /// Receives frames to another address, through a filter if the device has one. A multicast
-    /// address enables all multicast.
+    /// Enables reception for an additional MAC address, using the device's filter if it has one. A multicast address
+    /// enables all-multicast mode.
     pub fn add_mac(&mut self, mac: [u8; 6]) -> Result<MacFilter, PortError> {
         let id = match &mut self.handle {
             Handle::Ethdev(open) => open.id,
@@ -274,7 +276,7 @@ impl Port {
         };
         let filter = Quirks::of(&self.driver).filter_for(mac);
         let mut address = sys::rte_ether_addr { addr_bytes: mac };
-        // SAFETY: the port is open; the address is copied by the call.
+        // SAFETY: the port is open, and the call copies the address.
         let result = unsafe {
             match filter {
                 MacFilter::Exact => sys::rte_eth_dev_mac_addr_add(id, &mut address, 0),
@@ -299,7 +301,7 @@ impl Port {
             Handle::Kernel(interface) => return interface.set_promiscuous(on),
         };
         // SAFETY: the port is open.
-        self.step_if_supported("promiscuous mode", || unsafe {
+        self.step_if_supported("setting promiscuous mode", || unsafe {
             if on {
                 sys::rte_eth_promiscuous_enable(id)
             } else {
@@ -308,8 +310,7 @@ impl Port {
         })
     }
 
-    /// Turns the reception of all multicast on or off. A device without that switch uses
-    /// promiscuous mode.
+    /// Turns all-multicast mode on or off. Falls back to promiscuous mode if the device does not support it.
     pub fn set_all_multicast(&mut self, on: bool) -> Result<(), PortError> {
         let id = match &mut self.handle {
             Handle::Ethdev(open) => open.id,
@@ -326,12 +327,12 @@ impl Port {
         if on && result == -ENOTSUP {
             return self.set_promiscuous(true);
         }
-        self.step_if_supported("all-multicast mode", || result)
+        self.step_if_supported("setting all-multicast mode", || result)
     }
 
-    /// Puts the port into a VLAN, 1 to 4094. This affects the queues that
-    /// [`take_queues`](Self::take_queues) has not handed out yet. They tag outgoing frames, and
-    /// deliver only that VLAN's frames, untagged. Some devices lose their transmit offloads.
+    /// Assigns the port to a VLAN (1 to 4094). This affects only queues that [`take_queues`](Self::take_queues) has not
+    /// returned yet. They tag outgoing frames and deliver only that VLAN's frames, with the tag removed. On some
+    /// devices this disables the transmit offloads.
     pub fn set_vlan(&mut self, vlan: u16) {
         self.offloads = Quirks::of(&self.driver).offloads_in_vlan(self.offloads);
         self.long.send = self.long.send.filter(|_| self.offloads.tx_tcp_checksum);
@@ -343,12 +344,12 @@ impl Port {
             false => Ok(()),
         };
         if let Err(error) = result {
-            tracing::warn!(%error, vlan, "the device may keep the VLAN's frames from the node");
+            tracing::warn!(%error, vlan, "cannot add the VLAN to the device's filter; its frames may not be received");
         }
         self.queues.iter_mut().for_each(|queues| queues.set_vlan(vlan));
     }
 
-    /// Receives tagged frames of this VLAN, too.
+    /// Enables reception of frames tagged with `vlan`.
     fn add_vlan(&mut self, vlan: u16) -> Result<(), PortError> {
         let id = match &mut self.handle {
             Handle::Ethdev(open) => open.id,
@@ -358,14 +359,14 @@ impl Port {
         self.step("adding a VLAN", || unsafe { sys::rte_eth_dev_vlan_filter(id, vlan, 1) })
     }
 
-    /// Makes ethdev pass VLANs on to the device.
+    /// Enables VLAN filtering, so that ethdev passes added VLANs to the device.
     fn filter_vlans(&mut self) -> Result<(), PortError> {
         let id = match &self.handle {
             Handle::Ethdev(open) => open.id,
             Handle::Kernel(_) => return Ok(()),
         };
         // SAFETY: the port is open.
-        self.step("switching its VLAN filter on", || unsafe {
+        self.step("enabling the VLAN filter", || unsafe {
             match sys::rte_eth_dev_get_vlan_offload(id) {
                 error if error < 0 => error,
                 on => sys::rte_eth_dev_set_vlan_offload(id, on | VLAN_FILTER),
@@ -373,20 +374,22 @@ impl Port {
         })
     }
 
-    /// The link's state, without waiting for a negotiation.
+    /// Returns the link state without waiting for autonegotiation.
     pub fn link(&self) -> Result<Link, PortError> {
         let id = match &self.handle {
             Handle::Ethdev(open) => open.id,
             Handle::Kernel(interface) => return Ok(interface.link()),
         };
         let mut link = sys::rte_eth_link::default();
-        // SAFETY: the port is open; the struct is ours to write.
-        self.step("reading the link", || unsafe { sys::rte_eth_link_get_nowait(id, &mut link) })?;
+        // SAFETY: the port is open, and `link` is valid for writes.
+        self.step("reading the link state", || unsafe {
+            sys::rte_eth_link_get_nowait(id, &mut link)
+        })?;
         let speed_mbps = if link.link_speed == u32::MAX { 0 } else { link.link_speed };
         Ok(Link { up: link.link_status() == sys::RTE_ETH_LINK_UP as u16, speed_mbps })
     }
 
-    /// What the device counted since it started.
+    /// Returns the device's counters since it was started.
     pub fn stats(&self) -> Result<Stats, PortError> {
         let id = match &self.handle {
             Handle::Ethdev(open) => open.id,
@@ -395,7 +398,7 @@ impl Port {
         stats::stats(id, &self.device)
     }
 
-    /// The driver's own counters, by name.
+    /// Returns the driver-specific counters with their names.
     pub fn xstats(&self) -> Result<Vec<(String, u64)>, PortError> {
         let id = match &self.handle {
             Handle::Ethdev(open) => open.id,
@@ -408,7 +411,7 @@ impl Port {
         try_step(&self.device, step, call)
     }
 
-    /// Ignores an unsupported call: a virtual device without a filter has no switch for it.
+    /// Like `step`, but ignores `ENOTSUP` from virtual devices, which have no filter to configure.
     fn step_if_supported(
         &self,
         step: &'static str,
@@ -423,8 +426,8 @@ impl Port {
 
 impl Drop for OpenPort {
     fn drop(&mut self) {
-        // SAFETY: no queue handle is left (each holds this value), so nobody polls the port. The
-        // device pointer is read before the port is gone, and stays valid until it is removed.
+        // SAFETY: every queue handle holds a reference to this value, so none is left to poll the port. The device
+        // pointer is read before the port is closed, and remains valid until the device is removed.
         unsafe {
             let mut info = sys::rte_eth_dev_info::default();
             let known = sys::rte_eth_dev_info_get(self.id, &mut info) == 0;
@@ -440,13 +443,13 @@ impl Drop for OpenPort {
     }
 }
 
-/// The first port of a device that EAL found. Most ports have their device's name. Those of mlx4 do
-/// not, since its device can have two.
+/// Returns the first port of a device that EAL has probed. The lookup is by device name, because mlx4 devices can have
+/// two ports, which are therefore not named after the device.
 fn port_of(device: &str) -> Option<u16> {
     let belongs_to_device = |id: &u16| {
         let mut info = sys::rte_eth_dev_info::default();
-        // SAFETY: the first call takes any number. The second takes a port's number and writes to
-        // our memory. Every existing device has a name.
+        // SAFETY: the first call accepts any ID. The second gets a valid port ID and writes only to `info`. Every
+        // existing device has a name.
         unsafe {
             sys::rte_eth_dev_is_valid_port(*id) != 0
                 && sys::rte_eth_dev_info_get(*id, &mut info) == 0
@@ -459,14 +462,14 @@ fn port_of(device: &str) -> Option<u16> {
 
 fn dev_info(id: u16, device: &str) -> Result<sys::rte_eth_dev_info, PortError> {
     let mut info = sys::rte_eth_dev_info::default();
-    // SAFETY: the port is attached; the struct is ours to write.
-    try_step(device, "asking for its abilities", || unsafe {
+    // SAFETY: the port is attached, and `info` is valid for writes.
+    try_step(device, "querying its capabilities", || unsafe {
         sys::rte_eth_dev_info_get(id, &mut info)
     })?;
     Ok(info)
 }
 
-/// Runs a control call of DPDK, and puts its warnings into the error.
+/// Runs a DPDK control call. If the call fails, the error includes the warnings that it logged.
 fn try_step(device: &str, step: &'static str, call: impl FnOnce() -> i32) -> Result<(), PortError> {
     let (result, warnings) = log::record(call);
     if result >= 0 {
@@ -484,5 +487,5 @@ const ENOTSUP: i32 = 95;
 /// `RTE_ETH_VLAN_FILTER_OFFLOAD`.
 const VLAN_FILTER: i32 = 2;
 
-/// Virtual functions: the host's driver passes them the VLANs that they ask for.
+/// Drivers of virtual functions, which receive only the VLANs that they request from the host's driver.
 const HOST_FILTERS_VLANS: [&str; 2] = ["net_iavf", "net_ixgbe_vf"];

@@ -1,4 +1,4 @@
-//! The two ends of a queue pair: the hot path.
+//! Receive and transmit queues. This is the hot path.
 
 use std::sync::Arc;
 
@@ -11,12 +11,12 @@ use super::{OpenPort, vlan};
 use crate::mbuf::Mbuf;
 use crate::mempool::Mempool;
 
-/// An Ethernet header with one VLAN tag, in bytes.
+/// Length of an Ethernet header with one VLAN tag, in bytes.
 const MAX_L2_LEN: u32 = 18;
-/// Cards get a long frame in pieces of this size, since most descriptors hold less than 16 KiB.
+/// GSO frames are passed to the NIC in chunks of this size, because most descriptors hold less than 16 KiB.
 const CHUNK_BYTES: u16 = 4096;
 
-/// Where a queue's frames come from, or go.
+/// The device queue or packet socket that backs a queue.
 #[derive(Debug)]
 enum Transport<S> {
     Ethdev(Ethdev),
@@ -38,27 +38,27 @@ pub struct QueuePair {
     pub tx: TxQueue,
 }
 
-/// A receive queue. Not `Clone`, and used through `&mut`: it has one user at a time.
+/// A receive queue. It is not `Clone` and requires `&mut`, so it has only one user at a time.
 #[derive(Debug)]
 pub struct RxQueue {
     transport: Transport<Receiver>,
-    /// For chains that are too long for their first segment.
+    /// The pool for chains that do not fit into their first segment.
     long: Option<Mempool>,
     vlan: Option<u16>,
-    /// Frames that were not of that VLAN.
+    /// Number of frames dropped because they did not belong to `vlan`.
     foreign: u64,
     counters: QueueCounters,
 }
 
-/// A transmit queue. Not `Clone`, and used through `&mut`: it has one user at a time.
+/// A transmit queue. It is not `Clone` and requires `&mut`, so it has only one user at a time.
 #[derive(Debug)]
 pub struct TxQueue {
     transport: Transport<Sender>,
-    /// For the pieces of long frames, if the device takes such frames.
+    /// The pool for the chunks of GSO frames, if the device supports TSO.
     chunk_pool: Option<Mempool>,
-    /// Drivers with offloads must prepare frames before they send them.
+    /// Whether the driver must prepare frames before transmission, as is required with offloads.
     prepare: bool,
-    /// Bytes of the longest frame.
+    /// Maximum frame length in bytes.
     max_len: u32,
     vlan: Option<u16>,
     counters: QueueCounters,
@@ -67,14 +67,14 @@ pub struct TxQueue {
 /// The queue's own counters, in addition to the device's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct QueueCounters {
-    /// Frames that came in several segments and were copied into one.
+    /// Multi-segment frames that were copied into a single segment.
     pub linearized: u64,
-    /// Frames that came in several segments, too long for one: dropped.
+    /// Multi-segment frames dropped because they did not fit into a single segment.
     pub chains_dropped: u64,
-    /// Frames longer than the MTU allows, which some drivers would neither send nor drop: dropped.
+    /// Frames dropped because they exceeded the MTU. Some drivers would neither send nor drop such frames.
     pub too_long: u64,
-    /// Frames that the driver refused to send (impossible offload request), or without room for the VLAN's tag:
-    /// dropped.
+    /// Frames dropped because the driver rejected their offload request, or because they had no headroom for the VLAN
+    /// tag.
     pub refused: u64,
 }
 
@@ -118,8 +118,8 @@ impl QueuePair {
 }
 
 impl RxQueue {
-    /// Appends waiting frames to `into` until it is full. Returns the number of new frames, each of
-    /// one segment. Room for 32 suits every driver; some return nothing below 4.
+    /// Appends received single-segment frames to `into` until it is full, and returns their number. Space for 32 frames
+    /// suits every driver. Some drivers return nothing if there is space for fewer than 4.
     #[inline]
     pub fn receive<const N: usize>(&mut self, into: &mut ArrayVec<Mbuf, N>) -> usize {
         let len = into.len();
@@ -156,7 +156,7 @@ impl RxQueue {
         });
     }
 
-    /// Keeps only the frames of `vlan`, and removes their tag.
+    /// Keeps only the frames that belong to `vlan`, and removes their tag.
     fn keep_vlan<const N: usize>(
         &mut self,
         frames: &mut ArrayVec<Mbuf, N>,
@@ -175,7 +175,7 @@ impl RxQueue {
         self.counters
     }
 
-    /// Frames that were dropped since they were not of the port's VLAN; see
+    /// Returns the number of frames dropped because they did not belong to the port's VLAN. See
     /// [`Port::set_vlan`](super::Port::set_vlan).
     pub fn foreign_frames(&self) -> u64 {
         self.foreign
@@ -183,7 +183,7 @@ impl RxQueue {
 }
 
 impl TxQueue {
-    /// Sends from the front of `frames`. Returns the number sent; the others stay, in order.
+    /// Sends frames from the front of `frames` and returns their number. Unsent frames remain, in order.
     #[inline]
     pub fn transmit<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) -> usize {
         match self.vlan {
@@ -197,7 +197,7 @@ impl TxQueue {
         frames.retain(|frame| vlan::insert(frame, vlan));
         self.counters.refused += (before - frames.len()) as u64;
         let sent = self.send(frames);
-        // The caller may inspect the unsent frames, and passes them in again.
+        // Untag the unsent frames, because the caller may inspect them and will pass them in again.
         for frame in frames {
             vlan::strip(frame, vlan);
         }
@@ -223,7 +223,7 @@ impl TxQueue {
         }
     }
 
-    /// Drops frames beyond the MTU, unless the device will segment them.
+    /// Drops frames that exceed the MTU, unless the device will segment them.
     #[inline(never)]
     fn handle_oversized<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) {
         let before = frames.len();
@@ -246,9 +246,9 @@ impl Ethdev {
     fn receive<const N: usize>(&mut self, into: &mut ArrayVec<Mbuf, N>) {
         let len = into.len();
         let capacity = into.remaining_capacity().min(usize::from(u16::MAX)) as u16;
-        // SAFETY: the port is started and open (`_open`), this handle is the queue's only user;
-        // there is room for that many pointers behind the first `len`, `Mbuf` is a transparent
-        // pointer, and the received ones are live mbufs that are ours alone.
+        // SAFETY: the port is started and open (`_open`), and this handle is the queue's only user. `into` has space
+        // for `capacity` pointers after the first `len`, `Mbuf` is a transparent pointer, and the received mbufs are
+        // live and exclusively owned.
         unsafe {
             let frames = into.as_mut_ptr().add(len).cast();
             let received = sys::shim_rx_burst(self.port, self.queue, frames, capacity);
@@ -259,9 +259,9 @@ impl Ethdev {
     #[inline]
     fn send<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) -> usize {
         let len = frames.len();
-        // SAFETY: the port is started and open (`_open`), this handle is the queue's only user. The
-        // first `sent` mbufs are the driver's from here on: the length is zero until they are
-        // overwritten by the rest, so none is dropped here.
+        // SAFETY: the port is started and open (`_open`), and this handle is the queue's only user. The driver takes
+        // ownership of the first `sent` mbufs. The length stays zero until the unsent mbufs have overwritten them, so
+        // none is dropped here.
         unsafe {
             let first = frames.as_mut_ptr();
             frames.set_len(0);
@@ -275,13 +275,13 @@ impl Ethdev {
         }
     }
 
-    /// Lets the driver prepare the frames. Drops those that it refuses, since they would block the
-    /// queue. Returns their number.
+    /// Lets the driver prepare the frames. Drops the frames that it rejects, because they would block the queue, and
+    /// returns their number.
     fn prepare<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) -> u64 {
         let (mut ready, mut refused) = (0, 0);
         while ready < frames.len() {
             let count = (frames.len() - ready).min(usize::from(u16::MAX)) as u16;
-            // SAFETY: as in `send`; the frames stay ours, and stay in place.
+            // SAFETY: as in `send`, except that the frames remain in place and owned by `frames`.
             let good = unsafe {
                 let first = frames.as_mut_ptr().add(ready).cast();
                 sys::shim_tx_prepare(self.port, self.queue, first, count)

@@ -1,4 +1,4 @@
-//! Where a driver of DPDK 22.11 cannot do what its capability flags promise.
+//! Workarounds for DPDK 22.11 drivers that do not behave as their capability flags indicate.
 
 use std::ffi::CStr;
 
@@ -6,18 +6,18 @@ use dpdk_sys as sys;
 
 use super::{MacFilter, Offloads};
 
-/// The known faults of a driver.
+/// The known limitations of a driver.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Quirks {
-    /// `ena` offers TCP checksums and TSO if the device has them for either IP version. EC2's devices lack them for
-    /// IPv6, and `eth_ena_prep_pkts` refuses such frames.
+    /// `ena` advertises TCP checksum offload and TSO if the device supports them for either IP version. EC2 devices do
+    /// not support them for IPv6, and `eth_ena_prep_pkts` rejects such frames.
     pub offloads_ipv4_only: bool,
-    /// `netvsc` removes a VLAN tag in `hn_xmit_pkts` without shortening `l2_len`, so the host misses the TCP header.
+    /// `netvsc` strips the VLAN tag in `hn_xmit_pkts` but keeps `l2_len`, so the host mislocates the TCP header.
     no_offloads_with_vlan: bool,
-    /// `i40e` drops received frames whose source is an address in its filter (DPDK bug 648). Other nodes send from
-    /// the VMAC.
+    /// `i40e` drops received frames whose source address is in its filter (DPDK bug 648). This affects frames that
+    /// other nodes send from the VMAC.
     prunes_sources: bool,
-    /// `vmxnet3` needs a power of two of queues below device version 6.
+    /// Before device version 6, `vmxnet3` requires the number of queues to be a power of two.
     power_of_two_queues: bool,
 }
 
@@ -31,7 +31,7 @@ impl Quirks {
         }
     }
 
-    /// How many queue pairs to use if `possible` are wanted and available.
+    /// Returns the number of queue pairs to use, given that `possible` are both requested and available.
     pub fn queues(self, possible: u16) -> u16 {
         match possible.checked_ilog2() {
             Some(bits) if self.power_of_two_queues => 1 << bits,
@@ -39,7 +39,7 @@ impl Quirks {
         }
     }
 
-    /// The offloads that remain usable in a VLAN.
+    /// Returns the offloads that remain usable in a VLAN.
     pub fn offloads_in_vlan(self, offloads: Offloads) -> Offloads {
         let Offloads { rx_checksum, rss, .. } = offloads;
         match self.no_offloads_with_vlan {
@@ -48,7 +48,7 @@ impl Quirks {
         }
     }
 
-    /// The filter to try first for an additional address.
+    /// Returns the filter to try first for an additional MAC address.
     pub fn filter_for(self, mac: [u8; 6]) -> MacFilter {
         match mac[0] & 1 {
             1 => MacFilter::AllMulticast,
@@ -58,7 +58,7 @@ impl Quirks {
     }
 }
 
-/// The name of a device's driver.
+/// Returns the name of a device's driver.
 pub(super) fn driver_name(info: &sys::rte_eth_dev_info) -> String {
     if info.driver_name.is_null() {
         return String::new();
@@ -84,7 +84,7 @@ mod tests {
     fn i40e_receives_frames_both_to_and_from_the_vmac() {
         const OWN: [u8; 6] = [2, 0, 0, 0, 0, 1];
         const CLIENT: [u8; 6] = [2, 0, 0, 0, 0, 9];
-        // The NIC's receive filter, with source pruning.
+        // This closure models the NIC's receive filter with source pruning.
         let receives = |filter, destination, source| {
             let table = if filter == MacFilter::Exact { vec![OWN, VMAC] } else { vec![OWN] };
             let matches = filter == MacFilter::Promiscuous || table.contains(&destination);
@@ -92,7 +92,7 @@ mod tests {
         };
         let filter = Quirks::of("net_i40e").filter_for(VMAC);
         assert!(receives(filter, VMAC, CLIENT));
-        assert!(receives(filter, OWN, VMAC), "a frame that another node dispatched");
+        assert!(receives(filter, OWN, VMAC), "a frame dispatched by another node must be received");
         assert_eq!(Quirks::of("net_ixgbe").filter_for(VMAC), MacFilter::Exact);
     }
 

@@ -1,4 +1,4 @@
-//! A device's counters.
+//! Device counters.
 
 use std::ffi::CStr;
 
@@ -7,15 +7,15 @@ use dpdk_sys as sys;
 use super::try_step;
 use crate::error::PortError;
 
-/// What every device counts. Counters that a driver does not keep stay zero.
+/// The counters common to all devices. Those that a driver does not maintain remain zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stats {
     pub rx_packets: u64,
     pub rx_bytes: u64,
-    /// Received, but the queue was full.
+    /// Received frames dropped because the queue was full.
     pub rx_missed: u64,
     pub rx_errors: u64,
-    /// Received, but the pool was empty.
+    /// Received frames dropped because the pool was empty.
     pub rx_no_mbuf: u64,
     pub tx_packets: u64,
     pub tx_bytes: u64,
@@ -24,7 +24,7 @@ pub struct Stats {
 
 pub(super) fn stats(id: u16, device: &str) -> Result<Stats, PortError> {
     let mut stats = sys::rte_eth_stats::default();
-    // SAFETY: the port is open; the struct is ours to write.
+    // SAFETY: the port is open, and `stats` is valid for writes.
     try_step(device, "reading the counters", || unsafe { sys::rte_eth_stats_get(id, &mut stats) })?;
     Ok(Stats {
         rx_packets: stats.ipackets,
@@ -39,12 +39,12 @@ pub(super) fn stats(id: u16, device: &str) -> Result<Stats, PortError> {
 }
 
 pub(super) fn xstats(id: u16, device: &str) -> Result<Vec<(String, u64)>, PortError> {
-    // SAFETY: without arrays the calls only return the number of counters.
+    // SAFETY: with a null array, the call only returns the number of counters.
     let count = unsafe { sys::rte_eth_xstats_get_names(id, std::ptr::null_mut(), 0) };
     let size = usize::try_from(count).unwrap_or(0);
     let mut names = vec![sys::rte_eth_xstat_name::default(); size];
     let mut values = vec![sys::rte_eth_xstat::default(); size];
-    // SAFETY: both arrays have room for `size` elements.
+    // SAFETY: both arrays have space for `size` elements.
     try_step(device, "reading the driver's counters", || unsafe {
         match sys::rte_eth_xstats_get_names(id, names.as_mut_ptr(), size as u32) {
             result if result < 0 => result,
@@ -55,7 +55,7 @@ pub(super) fn xstats(id: u16, device: &str) -> Result<Vec<(String, u64)>, PortEr
         .iter()
         .zip(&values)
         .map(|(name, value)| {
-            // SAFETY: DPDK ends the name with NUL within its 64 bytes.
+            // SAFETY: DPDK NUL-terminates the name within its 64 bytes.
             let name = unsafe { CStr::from_ptr(name.name.as_ptr()) };
             (name.to_string_lossy().into_owned(), value.value)
         })

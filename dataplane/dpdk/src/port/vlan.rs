@@ -1,14 +1,14 @@
-//! VLAN tags (IEEE 802.1Q): a queue adds one when it sends, and removes it when it receives.
+//! VLAN tags (IEEE 802.1Q), which the queues insert on transmit and strip on receive.
 
 use crate::mbuf::Mbuf;
 
-/// The two MAC addresses before the tag.
+/// Length of the two MAC addresses that precede the tag.
 const ADDRESSES_LEN: usize = 12;
 const TAG_LEN: usize = 4;
 const TPID: [u8; 2] = [0x81, 0x00];
 
-/// Removes the tag of `vlan`, whatever its priority. Without that tag it returns false and changes
-/// nothing.
+/// Removes the tag of `vlan`, regardless of its priority. Returns `false` and leaves the frame unchanged if it does not
+/// have that tag.
 #[inline]
 pub(super) fn strip(frame: &mut Mbuf, vlan: u16) -> bool {
     let data = frame.data_mut();
@@ -24,8 +24,8 @@ pub(super) fn strip(frame: &mut Mbuf, vlan: u16) -> bool {
     frame.trim_front(TAG_LEN)
 }
 
-/// Inserts the tag of `vlan` with priority 0. If the frame lacks headroom or addresses, it returns
-/// false and changes nothing.
+/// Inserts the tag of `vlan` with priority 0. Returns `false` and leaves the frame unchanged if it has no headroom or
+/// is shorter than two MAC addresses.
 #[inline]
 pub(super) fn insert(frame: &mut Mbuf, vlan: u16) -> bool {
     if frame.len() < ADDRESSES_LEN || frame.prepend(TAG_LEN).is_none() {
@@ -51,7 +51,7 @@ mod tests {
 
     const HEADROOM: u16 = 128;
 
-    /// Runs `work` on a frame of these bytes, and gives its bytes and DPDK's `tx_offload` afterwards.
+    /// Runs `work` on a frame that holds `bytes`, and returns the resulting bytes and DPDK's `tx_offload` field.
     fn change(bytes: &[u8], headroom: u16, work: impl FnOnce(&mut Mbuf)) -> (Vec<u8>, u64) {
         let mut buffer = vec![0; usize::from(headroom) + bytes.len()];
         buffer[usize::from(headroom)..].copy_from_slice(bytes);
@@ -62,11 +62,11 @@ mod tests {
         raw.data_len = bytes.len() as u16;
         raw.pkt_len = bytes.len() as u32;
         let raw = NonNull::from(Box::leak(raw));
-        // SAFETY: nobody else has the buffer, and no pool gets it back: it is not dropped as a frame.
+        // SAFETY: the buffer has no other owner, and `ManuallyDrop` keeps it from being returned to a pool.
         let mut frame = ManuallyDrop::new(unsafe { Mbuf::from_raw(raw) });
         work(&mut frame);
         let data = frame.data().to_vec();
-        // SAFETY: it came from a box, and the frame is not used any more. Any bits are a valid number.
+        // SAFETY: `raw` came from a `Box`, and `frame` is no longer used. Every bit pattern is a valid integer.
         (data, unsafe { Box::from_raw(raw.as_ptr()).__bindgen_anon_3.tx_offload })
     }
 

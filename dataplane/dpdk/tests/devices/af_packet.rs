@@ -1,4 +1,4 @@
-//! `net_af_packet` on one end of a veth, the kernel's UDP at the other.
+//! Tests the packet socket port on one end of a veth pair against the kernel's UDP stack on the other.
 
 use std::net::UdpSocket;
 use std::sync::atomic::AtomicBool;
@@ -36,7 +36,7 @@ impl Lab {
         self.client.run(&["ip", "neigh", "add", SERVER, "lladdr", MAC, "dev", "cli0"]);
     }
 
-    /// Runs client and server in two processes. Stops the server when the client has finished.
+    /// Runs the client and the server in separate processes, and stops the server when the client has finished.
     fn run_test(&self, test: &str) {
         let _server = TestProcess::start(test, "server", &self.server.exec());
         TestProcess::start(test, "client", &self.client.exec()).expect_success();
@@ -95,7 +95,7 @@ fn queues_do_not_receive_what_the_host_sends() {
         return TestProcess::start(test, "server", &lab.server.exec()).expect_success();
     }
     let mut node = node::node_with_workers("af_packet", "srv0", 2, 1500);
-    // The host sends an ARP request for the client, and the reply comes in.
+    // This makes the host send an ARP request for the client, which triggers an incoming reply.
     UdpSocket::bind("10.99.0.3:0").unwrap().send_to(b"hello", "10.99.0.1:9").unwrap();
     let (mut frames, deadline) = (ArrayVec::<Mbuf, 32>::new(), Instant::now() + TIMEOUT);
     while !frames.iter().any(|frame| frame.data()[12..14] == [0x08, 0x06]) {
@@ -129,7 +129,7 @@ fn queues_follow_an_interface_that_is_recreated() {
                 scope.spawn(move || echo::serve(eal, &mut node.extra_queues[0], never));
                 scope.spawn(move || echo::serve(eal, &mut node.queues, never));
                 loop {
-                    // It can fail while the parent still sets the interface up.
+                    // This can fail while the parent is still setting up the interface.
                     let _retried = node.port.reattach();
                     std::thread::sleep(Duration::from_millis(20));
                 }
@@ -151,9 +151,9 @@ fn carries_jumbo_frames() {
     }
 }
 
-/// The lab's packet loss relies on this: with the options of a jumbo link, sent frames pass
-/// nftables. A frame that nftables drops returns to the ring and blocks it until it is sent again.
-/// A frame that it forwards into a sink is lost for good.
+/// The lab's packet loss injection relies on this behavior. With the options of a jumbo link, transmitted frames pass
+/// through nftables. A frame that nftables drops returns to the ring and blocks it until it is sent again, whereas a
+/// frame that is forwarded to a sink is permanently lost.
 #[test]
 fn loses_frames_that_nftables_diverts_at_egress() {
     if !isolate::is_root() {
@@ -186,7 +186,7 @@ fn expect_one_third_lost() {
     let echoed = (0..rounds)
         .filter(|round| {
             socket.send(&[*round]).unwrap();
-            // Late answers to the question above come first.
+            // Skip any late replies to the initial datagram.
             let mut response = [0; 64];
             std::iter::from_fn(|| {
                 socket.recv(&mut response).ok().map(|len| response[..len].to_vec())

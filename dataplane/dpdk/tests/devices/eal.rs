@@ -1,4 +1,4 @@
-//! The start of EAL, and the messages about missing resources.
+//! Tests of EAL startup and of the errors for missing resources.
 
 use dpdk::{
     Eal, EalConfig, EalError, Mempool, MempoolConfig, MempoolError, Port, PortConfig, PortError,
@@ -54,7 +54,7 @@ fn pools_of_standard_and_jumbo_frames_fit_without_hugepages() {
 
 #[test]
 fn oversized_pool_error_names_the_setting() {
-    isolate::in_child_process("eal::a_pool_that_does_not_fit_says_what_to_change", || {
+    isolate::in_child_process("eal::oversized_pool_error_names_the_setting", || {
         let eal = Eal::init(&config(&own_prefix())).unwrap();
         let large = MempoolConfig { mbufs: 65_535, cache: 0, data_room: 9344 };
         let error = Mempool::new(&eal, "large", &large).unwrap_err();
@@ -75,39 +75,33 @@ fn oversized_pool_error_names_the_setting() {
 
 #[test]
 fn starts_once_and_reuses_lcore_ids() {
-    isolate::in_child_process(
-        "eal::starts_once_and_registers_any_number_of_threads_in_turn",
-        || {
-            let eal = Eal::init(&config(&own_prefix())).unwrap();
-            assert_eq!(Eal::init(&config("other")).unwrap_err(), EalError::AlreadyStarted);
-            // The thread that started EAL is known already, and stays known.
-            drop(ThreadRegistration::new(&eal).unwrap());
-            std::thread::scope(|scope| {
-                scope.spawn(|| {
-                    for _ in 0..300 {
-                        let _one_of_128_lcores = ThreadRegistration::new(&eal).unwrap();
-                    }
-                });
+    isolate::in_child_process("eal::starts_once_and_reuses_lcore_ids", || {
+        let eal = Eal::init(&config(&own_prefix())).unwrap();
+        assert_eq!(Eal::init(&config("other")).unwrap_err(), EalError::AlreadyStarted);
+        // The thread that started EAL is already registered, and must remain so.
+        drop(ThreadRegistration::new(&eal).unwrap());
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                for _ in 0..300 {
+                    let _one_of_128_lcores = ThreadRegistration::new(&eal).unwrap();
+                }
             });
-        },
-    );
+        });
+    });
 }
 
 #[test]
 fn init_preserves_the_cpu_affinity() {
-    isolate::in_child_process(
-        "eal::leaves_the_processors_of_the_calling_thread_as_they_were",
-        || {
-            let allowed = || {
-                let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
-                let line = status.lines().find(|line| line.starts_with("Cpus_allowed:"));
-                line.unwrap().to_owned()
-            };
-            let before = allowed();
-            Eal::init(&config(&own_prefix())).unwrap();
-            assert_eq!(allowed(), before);
-        },
-    );
+    isolate::in_child_process("eal::init_preserves_the_cpu_affinity", || {
+        let allowed = || {
+            let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
+            let line = status.lines().find(|line| line.starts_with("Cpus_allowed:"));
+            line.unwrap().to_owned()
+        };
+        let before = allowed();
+        Eal::init(&config(&own_prefix())).unwrap();
+        assert_eq!(allowed(), before);
+    });
 }
 
 #[test]
@@ -131,7 +125,7 @@ fn a_prefix_in_use_is_refused() {
 
 #[test]
 fn missing_hugepages_are_detected_before_init() {
-    isolate::in_child_process("eal::missing_hugepages_are_named_before_eal_is_tried", || {
+    isolate::in_child_process("eal::missing_hugepages_are_detected_before_init", || {
         let pools = std::fs::read_dir("/sys/kernel/mm/hugepages").unwrap().flatten();
         let free = |pool: std::fs::DirEntry| {
             std::fs::read_to_string(pool.path().join("free_hugepages")).unwrap() != "0\n"
@@ -141,13 +135,13 @@ fn missing_hugepages_are_detected_before_init() {
         }
         let with_hugepages = EalConfig { hugepages: true, ..config(&own_prefix()) };
         assert_eq!(Eal::init(&with_hugepages).unwrap_err(), EalError::NoHugepages);
-        Eal::init(&config(&own_prefix())).expect("the process may still try without");
+        Eal::init(&config(&own_prefix())).expect("a retry without hugepages should succeed");
     });
 }
 
 #[test]
 fn invalid_arguments_and_devices_are_reported() {
-    isolate::in_child_process("eal::unknown_arguments_and_devices_are_named", || {
+    isolate::in_child_process("eal::invalid_arguments_and_devices_are_reported", || {
         let absent = EalConfig { pci: vec!["0000:ff:1f.7".into()], ..config(&own_prefix()) };
         let error = Eal::init(&absent).unwrap_err();
         assert_eq!(error, EalError::NoSuchDevice { address: "0000:ff:1f.7".into() });
@@ -164,7 +158,7 @@ fn port_open_failures_are_reported() {
     if !isolate::is_root() {
         return;
     }
-    isolate::in_child_process("eal::a_port_that_cannot_be_had_is_explained", || {
+    isolate::in_child_process("eal::port_open_failures_are_reported", || {
         let eal = Eal::init(&config(&own_prefix())).unwrap();
         let small = MempoolConfig { mbufs: 2047, cache: 0, data_room: 2176 };
         let pool = Mempool::new(&eal, "small", &small).unwrap();
@@ -179,7 +173,7 @@ fn port_open_failures_are_reported() {
         let error = open(&PortConfig { device: "0000:ff:1f.7".into(), ..af_packet("lo") });
         assert!(matches!(error, PortError::NoSuchDevice { .. }), "{error:?}");
         let wide = Port::open(&eal, &PortConfig { queues: 9, ..af_packet("lo") }, &pool).unwrap();
-        assert_eq!(wide.queues(), 1, "as many as the device has");
+        assert_eq!(wide.queues(), 1, "the queue count is clamped to the device's limit");
         drop(wide);
         let error = open(&PortConfig { device: "net_ring0".into(), queues: 0, ..af_packet("lo") });
         assert!(matches!(error, PortError::TooFewQueues { asked: 0, .. }), "{error:?}");
@@ -189,7 +183,7 @@ fn port_open_failures_are_reported() {
         let error = open(&PortConfig { device: option, ..af_packet("lo") });
         assert!(matches!(error, PortError::Refused { .. }), "{error:?}");
 
-        // The failed attempts left nothing behind: the device now opens, but only once.
+        // The failed attempts left no state behind, so the device can now be opened, but only once.
         let config = PortConfig { mtu: 1500, ..af_packet("lo") };
         let first = Port::open(&eal, &config, &pool).unwrap();
         assert!(matches!(open(&config), PortError::AlreadyOpen { .. }));
@@ -207,9 +201,9 @@ fn down_interface_is_reported() {
     if !isolate::is_root() {
         return;
     }
-    let test = "eal::an_interface_that_is_down_is_named";
+    let test = "eal::down_interface_is_reported";
     if isolate::role().is_none() {
-        // In a new network namespace `lo` is down; its own /sys shows that.
+        // In a new network namespace `lo` is down. Mount a fresh /sys that reflects this namespace.
         let mount_sys = r#"mount -t sysfs none /sys && exec "$0" "$@""#;
         return TestProcess::start(test, "alone", &["unshare", "-n", "-m", "sh", "-c", mount_sys])
             .expect_success();
@@ -226,7 +220,7 @@ fn missing_permission_is_reported() {
     if !isolate::is_root() {
         return;
     }
-    let test = "eal::a_missing_permission_is_named";
+    let test = "eal::missing_permission_is_reported";
     if isolate::role().is_none() {
         let drop_all = ["setpriv", "--bounding-set=-all", "--inh-caps=-all"];
         return TestProcess::start(test, "powerless", &drop_all).expect_success();

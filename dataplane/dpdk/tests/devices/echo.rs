@@ -1,4 +1,4 @@
-//! A UDP echo on a port, and a kernel client that talks to it.
+//! A UDP echo server on a port, and a client for it that uses kernel sockets.
 
 use std::net::UdpSocket;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,8 +10,8 @@ use dpdk::{Eal, Mbuf, QueuePair, ThreadRegistration};
 const ETHERNET: usize = 14;
 const UDP: usize = ETHERNET + 20;
 
-/// Answers every IPv4 UDP frame by swapping all addresses, in place; the checksums stay right.
-/// Runs until `stop`, as a registered thread.
+/// Echoes every IPv4 UDP frame by swapping its addresses and ports in place, which keeps the checksums valid. Registers
+/// the thread with DPDK and runs until `stop` is set.
 pub fn serve(eal: &Eal, queues: &mut QueuePair, stop: &AtomicBool) {
     let _registration = ThreadRegistration::new(eal).unwrap();
     let mut received = ArrayVec::<Mbuf, 32>::new();
@@ -46,12 +46,12 @@ fn swap_halves(bytes: &mut [u8]) {
     left.swap_with_slice(right);
 }
 
-/// Sends datagrams of these sizes to the address and expects each back.
+/// Sends one datagram of each of the given sizes to `to`, and asserts that each is echoed.
 pub fn assert_echoes(to: &str, sizes: &[usize]) {
     let socket = connect(to);
     for (number, size) in sizes.iter().enumerate() {
         let sent: Vec<u8> = (0..*size).map(|index| (index + number) as u8).collect();
-        assert!(round_trip(&socket, &sent), "no answer to a datagram of {size} bytes");
+        assert!(round_trip(&socket, &sent), "no echo of a {size}-byte datagram");
     }
 }
 
@@ -62,7 +62,7 @@ pub fn connect(to: &str) -> UdpSocket {
     socket
 }
 
-/// Whether the same datagram comes back. Tries a few times, since a new link may lose its first
+/// Sends a datagram and returns whether it is echoed. Retries a few times, because a new link may lose its first
 /// frames.
 pub fn round_trip(socket: &UdpSocket, sent: &[u8]) -> bool {
     let mut response = vec![0; sent.len() + 1];

@@ -1,4 +1,4 @@
-//! Runs tests in child processes: the test's executable again, with a role.
+//! Runs tests in child processes by re-executing the test binary with a role.
 
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
@@ -6,20 +6,20 @@ use std::time::{Duration, Instant};
 const ROLE: &str = "DPDK_TEST_ROLE";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// This process's role in the test; `None` in the parent.
+/// Returns this process's role in the test, or `None` in the parent.
 pub fn role() -> Option<String> {
     std::env::var(ROLE).ok()
 }
 
-/// A process that plays a role; stopped when dropped.
+/// A child process that runs a test in one role. It is killed when dropped.
 pub struct TestProcess {
     name: String,
     child: Child,
 }
 
 impl TestProcess {
-    /// Starts this executable for `test` (its full path). `prefix` is empty, or a command that
-    /// execs it, such as `ip netns exec NAME`.
+    /// Runs `test`, given by its full path, in a new instance of this executable. `prefix` is either empty or a wrapper
+    /// command such as `ip netns exec NAME`.
     pub fn start(test: &str, role: &str, prefix: &[&str]) -> Self {
         let exe = std::env::current_exe().unwrap();
         let arguments = [test, "--exact", "--nocapture", "--test-threads=1"];
@@ -35,14 +35,14 @@ impl TestProcess {
         Self { name: format!("{test} as {role}"), child }
     }
 
-    /// Waits for its exit, and asserts success.
+    /// Waits for the process to exit, and asserts that it succeeded.
     pub fn expect_success(mut self) {
         let deadline = Instant::now() + TIMEOUT;
         let status: ExitStatus = loop {
             if let Some(status) = self.child.try_wait().unwrap() {
                 break status;
             }
-            assert!(Instant::now() < deadline, "{} did not end in {TIMEOUT:?}", self.name);
+            assert!(Instant::now() < deadline, "{} did not exit within {TIMEOUT:?}", self.name);
             std::thread::sleep(Duration::from_millis(5));
         };
         assert!(status.success(), "{}: {status}", self.name);
@@ -53,13 +53,12 @@ impl Drop for TestProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
-        // EAL would remove its files only at the next start with this prefix, which is never
-        // reused.
+        // EAL would remove its runtime files only on the next start with this prefix, which is never reused.
         let _ = std::fs::remove_dir_all(format!("/var/run/dpdk/hf-t-{}", self.child.id()));
     }
 }
 
-/// Runs `body` in a child process, in this network namespace.
+/// Runs `body` in a child process in the current network namespace.
 pub fn in_child_process(test: &str, body: impl FnOnce()) {
     match role() {
         None => TestProcess::start(test, "alone", &[]).expect_success(),
@@ -67,24 +66,24 @@ pub fn in_child_process(test: &str, body: impl FnOnce()) {
     }
 }
 
-/// Whether the test can run. Prints a warning if not.
+/// Returns whether the process runs as root. Otherwise prints a warning that the test is skipped.
 pub fn is_root() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let root = status.lines().any(|line| line.starts_with("Uid:\t0\t"));
     if !root {
-        eprintln!("!!! SKIPPED: this test makes network devices and needs root !!!");
+        eprintln!("!!! SKIPPED: this test creates network devices and requires root !!!");
     }
     root
 }
 
-/// Polls until `done` gives something.
+/// Polls `done` until it returns `Some`, and panics after 60 s.
 pub fn wait_for<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         if let Some(value) = done() {
             return value;
         }
-        assert!(Instant::now() < deadline, "timed out: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
         std::thread::yield_now();
     }
 }

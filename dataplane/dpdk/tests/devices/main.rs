@@ -1,8 +1,8 @@
-//! Tests each device that needs no hardware: EAL, pools, ports, and frames both ways.
+//! Tests of EAL, pools, ports and bidirectional traffic on every device that needs no hardware.
 //!
-//! EAL starts once per process, so each test runs in child processes: see `isolate`.
+//! EAL can start only once per process, so each test runs in child processes. See `isolate`.
 
-// All of this is test code, but clippy exempts only the functions marked as tests.
+// This is all test code, but clippy exempts only functions that are marked as tests.
 #![allow(clippy::unwrap_used)]
 
 mod af_packet;

@@ -1,4 +1,4 @@
-//! `net_memif`: shared memory between two processes.
+//! Tests `net_memif`, which connects two processes through shared memory.
 
 use std::io::ErrorKind::ConnectionRefused as REFUSED;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -30,7 +30,7 @@ fn exchange(test: &str, mtu: u16) {
     match role.as_deref() {
         None => {
             let path = socket(std::process::id());
-            // A server that was killed leaves its socket behind; the next one takes it over.
+            // Leave a stale socket behind, as a killed server would. The new server must replace it.
             drop(UnixListener::bind(&path).unwrap());
             let server = TestProcess::start(test, &format!("server {path}"), &[]);
             let listens = || UnixStream::connect(&path).is_err_and(|error| error.kind() != REFUSED);

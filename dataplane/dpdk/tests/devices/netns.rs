@@ -1,9 +1,9 @@
-//! Network namespaces that vanish with their guard.
+//! Network namespaces that are deleted on drop.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// A network namespace, `hf-t-…`; deleted when dropped, with the interfaces in it.
+/// A network namespace named `hf-t-…`. Dropping it deletes the namespace and its interfaces.
 pub struct Namespace(pub String);
 
 impl Namespace {
@@ -17,17 +17,17 @@ impl Namespace {
         namespace
     }
 
-    /// Runs a command in it.
+    /// Runs a command in the namespace.
     pub fn run(&self, command: &[&str]) {
         run(&[&self.exec(), command].concat());
     }
 
-    /// The prefix that runs a command in the namespace.
+    /// Returns the command prefix that runs a program in the namespace.
     pub fn exec(&self) -> [&str; 4] {
         ["ip", "netns", "exec", &self.0]
     }
 
-    /// A pair of interfaces, one here and one there, without offloads, up.
+    /// Connects this namespace to `other` with a veth pair, disables its offloads and brings it up.
     pub fn connect(&self, name: &str, other: &Self, other_name: &str, mtu: &str) {
         let ends = [(self, name), (other, other_name)];
         run(&[

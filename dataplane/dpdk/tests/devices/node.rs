@@ -1,4 +1,4 @@
-//! EAL and a port by a profile, as a node opens them.
+//! Initializes the EAL and opens a port from a profile, in the same way as a node.
 
 use dpdk::{Eal, EalConfig, Mempool, Port, PortConfig, QueuePair};
 use hw_profiles::Profile;
@@ -7,7 +7,7 @@ pub struct Node {
     pub pool: Mempool,
     pub port: Port,
     pub queues: QueuePair,
-    /// The queues of further workers.
+    /// The queue pairs of the remaining workers.
     pub extra_queues: Vec<QueuePair>,
     pub eal: Eal,
 }
@@ -19,24 +19,24 @@ pub fn eal(profile: &Profile) -> Eal {
     Eal::init(&config).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// With DPDK_TEST_LOG set, DPDK's log is shown.
+/// Enables DPDK's log output if `DPDK_TEST_LOG` is set.
 fn show_log() {
     if std::env::var_os("DPDK_TEST_LOG").is_some() {
         tracing_subscriber::fmt().with_max_level(tracing::Level::DEBUG).init();
     }
 }
 
-/// A port with one queue pair on `device`, by the profile of that name.
+/// Opens a port with one queue pair on `device`, using the named profile.
 pub fn node(profile: &str, device: &str, mtu: u16) -> Node {
     node_with_workers(profile, device, 1, mtu)
 }
 
-/// The same for this number of workers.
+/// Opens a port with one queue pair per worker.
 pub fn node_with_workers(profile: &str, device: &str, workers: u16, mtu: u16) -> Node {
     open(profile, device, workers, mtu, |_| ())
 }
 
-/// A port with one queue pair that is in a VLAN.
+/// Opens a port with one queue pair and assigns it to `vlan`.
 pub fn node_in_vlan(profile: &str, device: &str, vlan: u16) -> Node {
     open(profile, device, 1, 1500, |port| port.set_vlan(vlan))
 }
@@ -57,7 +57,7 @@ fn open(
     assert_eq!(port.mtu(), mtu);
     prepare(&mut port);
     let mut queues = port.take_queues();
-    assert!(port.take_queues().is_empty(), "queues are handed out once");
+    assert!(port.take_queues().is_empty(), "the queues can be taken only once");
     assert_eq!(queues.len(), usize::from(workers));
     Node { pool, port, queues: queues.remove(0), extra_queues: queues, eal }
 }

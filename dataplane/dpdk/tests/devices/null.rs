@@ -1,4 +1,4 @@
-//! `net_null`: an endless source of frames, and a sink.
+//! Tests with `net_null`, which generates frames endlessly and discards transmitted frames.
 
 use arrayvec::ArrayVec;
 use dpdk::{Mbuf, ThreadRegistration};

@@ -1,4 +1,4 @@
-//! `net_pcap`: frames from a capture file, frames into one.
+//! Tests with `net_pcap`, which reads frames from one capture file and writes frames to another.
 
 use arrayvec::ArrayVec;
 use dpdk::Mbuf;
@@ -10,7 +10,7 @@ const RECORD_HEADER: usize = 16;
 
 #[test]
 fn copies_frames_between_capture_files() {
-    isolate::in_child_process("pcap::replays_a_capture_into_another", || {
+    isolate::in_child_process("pcap::copies_frames_between_capture_files", || {
         let directory = std::env::temp_dir().join(format!("hf-t-pcap-{}", std::process::id()));
         std::fs::create_dir_all(&directory).unwrap();
         let (from, to) = (directory.join("in.pcap"), directory.join("out.pcap"));
@@ -38,7 +38,7 @@ fn copies_frames_between_capture_files() {
 
 #[test]
 fn vlan_port_filters_rx_frames_and_tags_tx_frames() {
-    let test = "pcap::port_in_a_vlan_receives_its_frames_alone_and_tags_what_it_sends";
+    let test = "pcap::vlan_port_filters_rx_frames_and_tags_tx_frames";
     isolate::in_child_process(test, || {
         let directory = std::env::temp_dir().join(format!("hf-t-vlan-{}", std::process::id()));
         std::fs::create_dir_all(&directory).unwrap();
@@ -52,7 +52,7 @@ fn vlan_port_filters_rx_frames_and_tags_tx_frames() {
         let device = format!("rx_pcap={},tx_pcap={}", from.display(), to.display());
         let mut node = node::node_in_vlan("pcap", &device, 120);
         let mut received = ArrayVec::<Mbuf, 32>::new();
-        isolate::wait_for("the VLAN's frame", || {
+        isolate::wait_for("the tagged frame", || {
             node.queues.rx.receive(&mut received);
             (!received.is_empty()).then_some(())
         });

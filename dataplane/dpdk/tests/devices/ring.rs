@@ -1,4 +1,4 @@
-//! `net_ring`: what is sent comes back. Ownership of frames, seen through the pool's counts.
+//! Tests with `net_ring`, which loops transmitted frames back. The pool's counters show who owns each frame.
 
 use arrayvec::ArrayVec;
 use dpdk::{ChecksumStatus, Mbuf, QueueCounters, TxChecksum, free_burst};
@@ -7,7 +7,7 @@ use crate::{isolate, node};
 
 #[test]
 fn loopback_preserves_data_and_transfers_ownership() {
-    isolate::in_child_process("ring::frames_keep_their_bytes_and_their_owner", || {
+    isolate::in_child_process("ring::loopback_preserves_data_and_transfers_ownership", || {
         let mut node = node::node("ring", "", 1500);
         let pool = node.pool;
         let total = pool.available();
@@ -21,7 +21,7 @@ fn loopback_preserves_data_and_transfers_ownership() {
 
         assert_eq!(node.queues.tx.transmit(&mut frames), 32);
         assert!(frames.is_empty());
-        assert_eq!(pool.in_use(), 32, "the frames are the device's");
+        assert_eq!(pool.in_use(), 32, "the device should own the frames");
         assert_eq!(node.queues.rx.receive(&mut frames), 32);
         for (number, frame) in frames.iter().enumerate() {
             assert_eq!(frame.data()[..2], [number as u8, 0xaa]);
@@ -38,7 +38,7 @@ fn loopback_preserves_data_and_transfers_ownership() {
 #[test]
 fn full_queue_leaves_unsent_frames_with_the_caller_in_order() {
     isolate::in_child_process(
-        "ring::what_a_full_queue_does_not_take_stays_with_the_caller_in_order",
+        "ring::full_queue_leaves_unsent_frames_with_the_caller_in_order",
         || {
             let mut node = node::node("ring", "", 1500);
             let (mut accepted, mut frames) = (0u32, ArrayVec::<Mbuf, 30>::new());
@@ -75,7 +75,7 @@ fn full_queue_leaves_unsent_frames_with_the_caller_in_order() {
 
 #[test]
 fn unsent_frames_are_not_tagged_twice() {
-    isolate::in_child_process("ring::what_a_full_queue_does_not_take_is_not_tagged_twice", || {
+    isolate::in_child_process("ring::unsent_frames_are_not_tagged_twice", || {
         let mut node = node::node_in_vlan("ring", "", 120);
         let mut frames = ArrayVec::<Mbuf, 30>::new();
         let mut accepted = 0;
@@ -84,7 +84,10 @@ fn unsent_frames_are_not_tagged_twice() {
             frames.iter_mut().for_each(|frame| assert!(frame.extend_from_slice(&[7; 60])));
             accepted += node.queues.tx.transmit(&mut frames);
         }
-        assert!(frames.iter().all(|frame| frame.data() == [7; 60]), "they are as they were");
+        assert!(
+            frames.iter().all(|frame| frame.data() == [7; 60]),
+            "unsent frames should be unmodified"
+        );
         let (mut received, mut looped_back) = (0, ArrayVec::<Mbuf, 32>::new());
         accepted += frames.len();
         while received < accepted {
@@ -99,14 +102,14 @@ fn unsent_frames_are_not_tagged_twice() {
 
 #[test]
 fn receive_appends_to_the_burst() {
-    isolate::in_child_process("ring::received_frames_are_put_behind_those_already_held", || {
+    isolate::in_child_process("ring::receive_appends_to_the_burst", || {
         let mut node = node::node("ring", "", 1500);
         let mut frames = ArrayVec::<Mbuf, 8>::new();
         assert!(node.pool.allocate_burst(&mut frames));
         node.queues.tx.transmit(&mut frames);
         frames.extend((0..5).map(|_| node.pool.allocate().unwrap()));
         assert_eq!(node.queues.rx.receive(&mut frames), 3);
-        assert_eq!(node.queues.rx.receive(&mut frames), 0, "full");
+        assert_eq!(node.queues.rx.receive(&mut frames), 0, "the burst should be full");
         drop(frames);
         let mut rest = ArrayVec::<Mbuf, 8>::new();
         assert_eq!(node.queues.rx.receive(&mut rest), 5);
@@ -131,7 +134,7 @@ fn jumbo_frames_have_one_segment() {
 
 #[test]
 fn frame_stays_within_its_buffer() {
-    isolate::in_child_process("ring::a_frame_never_leaves_its_buffer", || {
+    isolate::in_child_process("ring::frame_stays_within_its_buffer", || {
         let node = node::node("ring", "", 1500);
         let mut frame = node.pool.allocate().unwrap();
         assert_eq!((frame.len(), frame.headroom(), frame.tailroom()), (0, 128, 2048));
@@ -155,17 +158,14 @@ fn frame_stays_within_its_buffer() {
 
 #[test]
 fn port_stays_open_while_a_queue_is_held() {
-    isolate::in_child_process(
-        "ring::a_port_stays_open_as_long_as_one_of_its_queues_is_held",
-        || {
-            let mut node = node::node("ring", "", 1500);
-            drop(node.port);
-            let mut frames = ArrayVec::<Mbuf, 4>::new();
-            assert!(node.pool.allocate_burst(&mut frames));
-            assert_eq!(node.queues.tx.transmit(&mut frames), 4);
-            assert_eq!(node.queues.rx.receive(&mut frames), 4);
-            drop((frames, node.queues));
-            assert_eq!(node.pool.in_use(), 0);
-        },
-    );
+    isolate::in_child_process("ring::port_stays_open_while_a_queue_is_held", || {
+        let mut node = node::node("ring", "", 1500);
+        drop(node.port);
+        let mut frames = ArrayVec::<Mbuf, 4>::new();
+        assert!(node.pool.allocate_burst(&mut frames));
+        assert_eq!(node.queues.tx.transmit(&mut frames), 4);
+        assert_eq!(node.queues.rx.receive(&mut frames), 4);
+        drop((frames, node.queues));
+        assert_eq!(node.pool.in_use(), 0);
+    });
 }

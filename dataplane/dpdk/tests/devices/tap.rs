@@ -1,4 +1,4 @@
-//! `net_tap`: an interface that DPDK creates, with the kernel at its other end.
+//! Tests with `net_tap`, an interface that DPDK creates and whose peer is the kernel.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,7 +11,7 @@ use crate::{echo, node};
 
 #[test]
 fn echoes_kernel_datagrams_and_frees_all_frames() {
-    let test = "tap::echoes_datagrams_of_the_kernel_and_gives_all_frames_back";
+    let test = "tap::echoes_kernel_datagrams_and_frees_all_frames";
     if !isolate::is_root() {
         return;
     }
@@ -44,7 +44,7 @@ fn oversized_frame_does_not_block_later_frames() {
     if !isolate::is_root() {
         return;
     }
-    let test = "tap::a_frame_longer_than_the_mtu_does_not_block_those_behind_it";
+    let test = "tap::oversized_frame_does_not_block_later_frames";
     if isolate::role().is_none() {
         let namespace = Namespace::new("tap");
         return TestProcess::start(test, "node", &namespace.exec()).expect_success();

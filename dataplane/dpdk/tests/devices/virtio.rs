@@ -1,5 +1,5 @@
-//! `net_virtio` without a virtual machine: DPDK's device for processes, and its vhost port as the host at the
-//! other end.
+//! Tests `net_virtio` without a virtual machine. DPDK's virtio-user device acts as the guest, and its vhost port as the
+//! host.
 
 use arrayvec::ArrayVec;
 use dpdk::{ChecksumStatus, Mbuf, Mempool, Offloads, Port, PortConfig, TxChecksum};
@@ -7,7 +7,7 @@ use dpdk::{ChecksumStatus, Mbuf, Mempool, Offloads, Port, PortConfig, TxChecksum
 use crate::isolate::{self, TestProcess};
 use crate::node;
 
-/// The last byte of a frame says what is expected of it.
+/// The expected checksum statuses, indexed by the last byte of a frame.
 const STATUSES: [ChecksumStatus; 3] =
     [ChecksumStatus::Unknown, ChecksumStatus::Good, ChecksumStatus::Bad];
 
@@ -16,7 +16,7 @@ fn host_frames_with_partial_tcp_checksums_are_valid() {
     if !isolate::is_root() {
         return;
     }
-    let test = "virtio::frames_of_neighbours_on_the_host_are_sound_though_their_tcp_checksum_is_not_filled_in";
+    let test = "virtio::host_frames_with_partial_tcp_checksums_are_valid";
     match isolate::role().as_deref() {
         None => {
             let path = format!("/tmp/hf-t-vhost-{}.sock", std::process::id());
@@ -42,13 +42,13 @@ fn open(device: &str) -> (Port, Mempool) {
     let eal = node::eal(&profile);
     let config = PortConfig::from_profile(&profile, 0, device, 1, 1500).unwrap();
     let pool = Mempool::new(&eal, "frames", &config.mempool(&profile).unwrap()).unwrap();
-    // The host's port has no address to filter by.
+    // The host's port has no MAC address to filter on.
     let device_limits_mtu = device.starts_with("net_virtio");
     let config = PortConfig { device_limits_mtu, ..config };
     (Port::open(&eal, &config, &pool).unwrap_or_else(|error| panic!("{error}")), pool)
 }
 
-/// Leaves the TCP checksum to the card below, as the kernel of a host does for its own packets.
+/// Sends frames with the TCP checksum offloaded to the NIC, as a host kernel does for its own packets.
 fn send(device: &str) {
     let (mut port, pool) = open(device);
     let mut queues = port.take_queues();
@@ -77,7 +77,7 @@ fn send(device: &str) {
     }
 }
 
-/// From 10.0.0.1 to 10.0.0.2, or the same with IPv6's zeros; one byte of payload.
+/// Builds a TCP frame with one payload byte, from 10.0.0.1 to 10.0.0.2 or between all-zero IPv6 addresses.
 fn tcp_frame(is_ipv6: bool, ipv4_sum: u16, payload: u8) -> Vec<u8> {
     let mut frame = vec![2; 12];
     if is_ipv6 {

@@ -1,7 +1,7 @@
-//! Which frames a capture wants, by their addresses and ports.
+//! Capture filters that match frames by address and port.
 //!
-//! Most frames of a busy node are not wanted, so a [`Selection`] first compares a packet's addresses and
-//! ports with the bits that wanted ones have. Ranges of ports and `Not` give no such bits.
+//! Most frames on a busy node do not match, so a [`Selection`] first applies a bitmask prefilter to the addresses and
+//! ports. Port ranges and `Not` cannot be expressed as bitmasks and always pass the prefilter.
 
 use std::ops::RangeInclusive;
 
@@ -10,43 +10,43 @@ use engine::wire::{ethernet, ipv4, ipv6};
 
 use super::Direction;
 
-/// A condition on a packet's two ends. Frames that are no IP packets meet none.
+/// A condition on the endpoints of a packet. Non-IP frames never match.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// All of these hold.
+    /// Matches if all of the conditions match.
     All(Vec<Condition>),
-    /// One of these holds.
+    /// Matches if any of the conditions matches.
     Any(Vec<Condition>),
-    /// This does not hold.
+    /// Matches if the condition does not match.
     Not(Box<Condition>),
-    /// The packet has such an address at this end.
+    /// Matches if the address on the given side is in the network.
     Network(Side, Network),
-    /// The packet has such a port at this end. ICMP and later fragments have port 0.
+    /// Matches if the port on the given side is in the range. ICMP and non-first fragments have port 0.
     Ports(Side, RangeInclusive<u16>),
 }
 
-/// An end of a packet.
+/// One of the two endpoints of a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// The node's: where received packets go, and sent ones come from.
+    /// The node's endpoint: the destination of received packets and the source of sent packets.
     Local,
-    /// The other one.
+    /// The endpoint of the remote host.
     Remote,
 }
 
-/// Addresses of one IP version that begin alike.
+/// An IPv4 or IPv6 network prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
     address: Addr,
-    /// Bits of the 16 bytes that have to be equal.
+    /// The bits of the 128-bit address that must match.
     mask: u128,
 }
 
-/// The two ends of a packet, source first.
+/// The source and destination endpoints of a packet, in that order.
 type Endpoints = [(Addr, u16); 2];
 
 impl Network {
-    /// The network of `address` with a prefix of so many bits.
+    /// Creates the network that contains `address` and has a prefix of `prefix_len` bits.
     #[must_use]
     pub fn new(address: Addr, prefix_len: u8) -> Network {
         let ignored =
@@ -75,25 +75,24 @@ impl Condition {
 }
 
 impl Side {
-    /// 0 if it is the source of a packet that goes this way, 1 if it is the destination.
+    /// Returns 0 if this side is the source of a packet in `direction`, or 1 if it is the destination.
     fn index(self, direction: Direction) -> usize {
         usize::from((self == Side::Local) != (direction == Direction::Sent))
     }
 }
 
-/// Bits that a wanted packet has in its source address, its destination address and its ports. IPv4
-/// addresses are in the lower bits.
+/// A bit pattern for the source address, destination address and ports of a packet. IPv4 addresses occupy the low bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Pattern {
     mask: [u128; 3],
     value: [u128; 3],
 }
 
-/// Alternatives of which a packet is compared with each.
+/// Maximum number of alternative patterns that a packet is compared with.
 const MAX_PATTERNS: usize = 8;
 
 impl Pattern {
-    /// Each packet of this IP version that meets the condition has the bits of one of these.
+    /// Returns patterns such that every packet of this IP version that meets `condition` matches at least one.
     fn of(condition: &Condition, direction: Direction, ipv4: bool) -> Vec<Pattern> {
         let of = |part| Pattern::of(part, direction, ipv4);
         let one = |word: usize, mask, value: u128| {
@@ -104,7 +103,7 @@ impl Pattern {
         match condition {
             Condition::All(parts) => {
                 parts.iter().map(of).fold(vec![Pattern::default()], |all, part| {
-                    // With a part left out the others still hold.
+                    // Omitting a part is safe, because it only makes the prefilter less selective.
                     if all.len() * part.len() > MAX_PATTERNS {
                         return all;
                     }
@@ -127,13 +126,13 @@ impl Pattern {
         }
     }
 
-    /// What has the bits of both. If they contradict each other, no packet is wanted, whatever it has.
+    /// Combines two patterns. If they conflict, no packet meets both conditions, so the result is irrelevant.
     fn and(&self, other: &Pattern) -> Pattern {
         let both = |a: [u128; 3], b: [u128; 3]| [a[0] | b[0], a[1] | b[1], a[2] | b[2]];
         Pattern { mask: both(self.mask, other.mask), value: both(self.value, other.value) }
     }
 
-    /// As packets have it in memory. Of IPv4, one word has it all, so that most packets take one comparison.
+    /// Converts the pattern to wire layout. For IPv4 it fits in one word, so most packets need one comparison.
     fn to_wire_layout(self, ipv4: bool) -> Pattern {
         let words = |[source, destination, ports]: [u128; 3]| {
             let short = |word: u128| u128::from(word as u32);
@@ -147,7 +146,7 @@ impl Pattern {
         Pattern { mask: words(self.mask), value: words(self.value) }
     }
 
-    /// `word` ends with the addresses and the ports.
+    /// Returns whether an IPv4 packet matches. `word` holds the 16 bytes that end with its addresses and ports.
     fn matches_ipv4(&self, word: u128) -> bool {
         (word ^ self.value[0]) & self.mask[0] == 0
     }
@@ -158,7 +157,7 @@ impl Pattern {
     }
 }
 
-/// A condition, ready to be asked about each frame.
+/// A compiled condition that is evaluated for each frame.
 #[derive(Clone, Debug)]
 pub(super) struct Selection {
     condition: Option<Condition>,
@@ -166,7 +165,7 @@ pub(super) struct Selection {
     sent: Prefilter,
 }
 
-/// What plain packets that go one way are compared with first.
+/// The bitmask prefilter for one direction.
 #[derive(Clone, Debug)]
 struct Prefilter {
     ipv4: Vec<Pattern>,
@@ -183,8 +182,8 @@ impl Prefilter {
         Prefilter { ipv4: pattern(true), ipv6: pattern(false) }
     }
 
-    /// Whether the condition may hold. In a frame, an IPv4 packet without options has its addresses at 26
-    /// and 30 and its ports at 34; an IPv6 packet at 22, 38 and 54.
+    /// Returns `false` if the frame cannot meet the condition. Without IP options, the addresses and ports are at frame
+    /// offsets 26, 30 and 34 for IPv4, and at 22, 38 and 54 for IPv6.
     #[inline(always)]
     fn allows(&self, frame: &[u8]) -> bool {
         let word = |at: usize| {
@@ -213,7 +212,7 @@ impl Selection {
         Selection { condition, received, sent }
     }
 
-    /// Whether the condition holds for a frame that goes this way.
+    /// Returns whether a frame in the given direction meets the condition.
     #[inline]
     pub fn selects(&self, direction: Direction, frame: &[u8]) -> bool {
         let prefilter = if direction == Direction::Sent { &self.sent } else { &self.received };
@@ -226,7 +225,7 @@ impl Selection {
     }
 }
 
-/// The ends of an IP packet; a VLAN tag is skipped.
+/// Returns the endpoints of the IP packet in a frame, skipping a VLAN tag if there is one.
 fn parse_endpoints(frame: &[u8]) -> Option<Endpoints> {
     let (header, mut packet) = frame.split_at_checked(ethernet::HEADER_LEN)?;
     let mut ethertype = [header[12], header[13]];
@@ -265,7 +264,7 @@ mod tests {
     const CLIENT: Addr = Addr::from_ipv4_octets([10, 77, 0, 9]);
     const VIP: Addr = Addr::from_ipv4_octets([10, 77, 0, 100]);
 
-    /// The beginning of a TCP frame, with so many words of IP options.
+    /// Builds the start of a TCP frame with `options` 32-bit words of IP options.
     fn frame(source: (Addr, u16), destination: (Addr, u16), options: u8) -> Vec<u8> {
         let mut frame = vec![0; 12];
         let is_ipv4 = source.0.is_ipv4();
@@ -302,7 +301,7 @@ mod tests {
         }
     }
 
-    /// What plain IPv4 packets are first compared with must never change the answer.
+    /// The prefilter is only an optimization and must never change the result.
     #[test]
     fn prefilter_agrees_with_the_condition() {
         let v6: Addr = "fd77::9".parse().unwrap();
@@ -346,7 +345,7 @@ mod tests {
                 );
                 matched += usize::from(exact);
             }
-            assert!(matched < 2 * frames.len(), "{selection:?} wants all");
+            assert!(matched < 2 * frames.len(), "{selection:?} matches every frame");
         }
     }
 

@@ -1,8 +1,8 @@
-//! Copies frames for an operator who looks at a node's traffic.
+//! Packet capture of a node's traffic.
 //!
-//! A worker has a [`Tap`] while somebody captures, else nothing. The tap copies the frames that its
-//! [`Condition`] selects into a ring of bytes that was allocated before; a [`Reader`] on another
-//! thread takes them out. What finds no room is counted, and no worker ever waits.
+//! A worker has a [`Tap`] only while a capture is running. The tap copies the frames that match its [`Condition`] into
+//! a preallocated byte ring, which a [`Reader`] drains on another thread. Frames that do not fit are counted as lost,
+//! so a worker never blocks.
 
 pub mod condition;
 
@@ -16,82 +16,82 @@ use crate::nic::{BURST, Frame};
 
 use condition::{Condition, Selection};
 
-/// Bytes in front of each frame in the ring: time, length on the wire, length of the copy, direction,
-/// and why the node dropped it.
+/// Length of the header that precedes each frame in the ring: timestamp, length on the wire, captured length, direction
+/// and drop reason.
 const HEADER_LEN: usize = 18;
-/// Marks a frame that the node did not drop.
+/// The drop reason of a frame that was not dropped.
 const NOT_DROPPED: u8 = u8::MAX;
 
-/// Which way a frame went.
+/// The direction of a captured frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
-    /// The node received it.
+    /// The node received the frame.
     Received,
-    /// The node sent it, or would have if it had not dropped it.
+    /// The node sent the frame, or dropped it on the transmit path.
     Sent,
-    /// The node had received it and dropped it afterwards; the frame was copied before.
+    /// The node dropped a frame that it had received, and captured, earlier.
     DroppedLater,
 }
 
-/// What a capture wants.
+/// The parameters of a capture.
 #[derive(Clone, Debug)]
 pub struct CaptureConfig {
-    /// Which frames; without it all.
+    /// The capture filter. `None` captures all frames.
     pub condition: Option<Condition>,
-    /// Bytes of each frame that are copied at most.
+    /// Maximum number of bytes captured per frame.
     pub snap_len: usize,
-    /// Room for frames that have not been read yet, in bytes.
+    /// Capacity of the ring for unread frames, in bytes.
     pub capacity: usize,
 }
 
-/// The worker's end of a capture.
+/// The producer side of a capture, owned by a worker.
 #[derive(Debug)]
 pub struct Tap {
     selection: Selection,
     snap_len: usize,
     ring: Producer<u8>,
     lost: Arc<AtomicU64>,
-    /// A received frame, until it is known whether the node drops it at once.
+    /// A received frame, held until it is known whether the node drops it immediately.
     received: Entry,
-    /// Any other frame on its way into the ring.
+    /// Scratch buffer for all other frames.
     other: Entry,
-    /// When the worker last looked at the clock, in nanoseconds.
+    /// The worker's most recent clock reading, in nanoseconds.
     pub(crate) now_ns: u64,
 }
 
-/// Header and copy of a frame, as they go into the ring.
+/// The header and the captured bytes of a frame, in the format of the ring.
 #[derive(Debug)]
 struct Entry(Vec<u8>);
 
-/// The other end: the frames that a tap has copied, in their order.
+/// The consumer side of a capture. Yields the frames copied by a [`Tap`], in order.
 #[derive(Debug)]
 pub struct Reader {
     ring: Consumer<u8>,
     lost: Arc<AtomicU64>,
 }
 
-/// A copied frame.
+/// A captured frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Captured {
-    /// On the node's clock, in nanoseconds.
+    /// Timestamp on the node's clock, in nanoseconds.
     pub time_ns: u64,
-    /// Which way it went.
+    /// Whether the frame was received or sent.
     pub direction: Direction,
-    /// Why the node dropped it, if it did.
+    /// The drop reason, if the node dropped the frame.
     pub dropped: Option<Counter>,
-    /// Its length on the wire, without FCS.
+    /// Length of the frame on the wire in bytes, excluding the FCS.
     pub wire_len: u32,
-    /// Its first bytes.
+    /// The frame, truncated to the snap length.
     pub bytes: Vec<u8>,
 }
 
-/// The two ends of a capture at one worker. Allocates all that they will need.
+/// Creates the tap and the reader for a capture on one worker, and allocates all their memory up front.
 #[must_use]
 pub fn channel(config: &CaptureConfig) -> (Tap, Reader) {
     let (mut ring, mut read) = RingBuffer::new(config.capacity);
-    // The kernel gives memory at its first use, which must not be in the poll loop.
+    // Touch every page now, so that the page faults do not occur in the poll loop.
     let touched = ring.push_entire_slice(&vec![0; config.capacity]).is_ok();
-    debug_assert!(touched, "the ring is empty");
+    debug_assert!(touched, "a new ring must accept a write of its full capacity");
     if let Ok(all) = read.read_chunk(config.capacity) {
         all.commit_all();
     }
@@ -110,7 +110,7 @@ pub fn channel(config: &CaptureConfig) -> (Tap, Reader) {
 }
 
 impl Tap {
-    /// Which frames of a received burst are wanted: bit `i` for frame `i`.
+    /// Returns a bitmask of the frames in a received burst that match the filter. Bit `i` stands for frame `i`.
     pub(crate) fn select<F: Frame>(&self, frames: &[F]) -> u32 {
         const { assert!(BURST <= u32::BITS as usize) };
         let matches = |frame: &F| self.selection.selects(Direction::Received, frame.bytes());
@@ -118,18 +118,18 @@ impl Tap {
         frames.iter().enumerate().map(bit).fold(0, |all, bit| all | bit)
     }
 
-    /// Copies a selected frame. [`handled`](Self::handled) says what became of it.
+    /// Copies a received frame that matched the filter. Call [`handled`](Self::handled) next to record its outcome.
     pub(crate) fn received(&mut self, frame: &[u8]) {
         self.received.fill(self.now_ns, Direction::Received, frame, self.snap_len);
     }
 
-    /// The node has taken in the frame that was copied last, or dropped it.
+    /// Commits the frame last passed to `received` to the ring, along with its drop reason, if any.
     pub(crate) fn handled(&mut self, dropped: Option<Counter>) {
         self.received.set_reason(dropped);
         push(&mut self.ring, &self.received, &self.lost);
     }
 
-    /// Copies what goes to the card.
+    /// Captures the matching frames of a burst that is passed to the NIC.
     pub(crate) fn sent<F: Frame>(&mut self, frames: &[F]) {
         for frame in frames {
             if self.selection.selects(Direction::Sent, frame.bytes()) {
@@ -138,7 +138,7 @@ impl Tap {
         }
     }
 
-    /// Copies a frame that was dropped instead of sent, or some time after it had been received.
+    /// Captures a frame that was dropped on the transmit path, or some time after it was received.
     pub(crate) fn dropped(&mut self, direction: Direction, frame: &[u8], reason: Counter) {
         if self.selection.selects(direction, frame) {
             self.put(direction, frame, Some(reason));
@@ -168,16 +168,16 @@ impl Entry {
     }
 }
 
-/// Gives an entry to the reader, or counts it as lost.
+/// Writes an entry to the ring, or counts it as lost if the ring is full.
 fn push(ring: &mut Producer<u8>, entry: &Entry, lost: &AtomicU64) {
     if ring.push_entire_slice(&entry.0).is_err() {
-        // Nobody else writes it.
+        // This thread is the only writer, so no atomic increment is needed.
         lost.store(lost.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
 }
 
 impl Reader {
-    /// Frames that found no room so far.
+    /// Returns the number of frames lost so far because the ring was full.
     #[must_use]
     pub fn lost(&self) -> u64 {
         self.lost.load(Ordering::Relaxed)
@@ -187,10 +187,10 @@ impl Reader {
 impl Iterator for Reader {
     type Item = Captured;
 
-    /// The next frame that is there, or nothing yet.
+    /// Returns the next frame, or `None` if the ring is currently empty.
     fn next(&mut self) -> Option<Captured> {
         let mut header = [0; HEADER_LEN];
-        // A frame arrives as a whole.
+        // Entries are written atomically, so the frame is available whenever its header is.
         self.ring.pop_entire_slice(&mut header).ok()?;
         let [time @ .., _, _, _, _, _, _, _, _, _, _] = header;
         let [.., w0, w1, w2, w3, t0, t1, t2, t3, direction, dropped] = header;
@@ -247,7 +247,7 @@ mod tests {
         assert_eq!(
             reader.next().map(|frame| frame.bytes),
             Some(vec![7; 20]),
-            "there is room again"
+            "the ring accepts frames again after it was drained"
         );
     }
 }

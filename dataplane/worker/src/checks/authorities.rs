@@ -1,4 +1,4 @@
-//! Who signs the certificates of servers that are checked over TLS.
+//! The certificate authorities that are trusted in health checks over TLS.
 
 use std::fmt;
 
@@ -7,20 +7,20 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde::{Serialize, Serializer};
 
-/// Certificates of authorities. Nodes compare their digest: the files may have other names.
+/// A set of CA certificates. Nodes compare its digest, because the file name may differ between nodes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Authorities(Vec<CertificateDer<'static>>);
 
 impl Authorities {
-    /// Reads PEM.
+    /// Parses CA certificates from PEM data.
     ///
     /// # Errors
-    /// It is none, or has no certificate that can be an authority's.
+    /// Fails if the data is not valid PEM, contains no certificate, or contains one that is not usable as a CA.
     pub fn from_pem(pem: &[u8]) -> Result<Authorities, String> {
         let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
         let authorities = Authorities(all.map_err(|error| error.to_string())?);
         if authorities.0.is_empty() {
-            return Err("it has no certificate".to_owned());
+            return Err("no certificate found".to_owned());
         }
         authorities.store().map_err(|error| error.to_string())?;
         Ok(authorities)

@@ -1,39 +1,39 @@
-//! How the servers of a pool are checked.
+//! Health check settings for the backends of a pool.
 
 use serde::{Serialize, Serializer};
 
 use super::authorities::Authorities;
 
-/// The checks of one pool's servers. Its serialized form is what nodes compare: a field that came later is left
-/// out while it has its default, as the release before knows nothing of it.
+/// The health check of one pool. Nodes compare its serialized form, so newer fields are omitted while they have their
+/// default value. This keeps the form compatible with the previous release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PoolCheck {
     /// The pool's name.
     pub name: String,
-    /// The pool's place in the configuration.
+    /// The pool's index in the configuration.
     #[serde(skip)]
     pub pool: u16,
-    /// What a server has to do.
+    /// The protocol of the check and the expected response.
     pub kind: CheckKind,
-    /// Where it has to do that; where clients are sent when absent.
+    /// The port to check. Defaults to the port that client traffic is sent to.
     pub port: Option<u16>,
-    /// Time from the beginning of one check to that of the next.
+    /// Interval between the starts of consecutive checks, in microseconds.
     pub every_us: u64,
-    /// How long a check may take, `every_us` at most.
+    /// Timeout of a check in microseconds. Must not exceed `every_us`.
     pub timeout_us: u64,
-    /// Good checks in a row that bring a server up.
+    /// Number of consecutive successful checks after which a backend is marked up.
     pub rise: u8,
-    /// Bad checks in a row that take it down.
+    /// Number of consecutive failed checks after which a backend is marked down.
     pub fall: u8,
-    /// The connections to a server that went down are reset.
+    /// Whether a backend's connections are reset when it goes down.
     pub resets: bool,
-    /// Connections to backup servers are reset when another server comes up.
+    /// Whether connections to backup backends are reset when a regular backend comes up.
     #[serde(skip_serializing_if = "is_false")]
     pub resets_backups: bool,
 }
 
 impl PoolCheck {
-    /// Whether connections end when a server has gone up, or down: its own, or those to the pool's backups.
+    /// Returns whether a state change resets connections: the backend's own if down, those to backups if up.
     pub(crate) fn resets_connections(&self, is_up: bool, is_backup: bool) -> bool {
         if is_up { self.resets_backups && !is_backup } else { self.resets }
     }
@@ -43,67 +43,67 @@ fn is_false(value: &bool) -> bool {
     !value
 }
 
-/// What a server has to do to pass a check.
+/// The protocol of a health check and the response that is required to pass it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CheckKind {
-    /// It accepts a connection.
+    /// The backend must accept a TCP connection.
     Connect,
-    /// It answers an HTTP request.
+    /// The backend must respond to an HTTP request with an accepted status code.
     Http {
-        /// `GET` or the like.
+        /// The request method, such as `GET`.
         method: String,
-        /// What is asked for.
+        /// The request path.
         path: String,
-        /// The `Host` header; the server's address when absent.
+        /// The value of the `Host` header. Defaults to the backend's address.
         host: Option<String>,
-        /// Good answers, from the first to the last of each range.
+        /// The accepted status codes, as inclusive ranges.
         status: Vec<(u16, u16)>,
-        /// It is asked over TLS.
+        /// The certificate policy if the request is sent over TLS, or `None` for plaintext.
         #[serde(skip_serializing_if = "Option::is_none")]
         tls: Option<Trust>,
     },
-    /// It answers a TLS ClientHello with a ServerHello.
+    /// The backend must respond to a TLS ClientHello with a ServerHello.
     Tls {
-        /// The server name in it.
+        /// The server name (SNI) to send in the ClientHello.
         host: Option<String>,
     },
-    /// Its answer contains given bytes.
+    /// The response must contain a given byte string.
     Expect {
-        /// What the check sends first.
+        /// The bytes to send after connecting.
         send: Bytes,
-        /// What has to be in its answer.
+        /// The bytes that the response must contain.
         expect: Bytes,
     },
-    /// MySQL or MariaDB lets this user log in without a password.
+    /// A MySQL or MariaDB server must accept a login without a password.
     MySql {
-        /// The user's name.
+        /// The user to log in as.
         user: String,
     },
-    /// PostgreSQL lets this user in, or asks for the password.
+    /// A PostgreSQL server must accept the user or request a password.
     Postgres {
-        /// The user's name.
+        /// The user to log in as.
         user: String,
     },
-    /// Redis answers a PING.
+    /// A Redis server must reply to a PING.
     Redis,
-    /// A mail server greets, and answers a HELO.
+    /// An SMTP server must send its greeting and accept a HELO.
     Smtp,
-    /// A directory accepts an anonymous bind.
+    /// An LDAP server must accept an anonymous bind.
     Ldap,
 }
 
-/// Whose certificates are good.
+/// The policy for verifying a backend's certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Trust {
-    /// Anybody's.
+    /// Accepts any certificate.
     Anyone,
-    /// Those of these authorities, for the server's name.
+    /// Accepts only certificates issued by one of these CAs for the backend's name.
     Authorities(Authorities),
 }
 
-/// Bytes as they are written in a configuration. Those that are text compare as text.
+/// A byte string from the configuration. Valid UTF-8 is serialized as text when nodes compare their settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Bytes(pub Vec<u8>);
 

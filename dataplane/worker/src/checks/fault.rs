@@ -1,43 +1,43 @@
-//! Why a server did not pass a check, as operators read it.
+//! Reasons for a failed health check, as shown to operators.
 
 use std::fmt::{self, Write as _};
 
-/// Bytes of an answer that are kept for the operator: the error texts of databases fit.
+/// Maximum number of response bytes kept for display. This is enough for database error messages.
 const EXCERPT: usize = 120;
 
-/// Why a server did not pass a check.
+/// The reason why a backend failed a health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// It answered our SYN with a RST.
+    /// The backend responded to the SYN with a RST.
     #[error("refused")]
     Refused,
-    /// It said nothing in time.
+    /// The backend did not respond before the timeout.
     #[error("no answer")]
     NoResponse,
-    /// It reset the connection.
+    /// The backend reset the connection.
     #[error("connection reset")]
     Reset,
-    /// It closed the connection before it had answered.
+    /// The backend closed the connection without responding.
     #[error("closed without an answer")]
     Closed,
-    /// It answered with another HTTP status than a good one.
+    /// The backend returned an HTTP status code that is not accepted.
     #[error("HTTP {0}")]
     Status(u16),
-    /// It answered with a TLS alert of this number.
+    /// The backend sent a TLS alert with this code.
     #[error("TLS alert {0}")]
     Alert(u8),
-    /// TLS failed here: its certificate is not good, or it does not speak TLS.
+    /// TLS failed locally, because the certificate is invalid or the backend does not use TLS.
     #[error("TLS: {0}")]
     Tls(Excerpt),
-    /// It refuses, and says why.
+    /// The backend rejected the request with this error message.
     #[error("it says \"{0}\"")]
     Rejected(Excerpt),
-    /// It said something else. This is how that begins.
+    /// The backend sent an unexpected response that starts with these bytes.
     #[error("unexpected answer \"{0}\"")]
     Unexpected(Excerpt),
 }
 
-/// The start of a server's answer. Its size is fixed, since it travels between threads.
+/// The start of a backend's response. It has a fixed size because it is passed between threads.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Excerpt {
     len: u8,
@@ -51,7 +51,7 @@ impl Default for Excerpt {
 }
 
 impl Excerpt {
-    /// The beginning of `bytes`, without the end of a line behind it.
+    /// Creates an excerpt from the start of `bytes`, without trailing whitespace.
     #[must_use]
     pub fn new(bytes: &[u8]) -> Excerpt {
         let mut excerpt = Excerpt::default();
@@ -63,7 +63,7 @@ impl Excerpt {
     }
 }
 
-/// Safe to print to a terminal or a log.
+/// Escapes control characters, so the output is safe to print to a terminal or a log.
 impl fmt::Display for Excerpt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for part in self.bytes[..usize::from(self.len)].utf8_chunks() {

@@ -1,4 +1,4 @@
-//! What the workers of a node share of its checks. Atomics only, written by the lead.
+//! Health check state shared by the workers of a node. All mutable state is atomic and written by the main worker.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,41 +12,41 @@ use engine::wire::proxy;
 use super::config::{CheckKind, PoolCheck};
 use super::https::TlsThread;
 
-/// Local ports of checks: those from here on (RFC 6335 6: for whoever opens a connection).
+/// The first local port used for checks: the start of the dynamic port range (RFC 6335 6).
 pub(super) const FIRST_PORT: u16 = 49_152;
-/// Their number.
+/// Number of local ports used for checks.
 pub(super) const PORTS: u16 = u16::MAX - FIRST_PORT;
 
 const UP: u8 = 1;
 const DOWN: u8 = 2;
 
-/// Which servers are up, and which flows checks have. All workers of a node have the same one.
+/// The health of each backend and the flows used by checks. All workers of a node share one instance.
 #[derive(Debug, Default)]
 pub struct Findings {
     pub(crate) checks: Box<[PoolCheck]>,
-    /// For each of these the servers of its pool: [`UP`], [`DOWN`] or zero.
+    /// For each check, the state of each backend in its pool: [`UP`], [`DOWN`], or zero if unknown.
     backends: Box<[Box<[AtomicU8]>]>,
-    /// Where checks go to, in the same order.
+    /// The destination of each backend's checks, in the same order as `backends`.
     pub(super) remotes: Box<[Remote]>,
     /// For each check, the indices of its backends in `remotes`.
     pub(super) ranges: Box<[Range<usize>]>,
-    /// Of each local port, one more than the place in `remotes` to which a check last went from there.
+    /// For each local port, the index in `remotes` of its most recent destination plus one, or zero if unused.
     flows: Box<[AtomicU32]>,
-    /// What `https` checks need.
+    /// The thread that performs TLS for `https` checks, if there are any.
     pub(super) tls_thread: Option<TlsThread>,
 }
 
-/// Where a server is checked.
+/// The destination of a backend's health checks.
 #[derive(Debug)]
 pub(super) struct Remote {
-    /// What it is called there: its address, or the name by which it goes.
+    /// The backend's host name or address, followed by the port that is checked.
     pub host: String,
-    /// As clients know it.
+    /// The backend's configuration, with the endpoint used for client traffic.
     backend: BackendConfig,
-    /// The header that its connections begin with.
+    /// The PROXY protocol header to send at the start of each check.
     proxy_header: ProxyHeader,
     port: u16,
-    /// Both halves of its address. One that goes by a name may move.
+    /// The high and low halves of the address. It can change if the backend is configured by host name.
     addr: [AtomicU64; 2],
 }
 
@@ -66,8 +66,8 @@ impl Remote {
         remote
     }
 
-    /// What a check from `own` begins with (HAProxy's `proxy-protocol.txt` 2.1 and 2.2): some servers refuse a text
-    /// that names no addresses.
+    /// Returns the PROXY header for a check from `own` (HAProxy's `proxy-protocol.txt` 2.1 and 2.2). Version 1 includes
+    /// the addresses, because some servers reject a text header without them.
     pub fn proxy_header(&self, own: Endpoint) -> ArrayVec<u8, { proxy::MAX_LEN }> {
         match self.proxy_header {
             ProxyHeader::V2 => proxy::OWN.into_iter().collect(),
@@ -81,12 +81,12 @@ impl Remote {
         Endpoint { addr: Addr::from_octets(bits.to_be_bytes()), port: self.port }
     }
 
-    /// What identifies the backend across a reload, regardless of its settings.
+    /// Returns the identity of the backend across reloads, regardless of its settings.
     fn key(&self) -> (Endpoint, &str, u16) {
         (self.backend.endpoint, &self.backend.host, self.backend.place)
     }
 
-    /// The lead alone does this.
+    /// Updates the address. Only the main worker calls this.
     fn set_addr(&self, addr: Addr) {
         let bits = u128::from_be_bytes(addr.octets());
         self.addr[0].store((bits >> 64) as u64, Ordering::Relaxed);
@@ -95,7 +95,7 @@ impl Remote {
 }
 
 impl Findings {
-    /// Nothing is known yet of the servers of these pools.
+    /// Creates the state for these pools, with the health of every backend unknown.
     #[must_use]
     pub fn new(checks: &[PoolCheck], pools: &[PoolConfig]) -> Findings {
         let checked =
@@ -123,7 +123,7 @@ impl Findings {
         }
     }
 
-    /// Each check with what it found of its pool's servers.
+    /// Returns each check along with the health of the backends in its pool.
     pub(crate) fn pools(
         &self,
     ) -> impl Iterator<Item = (&PoolCheck, impl ExactSizeIterator<Item = Option<bool>>)> {
@@ -135,7 +135,7 @@ impl Findings {
         self.checks.iter().zip(self.backends.iter().map(move |backends| backends.iter().map(is_up)))
     }
 
-    /// Whether no server of a check's pool is up. Places for which a name has no address do not count.
+    /// Returns whether all backends of a check's pool are down. Backends without a resolved address are ignored.
     pub(crate) fn all_are_down(&self, check: usize) -> bool {
         let remotes = self.remotes_of(check);
         let mut backends = self.backends[check].iter().zip(remotes);
@@ -155,8 +155,8 @@ impl Findings {
         &self.remotes[self.ranges[check].clone()]
     }
 
-    /// For each of `remotes`, the index of the same backend of the same pool in `earlier`. If the
-    /// pool listed it several times, the first entry with the same name wins, or else the first.
+    /// Returns, for each entry of `remotes`, the index of the same backend and pool in `earlier`. If the pool listed
+    /// the backend more than once, the first entry with the same name is used, or else the first entry.
     pub(super) fn indices_in(&self, earlier: &Findings) -> Vec<Option<usize>> {
         let mut checks = BTreeMap::new();
         for (index, check) in earlier.checks.iter().enumerate() {
@@ -183,7 +183,7 @@ impl Findings {
         self.flows[usize::from(port - FIRST_PORT)].store(target as u32 + 1, Ordering::Relaxed);
     }
 
-    /// Whether a check has gone out on this flow, and none on a later one from the same port.
+    /// Returns whether `flow` belongs to the most recent check that was sent from its local port.
     pub(crate) fn is_check_flow(&self, flow: &Flow) -> bool {
         let index = flow.local.port.checked_sub(FIRST_PORT).map(usize::from);
         let target = index.and_then(|index| self.flows.get(index));
@@ -192,8 +192,8 @@ impl Findings {
         remote.is_some_and(|remote| remote.endpoint() == flow.remote)
     }
 
-    /// Updates the addresses of backends that have a host name. `addresses` returns those of a
-    /// pool's backends, as logged. An address is unspecified while the name is unresolved.
+    /// Updates the addresses of backends that are configured by host name. `addresses` returns the logged addresses of
+    /// a pool's backends. An address is unspecified while the name is unresolved.
     pub(crate) fn update_addresses<A: IntoIterator<Item = Addr>>(
         &self,
         addresses: impl Fn(u16) -> A,

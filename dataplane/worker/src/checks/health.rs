@@ -1,23 +1,23 @@
-//! What the checks of one server add up to.
+//! Derives the health of a backend from consecutive check results.
 
 use super::config::PoolCheck;
 use super::fault::Fault;
 
-/// What is held of a server.
+/// The health state of a backend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Health {
-    /// Whether it serves, once that is known.
+    /// Whether the backend is up, or `None` before the first result.
     pub is_up: Option<bool>,
-    /// When that became known.
+    /// Time of the last state change.
     pub since_us: u64,
-    /// Why it failed last.
+    /// The reason for the most recent failed check.
     pub fault: Option<Fault>,
-    /// Checks in a row that say otherwise.
+    /// Number of consecutive results that contradict the current state.
     streak: u8,
 }
 
 impl Health {
-    /// Takes the result of a check. The first one decides at once, later ones as the pool's `rise` and `fall` say.
+    /// Records a check result. The first sets the state immediately; later changes are subject to `rise` and `fall`.
     pub fn record(&mut self, now_us: u64, result: Result<(), Fault>, check: &PoolCheck) {
         let passed = result.is_ok();
         self.fault = result.err().or(self.fault);

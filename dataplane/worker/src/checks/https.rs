@@ -1,6 +1,6 @@
-//! TLS for `https` checks, above the prober's own TCP. The arithmetic of a handshake takes longer than a poll loop
-//! may stand still, so a thread beside it does that. A server's [`Session`] is either with the lead, which moves
-//! bytes between it and the connection, or with the thread.
+//! TLS for `https` checks, on top of the prober's TCP stack. Handshake cryptography would stall the poll loop for too
+//! long, so it runs on a separate thread. A backend's [`Session`] is owned either by that thread or by the main worker,
+//! which moves bytes between the session and the connection.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr};
@@ -18,41 +18,41 @@ use super::config::{CheckKind, PoolCheck, Trust};
 use super::dialog::MAX_RESPONSE_LEN;
 use super::fault::{Excerpt, Fault};
 
-/// Received bytes that a session takes at once: as much as the connection's own buffer has.
+/// Maximum number of received bytes buffered in a session. This equals the connection's receive buffer size.
 const MAX_RECEIVED: usize = 2 * MAX_RESPONSE_LEN;
 
-/// A session, and the channel that returns it.
+/// A session to process, and the channel on which to return it.
 type Job = (Box<Session>, Sender<Box<Session>>);
 
-/// The thread that does the arithmetic. It ends with this.
+/// A handle to the thread that performs the cryptography. Dropping the handle stops the thread.
 #[derive(Debug)]
 pub(super) struct TlsThread {
     jobs: Sender<Job>,
-    /// Of each check whether, and how, TLS is spoken.
+    /// The TLS client configuration of each check, or `None` if the check does not use TLS.
     configs: Box<[Option<Arc<ClientConfig>>]>,
 }
 
 impl TlsThread {
-    /// For these checks, with so many servers in all. None: none of them needs it.
+    /// Spawns the thread, sized for a total of `backends` backends. Returns `None` if no check uses TLS.
     pub fn new(checks: &[PoolCheck], backends: usize) -> Option<TlsThread> {
         let configs: Box<[_]> = checks.iter().map(|check| client_config(&check.kind)).collect();
         configs.iter().any(Option::is_some).then_some(())?;
-        // Sessions of the settings before may still be there.
+        // Leave space for sessions that are still queued from the previous configuration.
         let (jobs, inbox) = bounded::<Job>(2 * backends);
         let work = move || {
             for (mut session, reply_to) in inbox {
                 session.process();
-                // Nobody waits for it after a reload.
+                // After a reload the receiver may be gone, in which case the session is dropped.
                 let _gone = reply_to.send(session);
             }
         };
         if let Err(error) = thread::Builder::new().name("tls-checks".into()).spawn(work) {
-            warn!(%error, "no check = \"https\" can pass: there is no thread for it");
+            warn!(%error, "cannot spawn the TLS thread; every check = \"https\" will fail");
         }
         Some(TlsThread { jobs, configs })
     }
 
-    /// A session that sends `request` to a server of that check. `host` is its name, maybe with a port.
+    /// Creates a session that sends `request` to the backend `host`, which may include a port.
     pub fn session(
         &self,
         check: usize,
@@ -76,22 +76,21 @@ impl TlsThread {
     }
 }
 
-/// A prober's way to the thread and back.
+/// A prober's handle for submitting sessions to the TLS thread and collecting them afterwards.
 pub(super) struct TlsJobs {
     reply_to: Sender<Box<Session>>,
     done: Receiver<Box<Session>>,
-    /// Sessions that the thread has.
+    /// Number of sessions that were submitted and not yet collected.
     pub pending: usize,
 }
 
 impl TlsJobs {
-    /// For so many servers.
     pub fn new(backends: usize) -> TlsJobs {
         let (reply_to, done) = bounded(backends);
         TlsJobs { reply_to, done, pending: 0 }
     }
 
-    /// Gives a session to the thread; gives it back if that has too much to do.
+    /// Submits a session to the TLS thread. Returns the session if the thread's queue is full.
     pub fn submit(
         &mut self,
         tls_thread: &TlsThread,
@@ -106,12 +105,12 @@ impl TlsJobs {
         }
     }
 
-    /// Until all sessions are back.
+    /// Blocks until the TLS thread has returned all pending sessions.
     #[cfg(test)]
     pub fn wait(&self) {
         let until = std::time::Instant::now() + std::time::Duration::from_secs(10);
         while self.done.len() < self.pending {
-            assert!(std::time::Instant::now() < until, "the thread does not answer");
+            assert!(std::time::Instant::now() < until, "timed out waiting for the TLS thread");
             thread::yield_now();
         }
     }
@@ -123,27 +122,27 @@ impl TlsJobs {
     }
 }
 
-/// TLS with one server.
+/// The TLS session with one backend.
 pub(super) struct Session {
-    /// The server's place among the prober's.
+    /// The index of the backend among the prober's targets.
     pub index: usize,
     config: Arc<ClientConfig>,
     name: ServerName<'static>,
     request: Box<[u8]>,
-    /// A new connection is open.
+    /// Whether a new connection has opened and needs a handshake.
     pub needs_handshake: bool,
     tls: Option<ClientConnection>,
     received: Vec<u8>,
-    /// What the server is to get.
+    /// TLS records waiting to be sent to the backend.
     pub to_send: Vec<u8>,
-    /// Its decrypted answer.
+    /// The decrypted response.
     pub response: Vec<u8>,
-    /// Why nothing more comes of it.
+    /// The error that ended the session, if any.
     pub fault: Option<Fault>,
 }
 
 impl Session {
-    /// Forgets the connection before.
+    /// Discards the state of the previous connection.
     pub fn clear(&mut self) {
         self.needs_handshake = false;
         self.received.clear();
@@ -152,7 +151,7 @@ impl Session {
         self.fault = None;
     }
 
-    /// Calls `read` with the free room; it returns the number of bytes read.
+    /// Calls `read` to fill up to `len` bytes of free buffer space, and returns the number of bytes read.
     pub fn receive(&mut self, len: usize, read: impl FnOnce(&mut [u8]) -> usize) -> usize {
         let before = self.received.len();
         self.received.resize(before + len.min(MAX_RECEIVED - before), 0);
@@ -161,7 +160,7 @@ impl Session {
         count
     }
 
-    /// Whether there is something to do for the thread.
+    /// Returns whether the session needs processing by the TLS thread.
     pub fn has_work(&self) -> bool {
         self.needs_handshake || !self.received.is_empty()
     }
@@ -173,14 +172,14 @@ impl Session {
         let Some(tls) = &mut self.tls else { return self.received.clear() };
         let mut bytes = &self.received[..];
         while !bytes.is_empty() && self.fault.is_none() {
-            // It takes something, as its buffers are emptied each time.
+            // This makes progress, because the rustls buffers are drained in every iteration.
             let read = tls.read_tls(&mut bytes);
             match tls.process_new_packets() {
                 Ok(state) if state.peer_has_closed() => tls.send_close_notify(),
                 Ok(_) => {}
                 Err(error) => self.fault = Some(fault(&error)),
             }
-            // An error says that there is no more for the moment.
+            // An error only means that no more data is available yet.
             let _end = tls.reader().read_to_end(&mut self.response);
             self.response.truncate(MAX_RESPONSE_LEN);
             if !matches!(read, Ok(1..)) {
@@ -191,7 +190,7 @@ impl Session {
         while tls.wants_write() && tls.write_tls(&mut self.to_send).is_ok() {}
     }
 
-    /// The request waits in it for the end of the handshake.
+    /// Creates a TLS connection with the request queued, to be sent once the handshake completes.
     fn connection(&self) -> Result<ClientConnection, Error> {
         let mut tls = ClientConnection::new(Arc::clone(&self.config), self.name.clone())?;
         tls.writer().write_all(&self.request).map_err(|error| Error::General(error.to_string()))?;
@@ -206,7 +205,7 @@ fn fault(error: &Error) -> Fault {
     }
 }
 
-/// The name without a port; an address has one as well.
+/// Returns the TLS server name for `host`, which is a name or an IP address with an optional port.
 fn server_name(host: &str) -> ServerName<'static> {
     let without_port = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
     let name = without_port.map_or(host, |(name, _)| name);
@@ -220,22 +219,22 @@ fn client_config(kind: &CheckKind) -> Option<Arc<ClientConfig>> {
     let provider = Arc::new(ring::default_provider());
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
-        .expect("ring has ciphers for them");
+        .expect("ring supports the default TLS versions");
     let config = match trust {
         Trust::Anyone => {
             config.dangerous().with_custom_certificate_verifier(Arc::new(NoVerification(provider)))
         }
-        Trust::Authorities(authorities) => {
-            config.with_root_certificates(authorities.store().expect("they were read into one"))
-        }
+        Trust::Authorities(authorities) => config.with_root_certificates(
+            authorities.store().expect("the certificates were validated when they were loaded"),
+        ),
     };
     let mut config = config.with_no_client_auth();
-    // Each check makes a full handshake, as a new client does.
+    // Disable resumption so that each check performs a full handshake, like a new client.
     config.resumption = rustls::client::Resumption::disabled();
     Some(Arc::new(config))
 }
 
-/// Accepts any certificate, so it need not verify signatures either.
+/// A verifier that accepts any certificate, and therefore skips signature verification too.
 #[derive(Debug)]
 struct NoVerification(Arc<CryptoProvider>);
 

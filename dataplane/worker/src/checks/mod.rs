@@ -1,5 +1,5 @@
-//! Health checks of the servers behind relays, sans-I/O: `prober` opens their connections, `dialog` speaks each
-//! protocol, and `findings` shares the results. The worker's `monitor` runs them.
+//! Sans-I/O health checks of relay backends. `prober` opens the connections, `dialog` implements the protocols, and
+//! `findings` shares the results among workers. The worker's `monitor` module drives the checks.
 
 mod authorities;
 mod config;

@@ -1,4 +1,4 @@
-//! Makes the checks: a small shard in the client's role. It does no I/O, and is the lead's alone.
+//! Performs the health checks, using a small shard as the TCP client. It does no I/O and runs on the main worker.
 
 use std::sync::Arc;
 
@@ -20,55 +20,55 @@ use super::findings::{FIRST_PORT, Findings, PORTS, Remote};
 use super::health::Health;
 use super::https::{Session, TlsJobs};
 
-/// Shard time at the start: later than what counts as long ago.
+/// Initial shard time. The offset ensures that a timestamp of zero is well in the past.
 const ORIGIN_US: u64 = 1_000_000;
-/// The first checks of all servers are spread over this time, if they are not more frequent.
+/// The first round of checks is spread over this period, or over the check interval if that is shorter.
 const FIRST_ROUND_US: u64 = 1_000_000;
-/// A loop that comes later than this has stood still.
+/// A step that is late by more than this is treated as a stall of the poll loop.
 const STALL_THRESHOLD_US: u64 = 50_000;
-/// Time between two looks for what the thread that computes TLS has done.
+/// Interval at which the TLS thread is polled for completed sessions.
 const TLS_POLL_INTERVAL_US: u64 = 200;
-/// Local ports that are tried for one check.
+/// Maximum number of local ports to try for one check.
 const MAX_PORT_ATTEMPTS: u16 = 16;
-/// Bytes of an answer that are taken in behind the verdict, so that a server can end in peace.
+/// Maximum number of response bytes to read and discard after the verdict, so the backend can close cleanly.
 const MAX_DISCARDED: usize = 64 << 10;
-/// Nobody's connection.
+/// Marks a connection that belongs to no target.
 const NO_OWNER: u32 = u32::MAX;
 
-/// Checks all servers, each at its time.
+/// Schedules and performs the health checks of all backends.
 pub(crate) struct Prober {
     shard: Shard,
     findings: Arc<Findings>,
     targets: Box<[Target]>,
-    /// Of each connection its target, or [`NO_OWNER`].
+    /// For each connection, the index of its target, or [`NO_OWNER`].
     owners: Box<[u32]>,
     own: ArrayVec<Addr, 2>,
-    /// Counts the local ports that were used.
+    /// Offset of the most recently used local port from `FIRST_PORT`.
     next_port: u16,
     started_us: Option<u64>,
-    /// The first time at which a target is due.
+    /// The earliest time at which any target is due.
     due_us: u64,
     response: Box<[u8]>,
     tls_jobs: TlsJobs,
-    /// When to look there; never while nothing is away.
+    /// When to poll `tls_jobs` next, or `u64::MAX` while no session is pending.
     tls_poll_us: u64,
 }
 
-/// One server.
+/// The check state of one backend.
 struct Target {
-    /// Place of its pool's check.
+    /// Index of the pool's check.
     check: usize,
-    /// Its place in the pool.
+    /// Index of the backend in its pool.
     backend: usize,
-    /// The lines to send, in order.
+    /// The messages to send, in order.
     messages: Box<[Vec<u8>]>,
-    /// Where it was checked last: what is known of it is of that address.
+    /// The most recently checked address. `health` applies only to this address.
     addr: Addr,
-    /// Whether it is spoken to over TLS.
+    /// Whether the check uses TLS.
     uses_tls: bool,
-    /// That TLS, unless it is away to be computed.
+    /// The TLS session, unless the TLS thread is currently processing it.
     session: Option<Box<Session>>,
-    /// When its next check begins, or the one that runs ends.
+    /// When the next check starts, or when the running check times out.
     due_us: u64,
     running: Option<Running>,
     health: Health,
@@ -78,35 +78,35 @@ struct Target {
 struct Running {
     id: ConnectionId,
     own: Endpoint,
-    /// How the connection has ended; what came on it may still be at work.
+    /// How the connection ended, if it has. The TLS thread may still be processing its data.
     end: Option<End>,
-    /// When the next check begins.
+    /// When the next check starts.
     next_us: u64,
-    /// The line that the server answers now.
+    /// Index of the message whose response is awaited.
     message_index: usize,
-    /// It has passed, or not.
+    /// Whether the result of the check has been recorded.
     has_result: bool,
-    /// Bytes that came behind that.
+    /// Number of bytes received and discarded after the result was recorded.
     discarded: usize,
 }
 
-/// What is known of a server.
+/// The health status of a backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// Its pool's place in the configuration.
+    /// Index of the pool in the configuration.
     pub pool: u16,
-    /// Its own place there.
+    /// Index of the backend in its pool.
     pub backend: u16,
-    /// Whether it serves, once a check has said so.
+    /// Whether the backend is up, or `None` before the first result.
     pub is_up: Option<bool>,
-    /// Since when, in microseconds before now.
+    /// Time since the last state change, in microseconds.
     pub for_us: u64,
-    /// What was wrong when it last failed.
+    /// The reason for the most recent failed check.
     pub fault: Option<Fault>,
 }
 
 impl Prober {
-    /// `own` has the node's own addresses; `seed` makes it start with other ports than the run before.
+    /// Creates a prober that connects from the `own` addresses. `seed` varies the local ports across restarts.
     pub fn new(findings: Arc<Findings>, own: impl IntoIterator<Item = Addr>, seed: u64) -> Prober {
         let targets = findings.pools().enumerate().flat_map(|(check, (_, backends))| {
             (0..backends.len()).map(move |backend| (check, backend))
@@ -151,8 +151,8 @@ impl Prober {
         }
     }
 
-    /// Copies another prober's results for the same servers. A server that failed a different check must first pass the
-    /// new one.
+    /// Copies the results of another prober for the backends that both have. If the check has changed, only an "up"
+    /// result is copied, so a backend that was down must first pass the new check.
     pub fn inherit_results(&mut self, other: &Prober) {
         self.next_port = other.next_port;
         let indices = self.findings.indices_in(&other.findings);
@@ -168,7 +168,7 @@ impl Prober {
         }
     }
 
-    /// Takes in what has come, and sends what is due.
+    /// Processes received segments and sends any that are due.
     pub fn step<E: Egress>(&mut self, now_us: u64, segments: &[Segment<'_>], egress: &mut E) {
         if self.started_us.is_none() {
             self.start(now_us);
@@ -179,7 +179,7 @@ impl Prober {
         if segments.is_empty() && self.next_deadline_us() > now_us {
             return;
         }
-        // What came before a RST counts: servers end so when they have not read all that they got.
+        // Process the data that precedes a RST first: a backend sends a RST if it closes with unread input.
         let mut parts = segments.chunk_by(|_, next| !next.flags.rst());
         let mut part = parts.next().unwrap_or_default();
         loop {
@@ -209,14 +209,14 @@ impl Prober {
         self.shard.flush(egress);
     }
 
-    /// When [`step`](Self::step) wants to be called, if nothing comes before.
+    /// Returns when [`step`](Self::step) must be called next, unless a segment arrives earlier.
     pub fn next_deadline_us(&self) -> u64 {
         let shard = self.shard.next_deadline();
         let shard_us = shard.map_or(u64::MAX, |at| at.as_micros().saturating_sub(ORIGIN_US));
         self.due_us.min(shard_us).min(self.tls_poll_us)
     }
 
-    /// Abandons the running checks: this node may not send, so they prove nothing.
+    /// Abandons the running checks. Used while the node must not send, since their results would be meaningless.
     pub fn pause(&mut self, now_us: u64) {
         for index in 0..self.targets.len() {
             let Some(Running { id, end, .. }) = self.targets[index].running.take() else {
@@ -230,13 +230,13 @@ impl Prober {
         }
     }
 
-    /// Ends all checks at once, and notifies the servers.
+    /// Aborts all running checks immediately and sends RSTs to the backends.
     pub fn stop<E: Egress>(&mut self, now_us: u64, egress: &mut E) {
         self.pause(now_us);
         self.shard.flush(egress);
     }
 
-    /// What is known of each server.
+    /// Returns the health status of each backend.
     pub fn findings(&self, now_us: u64) -> impl Iterator<Item = Finding> {
         self.targets.iter().map(move |target| Finding {
             pool: self.findings.checks[target.check].pool,
@@ -247,19 +247,19 @@ impl Prober {
         })
     }
 
-    /// The last failure of a backend. `check` is the index of its pool's check.
+    /// Returns the most recent failure of a backend. `check` is the index of its pool's check.
     pub fn fault(&self, check: usize, backend: u16) -> Option<Fault> {
         let targets = &self.targets[self.findings.ranges[check].clone()];
         targets.get(usize::from(backend))?.health.fault
     }
 
-    /// Waits until all TLS is computed: in a test, time does not pass by itself.
+    /// Blocks until the TLS thread is idle. Tests need this because they use simulated time.
     #[cfg(test)]
     pub fn await_tls(&self) {
         self.tls_jobs.wait();
     }
 
-    /// What the first server has to do.
+    /// Returns the kind of the first check.
     #[cfg(test)]
     pub fn kind(&self) -> CheckKind {
         self.findings.checks[0].kind.clone()
@@ -284,7 +284,7 @@ impl Prober {
         &self.findings.checks[self.targets[index].check]
     }
 
-    /// A target's offset within `round_us`, which spreads the checks.
+    /// Returns a target's offset within `round_us`, which spreads the checks evenly.
     fn offset_of(&self, index: usize, round_us: u64) -> u64 {
         round_us * index as u64 / self.targets.len() as u64
     }
@@ -298,14 +298,14 @@ impl Prober {
         }
     }
 
-    /// Begins a check. Without a free port or connection it is left out.
+    /// Starts a check. The check is skipped if no local port or connection slot is free.
     fn begin(&mut self, now_us: u64, index: usize) {
         let target = &self.targets[index];
         let tls_busy = target.uses_tls && target.session.is_none();
         let remote = self.findings.remotes[index].endpoint();
         let timeout_us = self.check(index).timeout_us;
         self.targets[index].due_us = self.next_start_us(now_us, index);
-        // Its name may have no address yet.
+        // The host name may not be resolved yet.
         if tls_busy || !remote.addr.is_host() {
             return;
         }
@@ -344,7 +344,7 @@ impl Prober {
         }
     }
 
-    /// Ends a check that timed out. A server that answered but does not close gets a RST.
+    /// Ends a check that timed out. A backend that responded but has not closed the connection is sent a RST.
     fn end(&mut self, now_us: u64, index: usize) {
         let target = &mut self.targets[index];
         let Some(running) = target.running.take() else { return };
@@ -379,7 +379,6 @@ impl Prober {
         self.findings.set_state(target.check, target.backend, target.health.is_up);
     }
 
-    /// Handles an event of a connection.
     fn handle_ready(&mut self, now_us: u64, ready: Ready) {
         let Ready { id, events, end } = ready;
         let index = self.owners[id.0 as usize] as usize;
@@ -388,7 +387,7 @@ impl Prober {
         };
         running.end = end;
         if end.is_some() {
-            // The number may soon be another connection's.
+            // The connection ID may be reused soon.
             self.owners[id.0 as usize] = NO_OWNER;
         }
         if events.has(Events::OPENED) {
@@ -397,12 +396,12 @@ impl Prober {
         self.advance(now_us, index);
     }
 
-    /// The server accepts the connection.
+    /// Starts the protocol exchange once the backend has accepted the connection.
     fn handle_connected(&mut self, now_us: u64, index: usize) {
         let target = &mut self.targets[index];
         let Some(running) = &mut target.running else { return };
         if self.findings.checks[target.check].kind == CheckKind::Connect {
-            // A RST in place of the handshake's last ACK: no program of the server wakes, or logs it.
+            // Send a RST instead of the final ACK, so the backend application never wakes up or logs the check.
             if running.end.is_none()
                 && let Some(mut stream) = self.shard.stream(running.id)
             {
@@ -422,7 +421,7 @@ impl Prober {
         }
     }
 
-    /// Processes what a connection has received.
+    /// Processes the data received on a check's connection.
     fn advance(&mut self, now_us: u64, index: usize) {
         if self.targets[index].uses_tls && !self.exchange_tls(now_us, index) {
             return;
@@ -436,7 +435,7 @@ impl Prober {
         }
     }
 
-    /// Moves bytes between a connection and its TLS. False: there is more to compute before anybody can judge.
+    /// Moves bytes between a connection and its TLS session. Returns `false` if TLS processing is still pending.
     fn exchange_tls(&mut self, now_us: u64, index: usize) -> bool {
         let target = &mut self.targets[index];
         let Some(running) = &mut target.running else { return false };
@@ -461,7 +460,7 @@ impl Prober {
         target.session.is_some()
     }
 
-    /// Takes back the TLS that was computed.
+    /// Collects the sessions that the TLS thread has finished processing.
     fn collect_tls_sessions(&mut self, now_us: u64) {
         while let Some(session) = self.tls_jobs.completed() {
             let index = session.index;
@@ -474,7 +473,7 @@ impl Prober {
             if self.tls_jobs.pending > 0 { now_us + TLS_POLL_INTERVAL_US } else { u64::MAX };
     }
 
-    /// Judges a server's answer. True: another line was sent, whose answer may be here already.
+    /// Evaluates the response. Returns `true` if another message was sent, whose response may already be buffered.
     fn evaluate_response(&mut self, now_us: u64, index: usize) -> bool {
         let target = &mut self.targets[index];
         let Some(running) = target.running.as_mut().filter(|running| !running.has_result) else {
@@ -520,7 +519,7 @@ impl Prober {
         }
     }
 
-    /// Ends a connection whose server is judged. Nobody needs the rest of the answer.
+    /// Discards the rest of the response and closes the connection, once the check has a result.
     fn drain_and_close(&mut self, index: usize) {
         let target = &mut self.targets[index];
         let Some(running) = &mut target.running else { return };
@@ -531,7 +530,7 @@ impl Prober {
         let len = stream.readable();
         stream.consume(len);
         running.discarded += len;
-        // A web server takes a client that closes first for one that has lost patience.
+        // Let an HTTP server close first. Otherwise it treats the check as a client that aborted its request.
         let waits = matches!(self.findings.checks[target.check].kind, CheckKind::Http { .. });
         let failed = target.session.as_ref().is_some_and(|session| session.fault.is_some());
         if running.discarded > MAX_DISCARDED {
@@ -543,7 +542,7 @@ impl Prober {
 }
 
 impl Running {
-    /// What a connection's end says of the server, if it has not answered before.
+    /// Returns the fault implied by the way the connection ended, for a backend that has not responded.
     fn fault(&self) -> Option<Fault> {
         match self.end? {
             End::Refused => Some(Fault::Refused),
@@ -558,7 +557,7 @@ fn shard_time(now_us: u64) -> Instant {
     Instant::from_micros(ORIGIN_US + now_us)
 }
 
-/// Each server has a connection, and one that ends.
+/// Returns the shard configuration, sized for one active and one closing connection per backend.
 fn config(backends: u32, seed: u64) -> Config {
     let mut service = ServiceConfig::new("check", 0, ServiceKind::External);
     service.send_buffer_bytes = 16 << 10;
@@ -570,7 +569,7 @@ fn config(backends: u32, seed: u64) -> Config {
         pool_blocks: 4 * backends + 64,
         tx_segments: 4 * backends + 64,
         isn_key: std::array::from_fn(|i| half[i % 8]),
-        // A SYN that was lost has to be sent again within a short time limit.
+        // Use a short initial RTO so that a lost SYN is retransmitted before the check times out.
         tcp: TcpConfig { initial_rto_us: 100_000, msl_us: 1000, ..TcpConfig::default() },
         services: vec![service],
         ..Config::default()

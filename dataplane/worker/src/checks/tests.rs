@@ -1,4 +1,4 @@
-//! Checks against servers that follow a script.
+//! Tests of the health checks against scripted backends.
 
 use std::io::{Read as _, Write as _};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use rustls::{ServerConfig, ServerConnection};
 
 use super::*;
 
-/// Of the first pool: a check each second, for half a second at most.
+/// Returns a check for the first pool, with an interval of 1 s and a timeout of 500 ms.
 pub(super) fn check(kind: CheckKind) -> PoolCheck {
     PoolCheck {
         name: "pool".into(),
@@ -39,10 +39,10 @@ pub(super) fn check(kind: CheckKind) -> PoolCheck {
 
 const NODE: &str = "10.77.0.1";
 const BACKEND: &str = "10.77.0.20";
-/// Where the scripted server listens. Nobody does at the next port.
+/// The port on which the scripted backend listens. The next port is closed.
 const PORT: u16 = 80;
 
-/// Keeps packets, as a wire does.
+/// An egress that collects the emitted packets.
 #[derive(Default)]
 struct Wire(Vec<Vec<u8>>);
 
@@ -60,23 +60,23 @@ fn parse(packets: &[Vec<u8>]) -> Vec<Segment<'_>> {
     packets.iter().map(|packet| Segment::parse(packet, Checksums::Verify).unwrap()).collect()
 }
 
-/// What the server does with a connection.
+/// The behavior of the scripted backend.
 #[derive(Clone, Copy, Default)]
 struct Script {
-    /// It hears nothing, not even a SYN.
+    /// The backend ignores all packets, including SYNs.
     is_dead: bool,
     greeting: &'static [u8],
-    /// What it says once it has heard something.
+    /// The response that the backend sends whenever it receives data.
     response: &'static [u8],
-    /// It closes behind its answer; else when the client has.
+    /// The backend closes after responding, instead of waiting for the client to close.
     closes: bool,
-    /// It sends a RST behind its answer.
+    /// The backend sends a RST after responding.
     resets: bool,
-    /// It never closes.
+    /// The backend never closes the connection.
     stays_open: bool,
 }
 
-/// The checks of one server, and that server.
+/// A prober and the scripted backend that it checks.
 struct World {
     now_us: u64,
     prober: Prober,
@@ -84,11 +84,11 @@ struct World {
     backend: Shard,
     script: Script,
     to_prober: Wire,
-    /// Connections that it accepted, how they ended, and what it heard.
+    /// The number of connections that the backend accepted, how they ended, and the data it received.
     accepted: usize,
     ends: Vec<End>,
     received: Vec<u8>,
-    /// Of an `https` server, for the connection of now.
+    /// For an `https` backend, the TLS configuration and the state of the current connection.
     tls: Option<(Arc<ServerConfig>, ServerConnection)>,
     syns: Vec<u64>,
 }
@@ -160,7 +160,7 @@ impl World {
                 stream.write(self.script.response);
             }
             if self.script.resets && !bytes.is_empty() {
-                // What it has written leaves first.
+                // Send the response before the RST.
                 self.backend.flush(&mut self.to_prober);
                 self.backend.stream(ready.id).unwrap().abort();
                 self.received.extend(bytes);
@@ -175,16 +175,16 @@ impl World {
         self.backend.flush(&mut self.to_prober);
     }
 
-    /// What is held of the server.
+    /// Returns the backend's state and most recent fault.
     fn status(&self) -> (Option<bool>, Option<Fault>) {
         let finding = self.prober.findings(self.now_us).next().unwrap();
         let (_, mut shared) = self.findings.pools().next().unwrap();
-        assert_eq!(shared.next(), Some(finding.is_up), "all workers know it");
+        assert_eq!(shared.next(), Some(finding.is_up), "the shared state must match the prober's");
         (finding.is_up, finding.fault)
     }
 }
 
-/// Has a server speak TLS: says what it is told in clear, and answers that.
+/// Feeds `bytes` to the backend's TLS connection, responds to any request, and returns the received plaintext.
 fn serve_tls(
     tls: &mut ServerConnection,
     mut bytes: &[u8],
@@ -194,7 +194,7 @@ fn serve_tls(
     let mut received = Vec::new();
     while !bytes.is_empty() {
         tls.read_tls(&mut bytes).unwrap();
-        // Whoever does not trust it says so.
+        // A client that does not trust the certificate sends an alert, which is expected in some tests.
         let _refused = tls.process_new_packets();
         let _end = tls.reader().read_to_end(&mut received);
     }
@@ -271,7 +271,10 @@ fn unresponsive_backend_is_down_after_the_timeout() {
     ] {
         let mut world = World::new(check(kind.clone()), port, script);
         world.run_for(at_us - 200);
-        assert!(fault == Fault::Refused || world.status() == (None, None), "{kind:?}: too early");
+        assert!(
+            fault == Fault::Refused || world.status() == (None, None),
+            "{kind:?}: failed before the timeout"
+        );
         world.run_for(300);
         assert_eq!(world.status(), down(fault), "{kind:?}");
     }
@@ -297,23 +300,26 @@ fn backend_is_down_after_three_failures_up_after_two_passes() {
     assert_eq!(world.status().0, Some(true));
     world.script.is_dead = true;
     world.run_for(2_000_000);
-    assert_eq!(world.status().0, Some(true), "two are not enough");
+    assert_eq!(world.status().0, Some(true), "two failed checks must not mark the backend down");
     world.run_for(1_000_000);
     assert_eq!(world.status(), down(Fault::NoResponse));
     world.script.is_dead = false;
     world.run_for(1_000_000);
-    assert_eq!(world.status().0, Some(false), "one is not enough");
+    assert_eq!(world.status().0, Some(false), "one successful check must not mark the backend up");
     world.run_for(1_000_000);
     assert_eq!(world.status().0, Some(true));
 }
 
-/// The server answers at once, but the loop stands still.
+/// The backend responds immediately, but the poll loop stalls.
 #[test]
 fn local_stall_does_not_fail_the_check() {
     let script = Script { response: b"HTTP/1.1 200 OK\r\n", closes: true, ..Script::default() };
     let mut world = World::new(check(http()), PORT, script);
     world.run_once();
-    assert!(!world.to_prober.0.is_empty(), "an answer is there, and another has to come");
+    assert!(
+        !world.to_prober.0.is_empty(),
+        "the SYN-ACK should be in flight, with the HTTP response still to come"
+    );
     world.now_us = 10_000_000;
     world.run_for(1_000);
     assert_eq!(world.status(), UP);
@@ -323,7 +329,7 @@ fn local_stall_does_not_fail_the_check() {
     world.prober.pause(world.now_us);
     world.to_prober.0.clear();
     world.run_for(900_000);
-    assert_eq!(world.status(), (None, None), "a check that was given up says nothing");
+    assert_eq!(world.status(), (None, None), "an abandoned check must not change the state");
     world.run_for(1_000_000);
     assert_eq!(world.status(), UP);
 }
@@ -352,13 +358,13 @@ fn checks_are_spread_over_the_interval() {
         let mut wire = Wire::default();
         prober.step(now_us, &[], &mut wire);
         let flows = parse(&wire.0).iter().filter(|segment| segment.flags.syn()).count();
-        assert!(flows <= 12, "{flows} at once");
+        assert!(flows <= 12, "{flows} SYNs were sent in one step");
         syns[now_us as usize / 1_000_000] += flows;
     }
-    assert!(syns[0] >= 400, "the first round does not wait: {syns:?}");
+    assert!(syns[0] >= 400, "the first round must start without delay: {syns:?}");
     assert!(
         syns[4..].iter().all(|&syns| (150..=200).contains(&syns)),
-        "50 checks and their repeats: {syns:?}"
+        "expected 50 checks per second plus retransmissions: {syns:?}"
     );
 }
 
@@ -382,17 +388,17 @@ fn only_flows_of_checks_are_recognized() {
     assert!(!world.findings.is_check_flow(&flow(local + 1, 20, PORT)));
 }
 
-/// So the server's kernel forgets it, and no program is told.
+/// The backend's kernel discards the half-open connection without notifying the application.
 #[test]
 fn connect_check_never_completes_the_handshake() {
     let mut world = World::new(check(CheckKind::Connect), PORT, Script::default());
     world.run_for(5_900_000);
     assert_eq!((world.status(), world.syns.len()), (UP, 6));
     assert_eq!((world.accepted, &world.ends[..], &world.received[..]), (0, &[][..], &b""[..]));
-    // Should the RST be lost, the server says again that it accepts, and gets another.
+    // If the RST is lost, the backend retransmits its SYN-ACK and gets another RST.
     world.run_for(100_010);
     let syn_acks = std::mem::take(&mut world.to_prober.0);
-    assert!(parse(&syn_acks)[0].flags.syn(), "it accepts");
+    assert!(parse(&syn_acks)[0].flags.syn(), "expected a SYN-ACK");
     for _ in 0..2 {
         let mut response = Wire::default();
         world.prober.step(world.now_us, &parse(&syn_acks), &mut response);
@@ -440,7 +446,7 @@ fn mysql_check_sends_quit() {
     );
 }
 
-/// A server that has not read all that it got ends so.
+/// A backend sends a RST if it closes the connection with unread input.
 #[test]
 fn response_followed_by_rst_is_evaluated() {
     let script = Script { response: b"HTTP/1.1 200 OK\r\n\r\n", resets: true, ..Script::default() };
@@ -449,7 +455,7 @@ fn response_followed_by_rst_is_evaluated() {
     assert_eq!(world.status(), UP);
 }
 
-/// `https` with a server whose certificate is for `db.example.org`.
+/// Runs an `https` check against a backend whose certificate is for `db.example.org`.
 fn run_https_check(host: Option<&str>, trust: Trust, response: &'static [u8]) -> World {
     let (method, path, host) = ("GET".into(), "/ready".into(), host.map(str::to_owned));
     let status = vec![(200, 399)];
@@ -553,7 +559,7 @@ fn results_are_looked_up_in_the_right_pool() {
     assert_eq!([0, 1].map(|check| world.prober.fault(check, 0)), [None, Some(Fault::Refused)]);
 }
 
-/// Of the addresses of a name, one goes and another one comes.
+/// One of the addresses of a host name is replaced by another.
 #[test]
 fn health_state_is_reset_when_the_address_changes() {
     let unresolved = Endpoint { addr: Addr::UNSPECIFIED_IPV4, port: PORT };
@@ -570,21 +576,21 @@ fn health_state_is_reset_when_the_address_changes() {
     let states = |world: &World| world.findings.pools().next().unwrap().1.collect::<Vec<_>>();
     world.run_for(900_000);
     assert_eq!(states(&world), [None, None]);
-    assert!(!world.findings.all_are_down(0), "nobody is there");
+    assert!(!world.findings.all_are_down(0), "a pool without resolved backends is not down");
     resolve_to(&world, Some(BACKEND));
     world.run_for(900_000);
     assert_eq!(states(&world), [Some(true), None]);
-    // The next one says nothing, and the first check of an address decides.
+    // The new address is unresponsive, and the first check of a new address sets its state immediately.
     world.script.is_dead = true;
     resolve_to(&world, Some("10.77.0.77"));
     world.run_for(1_900_000);
     assert_eq!(states(&world), [Some(false), None]);
-    assert!(world.findings.all_are_down(0), "the place without an address does not count");
+    assert!(world.findings.all_are_down(0), "the unresolved backend must be ignored");
     resolve_to(&world, None);
     assert!(!world.findings.all_are_down(0));
 }
 
-/// A pool's new question is no reason to send its clients away, but one that was wrong is none to keep them away.
+/// A changed check must not take a healthy backend out of service, nor keep one down that failed the old check.
 #[test]
 fn changed_check_discards_only_down_results() {
     let after = |script, port, change: fn(PoolCheck) -> PoolCheck| {

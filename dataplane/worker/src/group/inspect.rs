@@ -1,4 +1,4 @@
-//! Answers questions about a worker: from the admin thread, and from tests that run the loop themselves.
+//! Handles queries about a worker's state, from the admin thread and from tests that drive the poll loop directly.
 
 mod forwarded;
 
@@ -31,7 +31,7 @@ fn services<F>(slot: &Slot<F>) -> Vec<ServiceSummary> {
 }
 
 impl<N: Nic, S: ControlPlane> Group<N, S> {
-    /// Answers what was asked. An answer that nobody waits for any more is dropped.
+    /// Responds to all pending queries. A response is dropped if the requester is no longer waiting.
     pub(crate) fn handle_queries(&mut self, now_us: u64, io: &mut Io<N>) {
         while let Ok(query) = self.queries.try_recv() {
             match query {
@@ -134,7 +134,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         let Some(slot) = self.replica.shards.slots.get(cursor.shard) else {
             return forwarded::chunk(&self.replica, cursor, now_us, 0, false);
         };
-        // A shard's clock stands while it has nothing to do.
+        // A shard's clock does not advance while the shard is idle.
         let now = own_time.or_else(|| slot.clock_offset.shard_time(now_us));
         let lag_us = now.map_or(0, |now| now.since_us(slot.shard.now()));
         if cursor.forwarded {
@@ -181,25 +181,25 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
 }
 
 impl<N: Nic, S: ControlPlane> Group<N, S> {
-    /// Its shards.
+    /// Returns the group's shards on this worker.
     pub fn shards(&self) -> impl Iterator<Item = &Shard> {
         self.replica.shards.slots.iter().map(|slot| &slot.shard)
     }
 
-    /// Bytes of received log that wait to be applied.
+    /// Returns the number of received log bytes that have not been applied yet.
     #[must_use]
     pub fn pending_log_bytes(&self) -> usize {
         self.replica.log.channels.iter().map(|channel| channel.log.len()).sum()
     }
 
-    /// Frames of clients that it keeps, because another node serves.
+    /// Returns the number of client frames in the flood buffer.
     #[must_use]
     pub fn flood_buffer_len(&self) -> usize {
         self.replica.flood_buffer.len()
     }
 
-    /// Copies of its shards as a takeover at this moment would make them: all that was received is
-    /// applied. None if the log cannot be followed. Slow.
+    /// Returns copies of the shards with the entire received log applied, as after an immediate takeover, or `None` if
+    /// the log cannot be applied. This is slow.
     #[must_use]
     pub fn preview_takeover(&self) -> Option<Vec<Shard>> {
         let mut copies: Shards<N::Frame> = Shards::empty(self.replica.config.shard.shards);

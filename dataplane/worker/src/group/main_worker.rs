@@ -1,5 +1,5 @@
-//! Worker 0 leads: in each loop it gives the control plane the report of all workers, and publishes
-//! the directive that it gets.
+//! The duties of the main worker (worker 0). In each iteration it passes the merged report of all workers to the
+//! control plane and publishes the resulting directive.
 
 use replication::{GateMode, Path, Report, Role, Transfer};
 
@@ -13,7 +13,7 @@ use crate::replica::Replica;
 
 pub(crate) struct MainWorker<S> {
     pub control_plane: S,
-    /// All workers were quiet when the lead looked last.
+    /// Whether all workers had quiesced in the previous iteration.
     was_quiesced: bool,
     pub first_group_differs: bool,
 }
@@ -23,7 +23,7 @@ impl<S: ControlPlane> MainWorker<S> {
         MainWorker { control_plane, was_quiesced: false, first_group_differs: false }
     }
 
-    /// Asks the control plane, and publishes what it says to the other workers.
+    /// Polls the control plane and publishes its directive to the other workers.
     pub fn poll<N: Nic>(
         &mut self,
         now_us: u64,
@@ -33,7 +33,7 @@ impl<S: ControlPlane> MainWorker<S> {
     ) -> replication::Directive {
         replica.check_flooding(now_us, io);
         let (report, stalled_us) = replica.mailbox.collect_reports(now_us);
-        // Twice: what followers had handed to the lead to be sent has left since the first time.
+        // Require two consecutive reports, so that frames handed off to the main worker have been sent in between.
         let quiesced = report.quiesce_id != 0 && report.quiesce_id == replica.directive.quiesce;
         let was_quiesced = std::mem::replace(&mut self.was_quiesced, quiesced);
         let Ownership { claim, conflict, .. } = &replica.ownership;
@@ -70,7 +70,7 @@ impl<S: ControlPlane> MainWorker<S> {
     }
 }
 
-/// What all workers together say of a state transfer.
+/// Derives the progress of a state transfer from the merged report of all workers.
 fn transfer(role: Role, report: &WorkerReport, shards: impl Fn() -> u16) -> Transfer {
     match role {
         Role::Primary(_) if report.transfer_failed => Transfer::Failed,

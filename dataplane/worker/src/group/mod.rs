@@ -1,4 +1,4 @@
-//! One worker's part of a group: its replica, and what gives that frames, directives and queries.
+//! One worker's part of a group: the replica, and the code that feeds it frames, directives and queries.
 
 mod inspect;
 mod main_worker;
@@ -23,11 +23,11 @@ pub(crate) use self::receive::strip_priority;
 pub struct Group<N: Nic, S: ControlPlane> {
     pub(crate) replica: Replica<N>,
     pub(crate) monitor: Monitor<N::Frame>,
-    /// Worker 0 has it.
+    /// State that only the main worker has.
     main: Option<MainWorker<S>>,
     queries: Receiver<Query>,
     unserved: Unserved,
-    /// The end of the last stall. No directive from before counts.
+    /// End time of the most recent stall. Directives published before then are not trusted.
     stalled_until_us: u64,
 }
 
@@ -48,20 +48,20 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         Group { replica, monitor, main, queries, unserved, stalled_until_us: 0 }
     }
 
-    /// The loop stood still for longer than the detection timeout.
+    /// Records that the poll loop stalled for longer than the detection timeout.
     pub(crate) fn note_stall(&mut self, now_us: u64, for_us: u64) {
         self.replica.mailbox.record_stall(for_us);
         self.replica.ownership.trusted = false;
         self.stalled_until_us = now_us;
     }
 
-    /// Gets the directive and follows it: the lead from the control plane, the others from the lead.
+    /// Fetches and applies the directive. The main worker polls the control plane; the others read the mailbox.
     pub(crate) fn update_directive(&mut self, now_us: u64, gap_us: u64, io: &mut Io<N>) {
         let (trusted, directive): (bool, Directive) = match &mut self.main {
             Some(main) => (true, main.poll(now_us, gap_us, &mut self.replica, io)),
             None => {
                 let Some((published_us, directive)) = self.replica.mailbox.read() else { return };
-                // A lead that stands still cannot know whether this node is still the primary.
+                // If the main worker has stalled, its directive may be stale: the node may no longer be primary.
                 let fresh = now_us.saturating_sub(published_us) <= io.node.detection_timeout_us;
                 (fresh && published_us >= self.stalled_until_us, directive)
             }
@@ -70,7 +70,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         self.replica.apply_directive(now_us, directive, io);
     }
 
-    /// Does one loop's work of the role, and sends the log. True: there was some.
+    /// Runs one iteration of the current role and sends the log. Returns whether there was any work.
     pub(crate) fn work(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
         let replica = &mut self.replica;
         let busy = match replica.state {
@@ -90,18 +90,18 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         busy
     }
 
-    /// Does what need not be done in each loop.
+    /// Performs periodic tasks that are not needed in every iteration.
     pub(crate) fn housekeeping(&mut self, now_us: u64, io: &mut Io<N>) {
         self.handle_queries(now_us, io);
         self.replica.log.resolve_peers(now_us, io);
-        // All shards know the same servers.
+        // All shards have the same backends, so the first shard is sufficient.
         let backends = self.shards().take(1).flat_map(|shard| shard.backends().flatten());
         io.resolve_backends(now_us, backends.filter_map(|backend| backend.addr));
         self.unserved.poll(now_us, &self.replica, io);
         self.monitor.sync_shards(now_us, &mut self.replica, io);
     }
 
-    /// Takes over what only the first group can find out.
+    /// Copies the node-wide state that only the first group can observe.
     pub(crate) fn sync_from_first_group(&mut self, first: &Replica<N>) {
         let (Some(main), ownership) = (&mut self.main, &mut self.replica.ownership) else { return };
         main.first_group_differs = first.directive.differs;

@@ -1,4 +1,4 @@
-//! Gives each received frame to the part of the worker that it is for.
+//! Dispatches each received frame to the component that handles it.
 
 use arrayvec::ArrayVec;
 use engine::addr::Addr;
@@ -18,18 +18,18 @@ use crate::replica::shards::Waiting;
 
 use super::Group;
 
-/// Which ways there are for frames from the service LAN.
+/// The receive paths that are enabled for frames from the service LAN.
 #[derive(Clone, Copy, Debug)]
 struct RxMode {
-    /// Clients' frames are kept while another node serves.
+    /// Whether client frames go to the flood buffer because another node is active.
     buffers: bool,
-    /// Plain segments have a quick way while this node serves.
+    /// Whether the fast path is enabled, which requires this node to be active.
     fast_path: bool,
 }
 
 impl<N: Nic, S: ControlPlane> Group<N, S> {
-    /// Passes clients' frames on to the node that serves this group, if the switch sends them all here. That needs
-    /// no state and no log. Other frames stay.
+    /// Passes client frames on to the node that is active for this group, if the switch delivers them all to this node.
+    /// This needs no connection state and is not logged. Other frames are left in `frames`.
     pub(crate) fn dispatch(
         &self,
         now_us: u64,
@@ -56,7 +56,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         }
     }
 
-    /// Takes in a burst from the service LAN.
+    /// Processes a burst received on the service LAN.
     #[inline(never)]
     pub(crate) fn receive_burst(
         &mut self,
@@ -81,7 +81,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         }
     }
 
-    /// Takes in a burst of which somebody captures the `selected` frames.
+    /// Processes a burst and captures the frames in the `selected` bitmask.
     #[cold]
     fn capture(
         &mut self,
@@ -105,7 +105,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         }
     }
 
-    /// Takes in a frame from the service LAN.
+    /// Processes a frame received on the service LAN.
     #[inline(always)]
     fn receive_lan_frame(&mut self, now_us: u64, mode: RxMode, frame: N::Frame, io: &mut Io<N>) {
         io.counters.lan_rx_bytes += frame.bytes().len() as u64;
@@ -122,7 +122,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         }
     }
 
-    /// Replays some buffered frames, or drops expired ones. Returns whether there were any to replay.
+    /// Processes some frames from the flood buffer, or drops expired ones. Returns whether any were pending.
     pub(crate) fn drain_flood_buffer(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
         if !self.replica.ownership.serves() {
             self.replica.expire_buffered(now_us);
@@ -144,7 +144,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         true
     }
 
-    /// Prefetches the connections of a burst, so that their cache misses overlap.
+    /// Prefetches the connection state for a burst, so that the cache misses overlap.
     fn prefetch_connections(&self, frames: &[N::Frame]) {
         let shards = &self.replica.shards;
         let mut lookups: ArrayVec<(&Shard, Place), BURST> = ArrayVec::new();
@@ -159,7 +159,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         Shard::fetch_all(lookups.iter().copied(), N::Frame::prefetch);
     }
 
-    /// Takes in a burst while this node serves forwarded connections. Their plain segments leave at once.
+    /// Processes a burst while there are forwarded connections, whose fast-path segments are sent immediately.
     #[inline(never)]
     fn forward_burst(
         &mut self,
@@ -183,13 +183,13 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         }
     }
 
-    /// Keeps the code for all other frames out of the loop above.
+    /// Handles a frame that was not forwarded. Not inlined, to keep the loop in `forward_burst` small.
     #[inline(never)]
     fn receive_unforwarded(&mut self, now_us: u64, frame: N::Frame, io: &mut Io<N>) {
         self.receive_lan_frame(now_us, RxMode { buffers: false, fast_path: true }, frame, io);
     }
 
-    /// Takes in a plain segment of a connection that a shard here has. Anything else comes back.
+    /// Queues a fast-path segment for a connection of a local shard. Returns the frame in any other case.
     #[inline(always)]
     fn receive_fast_path(
         &mut self,
@@ -220,7 +220,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         None
     }
 
-    /// Dispatches a frame by its class.
+    /// Classifies a frame and passes it to the matching handler.
     pub(crate) fn receive_frame(
         &mut self,
         now_us: u64,
@@ -292,7 +292,7 @@ fn learn_peer_mac<N: Nic>(now_us: u64, path: Path, source: Addr, frame: &N::Fram
     }
 }
 
-/// Takes off a tag that gives a priority and names no VLAN (IEEE 802.1Q: VLAN 0).
+/// Removes a priority tag, which is an IEEE 802.1Q tag with VLAN ID 0.
 #[inline]
 pub(crate) fn strip_priority(frame: &mut impl Frame) {
     let [.., 0x81, 0x00, control, 0] = frame.bytes().get(..16).unwrap_or_default() else { return };

@@ -1,14 +1,14 @@
-//! When to announce the service address on the LAN: at the claim, again soon after in case a frame
-//! was lost, then for as long as this node serves.
+//! The schedule for announcing the VIP on the LAN: once when it is claimed, several times soon afterwards in case a
+//! frame is lost, and then periodically while this node is active.
 
-/// Time of each announcement after the claim, in microseconds. The second one comes when the former
-/// primary's card has sent what was in its ring: 1,024 frames take 12 ms at 1 Gbit/s.
+/// Time of each announcement after the claim, in microseconds. The second is sent after the previous primary's NIC has
+/// drained its transmit ring: 1,024 frames take 12 ms at 1 Gbit/s.
 const SCHEDULE_US: [u64; 5] = [0, 15_000, 50_000, 200_000, 1_000_000];
-/// After those: a former primary that woke up may have sent a last frame, and the switch then
-/// sends the clients' frames to it until it hears from us.
+/// Interval between later announcements. A previous primary that resumes after a stall may send one last frame, after
+/// which the switch sends it the client frames until this node transmits again.
 const REPEAT_US: u64 = 1_000_000;
 
-/// The schedule of one claim.
+/// The announcement schedule for one claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Announcer {
     next_us: u64,
@@ -17,13 +17,13 @@ pub struct Announcer {
 }
 
 impl Announcer {
-    /// Starts with a claim at `now_us`; the first announcement is due at once.
+    /// Starts the schedule for a claim at `now_us`. The first announcement is due immediately.
     #[must_use]
     pub fn claimed_at(now_us: u64) -> Announcer {
         Announcer { next_us: now_us, claimed_us: now_us, sent: 0 }
     }
 
-    /// Whether an announcement is due. Says so once for each.
+    /// Returns whether an announcement is due, and advances the schedule if so.
     pub fn due(&mut self, now_us: u64) -> bool {
         if now_us < self.next_us {
             return false;
@@ -36,7 +36,7 @@ impl Announcer {
         true
     }
 
-    /// When the next announcement is due.
+    /// Returns when the next announcement is due.
     #[must_use]
     pub fn next_deadline_us(&self) -> u64 {
         self.next_us

@@ -1,54 +1,54 @@
-//! Detects another host that claims a service address (RFC 5227, RFC 4862 5.4.4): a forgotten
-//! machine, a printer, or a node of the cluster that is not received otherwise. Clients that follow
-//! such a claim reach nothing, and no other log would show why.
+//! Detects another host that claims a VIP (RFC 5227, RFC 4862 5.4.4), such as a forgotten machine, a printer, or a
+//! cluster node whose heartbeats are not arriving. Clients that accept such a claim cannot reach the service, and no
+//! other log message would explain why.
 
 use engine::addr::Addr;
 use engine::wire::ethernet::Mac;
 
-/// Time between two questions of a node that does not serve, and of one that does.
+/// Intervals between conflict probes, on an inactive and on an active node.
 const PROBE_INTERVAL_US: u64 = 3_000_000;
 const ACTIVE_PROBE_INTERVAL_US: u64 = 10_000_000;
-/// A rival counts as gone after this much silence.
+/// A conflict expires if the conflicting host is not seen for this long.
 const EXPIRY_US: u64 = 30_000_000;
 
-/// Another host with a service address.
+/// Another host that claims a VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConflictingHost {
-    /// The service's address.
+    /// The VIP in conflict.
     pub address: Addr,
-    /// Where that host says that it is.
+    /// The MAC address that the host advertises for the VIP.
     pub mac: Mac,
     last_seen_us: u64,
 }
 
-/// What the lead knows.
+/// The conflict detection state of the main worker.
 #[derive(Debug, Default)]
 pub(crate) struct Conflict {
     probed_us: u64,
     host: Option<ConflictingHost>,
-    /// When another node of the cluster was last heard to have a service address.
+    /// When another node of the cluster was last seen advertising a VIP.
     pub served_elsewhere_us: Option<u64>,
 }
 
 impl Conflict {
-    /// Whoever claims a service address now.
+    /// Returns the host that currently claims a VIP, if any.
     pub fn conflicting_host(&self, now_us: u64) -> Option<ConflictingHost> {
         self.host.filter(|host| now_us.saturating_sub(host.last_seen_us) < EXPIRY_US)
     }
 
-    /// Records a claim that `address` is at `mac`. Returns whether it is new.
+    /// Records a claim that `address` is at `mac`. Returns whether this is a new conflict.
     pub fn record(&mut self, now_us: u64, address: Addr, mac: Mac) -> bool {
         let known = self.conflicting_host(now_us).is_some_and(|host| host.mac == mac);
         self.host = Some(ConflictingHost { address, mac, last_seen_us: now_us });
         !known
     }
 
-    /// The service addresses are asked for now.
+    /// Records that probes for the VIPs were sent at `now_us`.
     pub fn record_probe(&mut self, now_us: u64) {
         self.probed_us = now_us;
     }
 
-    /// When to ask again, in microseconds.
+    /// Returns when the next probe is due, in microseconds.
     pub fn next_deadline_us(&self, serves: bool) -> u64 {
         self.probed_us + if serves { ACTIVE_PROBE_INTERVAL_US } else { PROBE_INTERVAL_US }
     }

@@ -1,9 +1,9 @@
-//! A node's part in neighbour discovery (RFC 4861), and the reports that make switches forward
-//! solicitations to it (RFC 3810). As ARP, none of it is logged or gated.
+//! IPv6 neighbor discovery (RFC 4861), and the multicast listener reports that make switches forward solicitations to
+//! this node (RFC 3810). Like ARP, this traffic is neither logged nor gated.
 //!
-//! The service address is claimed without asking whether it is free: RFC 4862 5.4 would make
-//! clients wait for a second. By configuration no other host has it, and the claim belongs to the
-//! node that won the epoch. A host that asks before it takes one of our addresses gets the answer that it is taken.
+//! A VIP is claimed without duplicate address detection (RFC 4862 5.4), which would delay clients by a second. The
+//! configuration reserves the address, and only the node that won the epoch claims it. The node does respond to other
+//! hosts' duplicate address probes for its addresses.
 
 use std::net::Ipv6Addr;
 
@@ -19,8 +19,8 @@ use super::{Io, Ownership};
 use crate::nic::Nic;
 
 impl<N: Nic> Io<N> {
-    /// Learns from what a neighbour says, and answers it if it asks for an address that we own at
-    /// the moment. `service`: it is about a service address.
+    /// Learns from a neighbor discovery message, and replies if it solicits an address that this node currently owns.
+    /// `service` is set if the target is a VIP.
     pub(crate) fn handle_neighbor_message(
         &mut self,
         ownership: &mut Ownership,
@@ -62,7 +62,7 @@ impl<N: Nic> Io<N> {
         let source = Addr::from(solicitation.source);
         let probe = solicitation.source.is_unspecified();
         let port = self.ports.at(path);
-        // As with ARP, a backup learns from solicitations for the service, so it knows the clients at a takeover.
+        // As with ARP, a backup learns from solicitations for a VIP, so the clients are resolved at a takeover.
         if let Some(mac) = solicitation.source_mac
             && port.net.on_link(source)
         {
@@ -72,7 +72,7 @@ impl<N: Nic> Io<N> {
         let (sender, mac) = if service && serving {
             (ownership.source, ownership.vmac)
         } else if !service && (!silent || port.net.is_peer(source)) {
-            // Silence is for the service's sake; the peers must be able to tell us our epoch.
+            // Silencing only protects the service. Peers must still be able to send us the current epoch.
             (port.local.mac, port.local.mac)
         } else {
             return;
@@ -83,7 +83,7 @@ impl<N: Nic> Io<N> {
             solicited: !probe,
             replaces: true,
         };
-        // RFC 4861 7.2.4: the answer to a sender without an address goes to all nodes.
+        // If the source is unspecified, the reply goes to the all-nodes group (RFC 4861 7.2.4).
         let (destination, link) = match probe {
             true => (ipv6::ALL_NODES, Mac::of_group(ipv6::ALL_NODES)),
             false => (solicitation.source, solicitation.source_mac.unwrap_or(from)),
@@ -94,7 +94,7 @@ impl<N: Nic> Io<N> {
         }
     }
 
-    /// RFC 4861 7.2.5. Any worker may have asked, so an answer counts for all of them.
+    /// Handles an advertisement (RFC 4861 7.2.5). Any worker may have solicited it, so all workers are updated.
     fn handle_advertisement(&mut self, now_us: u64, path: Path, advert: &Advertisement) {
         let (Some(mac), address) = (advert.target_mac, Addr::from(advert.target)) else { return };
         let port = self.ports.at(path);
@@ -108,7 +108,7 @@ impl<N: Nic> Io<N> {
         }
     }
 
-    /// Tells all nodes of the LAN that a service address is at our VMAC (RFC 4861 7.2.6).
+    /// Sends an unsolicited advertisement that maps `vip` to the VMAC to all nodes on the LAN (RFC 4861 7.2.6).
     pub(crate) fn advertise(&mut self, ownership: &Ownership, vip: Addr, from: Mac) {
         let vmac = ownership.vmac;
         let advert = Advertisement {
@@ -124,13 +124,13 @@ impl<N: Nic> Io<N> {
         }
     }
 
-    /// Reports the groups in which solicitations for our addresses come, to switches that forward
-    /// by listener: those of the service addresses while this node serves.
+    /// Reports the solicited-node multicast groups of our addresses, for switches that use MLD snooping. The groups of
+    /// the VIPs are included while this node is active.
     pub(crate) fn report_groups(&mut self, ownership: &Ownership, path: Path) {
         if path == Path::Lan && self.silent {
             return;
         }
-        // Only the first group gets queries, and answers for all.
+        // Only the first failover group receives queries, so it responds for all groups.
         let serving = ownership.serves() || self.ports.lan.local.layout.groups > 1;
         let port = self.ports.at(path);
         let local = &port.local;

@@ -1,4 +1,4 @@
-//! Builds the frames of segments, and fills in the checksums that the card does not.
+//! Builds Ethernet frames for TCP segments, and computes the checksums that are not offloaded to the NIC.
 
 use engine::egress::{Outgoing, PlainOutgoing};
 use engine::wire::ethernet::Mac;
@@ -7,11 +7,11 @@ use engine::wire::{checksum, edit, ethernet, ipv6};
 
 use crate::nic::{Frame, Nic, Offloads, TxChecksum};
 
-/// Cards refuse to cut a long segment into much smaller ones than these.
+/// Minimum MSS for TSO. NICs reject segment sizes much smaller than this.
 const MIN_TSO_MSS: u16 = 500;
 
-/// Builds the frame of a plain segment; `address` writes the two MAC addresses of its Ethernet header. `None`: the card
-/// has no frame for it.
+/// Builds the frame for a fast-path segment. `address` writes the two MAC addresses of the Ethernet header. Returns
+/// `None` if no frame can be allocated.
 #[inline(always)]
 pub fn fast_path_frame<N: Nic, const WORDS: usize>(
     nic: &mut N,
@@ -52,7 +52,7 @@ pub fn fast_path_frame<N: Nic, const WORDS: usize>(
     Some(frame)
 }
 
-/// Builds the frame of any segment, from the first MAC address to the second. `None`: the card has no frame for it.
+/// Builds the frame for any segment. `macs` is (source, destination). Returns `None` if allocation fails.
 #[inline]
 pub fn segment_frame<N: Nic>(
     nic: &mut N,
@@ -63,7 +63,7 @@ pub fn segment_frame<N: Nic>(
     fill(nic.allocate()?, offloads, packet, macs, None)
 }
 
-/// The same for a long segment. `None`: the card will not cut it, so the caller has to.
+/// Builds the frame for a GSO segment. Returns `None` if TSO cannot be used and the caller must segment it.
 #[inline]
 pub fn gso_frame<N: Nic>(
     nic: &mut N,
@@ -78,7 +78,7 @@ pub fn gso_frame<N: Nic>(
     fill(nic.allocate_gso()?, offloads, packet, macs, Some(mss))
 }
 
-/// Whether the card cuts long segments into those of this size.
+/// Returns whether the NIC can segment a GSO segment with this MSS.
 pub(super) fn supports_tso(offloads: Offloads, mss: u16) -> bool {
     offloads.tso && mss >= MIN_TSO_MSS
 }
@@ -107,7 +107,7 @@ fn fill<F: Frame>(
     packet.payload.iter().all(|part| frame.append(part)).then_some(frame)
 }
 
-/// Fills in the checksums of IP and TCP header, which are zero, as far as the card will not. Says what it shall do.
+/// Fills in the zeroed IP and TCP checksums that are not offloaded, and returns the offload request, if any.
 #[inline(always)]
 pub(super) fn fill_checksums(
     header: &mut [u8],
@@ -129,7 +129,7 @@ pub(super) fn fill_checksums(
     Some(offload_request(offloads, ip_len, header.len(), mss))
 }
 
-/// What a card that fills in TCP checksums has to do for a segment.
+/// Returns the offload request for a segment, on a NIC that supports TCP checksum offload.
 #[inline(always)]
 fn offload_request(
     offloads: Offloads,

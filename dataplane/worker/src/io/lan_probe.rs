@@ -1,7 +1,7 @@
-//! Tests this node's end of the service LAN. While the control plane doubts it, the lead sends ARP
-//! requests and neighbour solicitations to gateways, other nodes and the clients received last, in
-//! the node's own name. Only an answer to such a question counts: it proves both directions. In
-//! normal operation nothing is asked. `controlplane/src/member/lan.rs` acts on the result.
+//! Tests this node's connectivity on the service LAN. While the control plane suspects a failure, the main worker sends
+//! ARP requests and neighbor solicitations from the node's own address to gateways, peers and recently seen clients.
+//! Only replies to these probes count, because they prove that both directions work. No probes are sent in normal
+//! operation. `controlplane/src/member/lan.rs` acts on the result.
 
 use arrayvec::ArrayVec;
 use engine::addr::Addr;
@@ -9,26 +9,26 @@ use replication::LanResponses;
 
 use super::port::MAX_PROBE_TARGETS;
 
-/// Time between two questions while no answer comes, for as long as that is news.
+/// Probe interval during the first `FAST_PERIOD_US` without a reply.
 const FAST_INTERVAL_US: u64 = 10_000;
 const FAST_PERIOD_US: u64 = 1_000_000;
-/// The same while answers come, or after none has come for that long: a LAN may be in doubt for days.
+/// Probe interval while replies arrive, and after `FAST_PERIOD_US` without one, since probing may last for days.
 const SLOW_INTERVAL_US: u64 = 100_000;
 
-/// What was asked, and what came of it.
+/// The state of the probes and their replies.
 #[derive(Debug, Default)]
 pub(crate) struct LanProbe {
-    /// Who was asked last.
+    /// The targets of the most recent probe.
     targets: ArrayVec<Addr, MAX_PROBE_TARGETS>,
     probed_us: u64,
     next_us: u64,
-    /// Who answered last.
+    /// The neighbor that replied most recently.
     last_responder: Option<Addr>,
     unanswered_since_us: Option<u64>,
 }
 
 impl LanProbe {
-    /// Notes that `neighbors` are asked now, or one alone of them that has just answered; says whether it is that one.
+    /// Starts a probe of all `neighbors`, or only of the one that just replied. Returns `true` in the latter case.
     pub fn start_round(
         &mut self,
         now_us: u64,
@@ -46,7 +46,7 @@ impl LanProbe {
         proven.is_some()
     }
 
-    /// An answer from somebody who was not asked proves nothing.
+    /// Records a reply. Replies from hosts that were not probed are ignored.
     pub fn record_reply(&mut self, responder: Addr) {
         if self.targets.contains(&responder) {
             self.last_responder = Some(responder);
@@ -55,7 +55,7 @@ impl LanProbe {
         }
     }
 
-    /// Who was asked last.
+    /// Returns the targets of the most recent probe.
     pub fn targets(&self) -> &[Addr] {
         &self.targets
     }
@@ -68,7 +68,7 @@ impl LanProbe {
         }
     }
 
-    /// When the next question is due, in microseconds.
+    /// Returns when the next probe is due, in microseconds.
     pub fn next_deadline_us(&self) -> u64 {
         self.next_us
     }

@@ -1,8 +1,8 @@
-//! Limits how much unknown hosts can make a node send.
+//! Rate limiting of the packets that unknown hosts can cause a node to send.
 
 const WINDOW_US: u64 = 100_000;
 
-/// So many in each tenth of a second, no more.
+/// A fixed-window rate limiter with a window of 100 ms.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RateLimit {
     per_window: u32,
@@ -16,7 +16,7 @@ impl RateLimit {
         RateLimit { per_window, left: per_window, window_us: 0 }
     }
 
-    /// Whether one more may go at `now_us`.
+    /// Consumes one unit of the budget at `now_us`. Returns `false` if the limit has been reached.
     pub fn allows(&mut self, now_us: u64) -> bool {
         if now_us.saturating_sub(self.window_us) >= WINDOW_US {
             self.window_us = now_us;

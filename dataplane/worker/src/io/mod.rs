@@ -1,5 +1,5 @@
-//! Frames in and out of one worker: its ports, the rings to the other workers, and what the node
-//! answers by itself. It belongs to the machine. A group shows it only its [`Ownership`].
+//! Frame I/O of one worker: its ports, the rings to the other workers, and the stateless responses of the node. This
+//! state is common to all groups, each of which passes in only its [`Ownership`].
 
 pub(crate) mod announce;
 pub(crate) mod classify;
@@ -36,30 +36,30 @@ use self::rings::{Handoff, Rings};
 
 /// The worker that runs the control plane.
 pub(crate) const MAIN_WORKER: u16 = 0;
-/// Echo replies of a worker: enough for any monitoring, too few to be of use to a flood.
+/// Per-worker limit on echo replies. It is enough for any monitoring, but too low to be useful in a flood attack.
 const ECHO_REPLIES_PER_SECOND: u32 = 50_000;
-/// Stateless resets of a worker.
+/// Per-worker limit on stateless resets.
 const RESETS_PER_SECOND: u32 = 10_000;
-/// ICMP errors for a worker's shards. All connections may meet a smaller MTU at once, but forged errors must not fill
-/// the log.
+/// Per-worker limit on ICMP errors delivered to shards. All connections may hit a smaller MTU at the same time, but
+/// forged errors must not fill the log.
 const ICMP_ERRORS_PER_SECOND: u32 = 1_000;
 
-/// What a worker reaches the world through.
+/// The I/O state of one worker.
 pub(crate) struct Io<N: Nic> {
-    /// Which worker this is.
+    /// Index of this worker.
     pub index: u16,
     pub node: Arc<WorkerConfig>,
-    /// How many the node has.
+    /// Number of workers in the node.
     pub workers: u16,
     pub ports: Ports<N>,
     pub rings: Rings<N::Frame>,
-    /// Other workers have handed over more than this loop took.
+    /// Whether handoffs from other workers are still pending after this iteration.
     pub handoffs_left: bool,
-    /// All groups are silent, so the node sends nothing on the LAN but to its peers.
+    /// Whether all groups are silenced, in which case the node sends on the LAN only to its peers.
     pub silent: bool,
-    /// At the lead, while the control plane doubts that the LAN port works.
+    /// The LAN probe, present on the main worker while the control plane suspects that the LAN port has failed.
     pub probe: Option<LanProbe>,
-    /// The switch sends the frames of all groups here, so this node passes them on, from that MAC address.
+    /// The source MAC address for passing frames on to peers, if the switch delivers all groups' frames here.
     pub dispatches_from: Option<Mac>,
     pub limits: Limits,
     pub counters: Counters,
@@ -67,12 +67,12 @@ pub(crate) struct Io<N: Nic> {
     pub events: Events,
 }
 
-/// A worker's shares of its node's ports.
+/// A worker's share of each of the node's ports.
 pub(crate) struct Ports<N: Nic> {
     pub lan: Port<N>,
-    /// One or two, by the places of [`Link`](replication::Link).
+    /// The ports of the one or two replication links, indexed by [`Link`](replication::Link).
     pub links: ArrayVec<Port<N>, MAX_LINKS>,
-    /// The last poll has emptied the links' cards.
+    /// Whether the last poll drained the receive queues of all links.
     pub links_idle: bool,
 }
 
@@ -94,7 +94,7 @@ impl Default for Limits {
 }
 
 impl<N: Nic> Ports<N> {
-    /// The port of this path.
+    /// Returns the port for `path`.
     #[inline]
     pub fn at(&mut self, path: Path) -> &mut Port<N> {
         match path {
@@ -103,15 +103,15 @@ impl<N: Nic> Ports<N> {
         }
     }
 
-    /// Payload of the longest datagram that every link carries to another node, in bytes: a log may
-    /// move from one to the other at any time.
+    /// Returns the largest datagram payload in bytes that every link can carry to `peer`. The minimum applies because a
+    /// log may switch links at any time.
     pub fn max_datagram(&self, peer: PeerIndex) -> usize {
         self.links.iter().map(|port| port.max_datagram(peer)).min().unwrap_or(0)
     }
 }
 
 impl<N: Nic> Io<N> {
-    /// Gives a frame to the worker that it is for.
+    /// Hands a received frame off to the worker that owns it.
     pub fn hand_off(&mut self, worker: u16, path: Path, frame: N::Frame) {
         match self.rings.send(worker, Handoff::Received(path, frame)) {
             Ok(()) => self.counters.handed_over += 1,
@@ -119,7 +119,7 @@ impl<N: Nic> Io<N> {
         }
     }
 
-    /// Asks where the servers behind relays are, before a connection to one has to wait for that.
+    /// Resolves the MAC addresses of relay backends in advance, so that connections do not have to wait.
     pub fn resolve_backends(&mut self, now_us: u64, backends: impl Iterator<Item = Addr>) {
         if self.silent {
             return;
@@ -128,8 +128,8 @@ impl<N: Nic> Io<N> {
         backends.for_each(|backend| lan.warm_up(now_us, backend, counters));
     }
 
-    /// Asks neighbours on the service LAN whether they hear this node, if that is `enabled` and due. A
-    /// silent node asks nobody.
+    /// Probes neighbors on the service LAN to test connectivity, if probing is `enabled` and a probe is due. A silenced
+    /// node sends no probes.
     pub fn probe_lan(&mut self, now_us: u64, enabled: bool) {
         if !enabled || self.silent || self.index != MAIN_WORKER {
             self.probe = None;
@@ -146,10 +146,10 @@ impl<N: Nic> Io<N> {
         }
     }
 
-    /// A neighbour on the service LAN has answered a question of this node.
+    /// Records that a neighbor on the service LAN replied to a request from this node.
     pub fn handle_probe_reply(&mut self, from: Addr) {
         if self.index != MAIN_WORKER {
-            // A full ring means a busy lead; the next answer will find room.
+            // If the ring is full, the main worker is busy. Dropping is safe, because more replies will follow.
             let _full = self.rings.send(MAIN_WORKER, Handoff::ProbeReply(from));
         } else if let Some(probe) = &mut self.probe {
             probe.record_reply(from);

@@ -1,68 +1,68 @@
-//! The MAC addresses of the neighbours on one port (RFC 826, RFC 4861), with ageing as in RFC 4861
-//! 7.3: a recent entry is used at once, an old one is used while the node asks for it again.
+//! The neighbor table of one port (RFC 826, RFC 4861). Entries age as in RFC 4861 7.3: a fresh entry is used as is, and
+//! a stale entry is used while the node resolves it again.
 //!
-//! ARP and neighbour discovery decide where a host is. The source of its frames does not: bonded
-//! cards and routers with a virtual address may send from another MAC than they receive with. It
-//! counts only while nothing better is known.
+//! ARP and neighbor discovery are authoritative for a host's MAC address. The source address of its frames is only a
+//! fallback, because bonded NICs and routers with a virtual address may send from a different MAC address than the one
+//! they receive on.
 //!
-//! Bounded twice: known neighbours are in a set-associative table that drops the least recent one,
-//! and packets for unknown ones wait in a queue with a place for each neighbour.
+//! Memory is bounded. Known neighbors are stored in a set-associative table that evicts the least recently seen entry,
+//! and packets for unresolved neighbors wait in a queue that reserves space for each neighbor.
 
 use std::net::Ipv6Addr;
 
 use engine::addr::Addr;
 use engine::wire::ethernet::Mac;
 
-/// Known neighbours of a port at most: `SETS * WAYS`.
+/// Number of sets in the table, which holds at most `SETS * WAYS` neighbors.
 const SETS: usize = 4096;
 const WAYS: usize = 4;
-/// Neighbours that are being asked for at once.
+/// Maximum number of neighbors being resolved at the same time.
 const MAX_QUERIES: usize = 256;
-/// Packets that wait at once, for whichever neighbours: many clients may want a server that is new.
+/// Queue capacity in packets, shared by all neighbors. Many clients may connect to a new backend at once.
 const SHARED_QUEUE_LEN: usize = 1024;
-/// Packets of one neighbour that may wait even then, so that a dead one does not take all the room.
-/// Of the node's own no more wait at any time: nobody needs old heartbeats.
+/// Packets that each neighbor may queue even if the shared capacity is used up, so a dead neighbor cannot starve the
+/// others. This is also the limit for the node's own packets, since old heartbeats are useless.
 const RESERVED_PER_NEIGHBOR: usize = 4;
-/// Packets that wait at most.
+/// Maximum total number of packets waiting for address resolution.
 pub const MAX_WAITING: usize = SHARED_QUEUE_LEN + MAX_QUERIES * RESERVED_PER_NEIGHBOR;
-/// After so long without a frame from it, a neighbour is asked again when it is used.
+/// A neighbor that has not been seen for this long is resolved again on its next use.
 const STALE_US: u64 = 30_000_000;
-/// After so long without a frame from it, a neighbour counts as unknown.
+/// A neighbor that has not been seen for this long is treated as unknown.
 const EXPIRE_US: u64 = 300_000_000;
-/// Time between two questions about a stale neighbour that is still in use.
+/// Interval between requests for a stale neighbor that is still in use.
 const REFRESH_US: u64 = 1_000_000;
-/// Interval between requests for neighbours known only from their frames. A flood of forged senders must not cause a
-/// flood of requests.
+/// Minimum interval between requests for neighbors known only from their frames. A flood of forged senders must not
+/// cause a flood of requests.
 const VERIFY_INTERVAL_US: u64 = 10_000;
-/// When an unknown neighbour is asked for again, counted from the question before. Dense at the
-/// start: after a takeover clients wait for exactly this.
+/// Timeouts of successive requests for an unknown neighbor. The first ones are short, because clients are waiting for
+/// this resolution after a takeover.
 const RETRY_US: [u64; 5] = [5_000, 20_000, 75_000, 200_000, 500_000];
 
-/// What the table knows of an address.
+/// The result of a neighbor table lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lookup {
-    /// Use it.
+    /// The entry is fresh.
     Known(Mac),
-    /// Use it, and ask again.
+    /// The entry is usable, but the caller should resolve the address again.
     Stale(Mac),
-    /// Ask.
+    /// There is no entry, so the caller must resolve the address.
     Unknown,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Entry {
-    /// `FREE_ADDRESS` marks a free place.
+    /// The neighbor's IP address, or `FREE_ADDRESS` if the entry is unused.
     address: Addr,
     mac: Mac,
-    /// ARP or neighbour discovery named the MAC; else it is the source of a frame.
+    /// Whether `mac` was learned by ARP or neighbor discovery, rather than from the source of a frame.
     resolved: bool,
-    /// Another MAC that frames came from, and for which the neighbour was asked again.
+    /// A different source MAC address seen in the neighbor's frames, which has already triggered a request.
     other_mac: Mac,
     last_seen_us: u64,
     requested_us: u64,
 }
 
-/// `::`, which nobody has.
+/// The unspecified address `::`, which no host can have.
 const FREE_ADDRESS: Addr = Addr::from_octets([0; 16]);
 const NO_MAC: Mac = Mac([0; 6]);
 const FREE: Entry = Entry {
@@ -88,25 +88,25 @@ struct QueuedPacket<F> {
     packet: F,
 }
 
-/// What became of a packet for an unknown neighbour.
+/// The result of queuing a packet for an unresolved neighbor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Waiting<F> {
-    /// It waits; nobody has asked yet, so ask now.
+    /// The packet was queued, and the caller must send the first request.
     SendRequest,
-    /// It waits for an answer that is under way.
+    /// The packet was queued, and a request is already pending.
     Pending,
-    /// No room: here it is again.
+    /// The queue is full, and the packet is returned to the caller.
     Dropped(F),
 }
 
-/// The neighbours of one port.
+/// The neighbor table of one port.
 #[derive(Debug)]
 pub struct Neighbors<F> {
     sets: Box<[[Entry; WAYS]]>,
     queries: Vec<Query>,
-    /// Packets for those that are asked for, the oldest first.
+    /// Packets waiting for address resolution, oldest first.
     waiting: Vec<QueuedPacket<F>>,
-    /// When a neighbour was last asked for since only its frames were seen.
+    /// When a request was last sent to verify an address that was seen only as the source of a frame.
     last_verify_us: Option<u64>,
 }
 
@@ -122,7 +122,7 @@ impl<F> Default for Neighbors<F> {
 }
 
 impl<F> Neighbors<F> {
-    /// What is known of `address`. A stale answer counts as asked, so that it is given once in a while only.
+    /// Looks up `address`. A stale result counts as a request, so it is returned at most once per `REFRESH_US`.
     pub fn lookup(&mut self, now_us: u64, address: Addr) -> Lookup {
         let set = &mut self.sets[set_of(address)];
         let Some(entry) = set.iter_mut().find(|entry| entry.address == address) else {
@@ -140,14 +140,14 @@ impl<F> Neighbors<F> {
         Lookup::Known(entry.mac)
     }
 
-    /// Notes that `address` has `mac` by ARP or neighbour discovery, and hands packets that waited for it
-    /// to `ready`. Addresses and MACs that can't be a single host's are ignored.
+    /// Records a mapping learned by ARP or neighbor discovery, and passes the packets that were waiting for it to
+    /// `ready`. Non-unicast IP and MAC addresses are ignored.
     pub fn learn(&mut self, now_us: u64, address: Addr, mac: Mac, ready: impl FnMut(F)) {
         self.insert(Entry { address, mac, resolved: true, last_seen_us: now_us, ..FREE }, ready);
     }
 
-    /// Notes that a frame of `address` came from `mac`, as [`learn`](Self::learn) does if nothing better is
-    /// known. Says whether to ask for the address.
+    /// Records that a frame from `address` had the source `mac`. Acts like [`learn`](Self::learn) unless the address is
+    /// already resolved. Returns whether the caller should send a request for the address.
     pub fn observe(&mut self, now_us: u64, address: Addr, mac: Mac, ready: impl FnMut(F)) -> bool {
         let may_request =
             self.last_verify_us.is_none_or(|at| now_us.saturating_sub(at) >= VERIFY_INTERVAL_US);
@@ -210,13 +210,13 @@ impl<F> Neighbors<F> {
         }
     }
 
-    /// The MAC address that `address` has as far as is known. Says nothing of how old that is.
+    /// Returns the MAC address in the table for `address`, regardless of the entry's age.
     pub fn known_mac(&self, address: Addr) -> Option<Mac> {
         let set = &self.sets[set_of(address)];
         set.iter().find(|entry| entry.address == address).map(|entry| entry.mac)
     }
 
-    /// Lets a packet, of the `service` or the node's own, wait for `address` to become known.
+    /// Queues a packet until `address` is resolved. `service` is set unless the packet is the node's own.
     pub fn wait(&mut self, now_us: u64, address: Addr, service: bool, packet: F) -> Waiting<F> {
         let pending = self.queries.iter().any(|query| query.address == address);
         let mut matching = self.waiting.iter().filter(|queued| queued.address == address);
@@ -233,7 +233,7 @@ impl<F> Neighbors<F> {
         Waiting::SendRequest
     }
 
-    /// Says whether to ask for `address`, which will be needed: nothing waits for it yet.
+    /// Starts resolving `address` ahead of need, without queuing a packet. Returns whether to send a request.
     pub fn prefetch(&mut self, now_us: u64, address: Addr) -> bool {
         match self.lookup(now_us, address) {
             Lookup::Known(_) => false,
@@ -249,8 +249,8 @@ impl<F> Neighbors<F> {
         }
     }
 
-    /// Asks again where an answer is late, and gives up where none came: the packets for that neighbour
-    /// are `dropped`. Those that came since the last question wait for the next.
+    /// Retries overdue requests through `request`. After the last timeout, the neighbor's packets are passed to
+    /// `dropped`, except those queued since the last request, which wait for a new round of requests.
     pub fn poll(&mut self, now_us: u64, mut request: impl FnMut(Addr), mut dropped: impl FnMut(F)) {
         let mut at = 0;
         while at < self.queries.len() {
@@ -286,18 +286,18 @@ impl<F> Neighbors<F> {
         before - self.waiting.len()
     }
 
-    /// When [`Neighbors::poll`] has something to do next.
+    /// Returns when [`Neighbors::poll`] must be called next.
     pub fn next_deadline_us(&self) -> Option<u64> {
         self.queries.iter().map(|q| q.requested_us.saturating_add(RETRY_US[q.retries])).min()
     }
 
-    /// How many neighbours are known, stale ones included. Walks the table.
+    /// Returns the number of known neighbors, including stale ones. Scans the whole table.
     pub fn known(&self) -> usize {
         self.sets.iter().flatten().filter(|entry| entry.address != FREE_ADDRESS).count()
     }
 }
 
-/// Whether a single host can have this address.
+/// Returns whether `address` is a valid unicast address for a host.
 fn is_unicast_host(address: Addr) -> bool {
     match address.as_ipv4() {
         Some(v4) => !(v4.is_unspecified() || v4.is_multicast() || v4.is_broadcast()),
@@ -308,7 +308,7 @@ fn is_unicast_host(address: Addr) -> bool {
     }
 }
 
-/// Fibonacci hashing: neighbours of one subnet differ in the low bits, the product spreads them.
+/// Returns the set index by Fibonacci hashing, which spreads addresses that differ only in their low bits.
 fn set_of(address: Addr) -> usize {
     let bits = u128::from_be_bytes(address.octets());
     let folded = (bits >> 64) as u64 ^ bits as u64;
@@ -349,8 +349,14 @@ mod tests {
         let mut neighbors = learned_at_zero();
         let other = Mac([2, 0, 0, 0, 0xaa, 1]);
         assert!(!neighbors.observe(1, CLIENT, MAC, |_| {}));
-        assert!(neighbors.observe(2, CLIENT, other, |_| {}), "ask: it may have moved");
-        assert!(!neighbors.observe(REFRESH_US, CLIENT, other, |_| {}), "once is enough");
+        assert!(
+            neighbors.observe(2, CLIENT, other, |_| {}),
+            "a new source MAC must trigger a request"
+        );
+        assert!(
+            !neighbors.observe(REFRESH_US, CLIENT, other, |_| {}),
+            "the same source MAC must not trigger a second request"
+        );
         assert_eq!(neighbors.lookup(REFRESH_US, CLIENT), Lookup::Known(MAC));
         neighbors.learn(REFRESH_US, CLIENT, other, |_| {});
         assert_eq!(neighbors.lookup(REFRESH_US, CLIENT), Lookup::Known(other));
@@ -365,11 +371,14 @@ mod tests {
             !neighbors.observe(2, CLIENT, MAC, |_| {})
                 && !neighbors.observe(VERIFY_INTERVAL_US, CLIENT, MAC, |_| {})
         );
-        assert!(neighbors.observe(1 + REFRESH_US, CLIENT, MAC, |_| {}), "no answer came");
+        assert!(
+            neighbors.observe(1 + REFRESH_US, CLIENT, MAC, |_| {}),
+            "the request must be repeated if there was no reply"
+        );
         let requests = (0..1_000).filter(|n| {
             neighbors.observe(2 * REFRESH_US + u64::from(*n), host(*n + 1), MAC, |_| {})
         });
-        assert_eq!(requests.count(), 1, "a flood is no reason to ask everybody");
+        assert_eq!(requests.count(), 1, "a flood of new senders must trigger only one request");
     }
 
     #[test]
@@ -440,12 +449,17 @@ mod tests {
         let mut neighbors = Neighbors::default();
         neighbors.wait(0, CLIENT, true, 7);
         let last = (1..RETRY_US.len()).fold(0, |_, _| {
-            let at = neighbors.next_deadline_us().expect("it is asked for");
-            neighbors.poll(at, |_| {}, |_| panic!("it may still answer"));
+            let at = neighbors.next_deadline_us().expect("a request should be pending");
+            neighbors.poll(
+                at,
+                |_| {},
+                |_| panic!("the packet was dropped before the last timeout"),
+            );
             at
         });
         neighbors.wait(last + 1, CLIENT, true, 8);
-        let given_up = neighbors.next_deadline_us().expect("it is waited for");
+        let given_up =
+            neighbors.next_deadline_us().expect("the last request should still be pending");
         let (mut requests, mut dropped) = (0, Vec::new());
         neighbors.poll(given_up, |_| requests += 1, |packet| dropped.push(packet));
         assert_eq!((requests, dropped), (1, vec![7]));

@@ -1,4 +1,4 @@
-//! A group on the service LAN: its MAC addresses, and whether this worker may send for it.
+//! A group's VIP ownership on the service LAN: its MAC addresses, and whether this worker may send for it.
 
 use arrayvec::ArrayVec;
 use engine::addr::Addr;
@@ -13,37 +13,37 @@ use super::conflict::Conflict;
 use super::rings::Handoff;
 use super::{Io, MAIN_WORKER, Ports};
 
-/// How long after the claim the node corrects a switch that has learned the service's address.
+/// Period after a claim in which announcements correct a switch that has learned the VMAC instead of flooding.
 const RELEARN_PERIOD_US: u64 = 1_000_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Ownership {
     pub group: u8,
-    /// The addresses that it announces.
+    /// The VIPs that the group announces.
     pub vips: ArrayVec<Addr, MAX_VIPS>,
-    /// Clients send to this address.
+    /// The virtual MAC address to which clients send.
     pub vmac: Mac,
-    /// The source of its frames. With `ingress = "flood"` that is the node's own address, so that the switch never
-    /// learns the VMAC.
+    /// The source MAC address of the group's frames. With `ingress = "flood"` this is the node's own address, so that
+    /// the switch never learns the VMAC.
     pub source: Mac,
-    /// This worker holds its shards, and the node has claimed the service address.
+    /// Whether this worker holds its shards and the node has claimed the VIP.
     pub in_service: bool,
-    /// The control plane wants silence.
+    /// Whether the control plane has silenced the group.
     pub muted: bool,
-    /// The role is no older than this worker's last stall.
+    /// Whether the role has been confirmed since this worker's last stall.
     pub trusted: bool,
-    /// At the lead, while its node has the service address.
+    /// The claim, present on the main worker while this node owns the VIP.
     pub claim: Option<Claim>,
-    /// At the lead.
+    /// The address conflict detection state, present on the main worker only.
     pub conflict: Option<Conflict>,
 }
 
-/// The service address is this node's.
+/// This node's claim on the VIP.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Claim {
     pub since_us: u64,
     pub announcer: Announcer,
-    /// The switch was to flood the service's frames, and has learned a port instead.
+    /// Whether the switch has learned a port for the VMAC although it was expected to flood.
     pub learned: bool,
 }
 
@@ -57,7 +57,7 @@ impl Ownership {
             .filter(|vip| local.group_of_address(*vip) == Some(group))
             .collect();
         let vmac = local.layout.vmac(local.vmac, group);
-        // A group without addresses must not draw the first group's frames here.
+        // A group without VIPs must not attract the first group's frames to this node.
         let source = if io.node.ingress.flood_limits().is_some() || vips.is_empty() {
             local.mac
         } else {
@@ -67,8 +67,8 @@ impl Ownership {
         Ownership { group, vips, vmac, source, conflict, ..Ownership::default() }
     }
 
-    /// The source of an announcement. Where the switch is to flood it must not learn the service's
-    /// address, unless it did already: then it has to learn where that is now, and may forget it in time.
+    /// Returns the source MAC address for an announcement. A flooding switch must not learn the VMAC. If it already
+    /// has, the VMAC is used briefly to move the entry to this node, and the entry can then age out.
     pub fn announcement_source(&self, now_us: u64) -> Mac {
         let relearning = self.claim.is_some_and(|claim| {
             claim.learned && now_us.saturating_sub(claim.since_us) <= RELEARN_PERIOD_US
@@ -77,23 +77,23 @@ impl Ownership {
         if relearning && vmac.is_unicast() { vmac } else { self.source }
     }
 
-    /// Whether this worker may send for the service now.
+    /// Returns whether this worker may currently send service traffic.
     pub fn serves(&self) -> bool {
         self.in_service && !self.is_silent()
     }
 
-    /// Whether the role may be out of date. Only the peers can tell.
+    /// Returns whether the group must not send, because its role may be stale until the peers confirm it.
     pub fn is_silent(&self) -> bool {
         self.muted || !self.trusted
     }
 }
 
 impl<N: Nic> Io<N> {
-    /// Asks in the node's own name who has the service addresses, now and then. Whoever serves answers other nodes.
+    /// Periodically probes for the VIPs from the node's own address. The active node replies to its peers' probes.
     pub fn probe_for_conflicts(&mut self, ownership: &mut Ownership, now_us: u64) {
         let Io { ports: Ports { lan, .. }, counters, .. } = self;
         let (serves, silent) = (ownership.serves(), ownership.is_silent());
-        // Where each node serves from its own address the network moves the service, and answers itself.
+        // If each node serves from its own MAC address, the network moves the VIP and replies to probes itself.
         let moved = ownership.vmac == lan.local.mac;
         let Some(conflict) = &mut ownership.conflict else { return };
         if now_us < conflict.next_deadline_us(serves) || moved || silent {
@@ -105,7 +105,7 @@ impl<N: Nic> Io<N> {
         }
     }
 
-    /// Somebody on the service LAN says that `address`, one of the service's, is at `mac`.
+    /// Handles a claim by another host on the service LAN that the VIP `address` is at `mac`.
     pub fn handle_claim(
         &mut self,
         ownership: &mut Ownership,
@@ -114,7 +114,7 @@ impl<N: Nic> Io<N> {
         mac: Mac,
     ) {
         let Some(conflict) = &mut ownership.conflict else {
-            // A full ring means a busy lead. The claim will be repeated.
+            // If the ring is full, the main worker is busy. Dropping is safe, because the claim will be repeated.
             return drop(self.rings.send(MAIN_WORKER, Handoff::Claimed(address, mac)));
         };
         if mac == ownership.vmac {

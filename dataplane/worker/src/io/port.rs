@@ -1,7 +1,7 @@
-//! One worker's share of one port: its queue of finished frames, its neighbours, and the small
-//! packets that a node sends about itself.
+//! One worker's share of a port: its transmit queue, its neighbor table, and the small packets that the node originates
+//! itself.
 //!
-//! A frame of the service is recognised by its IP address. Its source MAC may be the node's own.
+//! Service frames are identified by their source IP address, because their source MAC may be the node's own.
 
 mod received;
 mod resolution;
@@ -27,46 +27,46 @@ use super::neighbors::{Lookup, MAX_WAITING, Neighbors, Waiting};
 use super::rings::{Handoff, Rings};
 use crate::nic::{BURST, Frame, Nic};
 
-/// Ethernet, IP and UDP header of a datagram, the longest we send.
+/// Maximum combined length of the Ethernet, IP and UDP headers of an outgoing datagram.
 const MAX_DATAGRAM_HEADER_LEN: usize = ethernet::HEADER_LEN + ipv6::HEADER_LEN + udp::HEADER_LEN;
 
-/// Where a datagram to another node goes.
+/// The destination of a datagram for a peer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Destination {
     pub peer: PeerIndex,
-    /// UDP port at both ends.
+    /// The UDP port, used as both source and destination.
     pub port: u16,
 }
 
 #[derive(Debug)]
 pub(crate) struct Port<N: Nic> {
     pub nic: N,
-    /// What this node answers to here.
+    /// The addresses on which this node accepts traffic on this port.
     pub local: Local,
     pub net: NetworkConfig,
-    /// The worker that transmits for this one when the card has no queue for it.
+    /// The worker that transmits on behalf of this one if this one has no NIC queue.
     tx_worker: u16,
     queue: VecDeque<N::Frame>,
     capacity: usize,
     burst: ArrayVec<N::Frame, BURST>,
-    /// Of these, the first ones that the card had no room for. The others have not been offered to
-    /// it yet, and count as queued.
+    /// Number of frames at the start of `burst` that the NIC did not accept. The remaining frames have not been offered
+    /// yet and count as queued.
     refused: usize,
-    /// Who the last packet went to.
+    /// The cached next hop of the most recently sent packet.
     last: Option<Recipient>,
-    /// Who was learned last, and when.
+    /// The time, IP address and MAC address of the most recently observed sender.
     last_seen: Option<(u64, Addr, Mac)>,
     single_requests: RateLimit,
     pub neighbors: Neighbors<N::Frame>,
-    /// Empty. Packets that waited for a neighbour are in here on their way to the queue.
+    /// Scratch buffer for moving packets to the transmit queue once their neighbor is resolved. Otherwise empty.
     ready: Vec<N::Frame>,
-    /// Neighbours that were heard last, other nodes apart; the latest first.
+    /// The most recently seen neighbors other than peers, newest first.
     recent: ArrayVec<Addr, RECENT>,
-    /// While somebody captures.
+    /// The capture tap, present while a capture is running.
     pub tap: Option<Box<Tap>>,
 }
 
-/// A packet's destination, the neighbour that it goes through, and when that was looked up.
+/// A cached route lookup: the destination, its next hop, and the time of the lookup.
 #[derive(Clone, Copy, Debug)]
 struct Recipient {
     at_us: u64,
@@ -75,17 +75,17 @@ struct Recipient {
     mac: Mac,
 }
 
-/// Frames of the wire that make a port congested: about 3 ms at 1 Gbit/s.
+/// Backlog, in wire-sized frames, at which a port counts as congested. This is about 3 ms at 1 Gbit/s.
 const BACKLOG_FRAMES: usize = 256;
-/// Neighbours that are remembered for having been heard last.
+/// Number of recently seen neighbors to remember.
 const RECENT: usize = 4;
-/// Requests for senders that may be forged. Each one is a broadcast.
+/// Rate limit on requests for possibly forged senders, since each request is a broadcast.
 const SINGLE_REQUESTS_PER_SECOND: u32 = 200;
-/// Those that are worth asking at once: gateways, other nodes, and the above.
+/// Maximum number of targets of a LAN probe: the gateways, the peers and the recently seen neighbors.
 pub(crate) const MAX_PROBE_TARGETS: usize = 2 + MAX_PEERS + RECENT;
 
 impl<N: Nic> Port<N> {
-    /// `capacity` frames wait for the card at most.
+    /// Creates a port whose transmit queue holds at most `capacity` frames.
     pub fn new(
         nic: N,
         local: Local,
@@ -112,17 +112,17 @@ impl<N: Nic> Port<N> {
         }
     }
 
-    /// Frames that the queue still takes.
+    /// Returns the free space in the transmit queue, in frames.
     pub fn free_space(&self) -> usize {
         self.capacity - self.backlog()
     }
 
-    /// Frames in the queue.
+    /// Returns the number of frames in the transmit queue.
     pub fn backlog(&self) -> usize {
         self.waiting() - self.refused
     }
 
-    /// Whether shards have to wait for the card: a longer queue would only be delay, for bulk and interactive
+    /// Returns whether shards must wait for the NIC. A longer queue would only add latency, for bulk and interactive
     /// connections alike.
     #[inline]
     pub fn is_congested(&self) -> bool {
@@ -134,17 +134,17 @@ impl<N: Nic> Port<N> {
                 && bytes() >= BACKLOG_FRAMES * usize::from(self.nic.mtu())
     }
 
-    /// Frames in the queue and in the burst that the card did not take as a whole.
+    /// Returns the number of unsent frames, including those that the NIC did not accept in the last burst.
     pub fn waiting(&self) -> usize {
         self.queue.len() + self.burst.len()
     }
 
-    /// Whether frames wait for the card.
+    /// Returns whether any frames are waiting for the NIC.
     pub fn has_backlog(&self) -> bool {
         self.waiting() > 0
     }
 
-    /// Queues a finished frame.
+    /// Queues a complete frame for transmission.
     #[inline(always)]
     pub fn push(&mut self, frame: N::Frame, counters: &mut Counters) {
         if self.backlog() == self.capacity {
@@ -160,7 +160,7 @@ impl<N: Nic> Port<N> {
         }
     }
 
-    /// Queues a frame whose destination MAC is missing. It waits when the neighbour is unknown.
+    /// Fills in the destination MAC address and queues the frame. The frame waits if the next hop is unresolved.
     #[inline(always)]
     pub fn send_ip(
         &mut self,
@@ -178,7 +178,7 @@ impl<N: Nic> Port<N> {
         }
     }
 
-    /// The same for another destination than the last.
+    /// The slow path of `send_ip`, for a destination that is not cached.
     fn send_to(
         &mut self,
         now_us: u64,
@@ -195,7 +195,7 @@ impl<N: Nic> Port<N> {
         let mac = match self.neighbors.lookup(now_us, hop) {
             Lookup::Known(mac) => mac,
             Lookup::Stale(mac) => {
-                // An IPv4 neighbour that has moved receives only broadcasts.
+                // Use a broadcast for IPv4, since a neighbor whose MAC address changed would miss a unicast.
                 self.send_request(hop, Some(mac).filter(|_| !hop.is_ipv4()), counters);
                 mac
             }
@@ -217,7 +217,7 @@ impl<N: Nic> Port<N> {
         self.push(frame, counters);
     }
 
-    /// Sends a segment from the MAC address `source`.
+    /// Sends a segment with the source MAC address `source`.
     pub fn send_segment(
         &mut self,
         now_us: u64,
@@ -231,7 +231,7 @@ impl<N: Nic> Port<N> {
         }
     }
 
-    /// Sends an ARP packet; false when the pool is exhausted.
+    /// Sends an ARP packet. Returns `false` if the frame pool is exhausted.
     pub fn send_arp(
         &mut self,
         source: Mac,
@@ -243,7 +243,7 @@ impl<N: Nic> Port<N> {
         self.send_packet(source, destination, ethertype, &packet.to_bytes(), counters)
     }
 
-    /// Sends a packet of the node's own; false when the pool is exhausted.
+    /// Sends a packet that the node originates itself. Returns `false` if the frame pool is exhausted.
     pub fn send_packet(
         &mut self,
         source: Mac,
@@ -265,7 +265,7 @@ impl<N: Nic> Port<N> {
         true
     }
 
-    /// Sends a datagram of `bytes`.
+    /// Sends `bytes` to a peer as a UDP datagram.
     pub fn send_datagram(
         &mut self,
         now_us: u64,
@@ -277,7 +277,7 @@ impl<N: Nic> Port<N> {
         self.build_datagram(now_us, to, UdpChecksum::Filled, bytes.len(), fill, counters)
     }
 
-    /// Sends a datagram of the log; it is put together and sealed in the card's memory.
+    /// Sends a log datagram, which is assembled and sealed directly in the NIC's frame buffer.
     pub fn send_sealed(
         &mut self,
         now_us: u64,
@@ -285,7 +285,7 @@ impl<N: Nic> Port<N> {
         sending: OutgoingFrame<'_>,
         counters: &mut Counters,
     ) -> bool {
-        // Its seal covers more than UDP's checksum would.
+        // The authentication tag is stronger than the UDP checksum, so the checksum is omitted.
         let (sum, max_len) = (UdpChecksum::Zero, sending.max_bytes());
         let fill = |frame: &mut N::Frame| {
             let start = frame.bytes().len();
@@ -297,8 +297,8 @@ impl<N: Nic> Port<N> {
         self.build_datagram(now_us, to, sum, max_len, fill, counters)
     }
 
-    /// Sends a datagram that `fill` appends, `max_len` bytes long at most. False, and nothing sent,
-    /// when there is no frame for it, it does not fit into one, or there is no address to send it from or to.
+    /// Sends a datagram whose payload of at most `max_len` bytes is appended by `fill`. Returns `false` without sending
+    /// if no frame is available, the payload does not fit, or the source or destination address is missing.
     fn build_datagram(
         &mut self,
         now_us: u64,
@@ -332,8 +332,8 @@ impl<N: Nic> Port<N> {
         true
     }
 
-    /// Payload of the longest datagram to another node, in bytes. Both ends come to the same, as
-    /// they speak the same IP version with each other.
+    /// Returns the maximum datagram payload for `peer`, in bytes. Both nodes compute the same value, because they use
+    /// the same IP version with each other.
     pub fn max_datagram(&self, peer: PeerIndex) -> usize {
         let address = self.net.peers.get(peer.as_usize());
         let headers =
@@ -369,7 +369,7 @@ impl<N: Nic> Port<N> {
                     UdpChecksum::Zero => emit_without_checksum(&ip, ports, payload.len(), rest),
                 }
             }
-            // RFC 8200 8.1: here there is no datagram without a checksum.
+            // The UDP checksum is mandatory in IPv6 (RFC 8200 8.1).
             _ => {
                 let ip = ipv6::Header {
                     source: source.octets().into(),
@@ -384,7 +384,7 @@ impl<N: Nic> Port<N> {
         }
     }
 
-    /// Whether a packet of the service waits for the card; announcements are none.
+    /// Returns whether a service packet of `group` is waiting for the NIC. VIP announcements do not count.
     pub fn holds_service_packet(&self, group: u8) -> bool {
         self.queue.iter().chain(&self.burst).any(|frame| {
             ethernet::Header::parse(frame.bytes()).is_ok_and(|(header, packet)| {
@@ -399,12 +399,12 @@ impl<N: Nic> Port<N> {
         })
     }
 
-    /// Drops the waiting frames of a group, which this node may not send for any more. `None`, or the only group: those
-    /// of all groups and of checks.
+    /// Drops the queued frames of a group for which this node may no longer send. If `group` is `None` or there is only
+    /// one group, drops the frames of all groups and of health checks.
     pub fn drop_service_frames(&mut self, group: Option<u8>, counters: &mut Counters) {
         let (local, before) = (&self.local, self.waiting());
         let is_other = |frame: &N::Frame| match group.filter(|_| local.layout.groups > 1) {
-            // Dispatched and directly forwarded frames carry a client's address, and would draw the VMAC back here.
+            // Dispatched and directly forwarded frames have a client's IP address, but would pull the VMAC back here.
             Some(group) if frame.bytes()[6..12] == local.layout.vmac(local.vmac, group).0 => false,
             Some(group) => !is_from_group(local, group, frame.bytes()),
             None => !is_from_vip(&local.vips, frame.bytes()) && !is_tcp(frame.bytes()),
@@ -416,12 +416,12 @@ impl<N: Nic> Port<N> {
         counters.drop_role_ended += (before - self.waiting() + unresolved) as u64;
     }
 
-    /// Whether frames of this group wait for the card. The only group counts all frames as its own.
+    /// Returns whether frames of `group` are waiting for the NIC. With a single group, every frame counts.
     pub fn has_backlog_of(&self, group: u8) -> bool {
         self.has_backlog() && (self.local.layout.groups == 1 || self.holds_service_packet(group))
     }
 
-    /// Records in the capture that a frame was dropped.
+    /// Records a dropped frame in the capture, if one is running.
     #[cold]
     pub fn note_dropped(&mut self, frame: &[u8], reason: Counter) {
         if let Some(tap) = &mut self.tap {
@@ -429,7 +429,7 @@ impl<N: Nic> Port<N> {
         }
     }
 
-    /// Hands queued frames to the card, as far as it takes them.
+    /// Passes as many queued frames to the NIC as it accepts.
     pub fn flush(&mut self, rings: &mut Rings<N::Frame>) {
         self.offer(rings);
         self.refused = self.burst.len();
@@ -446,7 +446,7 @@ impl<N: Nic> Port<N> {
             }
             if self.nic.has_queues() {
                 if let Some(tap) = &mut self.tap {
-                    // Those that the card refused before are in the capture.
+                    // Frames that the NIC did not accept earlier have already been captured.
                     tap.sent(&self.burst[self.refused..]);
                     self.refused = 0;
                 }
@@ -470,7 +470,7 @@ impl<N: Nic> Port<N> {
             match rings.send(self.tx_worker, Handoff::Transmit(self.local.path, frame)) {
                 Ok(()) => {}
                 Err(Handoff::Transmit(_, frame)) => kept.push(frame),
-                Err(_) => unreachable!("the ring gives back what it was given"),
+                Err(_) => unreachable!("a full ring returns the handoff unchanged"),
             }
         }
         self.burst = kept;
@@ -480,16 +480,16 @@ impl<N: Nic> Port<N> {
 /// Whether a datagram carries a UDP checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum UdpChecksum {
-    /// It does.
+    /// The checksum is computed.
     Filled,
-    /// RFC 768: zero, none. For payload with a checksum of its own; over IPv4 only.
+    /// The checksum is zero, meaning absent (RFC 768). Only for IPv4, and for payloads with their own checksum.
     Zero,
 }
 
-/// Writes IPv4 and UDP header for `len` bytes of payload.
+/// Writes the IPv4 and UDP headers for a payload of `len` bytes, without a UDP checksum.
 fn emit_without_checksum(ip: &ipv4::Header, ports: (u16, u16), len: usize, out: &mut [u8]) {
-    let udp_len =
-        u16::try_from(udp::HEADER_LEN + len).expect("the caller compared the length with the MTU");
+    let udp_len = u16::try_from(udp::HEADER_LEN + len)
+        .expect("the caller checked the length against the MTU");
     out[..ipv4::HEADER_LEN].copy_from_slice(&ip.to_bytes(udp_len));
     let udp = &mut out[ipv4::HEADER_LEN..];
     udp[0..2].copy_from_slice(&ports.0.to_be_bytes());
@@ -498,7 +498,7 @@ fn emit_without_checksum(ip: &ipv4::Header, ports: (u16, u16), len: usize, out: 
     udp[6..8].fill(0);
 }
 
-/// Whether a frame speaks in the name of one of `vips`: a packet from there, or an announcement.
+/// Returns whether a frame is a packet from one of `vips` or an announcement for one of them.
 fn is_from_vip(vips: &[Addr], frame: &[u8]) -> bool {
     sender(frame).is_some_and(|from| vips.contains(&from))
 }
@@ -507,7 +507,7 @@ fn is_from_group(local: &Local, group: u8, frame: &[u8]) -> bool {
     sender(frame).and_then(|from| local.sending_group(frame, from)) == Some(group)
 }
 
-/// The IP address in whose name a frame is sent.
+/// Returns the source IP address of a frame, or the sender address of an ARP packet.
 fn sender(frame: &[u8]) -> Option<Addr> {
     let (header, packet) = ethernet::Header::parse(frame).ok()?;
     let v4 = |at: usize| packet.get(at..)?.first_chunk().map(|v4| Addr::from_ipv4_octets(*v4));
@@ -521,7 +521,7 @@ fn sender(frame: &[u8]) -> Option<Addr> {
     }
 }
 
-/// Whether a frame has a segment, of the service or of a check.
+/// Returns whether a frame carries a TCP segment, which belongs to a service or to a health check.
 fn is_tcp(frame: &[u8]) -> bool {
     let Ok((header, packet)) = ethernet::Header::parse(frame) else { return false };
     let protocol = match header.ethertype {
@@ -532,13 +532,13 @@ fn is_tcp(frame: &[u8]) -> bool {
     protocol == Some(&ipv4::PROTOCOL_TCP)
 }
 
-/// Offsets of the source address: RFC 791 3.1, RFC 826, RFC 8200 3.
+/// Offsets of the source address in IPv4 (RFC 791 3.1), ARP (RFC 826) and IPv6 (RFC 8200 3) packets.
 const IPV4_SOURCE: usize = 12;
 const ARP_SENDER: usize = 14;
 const IPV6_SOURCE: usize = 8;
 
-/// Whether a frame was sent to `mac`. Segments for the service that were not sent to its own have
-/// been passed on by the peer: their source says nothing of who sent them.
+/// Returns whether a frame is addressed to `mac`. A service segment that is not addressed to the VMAC was passed on by
+/// a peer, so its source MAC address does not identify the original sender.
 pub(crate) fn is_addressed_to(frame: &impl Frame, mac: Mac) -> bool {
     frame.bytes().get(..6) == Some(&mac.0[..])
 }

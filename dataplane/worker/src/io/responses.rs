@@ -1,8 +1,8 @@
-//! What a node answers by itself: ARP, ICMP echo, and a reset where no service listens; neighbour
-//! discovery is in `discovery`. None of it is logged or gated: it depends on no shard.
+//! Stateless responses of a node: ARP replies, ICMP echo replies, and resets for closed ports. Neighbor discovery is in
+//! `discovery`. These responses depend on no shard, so they are neither logged nor gated.
 //!
-//! An answer goes to the neighbour that ARP or neighbour discovery named, or, if none
-//! is known, back to the MAC address that the frame came from. Such senders are never learned as neighbours.
+//! A response is sent to the MAC address resolved by ARP or neighbor discovery, or else to the source MAC address of
+//! the request. Such source addresses are never added to the neighbor table.
 
 use std::ops::Range;
 
@@ -22,7 +22,7 @@ use super::{Io, Ownership, Ports};
 use crate::nic::{Frame, Nic};
 
 impl<N: Nic> Io<N> {
-    /// Learns from an ARP packet and answers it if it asks for an address that we own at the moment.
+    /// Learns from an ARP packet, and replies if it is a request for an address that this node currently owns.
     pub(crate) fn handle_arp(
         &mut self,
         ownership: &mut Ownership,
@@ -41,8 +41,8 @@ impl<N: Nic> Io<N> {
         let silent = path == Path::Lan && self.silent;
         let port = self.ports.at(path);
         let for_node = port.local.own.contains(&target);
-        // RFC 826: learn from packets for us, and refresh known entries from all others, since a gateway may move. A
-        // backup also learns from requests for the service, so it knows the clients at a takeover.
+        // As in RFC 826, learn from packets for us and refresh known entries from all others, since a gateway may move.
+        // A backup also learns from requests for a VIP, so that the clients are already resolved at a takeover.
         let neighbor = port.net.on_link(sender) && !from_vip && !port.local.own.contains(&sender);
         let known = port.neighbors.known_mac(sender).is_some();
         if (for_node || for_service || known) && neighbor {
@@ -59,7 +59,7 @@ impl<N: Nic> Io<N> {
         let (from, mac) = if for_service && serving {
             (ownership.source, ownership.vmac)
         } else if for_node && (!silent || port.net.is_peer(sender)) {
-            // Silence is for the service's sake; the peers must be able to tell us our epoch.
+            // Silencing only protects the service. Peers must still be able to send us the current epoch.
             (port.local.mac, port.local.mac)
         } else {
             return;
@@ -70,7 +70,7 @@ impl<N: Nic> Io<N> {
         }
     }
 
-    /// Tells the LAN, and servers behind relays, where the service addresses are, when that is due.
+    /// Announces the VIPs to the LAN and to the relay backends, if an announcement is due.
     pub(crate) fn announce(
         &mut self,
         ownership: &mut Ownership,
@@ -102,7 +102,7 @@ impl<N: Nic> Io<N> {
         self.report_groups(ownership, Path::Lan);
     }
 
-    /// Turns an echo request around in its own frame.
+    /// Replies to an ICMP echo request, reusing the request's frame.
     pub(crate) fn handle_icmp(
         &mut self,
         ownership: &Ownership,
@@ -141,7 +141,7 @@ impl<N: Nic> Io<N> {
         self.counters.echo_replies += 1;
     }
 
-    /// Answers a segment for a port on which nothing listens (RFC 9293 3.10.7.1).
+    /// Sends a RST in response to a segment for a closed port (RFC 9293 3.10.7.1).
     pub(crate) fn refuse_segment(
         &mut self,
         ownership: &Ownership,
@@ -167,8 +167,8 @@ impl<N: Nic> Io<N> {
     }
 }
 
-/// Answers `frame`: to the known neighbour, else to the frame's source MAC, unless the peer passed it on. It never
-/// resolves the address, which may be forged.
+/// Sends `packet` in reply to `frame`, to the known next hop or else to the frame's source MAC, unless a peer passed
+/// the frame on. The reply never waits for address resolution, because the sender may be forged.
 pub(crate) fn return_to_sender<N: Nic>(
     now_us: u64,
     lan: &mut Port<N>,
@@ -182,7 +182,7 @@ pub(crate) fn return_to_sender<N: Nic>(
     match destination_of(packet).and_then(|destination| lan.next_hop_mac(destination)) {
         Some(mac) => link[6..12].copy_from_slice(&mac.0),
         None if is_addressed_to(frame, lan.local.mac) => {
-            // All frames of a group may come that way. Then the sender's next try must succeed.
+            // All of a group's frames may arrive through a peer, so resolve the sender for its next attempt.
             if let Some(to) = destination_of(packet).filter(|_| lan.local.layout.shares_addresses())
             {
                 lan.solicit_once(now_us, to, counters);
@@ -196,7 +196,7 @@ pub(crate) fn return_to_sender<N: Nic>(
     send(lan, &[&link, packet], counters)
 }
 
-/// Turns an Ethernet header around.
+/// Turns a received Ethernet header into the header of a reply from `source`.
 fn make_reply_header(header: &mut [u8], source: Mac) {
     header.copy_within(6..12, 0);
     header[6..12].copy_from_slice(&source.0);

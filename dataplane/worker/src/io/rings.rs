@@ -1,32 +1,32 @@
-//! Bounded rings for frames that arrive at one worker and belong to another: one for each ordered
-//! pair of workers, with one writer and one reader.
+//! Bounded single-producer, single-consumer rings for handing frames off between workers. There is one ring for each
+//! ordered pair of workers.
 
 use engine::addr::Addr;
 use engine::wire::ethernet::Mac;
 use replication::Path;
 use rtrb::{Consumer, Producer, PushError, RingBuffer};
 
-/// What one ring holds.
+/// Capacity of each ring.
 const RING_CAPACITY: usize = 1024;
 
-/// What one worker hands to another.
+/// A message from one worker to another.
 #[derive(Debug)]
 pub enum Handoff<F> {
-    /// A frame that was received on a port and is the other worker's to handle.
+    /// A received frame that the destination worker must handle.
     Received(Path, F),
-    /// A frame of a client that was kept since that time, in microseconds.
+    /// A client frame from the flood buffer, with its arrival time in microseconds.
     Buffered(u64, F),
-    /// A finished frame for a port whose queue the other worker owns.
+    /// A complete frame to transmit on a port whose queue the destination worker owns.
     Transmit(Path, F),
-    /// A neighbour that was heard.
+    /// A newly learned neighbor.
     Learned(Path, Addr, Mac),
-    /// A neighbour on the service LAN that answered a question of this node.
+    /// A neighbor on the service LAN that replied to a request from this node.
     ProbeReply(Addr),
-    /// A service address, and where somebody else on the service LAN says that it is.
+    /// A VIP and the MAC address that another host on the service LAN advertised for it.
     Claimed(Addr, Mac),
 }
 
-/// One worker's ends of the rings.
+/// One worker's producers and consumers.
 #[derive(Debug)]
 pub struct Rings<F> {
     to: Vec<Option<Producer<Handoff<F>>>>,
@@ -34,7 +34,7 @@ pub struct Rings<F> {
 }
 
 impl<F> Rings<F> {
-    /// The rings between `workers` workers; element `w` is for worker `w`.
+    /// Creates a full mesh of rings between `workers` workers. Element `w` of the result belongs to worker `w`.
     #[must_use]
     pub fn mesh(workers: usize) -> Vec<Rings<F>> {
         let unconnected = || Rings {
@@ -52,7 +52,7 @@ impl<F> Rings<F> {
         mesh
     }
 
-    /// Hands `handoff` to worker `to`; gives it back when the ring is full or there is no such worker.
+    /// Sends `handoff` to worker `to`. Returns it as the error if the ring is full or the worker does not exist.
     pub fn send(&mut self, to: u16, handoff: Handoff<F>) -> Result<(), Handoff<F>> {
         match self.to.get_mut(usize::from(to)) {
             Some(Some(ring)) => ring.push(handoff).map_err(|PushError::Full(handoff)| handoff),
@@ -60,15 +60,15 @@ impl<F> Rings<F> {
         }
     }
 
-    /// Hands what `handoff` makes to every other worker, as far as there is room.
+    /// Sends the result of `handoff` to every other worker whose ring has space.
     pub fn broadcast(&mut self, mut handoff: impl FnMut() -> Handoff<F>) {
         for ring in self.to.iter_mut().flatten() {
-            // A full ring means a busy worker; it will learn from its own frames.
+            // A busy worker whose ring is full can learn the address from its own frames.
             let _ = ring.push(handoff());
         }
     }
 
-    /// The next handoff from any worker, or nothing.
+    /// Returns the next handoff from any worker, if there is one.
     pub fn receive(&mut self) -> Option<Handoff<F>> {
         self.from.iter_mut().flatten().find_map(|ring| ring.pop().ok())
     }

@@ -1,5 +1,5 @@
-//! Finds the group of a frame. The group checks the frame, so nothing is verified here. The first group also gets
-//! the node's own frames, and those that nobody wants.
+//! Steers each frame to its group. Nothing is verified here, because the group validates the frame. The first group
+//! also receives the node's own frames and those that match no group.
 
 use engine::addr::Addr;
 use engine::hash::flow_hash;
@@ -14,7 +14,7 @@ use crate::nic::RxChecksum;
 use super::classify::{Class, Local, classify};
 
 impl Local {
-    /// The group of a received frame.
+    /// Returns the group of a received frame.
     #[inline]
     pub fn group_of(&self, frame: &[u8]) -> u8 {
         let packet = frame.get(ethernet::HEADER_LEN..).unwrap_or_default();
@@ -48,7 +48,7 @@ impl Local {
         }
     }
 
-    /// The group that sends this frame from the service address `vip`.
+    /// Returns the group that sends this frame from `vip`.
     pub fn sending_group(&self, frame: &[u8], vip: Addr) -> Option<u8> {
         match Segment::parse(frame.get(ethernet::HEADER_LEN..)?, Checksums::Trusted) {
             Ok(segment) => self.group_of_flow(vip, segment.hash),
@@ -56,7 +56,7 @@ impl Local {
         }
     }
 
-    /// The group that announces a service address.
+    /// Returns the group that announces `vip`.
     pub fn group_of_address(&self, vip: Addr) -> Option<u8> {
         self.layout.group_of_address(&self.vips, vip)
     }
@@ -70,7 +70,7 @@ impl Local {
     }
 }
 
-/// The destination of an IP packet.
+/// Returns the destination address of an IP packet.
 pub(super) fn destination_of(packet: &[u8]) -> Option<Addr> {
     match packet.first()? >> 4 {
         6 => packet.get(24..40)?.try_into().ok().map(Addr::from_octets),

@@ -1,5 +1,5 @@
-//! Fills a worker's histograms from the clock readings that a poll makes anyway: one at its
-//! beginning, one before packets leave, one after.
+//! Fills a worker's histograms from the three clock readings that each poll already takes: at its start, before
+//! transmitting, and after transmitting.
 
 use std::collections::VecDeque;
 
@@ -8,31 +8,31 @@ use replication::{GateQueue, Lsn};
 use super::Latency;
 use super::runs::{Run, Runs};
 
-/// Runs that wait in the gate or for the card: a few for each poll of a link round trip.
+/// Maximum number of runs waiting in the gate or for the NIC. This allows a few per poll during a link round trip.
 const MAX_RUNS: usize = 1024;
-/// Polls whose batch is not confirmed; those of more are not timed.
+/// Maximum number of unconfirmed batches that are tracked. Further batches are not timed.
 const MAX_BATCHES: usize = 1024;
 
-/// A worker's histograms, and what is under way.
+/// A worker's histograms, and the timestamps of packets and batches in flight.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     latency: Latency,
-    /// When the recording began, in microseconds.
+    /// Start time of the recording, in microseconds.
     since_us: u64,
-    /// When this poll began, and when its packets were ready to leave.
+    /// When the current poll began, and when its packets were ready for transmission.
     began_ns: u64,
     ready_ns: u64,
-    /// The segments that the shards had been given before this poll.
+    /// Total number of segments passed to the shards before the current poll.
     segments: u64,
     to_nic: Runs,
     logs: Box<[LogState]>,
 }
 
-/// What waits for the log of one group.
+/// The packets and batches that are waiting for the confirmation of one group's log.
 #[derive(Debug)]
 struct LogState {
     in_gate: [Runs; GateQueue::ALL.len()],
-    /// The polls that handed something to the link, and when they did.
+    /// The LSN and send time of each unconfirmed batch.
     batches: VecDeque<(Lsn, u64)>,
     last: Lsn,
 }
@@ -63,24 +63,24 @@ impl Recorder {
         self.since_us
     }
 
-    /// Starts the histograms anew; what is under way will count.
+    /// Clears the histograms. Packets and batches still in flight are recorded when they complete.
     pub fn reset(&mut self, now_us: u64) {
         self.latency.reset();
         self.since_us = now_us;
     }
 
-    /// A poll begins; nothing was received in it yet.
+    /// Marks the start of a poll, before anything is received.
     pub fn begin(&mut self, now_ns: u64) {
         self.began_ns = now_ns;
         self.ready_ns = now_ns;
     }
 
-    /// When this poll began.
+    /// Returns the start time of the current poll.
     pub fn began_ns(&self) -> u64 {
         self.began_ns
     }
 
-    /// All that count hold what was logged up to the poll with this LSN.
+    /// Records that all required nodes have confirmed the log up to `lsn`.
     pub fn confirmed(&mut self, group: u8, lsn: Lsn) {
         let log = &mut self.logs[usize::from(group)];
         while let Some((last, sent_ns)) = log.batches.front() {
@@ -93,8 +93,8 @@ impl Recorder {
         }
     }
 
-    /// A step put packets into the lanes of the gate and into the LAN port's queue. `rx_ns`: since
-    /// when its input had waited.
+    /// Records the packets that a step added to the gate queues and to the LAN port's transmit queue. `rx_ns` is the
+    /// arrival time of the step's input.
     pub fn stepped(
         &mut self,
         group: u8,
@@ -110,8 +110,8 @@ impl Recorder {
         self.to_nic.push(run(into_queue));
     }
 
-    /// What was logged up to the poll with LSN `last` was handed to the link. `segments`: all that
-    /// the shards were ever given.
+    /// Records that the log up to LSN `last` was queued on the link. `segments` is the cumulative number of segments
+    /// passed to the shards.
     pub fn ready(&mut self, group: u8, now_ns: u64, segments: u64, last: Lsn) {
         let log = &mut self.logs[usize::from(group)];
         self.ready_ns = now_ns;
@@ -128,7 +128,7 @@ impl Recorder {
         }
     }
 
-    /// The gate let so many packets of a lane go, to the LAN port's queue.
+    /// Records that a gate queue released `packets` packets to the LAN port's transmit queue.
     pub fn released(&mut self, group: u8, queue: GateQueue, packets: usize) {
         let log = &mut self.logs[usize::from(group)];
         let Recorder { latency, ready_ns, to_nic, .. } = self;
@@ -139,7 +139,7 @@ impl Recorder {
         });
     }
 
-    /// A busy poll ends. The card took `frames` of the LAN port's queue, in which nothing is left if `drained`.
+    /// Ends a busy poll in which the NIC accepted `frames` LAN frames. `drained` is set if the queue is now empty.
     pub fn end(&mut self, now_ns: u64, frames: usize, drained: bool) {
         let Recorder { latency, to_nic, began_ns, .. } = self;
         to_nic.take(frames as u64, |run| {
@@ -149,19 +149,19 @@ impl Recorder {
             }
         });
         if drained {
-            // What is left was dropped or waits for its neighbour's address.
+            // Any remaining packets were dropped or are waiting for address resolution.
             to_nic.clear();
         }
         latency.poll_ns.saturating_record(now_ns.saturating_sub(*began_ns));
     }
 
-    /// What waited in the gate was dropped.
+    /// Stops tracking the packets in the gate, because they were discarded.
     pub fn gate_discarded(&mut self, group: u8) {
         let log = &mut self.logs[usize::from(group)];
         log.in_gate.iter_mut().for_each(Runs::clear);
     }
 
-    /// A log is over: what it was given may never be confirmed.
+    /// Stops tracking the batches of a log that has ended, because they may never be confirmed.
     pub fn log_ended(&mut self, group: u8) {
         let log = &mut self.logs[usize::from(group)];
         log.batches.clear();
@@ -182,7 +182,7 @@ mod tests {
         assert!(seen.2.abs_diff(max_ns) <= max_ns / 50, "{seen:?}");
     }
 
-    /// One poll with two packets into the gate, a later one that sets them free.
+    /// One poll adds two packets to the gate, and a later poll releases them.
     #[test]
     fn confirmed_packets_are_timed_from_their_input_to_the_nic() {
         let mut recorder = Recorder::new(1);

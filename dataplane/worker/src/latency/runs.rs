@@ -1,13 +1,13 @@
-//! Packets on their way through a queue, in runs that share their times.
+//! Tracks packets through a queue, grouped into runs of consecutive packets with the same timestamps.
 
 use std::collections::VecDeque;
 
-/// Packets with the same history.
+/// Consecutive packets with the same timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Run {
-    /// When the input that caused them was taken in; nothing when a timer caused them.
+    /// Arrival time of the input that triggered the packets, or `None` if a timer triggered them.
     pub rx_ns: Option<u64>,
-    /// When the poll began whose step made them.
+    /// Start time of the poll that produced the packets.
     pub step_ns: u64,
     pub packets: u64,
 }
@@ -18,7 +18,7 @@ impl Run {
     }
 }
 
-/// A bounded FIFO of runs that follows a FIFO of packets. All memory is taken at construction.
+/// A bounded FIFO of runs that mirrors a FIFO of packets. All memory is allocated at construction.
 #[derive(Debug)]
 pub(crate) struct Runs {
     runs: VecDeque<Run>,
@@ -30,8 +30,8 @@ impl Runs {
         Runs { runs: VecDeque::with_capacity(capacity), capacity }
     }
 
-    /// Appends packets. When there is no room for another run they count as part of the last
-    /// one: their times will be too long rather than too short.
+    /// Appends a run. If the queue is full, the packets are merged into the last run, so their latency is overestimated
+    /// rather than underestimated.
     pub fn push(&mut self, run: Run) {
         if run.packets == 0 {
             return;
@@ -43,7 +43,7 @@ impl Runs {
         }
     }
 
-    /// Takes up to `packets` from the front, and hands them to `each` in their order.
+    /// Removes up to `packets` packets from the front, and passes their runs to `each` in order.
     pub fn take(&mut self, mut packets: u64, mut each: impl FnMut(Run)) {
         while packets > 0 {
             let Some(first) = self.runs.front_mut() else { return };

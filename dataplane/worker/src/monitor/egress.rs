@@ -1,4 +1,4 @@
-//! Packets of checks: in the node's own name, so neither logged nor gated.
+//! Sends health check packets. They come from the node's own address, so they are neither logged nor gated.
 
 use engine::egress::{Egress, Outgoing};
 

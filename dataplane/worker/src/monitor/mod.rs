@@ -1,6 +1,6 @@
-//! Runs the health checks in the lead's loop. Each node checks from its own address, whatever its role, so a backup
-//! knows whether it could serve. Checks are neither logged nor gated. The primary logs their results as orders to its
-//! shards ([`Monitor::sync_shards`]).
+//! Runs the health checks in the main worker's poll loop. Every node checks from its own address regardless of its
+//! role, so a backup knows whether it could serve. Check traffic is neither logged nor gated. The primary logs the
+//! results as commands to its shards ([`Monitor::sync_shards`]).
 
 mod egress;
 pub(crate) mod unserved;
@@ -26,15 +26,15 @@ use crate::replica::shards::Shards;
 use self::egress::CheckEgress;
 use self::watch::Watch;
 
-/// Time between two looks at what shards think of the servers.
+/// Interval at which the shards' backend states are compared with the check results.
 const SYNC_INTERVAL_US: u64 = 10_000;
 
-/// One worker's part in the checks.
+/// The health check state of one worker.
 pub(crate) struct Monitor<F> {
     findings: Arc<Findings>,
-    /// This one makes the checks for the node.
+    /// Whether this monitor performs the checks for the node.
     runs_checks: bool,
-    /// The lead's, if there is something to check.
+    /// The checker, present on the main worker if any checks are configured.
     checker: Option<Checker<F>>,
     next_sync_us: u64,
 }
@@ -42,12 +42,11 @@ pub(crate) struct Monitor<F> {
 struct Checker<F> {
     prober: Prober,
     watch: Watch,
-    /// Frames with segments of checks that came in this loop.
+    /// Frames with health check segments that were received in this iteration.
     received: ArrayVec<F, BURST>,
 }
 
 impl<F: Frame> Monitor<F> {
-    /// Those of a node's worker.
     pub fn new(runs_checks: bool, node: &WorkerConfig, findings: &Arc<Findings>) -> Monitor<F> {
         let findings = Arc::clone(findings);
         let checker = || Checker {
@@ -63,7 +62,7 @@ impl<F: Frame> Monitor<F> {
         Monitor { findings, runs_checks, checker, next_sync_us: 0 }
     }
 
-    /// Switches to the current configuration, and keeps the results of servers that remain.
+    /// Switches to a new configuration, keeping the results for the backends that remain.
     fn reconfigure<N: Nic<Frame = F>>(
         &mut self,
         now_us: u64,
@@ -81,7 +80,7 @@ impl<F: Frame> Monitor<F> {
         }
     }
 
-    /// Takes a segment for the node itself. Drops it silently unless it belongs to a check.
+    /// Handles a segment for the node's own address. Drops it silently unless it belongs to a health check.
     pub fn receive<N: Nic<Frame = F>>(
         &mut self,
         flow: &Flow,
@@ -100,7 +99,7 @@ impl<F: Frame> Monitor<F> {
         io.counters.drop_back_pressure += u64::from(checker.received.try_push(frame).is_err());
     }
 
-    /// Has the lead check what is due.
+    /// Processes received segments and starts the checks that are due. Does nothing except on the main worker.
     pub fn run<N: Nic<Frame = F>>(&mut self, now_us: u64, io: &mut Io<N>) {
         let Some(Checker { prober, received, .. }) = &mut self.checker else { return };
         if io.silent {
@@ -111,14 +110,14 @@ impl<F: Frame> Monitor<F> {
         let mut egress = CheckEgress { now_us, lan: &mut ports.lan, counters };
         let packets = received.iter().filter_map(|frame| frame.bytes().get(ethernet::HEADER_LEN..));
         let segments = packets.filter_map(|packet| Segment::parse(packet, Checksums::Trusted).ok());
-        // Those of a connection that is over get a RST, if the one that it ended with is lost.
+        // Segments of a closed connection get another RST, in case the original RST was lost.
         let segments: ArrayVec<Segment<'_>, BURST> = segments.collect();
         prober.step(now_us, &segments, &mut egress);
         drop(segments);
         received.clear();
     }
 
-    /// Passes the results of the checks to the shards, while this node serves.
+    /// Applies the check results to the shards while this node is active.
     pub fn sync_shards<N: Nic<Frame = F>>(
         &mut self,
         now_us: u64,
@@ -133,7 +132,7 @@ impl<F: Frame> Monitor<F> {
         }
         let Monitor { findings, checker, next_sync_us, .. } = self;
         let Shards { slots, known, .. } = &replica.shards;
-        // Pools may have other places in settings that it does not go by yet.
+        // Skip a shard that has not applied the current configuration yet, since its pool indices may differ.
         let slot = slots.first().filter(|slot| slot.settings == known.current);
         if let (MAIN_WORKER, Some(shard)) = (io.index, slot.map(|slot| &slot.shard)) {
             findings.update_addresses(|pool| {
@@ -154,12 +153,12 @@ impl<F: Frame> Monitor<F> {
         }
     }
 
-    /// When the lead's next check is due.
+    /// Returns when the next check is due. Returns `None` unless this worker runs the checks.
     pub fn next_deadline_us(&self) -> Option<u64> {
         self.checker.as_ref().map(|checker| checker.prober.next_deadline_us())
     }
 
-    /// What the lead knows of each server.
+    /// Returns the health status of each backend. The result is empty unless this worker runs the checks.
     pub fn findings(&self, now_us: u64) -> impl Iterator<Item = Finding> {
         self.checker.iter().flat_map(move |checker| checker.prober.findings(now_us))
     }

@@ -1,5 +1,5 @@
-//! Tells operators of clients that got a RST because no server of a pool took them: one event for
-//! many clients, from the lead for all workers. The shards count them, so no packet costs more for it.
+//! Reports clients that were reset because no backend of their pool accepted the connection. The main worker emits one
+//! event for many clients, on behalf of all workers. It reads the shards' counters, so there is no per-packet cost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,35 +9,35 @@ use crate::io::{Io, MAIN_WORKER};
 use crate::nic::Nic;
 use crate::replica::Replica;
 
-/// Time between two looks at the shards' counters.
+/// Interval at which the shards' counters are polled.
 const POLL_INTERVAL_US: u64 = 200_000;
-/// Pools of which events can tell. A reload may bring more than there were.
+/// Maximum number of pools that can be reported. The limit is fixed because a reload may add pools.
 const MAX_POOLS: usize = 64;
-/// Time between two events of one pool.
+/// Minimum interval between two events for the same pool.
 const EVENT_INTERVAL_US: u64 = 5_000_000;
 
-/// One worker's part.
+/// Per-worker state for counting rejected clients.
 pub(crate) struct Unserved {
-    /// Refused clients of each pool since its last event. All workers add to it.
+    /// Number of clients rejected per pool since the pool's last event. Shared by all workers.
     unreported: Arc<[AtomicU64]>,
     pools: [Pool; MAX_POOLS],
-    /// The number of the settings at the last look: others have other pools.
+    /// The settings number at the last poll. Pool indices may change with the settings.
     settings: u64,
     next_poll_us: u64,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Pool {
-    /// What this worker's shards had counted at its last look.
+    /// Rejected clients in this worker's shards as of the last poll.
     count: u64,
-    /// The same at the look before.
+    /// The value of `count` at the poll before that.
     previous_count: u64,
-    /// At the lead: the earliest time of the next event.
+    /// Earliest time of the next event. Used only by the main worker.
     next_event_us: u64,
 }
 
 impl Unserved {
-    /// For each of `workers`.
+    /// Creates one instance per worker. All instances share the same counters.
     pub fn shared(workers: usize) -> impl Iterator<Item = Unserved> {
         let unreported: Arc<[AtomicU64]> = (0..MAX_POOLS).map(|_| AtomicU64::new(0)).collect();
         let new_instance = move |_| Unserved {
@@ -49,8 +49,8 @@ impl Unserved {
         (0..workers).map(new_instance)
     }
 
-    /// Looks for more of them, if that is due. A node that does not serve has refused nobody: its
-    /// shards repeat what another one did.
+    /// Polls the shards for newly rejected clients if the interval has elapsed. Only the active node reports them,
+    /// because a backup's counters merely mirror the primary's.
     pub fn poll<N: Nic>(&mut self, now_us: u64, replica: &Replica<N>, io: &mut Io<N>) {
         if now_us < self.next_poll_us {
             return;
@@ -72,7 +72,7 @@ impl Unserved {
         let (serves, is_main) = (replica.ownership.serves(), io.index == MAIN_WORKER);
         for ((index, pool), unreported) in (0..).zip(&mut self.pools).zip(self.unreported.iter()) {
             if serves {
-                // Shards that this worker gave up took their counts along.
+                // The count drops if this worker has released shards.
                 let increase = pool.count.saturating_sub(pool.previous_count);
                 unreported.fetch_add(increase, Ordering::Relaxed);
             }

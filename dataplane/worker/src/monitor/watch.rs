@@ -1,4 +1,4 @@
-//! Events about health checks. The lead emits them for all workers.
+//! Health check events, which the main worker emits on behalf of all workers.
 
 use engine::shard::{ServerChange, ServerOrder};
 
@@ -8,22 +8,22 @@ use crate::io::Io;
 use crate::nic::Nic;
 use crate::replica::{Replica, State};
 
-/// What was reported of each pool.
+/// Tracks which events have been emitted for each pool.
 pub(super) struct Watch {
     pools: Box<[Pool]>,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Pool {
-    /// As the serving node: none of its servers is up.
+    /// This node is active, and all backends of the pool are down.
     is_down: bool,
-    /// As a backup: since when none can be reached from here, although the primary has found some.
+    /// On a backup: the time since which all backends are unreachable locally while the primary still has some up.
     unreachable_since_us: Option<u64>,
-    /// That was reported.
+    /// The `BackendsUnreachable` event has been emitted.
     is_reported: bool,
 }
 
-/// Emits the event for an order that the primary's checks gave.
+/// Emits the event for a backend state change that the primary's health checks detected.
 pub(super) fn report<N: Nic>(
     now_us: u64,
     command: &ServerOrder,
@@ -41,18 +41,17 @@ pub(super) fn report<N: Nic>(
     );
 }
 
-/// Time in which a primary finds out, too, that a server is gone.
+/// Returns the time within which the primary also detects a failed backend.
 fn detection_time_us(check: &PoolCheck) -> u64 {
     u64::from(check.fall + 1) * check.every_us + check.timeout_us
 }
 
 impl Watch {
-    /// For so many pools with checks.
     pub fn new(pools: usize) -> Watch {
         Watch { pools: vec![Pool::default(); pools].into() }
     }
 
-    /// Looks for pools of which no server is up.
+    /// Emits events for pools whose backends are all down.
     pub fn poll<N: Nic>(
         &mut self,
         now_us: u64,

@@ -1,4 +1,4 @@
-//! A worker's share of a DPDK port.
+//! A worker's handle to a DPDK port.
 
 use arrayvec::ArrayVec;
 use dpdk::{ChecksumStatus, Mbuf, Mempool, QueuePair};
@@ -7,8 +7,8 @@ use engine::wire::ethernet::Mac;
 use super::{BURST, Frame, Nic, Offloads, RxChecksum, TxChecksum};
 use crate::counters::Counters;
 
-/// One queue pair of a port, or none of a port that has fewer than there are workers, and the
-/// pool that its frames come from.
+/// One queue pair of a DPDK port, and the pool that its frames are allocated from. A worker has no queue pair if the
+/// port has fewer queue pairs than there are workers.
 #[derive(Debug)]
 pub struct DpdkNic {
     queues: Option<QueuePair>,
@@ -20,7 +20,7 @@ pub struct DpdkNic {
 }
 
 impl DpdkNic {
-    /// A share of `port`, whose address is `mac`.
+    /// Creates a handle to `port`, whose MAC address is `mac`.
     #[must_use]
     pub fn new(port: &dpdk::Port, mac: Mac, queues: Option<QueuePair>, pool: Mempool) -> DpdkNic {
         let (supported, gso_pool) = (port.offloads(), port.long_frames().send);

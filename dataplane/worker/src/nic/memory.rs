@@ -1,4 +1,4 @@
-//! A network card that is two queues in memory: what simulations and tests put behind a worker.
+//! A NIC that consists of two in-memory queues, for simulations and tests.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,22 +8,22 @@ use engine::wire::ethernet::{self, Mac};
 
 use super::{BURST, Frame, Nic, Offloads, RxChecksum, TxChecksum};
 
-/// A frame in the heap. It holds a `T` until it is dropped, so that a pool can count its frames.
+/// A heap-allocated frame. It owns a `T` until it is dropped, which lets a pool count its outstanding frames.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemoryFrame<T = ()> {
-    /// From the Ethernet header on.
+    /// The frame's contents, starting at the Ethernet header.
     pub bytes: Vec<u8>,
-    /// Its greatest length.
+    /// Maximum length of the frame in bytes.
     pub capacity: usize,
-    /// It arrived as several segments of this size.
+    /// The segment size, if the frame was coalesced from several segments on receive.
     pub mss: Option<u16>,
-    /// What the card is asked to do.
+    /// The requested transmit offloads.
     pub tx_request: Option<TxChecksum>,
     _lease: T,
 }
 
 impl<T> MemoryFrame<T> {
-    /// A frame that may grow to `capacity` bytes.
+    /// Creates a frame that can grow to `capacity` bytes.
     pub fn new(bytes: Vec<u8>, capacity: usize, lease: T) -> Self {
         MemoryFrame { bytes, capacity, mss: None, tx_request: None, _lease: lease }
     }
@@ -76,7 +76,7 @@ impl<T: Send> Frame for MemoryFrame<T> {
     }
 }
 
-/// The wire's end of a [`MemoryNic`].
+/// The network side of a [`MemoryNic`].
 #[derive(Clone, Debug)]
 pub struct Wire {
     queues: Arc<Mutex<Queues>>,
@@ -90,23 +90,23 @@ struct Queues {
 }
 
 impl Wire {
-    /// Lets the card receive a frame.
+    /// Queues a frame for the NIC to receive.
     pub fn deliver(&self, frame: Vec<u8>) {
         self.lock().to_nic.push_back(frame);
     }
 
-    /// The next frame that the card sent.
+    /// Returns the next frame that the NIC has sent.
     #[must_use]
     pub fn take(&self) -> Option<Vec<u8>> {
         self.lock().from_nic.pop_front()
     }
 
-    /// While it is not plugged in, the card takes no frames.
+    /// Plugs or unplugs the cable. An unplugged NIC accepts no frames for transmission.
     pub fn set_plugged(&self, plugged: bool) {
         self.lock().unplugged = !plugged;
     }
 
-    /// Loses the frames that wait to be received by the card.
+    /// Discards the frames in the NIC's receive queue.
     pub fn discard_input(&self) {
         self.lock().to_nic.clear();
     }
@@ -116,19 +116,19 @@ impl Wire {
     }
 }
 
-/// The worker's end.
+/// The worker side of an in-memory NIC.
 #[derive(Debug)]
 pub struct MemoryNic {
     wire: Wire,
     mac: Mac,
     mtu: u16,
     has_queues: bool,
-    /// What it claims to do. It cannot send a frame that requests an offload.
+    /// The advertised offloads. Transmitting a frame that requests an offload panics.
     pub offloads: Offloads,
 }
 
 impl MemoryNic {
-    /// A card with this address and MTU, and the other end of its wire.
+    /// Creates a NIC with the given MAC address and MTU, and returns it with its network side.
     #[must_use]
     pub fn new(mac: Mac, mtu: u16) -> (MemoryNic, Wire) {
         let wire = Wire { queues: Arc::default() };
@@ -136,7 +136,7 @@ impl MemoryNic {
         (MemoryNic { wire: wire.clone(), mac, mtu, has_queues: true, offloads }, wire)
     }
 
-    /// A share of the same card for a worker for which it has no queues.
+    /// Returns another handle to the same NIC, for a worker that has no queues of its own.
     #[must_use]
     pub fn without_queues(&self) -> MemoryNic {
         MemoryNic { wire: self.wire.clone(), has_queues: false, ..*self }
@@ -180,10 +180,10 @@ impl Nic for MemoryNic {
     }
 
     fn transmit(&mut self, burst: &mut ArrayVec<MemoryFrame, BURST>) {
-        assert!(self.has_queues, "a share without queues is asked to transmit");
+        assert!(self.has_queues, "cannot transmit on a NIC handle without queues");
         assert!(
             burst.iter().all(|frame| frame.tx_request.is_none()),
-            "this card offers no offloads"
+            "the in-memory NIC does not support offloads"
         );
         let mut queues = self.wire.lock();
         if !queues.unplugged {

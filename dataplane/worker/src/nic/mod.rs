@@ -1,5 +1,5 @@
-//! The interface of a network card. `dpdk` implements it over a poll-mode driver, `memory`
-//! over two queues in memory; the worker is compiled for each, without `dyn`.
+//! The NIC abstraction. `dpdk` implements it with a poll-mode driver, and `memory` with two in-memory queues. The
+//! worker is generic over the implementation, so there is no dynamic dispatch.
 
 #[cfg(feature = "dpdk")]
 pub mod dpdk;
@@ -11,36 +11,36 @@ use engine::wire::ipv6;
 
 use crate::counters::Counters;
 
-/// Frames that move in one call, in either direction. Drivers are at their best with 32.
+/// Maximum number of frames per receive or transmit call. Drivers perform best with 32.
 pub const BURST: usize = 32;
 
-/// What the card found out about a received frame's IPv4 and TCP checksums.
+/// Result of the NIC's IPv4 and TCP checksum verification for a received frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RxChecksum {
-    /// Not looked at: software has to verify.
+    /// The NIC did not verify the checksums, so software must.
     #[default]
     Unknown,
-    /// Looked at and right.
+    /// The NIC verified the checksums, and they are valid.
     Good,
-    /// Reported as wrong. Software verifies it: the 82599 reports this for UDP without a checksum.
+    /// The NIC reported an error. Software rechecks the frame, because the 82599 also flags UDP without a checksum.
     Bad,
 }
 
-/// Work that the card takes over for frames it sends.
+/// Transmit offloads that a NIC supports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Offloads {
-    /// The IPv4 header checksum.
+    /// IPv4 header checksum offload.
     pub tx_ipv4_checksum: bool,
-    /// The TCP checksum, given the sum of the pseudo-header in its field.
+    /// TCP checksum offload. The checksum field must contain the pseudo-header sum.
     pub tx_tcp_checksum: bool,
-    /// Cutting a long segment into those of the wire. Only with `tx_tcp_checksum`.
+    /// TCP segmentation offload. Requires `tx_tcp_checksum`.
     pub tso: bool,
-    /// None of these works for IPv6.
+    /// The offloads are not available for IPv6.
     pub ipv4_only: bool,
 }
 
 impl Offloads {
-    /// The offloads for a packet with an IP header of this length.
+    /// Returns the offloads available for a packet whose IP header is `ip_len` bytes long.
     #[inline(always)]
     #[must_use]
     pub fn for_ip_header(self, ip_len: usize) -> Offloads {
@@ -48,81 +48,80 @@ impl Offloads {
     }
 }
 
-/// Which checksums the card shall fill in for one frame, and where they are.
+/// The transmit offloads requested for one frame, and the header lengths that they need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TxChecksum {
-    /// Bytes of the Ethernet header.
+    /// Length of the Ethernet header in bytes.
     pub l2_len: u8,
-    /// Bytes of the IP header.
+    /// Length of the IP header in bytes.
     pub l3_len: u8,
-    /// It is an IPv6 header, which has no checksum.
+    /// The packet is IPv6, which has no header checksum.
     pub is_ipv6: bool,
-    /// The IPv4 header checksum is zero and wanted.
+    /// Requests the IPv4 header checksum. The checksum field must be zero.
     pub ipv4: bool,
-    /// The TCP checksum holds the pseudo-header's sum and the rest is wanted.
+    /// Requests the TCP checksum. The checksum field must contain the pseudo-header sum.
     pub tcp: bool,
-    /// Bytes of the TCP header.
+    /// Length of the TCP header in bytes.
     pub l4_len: u8,
-    /// It is a long segment, to be cut into those with so many bytes of payload.
+    /// For a GSO segment, the payload size in bytes of the segments that the NIC splits it into.
     pub mss: Option<u16>,
 }
 
-/// One frame in memory that the card can reach. Dropping it gives the memory back.
+/// A frame in memory that is accessible to the NIC. Dropping the frame frees its buffer.
 pub trait Frame: Send + Sized {
-    /// The frame from the Ethernet header on, without FCS.
+    /// Returns the frame's contents, starting at the Ethernet header and excluding the FCS.
     fn bytes(&self) -> &[u8];
-    /// The same, to be changed in place.
+    /// Returns the frame's contents as a mutable slice.
     fn bytes_mut(&mut self) -> &mut [u8];
-    /// Appends a copy of `bytes`; false, and nothing changed, when they do not fit.
+    /// Appends a copy of `bytes`. Returns false and leaves the frame unchanged if they do not fit.
     fn append(&mut self, bytes: &[u8]) -> bool;
-    /// Lengthens the frame by `count` bytes, to be written in place; they hold anything. `None`, and
-    /// nothing changed, when they do not fit.
+    /// Extends the frame by `count` bytes and returns them for writing. Their initial contents are unspecified. Returns
+    /// `None` and leaves the frame unchanged if they do not fit.
     fn grow(&mut self, count: usize) -> Option<&mut [u8]>;
-    /// Cuts the frame to `len` bytes; longer than it is changes nothing.
+    /// Shortens the frame to `len` bytes. Has no effect if the frame is already that short.
     fn truncate(&mut self, len: usize);
-    /// Has the core's cache fetch the line at any address, without waiting for it.
+    /// Prefetches the cache line at the given address, which need not be valid.
     fn prefetch(_address: *const u8) {}
-    /// What the card says about a received frame's checksums.
+    /// Returns the NIC's checksum verification result for a received frame.
     fn rx_checksum(&self) -> RxChecksum;
-    /// Whether a received frame cannot go onto a wire as it is: it is a long segment, or its checksum is partial.
+    /// Returns whether a received frame is a GSO segment or has a partial checksum, and so cannot be sent unchanged.
     fn needs_offload(&self) -> bool {
         self.rx_mss().is_some()
     }
-    /// Payload bytes of the segments that a received long one stands for.
+    /// Returns the payload size in bytes of the segments that were coalesced into this frame, if it is a GSO segment.
     fn rx_mss(&self) -> Option<u16> {
         None
     }
-    /// Makes a received frame one that can be sent: what its reception left behind is forgotten.
+    /// Prepares a received frame for transmission by clearing its receive metadata.
     fn reuse(&mut self);
-    /// Asks the card to fill in checksums when it sends the frame. Only what
-    /// [`Nic::offloads`] promises may be asked for.
+    /// Requests transmit offloads for the frame. Only offloads that [`Nic::offloads`] advertises may be requested.
     fn request_tx_checksum(&mut self, request: TxChecksum);
 }
 
-/// One worker's share of a port: a receive queue, a transmit queue and frames to fill.
+/// One worker's handle to a port: a receive queue, a transmit queue and a frame pool.
 pub trait Nic {
-    /// The frames of this card.
+    /// The NIC's frame type.
     type Frame: Frame;
 
-    /// The card's own address.
+    /// Returns the NIC's MAC address.
     fn mac(&self) -> Mac;
-    /// Largest L3 packet in bytes.
+    /// Returns the maximum size of an L3 packet in bytes.
     fn mtu(&self) -> u16;
-    /// What may be asked of it.
+    /// Returns the supported transmit offloads.
     fn offloads(&self) -> Offloads;
-    /// Whether this share has queues of its own. Without, it only allocates: another worker
-    /// receives and transmits for it.
+    /// Returns whether this handle has its own queues. A handle without queues can only allocate frames, and another
+    /// worker receives and transmits on its behalf.
     fn has_queues(&self) -> bool;
-    /// Adds the frames that its queues have dropped.
+    /// Adds the number of frames dropped by this handle's queues to the counters.
     fn add_drops(&self, _counters: &mut Counters) {}
-    /// Receives what is there, as far as `into` has room.
+    /// Receives pending frames, up to the remaining capacity of `into`.
     fn receive(&mut self, into: &mut ArrayVec<Self::Frame, BURST>);
-    /// An empty frame; nothing when the pool is exhausted.
+    /// Allocates an empty frame. Returns `None` if the pool is exhausted.
     fn allocate(&mut self) -> Option<Self::Frame>;
-    /// The same for a long segment; nothing without [`Offloads::tso`].
+    /// Allocates an empty frame for a GSO segment. Always returns `None` without [`Offloads::tso`].
     fn allocate_gso(&mut self) -> Option<Self::Frame> {
         None
     }
-    /// Sends frames from the front of `burst`. What the card has no room for stays in `burst`.
+    /// Sends frames from the front of `burst`. Frames that do not fit into the transmit queue remain in `burst`.
     fn transmit(&mut self, burst: &mut ArrayVec<Self::Frame, BURST>);
 }

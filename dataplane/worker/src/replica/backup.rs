@@ -1,4 +1,4 @@
-//! A backup: confirms what it received, then applies it. Also takes in the shards while it joins.
+//! The backup role: confirms the received log and then applies it. Also receives the shards while the node is joining.
 
 use super::apply::{Fault, apply_channel};
 use super::joining::RestoreContext;
@@ -8,9 +8,9 @@ use crate::io::Io;
 use crate::nic::Nic;
 
 impl<N: Nic> Replica<N> {
-    /// One loop of a backup. Says whether there was anything to do.
+    /// Runs one iteration as a backup. Returns whether any work was done.
     pub fn follow(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
-        // Confirmations first: what is held need not be applied to be safe.
+        // Confirm first, because a record is safe as soon as it has been received, even before it is applied.
         self.log.send(now_us, io);
         let applied = self.apply(now_us, RECORDS_PER_ITERATION, io);
         if self.directive.majority.frozen && self.fault.is_none() {
@@ -19,14 +19,14 @@ impl<N: Nic> Replica<N> {
         applied > 0
     }
 
-    /// Applies up to `max` records of what was received, and returns how many it applied. After
-    /// a fault it applies nothing any more and confirms nothing any more.
+    /// Applies up to `max` received records and returns the number applied. After a fault, no further records are
+    /// applied or confirmed.
     pub fn apply(&mut self, now_us: u64, max: u64, io: &mut Io<N>) -> u64 {
         if self.fault.is_some() {
             return 0;
         }
         let mut applied = 0;
-        // A backup resolves, in its own name, the clients that it would answer after a takeover.
+        // Resolve the clients' MAC addresses from this node's own address, to reply without delay after a takeover.
         let silent = self.ownership.is_silent();
         let segments_before = io.counters.segments_applied;
         let (channels, shards) = (&mut self.log.channels, &mut self.shards);
@@ -51,7 +51,7 @@ impl<N: Nic> Replica<N> {
         applied
     }
 
-    /// One loop of a node that joins. Says whether there was anything to do.
+    /// Runs one iteration as a joining node. Returns whether any work was done.
     pub fn join(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
         self.log.send(now_us, io);
         if self.fault.is_some() {
@@ -78,13 +78,13 @@ impl<N: Nic> Replica<N> {
         io.events.emit_for_group(self.ownership.group, now_us, event);
     }
 
-    /// Whether the switch floods, as far as the lead of a backup can tell.
+    /// Emits an event if the switch does not appear to flood client frames. Runs on a backup's main worker.
     pub fn check_flooding(&mut self, now_us: u64, io: &mut Io<N>) {
         if !self.flood_buffer.is_enabled() || self.state != State::Following {
             return;
         }
         let (received_us, logged_us) = self.mailbox.clients_seen_and_logged();
-        // A node without its LAN receives nothing, whatever the switch does.
+        // A node that has lost its LAN receives nothing, whether or not the switch floods.
         if self.directive.probe_lan {
             self.flooding.ignore_until(logged_us);
         } else if self.flooding.update(received_us, logged_us) {

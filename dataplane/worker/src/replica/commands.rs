@@ -1,4 +1,4 @@
-//! Orders about the servers behind relays, from operators and checks. They are logged, so they survive a takeover.
+//! Backend commands from operators and health checks. They are logged, so their effects survive a takeover.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::input::Input;
 use super::step::Now;
 
 impl<N: Nic> Replica<N> {
-    /// Queues an order for each shard. False: this node does not serve, or has too many orders.
+    /// Queues a command for every shard. Returns false if this node is not active or a command queue is full.
     pub fn queue_command(&mut self, command: ServerOrder) -> bool {
         let serves = self.ownership.serves() && !self.is_quiescing();
         let slots = &mut self.shards.slots;
@@ -24,16 +24,16 @@ impl<N: Nic> Replica<N> {
         accepted
     }
 
-    /// While this node serves, turns health check results into commands. `report` receives those for
-    /// the first shard, which the main worker owns, each with the index of its pool's check. Returns
-    /// false if some did not fit into a queue.
+    /// Converts health check results into commands while this node is active. `report` is called for each command to
+    /// the first shard, which the main worker owns, with the index of the pool's check. Returns false if some commands
+    /// could not be queued.
     pub fn apply_findings(
         &mut self,
         findings: &Findings,
         io: &mut Io<N>,
         mut report: impl FnMut(&ServerOrder, Option<usize>, &mut Io<N>),
     ) -> bool {
-        // Pools may have other places in settings that the shards do not go by yet.
+        // Pool indices may differ in settings that the shards have not applied yet.
         if !self.ownership.serves() || self.is_quiescing() || self.settings_due {
             return true;
         }
@@ -50,7 +50,7 @@ impl<N: Nic> Replica<N> {
                     checked.next_if(|(_, (check, _))| check.pool == pool).unzip();
                 let (check, mut found) = results.unzip();
                 for ((backend, known), config) in (0..).zip(backends).zip(&config.backends) {
-                    // Where nobody checks any more, all are up.
+                    // If a pool no longer has a health check, all its backends count as up.
                     let is_up = found.as_mut().map_or(Some(true), |found| found.next().flatten());
                     let Some(is_up) = is_up.filter(|&is_up| is_up == known.down) else { continue };
                     let change = if is_up { ServerChange::Up } else { ServerChange::Down };
@@ -68,14 +68,14 @@ impl<N: Nic> Replica<N> {
         all_queued
     }
 
-    /// Whether a server of this pool gets clients, as far as the log says.
+    /// Returns whether the pool has an available backend according to the replicated state.
     pub fn has_backend_up(&self, pool: u16) -> bool {
         let slot = self.shards.slots.first();
         let mut backends = slot.into_iter().flat_map(|slot| slot.shard.backends_of(pool));
         backends.any(|backend| !backend.down && backend.addr.is_some())
     }
 
-    /// Gives the shards the orders that wait. True: some have to wait for room.
+    /// Logs and executes the queued commands. Returns true if some are blocked by back-pressure.
     pub(super) fn execute_commands(&mut self, now: Now, io: &mut Io<N>) -> bool {
         for index in 0..self.shards.slots.len() {
             while let Some(command) = self.shards.slots[index].commands.first().copied() {
@@ -100,7 +100,7 @@ impl<N: Nic> Replica<N> {
         if !command.ends {
             return self.log_and_step(index, now, input, io);
         }
-        // The step removes forwarded connections, so their last reports and their RSTs come first.
+        // The step removes forwarded connections, so log their final reports and send their RSTs first.
         self.log_reports_before(command, index, now, io);
         if !self.has_capacity(index, input.body_len(), true, io) {
             return false;

@@ -1,13 +1,12 @@
-//! Commit rule `swfr`: payload leaves before its log is confirmed; only what acknowledges waits.
+//! The *early* commit rule (`swfr`): payload is sent before the log is confirmed, and only acknowledgments are gated.
 //!
-//! This file keeps what each client was sent last. A packet with payload leaves at once, with that
-//! acknowledgment, window and congestion echo in place of the shard's. What is new of these follows
-//! in a segment of its own, which waits in the gate. Later payload may overtake it, so at its
-//! release it gets the sequence number behind all that was sent, and the newest timestamp. SYN, FIN
-//! and RST wait as ever.
+//! This module records what was last sent to each client. A packet with payload is sent immediately, but with the
+//! previously sent acknowledgment number, window and ECN echo instead of the shard's current values. New values follow
+//! in a separate segment, which is held in the gate. Later payload may overtake that segment, so on release it is given
+//! the next sequence number after all sent data, and the latest timestamp. SYN, FIN and RST segments are always gated.
 //!
-//! `engine/src/tcp/inherited.rs` has the other half: what a node does that takes over. Its shard time
-//! continues from what the former primary's clock would show by now, so timestamps never go back.
+//! `engine/src/tcp/inherited.rs` implements the takeover side. The new primary continues shard time from the value that
+//! the old primary's clock would have reached, so timestamps never go backward.
 
 use engine::config::{CommitRule, Config};
 use engine::egress::Outgoing;
@@ -15,56 +14,56 @@ use engine::seq::SeqNumber;
 use engine::wire::edit::{self, Acknowledgment};
 use engine::wire::tcp::Flags;
 
-/// What a slot's connection sent last. Valid only for this connection and this period of serving.
+/// What was last sent on a slot's connection. Valid only for that connection and the current active period.
 #[derive(Clone, Copy, Debug, Default)]
 struct Entry {
     opened_us: u32,
-    /// The period of serving; 0: nothing was sent.
+    /// The active period that the entry belongs to; 0 means that nothing has been sent.
     period: u16,
     acked: Acknowledgment,
-    /// The newest among what waits.
+    /// The latest acknowledgment that has been queued in the gate.
     queued: Acknowledgment,
-    /// Behind the last byte that left.
+    /// The sequence number after the last byte sent.
     sent: SeqNumber,
-    /// The newest TSval that left.
+    /// The latest TSval sent.
     tsval: Option<u32>,
 }
 
-/// What each connection of a shard sent last.
+/// Records what was last sent on each connection of a shard.
 #[derive(Debug)]
 pub(crate) struct LastSent {
     entries: Box<[Entry]>,
     period: u16,
 }
 
-/// What a packet tells a client once it leaves.
+/// The header fields of a packet that must be recorded when the packet is sent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PacketInfo {
     slot: u32,
     opened_us: u32,
-    /// The window as in a segment that is no SYN.
+    /// The acknowledgment fields. The window is always in scaled form, even for a SYN.
     acked: Acknowledgment,
     seq: SeqNumber,
-    /// TSval of an established connection.
+    /// The TSval, if the connection is established.
     tsval: Option<u32>,
     len: u16,
-    /// The place of its shard among the worker's.
+    /// Index of the packet's shard among the worker's shards.
     shard: u16,
-    /// At its release it gets the sequence number behind all that was sent.
+    /// On release, the packet is given the next sequence number after all sent data.
     resequence: bool,
-    /// It acknowledges something.
+    /// The packet has the ACK flag and is not a RST.
     has_ack: bool,
 }
 
 impl PacketInfo {
-    /// Of a packet of the worker's shard at this place, if its connection has this rule.
+    /// Extracts the fields of a packet from the shard at index `shard`. Returns `None` unless the early rule applies.
     pub fn of(packet: &Outgoing<'_>, shard: usize) -> Option<PacketInfo> {
         let connection = packet.swfr?;
         let ip_len = usize::from(packet.ip_header_len);
         let flags = edit::flags(packet.header, ip_len);
         let mut acked = edit::acknowledgment(packet.header, ip_len);
         if flags.contains(Flags::SYN) {
-            // RFC 7323 2.2: its window is not scaled; RFC 3168 6.1.1.1: its ECE is no echo.
+            // In a SYN, the window is not scaled (RFC 7323 2.2), and ECE is not a congestion echo (RFC 3168 6.1.1.1).
             acked.window = acked.window.div_ceil(1 << connection.window_shift.min(15));
             acked.echoes_mark = false;
         }
@@ -81,50 +80,49 @@ impl PacketInfo {
         })
     }
 
-    /// The place of its shard among the worker's.
     pub fn shard(&self) -> usize {
         self.shard.into()
     }
 
-    /// Behind its last byte. A SYN and a FIN take a number too, but nothing goes by them.
+    /// Returns the sequence number after the payload. SYN and FIN are not counted, as nothing here depends on them.
     fn end(&self) -> SeqNumber {
         self.seq + u32::from(self.len)
     }
 }
 
-/// Changes to a packet that others of its connection overtook.
+/// Header updates for a packet that was overtaken by later packets of its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HeaderUpdate {
-    /// Its number.
+    /// The new sequence number.
     pub seq: SeqNumber,
-    /// Its TSval, where it has one: it must not go back (RFC 7323 5.3).
+    /// The new TSval, if the packet has timestamps. It must not go backward (RFC 7323 5.3).
     pub tsval: Option<u32>,
 }
 
-/// How a packet is to leave.
+/// When and how a packet is sent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SendDecision {
-    /// When the log is safe.
+    /// After the log has been confirmed.
     Later(PacketInfo),
-    /// Now, with the previous acknowledgment. A newer one follows later in its own segment.
+    /// Immediately, with the previous acknowledgment. A newer acknowledgment follows later in a separate segment.
     Now { acked: Acknowledgment, ack_update: Option<PacketInfo> },
 }
 
 impl LastSent {
-    /// For a shard of this configuration. Costs nothing where no service has the rule.
+    /// Creates the table for a shard. Allocates nothing if no service uses the early rule.
     pub fn new(config: &Config) -> LastSent {
         let is_used = config.services.iter().any(|service| service.commit == CommitRule::Early);
         let slots = if is_used { config.max_connections as usize } else { 0 };
         LastSent { entries: vec![Entry::default(); slots].into_boxed_slice(), period: 1 }
     }
 
-    /// Whether there is any use for it.
+    /// Returns whether any service uses the early rule.
     #[inline]
     pub fn is_enabled(&self) -> bool {
         !self.entries.is_empty()
     }
 
-    /// The node begins to serve. Old entries are void, since other nodes have served meanwhile.
+    /// Starts a new active period. This invalidates all entries, because other nodes have been active in the meantime.
     pub fn begin(&mut self) {
         self.period = self.period.checked_add(1).unwrap_or_else(|| {
             self.entries.fill(Entry::default());
@@ -138,10 +136,10 @@ impl LastSent {
         (entry.period == period && entry.opened_us == info.opened_us).then_some(entry)
     }
 
-    /// Decides for a packet that follows from input which is not safe yet.
+    /// Decides when to send a packet that depends on unconfirmed input.
     pub fn decide(&mut self, packet: &Outgoing<'_>, mut info: PacketInfo) -> SendDecision {
         let flags = edit::flags(packet.header, packet.ip_header_len.into());
-        // SYN, FIN and RST wait: they depend on more than the client's bytes.
+        // SYN, FIN and RST are gated, because they depend on more than the client's bytes.
         let early = info.len > 0 && !flags.intersects(Flags::SYN | Flags::FIN | Flags::RST);
         let Some(entry) = self.entry(&info) else { return SendDecision::Later(info) };
         if !early {
@@ -157,7 +155,7 @@ impl LastSent {
         SendDecision::Now { acked: entry.acked, ack_update }
     }
 
-    /// Records that a packet leaves. Returns the changes that it needs, if any.
+    /// Records that a packet is being sent. Returns the header updates that it needs, if any.
     pub fn record_sent(&mut self, info: &PacketInfo) -> Option<HeaderUpdate> {
         if !info.has_ack {
             return None;
@@ -180,7 +178,6 @@ impl LastSent {
 }
 
 impl Entry {
-    /// A packet leaves.
     fn record(&mut self, record: &PacketInfo) {
         if record.end().gt(self.sent) {
             self.sent = record.end();
@@ -210,7 +207,7 @@ mod tests {
         LastSent::new(&Config { max_connections: 8, services: vec![service], ..Config::default() })
     }
 
-    /// A packet as a shard emits it.
+    /// A packet as emitted by a shard.
     struct Packet {
         header: Vec<u8>,
         len: u16,
@@ -258,7 +255,7 @@ mod tests {
         }
 
         fn info(&self) -> PacketInfo {
-            PacketInfo::of(&self.outgoing(), 0).expect("it has the rule")
+            PacketInfo::of(&self.outgoing(), 0).expect("the packet should use the early rule")
         }
 
         fn decide(&self, sent: &mut LastSent) -> SendDecision {
@@ -271,7 +268,7 @@ mod tests {
         info
     }
 
-    /// A SYN-ACK has left: ISN 100, the client's 500.
+    /// Returns the state after a SYN-ACK has been sent. The local ISN is 100, and the client's is 500.
     fn opened() -> LastSent {
         let mut sent = last_sent(CommitRule::Early);
         let info = expect_later(packet(100, 0, 501, Flags::SYN | Flags::ACK).decide(&mut sent));
@@ -285,18 +282,18 @@ mod tests {
         let SendDecision::Now { acked, ack_update } =
             packet(101, 6, 507, Flags::ACK).decide(&mut sent)
         else {
-            panic!("it has to leave")
+            panic!("the packet should be sent immediately")
         };
         assert_eq!(acked.ack, SeqNumber(501));
-        let ack_update = ack_update.expect("507 is new");
-        // More of the same step.
+        let ack_update = ack_update.expect("ACK 507 should be queued as an update");
+        // The same step emits another packet.
         let SendDecision::Now { acked, ack_update: second_update } =
             packet(107, 9, 507, Flags::ACK).decide(&mut sent)
         else {
-            panic!("it has to leave")
+            panic!("the packet should be sent immediately")
         };
         assert_eq!((acked.ack, second_update.is_none()), (SeqNumber(501), true));
-        // The news come behind all that has left: at an older place the client would refuse them.
+        // The update is resequenced after all sent data, because the client would reject an older sequence number.
         assert_eq!(
             sent.record_sent(&ack_update),
             Some(HeaderUpdate { seq: SeqNumber(116), tsval: None })
@@ -304,7 +301,7 @@ mod tests {
         let SendDecision::Now { acked, ack_update } =
             packet(116, 1, 507, Flags::ACK).decide(&mut sent)
         else {
-            panic!("it has to leave")
+            panic!("the packet should be sent immediately")
         };
         assert_eq!((acked.ack, ack_update.is_none()), (SeqNumber(507), true));
     }
@@ -316,14 +313,14 @@ mod tests {
         let SendDecision::Now { acked, ack_update } =
             packet(101, 50, 507, Flags::ACK).decide(&mut sent)
         else {
-            panic!("it has to leave")
+            panic!("the packet should be sent immediately")
         };
         assert_eq!((acked.ack, ack_update.is_none()), (SeqNumber(501), true));
         assert_eq!(
             sent.record_sent(&gated),
             Some(HeaderUpdate { seq: SeqNumber(151), tsval: None })
         );
-        // A probe has its number for a reason.
+        // A probe's sequence number is deliberately old and must not be changed.
         let probe = expect_later(packet(100, 0, 507, Flags::ACK).decide(&mut sent));
         assert_eq!(sent.record_sent(&probe), None);
     }
@@ -337,11 +334,11 @@ mod tests {
             packet(107, 6, 507, Flags::ACK).decide(&mut sent),
             SendDecision::Now { .. }
         ));
-        // Its successor in the slot.
+        // A new connection reuses the slot.
         let mut other = packet(9_000, 6, 77, Flags::ACK);
         other.connection.opened_us += 1;
         expect_later(other.decide(&mut sent));
-        // Another time of serving.
+        // A new active period invalidates the entry.
         sent.begin();
         expect_later(packet(113, 6, 507, Flags::ACK).decide(&mut sent));
     }
@@ -355,12 +352,12 @@ mod tests {
                 assert!(!info.resequence);
             }
         }
-        // What a RST says of the window is nothing that was told.
+        // The acknowledgment and window of a RST are not recorded.
         let info = packet(101, 0, 900, Flags::RST | Flags::ACK).info();
         sent.record_sent(&info);
         let SendDecision::Now { acked, .. } = packet(101, 6, 507, Flags::ACK).decide(&mut sent)
         else {
-            panic!("it has to leave")
+            panic!("the packet should be sent immediately")
         };
         assert_eq!(acked.ack, SeqNumber(501));
     }
@@ -372,7 +369,9 @@ mod tests {
         let fin = Flags::FIN | Flags::ACK;
         let gated = expect_later(stamped(110, 5, 507, fin, stamp(u32::MAX)).decide(&mut sent));
         stamped(101, 9, 507, Flags::ACK, stamp(2)).decide(&mut sent);
-        let update = sent.record_sent(&gated).expect("2 is later, round the corner");
+        let update = sent
+            .record_sent(&gated)
+            .expect("TSval 2 should be newer than u32::MAX after wraparound");
         assert_eq!(update, HeaderUpdate { seq: SeqNumber(110), tsval: Some(2) });
     }
 
@@ -382,14 +381,14 @@ mod tests {
         let echo = Flags::ACK | Flags::ECE;
         let SendDecision::Now { acked, ack_update } = packet(101, 6, 501, echo).decide(&mut sent)
         else {
-            panic!("it has to leave")
+            panic!("the packet should be sent immediately")
         };
         assert!(!acked.echoes_mark);
-        let ack_update = ack_update.expect("the echo is new");
+        let ack_update = ack_update.expect("the ECN echo should be queued as an update");
         sent.record_sent(&ack_update);
         let SendDecision::Now { acked, ack_update } = packet(107, 6, 501, echo).decide(&mut sent)
         else {
-            panic!("it has to leave")
+            panic!("the packet should be sent immediately")
         };
         assert!(acked.echoes_mark && ack_update.is_none());
     }
@@ -398,7 +397,9 @@ mod tests {
     fn syn_window_is_converted_to_scaled_form() {
         let mut sent = opened();
         let decision = packet(101, 6, 501, Flags::ACK).decide(&mut sent);
-        let SendDecision::Now { acked, .. } = decision else { panic!("it has to leave") };
+        let SendDecision::Now { acked, .. } = decision else {
+            panic!("the packet should be sent immediately")
+        };
         assert_eq!(acked.window, 1000_u16.div_ceil(1 << 3));
     }
 

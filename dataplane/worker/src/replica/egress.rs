@@ -1,4 +1,4 @@
-//! Turns a shard's packet into a frame, and puts it into the gate.
+//! Builds frames from a shard's packets and queues them in the gate.
 
 use engine::addr::Addr;
 use engine::egress::{Egress, Outgoing, PlainOutgoing};
@@ -14,26 +14,26 @@ use crate::nic::{Frame, Nic, Offloads};
 
 use super::early::{HeaderUpdate, LastSent, PacketInfo, SendDecision};
 
-/// A frame that lacks only its destination MAC, which is looked up when it leaves.
+/// A gated frame. It is complete except for the destination MAC address, which is resolved on release.
 #[derive(Debug)]
 pub(crate) struct Held<F> {
     pub frame: F,
     pub remote: Addr,
-    /// Its numbers, under the rule *early*.
+    /// The packet's header fields, if the *early* commit rule applies.
     pub info: Option<PacketInfo>,
 }
 
-/// Where a step's packets go.
+/// The destination of a step's packets.
 #[derive(Debug)]
 pub(crate) enum Output<'a, F> {
-    /// Into the gate, until what is logged in the loop with this LSN is confirmed.
+    /// Hold the packets in the gate until the log is confirmed up to this LSN.
     Gate(&'a mut Gate<Held<F>>, Lsn),
-    /// To the port at once.
+    /// Send the packets to the port immediately.
     Port,
 }
 
 impl<F: Frame> Held<F> {
-    /// Updates the fields that became stale while the packet waited.
+    /// Updates the header fields that became stale while the packet was in the gate.
     pub fn update_header(&mut self, update: HeaderUpdate, offloads: Offloads) {
         let packet = self.frame.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();
         let (ip_len, tcp_len) = edit::header_lens(packet);
@@ -42,7 +42,7 @@ impl<F: Frame> Held<F> {
         if let Some(clock) = update.tsval {
             edit::set_clock(header, ip_len, clock);
         }
-        // A checksum that the card finishes covers neither field yet.
+        // With checksum offload, the partial checksum covers neither field and needs no update.
         if !offloads.for_ip_header(ip_len).tx_tcp_checksum {
             edit::clear_checksums(header, ip_len);
             checksum::finish_tcp(header, ip_len, &[payload]);
@@ -50,12 +50,12 @@ impl<F: Frame> Held<F> {
     }
 }
 
-/// Builds frames from what a step emits.
+/// Builds frames from the packets that a step emits.
 pub(crate) struct FrameEgress<'a, N: Nic> {
     pub lan: &'a mut Port<N>,
     pub source: Mac,
     pub output: Output<'a, N::Frame>,
-    /// The shard's place among the worker's, and what it sent last.
+    /// Index of the shard among the worker's shards.
     pub shard: usize,
     pub last_sent: &'a mut LastSent,
     pub now_us: u64,
@@ -91,7 +91,7 @@ impl<N: Nic> Egress for FrameEgress<'_, N> {
         }
         self.counters.packets += 1;
         let (nic, source) = (&mut self.lan.nic, &self.source);
-        // Its destination is filled in when it leaves.
+        // The destination MAC address is filled in on transmission.
         let Some(frame) =
             fast_path_frame(nic, packet, |link| link[6..12].copy_from_slice(&source.0))
         else {
@@ -103,7 +103,7 @@ impl<N: Nic> Egress for FrameEgress<'_, N> {
 
     fn emit_long(&mut self, packet: &Outgoing<'_>, mss: u16) {
         let macs = (self.source, Mac::default());
-        // Early payload is judged segment by segment.
+        // Under the early rule, the send decision is made for each individual segment.
         let frame = if packet.swfr.is_none() {
             gso_frame(&mut self.lan.nic, packet, macs, mss)
         } else {
@@ -117,8 +117,8 @@ impl<N: Nic> Egress for FrameEgress<'_, N> {
 }
 
 impl<N: Nic> FrameEgress<'_, N> {
-    // What is lost in these is lost as on a wire: the shard is not told, so that both nodes go on
-    // alike, and TCP sends it again.
+    // These methods treat a drop like packet loss on the wire. The shard is not notified, which keeps both nodes in the
+    // same state, and TCP retransmits the segment.
 
     #[inline(always)]
     fn enqueue(&mut self, frame: N::Frame, remote: Addr, majority: bool) {
@@ -147,7 +147,7 @@ impl<N: Nic> FrameEgress<'_, N> {
         self.lan.send_ip(self.now_us, frame, packet.remote, self.counters);
     }
 
-    /// Sends the payload now, with the previous acknowledgment. The new one follows when the log is safe.
+    /// Sends the payload now with the previous acknowledgment, and gates the new one until the log is confirmed.
     fn send_early(
         &mut self,
         packet: &Outgoing<'_>,

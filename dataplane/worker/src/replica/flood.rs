@@ -1,11 +1,11 @@
-//! Replay, with `ingress = "flood"`: keeps clients' frames while another node serves, and takes
-//! them in when this node does.
+//! Flood ingress (`ingress = "flood"`): buffers client frames while another node is active, and reinjects them when
+//! this node takes over.
 //!
-//! At a takeover each shard knows the time of its last record, translated to the local clock.
-//! Frames that came more than 10 ms before that are in the log and are dropped, and so is every
-//! packet among the last that the log had (`logged_packets`). The rest takes the usual way, through
-//! classification, guard, log and step. Until nothing is left, new frames queue behind the kept
-//! ones, so no connection sees its segments out of order. Kicks leave meanwhile.
+//! At a takeover, each shard has the time of its last record, converted to the local clock. Frames that arrived more
+//! than 10 ms before that time are already in the log and are dropped, as are packets that match a recently logged one
+//! (`logged_packets`). The remaining frames take the normal path through classification, guard, log and step. Until the
+//! buffer is empty, new frames are queued after the buffered ones, so no connection sees reordered segments. Kicks are
+//! sent in the meantime.
 
 use engine::wire::Checksums;
 use engine::wire::ethernet;
@@ -20,21 +20,21 @@ use crate::io::classify::{Class, classify};
 use crate::io::rings::Handoff;
 use crate::nic::{Frame, Nic, RxChecksum};
 
-/// Frames that one loop replays: more than arrive meanwhile.
+/// Maximum number of frames reinjected per iteration. This exceeds the number that can arrive in the same time.
 pub(crate) const FRAMES_PER_ITERATION: usize = MAX_SEGMENTS;
 
-/// What becomes of the next frame that was kept.
+/// The result of taking the next frame from the flood buffer.
 pub(crate) enum NextBuffered<F> {
-    /// There is none, or its shard has no room yet.
+    /// The buffer is empty, or the frame's shard cannot accept it yet.
     None,
-    /// The log had it, or another worker has it now.
+    /// The frame was already in the log, or was handed off to another worker.
     Done,
-    /// It is to be taken in as if it had just come.
+    /// The caller must process the frame as if it had just been received.
     Frame(F, RxChecksum),
 }
 
 impl<N: Nic> Replica<N> {
-    /// Whether what comes for the service waits: for this node to serve, or behind what waits already.
+    /// Returns whether service frames must be buffered, because this node is inactive or the buffer is not yet empty.
     pub fn is_buffering(&self) -> bool {
         self.flood_buffer.is_enabled()
             && match self.state {
@@ -44,7 +44,7 @@ impl<N: Nic> Replica<N> {
             }
     }
 
-    /// Keeps a frame that came at `at_us`.
+    /// Buffers a frame that arrived at `at_us`.
     pub fn buffer_frame(&mut self, at_us: u64, frame: N::Frame, io: &mut Io<N>) {
         io.counters.kept += 1;
         if frame.rx_mss().is_some() {
@@ -53,14 +53,14 @@ impl<N: Nic> Replica<N> {
         io.counters.drop_kept_full += u64::from(self.flood_buffer.push(at_us, frame));
     }
 
-    /// Before this node serves: drops what is too old.
+    /// Drops expired frames from the flood buffer, unless this node is active.
     pub fn expire_buffered(&mut self, now_us: u64) {
         if self.state != State::Serving {
             self.flood_buffer.expire(now_us);
         }
     }
 
-    /// So much time passed since the last loop.
+    /// Records that `gap_us` has elapsed since the previous iteration.
     pub fn record_gap(&mut self, now_us: u64, gap_us: u64) {
         if gap_us > LONG_GAP_US {
             self.flood_buffer.record_gap(now_us, gap_us);
@@ -68,7 +68,7 @@ impl<N: Nic> Replica<N> {
         }
     }
 
-    /// This node begins to serve: what the log has is known now.
+    /// Starts reinjection when this node becomes active, at which point the end of the log is known.
     pub(super) fn begin_reinjection(&mut self, now_us: u64) {
         if !self.flood_buffer.is_enabled() {
             return;
@@ -83,7 +83,7 @@ impl<N: Nic> Replica<N> {
         }
     }
 
-    /// The replay is complete.
+    /// Finishes reinjection, and emits an event if there were any buffered frames.
     pub fn end_reinjection(&mut self, now_us: u64, io: &mut Io<N>) {
         let Reinjection { frames, logged, since_us } =
             std::mem::take(&mut self.flood_buffer.reinjection);
@@ -97,8 +97,8 @@ impl<N: Nic> Replica<N> {
         }
     }
 
-    /// Finds out what becomes of the next frame that was kept. It stays when its shard has no room yet, or
-    /// the way to it has none.
+    /// Takes the next frame from the flood buffer and decides how to handle it. The frame remains buffered if its
+    /// shard's queue or the ring to its worker is full.
     pub fn next_buffered(&mut self, io: &mut Io<N>) -> NextBuffered<N::Frame> {
         let Some((at_us, frame)) = self.flood_buffer.take() else { return NextBuffered::None };
         let checksum = frame.rx_checksum();
@@ -147,9 +147,9 @@ impl<N: Nic> Replica<N> {
         NextBuffered::Frame(frame, checksum)
     }
 
-    /// Whether the log has this frame's segment, or may have the end of its connection. A segment from before the end of
-    /// the log must not open that connection again. Its fingerprint cannot always prevent this: a SYN that a cookie
-    /// answered is not logged, and each node's NIC merges data segments differently. The client retransmits both.
+    /// Returns whether the frame's segment is in the log, or its connection may have ended in the log. A segment from
+    /// before the end of the log must not reopen that connection. Fingerprints cannot always prevent this: a SYN that
+    /// gets a cookie is not logged, and each node's NIC coalesces data segments differently. Clients retransmit both.
     fn is_obsolete(&mut self, frame: &[u8], shard: u16, before_end: bool) -> bool {
         let packet = &frame[ethernet::HEADER_LEN..];
         let Ok(mut segment) = Segment::parse(packet, Checksums::Trusted) else { return false };

@@ -1,13 +1,13 @@
-//! The frames that clients sent lately, on a node that does not serve. The switch floods them to
-//! both nodes; they are kept as they came, after one comparison of the destination MAC. At a
-//! takeover the node takes in those that the log lacks, so clients need not send them again.
-//! Bounded by time and by number; the oldest frame goes first, since the log most likely has it.
+//! The flood buffer holds recent client frames on an inactive node. The switch floods them to both nodes, and they are
+//! stored unmodified after a single check of the destination MAC address. After a takeover, the node reinjects the
+//! frames that are missing from the log, so clients need not retransmit them. The buffer is bounded by age and count.
+//! The oldest frame is evicted first, because it is the most likely to be in the log.
 //!
-//! Also translates shard time to the local clock: by the least difference between a record's time
-//! and its arrival, since a backlog only makes the difference larger. 200 ppm are allowed for
-//! drift, and after a long gap between two loops a leap of the clock.
+//! This module also converts shard time to the local clock. It uses the minimum difference between a record's time and
+//! its arrival, because a backlog can only increase that difference. It allows for 200 ppm of drift, and for a clock
+//! jump after a long gap between two iterations.
 //!
-//! Also detects a switch that does not flood: the log has segments of clients, and this node receives none.
+//! It also detects a switch that does not flood: the log contains client segments, but this node receives none.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -16,44 +16,44 @@ use engine::time::Instant;
 
 use crate::config::FloodLimits;
 
-/// How far apart two clocks may drift: one part in so many, which is 200 ppm.
+/// Maximum drift between two clocks, as a divisor: one part in 5,000 is 200 ppm.
 const DRIFT_DIVISOR: u64 = 5_000;
-/// How long a frame may have waited on the primary, in its card or for room in the log, before it
-/// was logged: so much before the last record's time, it may be that the log lacks it. What it
-/// does have of that is known by itself (`logged_packets.rs`).
+/// Maximum time that a frame may wait on the primary, in the NIC or for log space, before it is logged. A frame that
+/// arrived less than this long before the last record may be missing from the log, and is checked by its fingerprint
+/// instead (`logged_packets.rs`).
 pub(crate) const SLACK_US: u64 = 10_000;
-/// Loops and the sleep between them are shorter than this. After a longer gap, the clock may have leapt.
+/// Upper bound on a normal iteration, including the sleep after it. A longer gap may indicate a clock jump.
 pub(crate) const LONG_GAP_US: u64 = 2_000;
-/// Time to drain the frames that the NIC has queued during a long gap.
+/// Time allowed for draining the frames that the NIC has queued during a long gap.
 const DRAIN_US: u64 = 2_000;
-/// The log had segments for so long while none of them was heard: the switch does not flood.
+/// If client segments are logged for this long while none is received locally, the switch is assumed not to flood.
 const FLOOD_TIMEOUT_US: u64 = 1_000_000;
 
-/// Long segments that are kept at most: half of what the port has frames for.
+/// Maximum number of buffered GSO segments, which is half of the port's GSO frame pool.
 const MAX_GSO_FRAMES: usize = 256;
 
-/// The frames, each with the time at which it came.
+/// A bounded queue of frames with their arrival times.
 #[derive(Debug)]
 pub(crate) struct FloodBuffer<F> {
     frames: VecDeque<(u64, F)>,
-    /// When the last long segments came.
+    /// Arrival times of the most recent GSO segments.
     gso_arrivals_us: VecDeque<u64>,
-    /// None: nothing is kept.
+    /// The buffer's limits, or `None` if buffering is disabled.
     limits: Option<FloodLimits>,
-    /// From the start of the last long gap until the NIC's queue has been drained after it.
+    /// The period from the start of the last long gap until the NIC's queue has been drained.
     backlog_us: Range<u64>,
-    /// Since when, and with what result, what was kept is taken in.
+    /// Progress of the reinjection after a takeover.
     pub reinjection: Reinjection,
 }
 
-/// What became of kept frames since a takeover.
+/// Statistics on the buffered frames processed since a takeover.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Reinjection {
-    /// Taken in.
+    /// Number of frames reinjected.
     pub frames: u64,
-    /// In the log already.
+    /// Number of frames dropped because they were already in the log.
     pub logged: u64,
-    /// When the replay began; `None` before that, and once it is reported.
+    /// The start time of the reinjection; `None` before it starts and after it has been reported.
     pub since_us: Option<u64>,
 }
 
@@ -70,12 +70,11 @@ impl<F> FloodBuffer<F> {
         }
     }
 
-    /// Whether anything is ever kept.
     pub fn is_enabled(&self) -> bool {
         self.limits.is_some()
     }
 
-    /// Frames that are kept at most.
+    /// Returns the maximum number of buffered frames.
     pub fn capacity(&self) -> usize {
         self.limits.map_or(0, |limits| limits.frames)
     }
@@ -93,13 +92,13 @@ impl<F> FloodBuffer<F> {
         self.backlog_us = self.earliest_arrival_us(now_us - gap_us)..now_us + DRAIN_US;
     }
 
-    /// The earliest time at which a frame that is read at `now_us` can have arrived. A later estimate
-    /// would make a frame that the log covers look new.
+    /// Returns the earliest possible arrival time of a frame that is read at `now_us`. A later estimate would make a
+    /// frame that is already in the log appear new.
     pub fn earliest_arrival_us(&self, now_us: u64) -> u64 {
         if self.backlog_us.contains(&now_us) { self.backlog_us.start } else { now_us }
     }
 
-    /// Keeps a frame that came at `at_us`; says whether an older one had to go for it.
+    /// Appends a frame that arrived at `at_us`. Returns whether an older frame was evicted.
     pub fn push(&mut self, at_us: u64, frame: F) -> bool {
         let Some(limits) = self.limits else { return false };
         let full = self.frames.len() >= limits.frames;
@@ -110,7 +109,7 @@ impl<F> FloodBuffer<F> {
         full
     }
 
-    /// Makes room for a long segment that came at `at_us`; says how many older frames had to go for it.
+    /// Frees capacity for a GSO segment that arrived at `at_us`. Returns the number of older frames evicted.
     pub fn reserve_gso(&mut self, at_us: u64) -> u64 {
         let mut dropped = 0;
         if self.gso_arrivals_us.len() == MAX_GSO_FRAMES
@@ -124,17 +123,17 @@ impl<F> FloodBuffer<F> {
         dropped
     }
 
-    /// The oldest frame.
+    /// Removes and returns the oldest frame.
     pub fn take(&mut self) -> Option<(u64, F)> {
         self.frames.pop_front()
     }
 
-    /// Gives back what was [taken](Self::take) and could not be used yet.
+    /// Puts a frame from [`take`](Self::take) back at the front of the queue.
     pub fn put_back(&mut self, at_us: u64, frame: F) {
         self.frames.push_front((at_us, frame));
     }
 
-    /// Drops what came too long before `now_us`.
+    /// Drops the frames that have exceeded the maximum age at `now_us`.
     pub fn expire(&mut self, now_us: u64) {
         let Some(limits) = self.limits else { return };
         while self.frames.front().is_some_and(|(at_us, _)| *at_us + limits.max_age_us < now_us) {
@@ -142,7 +141,6 @@ impl<F> FloodBuffer<F> {
         }
     }
 
-    /// Drops everything.
     pub fn clear(&mut self) {
         self.frames.clear();
         self.reinjection = Reinjection::default();
@@ -152,14 +150,14 @@ impl<F> FloodBuffer<F> {
 /// The offset from a shard's logged time to the local clock. The least delayed record gives the best estimate.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ClockOffset {
-    /// Local time less the shard's, in wrapping arithmetic, and when that was seen.
+    /// The minimum of local time minus shard time (in wrapping arithmetic), and the local time at which it was seen.
     min: Option<(u64, u64)>,
-    /// How far the local clock may have leapt since then.
+    /// Upper bound on how far the local clock may have jumped since then.
     jump_us: u64,
 }
 
 impl ClockOffset {
-    /// A record of shard time `logged` is applied at `local_us`.
+    /// Updates the estimate with a record of shard time `logged` that is applied at `local_us`.
     pub fn update(&mut self, local_us: u64, logged: Instant) {
         let offset_us = local_us.wrapping_sub(logged.as_micros());
         let is_less = self.min.is_none_or(|(min_us, seen_us)| {
@@ -171,21 +169,21 @@ impl ClockOffset {
         }
     }
 
-    /// The local clock went on by `gap_us` at once: either nobody read it for so long, or it leapt.
-    /// The next record tells.
+    /// Records that the local clock advanced by `gap_us` between two readings, because of either a stall or a clock
+    /// jump. The next record shows which.
     pub fn allow_jump(&mut self, gap_us: u64) {
         self.jump_us = self.jump_us.saturating_add(gap_us);
     }
 
-    /// A lower bound of the primary's shard time at `local_us`. `None` before the first record.
+    /// Returns a lower bound on the primary's shard time at `local_us`, or `None` before the first record.
     pub fn shard_time(&self, local_us: u64) -> Option<Instant> {
         let (offset_us, _) = self.min?;
         let time_us = local_us.wrapping_sub(offset_us);
         (!is_before(time_us, 0)).then(|| Instant::from_micros(time_us))
     }
 
-    /// The end of a log whose last record has time `last`, on the local clock: the latest that it
-    /// can be. Zero where no record has told.
+    /// Returns the latest possible local time for the end of a log whose last record has the time `last`. Returns 0 if
+    /// no record has been applied.
     pub fn log_end_us(&self, last: Instant) -> u64 {
         let Some((offset_us, _)) = self.min else { return 0 };
         let local_us = last.as_micros().wrapping_add(offset_us).wrapping_add(self.jump_us);
@@ -197,24 +195,24 @@ fn is_before(a: u64, b: u64) -> bool {
     a.wrapping_sub(b) > u64::MAX / 2
 }
 
-/// Whether the switch floods what clients send: then this node hears what its primary logs.
+/// Detects whether the switch floods client frames. If it does, this node receives the segments that the primary logs.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FloodDetector {
     received_us: Option<u64>,
     missing_since_us: Option<u64>,
     ignored_us: Option<u64>,
-    /// It does not: it sends what is for the service to one port.
+    /// The switch does not flood, but sends the service's frames to a single port.
     pub not_flooded: bool,
 }
 
 impl FloodDetector {
-    /// Segments that were logged up to this time prove nothing.
+    /// Ignores segments that were logged up to `logged_us`.
     pub fn ignore_until(&mut self, logged_us: Option<u64>) {
         (self.ignored_us, self.missing_since_us) = (logged_us, None);
     }
 
-    /// Clients were last heard, and the log last had segments of theirs, at these times. Says
-    /// whether it has just become clear that the switch does not flood.
+    /// Updates the detector with the times at which client frames were last received and last logged. Returns true when
+    /// it first detects that the switch does not flood.
     pub fn update(&mut self, received_us: Option<u64>, logged_us: Option<u64>) -> bool {
         if received_us != self.received_us {
             *self = FloodDetector { received_us, ..FloodDetector::default() };
@@ -283,7 +281,7 @@ mod tests {
 
     #[test]
     fn offset_follows_the_least_delayed_record() {
-        // The local clock is 1 s ahead; records take 30 µs at best.
+        // The local clock is 1 s ahead, and the minimum record delay is 30 µs.
         let mut offset = ClockOffset::default();
         let logged = Instant::from_micros;
         assert_eq!(offset.log_end_us(logged(5_000_000)), 0);
@@ -291,7 +289,7 @@ mod tests {
             offset.update(1_000_000 + at_us + delay_us, logged(at_us));
         }
         assert_eq!(offset.log_end_us(logged(3_000_000)), 4_000_030);
-        // A backlog tells nothing; a difference that clocks may come to have does.
+        // A backlog does not change the offset, but a difference within the drift allowance does.
         offset.update(3_500_000 + 250, logged(2_500_000));
         assert_eq!(offset.log_end_us(logged(2_500_000)), 3_500_030);
         offset.update(12_000_000 + 600, logged(11_000_000));
@@ -304,10 +302,18 @@ mod tests {
         let mut offset = ClockOffset::default();
         offset.update(1_000_030, logged(0));
         offset.allow_jump(50_000);
-        assert_eq!(offset.log_end_us(logged(10)), 1_050_040, "it may have leapt");
+        assert_eq!(
+            offset.log_end_us(logged(10)),
+            1_050_040,
+            "the estimate should allow for a clock jump"
+        );
         offset.update(1_045_090, logged(5_000));
-        assert_eq!(offset.log_end_us(logged(5_000)), 1_045_090, "it has, by 40 ms");
-        // A backlog tells nothing again.
+        assert_eq!(
+            offset.log_end_us(logged(5_000)),
+            1_045_090,
+            "the estimate should reflect a jump of 40 ms"
+        );
+        // After the jump is resolved, a backlog no longer changes the offset.
         offset.update(1_070_000, logged(6_000));
         assert_eq!(offset.log_end_us(logged(6_000)), 1_046_090);
     }
@@ -324,10 +330,10 @@ mod tests {
     fn switch_that_does_not_flood_is_reported_once() {
         let mut flooding = FloodDetector::default();
         assert!(!flooding.update(None, None));
-        // A record may be a moment ahead of its frames.
+        // A record may arrive shortly before the flooded copies of its frames.
         assert!(!flooding.update(None, Some(10)));
         assert!(!flooding.update(Some(60), Some(10)) && !flooding.not_flooded);
-        // Nothing was said for an hour.
+        // The clients were idle for an hour.
         assert!(!flooding.update(Some(60), Some(3_600_000_000)));
         assert!(!flooding.update(Some(60), Some(3_600_900_000)) && !flooding.not_flooded);
         assert!(flooding.update(Some(60), Some(3_601_000_000)) && flooding.not_flooded);

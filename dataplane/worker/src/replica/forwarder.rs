@@ -1,8 +1,8 @@
-//! Forwards the packets of connections that do not end here (`engine/src/shard/forwarding.rs`). They leave at once,
-//! without log, step or gate. Only a client's SYN goes through a step.
+//! Forwards the packets of connections that this node does not terminate (`engine/src/shard/forwarding.rs`). They are
+//! sent immediately, bypassing the log, the shard and the gate. Only a client's SYN is processed in a step.
 //!
-//! `tracker` decides what a packet means and when a connection is over. `notices` carries out its timers and logs its
-//! changes, and `packets` builds what is sent.
+//! `tracker` interprets each packet and decides when a connection has ended. `notices` handles the tracker's timers and
+//! logs its changes, and `packets` builds the outgoing packets.
 
 mod header;
 mod notices;
@@ -33,13 +33,13 @@ pub(crate) use tracker::Tracker;
 use tracker::{BACKEND, Disposition};
 
 impl<N: Nic> Replica<N> {
-    /// Whether any connection is forwarded here.
+    /// Returns whether any of this worker's shards has forwarded connections.
     #[inline]
     pub fn has_forwarded(&self) -> bool {
         self.shards.slots.iter().any(|slot| slot.shard.has_forwarded())
     }
 
-    /// Has the cache fetch the forwarded connections of a burst side by side, if there are many.
+    /// Prefetches the table entries for a burst if the table is too large for the cache.
     #[inline]
     pub fn prefetch_forwarded(&self, frames: &[N::Frame]) {
         if !self.shards.slots.iter().any(|slot| slot.shard.has_many_forwarded()) {
@@ -62,7 +62,7 @@ impl<N: Nic> Replica<N> {
         }
     }
 
-    /// Forwards a plain segment whose checksums nobody has looked at. Any other frame comes back.
+    /// Forwards a fast-path segment without verifying its checksums. Returns the frame if it was not forwarded.
     #[inline(always)]
     pub fn forward_fast(
         &mut self,
@@ -70,7 +70,7 @@ impl<N: Nic> Replica<N> {
         frame: N::Frame,
         io: &mut Io<N>,
     ) -> Option<N::Frame> {
-        // Compiled once for each IP version, so that all offsets are constants.
+        // The body is inlined once per IP version, so that all offsets are constants.
         match frame.bytes().get(ethernet::HEADER_LEN) {
             Some(0x45) => self.forward_fast_inner(ipv4::HEADER_LEN, now_us, frame, io),
             _ => self.forward_fast_inner(ipv6::HEADER_LEN, now_us, frame, io),
@@ -101,7 +101,7 @@ impl<N: Nic> Replica<N> {
         None
     }
 
-    /// Forwards any other segment; `packet` is where it stands in the frame. A SYN that needs a step comes back, too.
+    /// Forwards the segment at `packet` within `frame`. Returns the frame if it was not forwarded or needs a step.
     pub fn forward_any(
         &mut self,
         now_us: u64,
@@ -119,7 +119,7 @@ impl<N: Nic> Replica<N> {
         }
     }
 
-    /// This node serves from now on. It forwards the packets that have waited for that.
+    /// Starts forwarding when this node becomes active, beginning with the packets that are already queued.
     pub(super) fn start_forwarding(&mut self, now_us: u64, io: &mut Io<N>) {
         let shard_now = self.shards.time(now_us);
         for index in 0..self.shards.slots.len() {
@@ -145,7 +145,7 @@ impl<N: Nic> Replica<N> {
 }
 
 impl<F: Frame> Slot<F> {
-    /// A plain segment that the fast path does not take. A damaged one must not change the tracker's state.
+    /// Verifies and forwards a segment that the fast path rejected. A corrupted segment must not affect the tracker.
     #[inline(never)]
     fn forward_unverified<N: Nic<Frame = F>>(
         &mut self,
@@ -165,7 +165,7 @@ impl<F: Frame> Slot<F> {
         self.forward_tracked(now_us, from, origin, frame, io)
     }
 
-    /// Forwards a verified segment as the tracker decides. A SYN that needs a step comes back.
+    /// Handles a verified segment as the tracker decides. Returns the frame if it is a SYN that needs a step.
     fn forward_tracked<N: Nic<Frame = F>>(
         &mut self,
         now_us: u64,
@@ -212,7 +212,7 @@ impl<F: Frame> Slot<F> {
         None
     }
 
-    /// Handles an ICMP error about a forwarded connection. Any other comes back.
+    /// Handles an ICMP error for a forwarded connection. Returns the frame if the error belongs to no such connection.
     #[cold]
     pub(super) fn forward_icmp_error<N: Nic<Frame = F>>(
         &mut self,
@@ -237,7 +237,7 @@ impl<F: Frame> Slot<F> {
         None
     }
 
-    /// Notes the connections that a step has forwarded of the first `count` waiting frames, but for the refused ones.
+    /// Starts tracking the connections that a step has opened for the first `count` queued frames, except refused ones.
     pub(super) fn track_forwarded(&mut self, now_us: u64, count: usize, refused: u64) {
         let Self { tracker, shard, waiting, .. } = self;
         let unmatched = waiting[..count]
@@ -250,7 +250,7 @@ impl<F: Frame> Slot<F> {
     }
 }
 
-/// Sends a packet to the other end of its connection.
+/// Sends a packet to the other endpoint of its connection.
 #[inline(always)]
 fn forward_packet<N: Nic>(
     now_us: u64,

@@ -1,8 +1,8 @@
-//! Joining: takes in the primary's shards as snapshots while that node serves, and the log of each
-//! behind its snapshot. Restores a snapshot in portions, so that confirmations and heartbeats never wait.
+//! The joining role: receives a snapshot of each shard from the active primary, followed by that shard's log. Snapshots
+//! are restored incrementally, so that confirmations and heartbeats are not delayed.
 //!
-//! A snapshot that is damaged, of another version or of another configuration ends the attempt. The
-//! digests in the log behind it prove that the restored shard equals the primary's.
+//! The attempt fails if a snapshot is corrupted or has a different version or configuration. The digests in the
+//! subsequent log prove that the restored shard is identical to the primary's.
 
 use engine::shard::{Restoring, Shard};
 use engine::snapshot::SnapshotError;
@@ -20,24 +20,24 @@ use super::apply::{Fault, apply_record};
 use super::log::channel::Channel;
 use super::shards::Shards;
 
-/// Records that one loop takes, so that confirmations and heartbeats never wait for long.
+/// Maximum number of records processed per iteration, so that confirmations and heartbeats are not delayed.
 const RECORDS_PER_ITERATION: u64 = 128;
 
-/// Connections that one loop restores for each shard: some 100 µs.
+/// Number of connections restored per shard and iteration. This takes roughly 100 µs.
 const SLOTS_PER_ITERATION: u32 = 64;
-/// Bytes of one snapshot, or of the log that waits behind it, at most.
+/// Maximum size in bytes of a snapshot, and of the log that is buffered until the snapshot is restored.
 const MAX_BYTES: usize = 1 << 30;
 
-/// A shard on its way to this node.
+/// A shard that is being transferred to this node.
 #[derive(Debug)]
 struct IncomingShard {
     shard: u16,
-    /// When its first piece was taken, soon after the primary's shard had been saved.
+    /// The time at which the first chunk was processed, which is shortly after the primary took the snapshot.
     started_us: u64,
     state: State,
-    /// Records that came behind the snapshot, one after the other.
+    /// The concatenated records that arrived after the snapshot.
     backlog: Vec<u8>,
-    /// Bytes of these that were applied.
+    /// Number of bytes of `backlog` that have been applied.
     applied: usize,
 }
 
@@ -48,21 +48,21 @@ enum State {
         bytes: Vec<u8>,
         restoring: Box<Restoring>,
     },
-    /// The shard is held; what came behind its snapshot is being applied.
+    /// The shard has been restored, and its backlog is being applied.
     CatchingUp,
 }
 
-/// The shards that are on their way to one worker.
+/// The shards that are being transferred to one worker.
 #[derive(Debug, Default)]
 pub(crate) struct IncomingShards(Vec<IncomingShard>);
 
 impl IncomingShards {
-    /// Nothing is on its way.
+    /// Returns whether no shard is being transferred.
     pub fn is_idle(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Takes in what the primary handed over. Says whether there was anything to do.
+    /// Processes the snapshots and records received from the primary. Returns whether any work was done.
     pub fn poll<F: Frame>(
         &mut self,
         channels: &mut [Channel],
@@ -84,7 +84,7 @@ impl IncomingShards {
         Ok(budget < RECORDS_PER_ITERATION || !self.is_idle())
     }
 
-    /// Takes a record: into a snapshot, behind one, or to its shard.
+    /// Adds a record to its shard's snapshot or backlog, or applies it if the shard is already up to date.
     fn handle_record<F: Frame>(
         &mut self,
         position: BatchNumber,
@@ -122,7 +122,7 @@ impl IncomingShards {
         }
     }
 
-    /// Goes on restoring what is whole, and with the log behind it.
+    /// Continues restoring the complete snapshots and applying their backlogs.
     fn advance<F: Frame>(
         &mut self,
         context: &RestoreContext<'_>,
@@ -155,7 +155,7 @@ impl IncomingShards {
     }
 }
 
-/// What a restored shard is made with, and whose it is.
+/// The configuration for restored shards, and the mailbox in which the worker registers as their owner.
 pub(crate) struct RestoreContext<'a> {
     pub config: &'a GroupConfig,
     pub mailbox: &'a Mailbox,
@@ -194,7 +194,7 @@ impl IncomingShard {
         Ok(())
     }
 
-    /// Another portion; the shard, once it is whole.
+    /// Restores the next part of the snapshot. Returns the shard once it is complete.
     fn restore(&mut self) -> Result<Option<Shard>, SnapshotError> {
         let State::Restoring { bytes, restoring } = &mut self.state else { return Ok(None) };
         if restoring.advance(bytes, SLOTS_PER_ITERATION)? {

@@ -1,15 +1,15 @@
-//! Fingerprints of the packets that the log had last. A takeover replays what clients sent
-//! meanwhile, and a packet that came just before the log's end may be in the log or not. Most
-//! packets would do no harm twice, but the SYN of a connection that is over would open another one.
+//! Fingerprints of the most recently logged packets. After a takeover, the node processes its flood buffer, and a
+//! packet that arrived just before the log ended may or may not be in the log. Most duplicates are harmless, but a
+//! duplicate SYN of a connection that has already ended would open a new connection.
 
 use engine::hash::GOLDEN;
 use engine::wire::Checksums;
 use engine::wire::segment::Segment;
 
-/// Fingerprints of the segments that were applied last.
+/// Fingerprints of the most recently applied segments.
 ///
-/// One frame in the replay buffer can hold many data segments that the primary logged separately. Data therefore has its
-/// own ring, so that it cannot evict the fingerprint of a handshake ACK that is still in the buffer.
+/// One frame in the flood buffer can contain many data segments that the primary logged separately. Data segments
+/// therefore have their own ring, so that they cannot evict the fingerprint of a handshake ACK that is still buffered.
 #[derive(Debug, Default)]
 pub(crate) struct LoggedPackets {
     data: Ring,
@@ -17,12 +17,12 @@ pub(crate) struct LoggedPackets {
 }
 
 impl LoggedPackets {
-    /// Remembers `capacity` segments with payload and as many without.
+    /// Creates a set that retains `capacity` segments with payload and the same number without.
     pub fn new(capacity: usize) -> LoggedPackets {
         LoggedPackets { data: Ring::new(capacity), empty: Ring::new(capacity) }
     }
 
-    /// Records an L3 packet, and evicts the oldest of its kind if necessary.
+    /// Records an L3 packet, and evicts the oldest packet of the same kind if necessary.
     #[inline]
     pub fn insert(&mut self, packet: &[u8]) {
         if self.data.capacity > 0 {
@@ -30,7 +30,7 @@ impl LoggedPackets {
         }
     }
 
-    /// Whether an L3 packet, without Ethernet padding, is among the recorded ones.
+    /// Returns whether an L3 packet has been recorded. The packet must not include Ethernet padding.
     pub fn contains(&mut self, packet: &[u8]) -> bool {
         self.ring_for(packet).contains(fingerprint(packet))
     }
@@ -43,17 +43,17 @@ impl LoggedPackets {
     }
 }
 
-/// The newest `capacity` fingerprints, in no particular order.
+/// The latest `capacity` fingerprints, in no particular order.
 #[derive(Debug, Default)]
 struct Ring {
     fingerprints: Vec<u64>,
     capacity: usize,
-    /// The oldest, once there are `capacity`.
+    /// Index of the next entry to write, which is the oldest one once the ring is full.
     next: usize,
     sorted: bool,
 }
 
-/// Bytes of a packet that tell it from all others: both headers, which have the checksum of the rest.
+/// Number of leading bytes that identify a packet. They cover both headers, whose checksum covers the payload.
 const PREFIX_BYTES: usize = 80;
 
 impl Ring {

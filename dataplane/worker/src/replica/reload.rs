@@ -1,9 +1,9 @@
-//! Reloads. Each worker gets to know settings before the control plane offers them to other nodes. When all
-//! nodes in sync have them, the primary logs their number to each shard, which goes on by them from that
-//! record on. So a takeover between two records leaves no doubt: the next primary logs the rest.
+//! Configuration reloads. Each worker receives new settings before the control plane offers them to other nodes. Once
+//! all in-sync nodes have them, the primary logs the settings number for each shard, and the shard uses the settings
+//! from that record on. If a takeover interrupts this, the next primary logs the records for the remaining shards.
 //!
-//! A node that joins later has only today's files. It can follow downloads of older ones, since a backup does not need
-//! their bytes. Before its first step as a primary it ends them.
+//! A node that joins later has only the current files. It can still follow downloads of older files, because a backup
+//! does not need their contents. It aborts those downloads before its first step as a primary.
 
 use std::sync::Arc;
 
@@ -30,33 +30,33 @@ impl<F> Shards<F> {
 }
 
 impl<F> Slot<F> {
-    /// The shard goes by these settings now, and so does what is around it.
+    /// Updates the slot's unreplicated state after its shard has switched to `settings`.
     pub(super) fn apply_settings(&mut self, now: Instant, settings: &Settings) {
         self.guard.reload(&settings.config, now);
         self.tracker.reserve(&self.shard);
         if !self.last_sent.is_enabled() {
             self.last_sent = LastSent::new(&settings.config);
         }
-        // They name servers by the places that these had before.
+        // Queued commands refer to backends by their old indices.
         self.commands.clear();
         self.settings = settings.number;
     }
 }
 
 impl<N: Nic> Replica<N> {
-    /// Gets to know settings that may come in the log.
+    /// Registers settings that later log records may refer to.
     pub fn register_settings(&mut self, settings: Arc<Settings>) {
         self.shards.known.add(settings);
     }
 
-    /// The node goes by other settings from now on; the shards that it has follow in the log.
+    /// Switches the node to the settings with this number. Existing shards switch when the change is logged.
     pub(super) fn change_settings(&mut self, number: u64) {
         let Some(settings) = self.shards.known.find(number) else { return };
         let (shard, content) = (Arc::clone(&settings.config), Arc::clone(&settings.content));
         let checks = Arc::clone(&settings.checks);
         let pool_options = Arc::clone(&settings.pool_options);
         self.config = GroupConfig { shard, pool_options, content, checks };
-        // No new service may listen where connections are, of this worker or another.
+        // Existing connections, on any worker, may use ports on which the new settings have no service.
         self.mailbox.keep_ports();
         self.shards.known.current = number;
         self.shards.drop_old_settings();
@@ -64,7 +64,7 @@ impl<N: Nic> Replica<N> {
         self.settings_due = true;
     }
 
-    /// Puts other shards in the place of those that there are.
+    /// Replaces the worker's shards, and preserves the known settings.
     pub(super) fn replace_shards(&mut self, shards: Shards<N::Frame>) {
         let known = std::mem::take(&mut self.shards.known);
         self.shards = shards;
@@ -74,8 +74,8 @@ impl<N: Nic> Replica<N> {
         self.shards.known = known;
     }
 
-    /// A primary: has all shards go by the node's settings, and ends what it lacks the files for. False: some
-    /// have to wait for room, and must not make another step before.
+    /// Switches all shards of a primary to the current settings, and aborts downloads whose files are missing. Returns
+    /// false if some shards are blocked by back-pressure. They must not be stepped until this succeeds.
     pub(super) fn sync_settings(&mut self, now: Now, io: &mut Io<N>) -> bool {
         let known = &self.shards.known;
         let settings = known.find(known.current).cloned();

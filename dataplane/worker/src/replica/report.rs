@@ -1,4 +1,4 @@
-//! A worker's report to the lead, at the end of each loop.
+//! Builds the report that a worker sends to the main worker at the end of each iteration.
 
 use replication::MAX_PEERS;
 
@@ -28,8 +28,8 @@ impl<N: Nic> Replica<N> {
         let frozen = self.state == State::Following && majority.frozen && self.fault.is_none();
         let may_remove = match self.state {
             State::Serving => log.may_remove_backups(),
-            // No confirmation has released a packet yet. A node that is silent after a stall serves only once its dead
-            // backup is removed.
+            // No packet has been released yet, so removal is safe. A node that is silent after a stall can start
+            // serving only once its failed backup has been removed.
             State::Ready => true,
             _ => false,
         };
@@ -58,7 +58,7 @@ impl<N: Nic> Replica<N> {
         }
     }
 
-    /// Since when each of the other nodes keeps this one waiting.
+    /// Returns, for each peer, the time since which this node has been waiting for its confirmation.
     fn unconfirmed_since_us(&self) -> [Option<u64>; MAX_PEERS] {
         let mut since_us = [None; MAX_PEERS];
         let outgoing = self.log.channels.iter().filter(|_| self.state == State::Serving);

@@ -1,10 +1,10 @@
-//! Keeps stray segments out of the shards. Asks the guard (`engine::guard`) about each segment without a
-//! connection before it is logged, and in a flood also about those of connections; sends its
-//! answers. The counters `strangers` and `suspects` show how many of either were kept out.
+//! Keeps stray segments out of the shards. Before a segment without a connection is logged, the guard (`engine::guard`)
+//! checks it, and this module sends the guard's response. During a flood, segments of existing connections are checked
+//! too. The counters `strangers` and `suspects` count the rejected segments of each kind.
 //!
-//! These answers are neither logged nor gated. A SYN-ACK with a cookie depends on no input. A RST
-//! only reports that there is no such connection. If that is because its end is not confirmed yet,
-//! the client was told of that end or ended it.
+//! The responses are neither logged nor gated. A SYN-ACK with a cookie does not depend on logged input. A RST only
+//! reports that the connection does not exist. If the connection's end is still unconfirmed, the client has either been
+//! notified of that end or caused it.
 
 use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
 use engine::shard::{NO_SLOT, Shard};
@@ -24,7 +24,7 @@ use super::shards::Waiting;
 
 const _: () = assert!(MAX_SEGMENTS <= u64::BITS as usize && segment::RESET_LEN <= MAX_ANSWER_LEN);
 
-/// Filters a shard's waiting segments, and answers those without a connection.
+/// Filters a shard's queued segments, and responds to those without a connection.
 pub(crate) struct Screen<'a, N: Nic> {
     pub lan: &'a mut Port<N>,
     pub ownership: &'a Ownership,
@@ -34,8 +34,8 @@ pub(crate) struct Screen<'a, N: Nic> {
 }
 
 impl<N: Nic> Screen<'_, N> {
-    /// Screens the waiting segments from number `first` on; the others were screened before. Bit `i`
-    /// of the answer: segment `i` is not for the shard, and has got its answer if there is one.
+    /// Screens the queued segments from index `first` on; earlier ones have already been screened. Returns a mask in
+    /// which bit `i` is set if segment `i` was refused. Any response to such a segment has been sent.
     pub fn screen(
         &mut self,
         shard: &Shard,
@@ -108,7 +108,7 @@ impl<N: Nic> Screen<'_, N> {
     }
 }
 
-/// The segment in a frame that waits; it was parsed when the frame came in.
+/// Parses the segment in a queued frame. It was already validated on receive.
 fn parse<F: Frame>(frame: &F) -> Option<Segment<'_>> {
     let packet = frame.bytes().get(ethernet::HEADER_LEN..)?;
     Segment::parse(packet, Checksums::Trusted).ok()

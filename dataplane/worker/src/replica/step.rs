@@ -1,4 +1,4 @@
-//! The one way in which a primary changes a shard: it checks for room, logs the input, and steps.
+//! The only path by which a primary changes a shard: it checks for space, logs the input, and runs the step.
 
 use engine::shard::{Arrival, Shard};
 use engine::time::Instant;
@@ -15,14 +15,14 @@ use super::input::Input;
 use super::log::WorkerLog;
 use super::shards::{Slot, Waiting};
 
-/// The time of a loop.
+/// The time of the current iteration, as shard time and as local time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Now {
     pub shard: Instant,
     pub local_us: u64,
 }
 
-/// All that a step of one shard changes.
+/// Borrows all the state that a step of one shard modifies.
 pub(super) struct Step<'a, N: Nic> {
     index: usize,
     source: Mac,
@@ -33,7 +33,7 @@ pub(super) struct Step<'a, N: Nic> {
 }
 
 impl<N: Nic> Step<'_, N> {
-    /// Logs the input and steps the shard. False: the log has no room, and nothing changed.
+    /// Logs the input and steps the shard. Returns false, with no effect, if the log is full.
     #[inline(always)]
     pub fn run<'i>(
         self,
@@ -57,14 +57,14 @@ impl<N: Nic> Step<'_, N> {
         let mut egress =
             FrameEgress { lan, source, output, shard: slot_index, last_sent, now_us, counters };
         let parsed = input.step(now.shard, shard, &mut egress);
-        debug_assert_eq!(parsed, Ok(()), "segments were parsed when they came in");
+        debug_assert_eq!(parsed, Ok(()), "segments should have been validated on receive");
         *touched = true;
         true
     }
 }
 
 impl<N: Nic> Replica<N> {
-    /// Logs an input and steps the shard at `place`. False: the input has to wait for room.
+    /// Logs an input and steps the shard at `index`. Returns false if the input is blocked by back-pressure.
     pub(super) fn log_and_step(
         &mut self,
         index: usize,
@@ -76,7 +76,7 @@ impl<N: Nic> Replica<N> {
             && self.step_of(index).0.run(now, input, io)
     }
 
-    /// The next step of the shard at `place`, and the segments that wait for it.
+    /// Returns the next step of the shard at `index`, and the segments that are queued for it.
     #[inline(always)]
     pub(super) fn step_of(&mut self, index: usize) -> (Step<'_, N>, &[Waiting<N::Frame>]) {
         let Slot { shard, last_sent, touched, waiting, .. } = &mut self.shards.slots[index];
@@ -93,7 +93,7 @@ impl<N: Nic> Replica<N> {
         )
     }
 
-    /// Whether the log has room for a record, and gate and port for the packets of a step that `may_send`.
+    /// Returns whether a record fits into the log and, if `may_send` is set, a step's packets into the gate and port.
     #[inline]
     pub(super) fn has_capacity(
         &self,

@@ -1,13 +1,12 @@
-//! A switchover, at the node that gives the service away. It quiesces: it makes no more steps until
-//! all that it logged is confirmed and all its packets have left. Then it follows the other node's
-//! log with the shards that it has.
+//! The outgoing primary's side of a switchover. The node first quiesces: it stops stepping and waits until its whole
+//! log is confirmed and all its packets have been sent. It then keeps its shards and follows the new primary's log.
 //!
-//! Segments that still arrive wait. As soon as the other node serves, this one forwards them to
-//! that node's own MAC address. A segment that came to a node's own MAC was forwarded already: it
-//! is not forwarded again, and its source MAC is not learned.
+//! Segments that arrive in the meantime are queued. As soon as the new primary is active, this node forwards them to
+//! the new primary's own MAC address. A segment addressed to a node's own MAC address has already been forwarded, so it
+//! is not forwarded again, and its source MAC address is not learned.
 //!
-//! A card without a cable takes no frames. So while the LAN is in doubt, quiescing does not wait
-//! for the card and drops what is queued.
+//! A NIC without a carrier accepts no frames. If the LAN is suspected to be down, quiescing therefore drops the queued
+//! frames instead of waiting for the NIC.
 
 use engine::wire::ethernet::Mac;
 use replication::PeerIndex;
@@ -18,22 +17,22 @@ use crate::io::{Io, Ports};
 use crate::nic::{Frame, Nic};
 
 impl<N: Nic> Replica<N> {
-    /// Whether the clients' frames are meant to come here: this node serves, is about to, or did a moment ago.
+    /// Returns whether client frames are expected here, because this node is active, is about to be, or recently was.
     pub fn expects_frames(&self) -> bool {
         let follows = matches!(self.state, State::Spare | State::Joining | State::Following);
         !follows || self.holds_segments || self.directive.forward_to.is_some()
     }
 
-    /// Whether it has stopped stepping. Pending kicks and settings finish first, on this node.
+    /// Returns whether stepping has stopped for a switchover. Pending kicks and settings changes are completed first.
     pub(super) fn is_quiescing(&self) -> bool {
         let settled = self.kicks.shards >= self.shards.slots.len() && !self.settings_due;
         self.directive.quiesce != 0 && settled
     }
 
-    /// A loop without a step: earlier steps get their digests, and new input waits.
+    /// Runs an iteration without stepping: logs the digests of earlier steps, and leaves new input queued.
     pub(super) fn run_quiesced(&mut self, now_us: u64, io: &mut Io<N>) {
         self.blocked = true;
-        // A card without a cable takes nothing: what waits for it is lost as on the wire.
+        // A NIC without a carrier never drains its queue, so drop the frames as if they were lost on the wire.
         if self.directive.probe_lan {
             io.ports.lan.drop_service_frames(Some(self.ownership.group), &mut io.counters);
         }
@@ -41,7 +40,7 @@ impl<N: Nic> Replica<N> {
         self.end_batch(io);
     }
 
-    /// The order to quiesce that is carried out, 0 for none.
+    /// Returns the number of the quiesce command that has been completed, or 0 if there is none.
     pub fn completed_quiesce(&self, io: &Io<N>) -> u32 {
         let quiesced = self.ownership.serves() && self.is_quiescing() && self.log.is_settled();
         let drained =
@@ -49,7 +48,7 @@ impl<N: Nic> Replica<N> {
         if quiesced && drained() && !io.handoffs_left { self.directive.quiesce } else { 0 }
     }
 
-    /// From serving to following, with the same shards: the other node goes on where this one stopped, and logs that.
+    /// Turns the primary into a backup that keeps its shards. The new primary's log starts from the same state.
     pub(super) fn become_backup(&mut self, io: &mut Io<N>) {
         self.leave_service(io);
         for slot in &mut self.shards.slots {
@@ -61,13 +60,13 @@ impl<N: Nic> Replica<N> {
         self.log.transfer = None;
         self.follow_log(Some(0), io);
         self.state = State::Following;
-        // What comes before the other node serves is for it, or for this one if that fails.
+        // Queue segments for the new primary until it is active, or for this node if the switchover fails.
         self.holds_segments = true;
         self.blocked = true;
     }
 
-    /// A segment that comes while this node does not serve: it goes on to the node that does, or
-    /// waits for the first step if this one is about to, or is dropped.
+    /// Handles a segment that arrives while this node is inactive. The segment is forwarded to the active node, queued
+    /// if this node is about to become active, or dropped.
     pub fn receive_while_inactive(
         &mut self,
         now_us: u64,
@@ -89,7 +88,7 @@ impl<N: Nic> Replica<N> {
         self.route(hash, frame, io);
     }
 
-    /// What waited for that node to serve.
+    /// Forwards the segments that were queued until `peer` became active.
     pub(super) fn forward_queued(&mut self, now_us: u64, peer: PeerIndex, io: &mut Io<N>) {
         self.holds_segments = false;
         self.blocked = false;
@@ -102,7 +101,7 @@ impl<N: Nic> Replica<N> {
     }
 }
 
-/// Sends a segment on to the peer's own MAC address. One that came to ours was passed on already.
+/// Forwards a segment to the peer's own MAC address, unless it has already been forwarded to this node's.
 fn forward_to_peer<N: Nic>(
     now_us: u64,
     vmac: Mac,
@@ -112,7 +111,7 @@ fn forward_to_peer<N: Nic>(
 ) {
     let Io { ports: Ports { lan, .. }, counters, .. } = io;
     let to = lan.net.peers.get(peer.as_usize()).copied();
-    // A frame that the first group has dispatched may take one more hop.
+    // A frame that the first group has dispatched may be forwarded once more.
     let dispatched = lan.local.layout.shares_addresses() && frame.bytes()[6..12] == vmac.0;
     let Some(to) = to.filter(|_| is_addressed_to(&frame, vmac) || dispatched) else {
         counters.drop_not_serving += 1;

@@ -1,5 +1,5 @@
-//! From backup to primary, in the order that never shows a client less than it was told: apply the
-//! rest of the log, claim the address, kick the connections.
+//! Promotes a backup to primary: applies the rest of the log, claims the VIP, and kicks the connections. This order
+//! ensures that no client sees a state older than what it has already been sent.
 
 use replication::{GateMode, Role};
 
@@ -10,17 +10,17 @@ use crate::io::announce::Announcer;
 use crate::io::{Claim, Io, MAIN_WORKER};
 use crate::nic::Nic;
 
-/// Records that one loop of a takeover applies. Larger than a backup's slice, since clients wait;
-/// bounded, since heartbeats still have to leave.
+/// Maximum number of records applied per iteration during a takeover. The limit is higher than a backup's, because
+/// clients are waiting, but still allows heartbeats to be sent.
 const RECORDS_PER_ITERATION: u64 = 2048;
 
 impl<N: Nic> Replica<N> {
-    /// Goes one step further; several in one loop when nothing holds it up.
+    /// Advances the takeover. Several phases complete in one call if none of them has to wait.
     pub fn take_over(&mut self, now_us: u64, io: &mut Io<N>) {
         if let State::Applying { since_us, records } = self.state {
             let records = records + self.apply(now_us, RECORDS_PER_ITERATION, io);
             self.state = State::Applying { since_us, records };
-            // With a wrong or incomplete state nothing is ever announced.
+            // Never announce the VIP with a diverged or incomplete state.
             if self.fault.is_some() || !self.log.is_applied() {
                 return;
             }
@@ -42,7 +42,7 @@ impl<N: Nic> Replica<N> {
         }
     }
 
-    /// The lead claims the service address once every worker holds its state.
+    /// Claims the service address once every worker has its complete state. Has an effect only on the main worker.
     fn claim(&mut self, now_us: u64, io: &mut Io<N>) {
         let epoch = self.directive.epoch;
         if io.index != MAIN_WORKER || self.mailbox.serves(epoch) || !self.mailbox.all_applied(epoch)
@@ -50,7 +50,7 @@ impl<N: Nic> Replica<N> {
             return;
         }
         self.mailbox.set_serving_epoch(Some(epoch));
-        // A VMAC that groups share must never be drawn to one node.
+        // The switch must never learn a VMAC that several groups share, or it would send their frames to one node.
         let learned = self.flooding.not_flooded && !io.ports.lan.local.layout.shares_addresses();
         let announcer = Announcer::claimed_at(now_us);
         self.ownership.claim = Some(Claim { since_us: now_us, announcer, learned });
@@ -76,12 +76,12 @@ impl<N: Nic> Replica<N> {
             }
         }
         self.shards.slots.iter_mut().for_each(|slot| slot.last_sent.begin());
-        // Another node has logged these.
+        // The previous primary has already logged these ended connections.
         self.shards.slots.iter_mut().for_each(|slot| _ = slot.shard.take_ended(|_| ()));
         self.begin_reinjection(now_us);
-        // The announcement leads, so that the switch knows the way back when answers come.
+        // Announce first, so that the switch has learned this port by the time clients reply.
         self.announce(now_us, io);
-        // After a switchover no segment was missed, so no client waits.
+        // No segments are lost in a switchover, so no kick is needed.
         let missed = mode == GateMode::Open || !self.uses_log_time;
         self.shards.slots.iter_mut().for_each(|slot| slot.kick_due = missed);
         let finished =
@@ -90,7 +90,7 @@ impl<N: Nic> Replica<N> {
         self.kicks = Kicks { sent_before: self.kicks_sent(), shards: finished, ..Kicks::default() };
     }
 
-    /// Kicks all connections of a group that this node serves, since frames for it were lost.
+    /// Kicks all connections of an active group again, after frames for the group have been lost.
     pub fn kick_again(&mut self) {
         if self.state == State::Serving && self.directive.quiesce == 0 {
             self.shards.slots.iter_mut().for_each(|slot| slot.kick_due = true);
@@ -102,8 +102,8 @@ impl<N: Nic> Replica<N> {
         self.shards.slots.iter().map(|slot| slot.shard.counters().kicks).sum()
     }
 
-    /// Notes when the first packet of the service has left, and when the card has taken the last kick.
-    /// `holds_packet`: one was about to leave in this loop.
+    /// Records when the first service packet was sent, and when the NIC accepted the last kick. `holds_packet` is true
+    /// if a service packet was queued for transmission in this iteration.
     pub fn record_sent<C: Clock>(&mut self, holds_packet: bool, clock: &mut C, io: &mut Io<N>) {
         let Some(since_us) = self.serving_since_us else { return };
         if holds_packet && self.first_packet_us.is_none() {
@@ -140,7 +140,7 @@ impl<N: Nic> Replica<N> {
         }
     }
 
-    /// Whether the service's first packet is still to be noted.
+    /// Returns whether this node is active but has not yet sent its first service packet.
     pub fn awaits_first_packet(&self) -> bool {
         self.serving_since_us.is_some() && self.first_packet_us.is_none()
     }

@@ -1,4 +1,4 @@
-//! What an operator gets who captures a node's frames, and what the node pays for it.
+//! Tests what a packet capture contains, and that it does not slow down the node.
 
 use std::cell::RefCell;
 
@@ -17,7 +17,7 @@ use crate::{frame, syn};
 
 const RING_BYTES: usize = 1 << 20;
 
-/// Has all workers of node 0 copy frames from now on.
+/// Starts a capture on all workers of node 0.
 pub fn start_capture(
     world: &mut World,
     condition: Option<Condition>,
@@ -32,11 +32,11 @@ pub fn start_capture(
         let tap = taps.borrow_mut().pop().map(Box::new);
         Query::Capture(tap, to)
     });
-    assert!(before.iter().all(Option::is_none), "nobody captured");
+    assert!(before.iter().all(Option::is_none), "no capture should have been running");
     readers
 }
 
-/// Frames that the node received or sent, and those that it dropped with the reason.
+/// Returns the number of received and of sent frames, and the direction and reason of each dropped frame.
 fn summarize(frames: Vec<Captured>) -> ([usize; 2], Vec<(Direction, Counter)>) {
     let passed = |direction| {
         let passes = |frame: &&Captured| frame.direction == direction && frame.dropped.is_none();
@@ -57,15 +57,18 @@ fn capture_shows_direction_and_drop_reason() {
     world.run_clients();
     world.run_for(100_000);
     let (passed, dropped) = summarize(readers[0].by_ref().collect());
-    assert!(passed.iter().all(|frames| *frames > 70), "both directions: {passed:?}");
+    assert!(
+        passed.iter().all(|frames| *frames > 70),
+        "expected frames in both directions, got {passed:?}"
+    );
     assert_eq!(dropped, []);
     let all = world.counters(0).lan_rx_frames - before.lan_rx_frames;
-    assert!(all > 70 + passed[0] as u64, "the upload was not asked for");
+    assert!(all > 70 + passed[0] as u64, "the filter should exclude the upload");
 
     let mut damaged = syn(7);
     damaged[8] ^= 1;
     world.inject(Location::Lan(0), frame(VMAC, ETHERTYPE_IPV4, &damaged));
-    // A reset of no connection; the guard drops it after the frame was taken in.
+    // Send a RST that matches no connection. The guard drops it after it has been captured as received.
     let mut reset = syn(7);
     reset[33] = 4;
     [10, 11, 36, 37].into_iter().for_each(|checksum| reset[checksum] = 0);
@@ -107,10 +110,14 @@ fn full_ring_loses_frames_without_blocking() {
     world.run_clients();
     let lost: u64 = readers.iter().map(Reader::lost).sum();
     let kept = readers.iter_mut().flatten().count();
-    assert!(lost > 100 && kept > 0, "{lost} lost, {kept} kept");
+    assert!(lost > 100 && kept > 0, "{lost} frames lost, {kept} captured");
     let taps = world.query(0, |to| Query::Capture(None, to));
-    assert!(taps.iter().all(Option::is_some), "the workers give back what they used");
+    assert!(taps.iter().all(Option::is_some), "each worker should return its tap");
     readers.iter_mut().flatten().for_each(drop);
     world.run_for(100_000);
-    assert_eq!(readers.iter_mut().flatten().count(), 0, "heartbeats go on, the capture does not");
+    assert_eq!(
+        readers.iter_mut().flatten().count(),
+        0,
+        "no frames should be captured after the capture has stopped"
+    );
 }

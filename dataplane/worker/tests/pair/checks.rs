@@ -1,4 +1,4 @@
-//! What a pair makes of its checks: both nodes think alike of the servers, whoever has found it.
+//! Tests health checks in a pair: both nodes agree on the backend states, whichever node detected them.
 
 use std::sync::Arc;
 
@@ -13,15 +13,15 @@ use crate::cluster::assert_no_fault;
 use crate::control::RELOAD;
 use crate::world::{World, shard_config};
 
-/// The pool that is checked.
+/// The name of the pool that has health checks.
 const CHECKED: &str = "checked";
 const INTERVAL_US: u64 = 100_000;
-/// Time in which a change is certain, and logged.
+/// Time within which a state change is guaranteed to be detected and logged.
 const SETTLE_US: u64 = 5 * INTERVAL_US;
 const REFUSED: Event = Event::BackendDown { pool: 0, backend: 0, fault: Fault::Refused };
 const RECOVERED: Event = Event::BackendUp { pool: 0, backend: 0 };
 
-/// The checks of that pool, if there is one.
+/// Returns the health checks for the `CHECKED` pool, if `shard` has one.
 pub fn for_config(shard: &Config) -> Vec<PoolCheck> {
     let check = |(pool, config): (usize, &PoolConfig)| PoolCheck {
         name: config.name.clone(),
@@ -38,7 +38,7 @@ pub fn for_config(shard: &Config) -> Vec<PoolCheck> {
     shard.pools.iter().enumerate().filter(|(_, pool)| pool.name == CHECKED).map(check).collect()
 }
 
-/// A relay to servers on the hosts of both clients.
+/// Returns a configuration that relays to backends on the hosts of both clients.
 fn relay() -> Config {
     let backend = |last| Endpoint::new(Addr::from_ipv4_octets([10, 77, 0, last]), 9001);
     let mut config = shard_config();
@@ -47,18 +47,18 @@ fn relay() -> Config {
     config
 }
 
-/// Which servers are down, as all shards of a node have it.
+/// Returns whether each backend is down, and asserts that all shards of the node agree.
 #[track_caller]
 fn down(world: &mut World, node: usize) -> Vec<bool> {
     let shards = world.summaries(node).into_iter().flat_map(|summary| summary.shards);
     let mut known =
         shards.map(|shard| shard.pools[0].1.iter().map(|backend| backend.down).collect::<Vec<_>>());
-    let first = known.next().expect("a shard");
-    assert!(known.all(|other| other == first), "all shards think the same");
+    let first = known.next().expect("the node should have a shard");
+    assert!(known.all(|other| other == first), "all shards should agree on the backend states");
     first
 }
 
-/// What a node has told of its servers.
+/// Returns the backend and pool events that a node has emitted.
 fn reported(world: &World, node: usize) -> Vec<Event> {
     let is_backend_event = |event: &&Event| {
         matches!(
@@ -84,13 +84,17 @@ fn both_nodes_use_the_active_nodes_check_results() {
     world.run_for(SETTLE_US);
     assert_eq!((down(&mut world, 0), down(&mut world, 1)), (vec![true, false], vec![true, false]));
     assert_eq!(reported(&world, 0)[before..], [REFUSED]);
-    assert_eq!(reported(&world, 1), [], "it serves nobody");
+    assert_eq!(reported(&world, 1), [], "a backup should emit no backend events");
 
     world.kill(0);
     world.run(1_000_000, |world| world.is_serving(1));
-    assert_eq!(down(&mut world, 1), [true, false], "it goes on from the log");
+    assert_eq!(
+        down(&mut world, 1),
+        [true, false],
+        "the new primary should keep the replicated backend states"
+    );
     world.run_for(SETTLE_US);
-    assert_eq!(reported(&world, 1), [], "nothing has changed");
+    assert_eq!(reported(&world, 1), [], "the takeover should cause no backend events");
     world.clients[0].serve(Some(9001));
     world.run_for(SETTLE_US);
     assert_eq!((down(&mut world, 1), reported(&world, 1)), (vec![false; 2], vec![RECOVERED]));
@@ -111,7 +115,11 @@ fn pool_down_and_backends_unreachable_are_reported_once() {
         "{:?}",
         reported(&world, 0)
     );
-    assert_eq!(reported(&world, 1), [], "the primary finds none either");
+    assert_eq!(
+        reported(&world, 1),
+        [],
+        "the backup should emit no event when the pool is also down on the primary"
+    );
     world.clients.iter_mut().for_each(|client| client.serve(Some(9001)));
     world.run_for(SETTLE_US);
     assert_eq!(down(&mut world, 0), [false; 2]);
@@ -119,11 +127,15 @@ fn pool_down_and_backends_unreachable_are_reported_once() {
     world.network.rx_blocked = Some(1);
     world.run_for(10 * SETTLE_US);
     assert_eq!(reported(&world, 1), [Event::BackendsUnreachable { pool: 0 }]);
-    assert_eq!(down(&mut world, 1), [false; 2], "what it finds itself is not logged");
+    assert_eq!(
+        down(&mut world, 1),
+        [false; 2],
+        "a backup's own check results should not change the replicated state"
+    );
     assert_no_fault(&world);
 }
 
-/// Both nodes go by the same pools with these checks from now on.
+/// Reloads both nodes with the same pools and the given health checks.
 fn reload(world: &mut World, number: u8, checks: &[PoolCheck]) {
     for node in 0..2 {
         let config = Arc::new(relay());
@@ -155,7 +167,7 @@ fn reload_adds_changes_and_removes_checks() {
 
     reload(&mut world, RELOAD + 1, &[]);
     world.run_for(SETTLE_US);
-    assert_eq!(down(&mut world, 0), [false; 2], "nobody looks any more");
+    assert_eq!(down(&mut world, 0), [false; 2], "backends without a health check should be up");
     assert_eq!(down(&mut world, 1), [false; 2]);
 
     let slow = PoolCheck { every_us: 2 * INTERVAL_US, ..for_config(&relay()).remove(0) };
@@ -165,7 +177,11 @@ fn reload_adds_changes_and_removes_checks() {
 
     reload(&mut world, RELOAD + 3, &[PoolCheck { port: Some(9002), ..slow }]);
     world.run_for(3 * SETTLE_US);
-    assert_eq!(down(&mut world, 0), [true; 2], "nobody listens there");
+    assert_eq!(
+        down(&mut world, 0),
+        [true; 2],
+        "backends should be down when nothing listens on the check port"
+    );
     listening(&mut world, 9002);
     world.run_for(SETTLE_US);
     assert_eq!((down(&mut world, 0), down(&mut world, 1)), (vec![false; 2], vec![false; 2]));

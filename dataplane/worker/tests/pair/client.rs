@@ -1,4 +1,4 @@
-//! Clients: smoltcp's TCP, which shares no line with ours, and what they check.
+//! Test clients that verify the data they receive. They use smoltcp, a TCP stack that is independent of the engine.
 
 use std::collections::VecDeque;
 
@@ -10,20 +10,20 @@ use smoltcp::wire::{EthernetAddress, HardwareAddress, IpAddress, IpCidr};
 
 use crate::network::Random;
 
-/// What a client does with its connection.
+/// The workload of a client connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Workload {
-    /// Sends so many bytes, wants them back, then a FIN.
+    /// Sends this many bytes, and expects them to be echoed and followed by a FIN.
     Echo(u64),
-    /// As `Echo`, but a few bytes at a time, the next when the last are back.
+    /// Like `Echo`, but sends small requests and waits for each response before sending the next.
     PingPong(u64),
-    /// Asks for so many bytes of the pattern.
+    /// Requests this many bytes of the test pattern.
     Download(u64),
-    /// Sends so many bytes that nobody answers.
+    /// Sends this many bytes and expects no response.
     Upload(u64),
-    /// As `Echo`, but says nothing between its first half and [`Client::wake`].
+    /// Like `Echo`, but pauses after the first half until [`Client::wake`] is called.
     Idle(u64),
-    /// Connects to a relay without a server, and is reset.
+    /// Connects to a relay that has no working backend, and expects a reset.
     Refused,
 }
 
@@ -37,7 +37,7 @@ impl Workload {
         }
     }
 
-    /// Bytes in all.
+    /// Returns the total number of bytes to transfer.
     fn total(self) -> u64 {
         match self {
             Workload::Echo(total)
@@ -50,7 +50,7 @@ impl Workload {
     }
 }
 
-/// Bytes of one question of [`Workload::PingPong`].
+/// Size of one [`Workload::PingPong`] request in bytes.
 const REQUEST_BYTES: u64 = 64;
 
 #[derive(Debug)]
@@ -69,11 +69,11 @@ pub struct Client {
     interface: Interface,
     sockets: SocketSet<'static>,
     jobs: Vec<Job>,
-    /// Accept a connection each, and close it with the peer.
+    /// Listening sockets with their ports. Each accepts one connection at a time and closes it when the peer does.
     listeners: Vec<(u16, SocketHandle)>,
 }
 
-/// Byte `i` of the stream, as it is documented.
+/// Returns byte `i` of the documented stream pattern.
 fn pattern(i: u64) -> u8 {
     (i.wrapping_mul(2_654_435_761) >> 16) as u8
 }
@@ -100,7 +100,7 @@ impl Client {
         }
     }
 
-    /// Accepts connections at this port, and nowhere else.
+    /// Listens only on `port`, or stops listening if it is `None`.
     pub fn serve(&mut self, port: Option<u16>) {
         for (_, handle) in self.listeners.drain(..) {
             self.sockets.remove(handle);
@@ -127,7 +127,7 @@ impl Client {
         self.device.received.push_back(frame);
     }
 
-    /// Lets time and frames work, and returns what the client sends.
+    /// Processes timers and received frames, and returns the frames that the client sends.
     pub fn poll(&mut self, now_us: u64) -> VecDeque<Vec<u8>> {
         let now = Instant::from_micros(now_us as i64);
         loop {
@@ -157,7 +157,7 @@ impl Client {
         Some(u64::try_from(at.total_micros()).unwrap_or(0).max(now_us))
     }
 
-    /// The local port of each connection, and the service's.
+    /// Returns the local port and the service port of each connection.
     pub fn ports(&self) -> Vec<(u16, u16)> {
         let local = |job: &Job| self.sockets.get::<Socket<'_>>(job.handle).local_endpoint();
         let ports =
@@ -165,7 +165,7 @@ impl Client {
         ports.collect()
     }
 
-    /// What each connection has got through so far, in bytes: what is acknowledged, or is back.
+    /// Returns each connection's progress in bytes: acknowledged bytes for an upload, and received bytes otherwise.
     pub fn progress(&self) -> Vec<u64> {
         let progress_of = |job: &Job| match job.workload {
             Workload::Upload(_) => {
@@ -177,7 +177,7 @@ impl Client {
         self.jobs.iter().map(progress_of).collect()
     }
 
-    /// Idle connections go on.
+    /// Resumes the idle connections.
     pub fn wake(&mut self) {
         self.jobs.iter_mut().for_each(|job| job.asleep = false);
     }
@@ -186,7 +186,7 @@ impl Client {
         self.jobs.iter().all(|job| job.done)
     }
 
-    /// Where each connection stands, for the message of a test that fails.
+    /// Describes the state of each connection, for failure messages.
     pub fn describe(&self) -> String {
         let state = |job: &Job| self.sockets.get::<Socket<'_>>(job.handle).state();
         self.jobs.iter().map(|job| format!("{job:?} {}\n", state(job))).collect()
@@ -194,7 +194,7 @@ impl Client {
 }
 
 impl Job {
-    /// Moves bytes; says whether any moved.
+    /// Sends and receives data. Returns whether any progress was made.
     fn run(&mut self, socket: &mut Socket<'_>) -> bool {
         if self.done {
             return false;
@@ -216,7 +216,7 @@ impl Job {
                     return true;
                 }
             }
-            // All of it is acknowledged, our FIN too.
+            // An upload is complete when all data and the FIN have been acknowledged.
             Workload::Upload(_) => {
                 self.done = matches!(socket.state(), State::FinWait2 | State::TimeWait);
             }

@@ -1,4 +1,4 @@
-//! Several nodes, for which the test decides, as a control plane would: node 0 serves at first.
+//! Helpers for clusters in which the test acts as the control plane. Node 0 is the initial primary.
 
 use engine::config::Config;
 use replication::{Directive, Epoch, GateMode, Incarnation, Link, PeerIndex, PeerLog, Role, Votes};
@@ -19,12 +19,12 @@ pub fn directive(role: Role) -> Directive {
     Directive { epoch: FIRST, role, ..Directive::SPARE }
 }
 
-/// The place of `node` among the peers of another one.
+/// Returns the index of `node` among the peers of node `at`.
 pub fn peer_index(node: usize, at: usize) -> PeerIndex {
     PeerIndex(if node < at { node } else { node - 1 } as u8)
 }
 
-/// A log with `node`, which has so many workers.
+/// Returns the description of a log shared with `node`, which has `workers` workers.
 pub fn log_with(node: usize, workers: u16, epoch: Epoch) -> PeerLog {
     let run = Incarnation(100 + node as u64);
     let votes = Votes::steady(true);
@@ -39,12 +39,12 @@ pub fn log_with(node: usize, workers: u16, epoch: Epoch) -> PeerLog {
     }
 }
 
-/// Node 0 serves, and the others follow as far as they are `in_sync`.
+/// Creates a cluster with node 0 as the primary and the nodes in `in_sync` as backups.
 pub fn cluster(seed: u64, clients: usize, workers: &[u16], in_sync: &[usize]) -> World {
     cluster_with(&shard_config(), seed, clients, workers, in_sync)
 }
 
-/// The same, of another configuration.
+/// Like `cluster`, but with the given shard configuration.
 pub fn cluster_with(
     shard: &Config,
     seed: u64,
@@ -80,28 +80,28 @@ pub fn manual(world: &World, node: usize) -> &Manual {
     world.nodes[node].manual.as_ref().unwrap()
 }
 
-/// Changes what a node is told.
+/// Modifies a node's directive.
 pub fn update_directive(world: &World, node: usize, change: impl FnOnce(&mut Directive)) {
     let mut directive = manual(world, node).directive();
     change(&mut directive);
     manual(world, node).set(directive);
 }
 
-/// Changes what node 0 is told of its log with `backup`.
+/// Modifies the entry for `backup` in the logs of node 0's directive.
 pub fn update_log(world: &World, backup: usize, change: impl FnOnce(&mut Option<PeerLog>)) {
     update_directive(world, 0, |primary| {
         change(&mut primary.logs[peer_index(backup, 0).as_usize()])
     });
 }
 
-/// Packets that wait at node 0, and those that ever left there.
+/// Returns the number of packets in node 0's gate, and the total number that it has released.
 pub fn gate(world: &mut World) -> (usize, u64) {
     let summaries = world.summaries(0);
     let waiting = summaries.iter().map(|summary| summary.gate_len).sum();
     (waiting, summaries.iter().map(|summary| summary.gate.released).sum())
 }
 
-/// Once clients and timers are at rest, all nodes hold the same.
+/// Waits for clients and timers to settle, and asserts that the nodes have the same state.
 #[track_caller]
 pub fn assert_equal_state(world: &mut World, nodes: &[usize]) {
     world.run_for(3_000_000);

@@ -1,4 +1,4 @@
-//! A control plane as small as it can be: heartbeats, a fixed timeout, an epoch.
+//! A minimal control plane with heartbeats, a fixed timeout and an epoch.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -10,24 +10,23 @@ use replication::{
 use worker::ControlPlane;
 
 pub const DETECTION_US: u64 = 50_000;
-/// What a test can order: to give the service to the backup, or with the state to a node that comes
-/// back.
+/// Test commands: switch over to the backup, or switch over by state transfer to a restarted node.
 pub const SWITCH_OVER: u8 = 1;
 pub const SWITCH_OVER_BY_SNAPSHOT: u8 = 2;
-/// This and all above: to go by the settings of this number.
+/// Commands from this value up switch to the settings with that number.
 pub const RELOAD: u8 = 100;
 const HEARTBEAT_US: u64 = 10_000;
-/// The other node's place at each of them.
+/// The peer's index, which is the same on both nodes.
 const PEER: PeerIndex = PeerIndex(0);
 const DATAGRAM_LEN: usize = 21;
-/// Flags: the primary gives its state away; the joining node has it; it is in sync.
+/// Heartbeat flags: the primary is transferring its state; the joining node has restored it; the peer is in sync.
 const TRANSFERRING: u8 = 1;
 const RESTORED: u8 = 2;
 const IN_SYNC: u8 = 4;
-/// The sender has made the receiver primary, and follows it.
+/// The sender has promoted the receiver to primary, and follows it.
 const MAKES_PRIMARY: u8 = 8;
 
-/// Node 0 begins as the primary, as soon as both nodes have heard each other.
+/// Makes node 0 the primary as soon as the nodes have exchanged heartbeats.
 #[derive(Clone, Debug)]
 pub struct TestControl {
     node: usize,
@@ -36,18 +35,18 @@ pub struct TestControl {
     pub epoch: Epoch,
     pub role: Role,
     pub silent: bool,
-    /// The backup found out that it can't follow.
+    /// This node has failed to follow the log.
     failed: bool,
     carries_state: bool,
     restored: bool,
     peer_restored: bool,
     command: Arc<AtomicU8>,
     settings: u64,
-    /// The last order to quiesce, and whether it holds.
+    /// The number of the last quiesce command, and whether it is still in effect.
     quiesce: (u32, bool),
-    /// The service goes with the state.
+    /// A switchover by state transfer is in progress.
     by_snapshot: bool,
-    /// This node has made its peer primary.
+    /// This node has promoted its peer to primary.
     yielded: bool,
     peer_serves: bool,
     peer: Option<(Incarnation, u16)>,
@@ -108,7 +107,7 @@ impl TestControl {
         datagram
     }
 
-    /// Not the first run of this node, and one that can join.
+    /// Returns whether this node has been restarted and is able to join.
     fn can_rejoin(&self) -> bool {
         self.incarnation.0 >= 200 && !self.failed
     }
@@ -117,7 +116,7 @@ impl TestControl {
         now_us.saturating_sub(self.last_seen_us) > DETECTION_US
     }
 
-    /// Hands the service to the peer as soon as the workers are quiet.
+    /// Switches over to the peer as soon as the workers have quiesced.
     fn switch_over(&mut self, quiet: bool) {
         let paired = self.role == Role::Primary(GateMode::Confirmed) && !self.carries_state;
         if self.by_snapshot {
@@ -139,7 +138,7 @@ impl TestControl {
         self.command.compare_exchange(command, 0, Ordering::Relaxed, Ordering::Relaxed).is_ok()
     }
 
-    /// Gives service and state away once the peer has restored all of it.
+    /// Completes a switchover by state transfer once the peer has restored the whole state.
     fn yield_state(&mut self, report: &Report) {
         let complete = report.transfer == Transfer::Complete && self.peer_restored;
         if self.by_snapshot && report.quiesced && complete {
@@ -192,7 +191,7 @@ impl ControlPlane for TestControl {
         self.silent = false;
         self.peer = Some((Incarnation(incarnation), workers));
         let fresh = self.epoch == Epoch(0);
-        // A run that was never heard before comes while this node serves alone.
+        // A restarted peer can join only while this node is serving without a backup.
         let standalone = self.role == Role::Primary(GateMode::Open) && !self.carries_state;
         let restarted = incarnation >= 200;
         match (self.role, role) {

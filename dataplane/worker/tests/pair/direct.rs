@@ -1,5 +1,5 @@
-//! Forwarded connections whose servers answer the client without us: a stranger's segments, and what the servers get
-//! of them. These are the first two clients.
+//! Tests direct forwarding, in which backends reply to the client without passing through the pair. The tests inject
+//! segments from `TEST_HOST` and check what the backends receive. The first two simulated clients act as the backends.
 
 use std::net::Ipv4Addr;
 
@@ -17,7 +17,7 @@ use crate::world::{VIP, VMAC, World, shard_config};
 use crate::{TEST_HOST, TEST_HOST_MAC, frame, syn};
 
 const BACKEND_MACS: [Mac; 2] = [Mac([2, 0, 0, 0, 9, 10]), Mac([2, 0, 0, 0, 9, 11])];
-/// Where TCP has its flags, in a packet without IP options.
+/// Offset of the TCP flags in a packet without IP options.
 const FLAGS_OFFSET: usize = ipv4::HEADER_LEN + 13;
 
 fn config(backends: u8) -> Config {
@@ -41,7 +41,7 @@ fn world(seed: u64, workers: [u16; 2], backends: u8) -> World {
     world
 }
 
-/// What this server gets of a packet that the stranger sends to the service.
+/// Sends a packet from the test host to the service, and returns the packets that `backend` receives as a result.
 fn forwarded(world: &mut World, node: usize, backend: usize, packet: &[u8]) -> Vec<Vec<u8>> {
     world.network.watch(&BACKEND_MACS[backend].0);
     world.inject(Location::Lan(node), frame(VMAC, ETHERTYPE_IPV4, packet));
@@ -54,7 +54,7 @@ fn forwarded(world: &mut World, node: usize, backend: usize, packet: &[u8]) -> V
     packets.filter(|packet| packet[12..16] == TEST_HOST.octets()).collect()
 }
 
-/// The same words with other flags.
+/// Returns the packet with its TCP flags replaced.
 pub fn with_flags(mut packet: Vec<u8>, flags: Flags) -> Vec<u8> {
     packet[FLAGS_OFFSET] = [(Flags::FIN, 1), (Flags::RST, 4), (Flags::ACK, 16)]
         .into_iter()
@@ -74,13 +74,14 @@ fn connect(world: &mut World) {
     assert_eq!((usage(world, 0), usage(world, 1)), ((1, 0), (1, 0)));
 }
 
-/// At the next primary, too, however many workers there are.
+/// Also checks forwarding after a takeover, with different worker counts.
 #[test]
 fn backend_receives_the_clients_segments() {
     for workers in [[1, 1], [2, 3], [4, 2]] {
         let mut world = world(1, workers, 1);
         let got = forwarded(&mut world, 0, 0, &syn(7));
-        let parsed = Segment::parse(&got[0], Checksums::Verify).expect("a sound SYN");
+        let parsed =
+            Segment::parse(&got[0], Checksums::Verify).expect("the forwarded SYN should be valid");
         assert_eq!(
             (parsed.flow.local, parsed.flow.remote.addr),
             (Endpoint::new(VIP, 7), TEST_HOST.into())
@@ -102,7 +103,11 @@ fn backend_receives_the_clients_segments() {
 fn retransmitted_syn_goes_to_another_backend() {
     let mut world = world(2, [1, 1], 2);
     let first = usize::from(forwarded(&mut world, 0, 0, &syn(7)).is_empty());
-    assert_eq!(forwarded(&mut world, 0, first, &syn(7)).len(), 1, "it has time to answer");
+    assert_eq!(
+        forwarded(&mut world, 0, first, &syn(7)).len(),
+        1,
+        "the SYN should go to the same backend before the connect timeout"
+    );
     world.run_for(500_000);
     assert_eq!(forwarded(&mut world, 0, 1 - first, &syn(7)).len(), 1);
     assert_eq!((usage(&mut world, 0), usage(&mut world, 1)), ((1, 1), (1, 1)));
@@ -114,7 +119,11 @@ fn retransmitted_syn_does_not_bypass_the_gate() {
     world.pause(1, 45_000);
     assert!(forwarded(&mut world, 0, 0, &syn(7)).is_empty());
     assert!(forwarded(&mut world, 0, 0, &syn(7)).is_empty());
-    assert_eq!(forwarded(&mut world, 0, 0, &syn(7)).len(), 3, "the backup has confirmed");
+    assert_eq!(
+        forwarded(&mut world, 0, 0, &syn(7)).len(),
+        3,
+        "all SYNs should be released once the backup confirms"
+    );
 }
 
 #[test]
@@ -128,7 +137,7 @@ fn connection_stops_counting_when_its_client_closes_or_resets() {
     }
 }
 
-/// The backend may have missed what the client sent, and only its own ACKs show that.
+/// The backend may have missed the client's data, and only its own ACKs would reveal that.
 #[test]
 fn probe_acknowledges_none_of_the_clients_bytes() {
     let mut world = world(6, [1, 1], 1);
@@ -174,7 +183,11 @@ fn dead_clients_are_removed() {
         world.run_for(400_000);
         forwarded(&mut world, 0, 0, &client_segment(2, SeqNumber(100), &[]));
     }
-    assert_eq!(usage(&mut world, 0), (1, 0), "it answers probes");
+    assert_eq!(
+        usage(&mut world, 0),
+        (1, 0),
+        "a client that replies to probes should stay connected"
+    );
     world.run_for(5_000_000);
     assert_eq!((usage(&mut world, 0), usage(&mut world, 1)), ((0, 0), (0, 0)));
     assert_eq!(world.counters(0).forwarded_silent, 1);

@@ -1,4 +1,4 @@
-//! Floods: what strangers send must cost neither log nor memory, and clients must not notice.
+//! Tests floods: unmatched segments must consume neither log space nor memory, and must not affect clients.
 
 use engine::addr::{Endpoint, Flow};
 use engine::config::Config;
@@ -15,10 +15,10 @@ use crate::world::{VIP, VMAC, World, shard_config};
 use crate::{OPEN, frame, kill_under_load, start_all};
 
 const FLOOD: u32 = 100_000;
-/// What one loop of a worker takes from its card.
+/// Number of frames that a worker receives from its NIC per iteration.
 const BURST: u32 = 32;
 const PER_BURST_US: u64 = 40;
-/// Of each service and shard.
+/// The number of half-open connections above which SYN cookies are used, per service and shard.
 const COOKIES_ABOVE: u32 = 4;
 
 fn config() -> Config {
@@ -34,7 +34,7 @@ fn world(seed: u64, clients: usize) -> World {
     World::with(seed, clients, [1, 1], [config(), config()])
 }
 
-/// A segment of a sender that does not exist.
+/// Builds a segment with a spoofed source address.
 fn forged(number: u32, port: u16, flags: tcp::Flags) -> Vec<u8> {
     let address = std::net::Ipv4Addr::from_bits(0x6440_0000 | number & 0x3f_ffff);
     let header = SegmentHeader {
@@ -55,7 +55,7 @@ fn forged(number: u32, port: u16, flags: tcp::Flags) -> Vec<u8> {
     frame(VMAC, ETHERTYPE_IPV4, &packet)
 }
 
-/// As fast as a worker can take them.
+/// Injects `count` segments as fast as a worker can receive them.
 fn flood(world: &mut World, count: u32, mut segment: impl FnMut(u32) -> Vec<u8>) {
     for number in 0..count {
         world.inject(Location::Lan(0), segment(number));
@@ -86,7 +86,7 @@ fn forged_syns_consume_neither_log_nor_memory() {
     let before = (log_bytes(&mut world), world.now_us);
     flood(&mut world, FLOOD, |number| forged(1000 + number, 7, tcp::Flags::SYN));
     let after = log_bytes(&mut world);
-    // Half-open connections that send their SYN-ACK again, and the link's own frames.
+    // The bound allows for SYN-ACK retransmissions of half-open connections, and for the link's own frames.
     let (bytes, us) = (after - before.0, world.now_us - before.1);
     assert!(bytes < 2_000 + us / 2, "{bytes} bytes in {us} us");
     let summaries = world.summaries(0);
@@ -95,9 +95,9 @@ fn forged_syns_consume_neither_log_nor_memory() {
     assert!(services(&summaries).all(|service| service.half_open <= COOKIES_ABOVE));
     let connections: u32 = summaries[0].shards.iter().map(|shard| shard.memory.connections).sum();
     assert!(connections <= 4 * COOKIES_ABOVE, "{connections}");
-    assert!(summaries[0].neighbors < 40, "{} neighbours", summaries[0].neighbors);
+    assert!(summaries[0].neighbors < 40, "too many neighbors: {}", summaries[0].neighbors);
     assert_eq!(summaries[0].counters.drop_back_pressure, 0);
-    // The half-open connections come to their end.
+    // Let the half-open connections time out.
     world.run_for(70_000_000);
     assert!(world.converges(0, 1));
 }
@@ -112,14 +112,17 @@ fn clients_are_served_and_can_connect_during_a_flood() {
         (0..3).for_each(|_| world.start(client, Workload::Echo(3_000)));
     }
     flood(&mut world, FLOOD, |number| forged(FLOOD + number, 7, tcp::Flags::SYN));
-    assert!(cookies_accepted(&mut world, 0) >= 6, "the late ones came by cookie");
+    assert!(
+        cookies_accepted(&mut world, 0) >= 6,
+        "clients that connect during the flood should use SYN cookies"
+    );
     world.run_clients();
     world.run_for(20_000);
     assert!(world.converges(0, 1));
     assert_eq!(cookies_accepted(&mut world, 0), cookies_accepted(&mut world, 1));
 }
 
-/// The SYN is answered by a primary that dies at any moment of the handshake, and leaves nothing.
+/// The primary sends a SYN cookie, which leaves no state, and then fails at varying points of the handshake.
 #[test]
 fn old_primarys_cookie_is_accepted_after_takeover() {
     let mut accepted_runs = 0;
@@ -131,7 +134,7 @@ fn old_primarys_cookie_is_accepted_after_takeover() {
         world.run_for(moment_us);
         kill_under_load(&mut world, 0);
         world.run(1_000_000, |world| world.is_serving(1));
-        // The client's SYN-ACK came from the old primary; its first data reaches the new one.
+        // The client received its SYN-ACK from the old primary, and its first data reaches the new primary.
         world.run_clients();
         assert_eq!(world.role(1), OPEN);
         accepted_runs += u32::from(cookies_accepted(&mut world, 1) > 0);
@@ -153,7 +156,7 @@ fn unmatched_segments_are_not_logged_with_any_flags() {
     for port in [7, 9, 20] {
         flood(&mut world, FLOOD / 10, |number| forged(number, port, non_syn(number)));
     }
-    // Nobody listens there.
+    // No service listens on port 99.
     flood(&mut world, FLOOD / 10, |number| forged(number, 99, tcp::Flags(number as u8)));
     flood(&mut world, FLOOD / 10, |number| forged(number, 99, syn));
     let (after, counters) = ((log_bytes(&mut world), world.now_us), world.counters(0));
@@ -161,14 +164,14 @@ fn unmatched_segments_are_not_logged_with_any_flags() {
     assert!(bytes < 1_000 + us / 2, "{bytes} bytes in {us} us");
     assert_eq!(counters.segments, counted.segments);
     assert_eq!(counters.strangers, u64::from(3 * FLOOD / 10));
-    // RESETS_PER_SECOND, a tenth of it at once.
-    assert!(counters.resets <= us / 100 + 1_000, "{} in {us} us", counters.resets);
+    // RSTs are limited to RESETS_PER_SECOND, with a burst of one tenth of that.
+    assert!(counters.resets <= us / 100 + 1_000, "{} resets in {us} us", counters.resets);
     assert!(counters.resets >= 1_000 && counters.drop_rate_limited > 10_000, "{counters:?}");
     world.clients[0].wake();
     world.run_clients();
 }
 
-/// A segment that pretends to be the first client's, of one of its connections.
+/// Builds a segment with random sequence numbers that spoofs one of the first client's connections.
 fn spoofed_segment(random: &mut Random, (from, to): (u16, u16), flags: tcp::Flags) -> Vec<u8> {
     let client = std::net::Ipv4Addr::new(10, 77, 0, 10);
     let header = SegmentHeader {
@@ -187,13 +190,13 @@ fn spoofed_segment(random: &mut Random, (from, to): (u16, u16), flags: tcp::Flag
     checksum::finish_tcp(&mut packet, ipv4::HEADER_LEN, &[data]);
     packet.extend_from_slice(data);
     let mut frame = frame(VMAC, ETHERTYPE_IPV4, &packet);
-    // So that what is answered goes to the client.
+    // Use the client's MAC address, so that replies go to the client.
     frame[6..12].copy_from_slice(&[2, 0, 0, 0, 9, 10]);
     frame
 }
 
-/// Who guesses numbers on a connection's own addresses and ports costs the log no more than twice
-/// the challenges that he may get, whatever his flags; and the connection goes on.
+/// An attacker who guesses sequence numbers on a connection's addresses and ports can cause at most twice as many
+/// logged segments as the challenge ACK limit allows, regardless of the flags. The connection is not disrupted.
 #[test]
 fn spoofed_segments_are_logged_up_to_the_challenge_limit() {
     for handshake_is_done in [true, false] {
@@ -208,15 +211,18 @@ fn spoofed_segments_are_logged_up_to_the_challenge_limit() {
             spoofed_segment(&mut random, ports, tcp::Flags((number / 16) as u8))
         });
         let after = (world.counters(0), log_bytes(&mut world), world.now_us);
-        // As many that are ignored, as many that are challenged, and what is in one poll with them.
+        // Allow one limit's worth of ignored segments, one of challenged segments, and the rest of their bursts.
         let max_logged = ((after.2 - before.2) / 1_000_000 + 2) * (per_second * 5 / 2 + 64);
         let logged = after.0.segments - before.0.segments;
         assert!(
             logged >= per_second && logged <= max_logged,
-            "{logged} of {FLOOD}, {max_logged} allowed"
+            "{logged} of {FLOOD} segments logged, at most {max_logged} allowed"
         );
         let rejected = after.0.suspects - before.0.suspects;
-        assert!(rejected + logged >= u64::from(FLOOD), "{rejected} kept out, {logged} logged");
+        assert!(
+            rejected + logged >= u64::from(FLOOD),
+            "{rejected} segments rejected, {logged} logged"
+        );
         assert!(after.1 - before.1 < max_logged * 150, "{} bytes", after.1 - before.1);
         world.clients[0].wake();
         world.run_clients();
@@ -225,8 +231,8 @@ fn spoofed_segments_are_logged_up_to_the_challenge_limit() {
     }
 }
 
-/// The client's own segments come through among them, at their full rate, once the challenges of
-/// this second are used up: these look like duplicate ACKs to a client.
+/// The client's own segments pass at the full rate once this second's challenge ACKs are used up. Until then, the
+/// client sees the challenge ACKs as duplicate ACKs.
 #[test]
 fn bulk_transfer_keeps_its_rate_under_attack() {
     let bytes_per_ms = |attacked: bool| {
@@ -257,10 +263,13 @@ fn bulk_transfer_keeps_its_rate_under_attack() {
         (received(&mut world) - before.0) * 1000 / (world.now_us - before.1)
     };
     let (baseline, attacked) = (bytes_per_ms(false), bytes_per_ms(true));
-    assert!(attacked * 10 >= baseline * 9, "{attacked} bytes/ms, {baseline} in peace");
+    assert!(
+        attacked * 10 >= baseline * 9,
+        "{attacked} bytes/ms under attack, {baseline} without an attack"
+    );
 }
 
-/// What waits for the peer's confirmation must not be crowded out by what waits for nothing.
+/// Flood segments, which need no confirmation, must not displace segments that are waiting for the peer's confirmation.
 #[test]
 fn flood_is_rejected_under_back_pressure() {
     let mut world = world(30, 8);
@@ -268,16 +277,16 @@ fn flood_is_rejected_under_back_pressure() {
         (0..14).for_each(|_| world.start(client, Workload::Download(400_000)));
     }
     world.run_for(4_000);
-    // What the downloads have under way fills the gate.
+    // The downloads' packets fill the gate while the backup is paused.
     world.pause(1, 45_000);
     world.run_for(10_000);
     let before = world.counters(0);
     flood(&mut world, 20 * BURST, |number| forged(number, 7, tcp::Flags::FIN));
     let after = world.counters(0);
     assert!(after.back_pressure_loops > before.back_pressure_loops, "{after:?}");
-    // As far as the shards' own segments leave them a place to wait in.
+    // Flood segments are screened only as far as the clients' segments leave space in the shards' queues.
     assert!(after.strangers >= before.strangers + 64, "{after:?}");
-    assert_eq!(after.segments, before.segments, "nothing was logged");
+    assert_eq!(after.segments, before.segments, "no segment should have been logged");
     world.run_clients();
     assert_eq!(world.role(1), Role::Backup);
 }

@@ -1,4 +1,4 @@
-//! Forwarded connections: a stranger's, whose segments the tests write, to a client that serves.
+//! Tests forwarded connections. The tests inject segments from `TEST_HOST`, and a simulated client acts as the backend.
 
 use std::net::Ipv4Addr;
 
@@ -15,7 +15,7 @@ use crate::network::Location;
 use crate::world::{VIP, VMAC, World, shard_config};
 use crate::{TEST_HOST, TEST_HOST_MAC, frame, syn};
 
-/// The first client.
+/// The address of the first simulated client, which acts as the backend.
 const BACKEND: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
 
 pub fn config() -> Config {
@@ -28,12 +28,12 @@ pub fn config() -> Config {
     config
 }
 
-/// A pair whose server accepts connections, as its checks have found.
+/// Creates a pair with a listening backend that has passed its health checks.
 fn world(seed: u64, workers: [u16; 2]) -> World {
     serving_world(seed, workers, &config())
 }
 
-/// The same with another configuration.
+/// Like `world`, but with the given configuration.
 pub fn serving_world(seed: u64, workers: [u16; 2], config: &Config) -> World {
     let mut world = World::with(seed, 1, workers, [config.clone(), config.clone()]);
     world.clients[0].serve(Some(7));
@@ -41,7 +41,7 @@ pub fn serving_world(seed: u64, workers: [u16; 2], config: &Config) -> World {
     world
 }
 
-/// What the stranger hears after a frame to the service, its last segment.
+/// Sends a packet to the service, and returns the numbers and flags of the last segment sent to the test host.
 pub fn exchange(
     world: &mut World,
     node: usize,
@@ -72,15 +72,15 @@ pub fn client_segment(seq: u32, ack: SeqNumber, data: &[u8]) -> Vec<u8> {
     [&packet[..], data].concat()
 }
 
-/// The stranger connects. Returns the number that it expects next.
+/// Connects from the test host. Returns the next sequence number that the test host expects.
 pub fn connect(world: &mut World) -> SeqNumber {
-    let (seq, ack, flags) = exchange(world, 0, &syn(7)).expect("the server's answer");
+    let (seq, ack, flags) = exchange(world, 0, &syn(7)).expect("the backend should reply");
     assert_eq!((ack, flags), (SeqNumber(2), Flags::SYN | Flags::ACK));
     exchange(world, 0, &client_segment(2, seq + 1, &[]));
     seq + 1
 }
 
-/// Connections of the service, and how many of them are half-open.
+/// Returns the number of connections of the service, and how many of them are half-open.
 pub fn usage(world: &mut World, node: usize) -> (u32, u32) {
     let summaries = world.summaries(node);
     let shards = || summaries.iter().flat_map(|summary| &summary.shards);
@@ -97,7 +97,11 @@ fn dead_client_is_removed() {
     connect(&mut world);
     assert_eq!((usage(&mut world, 0), usage(&mut world, 1)), ((1, 0), (1, 0)));
     world.run_for(1_500_000);
-    assert_eq!(usage(&mut world, 0), (1, 0), "it has still time to answer");
+    assert_eq!(
+        usage(&mut world, 0),
+        (1, 0),
+        "the connection should remain until the probes time out"
+    );
     world.run_for(3_000_000);
     assert_eq!((usage(&mut world, 0), usage(&mut world, 1)), ((0, 0), (0, 0)));
     assert_eq!(world.counters(0).forwarded_silent, 1);
@@ -131,14 +135,17 @@ fn connection_survives_takeover() {
         world.kill(0);
         world.network.watch(&TEST_HOST_MAC.0);
         world.run(1_000_000, |world| world.is_serving(1));
-        // The node asks where the stranger is.
+        // The new primary needs to resolve the test host's MAC address.
         let request = arp::Packet::request(TEST_HOST_MAC, TEST_HOST, VIP).to_bytes();
         world.inject(Location::Lan(1), frame(Mac::BROADCAST, ETHERTYPE_ARP, &request));
         world.run_for(5_000);
         let is_segment = |frame: &Vec<u8>| frame[12..14] == ETHERTYPE_IPV4.to_be_bytes();
-        assert!(world.network.watched().iter().any(is_segment), "it is asked what it has got");
+        assert!(
+            world.network.watched().iter().any(is_segment),
+            "the new primary should probe the client"
+        );
         let response = exchange(&mut world, 1, &client_segment(2, next, b"hello"));
-        assert_eq!(response.expect("the server's answer").1, SeqNumber(7));
+        assert_eq!(response.expect("the backend should reply").1, SeqNumber(7));
     }
 }
 
@@ -150,7 +157,7 @@ fn closed_connection_does_not_count_toward_limits() {
     assert_eq!((usage(&mut world, 0), usage(&mut world, 1)), ((0, 0), (0, 0)));
     let before = world.counters(0).forwarded;
     exchange(&mut world, 0, &client_segment(2, next, &[]));
-    assert!(world.counters(0).forwarded > before, "late packets still pass");
+    assert!(world.counters(0).forwarded > before, "late packets should still be forwarded");
 }
 
 #[test]
@@ -171,7 +178,7 @@ fn client_waits_for_a_restarting_backend() {
     }
 }
 
-/// A firewall on the way would drop others, and a silent connection would be taken for dead.
+/// A firewall on the path would drop probes with other numbers, and an idle connection would then be considered dead.
 #[test]
 fn new_primary_probes_with_the_logged_sequence_numbers() {
     let mut world = world(7, [1, 1]);

@@ -1,5 +1,5 @@
-//! A switch that floods what is for the service: both nodes hear the clients, and the one that takes
-//! over needs nothing of them twice.
+//! Tests flood ingress. The switch floods service frames to both nodes, so clients do not have to retransmit anything
+//! after a takeover.
 
 use std::net::Ipv4Addr;
 
@@ -21,8 +21,8 @@ use crate::{
 
 const BUFFER_LIMITS: FloodLimits = FloodLimits { max_age_us: 200_000, frames: 4096 };
 const FLOOD: Ingress = Ingress::Flood(BUFFER_LIMITS);
-/// What a takeover may take beyond the detection timeout: heartbeats' distance, the way there and
-/// back, a few loops.
+/// Time that a takeover may take beyond the detection timeout, to allow for the heartbeat interval, one round trip and
+/// a few iterations.
 const TAKEOVER_US: u64 = 2_000;
 
 fn flooded(seed: u64, clients: usize, workers: [u16; 2]) -> World {
@@ -34,12 +34,12 @@ fn healthy_pair_delivers_all_data_from_one_node() {
     let mut world = flooded(1, 2, [1, 1]);
     start_all(&mut world);
     world.run_clients();
-    assert_eq!(world.network.service_tx[1].frames, 0, "the backup is silent");
+    assert_eq!(world.network.service_tx[1].frames, 0, "the backup should send no service frames");
     let backup = world.counters(1);
     assert!(backup.kept > 1000 && backup.digests_equal > 100, "{backup:?}");
     assert_eq!((backup.replayed, backup.drop_not_serving), (0, 0));
     world.run_for(2 * BUFFER_LIMITS.max_age_us);
-    assert_eq!(world.nodes[1].buffered_frames(), 0, "nothing is kept longer than that");
+    assert_eq!(world.nodes[1].buffered_frames(), 0, "all buffered frames should have expired");
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn nodes_may_have_different_worker_counts() {
     }
 }
 
-/// The pause that all clients see, from the primary's last word on.
+/// Returns the time from the primary's failure until every client has made progress again.
 fn pause_us(seed: u64, ingress: Ingress, workload: Workload) -> u64 {
     let shards = [shard_config(), shard_config()];
     let mut world = World::with_ingress(seed, 2, [1, 1], shards, ingress);
@@ -81,7 +81,7 @@ fn pause_us(seed: u64, ingress: Ingress, workload: Workload) -> u64 {
     world.run_for(moment_us);
     world.kill(0);
     let killed_us = world.now_us;
-    // What the primary has said last is still under way.
+    // Let the primary's last packets arrive.
     world.run_for(1_000);
     let before: Vec<_> = world.clients.iter_mut().map(|client| client.progress()).collect();
     let resumed = |world: &World| {
@@ -122,7 +122,7 @@ fn without_flooding_requests_wait_for_retransmission() {
 #[test]
 fn connections_opened_during_failover_are_accepted() {
     let mut world = flooded(20, 2, [1, 1]);
-    // Addresses are known already.
+    // Run a short exchange first, so that the MAC addresses are already resolved.
     (0..2).for_each(|client| world.start(client, Workload::PingPong(64)));
     world.run_clients();
     world.kill(0);
@@ -199,7 +199,10 @@ fn stalled_primary_steps_down_without_sending() {
         let before = world.network.service_tx[0].frames;
         world.run_for(300_000);
         assert_eq!((world.role(0), world.role(1)), (Role::Spare, OPEN), "seed {seed}");
-        assert_eq!(world.network.service_tx[0].frames, before, "a sleeper speaks, seed {seed}");
+        assert_eq!(
+            world.network.service_tx[0].frames, before,
+            "seed {seed}: the stalled node sent service frames"
+        );
         world.run_clients();
     }
 }
@@ -215,7 +218,7 @@ fn vmac_is_never_used_as_a_source_address() {
     assert_eq!(world.network.learned(VMAC), None);
 }
 
-/// Somebody has sent from the service's address, or the switch is not of the flooding kind.
+/// This happens if another host has sent from the VMAC, or if the switch does not flood.
 #[test]
 fn switch_that_learned_the_vmac_is_detected_and_updated() {
     let mut world = flooded(23, 1, [1, 1]);
@@ -228,14 +231,14 @@ fn switch_that_learned_the_vmac_is_detected_and_updated() {
     world.run_for(1_000);
     assert_eq!(world.network.learned(VMAC), Some(Location::Lan(1)));
     world.run_for(1_500_000);
-    // From now on nothing keeps the switch from forgetting.
+    // From now on, the node must not refresh the switch's entry, so that it can age out.
     world.network.forget(VMAC);
     world.run_for(3_000_000);
     assert_eq!(world.network.learned(VMAC), None);
     world.run_clients();
 }
 
-/// A pair of which each node serves from this address.
+/// Creates a pair in which each node serves from the MAC address that `vmac` returns for it.
 fn serving_from(vmac: impl Fn(usize) -> Mac, ingress: Ingress) -> World {
     World::from_workers([0, 1].map(|index| {
         let incarnation = Incarnation(100 + index as u64);
@@ -250,7 +253,7 @@ fn serving_from(vmac: impl Fn(usize) -> Mac, ingress: Ingress) -> World {
     }))
 }
 
-/// As in a cloud, where a card has one address and the network delivers to that.
+/// This models a cloud network, which delivers frames only to a NIC's single MAC address.
 #[test]
 fn each_node_may_serve_from_its_own_address() {
     let own = |index| world::mac(index, 1);
@@ -269,7 +272,7 @@ fn each_node_may_serve_from_its_own_address() {
             world.run(1_000_000, |world| world.is_serving(1));
         }
     }
-    // The network would answer for the service, from wherever that was.
+    // The node must not probe for VIP conflicts, because the network itself would reply on behalf of the VIP.
     world.network.tap(Location::Lan(1));
     world.run_for(11_000_000);
     let probed = world.network.tapped().into_iter().any(|frame| {
@@ -289,7 +292,7 @@ fn vmac_may_be_a_multicast_address() {
     let query = arp::Packet::request(TEST_HOST_MAC, TEST_HOST, VIP);
     let responses = world.replies_to(0, &frame(Mac::BROADCAST, ETHERTYPE_ARP, &query.to_bytes()));
     let (link, packet) = Header::parse(&responses[0]).unwrap();
-    assert_eq!(link.source, world::mac(0, 1), "no frame comes from a group");
+    assert_eq!(link.source, world::mac(0, 1), "the source address must not be a multicast address");
     assert_eq!(arp::Packet::parse(packet).unwrap().sender_mac, GROUP);
     for packet in [syn(7), syn(99), echo_request(VIP)] {
         let responses = world.replies_to(0, &frame(GROUP, ETHERTYPE_IPV4, &packet));
@@ -298,7 +301,7 @@ fn vmac_may_be_a_multicast_address() {
         let from: [u8; 4] = packet[12..16].try_into().unwrap();
         assert_eq!(Ipv4Addr::from(from), VIP);
     }
-    // The other node has the question, too, and answers it when it serves.
+    // The backup also receives the SYN, and replies once it has taken over.
     world.kill(0);
     world.network.watch(&TEST_HOST_MAC.0);
     world.inject(Location::Lan(1), frame(GROUP, ETHERTYPE_IPV4, &syn(99)));

@@ -1,4 +1,4 @@
-//! IPv6 beside IPv4: takeovers, neighbour discovery, and what switches are told.
+//! Tests IPv6 alongside IPv4: takeovers, neighbor discovery, and multicast listener reports.
 
 use std::net::Ipv6Addr;
 
@@ -19,7 +19,7 @@ use crate::{OPEN, TEST_HOST_MAC, frame};
 
 const TEST_HOST: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x77);
 
-/// Every kind of work, over both versions.
+/// Starts an echo, a download and an upload over IPv6 on each client, and an echo over IPv4.
 fn start_all(world: &mut World) {
     for client in 0..world.clients.len() {
         world.start_over_ipv6(client, Workload::Echo(400_000));
@@ -36,7 +36,7 @@ fn healthy_pair_delivers_all_data() {
     world.run_clients();
     let backup = world.counters(1);
     assert!(backup.records_applied > 100 && backup.digests_equal > 100, "{backup:?}");
-    assert_eq!(world.network.service_tx[1].frames, 0, "the backup is silent");
+    assert_eq!(world.network.service_tx[1].frames, 0, "the backup should send no service frames");
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn all_data_survives_primary_failure_at_any_time() {
         let mut world = World::new(seed, 2);
         start_all(&mut world);
         world.run_up_to(20_000);
-        assert!(!world.clients.iter().any(Client::is_done), "there is something to lose");
+        assert!(!world.clients.iter().any(Client::is_done), "clients should still be active");
         world.kill(0);
         world.run_clients();
         assert_eq!(world.role(1), OPEN, "seed {seed}");
@@ -76,7 +76,7 @@ fn nodes_may_have_different_worker_counts() {
     assert_eq!(world.role(1), OPEN);
 }
 
-/// A pair whose LAN and link have IPv6 alone.
+/// Creates a pair whose LAN and link use only IPv6.
 fn without_ipv4(seed: u64, workers: [u16; 2]) -> World {
     let shard = || Config { vips: vec![VIP_V6.into()], ..world::shard_config() };
     World::with(seed, 1, workers, [shard(), shard()])
@@ -87,7 +87,7 @@ fn ipv6_only_lan_carries_heartbeats() {
     let mut world = without_ipv4(50, [1, 1]);
     world.start_over_ipv6(0, Workload::Echo(400_000));
     world.run_clients();
-    // Nothing passes the link any more: the backup knows by the LAN that the primary lives.
+    // With the link down, only the heartbeats on the LAN show the backup that the primary is alive.
     world.impairments(Impairments { link_loss: 1000, ..Impairments::default() });
     world.run_for(10 * DETECTION_US);
     assert_eq!((world.role(1), world.is_serving(0)), (Role::Backup, true));
@@ -166,7 +166,7 @@ fn messages(frames: &[Vec<u8>]) -> Vec<(Mac, Message)> {
     frames.iter().filter_map(parse).collect()
 }
 
-/// How a stranger asks for an address, by its group.
+/// Builds a neighbor solicitation for `target`, addressed to its solicited-node multicast group.
 fn solicitation(source: Ipv6Addr, target: Ipv6Addr) -> Vec<u8> {
     let group = ipv6::solicited_node(target.into());
     let source_mac = (!source.is_unspecified()).then_some(TEST_HOST_MAC);
@@ -280,7 +280,7 @@ fn router_messages_and_multicast_pings_are_ignored() {
     }
     let after = world.counters(0);
     assert_eq!(after.drop_protocol - before.drop_protocol, 4);
-    // The SYN-ACK that nobody acknowledges goes where it went.
+    // The unacknowledged SYN-ACK is still retransmitted to the original MAC address.
     world.network.watch(&TEST_HOST_MAC.0);
     world.run_for(1_500_000);
     assert!(world.network.watched().iter().any(|frame| frame[6..12] == VMAC.0));
@@ -326,12 +326,15 @@ fn takeover_is_announced_over_ipv4_and_ipv6() {
         Advertisement { target: VIP_V6, target_mac: Some(VMAC), solicited: false, replaces: true };
     assert_eq!(found.last(), Some(&(VMAC, Message::Advertisement(expected))));
     assert!(before.unsolicited_advertisements >= 1 && before.gratuitous_arps >= 1);
-    let first = world.network.service_tx[1].first.clone().expect("it serves");
+    let first = world.network.service_tx[1]
+        .first
+        .clone()
+        .expect("the new primary should have sent a frame");
     let (link, _) = Header::parse(&first).unwrap();
-    assert_eq!(link.ethertype, ETHERTYPE_ARP, "announcements come before any packet");
+    assert_eq!(link.ethertype, ETHERTYPE_ARP, "announcements should precede all other packets");
 }
 
-/// The groups in a report.
+/// Returns the multicast groups in an MLD report.
 fn groups(frame: &[u8]) -> Vec<Ipv6Addr> {
     let (_, packet) = Header::parse(frame).unwrap();
     let ip = ipv6::Packet::parse(packet).unwrap();
@@ -364,13 +367,17 @@ fn mld_query_gets_a_report_of_the_nodes_groups() {
         world.run_for(2_000);
         let reports = world.network.watched();
         let report = reports.iter().find(|frame| frame[6..12] == world::mac(node, 1).0);
-        let groups = groups(report.expect("it reports"));
+        let groups = groups(report.expect("the node should send an MLD report"));
         let group_of = |address: Ipv6Addr| ipv6::solicited_node(address.into());
         assert!(
             groups.contains(&group_of(own_v6(node)))
                 && groups.contains(&group_of(ipv6::link_local(world::mac(node, 1))))
         );
-        assert_eq!(groups.contains(&group_of(VIP_V6)), node == 0, "only who serves");
+        assert_eq!(
+            groups.contains(&group_of(VIP_V6)),
+            node == 0,
+            "only the active node should report the VIP's group"
+        );
     }
 }
 
@@ -409,7 +416,7 @@ fn stale_neighbor_is_probed_by_unicast() {
     let mut world = World::new(47, 1);
     world.inject(Location::Lan(0), frame(VMAC, ETHERTYPE_IPV6, &syn(7)));
     world.network.watch(&TEST_HOST_MAC.0);
-    // Nobody acknowledges the SYN-ACK; when it is sent for the last time, the entry is old.
+    // The SYN-ACK is never acknowledged. By its last retransmission, the neighbor entry is stale.
     world.run_for(40_000_000);
     let solicitations = messages(&world.network.watched());
     let (source, source_mac) = (own_v6(0), Some(world::mac(0, 1)));
@@ -420,14 +427,14 @@ fn stale_neighbor_is_probed_by_unicast() {
 #[test]
 fn backup_resolves_clients_before_takeover() {
     let mut world = World::new(48, 2);
-    // What clients ask the whole LAN would tell the backup too; so let it have heard nothing.
+    // Discard the clients' multicasts, from which the backup would otherwise learn their addresses.
     world.pause(1, 30_000);
     (0..2).for_each(|client| world.start_over_ipv6(client, Workload::Download(1_500_000)));
     world.run_for(10_000);
     world.discard_input(1);
     world.run_for(30_000);
     let before = world.counters(1).neighbour_solicitations;
-    assert!(before > 0, "it has asked for them in its own name");
+    assert!(before > 0, "the backup should have solicited the clients from its own address");
     world.kill(0);
     world.run(100_000, |world| world.is_serving(1));
     world.run_clients();
@@ -449,7 +456,7 @@ fn advertisement_replaces_entry_only_with_override_flag() {
         let packet = found.to_bytes(own_v6(0));
         world.inject(Location::Lan(0), [&header.to_bytes()[..], &packet].concat());
         world.network.watch(&OTHER.0);
-        // Nobody acknowledges the SYN-ACK, so it is sent again.
+        // The SYN-ACK is never acknowledged, so it is retransmitted.
         world.run_for(1_500_000);
         world.network.watched().iter().any(|frame| frame[6..12] == VMAC.0)
     };

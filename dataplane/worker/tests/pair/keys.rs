@@ -1,4 +1,4 @@
-//! The link is not trusted: what it shows, what it may do, and keys that change.
+//! Tests the security of the untrusted replication link: confidentiality, forgery and replay attacks, and key rotation.
 
 use crossbeam::channel::Sender;
 use replication::{KeyRing, SessionCounters};
@@ -13,7 +13,7 @@ fn sessions(world: &mut World, node: usize) -> SessionCounters {
     world.summaries(node)[0].sessions[0].counters
 }
 
-/// What the sender of `frame` would send a moment later, with one bit of its last bytes changed.
+/// Returns a copy of `frame` with one bit flipped in its last 40 bytes.
 fn forged(frame: &[u8], bit: usize) -> Vec<u8> {
     let mut frame = frame.to_vec();
     let at = frame.len() - 40 + bit / 8;
@@ -28,8 +28,8 @@ fn link_does_not_expose_client_traffic() {
     world.network.watch(&mac(1, 2).0);
     world.run_clients();
     let frames = world.network.watched();
-    assert!(frames.len() > 500, "the log crossed the link: {} frames", frames.len());
-    // What a segment of the first client has in its IPv4 header.
+    assert!(frames.len() > 500, "too few log frames crossed the link: {}", frames.len());
+    // These bytes occur in the IPv4 header of every segment from the first client.
     let addresses = [&[10, 77, 0, 10][..], &VIP.octets()].concat();
     for frame in frames {
         assert!(!frame.windows(8).any(|bytes| bytes == addresses), "{frame:02x?}");
@@ -42,7 +42,7 @@ fn key_rotation_under_load_causes_no_retransmission() {
     let mut world = World::new(32, 2);
     start_all(&mut world);
     world.start(0, Workload::PingPong(40_000));
-    // The backup opens its end a moment after the primary.
+    // The backup opens its session shortly after the primary.
     world.run_for(5_000);
     let retransmissions =
         |counters: SessionCounters| (counters.frames_retransmitted, counters.timeouts);
@@ -55,7 +55,7 @@ fn key_rotation_under_load_causes_no_retransmission() {
             assert_eq!(world.query(node, change).len(), 1);
         }
     }
-    assert!(!world.clients.iter().all(crate::Client::is_done), "it happened under load");
+    assert!(!world.clients.iter().all(crate::Client::is_done), "clients should still be active");
     world.run_clients();
     for node in [0, 1] {
         let counters = sessions(&mut world, node);

@@ -1,4 +1,4 @@
-//! A node in doubt about the service LAN asks neighbours there, and tells who answers.
+//! Tests LAN probing: a node that suspects a LAN failure probes its neighbors and reports whether any of them replies.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -19,7 +19,7 @@ const NORMAL: Directive =
     Directive { epoch: Epoch(1), role: Role::Primary(GateMode::Open), ..Directive::SPARE };
 const PROBING: Directive = Directive { probe_lan: true, ..NORMAL };
 
-/// One node, and the wire of its LAN.
+/// A single node and the network side of its LAN port.
 struct Node {
     built: Workers<MemoryNic, AnyControl>,
     lan: Wire,
@@ -28,7 +28,7 @@ struct Node {
 }
 
 impl Node {
-    /// With a gateway of that address, if any.
+    /// Creates a node with an optional gateway.
     fn new(gateway: Option<IpAddr>) -> Node {
         let manual = Manual::new(NORMAL);
         let mut config = config_of(0, Incarnation(100), shard_config());
@@ -42,7 +42,7 @@ impl Node {
         node
     }
 
-    /// Runs in loops of a millisecond; returns whom it asked on the LAN, and where it asked that.
+    /// Runs one iteration per millisecond. Returns the target address and destination MAC of each LAN probe sent.
     fn run_ms(&mut self, ms: u64) -> Vec<(IpAddr, Mac)> {
         for _ in 0..ms {
             self.now_us += 1_000;
@@ -68,7 +68,7 @@ impl Node {
     }
 }
 
-/// Who is asked for by a frame, and to which MAC address that goes.
+/// Returns the target address and destination MAC if the frame is an ARP request or a neighbor solicitation.
 fn parse_probe(frame: &[u8]) -> Option<(IpAddr, Mac)> {
     let (header, packet) = Header::parse(frame).unwrap();
     let target_addr: IpAddr = match header.ethertype {
@@ -85,11 +85,11 @@ fn parse_probe(frame: &[u8]) -> Option<(IpAddr, Mac)> {
             }
         }
     };
-    assert_eq!(header.source, mac(0, 1), "in the node's own name");
+    assert_eq!(header.source, mac(0, 1), "probes should use the node's own MAC address");
     Some((target_addr, header.destination))
 }
 
-/// The answer of the stranger to the node's question, over either version.
+/// Builds the ARP reply or neighbor advertisement with which host `addr` responds to the node's probe.
 fn reply(addr: IpAddr, from: Mac) -> Vec<u8> {
     let bytes = match addr {
         IpAddr::V4(addr) => {
@@ -105,7 +105,7 @@ fn reply(addr: IpAddr, from: Mac) -> Vec<u8> {
     [&bytes[..6], &from.0, &bytes[12..]].concat()
 }
 
-/// The stranger asks for the node, which proves that it is heard and nothing more.
+/// Builds a request from `host` for the node's address. It proves only that the node can receive.
 fn request_from(host: IpAddr) -> Vec<u8> {
     match host {
         IpAddr::V4(ip) => {
@@ -128,25 +128,29 @@ fn probe_reply_proves_lan_works_over_ipv4_and_ipv6() {
             probes.iter().filter(|(target, _)| *target == gateway).count()
         };
         let mut node = Node::new(Some(gateway));
-        assert_eq!(node.run_ms(1_000), [], "nothing is asked without need");
+        assert_eq!(
+            node.run_ms(1_000),
+            [],
+            "no probes should be sent unless the directive requests them"
+        );
         assert_eq!(node.lan(), None);
         node.manual.set(PROBING);
         let since_us = node.now_us + 1_000;
         assert_eq!(count_probes(&node.run_ms(100)), 10);
         let report = node.lan().unwrap();
         assert_eq!((report.responded, report.unanswered_since_us), (false, Some(since_us)));
-        assert_eq!(report.neighbors, 2, "the peer is asked, too");
+        assert_eq!(report.neighbors, 2, "the peer should be probed as well");
         node.receive(request_from(gateway));
-        assert!(node.awaits_reply(), "that it is heard says nothing of whom it hears");
+        assert!(node.awaits_reply(), "a request from a neighbor should not count as a reply");
         let other: IpAddr = match gateway {
             IpAddr::V4(_) => [10, 77, 0, 78].into(),
             IpAddr::V6(_) => Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x78).into(),
         };
         node.receive(reply(other, Mac([2, 0, 0, 0, 7, 8])));
-        assert!(node.awaits_reply(), "nobody has asked that one");
+        assert!(node.awaits_reply(), "a reply from a host that was not probed should be ignored");
         node.receive(reply(gateway, TEST_HOST_MAC));
         assert!(!node.awaits_reply() && node.lan().unwrap().responded);
-        // From then on it is enough to ask that one, calmly, and without a word to others.
+        // From then on, the node probes only the responsive neighbor, by unicast and at a lower rate.
         let mut probes = Vec::new();
         for _ in 0..1_000 {
             let now = node.run_ms(1);
@@ -157,7 +161,7 @@ fn probe_reply_proves_lan_works_over_ipv4_and_ipv6() {
         }
         assert!((9..=11).contains(&probes.len()), "{probes:?}");
         assert!(probes.iter().all(|probes| *probes == (gateway, TEST_HOST_MAC)), "{probes:?}");
-        // And all are asked again, in haste, when it does not answer.
+        // When that neighbor stops replying, all neighbors are probed again at the higher rate.
         while node.run_ms(1).is_empty() {}
         assert!(count_probes(&node.run_ms(100)) >= 9 && node.awaits_reply());
         node.manual.set(NORMAL);
@@ -205,7 +209,7 @@ fn probe_reply_counts_on_any_worker() {
     other_queue.deliver(reply(peer, mac(1, 1)));
     node.run_ms(3);
     assert!(!node.awaits_reply());
-    assert!(other_queue.take().is_none(), "the lead alone asks");
+    assert!(other_queue.take().is_none(), "only the main worker should send probes");
 }
 
 #[test]
@@ -219,7 +223,7 @@ fn nic_without_carrier_does_not_block_switchover() {
         node.manual.set(Directive { quiesce: 1, probe_lan: probing, ..NORMAL });
         node.run_ms(20);
         assert_eq!(node.manual.report().quiesced, probing);
-        // And what it took in vain does not come out late.
+        // Frames that were dropped while quiescing must not be sent when the carrier returns.
         node.lan.set_plugged(true);
         node.built.workers[0].run_once(&mut At(node.now_us + 1));
         let is_ip = |frame: Vec<u8>| Header::parse(&frame).unwrap().0.ethertype == ETHERTYPE_IPV4;

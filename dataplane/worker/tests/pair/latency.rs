@@ -1,4 +1,4 @@
-//! What the nodes' histograms tell of a pair, and of what is left of it.
+//! Tests the latency histograms of a pair, and of the surviving node after a takeover.
 
 use replication::{GateMode, Role};
 
@@ -12,7 +12,7 @@ fn latency_is_recorded_with_and_without_the_gate() {
     world.run_clients();
 
     let primary = world.latency(0);
-    // Nearly all packets of an echo answer a segment; the others are delayed ACKs.
+    // Nearly all packets of an echo are responses to a segment. The rest are delayed ACKs.
     let (responses, gate) = (primary.rx_to_tx_ns.len(), primary.gate_ns.len());
     assert!(
         responses <= gate && gate - responses < gate / 4 && responses > 50,
@@ -34,6 +34,6 @@ fn latency_is_recorded_with_and_without_the_gate() {
     let standalone = world.latency(1);
     assert!(
         standalone.rx_to_tx_ns.len() > 50 && standalone.gate_ns.is_empty(),
-        "nobody to wait for"
+        "a primary without a backup should record latencies but no gate delay"
     );
 }

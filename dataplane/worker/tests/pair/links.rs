@@ -1,6 +1,5 @@
-//! Two replication links: a log goes over the one that the node is told, and on over the other one
-//! as soon as it is told so, with all that the first one lost. The test decides, as a control plane
-//! would.
+//! Tests two replication links. A log uses the link that the directive selects. When the directive changes, the log
+//! moves immediately and retransmits whatever the old link lost. The test acts as the control plane.
 
 use replication::{
     Directive, Epoch, GateMode, Incarnation, Link, MAX_PEERS, PeerIndex, PeerLog, Role, Votes,
@@ -12,13 +11,13 @@ use crate::start_all;
 use crate::world::{World, shard_config};
 
 const CONFIRMED: Role = Role::Primary(GateMode::Confirmed);
-/// How long a control plane takes to see that a link is lost.
+/// Time that a control plane needs to detect a link failure.
 const LINK_DETECTION_US: u64 = 20_000;
 
-/// How often [`cluster`] moves each log, to show it the way on both links.
+/// Number of times that [`cluster`] moves each log in order to resolve the peers on both links.
 const WARM_UP_MOVES: u64 = 2;
 
-/// Of each of a primary and its backups: the logs with the others, all on the first link.
+/// Returns the directives for a primary and its backups, with all logs on the first link.
 fn directives(nodes: usize) -> Vec<Directive> {
     let log = |node: usize, counts| {
         let (epoch, run) = (Epoch(1), Incarnation(100 + node as u64));
@@ -45,12 +44,12 @@ fn directives(nodes: usize) -> Vec<Directive> {
     (0..nodes).map(directive).collect()
 }
 
-/// Nodes with two links, the first of which serves.
+/// Creates a cluster with two links, in which node 0 is the primary.
 fn cluster(seed: u64, nodes: usize) -> World {
     let nodes: Vec<_> = directives(nodes).into_iter().map(|directive| (1, directive)).collect();
     let mut world = World::manual(seed, 1, 2, &shard_config(), &nodes);
     world.run(100_000, |world| world.is_serving(0));
-    // Heartbeats would have shown the way on each link.
+    // Resolve the peers on each link, which heartbeats would normally do.
     for link in [Link::Second, Link::First] {
         (1..nodes.len()).for_each(|node| use_link_both_ways(&world, node, link));
         world.start(0, Workload::Echo(2_000));
@@ -59,7 +58,7 @@ fn cluster(seed: u64, nodes: usize) -> World {
     world
 }
 
-/// Lets what `node` sends to its peer at `place` take `link`.
+/// Makes `node` use `link` to send to its peer at `index`.
 fn use_link(world: &World, node: usize, index: PeerIndex, link: Link) {
     let manual = world.nodes[node].manual.as_ref().unwrap();
     let mut directive = manual.directive();
@@ -67,13 +66,13 @@ fn use_link(world: &World, node: usize, index: PeerIndex, link: Link) {
     manual.set(directive);
 }
 
-/// Both ways between node 0 and one of its backups.
+/// Makes node 0 and `backup` use `link` in both directions.
 fn use_link_both_ways(world: &World, backup: usize, link: Link) {
     use_link(world, 0, PeerIndex(backup as u8 - 1), link);
     use_link(world, backup, PeerIndex(0), link);
 }
 
-/// How often the logs of a node have moved since the test began.
+/// Returns the number of times that a node's logs have moved since the warm-up.
 fn moves(world: &mut World, node: usize) -> u64 {
     world.counters(node).logs_moved - WARM_UP_MOVES
 }
@@ -82,7 +81,7 @@ fn cut(world: &mut World, link: Link, nodes: &[usize]) {
     world.network.cut.extend(nodes.iter().map(|node| (link, *node)));
 }
 
-/// All clients have all their bytes, both nodes the same state, and nobody's role has changed.
+/// Runs the clients to completion, and asserts that all nodes have the same state and unchanged roles.
 fn finish(world: &mut World, context: &str) {
     world.run_clients();
     world.run_for(3_000_000);
@@ -96,7 +95,7 @@ fn finish(world: &mut World, context: &str) {
     assert!(!world.nodes.iter().any(faulty), "{context}");
 }
 
-/// Packets that have left node 0.
+/// Returns the number of packets that node 0 has released.
 fn released(world: &mut World) -> u64 {
     world.summaries(0).iter().map(|summary| summary.gate.released).sum()
 }
@@ -108,8 +107,8 @@ fn standby_link_carries_no_traffic() {
     let before = world.network.link_frames;
     world.run_clients();
     let after = world.network.link_frames;
-    assert!(after[0] > before[0] + 500, "the log takes the first link: {after:?}");
-    assert_eq!(after[1], before[1], "and nothing of it the second");
+    assert!(after[0] > before[0] + 500, "the log should use the first link: {after:?}");
+    assert_eq!(after[1], before[1], "the second link should carry no frames");
 }
 
 #[test]
@@ -120,7 +119,7 @@ fn all_data_survives_one_way_and_two_way_link_failure() {
         world.run_up_to(20_000);
         cut(&mut world, Link::First, nodes);
         world.run_for(LINK_DETECTION_US);
-        // Each node learns from the other one, at a time of its own.
+        // The nodes switch links independently and at different times.
         for node in nodes {
             use_link(&world, *node, PeerIndex(0), Link::Second);
             world.run_for(1_000);
@@ -138,14 +137,14 @@ fn link_change_retransmits_immediately() {
     start_all(&mut world);
     world.run_for(5_000);
     cut(&mut world, Link::First, &[0, 1]);
-    // The timer has backed off to its longest: without being told the log would wait for it.
+    // Let the retransmission timer back off to its maximum, so that only the link change can trigger a resend.
     world.run_for(40_000);
     let stuck = released(&mut world);
     use_link_both_ways(&world, 1, Link::Second);
-    // There and back, and a few loops.
+    // Allow for one round trip and a few iterations.
     world.run_for(300);
-    assert!(released(&mut world) > stuck, "nothing has left within a round trip");
-    finish(&mut world, "moved at once");
+    assert!(released(&mut world) > stuck, "no packet was released within one round trip");
+    finish(&mut world, "immediate link change");
 }
 
 #[test]
@@ -155,7 +154,7 @@ fn nodes_may_use_different_links() {
     cut(&mut world, Link::Second, &[0]);
     use_link(&world, 1, PeerIndex(0), Link::Second);
     start_all(&mut world);
-    finish(&mut world, "batches on one, confirmations on the other");
+    finish(&mut world, "batches and confirmations on different links");
 }
 
 #[test]
@@ -190,9 +189,13 @@ fn nothing_is_released_while_both_links_are_down() {
     let before = released(&mut world);
     use_link_both_ways(&world, 1, Link::Second);
     world.run_for(200_000);
-    assert_eq!(released(&mut world), before, "something left that the backup does not hold");
+    assert_eq!(
+        released(&mut world),
+        before,
+        "a packet was released without the backup's confirmation"
+    );
     world.network.cut.clear();
-    finish(&mut world, "both came back");
+    finish(&mut world, "both links restored");
 }
 
 #[test]
@@ -200,13 +203,13 @@ fn link_is_selected_per_backup() {
     let mut world = cluster(9, 3);
     start_all(&mut world);
     world.run_for(5_000);
-    // Node 2 is reached on the second link alone, node 1 on both.
+    // Node 2 can use only the second link, while node 1 can use both.
     cut(&mut world, Link::First, &[2]);
     world.run_for(LINK_DETECTION_US);
     use_link(&world, 2, PeerIndex(0), Link::Second);
     use_link(&world, 0, PeerIndex(1), Link::Second);
     world.run_for(1_000);
-    finish(&mut world, "one backup moved");
+    finish(&mut world, "one backup moved to the second link");
     assert_eq!(world.counters(0).logs_moved, 2 * WARM_UP_MOVES + 1);
     assert_eq!((moves(&mut world, 1), moves(&mut world, 2)), (0, 1));
 }

@@ -1,4 +1,4 @@
-//! What a node tells of its connections when it is asked.
+//! Tests connection listings.
 
 use engine::addr::{Addr, Endpoint};
 use engine::config::{PoolConfig, ServiceConfig, ServiceKind};

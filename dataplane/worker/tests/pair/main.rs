@@ -1,7 +1,7 @@
-//! A pair of nodes under a clock that the test turns: the very same workers that run on a
-//! machine, with clients whose TCP is smoltcp's.
+//! Tests a pair of nodes under a simulated clock. The nodes run the production workers, and the clients use the smoltcp
+//! TCP stack.
 
-#![allow(clippy::unwrap_used, reason = "a test that panics has failed, which is its job")]
+#![allow(clippy::unwrap_used, reason = "panicking is how a test reports a failure")]
 
 mod capture;
 mod checks;
@@ -91,7 +91,7 @@ fn syn_from(from: u16, port: u16) -> Vec<u8> {
     packet
 }
 
-/// Every kind of work, in sizes that are under way for some tenths of a second.
+/// Starts an echo, a download and an upload on each client, sized to take a few tenths of a second.
 fn start_all(world: &mut World) {
     for client in 0..world.clients.len() {
         world.start(client, Workload::Echo(400_000));
@@ -100,7 +100,7 @@ fn start_all(world: &mut World) {
     }
 }
 
-/// Kills `node` under load, within `within_us`. The other one must serve all clients to their end.
+/// Kills `node` under load within `within_us`, and asserts that the other node serves all clients to completion.
 fn survive_kill(world: &mut World, node: usize, within_us: u64, seed: u64) {
     start_all(world);
     world.run_up_to(within_us);
@@ -110,7 +110,7 @@ fn survive_kill(world: &mut World, node: usize, within_us: u64, seed: u64) {
 }
 
 fn kill_under_load(world: &mut World, node: usize) {
-    assert!(!world.clients.iter().any(Client::is_done), "there is something to lose");
+    assert!(!world.clients.iter().any(Client::is_done), "clients should still be active");
     world.kill(node);
 }
 
@@ -122,7 +122,7 @@ fn healthy_pair_delivers_all_data() {
     let backup = world.counters(1);
     assert!(backup.records_applied > 100 && backup.digests_equal > 100, "{backup:?}");
     assert_eq!(world.role(0), Role::Primary(GateMode::Confirmed));
-    assert_eq!(world.network.service_tx[1].frames, 0, "the backup is silent");
+    assert_eq!(world.network.service_tx[1].frames, 0, "the backup should send no service frames");
     world.run_for(3_000_000);
     assert!(world.converges(0, 1));
 }
@@ -176,19 +176,21 @@ fn stalled_primary_steps_down_without_sending() {
         let before = world.network.service_tx[0].frames;
         world.run_for(300_000);
         assert_eq!((world.role(0), world.role(1)), (Role::Spare, OPEN), "seed {seed}");
-        assert_eq!(world.network.service_tx[0].frames, before, "a sleeper speaks, seed {seed}");
+        assert_eq!(
+            world.network.service_tx[0].frames, before,
+            "seed {seed}: the stalled node sent service frames"
+        );
         world.run_clients();
     }
 }
 
-/// Until it has heard its peer it cannot know what it is; to speak to the peer is how it learns
-/// that.
+/// After a stall, a node cannot know its role until it has received a heartbeat, so it may contact only its peer.
 #[test]
 fn stalled_node_sends_only_to_its_peer() {
     let mut world = World::new(6, 1);
     start_all(&mut world);
     world.run_for(5_000);
-    // The peer dies, too: so the doubt lasts.
+    // Kill the peer as well, so that the post-stall quarantine never ends.
     world.pause(0, 200_000);
     world.kill(1);
     let own = Ipv4Addr::new(10, 77, 0, 1);
@@ -214,7 +216,7 @@ fn stalled_node_sends_only_to_its_peer() {
         world.run_for(at_us);
     }
     let sent = world.network.tapped();
-    assert!(!sent.is_empty(), "heartbeats");
+    assert!(!sent.is_empty(), "the node should send heartbeats");
     let peer = world::mac(1, 1);
     for frame in sent {
         assert!(frame[..6] == peer.0 && frame[6..12] == world::mac(0, 1).0, "{frame:02x?}");
@@ -275,7 +277,7 @@ fn diverged_backup_reports_mismatch_and_never_serves() {
 #[test]
 fn backup_resolves_clients_before_takeover() {
     let mut world = World::new(13, 2);
-    // What clients ask the whole LAN would tell the backup too; so let it have heard nothing.
+    // Discard the clients' broadcasts, from which the backup would otherwise learn their addresses.
     world.pause(1, 30_000);
     start_all(&mut world);
     world.run_for(10_000);
@@ -296,11 +298,18 @@ fn vip_is_announced_only_after_the_log_is_applied() {
     world.run_for(10_000);
     world.kill(0);
     world.run_for(40_000);
-    assert_eq!(world.network.service_tx[1].frames, 0, "before the timeout the backup is silent");
+    assert_eq!(
+        world.network.service_tx[1].frames, 0,
+        "the backup should send no service frames before the timeout"
+    );
     world.run(100_000, |world| world.is_serving(1));
     world.run_for(1_000);
-    let first = world.network.service_tx[1].first.clone().expect("it serves");
-    let packet = arp::Packet::parse(&first[14..]).expect("the announcement comes first");
+    let first = world.network.service_tx[1]
+        .first
+        .clone()
+        .expect("the new primary should have sent a frame");
+    let packet =
+        arp::Packet::parse(&first[14..]).expect("the first frame should be the ARP announcement");
     assert_eq!(packet, arp::Packet::announcement(VMAC, VIP));
     let order = |event: &Event| match event {
         Event::LogApplied { .. } => Some(1),
@@ -416,11 +425,11 @@ fn icmp_error_for_no_segment_in_flight_is_not_logged() {
     world.run_for(3_000);
     let counters = world.counters(0);
     assert_eq!((counters.icmp_errors, counters.drop_icmp_error), (0, FLOOD));
-    assert!(counters.batches > before, "and it serves on");
+    assert!(counters.batches > before, "the node should keep serving");
     world.run_clients();
 }
 
-/// A primary without a peer.
+/// A control plane for a primary without a peer.
 #[derive(Debug)]
 struct Standalone;
 
@@ -441,7 +450,7 @@ impl ControlPlane for Standalone {
     }
 }
 
-/// The one test with threads and a real clock: followers hear the lead, frames change workers.
+/// The only test with threads and a real clock. It covers directives from the main worker and handoffs between workers.
 #[test]
 fn workers_on_threads_serve_together() {
     let (built, lan, _link) = world::build_of(0, Incarnation(100), 3, shard_config(), Standalone);

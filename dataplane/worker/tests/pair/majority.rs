@@ -1,5 +1,5 @@
-//! Commit rule "quorum": packets leave as soon as a majority holds what they follow from, and an
-//! heir is given what it lacks before it serves.
+//! Tests the majority commit rule (`quorum`). Packets are released as soon as a majority has their input, and a new
+//! primary receives the records that it is missing before it starts serving.
 
 use engine::config::{CommitRule, Config};
 use replication::{
@@ -13,7 +13,7 @@ use crate::cluster::{
 };
 use crate::world::{World, shard_config};
 
-/// Node 0 serves, nodes 1 and 2 follow, and a client of each kind of work is under way.
+/// Creates a cluster with node 0 as the primary and nodes 1 and 2 as backups, and starts a mixed client load.
 fn trio(seed: u64, workers: [u16; 3]) -> World {
     let mut shard: Config = shard_config();
     shard.services.iter_mut().for_each(|service| service.commit = CommitRule::Majority);
@@ -27,7 +27,7 @@ fn released(world: &mut World) -> u64 {
     gate(world).1
 }
 
-/// Neither confirms anything more, and they give each other what they hold.
+/// Freezes both backups, so that they stop confirming the log and exchange their tails.
 fn freeze_backups(world: &World, workers: [u16; 3]) {
     for (backup, other) in [(1, 2), (2, 1)] {
         let log =
@@ -48,7 +48,7 @@ fn has_received_tail(world: &World, node: usize, from: usize) -> bool {
     report(world, node).exchanged[peer_index(from, node).as_usize()] == Some(FIRST)
 }
 
-/// `successor` serves alone, in the state that it has.
+/// Promotes `successor` to a primary without backups, using the state that it has.
 fn take_over(world: &mut World, successor: usize) {
     update_directive(world, successor, |own| {
         let role = Role::Primary(GateMode::Open);
@@ -65,13 +65,17 @@ fn packets_wait_for_the_faster_of_two_backups() {
         world.run_for(1_000);
         let before = released(&mut world);
         world.run_for(10_000);
-        assert!(released(&mut world) > before + 20, "node {slow} holds nobody up");
+        assert!(released(&mut world) > before + 20, "slow node {slow} should not delay packets");
         world.pause(3 - slow, 10_000);
         world.run_for(1_000);
         let (waiting, before) = gate(&mut world);
         assert!(waiting > 0);
         world.run_for(5_000);
-        assert_eq!(released(&mut world), before, "nobody else holds it");
+        assert_eq!(
+            released(&mut world),
+            before,
+            "no packet should be released while both backups are paused"
+        );
         world.run_clients();
         assert_equal_state(&mut world, &[0, 1, 2]);
     }
@@ -84,13 +88,16 @@ fn successor_receives_missing_records() {
             let mut world = trio(seed, workers);
             world.pause(successor, 5_000);
             world.run_for(4_000);
-            assert!(!world.clients.iter().all(Client::is_done), "there is something to lose");
+            assert!(!world.clients.iter().all(Client::is_done), "clients should still be active");
             world.kill(0);
             world.run_for(500);
             world.discard_link_input(successor);
             freeze_backups(&world, workers);
             world.run(200_000, |world| has_received_tail(world, successor, other));
-            assert!(world.counters(successor).records_gathered > 0, "it lacked something");
+            assert!(
+                world.counters(successor).records_gathered > 0,
+                "the successor should have received missing records"
+            );
             take_over(&mut world, successor);
             world.run_clients();
             assert_no_fault(&world);
@@ -127,7 +134,7 @@ fn frozen_backup_stops_confirming() {
     assert!(is_unconfirmed(&world, 1));
     let before = released(&mut world);
     world.run_for(5_000);
-    assert!(released(&mut world) > before, "the other one does");
+    assert!(released(&mut world) > before, "the other backup should still confirm");
     update_directive(&world, 2, |own| own.majority.frozen = true);
     world.run_for(1_000);
     let before = released(&mut world);
@@ -144,7 +151,11 @@ fn removal_waits_until_the_rest_covers_released_packets() {
     update_log(&world, 2, |log| log.as_mut().unwrap().votes.next = false);
     update_directive(&world, 0, |own| own.majority.removal = 7);
     world.run_for(5_000);
-    assert_eq!(report(&world, 0).removal_ready, 0, "node 2 alone holds what has left");
+    assert_eq!(
+        report(&world, 0).removal_ready,
+        0,
+        "the removal should wait while only node 2 covers the released packets"
+    );
     world.run(50_000, |world| report(world, 0).removal_ready == 7);
     update_log(&world, 2, |log| *log = None);
     update_directive(&world, 0, |own| own.majority = Majority::NONE);

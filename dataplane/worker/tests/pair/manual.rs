@@ -1,4 +1,4 @@
-//! A control plane that the test drives: it sets the directive and reads the report.
+//! A manual control plane: the test sets the directive and reads the report.
 
 use std::sync::{Arc, Mutex};
 
@@ -7,7 +7,7 @@ use worker::ControlPlane;
 
 use crate::control::TestControl;
 
-/// Returns the directive that the test has set.
+/// A control plane that returns whichever directive the test has set.
 #[derive(Clone, Debug)]
 pub struct Manual(Arc<Mutex<(Directive, Report)>>);
 
@@ -28,13 +28,13 @@ impl Manual {
         self.0.lock().unwrap().0
     }
 
-    /// What the node reported last.
+    /// Returns the node's latest report.
     pub fn report(&self) -> Report {
         self.0.lock().unwrap().1
     }
 }
 
-/// Who decides for a node.
+/// The control plane of a test node, which is either autonomous or driven by the test.
 #[derive(Clone, Debug)]
 pub enum AnyControl {
     Auto(TestControl),

@@ -1,4 +1,4 @@
-//! Where a node sends its answers: to the MAC address that ARP or neighbour discovery named.
+//! Tests that a node sends its replies to the MAC address learned from ARP or neighbor discovery.
 
 use std::net::Ipv4Addr;
 
@@ -18,7 +18,7 @@ fn sent_from(mac: Mac, frame: &[u8]) -> Vec<u8> {
     [&frame[..6], &mac.0, &frame[12..]].concat()
 }
 
-/// Gives a frame to the serving node, and returns how many it sends to `to`.
+/// Injects a frame into the active node, and returns the number of frames that the node sends to `to`.
 fn sent_to(world: &mut World, to: Mac, frame: Vec<u8>) -> usize {
     world.inject(Location::Lan(0), frame);
     world.network.watch(&to.0);
@@ -26,7 +26,7 @@ fn sent_to(world: &mut World, to: Mac, frame: Vec<u8>) -> usize {
     world.network.watched().len()
 }
 
-/// Whether a SYN and a ping that come from another MAC address are answered at this one.
+/// Returns whether the replies to a SYN and a ping from `OTHER_MAC` are sent to `to`.
 fn replies_go_to(world: &mut World, to: Mac) -> bool {
     [syn(99), echo_request(VIP)].iter().all(|packet| {
         let query = sent_from(OTHER_MAC, &frame(VMAC, ETHERTYPE_IPV4, packet));
@@ -34,7 +34,7 @@ fn replies_go_to(world: &mut World, to: Mac) -> bool {
     })
 }
 
-/// The stranger tells of itself, or asks for the service.
+/// Builds an ARP request from the test host: an announcement, or a request for the VIP, depending on `target`.
 fn arp_request(mac: Mac, target: Ipv4Addr) -> Vec<u8> {
     let packet = arp::Packet::request(mac, TEST_HOST, target);
     frame(Mac::BROADCAST, ETHERTYPE_ARP, &packet.to_bytes())
@@ -43,8 +43,11 @@ fn arp_request(mac: Mac, target: Ipv4Addr) -> Vec<u8> {
 #[test]
 fn arp_entry_takes_precedence_over_source_mac() {
     let mut world = World::new(31, 1);
-    assert!(replies_go_to(&mut world, OTHER_MAC), "nothing better is known");
-    // A virtual router's ARP names another address than its frames have.
+    assert!(
+        replies_go_to(&mut world, OTHER_MAC),
+        "without an ARP entry, replies should go to the source MAC address"
+    );
+    // A virtual router's MAC address in ARP differs from the source address of its frames.
     assert_eq!(sent_to(&mut world, VIRTUAL_MAC, arp_request(VIRTUAL_MAC, VIP)), 1);
     assert!(replies_go_to(&mut world, VIRTUAL_MAC));
 }
@@ -53,7 +56,10 @@ fn arp_entry_takes_precedence_over_source_mac() {
 fn gratuitous_arp_updates_a_known_neighbor() {
     let mut world = World::new(32, 1);
     sent_to(&mut world, VIRTUAL_MAC, arp_request(VIRTUAL_MAC, TEST_HOST));
-    assert!(replies_go_to(&mut world, OTHER_MAC), "it was no neighbour of ours yet");
+    assert!(
+        replies_go_to(&mut world, OTHER_MAC),
+        "a gratuitous ARP should not create a neighbor entry"
+    );
     assert_eq!(sent_to(&mut world, TEST_HOST_MAC, arp_request(TEST_HOST_MAC, VIP)), 1);
     assert!(replies_go_to(&mut world, TEST_HOST_MAC));
     sent_to(&mut world, VIRTUAL_MAC, arp_request(VIRTUAL_MAC, TEST_HOST));
@@ -66,16 +72,20 @@ fn priority_tagged_frames_are_accepted() {
     let query = frame(VMAC, ETHERTYPE_IPV4, &echo_request(VIP));
     let tagged = |control| [&query[..12], &[0x81, 0, control, 0], &query[12..]].concat();
     let replies = world.replies_to(0, &tagged(0xe0));
-    assert_eq!(replies, world.replies_to(0, &query), "the answer has no tag");
+    assert_eq!(replies, world.replies_to(0, &query), "the reply should be untagged");
     assert_eq!(replies.len(), 1);
-    assert_eq!(world.replies_to(0, &tagged(0xe1)), Vec::<Vec<u8>>::new(), "that is VLAN 256");
+    assert_eq!(
+        world.replies_to(0, &tagged(0xe1)),
+        Vec::<Vec<u8>>::new(),
+        "a frame for VLAN 256 should be dropped"
+    );
     assert_eq!(world.counters(0).drop_vlan, 1);
 }
 
 #[test]
 fn vip_conflict_is_reported_once() {
     let mut world = World::new(34, 1);
-    // The node asks now and then, since that host may never speak by itself.
+    // The node probes for conflicts periodically, because a conflicting host may never send anything unprompted.
     world.network.tap(Location::Lan(0));
     world.run_for(10_100_000);
     let is_probe = |frame: &Vec<u8>| {

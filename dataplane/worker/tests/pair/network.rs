@@ -1,5 +1,5 @@
-//! The wires: a switch that learns, and a link, for more than two nodes with a switch of its own.
-//! Both lose, delay, reorder and duplicate frames as the seed has it.
+//! The simulated network: a learning LAN switch, and replication links that are switched if there are more than two
+//! nodes. Frames are dropped, delayed, reordered and duplicated pseudo-randomly, depending on the seed.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet};
@@ -10,7 +10,7 @@ use replication::Link;
 
 use crate::world::{LINK_NICS, VIP, VIP_V6, mac};
 
-/// SplitMix64: enough for weather, and the same on every machine.
+/// A SplitMix64 generator, which is good enough for fault injection and gives the same results on every machine.
 #[derive(Clone, Debug)]
 pub struct Random(pub u64);
 
@@ -32,7 +32,7 @@ impl Random {
     }
 }
 
-/// Where a frame can come out.
+/// A network attachment point at which frames can be delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Location {
     Lan(usize),
@@ -41,7 +41,7 @@ pub enum Location {
     Client(usize),
 }
 
-/// What the wires do to frames, in permille.
+/// Probabilities of network faults, in permille.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Impairments {
     pub lan_loss: u64,
@@ -55,7 +55,7 @@ const LINK_DELAY_US: u64 = 20;
 
 pub type Arrival = Reverse<(u64, u64, Location, Vec<u8>)>;
 
-/// Frames in the service's name.
+/// Statistics on the frames that a node has sent from the service addresses.
 #[derive(Debug, Default)]
 pub struct ServiceTx {
     pub frames: u64,
@@ -64,27 +64,27 @@ pub struct ServiceTx {
 
 pub struct Network {
     pub impairments: Impairments,
-    /// Links, and nodes of which they carry nothing.
+    /// Pairs of a link and a node whose frames that link drops.
     pub cut: HashSet<(Link, usize)>,
-    /// A node that hears nothing on the LAN.
+    /// A node that receives no frames on the LAN.
     pub rx_blocked: Option<usize>,
-    /// Frames that each link was given.
+    /// Number of frames sent on each link.
     pub link_frames: [u64; 2],
     random: Random,
     nodes: usize,
-    /// Which place a MAC address was last seen at.
+    /// The switch's MAC address table.
     mac_table: HashMap<Vec<u8>, Location>,
     locations: Vec<Location>,
     in_flight: BinaryHeap<Arrival>,
     sequence: u64,
-    /// What each node sent in the service's name.
+    /// The service frames sent by each node.
     pub service_tx: Vec<ServiceTx>,
     pub vmac: [u8; 6],
-    /// What the service's packets may be long on their way; a router tells of longer ones.
+    /// The path MTU for the service's packets. A router replies to larger packets with an ICMP error.
     pub mtu: usize,
-    /// A MAC address, and what was sent to it.
+    /// The watched MAC address, and the frames that were sent to it.
     watch: Option<(Vec<u8>, Vec<Vec<u8>>)>,
-    /// Who is listened to, and what it says to the switch.
+    /// The tapped location, and the frames that it has sent to the switch.
     tapped: Option<(Location, Vec<Vec<u8>>)>,
 }
 
@@ -111,7 +111,7 @@ impl Network {
         }
     }
 
-    /// A frame that came out of a node or a client.
+    /// Sends a frame from a node or a client.
     pub fn send(&mut self, now_us: u64, from: Location, frame: Vec<u8>) {
         if let Some((_, frames)) = self.watch.as_mut().filter(|(mac, _)| frame[..6] == mac[..]) {
             frames.push(frame.clone());
@@ -139,8 +139,8 @@ impl Network {
         }
     }
 
-    /// What was last handed to the link's card of `node` never makes it onto the wire: the machine
-    /// died, its card with it.
+    /// Drops a random number of the last frames that `node` sent on the link, as if its NIC had failed before
+    /// transmitting them.
     pub fn lose_last_on_link(&mut self, node: usize) {
         let lost = |arrival: &Arrival| {
             matches!(arrival.0.2, Location::Link(_))
@@ -149,7 +149,7 @@ impl Network {
         let count = self.in_flight.iter().filter(|arrival| lost(arrival)).count() as u64;
         let mut kept = self.random.below(count + 1);
         let mut in_order = std::mem::take(&mut self.in_flight).into_sorted_vec();
-        // `Reverse` sorts the last one first.
+        // `Reverse` sorts the latest arrival first, so restore chronological order.
         in_order.reverse();
         in_order.retain(|arrival| {
             let keep = !lost(arrival) || kept > 0;
@@ -159,7 +159,7 @@ impl Network {
         self.in_flight = in_order.into();
     }
 
-    /// From now on keeps what is sent to this MAC address.
+    /// Starts recording the frames that are sent to `mac`.
     pub fn watch(&mut self, mac: &[u8]) {
         self.watch = Some((mac.to_vec(), Vec::new()));
     }
@@ -168,7 +168,7 @@ impl Network {
         self.watch.take().map_or_else(Vec::new, |(_, frames)| frames)
     }
 
-    /// From now on keeps what comes out of this place.
+    /// Starts recording the frames that are sent from `location`.
     pub fn tap(&mut self, location: Location) {
         self.tapped = Some((location, Vec::new()));
     }
@@ -221,17 +221,17 @@ impl Network {
         }
     }
 
-    /// Where the switch believes an address to be.
+    /// Returns the location at which the switch has learned `mac`.
     pub fn learned(&self, mac: Mac) -> Option<Location> {
         self.mac_table.get(&mac.0[..]).copied()
     }
 
-    /// Lets the switch believe that an address is there.
+    /// Adds an entry to the switch's MAC address table.
     pub fn learn(&mut self, mac: Mac, location: Location) {
         self.mac_table.insert(mac.0.to_vec(), location);
     }
 
-    /// The switch's table entry ages.
+    /// Removes an entry from the switch's MAC address table, as if it had aged out.
     pub fn forget(&mut self, mac: Mac) {
         self.mac_table.remove(&mac.0[..]);
     }
@@ -241,7 +241,7 @@ impl Network {
         self.in_flight.push(Reverse((at_us, self.sequence, to, frame)));
     }
 
-    /// The next frame that has arrived by `now_us`.
+    /// Returns the next frame that has arrived by `now_us`.
     pub fn arrived(&mut self, now_us: u64) -> Option<(Location, Vec<u8>)> {
         if self.next_arrival_us()? > now_us {
             return None;
@@ -260,7 +260,7 @@ fn link_mac(link: Link, node: usize) -> [u8; 6] {
     mac(node, LINK_NICS[link.index()]).0
 }
 
-/// Whether a packet comes from one of the service's addresses, or says where one is.
+/// Returns whether an IP packet or ARP message has a VIP as its source address.
 fn is_from_vip(frame: &[u8]) -> bool {
     match frame[12..14] {
         [0x08, 0x00] => frame[26..30] == VIP.octets(),
@@ -270,7 +270,7 @@ fn is_from_vip(frame: &[u8]) -> bool {
     }
 }
 
-/// RFC 1191 4: what a router says about a packet that the next hop does not take.
+/// Builds the ICMP "fragmentation needed" error that a router sends for an oversized packet (RFC 1191 4).
 pub fn fragmentation_needed(frame: &[u8], mtu: usize) -> Vec<u8> {
     let packet = &frame[ETHERNET_LEN..];
     let mut message = vec![3, 4, 0, 0, 0, 0];
@@ -288,7 +288,7 @@ pub fn fragmentation_needed(frame: &[u8], mtu: usize) -> Vec<u8> {
     [&link[..], &header.to_bytes(message.len() as u16), &message].concat()
 }
 
-/// RFC 4443 3.2: the same over IPv6. All of the packet is quoted that 1280 bytes have room for.
+/// Builds an ICMPv6 "packet too big" error (RFC 4443 3.2), which quotes as much of the packet as fits in 1280 bytes.
 fn packet_too_big(frame: &[u8], mtu: usize) -> Vec<u8> {
     let packet = &frame[ETHERNET_LEN..];
     let mut message = vec![2, 0, 0, 0];

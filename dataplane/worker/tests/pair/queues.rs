@@ -1,4 +1,4 @@
-//! A card that spreads flows over the queues of several workers.
+//! Tests a NIC that distributes flows across the queues of several workers (RSS).
 
 use crossbeam::channel::bounded;
 use engine::hash::flow_hash;
@@ -13,7 +13,7 @@ use crate::manual::{AnyControl, Manual};
 use crate::world::{VMAC, config_of, mac, shard_config};
 use crate::{OPEN, frame, syn_from};
 
-/// Entries of the table by which cards choose a queue.
+/// Number of entries in the NIC's RSS indirection table.
 const RSS_TABLE_SIZE: u32 = 128;
 
 fn run(built: &mut Workers<MemoryNic, AnyControl>, from_us: u64) {

@@ -1,4 +1,4 @@
-//! A node comes back while the other one serves, and is worth as much as the first one was.
+//! Tests that a restarted node can rejoin while its peer is serving, and can then take over like the original node.
 
 use replication::{GateMode, Role};
 
@@ -8,7 +8,7 @@ use crate::{OPEN, kill_under_load, start_all};
 
 const PAIRED: Role = Role::Primary(GateMode::Confirmed);
 
-/// Node 0 has died and come back; node 1 serves, and both are a pair again.
+/// Restarts the failed node 0, and waits until it is the backup of node 1.
 fn rejoin(world: &mut World, workers: u16) {
     world.restart(0, workers);
     world.run(3_000_000, |world| world.role(0) == Role::Backup);

@@ -1,4 +1,4 @@
-//! Services change under load, with a crash around it.
+//! Tests reloads that change services under load, combined with node failures.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::world::{World, shard_config};
 
 const NUMBER: u8 = RELOAD + 7;
 
-/// Discard is gone, and echo comes behind a new service, with other settings.
+/// Returns a configuration without the discard service, and with a modified echo service that follows a new service.
 fn changed() -> Config {
     let mut config = shard_config();
     config.services.retain(|service| service.name != "discard");
@@ -39,7 +39,7 @@ fn register_settings(world: &mut World, node: usize, number: u8, config: Config)
     world.query(node, |done: Sender<()>| Query::Settings(Arc::clone(&settings), done));
 }
 
-/// Numbers of the settings that a node's shards go by.
+/// Returns the settings number of each of a node's shards.
 fn settings(world: &mut World, node: usize) -> Vec<u64> {
     let summaries = world.summaries(node);
     summaries.iter().flat_map(|summary| &summary.shards).map(|shard| shard.settings).collect()
@@ -56,10 +56,10 @@ fn reload_under_load_survives_primary_failure_at_any_time() {
         world.send_command(0, NUMBER);
         world.run_for(after_us);
         world.kill(0);
-        // What has come to some of the shards comes to all.
+        // A reload that has reached some of the shards must reach all of them.
         world.send_command(1, NUMBER);
         world.run(1_000_000, |world| world.is_serving(1));
-        // What port 9 was for these clients it is to the end.
+        // Existing connections to port 9 keep their original service until they end.
         world.run_clients();
         assert_eq!(settings(&mut world, 1), [u64::from(NUMBER); 4], "after {after_us} us");
         world.start(1, Workload::Echo(20_000));
@@ -77,19 +77,19 @@ fn joining_node_receives_retired_services() {
     world.run_for(2_000);
     world.kill(1);
     world.run_for(60_000);
-    // It has nothing but the file of today.
+    // The restarted node has only the new configuration.
     world.restart_with(1, 1, changed());
     world.run(5_000_000, |world| world.role(1) == Role::Backup);
     world.run_for(1_000);
     world.send_command(0, SWITCH_OVER);
     world.run(1_000_000, |world| world.is_serving(1));
-    assert!(!world.clients.iter().all(crate::Client::is_done), "it happened under load");
+    assert!(!world.clients.iter().all(crate::Client::is_done), "clients should still be active");
     world.run_clients();
 }
 
 #[test]
 fn connections_survive_a_change_of_service_port() {
-    // Of two workers each hands frames over to the other one.
+    // With two workers, frames are handed off between them.
     let mut world = World::with(74, 3, [2, 2], [shard_config(), shard_config()]);
     start_all(&mut world);
     world.start(0, Workload::Upload(60_000));
@@ -99,7 +99,7 @@ fn connections_survive_a_change_of_service_port() {
     (0..2).for_each(|node| register_settings(&mut world, node, NUMBER, moved.clone()));
     world.send_command(0, NUMBER);
     world.run_for(100);
-    assert!(!world.clients.iter().all(crate::Client::is_done), "it happened under load");
+    assert!(!world.clients.iter().all(crate::Client::is_done), "clients should still be active");
     world.run_clients();
 }
 

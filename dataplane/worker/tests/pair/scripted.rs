@@ -1,4 +1,4 @@
-//! One node under a directive that the test changes: what must not happen within one loop.
+//! Tests a single node iteration by iteration under a manual directive, to check what must not happen in between.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::manual::Manual;
 use crate::world::{VIP, VMAC, build_of, mac, protection, shard_config};
 use crate::{TEST_HOST, TEST_HOST_MAC, frame, syn_from};
 
-/// Of an MTU of 1500, beside the headers of IPv4 and UDP.
+/// The maximum UDP payload for an MTU of 1500, after subtracting the IPv4 and UDP headers.
 const MAX_DATAGRAM: usize = 1472;
 const SERVING: Directive =
     Directive { epoch: Epoch(2), role: Role::Primary(GateMode::Open), ..Directive::SPARE };
@@ -39,7 +39,7 @@ const FOLLOWED: PeerLog = PeerLog {
     votes: Votes::NONE,
 };
 
-/// The datagrams of a primary that logged so many steps without segments, and its state's proof.
+/// Returns the datagrams of a log with `steps` steps without segments, followed by the shard's digest.
 fn log_of(steps: u64) -> Vec<Vec<u8>> {
     let config = Arc::new(shard_config());
     let content = Arc::new(Content::new([]).unwrap());
@@ -65,7 +65,7 @@ fn datagrams_of(mut session: Session) -> Vec<Vec<u8>> {
     datagrams
 }
 
-/// The datagrams of a primary of which each shard got a SYN, one for each of these times.
+/// Returns the datagrams of a log in which each shard receives one SYN at each of the given times.
 fn log_of_syns(times_us: &[[u64; 4]]) -> Vec<Vec<u8>> {
     let mut session = Session::new(SessionConfig::for_datagrams(0, MAX_DATAGRAM));
     session.open(Epoch(1), Incarnation(100), Incarnation(101), &protection());
@@ -108,7 +108,7 @@ fn takeover_applies_remaining_log_before_announcing() {
     for datagram in log_of(STEPS) {
         link.deliver(link_frame(&datagram));
     }
-    // All of it is received in a few loops, and only some of it applied.
+    // A few iterations are enough to receive the whole log, but not to apply all of it.
     for iterations in 1..=8 {
         worker.run_once(&mut At(iterations));
     }
@@ -126,12 +126,16 @@ fn takeover_applies_remaining_log_before_announcing() {
             Event::LogApplied { records, .. } => Some(records),
             _ => None,
         });
-        assert_eq!(announced, found.is_some(), "announced before the log was applied");
+        assert_eq!(
+            announced,
+            found.is_some(),
+            "the VIP should be announced in the iteration that finishes applying the log"
+        );
         if let Some(records) = found {
             break records;
         }
     };
-    assert!(iterations > 1 && records > STEPS / 2, "{iterations} loops, {records} records");
+    assert!(iterations > 1 && records > STEPS / 2, "{iterations} iterations, {records} records");
     assert!(format!("{worker:?}").contains("digests_equal: 1,"));
 }
 
@@ -147,9 +151,17 @@ fn stalled_worker_needs_a_new_directive_before_replying() {
         let frames = std::iter::from_fn(|| lan.take());
         frames.filter(|frame| frame[..6] == TEST_HOST_MAC.0).count()
     };
-    assert_eq!((responses(0), responses(1)), (0, 1), "it serves from the first loop's end on");
-    assert_eq!(responses(200_000), 0, "it has just woken up");
-    assert_eq!(responses(200_001), 1, "the control plane had nothing against it");
+    assert_eq!(
+        (responses(0), responses(1)),
+        (0, 1),
+        "the node should start serving at the end of the first iteration"
+    );
+    assert_eq!(responses(200_000), 0, "the node should not reply immediately after a stall");
+    assert_eq!(
+        responses(200_001),
+        1,
+        "the node should reply once the control plane has renewed the directive"
+    );
     control.set(Directive { silent: true, ..SERVING });
     responses(200_002);
     assert_eq!(responses(200_003), 0);
@@ -157,8 +169,7 @@ fn stalled_worker_needs_a_new_directive_before_replying() {
 
 #[test]
 fn takeover_kicks_active_connections_first_across_shards() {
-    // One connection of each shard that has been idle for long, one for less, one for hardly at
-    // all.
+    // Each shard has three connections: one long idle, one briefly idle, and one recently active.
     let times =
         [[1; 4], [900_000, 900_001, 900_002, 900_003], [999_000, 999_990, 999_900, 999_500]];
     let control = Manual::new(FOLLOWING);
@@ -191,7 +202,7 @@ fn takeover_kicks_active_connections_first_across_shards() {
     assert_eq!(sorted(&order[..4]), active);
 }
 
-/// Which of the connections in the log a frame kicks.
+/// Returns the index of the logged connection that a frame kicks, if any.
 fn kicked(frame: &[u8]) -> Option<u16> {
     let (header, packet) = Header::parse(frame).unwrap();
     if header.source != VMAC || header.ethertype != ETHERTYPE_IPV4 {

@@ -1,5 +1,5 @@
-//! More than one backup: what clients are told waits for each of them, and each may go or come
-//! while the others stay.
+//! Tests clusters with several backups. Packets to clients wait for every backup, and each backup can leave or join
+//! without affecting the others.
 
 use replication::{Directive, Epoch, GateMode, MAX_PEERS, PeerLog, Role, Transfer};
 use worker::Counters;
@@ -21,13 +21,13 @@ fn packets_wait_for_the_slower_of_two_backups() {
         let (_, before) = gate(&mut world);
         assert!(before > 20);
         world.pause(slow, 30_000);
-        // What was confirmed until then leaves.
+        // Let the packets that were already confirmed drain from the gate.
         world.run_for(1_000);
         let (waiting, released) = gate(&mut world);
         assert!(waiting > 0);
         world.run_for(10_000);
         let (_, later) = gate(&mut world);
-        assert_eq!(later, released, "node {slow} has not confirmed it");
+        assert_eq!(later, released, "no packet should be released before node {slow} confirms");
         let unconfirmed = manual(&world, 0).report().unconfirmed_since_us;
         let fast = 3 - slow;
         assert!(unconfirmed[peer_index(slow, 0).as_usize()].is_some());
@@ -67,10 +67,17 @@ fn packets_wait_for_remaining_backup_after_a_removal() {
         assert!(waiting > 0);
         update_log(&world, removed, |log| *log = None);
         world.run_for(5_000);
-        assert_eq!(gate(&mut world), (waiting, released), "the other one has not confirmed it");
+        assert_eq!(
+            gate(&mut world),
+            (waiting, released),
+            "packets should still wait for the remaining backup"
+        );
         world.run_for(12_000);
         let (_, later) = gate(&mut world);
-        assert!(later >= released + waiting as u64, "{later} of {released} + {waiting}");
+        assert!(
+            later >= released + waiting as u64,
+            "{later} packets released, expected at least {released} + {waiting}"
+        );
         assert_eq!(world.counters(0).drop_gate_discarded, 0);
         world.run_clients();
         assert_equal_state(&mut world, &[0, other]);
@@ -95,7 +102,7 @@ fn packets_are_released_when_the_last_backup_is_removed() {
     world.run_clients();
 }
 
-/// Begins the handover to node 2, which has so many workers, while node 1 is in sync.
+/// Starts a state transfer to node 2 while node 1 is in sync. `workers` contains each node's worker count.
 fn start_joining(world: &World, workers: &[u16], epoch: Epoch) {
     let log = PeerLog { required: false, carries_state: true, ..log_with(2, workers[2], epoch) };
     update_log(world, 2, |own| *own = Some(log));
@@ -110,7 +117,7 @@ fn transfer(world: &World, node: usize) -> Transfer {
     manual(world, node).report().transfer
 }
 
-/// Counts node 2 in once it has all.
+/// Waits for the state transfer to complete, and adds node 2 to the in-sync set.
 fn finish_joining(world: &mut World) {
     world.run(1_000_000, |world| {
         [0, 2].iter().all(|node| transfer(world, *node) == Transfer::Complete)
@@ -132,11 +139,15 @@ fn joiner_is_not_in_sync_until_it_covers_released_packets() {
     let (_, before) = gate(&mut world);
     world.run_for(5_000);
     let (_, released) = gate(&mut world);
-    assert!(released > before, "nobody waits for it yet");
+    assert!(released > before, "packets should not wait for the joining node yet");
     update_log(&world, 2, |log| log.as_mut().unwrap().required = true);
     world.run_for(5_000);
     assert!(gate(&mut world).0 > 0);
-    assert_eq!(transfer(&world, 0), Transfer::Complete, "but not settled");
+    assert_eq!(
+        transfer(&world, 0),
+        Transfer::Complete,
+        "the transfer should be complete but not settled"
+    );
     world.run_for(15_000);
     assert_eq!(transfer(&world, 0), Transfer::Settled);
     world.run_clients();
@@ -157,7 +168,7 @@ fn node_that_joined_as_second_backup_takes_over() {
         finish_joining(&mut world);
         world.run_up_to(10_000);
         assert!(world.counters(2).digests_equal > 0, "seed {seed}");
-        assert!(!world.clients.iter().all(Client::is_done), "there is something to lose");
+        assert!(!world.clients.iter().all(Client::is_done), "clients should still be active");
         world.kill(0);
         world.kill(1);
         update_directive(&world, 2, |successor| {
@@ -180,8 +191,8 @@ fn states_match_after_a_second_backup_joins() {
     start_joining(&world, &[2, 1, 3], Epoch(2));
     finish_joining(&mut world);
     let (_, after) = gate(&mut world);
-    assert!(after > before + 20, "clients are served meanwhile, through the gate");
-    // From here on it is waited for.
+    assert!(after > before + 20, "the gate should keep releasing packets during the transfer");
+    // From now on, packets also wait for node 2.
     world.pause(2, 10_000);
     world.run_for(1_000);
     let (waiting, released) = gate(&mut world);
@@ -213,7 +224,7 @@ fn failure_of_a_joining_node_does_not_delay_packets() {
     }
 }
 
-/// Its log goes on for so long that there is no room left in it.
+/// The primary keeps logging until the joining node's log is full.
 #[test]
 fn stalled_joiner_fails_only_its_own_transfer() {
     let mut world = cluster(991, 2, &[1, 1, 1], &[1]);
@@ -229,7 +240,7 @@ fn stalled_joiner_fails_only_its_own_transfer() {
     assert_equal_state(&mut world, &[0, 1]);
 }
 
-/// From node 0 to node 2, with node 1 in sync until then: it has to join anew.
+/// Switches over from node 0 to node 2. Node 1 is in sync until then, and would have to rejoin afterward.
 #[test]
 fn switchover_forwards_late_frames_to_the_chosen_backup() {
     let mut forwarded = 0;
@@ -256,8 +267,8 @@ fn switchover_forwards_late_frames_to_the_chosen_backup() {
         world.run_clients();
         forwarded += world.counters(0).passed_on;
         let lost = [0, 1].map(|node| world.counters(node).drop_not_serving);
-        assert_eq!(lost, [0, 0], "seed {seed}: it goes on to the right one");
+        assert_eq!(lost, [0, 0], "seed {seed}: late frames should be forwarded to the new primary");
         assert_equal_state(&mut world, &[2, 0]);
     }
-    assert!(forwarded > 10, "frames came to who had served before: {forwarded}");
+    assert!(forwarded > 10, "too few late frames were forwarded by the old primary: {forwarded}");
 }

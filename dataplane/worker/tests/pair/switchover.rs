@@ -1,4 +1,4 @@
-//! The service goes from one node to the other, and no client can tell when.
+//! Tests that a switchover is transparent to clients.
 
 use replication::{GateMode, Role};
 use worker::Event;
@@ -11,7 +11,7 @@ use crate::{OPEN, kill_under_load, start_all};
 
 const PAIRED: Role = Role::Primary(GateMode::Confirmed);
 
-/// Hands the service from node `from` to the other one.
+/// Switches over from node `from` to its peer.
 fn switch_over(world: &mut World, from: usize) {
     world.send_command(from, SWITCH_OVER);
     world.run(200_000, |world| world.role(from) == Role::Backup);
@@ -26,12 +26,12 @@ fn switch_back_and_forth(seed: u64, workers: [u16; 2], impairments: Option<Impai
     }
     start_all(&mut world);
     for turn in 0..6 {
-        // What is passed on has arrived by then, and is not passed on again.
+        // Wait until forwarded frames have arrived, because they are never forwarded twice.
         let moment_us = 600 + world.random.below(3_000);
         world.run_for(moment_us);
         switch_over(&mut world, turn % 2);
     }
-    assert!(!world.clients.iter().all(crate::Client::is_done), "there was something to lose");
+    assert!(!world.clients.iter().all(crate::Client::is_done), "clients should still be active");
     world.run_clients();
     world.run_for(3_000_000);
     assert!(world.converges(0, 1), "seed {seed}");
@@ -52,10 +52,13 @@ fn repeated_switchovers_lose_no_frames() {
             let waiting = counters.drop_neighbour_waiting + counters.drop_gate_discarded;
             assert_eq!((lost, waiting), (0, 0), "seed {seed}, node {node}");
             let kicked = |event: &Event| matches!(event, Event::LastKick { .. });
-            assert!(!world.nodes[node].event_log.iter().any(kicked), "nobody had to be woken");
+            assert!(
+                !world.nodes[node].event_log.iter().any(kicked),
+                "a switchover should not kick any connection"
+            );
         }
     }
-    assert!(forwarded > 50, "frames came to who had served before: {forwarded}");
+    assert!(forwarded > 50, "too few late frames were forwarded by the old primary: {forwarded}");
 }
 
 #[test]
@@ -126,13 +129,13 @@ fn clients_connect_without_delay_during_switchover() {
         for client in 0..2 {
             world.start(client, Workload::Echo(2_000));
         }
-        // Less than what a SYN waits for its answer until it is sent again.
+        // The limit is shorter than the SYN retransmission timeout.
         world.run(900_000, |world| world.clients.iter().all(crate::Client::is_done));
         assert!(world.is_serving(1), "seed {seed}");
     }
 }
 
-/// A node whose successor cannot follow its log: it gives the state away while it does not serve.
+/// If the successor cannot follow the primary's log, the primary quiesces and transfers its state as snapshots.
 #[test]
 fn switchover_by_snapshot_preserves_connections() {
     for (seed, workers) in (800..).zip([1, 1, 1, 1, 1, 1, 2, 2, 3]) {

@@ -1,4 +1,4 @@
-//! What operators learn of forwarded connections: those of a stranger, whose segments the tests write.
+//! Tests the listings, connection log and captures of forwarded connections. The tests inject the client's segments.
 
 use engine::addr::{Endpoint, Flow};
 use engine::config::{Config, Keepalive};
@@ -20,7 +20,7 @@ use crate::network::Location;
 use crate::world::{VIP, VMAC, World};
 use crate::{TEST_HOST, frame};
 
-/// A pair whose service has the ends of its connections logged. The client need not answer any probe.
+/// Creates a pair whose service logs ended connections. The client does not have to reply to any probe.
 fn world(seed: u64) -> World {
     world_with(seed, None)
 }
@@ -40,7 +40,7 @@ fn listed(world: &mut World, node: usize) -> Vec<ListedForwarded> {
     let (mut rows, mut next) = (Vec::new(), Some(ListPlace::default()));
     while let Some(cursor) = next {
         for chunk in world.query(node, |to| Query::Connections(cursor, to)) {
-            assert!(chunk.connections.is_empty(), "none ends here");
+            assert!(chunk.connections.is_empty(), "all connections should be forwarded");
             rows.extend(chunk.forwarded.into_iter().map(|(_, row)| row));
             next = chunk.next;
         }
@@ -48,21 +48,21 @@ fn listed(world: &mut World, node: usize) -> Vec<ListedForwarded> {
     rows
 }
 
-/// State, bytes from the client, and whether it is known how long it was idle.
+/// Returns the only connection's state, its bytes from the client, and whether its idle time is known.
 fn row(world: &mut World, node: usize) -> (State, u64, bool) {
     let rows = listed(world, node);
     assert_eq!(rows.len(), 1, "{rows:?}");
     (rows[0].state, rows[0].info.reported.bytes_in, rows[0].idle_us.is_some())
 }
 
-/// Bytes to the server, as a node tells them.
+/// Returns the number of bytes sent to the backend, as reported by `node`.
 fn to_backend(world: &mut World, node: usize) -> u64 {
     let summaries = world.summaries(node);
     let shards = summaries.iter().flat_map(|summary| &summary.shards);
     shards.map(|shard| shard.pools[0].1[0].bytes_to).sum()
 }
 
-/// The only connection that a node has told to be over.
+/// Returns the ended connection that `node` has logged, and asserts that there is exactly one.
 fn only_ended(world: &World, node: usize) -> Ended {
     let ends: Vec<Ended> = world.nodes[node].ended.try_iter().map(|record| record.ended).collect();
     assert_eq!(ends.len(), 1, "{ends:?}");
@@ -85,7 +85,11 @@ fn byte_counts_of_open_connections_are_replicated() {
     let mut world = world(60);
     let next = connect(&mut world);
     exchange(&mut world, 0, &client_segment(2, next, b"hello"));
-    assert_eq!(row(&mut world, 0), (State::Established, 5, true), "before any report");
+    assert_eq!(
+        row(&mut world, 0),
+        (State::Established, 5, true),
+        "the primary should list the bytes before they are reported"
+    );
     world.run_for(1_200_000);
     assert_eq!([0, 1].map(|node| to_backend(&mut world, node)), [5, 5]);
     assert_eq!(row(&mut world, 1), (State::Established, 5, false));
@@ -97,7 +101,7 @@ fn new_primary_continues_the_byte_count() {
     let next = connect(&mut world);
     exchange(&mut world, 0, &client_segment(2, next, b"hello"));
     world.run_for(1_200_000);
-    // This was never reported.
+    // These bytes are not reported before the primary fails.
     exchange(&mut world, 0, &client_segment(7, next, b"you"));
     world.kill(0);
     world.run(1_000_000, |world| world.is_serving(1));
@@ -107,7 +111,11 @@ fn new_primary_continues_the_byte_count() {
     world.run_for(1_200_000);
     world.restart_with(0, 1, logging(None));
     world.run(3_000_000, |world| world.role(0) == Role::Backup);
-    assert_eq!(row(&mut world, 0), (State::Established, 13, false), "it joins with all of that");
+    assert_eq!(
+        row(&mut world, 0),
+        (State::Established, 13, false),
+        "the rejoined node should have the full byte count"
+    );
 }
 
 #[test]
@@ -118,16 +126,23 @@ fn closed_connection_is_logged_once_with_its_bytes() {
     world.run_for(100_000);
     exchange(&mut world, 0, &client_segment(2, next, b"hello"));
     let closed = exchange(&mut world, 0, &segment_with_flags(Flags::ACK | Flags::FIN, 7, next));
-    assert_eq!(closed.expect("the server closes, too").0, next);
+    assert_eq!(closed.expect("the backend should close as well").0, next);
     assert_eq!(row(&mut world, 0).0, State::Closing);
     exchange(&mut world, 0, &segment_with_flags(Flags::ACK, 8, next + 1));
-    assert_eq!(row(&mut world, 0), (State::TimeWait, 5, true), "no FIN is counted");
+    assert_eq!(
+        row(&mut world, 0),
+        (State::TimeWait, 5, true),
+        "FINs should not be counted as bytes"
+    );
     let lasted_us = world.now_us - start_us;
     world.run_for(1_500_000);
     let end = only_ended(&world, 0);
     assert_eq!((end.bytes_in, end.bytes_out, end.why.name()), (5, 0, "client_closed"));
     assert_eq!((end.flow.remote, end.server), (Endpoint::new(TEST_HOST, 4000), Some((0, 0))));
-    assert!((100_000..lasted_us).contains(&end.lasted_us), "until both had closed: {end:?}");
+    assert!(
+        (100_000..lasted_us).contains(&end.lasted_us),
+        "the duration should end when both endpoints have closed: {end:?}"
+    );
     assert_eq!(world.nodes[1].ended.try_iter().count(), 0);
     assert_eq!([0, 1].map(|node| to_backend(&mut world, node)), [5, 5]);
 }

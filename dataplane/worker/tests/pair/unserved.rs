@@ -1,4 +1,4 @@
-//! What operators hear of clients that no server took.
+//! Tests the events for clients that no backend accepted.
 
 use engine::addr::{Addr, Endpoint};
 use engine::config::{Config, PoolConfig, ServiceConfig, ServiceKind};
@@ -7,18 +7,18 @@ use worker::Event;
 use crate::client::Workload;
 use crate::world::{World, shard_config};
 
-/// A relay to a port of the second client's host, where nobody listens.
+/// Returns a configuration that relays to a closed port on the second client's host.
 fn relay() -> Config {
     let closed_port = Endpoint::new(Addr::from_ipv4_octets([10, 77, 0, 11]), 9);
     let mut config = shard_config();
     config.pools = vec![PoolConfig::new("back", &[closed_port])];
-    // Clients are refused at once, and do not wait for a server that may be starting again.
+    // Use a short timeout, so that clients are refused quickly instead of waiting for the backend to restart.
     config.pools[0].connect_timeout_us = 100_000;
     config.services.push(ServiceConfig::new("front", 443, ServiceKind::Relay { pool: 0 }));
     config
 }
 
-/// Clients in each event of a node.
+/// Returns the number of refused clients in each `NoBackend` event of a node.
 fn reported(world: &World, node: usize) -> Vec<u64> {
     let clients = |event: &Event| match *event {
         Event::NoBackend { pool: 0, clients } => Some(clients),
@@ -40,11 +40,11 @@ fn refused_clients_are_aggregated_into_one_event() {
     for _ in 0..8 {
         refuse(&mut world, 5);
     }
-    assert_eq!(reported(&world, 0), [1], "the next one has to wait");
+    assert_eq!(reported(&world, 0), [1], "the next event should be rate-limited");
     world.run(6_000_000, |world| reported(world, 0) == [1, 40]);
     world.run_for(6_000_000);
-    assert_eq!(reported(&world, 0), [1, 40], "it is over");
-    assert_eq!(reported(&world, 1), [0; 0], "it serves nobody");
+    assert_eq!(reported(&world, 0), [1, 40], "there should be no further events");
+    assert_eq!(reported(&world, 1), [0; 0], "a backup should emit no events");
     world.kill(0);
     world.run(1_000_000, |world| world.is_serving(1));
     refuse(&mut world, 3);

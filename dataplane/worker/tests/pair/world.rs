@@ -1,4 +1,4 @@
-//! The nodes, their clients, the wires between them, and one clock.
+//! The test world: nodes, clients, the network between them, and a shared simulated clock.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -25,14 +25,14 @@ use crate::control::{DETECTION_US, TestControl};
 use crate::manual::{AnyControl, Manual};
 use crate::network::{Impairments, Location, Network, Random};
 
-/// The numbers of the links' cards in their MAC addresses.
+/// The port numbers that identify the link NICs in their MAC addresses.
 pub const LINK_NICS: [u8; 2] = [2, 3];
 pub const VMAC: Mac = Mac([2, 0x48, 0x46, 0, 0, 0x64]);
 pub const VIP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
 pub const VIP_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x64);
-/// Nodes' clocks have nothing in common.
+/// The clock origin of each node. The nodes' clocks are deliberately unrelated.
 const CLOCK_ORIGIN_US: [u64; 3] = [1_000, 7_000_000_000, 300_000_000];
-/// Time that a loop with work takes.
+/// Simulated duration of a busy iteration.
 const BUSY_ITERATION_US: u64 = 10;
 const MAX_STEP_US: u64 = 1_000;
 
@@ -40,17 +40,17 @@ pub struct Node {
     pub workers: Vec<Worker<MemoryNic, AnyControl>>,
     pub queries: Vec<Sender<Query>>,
     pub events: Receiver<worker::events::Stamped>,
-    /// Connections that are over, for the log.
+    /// Records of ended connections, for the connection log.
     pub ended: Receiver<EndRecord>,
     lan: Wire,
-    /// One of each link.
+    /// One wire per replication link.
     links: Vec<Wire>,
     pub alive: bool,
     paused_until_us: u64,
     pub event_log: Vec<Event>,
-    /// To its control plane.
+    /// The pending command for the node's control plane.
     command: Arc<AtomicU8>,
-    /// By which the test decides for it.
+    /// The manual control plane, if the test controls this node.
     pub manual: Option<Manual>,
 }
 
@@ -82,7 +82,7 @@ pub fn shard_config() -> Config {
     }
 }
 
-/// A node's own address on the LAN.
+/// Returns a node's own IPv6 address on the LAN.
 pub fn own_v6(node: usize) -> Ipv6Addr {
     Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 1 + node as u16)
 }
@@ -91,22 +91,22 @@ pub fn mac(node: usize, port: u8) -> Mac {
     Mac([2, 0, 0, 0, port, 1 + node as u8])
 }
 
-/// A node's own address on the link, where that speaks IPv6.
+/// Returns a node's own address on an IPv6 link.
 fn link_v6(node: usize) -> Ipv6Addr {
     Ipv6Addr::new(0xfd78, 0, 0, 0, 0, 0, 0, 1 + node as u16)
 }
 
-/// How nodes of these tests protect their log.
+/// Returns the log encryption that all test nodes use.
 pub fn protection() -> Protection {
     Protection::Sealed(KeyRing::single("lab", b"secret"))
 }
 
-/// Of one of two nodes.
+/// Returns the configuration for one node of a pair.
 pub fn config_of(index: usize, incarnation: Incarnation, shard: Config) -> WorkerConfig {
     cluster_config(2, 1, index, incarnation, shard)
 }
 
-/// LAN and link have IPv6 alone if the service has.
+/// Returns the configuration for one of `nodes` nodes. If the service has no IPv4 VIP, LAN and link use only IPv6.
 fn cluster_config(
     nodes: usize,
     links: usize,
@@ -165,7 +165,7 @@ fn cluster_config(
     }
 }
 
-/// A node's workers, of which only the first has queues, and the wires to them.
+/// Builds a node's workers, of which only the first has NIC queues, and returns them with the LAN and link wires.
 pub fn build_of<S: ControlPlane>(
     index: usize,
     incarnation: Incarnation,
@@ -178,7 +178,7 @@ pub fn build_of<S: ControlPlane>(
     (built, lan, links.remove(0))
 }
 
-/// The same, of another configuration.
+/// Like `build_of`, but takes a complete configuration and returns the wires of all links.
 pub fn build_from<S: ControlPlane>(
     config: WorkerConfig,
     index: usize,
@@ -230,27 +230,27 @@ fn node_of((built, lan, links): Built, command: Arc<AtomicU8>) -> Node {
     }
 }
 
-/// One of several nodes, for which the test decides.
+/// Creates a node whose directive is set by the test.
 fn manual_node(config: WorkerConfig, index: usize, workers: u16, directive: Directive) -> Node {
     let manual = Manual::new(directive);
     let built = build_from(config, index, workers, manual.plane());
     Node { manual: Some(manual), ..node_of(built, Arc::default()) }
 }
 
-/// The first run of a node.
+/// Returns the first incarnation of a node.
 fn incarnation_of(index: usize) -> Incarnation {
     Incarnation(100 + index as u64)
 }
 
 impl Node {
-    /// Clients' frames that it keeps.
+    /// Returns the number of client frames in the node's flood buffers.
     pub fn buffered_frames(&self) -> usize {
         self.workers.iter().flat_map(Worker::groups).map(worker::Group::flood_buffer_len).sum()
     }
 }
 
 impl World {
-    /// A pair that is in sync.
+    /// Creates a pair that is in sync.
     pub fn new(seed: u64, clients: usize) -> World {
         World::with(seed, clients, [1, 1], [shard_config(), shard_config()])
     }
@@ -273,13 +273,13 @@ impl World {
         World::from_nodes(seed, clients, vec![node(0, first), node(1, second)], ingress)
     }
 
-    /// A pair without clients.
+    /// Creates a pair without clients from prebuilt workers.
     pub fn from_workers(workers: [Built; 2]) -> World {
         let nodes = workers.map(|built| node_of(built, Arc::default()));
         World::from_nodes(0, 0, nodes.into(), Ingress::Switch)
     }
 
-    /// Nodes with so many workers each, and one or two links, for which the test decides.
+    /// Creates a manually controlled cluster with one or two links. `nodes` has each worker count and directive.
     pub fn manual(
         seed: u64,
         clients: usize,
@@ -327,7 +327,7 @@ impl World {
         self.clients[client].start(workload, VIP_V6.into(), &mut self.random);
     }
 
-    /// Runs until `until` holds; fails after `limit_us`.
+    /// Runs until `until` returns true. Panics if that takes longer than `limit_us`.
     pub fn run(&mut self, limit_us: u64, until: impl Fn(&World) -> bool) {
         let limit_us = self.now_us + limit_us;
         while !until(self) {
@@ -352,7 +352,7 @@ impl World {
         while let Some((location, frame)) = self.network.arrived(now_us) {
             match location {
                 Location::Client(client) => self.clients[client].deliver(frame),
-                // A dead or frozen node's card still fills its ring.
+                // The NIC of a dead or paused node still fills its receive ring.
                 Location::Lan(node) => self.nodes[node].lan.deliver(frame),
                 Location::Link(node) => self.nodes[node].links[0].deliver(frame),
                 Location::SecondLink(node) => self.nodes[node].links[1].deliver(frame),
@@ -400,30 +400,30 @@ impl World {
         next_us.max(now_us + 1)
     }
 
-    /// Ends a node between two loops, with some of what its card had not sent yet.
+    /// Kills a node between two iterations. Some frames that its NIC has not transmitted yet are lost.
     pub fn kill(&mut self, node: usize) {
         self.nodes[node].alive = false;
         self.network.lose_last_on_link(node);
     }
 
-    /// Starts a node again that was killed; the other one will give it its state.
+    /// Restarts a killed node. Its peer will transfer the state to it.
     pub fn restart(&mut self, index: usize, workers: u16) {
         self.restart_with(index, workers, shard_config());
     }
 
-    /// The same with another configuration than it had.
+    /// Like `restart`, but with the given configuration.
     pub fn restart_with(&mut self, index: usize, workers: u16, shard: Config) {
         let incarnation = Incarnation(200 + self.random.below(1_000_000));
         self.nodes[index] = start_node(index, incarnation, workers, shard, self.ingress);
     }
 
-    /// Runs for a random time below `max_us`.
+    /// Runs for a random duration shorter than `max_us`.
     pub fn run_up_to(&mut self, max_us: u64) {
         let time_us = self.random.below(max_us);
         self.run_for(time_us);
     }
 
-    /// Random loss on LAN and link. The link also reorders and duplicates.
+    /// Enables random loss on the LAN and the link. The link also reorders and duplicates frames.
     pub fn make_lossy(&mut self) {
         let (lan_loss, link_loss) = (10 + self.random.below(40), 10 + self.random.below(200));
         self.impairments(Impairments {
@@ -434,7 +434,7 @@ impl World {
         });
     }
 
-    /// Whether two nodes have the same state. An idle primary logs the time, and that record may be in flight once.
+    /// Returns whether two nodes have the same state. Tries twice, as an idle primary's time record may be in flight.
     pub fn converges(&mut self, one: usize, other: usize) -> bool {
         let digests = |summaries: Vec<Summary>| {
             let shards = summaries.into_iter().flat_map(|summary| summary.shards);
@@ -448,7 +448,7 @@ impl World {
         })
     }
 
-    /// Gives an order to a node's control plane.
+    /// Sends a command to a node's control plane.
     pub fn send_command(&mut self, node: usize, send_command: u8) {
         self.nodes[node].command.store(send_command, Ordering::Relaxed);
     }
@@ -457,17 +457,17 @@ impl World {
         self.nodes[node].paused_until_us = self.now_us + time_us;
     }
 
-    /// Loses what waits for a node on the LAN.
+    /// Discards the frames in a node's LAN receive queue.
     pub fn discard_input(&mut self, node: usize) {
         self.nodes[node].lan.discard_input();
     }
 
-    /// The same of its first link.
+    /// Discards the frames in the receive queue of a node's first link.
     pub fn discard_link_input(&mut self, node: usize) {
         self.nodes[node].links[0].discard_input();
     }
 
-    /// Lets a frame come out of a node's port as if it had been on the wire.
+    /// Delivers a frame directly to `location`, as if it had arrived from the network.
     pub fn inject(&mut self, location: Location, frame: Vec<u8>) {
         match location {
             Location::Lan(node) => self.nodes[node].lan.deliver(frame),
@@ -477,7 +477,7 @@ impl World {
         }
     }
 
-    /// What a node answers to a frame on the LAN, to whoever sent it.
+    /// Injects a frame into a node's LAN port, and returns the frames that are sent back to its source MAC address.
     pub fn replies_to(&mut self, node: usize, frame: &[u8]) -> Vec<Vec<u8>> {
         self.inject(Location::Lan(node), frame.to_vec());
         self.network.watch(&frame[6..12]);
@@ -500,12 +500,12 @@ impl World {
             && self.nodes[node].event_log.iter().any(claimed)
     }
 
-    /// What each worker of a node says of itself.
+    /// Returns the status of each of a node's workers.
     pub fn summaries(&mut self, node: usize) -> Vec<Summary> {
         self.query(node, Query::Summary)
     }
 
-    /// The latencies of a node, all workers together.
+    /// Returns a node's latency histograms, merged across its workers.
     pub fn latency(&mut self, node: usize) -> Latency {
         let mut sum = Latency::default();
         let query = |response| Query::Latency(AfterReading::Keep, response);
@@ -518,7 +518,7 @@ impl World {
         responses
     }
 
-    /// The responses of each node's workers to a query that all receive at the same time.
+    /// Sends a query to all workers of the given nodes at the same time, and returns the responses per node.
     fn query_at_once<T, const N: usize>(
         &mut self,
         nodes: [usize; N],

@@ -1,4 +1,4 @@
-//! The packet sockets of one kernel interface, and their move to a new interface when that one is recreated.
+//! The packet sockets of one kernel interface, and their replacement when the interface is recreated.
 
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,9 +17,9 @@ pub(in crate::port) struct Interface {
     name: String,
     index: c_int,
     pub mac: [u8; 6],
-    /// At least one.
+    /// One socket per queue pair. Never empty.
     sockets: Vec<Arc<Socket>>,
-    /// What a new interface is opened with.
+    /// The settings for reopening the interface after it has been recreated.
     config: PortConfig,
     pool: Mempool,
     configured: Configured,
@@ -28,7 +28,7 @@ pub(in crate::port) struct Interface {
 type Queues = Vec<(Receiver, Sender)>;
 
 impl Interface {
-    /// Opens the interface that the option `iface` names, and raises its MTU if that is too small.
+    /// Opens the interface named by the `iface` option, and raises its MTU if it is too small.
     pub fn open(
         config: &PortConfig,
         pool: &Mempool,
@@ -55,7 +55,7 @@ impl Interface {
         };
         let (index, address, mut mtu) =
             (ioctl(libc::SIOCGIFINDEX)?, ioctl(libc::SIOCGIFHWADDR)?, ioctl(libc::SIOCGIFMTU)?);
-        // SAFETY: each field is the one that its ioctl fills in.
+        // SAFETY: each union field that is read is the one that the corresponding ioctl has filled in.
         let (index, address, mtu_too_small) = unsafe {
             let mtu_too_small = mtu.ifr_ifru.ifru_mtu < config.mtu.into();
             (index.ifr_ifru.ifru_ifindex, address.ifr_ifru.ifru_hwaddr.sa_data, mtu_too_small)
@@ -65,17 +65,17 @@ impl Interface {
         for counts in counts {
             let socket = Arc::new(step(name, "opening a packet socket", Socket::new(counts))?);
             let receiver = Receiver::new(&socket, config, pool, configured);
-            let receiver = step(name, "making a receive ring of framecnt times framesz", receiver)?;
+            let receiver = step(name, "creating the receive ring (framecnt x framesz)", receiver)?;
             step(name, "binding a packet socket", socket.bind(index))?;
             if configured.queues > 1 {
-                step(name, "spreading flows over queues", socket.join(sockets.first()))?;
+                step(name, "joining the fanout group", socket.join(sockets.first()))?;
             }
             queues.push((receiver, Sender(Arc::clone(&socket))));
             sockets.push(socket);
         }
         if mtu_too_small {
             mtu.ifr_ifru.ifru_mtu = config.mtu.into();
-            // SAFETY: the call reads a request with the interface's name and an MTU.
+            // SAFETY: the call reads a valid request that holds the interface name and an MTU.
             let result = unsafe { libc::ioctl(sockets[0].raw(), libc::SIOCSIFMTU, &mtu) };
             step(name, "setting the MTU", checked(result))?;
         }
@@ -93,7 +93,7 @@ impl Interface {
         let (mut new, queues) =
             Self::open_with_counters(&self.config, &self.pool, &self.configured, counts)?;
         new.set_all_multicast(self.config.all_multicast)?;
-        // The peers know the old address, which the new interface may filter out.
+        // Peers still use the old MAC address, which the new interface may filter out.
         new.set_promiscuous(self.config.promiscuous || new.mac != self.mac)?;
         new.mac = self.mac;
         for (old, (receiver, Sender(socket))) in self.sockets.iter().zip(queues) {
@@ -107,15 +107,23 @@ impl Interface {
 
     pub fn set_promiscuous(&mut self, on: bool) -> Result<(), PortError> {
         self.config.promiscuous = on;
-        step(&self.name, "promiscuous mode", self.set_membership(libc::PACKET_MR_PROMISC, on))
+        step(
+            &self.name,
+            "setting promiscuous mode",
+            self.set_membership(libc::PACKET_MR_PROMISC, on),
+        )
     }
 
     pub fn set_all_multicast(&mut self, on: bool) -> Result<(), PortError> {
         self.config.all_multicast = on;
-        step(&self.name, "all-multicast mode", self.set_membership(libc::PACKET_MR_ALLMULTI, on))
+        step(
+            &self.name,
+            "setting all-multicast mode",
+            self.set_membership(libc::PACKET_MR_ALLMULTI, on),
+        )
     }
 
-    /// The kernel drops a membership when the process ends, even by a crash.
+    /// Sets a mode through a socket membership, which the kernel drops when the process exits or crashes.
     fn set_membership(&self, kind: c_int, on: bool) -> io::Result<()> {
         let request = libc::packet_mreq {
             mr_ifindex: self.index,
@@ -123,7 +131,7 @@ impl Interface {
             mr_alen: 0,
             mr_address: [0; 8],
         };
-        // The kernel counts how often a membership was added.
+        // Memberships are reference-counted, so drop any existing one first.
         self.sockets[0].set(SOL_PACKET, libc::PACKET_DROP_MEMBERSHIP, &request)?;
         if on {
             self.sockets[0].set(SOL_PACKET, libc::PACKET_ADD_MEMBERSHIP, &request)
@@ -152,7 +160,7 @@ impl Interface {
         sum
     }
 
-    /// The same counters under DPDK's generic names.
+    /// Returns the same counters as `stats`, under DPDK's generic names.
     pub fn xstats(&self) -> Vec<(String, u64)> {
         let stats = self.stats();
         let named = [

@@ -1,8 +1,8 @@
-//! A port on an interface of the kernel: a packet socket for each queue pair (packet(7)).
+//! A port on a kernel interface, implemented with one packet socket per queue pair (packet(7)).
 //!
-//! The kernel's work is nearly the same for each frame, however long. So each frame has virtio's header
-//! (`PACKET_VNET_HDR`), by which long segments and partial checksums pass in both directions. DPDK's `net_af_packet`
-//! has none.
+//! The kernel's cost per frame is nearly independent of the frame's length. Each frame therefore carries a virtio
+//! header (`PACKET_VNET_HDR`), which allows GSO segments and partial checksums in both directions. DPDK's
+//! `net_af_packet` does not use this header.
 
 mod interface;
 mod receive;
@@ -21,13 +21,13 @@ pub(super) use interface::Interface;
 pub(super) use receive::Receiver;
 pub(super) use send::Sender;
 
-/// Bytes that may wait in the kernel: long frames to be received, and frames to be sent.
+/// Socket buffer sizes in bytes, for received GSO frames and for outgoing frames.
 const RECEIVE_BUFFER: c_int = 8 << 20;
 const SEND_BUFFER: c_int = 512 << 10;
-/// From linux/if_packet.h. Kernels before 6.2 accept the flag and ignore it.
+/// Defined in linux/if_packet.h. Kernels before 6.2 accept the flag but ignore it.
 const PACKET_FANOUT_FLAG_IGNORE_OUTGOING: u32 = 0x4000;
 
-/// `struct virtio_net_hdr`, in the machine's byte order (virtio 1.1, 5.1.6).
+/// `struct virtio_net_hdr` in native byte order (virtio 1.1, 5.1.6).
 #[derive(Debug, Clone, Copy, Default)]
 #[repr(C)]
 struct VnetHeader {
@@ -46,20 +46,20 @@ impl VnetHeader {
     const GSO_TCPV6: u8 = 4;
 }
 
-/// One socket of a queue pair.
+/// The packet socket of one queue pair.
 #[derive(Debug)]
 struct Socket {
     fd: OwnedFd,
     counts: Arc<Counts>,
-    /// Set when the interface has been replaced. A socket in a fanout group cannot be bound again.
+    /// Set when the interface has been recreated, because a socket in a fanout group cannot be rebound.
     successor: OnceLock<Successor>,
 }
 
-/// The socket that a queue pair moves to.
+/// The replacement socket that a queue pair switches to.
 #[derive(Debug)]
 struct Successor {
     socket: Arc<Socket>,
-    /// Taken once, by the receive queue.
+    /// The new receiver, which the receive queue takes exactly once.
     receiver: Mutex<Option<Receiver>>,
 }
 
@@ -75,7 +75,7 @@ struct Counts {
     tx_errors: AtomicU64,
 }
 
-/// The requested settings that a packet socket supports.
+/// Returns the subset of the requested settings that a packet socket supports.
 pub(super) fn configure(config: &PortConfig, long: LongFrames) -> Configured {
     let Offloads { rx_checksum, tx_tcp_checksum, .. } = config.offloads;
     Configured {
@@ -91,10 +91,10 @@ pub(super) fn configure(config: &PortConfig, long: LongFrames) -> Configured {
 }
 
 impl Socket {
-    /// It receives nothing until it is bound.
+    /// Creates a packet socket, which receives nothing until it is bound.
     fn new(counts: Arc<Counts>) -> io::Result<Socket> {
         let kind = libc::SOCK_RAW | libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
-        // SAFETY: the descriptor is new, and so ours alone.
+        // SAFETY: the descriptor was just created, so it has no other owner.
         let fd = unsafe { OwnedFd::from_raw_fd(checked(libc::socket(libc::AF_PACKET, kind, 0))?) };
         let socket = Socket { fd, counts, successor: OnceLock::new() };
         socket.set(SOL_PACKET, libc::PACKET_VNET_HDR, &1)?;
@@ -103,7 +103,7 @@ impl Socket {
             (libc::SO_RCVBUFFORCE, libc::SO_RCVBUF, RECEIVE_BUFFER),
             (libc::SO_SNDBUFFORCE, libc::SO_SNDBUF, SEND_BUFFER),
         ] {
-            // In a container only the latter may be allowed.
+            // In a container, the forced variant may not be permitted.
             socket
                 .set(SOL_SOCKET, forced, &bytes)
                 .or_else(|_| socket.set(SOL_SOCKET, within_limit, &bytes))?;
@@ -112,7 +112,7 @@ impl Socket {
     }
 
     fn bind(&self, index: c_int) -> io::Result<()> {
-        // SAFETY: zeros are a valid address, and the call reads as many bytes as that has.
+        // SAFETY: an all-zero `sockaddr_ll` is valid, and the call reads only the size of `address`.
         checked(unsafe {
             let address = libc::sockaddr_ll {
                 sll_family: libc::AF_PACKET as u16,
@@ -125,9 +125,9 @@ impl Socket {
         .map(drop)
     }
 
-    /// False once its interface has been deleted or moved to another namespace.
+    /// Returns `false` once the socket's interface has been deleted or moved to another namespace.
     fn is_bound(&self) -> bool {
-        // SAFETY: zeros are a valid address, and the call writes at most `len` bytes.
+        // SAFETY: an all-zero `sockaddr_ll` is valid, and the call writes at most `len` bytes.
         unsafe {
             let mut address: libc::sockaddr_ll = std::mem::zeroed();
             let mut len = size_of_val(&address) as u32;
@@ -136,26 +136,26 @@ impl Socket {
         }
     }
 
-    /// Adds the frames that the kernel has dropped since the last call.
+    /// Adds the frames that the kernel has dropped since the last call to `rx_missed`.
     fn count_kernel_drops(&self) {
         let [_frames, drops] = self.get(libc::PACKET_STATISTICS).unwrap_or_default();
         self.counts.rx_missed.fetch_add(drops.into(), Relaxed);
     }
 
-    /// Joins the fanout group of `first`, which spreads frames by flow, or starts a group.
+    /// Joins the fanout group of `first`, or creates a group if it is `None`. The group distributes frames by flow.
     fn join(&self, first: Option<&Arc<Socket>>) -> io::Result<()> {
         let [group] = match first {
             Some(first) => first.get(libc::PACKET_FANOUT)?.map(|group| group & 0xffff),
             None => [libc::PACKET_FANOUT_FLAG_UNIQUEID << 16],
         };
-        // `PACKET_IGNORE_OUTGOING` has no effect in a group. The filter works on all kernels, and the flag also saves
-        // a clone of each frame.
+        // `PACKET_IGNORE_OUTGOING` has no effect in a fanout group. The filter works on all kernels, and the flag also
+        // avoids cloning each frame where it is supported.
         self.filter_outgoing()?;
         let kind = libc::PACKET_FANOUT_HASH | PACKET_FANOUT_FLAG_IGNORE_OUTGOING;
         self.set(SOL_PACKET, libc::PACKET_FANOUT, &(group | kind << 16))
     }
 
-    /// Drops the frames that the host sends on the interface.
+    /// Attaches a BPF filter that drops the frames that the host itself sends on the interface.
     fn filter_outgoing(&self) -> io::Result<()> {
         use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W};
         let op = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
@@ -172,14 +172,14 @@ impl Socket {
 
     fn set<T>(&self, level: c_int, option: c_int, value: &T) -> io::Result<()> {
         let (value, len) = (std::ptr::from_ref(value).cast(), size_of::<T>() as u32);
-        // SAFETY: the call reads as many bytes as the value has.
+        // SAFETY: the call reads exactly the size of `value`.
         checked(unsafe { libc::setsockopt(self.raw(), level, option, value, len) }).map(drop)
     }
 
     fn get<const N: usize>(&self, option: c_int) -> io::Result<[u32; N]> {
         let mut value = [0; N];
         let mut len = size_of_val(&value) as u32;
-        // SAFETY: the call writes as many bytes as the value has, at most.
+        // SAFETY: the call writes at most the size of `value`.
         checked(unsafe {
             libc::getsockopt(self.raw(), SOL_PACKET, option, value.as_mut_ptr().cast(), &mut len)
         })?;
@@ -195,7 +195,7 @@ fn checked(result: c_int) -> io::Result<c_int> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
-/// A header and its frame, as a system call takes them.
+/// Returns the I/O vectors for a header and its frame.
 fn parts(header: &mut VnetHeader, frame: &mut [u8]) -> [libc::iovec; 2] {
     [
         libc::iovec {
@@ -207,6 +207,6 @@ fn parts(header: &mut VnetHeader, frame: &mut [u8]) -> [libc::iovec; 2] {
 }
 
 fn message(parts: &mut [libc::iovec; 2]) -> libc::msghdr {
-    // SAFETY: zeros are a message without address and control data.
+    // SAFETY: an all-zero `msghdr` is a valid message without an address or control data.
     libc::msghdr { msg_iov: parts.as_mut_ptr(), msg_iovlen: 2, ..unsafe { std::mem::zeroed() } }
 }

@@ -1,5 +1,5 @@
-//! Receives from a ring that the kernel fills, without a system call. A frame that is too long for its slot waits in
-//! the socket's queue as well (`PACKET_COPY_THRESH`), and one call copies it from there.
+//! Receives frames from a ring that the kernel fills, without a system call. A frame that is too long for its slot is
+//! also placed in the socket's queue (`PACKET_COPY_THRESH`), from which one system call copies it.
 
 use std::io;
 use std::sync::Arc;
@@ -14,20 +14,20 @@ use crate::mbuf::Mbuf;
 use crate::mempool::Mempool;
 use crate::port::{PortConfig, vlan};
 
-/// A burst ends after so many bytes: its frames should still be in the core's cache when they are used.
+/// Maximum size of a burst in bytes, so that its frames are still in the CPU cache when they are processed.
 const BURST_BYTES: usize = 192 << 10;
-/// Of linux/if_packet.h.
+/// Defined in linux/if_packet.h.
 const PACKET_COPY_THRESH: libc::c_int = 7;
 
 #[derive(Debug)]
 pub(in crate::port) struct Receiver {
     socket: Arc<Socket>,
-    /// Consecutive slots. Each begins with a `tpacket2_hdr`, whose status field names the slot's
-    /// owner.
+    /// The mapped ring of consecutive slots. Each slot starts with a `tpacket2_hdr`, whose status field indicates
+    /// whether the kernel or user space owns it.
     ring: *mut u8,
     ring_bytes: usize,
     slot_bytes: usize,
-    /// Where the next slot begins.
+    /// Byte offset of the next slot.
     next: usize,
     pool: Mempool,
     long: Option<Mempool>,
@@ -35,9 +35,9 @@ pub(in crate::port) struct Receiver {
     rx_checksum: bool,
 }
 
-// SAFETY: the ring is mapped for this value alone.
+// SAFETY: this value exclusively owns the ring mapping.
 unsafe impl Send for Receiver {}
-// SAFETY: only `&mut self` touches the ring.
+// SAFETY: the ring is accessed only through `&mut self`.
 unsafe impl Sync for Receiver {}
 
 impl Receiver {
@@ -54,9 +54,9 @@ impl Receiver {
             option("framesz", 2048)?.clamp(256, 1 << 16).next_multiple_of(256),
             option("framecnt", 1024)?.min(1 << 20),
         );
-        // SAFETY: no preconditions.
+        // SAFETY: the call has no preconditions.
         let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u32;
-        // The ring is made of blocks of whole pages. Whole slots fill them, so that no gap lies between two.
+        // The ring consists of blocks of whole pages. Size them to fit whole slots, so there are no gaps between slots.
         let slots_per_block = page >> slot.trailing_zeros().min(page.trailing_zeros());
         let request = libc::tpacket_req {
             tp_block_size: slots_per_block * slot,
@@ -74,7 +74,7 @@ impl Receiver {
         socket.set(SOL_PACKET, libc::PACKET_RX_RING, &request)?;
         let (slot_bytes, access) = (slot as usize, libc::PROT_READ | libc::PROT_WRITE);
         let ring_bytes = slot_bytes * request.tp_frame_nr as usize;
-        // SAFETY: a new mapping, at a place that the kernel chooses.
+        // SAFETY: this creates a new mapping at an address that the kernel chooses.
         let ring = unsafe {
             libc::mmap(std::ptr::null_mut(), ring_bytes, access, libc::MAP_SHARED, socket.raw(), 0)
         };
@@ -85,21 +85,21 @@ impl Receiver {
         Ok(Receiver { socket, ring, ring_bytes, slot_bytes, next: 0, pool, long, rx_checksum })
     }
 
-    /// Appends waiting frames to `into` until it is full.
+    /// Appends received frames to `into` until it is full.
     #[inline(never)]
     pub fn receive<const N: usize>(&mut self, into: &mut ArrayVec<Mbuf, N>) {
         let (before, mut bytes) = (into.len(), 0);
         for _ in before..N {
             let slot = self.ring.wrapping_add(self.next);
-            // SAFETY: a slot lies in the ring and is aligned; the kernel changes its first word atomically.
+            // SAFETY: the slot is aligned and inside the ring, and the kernel updates its first word atomically.
             let status = unsafe { AtomicU32::from_ptr(slot.cast()) };
             if status.load(Acquire) & libc::TP_STATUS_USER == 0
                 || self.long.is_some() && bytes >= BURST_BYTES
             {
                 break;
             }
-            // SAFETY: the slot is ours until its status says otherwise. The kernel has put `tp_snaplen` bytes at
-            // `tp_mac` within it, and virtio's header right before them.
+            // SAFETY: user space owns the slot until its status is reset below. The kernel has stored `tp_snaplen`
+            // bytes at offset `tp_mac` in the slot, with the virtio header immediately before them.
             let (header, vnet, data) = unsafe {
                 let header = slot.cast::<libc::tpacket2_hdr>().read();
                 let data = slot.add(header.tp_mac.into());
@@ -129,13 +129,13 @@ impl Receiver {
         }
     }
 
-    /// The frame of a slot. `None`: it is lost, and counted.
+    /// Copies the frame in a slot into an mbuf. Returns `None` and counts a drop if that fails.
     fn frame(&self, header: &libc::tpacket2_hdr, vnet: &VnetHeader, data: &[u8]) -> Option<Mbuf> {
         let (has, len) = (|flag| header.tp_status & flag != 0, header.tp_len as usize);
         let mut frame;
         let is_complete = if has(libc::TP_STATUS_COPY) {
             frame = self.long.as_ref().and_then(Mbuf::allocate_gso);
-            // Read the frame even without room, to keep queue and ring in step.
+            // Read the frame even if there is no buffer for it, to keep the queue and the ring in sync.
             self.read_queued(frame.as_mut().and_then(|frame| frame.append(len)).unwrap_or_default())
                 == len
         } else {
@@ -154,7 +154,7 @@ impl Receiver {
             let partial = vnet.flags & VnetHeader::NEEDS_CHECKSUM != 0;
             frame.set_rx_metadata(good, partial, (vnet.gso_type != 0).then_some(vnet.gso_size));
         }
-        // The kernel has taken the tag off.
+        // The kernel has stripped the VLAN tag, so reinsert it.
         if has(libc::TP_STATUS_VLAN_VALID) && !vlan::insert(&mut frame, header.tp_vlan_tci) {
             self.socket.counts.rx_missed.fetch_add(1, Relaxed);
             return None;
@@ -162,14 +162,14 @@ impl Receiver {
         Some(frame)
     }
 
-    /// Reads the first frame of the socket's queue into `buffer`. Returns the number of bytes copied.
+    /// Reads the first frame in the socket's queue into `buffer`. Returns the number of bytes copied.
     fn read_queued(&self, buffer: &mut [u8]) -> usize {
         let mut header = VnetHeader::default();
         let mut parts = parts(&mut header, buffer);
         loop {
-            // SAFETY: the message points to `header` and `buffer`, which are ours to write.
+            // SAFETY: the message points to `header` and `buffer`, which are both valid for writes.
             let result = unsafe { libc::recvmsg(self.socket.raw(), &mut message(&mut parts), 0) };
-            // After its interface was down, a socket returns one error before the frame.
+            // After the interface has been down, the socket returns one error before it returns the frame.
             if result >= 0 || io::Error::last_os_error().kind() != io::ErrorKind::NetworkDown {
                 return usize::try_from(result)
                     .unwrap_or(0)
@@ -181,7 +181,7 @@ impl Receiver {
 
 impl Drop for Receiver {
     fn drop(&mut self) {
-        // SAFETY: `new` has mapped it, and nothing points into it any more.
+        // SAFETY: the ring was mapped by `new`, and no references into it remain.
         unsafe { libc::munmap(self.ring.cast(), self.ring_bytes) };
     }
 }

@@ -1,5 +1,5 @@
-//! Sends a burst with one system call. It passes the interface's qdisc: only there does the kernel cut a long
-//! frame for a card without TSO.
+//! Sends a burst with one system call. Frames go through the interface's qdisc, because only on that path does the
+//! kernel segment GSO frames for a NIC without TSO.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -10,14 +10,14 @@ use arrayvec::ArrayVec;
 use super::{Socket, VnetHeader, checked, message, parts};
 use crate::mbuf::Mbuf;
 
-/// Where a TCP header has its checksum.
+/// Offset of the checksum field in a TCP header.
 const TCP_CHECKSUM_OFFSET: u16 = 16;
 
 #[derive(Debug)]
 pub(in crate::port) struct Sender(pub(super) Arc<Socket>);
 
 impl Sender {
-    /// Sends frames from the front while the kernel has room. Returns their number.
+    /// Sends frames from the front of `frames` until the socket buffer is full. Returns the number consumed.
     #[inline(never)]
     pub fn send<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) -> usize {
         if let Some(successor) = self.0.successor.get() {
@@ -34,7 +34,7 @@ impl Sender {
         let (counts, mut consumed) = (&self.0.counts, 0);
         while consumed < messages.len() {
             let rest = &mut messages[consumed..];
-            // SAFETY: the messages point to `parts`, and these to `headers` and `frames`, which all stay in place.
+            // SAFETY: the messages point to `parts`, which point to `headers` and `frames`. None of them moves.
             match checked(unsafe {
                 libc::sendmmsg(self.0.raw(), rest.as_mut_ptr(), rest.len() as u32, 0)
             }) {
@@ -46,7 +46,7 @@ impl Sender {
                     consumed += sent as usize;
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                // The interface is down, or a filter has dropped the frame: it is lost as on a wire.
+                // The interface is down or a filter dropped the frame. Treat this like a loss on the wire.
                 Err(_) => {
                     counts.tx_errors.fetch_add(1, Relaxed);
                     consumed += 1;

@@ -1,4 +1,4 @@
-//! HTTP: one request, and the status of its answer.
+//! HTTP health check: sends one request and evaluates the status code of the response.
 
 use super::Verdict;
 use crate::checks::fault::Fault;
@@ -11,10 +11,10 @@ pub fn request(method: &str, path: &str, host: &str) -> Vec<u8> {
     .into_bytes()
 }
 
-/// RFC 9110 15.2: interim answers may come before the last one.
+/// Unlike the other 1xx responses (RFC 9110 15.2), 101 is not followed by a final response.
 const SWITCHING_PROTOCOLS: u16 = 101;
 
-/// RFC 9112 4: `HTTP/1.1 200`.
+/// Evaluates the status line (RFC 9112 4), such as `HTTP/1.1 200`. Interim responses are skipped.
 pub fn validate(mut bytes: &[u8], accepted: &[(u16, u16)]) -> Verdict {
     const PATTERN: &[u8] = b"HTTP/1.d ddd";
     let fits = |(byte, pattern): (&u8, &u8)| match pattern {

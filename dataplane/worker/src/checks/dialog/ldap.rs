@@ -1,9 +1,9 @@
-//! LDAP: an anonymous bind (RFC 4511 4.2), and an unbind.
+//! LDAP health check: an anonymous bind (RFC 4511 4.2) followed by an unbind.
 
 use super::Verdict;
 use crate::checks::fault::{Excerpt, Fault};
 
-/// Message 1: version 3, no name, no password.
+/// A BindRequest with message ID 1, protocol version 3, and an empty name and password.
 pub const BIND: &[u8] = b"\x30\x0c\x02\x01\x01\x60\x07\x02\x01\x03\x04\x00\x80\x00";
 const UNBIND: &[u8] = b"\x30\x05\x02\x01\x02\x42\x00";
 
@@ -26,7 +26,7 @@ pub fn validate(bytes: &[u8]) -> Verdict {
     }
 }
 
-/// Its result, and the server's words about that.
+/// Parses a BindResponse and returns its result code and diagnostic message.
 fn bind_response(message: &[u8]) -> Option<(u8, &[u8])> {
     let (_, _, rest) = element(message)?;
     let (BIND_RESPONSE, response, _) = element(rest)? else { return None };
@@ -36,12 +36,12 @@ fn bind_response(message: &[u8]) -> Option<(u8, &[u8])> {
     Some((*code.first()?, text))
 }
 
-/// The first element (X.690 8.1): its type, what is in it, and what stands behind it.
+/// Parses the first BER element (X.690 8.1) and returns its tag, its contents and the remaining bytes.
 fn element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (&[kind, len], rest) = bytes.split_first_chunk()?;
     let (len, rest) = match len {
         0..0x80 => (usize::from(len), rest),
-        // So many bytes have the length.
+        // In the long form, the low bits give the number of length bytes.
         _ => {
             let (digits, rest) = rest.split_at_checked(usize::from(len & 0x7f))?;
             let number = digits.iter().fold(0_usize, |sum, digit| {

@@ -1,8 +1,8 @@
-//! Protocols of text lines: Redis, and mail servers.
+//! Health checks for the line-based protocols Redis and SMTP.
 
 use super::Verdict;
 
-/// As an array, which proxies for Redis want.
+/// The PING command, encoded as an array because Redis proxies require that form.
 pub const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 pub const HELO: &[u8] = b"HELO localhost\r\n";
 const QUIT: &[u8] = b"QUIT\r\n";
@@ -21,7 +21,7 @@ pub fn validate_redis(bytes: &[u8]) -> Verdict {
     }
 }
 
-/// RFC 5321 4.2.1: each line of a reply begins with its code, and all but the last one go on with a hyphen.
+/// Evaluates an SMTP reply. Each line starts with the code, then a hyphen on all but the last (RFC 5321 4.2.1).
 pub fn validate_smtp(message_index: usize, bytes: &[u8]) -> Verdict {
     let mut end = 0;
     loop {

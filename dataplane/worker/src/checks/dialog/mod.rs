@@ -1,5 +1,5 @@
-//! What a check says to a server, and what follows from the answers: a file for each protocol. The goodbyes are
-//! those that the protocols ask for, so that a server neither logs a check as a broken connection nor counts it.
+//! The health check protocols, one per file: what is sent to a backend and how its responses are evaluated. Each check
+//! closes its session as the protocol requires, so that the backend does not log or count it as a broken connection.
 
 mod http;
 mod ldap;
@@ -11,22 +11,22 @@ mod tls;
 use super::config::CheckKind;
 use super::fault::{Excerpt, Fault};
 
-/// Bytes of an answer that are looked at.
+/// Maximum number of response bytes that are examined.
 pub(super) const MAX_RESPONSE_LEN: usize = 16 << 10;
 
-/// The verdict on a server's answer so far.
+/// The result of evaluating the response received so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// More has to come.
+    /// More data is needed.
     Wait,
-    /// Consume this many bytes and send the next line.
+    /// Consume this many bytes and send the next message.
     Next(usize),
-    /// The result, and the goodbye to send.
+    /// The check is complete. Holds the result and the closing message to send.
     Done(Result<(), Fault>, &'static [u8]),
 }
 
 impl Verdict {
-    /// The server speaks another protocol, so it gets no goodbye.
+    /// Fails the check without a closing message, because the backend uses a different protocol.
     fn unexpected(bytes: &[u8]) -> Verdict {
         Verdict::Done(Err(Fault::Unexpected(Excerpt::new(bytes))), b"")
     }
@@ -36,7 +36,7 @@ impl Verdict {
     }
 }
 
-/// The lines for the server at `address`. The first is sent as soon as the connection is open.
+/// Returns the messages to send to the backend at `address`. The first is sent as soon as the connection opens.
 pub(super) fn lines(kind: &CheckKind, address: &str) -> Vec<Vec<u8>> {
     match kind {
         CheckKind::Connect => vec![],
@@ -53,10 +53,10 @@ pub(super) fn lines(kind: &CheckKind, address: &str) -> Vec<Vec<u8>> {
     }
 }
 
-/// Judges `bytes`, the answer so far to line number `line`.
+/// Evaluates `bytes`, the response received so far to the message with index `message_index`.
 pub(super) fn validate(kind: &CheckKind, message_index: usize, bytes: &[u8]) -> Verdict {
     let verdict = match kind {
-        // It has nothing to say.
+        // A connect check exchanges no data.
         CheckKind::Connect => Verdict::Wait,
         CheckKind::Http { status, .. } => http::validate(bytes, status),
         CheckKind::Tls { .. } => tls::validate(bytes),
@@ -77,7 +77,7 @@ pub(super) fn validate(kind: &CheckKind, message_index: usize, bytes: &[u8]) -> 
     }
 }
 
-/// What is wrong with an answer of which no more will come.
+/// Returns the fault for a response that was still incomplete when the connection closed.
 pub(super) fn truncated(bytes: &[u8]) -> Fault {
     if bytes.is_empty() { Fault::Closed } else { Fault::Unexpected(Excerpt::new(bytes)) }
 }
@@ -88,7 +88,7 @@ mod tests {
 
     use super::*;
 
-    /// What follows after each byte more, and at the end.
+    /// Evaluates every prefix of `response`, checks that the verdicts are consistent, and returns the final one.
     pub(super) fn validate_incrementally(
         kind: &CheckKind,
         line: usize,
@@ -97,16 +97,16 @@ mod tests {
         let parts = (0..response.len()).map(|len| validate(kind, line, &response[..len]));
         let early = parts.into_iter().find(|verdict| *verdict != Verdict::Wait);
         let whole = validate(kind, line, response);
-        // What is shown of an answer grows with it.
+        // The excerpt in the fault grows with the response, so only the variant can be compared.
         let is_unexpected =
             |verdict| matches!(verdict, Verdict::Done(Err(Fault::Unexpected(_)), _));
         let same = early
             .is_none_or(|early| early == whole || is_unexpected(early) && is_unexpected(whole));
-        assert!(same, "{early:?} became {whole:?}");
+        assert!(same, "the verdict changed from {early:?} to {whole:?}");
         whole
     }
 
-    /// The result of a dialog in which the server answers each line with one of these.
+    /// Returns the result of a check in which the backend replies to each message with the next of `responses`.
     pub(super) fn result(
         kind: &CheckKind,
         responses: &[&[u8]],
@@ -118,10 +118,10 @@ mod tests {
                     return (result, goodbye);
                 }
                 Verdict::Next(len) if len == response.len() => {}
-                other => panic!("{other:?} after answer {line}"),
+                other => panic!("unexpected verdict {other:?} after response {line}"),
             }
         }
-        panic!("the dialog goes on");
+        panic!("the check did not complete after the last response");
     }
 
     #[test]
@@ -132,7 +132,11 @@ mod tests {
             validate_incrementally(&redis, 0, b"hello\r\n+PONG"),
             Verdict::Done(Ok(()), b"")
         );
-        assert_eq!(validate_incrementally(&redis, 0, b"-NOAUTH"), Verdict::Wait, "more may come");
+        assert_eq!(
+            validate_incrementally(&redis, 0, b"-NOAUTH"),
+            Verdict::Wait,
+            "the expected string may still arrive"
+        );
         assert_eq!(truncated(b"-NOAUTH").to_string(), "unexpected answer \"-NOAUTH\"");
         assert_eq!(truncated(b""), Fault::Closed);
         let long = [b'x'; MAX_RESPONSE_LEN];

@@ -1,5 +1,5 @@
-//! MySQL and MariaDB: a user logs in without a password, and leaves. A greeting alone that is not answered counts
-//! as a broken connection, and after `max_connect_errors` of these the server lets nobody in from here.
+//! MySQL and MariaDB health check: logs in without a password, then quits. Reading only the greeting would count as a
+//! broken connection, and the server blocks a host after `max_connect_errors` of those.
 
 use super::{MAX_RESPONSE_LEN, Verdict};
 
@@ -7,15 +7,15 @@ use super::{MAX_RESPONSE_LEN, Verdict};
 const CAPABILITIES: u32 = 0x0008_8201;
 const MAX_PACKET: u32 = 1 << 24;
 const UTF8: u8 = 33;
-/// A packet's length and number.
+/// Size of the packet header, which holds the payload length and the sequence number.
 const HEADER: usize = 4;
 const OK: u8 = 0;
 const ERROR: u8 = 0xff;
 const SWITCH: u8 = 0xfe;
 const QUIT: &[u8] = &[1, 0, 0, 0, 1];
 
-/// Nothing until the server has greeted; then a login; and no password once more, if the server wants it in
-/// another form.
+/// Returns the messages to send: an empty one, since the server sends its greeting first; the login request; and an
+/// empty password in case the server switches the authentication method.
 pub fn lines(user: &str) -> Vec<Vec<u8>> {
     let login = [
         &CAPABILITIES.to_le_bytes()[..],
@@ -39,7 +39,7 @@ pub fn validate(message_index: usize, bytes: &[u8]) -> Verdict {
     let Some(packet) = bytes.get(HEADER..end) else { return Verdict::Wait };
     match (message_index, packet) {
         (_, [ERROR, _, _, text @ ..]) => {
-            // A mark and a state of SQL may stand before the text.
+            // The error message may be preceded by `#` and a five-character SQL state.
             let text = if text.first() == Some(&b'#') { text.get(6..) } else { Some(text) };
             Verdict::rejected(text.unwrap_or_default(), b"")
         }

@@ -1,10 +1,10 @@
-//! PostgreSQL: a user begins to log in. Whether the server lets it in at once or asks for the password, it serves.
+//! PostgreSQL health check: starts a login. The check passes if the server accepts it or requests a password.
 
 use super::{MAX_RESPONSE_LEN, Verdict};
 
 /// Protocol version 3.0.
 const VERSION: [u8; 4] = [0, 3, 0, 0];
-/// A message's type and length.
+/// Size of the message header, which holds the type and the length.
 const HEADER: usize = 5;
 const TERMINATE: &[u8] = b"X\0\0\0\x04";
 
@@ -18,12 +18,12 @@ pub fn validate(bytes: &[u8]) -> Verdict {
     match *bytes {
         [] => Verdict::Wait,
         [b'R', _, _, _, _, 0, 0, 0, 0, ..] => Verdict::Done(Ok(()), TERMINATE),
-        // A server that waits for a password logs any other message as an error, but not a silent close.
+        // A server that is waiting for a password logs any other message as an error, but not a silent close.
         [b'R', _, _, _, _, _, _, _, _, ..] => Verdict::Done(Ok(()), b""),
         [b'E', a, b, c, d, ..] => {
             let end = 1 + u32::from_be_bytes([a, b, c, d]) as usize;
             if end > MAX_RESPONSE_LEN {
-                // A server that cannot even start a process for us sends plain text.
+                // A server that fails to fork a process for the connection sends an unframed error string.
                 let complete = bytes.contains(&0);
                 return if complete {
                     Verdict::rejected(field(&bytes[1..]), b"")
@@ -46,7 +46,7 @@ pub fn validate(bytes: &[u8]) -> Verdict {
     }
 }
 
-/// Up to the zero behind it.
+/// Returns the bytes up to the first NUL terminator.
 fn field(bytes: &[u8]) -> &[u8] {
     bytes.split(|byte| *byte == 0).next().unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! The first messages of a TLS handshake.
+//! TLS health check: exchanges only the first messages of the handshake.
 
 use super::Verdict;
 use crate::checks::fault::Fault;
@@ -6,14 +6,14 @@ use crate::checks::fault::Fault;
 const ALERT: u8 = 21;
 const HANDSHAKE: u8 = 22;
 const SERVER_HELLO: u8 = 2;
-/// Length of a record's type, version and length (RFC 8446 5.1).
+/// Size of the record header, which holds the type, version and length (RFC 8446 5.1).
 const RECORD_HEADER: usize = 5;
 const WARNING: u8 = 1;
 const CLOSE_NOTIFY: u8 = 0;
-/// RFC 8446 6.1: each side sends an alert before it closes.
+/// The close_notify alert that each side must send before closing (RFC 8446 6.1).
 const CLOSE_NOTIFY_RECORD: &[u8] = &[ALERT, 3, 3, 0, 2, WARNING, CLOSE_NOTIFY];
 
-/// A record has an alert, or a message of the handshake.
+/// Evaluates the response to the ClientHello, which must start with an alert or a handshake record.
 pub fn validate(mut bytes: &[u8]) -> Verdict {
     loop {
         return match *bytes {
@@ -21,7 +21,7 @@ pub fn validate(mut bytes: &[u8]) -> Verdict {
             [ALERT | HANDSHAKE, major, ..] if major != 3 => Verdict::unexpected(bytes),
             [HANDSHAKE, _, _, _, _, SERVER_HELLO, ..] => Verdict::Done(Ok(()), CLOSE_NOTIFY_RECORD),
             [HANDSHAKE, _, _, _, _, _, ..] => Verdict::unexpected(bytes),
-            // Such as an unknown server name (RFC 6066 3); the handshake goes on.
+            // The handshake continues after a warning, such as an unrecognized server name (RFC 6066 3).
             [ALERT, _, _, high, low, WARNING, reason, ..] if reason != CLOSE_NOTIFY => {
                 let record = RECORD_HEADER + usize::from(u16::from_be_bytes([high, low]));
                 bytes = bytes.get(record..).unwrap_or_default();
@@ -34,8 +34,8 @@ pub fn validate(mut bytes: &[u8]) -> Verdict {
     }
 }
 
-/// A ClientHello for TLS 1.3 and 1.2 (RFC 8446 4.1.2). It offers no key, so a server has nothing to compute: one
-/// with TLS 1.3 answers with a ServerHello that asks for one.
+/// Builds a ClientHello for TLS 1.3 and 1.2 (RFC 8446 4.1.2). It offers no key share, which spares the server any
+/// computation: a TLS 1.3 server responds with a ServerHello that requests one.
 pub fn client_hello(host: Option<&str>) -> Vec<u8> {
     const SUITES: [u16; 12] = [
         0x1301, 0x1302, 0x1303, 0xc02b, 0xc02f, 0xc02c, 0xc030, 0xcca9, 0xcca8, 0xc013, 0x009c,
@@ -60,7 +60,7 @@ pub fn client_hello(host: Option<&str>) -> Vec<u8> {
     extend(13, with_u16_len(&words(&SIGNATURES)));
     extend(43, with_u8_len(&words(&VERSIONS)));
     extend(51, with_u16_len(&[]));
-    // Nobody relies on this number: the handshake ends with the answer.
+    // A constant is safe here, because the handshake is abandoned after the first response.
     let random = [0x48; 32];
     let hello = [
         &[3, 3][..],
@@ -75,12 +75,12 @@ pub fn client_hello(host: Option<&str>) -> Vec<u8> {
     [&[HANDSHAKE, 3, 1][..], &with_u16_len(&message)].concat()
 }
 
-/// Prefixes a one-byte length.
+/// Returns `bytes` with a one-byte length prefix.
 fn with_u8_len(bytes: &[u8]) -> Vec<u8> {
     [&[bytes.len() as u8][..], bytes].concat()
 }
 
-/// Prefixes a two-byte length.
+/// Returns `bytes` with a two-byte length prefix.
 fn with_u16_len(bytes: &[u8]) -> Vec<u8> {
     [&(bytes.len() as u16).to_be_bytes()[..], bytes].concat()
 }

@@ -1,4 +1,4 @@
-//! Forwarded connections in a listing.
+//! Lists forwarded connections for the admin API.
 
 use engine::tcp::State;
 
@@ -6,8 +6,8 @@ use crate::nic::Nic;
 use crate::query::{CONNECTIONS_PER_CHUNK, ConnectionsChunk, ListCursor, ListedForwarded};
 use crate::replica::Replica;
 
-/// A piece of the forwarded connections of one shard, whose clock is `lag_us` behind. `serves`: this node sees
-/// their packets, else it knows what was reported.
+/// Returns one chunk of the forwarded connections of a shard whose clock lags by `lag_us`. If `serves` is set, this
+/// node sees their packets and adds live data. Otherwise only the logged reports are available.
 pub(super) fn chunk<N: Nic>(
     replica: &Replica<N>,
     cursor: ListCursor,

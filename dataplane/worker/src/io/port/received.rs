@@ -1,4 +1,4 @@
-//! Sends frames on that this port has received. A long segment stays long if the card can cut it.
+//! Forwards frames that were received on this port. GSO segments are passed on whole if the NIC supports TSO.
 
 use engine::addr::Addr;
 use engine::egress::Outgoing;
@@ -13,7 +13,7 @@ use crate::io::frames::{fill_checksums, supports_tso};
 use crate::nic::{Frame, Nic};
 
 impl<N: Nic> Port<N> {
-    /// Sends a received frame from the MAC address `source` to the host `to`, which need not be its packet's.
+    /// Forwards a received frame from the MAC address `source` to the host `to`, which may not be its IP destination.
     #[inline(always)]
     pub fn forward(
         &mut self,
@@ -31,13 +31,13 @@ impl<N: Nic> Port<N> {
         self.send_ip(now_us, frame, to, counters);
     }
 
-    /// A LAN with jumbo frames can deliver more than `cluster.mtu`.
+    /// Returns whether a frame exceeds `cluster.mtu`, which can happen on a LAN with jumbo frames.
     #[inline(always)]
     fn exceeds_mtu(&self, frame: &N::Frame) -> bool {
         frame.bytes().len() > ethernet::HEADER_LEN + usize::from(self.nic.mtu())
     }
 
-    /// Computes a frame's checksums again, and splits it if it exceeds the MTU.
+    /// Recomputes a frame's checksums and sends it, splitting it if it exceeds the MTU.
     #[inline(never)]
     fn finish(
         &mut self,
@@ -47,7 +47,7 @@ impl<N: Nic> Port<N> {
         to: Addr,
         counters: &mut Counters,
     ) {
-        // New checksums must not hide damage.
+        // Verify the old checksums first, so that the new ones do not mask corruption.
         let checks = if frame.needs_offload() { Checksums::Trusted } else { Checksums::Verify };
         let Some((ip_len, headers_len, len)) =
             layout(&frame.bytes()[ethernet::HEADER_LEN..], checks)
@@ -64,7 +64,7 @@ impl<N: Nic> Port<N> {
         frame.truncate(ethernet::HEADER_LEN + len);
         let (header, payload) = frame.bytes_mut()[ethernet::HEADER_LEN..].split_at_mut(headers_len);
         edit::clear_checksums(header, ip_len);
-        // Not every card leaves CWR to the first segment.
+        // Some NICs copy CWR to every segment instead of only the first, so segment in software.
         let has_cwr = edit::flags(header, ip_len).contains(Flags::CWR);
         if let Some(mss) = mss.filter(|mss| has_cwr || !supports_tso(offloads, *mss)) {
             let (ip_header_len, payload) = (ip_len as u8, &[&*payload]);
@@ -87,8 +87,8 @@ impl<N: Nic> Port<N> {
     }
 }
 
-/// Bytes of a segment's IP header, of both headers, and of the whole packet. `None`: it is no segment, or has IP
-/// options or extension headers, which cards do not know of.
+/// Returns the lengths of a segment's IP header, both headers and the whole packet, in bytes. Returns `None` if the
+/// packet is not a TCP segment, or has IP options or extension headers, which NIC offloads do not support.
 fn layout(packet: &[u8], checks: Checksums) -> Option<(usize, usize, usize)> {
     let segment = Segment::parse(packet, checks).ok()?;
     let (ip_len, tcp_len) = edit::header_lens(packet);

@@ -1,4 +1,4 @@
-//! Address resolution on a port: learns and solicits neighbours, and announces the service to them.
+//! Address resolution on a port: learns and solicits neighbors, and announces the VIPs to them.
 
 use arrayvec::ArrayVec;
 use engine::addr::Addr;
@@ -12,7 +12,7 @@ use crate::io::neighbors::{Lookup, Neighbors};
 use crate::nic::{BURST, Frame, Nic};
 
 impl<N: Nic> Port<N> {
-    /// Notes where `address` is by ARP or neighbour discovery, and sends what waited for it.
+    /// Records a mapping learned by ARP or neighbor discovery, and sends the packets that were waiting for it.
     pub fn learn(&mut self, now_us: u64, address: Addr, mac: Mac, counters: &mut Counters) {
         if !self.is_neighbor(address) {
             return;
@@ -21,7 +21,7 @@ impl<N: Nic> Port<N> {
         self.send_ready(address, mac, counters);
     }
 
-    /// Notes where a frame of `address` came from. Hosts behind the gateway are not neighbours.
+    /// Records the source MAC address of a frame from `address`. Hosts behind the gateway are ignored.
     pub fn observe(&mut self, now_us: u64, address: Addr, mac: Mac, counters: &mut Counters) {
         let seen = Some((now_us, address, mac));
         if self.last_seen == seen {
@@ -34,13 +34,13 @@ impl<N: Nic> Port<N> {
         let should_request =
             self.neighbors.observe(now_us, address, mac, |frame| self.ready.push(frame));
         self.send_ready(address, mac, counters);
-        // Without a gateway, a host on another network cannot answer.
+        // Without a gateway, an off-link host is treated as a neighbor, but it cannot reply to a request.
         if should_request && self.net.on_link(address) {
             self.send_request(address, None, counters);
         }
     }
 
-    /// Whether there is no gateway between us; if so, it was heard now.
+    /// Returns whether `address` is reached without a gateway, and if so, records it as recently seen.
     fn is_neighbor(&mut self, address: Addr) -> bool {
         if self.net.next_hop(address) != address {
             return false;
@@ -70,12 +70,12 @@ impl<N: Nic> Port<N> {
         self.ready = ready;
     }
 
-    /// The MAC address for an answer to `destination`, if the way there is known. Nobody is asked.
+    /// Returns the MAC address of the next hop to `destination`, if known. Never sends a request.
     pub fn next_hop_mac(&self, destination: Addr) -> Option<Mac> {
         self.neighbors.known_mac(self.net.next_hop(destination))
     }
 
-    /// Asks for the way to a sender that may not exist. Nothing waits for the answer, and nothing is remembered.
+    /// Sends a single request for the next hop to a possibly forged sender, without queuing a packet or keeping state.
     pub fn solicit_once(&mut self, now_us: u64, destination: Addr, counters: &mut Counters) {
         if self.single_requests.allows(now_us) {
             self.send_request(self.net.next_hop(destination), None, counters);
@@ -93,7 +93,7 @@ impl<N: Nic> Port<N> {
         }
     }
 
-    /// Neighbours that should answer if this port works: gateways, other nodes, and some that were heard lately.
+    /// Returns the neighbors that should reply if this port works: gateways, peers and recently seen hosts.
     pub fn probe_targets(&mut self, now_us: u64) -> ArrayVec<Addr, MAX_PROBE_TARGETS> {
         let mut found = ArrayVec::new();
         let gateways = self.net.addresses.iter().filter_map(|own| own.gateway);
@@ -115,20 +115,20 @@ impl<N: Nic> Port<N> {
         found
     }
 
-    /// Asks for a neighbour, whatever is known of it; `unicast` without troubling others if its MAC address is known.
+    /// Sends a request for a neighbor regardless of its entry. With `unicast`, uses its MAC address if known.
     pub fn solicit(&mut self, address: Addr, unicast: bool, counters: &mut Counters) {
         let known = self.neighbors.known_mac(address).filter(|_| unicast);
         self.send_request(address, known, counters);
     }
 
-    /// Asks again for neighbours that did not answer; of a `silent` node only the peers' places.
+    /// Retries unanswered requests. If the node is `silent`, only the next hops to its peers are retried.
     pub fn poll_neighbors(&mut self, now_us: u64, silent: bool, counters: &mut Counters) {
         if self.neighbors.next_deadline_us().is_none_or(|at| at > now_us) {
             return;
         }
         let mut retries: ArrayVec<Addr, BURST> = ArrayVec::new();
         let schedule_retry = |address| {
-            // What does not fit is asked for at its next time.
+            // An address that does not fit is retried after its next timeout.
             let _ = retries.try_push(address);
         };
         let Port { neighbors, tap, .. } = self;
@@ -154,9 +154,9 @@ impl<N: Nic> Port<N> {
         }
     }
 
-    /// Teaches the next hop to `destination` the service's MAC, by a request in the service's name: hosts ignore
-    /// announcements of unknown addresses. Linux queues only some 250 packets while it resolves, and a thousand clients
-    /// may come at once.
+    /// Sends a request from the VIP so that the next hop to `destination` learns the VMAC; hosts ignore announcements
+    /// of addresses they have not cached. Linux queues only about 250 packets while it resolves an address, and a
+    /// thousand clients may connect at once.
     pub fn introduce(&mut self, group: u8, from: Mac, destination: Addr, counters: &mut Counters) {
         let hop = self.net.next_hop(destination);
         let Some(known) = self.neighbors.known_mac(hop) else { return };
@@ -169,21 +169,21 @@ impl<N: Nic> Port<N> {
         }
     }
 
-    /// Asks who has `address`, in the node's own name; directly where the answer is `known` (RFC 4861
-    /// 7.3.3, RFC 1122 2.3.2.1).
+    /// Sends an ARP request or neighbor solicitation for `address` from the node's own address. The request is unicast
+    /// if the MAC address is `known` (RFC 4861 7.3.3, RFC 1122 2.3.2.1).
     pub(super) fn send_request(
         &mut self,
         address: Addr,
         known: Option<Mac>,
         counters: &mut Counters,
     ) {
-        // Without an address of that version nobody could answer us.
+        // A reply could not reach us without a source address of the same IP version.
         let Some(own) = self.net.own_address_for(address) else { return };
         let (own, mac) = (own.address, self.local.mac);
         self.send_request_as((own, mac), mac, address, known, counters);
     }
 
-    /// The same in the name of `identity`, in a frame `from` that MAC address.
+    /// Sends a request with the sender addresses in `identity`, in a frame with the source MAC address `from`.
     fn send_request_as(
         &mut self,
         identity: (Addr, Mac),

@@ -39,23 +39,23 @@ fn port() -> (Port<MemoryNic>, Wire) {
     (Port::new(nic, local, net, 0, 64), wire)
 }
 
-/// The targets of what was asked for by ARP; the queue is empty after that.
+/// Drains the transmit queue and returns the targets of the ARP requests in it.
 fn arp_targets(port: &mut Port<MemoryNic>) -> Vec<Addr> {
     let frames = port.burst.drain(..);
     let packets = frames.map(|frame| {
-        arp::Packet::parse(&frame.bytes()[ethernet::HEADER_LEN..]).expect("it is ARP")
+        arp::Packet::parse(&frame.bytes()[ethernet::HEADER_LEN..]).expect("expected an ARP packet")
     });
     packets.map(|packet| packet.target_ip.into()).collect()
 }
 
-/// A packet waits for its neighbour: a datagram of the node's own, or a segment of the service.
+/// Queues a packet for an unresolved neighbor: a UDP datagram from the node, or a TCP segment from the VIP.
 fn wait_for(port: &mut Port<MemoryNic>, source: [u8; 4], to: Addr) {
     let protocol = if source == NODE { ipv4::PROTOCOL_UDP } else { ipv4::PROTOCOL_TCP };
     send(port, source, protocol, to);
 }
 
 fn send(port: &mut Port<MemoryNic>, source: [u8; 4], protocol: u8, to: Addr) {
-    let mut frame = port.nic.allocate().expect("there are frames");
+    let mut frame = port.nic.allocate().expect("the frame pool should not be empty");
     let (destination, ethertype) = (Mac::default(), ethernet::ETHERTYPE_IPV4);
     let header = ethernet::Header { destination, source: OWN, ethertype };
     let source = source.into();
@@ -143,7 +143,7 @@ fn frames_awaiting_resolution_are_dropped_on_role_change() {
     assert_eq!(sources, [NODE]);
 }
 
-/// A received frame with a valid segment from `from` to itself.
+/// Builds a received frame with a valid segment whose source and destination are both `from`.
 fn received(from: Addr, payload: &[u8]) -> MemoryFrame {
     let flow = Flow { local: Endpoint::new(from, 1), remote: Endpoint::new(from, 2) };
     let (seq, ack, options) = (SeqNumber(1), SeqNumber(2), Options::default());
@@ -154,7 +154,7 @@ fn received(from: Addr, payload: &[u8]) -> MemoryFrame {
     MemoryFrame::new([&[0; ethernet::HEADER_LEN], &bytes[..len], payload].concat(), 1 << 16, ())
 }
 
-/// Forwards a frame to a known neighbor, and returns what is queued for the NIC.
+/// Forwards a frame to a known neighbor, and returns the frames queued for the NIC along with the counters.
 fn forwarded(port: &mut Port<MemoryNic>, frame: MemoryFrame) -> (Vec<MemoryFrame>, Counters) {
     let mut counters = Counters::default();
     port.learn(0, CLIENT, Mac([2, 0, 0, 0, 0, 9]), &mut counters);
@@ -164,7 +164,7 @@ fn forwarded(port: &mut Port<MemoryNic>, frame: MemoryFrame) -> (Vec<MemoryFrame
 
 fn verified_payload(frame: &MemoryFrame) -> &[u8] {
     let packet = &frame.bytes[ethernet::HEADER_LEN..];
-    Segment::parse(packet, Checksums::Verify).expect("its checksums are valid").payload
+    Segment::parse(packet, Checksums::Verify).expect("the checksums should be valid").payload
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn jumbo_frame_is_split_unless_corrupted() {
     assert_eq!((frames.len(), counters.drop_malformed), (0, 1));
 }
 
-/// `ena` refuses an IPv6 frame that requests a checksum or segmentation.
+/// The `ena` driver rejects IPv6 frames that request checksum or segmentation offload.
 #[test]
 fn ipv6_frames_skip_offloads_on_an_ipv4_only_nic() {
     let (mut port, _wire) = port();

@@ -1,7 +1,7 @@
-//! Makes sure that a backend reads the node's PROXY header, and no other.
+//! Ensures that a backend receives the node's PROXY header and never a forged one.
 //!
-//! The header takes the sequence numbers before the client's first byte. It is sent before every client segment that
-//! could carry that byte, until the backend acknowledges it.
+//! The header occupies the sequence numbers just before the client's first byte. It is sent ahead of every client
+//! segment that could carry that byte, until the backend acknowledges it.
 
 use engine::shard::Forwarded;
 use engine::wire::proxy;
@@ -11,21 +11,21 @@ use super::tracker::{BACKEND, Observed, between};
 /// Below this many uploaded bytes, the sequence numbers cannot have wrapped around to those of the header.
 const UNWRAPPED_BYTES: u64 = 1 << 31;
 
-/// What a segment has to do with the header.
+/// How a segment relates to the PROXY header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Header {
     Absent,
-    /// The header has to be sent before this client segment.
+    /// The header must be sent before this client segment.
     Precedes,
-    /// The backend acknowledges a number within the header.
+    /// The backend's ACK number lies within the header.
     Unacknowledged,
     /// The backend acknowledges the header.
     Acknowledged,
-    /// The client writes into the header's sequence numbers.
+    /// The client sent data with sequence numbers that belong to the header.
     Forged,
 }
 
-/// Classifies a segment, and translates its ACK to the client's numbers.
+/// Classifies a segment relative to the PROXY header, and translates its ACK number to the client's sequence space.
 pub(super) fn classify(segment: &mut Observed, connection: &Forwarded, uploaded: u64) -> Header {
     let (first, flags) = (connection.first_byte(), segment.flags);
     let is_pending = connection.introduced_at().is_some();
@@ -46,7 +46,7 @@ pub(super) fn classify(segment: &mut Observed, connection: &Forwarded, uploaded:
     if flags.rst() || flags.syn() && !flags.ack() {
         return Header::Absent;
     }
-    // After the backend has closed, such a segment could redeem its SYN cookie again. Some keepalives repeat one byte.
+    // After the backend has closed, such a segment could reuse its SYN cookie. Exempt keepalives that resend one byte.
     let is_early = match is_pending {
         true => segment.seq.lt(first),
         false => {

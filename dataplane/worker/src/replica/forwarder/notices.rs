@@ -1,5 +1,5 @@
-//! What the node does for forwarded connections on its own: it probes and resets their ends, repeats their SYNs, and
-//! logs their changes.
+//! Actions that the node initiates for forwarded connections: probing and resetting their endpoints, retransmitting
+//! their SYNs, and logging their changes.
 
 use arrayvec::ArrayVec;
 use engine::shard::{ForwardChange, Forwarded, NO_SLOT, ServerOrder};
@@ -15,16 +15,16 @@ use crate::replica::input::{Input, MAX_CHANGES};
 use crate::replica::shards::{Slot, Waiting};
 use crate::replica::step::Now;
 
-/// Loops between two scans of the connections' timers.
+/// Number of poll loop iterations between two scans of the connection timers.
 const SCAN_ITERATIONS: u64 = 64;
 
 impl<N: Nic> Replica<N> {
-    /// Handles some of the notices that are due. Returns whether more are.
+    /// Handles a limited number of due notices. Returns whether more are pending.
     pub(in crate::replica) fn handle_notices(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
         let (mut budget, from) = (0..NOTICES_PER_ITERATION, self.ownership.source);
         for slot in &mut self.shards.slots {
             while slot.tracker.has_notices() {
-                // Probes for many connections must not crowd the clients' packets out of the port.
+                // Probes for many connections must not displace client packets from the transmit queue.
                 if budget.next().is_none() || io.ports.lan.backlog() >= 4 * BURST {
                     return true;
                 }
@@ -35,7 +35,7 @@ impl<N: Nic> Replica<N> {
         false
     }
 
-    /// Logs what has changed about forwarded connections. Returns whether something has to wait for room.
+    /// Logs the pending changes to forwarded connections. Returns whether any are blocked by a full log.
     pub(in crate::replica) fn log_forward_changes(&mut self, now: Now, io: &mut Io<N>) -> bool {
         let should_scan = io.counters.loops.is_multiple_of(SCAN_ITERATIONS);
         let mut blocked = false;
@@ -57,7 +57,7 @@ impl<N: Nic> Replica<N> {
     fn log_shard_changes(&mut self, index: usize, now: Now, io: &mut Io<N>) -> bool {
         let Slot { shard, tracker, .. } = &self.shards.slots[index];
         let changes = tracker.changes.clone();
-        // The step removes those that find no backend, and their clients need a RST.
+        // The step removes connections that have no backend left, and their clients must then be sent a RST.
         let mut opening: ArrayVec<(u32, Forwarded), MAX_CHANGES> = ArrayVec::new();
         for &(id, change) in &changes {
             let is_replaced = changes.contains(&(id, ForwardChange::Ended));
@@ -124,20 +124,20 @@ impl<F: Frame> Slot<F> {
         }
     }
 
-    /// Gives a copy of a SYN to the next step. If that fails, a timer repeats it.
+    /// Queues a copy of a SYN for the next step. If that fails, a timer retries it.
     fn queue_syn<N: Nic<Frame = F>>(&mut self, now_us: u64, syn: &SynPacket, io: &mut Io<N>) {
         let Some(mut frame) = io.ports.lan.nic.allocate() else {
             io.counters.drop_no_frame += 1;
             return;
         };
-        // An empty Ethernet header keeps the node from learning the client's MAC address from it.
+        // A zeroed Ethernet header prevents the node from learning the client's MAC address from this frame.
         let is_queued = frame.append(&[0; ethernet::HEADER_LEN])
             && frame.append(syn)
             && self.enqueue(Waiting { frame, slot: NO_SLOT }, now_us * NS_PER_US);
         io.counters.drop_back_pressure += u64::from(!is_queued);
     }
 
-    /// Resets the forwarded connections that a command is about to end.
+    /// Resets the forwarded connections that a command is about to terminate.
     #[cold]
     pub(in crate::replica) fn reset_forwarded<N: Nic>(
         &mut self,

@@ -1,5 +1,5 @@
-//! Packets of forwarded connections on their way out: those of their ends, with other addresses and ports, and the
-//! few that this node sends itself.
+//! Sends the packets of forwarded connections: packets from the endpoints, with rewritten addresses and ports, and the
+//! few segments that this node generates itself.
 
 use std::ops::Range;
 
@@ -17,7 +17,7 @@ use super::tracker::{CLIENT, Disposition, Probe};
 use crate::io::{Io, Ports};
 use crate::nic::{Frame, Nic};
 
-/// Sends the node's own segments to the ends of a connection.
+/// Sends locally generated segments to the endpoints of a connection.
 pub(super) struct Sender<'a, N: Nic> {
     pub now_us: u64,
     pub from: Mac,
@@ -29,7 +29,7 @@ impl<N: Nic> Sender<'_, N> {
     pub fn probe(&mut self, side: usize, probe: Probe) {
         self.send(side, (probe.seq, probe.ack), Flags::ACK, None);
         if probe.also_with_timestamps {
-            // Some TCPs accept a segment that is one number too low, and would record its timestamp.
+            // Some TCP stacks accept a segment whose sequence number is one too low, and would record its timestamp.
             self.send(
                 side,
                 (probe.seq - 1, probe.ack),
@@ -67,7 +67,7 @@ impl<N: Nic> Sender<'_, N> {
     }
 }
 
-/// Sends a segment of our own.
+/// Sends a locally generated segment.
 fn send_generated<N: Nic>(
     now_us: u64,
     from: Mac,
@@ -92,7 +92,7 @@ fn send_generated<N: Nic>(
     lan.send_segment(now_us, &segment, from, counters);
 }
 
-/// Forwards a packet: it goes from `ends.local` to `ends.remote`.
+/// Rewrites a packet's source to `flow.local` and its destination to `flow.remote`, and sends it.
 #[inline(always)]
 pub(super) fn forward<N: Nic>(
     now_us: u64,
@@ -112,7 +112,7 @@ pub(super) fn forward<N: Nic>(
     lan.forward(now_us, frame, from, flow.remote.addr, counters);
 }
 
-/// Sends a direct connection's packet unchanged to the host with the address `to`.
+/// Sends a packet of a direct connection unchanged to the host at address `to`.
 #[inline(always)]
 pub(super) fn forward_unchanged<N: Nic>(
     now_us: u64,
@@ -126,7 +126,7 @@ pub(super) fn forward_unchanged<N: Nic>(
     lan.forward(now_us, frame, from, to, counters);
 }
 
-/// Forwards a packet while the backend may lack the PROXY header.
+/// Forwards a packet while the backend may not have received the PROXY header yet.
 #[cold]
 pub(super) fn forward_with_header<N: Nic>(
     now_us: u64,
@@ -160,7 +160,7 @@ pub(super) fn forward_with_header<N: Nic>(
     forward(now_us, from, frame, ip_len, &connection.server, io);
 }
 
-/// Forwards a router's error to the end that it concerns.
+/// Forwards an ICMP error to the endpoint whose packet caused it.
 #[cold]
 pub(super) fn forward_error<N: Nic>(
     now_us: u64,
@@ -180,7 +180,7 @@ pub(super) fn forward_error<N: Nic>(
     lan.forward(now_us, frame, from, flow.remote.addr, counters);
 }
 
-/// Passes a direct backend the ICMP error about its packet, which the router sent to the service address.
+/// Forwards to a direct backend an ICMP error about its packet, which the router sent to the service address.
 #[cold]
 pub(super) fn forward_error_unchanged<N: Nic>(
     now_us: u64,

@@ -1,4 +1,4 @@
-//! Logs what forwarded connections carry, so that each node knows it: now and then, and before one ends.
+//! Logs the byte counts of forwarded connections for the other nodes, periodically and before a connection ends.
 
 use arrayvec::ArrayVec;
 use engine::shard::ServerOrder;
@@ -10,7 +10,7 @@ use crate::replica::input::{Input, MAX_CHANGES};
 use crate::replica::step::Now;
 
 impl<N: Nic> Replica<N> {
-    /// Logs what is news of a shard's connections. False: what is over has to wait for room.
+    /// Logs a shard's pending reports. Returns false if those that must precede a change do not fit into the log.
     pub(super) fn log_reports(&mut self, index: usize, now: Now, io: &mut Io<N>) -> bool {
         let tracker = &mut self.shards.slots[index].tracker;
         if !tracker.has_reports() {
@@ -18,12 +18,12 @@ impl<N: Nic> Replica<N> {
         }
         let [changing, periodic] = tracker.take_pending_reports();
         let logged = self.log_reports_of(index, &changing, now, io);
-        // Without room they are found again.
+        // If the log is full, a later scan finds the periodic reports again.
         self.log_reports_of(index, &periodic, now, io);
         logged
     }
 
-    /// Logs what is news of the connections that an order is about to end, as far as there is room.
+    /// Logs the final reports of the connections that a command is about to terminate, as far as log space permits.
     #[cold]
     pub(in crate::replica) fn log_reports_before(
         &mut self,

@@ -1,8 +1,8 @@
-//! Tracks a shard's forwarded connections on the serving node. This state is not replicated. The tracker logs what the
-//! shard and the next primary need, as [`ForwardChange`]s and reports.
+//! Tracks a shard's forwarded connections on the active node. This state is not replicated. The tracker logs only what
+//! the shard and the next primary need, as [`ForwardChange`]s and reports.
 //!
-//! `state` has the transition table, `track` the sequence numbers, `probes` the timers, `opening` the search for a
-//! backend, and `traffic` the reports.
+//! `state` contains the transition table, `track` the sequence number tracking, `probes` the timers, `opening` the
+//! search for a backend, and `traffic` the reports.
 
 mod opening;
 mod probes;
@@ -31,32 +31,32 @@ use state::{Action, Event, State};
 pub(super) use track::{BACKEND, CLIENT, Observed, between};
 use track::{Confidence, Tick, Track};
 
-/// How long a closed connection stays, since the last ACK may be lost.
+/// How long a closed connection is retained, in case the last ACK is lost.
 const LINGER_US: u64 = 1_000_000;
-/// The time between two reports of an active connection.
+/// Interval between two reports for an active connection.
 const REPORT_INTERVAL_US: u64 = 1_000_000;
-/// Connections in one scan.
+/// Maximum number of connections visited in one scan.
 const SCAN_BATCH: usize = 256;
-/// Notices that one loop handles.
+/// Maximum number of notices handled per iteration of the poll loop.
 pub(super) const NOTICES_PER_ITERATION: usize = 16;
 
-/// What becomes of a segment.
+/// How the forwarder must handle a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Disposition {
     Forward,
-    /// The PROXY header goes before it.
+    /// Send the PROXY header first, and then the segment.
     ForwardAfterHeader,
-    /// Its ACK lies within the PROXY header, which the client does not know of.
+    /// Rewrite the ACK number, because it lies within the PROXY header, which is invisible to the client.
     ForwardWithFirstByteAcked,
     Drop,
-    /// It is a SYN for the shard's next step.
+    /// Queue the SYN for the shard's next step.
     Step,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Verdict {
     pub disposition: Disposition,
-    /// The sequence number of a RST that the node sends to the backend.
+    /// If set, the node also sends the backend a RST with this sequence number.
     pub reset_backend: Option<SeqNumber>,
 }
 
@@ -66,30 +66,30 @@ impl From<Disposition> for Verdict {
     }
 }
 
-/// What this node knows of a shard's forwarded connections.
+/// This node's tracking state for a shard's forwarded connections.
 #[derive(Debug, Default)]
 pub(crate) struct Tracker {
-    /// Indexed by connection number.
+    /// Per-connection state, indexed by connection ID.
     tracks: Vec<Track>,
-    /// Closed connections, the oldest first.
+    /// IDs of closed connections, oldest first.
     lingering: VecDeque<u32>,
     copies: SynCopies,
-    /// Waits to be logged.
+    /// Changes that have not been logged yet.
     pub(super) changes: ArrayVec<(u32, ForwardChange), MAX_CHANGES>,
     /// Connections whose periodic report is due.
     reports_due: ArrayVec<u32, MAX_CHANGES>,
     notices: ArrayVec<(u32, Notice), NOTICES_PER_ITERATION>,
-    /// The inherited connections that have not been probed yet.
+    /// IDs of the inherited connections that have not been probed yet.
     inherited: Range<usize>,
-    /// Where the scan goes on.
+    /// The current position of the scan.
     scan_index: usize,
-    /// Whether this pass of the scan collects reports, and when the next one does.
+    /// Whether the current pass over the table collects reports, and the earliest start of the next such pass.
     is_reporting: bool,
     next_reports_us: u64,
 }
 
 impl Tracker {
-    /// This node serves from now on. It probes all connections, since the log lacks their last moments.
+    /// Starts tracking when this node becomes active. Probes all connections, because the logged state may be stale.
     pub fn begin(&mut self, now_us: u64, shard_now: Instant, shard: &Shard) {
         let (count, _) = shard.forwarded_places();
         *self = Tracker { inherited: 0..count, ..Tracker::default() };
@@ -109,7 +109,7 @@ impl Tracker {
         }
     }
 
-    /// Reserves memory for as many connections as the shard can forward.
+    /// Reserves memory for the maximum number of connections that the shard can forward.
     pub fn reserve(&mut self, shard: &Shard) {
         let (_, capacity) = shard.forwarded_places();
         self.tracks.reserve(capacity.saturating_sub(self.tracks.len()));
@@ -127,7 +127,7 @@ impl Tracker {
         }
     }
 
-    /// Notes a segment that only continues the stream, as nearly all do. Any other needs [`Tracker::observe`].
+    /// Tracks a segment that merely continues the stream, as most do. Returns false if it needs [`Tracker::observe`].
     #[inline(always)]
     pub(super) fn advance(
         &mut self,
@@ -140,7 +140,7 @@ impl Tracker {
         track.advance(now_us, origin.from_server, connection.is_direct(), segment)
     }
 
-    /// Notes a segment whose checksums are valid.
+    /// Tracks a segment whose checksums are valid, and decides how to handle it.
     #[inline(never)]
     pub(super) fn observe(
         &mut self,
@@ -159,7 +159,7 @@ impl Tracker {
         let uploaded =
             shard.forwarded_total(id).bytes_in.saturating_add_signed(track.bytes[BACKEND]);
         let header = header::classify(&mut observed, connection, uploaded);
-        // The client of a handshake that is being removed gets a RST, or another connection.
+        // If a half-open connection is being removed, its client will receive a RST or open a new connection.
         let is_removed = track.state == State::Vacant && connection.is_half_open();
         if header == Header::Forged || is_removed && (origin.from_server || !segment.flags.syn()) {
             return Disposition::Drop.into();
@@ -178,7 +178,7 @@ impl Tracker {
         let has_replied =
             was_probed && !self.tracks[id as usize].endpoints[observed.from].unanswered;
         if has_replied && observed.from == CLIENT && state.is_open() {
-            // The client still has this connection, so a SYN that waits for its end was forged or stale.
+            // The client still has this connection, so any SYN that is waiting for it to end was forged or stale.
             self.take_held_syn(id);
         }
         self.set_state(now_us, id, state, connection);
@@ -197,7 +197,7 @@ impl Tracker {
             Action::Step => return Disposition::Step.into(),
             Action::Replace => return self.replace(id).into(),
             Action::Challenge => return self.challenge(now_us, id, segment, connection).into(),
-            // A RST in reply to a probe must not cause more of them.
+            // A RST in reply to a probe must not trigger further probes.
             Action::Verify if was_probed => {}
             Action::Verify => self.start_verification(now_us, id),
             Action::NextBackend => {
@@ -215,7 +215,7 @@ impl Tracker {
         verdict
     }
 
-    /// The verdict on a RST whose sequence number would not suit the other end.
+    /// Returns a different verdict for a RST if the receiving endpoint would not accept its sequence number.
     fn reset_verdict(
         &self,
         id: u32,
@@ -232,29 +232,29 @@ impl Tracker {
             return None;
         }
         Some(match connection.is_direct() {
-            // It replies to a probe. The backend of a client that has closed needs no RST.
+            // The RST is a reply to a probe. If the client has already closed, the backend does not need a RST.
             true => Verdict {
                 disposition: Disposition::Drop,
                 reset_backend: expected.filter(|_| track.state != State::HalfClosed),
             },
-            // The backend may lack the PROXY header.
+            // The backend may not have received the PROXY header.
             false => Verdict { disposition: Disposition::Forward, reset_backend: expected },
         })
     }
 
-    /// Moves a connection to a state, and logs what the shard does not know of that.
+    /// Moves a connection to `state`, and queues the changes that the shard has not recorded yet.
     fn set_state(&mut self, now_us: u64, id: u32, state: State, connection: &Forwarded) {
         let track = &mut self.tracks[id as usize];
         let before = std::mem::replace(&mut track.state, state);
         if before.is_handshake() && state.is_open() {
-            // The first doubt is resolved at once.
+            // Backdate the last probe, so that the first verification starts immediately.
             (track.probed, track.probes) = (Tick::ago(now_us, 2 * QUICK_INTERVAL_US), 0);
         }
         let may_be_last_fin = track.inherited && state == State::HalfClosed && before != state;
         let is_logged = !connection.is_half_open() && connection.introduced_at().is_none();
         track.fast = is_logged && track.is_steady(connection.is_direct());
         if before.awaits_backend() && state == State::SynReceived {
-            // The client hears of this backend, so it gets no other one.
+            // The client is about to receive this backend's SYN-ACK, so no other backend may be tried.
             self.changes.retain(|(other, change)| *other != id || !change.is_retry());
         }
         if state == State::Closed && before != state {
@@ -266,7 +266,7 @@ impl Tracker {
         self.report_state(id, connection);
     }
 
-    /// Logs the steps of an open connection that the shard lacks. Without room, the scan does it later.
+    /// Queues the state changes that the shard is missing for an open connection. The scan retries on a full queue.
     fn report_state(&mut self, id: u32, connection: &Forwarded) {
         let state = self.tracks[id as usize].state;
         if state.is_open()
@@ -275,7 +275,7 @@ impl Tracker {
         {
             return;
         }
-        // A direct backend's FIN is invisible, so the connection stops counting at the client's, as in IPVS.
+        // A direct backend's FIN bypasses this node, so the connection stops counting at the client's FIN, as in IPVS.
         if state == State::HalfClosed && connection.is_direct() && !connection.is_closed() {
             self.queue_change(id, ForwardChange::Closed);
         }
@@ -287,19 +287,19 @@ impl Tracker {
         if (is_abandoned || self.holds_syn(id)) && self.queue_change(id, ForwardChange::Ended) {
             return;
         }
-        // Without room in the log, its removal closes it.
+        // If this change cannot be queued, the connection is closed when it is removed.
         self.queue_change(id, ForwardChange::Closed);
         self.lingering.push_back(id);
     }
 
-    /// Removes a connection before the step that gets a new SYN from its port.
+    /// Removes a connection ahead of the step that processes a new SYN from the same port.
     fn replace(&mut self, id: u32) -> Disposition {
         self.take_held_syn(id);
         self.queue_change(id, ForwardChange::Ended);
         Disposition::Step
     }
 
-    /// A SYN has come from the port of a connection that both ends may still have.
+    /// Handles a SYN from the port of a connection that may still be open at both endpoints.
     fn challenge(
         &mut self,
         now_us: u64,
@@ -318,7 +318,7 @@ impl Tracker {
                 return self.replace(id);
             }
             if connection.is_direct() {
-                // The backend can tell, and the client's next segment shows its decision.
+                // Let the backend decide. The client's next segment reveals the outcome.
                 (track.confidence, track.inherited, track.fast) =
                     (Confidence::Learning, false, false);
                 return Disposition::Forward;
@@ -335,7 +335,7 @@ impl Tracker {
         }
     }
 
-    /// Notes an ICMP error about a packet to a backend. Returns whether it was the backend's reply to a SYN.
+    /// Tracks an ICMP error about a packet sent to a backend. Returns whether the error rejects the client's SYN.
     pub fn observe_error(
         &mut self,
         now_us: u64,
@@ -361,7 +361,7 @@ impl Tracker {
         true
     }
 
-    /// Queues a change for the log. Returns false if there is no room.
+    /// Queues a change for the log. Returns false if the queue is full.
     pub fn queue_change(&mut self, id: u32, change: ForwardChange) -> bool {
         let is_queued =
             self.changes.contains(&(id, change)) || self.changes.try_push((id, change)).is_ok();
@@ -371,14 +371,14 @@ impl Tracker {
         is_queued
     }
 
-    /// Whether the connection's removal waits to be logged.
+    /// Returns whether the connection's removal is queued for the log.
     fn is_removed(&self, id: u32) -> bool {
         [ForwardChange::Ended, ForwardChange::Unanswered]
             .iter()
             .any(|change| self.changes.contains(&(id, *change)))
     }
 
-    /// Queues a notice. Without room, its timer finds it again.
+    /// Queues a notice. If the queue is full, the connection's timer raises the notice again later.
     fn queue_notice(&mut self, id: u32, notice: Notice) {
         if !self.notices.contains(&(id, notice)) {
             let _full = self.notices.try_push((id, notice));
@@ -393,13 +393,13 @@ impl Tracker {
         self.reports_due.retain(|other| *other != id);
     }
 
-    /// The shard has removed a connection by itself. Queued changes must not apply to the next one with its number.
+    /// Forgets a connection that the shard has removed, so that its queued changes cannot affect a reused ID.
     pub fn drop_connection(&mut self, id: u32) {
         self.forget(id);
         self.changes.retain(|(other, _)| *other != id);
     }
 
-    /// Runs the timers. `should_scan`: also those of the next part of the table.
+    /// Runs the timers. If `should_scan` is set, also scans the next part of the connection table.
     pub fn poll(&mut self, now_us: u64, shard: &Shard, should_scan: bool) {
         while let Some(&id) = self.lingering.front() {
             let track = &self.tracks[id as usize];
@@ -447,13 +447,11 @@ impl Tracker {
         }
     }
 
-    /// Whether any notice is due.
     #[inline]
     pub fn has_notices(&self) -> bool {
         !self.notices.is_empty() || !self.inherited.is_empty()
     }
 
-    /// The next notice, and its connection.
     pub(super) fn next_notice(&mut self) -> Option<(u32, Notice)> {
         let is_unprobed = |id: &usize| {
             let track = &self.tracks[*id];
@@ -465,7 +463,7 @@ impl Tracker {
             .or_else(|| Some((self.inherited.find(is_unprobed)? as u32, Notice::QuickProbe)))
     }
 
-    /// Notes that a connection is probed, and returns the probe for each end.
+    /// Records that a connection is being probed, and returns the probe for each endpoint.
     pub(super) fn probe(
         &mut self,
         now_us: u64,
@@ -479,8 +477,8 @@ impl Tracker {
         track.probe(now_us, notice, connection, &shard.forwarded_patience(id).1)
     }
 
-    /// For each end of a connection that is about to be removed: the sequence number of its RST, and a probe. If that
-    /// number is outdated, the end replies to the probe, and the reply gets an exact RST like any unmatched segment.
+    /// Returns a RST sequence number and a probe for each endpoint of a connection that is about to be removed. If the
+    /// number is stale, the endpoint replies to the probe, and the reply gets an exact RST like any unmatched segment.
     pub(super) fn abort(
         &self,
         id: u32,
@@ -492,7 +490,7 @@ impl Tracker {
             return [(None, None); 2];
         };
         [CLIENT, BACKEND].map(|side| {
-            // A client that has not received its SYN-ACK repeats its SYN, and gets another backend.
+            // A client that has not received the SYN-ACK retransmits its SYN and is assigned another backend.
             let is_known = side == BACKEND || !track.state.is_handshake();
             let replies_here = side == CLIENT || !connection.is_direct();
             let probe = Probe { also_with_timestamps: false, ..track.probe_for(side, connection) };
@@ -503,7 +501,7 @@ impl Tracker {
         })
     }
 
-    /// Ends a connection whose timer has run out. Returns whether its ends still counted as connected.
+    /// Ends a connection that has timed out. Returns whether it still counted as open.
     pub(super) fn time_out(
         &mut self,
         now_us: u64,

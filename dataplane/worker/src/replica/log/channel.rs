@@ -1,7 +1,7 @@
-//! A session channel: carries the log of one of a primary's workers to one other node.
+//! A session channel, which carries the log of one of the primary's workers to one peer.
 //!
-//! A backup's worker takes whole channels, and keeps their shards for good. So the nodes may have
-//! different numbers of workers.
+//! Each channel is assigned to one of the backup's workers, which permanently owns the channel's shards. The nodes may
+//! therefore have different numbers of workers.
 
 use replication::tail::{TailReceiver, TailSender};
 use replication::{
@@ -14,25 +14,24 @@ use crate::mailbox::worker_of_channel;
 
 #[derive(Debug)]
 pub(crate) struct Channel {
-    /// The other node.
     pub peer: PeerIndex,
-    /// Which of the primary's workers logs.
+    /// Index of the primary's worker whose log the channel carries.
     pub number: u16,
-    /// The link that what this node sends takes.
+    /// The link on which this node sends.
     pub link: Link,
     pub session: Session,
     pub log: ReceivedLog,
-    /// At a primary: what clients are sent waits for this log's confirmation.
+    /// On a primary: packets to clients are held until this log is confirmed.
     pub required: bool,
-    /// At a primary: what of its work is confirmed.
+    /// On a primary: how far the peer has confirmed the log.
     pub progress: Progress,
-    /// At a backup, where packets wait for a majority: what it keeps of the log for others.
+    /// On a backup under the majority rule: the recent log, which is retained for the other backups.
     pub tail: Tail,
-    /// This is no log of a primary's: two backups give each other what they hold of that one.
+    /// Set if the channel exchanges tails between two backups instead of carrying the primary's log.
     pub exchange: Option<Exchange>,
 }
 
-/// Both ways of an exchange.
+/// The state of both directions of a tail exchange.
 #[derive(Debug, Default)]
 pub(crate) struct Exchange {
     pub sending: TailSender,
@@ -44,7 +43,7 @@ impl Channel {
         let ConfirmLimits { confirm_every_bytes, confirm_delay_us, .. } = node.commit;
         let defaults = SessionConfig::for_datagrams(number, max_datagram);
         let config = SessionConfig { confirm_every_bytes, confirm_delay_us, ..defaults };
-        // Room for a few of the longest batches, or a slow step would stop the log for good.
+        // Leave space for several maximum-size batches, or a slow step could block the log permanently.
         let min_bytes = 4 * config.max_batch_bytes;
         let log = ReceivedLog::new(node.pending_log_bytes.max(min_bytes), config.max_batch_bytes);
         let progress = Progress::new(config.window_frames);
@@ -53,7 +52,7 @@ impl Channel {
         Channel { peer, number, link, session, log, required: false, progress, tail, exchange }
     }
 
-    /// Reuses an idle channel if there is one: allocation would delay clients when roles change.
+    /// Reuses an idle channel if possible, because allocating one during a role change would delay clients.
     fn acquire(
         idle: &mut Vec<Channel>,
         (peer, number): (PeerIndex, u16),
@@ -71,7 +70,7 @@ impl Channel {
         channel
     }
 
-    /// Not in use any more; its memory is kept.
+    /// Resets the channel and adds it to `idle` for reuse.
     pub fn retire(mut self, idle: &mut Vec<Channel>) {
         self.session.close();
         self.log.reset();
@@ -89,15 +88,15 @@ impl Channel {
     }
 }
 
-/// What channels are opened with.
+/// The parameters for opening channels to one peer.
 pub(crate) struct ChannelOpener<'a> {
     pub node: &'a WorkerConfig,
     pub protection: &'a Protection,
-    /// Those that are not in use.
+    /// Unused channels that can be reused.
     pub idle: &'a mut Vec<Channel>,
     pub peer: PeerIndex,
     pub log: &'a PeerLog,
-    /// Of the way to that node.
+    /// Maximum datagram size on the path to the peer, in bytes.
     pub max_datagram: usize,
 }
 
@@ -108,17 +107,17 @@ impl ChannelOpener<'_> {
         channel.open(log, node.incarnation, protection)
     }
 
-    /// The channel that a primary's worker logs to.
+    /// Opens the channel to which one of the primary's workers writes its log.
     pub fn outgoing(&mut self, worker: u16) -> Channel {
         self.channel(worker)
     }
 
-    /// The channel by which two backups exchange what they hold of the log of a primary's worker.
+    /// Opens the channel on which two backups exchange their tails of the log with this `number`.
     pub fn exchange(&mut self, number: u16) -> Channel {
         Channel { exchange: Some(Exchange::default()), ..self.channel(number) }
     }
 
-    /// The channels that one of a backup's `workers` applies.
+    /// Opens the channels that are assigned to `worker` on a backup with `workers` workers.
     pub fn incoming(&mut self, worker: u16, workers: u16) -> Vec<Channel> {
         (0..self.log.workers)
             .filter(|&channel| worker_of_channel(channel, workers) == worker)
@@ -127,7 +126,7 @@ impl ChannelOpener<'_> {
     }
 }
 
-/// The channel at this place, if it is an exchange's, and the one of the log that it is about.
+/// If the channel at `index` is a tail exchange, returns it together with the channel of the corresponding log.
 pub(crate) fn exchange_at(
     channels: &mut [Channel],
     index: usize,

@@ -1,8 +1,8 @@
-//! The log between this worker and the other nodes: written by a primary (`writer`), followed by a
-//! backup (`reader`). Either way it crosses a link in session channels.
+//! The log between this worker and the other nodes. A primary writes it (`writer`), and a backup follows it (`reader`).
+//! In both roles, session channels carry the log over a replication link.
 //!
-//! The directive names the link of each log. When that changes, the session sends everything
-//! unconfirmed again on the other link. Datagrams are cut so that every link can carry them.
+//! The directive selects the link for each log. When the link changes, the session retransmits all unconfirmed data on
+//! the new link. Datagrams are sized to fit every link.
 
 pub(crate) mod channel;
 mod reader;
@@ -26,34 +26,34 @@ use self::channel::{Channel, ChannelOpener};
 use self::transfer::StateTransfer;
 use self::watermarks::Watermarks;
 
-/// Frames of a link's queue that the log leaves to heartbeats: they tell that the link lives.
+/// Transmit queue entries reserved for heartbeats, so that a busy link is not mistaken for a failed one.
 const CONTROL_FRAMES: usize = 16;
 
-/// The log with each of the other nodes.
+/// The log shared with each peer, if any.
 pub(crate) type PeerLogs = [Option<PeerLog>; MAX_PEERS];
 
-/// What a worker logs, or follows, and the packets `P` that wait for its confirmation.
+/// The logs that a worker writes or follows, and the packets of type `P` that are waiting for confirmation.
 pub(crate) struct WorkerLog<P> {
     group: u8,
     pub channels: Vec<Channel>,
-    /// Those of logs that are over: their memory serves for the next.
+    /// Channels of logs that have ended, kept so that their memory can be reused.
     idle: Vec<Channel>,
     protection: Protection,
-    /// Of every datagram that leaves on a session channel in this run.
+    /// Nonce source for all datagrams that this incarnation sends on session channels.
     nonces: Nonces,
     pub gate: Gate<P>,
-    /// The logs that the channels were opened for.
+    /// The logs for which channels are open.
     logs: PeerLogs,
-    /// As a sealed backup: the exchanges that channels were opened for.
+    /// On a frozen backup, the tail exchanges for which channels are open.
     tails: PeerLogs,
-    /// Of this loop, if it logs anything.
+    /// The LSN of the current iteration, if it logs anything.
     pub lsn: Lsn,
     pub watermarks: Watermarks,
-    /// Shards on their way to a node that joins.
+    /// The state transfer to a joining node, if one is in progress.
     pub transfer: Option<StateTransfer>,
 }
 
-/// Whether these are the same logs, whatever they are used for.
+/// Returns whether `left` and `right` identify the same logs, regardless of how the logs are used.
 fn are_same(left: &PeerLogs, right: &PeerLogs) -> bool {
     left.iter().zip(right).all(|(one, other)| is_same(one.as_ref(), other.as_ref()))
 }
@@ -65,7 +65,7 @@ fn is_same(one: Option<&PeerLog>, other: Option<&PeerLog>) -> bool {
     }
 }
 
-/// The log of a node that follows one: there is no more than one.
+/// Returns the single log that a backup or joining node follows, with its peer.
 pub(crate) fn followed_log(logs: &PeerLogs) -> Option<(PeerIndex, PeerLog)> {
     PeerIndex::all().find_map(|peer| Some((peer, logs[peer.as_usize()]?)))
 }
@@ -90,12 +90,12 @@ impl<P> WorkerLog<P> {
         }
     }
 
-    /// Whether the channels are those of `logs`.
+    /// Returns whether the open channels belong to `logs`.
     pub fn has_logs(&self, logs: &PeerLogs) -> bool {
         are_same(&self.logs, logs)
     }
 
-    /// Hands batches, retransmissions and confirmations to their links' ports, and lets them go.
+    /// Queues batches, retransmissions and confirmations on their links, and flushes the links' ports.
     pub fn send<N: Nic>(&mut self, now_us: u64, io: &mut Io<N>) {
         let Io { ports: Ports { links, links_idle, .. }, counters, node, rings, .. } = io;
         for Channel { peer, number, link, session, log, .. } in &mut self.channels {
@@ -113,12 +113,12 @@ impl<P> WorkerLog<P> {
         }
     }
 
-    /// Takes down what is confirmed, and tells the recorder what the logs and the shards got, at `now_ns`.
+    /// Updates each log's confirmed position, and reports the progress of logs and shards to the latency recorder.
     pub fn record_progress(&mut self, now_ns: u64, counters: &Counters, recorder: &mut Recorder) {
         for Channel { session, progress, .. } in &mut self.channels {
             progress.confirm(session.confirmed());
         }
-        // While none counts, the one by which the state is handed over.
+        // While the gate is open, no log is required, so measure the log of the state transfer.
         let open = self.gate.mode() == GateMode::Open;
         let timed = || self.channels.iter().filter(|channel| channel.required || open);
         let logged = timed().map(|channel| channel.progress.last_closed()).min();
@@ -128,7 +128,7 @@ impl<P> WorkerLog<P> {
         recorder.confirmed(self.group, confirmed);
     }
 
-    /// Moves each log to the link that the directive names. What was sent on the other one may be lost.
+    /// Moves each log to the link that the directive selects, and retransmits data that the old link may have lost.
     pub fn change_links(&mut self, directive: &Directive, counters: &mut Counters) {
         for channel in &mut self.channels {
             let logs = match channel.exchange {
@@ -144,7 +144,7 @@ impl<P> WorkerLog<P> {
         }
     }
 
-    /// Resolves the peers on all links before a log moves. Heartbeats do that only for the lead.
+    /// Resolves the peers' MAC addresses on all links before a log moves. Heartbeats do so only for the main worker.
     pub fn resolve_peers<N: Nic>(&self, now_us: u64, io: &mut Io<N>) {
         let Io { ports: Ports { links, .. }, counters, .. } = io;
         for channel in &self.channels {
@@ -155,7 +155,7 @@ impl<P> WorkerLog<P> {
         }
     }
 
-    /// Seals what is sent from now on with other keys.
+    /// Replaces the keys that encrypt subsequent datagrams.
     pub fn change_keys(&mut self, keys: KeyRing) {
         if let Protection::Sealed(ring) = &mut self.protection {
             *ring = keys.for_group(self.group);
@@ -165,7 +165,7 @@ impl<P> WorkerLog<P> {
         }
     }
 
-    /// No log is written or followed any more.
+    /// Stops writing and following all logs.
     pub fn retire(&mut self, recorder: &mut Recorder) {
         self.logs = PeerLogs::default();
         self.tails = PeerLogs::default();
@@ -175,18 +175,18 @@ impl<P> WorkerLog<P> {
         }
     }
 
-    /// Nothing more of these logs is taken.
+    /// Closes all sessions, so that no further records are accepted.
     pub fn close(&mut self) {
         self.channels.iter_mut().for_each(|channel| channel.session.close());
     }
 
-    /// What was logged is confirmed, and no packet waits for that.
+    /// Returns whether the whole log is confirmed and the gate is empty.
     pub fn is_settled(&self) -> bool {
         let confirmed = |channel: &Channel| channel.session.all_confirmed();
         self.gate.is_empty() && self.channels.iter().all(confirmed)
     }
 
-    /// Drops the packets that wait; returns how many those were.
+    /// Drops all packets in the gate, and returns how many were dropped.
     pub fn discard(&mut self, counters: &mut Counters, recorder: &mut Recorder) -> usize {
         let packets = self.gate.discard();
         recorder.gate_discarded(self.group);

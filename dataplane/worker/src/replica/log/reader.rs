@@ -1,9 +1,9 @@
-//! The backup's side: the channels that carry the primary's log, and the exchange between backups.
+//! The backup's side of the log: the channels that carry the primary's log, and the tail exchange between backups.
 //!
-//! The exchange is for commit rule `quorum`, where a backup may lack a part of what clients were
-//! told (`controlplane/src/member/majority.rs`). A *sealed* backup accepts nothing more of the
-//! primary's log and confirms nothing more. It sends the other sealed backups the recent steps that
-//! it keeps, up to 17 MiB for each of the primary's workers, and applies what it lacks.
+//! The exchange is needed for the majority commit rule (`quorum`), where a backup may be missing input whose output
+//! clients have received (`controlplane/src/member/majority.rs`). A *frozen* backup no longer accepts or confirms the
+//! primary's log. It sends its recent steps, up to 17 MiB for each of the primary's workers, to the other frozen
+//! backups, and applies the steps that it was missing.
 
 use replication::{Epoch, MAX_PEERS, PeerIndex, Tail};
 
@@ -13,15 +13,15 @@ use crate::nic::Nic;
 use super::channel::{Channel, exchange_at};
 use super::{PeerLogs, WorkerLog, followed_log, is_same};
 
-/// What a backup keeps of each worker's log at most: the longest window of a session, see
-/// [`tail`](replication::tail), and a batch.
+/// Maximum size of the tail that a backup retains of each worker's log: the largest session window (see
+/// [`tail`](replication::tail)) plus one batch.
 const TAIL_BYTES: usize = 17 << 20;
-/// Loops that a window carries at most, and a few.
+/// Maximum number of iterations that a session window can span, plus a margin.
 const TAIL_ITERATIONS: usize = 4096 + 16;
 
 impl<P> WorkerLog<P> {
-    /// Opens the channels by which the primary's log comes: from its place 0 on, or from one that a
-    /// milestone will tell.
+    /// Opens the channels that receive the primary's log. The log starts at `position` or, if that is `None`, at the
+    /// position that a later watermark announces.
     pub fn follow<N: Nic>(&mut self, logs: PeerLogs, position: Option<u64>, io: &mut Io<N>) {
         self.retire(&mut io.recorder);
         self.logs = logs;
@@ -40,7 +40,7 @@ impl<P> WorkerLog<P> {
         }
     }
 
-    /// Takes a datagram of another node for its channel; says whether it was one.
+    /// Passes a datagram from a peer to its channel. Returns whether a channel accepted it.
     pub fn receive(
         &mut self,
         now_us: u64,
@@ -55,14 +55,14 @@ impl<P> WorkerLog<P> {
         })
     }
 
-    /// Nothing that was received is left to apply.
+    /// Returns whether all received records have been applied.
     pub fn is_applied(&self) -> bool {
         self.channels.iter().all(|channel| channel.log.is_empty())
     }
 
-    /// This backup is sealed, and exchanges what it holds with the nodes of `tails`.
+    /// Freezes this backup, and starts exchanging tails with the peers in `tails`.
     pub fn freeze<N: Nic>(&mut self, tails: PeerLogs, io: &Io<N>) {
-        // What is sent on these is answered no more, and so confirmed no more.
+        // A closed session no longer replies, so nothing more is confirmed to the primary.
         let followed = |channel: &&mut Channel| channel.exchange.is_none();
         for channel in self.channels.iter_mut().filter(followed) {
             if channel.session.is_open() {
@@ -96,7 +96,7 @@ impl<P> WorkerLog<P> {
         }
     }
 
-    /// Gives the others what this node holds, once all that it received of it is applied: nothing follows any more.
+    /// Sends this node's tails to the other backups. A tail is final once all received records have been applied.
     pub fn send_tails(&mut self) {
         for index in 0..self.channels.len() {
             let Some((channel, followed)) = exchange_at(&mut self.channels, index) else {
@@ -114,7 +114,7 @@ impl<P> WorkerLog<P> {
         }
     }
 
-    /// For each of the other nodes the exchange by which it has given all that it holds.
+    /// Returns, for each peer, the epoch of the exchange in which its complete tails have been received.
     pub fn exchanged(&self) -> [Option<Epoch>; MAX_PEERS] {
         let mut exchanged = [None; MAX_PEERS];
         for peer in PeerIndex::all() {

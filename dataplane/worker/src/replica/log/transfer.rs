@@ -1,49 +1,49 @@
-//! State transfer: a primary gives its shards to a joining node, one after the other, while it
-//! serves. It saves each shard between two of its steps, and from then on logs that shard's records
-//! to the joining node, too. So the snapshot and the log behind it are the shard.
+//! State transfer: a primary sends its shards to a joining node one at a time, while it continues to serve. It takes
+//! each snapshot between two steps of the shard, and from then on also sends that shard's records to the joining node.
+//! The snapshot and the subsequent log together reproduce the shard.
 //!
-//! Packets do not wait for this log until the node holds everything. Pieces keep to the configured
-//! rate (`node.handover_mbit`) and always leave room for records. If a record finds no room, the
-//! transfer fails, and nothing else does.
+//! Packets are not gated on this log until the joining node has the complete state. Snapshot chunks are limited to the
+//! configured rate (`node.handover_mbit`) and always leave space for records. If a record does not fit, the transfer
+//! fails, but nothing else is affected.
 
 use engine::shard::Shard;
 use engine::time::Instant;
 use replication::snapshot::{CHUNK_BYTES, OFFSET_BYTES, SnapshotChunker};
 use replication::{BatchNumber, Lsn, PeerIndex, RecordKind, Session};
 
-/// What a record costs in the log beside its body.
+/// Per-record overhead in the log, in bytes.
 const RECORD_BYTES: usize = replication::record::HEADER_BYTES;
-/// Room in the log that is left to records. A piece must never keep a shard from its step.
+/// Log space reserved for records, so that snapshot chunks never block a step.
 const RESERVE_BYTES: usize = 512 << 10;
-/// What a piece takes in the log.
+/// Log space that one snapshot chunk occupies, in bytes.
 const CHUNK_COST: usize = RECORD_BYTES + OFFSET_BYTES + CHUNK_BYTES;
-/// What may leave at once after a pause, in microseconds' worth of the configured rate.
+/// Maximum burst after a pause, expressed as a duration at the configured rate.
 const BURST_US: u64 = 5_000;
 
-/// How far a worker's transfer has come.
+/// The progress of one worker's state transfer.
 #[derive(Debug)]
 pub(crate) struct StateTransfer {
-    /// The node that joins.
+    /// The joining node.
     pub to: PeerIndex,
     chunks: SnapshotChunker,
-    /// The shard at this place is under way, or next.
+    /// Index of the shard that is being sent, or that will be sent next.
     index: usize,
     in_progress: bool,
     bucket: TokenBucket,
     /// The batch that the last record was appended to.
     last: BatchNumber,
-    /// All was appended.
+    /// All snapshots have been appended to the log.
     complete: bool,
-    /// The log had no room for a record: what it carries has a hole.
+    /// A record did not fit into the log, so the log has a gap.
     failed: bool,
-    /// Up to this loop its log has all that left before it began to count.
+    /// The last LSN whose packets may have been released before the peer's log became required.
     required_after: Option<Lsn>,
-    /// A shard was saved in this loop.
+    /// A snapshot was taken in this iteration.
     saved: bool,
 }
 
 impl StateTransfer {
-    /// One that begins at `now_us` and may use so many bytes a second.
+    /// Creates a transfer that starts at `now_us` and is limited to `bytes_per_second`.
     pub fn new(to: PeerIndex, now_us: u64, bytes_per_second: u64) -> StateTransfer {
         StateTransfer {
             to,
@@ -59,29 +59,29 @@ impl StateTransfer {
         }
     }
 
-    /// The peer has all that was handed over, and the log up to it.
+    /// Returns whether the peer has confirmed all snapshots and the log that precedes them.
     pub fn is_complete(&self, confirmed: BatchNumber) -> bool {
         !self.failed && self.complete && self.last <= confirmed
     }
 
-    /// The LSN that the peer must confirm to cover all packets that left before its log counted.
+    /// Returns the LSN that the peer must confirm to cover all packets released before its log became required.
     pub fn settles_at(&self) -> Option<Lsn> {
         self.required_after
     }
 
-    /// Its log counts from now on: all that left before is in the log up to the loop `after`. Or it counts no more.
+    /// Marks the peer's log as required for packets after the LSN `after`, or as no longer required if that is `None`.
     pub fn set_required_after(&mut self, after: Option<Lsn>) {
         self.required_after = after;
     }
 
-    /// Whether the joining node has the snapshot of the shard at `index`, or is being sent it: records of that
-    /// shard go into its log, too.
+    /// Returns whether the snapshot of the shard at `index` has been sent or is being sent. If so, the shard's records
+    /// must also be sent to the joining node.
     #[inline]
     pub fn includes(&self, index: usize) -> bool {
         index < self.index || index == self.index && self.in_progress
     }
 
-    /// Who else gets a record of the shard at `index`, unless the transfer has failed.
+    /// Returns the joining node if it needs the records of the shard at `index` and the transfer has not failed.
     #[inline]
     pub fn recipient(&self, index: usize) -> Option<PeerIndex> {
         (self.includes(index) && !self.failed).then_some(self.to)
@@ -91,24 +91,24 @@ impl StateTransfer {
         self.failed
     }
 
-    /// The log had no room for what happened to a shard that was given away already: nothing can
-    /// wait for a node that does not hold the state.
+    /// Fails the transfer because a record of an already transferred shard did not fit into the log. The primary never
+    /// waits for a node that does not have the complete state.
     pub fn fail(&mut self) {
         self.failed = true;
     }
 
-    /// Whether a shard was saved since the last call.
+    /// Returns whether a snapshot was taken since the last call.
     pub fn take_saved(&mut self) -> bool {
         std::mem::take(&mut self.saved)
     }
 }
 
-/// Bytes that may be sent.
+/// A token bucket that limits the transfer rate, in bytes.
 #[derive(Debug)]
 struct TokenBucket {
     per_second: u64,
     bytes: u64,
-    /// Up to when it was granted.
+    /// The time of the last refill.
     at_us: u64,
 }
 
@@ -134,9 +134,9 @@ impl TokenBucket {
 }
 
 impl StateTransfer {
-    /// Sends as much as rate and log allow, and returns how many shards it finished. Saves at most one shard in a loop.
-    /// `unthrottled`: nobody serves, so the rate does not apply. `parts` gives a slot's number, its shard, and the flag
-    /// that requests a step.
+    /// Sends as much as the rate limit and the log space allow, and returns the number of shards completed. Takes at
+    /// most one snapshot per call. If `unthrottled` is set, no node is active and the rate limit does not apply.
+    /// `parts` returns a slot's shard number, its shard, and the flag that requests a step.
     pub fn send<S>(
         &mut self,
         now_us: u64,
@@ -165,7 +165,7 @@ impl StateTransfer {
                 if saved {
                     return completed;
                 }
-                // While nobody serves, no shard is stepped.
+                // While no node is active, shards are not stepped, so their time cannot be updated.
                 if !unthrottled && shard.now() < now {
                     *needs_time_step = true;
                     return completed;

@@ -1,23 +1,23 @@
-//! Milestones: positions in a worker's log, for commit rule `quorum` only. Backups that exchange
-//! what they hold need a common place to begin at.
+//! Watermarks mark positions in a worker's log. They are used only with the majority commit rule (`quorum`), where
+//! backups that exchange their tails need a common starting position.
 //!
-//! Batches are cut differently for each node, but a step has the same number, its place, in every
-//! log. At the end of a loop that logged a step, a milestone names the place, the loop's LSN, and
-//! up to which LSN all nodes hold the log.
+//! Batch boundaries differ between peers, but a step has the same number, its log position, in every log. Each
+//! iteration that logs a step ends with a watermark, which contains the log position, the iteration's LSN, and the LSN
+//! up to which all nodes have confirmed the log.
 
 use replication::record::WATERMARK_BYTES;
 use replication::{Lsn, RecordKind, Watermark, confirmed_by_all};
 
 use super::channel::Channel;
 
-/// How far a worker's log has come.
+/// The current position of a worker's log, and whether a watermark is due.
 #[derive(Debug, Default)]
 pub(crate) struct Watermarks {
-    /// Some service waits for a majority: what follows has a use.
+    /// Whether any service uses the majority rule. Otherwise, the remaining fields are unused.
     pub enabled: bool,
-    /// Steps that went into logs that count.
+    /// Number of steps that have been appended to the required logs.
     pub position: u64,
-    /// One has to be set at the end of this loop: of a step, or of a log that begins to count.
+    /// This iteration must end with a watermark, because a step was logged or a log has become required.
     pub due: bool,
 }
 
@@ -26,20 +26,20 @@ impl Watermarks {
         Watermarks { enabled, ..Watermarks::default() }
     }
 
-    /// A step went into the logs that count.
+    /// Records that a step was appended to the required logs.
     #[inline]
     pub fn step(&mut self) {
         self.position += 1;
         self.due = true;
     }
 
-    /// Bytes that the end of a loop needs in each log.
+    /// Returns the number of bytes to reserve in each log for the watermark that ends an iteration.
     #[inline]
     pub fn reserved_bytes(&self) -> usize {
         if self.enabled { WATERMARK_BYTES } else { 0 }
     }
 
-    /// Tells all nodes that count where the log is, if there is a reason.
+    /// Appends a watermark to all required logs if one is due.
     pub fn append(&mut self, channels: &mut [Channel], lsn: Lsn) {
         if !self.enabled || !self.due {
             return;

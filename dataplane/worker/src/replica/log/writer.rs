@@ -1,14 +1,14 @@
-//! The primary's side: a log for each other node, up to three, and what all of them have confirmed.
+//! The primary's side of the log: one log for each of up to three peers, and their combined confirmations.
 //!
-//! Each log has its own session, so a node that comes or goes does not disturb the others. A log is
-//! identified by the epoch in which it began and the runs of both nodes; later changes of the
-//! in-sync set do not restart it. An input is encoded once and appended to each log that packets
-//! wait for, and to that of a joining node which already has the shard. The log with the least room
-//! decides when the worker stops taking input.
+//! Each log has its own session, so a node that joins or leaves does not affect the others. A log is identified by the
+//! epoch in which it began and by the incarnations of both nodes; later changes to the in-sync set do not restart it. A
+//! log is *required* if packets are gated on it. Each input is encoded once and appended to every required log, and to
+//! the log of a joining node that already has the shard. The log with the least free space determines when the worker
+//! stops accepting input.
 //!
-//! Batch numbers differ between the logs, so each packet in the gate carries the loop's LSN, and
-//! leaves when the logs that it waits for are confirmed up to there. When a log ends, packets no
-//! longer wait for it, but still for the others.
+//! Batch numbers differ between the logs, so each packet in the gate is tagged with the LSN of its iteration. It is
+//! released when the logs that it waits for are confirmed up to that LSN. When a log ends, packets wait only for the
+//! remaining logs.
 
 use replication::{
     GateMode, GateQueue, Lsn, PeerIndex, PeerLog, RecordKind, Votes, confirmed_by_all,
@@ -22,21 +22,21 @@ use super::channel::Channel;
 use super::transfer::StateTransfer;
 use super::{PeerLogs, WorkerLog, is_same};
 
-/// What a record costs in a batch beside its body, and a digest record as a whole.
+/// Per-record overhead in a batch, and the total size of a digest record, in bytes.
 const RECORD_BYTES: usize = replication::record::HEADER_BYTES;
 const DIGEST_BYTES: usize = RECORD_BYTES + 8;
 
-/// Where a record had no room.
+/// Identifies the logs in which a record did not fit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Overflow {
-    /// In a log that is waited for; never if [`room`](WorkerLog::room) was asked before.
+    /// A required log was full. This cannot happen if [`free_space`](WorkerLog::free_space) was checked first.
     pub required: bool,
-    /// In the one by which the shard was given to a node that joins.
+    /// The log to a joining node that already has the shard was full.
     pub joining: bool,
 }
 
 impl<P> WorkerLog<P> {
-    /// Begins to serve: ends the followed log and starts its own. Returns as [`change`](Self::change) does.
+    /// Ends the followed log and starts this node's own logs. Returns the result of [`change`](Self::change).
     pub fn begin<N: Nic>(
         &mut self,
         now_us: u64,
@@ -50,8 +50,8 @@ impl<P> WorkerLog<P> {
         self.change(now_us, logs, mode, io)
     }
 
-    /// Applies changes to the logs, and returns whether there were any. An open gate releases all packets. No packet
-    /// waits for a log that has ended, not even those already in the gate.
+    /// Applies changes to the logs, and returns whether there were any. An open gate releases all packets. Packets do
+    /// not wait for a log that has ended, even if they are already in the gate.
     pub fn change<N: Nic>(
         &mut self,
         now_us: u64,
@@ -94,22 +94,22 @@ impl<P> WorkerLog<P> {
             let rate = io.node.transfer_bytes_per_second;
             self.transfer = Some(StateTransfer::new(peer, now_us, rate));
         }
-        // With an open gate no log counts.
+        // No log is required while the gate is open.
         self.set_required(peer, log.required && mode == GateMode::Confirmed, io);
     }
 
-    /// From here on nothing leaves that this log has not confirmed; or it is not waited for any more.
+    /// Sets whether packets must wait for `peer` to confirm its log.
     fn set_required<N: Nic>(&mut self, peer: PeerIndex, required: bool, io: &mut Io<N>) {
         let WorkerLog { channels, transfer, watermarks, lsn, .. } = self;
         let channel = channels.iter_mut().find(|channel| channel.peer == peer);
         let Some(channel) = channel.filter(|channel| channel.required != required) else { return };
         channel.required = required;
         watermarks.due |= required;
-        // With milestones, the node must also know its place in the log. It gets that at the end of this loop.
+        // With watermarks, the peer also needs its log position, which it receives at the end of this iteration.
         let last = if watermarks.enabled { *lsn } else { channel.progress.last_closed() };
         match transfer.as_mut().filter(|transfer| transfer.to == peer) {
             Some(transfer) => transfer.set_required_after(required.then_some(last)),
-            // What waits depends on input that this log will never have.
+            // The gated packets depend on input that this log will never contain.
             None if required => {
                 self.discard(&mut io.counters, &mut io.recorder);
             }
@@ -127,27 +127,27 @@ impl<P> WorkerLog<P> {
         }
     }
 
-    /// Bytes that a loop's record of `body_len` needs in each log, with all that may follow it in the same batch.
+    /// Returns the log space needed for a body of `body_len` bytes and for everything that may follow it in its batch.
     #[inline]
     pub fn space_needed(&self, body_len: usize, shards: usize) -> usize {
         RECORD_BYTES + body_len + DIGEST_BYTES * shards + self.watermarks.reserved_bytes()
     }
 
-    /// The log by which the state is given to a node that joins.
+    /// Returns the current state transfer and the channel to the joining node.
     pub fn joiner(&self) -> Option<(&StateTransfer, &Channel)> {
         let transfer = self.transfer.as_ref()?;
         let channel = self.channels.iter().find(|channel| channel.peer == transfer.to)?;
         Some((transfer, channel))
     }
 
-    /// Bytes that certainly find room in all logs that are waited for; 0 when none is.
+    /// Returns the number of bytes that are guaranteed to fit into every required log, or 0 if no log is required.
     #[inline]
     pub fn free_space(&self) -> usize {
         let required = self.channels.iter().filter(|channel| channel.required);
         required.map(|channel| channel.session.available_bytes()).min().unwrap_or(0)
     }
 
-    /// Whether any log takes records of the shard at `place`.
+    /// Returns whether any log needs the records of the shard at `index`.
     #[inline]
     pub fn needs_records(&self, index: usize) -> bool {
         let includes_shard = |transfer: &StateTransfer| transfer.includes(index);
@@ -155,8 +155,8 @@ impl<P> WorkerLog<P> {
             || self.transfer.as_ref().is_some_and(includes_shard)
     }
 
-    /// Appends a record of the shard at `place` to all logs that are waited for, and to that of a node which
-    /// was given the shard.
+    /// Appends a record of the shard at `index` to all required logs, and to the log of a joining node that already has
+    /// the shard.
     #[inline]
     pub fn append(
         &mut self,
@@ -177,8 +177,8 @@ impl<P> WorkerLog<P> {
         overflow
     }
 
-    /// Logs an input of the shard at `place`. False: there is no room for it, and it has to wait. A node that
-    /// joins is never waited for: without room in its log the transfer fails.
+    /// Logs an input of the shard at `index`. Returns false if a required log is full and the input must wait. A
+    /// joining node never blocks input: if its log is full, the state transfer fails.
     #[inline]
     pub fn record(&mut self, index: usize, shard: u16, kind: RecordKind, parts: &[&[u8]]) -> bool {
         let overflow = self.append(index, shard, kind, parts);
@@ -191,7 +191,7 @@ impl<P> WorkerLog<P> {
         !overflow.required
     }
 
-    /// Closes the batches of this loop; says how many there were.
+    /// Closes this iteration's batches, and returns how many were closed.
     pub fn close_batches(&mut self) -> u64 {
         if self.gate.mode() == GateMode::Confirmed {
             self.watermarks.append(&mut self.channels, self.lsn);
@@ -210,13 +210,13 @@ impl<P> WorkerLog<P> {
         closed
     }
 
-    /// Up to where all that are waited for hold the log.
+    /// Returns the LSN up to which all required logs are confirmed.
     pub fn confirmed_by_all(&self) -> Lsn {
         let required = self.channels.iter().filter(|channel| channel.required);
         confirmed_by_all(required.map(|channel| &channel.progress))
     }
 
-    /// Up to where a majority holds the logs: of the in-sync set, and of the one that it is about to become.
+    /// Returns the LSN confirmed by a majority of both the current and the next in-sync set.
     pub fn confirmed_by_majority(&self) -> Lsn {
         let mut logs = self.logs.iter().flatten();
         if !logs.any(|log| log.votes != Votes::NONE) {
@@ -238,14 +238,14 @@ impl<P> WorkerLog<P> {
         held_by_majority(PeerIndex::all().filter(has_vote).map(confirmed))
     }
 
-    /// Whether backups can be left out: a majority of the rest holds all that has left.
+    /// Returns whether backups can be removed, which requires that a majority of the rest covers all released packets.
     pub fn may_remove_backups(&self) -> bool {
         !self.gate.waits()
             || self.gate.last_released(GateQueue::Majority) <= self.held_by(|votes| votes.next)
     }
 
-    /// A node that begins to count knows its place, and all others have come to that: what is
-    /// before it nobody will ask for.
+    /// Returns whether all required logs are confirmed up to `lsn`, or true if watermarks are disabled. A newly
+    /// required node then has its log position, and no peer will request earlier records.
     pub fn all_have_reached(&self, lsn: Lsn) -> bool {
         let mut required = self.channels.iter().filter(|channel| channel.required);
         !self.watermarks.enabled || required.all(|channel| lsn <= channel.progress.confirmed())

@@ -1,4 +1,4 @@
-//! Single situations that the seeded conversations do not reach.
+//! Specific cases that the randomized conversations do not cover.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -17,7 +17,7 @@ use crate::TEST_HOST;
 use crate::forwarding::usage;
 use crate::world::VIP;
 
-/// A rig whose client and backend have exchanged a few bytes.
+/// Returns a rig whose client and backend have exchanged a few bytes.
 fn connected(config: &Config) -> Rig {
     let mut rig = Rig::new(1, config);
     rig.connect();
@@ -103,7 +103,7 @@ fn syn_payload_cannot_replace_the_proxy_header() {
     assert_eq!(payload_len.get(), Some(0));
 }
 
-/// "Communication administratively prohibited" (RFC 1812 5.2.7.1).
+/// Builds an ICMP "communication administratively prohibited" error for `segment` (RFC 1812 5.2.7.1).
 fn prohibited(segment: &Segment<'_>) -> Vec<u8> {
     let mut message = [&[3, 13, 0, 0, 0, 0, 0, 0], &segment.packet[..28]].concat();
     let sum = checksum::checksum(&message);
@@ -158,7 +158,7 @@ fn backend_failure_has_the_same_outcome_as_when_relayed() {
     }
 }
 
-/// Linux frees such a port for a RST. A backend that follows RFC 1337 does not.
+/// Linux frees a port in TIME-WAIT when it receives a RST. A backend that follows RFC 1337 does not.
 #[test]
 fn backend_port_in_time_wait_does_not_delay_connect() {
     for accepts_resets in [true, false] {
@@ -215,7 +215,7 @@ fn idle_time_bytes_and_duration_survive_a_takeover() {
     }
 }
 
-/// RFC 7323 3.2.
+/// RFC 7323 3.2 recommends dropping segments that lack timestamps.
 #[test]
 fn idle_client_that_requires_timestamps_stays_connected() {
     let mut config = config(Mode::Forwarded, &[BACKEND]);

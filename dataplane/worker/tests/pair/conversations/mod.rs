@@ -1,5 +1,5 @@
-//! Seeded conversations with loss, reordering, forged segments, port reuse and failovers. Forwarding must give the same
-//! outcome as relaying.
+//! Randomized conversations with loss, reordering, forged segments, port reuse and failovers. Forwarding must have the
+//! same outcome as relaying.
 
 mod cases;
 mod rig;
@@ -12,15 +12,15 @@ use crate::forwarding::usage;
 use crate::network::Random;
 use rig::{BACKEND, HEADER, Mode, Rig, config};
 
-/// Retransmissions back off, so this is generous.
+/// A generous timeout, because retransmissions back off exponentially.
 const TIMEOUT_MS: u64 = 120_000;
-/// Seeds that have found bugs: a probe's timestamp was recorded, a direct client's late FIN was missed, a probe
-/// completed the backend's handshake, and a late reply to a probe confirmed a forged RST.
+/// Regression seeds. They cover these bugs: a probe's timestamp was recorded, a direct client's late FIN was missed, a
+/// probe completed the backend's handshake, and a late reply to a probe confirmed a forged RST.
 const REGRESSIONS: [u64; 4] = [36, 186, 202, 339];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ending {
-    /// The client closes first, and the last bytes of the response come later.
+    /// The client closes first, and the last bytes of the response arrive afterward.
     HalfClose,
     BackendCloses,
     ClientAborts,
@@ -29,7 +29,7 @@ enum Ending {
     BothReboot,
 }
 
-/// One connection. All come from the same port.
+/// The parameters of one connection. All connections use the same client port.
 #[derive(Clone, Debug)]
 struct Session {
     request: Vec<u8>,
@@ -40,12 +40,12 @@ struct Session {
     ending: Ending,
 }
 
-/// What the two programs have seen of a session.
+/// The result of a session as observed by the client and backend applications.
 #[derive(Debug, PartialEq, Eq)]
 struct Outcome {
     has_request: bool,
     has_response: bool,
-    /// How it ended for an end that did not end it itself.
+    /// How the connection ended for the endpoint that did not end it.
     end: Option<End>,
 }
 
@@ -60,7 +60,7 @@ impl Session {
         let kinds =
             [Flags::RST, Flags::RST | Flags::ACK, Flags::FIN | Flags::ACK, Flags::ACK, Flags::SYN];
         let count = random.below(6);
-        // Each is older than the connection's numbers by this much, so the backend rejects it.
+        // A forged segment's sequence and ACK numbers are too old by these offsets, so the backend rejects it.
         let mut forge = |_| {
             (
                 kinds[random.below(5) as usize],
@@ -118,7 +118,7 @@ impl Session {
         rig.backend.unsent.push(*late);
         rig.run_until(TIMEOUT_MS, |rig| rig.client.received.len() >= self.response.len());
         let has_response = rig.client.received == self.response;
-        // The last acknowledgments pass, so that the byte counts are complete.
+        // Let the last acknowledgments through, so that the byte counts are complete.
         let fault_rate = std::mem::take(&mut rig.fault_rate);
         rig.run_ms(self.pause_ms.max(1_500));
         let end = self.end(rig, fault_rate);
@@ -138,7 +138,7 @@ impl Session {
                 rig.run_until(TIMEOUT_MS, |rig| rig.backend.end.and(rig.client.end).is_some());
                 closed.then_some(End::Closed)
             }
-            // Nobody repeats a RST, so it must not meet a failover.
+            // A RST is never retransmitted, so it must not coincide with a failover.
             Ending::ClientAborts | Ending::BackendAborts if rig.failover.is_some() => {
                 rig.run_until(TIMEOUT_MS, |rig| rig.failover.is_none());
                 rig.run_ms(300);
@@ -163,7 +163,7 @@ impl Session {
     }
 }
 
-/// Plays the conversation of a seed, and checks the pair's accounts.
+/// Runs the conversation for a seed, and checks the pair's connection and byte counts.
 fn run_conversation(seed: u64, mode: Mode) -> Vec<Outcome> {
     let random = &mut Random(seed);
     let sessions = [false, false, true].map(|is_last| Session::generate(random, is_last));
@@ -193,7 +193,11 @@ fn run_conversation(seed: u64, mode: Mode) -> Vec<Outcome> {
     rig.fault_rate = 0;
     rig.run_ms(3_000);
     let primary = rig.primary();
-    assert_eq!(usage(&mut rig.world, primary), (0, 0), "{context}: closed connections still count");
+    assert_eq!(
+        usage(&mut rig.world, primary),
+        (0, 0),
+        "{context}: closed connections are still counted"
+    );
     if mode == Mode::Forwarded && failover.is_none() {
         let logged: Vec<_> = rig
             .ended_connections()

@@ -1,4 +1,4 @@
-//! A client and a backend with real TCP, on either side of a pair. Both are engines of their own.
+//! A test rig with a client and a backend on either side of a pair. Each uses its own engine as its TCP stack.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::world::{VIP, VMAC, World, shard_config};
 use crate::{TEST_HOST, TEST_HOST_MAC, frame};
 
 pub const BACKEND: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 50);
-/// A second backend, which only a [`Filter`] answers for.
+/// A second backend, for which only a [`Filter`] generates replies.
 pub const FAULTY: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 51);
 pub const HEADER: &[u8] = b"PROXY TCP4 10.77.0.77 10.77.0.100 4000 7\r\n";
 const STEP_US: u64 = 1_000;
@@ -62,11 +62,11 @@ impl Egress for Packets {
     }
 }
 
-/// A machine, and its newest connection.
+/// A simulated host and its most recent connection.
 pub struct Host {
     shard: Shard,
     id: Option<ConnectionId>,
-    /// Its older connections that are still open.
+    /// Earlier connections that are still open.
     older: Vec<ConnectionId>,
     pub unsent: Vec<u8>,
     pub received: Vec<u8>,
@@ -75,7 +75,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// Each boot has other sequence numbers.
+    /// Boots a host. The seed determines its initial sequence numbers.
     fn boot(addresses: &[Ipv4Addr], seed: u64) -> Host {
         let config = Config {
             vips: addresses.iter().map(|address| (*address).into()).collect(),
@@ -97,7 +97,7 @@ impl Host {
         }
     }
 
-    /// Takes its next connection for the newest one.
+    /// Makes the next incoming connection the current one.
     pub fn listen(&mut self) {
         self.older.extend(self.id.filter(|_| self.end.is_none()));
         (self.id, self.got_fin, self.end) = (None, false, None);
@@ -119,7 +119,7 @@ impl Host {
             .for_each(|mut stream| stream.abort());
     }
 
-    /// The numbers of its next segment.
+    /// Returns the sequence and ACK numbers of the host's next segment.
     pub fn numbers(&self) -> (SeqNumber, SeqNumber) {
         let flow = self.shard.connection_info(self.id.unwrap()).unwrap().flow;
         let state = self.shard.standing(&flow).unwrap();
@@ -153,7 +153,7 @@ impl Host {
     }
 }
 
-/// Sees each segment on its way to a host. If it returns packets, they go to the pair, and the segment is lost.
+/// Inspects each segment sent to a host. If it returns packets, they are sent to the pair and the segment is dropped.
 pub type Filter = Box<dyn FnMut(&Segment<'_>) -> Option<Vec<Vec<u8>>>>;
 
 pub struct Rig {
@@ -161,12 +161,12 @@ pub struct Rig {
     pub client: Host,
     pub backend: Host,
     pub filter: Filter,
-    /// The chance in permille that a packet is lost, and that it is delayed, and that it is duplicated.
+    /// The probability of each of packet loss, delay and duplication, in permille.
     pub fault_rate: u64,
-    /// When the primary dies, or hands over if the flag is set.
+    /// The time of a pending failover, and whether it is a switchover rather than a crash of the primary.
     pub failover: Option<(u64, bool)>,
     pub random: Random,
-    /// Arrival time, whether it goes to the pair, and the packet.
+    /// Packets in flight, as (arrival time, whether addressed to the pair, packet).
     wire: Vec<(u64, bool, Vec<u8>)>,
 }
 
@@ -197,7 +197,7 @@ impl Rig {
         }
     }
 
-    /// Reboots the client, which then connects from its usual port.
+    /// Reboots the client and connects from the same port as before.
     pub fn connect(&mut self) {
         self.client = Host::boot(&[TEST_HOST], self.random.next());
         let now = Instant::from_micros(self.world.now_us);
@@ -223,7 +223,7 @@ impl Rig {
         usize::from(self.world.network.learned(VMAC) == Some(Location::Lan(1)))
     }
 
-    /// The connections that either node has logged since the last call.
+    /// Returns the ended connections that either node has logged since the last call.
     pub fn ended_connections(&self) -> Vec<Ended> {
         self.world
             .nodes
@@ -237,7 +237,7 @@ impl Rig {
         (0..ms).for_each(|_| self.step());
     }
 
-    /// Returns whether the condition came true in time.
+    /// Runs until `condition` is true, for at most `limit_ms`. Returns whether the condition was met.
     pub fn run_until(&mut self, limit_ms: u64, condition: impl Fn(&Rig) -> bool) -> bool {
         (0..limit_ms).any(|_| {
             self.step();
@@ -288,8 +288,8 @@ impl Rig {
                     .inject(Location::Lan(self.primary()), frame(VMAC, ETHERTYPE_IPV4, packet));
                 continue;
             }
-            let segment =
-                Segment::parse(packet, Checksums::Verify).expect("the pair sends valid segments");
+            let segment = Segment::parse(packet, Checksums::Verify)
+                .expect("the pair should send valid segments");
             match (self.filter)(&segment) {
                 Some(replies) => replies.into_iter().for_each(|reply| self.send(true, reply)),
                 None if segment.flow.local.addr == TEST_HOST.into() => to_client.push(segment),
@@ -307,7 +307,7 @@ impl Rig {
     }
 }
 
-/// A segment from `flow.local` to `flow.remote`.
+/// Builds a segment from `flow.local` to `flow.remote`.
 pub fn packet(
     flow: Flow,
     flags: Flags,

@@ -1,4 +1,4 @@
-//! Finds a backend that accepts a client's SYN. The node keeps a copy of the SYN, so that the client need not repeat it.
+//! Finds a backend that accepts a client's SYN. The node keeps a copy of the SYN, so the client need not retransmit it.
 
 use std::collections::VecDeque;
 
@@ -14,27 +14,27 @@ use super::state::State;
 use super::track::{CLIENT, Confidence, Tick, Track};
 use super::{Disposition, Tracker};
 
-/// The most copies in a queue. Clients without one retransmit their SYNs themselves.
+/// Maximum number of queued SYN copies. Clients whose copy is evicted retransmit the SYN themselves.
 const MAX_COPIES: usize = 1024;
 const MAX_CHALLENGED: usize = 64;
-/// The longest copy: an IP header without options, and a TCP header with all.
+/// Maximum size of a copy: an IP header without options, and a TCP header with the maximum option length.
 const COPY_BYTES: usize = ipv6::HEADER_LEN + 60;
-/// The time between two transmissions of a SYN (RFC 6298 2.1).
+/// The SYN retransmission interval (RFC 6298 2.1).
 const RETRANSMIT_US: u64 = 1_000_000;
-/// The time between two rounds of backends, as with relays.
+/// The pause between two rounds through the backends. Relays use the same value.
 const PAUSE_US: u64 = 250_000;
-/// How long a challenged SYN waits for the end of the older connection.
+/// How long a challenged SYN waits for the older connection to end.
 const CHALLENGE_US: u64 = 2_000_000;
-/// After so many replies from older connections, a SYN is sent only by its timer.
+/// After this many replies from older connections, a SYN is retransmitted only by its timer.
 const MAX_PORT_CONFLICTS: u8 = 16;
 
-/// A SYN without its data.
+/// A SYN packet without its payload.
 pub(in crate::replica::forwarder) type SynPacket = ArrayVec<u8, COPY_BYTES>;
 
 #[derive(Debug)]
 struct SynCopy {
     id: u32,
-    /// Tells its connection from a later one with the same number.
+    /// Distinguishes the connection from a later one with the same ID.
     first_byte: SeqNumber,
     due_us: u64,
     packet: SynPacket,
@@ -42,11 +42,11 @@ struct SynCopy {
 
 #[derive(Debug, Default)]
 pub(super) struct SynCopies {
-    /// SYNs that await a backend's reply, the oldest first.
+    /// SYNs that are waiting for a backend's reply, oldest first.
     sent: VecDeque<SynCopy>,
-    /// None of these is due before this time.
+    /// Lower bound on the due time of all entries in `sent`.
     next_due_us: u64,
-    /// SYNs that wait for the end of an older connection from their port.
+    /// SYNs that are waiting for an older connection from the same port to end.
     challenged: VecDeque<SynCopy>,
 }
 
@@ -64,7 +64,7 @@ impl SynCopy {
         Some(SynCopy { id, first_byte: syn.seq + 1, due_us, packet })
     }
 
-    /// Whether its connection still waits for a backend.
+    /// Returns whether the copy's connection is still waiting for a backend.
     fn is_pending(&self, tracks: &[Track], shard: &Shard) -> bool {
         let track = &tracks[self.id as usize];
         (track.state.awaits_backend() || track.may_await_backend())
@@ -82,7 +82,7 @@ impl SynCopies {
         self.sent.iter().rposition(|copy| (copy.id, copy.first_byte) == (id, first_byte))
     }
 
-    /// Sets the timer of a connection's copy, and returns the copy.
+    /// Sets the timer of a connection's SYN copy, and returns the copy.
     fn schedule(&mut self, id: u32, shard: &Shard, due_us: u64) -> Option<&SynPacket> {
         let at = self.position(id, shard.forwarded(id)?.first_byte())?;
         self.sent[at].due_us = due_us;
@@ -91,7 +91,7 @@ impl SynCopies {
     }
 }
 
-/// Appends a copy. If the queue is full, the oldest one goes.
+/// Appends a copy, and evicts the oldest one if the queue is full.
 fn push_bounded(queue: &mut VecDeque<SynCopy>, capacity: usize, copy: SynCopy) {
     if queue.len() == capacity {
         queue.pop_front();
@@ -100,7 +100,7 @@ fn push_bounded(queue: &mut VecDeque<SynCopy>, capacity: usize, copy: SynCopy) {
 }
 
 impl Tracker {
-    /// Notes the connections that a step has opened for these packets, and keeps copies of their SYNs.
+    /// Starts tracking the connections that a step has opened for `packets`, and keeps copies of their SYNs.
     pub fn track_opened<'p>(
         &mut self,
         now_us: u64,
@@ -140,7 +140,7 @@ impl Tracker {
         if connection.is_direct() || !is_new && self.copies.position(id, syn.seq + 1).is_some() {
             return;
         }
-        // Without a copy, the current backend may not have received a SYN before this one.
+        // There was no copy to send, so this may be the first SYN that the current backend receives.
         track.probed = Tick::at(now_us);
         let due_us = self.next_attempt_us(now_us, id, shard);
         if let Some(copy) = SynCopy::of(id, syn, due_us) {
@@ -149,7 +149,7 @@ impl Tracker {
         }
     }
 
-    /// When the SYN is sent again, or its backend times out.
+    /// Returns the time of the next SYN retransmission or of the backend's connect timeout, whichever is earlier.
     fn next_attempt_us(&self, now_us: u64, id: u32, shard: &Shard) -> u64 {
         let (timeout_us, _) = shard.prospects(id).unwrap_or_default();
         let remaining_us =
@@ -157,7 +157,7 @@ impl Tracker {
         now_us + remaining_us.min(RETRANSMIT_US)
     }
 
-    /// The backend has rejected the SYN. One may be restarting, so all are tried again until the connect timeout.
+    /// Handles a rejected SYN. A backend may be restarting, so all backends are retried until the connect timeout.
     pub(super) fn on_refusal(&mut self, now_us: u64, id: u32, shard: &Shard) {
         let (timeout_us, has_next) = shard.prospects(id).unwrap_or_default();
         let track = &mut self.tracks[id as usize];
@@ -176,8 +176,8 @@ impl Tracker {
         }
     }
 
-    /// The backend has an older connection from this port, usually in TIME-WAIT. The caller resets that one, which
-    /// frees the port on Linux. If the backend ignores the RST (RFC 1337), the SYN moves to another port.
+    /// Handles a backend that has an older connection from the same port, usually in TIME-WAIT. The caller resets that
+    /// connection, which frees the port on Linux. If the backend ignores the RST (RFC 1337), another port is tried.
     pub(super) fn on_port_in_use(&mut self, id: u32) {
         let track = &mut self.tracks[id as usize];
         track.probes = track.probes.saturating_add(1);
@@ -188,8 +188,8 @@ impl Tracker {
         }
     }
 
-    /// A direct backend's reply does not pass here. A client that still repeats its SYN after the connect timeout has
-    /// received none.
+    /// Handles a retransmitted SYN on a direct connection. The backend's reply bypasses this node, so a client that
+    /// still retransmits after the connect timeout is the only sign that the backend has not replied.
     pub(super) fn on_direct_syn_retransmit(
         &mut self,
         now_us: u64,
@@ -206,7 +206,7 @@ impl Tracker {
         if has_next { Disposition::Step } else { Disposition::Drop }
     }
 
-    /// Keeps a SYN until the older connection from its port has ended.
+    /// Holds a SYN until the older connection from the same port has ended.
     pub(super) fn hold_syn(&mut self, now_us: u64, id: u32, syn: &Segment<'_>) {
         let challenged = &mut self.copies.challenged;
         challenged.retain(|copy| copy.id != id);
@@ -219,20 +219,20 @@ impl Tracker {
         self.copies.challenged.iter().any(|copy| copy.id == id)
     }
 
-    /// The SYN that has waited for this connection's removal.
+    /// Removes and returns the SYN that was waiting for this connection's removal.
     pub fn take_held_syn(&mut self, id: u32) -> Option<SynPacket> {
         let at = self.copies.challenged.iter().position(|copy| copy.id == id)?;
         Some(self.copies.challenged.remove(at)?.packet)
     }
 
-    /// The copy of a connection's SYN, to be sent again.
+    /// Returns the copy of a connection's SYN for retransmission, and restarts its timer.
     pub fn retransmit_syn(&mut self, now_us: u64, id: u32, shard: &Shard) -> Option<SynPacket> {
         let due_us = self.next_attempt_us(now_us, id, shard);
         let is_pending = self.tracks[id as usize].state.is_handshake();
         self.copies.schedule(id, shard, due_us).filter(|_| is_pending).cloned()
     }
 
-    /// Runs the timers of the copies.
+    /// Runs the timers of the SYN copies.
     pub(super) fn poll_syn_copies(&mut self, now_us: u64, shard: &Shard) {
         let Tracker { copies, tracks, .. } = self;
         while copies.challenged.pop_front_if(|copy| copy.due_us <= now_us).is_some() {}
@@ -241,7 +241,7 @@ impl Tracker {
             return;
         }
         copies.sent.retain(|copy| copy.is_pending(tracks, shard));
-        // A copy stays due until it is sent or obsolete, so one that finds no room is tried again.
+        // A copy remains due until it is sent or obsolete, so it is retried if a queue is full.
         copies.next_due_us = copies.sent.iter().map(|copy| copy.due_us).min().unwrap_or(u64::MAX);
         for at in 0..self.copies.sent.len() {
             let SynCopy { id, due_us, .. } = self.copies.sent[at];

@@ -1,7 +1,7 @@
-//! The timers of a connection, and the probes that ask its ends whether they still have it.
+//! The timers of a forwarded connection, and the probes that test whether its endpoints still have the connection.
 //!
-//! A probe is an ACK with a sequence number that is one too low, which an end must reply to (RFC 9293 3.10.7.4). Quick
-//! probes resolve a doubt. Only unanswered keepalive probes show that an end is gone.
+//! A probe is an ACK whose sequence number is one too low, so the endpoint must reply (RFC 9293 3.10.7.4). Quick probes
+//! verify a connection whose state is uncertain. Only unanswered keepalive probes prove that an endpoint is gone.
 
 use engine::config::Keepalive;
 use engine::seq::SeqNumber;
@@ -11,48 +11,48 @@ use super::state::State;
 use super::track::{BACKEND, CLIENT, MAX_WINDOW, Reset, Tick, Track, UNKNOWN};
 
 pub(super) const QUICK_PROBES: u8 = 3;
-/// The time between two quick probes. Linux replies to one in 500 ms.
+/// Interval between two quick probes. Linux replies to at most one probe per 500 ms.
 pub(super) const QUICK_INTERVAL_US: u64 = 600_000;
-/// The silence after which a direct connection is probed while its service or backend is near a limit.
+/// Idle time after which a direct connection is probed if its service or backend is near a limit.
 const SUSPECT_US: u64 = 50_000;
-/// How many probes before a reset carry an unconfirmed ACK. Some TCPs and firewalls drop an old one.
+/// Number of final probes before a reset that carry an unconfirmed ACK. Some TCP stacks and firewalls drop old ACKs.
 const LAST_PROBES: u8 = 2;
 /// Linux retransmits a SYN-ACK for 63 s.
 const HANDSHAKE_US: u64 = 65_000_000;
-/// A direct backend has retransmitted its SYN-ACK three times by then.
+/// Handshake timeout for direct connections. By then, the backend has retransmitted its SYN-ACK three times.
 const DIRECT_HANDSHAKE_US: u64 = 10_000_000;
-/// Linux replies to probes for 60 s in TIME-WAIT, and each probe restarts that time.
+/// Linux replies to probes for 60 s in TIME-WAIT, and each probe restarts that timer.
 const TIME_WAIT_US: u64 = 65_000_000;
-/// The silence after which a direct connection without its client's half may be evicted from a full table.
+/// Idle time after which a direct connection that the client has closed may be evicted from a full table.
 const EVICTION_US: u64 = 2_000_000;
-/// Replaces an unknown number in a probe. The rare end that expects it ignores the probe.
+/// Used in a probe instead of an unknown number. In the rare case that the endpoint expects it, the probe is ignored.
 pub(super) const PLACEHOLDER: SeqNumber = SeqNumber(0x8000_5a5a);
 
-/// What is due for a connection.
+/// An action that is due for a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::replica::forwarder) enum Notice {
     QuickProbe,
     Keepalive,
-    /// Reset both ends, and remove it.
+    /// Reset both endpoints and remove the connection.
     Abort,
-    /// Remove it silently.
+    /// Remove the connection without sending anything.
     Expire,
-    /// Send the client's SYN again.
+    /// Retransmit the client's SYN.
     Syn,
 }
 
-/// The numbers of a probe.
+/// The sequence and acknowledgment numbers of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::replica::forwarder) struct Probe {
     pub seq: SeqNumber,
     pub ack: SeqNumber,
-    /// Send a second one with timestamps, for an end that drops segments without them (RFC 7323 3.2). An end does not
-    /// record the timestamp of a segment outside its window (5.3), so any value will do.
+    /// Also send a probe with timestamps, for endpoints that drop segments without them (RFC 7323 3.2). The value does
+    /// not matter, because the timestamp of an out-of-window segment is not recorded (RFC 7323 5.3).
     pub also_with_timestamps: bool,
 }
 
 impl Track {
-    /// The notice that is due, if any.
+    /// Returns the notice that is due for the connection, if any.
     pub fn due(&self, now_us: u64, id: u32, shard: &Shard) -> Option<Notice> {
         let (silent_us, probed_us) = (self.used.age_us(now_us), self.probed.age_us(now_us));
         if matches!(self.state, State::Vacant | State::Closed) || probed_us < QUICK_INTERVAL_US {
@@ -65,7 +65,7 @@ impl Track {
             return None;
         }
         let connection = shard.forwarded(id)?;
-        // A direct backend's FIN or RST does not pass here, but a client that has received it rejects a probe.
+        // A direct backend's FIN or RST bypasses this node, but a client that has received one rejects a probe.
         let may_have_ended = connection.is_direct() && probed_us > silent_us;
         if may_have_ended && self.state == State::Established && shard.is_forwarded_near_a_limit(id)
         {
@@ -85,7 +85,7 @@ impl Track {
         if idle_us.is_some_and(|max_us| silent_us > max_us) {
             return Some(Notice::Abort);
         }
-        // Nobody else retransmits the PROXY header. The client's reply to a probe carries it again.
+        // Only this node can retransmit the PROXY header. It is sent again along with the client's reply to a probe.
         if connection.introduced_at().is_some() && silent_us < HANDSHAKE_US && self.probes == 0 {
             return Some(Notice::QuickProbe);
         }
@@ -117,28 +117,28 @@ impl Track {
         (silent_us.min(probed_us) >= keepalive.idle_us.max(min_us)).then_some(Notice::Keepalive)
     }
 
-    /// Whether a direct connection whose client has closed has to make room. The likely finished ones go first.
+    /// Returns whether to evict a direct connection that the client has closed. Those that seem finished go first.
     fn should_evict(&self, shard: &Shard) -> bool {
         let eighths = 8 * shard.forwarded_count() / shard.forwarded_places().1.max(1);
         eighths >= if self.backend_seems_closed() { 4 } else { 7 }
     }
 
-    /// Starts quick probes. Returns whether the first one is due now.
+    /// Starts verifying the connection with quick probes. Returns whether the first probe is due now.
     pub fn start_quick_probes(&mut self, now_us: u64) -> bool {
         if self.quick_left == 0 {
             self.quick_left = QUICK_PROBES;
         }
-        // The handshake's timer is in `probed`, too.
+        // During the handshake, `probed` holds the handshake timer instead of the time of the last probe.
         self.quick_left == QUICK_PROBES
             && (self.state.is_handshake() || self.probed.age_us(now_us) >= QUICK_INTERVAL_US)
     }
 
-    /// Whether the client has had time to reply to a probe, and has not.
+    /// Returns whether the client has failed to reply to a probe in time.
     pub fn client_ignores_probes(&self) -> bool {
         self.endpoints[CLIENT].unanswered && self.quick_left + 2 <= QUICK_PROBES
     }
 
-    /// An end has sent a segment that only an open connection sends.
+    /// Records that an endpoint has sent a segment that proves it still has the connection.
     pub fn record_reply(&mut self, side: usize) {
         if !std::mem::take(&mut self.endpoints[side].unanswered) {
             return;
@@ -153,7 +153,7 @@ impl Track {
         }
     }
 
-    /// Notes that the ends are probed, and returns the probe for each.
+    /// Records that the endpoints are being probed, and returns the probe for each.
     pub fn probe(
         &mut self,
         now_us: u64,
@@ -170,7 +170,7 @@ impl Track {
         self.is_last_probe = self.probes > keepalive.probes.saturating_sub(LAST_PROBES).max(1);
         (self.probed, self.fast) = (Tick::at(now_us), false);
         let mut probes = [CLIENT, BACKEND].map(|side| Some(self.probe_for(side, connection)));
-        // A direct backend that has closed would reset the client's TIME-WAIT.
+        // A direct backend that has closed would reply with a RST, which would end the client's TIME-WAIT.
         if self.state == State::SynReceived
             || connection.is_direct() && self.state != State::Established
         {
@@ -187,18 +187,18 @@ impl Track {
         Probe { seq, ack, also_with_timestamps: self.endpoints[side].unanswered }
     }
 
-    /// The sequence number that an end expects, or an older one.
+    /// Returns the next sequence number that an endpoint expects, or an older one.
     pub fn expected_by(&self, side: usize, connection: &Forwarded) -> Option<SeqNumber> {
         let acked = Some(self.endpoints[side].acked).filter(|acked| *acked != UNKNOWN)?;
         let lacks_header = side == BACKEND && acked == connection.first_byte();
         Some(acked - if lacks_header { connection.header().len() as u32 } else { 0 })
     }
 
-    /// Many TCPs accept the ACK of a probe. So it covers only what the other end has acknowledged, except as the last
-    /// resort before a reset.
+    /// Returns the ACK number for a probe. Many TCP stacks process a probe's ACK, so it covers only data that the other
+    /// endpoint has acknowledged, except as a last resort before a reset.
     pub fn probe_ack(&self, side: usize, connection: &Forwarded) -> SeqNumber {
         let acked = self.endpoints[1 - side].acked;
-        // A backend that takes its handshake for complete no longer retransmits its SYN.
+        // A backend that considers the handshake complete stops retransmitting its SYN-ACK.
         let may_lack_syn =
             side == BACKEND && self.state.is_handshake() && !self.endpoints[CLIENT].seen;
         if acked == UNKNOWN || may_lack_syn {
@@ -211,11 +211,11 @@ impl Track {
         {
             return acked;
         }
-        // A direct backend's ACKs do not pass here. The client's RST echoes this number, so it includes a secret.
+        // A direct backend's ACKs bypass this node. The client's RST echoes this number, so it includes a secret.
         acked - MAX_WINDOW - connection.first_byte().0 % (MAX_WINDOW / 2)
     }
 
-    /// Notes why this node ends the connection itself.
+    /// Records the reason why this node times out the connection.
     pub fn record_timeout_reason(&mut self, now_us: u64, idle_us: Option<u64>) {
         let reason = if self.state.is_handshake() {
             Why::ClientSilent

@@ -1,55 +1,55 @@
 //! The state machine of a forwarded connection.
 //!
-//! Anybody can forge a segment, so one end's word never ends a connection that is in doubt. A FIN counts when the
-//! other end acknowledges it. A RST counts at the exact sequence number (RFC 5961 3.2). Any other RST, and any SYN on
-//! an open connection (RFC 5961 4.2), makes the node probe the ends. An end that has lost the connection replies with
-//! an exact RST.
+//! Segments can be forged, so an unverified segment from one endpoint never ends a connection. A FIN takes effect when
+//! the other endpoint acknowledges it. A RST takes effect only at the exact sequence number (RFC 5961 3.2). Any other
+//! RST, and any SYN on an open connection (RFC 5961 4.2), causes the node to probe the endpoints. An endpoint that has
+//! lost the connection replies with an exact RST.
 //!
-//! | state | in RFC 7857 2 | it also ends after |
+//! | state | equivalent in RFC 7857 2 | timeout |
 //! |---|---|---|
 //! | `SynSent`, `Refused` | INIT | the last backend's `connect_timeout_ms` |
 //! | `SynReceived`, `Uncertain` | INIT | 65 s; a direct connection 10 s |
 //! | `Established` | ESTABLISHED, and TRANS while it is probed | `idle_timeout_s`, or unanswered keepalive probes |
-//! | `HalfClosed` | C FIN RCV, S FIN RCV | the same |
+//! | `HalfClosed` | C FIN RCV, S FIN RCV | same as `Established` |
 //! | `Closed` | C FIN + S FIN RCV | one second |
 //!
-//! RFC 5382 REQ-5 allows a NAT to drop an idle connection after two hours if it cannot tell whether the ends are alive.
-//! Probes can tell, so there is no such timeout.
+//! RFC 5382 REQ-5 allows a NAT to drop an idle connection after two hours if it cannot determine whether the endpoints
+//! are alive. The probes determine that, so there is no such timeout.
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum State {
-    /// There is no connection, or its removal waits to be logged.
+    /// There is no connection, or its removal has not been logged yet.
     #[default]
     Vacant,
-    /// The client's SYN has gone to a backend.
+    /// The client's SYN has been sent to a backend.
     SynSent,
-    /// All backends have refused it, and the next round is pending.
+    /// All backends have refused the SYN, and the next round of attempts is pending.
     Refused,
-    /// The backend has sent its SYN. A direct connection starts here, since the node does not see that.
+    /// The backend has sent its SYN-ACK. Direct connections start in this state, because the SYN-ACK bypasses the node.
     SynReceived,
-    /// The handshake may be at any point: it began on another node, or the backend has sent two different SYNs.
+    /// The handshake's progress is unknown: it began on another node, or the backend has sent two different SYN-ACKs.
     Uncertain,
     Established,
     /// One FIN has been acknowledged. On a direct connection, the client has sent its FIN.
     HalfClosed,
-    /// Late packets are still forwarded.
+    /// The connection has ended, but late packets are still forwarded.
     Closed,
 }
 
-/// What a segment means for its connection.
+/// The meaning of a segment for the state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Event {
-    /// The client repeats its SYN.
+    /// The client retransmits its SYN.
     Syn,
-    /// The client's port sends a SYN with another sequence number.
+    /// A SYN with a different sequence number arrives from the client's port.
     NewSyn,
     /// The backend acknowledges the client's SYN.
     SynAck,
-    /// It does so again, with another sequence number of its own.
+    /// The backend acknowledges the client's SYN again, but with a different initial sequence number.
     OtherSynAck,
-    /// The backend rejects the client's SYN, by a RST or an ICMP error.
+    /// The backend rejects the client's SYN with a RST or an ICMP error.
     Refusal,
-    /// The backend replies with the numbers of an older connection from the same port.
+    /// The backend replies with the sequence numbers of an older connection from the same port.
     OldAck,
     /// The connection is open in both directions.
     Open,
@@ -59,30 +59,30 @@ pub(super) enum Event {
     Reset,
     /// Any other RST.
     InexactReset,
-    /// It proves nothing.
+    /// The segment has no effect on the state.
     Other,
 }
 
-/// What the node does with a segment.
+/// The action that the node takes for a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Forward,
     Drop,
-    /// The shard sends the SYN to the backend, through the gate.
+    /// Passes the SYN to the shard, which sends it to the backend through the gate.
     Step,
     /// Removes the connection, so that the SYN opens a new one.
     Replace,
-    /// Holds the SYN back, and probes the ends.
+    /// Holds the SYN and probes the endpoints.
     Challenge,
-    /// Forwards the RST, and probes the ends.
+    /// Forwards the RST and probes the endpoints.
     Verify,
     NextBackend,
-    /// Resets the backend's older connection, and sends the SYN again.
+    /// Resets the backend's older connection and retransmits the SYN.
     ClearPort,
 }
 
 impl State {
-    /// The transition table. The first row that matches applies.
+    /// Returns the next state and the action for `event`. The first matching row of the table applies.
     pub fn next(self, event: Event) -> (State, Action) {
         use {Event::*, State::*};
         match (self, event) {
@@ -100,7 +100,7 @@ impl State {
             (SynSent | Uncertain, Refusal) => (SynSent, Action::NextBackend),
             (SynSent | Refused, OldAck) => (self, Action::ClearPort),
             (_, Reset) => (Closed, Action::Forward),
-            // The client has not heard of this backend, and may still get another one.
+            // The client has received nothing from this backend, so another backend may still be tried.
             (SynSent | Refused, _) => (self, Action::Drop),
             (SynReceived, OtherSynAck) => (Uncertain, Action::Forward),
 
@@ -112,7 +112,7 @@ impl State {
         }
     }
 
-    /// The client is not known to have acknowledged the backend's SYN.
+    /// Returns true until the client is known to have acknowledged the backend's SYN.
     pub fn is_handshake(self) -> bool {
         self.awaits_backend() || matches!(self, State::SynReceived | State::Uncertain)
     }

@@ -1,6 +1,6 @@
-//! The sequence numbers of one forwarded connection, and the [`Event`] that a segment is by them.
+//! Tracks the sequence numbers of one forwarded connection, and uses them to classify each segment as an [`Event`].
 //!
-//! Every segment is forwarded, and the ends validate it. These numbers only decide what the node believes.
+//! Every segment is forwarded, and the endpoints validate it. These numbers affect only the node's view of the state.
 
 use engine::seq::SeqNumber;
 use engine::shard::{ForwardReport, Forwarded, Why};
@@ -11,23 +11,23 @@ use engine::wire::tcp::Flags;
 use super::probes::QUICK_PROBES;
 use super::state::{Event, State};
 
-/// Indices of the two ends.
+/// Indices of the two endpoints.
 pub(in crate::replica::forwarder) const CLIENT: usize = 0;
 pub(in crate::replica::forwarder) const BACKEND: usize = 1;
-/// No sender has more in flight (RFC 7323 2.3).
+/// Upper bound on the number of bytes that a sender can have in flight (RFC 7323 2.3).
 pub(super) const MAX_WINDOW: u32 = 1 << 30;
-/// How far both numbers of a direct connection may jump at once, when packets were lost before the node.
+/// Maximum jump in both the sequence and ACK numbers of a direct connection, to allow for packets lost upstream.
 const DIRECT_GAP: u32 = 1 << 24;
-/// Stands for a number that is not known.
+/// Sentinel for an unknown sequence number.
 pub(super) const UNKNOWN: SeqNumber = SeqNumber(0);
 
 /// The fields of a segment that the tracker needs.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::replica::forwarder) struct Observed {
-    /// [`CLIENT`] or [`BACKEND`].
+    /// The sender: [`CLIENT`] or [`BACKEND`].
     pub from: usize,
     pub seq: SeqNumber,
-    /// The sequence number after it.
+    /// The sequence number that follows the segment.
     pub end: SeqNumber,
     pub ack: SeqNumber,
     pub flags: Flags,
@@ -40,75 +40,75 @@ impl Observed {
     }
 }
 
-/// One end of a connection.
+/// The tracked state of one endpoint of a connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct EndpointState {
-    /// The highest number that it has acknowledged. A direct backend is taken to acknowledge all that the client sent.
+    /// The highest ACK number sent. A direct backend is assumed to acknowledge everything that the client sends.
     pub acked: SeqNumber,
-    /// The number after the highest that it has sent.
+    /// The sequence number after the highest one sent.
     pub sent: SeqNumber,
-    /// The number after its FIN. For a direct backend: after what may have been its FIN.
+    /// The sequence number after the endpoint's FIN, or after the presumed FIN of a direct backend.
     fin: SeqNumber,
     has_fin: bool,
-    /// `acked` and `sent` come from its own segments, not from the log.
+    /// `acked` and `sent` were taken from the endpoint's own segments rather than from the log.
     pub seen: bool,
-    /// It has sent nothing but SYNs and RSTs since it was probed.
+    /// The endpoint has sent only SYNs and RSTs, if anything, since it was probed.
     pub unanswered: bool,
     pub reset: Reset,
 }
 
-/// An inexact RST from an end that has not been disproved.
+/// An inexact RST from an endpoint that has not been shown to be spurious.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Reset {
     #[default]
     None,
-    /// It came in reply to a probe.
+    /// The RST was a reply to a probe.
     Reply,
     Unsolicited,
 }
 
-/// How well the numbers are known.
+/// How reliable the tracked sequence numbers are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Confidence {
-    /// They follow from the handshake without a gap.
+    /// The numbers have been tracked continuously since the handshake.
     #[default]
     Complete,
-    /// Each segment replaces them, until the two ends agree.
+    /// Each segment overwrites the numbers until the two endpoints agree.
     Learning,
-    /// An end may acknowledge data that this node has not seen.
+    /// The numbers were learned mid-stream, so an endpoint may acknowledge data that this node has not seen.
     Learned,
 }
 
-/// What this node knows of a connection. It fills one cache line.
+/// The tracking state of one connection. It occupies exactly one cache line.
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(align(64))]
 pub(super) struct Track {
     pub endpoints: [EndpointState; 2],
-    /// Bytes that each end has acknowledged since the last report. They can be negative while learning.
+    /// Bytes that each endpoint has acknowledged since the last report. The counts can be negative while learning.
     pub bytes: [i64; 2],
-    /// When new data or a new ACK last passed. In a handshake: when that began.
+    /// When new data or a new ACK last passed or, during the handshake, when the handshake began.
     pub used: Tick,
-    /// When the ends were last probed. In a handshake: when the current attempt began.
+    /// The time of the last probe. During the handshake, the time at which the current connection attempt began.
     pub probed: Tick,
     pub state: State,
     pub confidence: Confidence,
-    /// Fast-path segments need no more than [`Track::advance`].
+    /// Fast-path segments can be handled by [`Track::advance`] without further checks.
     pub fast: bool,
-    /// It began on another node, which may have seen its FINs.
+    /// The connection was opened on another node, which may have seen its FINs.
     pub inherited: bool,
-    /// Unanswered keepalive probes. While it awaits a backend: the ports that were in use.
+    /// Number of unanswered keepalive probes or, while waiting for a backend, number of port conflicts.
     pub probes: u8,
-    /// Quick probes that are left to resolve a doubt.
+    /// Number of quick probes that remain to be sent.
     pub quick_left: u8,
-    /// The last probe was one of the last before a reset.
+    /// The most recent probe was one of the final probes before a reset.
     pub is_last_probe: bool,
-    /// Why it ends, until that is reported.
+    /// The reason why the connection is ending. Cleared once it has been reported.
     pub reason: Why,
 }
 
 const _: () = assert!(size_of::<Track>() == 64);
 
-/// A time in units of 1024 µs. It wraps after 50 days.
+/// A timestamp in units of 1024 µs, which wraps around after 50 days.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Tick(u32);
 
@@ -127,7 +127,7 @@ impl Tick {
     }
 }
 
-/// Whether `number` is in the closed range from `first` to `last`.
+/// Returns whether `number` is in the inclusive range from `first` to `last`.
 #[inline(always)]
 pub(in crate::replica::forwarder) fn between(
     number: SeqNumber,
@@ -138,7 +138,7 @@ pub(in crate::replica::forwarder) fn between(
 }
 
 impl Track {
-    /// A connection whose SYN, which ends before `sent`, has just gone to a backend.
+    /// Creates the state for a SYN that was just sent to a backend. `sent` is the sequence number after the SYN.
     pub fn opened(now_us: u64, connection: &Forwarded, sent: SeqNumber) -> Track {
         let state = if connection.is_direct() { State::SynReceived } else { State::SynSent };
         let now = Tick::at(now_us);
@@ -148,7 +148,7 @@ impl Track {
         track
     }
 
-    /// A connection as the previous primary has logged it.
+    /// Reconstructs a connection's state from what the previous primary has logged.
     pub fn inherited(
         now_us: u64,
         idle_us: u64,
@@ -184,9 +184,9 @@ impl Track {
         }
     }
 
-    /// The fast path: notes a segment that only continues the stream. Returns false, and changes nothing, for any other.
+    /// The fast path: tracks a segment that merely continues the stream. Returns false, with no effect, for any other.
     ///
-    /// Its checksum is not verified, so where both directions pass, it moves no number beyond the data that has.
+    /// The checksum is not verified, so if both directions are visible, no number advances beyond the data seen.
     #[inline(always)]
     pub fn advance(
         &mut self,
@@ -227,7 +227,7 @@ impl Track {
         true
     }
 
-    /// Notes the numbers of a verified segment, and returns what it means.
+    /// Updates the tracked numbers from a verified segment, and returns the resulting event.
     pub fn observe(&mut self, now_us: u64, segment: &Observed, connection: &Forwarded) -> Event {
         let Observed { from, flags, .. } = *segment;
         if from == CLIENT && flags.syn() && !flags.ack() && !flags.rst() {
@@ -254,7 +254,7 @@ impl Track {
             Confidence::Complete | Confidence::Learned => self.follow(segment),
         };
         self.track_fins(segment, plausible || !connection.is_direct(), fins_acked);
-        // Retransmissions do not count, since they go on when the other end has vanished.
+        // Retransmissions do not count as activity, because they continue after the other endpoint has disappeared.
         let is_new = segment.end != segment.seq && segment.end.gt(before.sent);
         let advances = is_new
             || self.endpoints[from].acked != before.acked
@@ -272,13 +272,13 @@ impl Track {
         }
     }
 
-    /// The backend's reply to the client's SYN.
+    /// Classifies the backend's reply to the client's SYN. Returns `None` for any other segment.
     fn observe_handshake(&mut self, segment: &Observed, connection: &Forwarded) -> Option<Event> {
         let Observed { from, flags, ack, .. } = *segment;
         if from != BACKEND || !self.state.is_handshake() {
             return None;
         }
-        // RFC 9293 3.10.7.3.
+        // The ACK must be acceptable as defined in RFC 9293 3.10.7.3.
         let acks_syn =
             flags.ack() && between(ack, connection.first_byte(), self.endpoints[CLIENT].sent);
         let awaited = self.state.awaits_backend();
@@ -293,7 +293,7 @@ impl Track {
         }
         let is_other = !awaited && self.endpoints[CLIENT].acked != segment.seq + 1;
         if is_other {
-            // With SYN cookies each SYN gets another reply, and the client may have taken either.
+            // With SYN cookies, each SYN gets a different SYN-ACK, and the client may have accepted either one.
             self.confidence = Confidence::Learning;
         }
         if awaited || is_other {
@@ -309,7 +309,7 @@ impl Track {
         Some(if is_other { Event::OtherSynAck } else { Event::SynAck })
     }
 
-    /// Whether this is an inherited handshake of which neither end has sent more than a SYN.
+    /// Returns whether this is an inherited handshake in which neither endpoint has been seen to send more than a SYN.
     pub fn may_await_backend(&self) -> bool {
         self.state == State::Uncertain
             && !self.endpoints[CLIENT].seen
@@ -327,7 +327,7 @@ impl Track {
             // With data in flight, the receiver may expect a later number and ignore the RST.
             let is_exact = (is_complete || receiver.seen) && seq == receiver.acked;
             let is_idle = (is_complete || sender.seen) && sender.sent == seq;
-            // A firewall may reject a probe that has outdated numbers, so one such reply proves nothing.
+            // A firewall may reject a probe with stale sequence numbers, so a single such reply proves nothing.
             let both_reject = seq == self.probe_ack(from, connection)
                 && receiver.reset != Reset::None
                 && receiver.unanswered;
@@ -336,7 +336,7 @@ impl Track {
         if !is_proof && self.state.awaits_backend() {
             return Event::Other;
         }
-        // The second end to send a RST may only have received the first one's.
+        // If both endpoints send a RST, the second may merely be a reaction to the first.
         if !sender.unanswered && receiver.reset != Reset::Unsolicited {
             self.endpoints[from].reset = Reset::Unsolicited;
         } else if sender.reset == Reset::None {
@@ -355,7 +355,7 @@ impl Track {
         Event::Reset
     }
 
-    /// Returns whether the segment acknowledges data that the other end has sent, which a blind attacker cannot do.
+    /// Tracks a segment. Returns whether it acknowledges data that the peer has sent, which a blind attacker cannot do.
     fn follow(&mut self, segment: &Observed) -> bool {
         let (from, to) = (segment.from, 1 - segment.from);
         let (sender, receiver) = (self.endpoints[from], self.endpoints[to]);
@@ -386,7 +386,7 @@ impl Track {
         true
     }
 
-    /// Only the client's segments pass, so one of their two numbers has to continue the last segment.
+    /// Tracks a direct connection. Only client segments are visible, so their SEQ or ACK number must be continuous.
     fn follow_direct(&mut self, segment: &Observed) -> bool {
         let EndpointState { acked, sent, .. } = self.endpoints[CLIENT];
         let continues = between(segment.seq, self.endpoints[BACKEND].acked, sent)
@@ -404,10 +404,10 @@ impl Track {
             self.confidence = Confidence::Complete;
         }
         if is_learning && !continues && !self.inherited {
-            // A new connection has taken the place of the one that these numbers belong to.
+            // A new connection has replaced the one that these numbers belong to.
             (self.endpoints[CLIENT].acked, self.endpoints[BACKEND].acked) = (UNKNOWN, UNKNOWN);
         }
-        // Nothing can validate the ACK, so the latest one counts.
+        // The ACK number cannot be validated, so use the latest one.
         if segment.ack != acked {
             self.endpoints[BACKEND].fin =
                 if segment.ack == acked + 1 { segment.ack } else { UNKNOWN };
@@ -428,7 +428,7 @@ impl Track {
         (end.acked, end.seen) = (ack, true);
     }
 
-    /// Whether the FIN of each end has been acknowledged.
+    /// Returns whether each endpoint's FIN has been acknowledged.
     fn fins_acked(&self) -> [bool; 2] {
         [CLIENT, BACKEND].map(|side| {
             self.endpoints[side].has_fin
@@ -444,10 +444,10 @@ impl Track {
         let now = self.fins_acked();
         for (side, reason) in [(CLIENT, Why::ClientClosed), (BACKEND, Why::ServerClosed)] {
             let receiver = self.endpoints[1 - side];
-            // The stream goes on beyond a FIN that was forged or stale.
+            // If the stream continues beyond a FIN, that FIN was forged or stale.
             self.endpoints[side].has_fin &=
                 !(receiver.seen && receiver.acked.gt(self.endpoints[side].fin));
-            // A FIN has a sequence number, but is not a byte.
+            // A FIN consumes a sequence number, but must not be counted as a byte.
             self.bytes[1 - side] -= i64::from(now[side]) - i64::from(before[side]);
             if now[side] && !before[side] {
                 self.reason = self.reason.or(reason);
@@ -455,12 +455,12 @@ impl Track {
         }
     }
 
-    /// Whether a direct connection's client has last acknowledged a single number, which is usually a FIN.
+    /// Returns whether a direct client's last ACK advanced by exactly one, which usually indicates the backend's FIN.
     pub fn backend_seems_closed(&self) -> bool {
         self.endpoints[BACKEND].fin == self.endpoints[CLIENT].acked
     }
 
-    /// Whether the fast path can follow the connection, as far as the tracker is concerned.
+    /// Returns whether the tracker's state allows the fast path to be used for the connection.
     pub fn is_steady(&self, direct: bool) -> bool {
         let acked = self.fins_acked();
         let is_settled = |side: usize| {

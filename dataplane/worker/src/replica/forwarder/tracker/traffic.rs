@@ -1,5 +1,5 @@
-//! Reports what forwarded connections carry. Bytes are read from acknowledgments, so retransmitted data counts once,
-//! and the next primary continues the count from the last reported numbers.
+//! Reports the traffic of forwarded connections. Byte counts are derived from acknowledgments, so retransmitted data is
+//! counted once, and the next primary can continue counting from the last reported numbers.
 
 use std::mem;
 
@@ -11,13 +11,13 @@ use super::state::State;
 use super::track::{BACKEND, CLIENT, Track};
 use super::{MAX_CHANGES, Tracker};
 
-/// What a listing shows of a connection.
+/// The tracked status of a connection, as shown in listings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TrackStatus {
     pub state: tcp::State,
-    /// The time since data last passed.
+    /// Time since data last passed, in microseconds.
     pub idle_us: u64,
-    /// Unreported bytes from the client and to it.
+    /// Unreported bytes from and to the client.
     pub bytes: [u64; 2],
 }
 
@@ -26,20 +26,20 @@ impl Track {
         self.unreported() != [0; 2] || self.reason != Why::Unknown
     }
 
-    /// Bytes from the client and to it since the last report.
+    /// Returns the number of bytes from and to the client since the last report.
     fn unreported(&self) -> [u64; 2] {
         [BACKEND, CLIENT].map(|receiver| u64::try_from(self.bytes[receiver]).unwrap_or(0))
     }
 }
 
 impl Tracker {
-    /// Whether there may be anything to report.
+    /// Returns whether any report may be pending.
     #[inline]
     pub fn has_reports(&self) -> bool {
         !self.reports_due.is_empty() || !self.changes.is_empty()
     }
 
-    /// The connections to report before their changes are logged, and those whose periodic report is due.
+    /// Returns the connections to report before their changes are logged, and those whose periodic report is due.
     pub fn take_pending_reports(&mut self) -> [ArrayVec<u32, MAX_CHANGES>; 2] {
         use ForwardChange::{Closed, Ended, Established};
         let changing = self
@@ -49,7 +49,7 @@ impl Tracker {
         [changing.map(|(id, _)| *id).collect(), mem::take(&mut self.reports_due)]
     }
 
-    /// A connection's report, if it has news. The numbers after its handshake are news.
+    /// Returns a connection's report if there is anything new, including the sequence numbers after its handshake.
     pub fn report_of(&self, id: u32) -> Option<ForwardReport> {
         let track = self.tracks.get(id as usize)?;
         let [bytes_in, bytes_out] = track.unreported();
@@ -63,7 +63,7 @@ impl Tracker {
             .then_some(report)
     }
 
-    /// These reports are logged.
+    /// Subtracts the byte counts of reports that have been logged.
     pub fn mark_reported(&mut self, reports: &[(u32, ForwardReport)]) {
         for (id, report) in reports {
             let track = &mut self.tracks[*id as usize];
@@ -73,7 +73,7 @@ impl Tracker {
         }
     }
 
-    /// A connection's status, if this node tracks it.
+    /// Returns a connection's status, or `None` if this node does not track it.
     pub fn status(&self, now_us: u64, id: u32) -> Option<TrackStatus> {
         let track = self.tracks.get(id as usize)?;
         let state = match track.state {
